@@ -40,7 +40,7 @@
 //! |---|---|---|
 //! | `--server NAME=COMMAND` | `wrs=target/release/wrs` | a relay, told its port by `WRS_API_PORT`; more than one may be given |
 //! | `--peer NAME=COMMAND` | | one more peer: `{port}` stands for its port, it serves `/echo` and `/pub` |
-//! | `--without NAME` | | leave out a peer of `benches/peers` |
+//! | `--without NAME,…` | | leave out peers of `benches/peers` |
 //! | `--cells NAME,…` | `fanout,echo` | what to measure |
 //! | `--rounds`, `--seconds`, `--warm-up` | 5, 1, 0.3 | how often, how long, what does not count |
 //! | `--server-core`, `--load-core` | 0, 1 | `none`: not pinned |
@@ -53,6 +53,9 @@
 //!   nothing else that a server must do.
 //! - `tungstenite`: tokio and tokio-tungstenite with batched flushes.
 //! - `ws`: npm `ws`.
+//! - `uws`: uWebSockets with its own topics, OpenSSL and a shared compressor; the one peer with many channels, TLS and compression.
+//!   `benches/peers/uws/build CLONE` builds it from a clone of `github.com/uNetworking/uWebSockets` with its submodule `uSockets`.
+//! - `sockudo-ws`, `wtx`, `tokio-websockets`: echo loops on tokio, in one thread, that write once for all that a read has brought.
 //! - `nchan`: nginx with nchan, in one process, for event streams and long polls. It needs Debian's `libnginx-mod-nchan`, or
 //!   `NCHAN_MODULE=` the path of its module.
 //!
@@ -60,6 +63,9 @@
 //! - `fanout-NxSIZE`: a publisher and N subscribers; N + 1 deliveries a message, since the publisher gets its own. 32
 //!   messages outstanding (8 at 1,000); one is outstanding until the *slowest* receiver has it.
 //! - `echo-SIZE`: 50 clients with 8 messages outstanding each; the note says what the least served client got.
+//! - `ping-pong`: one client with one message outstanding. `busy-4000`: 4,000 channels of two clients, 8 messages outstanding on each.
+//! - `tls-…`, `deflate-…`: fan-out and echo with TLS, or compressed by the server. The payload is one letter over and over.
+//! - `scale-…`: ten times the subscribers, channels or bytes from cell to cell. The note compares each with the one before.
 //! - `readers-N-WAY`: a sender that hears nothing and N readers of 64 B. `plain` are WebSockets without a history and `kept` with one;
 //!   `pusher` are clients of Pusher's protocol, as the sender is then; `events` are event streams, with as many messages outstanding as
 //!   these or with `one`; `polls` are long polls, with one. The note compares `pusher` and `kept` with `plain`, and `events` with

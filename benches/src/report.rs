@@ -83,8 +83,10 @@ fn line(text: &mut String, (sheet, beside): (&Sheet, Option<&Sheet>), row: &Row,
         beside.and_then(|base| Some((base, base.rows.iter().find(|it| it.server == row.server)?)))
     {
         let [each, byte] = [|run: &Outcome| run.figure, |run: &Outcome| run.figure * run.bytes];
-        if let Some((each, byte)) = ratio(row, other, each).zip(ratio(row, other, byte)) {
-            notes.push(format!("{each:.2} of {}, by bytes {byte:.2}", base.cell));
+        if let Some(each) = ratio(row, other, each) {
+            let byte = ratio(row, other, byte).filter(|byte| byte.is_finite());
+            let byte = byte.map(|byte| format!(", by bytes {byte:.2}")).unwrap_or_default();
+            notes.push(format!("{each:.3} of {}{byte}", base.cell));
         }
     }
     if failed > 0 {
@@ -169,7 +171,7 @@ mod tests {
             rows: vec![row("s", false, &[figure], 0)],
         };
         let text = markdown(&[sheet("one", None, 4.0), sheet("other", Some("one"), 3.0)], &[]);
-        assert!(text.contains("0.75 of one, by bytes 0.75"), "{text}");
+        assert!(text.contains("0.750 of one, by bytes 0.75"), "{text}");
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::thread;
 use std::time::Duration;
 use wrs_benches::cell::{Outcome, Timing, Work, echo::Echo, fanout::Fanout, latency::Latency};
 use wrs_benches::load::service::Service;
+use wrs_benches::load::wire::Wire;
 
 /// Bytes of payload: a length that fits the shortest head.
 const SIZE: usize = 64;
@@ -85,8 +86,8 @@ fn client(mut socket: TcpStream, fault: Fault, audience: &Mutex<Vec<TcpStream>>)
 /// Runs every kind of load at once: what is lost costs each of them the same wait.
 fn run_all(fault: Fault) -> Vec<(Work, Outcome)> {
     let works = [
-        Work::Fanout(Fanout { subscribers: 3, size: SIZE, window: 16 }),
-        Work::Echo(Echo { clients: 3, size: SIZE, window: 16 }),
+        Work::Fanout(Fanout::plain(3, SIZE, 16)),
+        Work::Echo(Echo { clients: 3, size: SIZE, window: 16, wire: Wire::Plain }),
         Work::Latency(Latency { subscribers: 3, size: SIZE, rate: 2000, stalled: 0 }),
     ];
     let timing = Timing { warm_up: Duration::from_millis(50), length: Duration::from_millis(200) };

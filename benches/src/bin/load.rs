@@ -20,15 +20,16 @@ mod linux {
     use wrs_benches::cell::{Outcome, Timing, Work, echo, fanout, handshake, idle, latency, push_pull, readers, rest};
     use wrs_benches::load::server::{Process, lift_file_limit, pin};
     use wrs_benches::load::service::Service;
+    use wrs_benches::load::wire::Wire;
     use wrs_benches::report::short;
 
     const USAGE: &str = "usage: load KIND --at http://ADDRESS:PORT (the relay), ws://… (a peer) or nchan://… [options]
-  fanout     --subscribers 10 --size 64 --window 32
+  fanout     --subscribers 10 --size 64 --window 32 --channels 1 --wire plain|tls|deflate
   readers    --by socket|pusher|events|polls --subscribers 100 --size 64 --window 32 --history true
-  echo       --clients 50 --size 64 --window 8
+  echo       --clients 50 --size 64 --window 8 --wire plain
   push-pull  --workers 10 --size 64 --window 32
   latency    --subscribers 100 --size 64 --rate 1000 --stalled 0
-  idle       --clients 9000 --tls false
+  idle       --clients 9000 --wire plain
   handshake  --clients 32 --abrupt false --missed 0
   rest-get   --clients 8 --depth 1 --present 1
   rest-post  --clients 8 --depth 1 --present 0
@@ -47,7 +48,8 @@ all take     --seconds 2 --warm-up 0.3 --pid PID (figures per CPU-second of that
         "window",
         "rate",
         "stalled",
-        "tls",
+        "wire",
+        "channels",
         "abrupt",
         "missed",
         "by",
@@ -90,7 +92,7 @@ all take     --seconds 2 --warm-up 0.3 --pid PID (figures per CPU-second of that
 
     fn work(kind: &str, arguments: &Arguments) -> Result<Work, String> {
         let number = |name: &str, default: usize| arguments.get_or(name, default);
-        let size = number("size", 64)?;
+        let (size, wire) = (number("size", 64)?, arguments.get_or("wire", Wire::Plain)?);
         let rest = |call, present| -> Result<Work, String> {
             let (clients, depth) = (number("clients", 8)?, number("depth", 1)?);
             Ok(Work::Rest(rest::Rest { call, clients, depth, present: number("present", present)? }))
@@ -98,7 +100,7 @@ all take     --seconds 2 --warm-up 0.3 --pid PID (figures per CPU-second of that
         Ok(match kind {
             "fanout" => {
                 let (subscribers, window) = (number("subscribers", 10)?, number("window", 32)?);
-                Work::Fanout(fanout::Fanout { subscribers, size, window })
+                Work::Fanout(fanout::Fanout { channels: number("channels", 1)?, subscribers, size, window, wire })
             }
             "readers" => {
                 let by = match arguments.get_or("by", "socket".to_owned())?.as_str() {
@@ -112,7 +114,9 @@ all take     --seconds 2 --warm-up 0.3 --pid PID (figures per CPU-second of that
                 let history = arguments.get_or("history", true)?;
                 Work::Readers(readers::Readers { by, readers, size, window, history })
             }
-            "echo" => Work::Echo(echo::Echo { clients: number("clients", 50)?, size, window: number("window", 8)? }),
+            "echo" => {
+                Work::Echo(echo::Echo { clients: number("clients", 50)?, size, window: number("window", 8)?, wire })
+            }
             "push-pull" => {
                 let (workers, window) = (number("workers", 10)?, number("window", 32)?);
                 Work::PushPull(push_pull::PushPull { workers, size, window })
@@ -121,9 +125,7 @@ all take     --seconds 2 --warm-up 0.3 --pid PID (figures per CPU-second of that
                 let (subscribers, stalled) = (number("subscribers", 100)?, number("stalled", 0)?);
                 Work::Latency(latency::Latency { subscribers, size, rate: arguments.get_or("rate", 1000)?, stalled })
             }
-            "idle" => {
-                Work::Idle(idle::Idle { clients: number("clients", 9000)?, tls: arguments.get_or("tls", false)? })
-            }
+            "idle" => Work::Idle(idle::Idle { clients: number("clients", 9000)?, wire }),
             "handshake" => {
                 let (clients, abrupt) = (number("clients", 32)?, arguments.get_or("abrupt", false)?);
                 Work::Handshake(handshake::Handshake { clients, abrupt, missed: number("missed", 0)? })

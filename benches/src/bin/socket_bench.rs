@@ -19,9 +19,11 @@ mod linux {
     use std::process::{Command, ExitCode, Stdio};
     use std::time::Duration;
     use wrs_benches::arguments::{Arguments, end};
-    use wrs_benches::cell::{Outcome, Timing, Work, echo, fanout, handshake, idle, latency, push_pull, readers, rest};
+    use wrs_benches::cell::list::{base, cells};
+    use wrs_benches::cell::{Outcome, Timing, Work};
     use wrs_benches::load::server::{Server, lift_file_limit, pin};
     use wrs_benches::load::service::Service;
+    use wrs_benches::load::wire::Wire;
     use wrs_benches::report::{Row, Sheet, markdown, short};
 
     const OPTIONS: &[&str] = &[
@@ -92,7 +94,7 @@ mod linux {
             return Err("no such cell; --cells list shows all".into());
         }
         let entrants = entrants(&arguments)?;
-        let plan = plan(&arguments, cells.iter().any(|(_, work)| work.tls()))?;
+        let plan = plan(&arguments, cells.iter().any(|(_, work)| work.wire() == Wire::Tls))?;
         lift_file_limit().and_then(|()| pin(plan.load_core)).map_err(|error| error.to_string())?;
         let mut sheets: Vec<Sheet> = cells.iter().map(|(name, work)| sheet(name, work, &entrants)).collect();
         for round in 0..plan.rounds {
@@ -106,94 +108,25 @@ mod linux {
         Ok(sheets.iter().all(Sheet::is_sound))
     }
 
-    fn cells() -> Vec<(String, Work)> {
-        let mut cells = Vec::new();
-        for size in [64, 1024] {
-            for (subscribers, window) in [(10, 32), (100, 32), (1000, 8)] {
-                let work = Work::Fanout(fanout::Fanout { subscribers, size, window });
-                cells.push((format!("fanout-{subscribers}x{size}"), work));
-            }
-        }
-        for size in [64, 1024] {
-            cells.push((format!("echo-{size}"), Work::Echo(echo::Echo { clients: 50, size, window: 8 })));
-        }
-        cells.push((
-            "push-pull-10x64".into(),
-            Work::PushPull(push_pull::PushPull { workers: 10, size: 64, window: 32 }),
-        ));
-        for (subscribers, rate) in [(10, 10_000), (20, 1_000), (100, 1_000), (1000, 100)] {
-            let work = Work::Latency(latency::Latency { subscribers, size: 64, rate, stalled: 0 });
-            cells.push((format!("latency-{subscribers}x{rate}"), work));
-        }
-        // The same load twice: alone, and beside clients that never read and are to be cut off.
-        for stalled in [0, 5] {
-            let work = Work::Latency(latency::Latency { subscribers: 50, size: 16 * 1024, rate: 1_000, stalled });
-            cells.push((format!("stalled-{stalled}"), work));
-        }
-        cells.push(("idle-plain".into(), Work::Idle(idle::Idle { clients: 9000, tls: false })));
-        cells.push(("idle-tls".into(), Work::Idle(idle::Idle { clients: 9000, tls: true })));
-        for (name, abrupt) in [("handshake-clean", false), ("handshake-abrupt", true)] {
-            cells.push((name.into(), Work::Handshake(handshake::Handshake { clients: 32, abrupt, missed: 0 })));
-        }
-        let resume = handshake::Handshake { clients: 32, abrupt: false, missed: 10 };
-        cells.push(("resume-10".into(), Work::Handshake(resume)));
-        cells.extend(readers());
-        for (name, depth) in [("", 1), ("-pipelined", 16)] {
-            for present in [1, 100_000] {
-                for (verb, call) in [("get", rest::Call::Get), ("post", rest::Call::Create)] {
-                    let work = Work::Rest(rest::Rest { call, clients: 8, depth, present });
-                    cells.push((format!("rest-{verb}{name}-{present}"), work));
-                }
-            }
-        }
-        cells
-    }
-
-    /// The ways to read, each right behind the one that it is compared with.
-    fn readers() -> impl Iterator<Item = (String, Work)> {
-        let ways = [
-            ("plain", readers::By::Socket, false, [32, 8]),
-            ("pusher", readers::By::Pusher, false, [32, 8]),
-            ("kept", readers::By::Socket, true, [32, 8]),
-            ("events", readers::By::Events, true, [32, 8]),
-            ("events-one", readers::By::Events, true, [1, 1]),
-            ("polls", readers::By::Polls, true, [32, 8]),
-            ("polls-one", readers::By::Polls, true, [1, 1]),
-        ];
-        [100, 1000].into_iter().enumerate().flat_map(move |(at, readers)| {
-            ways.map(|(name, by, history, windows)| {
-                let window = windows.get(at).copied().unwrap_or(1);
-                let work = Work::Readers(readers::Readers { by, readers, size: 64, window, history });
-                (format!("readers-{readers}-{name}"), work)
-            })
-        })
-    }
-
-    /// The cell beside which this one is to be seen.
-    fn base(cell: &str) -> Option<String> {
-        let (readers, way) = cell.strip_prefix("readers-")?.split_once('-')?;
-        let base = match way {
-            "kept" | "pusher" => "plain",
-            "events" => "kept",
-            _ => return None,
-        };
-        Some(format!("readers-{readers}-{base}"))
-    }
-
     fn entrants(arguments: &Arguments) -> Result<Vec<Entrant>, String> {
         let mut entrants = named(arguments, "server", Service::Relay)?;
         if entrants.is_empty() && Path::new(RELAY).exists() {
             entrants.push(Entrant { name: "wrs".into(), command: RELAY.into(), kind: Service::Relay });
         }
         let module = std::env::var("NCHAN_MODULE").unwrap_or_else(|_| NCHAN.into());
-        let own: [(_, _, _, Kind); 4] = [
+        let echoes = format!("{PEERS}/target/release/peer-echoes");
+        let own: [(_, _, _, Kind); 8] = [
+            ("uws", format!("{PEERS}/target/release/peer-uws"), "{}", Service::FullPeer),
             ("bare", format!("{PEERS}/target/release/peer-bare"), "{}", Service::Peer),
             ("tungstenite", format!("{PEERS}/target/release/peer-tungstenite"), "{}", Service::Peer),
+            ("sockudo-ws", echoes.clone(), "{} sockudo-ws", Service::EchoPeer),
+            ("wtx", echoes.clone(), "{} wtx", Service::EchoPeer),
+            ("tokio-websockets", echoes, "{} tokio-websockets", Service::EchoPeer),
             ("ws", format!("{PEERS}/ws/node_modules/ws"), "node benches/peers/ws/server.js", Service::Peer),
             ("nchan", module, "sh benches/peers/nchan/start.sh {}", Service::Nchan),
         ];
         for (name, needs, command, kind) in own {
-            if arguments.all("without").any(|without| without == name) {
+            if arguments.all("without").flat_map(|names| names.split(',')).any(|without| without == name) {
                 continue;
             }
             if !Path::new(&needs).exists() {
@@ -275,8 +208,8 @@ mod linux {
     }
 
     fn run_once(work: &Work, entrant: &Entrant, plan: &Plan) -> std::io::Result<Outcome> {
-        let mut environment = Vec::new();
-        if let (true, Some((certificate, key))) = (work.tls(), &plan.certificate) {
+        let mut environment = vec![("WRS_DEFLATE".to_owned(), (work.wire() == Wire::Deflate).to_string())];
+        if let (Wire::Tls, Some((certificate, key))) = (work.wire(), &plan.certificate) {
             environment.push(("WRS_SSL".to_owned(), "true".to_owned()));
             environment.push(("WRS_SSL_CERT_PATH".to_owned(), certificate.display().to_string()));
             environment.push(("WRS_SSL_KEY_PATH".to_owned(), key.display().to_string()));

@@ -159,7 +159,7 @@ impl Crossing {
                     channel.senders.push(conns.len());
                 }
                 let address = own.map_or_else(&mut draw, Ok)?;
-                let conn = Conn::open(&Room { address, path }, conns.len(), poll)?;
+                let conn = Conn::open(&Room::plain(address, path), conns.len(), poll)?;
                 conns.push((conn, number));
             }
             channels.push(channel);

@@ -7,6 +7,7 @@ use crate::load::frame::{Template, sequence};
 use crate::load::histogram::Histogram;
 use crate::load::poll::Poll;
 use crate::load::service::Service;
+use crate::load::wire::Wire;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,8 @@ pub struct Echo {
     pub size: usize,
     /// Messages that each client keeps outstanding.
     pub window: usize,
+    /// How they travel.
+    pub wire: Wire,
 }
 
 struct Client {
@@ -75,7 +78,7 @@ impl Echo {
     /// # Errors
     /// A connection that fails or ends.
     pub fn run(&self, service: Service, mut span: Span) -> io::Result<Outcome> {
-        let room = service.room("echo")?;
+        let room = service.nth_room("echo", 0, self.wire)?;
         let mut poll = Poll::new()?;
         let window = self.window.max(1);
         let open = |key| {

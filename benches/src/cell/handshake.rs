@@ -139,6 +139,6 @@ impl Handshake {
         let cursor = receipt.get("data").and_then(|data| data.get("cursor")).and_then(|cursor| cursor.as_str());
         let cursor = cursor.ok_or_else(|| io::Error::other(format!("no cursor in {receipt}")))?;
         (0..self.missed).try_for_each(|_| send().map(drop))?;
-        Ok(Room { address, path: format!("/channels/{id}/connect?token={token}&since={cursor}") })
+        Ok(Room::plain(address, format!("/channels/{id}/connect?token={token}&since={cursor}")))
     }
 }

@@ -113,10 +113,10 @@ impl Hop {
             let mut stream = TcpStream::connect(own)?;
             let (id, token) = Service::make(&mut stream, own, self.pattern.as_str(), self.history)?;
             let path = format!("/channels/{id}/connect?token={token}");
-            receivers.push(Conn::open(&Room { address: other, path: path.clone() }, key, poll)?);
+            receivers.push(Conn::open(&Room::plain(other, path.clone()), key, poll)?);
             // Nobody reads what a sender gets: it is nothing.
             let path = format!("{path}&echo=false&pull=false");
-            senders.push(Conn::open(&Room { address: own, path }, count + key, poll)?);
+            senders.push(Conn::open(&Room::plain(own, path), count + key, poll)?);
         }
         Ok(())
     }

@@ -7,6 +7,8 @@ pub mod handshake;
 pub mod hop;
 pub mod idle;
 pub mod latency;
+mod ledger;
+pub mod list;
 pub mod push_pull;
 pub mod readers;
 pub mod rest;
@@ -15,6 +17,7 @@ pub mod span;
 use crate::load::histogram::Histogram;
 use crate::load::server::Process;
 use crate::load::service::Service;
+use crate::load::wire::Wire;
 use span::Span;
 use std::io;
 use std::time::Duration;
@@ -80,21 +83,28 @@ impl Work {
         }
     }
 
-    /// Whether this kind of server can do it. A peer has neither REST nor histories nor push-pull nor a certificate.
+    /// Whether this kind of server can do it. No peer has REST, histories or push-pull.
     pub fn is_for(&self, service: Service) -> bool {
-        let keeps = matches!(self, Self::Handshake(handshake::Handshake { missed: 1.., .. }));
+        let echoes = matches!(self, Self::Echo(_) | Self::Handshake(handshake::Handshake { missed: 0, .. }));
+        let publishes = matches!(self, Self::Fanout(_) | Self::Latency(_) | Self::Idle(_));
+        let is_simple = self.wire() == Wire::Plain && !matches!(self, Self::Fanout(work) if work.channels > 1);
         match service {
             Service::Relay(_) => true,
             Service::Nchan(_) => matches!(self, Self::Readers(work) if work.history && work.by != readers::By::Socket),
-            Service::Peer(_) => {
-                !keeps && !self.tls() && !matches!(self, Self::PushPull(_) | Self::Rest(_) | Self::Readers(_))
-            }
+            Service::FullPeer(_) => echoes || publishes,
+            Service::Peer(_) => is_simple && (echoes || publishes),
+            Service::EchoPeer(_) => is_simple && echoes,
         }
     }
 
-    /// Whether the server is to speak TLS.
-    pub fn tls(&self) -> bool {
-        matches!(self, Self::Idle(idle::Idle { tls: true, .. }))
+    /// Whether the server is to speak TLS, or to compress.
+    pub fn wire(&self) -> Wire {
+        match self {
+            Self::Fanout(work) => work.wire,
+            Self::Echo(work) => work.wire,
+            Self::Idle(work) => work.wire,
+            _ => Wire::Plain,
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! in order. Messages are texts, so that they look alike in every form: `<0000000000000017>xxx…`.
 
 use super::Outcome;
-use super::fanout::Ledger;
+use super::ledger::Ledger;
 use super::span::Span;
 use crate::load::conn::{Conn, READ_SIZE, head_end};
 use crate::load::frame;
@@ -79,7 +79,7 @@ impl Readers {
         thread::sleep(SETTLE);
         let size = self.size.max(NUMBER_BYTES);
         let filler = "x".repeat(size - NUMBER_BYTES);
-        let mut ledger = Ledger::new(self.readers, self.window);
+        let mut ledger = Ledger::new(1, self.readers, self.window);
         let (mut ready, mut bytes) = (Vec::new(), 0);
         span.restart();
         let mut progress = Instant::now();
@@ -94,7 +94,7 @@ impl Readers {
                 let text = if self.by == By::Pusher { pusher::event(&text) } else { text };
                 frame::text(text.as_bytes(), &mut sender.outbox);
             };
-            if goes_on && ledger.fill(&mut encode) {
+            if goes_on && ledger.fill(0, &mut encode) {
                 sender.flush(&poll)?;
             }
             poll.wait(Duration::from_millis(100), &mut ready)?;
@@ -106,7 +106,7 @@ impl Readers {
                     sender.flush(&poll)?;
                     continue;
                 };
-                let mut each = |number| ledger.arrive(expected, number, now);
+                let mut each = |number| ledger.arrive(0, expected, number, now);
                 bytes += reader.receive(&paths, size, &mut buffer, &mut each)?;
                 progress = now;
             }
@@ -120,7 +120,7 @@ impl Readers {
 
     fn paths(&self, service: Service) -> io::Result<Paths> {
         let address = service.address();
-        let room = |path: String| Room { address, path };
+        let room = |path: String| Room::plain(address, path);
         match service {
             Service::Relay(_) if self.by == By::Pusher => {
                 let way = || room(pusher::PATH.into());
@@ -146,7 +146,9 @@ impl Readers {
                 let (sender, reader) = (room("/publish".into()), room(way.into()));
                 Ok(Paths { sender, reader, since: way.into(), nchan: true })
             }
-            Service::Peer(_) => Err(io::Error::other("a peer has WebSockets only: use fanout")),
+            Service::Peer(_) | Service::FullPeer(_) | Service::EchoPeer(_) => {
+                Err(io::Error::other("a peer has WebSockets only: use fanout"))
+            }
         }
     }
 
@@ -163,7 +165,7 @@ impl Readers {
         if matches!(self.by, By::Socket | By::Pusher) {
             return self.connect(&paths.reader, key, poll, buffer).map(Reader::Socket);
         }
-        let Room { address, path } = &paths.reader;
+        let Room { address, path, .. } = &paths.reader;
         let mut socket = TcpStream::connect(address)?;
         socket.set_nodelay(true)?;
         let (inbox, reader): (_, fn(_, _) -> _) = if self.by == By::Events {
@@ -331,7 +333,7 @@ mod tests {
         let answer_of = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nWRS-Cursor: a-7\r\n\r\n{}HTTP";
         let (body, end) = answer(answer_of).unwrap().unwrap();
         assert_eq!(&answer_of[body..end], b"{}");
-        let room = || Room { address: "127.0.0.1:80".parse().unwrap(), path: String::new() };
+        let room = || Room::plain("127.0.0.1:80".parse().unwrap(), String::new());
         let paths = Paths { sender: room(), reader: room(), since: "/m?since=".into(), nchan: false };
         let head = String::from_utf8_lossy(&answer_of[..body]);
         assert!(next_poll(&paths, &head).starts_with("GET /m?since=a-7 HTTP/1.1\r\n"));

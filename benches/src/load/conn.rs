@@ -3,9 +3,11 @@
 use super::frame;
 use super::poll::Poll;
 use super::service::Room;
+use super::wire::{Stream, Wire};
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::Shutdown;
 use std::time::Duration;
+use wrs_core::wire::deflate::Inflate;
 
 /// Bytes taken from a socket at once, and the longest frame.
 pub const READ_SIZE: usize = 1024 * 1024;
@@ -16,14 +18,15 @@ const HEAD_MAX: usize = 16 * 1024;
 
 /// An open WebSocket.
 pub struct Conn {
-    /// The socket, in non-blocking mode.
-    pub socket: TcpStream,
+    /// The connection, in non-blocking mode.
+    pub stream: Stream,
     /// Frames to send, up to what the socket took.
     pub outbox: Vec<u8>,
     key: usize,
     /// The start of a frame whose end has not arrived.
     tail: Vec<u8>,
     watches_room: bool,
+    inflate: Inflate,
 }
 
 impl Conn {
@@ -32,13 +35,12 @@ impl Conn {
     /// # Errors
     /// No connection, or an answer that is not a 101.
     pub fn open(room: &Room, key: usize, poll: &Poll) -> io::Result<Self> {
-        let mut socket = TcpStream::connect(room.address)?;
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
-        let tail = upgrade(&mut socket, room)?;
-        socket.set_nonblocking(true)?;
-        poll.add(&socket, key)?;
-        Ok(Self { socket, outbox: Vec::new(), key, tail, watches_room: false })
+        let mut stream = Stream::connect(room.address, room.wire)?;
+        stream.socket().set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
+        let tail = upgrade(&mut stream, room)?;
+        stream.socket().set_nonblocking(true)?;
+        poll.add(stream.socket(), key)?;
+        Ok(Self { stream, outbox: Vec::new(), key, tail, watches_room: false, inflate: Inflate::new() })
     }
 
     /// Takes what has arrived, as far as `buffer` holds it, and calls `each(payload)` for every message. Pings are
@@ -52,7 +54,7 @@ impl Conn {
             return Err(io::Error::other("a frame longer than the buffer"));
         };
         front.copy_from_slice(&self.tail);
-        let taken = match self.socket.read(room) {
+        let taken = match self.stream.read(room) {
             Ok(0) => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server has closed")),
             Ok(taken) => taken,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
@@ -63,6 +65,8 @@ impl Conn {
         let outbox = &mut self.outbox;
         let used = frame::scan(bytes, |opcode, payload| match opcode {
             1 | 2 => each(payload),
+            // A message that does not inflate has no number, and so counts as lost.
+            frame::COMPRESSED.. => each(self.inflate.inflate(payload, READ_SIZE as u64).unwrap_or_default()),
             frame::PING => frame::control(frame::PONG, payload, outbox),
             frame::CLOSE => closed = Some(close_code(payload)),
             _ => {}
@@ -82,16 +86,16 @@ impl Conn {
     /// The connection has gone.
     pub fn flush(&mut self, poll: &Poll) -> io::Result<()> {
         if !self.outbox.is_empty() {
-            match self.socket.write(&self.outbox) {
+            match self.stream.write(&self.outbox) {
                 Ok(sent) => drop(self.outbox.drain(..sent)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
             }
         }
-        let waits = !self.outbox.is_empty();
+        let waits = !self.outbox.is_empty() || self.stream.flush().is_err();
         if waits != self.watches_room {
             self.watches_room = waits;
-            poll.watch_room(&self.socket, self.key, waits)?;
+            poll.watch_room(self.stream.socket(), self.key, waits)?;
         }
         Ok(())
     }
@@ -100,7 +104,7 @@ impl Conn {
 impl Drop for Conn {
     fn drop(&mut self) {
         // The server is to see an end, not a reset: it may be closing in the same moment.
-        let _ = self.socket.shutdown(Shutdown::Write);
+        let _ = self.stream.socket().shutdown(Shutdown::Write);
     }
 }
 
@@ -111,10 +115,11 @@ fn close_code(payload: &[u8]) -> u16 {
 
 /// The request of a handshake. The key is constant: its only use is to show that the server speaks WebSocket.
 pub fn request(room: &Room) -> String {
-    let Room { address, path } = room;
+    let Room { address, path, wire } = room;
+    let offer = if *wire == Wire::Deflate { "Sec-WebSocket-Extensions: permessage-deflate\r\n" } else { "" };
     format!(
         "GET {path} HTTP/1.1\r\nHost: {address}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
-         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n"
+         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n{offer}\r\n"
     )
 }
 
@@ -132,6 +137,9 @@ pub fn upgrade(stream: &mut (impl Read + Write), room: &Room) -> io::Result<Vec<
         answer.extend_from_slice(piece.get(..taken).unwrap_or_default());
         if let Some(end) = head_end(&answer) {
             check(answer.get(..end).unwrap_or_default())?;
+            if room.wire == Wire::Deflate && !String::from_utf8_lossy(&answer).contains("permessage-deflate") {
+                return Err(io::Error::other("the server declines compression"));
+            }
             return Ok(answer.split_off(end));
         }
         if taken == 0 || answer.len() > HEAD_MAX {

@@ -10,6 +10,8 @@ pub const CLOSE: u8 = 8;
 pub const PING: u8 = 9;
 /// Opcode of a Pong frame.
 pub const PONG: u8 = 10;
+/// The bit that [`scan`] leaves in the opcode of a compressed message.
+pub const COMPRESSED: u8 = 0x40;
 /// Bytes of the sequence number that each payload starts with: the smallest payload.
 pub const SIZE_MIN: usize = 8;
 
@@ -75,11 +77,11 @@ pub fn sequence(payload: &[u8]) -> u64 {
 /// Calls `each(opcode, payload)` for every whole frame at the start of `bytes`; says how many bytes those were.
 ///
 /// # Errors
-/// A frame that is masked, fragmented or has an extension bit: no server under measurement sends one.
+/// A frame that is masked, fragmented or has an unknown extension bit: no server under measurement sends one.
 pub fn scan(bytes: &[u8], mut each: impl FnMut(u8, &[u8])) -> io::Result<usize> {
     let mut rest = bytes;
     while let [first, second, tail @ ..] = rest {
-        if first & 0xF0 != 0x80 || second & 0x80 != 0 {
+        if first & 0xB0 != 0x80 || second & 0x80 != 0 {
             return Err(io::Error::other(format!("unexpected frame head {first:02x} {second:02x}")));
         }
         let body = match second {
@@ -90,7 +92,7 @@ pub fn scan(bytes: &[u8], mut each: impl FnMut(u8, &[u8])) -> io::Result<usize> 
         let Some((size, body)) = body else { break };
         let size = usize::try_from(size).unwrap_or(usize::MAX);
         let Some((payload, next)) = body.split_at_checked(size) else { break };
-        each(first & 0x0F, payload);
+        each(first & (0x0F | COMPRESSED), payload);
         rest = next;
     }
     Ok(bytes.len() - rest.len())

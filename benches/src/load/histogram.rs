@@ -1,9 +1,9 @@
-//! Times in buckets that grow by an eighth: constant cost per sample, percentiles within 12.5 %.
+//! Times in buckets that grow by a sixty-fourth: constant cost per sample, percentiles within 1.6 %.
 
 use std::time::Duration;
 
 /// Buckets per doubling, as a power of two.
-const FINE_BITS: u32 = 3;
+const FINE_BITS: u32 = 6;
 const BUCKETS: usize = 64 << FINE_BITS;
 
 /// Counts of times.
@@ -69,10 +69,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bucket_holds_its_time_within_an_eighth() {
+    fn a_bucket_holds_its_time_within_a_sixty_fourth() {
         for nanos in (0..20_000).chain((10..40).map(|bits| (1 << bits) + 12_345)) {
             let end = bucket_end(bucket(nanos));
-            assert!(end >= nanos && end - nanos <= nanos / 8, "{nanos} in a bucket that ends at {end}");
+            assert!(end >= nanos && end - nanos <= nanos / 64, "{nanos} in a bucket that ends at {end}");
         }
     }
 
@@ -82,7 +82,7 @@ mod tests {
         (1..=1000).for_each(|micros| times.add(Duration::from_micros(micros)));
         for (share, micros) in [(0.5, 500.0), (0.99, 990.0), (0.999, 999.0)] {
             let found = times.percentile(share).as_secs_f64() * 1e6;
-            assert!(found >= micros && found <= micros * 1.125, "{share}: {found}");
+            assert!(found >= micros && found <= micros * 1.016, "{share}: {found}");
         }
         assert_eq!(times.percentile(1.0), Duration::from_micros(1000));
         assert_eq!(times.total(), 1000);

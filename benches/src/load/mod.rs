@@ -9,3 +9,4 @@ pub mod pusher;
 pub mod quota;
 pub mod server;
 pub mod service;
+pub mod wire;

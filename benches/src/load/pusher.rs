@@ -19,7 +19,7 @@ const CHANNEL: &str = "private-bench";
 /// # Errors
 /// The server does not do what Pusher does.
 pub fn join(conn: &mut Conn, buffer: &mut [u8]) -> io::Result<()> {
-    conn.socket.set_nonblocking(false)?;
+    conn.stream.socket().set_nonblocking(false)?;
     // The greeting may have been read with the answer to the handshake; the answer to this comes behind it.
     say(conn, &json!({ "event": "pusher:ping", "data": {} }))?;
     let greeting = wait_for(conn, buffer, "pusher:connection_established")?;
@@ -28,7 +28,7 @@ pub fn join(conn: &mut Conn, buffer: &mut [u8]) -> io::Result<()> {
     let auth = format!("{}:{}", app.key, sign(&app, &[socket, ":", CHANNEL]));
     say(conn, &json!({ "event": "pusher:subscribe", "data": { "channel": CHANNEL, "auth": auth } }))?;
     wait_for(conn, buffer, "pusher_internal:subscription_succeeded")?;
-    conn.socket.set_nonblocking(true)
+    conn.stream.socket().set_nonblocking(true)
 }
 
 /// A message from client to clients. `data` needs no escapes.
@@ -39,7 +39,7 @@ pub fn event(data: &str) -> String {
 fn say(conn: &mut Conn, message: &Value) -> io::Result<()> {
     let mut bytes = Vec::new();
     frame::text(message.to_string().as_bytes(), &mut bytes);
-    conn.socket.write_all(&bytes)
+    conn.stream.write_all(&bytes)
 }
 
 /// The data of the next event of a name.

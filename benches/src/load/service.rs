@@ -1,7 +1,8 @@
 //! Who is measured, and where its rooms are: the relay makes a channel over REST, peers have fixed paths.
 
+use super::wire::{Stream, Wire};
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 
 /// A server that is listening.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -10,6 +11,10 @@ pub enum Service {
     Relay(SocketAddr),
     /// A server of the same kind with the paths `/echo` and `/pub`.
     Peer(SocketAddr),
+    /// A peer that also has a channel at each `/pub/N`, compresses if asked, and speaks TLS if it is given a certificate.
+    FullPeer(SocketAddr),
+    /// A library's echo loop.
+    EchoPeer(SocketAddr),
     /// nginx with nchan, as `benches/peers/nchan` sets it up: one channel, with a path for each way to it.
     Nchan(SocketAddr),
 }
@@ -21,6 +26,15 @@ pub struct Room {
     pub address: SocketAddr,
     /// Path and query of the handshake.
     pub path: String,
+    /// How messages travel there.
+    pub wire: Wire,
+}
+
+impl Room {
+    /// A room without TLS and compression.
+    pub fn plain(address: SocketAddr, path: String) -> Self {
+        Room { address, path, wire: Wire::Plain }
+    }
 }
 
 impl Service {
@@ -44,7 +58,11 @@ impl Service {
     /// Where it listens.
     pub fn address(&self) -> SocketAddr {
         match *self {
-            Self::Relay(address) | Self::Peer(address) | Self::Nchan(address) => address,
+            Self::Relay(address)
+            | Self::Peer(address)
+            | Self::FullPeer(address)
+            | Self::EchoPeer(address)
+            | Self::Nchan(address) => address,
         }
     }
 
@@ -53,23 +71,27 @@ impl Service {
     /// # Errors
     /// A peer has none of this pattern, or the relay does not answer 201.
     pub fn room(&self, pattern: &str) -> io::Result<Room> {
-        let address = self.address();
-        match (self, pattern) {
-            (Self::Relay(_), _) => Self::make_channel(&mut TcpStream::connect(address)?, address, pattern),
-            (Self::Nchan(_), _) => Err(io::Error::other("nchan serves readers only")),
-            (Self::Peer(_), "echo") => Ok(Room { address, path: "/echo".into() }),
-            (Self::Peer(_), "pub-sub") => Ok(Room { address, path: "/pub".into() }),
-            (Self::Peer(_), _) => Err(io::Error::other(format!("a peer has no {pattern}"))),
-        }
+        self.nth_room(pattern, 0, Wire::Plain)
     }
 
-    /// Makes a channel over an open stream to the relay, which ends with it.
+    /// One of many rooms of this pattern, counted from 0.
     ///
     /// # Errors
-    /// The relay does not answer 201.
-    pub fn make_channel(stream: &mut (impl Read + Write), address: SocketAddr, pattern: &str) -> io::Result<Room> {
-        let (id, token) = Self::make(stream, address, pattern, false)?;
-        Ok(Room { address, path: format!("/channels/{id}/connect?token={token}") })
+    /// As [`Service::room`].
+    pub fn nth_room(&self, pattern: &str, number: usize, wire: Wire) -> io::Result<Room> {
+        let address = self.address();
+        let path = match (self, pattern, number) {
+            (Self::Relay(_), ..) => {
+                let (id, token) = Self::make(&mut Stream::connect(address, wire)?, address, pattern, false)?;
+                format!("/channels/{id}/connect?token={token}")
+            }
+            (Self::Nchan(_), ..) => return Err(io::Error::other("nchan serves readers only")),
+            (_, "echo", _) => "/echo".into(),
+            (_, "pub-sub", 0) => "/pub".into(),
+            (_, "pub-sub", _) => format!("/pub/{number}"),
+            _ => return Err(io::Error::other(format!("a peer has no {pattern}"))),
+        };
+        Ok(Room { address, path, wire })
     }
 
     /// Makes a channel on the relay, with a history of the default length or without. Returns its id and token.
