@@ -4,6 +4,8 @@
 //! broadcast is compressed once for each negotiated window, and shared. Rule guarded: a message never inflates beyond
 //! the configured size, however small it was on the wire.
 
+mod short;
+
 use bytes::{BufMut, BytesMut};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 
@@ -71,7 +73,6 @@ impl Default for Deflate {
 
 impl Deflate {
     /// No compressor yet. They will run at zlib's level 1: a relay's messages are short and its processor is shared.
-    /// Most of what a short message costs is the reset of the compressor's tables, about 2 µs at any level.
     pub fn new() -> Self {
         Deflate { level: Compression::fast(), compressors: Default::default(), scratch: Vec::new() }
     }
@@ -95,13 +96,23 @@ impl Deflate {
 
     /// `payload` compressed, without the flush's end; `None` where that would not be shorter.
     fn compress(&mut self, window: Window, payload: &[u8]) -> Option<&[u8]> {
+        self.scratch.clear();
+        let compressed = if payload.len() <= short::BYTES_MAX {
+            short::compress(payload, 1 << window.0, &mut self.scratch);
+            &self.scratch
+        } else {
+            self.compress_long(window, payload)?
+        };
+        (compressed.len() < payload.len()).then_some(compressed)
+    }
+
+    fn compress_long(&mut self, window: Window, payload: &[u8]) -> Option<&[u8]> {
         let slot = self.compressors.get_mut(usize::from(window.0.checked_sub(Window::MIN.0)?))?;
         let level = self.level;
         let compress = slot.get_or_insert_with(|| Box::new(Compress::new_with_window_bits(level, false, window.0)));
         compress.reset();
         // Room for all that can come out, and a byte that stays free: a full buffer is a flush cut short, and zlib-rs
         // 0.6.8 panics at its level 1 when a compressor is used again after one.
-        self.scratch.clear();
         self.scratch.reserve_exact(compressed_bytes_max(payload.len()));
         let room = self.scratch.capacity();
         let flushed = compress.compress_vec(payload, &mut self.scratch, FlushCompress::Sync);
@@ -110,7 +121,7 @@ impl Deflate {
             *slot = None;
             return None;
         }
-        self.scratch.strip_suffix(&FLUSH).filter(|compressed| compressed.len() < payload.len())
+        self.scratch.strip_suffix(&FLUSH)
     }
 }
 
