@@ -8,23 +8,15 @@
 //! The line knows where the frame in flight ends, so that everything behind it can be dropped (close code 1013). It has
 //! no limit of its own: the shard is told how much is unsent, and decides.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::wire::backlog::{Backlog, Claim, Waiting};
-use crate::wire::frame;
+use crate::wire::backlog::{Backlog, Claim};
+use crate::wire::chunks::{Chunks, PIECE};
 use crate::wire::http;
 use crate::wire::tls::{Tls, TlsError};
-
-/// Chunks from this size on are written alone, in bytes.
-const LARGE: usize = 16 << 10;
-/// The longest chunk, in bytes: twice the longest message that may be configured.
-const CHUNK_MAX: usize = 2 << 30;
-/// The most that one piece gathers from small chunks, in bytes.
-const PIECE: usize = 64 << 10;
 
 #[derive(Debug)]
 struct Encrypted {
@@ -40,6 +32,32 @@ struct Encrypted {
 impl Encrypted {
     fn waiting(&self) -> &[u8] {
         self.cipher.get(self.written..).unwrap_or_default()
+    }
+
+    /// Returns the ciphertext to write next, made from the front of `plain` if none waits.
+    fn piece(&mut self, plain: &mut Chunks, finish: bool, scratch: &mut Vec<u8>) -> &[u8] {
+        // Only as much is encrypted as can soon be written, since encrypted bytes can no longer be dropped.
+        if self.waiting().is_empty() && plain.len() > 0 && !self.tls.is_handshaking() {
+            let piece = plain.piece(scratch);
+            let taken = piece.len().min(PIECE);
+            self.tls.encrypt(piece.get(..taken).unwrap_or_default());
+            plain.consume(taken);
+        }
+        if finish && plain.len() == 0 {
+            self.tls.close();
+        }
+        self.tls.take(&mut self.cipher);
+        self.count();
+        self.waiting()
+    }
+
+    fn wrote(&mut self, count: usize) {
+        self.written += count;
+        if self.written >= self.cipher.len() {
+            self.cipher = Vec::new();
+            self.written = 0;
+            self.count();
+        }
     }
 
     /// The ciphertext has changed.
@@ -64,18 +82,7 @@ pub enum Incoming {
 /// One connection's outgoing side, and its TLS in both directions.
 #[derive(Debug, Default)]
 pub struct Line {
-    /// The queue of a line that is not held up.
-    first: Option<Bytes>,
-    rest: VecDeque<Bytes>,
-    /// The whole queue of a line that is held up: its socket did not take everything, and something has been left ever since.
-    waiting: Option<Box<Waiting>>,
-    /// Plain bytes in the queue.
-    plain: usize,
-    /// How many bytes of the frame in flight are still in the queue. Whole frames follow.
-    to_boundary: usize,
-    /// How many bytes of the first chunk have been written. It has only four bytes, because every idle connection has a
-    /// line; [`CHUNK_MAX`] keeps chunks short enough for it.
-    taken: u32,
+    plain: Chunks,
     finish: bool,
     encrypted: Option<Box<Encrypted>>,
 }
@@ -131,63 +138,31 @@ impl Line {
 
     /// Queues bytes: whole frames, or anything that is not a frame. If they have to wait, only this line keeps them.
     /// Where many lines get the same bytes, use [`Line::push_shared`].
+    #[inline]
     pub fn push(&mut self, bytes: Bytes) {
-        if self.waiting.is_some() {
-            self.push_shared(bytes, &mut Backlog::default());
-        } else {
-            self.queue(bytes);
-        }
+        self.plain.push(bytes, None);
     }
 
     /// Queues bytes: whole frames, or anything that is not a frame. If they have to wait, they do so in this backlog.
+    #[inline]
     pub fn push_shared(&mut self, bytes: Bytes, backlog: &mut Backlog) {
-        match &mut self.waiting {
-            Some(waiting) => {
-                self.plain += bytes.len();
-                waiting.push(&bytes, backlog);
-            }
-            None => self.queue(bytes),
-        }
-    }
-
-    fn queue(&mut self, mut bytes: Bytes) {
-        if bytes.is_empty() {
-            return;
-        }
-        if bytes.len() > CHUNK_MAX {
-            let rest = bytes.split_off(CHUNK_MAX);
-            self.queue(bytes);
-            return self.queue(rest);
-        }
-        self.plain += bytes.len();
-        if self.first.is_none() {
-            self.first = Some(bytes);
-        } else {
-            self.rest.push_back(bytes);
-        }
+        self.plain.push(bytes, Some(backlog));
     }
 
     /// Drops everything behind the frame in flight.
     pub fn truncate(&mut self) {
-        self.plain = self.to_boundary;
-        if self.to_boundary == 0 {
-            self.taken = 0;
-        }
-        // The frame in flight ends where its chunk does, or before: each chunk begins with a frame.
-        let end = self.taken as usize + self.to_boundary;
-        self.rest = VecDeque::new();
-        if let Some(first) = &mut self.first {
-            first.truncate(end);
-        }
-        self.first.take_if(|first| first.is_empty());
-        if let Some(waiting) = &mut self.waiting {
-            waiting.truncate(end);
-        }
+        self.plain.truncate();
     }
 
     /// Ends the sending side once everything is written.
     pub fn finish(&mut self) {
         self.finish = true;
+    }
+
+    /// Whether the sending side ends right behind what is queued, without waiting for anything from the other end.
+    #[inline]
+    pub fn is_finishing(&self) -> bool {
+        self.finish && !self.encrypted.as_ref().is_some_and(|encrypted| encrypted.tls.is_handshaking())
     }
 
     /// Whether everything is written and the sending side is to end now.
@@ -196,63 +171,36 @@ impl Line {
     }
 
     /// Bytes that the socket has not taken yet.
+    #[inline]
     pub fn unsent(&self) -> usize {
-        self.plain + self.encrypted.as_ref().map_or(0, |encrypted| encrypted.waiting().len())
+        self.plain.len() + self.encrypted.as_ref().map_or(0, |encrypted| encrypted.waiting().len())
+    }
+
+    /// How many bytes [`Line::piece`] has to copy or encrypt, at most. None where one chunk leaves as it is.
+    #[inline]
+    pub fn bytes_to_prepare(&self) -> usize {
+        if self.encrypted.is_none() && self.plain.is_one() { 0 } else { self.unsent() }
     }
 
     /// Returns the next piece to write, which is empty if there is none. `scratch` is working memory that all lines of
     /// a shard share.
+    #[inline]
     pub fn piece<'a>(&'a mut self, scratch: &'a mut Vec<u8>) -> &'a [u8] {
-        if self.encrypted.is_some() { self.encrypt(scratch) } else { self.gather(scratch) }
-    }
-
-    fn gather<'a>(&'a self, scratch: &'a mut Vec<u8>) -> &'a [u8] {
-        let front = self.front();
-        match &self.waiting {
-            None if self.rest.is_empty() => front,
-            None => gather(front, self.rest.iter().map(|chunk| &chunk[..]), scratch),
-            Some(waiting) => gather(front, waiting.rest(), scratch),
+        match &mut self.encrypted {
+            None => self.plain.piece(scratch),
+            Some(encrypted) => encrypted.piece(&mut self.plain, self.finish, scratch),
         }
-    }
-
-    fn encrypt(&mut self, scratch: &mut Vec<u8>) -> &[u8] {
-        let waits = self.encrypted.as_ref().is_some_and(|encrypted| !encrypted.waiting().is_empty());
-        // Only as much is encrypted as can soon be written, since encrypted bytes can no longer be dropped.
-        if !waits
-            && self.plain > 0
-            && let Some(mut encrypted) = self.encrypted.take_if(|encrypted| !encrypted.tls.is_handshaking())
-        {
-            let piece = self.gather(scratch);
-            let taken = piece.len().min(PIECE);
-            encrypted.tls.encrypt(piece.get(..taken).unwrap_or_default());
-            self.encrypted = Some(encrypted);
-            self.consume(taken);
-        }
-        let last = self.finish && self.plain == 0;
-        let Some(encrypted) = &mut self.encrypted else { return &[] };
-        if last {
-            encrypted.tls.close();
-        }
-        encrypted.tls.take(&mut encrypted.cipher);
-        encrypted.count();
-        encrypted.waiting()
     }
 
     /// The socket took `count` bytes of the last piece.
+    #[inline]
     pub fn wrote(&mut self, count: usize) {
         match &mut self.encrypted {
-            None => self.consume(count),
-            Some(encrypted) => {
-                encrypted.written += count;
-                if encrypted.written >= encrypted.cipher.len() {
-                    encrypted.cipher = Vec::new();
-                    encrypted.written = 0;
-                    encrypted.count();
-                }
-            }
+            None => self.plain.consume(count),
+            Some(encrypted) => encrypted.wrote(count),
         }
-        if self.waiting.is_some() && self.unsent() == 0 {
-            self.waiting = None;
+        if self.plain.is_held_up() && self.unsent() == 0 {
+            self.plain.release();
             if let Some(encrypted) = &mut self.encrypted {
                 encrypted.claim = None;
             }
@@ -266,79 +214,13 @@ impl Line {
 
     /// The socket took less than it was offered: what is queued waits in this backlog, until all is written.
     pub fn hold_up_in(&mut self, backlog: &mut Backlog) {
-        if self.waiting.is_some() {
+        if self.plain.is_held_up() {
             return;
         }
-        let mut waiting = Box::new(Waiting::new(backlog));
-        for chunk in self.first.take().into_iter().chain(std::mem::take(&mut self.rest)) {
-            waiting.push(&chunk, backlog);
-        }
-        self.waiting = Some(waiting);
+        self.plain.hold_up_in(backlog);
         if let Some(encrypted) = &mut self.encrypted {
             encrypted.claim = Some(backlog.claim(encrypted.cipher.capacity()));
         }
-    }
-
-    /// What is left of the first chunk; empty when nothing is queued.
-    fn front(&self) -> &[u8] {
-        let first = match &self.waiting {
-            None => self.first.as_deref().unwrap_or_default(),
-            Some(waiting) => waiting.first(),
-        };
-        first.get(self.taken as usize..).unwrap_or_default()
-    }
-
-    /// Takes bytes off the front of the queue and finds the end of the frame that they cut.
-    fn consume(&mut self, mut count: usize) {
-        count = count.min(self.plain);
-        self.plain -= count;
-        while count > 0 {
-            let front = self.front();
-            let size = front.len();
-            if count < size {
-                let whole = front.get(self.to_boundary..).unwrap_or_default();
-                self.to_boundary = match count.checked_sub(self.to_boundary) {
-                    None => self.to_boundary - count,
-                    Some(inside) => end_of_frame(whole, inside).saturating_sub(inside),
-                };
-                self.taken += count as u32;
-                return;
-            }
-            count -= size;
-            (self.taken, self.to_boundary) = (0, 0);
-            match &mut self.waiting {
-                Some(waiting) => waiting.pop(),
-                None => self.first = self.rest.pop_front(),
-            }
-        }
-        if self.rest.capacity() > 64 && self.rest.is_empty() {
-            self.rest = VecDeque::new();
-        }
-    }
-}
-
-/// Returns what leaves in one write: the first chunk as it is if it is large, or else as many of the next small ones as
-/// fit, copied together.
-fn gather<'a>(first: &'a [u8], rest: impl Iterator<Item = &'a [u8]>, scratch: &'a mut Vec<u8>) -> &'a [u8] {
-    if first.len() >= LARGE {
-        return first;
-    }
-    scratch.clear();
-    for chunk in std::iter::once(first).chain(rest) {
-        if chunk.len() >= LARGE || scratch.len() + chunk.len() > PIECE {
-            break;
-        }
-        scratch.extend_from_slice(chunk);
-    }
-    scratch
-}
-
-/// Returns where the frame around `position` ends, in bytes that start with a frame. Anything else goes as a whole, for
-/// example an HTTP answer, whose first byte has no FIN bit.
-fn end_of_frame(bytes: &[u8], position: usize) -> usize {
-    match bytes.first() {
-        Some(first) if first & 0x80 != 0 => frame::boundary_after(bytes, position),
-        _ => bytes.len(),
     }
 }
 
@@ -349,7 +231,8 @@ mod tests {
 
     use super::*;
     use crate::wire::backlog::Held;
-    use crate::wire::frame::OpCode;
+    use crate::wire::chunks::LARGE;
+    use crate::wire::frame::{self, OpCode};
 
     fn frame(payload: &[u8]) -> Bytes {
         let mut out = BytesMut::new();

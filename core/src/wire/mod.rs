@@ -2,6 +2,7 @@
 //! members of request bodies, and the outgoing queues of connections. Nothing here knows a channel.
 
 pub mod backlog;
+mod chunks;
 pub mod compact;
 pub mod deflate;
 pub mod events;
