@@ -4,6 +4,7 @@
 //! chance, so that equal commands make equal catalogues (each copy notes when it applied one, and nothing depends on it). It knows nothing of clients, messages or countdowns.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry::Vacant;
 use std::ops::Bound;
 
 use crate::admission::TokenHash;
@@ -172,10 +173,8 @@ impl Catalogue {
     pub fn apply(&mut self, now: Time, command: &Command, mut removed: impl FnMut(ChannelId, Removal)) -> Outcome {
         match command {
             Command::Create { id, channel } => {
-                if self.channels.contains_key(id) {
-                    return Outcome::Taken;
-                }
-                self.channels.insert(*id, Entry { channel: channel.clone(), since: now });
+                let Vacant(place) = self.channels.entry(*id) else { return Outcome::Taken };
+                place.insert(Entry { channel: channel.clone(), since: now });
                 Outcome::Created
             }
             Command::Delete { id, why } => match self.channels.remove(id) {

@@ -6,6 +6,8 @@ use std::fmt;
 ///
 /// The digits are kept as a number; how many there are is the node's configuration (1 to 16 per group).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+// Aligned as a `u128` is, it would bring padding into every client, timer and action.
+#[repr(Rust, packed(8))]
 pub struct ChannelId(u128);
 
 /// What the ids of channels that are known by a name begin with, so that a shard may make room for one that it has not heard of.
@@ -75,7 +77,7 @@ impl ChannelId {
 
 impl fmt::Debug for ChannelId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "channel {:X}", self.0)
+        write!(f, "channel {:X}", self.bits())
     }
 }
 
@@ -147,6 +149,18 @@ impl ClientId {
         self.serial & ONCE != 0
     }
 
+    /// The digits that [`fmt::Display`] writes.
+    pub(crate) fn digits(self) -> [u8; 32] {
+        let place = (u64::from(self.shard.0) << 48) | (self.serial & 0xFFFF_FFFF_FFFF);
+        let bytes = ((u128::from(self.life.0) << 64) | u128::from(place)).to_be_bytes();
+        let digit = |nibble: u8| b"0123456789abcdef".get(usize::from(nibble)).copied().unwrap_or_default();
+        let mut digits = [0; 32];
+        for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(bytes) {
+            *pair = [digit(byte >> 4), digit(byte & 0xF)];
+        }
+        digits
+    }
+
     /// Reads what [`fmt::Display`] writes; `None` for any other shape.
     pub fn parse(text: &str) -> Option<Self> {
         if text.len() != 32 {
@@ -170,7 +184,7 @@ impl fmt::Display for ClientId {
     /// Thirty-two lower-case hexadecimal digits. A serial number is below 2^47, the bit above it aside: a shard that took a
     /// million clients a second would come to its end after four years.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{:04x}{:012x}", self.life, self.shard.0, self.serial & 0xFFFF_FFFF_FFFF)
+        f.write_str(std::str::from_utf8(&self.digits()).map_err(|_| fmt::Error)?)
     }
 }
 

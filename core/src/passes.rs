@@ -156,8 +156,11 @@ impl Passes {
     }
 
     /// A channel has gone, and its passes with it.
+    #[inline]
     pub fn forget(&mut self, channel: ChannelId) {
-        self.count -= self.channels.remove(&channel).map_or(0, |passes| passes.len());
+        if !self.channels.is_empty() {
+            self.count -= self.channels.remove(&channel).map_or(0, |passes| passes.len());
+        }
     }
 }
 

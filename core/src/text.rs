@@ -78,6 +78,26 @@ pub fn value(text: &str) -> &str {
     unquoted.map_or(bare, trim)
 }
 
+/// Cuts a text at the first `mark`, which is ASCII. On the short texts of a request `str::split_once` spends most of its time
+/// on getting ready.
+#[inline]
+pub(crate) fn split_once(text: &str, mark: u8) -> Option<(&str, &str)> {
+    let at = text.bytes().position(|byte| byte == mark)?;
+    text.get(..at).zip(text.get(at + 1..))
+}
+
+/// Cuts a text at every `mark`, as [`split_once`] does at the first.
+#[inline]
+pub(crate) fn split(text: &str, mark: u8) -> impl Iterator<Item = &str> {
+    let mut rest = Some(text);
+    std::iter::from_fn(move || {
+        let text = rest.take()?;
+        let Some((part, behind)) = split_once(text, mark) else { return Some(text) };
+        rest = Some(behind);
+        Some(part)
+    })
+}
+
 /// At most [`SHOWN_CHARS_MAX`] characters of `text`, for an error.
 pub fn shorten(text: &str) -> String {
     match text.char_indices().nth(SHOWN_CHARS_MAX) {

@@ -49,7 +49,10 @@ impl TokenHash {
 impl PartialEq for TokenHash {
     /// In constant time.
     fn eq(&self, other: &Self) -> bool {
-        self.0.ct_eq(&other.0).into()
+        let halves = |hash: &Self| {
+            [hash.0.first_chunk(), hash.0.last_chunk()].map(|half| half.copied().map_or(0, u128::from_ne_bytes))
+        };
+        halves(self).ct_eq(&halves(other)).into()
     }
 }
 
@@ -117,7 +120,7 @@ impl<'r> Credentials<'r> {
         if bare.len() < token.len() {
             self.push(door, Cow::Owned(bare.replace(' ', "+")));
         }
-        let token = if token.contains(' ') { Cow::Owned(token.replace(' ', "+")) } else { token };
+        let token = if token.as_bytes().contains(&b' ') { Cow::Owned(token.replace(' ', "+")) } else { token };
         self.push(door, token);
     }
 
@@ -193,6 +196,16 @@ mod tests {
         let mut credentials = Credentials::of(Query::new(query), &headers);
         credentials.add_body(body.as_bytes());
         (credentials.open_api(&Secret::new("api")), credentials.open_channel(&TokenHash::of("chan")))
+    }
+
+    #[test]
+    fn hashes_that_differ_in_any_byte_are_not_equal() {
+        for at in 0..32 {
+            let mut other = [7; 32];
+            assert_eq!(TokenHash([7; 32]), TokenHash(other));
+            other[at] ^= 1;
+            assert_ne!(TokenHash([7; 32]), TokenHash(other), "{at}");
+        }
     }
 
     #[test]

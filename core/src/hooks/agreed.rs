@@ -65,6 +65,7 @@ impl Hooks {
     }
 
     /// A channel has gone, and its hooks with it.
+    #[inline]
     pub(crate) fn forget(&mut self, channel: ChannelId) {
         if !self.0.is_empty() {
             let gone: Vec<HookId> = self.of(channel).map(|(id, _)| id).collect();

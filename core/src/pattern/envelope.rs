@@ -109,23 +109,10 @@ pub fn write_request(out: &mut BytesMut, message: &[u8], request: &Request, orig
     out.reserve(message.len() + ORIGIN_BYTES_MAX);
     out.extend_from_slice(part(0..request.open));
     out.extend_from_slice(br#""origin":""#);
-    out.extend_from_slice(&digits(origin));
+    out.extend_from_slice(&origin.digits());
     out.extend_from_slice(br#"","#);
     out.extend_from_slice(part(request.open..request.cut.start));
     out.extend_from_slice(part(request.cut.end..message.len()));
-}
-
-/// The id as its `Display` writes it, several times as fast.
-fn digits(client: ClientId) -> [u8; 32] {
-    let bits = (u128::from(client.life.0) << 64)
-        | (u128::from(client.shard.0) << 48)
-        | u128::from(client.serial & 0xFFFF_FFFF_FFFF);
-    let mut digits = [0; 32];
-    for (place, digit) in digits.iter_mut().enumerate() {
-        let nibble = (bits >> (4 * (31 - place))) as u8 & 0xF;
-        *digit = if nibble < 10 { b'0' + nibble } else { b'a' + nibble - 10 };
-    }
-    digits
 }
 
 /// Appends `{"type":"error","code":…,"message":…}`.
@@ -176,6 +163,7 @@ impl Text {
     }
 
     /// Whether the string is `expected`; allocates nothing.
+    #[inline(always)]
     fn is(self, bytes: &[u8], expected: &str) -> bool {
         let raw = bytes.get(self.start..self.end).unwrap_or_default();
         if !self.escaped {

@@ -333,7 +333,7 @@ proptest! {
     #[test]
     fn an_origin_is_written_as_an_id_is_shown(node: u64, shard: u16, serial: u64) {
         let client = ClientId { life: Life(node), shard: ShardId(shard), serial };
-        prop_assert_eq!(digits(client).to_vec(), client.to_string().into_bytes());
+        prop_assert_eq!(client.to_string(), format!("{}{:04x}{:012x}", client.life, client.shard.0, client.serial & 0xFFFF_FFFF_FFFF));
     }
 
     #[test]

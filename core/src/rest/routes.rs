@@ -9,6 +9,7 @@ use crate::hooks::HookId;
 use crate::id::ChannelId;
 use crate::pages::Page;
 use crate::passes::PassId;
+use crate::text::{split, split_once};
 use crate::wire::http::{Query, Target};
 
 /// One row of the table of routes.
@@ -88,16 +89,18 @@ const fn hook_route(method: &'static str, path: &'static str, read: Parser) -> R
 impl Route {
     /// Compares a path with the route's: the segments of its own, empty where the route has none.
     pub(super) fn capture<'p>(&self, path: &'p str) -> Option<(&'p str, &'p str)> {
-        let (mut own, mut given) = (("", ""), path.split('/'));
-        for wanted in self.path.split('/') {
-            let segment = given.next()?;
-            if wanted.starts_with('{') && !segment.is_empty() {
-                if own.0.is_empty() { own.0 = segment } else { own.1 = segment }
-            } else if wanted != segment {
-                return None;
+        let (mut own, mut wanted, mut given) = (("", ""), self.path, path);
+        while let Some((fixed, name)) = split_once(wanted, b'{') {
+            let rest = given.strip_prefix(fixed)?;
+            let segment = split(rest, b'/').next().filter(|segment| !segment.is_empty())?;
+            if own.0.is_empty() {
+                own.0 = segment
+            } else {
+                own.1 = segment
             }
+            (wanted, given) = (split_once(name, b'}')?.1, rest.get(segment.len()..)?);
         }
-        given.next().is_none().then_some(own)
+        (wanted == given).then_some(own)
     }
 }
 
@@ -206,16 +209,16 @@ impl Resources {
             };
         }
         let wanted = if method == Method::HEAD { Method::GET.as_str() } else { method.as_str() };
-        let mut allow = Allow::default();
-        for route in self.routes() {
-            let Some((segment, second)) = route.capture(path) else { continue };
+        let read = |route: &Route| {
+            let (segment, second) = route.capture(path)?;
             let call = (route.read)(Given { segment, second, query: target.query(), id_length: self.id_length });
-            match call {
-                Err(problem) if problem.status == StatusCode::NOT_FOUND => {}
-                call if route.method == wanted => return call,
-                _ => allow = allow.with(route.method),
-            }
+            Some(call).filter(|call| !matches!(call, Err(problem) if problem.status == StatusCode::NOT_FOUND))
+        };
+        if let Some(call) = self.routes().filter(|route| route.method == wanted).find_map(read) {
+            return call;
         }
+        let others = self.routes().filter(|route| read(route).is_some());
+        let allow = others.fold(Allow::default(), |allow, route| allow.with(route.method));
         match *method {
             _ if allow.is_empty() => Err(no_resource()),
             Method::OPTIONS => Ok(Call::Options(allow)),

@@ -144,8 +144,8 @@ impl Shard {
             }
             Call::ListChannels { after, limit } => self.list(now, session, terms, after, limit, out),
             Call::GetChannel(id) => {
-                self.channel(id)?;
-                self.survey(Purpose::Get { conn, terms }, vec![id], out);
+                let has_history = self.channel(id)?.channel.history.is_some();
+                self.survey(Purpose::Get { conn, terms, has_history }, vec![id], out);
             }
             Call::DeleteChannel(id) | Call::BrowserDelete(id) => {
                 self.channel(id)?;

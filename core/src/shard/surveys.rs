@@ -17,7 +17,7 @@ use crate::wire::http::Terms;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose {
     /// `GET /channels/{id}`.
-    Get { conn: ConnId, terms: Terms },
+    Get { conn: ConnId, terms: Terms, has_history: bool },
     /// A piece of `GET /channels`.
     List { conn: ConnId },
     /// A request has sent messages, and is told how many clients there are.
@@ -42,7 +42,7 @@ impl Survey {
     /// Who waits for its end, and is owed a whole answer.
     pub(super) fn asker(&self) -> Option<(ConnId, Terms)> {
         match self.purpose {
-            Purpose::Get { conn, terms } => Some((conn, terms)),
+            Purpose::Get { conn, terms, .. } => Some((conn, terms)),
             Purpose::List { .. } | Purpose::Post(_) | Purpose::Expire(_) | Purpose::Peer { .. } => None,
         }
     }
@@ -214,6 +214,7 @@ impl Shard {
     fn survey_done(&mut self, now: Time, survey: Survey, out: &mut Actions) {
         let Survey { purpose, ref channels, ref tallies, .. } = survey;
         match purpose {
+            Purpose::Get { has_history: false, .. } => self.show(now, Shown::Surveyed(survey), Vec::new(), out),
             Purpose::Get { .. } | Purpose::List { .. } => {
                 let kept = channels.iter().copied().filter(|channel| self.retention(*channel).is_some()).collect();
                 self.show(now, Shown::Surveyed(survey), kept, out);
@@ -271,7 +272,7 @@ impl Shard {
             Shown::Surveyed(Survey { purpose: Purpose::List { conn }, channels, tallies, .. }) => {
                 self.list_piece(now, conn, &channels, (&tallies, &ends), out);
             }
-            Shown::Surveyed(Survey { purpose: Purpose::Get { conn, terms }, channels, tallies, .. }) => {
+            Shown::Surveyed(Survey { purpose: Purpose::Get { conn, terms, .. }, channels, tallies, .. }) => {
                 if let (Some(channel), Some(tally)) = (channels.first(), tallies.first()) {
                     self.answer_get(now, conn, terms, *channel, (*tally, ends.get(channel).copied()), out);
                 }

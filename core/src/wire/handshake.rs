@@ -19,6 +19,7 @@ use sha1::{Digest, Sha1};
 
 use super::deflate::Window;
 use super::http::is_token_byte;
+use crate::text::split;
 
 /// The version that a handshake must ask for, and the value of `Sec-WebSocket-Version` beside a 426.
 pub const VERSION: &str = "13";
@@ -39,6 +40,9 @@ pub const API_TOKEN_PREFIX: &str = "wrs.auth.";
 
 /// The text that every key is hashed with (RFC 6455 section 1.3).
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+
+/// Room for a usual 101, its `Date` included.
+const RESPONSE_BYTES: usize = 256;
 
 /// A key: 16 bytes in base64.
 const KEY_DIGITS: usize = 24;
@@ -98,7 +102,7 @@ pub fn parse<'h>(method: &Method, version: Version, headers: &'h HeaderMap, comp
     if method != Method::GET {
         return Outcome::Bad("the method is not GET");
     }
-    if !names(headers, CONNECTION, "upgrade") {
+    if !names(headers, CONNECTION, "Upgrade") {
         return Outcome::Bad("Connection does not name Upgrade");
     }
     match single(headers, SEC_WEBSOCKET_VERSION) {
@@ -116,14 +120,16 @@ fn upgrade(headers: &HeaderMap, compression: bool) -> Result<Upgrade<'_>, &'stat
     if key.len() != KEY_DIGITS || drawn != 16 {
         return Err("Sec-WebSocket-Key is not 16 bytes long");
     }
+    let mut subprotocols = Vec::new();
     for value in headers.get_all(SEC_WEBSOCKET_PROTOCOL) {
         let value = value.to_str().map_err(|_| "Sec-WebSocket-Protocol is not a list of tokens")?;
         if !elements(value).all(is_token) {
             return Err("Sec-WebSocket-Protocol is not a list of tokens");
         }
+        subprotocols.extend(elements(value));
     }
     let deflate = negotiate(headers)?.filter(|_| compression);
-    Ok(Upgrade { accept: accept_key(key.as_bytes()), subprotocols: subprotocols(headers).collect(), deflate })
+    Ok(Upgrade { accept: accept_key(key.as_bytes()), subprotocols, deflate })
 }
 
 /// The value of `Sec-WebSocket-Accept` for a value of `Sec-WebSocket-Key` (RFC 6455 section 4.2.2).
@@ -167,6 +173,7 @@ pub fn encode_response(
     deflate: Option<DeflateTerms>,
     client_id: impl Display,
 ) {
+    out.reserve(RESPONSE_BYTES);
     out.put_slice(b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n");
     out.put_slice(b"Sec-WebSocket-Accept: ");
     out.put_slice(accept);
@@ -198,13 +205,14 @@ fn single(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
 
 /// Whether one of the header's lists holds `token`, in any case.
 fn names(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
-    let mut lists = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    lists.any(|list| elements(list).any(|element| element.eq_ignore_ascii_case(token)))
+    let holds = |list| elements(list).any(|element| element.eq_ignore_ascii_case(token));
+    // Nearly every client sends the token alone, and spelt as here.
+    headers.get_all(name).iter().any(|value| value == token || value.to_str().is_ok_and(holds))
 }
 
 /// The elements of a list without quoted strings; empty ones do not count (RFC 9110 section 5.6.1.2).
 fn elements(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',').map(trim).filter(|element| !element.is_empty())
+    split(list, b',').map(trim).filter(|element| !element.is_empty())
 }
 
 fn trim(text: &str) -> &str {

@@ -52,13 +52,11 @@ impl fmt::Debug for Head {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct HeadScan {
     /// Where the request line starts: behind the empty lines.
-    start: usize,
+    start: u32,
     /// Behind the request line; 0 while that has no end.
-    fields: usize,
-    /// Where the line that is being searched starts.
-    line: usize,
+    fields: u32,
     /// All bytes before this one have been searched.
-    looked: usize,
+    looked: u32,
 }
 
 /// The first line, checked.
@@ -81,27 +79,27 @@ impl HeadScan {
         if self.fields == 0 {
             self.check_method(bytes)?;
         }
-        let mut request_line = None;
-        let end = self.start.saturating_add(limits.header_bytes_max);
+        let (mut request_line, start, looked) = (None, self.start as usize, self.looked as usize);
+        // Places are kept in four bytes each, since every connection has room for them.
+        let end = start.saturating_add(limits.header_bytes_max).min(u32::MAX as usize);
         let within = bytes.get(..end).unwrap_or(bytes);
-        while let Some(found) = within.get(self.looked..).and_then(|rest| rest.iter().position(|&b| b == b'\n')) {
-            let at = self.looked + found;
-            let line = within.get(self.line..at).and_then(|line| line.strip_suffix(b"\r"));
-            let line = line.ok_or(HttpFault::BareLineFeed)?;
-            (self.line, self.looked) = (at + 1, at + 1);
+        for found in memchr::memchr_iter(b'\n', within.get(looked..).unwrap_or_default()) {
+            let behind = looked + found + 1;
+            let lines = within.get(start..behind).and_then(|lines| lines.strip_suffix(b"\r\n"));
+            let lines = lines.ok_or(HttpFault::BareLineFeed)?;
             if self.fields == 0 {
-                request_line = Some(parse_request_line(line)?);
-                self.fields = at + 1;
-            } else if line.is_empty() {
-                let HeadScan { start, fields, .. } = std::mem::take(self);
+                request_line = Some(parse_request_line(lines)?);
+                self.fields = behind as u32;
+            } else if lines.ends_with(b"\n") {
+                let fields = std::mem::take(self).fields as usize;
                 let request_line = match request_line {
                     Some(parsed) => parsed,
                     None => parse_request_line(bytes.get(start..fields.saturating_sub(2)).unwrap_or_default())?,
                 };
-                return complete(request_line, bytes.get(fields..at + 1).unwrap_or_default(), at + 1).map(Some);
+                return complete(request_line, bytes.get(fields..behind).unwrap_or_default(), behind).map(Some);
             }
         }
-        self.looked = within.len();
+        self.looked = within.len() as u32;
         match (bytes.len() >= end, self.fields) {
             (false, _) => Ok(None),
             (true, 0) => Err(HttpFault::RequestLineTooLong),
@@ -116,19 +114,19 @@ impl HeadScan {
             return Ok(true);
         }
         loop {
-            match bytes.get(self.start..).unwrap_or_default() {
+            match bytes.get(self.start as usize..).unwrap_or_default() {
                 [] | [b'\r'] => return Ok(false),
-                [b'\r', b'\n', ..] if self.start < 2 * LEADING_EMPTY_LINES_MAX => self.start += 2,
+                [b'\r', b'\n', ..] if (self.start as usize) < 2 * LEADING_EMPTY_LINES_MAX => self.start += 2,
                 _ => break,
             }
         }
-        (self.line, self.looked) = (self.start, self.start);
+        self.looked = self.start;
         Ok(true)
     }
 
     /// Refuses what cannot become a method as soon as it is there: a TLS `ClientHello` holds no line feed to wait for.
     fn check_method(&self, bytes: &[u8]) -> Result<(), HttpFault> {
-        let line = bytes.get(self.start..).unwrap_or_default();
+        let line = bytes.get(self.start as usize..).unwrap_or_default();
         match line {
             [TLS_HANDSHAKE, ..] => return Err(HttpFault::Encrypted),
             _ if line.starts_with(PLAIN) => return Err(HttpFault::Plain),
@@ -143,10 +141,8 @@ impl HeadScan {
 
 /// RFC 9112 §3: `method SP request-target SP HTTP-version`, one space each.
 fn parse_request_line(line: &[u8]) -> Result<RequestLine, HttpFault> {
-    let mut parts = line.splitn(3, |&b| b == b' ');
-    let (Some(method), Some(target), Some(version)) = (parts.next(), parts.next(), parts.next()) else {
-        return Err(HttpFault::RequestLine);
-    };
+    let (method, rest) = split_at_space(line).ok_or(HttpFault::RequestLine)?;
+    let (target, version) = split_at_space(rest).ok_or(HttpFault::RequestLine)?;
     let version = match version {
         b"HTTP/1.1" => Version::HTTP_11,
         b"HTTP/1.0" => Version::HTTP_10,
@@ -157,6 +153,11 @@ fn parse_request_line(line: &[u8]) -> Result<RequestLine, HttpFault> {
     let method = Method::from_bytes(method).map_err(|_| HttpFault::RequestLine)?;
     let target = Target::parse(&method, target)?;
     Ok(RequestLine { method, target, version })
+}
+
+fn split_at_space(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let at = memchr::memchr(b' ', bytes)?;
+    bytes.get(..at).zip(bytes.get(at + 1..))
 }
 
 /// Reads the header fields (`block` ends with the empty line) and draws the conclusions.
@@ -517,7 +518,7 @@ mod tests {
         for given in 1..=head.len() {
             assert!(scan.parse_head(&head.as_bytes()[..given], &limits).unwrap().is_none());
             // Nothing but the last byte is left for the next call.
-            assert!(scan.looked == given || given <= scan.start + 1);
+            assert!(scan.looked as usize == given || given <= scan.start as usize + 1);
         }
     }
 

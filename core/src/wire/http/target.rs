@@ -10,7 +10,7 @@ use std::fmt;
 use http::Method;
 
 use super::{HttpFault, QUERY_PARAMETERS_MAX};
-use crate::text::is_same_name;
+use crate::text::{is_same_name, split, split_once};
 
 /// The target of one request.
 #[derive(Clone, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl Target {
 
     /// Reads the text between method and version. A fault is the client's.
     pub fn parse(method: &Method, text: &[u8]) -> Result<Target, HttpFault> {
-        if text.is_empty() || text.iter().any(|&b| b <= 0x20 || b == 0x7F || b == b'#') {
+        if text.is_empty() || text.iter().fold(false, |bad, &b| bad | (b <= 0x20) | (b == 0x7F) | (b == b'#')) {
             return Err(HttpFault::Target);
         }
         let text = std::str::from_utf8(text).map_err(|_| HttpFault::Target)?;
@@ -52,9 +52,9 @@ impl Target {
     }
 
     fn origin_form(raw: String, authority: Option<String>) -> Result<Target, HttpFault> {
-        let path_end = raw.find('?').unwrap_or(raw.len());
+        let path_end = memchr::memchr(b'?', raw.as_bytes()).unwrap_or(raw.len());
         let query = raw.get(path_end..).unwrap_or("");
-        if query.bytes().filter(|&b| b == b'&').count() >= QUERY_PARAMETERS_MAX {
+        if query.len() >= QUERY_PARAMETERS_MAX && query.bytes().filter(|&b| b == b'&').count() >= QUERY_PARAMETERS_MAX {
             return Err(HttpFault::TooManyParameters);
         }
         let path = raw.get(..path_end).unwrap_or("");
@@ -179,15 +179,18 @@ impl<'a> Query<'a> {
 
     /// All parameters in the order sent, at most [`QUERY_PARAMETERS_MAX`].
     pub fn pairs(self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> {
-        self.0.split('&').filter(|pair| !pair.is_empty()).take(QUERY_PARAMETERS_MAX).map(|pair| {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (decode_parameter(name), decode_parameter(value))
-        })
+        self.raw_pairs().map(|(name, value)| (decode_parameter(name), decode_parameter(value)))
+    }
+
+    fn raw_pairs(self) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let pairs = split(self.0, b'&').filter(|pair| !pair.is_empty()).take(QUERY_PARAMETERS_MAX);
+        pairs.map(|pair| split_once(pair, b'=').unwrap_or((pair, "")))
     }
 
     /// All values of one name, in whatever spelling: of several tokens given, one right one suffices.
     pub fn all<'n>(self, name: &'n str) -> impl Iterator<Item = Cow<'a, str>> + use<'a, 'n> {
-        self.pairs().filter(move |(key, _)| is_same_name(key, name)).map(|(_, value)| value)
+        let named = self.raw_pairs().filter(move |(key, _)| is_same_name(&decode_parameter(key), name));
+        named.map(|(_, value)| decode_parameter(value))
     }
 
     /// The first value of one name.
@@ -217,7 +220,7 @@ pub(super) fn is_host(text: &str) -> bool {
                 None => ("", if rest.is_empty() { "" } else { return false }),
             }
         }
-        None => text.split_once(':').unwrap_or((text, "")),
+        None => split_once(text, b':').unwrap_or((text, "")),
     };
     let port_fits = port.len() <= 5 && port.bytes().all(|b| b.is_ascii_digit());
     let reg_name = |b: u8| {
