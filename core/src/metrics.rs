@@ -298,7 +298,12 @@ impl Metrics {
 
     /// A message of so many payload bytes was taken in.
     pub fn message_in(&mut self, pattern: Pattern, bytes: usize) {
-        bump(&mut self.messages_in, pattern as usize, 1);
+        self.messages_in(pattern, 1, bytes);
+    }
+
+    /// So many messages were taken in, with so many bytes of payload together.
+    pub fn messages_in(&mut self, pattern: Pattern, messages: u64, bytes: usize) {
+        bump(&mut self.messages_in, pattern as usize, messages);
         self.add(Counter::MessageBytesIn, bytes as u64);
     }
 

@@ -245,6 +245,7 @@ impl Router {
     ///
     /// # Errors
     /// It goes to nobody, and its sender is to be told, behind what became of its earlier messages.
+    #[inline(always)]
     pub fn take_in(
         &mut self,
         now: Time,
@@ -267,10 +268,34 @@ impl Router {
         let message = if is_request { &self.request[..] } else { payload };
         frame::encode(&mut self.buffer, kind.opcode(), message);
         self.messages += 1;
-        if self.buffer.len() >= BUFFER || self.messages >= RUN_MAX {
+        if self.is_run_full() {
             self.flush(out);
         }
         Ok(())
+    }
+
+    /// Takes further messages of the sender whose last one was just taken in, as long as they go its way whatever they say. It may
+    /// stop before `next` has run out; [`Router::take_in`] is for the rest.
+    #[inline(never)]
+    pub fn extend_run<'m>(&mut self, mut next: impl FnMut() -> Option<(Kind, &'m [u8])>, out: &mut Actions) {
+        let local = self.run.as_ref().and_then(|run| self.roster.at(run.sender.slot));
+        let Some(&mut Local { pattern, way: Way::Plain(_) | Way::Kept, .. }) = local else { return };
+        let (before, mut bytes) = (self.messages, 0);
+        while !self.is_run_full()
+            && let Some((kind, payload)) = next()
+        {
+            frame::encode(&mut self.buffer, kind.opcode(), payload);
+            self.messages += 1;
+            bytes += payload.len();
+        }
+        self.metrics.messages_in(pattern, (self.messages - before) as u64, bytes);
+        if self.is_run_full() {
+            self.flush(out);
+        }
+    }
+
+    fn is_run_full(&self) -> bool {
+        self.buffer.len() >= BUFFER || self.messages >= RUN_MAX
     }
 
     /// Reads a request or a reply: where it goes. A request is then written anew, with its sender's name on it.
@@ -301,6 +326,8 @@ impl Router {
         let continues = |open: &Run| open.route == route && open.sender.conn == sender.conn;
         if !self.run.as_ref().is_some_and(continues) {
             self.flush(out);
+            // Once all earlier runs are written the buffer is used from its start again, which is still in the cache.
+            _ = self.buffer.try_reclaim(BUFFER);
             self.run = Some(Run { sender: *sender, route, since: now });
         }
     }
@@ -382,7 +409,7 @@ impl Router {
         let Some(local) = self.roster.at(slot) else { return };
         let mut copies = self.scribe.copies(frames, Place::Passing);
         let mut receivers = 0;
-        for (serial, receiver) in &local.receivers {
+        for (serial, receiver) in local.receivers.iter() {
             if Some(*serial) == own && !(back && receiver.echo) {
                 continue;
             }

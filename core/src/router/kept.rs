@@ -62,7 +62,7 @@ impl Router {
         let Some(reading) = local.reading.as_deref() else { return };
         let mut copies = self.scribe.copies(frames, Place::Kept { before, time });
         let mut receivers = 0;
-        for (serial, receiver) in &local.receivers {
+        for (serial, receiver) in local.receivers.iter() {
             let is_unwanted = Some(*serial) == own && !receiver.echo;
             if is_unwanted || reading.apart.contains_key(serial) {
                 continue;

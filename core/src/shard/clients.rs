@@ -139,16 +139,29 @@ impl Shard {
             asked: None,
             timer: None,
         };
+        let entry = self.router.roster.enter(slot, serial, self.others_to_know());
+        if entry == Entry::Ready && self.count_in_at_once(&applicant) {
+            return self.welcome(now, session, applicant, None, None, out);
+        }
         self.timers.set(&mut applicant.timer, Wake::Seat(serial), Some(now + self.config.seat_timeout));
         self.applicants.insert(serial, applicant);
         session.phase = Phase::Asked;
-
-        let others = self.others_to_know();
-        match self.router.roster.enter(slot, serial, others) {
+        match entry {
             Entry::Ready => self.ask_for_seat(serial, out),
             Entry::Announce => self.announce(channel, out),
             Entry::Wait => {}
         }
+    }
+
+    /// Counts a WebSocket client for whose seat nobody has to be asked: this shard keeps the node's count, and the channel's home has
+    /// nothing to say. Returns false, and counts nothing, for any other client.
+    fn count_in_at_once(&mut self, applicant: &Applicant) -> bool {
+        matches!(applicant.carrier, Carrier::Socket { .. })
+            // What this shard has sent to itself before must not be overtaken.
+            && self.router.inbox.is_empty()
+            && !self.has_history_at(applicant.slot)
+            && !self.is_seated_by_home(applicant.channel, applicant.pull)
+            && self.control.as_mut().is_some_and(|control| control.clients.enter(applicant.from).is_ok())
     }
 
     pub(super) fn ask_for_seat(&mut self, serial: u64, out: &mut Actions) {
@@ -368,6 +381,9 @@ impl Shard {
                             }
                         }
                     };
+                    if taken.is_ok() && rate == 0 && !input.is_empty() {
+                        self.router.extend_run(|| client.reader.next_plain(&mut input, &limits), out);
+                    }
                     if taken.is_err() || !self.router.refused.is_empty() {
                         self.tell_in_order(client.sender.client, taken, out);
                     }
@@ -562,7 +578,7 @@ impl Shard {
         }
         let reason = if code == CloseCode::CHANNEL_DELETED { "channel deleted" } else { "channel timed out" };
         self.close_senders(now, channel, code, reason, out);
-        for receiver in local.receivers.into_values() {
+        for (_, receiver) in local.receivers.iter() {
             if let Some(mut session) = self.sessions.take(receiver.conn) {
                 self.close_client(now, &mut session, code, reason, out);
                 self.put_back(session);

@@ -26,6 +26,11 @@ const LENGTH: u8 = 0x7f;
 const LENGTH_IN_2_BYTES: u8 = 126;
 const LENGTH_IN_8_BYTES: u8 = 127;
 
+/// The first byte of a text that is neither fragmented nor compressed.
+pub(super) const WHOLE_TEXT: u8 = FIN | OpCode::Text.bits();
+/// The first byte of such a binary message.
+pub(super) const WHOLE_BINARY: u8 = FIN | OpCode::Binary.bits();
+
 /// The code in a close frame, which says why the connection ends (RFC 6455 section 7.4).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CloseCode(pub u16);
@@ -162,7 +167,7 @@ pub struct Header {
 ///
 /// # Errors
 /// 1002 for each of the above.
-#[inline]
+#[inline(always)]
 pub fn parse(bytes: &[u8], compression: bool) -> Result<Option<Header>, Fault> {
     let Some((&first, rest)) = bytes.split_first() else { return Ok(None) };
     let (fin, rsv1) = (first & FIN != 0, first & RSV1 != 0);
@@ -211,7 +216,7 @@ pub fn parse(bytes: &[u8], compression: bool) -> Result<Option<Header>, Fault> {
 /// Takes the mask off `payload`, which starts `offset` bytes into its frame's payload (RFC 6455 section 5.3).
 ///
 /// Applied twice it changes nothing, so it puts a mask on as well.
-#[inline]
+#[inline(always)]
 pub fn unmask(payload: &mut [u8], mask: [u8; 4], offset: usize) {
     let turn = 8 * (offset % 4) as u32;
     let mask = u32::from_be_bytes(mask).rotate_left(turn).to_be_bytes();
@@ -222,6 +227,9 @@ pub fn unmask(payload: &mut [u8], mask: [u8; 4], offset: usize) {
     for block in blocks {
         *block = (u128::from_ne_bytes(*block) ^ wide).to_ne_bytes();
     }
+    if rest.is_empty() {
+        return;
+    }
     let (quads, rest) = rest.as_chunks_mut::<4>();
     for quad in quads {
         *quad = (u32::from_ne_bytes(*quad) ^ u32::from_ne_bytes(mask)).to_ne_bytes();
@@ -231,10 +239,27 @@ pub fn unmask(payload: &mut [u8], mask: [u8; 4], offset: usize) {
     }
 }
 
+/// Takes the mask off a whole payload. Returns whether all of it is ASCII, and so needs no second pass as UTF-8.
+#[inline(always)]
+pub(super) fn unmask_and_check_ascii(payload: &mut [u8], mask: [u8; 4]) -> bool {
+    let (blocks, rest) = payload.as_chunks_mut::<64>();
+    // One sum of bits for each word of a block, so that the compiler keeps them in vector registers.
+    let mut lanes = [0; 16];
+    for block in blocks {
+        for (word, lane) in block.as_chunks_mut().0.iter_mut().zip(&mut lanes) {
+            let plain = u32::from_ne_bytes(*word) ^ u32::from_ne_bytes(mask);
+            *word = plain.to_ne_bytes();
+            *lane |= plain;
+        }
+    }
+    unmask(rest, mask, 0);
+    lanes.iter().fold(0, |bits, lane| bits | lane) & 0x8080_8080 == 0 && rest.is_ascii()
+}
+
 /// Appends the header of a frame of ours: whole (FIN), not masked, with `length` bytes of payload to follow.
 ///
 /// `rsv1` marks a compressed message. A control frame's `length` must not exceed [`CONTROL_BYTES_MAX`].
-#[inline]
+#[inline(always)]
 pub fn encode_header(out: &mut BytesMut, opcode: OpCode, rsv1: bool, length: usize) {
     debug_assert!(!opcode.is_control() || length <= CONTROL_BYTES_MAX, "a control frame of {length} bytes");
     let first = FIN | if rsv1 { RSV1 } else { 0 } | opcode.bits();
@@ -341,6 +366,19 @@ mod tests {
         let fault = parse(bytes, compression).expect_err("a fault");
         assert_eq!(fault.code, CloseCode::PROTOCOL);
         fault.reason
+    }
+
+    #[test]
+    fn a_byte_that_is_not_ascii_is_seen_wherever_it_stands() {
+        const MASK: [u8; 4] = [0x9a, 0x02, 0xff, 0x41];
+        for length in 0..140 {
+            for odd in 0..=length {
+                let plain: Vec<u8> = (0..length).map(|at| if at == odd { 0x80 } else { 0x7f }).collect();
+                let mut bytes: Vec<u8> = plain.iter().zip(MASK.iter().cycle()).map(|(byte, key)| byte ^ key).collect();
+                assert_eq!(unmask_and_check_ascii(&mut bytes, MASK), odd == length, "{odd} of {length}");
+                assert_eq!(bytes, plain);
+            }
+        }
     }
 
     #[test]

@@ -122,8 +122,35 @@ impl Reader {
     /// # Errors
     /// What the client did wrong and the close code that follows: 1002, 1007 or 1009. After that, and after
     /// [`Item::Close`], all input is taken and nothing comes out.
-    #[inline]
+    #[inline(always)]
     pub fn next<'s, 'a: 's>(
+        &mut self,
+        input: &mut Input<'a>,
+        limits: &Limits,
+        inflate: Option<&'s mut Inflate>,
+    ) -> Result<Option<Item<'s>>, Fault> {
+        if input.is_empty() {
+            return Ok(None);
+        }
+        if let Some((kind, payload)) = self.next_plain(input, limits) {
+            return Ok(Some(Item::Message { kind, payload: Cow::Borrowed(payload) }));
+        }
+        self.next_of_any_kind(input, limits, inflate)
+    }
+
+    /// Takes what nearly every frame is: a valid message in one piece, not compressed. Anything else is left for [`Reader::next`].
+    #[inline(always)]
+    pub fn next_plain<'a>(&self, input: &mut Input<'a>, limits: &Limits) -> Option<(Kind, &'a [u8])> {
+        match (&self.state, *input.rest.first()?) {
+            (State::Idle, frame::WHOLE_TEXT) => Some((Kind::Text, plain_payload(Kind::Text, input, limits)?)),
+            (State::Idle, frame::WHOLE_BINARY) => Some((Kind::Binary, plain_payload(Kind::Binary, input, limits)?)),
+            _ => None,
+        }
+    }
+
+    /// Reads whatever comes next, and is the only one to find faults.
+    #[inline(never)]
+    fn next_of_any_kind<'s, 'a: 's>(
         &mut self,
         input: &mut Input<'a>,
         limits: &Limits,
@@ -155,9 +182,6 @@ impl Reader {
         limits: &Limits,
         inflate: Option<&'s mut Inflate>,
     ) -> Result<Option<Item<'s>>, Fault> {
-        if input.is_empty() {
-            return Ok(None);
-        }
         let mut partial = match mem::take(&mut self.state) {
             State::Within(partial) => partial,
             State::Idle | State::Ended => Box::default(),
@@ -171,6 +195,22 @@ impl Reader {
         }
         item(&header, Cow::Owned(payload), true, limits, inflate).map(Some)
     }
+}
+
+/// Takes the frame at the front if it is whole and valid, and else leaves the input as it was.
+#[inline(always)]
+fn plain_payload<'a>(kind: Kind, input: &mut Input<'a>, limits: &Limits) -> Option<&'a [u8]> {
+    let header = frame::parse(input.rest, false).ok()?.filter(|header| header.length <= limits.message_bytes_max)?;
+    let length = usize::try_from(header.length).ok()?;
+    let payload = input.rest.get_mut(header.size..)?.get_mut(..length)?;
+    if kind == Kind::Binary {
+        frame::unmask(payload, header.mask, 0);
+    } else if !frame::unmask_and_check_ascii(payload, header.mask) && std::str::from_utf8(payload).is_err() {
+        // The mask goes back on.
+        frame::unmask(payload, header.mask, 0);
+        return None;
+    }
+    input.take(header.size + length).get(header.size..)
 }
 
 /// Takes the frame at the front of `input`, unmasked, if it has arrived whole and is an item by itself.
