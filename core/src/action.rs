@@ -199,6 +199,7 @@ impl Actions {
     }
 
     /// Adds one at the end.
+    #[inline]
     pub fn push(&mut self, action: Action) {
         self.0.push(action);
     }

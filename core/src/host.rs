@@ -66,6 +66,7 @@ pub trait Machine {
 }
 
 impl Machine for Shard {
+    #[inline]
     fn handle(&mut self, now: Time, input: Input<'_>, out: &mut Actions) {
         Shard::handle(self, now, input, out);
     }
@@ -80,7 +81,15 @@ impl Machine for Shard {
 }
 
 /// Performs all actions in order and leaves the list empty.
+#[inline]
 pub fn perform(actions: &mut Actions, host: &mut impl Host) {
+    // Most inputs lead to nothing.
+    if !actions.is_empty() {
+        perform_each(actions, host);
+    }
+}
+
+fn perform_each(actions: &mut Actions, host: &mut impl Host) {
     for action in actions.drain() {
         match action {
             Action::Send { conn, bytes } => host.send(conn, bytes),

@@ -139,6 +139,7 @@ pub mod catalogue;
 pub mod cluster;
 pub mod config;
 pub mod cursor;
+pub mod dense;
 pub mod event;
 pub mod form;
 pub mod gate;

@@ -4,10 +4,10 @@
 //! (*interest*); so a message that any shard takes in after a client's 101 reaches that client. The roster sends nothing
 //! itself; it says what is to be said.
 
-use std::collections::btree_map::Entry::Occupied;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalogue::Channel;
+use crate::dense::DenseMap;
 use crate::form::Form;
 use crate::history::Reading;
 use crate::id::{ChannelId, ClientId, ConnId, Life, ShardId};
@@ -103,7 +103,7 @@ pub struct Local {
     /// Requests over HTTP that wait for replies, by serial number.
     pub guests: Option<Box<BTreeSet<u64>>>,
     /// Its clients here, by serial number.
-    pub receivers: BTreeMap<u64, Receiver>,
+    pub receivers: DenseMap<u64, Receiver>,
     /// The other shards of this node that have clients on it.
     pub elsewhere: BTreeSet<ShardId>,
     /// Whether other nodes have.
@@ -175,7 +175,7 @@ pub struct Roster {
     free: Vec<SlotIndex>,
     index: BTreeMap<ChannelId, SlotIndex>,
     /// Where each client of this shard is seated, by serial number.
-    seats: BTreeMap<u64, SlotIndex>,
+    seats: DenseMap<u64, SlotIndex>,
 }
 
 impl Roster {
@@ -218,7 +218,7 @@ impl Roster {
             way,
             reading: reads.then(Box::default),
             guests: None,
-            receivers: BTreeMap::new(),
+            receivers: DenseMap::default(),
             elsewhere: BTreeSet::new(),
             abroad: false,
             nodes: None,
@@ -315,7 +315,9 @@ impl Roster {
             local.applicants = local.applicants.saturating_sub(1);
             local.receivers.insert(serial, receiver);
             // Whoever sits on several channels is found at the first.
-            self.seats.entry(serial).or_insert(slot);
+            if !self.seats.contains_key(&serial) {
+                self.seats.insert(serial, slot);
+            }
         }
     }
 
@@ -328,10 +330,8 @@ impl Roster {
 
     /// A seated client has gone. True: it was the last one here, tell the others.
     pub fn leave(&mut self, slot: SlotIndex, serial: u64) -> bool {
-        if let Occupied(seat) = self.seats.entry(serial)
-            && *seat.get() == slot
-        {
-            seat.remove();
+        if self.seats.get(&serial) == Some(&slot) {
+            self.seats.remove(&serial);
         }
         let Some(local) = self.at(slot) else { return false };
         if let Some(reading) = &mut local.reading {

@@ -16,7 +16,7 @@ use crate::id::{ChannelId, ConnId};
 use crate::passes::Only;
 use crate::rest::Cors;
 use crate::router::Sender;
-use crate::time::Time;
+use crate::time::{Time, earlier};
 use crate::wire::http::{Body, BodyKind, BodyStream, Head, HeadScan, HttpFault, Limits, Terms};
 use crate::wire::message::Reader;
 
@@ -400,10 +400,7 @@ impl Session {
             Phase::Client(client) => return client.deadline(config.ping_interval),
             Phase::Stream(client) => return client.deadline(Some(config.beat_interval)),
         };
-        match (phase, self.pace_deadline(config)) {
-            (Some(phase), Some(pace)) => Some(phase.min(pace)),
-            (phase, pace) => phase.or(pace),
-        }
+        earlier(phase, self.pace_deadline(config))
     }
 }
 
@@ -453,10 +450,7 @@ impl Client {
     }
 
     fn deadline(&self, interval: Option<Duration>) -> Option<Time> {
-        match (self.next_ping(interval), self.resume) {
-            (Some(pulse), Some(resume)) => Some(pulse.min(resume)),
-            (pulse, resume) => pulse.or(resume),
-        }
+        earlier(self.next_ping(interval), self.resume)
     }
 }
 

@@ -4,37 +4,56 @@
 //! sleep counts; a simulation takes whatever its seed says.
 
 use std::fmt;
+use std::num::NonZeroU64;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
 /// A point in monotonic time, in nanoseconds since an origin that is fixed for one process.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Time(u64);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Time(
+    // Counted from one, so that an `Option<Time>` takes no more room: every connection has some.
+    NonZeroU64,
+);
 
 impl Time {
     /// The origin.
-    pub const ZERO: Time = Time(0);
+    pub const ZERO: Time = Time(NonZeroU64::MIN);
     /// The end of time: what a deadline that is never reached saturates to.
-    pub const MAX: Time = Time(u64::MAX);
+    pub const MAX: Time = Time(NonZeroU64::MAX);
 
-    /// The point `nanos` nanoseconds after the origin.
+    /// The point `nanos` nanoseconds after the origin; the last one before the end of time is that end.
     pub const fn from_nanos(nanos: u64) -> Self {
-        Time(nanos)
+        Time(NonZeroU64::MIN.saturating_add(nanos))
     }
 
     /// The point `millis` milliseconds after the origin; saturates.
     pub const fn from_millis(millis: u64) -> Self {
-        Time(millis.saturating_mul(1_000_000))
+        Time::from_nanos(millis.saturating_mul(1_000_000))
     }
 
     /// Nanoseconds since the origin.
     pub const fn as_nanos(self) -> u64 {
-        self.0
+        if self.0.get() == u64::MAX { u64::MAX } else { self.0.get() - 1 }
     }
 
     /// How long after `earlier` this is; zero when it is not after.
     pub const fn since(self, earlier: Time) -> Duration {
-        Duration::from_nanos(self.0.saturating_sub(earlier.0))
+        Duration::from_nanos(self.as_nanos().saturating_sub(earlier.as_nanos()))
+    }
+}
+
+impl Default for Time {
+    fn default() -> Self {
+        Time::ZERO
+    }
+}
+
+/// Returns the earlier of two deadlines, where `None` is never.
+#[inline]
+pub fn earlier(one: Option<Time>, other: Option<Time>) -> Option<Time> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
     }
 }
 
@@ -54,13 +73,13 @@ impl Sub<Duration> for Time {
     /// Saturates at [`Time::ZERO`].
     fn sub(self, rhs: Duration) -> Time {
         let nanos = u64::try_from(rhs.as_nanos()).unwrap_or(u64::MAX);
-        Time(self.0.saturating_sub(nanos))
+        Time::from_nanos(self.as_nanos().saturating_sub(nanos))
     }
 }
 
 impl fmt::Debug for Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{:09}s", self.0 / 1_000_000_000, self.0 % 1_000_000_000)
+        write!(f, "{}.{:09}s", self.as_nanos() / 1_000_000_000, self.as_nanos() % 1_000_000_000)
     }
 }
 
@@ -119,6 +138,15 @@ impl Civil {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_time_that_may_be_missing_takes_eight_bytes_and_keeps_its_value() {
+        assert_eq!(size_of::<Option<Time>>(), 8);
+        for nanos in [0, 1, 1 << 63, u64::MAX - 2, u64::MAX] {
+            assert_eq!(Time::from_nanos(nanos).as_nanos(), nanos);
+        }
+        assert_eq!(earlier(earlier(None, Some(Time::MAX)), Some(Time::default())), Some(Time::ZERO));
+    }
 
     #[test]
     fn times_are_written_as_rfc_3339_says() {

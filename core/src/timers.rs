@@ -3,20 +3,19 @@
 //! Each waiter has at most one entry and keeps its time itself, so that it can be moved; work that happens often (a
 //! message, a ping answer) moves nothing: whoever wakes early looks at the facts and waits on.
 
-use std::collections::BTreeSet;
-
+use crate::dense::DenseMap;
 use crate::time::Time;
 
 /// Waiters by time, then by key.
 #[derive(Debug)]
 pub struct Timers<K> {
-    waiting: BTreeSet<(Time, K)>,
+    waiting: DenseMap<(Time, K), ()>,
 }
 
 impl<K: Ord + Copy> Timers<K> {
     /// No waiter.
     pub fn new() -> Self {
-        Timers { waiting: BTreeSet::new() }
+        Timers { waiting: DenseMap::default() }
     }
 
     /// Lets `key` wait until `at` instead of until `slot`, the time that it kept; `None` lets it wait no more.
@@ -28,24 +27,24 @@ impl<K: Ord + Copy> Timers<K> {
             self.waiting.remove(&(old, key));
         }
         if let Some(new) = at {
-            self.waiting.insert((new, key));
+            self.waiting.insert((new, key), ());
         }
         *slot = at;
     }
 
     /// When the first waiter is due.
     pub fn first(&self) -> Option<Time> {
-        self.waiting.first().map(|(at, _)| *at)
+        self.waiting.first_key().map(|(at, _)| *at)
     }
 
     /// All that are due at `now`.
     pub fn due(&self, now: Time) -> impl Iterator<Item = K> {
-        self.waiting.iter().take_while(move |(at, _)| *at <= now).map(|(_, key)| *key)
+        self.waiting.keys().take_while(move |(at, _)| *at <= now).map(|(_, key)| *key)
     }
 
     /// Takes out one waiter that is due at `now`. Its own slot must then be cleared.
     pub fn pop_due(&mut self, now: Time) -> Option<K> {
-        let first = *self.waiting.first()?;
+        let first = *self.waiting.first_key()?;
         if first.0 > now {
             return None;
         }

@@ -12,7 +12,7 @@ use wrs_core::action::Actions;
 use wrs_core::host::{Machine, perform};
 use wrs_core::id::ConnId;
 use wrs_core::input::Input;
-use wrs_core::time::Time;
+use wrs_core::time::{Time, earlier};
 use wrs_core::wire::line::{Incoming, Line};
 use wrs_core::wire::tls::TlsError;
 
@@ -98,7 +98,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         if self.has_mail || !self.hands.outbox.is_empty() || !self.hands.resumed.is_empty() {
             return Some(Duration::ZERO);
         }
-        let deadline = [self.machine.deadline(), self.doors.deadline()].into_iter().flatten().min()?;
+        let deadline = earlier(self.machine.deadline(), self.doors.deadline())?;
         Some(deadline.since(clock::now()))
     }
 
@@ -137,6 +137,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     }
 
     /// Tells the shard a fact, and does what it wants.
+    #[inline]
     pub fn tell(&mut self, now: Time, input: Input<'_>) {
         self.machine.handle(now, input, &mut self.actions);
         perform(&mut self.actions, &mut self.hands);

@@ -75,7 +75,7 @@ use crate::id::{DialId, Life, NodeId, ShardId};
 use crate::members::{Member, Members, NodeChange};
 use crate::peer::Ticket;
 use crate::random::Random;
-use crate::time::Time;
+use crate::time::{Time, earlier};
 
 use changes::Changes;
 use codec::Logged;
@@ -479,7 +479,7 @@ impl Cluster {
         let alive = (follows && !self.is_falling()).then_some(self.next_alive);
         let slice = self.snapshots.is_making().then_some(self.now);
         let disk = self.disk_due().map(|at| at.max(self.next_look));
-        [raft, look, alive, slice, disk, self.changes.deadline(self.spans.change)].into_iter().flatten().min()
+        [raft, look, alive, slice, disk, self.changes.deadline(self.spans.change)].into_iter().fold(None, earlier)
     }
 
     // The inside.

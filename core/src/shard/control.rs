@@ -25,7 +25,7 @@ use crate::peer::{Order, PeerId, PeerMessage, Ticket};
 use crate::probe::Probe;
 use crate::random::Random;
 use crate::router::Router;
-use crate::time::Time;
+use crate::time::{Time, earlier};
 
 /// The stream of the node's key that the control plane draws from.
 pub(super) const CONTROL_STREAM: u64 = u64::MAX;
@@ -122,7 +122,7 @@ impl Control {
     fn note_due(&mut self) {
         let probe = self.probe.as_ref().map(Probe::deadline);
         let arrival = self.arrivals.first().map(Arrival::deadline);
-        self.due = [self.cluster.deadline(), self.gate.deadline(), probe, arrival].into_iter().flatten().min();
+        self.due = [self.cluster.deadline(), self.gate.deadline(), probe, arrival].into_iter().fold(None, earlier);
     }
 }
 

@@ -67,7 +67,7 @@ use crate::rest::Resources;
 use crate::roster::{Local, SlotIndex};
 use crate::router::Router;
 use crate::session::{Phase, Session};
-use crate::time::Time;
+use crate::time::{Time, earlier};
 use crate::timers::Timers;
 use crate::wire::deflate::Inflate;
 use crate::wire::http::{self, Date};
@@ -87,7 +87,6 @@ use visitors::Visitors;
 /// Who wakes when a time is reached.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Wake {
-    Conn(ConnId),
     Channel(ChannelId),
     /// A client that waits for its seat, by its serial number.
     Seat(u64),
@@ -145,6 +144,8 @@ pub struct Shard {
     create_rates: CreateRates,
     resources: Resources,
     sessions: Sessions,
+    /// The deadlines of sessions. They stand apart from all others, because an entry here takes a third of the room.
+    session_timers: Timers<ConnId>,
     timers: Timers<Wake>,
     applicants: BTreeMap<u64, Applicant>,
     tickets: Tickets,
@@ -215,6 +216,7 @@ impl Shard {
             create_rates: CreateRates::new(config.create_rate_max, config.addresses_max),
             resources: Resources::of(&config),
             sessions: Sessions::new(),
+            session_timers: Timers::new(),
             timers: Timers::new(),
             applicants: BTreeMap::new(),
             tickets: Tickets::default(),
@@ -247,7 +249,21 @@ impl Shard {
     }
 
     /// Takes one fact and adds what is to be done to `out`. `now` must not go backwards.
+    #[inline]
     pub fn handle(&mut self, now: Time, input: Input<'_>, out: &mut Actions) {
+        // Every receiver of every message comes by here: nothing follows from a client that keeps up.
+        if let Input::Flushed { conn, unsent } = input
+            && let Some(session) = self.sessions.get_mut(conn)
+            && session.is_steady
+            && unsent <= self.config.send_buffer_bytes_max
+        {
+            session.unsent = unsent;
+        } else {
+            self.decide(now, input, out);
+        }
+    }
+
+    fn decide(&mut self, now: Time, input: Input<'_>, out: &mut Actions) {
         self.router.scribe.now = now;
         if self.control.as_ref().is_some_and(|control| control.stirred) {
             // A node that has just started.
@@ -298,7 +314,7 @@ impl Shard {
         // Once the node has left its cluster and stopped, nothing is due any more.
         let control = self.control.as_ref().filter(|_| self.drain != Drain::Done);
         let control = control.and_then(|control| control.deadline());
-        [self.timers.first(), control].into_iter().flatten().min()
+        earlier(earlier(self.session_timers.first(), self.timers.first()), control)
     }
 
     /// What this shard has counted.
@@ -385,7 +401,7 @@ impl Shard {
 
     fn read(&mut self, now: Time, session: &mut Session, bytes: &mut [u8], out: &mut Actions) {
         let used = self.read_some(now, session, bytes, out);
-        session.held = bytes.get(used..).unwrap_or_default().to_vec();
+        session.held.extend_from_slice(bytes.get(used..).unwrap_or_default());
     }
 
     /// Reads requests or messages, whichever the phase wants: how many bytes were used up.
@@ -454,15 +470,9 @@ impl Shard {
     }
 
     fn flushed(&mut self, now: Time, conn: ConnId, unsent: usize, out: &mut Actions) {
-        let Some(session) = self.sessions.get_mut(conn) else {
+        let Some(mut session) = self.sessions.take(conn) else {
             return self.link_flushed(conn, unsent);
         };
-        // Every receiver of every message comes by here: nothing is to be done about a client that keeps up.
-        if session.is_steady && unsent <= self.config.send_buffer_bytes_max {
-            session.unsent = unsent;
-            return;
-        }
-        let Some(mut session) = self.sessions.take(conn) else { return };
         session.flushed(now, unsent, &self.config);
         // Or its last answer was under way when the drain began.
         if session.is_over() || self.is_draining() && session.is_idle() {
@@ -534,7 +544,7 @@ impl Shard {
             self.router.metrics.closed(1006);
             self.depart(&sender, session.from, out);
         }
-        self.timers.set(&mut session.timer, Wake::Conn(session.conn), None);
+        self.session_timers.set(&mut session.timer, session.conn, None);
         self.router.forget(session.conn);
         self.router.metrics.set(Gauge::Connections, self.sessions.len() as u64);
         if close {
@@ -575,7 +585,7 @@ impl Shard {
             && session.timer.is_none_or(|armed| at < armed)
         {
             let conn = session.conn;
-            self.timers.set(&mut session.timer, Wake::Conn(conn), Some(at));
+            self.session_timers.set(&mut session.timer, conn, Some(at));
         }
         self.sessions.put(session);
         self.router.metrics.set(Gauge::Connections, self.sessions.len() as u64);

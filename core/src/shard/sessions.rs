@@ -21,6 +21,7 @@ impl Sessions {
     }
 
     /// A session where it stands; `None` if it is gone, or if its index belongs to another by now.
+    #[inline]
     pub(super) fn get_mut(&mut self, conn: ConnId) -> Option<&mut Session> {
         self.slots.get_mut(conn.index as usize)?.as_deref_mut().filter(|session| session.conn == conn)
     }

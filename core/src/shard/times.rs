@@ -9,7 +9,7 @@ use crate::event::Event;
 use crate::id::{ChannelId, ConnId};
 use crate::metrics::{Gauge, Limit};
 use crate::session::Phase;
-use crate::time::Time;
+use crate::time::{Time, earlier};
 use crate::wire::frame::CloseCode;
 
 /// How long after a deletion that the cluster did not make a channel's countdown is looked at again.
@@ -22,31 +22,38 @@ impl Shard {
     /// Every waiter whose time has come, and those that it makes wait until no later than now.
     pub(super) fn time_is_up(&mut self, now: Time, out: &mut Actions) {
         self.control_timeout(now, out);
-        while let Some(wake) = self.timers.pop_due(now) {
-            match wake {
-                Wake::Conn(conn) => self.session_is_due(now, conn, out),
-                Wake::Channel(channel) => {
-                    if let Some(home) = self.router.homes.get_mut(&channel) {
-                        home.timer = None;
-                    }
-                    let active = self.tally(channel).active;
-                    if self.count_down(now, channel, active) {
-                        self.survey(Purpose::Expire(now), vec![channel], out);
-                    }
+        while let Some(at) = earlier(self.session_timers.first(), self.timers.first()).filter(|at| *at <= now) {
+            if let Some(conn) = self.session_timers.pop_due(at) {
+                self.session_is_due(now, conn, out);
+            } else if let Some(wake) = self.timers.pop_due(at) {
+                self.wake(now, wake, out);
+            }
+        }
+    }
+
+    fn wake(&mut self, now: Time, wake: Wake, out: &mut Actions) {
+        match wake {
+            Wake::Channel(channel) => {
+                if let Some(home) = self.router.homes.get_mut(&channel) {
+                    home.timer = None;
                 }
-                Wake::Seat(serial) => self.wait_is_due(now, serial, out),
-                Wake::Errand(serial) => self.errand_is_due(now, serial, out),
-                Wake::Pass(channel, pass) => self.pass_is_due(now, channel, pass, out),
-                Wake::History(channel) => self.expire_messages(now, channel),
-                Wake::Hook(channel, hook) => self.hook_is_due(now, channel, hook, out),
-                Wake::Backend => self.report_is_due(out),
-                Wake::Moved => self.forget_moved(),
-                Wake::Speaker(serial) => self.speaker_is_due(now, serial, out),
-                Wake::Room => self.has_room(out),
-                Wake::Drain => {
-                    self.drain_timer = None;
-                    self.drain_is_due(now, out);
+                let active = self.tally(channel).active;
+                if self.count_down(now, channel, active) {
+                    self.survey(Purpose::Expire(now), vec![channel], out);
                 }
+            }
+            Wake::Seat(serial) => self.wait_is_due(now, serial, out),
+            Wake::Errand(serial) => self.errand_is_due(now, serial, out),
+            Wake::Pass(channel, pass) => self.pass_is_due(now, channel, pass, out),
+            Wake::History(channel) => self.expire_messages(now, channel),
+            Wake::Hook(channel, hook) => self.hook_is_due(now, channel, hook, out),
+            Wake::Backend => self.report_is_due(out),
+            Wake::Moved => self.forget_moved(),
+            Wake::Speaker(serial) => self.speaker_is_due(now, serial, out),
+            Wake::Room => self.has_room(out),
+            Wake::Drain => {
+                self.drain_timer = None;
+                self.drain_is_due(now, out);
             }
         }
     }
@@ -57,9 +64,7 @@ impl Shard {
             let session = self.sessions.get(*conn);
             session.and_then(|session| session.deadline(&self.config)).is_some_and(|at| at <= now)
         };
-        let waiting =
-            self.timers.due(now).filter_map(|wake| if let Wake::Conn(conn) = wake { Some(conn) } else { None });
-        sockets.extend(waiting.filter(is_due));
+        sockets.extend(self.session_timers.due(now).filter(is_due));
     }
 
     fn session_is_due(&mut self, now: Time, conn: ConnId, out: &mut Actions) {

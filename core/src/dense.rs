@@ -1,0 +1,165 @@
+//! An ordered map for keys that mostly come in ascending order, as serial numbers and deadlines do.
+//!
+//! Such keys leave every node of a B-tree half empty, and each client has an entry in three maps. Here entries lie side by side in
+//! blocks that are as large as what they hold, and only the blocks stand in a tree. Keys in any other order work as well.
+
+use std::collections::BTreeMap;
+
+/// A block is split when it has this many entries.
+const BLOCK: usize = 64;
+
+/// Entries in ascending order.
+type Block<K, V> = Vec<(K, V)>;
+
+/// Values in the order of their keys.
+#[derive(Debug)]
+pub struct DenseMap<K, V> {
+    /// The lowest entries, which in most maps are all. Empty only if the map is.
+    first: Block<K, V>,
+    /// The other blocks, each under the lowest key that belongs in it. None is empty.
+    later: BTreeMap<K, Block<K, V>>,
+    len: usize,
+}
+
+impl<K, V> Default for DenseMap<K, V> {
+    fn default() -> Self {
+        DenseMap { first: Vec::new(), later: BTreeMap::new(), len: 0 }
+    }
+}
+
+impl<K: Ord + Copy, V> DenseMap<K, V> {
+    /// How many entries it has.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether it has no entry.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The block that a key belongs in, and its name among the later ones.
+    #[inline]
+    fn block_mut(&mut self, key: &K) -> (Option<K>, &mut Block<K, V>) {
+        let later = if self.later.is_empty() { None } else { self.later.range_mut(..=key).next_back() };
+        later.map_or((None, &mut self.first), |(from, block)| (Some(*from), block))
+    }
+
+    /// The value of a key.
+    pub fn get(&self, key: &K) -> Option<&V> {
+        let later = if self.later.is_empty() { None } else { self.later.range(..=key).next_back() };
+        let block = later.map_or(&self.first, |(_, block)| block);
+        block.get(find(block, key).ok()?).map(|(_, value)| value)
+    }
+
+    /// The value of a key, to be changed.
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        let (_, block) = self.block_mut(key);
+        let at = find(block, key).ok()?;
+        block.get_mut(at).map(|(_, value)| value)
+    }
+
+    /// Whether a key has a value.
+    pub fn contains_key(&self, key: &K) -> bool {
+        self.get(key).is_some()
+    }
+
+    /// The lowest key.
+    pub fn first_key(&self) -> Option<&K> {
+        self.first.first().map(|(key, _)| key)
+    }
+
+    /// Sets the value of a key. Returns the one that it had.
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        let (_, block) = self.block_mut(&key);
+        match find(block, &key) {
+            Ok(at) => return block.get_mut(at).map(|(_, old)| std::mem::replace(old, value)),
+            Err(at) => block.insert(at, (key, value)),
+        }
+        if block.len() == BLOCK {
+            // The lower half moves out and leaves its room to the upper one, where the next keys are expected.
+            let lower = block.drain(..BLOCK / 2).collect();
+            let upper = std::mem::replace(block, lower);
+            self.later.insert(upper.first()?.0, upper);
+        }
+        self.len += 1;
+        None
+    }
+
+    /// Takes a key out. Returns its value.
+    pub fn remove(&mut self, key: &K) -> Option<V> {
+        let (from, block) = self.block_mut(key);
+        let (_, value) = block.remove(find(block, key).ok()?);
+        if block.len() < block.capacity() / 8 {
+            block.shrink_to(block.capacity() / 2);
+        }
+        if block.is_empty() {
+            if let Some(from) = from {
+                self.later.remove(&from);
+            } else if let Some((_, next)) = self.later.pop_first() {
+                self.first = next;
+            }
+        }
+        self.len -= 1;
+        Some(value)
+    }
+
+    fn blocks(&self) -> impl Iterator<Item = &Block<K, V>> {
+        std::iter::once(&self.first).chain(self.later.values())
+    }
+
+    /// All entries, in order.
+    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+        self.blocks().flatten().map(|(key, value)| (key, value))
+    }
+
+    /// All keys, in order.
+    pub fn keys(&self) -> impl Iterator<Item = &K> {
+        self.iter().map(|(key, _)| key)
+    }
+}
+
+/// Where a key is in a block, or else where it would be.
+fn find<K: Ord, V>(block: &[(K, V)], key: &K) -> Result<usize, usize> {
+    block.binary_search_by(|(other, _)| other.cmp(key))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn ascending_keys_leave_no_room_unused_and_memory_goes_back() {
+        let room = |map: &DenseMap<u32, ()>| map.blocks().map(Vec::capacity).sum::<usize>();
+        let mut map = DenseMap::default();
+        map.insert(u32::MAX, ());
+        (0..10_000).for_each(|key| _ = map.insert(key, ()));
+        assert!(room(&map) <= map.len() + BLOCK, "{}", room(&map));
+        (0..10_000).for_each(|key| _ = map.remove(&key));
+        assert!(room(&map) < 16 && map.later.is_empty());
+    }
+
+    proptest! {
+        /// Whole ranges come and go, so that blocks are split and emptied.
+        #[test]
+        fn it_behaves_as_a_b_tree_does(
+            steps in proptest::collection::vec((any::<bool>(), 0u32..500, 0u32..200, 1usize..4), 0..24),
+        ) {
+            let (mut map, mut tree) = (DenseMap::default(), BTreeMap::new());
+            for (value, (inserts, from, count, step)) in steps.into_iter().enumerate() {
+                for key in (from..from + count).step_by(step) {
+                    prop_assert_eq!(map.get(&key), tree.get(&key));
+                    match inserts {
+                        true => prop_assert_eq!(map.insert(key, value), tree.insert(key, value)),
+                        false => prop_assert_eq!(map.remove(&key), tree.remove(&key)),
+                    }
+                    prop_assert_eq!(map.get_mut(&key), tree.get_mut(&key));
+                }
+                prop_assert!(map.iter().eq(&tree));
+                prop_assert_eq!((map.len(), map.first_key()), (tree.len(), tree.keys().next()));
+            }
+        }
+    }
+}
