@@ -71,7 +71,7 @@ pub(super) fn put_pieces<'a>(out: &mut BytesMut, kind: u8, length: usize, body: 
     let at = out.len();
     out.put_u32_le(0);
     out.put_u8(kind);
-    body.for_each(|piece| out.put_slice(piece));
+    body.for_each(|piece| out.extend_from_slice(piece));
     if let Some((checksum, rest)) = out.get_mut(at..).and_then(|frame| frame.split_first_chunk_mut()) {
         *checksum = crc32fast::hash(rest).to_le_bytes();
     }

@@ -195,6 +195,7 @@ impl Part for Ledger {
 }
 
 /// A number that is most often a little more than the one before it.
+#[inline]
 fn put_more(out: &mut BytesMut, before: &mut u64, number: u64) {
     put_number(out, number.wrapping_sub(*before));
     *before = number;

@@ -13,12 +13,13 @@ const SERIAL_END: u64 = 1 << 48;
 pub const NUMBER_BYTES_MAX: usize = 10;
 
 /// Appends a number.
+#[inline]
 pub fn put_number(out: &mut BytesMut, mut number: u64) {
     while number >= 0x80 {
-        out.put_u8(number as u8 | 0x80);
+        out.extend_from_slice(&[number as u8 | 0x80]);
         number >>= 7;
     }
-    out.put_u8(number as u8);
+    out.extend_from_slice(&[number as u8]);
 }
 
 /// Appends a wide number.
@@ -114,12 +115,19 @@ impl Reader {
     }
 
     /// A number that [`put_number`] wrote.
+    #[inline(always)]
     pub fn number(&mut self) -> Option<u64> {
-        let (mut number, mut shift) = (0u64, 0u32);
+        let first = self.byte()?;
+        if first < 0x80 { Some(first.into()) } else { self.long_number(first) }
+    }
+
+    #[inline(never)]
+    fn long_number(&mut self, first: u8) -> Option<u64> {
+        let (mut number, mut shift) = (u64::from(first & 0x7F), 7u32);
         loop {
             let byte = self.byte()?;
             let bits = u64::from(byte & 0x7F);
-            if shift >= 64 || (bits << shift) >> shift != bits || (byte == 0 && shift > 0) {
+            if shift >= 64 || (bits << shift) >> shift != bits || byte == 0 {
                 return None;
             }
             number |= bits << shift;
