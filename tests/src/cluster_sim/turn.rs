@@ -2,6 +2,8 @@
 //! messages of siblings are handed over, and a deadline that has passed is reported. At the end each socket with queued bytes is written
 //! once.
 
+use std::io::Read;
+
 use wrs_core::host::perform;
 use wrs_core::id::ShardId;
 use wrs_core::input::Input;
@@ -164,7 +166,8 @@ impl World {
         }
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
-        buffer.extend(sock.inbox.drain(..count));
+        buffer.resize(count, 0);
+        sock.inbox.read_exact(&mut buffer).expect("so much has arrived");
         let client = self.client_at(wire, side);
         if let Some(number) = client {
             self.state.digest.add_bytes(&buffer);

@@ -8,11 +8,12 @@ use std::collections::BinaryHeap;
 /// What lies ahead, ordered by time.
 #[derive(Clone, Debug)]
 pub struct Agenda<E> {
-    heap: BinaryHeap<Reverse<(u64, u64, u32)>>,
+    /// Instant, sequence number and slot in one number, which compares without a branch.
+    heap: BinaryHeap<Reverse<u128>>,
     // Events lie still in their slots while the heap moves small keys.
     slots: Vec<Option<E>>,
     free: Vec<u32>,
-    sequence: u64,
+    sequence: u32,
     now: u64,
 }
 
@@ -54,7 +55,8 @@ impl<E> Agenda<E> {
             }
         };
         self.sequence += 1;
-        self.heap.push(Reverse((at.max(self.now), self.sequence, slot)));
+        self.heap
+            .push(Reverse(u128::from(at.max(self.now)) << 64 | u128::from(self.sequence) << 32 | u128::from(slot)));
     }
 
     /// Puts `event` after `delay` nanoseconds.
@@ -65,12 +67,13 @@ impl<E> Agenda<E> {
     /// The instant of the next event.
     #[must_use]
     pub fn next_at(&self) -> Option<u64> {
-        self.heap.peek().map(|Reverse((at, _, _))| *at)
+        self.heap.peek().map(|Reverse(key)| (key >> 64) as u64)
     }
 
     /// Takes the next event and moves time to it.
     pub fn take(&mut self) -> Option<E> {
-        let Reverse((at, _, slot)) = self.heap.pop()?;
+        let Reverse(key) = self.heap.pop()?;
+        let (at, slot) = ((key >> 64) as u64, key as u32);
         self.now = at;
         self.free.push(slot);
         self.slots[slot as usize].take()
