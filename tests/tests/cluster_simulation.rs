@@ -11,6 +11,7 @@ use std::ops::Range;
 use wrs_tests::cluster_sim;
 use wrs_tests::cluster_sim::plan::Aim;
 use wrs_tests::cluster_sim::replay;
+use wrs_tests::cluster_sim::straggler::{self, First};
 
 /// What a continuous integration run has time for.
 const SEEDS: Range<u64> = 0..150;
@@ -108,6 +109,12 @@ fn a_newcomer_hears_when_the_last_client_of_a_node_that_was_alone_has_gone() {
         (0..1_000).map(|seed| cluster_sim::scenes::the_last_leaves_after_a_newcomer(seed).map_err(|why| (seed, why)));
     let done = runs.filter(|run| run.as_ref().unwrap() == &true).count();
     assert!(done > 3, "{done}");
+}
+
+#[test]
+fn of_an_older_node_and_a_newer_channel_exactly_one_gets_in() {
+    let firsts = replay::side_by_side(&replay::wanted().unwrap_or(0..40), straggler::run);
+    assert!(firsts.len() < 40 || firsts.contains(&First::Channel) && firsts.contains(&First::Newcomer), "{firsts:?}");
 }
 
 #[test]

@@ -8,16 +8,17 @@
 #[cfg(feature = "mutants")]
 fn main() {
     use wrs_core::mutant::{MUTANTS, Mutant, OF_HISTORIES, OF_PRESENCE, switch_on};
-    use wrs_tests::cluster_sim::{self, kept, present};
+    use wrs_tests::cluster_sim::{self, kept, present, straggler};
     let number = |at: usize, default: u64| std::env::args().nth(at).map_or(default, |n| n.parse().expect("a number"));
     let (most, first) = (number(1, 300), number(2, 0));
     std::panic::set_hook(Box::new(|_| {}));
-    // Faults of histories and of presence show in runs about those.
+    // Faults of histories, of presence and of versions show in runs about those.
     let run = |mutant: Mutant, seed: u64| {
         let is_among = |list: &[(Mutant, &str)]| list.iter().any(|(one, _)| *one == mutant);
         let run = || match () {
             () if is_among(OF_HISTORIES) => kept::run(seed).err(),
             () if is_among(OF_PRESENCE) => present::run(seed).err(),
+            () if mutant == Mutant::AppendsUnreadable => straggler::run(seed).err(),
             () => cluster_sim::run(seed).err(),
         };
         std::panic::catch_unwind(run).unwrap_or(Some("a panic".to_owned()))

@@ -22,6 +22,7 @@
 //! | `replay` | many seeds, as the tests run them |
 //! | `kept`, `hooked` | a run whose readers go on from where they were; hooks among them |
 //! | `present` | a run about who is on a presence channel |
+//! | `straggler` | a run in which an older node and a newer channel race for the log |
 
 pub mod alone;
 pub mod answers;
@@ -45,6 +46,7 @@ pub mod scenes;
 pub mod seam;
 pub mod state;
 pub mod store;
+pub mod straggler;
 pub mod turn;
 pub mod world;
 

@@ -79,6 +79,8 @@ pub struct Aim {
     /// Whether a rolling upgrade is under way: a process that starts later than the first in its place speaks the newest version of
     /// the cluster's protocol, and users create channels that only this version knows.
     pub upgrade: bool,
+    /// Whether newcomers speak only the oldest version.
+    pub straggler: bool,
     /// Whether all nodes have disks, and these go wrong more than anything else (`WRS_SIM_DISKS`).
     pub disks: bool,
 }
@@ -93,7 +95,7 @@ impl Aim {
             return Aim { harsh, disks, upgrade, ..Aim::default() };
         }
         let (lag_us, hang) = (pick(random, &[0, 500, 4_000, 20_000]), random.below(3) == 0);
-        Aim { harsh, disks, upgrade, rush: true, lag_us, hang }
+        Aim { harsh, disks, upgrade, rush: true, lag_us, hang, straggler: false }
     }
 }
 
@@ -330,7 +332,7 @@ impl Plan {
         key[8..16].copy_from_slice(&(slot as u64).to_le_bytes());
         key[16..24].copy_from_slice(&run.to_le_bytes());
         let config = self.config_of(slot);
-        let older = self.aim.upgrade && !self.is_upgraded(slot, run);
+        let older = self.aim.upgrade && !self.is_upgraded(slot, run) || self.aim.straggler && slot >= self.nodes;
         let protocol = if older { PROTOCOL_MIN } else { config.protocol };
         Boot {
             config: Arc::new(Config { protocol, ..config }),
