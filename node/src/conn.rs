@@ -2,15 +2,15 @@
 //!
 //! How a socket is watched, and how its bytes arrive, is the runtime's.
 
-use std::io::{self, Write};
+use std::io;
 use std::net::Shutdown;
 
 use wrs_core::wire::backlog::Backlog;
 use wrs_core::wire::line::Line;
 
 use crate::outbox::Waiting;
-use crate::pulse;
 use crate::watch::Watched;
+use crate::{pulse, tcp};
 
 /// One socket.
 #[derive(Debug)]
@@ -80,14 +80,14 @@ impl<W: Watched> Conn<W> {
 
     /// Writes what is queued until the socket takes no more; the rest waits in `backlog`. False: the socket is gone.
     pub fn flush(&mut self, scratch: &mut Vec<u8>, backlog: &mut Backlog) -> bool {
-        let mut blocked = false;
+        let (mut blocked, is_finishing) = (false, self.line.is_finishing());
         loop {
             let piece = self.line.piece(scratch);
             if piece.is_empty() {
                 break;
             }
             let offered = piece.len();
-            match self.watched.socket().write(piece) {
+            match tcp::send(self.watched.socket(), piece, is_finishing) {
                 Ok(taken) => {
                     self.line.wrote(taken);
                     blocked = taken < offered;

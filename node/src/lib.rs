@@ -13,6 +13,8 @@
 //! second the core's.
 
 pub mod backlogs;
+#[cfg(target_os = "linux")]
+pub mod bell;
 pub mod calls;
 pub mod certificates;
 pub mod clock;
@@ -38,6 +40,7 @@ pub mod pulse;
 pub mod reach;
 pub mod signals;
 pub mod start;
+pub mod tcp;
 pub mod threads;
 #[cfg(any(test, feature = "trial"))]
 pub mod trial;

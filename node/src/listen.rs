@@ -8,8 +8,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use wrs_core::config::OPEN_FILES_FOR_VISITORS;
 
 use crate::usage::open_files_max;
-
-use crate::privilege;
+use crate::{privilege, pulse, tcp};
 
 /// Connections that the kernel keeps for us until we accept them; it may keep fewer.
 const BACKLOG: i32 = 4096;
@@ -57,18 +56,20 @@ pub fn accept(socket: &Socket) -> Accepted {
     let mut accepted = Accepted::default();
     let files = open_files_max();
     let mut visitors = 0;
-    for _ in 0..ACCEPTS_PER_TURN {
+    // An accept that finds nobody costs nearly as much as any other: the kernel makes the socket before it looks.
+    let count = match pulse::unaccepted(socket) {
+        0 => ACCEPTS_PER_TURN,
+        waiting => waiting.min(ACCEPTS_PER_TURN),
+    };
+    for _ in 0..count {
         if visitors == VISITORS_PER_TURN {
             break;
         }
-        match socket.accept() {
-            Ok((socket, address)) => {
+        match tcp::accept(socket) {
+            Ok((socket, from)) => {
                 let is_visitor = files.is_some_and(|files| is_among_the_last(&socket, files));
                 visitors += usize::from(is_visitor);
-                // A connection that is gone already fails here, or at the first read.
-                if let Ok(from) = ready(&socket, &address) {
-                    accepted.connections.push(Arrival { socket, from, is_visitor });
-                }
+                accepted.connections.push(Arrival { socket, from, is_visitor });
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
             Err(error) if is_transient(&error) => {}
@@ -104,6 +105,7 @@ fn open(address: SocketAddr, both_kinds: bool) -> io::Result<Socket> {
         let _ = socket.set_only_v6(false);
     }
     socket.set_nonblocking(true)?;
+    socket.set_tcp_nodelay(true)?;
     privilege::bind(address.port(), || socket.bind(&address.into()))?;
     socket.listen(BACKLOG)?;
     Ok(socket)
@@ -124,7 +126,7 @@ pub fn port(socket: &Socket) -> u16 {
     socket.local_addr().ok().and_then(|address| address.as_socket()).map_or(0, |address| address.port())
 }
 
-/// Makes an accepted or dialed socket ready for a shard and says who is at its other end, an IPv4 address as such. An
+/// Makes a dialed socket ready for a shard and says who is at its other end, an IPv4 address as such. An
 /// error means that it has failed already.
 ///
 /// # Errors
@@ -162,6 +164,16 @@ mod tests {
     use std::net::TcpStream;
 
     use super::*;
+
+    #[test]
+    fn an_accepted_connection_neither_blocks_nor_delays() {
+        let listener = bind((Ipv6Addr::UNSPECIFIED, 0).into()).unwrap();
+        let client = TcpStream::connect((Ipv4Addr::LOCALHOST, port(&listener))).unwrap();
+        let arrival = std::iter::repeat_with(|| accept(&listener).connections.pop()).flatten().next().unwrap();
+        assert_eq!(arrival.from, client.local_addr().unwrap());
+        assert!(arrival.socket.tcp_nodelay().unwrap());
+        assert_eq!(tcp::receive(&arrival.socket, &mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
 
     #[test]
     fn every_address_of_the_machine_is_one_of_both_kinds() {

@@ -5,10 +5,10 @@
 
 use socket2::Socket;
 
-/// Where the bytes that were acknowledged stand in what Linux says of a TCP connection, in units of eight bytes: since
-/// Linux 4.1 (`tcpi_bytes_acked` in `struct tcp_info`, which only grows at its end).
-#[cfg(target_os = "linux")]
-const BYTES_ACKED: usize = 15;
+/// Where `tcpi_unacked` stands in Linux's `struct tcp_info`, in bytes. For a listening socket it counts who waits to be accepted.
+const UNACKED: usize = 24;
+/// Where `tcpi_bytes_acked` stands there, since Linux 4.1. The structure only grows at its end.
+const BYTES_ACKED: usize = 120;
 
 /// How many bytes have arrived and were not read; 0 where the system does not say.
 pub fn unread(socket: &Socket) -> u64 {
@@ -23,21 +23,29 @@ pub fn unread(socket: &Socket) -> u64 {
 
 /// How many bytes the other end has acknowledged since the connection was made; always 0 where the system does not say.
 pub fn acknowledged(socket: &Socket) -> u64 {
-    #[cfg(target_os = "linux")]
-    {
-        use std::os::fd::AsRawFd;
-        let mut info = [0u64; BYTES_ACKED + 1];
-        let mut size = size_of_val(&info) as libc::socklen_t;
-        let (fd, place) = (socket.as_raw_fd(), info.as_mut_ptr().cast());
-        // SAFETY: the system writes at most `size` bytes, to an array of that size that lives until the call is over.
-        let result = unsafe { libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, place, &raw mut size) };
-        if result == 0 { info[BYTES_ACKED] } else { 0 }
-    }
-    #[cfg(not(target_os = "linux"))]
-    return {
-        _ = socket;
-        0
-    };
+    tcp_info(socket, BYTES_ACKED).map_or(0, u64::from_ne_bytes)
+}
+
+/// How many connections wait at a listening socket; always 0 where the system does not say.
+pub fn unaccepted(listener: &Socket) -> usize {
+    tcp_info(listener, UNACKED).map_or(0, u32::from_ne_bytes) as usize
+}
+
+/// One field of what the system says about a socket.
+#[cfg(target_os = "linux")]
+fn tcp_info<const BYTES: usize>(socket: &Socket, at: usize) -> Option<[u8; BYTES]> {
+    use std::os::fd::AsRawFd;
+    let mut info = [0u8; BYTES_ACKED + size_of::<u64>()];
+    let mut size = size_of_val(&info) as libc::socklen_t;
+    let (fd, place) = (socket.as_raw_fd(), info.as_mut_ptr().cast());
+    // SAFETY: the system writes at most `size` bytes, to an array of that size that lives until the call is over.
+    let result = unsafe { libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, place, &raw mut size) };
+    info.get(at..)?.first_chunk().copied().filter(|_| result == 0)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn tcp_info<const BYTES: usize>(_: &Socket, _: usize) -> Option<[u8; BYTES]> {
+    None
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -46,6 +54,16 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
+
+    #[test]
+    fn the_system_says_how_many_wait_to_be_accepted() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let _clients = [(); 3].map(|()| TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+        let listener = Socket::from(listener);
+        assert!((0..1_000_000).any(|_| unaccepted(&listener) == 3));
+        listener.accept().unwrap();
+        assert_eq!(unaccepted(&listener), 2);
+    }
 
     #[test]
     fn the_system_says_what_has_arrived_and_what_has_got_through() {

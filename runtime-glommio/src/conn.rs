@@ -30,7 +30,9 @@ pub enum Got {
 /// A socket in the ring, with what had arrived before reading stopped: at most what the shard's buffers hold.
 pub struct Inlet {
     watched: Watched,
-    kept: Vec<u8>,
+    /// Never empty.
+    #[expect(clippy::box_collection, reason = "few sockets keep anything, and each has this field")]
+    kept: Option<Box<Vec<u8>>>,
 }
 
 impl Watcher for Ring {
@@ -38,7 +40,7 @@ impl Watcher for Ring {
     type Listener = Listening;
 
     fn watch(&self, socket: Socket, id: ConnId) -> io::Result<Inlet> {
-        Ok(Inlet { watched: Ring::watch(self, socket, id)?, kept: Vec::new() })
+        Ok(Inlet { watched: Ring::watch(self, socket, id)?, kept: None })
     }
 
     fn listen(&self, socket: Socket, door: Door) -> io::Result<Listening> {
@@ -53,11 +55,11 @@ impl watch::Watched for Inlet {
 
     fn want(&mut self, read: bool, write: bool) {
         // An error means that the ring takes nothing any more: the next wait fails with it and the shard ends.
-        let _ = self.watched.want(read && self.kept.is_empty(), write);
+        let _ = self.watched.want(read && self.kept.is_none(), write);
     }
 
     fn has_kept(&self) -> bool {
-        !self.kept.is_empty()
+        self.kept.is_some()
     }
 }
 
@@ -66,10 +68,10 @@ pub fn heard(conn: &mut Conn, what: What, bytes: &[u8]) -> Got {
     conn.watched.watched.heard(what);
     let is_read = conn.is_read();
     let got = match what {
-        What::Received { .. } if is_read && conn.watched.kept.is_empty() => Got::Bytes,
+        What::Received { .. } if is_read && conn.watched.kept.is_none() => Got::Bytes,
         What::Received { .. } => {
             // They were on their way when reading was to stop.
-            conn.watched.kept.extend_from_slice(bytes);
+            conn.watched.kept.get_or_insert_default().extend_from_slice(bytes);
             Got::Nothing
         }
         What::Ended if is_read => {
@@ -94,9 +96,8 @@ pub fn take_kept(conn: &mut Conn, count: usize) -> Vec<u8> {
     if !conn.is_read() {
         return Vec::new();
     }
-    let kept = &mut conn.watched.kept;
-    let rest = kept.split_off(count.min(kept.len()));
-    let part = std::mem::replace(kept, rest);
+    let mut part = conn.watched.kept.take().map_or_else(Vec::new, |kept| *kept);
+    conn.watched.kept = (part.len() > count).then(|| Box::new(part.split_off(count)));
     conn.watch();
     part
 }

@@ -1,11 +1,9 @@
 //! The wrs server on glommio: a thread per core on io_uring, for Linux.
 //!
 //! `shards` starts one thread per shard; `turn` is a shard's loop; `ring` watches its sockets, `conn`, `listen` and `writes` are how
-//! these are read, accepted and written there, `bell` wakes it; `probe` says whether this system can run it. What both servers
+//! these are read, accepted and written there; `probe` says whether this system can run it. What both servers
 //! have alike is in `wrs-node`.
 
-#[cfg(target_os = "linux")]
-mod bell;
 #[cfg(target_os = "linux")]
 mod conn;
 #[cfg(target_os = "linux")]

@@ -37,8 +37,8 @@ use rustix::event::{PollFlags, Timespec};
 use rustix::io::Errno;
 use socket2::Socket;
 use wrs_core::id::ConnId;
-
-use crate::bell::Bell;
+use wrs_node::bell::Bell;
+use wrs_node::tcp;
 
 pub use buffers::{Buffers, Lent};
 
@@ -52,9 +52,6 @@ const RESULTS: u32 = 1024;
 const WAITING_PER_CALL: usize = 64;
 /// `io_uring_enter`: collect results and run what waits to produce them.
 const GET_EVENTS: u32 = 1;
-
-/// `MSG_DONTWAIT | MSG_NOSIGNAL`: a socket that has no room is an error, and so is one that is gone.
-const WITHOUT_WAITING: i32 = 0x4040;
 
 /// What a request is for: the lowest byte of the number that comes back with its result.
 const RECEIVE: u8 = 1;
@@ -112,6 +109,27 @@ pub enum What {
     },
     /// Somebody connects.
     Connecting,
+}
+
+/// Bytes for one socket.
+#[derive(Clone, Copy)]
+pub struct Write<'a> {
+    /// The socket.
+    pub socket: &'a Socket,
+    /// The bytes.
+    pub bytes: &'a [u8],
+    /// See [`tcp::send`].
+    pub is_finishing: bool,
+}
+
+/// What a call to the ring does after it has handed over the queued requests.
+enum Enter {
+    /// Nothing.
+    Submit,
+    /// It collects what has happened.
+    Collect,
+    /// It waits for the first result, at most so long.
+    Wait(Duration),
 }
 
 struct Inner {
@@ -188,22 +206,22 @@ impl Ring {
         events.append(&mut self.0.early.borrow_mut());
         let wait = if events.is_empty() { timeout.unwrap_or(WAIT_MAX).min(WAIT_MAX) } else { Duration::ZERO };
         let mail = wait.is_zero() || self.0.bell.begin();
-        self.enter(if mail { Duration::ZERO } else { wait })?;
+        self.enter(if mail { Enter::Collect } else { Enter::Wait(wait) })?;
         self.take_results(events, |_, _| {})?;
         self.0.bell.end();
         Ok(())
     }
 
-    /// Hands over what is queued and waits for the first result.
-    fn enter(&self, wait: Duration) -> io::Result<()> {
+    fn enter(&self, how: Enter) -> io::Result<()> {
         let mut uring = self.0.uring.borrow_mut();
-        let entered = if wait.is_zero() {
-            let queued = uring.submission().len() as u32;
-            // SAFETY: there is no argument.
-            unsafe { uring.submitter().enter::<u64>(queued, 0, GET_EVENTS, None) }
-        } else {
-            let wait = io_uring::types::Timespec::from(wait);
-            uring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&wait))
+        let entered = match how {
+            Enter::Wait(wait) => uring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&wait.into())),
+            Enter::Submit | Enter::Collect => {
+                let queued = uring.submission().len() as u32;
+                let flags = if matches!(how, Enter::Collect) { GET_EVENTS } else { 0 };
+                // SAFETY: there is no argument.
+                unsafe { uring.submitter().enter::<u64>(queued, 0, flags, None) }
+            }
         };
         if uring.submission().is_empty() {
             self.0.leaving.borrow_mut().clear();
@@ -273,20 +291,25 @@ impl Ring {
     }
 
     /// Tries a write to each socket, all with one call, and says how much each of them took.
-    pub fn write(&self, writes: &[(&Socket, &[u8])]) -> Vec<usize> {
+    pub fn write(&self, writes: &[Write<'_>]) -> Vec<usize> {
         let mut taken = vec![0; writes.len()];
         let mut under_way = 0;
-        for (index, (socket, bytes)) in writes.iter().enumerate().filter(|(_, (_, bytes))| !bytes.is_empty()) {
+        for (index, write) in writes.iter().enumerate().filter(|(_, write)| !write.bytes.is_empty()) {
+            let Write { socket, bytes, is_finishing } = *write;
+            let flags = tcp::send_flags(is_finishing).bits() as i32;
             let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-            let send = opcode::Send::new(Fd(socket.as_raw_fd()), bytes.as_ptr(), length).flags(WITHOUT_WAITING).build();
+            let send = opcode::Send::new(Fd(socket.as_raw_fd()), bytes.as_ptr(), length).flags(flags).build();
             match self.request(send.user_data((index as u64) << 8 | u64::from(SEND))) {
                 Ok(()) => under_way += 1,
                 Err(_) => break,
             }
         }
         let mut early = self.0.early.borrow_mut();
+        // A send that may not wait has ended when it is handed over. To collect results as well would run the armed receives
+        // now, and bring the next turn's input in crumbs. That is left for a kernel that has put a send off.
+        let mut how = Enter::Submit;
         while under_way > 0 {
-            let gone_on = self.enter(Duration::ZERO).and_then(|()| {
+            let gone_on = self.enter(std::mem::replace(&mut how, Enter::Collect)).and_then(|()| {
                 self.take_results(&mut early, |index, result| {
                     under_way -= 1;
                     if let (Some(taken), Ok(count)) = (taken.get_mut(index), usize::try_from(result)) {

@@ -21,11 +21,11 @@ use wrs_node::signals::Operator;
 use wrs_node::start::Node;
 use wrs_node::threads::{self, Start};
 
-use crate::bell::Bell;
 use crate::probe;
 use crate::ring::Ring;
 use crate::signals;
 use crate::turn::Turn;
+use wrs_node::bell::Bell;
 
 /// Memory that each of glommio's rings keeps for files: the least that it takes, since there are none.
 const RING_MEMORY: usize = 64 << 10;

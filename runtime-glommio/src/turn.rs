@@ -59,6 +59,7 @@ impl<M: Machine> Turn<M> {
     }
 
     fn hear(&mut self, now: Time, events: &mut Vec<Event>) {
+        self.buffers.adapt(events.iter().filter(|event| event.lent.is_some()).count());
         for event in events.drain(..) {
             match listen::door(&event) {
                 Some(door) => self.driver.accept(now, door),

@@ -6,7 +6,7 @@ use wrs_core::time::Time;
 use wrs_node::watch::Watched;
 
 use crate::conn::Conn;
-use crate::ring::Ring;
+use crate::ring::{Ring, Write};
 
 /// Sockets that are written with one call.
 const WRITES_PER_CALL: usize = 64;
@@ -75,9 +75,10 @@ impl Writes {
             .iter_mut()
             .zip(&mut self.scratches)
             .map(|((_, conn), scratch)| {
+                let is_finishing = conn.line.is_finishing();
                 // Who waits for room has none yet.
-                let piece = if conn.is_held_up() { &[] } else { conn.line.piece(scratch) };
-                (conn.watched.socket(), piece)
+                let bytes = if conn.is_held_up() { &[] } else { conn.line.piece(scratch) };
+                Write { socket: conn.watched.socket(), bytes, is_finishing }
             })
             .collect();
         let written = self.ring.write(&writes);
@@ -92,7 +93,7 @@ impl Writes {
 fn together<M: Machine>(driver: &mut Driver<M>, ids: &[ConnId]) -> usize {
     let mut bytes = 0;
     let fits = |id: &&ConnId| {
-        bytes += driver.hands.conns.get(**id).map_or(0, |conn| conn.line.unsent());
+        bytes += driver.hands.conns.get(**id).map_or(0, |conn| conn.line.bytes_to_prepare());
         bytes <= BYTES_PER_CALL
     };
     ids.iter().take(WRITES_PER_CALL).take_while(fits).count()

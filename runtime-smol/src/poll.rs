@@ -1,23 +1,22 @@
 //! Which sockets are ready: a poller per shard, level-triggered.
 //!
-//! smol's own reactor is one per process, arms each socket anew after every event and wakes a task for it; a relay's shard
-//! looks at thousands of sockets in one thread and needs none of that. This is the `polling` crate on which that reactor
-//! stands, with one instance per shard that is at the same time where the shard's executor sleeps (ADR 3).
+//! smol's own reactor is one per process, arms each socket anew after every event and wakes a task for it. A shard looks at
+//! thousands of sockets in one thread and needs none of that. Its poller is also where its executor sleeps (ADR 3).
 //!
-//! This is the one module with `unsafe` in this crate. `Poller::add_with_mode` asks that a source be deleted before it is
-//! closed; [`Poll`] keeps that promise by a type: a [`Watched`] socket owns its registration and ends it when dropped.
-#![allow(unsafe_code)]
+//! Linux has `epoll`, every other system `portable`. The feature `portable` takes that on Linux too, so that it is tested there.
+
+#[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "poll/epoll.rs")]
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), path = "poll/portable.rs")]
+mod system;
 
 use std::io;
-use std::sync::Arc;
-use std::time::Duration;
 
-use polling::{Event, Events, PollMode, Poller};
 use socket2::Socket;
 use wrs_core::id::ConnId;
 use wrs_node::listen::Door;
-use wrs_node::mesh::Bell;
 use wrs_node::watch;
+
+pub use system::{Events, Poll, Watched};
 
 /// The keys of the listening sockets; connections have theirs from 0.
 const CLIENTS: usize = usize::MAX - 1;
@@ -32,43 +31,17 @@ pub fn door(key: usize) -> Option<Door> {
     }
 }
 
-/// A poller that sockets share.
-#[derive(Clone)]
-pub struct Poll(Arc<Poller>);
-
-impl Poll {
-    /// A poller with nothing to watch. An error too on a system that cannot report what stays ready.
-    pub fn new() -> io::Result<Self> {
-        let poller = Poller::new()?;
-        if !poller.supports_level() {
-            return Err(io::Error::new(io::ErrorKind::Unsupported, "this system has no level-triggered readiness"));
-        }
-        Ok(Poll(Arc::new(poller)))
-    }
-
-    /// Watches a socket under a key, at first for what can be read or accepted.
-    fn add(&self, socket: Socket, key: usize) -> io::Result<Watched> {
-        // SAFETY: `Watched` owns the socket and deletes it from the poller in its `drop`, which runs before the socket's.
-        unsafe { self.0.add_with_mode(&socket, Event::readable(key), PollMode::Level)? };
-        Ok(Watched { poll: self.clone(), socket, key, wanted: (true, false) })
-    }
-
-    /// Waits until something is ready, somebody rings its bell, or the time is over.
-    pub fn wait(&self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
-        events.clear();
-        match self.0.wait(events, timeout) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
-            result => result.map(drop),
-        }
-    }
-}
-
-impl Bell for Poll {
-    /// Ends the wait that runs, or else the next one. Cheap when that has been asked for already.
-    fn ring(&self) {
-        // A poller that cannot be woken is one whose shard has gone.
-        let _ = self.0.notify();
-    }
+/// A socket that is ready.
+#[derive(Clone, Copy)]
+pub struct Ready {
+    /// Which.
+    pub key: usize,
+    /// Whether there is something to read or to accept.
+    pub readable: bool,
+    /// Whether a write would not block.
+    pub writable: bool,
+    /// Whether it has failed, or both directions have ended.
+    pub dead: bool,
 }
 
 impl watch::Watcher for Poll {
@@ -81,34 +54,5 @@ impl watch::Watcher for Poll {
 
     fn listen(&self, socket: Socket, door: Door) -> io::Result<Watched> {
         self.add(socket, if door == Door::Clients { CLIENTS } else { LINKS })
-    }
-}
-
-/// A socket and its place in a poller.
-pub struct Watched {
-    poll: Poll,
-    socket: Socket,
-    key: usize,
-    /// To read, and to write: it is told again and again while that is so.
-    wanted: (bool, bool),
-}
-
-impl watch::Watched for Watched {
-    fn socket(&self) -> &Socket {
-        &self.socket
-    }
-
-    fn want(&mut self, read: bool, write: bool) {
-        if std::mem::replace(&mut self.wanted, (read, write)) != (read, write) {
-            let event = Event::new(self.key, read, write);
-            let _ = self.poll.0.modify_with_mode(&self.socket, event, PollMode::Level);
-        }
-    }
-}
-
-impl Drop for Watched {
-    fn drop(&mut self) {
-        // An error means that it was not in the poller any more.
-        let _ = self.poll.0.delete(&self.socket);
     }
 }

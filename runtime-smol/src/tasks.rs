@@ -51,7 +51,7 @@ impl Tasks {
 
     /// Runs the tasks that have become ready since the last call.
     pub fn turn(&mut self) {
-        if self.alarm.rung.swap(false, Ordering::AcqRel) {
+        if self.alarm.rung.load(Ordering::Acquire) && self.alarm.rung.swap(false, Ordering::AcqRel) {
             // The future never ends: it is there to be stepped.
             let _ = self.run.as_mut().poll(&mut Context::from_waker(&self.waker));
         }

@@ -3,17 +3,16 @@
 //! A turn reads each ready socket once, so that no client holds up the others, and writes what all of it led to with one
 //! call per socket, when the outbox says so. What comes of it is the driver's.
 
-use std::io::{self, Read};
+use std::io;
 
-use polling::{Event, Events};
 use wrs_core::host::Machine;
 use wrs_core::id::ConnId;
 use wrs_core::input::Input;
 use wrs_core::time::Time;
-use wrs_node::clock;
 use wrs_node::watch::Watched;
+use wrs_node::{clock, tcp};
 
-use crate::poll::{self, Poll};
+use crate::poll::{self, Events, Poll, Ready};
 use crate::tasks::Tasks;
 
 /// Reads of one link in a turn, at most: a link brings what many clients sent. Likewise of a socket that is to be judged.
@@ -41,7 +40,7 @@ impl<M: Machine> Turn<M> {
 
     /// Runs until all shards have drained; why, if the node has failed.
     pub fn run(mut self) -> io::Result<Option<String>> {
-        let mut events = Events::new();
+        let mut events = Events::default();
         while !self.driver.hands.is_over() {
             self.poll.wait(&mut events, self.driver.patience())?;
             self.turn(clock::now(), &events);
@@ -51,8 +50,9 @@ impl<M: Machine> Turn<M> {
 
     fn turn(&mut self, now: Time, events: &Events) {
         self.tasks.turn();
-        let opened = self.driver.open_mail(now, |driver| write_full(driver, &mut self.writing, now));
+        let mut inputs = self.driver.open_mail(now, |driver| write_full(driver, &mut self.writing, now));
         for event in events.iter() {
+            inputs += 1;
             match poll::door(event.key) {
                 Some(door) => self.driver.accept(now, door),
                 None => self.ready(now, event),
@@ -62,23 +62,22 @@ impl<M: Machine> Turn<M> {
             self.read_out(now, id);
         }
         self.driver.check_time(now);
-        self.driver.take_due(opened + events.len(), &mut self.writing);
+        self.driver.take_due(inputs, &mut self.writing);
         write(&mut self.driver, &mut self.writing, now);
         self.driver.end_turn(now);
     }
 
-    fn ready(&mut self, now: Time, event: Event) {
+    fn ready(&mut self, now: Time, event: Ready) {
         let Some(id) = self.driver.hands.conns.at(event.key) else { return };
         if event.writable {
             self.driver.hands.mark(id);
         }
         let Some(conn) = self.driver.hands.conns.get(id) else { return };
-        let is_dead = event.is_err().unwrap_or(false) || event.is_interrupt();
-        if is_dead && !conn.is_read() {
+        if event.dead && !conn.is_read() {
             // Nobody would read why, and it would be reported again and again.
             return self.driver.lose(now, id);
         }
-        if !event.readable && !is_dead {
+        if !event.readable && !event.dead {
             return;
         }
         if conn.is_link {
@@ -100,7 +99,7 @@ impl<M: Machine> Turn<M> {
     /// Reads a socket once; whether there may be more.
     fn read(&mut self, now: Time, id: ConnId) -> bool {
         let Some(conn) = self.driver.hands.conns.get(id).filter(|conn| conn.is_read()) else { return false };
-        match conn.watched.socket().read(&mut self.buffer) {
+        match tcp::receive(conn.watched.socket(), &mut self.buffer) {
             Ok(0) => {
                 conn.ended();
                 conn.watch();

@@ -1,7 +1,7 @@
 //! The buffers that the sockets of a shard receive into, and the list in which the kernel finds those that are free.
 //!
 //! Two promises are kept here. Memory that the kernel writes to is never freed: a shard lives as long as its process. And a
-//! buffer is either the kernel's or lent to one [`Lent`], of which there is no copy.
+//! buffer is either spare, or the kernel's, or lent to one [`Lent`], of which there is no copy.
 
 use std::alloc::{Layout, LayoutError, alloc_zeroed, handle_alloc_error};
 use std::io;
@@ -14,6 +14,8 @@ use rustix::io::Errno;
 
 /// Buffers that the sockets of a shard share, a power of two. Sockets that find none left wait for the next turn.
 pub(super) const BUFFERS: u16 = 128;
+/// So many of them are in use however little arrives.
+pub(super) const BUFFERS_MIN: usize = 32;
 /// Bytes in each, as many as the core takes at a time: a request that has filled a buffer goes on in the next turn, so that
 /// smaller ones would split what belongs in one write. Memory is used as far as it has been filled.
 pub(super) const BUFFER: usize = 64 << 10;
@@ -41,6 +43,10 @@ pub struct Buffers {
     entries: *mut BufRingEntry,
     memory: *mut u8,
     tail: u16,
+    /// Those that are not in use at present.
+    spare: Vec<u16>,
+    /// How many should be in use.
+    wanted: usize,
 }
 
 /// The memory of the list. The kernel refuses a list that does not begin on a page, and machines differ in how large a page is:
@@ -62,12 +68,13 @@ impl Buffers {
         let entries = zeroed(list_layout(page).map_err(io::Error::other)?).cast();
         // The buffers themselves may begin anywhere, and without an alignment the system gives them without touching them.
         let memory = Layout::array::<u8>(usize::from(BUFFERS) * STRIDE).map_err(io::Error::other)?;
-        let mut buffers = Buffers { entries, memory: zeroed(memory), tail: 0 };
+        let mut buffers =
+            Buffers { entries, memory: zeroed(memory), tail: 0, spare: Vec::new(), wanted: BUFFERS.into() };
         // SAFETY: the list has that many entries and is never freed.
         unsafe { uring.submitter().register_buf_ring_with_flags(entries as u64, BUFFERS, GROUP, 0) }
             .map_err(|error| refused(error, page))?;
         for buffer in 0..BUFFERS {
-            buffers.give_back(Lent { buffer, len: 0 });
+            buffers.offer(buffer);
         }
         Ok(buffers)
     }
@@ -84,16 +91,40 @@ impl Buffers {
         unsafe { slice::from_raw_parts_mut(self.start(lent.buffer), lent.len.min(BUFFER)) }
     }
 
+    pub(super) fn in_use(&self) -> usize {
+        usize::from(BUFFERS) - self.spare.len()
+    }
+
+    /// Adapts the number of buffers in use to a wait that has filled so many. The kernel takes them in turn, so each one more than is
+    /// needed pushes the others out of the cache. The number falls slowly, and all are back at once when they have run out.
+    pub fn adapt(&mut self, filled: usize) {
+        let needed = if filled >= self.in_use() { BUFFERS.into() } else { filled + filled / 2 };
+        self.wanted = needed.max(self.wanted - 1).clamp(BUFFERS_MIN, BUFFERS.into());
+        while self.in_use() < self.wanted
+            && let Some(buffer) = self.spare.pop()
+        {
+            self.offer(buffer);
+        }
+    }
+
     /// The kernel may fill it again.
     pub fn give_back(&mut self, lent: Lent) {
-        let start = self.start(lent.buffer);
+        if self.in_use() > self.wanted {
+            self.spare.push(lent.buffer);
+        } else {
+            self.offer(lent.buffer);
+        }
+    }
+
+    fn offer(&mut self, buffer: u16) {
+        let start = self.start(buffer);
         // SAFETY: the index is within the list; the kernel does not look at an entry beyond the tail; the tail lies in
         // the first entry, where no other field is.
         unsafe {
             let entry = &mut *self.entries.add(usize::from(self.tail % BUFFERS));
             entry.set_addr(start as u64);
             entry.set_len(BUFFER as u32);
-            entry.set_bid(lent.buffer);
+            entry.set_bid(buffer);
             self.tail = self.tail.wrapping_add(1);
             (*BufRingEntry::tail(self.entries).cast::<AtomicU16>()).store(self.tail, Ordering::Release);
         }

@@ -1,6 +1,6 @@
 //! The ring with real sockets.
 
-use std::io::{Read, Write};
+use std::io::{Read, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::thread;
 use std::time::Instant;
@@ -8,7 +8,7 @@ use std::time::Instant;
 use glommio::{LocalExecutorBuilder, Placement};
 use wrs_node::mesh::Bell as _;
 
-use super::buffers::{BUFFER, BUFFERS};
+use super::buffers::{BUFFER, BUFFERS, BUFFERS_MIN};
 use super::*;
 
 const ID: ConnId = ConnId { index: 7, generation: 3 };
@@ -44,6 +44,33 @@ fn next(ring: &Ring) -> Vec<Event> {
         ring.wait(&mut events, SOON).unwrap();
     }
     events
+}
+
+fn write<'a>(socket: &'a Socket, bytes: &'a [u8]) -> Write<'a> {
+    Write { socket, bytes, is_finishing: false }
+}
+
+#[test]
+fn few_buffers_are_in_use_while_little_arrives_and_all_once_they_run_out() {
+    with_ring(async |ring, mut buffers, _| {
+        let (mut client, socket) = pair();
+        let _watched = ring.watch(socket, ID).unwrap();
+        let mut receive = |buffers: &mut Buffers, byte: u8| {
+            client.write_all(&[byte]).unwrap();
+            let lent = next(&ring).remove(0).lent.unwrap();
+            assert_eq!(buffers.bytes(&lent), [byte]);
+            lent
+        };
+        for byte in 0..=u8::MAX {
+            let lent = receive(&mut buffers, byte);
+            buffers.adapt(1);
+            buffers.give_back(lent);
+        }
+        assert_eq!(buffers.in_use(), BUFFERS_MIN);
+        buffers.adapt(BUFFERS_MIN);
+        let held: Vec<Lent> = (0..BUFFERS as u8).map(|byte| receive(&mut buffers, byte)).collect();
+        assert!(held.iter().zip(0..).all(|(lent, byte)| buffers.bytes(lent) == [byte]), "none was offered twice");
+    });
 }
 
 #[test]
@@ -142,14 +169,14 @@ fn room_is_told_when_there_is_some_even_if_the_other_side_sends_no_more() {
         assert!(matches!(next(&ring)[0].what, What::Ended));
         watched.heard(What::Ended);
         let huge = vec![3; 64 << 20];
-        while ring.write(&[(watched.socket(), &huge)])[0] > 0 {}
+        while ring.write(&[write(watched.socket(), &huge)])[0] > 0 {}
         watched.want(false, true).unwrap();
         let mut events = Vec::new();
         ring.wait(&mut events, Some(Duration::from_millis(20))).unwrap();
         assert!(events.is_empty(), "there is no room yet");
         let reader = thread::spawn(move || client.read_exact(&mut vec![0; 1 << 20]).map(|()| client));
         assert!(matches!(next(&ring)[0].what, What::Ready { dead: false }));
-        assert!(ring.write(&[(watched.socket(), &huge)])[0] > 0);
+        assert!(ring.write(&[write(watched.socket(), &huge)])[0] > 0);
         assert!(reader.join().unwrap().is_ok());
     });
 }
@@ -166,7 +193,7 @@ fn many_sockets_are_written_with_one_call_and_a_full_one_takes_what_it_can() {
         writes.push((&full, &huge));
         writes.push((&full, &huge));
         writes.push((&full, &[]));
-        let taken = ring.write(&writes);
+        let taken = ring.write(&writes.iter().map(|(socket, bytes)| write(socket, bytes)).collect::<Vec<_>>());
         assert!((1..huge.len()).contains(&taken[100]), "{}", taken[100]);
         assert!(taken[101] < huge.len());
         assert_eq!(taken[102], 0);

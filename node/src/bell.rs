@@ -6,19 +6,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::event::{EventfdFlags, eventfd};
-use wrs_node::mesh;
 
-/// What wakes a shard from another thread: by a file that its ring watches while it waits, and by nothing while it works,
+use crate::mesh;
+
+/// What wakes a shard from another thread: by a file that it watches while it waits, and by nothing while it works,
 /// since it looks before it waits.
 pub struct Bell {
     rung: AtomicBool,
     waits: AtomicBool,
-    /// What the ring watches.
+    /// What the shard watches. Nobody reads it: each write is an event of its own.
     pub file: OwnedFd,
 }
 
 impl Bell {
     /// A bell that has not been rung.
+    ///
+    /// # Errors
+    /// The process is out of files.
     pub fn new() -> io::Result<Arc<Self>> {
         let file = eventfd(0, EventfdFlags::CLOEXEC)?;
         Ok(Arc::new(Bell { rung: AtomicBool::new(false), waits: AtomicBool::new(false), file }))

@@ -1,0 +1,113 @@
+//! Readiness on Linux, with one system call for each wait.
+//!
+//! The `polling` crate makes five: it sets a timer, arms that and its own bell anew, waits, and reads the bell.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::buffer::spare_capacity;
+use rustix::event::Timespec;
+use rustix::event::epoll::{self, EventData, EventFlags};
+use rustix::io::Errno;
+use socket2::Socket;
+use wrs_node::bell::Bell;
+use wrs_node::{mesh, watch};
+
+use super::Ready;
+
+/// Sockets that one wait names, at most. The others come first in the next.
+const EVENTS_MAX: usize = 1024;
+/// The key of the bell, which no socket has.
+const BELL: u64 = u64::MAX;
+/// The longest wait for a time. The kernel may end a wait late by a thousandth of its length.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// What one wait has found.
+pub struct Events(Vec<epoll::Event>);
+
+impl Default for Events {
+    fn default() -> Self {
+        Events(Vec::with_capacity(EVENTS_MAX))
+    }
+}
+
+impl Events {
+    /// The sockets that are ready.
+    pub fn iter(&self) -> impl Iterator<Item = Ready> {
+        self.0.iter().map(|event| (event.data.u64(), event.flags)).filter(|(key, _)| *key != BELL).map(
+            |(key, flags)| {
+                let dead = flags.intersects(EventFlags::ERR | EventFlags::HUP);
+                let is = |flag| dead || flags.contains(flag);
+                Ready { key: key as usize, readable: is(EventFlags::IN), writable: is(EventFlags::OUT), dead }
+            },
+        )
+    }
+}
+
+/// A poller that sockets share.
+#[derive(Clone)]
+pub struct Poll {
+    epoll: Arc<OwnedFd>,
+    bell: Arc<Bell>,
+}
+
+impl Poll {
+    /// A poller with nothing to watch.
+    pub fn new() -> io::Result<Self> {
+        let (epoll, bell) = (epoll::create(epoll::CreateFlags::CLOEXEC)?, Bell::new()?);
+        epoll::add(&epoll, &bell.file, EventData::new_u64(BELL), EventFlags::IN | EventFlags::ET)?;
+        Ok(Poll { epoll: Arc::new(epoll), bell })
+    }
+
+    /// Watches a socket under a key, at first for what can be read or accepted.
+    pub(super) fn add(&self, socket: Socket, key: usize) -> io::Result<Watched> {
+        let (key, wanted) = (EventData::new_u64(key as u64), EventFlags::IN);
+        epoll::add(&self.epoll, &socket, key, wanted)?;
+        Ok(Watched { epoll: self.epoll.clone(), socket, key, wanted })
+    }
+
+    /// Waits until something is ready, somebody rings its bell, or the time is over.
+    pub fn wait(&self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
+        events.0.clear();
+        let has_work = timeout == Some(Duration::ZERO) || self.bell.begin();
+        let timeout = if has_work { Some(Duration::ZERO) } else { timeout };
+        let timeout = timeout.map(|timeout| Timespec::try_from(timeout.min(WAIT_MAX)).unwrap_or_default());
+        let waited = epoll::wait(&self.epoll, spare_capacity(&mut events.0), timeout.as_ref());
+        self.bell.end();
+        match waited {
+            Ok(_) | Err(Errno::INTR) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+impl mesh::Bell for Poll {
+    fn ring(&self) {
+        self.bell.ring();
+    }
+}
+
+/// A socket and its place in a poller, which it leaves by being closed: no socket of a shard has a second descriptor.
+pub struct Watched {
+    epoll: Arc<OwnedFd>,
+    socket: Socket,
+    key: EventData,
+    wanted: EventFlags,
+}
+
+impl watch::Watched for Watched {
+    fn socket(&self) -> &Socket {
+        &self.socket
+    }
+
+    fn want(&mut self, read: bool, write: bool) {
+        let mut wanted = EventFlags::empty();
+        wanted.set(EventFlags::IN, read);
+        wanted.set(EventFlags::OUT, write);
+        if std::mem::replace(&mut self.wanted, wanted) != wanted {
+            let _ = epoll::modify(&self.epoll, &self.socket, self.key, wanted);
+        }
+    }
+}
