@@ -1,16 +1,19 @@
 //! Which sockets of a shard have something to write, and when it is written.
 //!
 //! A write costs as much as tens of small messages, so what goes to one client gathers while the shard has more to read: until
-//! it is 16 KiB, until a turn brought little, or for four turns. A shard that is not busy writes at the end of each turn, so
-//! nobody waits for messages that may not come. What goes to other nodes is written every turn: somebody there waits for it
-//! to go on.
+//! it is 16 KiB, until the clients have half of that on average, until a turn brought little, or for a few turns. A shard that is
+//! not busy writes at the end of each turn, so nobody waits for messages that may not come. What goes to other nodes is written
+//! every turn: somebody there waits for it to go on.
 
 use wrs_core::id::ConnId;
 
 /// Inputs of one turn from which on more are to be expected at once.
 const BUSY: usize = 8;
-/// For how many turns, at most, clients wait for more. Not a time: a shard that waits for a core would spend it waiting.
+/// For how many turns clients wait for more. Counted in turns, not in time: a starved thread would use up the time while it is not
+/// running.
 const TURNS: u32 = 4;
+/// Short turns go on until they have had so many inputs together. A ring of a recent kernel hands over only twenty at a time.
+const INPUTS: usize = 256;
 /// Bytes for one client that are worth a write of their own, while they are still in the cache.
 const FULL: u32 = 16 << 10;
 /// Likewise for a link: what one of its writes takes.
@@ -39,15 +42,27 @@ pub struct Outbox {
     links: Vec<ConnId>,
     clients: Vec<ConnId>,
     full: Vec<ConnId>,
-    /// For how many turns the first of the clients has waited for more.
+    gathered: Gathered,
+}
+
+/// What has happened since the first of the clients began to wait for more.
+#[derive(Debug, Default)]
+struct Gathered {
     turns: u32,
+    inputs: usize,
+    /// For all clients together.
+    bytes: usize,
 }
 
 impl Outbox {
     /// Notes so many bytes more for a socket; none: that a write of what waits there may succeed now.
+    #[inline]
     pub fn add(&mut self, id: ConnId, waiting: &mut Waiting, bytes: usize, is_link: bool) {
         if !std::mem::replace(&mut waiting.is_dirty, true) {
             if is_link { &mut self.links } else { &mut self.clients }.push(id);
+        }
+        if !is_link {
+            self.gathered.bytes = self.gathered.bytes.saturating_add(bytes);
         }
         let (full, before) = (if is_link { LINK_FULL } else { FULL }, waiting.bytes);
         waiting.bytes = before.saturating_add(bytes.try_into().unwrap_or(u32::MAX));
@@ -76,9 +91,12 @@ impl Outbox {
     pub fn take_due(&mut self, inputs: usize, into: &mut Vec<ConnId>) {
         into.append(&mut self.full);
         into.append(&mut self.links);
-        self.turns += 1;
-        if self.clients.is_empty() || inputs < BUSY || self.turns >= TURNS {
-            self.turns = 0;
+        self.gathered.turns += 1;
+        self.gathered.inputs += inputs;
+        let has_waited = self.gathered.turns >= TURNS && self.gathered.inputs >= INPUTS;
+        let is_half_full = self.gathered.bytes / (FULL as usize / 2) >= self.clients.len();
+        if inputs < BUSY || has_waited || is_half_full {
+            self.gathered = Gathered::default();
             into.append(&mut self.clients);
         }
     }
@@ -114,7 +132,7 @@ mod tests {
         for _ in 1..TURNS {
             outbox.add(conn(1), &mut client, 10, false);
             outbox.add(conn(2), &mut link, 10, true);
-            assert_eq!(due(&mut outbox, BUSY), [2]);
+            assert_eq!(due(&mut outbox, INPUTS), [2]);
             assert!(link.take());
         }
         assert_eq!(due(&mut outbox, BUSY), [1]);
@@ -137,7 +155,26 @@ mod tests {
         assert_eq!(due(&mut outbox, 0), [1]);
         assert!(!waiting.take(), "it has been written");
         outbox.add(conn(1), &mut waiting, FULL as usize, false);
+        (2..9).for_each(|other| outbox.add(conn(other), &mut Waiting::default(), 1, false));
         assert_eq!(due(&mut outbox, BUSY), [1], "full at the end of a turn");
+    }
+
+    #[test]
+    fn short_turns_gather_until_they_have_had_enough_inputs() {
+        let mut outbox = Outbox::default();
+        outbox.add(conn(1), &mut Waiting::default(), 10, false);
+        assert!((1..INPUTS / BUSY).all(|_| due(&mut outbox, BUSY).is_empty()));
+        assert_eq!(due(&mut outbox, BUSY), [1]);
+    }
+
+    #[test]
+    fn clients_that_are_half_full_on_average_wait_no_longer() {
+        let (mut outbox, mut waiting) = (Outbox::default(), Waiting::default());
+        outbox.add(conn(1), &mut Waiting::default(), FULL as usize - 2, false);
+        outbox.add(conn(2), &mut waiting, 1, false);
+        assert!(due(&mut outbox, BUSY).is_empty());
+        outbox.add(conn(2), &mut waiting, 1, false);
+        assert_eq!(due(&mut outbox, BUSY), [1, 2]);
     }
 
     #[test]
