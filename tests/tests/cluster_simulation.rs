@@ -80,6 +80,10 @@ const ONCE_FAILED_AIMED: &[(u64, &str)] = &[
     ),
 ];
 
+/// Seeds that once failed during a rolling upgrade.
+const ONCE_FAILED_UPGRADING: &[(u64, &str)] =
+    &[(90_967, "the model: a healed disk stalled for so long that its node stood aside, and answered 503")];
+
 #[test]
 fn seeds_that_once_failed_hold() {
     let plain = ONCE_FAILED.iter().map(|(seed, what)| (seed, what, Aim::default()));
@@ -87,7 +91,8 @@ fn seeds_that_once_failed_hold() {
     let aim = |seed: u64| Aim { upgrade: false, ..Aim::of(seed) };
     let harsh = ONCE_FAILED_HARSH.iter().map(|(seed, what)| (seed, what, Aim { harsh: true, ..aim(*seed) }));
     let aimed = ONCE_FAILED_AIMED.iter().map(|(seed, what)| (seed, what, aim(*seed)));
-    for (seed, what, aim) in plain.chain(harsh).chain(aimed) {
+    let upgrading = ONCE_FAILED_UPGRADING.iter().map(|(seed, what)| (seed, what, Aim::of(*seed)));
+    for (seed, what, aim) in plain.chain(harsh).chain(aimed).chain(upgrading) {
         let told = cluster_sim::run_aimed(*seed, aim);
         assert!(told.is_ok(), "{what}: {told:?}");
     }

@@ -339,6 +339,11 @@ impl World {
 
     /// After everything has healed: the promises that a whole cluster keeps.
     pub fn prove(&mut self) {
+        // A node rightly stands aside if its disk is silent for more than a third of an election timeout. Healed disks are not.
+        let sync_max = self.state.plan.config.election_timeout_min.as_nanos() as u64 / 3;
+        for directory in self.state.nodes.iter_mut().filter_map(|node| node.directory.as_mut()) {
+            directory.sync_max = sync_max;
+        }
         if let Err(why) = self.become_whole(self.patience()) {
             return self.state.model.break_off(format!("the cluster does not heal: {why}"));
         }

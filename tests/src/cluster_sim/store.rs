@@ -46,6 +46,8 @@ pub struct Directory {
     busy: bool,
     /// What it makes of what it is given.
     pub mood: Mood,
+    /// The longest that it takes to make something durable, in nanoseconds.
+    pub sync_max: u64,
     /// What is to be told before anything else.
     news: VecDeque<Told>,
     /// Whether shard 0 knows that it is full.
@@ -87,6 +89,7 @@ impl Directory {
             queue: VecDeque::new(),
             busy: false,
             mood: Mood::Works,
+            sync_max: u64::MAX,
             news: VecDeque::new(),
             paused: false,
             failed: false,
@@ -114,7 +117,11 @@ impl Directory {
         }
         self.busy = true;
         let durable = |store: &Store| !matches!(store, Store::Append { record: None, .. });
-        Some(if self.queue.front().is_some_and(durable) { self.disk.sync_delay() } else { 10 * MICRO })
+        Some(if self.queue.front().is_some_and(durable) {
+            self.disk.sync_delay().min(self.sync_max)
+        } else {
+            10 * MICRO
+        })
     }
 
     /// From now on it does this. Says how long it will be busy now, if it was not.
