@@ -28,7 +28,9 @@ function shell(commands, env = {}) {
   symlinkSync(join(root, 'examples'), join(folder, 'examples'));
   symlinkSync(resolve(BINARY), join(folder, 'wrs'));
   const installed = { PATH: `${folder}:${process.env.PATH}`, WRS_BIN: join(folder, 'wrs') };
-  const child = spawn('bash', ['-euc', commands], { cwd: folder, env: { ...process.env, ...installed, ...env }, detached: true });
+  const options = { cwd: folder, env: { ...process.env, ...installed, ...env }, detached: true };
+  // Node's pipes are sockets, so bash may take itself for a remote shell and read the machine's start-up files.
+  const child = spawn('bash', ['--norc', '-euc', commands], options);
   const heard = { out: '', err: '' };
   child.stdout.on('data', (chunk) => { heard.out += chunk; });
   child.stderr.on('data', (chunk) => { heard.err += chunk; });
