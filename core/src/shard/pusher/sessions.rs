@@ -53,6 +53,8 @@ pub(super) struct Mailbox {
     taker: Option<Sent>,
     /// When it ends if none comes.
     timer: Option<Time>,
+    /// Why it was closed, while no request has taken that.
+    closed: Option<(CloseCode, &'static str)>,
 }
 
 /// A request to which lines are sent, maybe on another node.
@@ -111,7 +113,7 @@ impl Shard {
         let client = ClientId { life: self.router.life, shard: self.here, serial };
         if !self.has_session(inbox) {
             let owner = self.next_client();
-            let mailbox = Mailbox { inbox, lines: VecDeque::new(), bytes: 0, taker: None, timer: None };
+            let mailbox = Mailbox { inbox, lines: VecDeque::new(), bytes: 0, taker: None, timer: None, closed: None };
             self.pusher.speakers.insert(owner.serial, Speaker::new(owner, app, Exit::Session(Box::new(mailbox))));
             self.pusher.sessions.insert(inbox, owner.serial);
             self.takes(owner.serial, client, streams, out);
@@ -175,9 +177,10 @@ impl Shard {
     pub(super) fn hear_in_session(&mut self, now: Time, inbox: ChannelId, whisper: Whisper, out: &mut Actions) {
         let Some(serial) = self.pusher.sessions.get(&inbox).copied() else { return };
         match whisper {
+            Whisper::Said(_) if self.open_mailbox(serial).is_none() => {}
             Whisper::Said(text) => {
                 if let Err(fault) = self.hear_speaker(now, serial, &text, out) {
-                    self.end_session(serial, (fault.code, fault.reason), out);
+                    self.close_session(serial, (fault.code, fault.reason), out);
                 }
             }
             Whisper::Takes(client, streams) => self.takes(serial, client, streams, out),
@@ -196,6 +199,10 @@ impl Shard {
             Exit::Session(mailbox) => Some(mailbox),
             Exit::Socket(_) => None,
         }
+    }
+
+    fn open_mailbox(&mut self, serial: u64) -> Option<&mut Mailbox> {
+        self.mailbox(serial).filter(|mailbox| mailbox.closed.is_none())
     }
 
     /// A request takes what the client is told from now on.
@@ -244,11 +251,12 @@ impl Shard {
 
     fn queue_line(&mut self, serial: u64, line: Bytes, out: &mut Actions) {
         let most = self.config.send_buffer_bytes_max;
-        let Some(mailbox) = self.mailbox(serial) else { return };
+        let Some(mailbox) = self.open_mailbox(serial) else { return };
         mailbox.bytes += line.len();
         mailbox.lines.push_back(line);
         if mailbox.bytes > most {
-            return self.end_session(serial, (CloseCode::TOO_SLOW, "reading too slowly"), out);
+            (mailbox.lines, mailbox.bytes) = (VecDeque::new(), 0);
+            return self.close_session(serial, (CloseCode::TOO_SLOW, "reading too slowly"), out);
         }
         self.give(serial, out);
     }
@@ -266,11 +274,17 @@ impl Shard {
             lines.extend_from_slice(&line);
         }
         if lines.is_empty() {
+            if let Some(why) = mailbox.closed {
+                self.end_session(serial, why, out);
+            }
             return;
         }
         let (client, streams) = (taker.client, taker.streams);
         self.send_word((client.life, client.shard), &Word::Give(client.serial, !streams, lines.freeze()), out);
-        if !streams {
+        if streams {
+            // A close may wait behind the lines.
+            self.give(serial, out);
+        } else {
             self.wait_for_taker(serial, client, PATIENCE);
         }
     }
@@ -324,9 +338,21 @@ impl Shard {
     ) {
         match self.pusher.speakers.get(&serial).map(|speaker| &speaker.exit) {
             Some(Exit::Socket(conn)) => self.close_by(now, *conn, code, why, out),
-            Some(Exit::Session(_)) => self.end_session(serial, (code, why), out),
+            Some(Exit::Session(_)) => self.close_session(serial, (code, why), out),
             None => {}
         }
+    }
+
+    /// Closes a session. It leaves its channels now, and ends once a request has taken the reason or none has come. A client between
+    /// two requests would otherwise take the end for a lost line and come back, though the code may tell it not to.
+    fn close_session(&mut self, serial: u64, why: (CloseCode, &'static str), out: &mut Actions) {
+        let Some(mailbox) = self.open_mailbox(serial) else { return };
+        mailbox.closed = Some(why);
+        let names = self.pusher.speakers.get(&serial).into_iter().flat_map(|speaker| speaker.seats.keys());
+        for name in names.filter(|name| *name != INBOX).cloned().collect::<Vec<_>>() {
+            self.leave_room(serial, &name, out);
+        }
+        self.give(serial, out);
     }
 
     /// Ends the session of a client without a socket, with a last word to whoever takes it.

@@ -185,13 +185,39 @@ fn a_backend_needs_its_signature_and_a_client_its_app() {
     }
 }
 
+/// A request of the client without a socket.
+fn request(what: &str, body: &str) -> String {
+    let length = body.len();
+    format!("POST /pusher/app/k/1/abc/{what} HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}")
+}
+
+#[test]
+fn a_session_that_is_closed_between_two_requests_tells_the_next_one_why() {
+    for comes_back in [true, false] {
+        let mut node = Node::new();
+        node.open(0, &request("xhr", ""));
+        let subscribe = |name| json!({"event": "pusher:subscribe", "data": {"channel": name}});
+        let forged = json!({"event": "pusher:signin", "data": {"auth": "k:00", "user_data": r#"{"id":"u"}"#}});
+        for said in [subscribe("early"), forged, subscribe("late")] {
+            node.open(1, &request("xhr_send", &json!([said.to_string()]).to_string()));
+        }
+        let backend = node.open(0, &signed("GET", "/apps/3/channels", ""));
+        assert!(node.answer(0, backend).ends_with(r#"{"channels":{}}"#), "it is on no channel any more");
+        if comes_back {
+            let polls = [1, 0].map(|shard| (shard, node.open(shard, &request("xhr", ""))));
+            let [before, last] = polls.map(|(shard, conn)| node.answer(shard, conn));
+            assert!(before.contains("early") && last.contains("\r\n\r\nc[4009,"), "{before}{last}");
+        } else {
+            node.now = node.now + std::time::Duration::from_secs(6);
+            (0..2).for_each(|shard| node.tell(shard, Input::Timeout));
+        }
+        assert_eq!(node.leftovers(), 0);
+    }
+}
+
 #[test]
 fn a_session_without_a_socket_is_found_from_every_shard_and_ends_with_its_requests() {
     let mut node = Node::new();
-    let request = |what: &str, body: &str| {
-        let length = body.len();
-        format!("POST /pusher/app/k/1/abc/{what} HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}")
-    };
     let first = node.open(0, &request("xhr", ""));
     assert!(node.answer(0, first).ends_with("\r\n\r\no\n"));
     let subscribe = json!([json!({"event": "pusher:subscribe", "data": {"channel": "a"}}).to_string()]).to_string();
