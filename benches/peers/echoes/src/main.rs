@@ -40,14 +40,16 @@ async fn echo<M, E>(
     mut socket: impl Stream<Item = Result<M, E>> + Sink<M, Error = E> + Unpin,
     is_data: impl Fn(&M) -> bool,
 ) -> Result<(), E> {
-    let mut next = socket.next().await;
+    // All that has arrived is read before any is fed, because tokio-websockets flushes whenever it is read.
+    let (mut batch, mut next) = (Vec::new(), socket.next().await);
     while let Some(message) = next.transpose()? {
-        if is_data(&message) {
-            socket.feed(message).await?;
-        }
+        batch.extend(Some(message).filter(&is_data));
         next = match socket.next().now_or_never() {
             Some(arrived) => arrived,
             None => {
+                for message in batch.drain(..) {
+                    socket.feed(message).await?;
+                }
                 socket.flush().await?;
                 socket.next().await
             }
