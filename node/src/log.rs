@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use wrs_core::config::Config;
-use wrs_core::event::{Event, Level};
+use wrs_core::event::Event;
 
 use crate::output::Output;
 
@@ -58,9 +58,5 @@ impl Log {
 }
 
 fn line(config: &Config, event: &Event) -> Option<String> {
-    // Each client has events for the debug log; they are not worth a look at the clock.
-    if event.level() == Level::Debug && !config.debug {
-        return None;
-    }
     event.line(config, SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
