@@ -8,6 +8,9 @@ use crate::id::ClientId;
 use crate::refusal::Refusal;
 use crate::roster::{Receiver, Roster};
 use crate::router::Router;
+use crate::session::{Request, Session, Step};
+use crate::time::Time;
+use crate::wire::http::Limits;
 
 pub mod cluster {
     pub use crate::operator::{Done, JoinRefusal, Refused};
@@ -66,6 +69,23 @@ impl Roster {
     #[deprecated = "it is `receiver` now"]
     pub fn member(&self, serial: u64) -> Option<&Receiver> {
         self.receiver(serial)
+    }
+}
+
+impl Session {
+    /// As [`Session::read_request`], with one limit for all bodies and every header field in a map.
+    pub fn next_request(&mut self, now: Time, bytes: &[u8], limits: &Limits) -> (usize, Step) {
+        let (used, step) = self.read_request(now, bytes, limits, |_| limits.body_bytes_max);
+        let step = match step {
+            Step::More => Step::More,
+            Step::Continue => Step::Continue,
+            Step::Refused(fault) => Step::Refused(fault),
+            Step::Request(request) => match request.head.with_map() {
+                Ok(head) => Step::Request(Box::new(Request { head, body: request.body })),
+                Err(fault) => Step::Refused(fault),
+            },
+        };
+        (used, step)
     }
 }
 

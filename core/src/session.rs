@@ -17,7 +17,7 @@ use crate::passes::Only;
 use crate::rest::Cors;
 use crate::router::Sender;
 use crate::time::{Time, earlier};
-use crate::wire::http::{Body, BodyKind, BodyStream, Head, HeadScan, HttpFault, Limits, Terms};
+use crate::wire::http::{Body, BodyKind, BodyStream, Head, HeadScan, HttpFault, Limits, RequestHead, Terms};
 use crate::wire::message::Reader;
 
 /// The most bytes that a ping takes on a socket, TLS included.
@@ -41,9 +41,9 @@ impl Pauses {
 
 /// A request as it was sent. A body that cannot be read still leaves the head, whose rules come first.
 #[derive(Debug)]
-pub struct Request {
+pub struct Request<H = Head> {
     /// Method, target, fields.
-    pub head: Head,
+    pub head: H,
     /// The whole body.
     pub body: Result<Bytes, HttpFault>,
 }
@@ -51,7 +51,7 @@ pub struct Request {
 /// A request whose body is arriving.
 #[derive(Debug)]
 pub struct Arriving {
-    head: Head,
+    head: RequestHead,
     body: Body,
     /// Since when: the body may take as long again as the head could.
     since: Time,
@@ -157,13 +157,13 @@ pub enum Phase {
 
 /// What the next bytes of a session came to.
 #[derive(Debug)]
-pub enum Step {
+pub enum Step<H = Head> {
     /// More bytes are needed.
     More,
     /// The client waits for a word before it sends its body.
     Continue,
     /// A whole request.
-    Request(Box<Request>),
+    Request(Box<Request<H>>),
     /// No request.
     Refused(HttpFault),
 }
@@ -284,19 +284,19 @@ impl Session {
 
     /// Takes bytes from the front: how many were used up, and what they came to. Bytes that are not used up belong in
     /// front of those that come next. If a body follows a head, `body_max` says how many bytes it may have.
-    pub fn next_request(
+    pub fn read_request(
         &mut self,
         now: Time,
         bytes: &[u8],
         limits: &Limits,
-        body_max: impl FnOnce(&Head) -> usize,
-    ) -> (usize, Step) {
+        body_max: impl FnOnce(&RequestHead) -> usize,
+    ) -> (usize, Step<RequestHead>) {
         match &mut self.phase {
             Phase::Head { scan, since, idle } => {
                 if std::mem::take(idle) {
                     *since = now;
                 }
-                match scan.parse_head(bytes, limits) {
+                match scan.read(bytes, limits) {
                     Ok(None) => (0, Step::More),
                     Ok(Some(head)) => self.head_is_here(now, head, limits, body_max),
                     Err(fault) => (bytes.len(), Step::Refused(fault)),
@@ -319,10 +319,10 @@ impl Session {
     fn head_is_here(
         &mut self,
         now: Time,
-        head: Head,
+        head: RequestHead,
         limits: &Limits,
-        body_max: impl FnOnce(&Head) -> usize,
-    ) -> (usize, Step) {
+        body_max: impl FnOnce(&RequestHead) -> usize,
+    ) -> (usize, Step<RequestHead>) {
         let used = head.size;
         let (waits, kind) = (head.expect_continue, head.body);
         let body_bytes_max = if kind == BodyKind::None { 0 } else { body_max(&head) };
@@ -345,7 +345,7 @@ impl Session {
         }
     }
 
-    fn body_is_here(&mut self, read: Result<(), HttpFault>) -> Step {
+    fn body_is_here(&mut self, read: Result<(), HttpFault>) -> Step<RequestHead> {
         match std::mem::replace(&mut self.phase, Phase::Asked) {
             Phase::Body(arriving) => {
                 let Arriving { head, body, .. } = *arriving;
@@ -489,11 +489,22 @@ mod tests {
         let (config, mut session) = answering();
         let limits = Limits::default();
         for seconds in [5, 10] {
-            session.next_request(Time::from_millis(seconds * 1_000), b"GET /", &limits, |_| 0);
+            session.read_request(Time::from_millis(seconds * 1_000), b"GET /", &limits, |_| 0);
             session.answered(Time::from_millis(seconds * 1_000));
         }
-        session.next_request(Time::from_millis(10_500), b"GET /", &limits, |_| 0);
+        session.read_request(Time::from_millis(10_500), b"GET /", &limits, |_| 0);
         assert_eq!(session.deadline(&config), Some(Time::from_millis(11_000)));
+    }
+
+    #[test]
+    fn callers_of_the_first_release_get_every_field_in_a_map() {
+        let mut session = Session::new(Time::ZERO, ConnId { index: 0, generation: 0 }, [127, 0, 0, 1].into());
+        let bytes = b"GET http://b/ HTTP/1.1\r\nHost: a\r\nX-Own: 1\r\n\r\n";
+        let (used, Step::Request(request)) = session.next_request(Time::ZERO, bytes, &Limits::default()) else {
+            panic!("no request")
+        };
+        assert_eq!((used, request.head.host()), (bytes.len(), "b"));
+        assert_eq!(request.head.headers["x-own"], "1");
     }
 
     #[test]

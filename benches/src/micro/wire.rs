@@ -105,7 +105,7 @@ fn address() -> Result<Turn, Failure> {
 
 fn head(bytes: &'static [u8]) -> Result<Turn, Failure> {
     let limits = Limits::default();
-    Ok(Box::new(move || match HeadScan::default().parse_head(black_box(bytes), &limits) {
+    Ok(Box::new(move || match HeadScan::default().read(black_box(bytes), &limits) {
         Ok(Some(head)) => u64::from(black_box(head).size == bytes.len()),
         _ => 0,
     }))

@@ -3,21 +3,16 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use http::HeaderMap;
-use http::header::AUTHORIZATION;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use crate::config::Secret;
 use crate::text::{self, is_same_name};
-use crate::wire::http::Query;
+use crate::wire::http::{FieldName, Fields, Query};
 use crate::wire::{handshake, members};
 
 /// Tokens of one request that are looked at, at most; each may cost a hash. Those beyond it count as not given.
 pub const CANDIDATES_MAX: usize = 32;
-
-/// Another spelling of `Authorization`, which is accepted for API tokens.
-const AUTHENTIFICATION: &str = "authentification";
 
 /// SHA-256 of a channel's token: what is stored and replicated in the token's place. Tokens are random, so that a plain
 /// hash hides them.
@@ -82,7 +77,7 @@ pub struct Credentials<'r> {
 impl<'r> Credentials<'r> {
     /// The tokens in a request's query and headers: `?token=`, `?auth=`, Bearer in `Authorization` and
     /// `Authentification`, and the subprotocols `wrs.token.…` and `wrs.auth.…`.
-    pub fn of(query: Query<'r>, headers: &'r HeaderMap) -> Self {
+    pub fn of(query: Query<'r>, headers: &'r impl Fields) -> Self {
         let mut credentials = Credentials::default();
         for (name, value) in query.pairs() {
             match name.as_ref() {
@@ -91,10 +86,10 @@ impl<'r> Credentials<'r> {
                 _ => {}
             }
         }
-        for value in headers.get_all(AUTHORIZATION).iter().filter_map(|value| bearer(value.as_bytes())) {
+        for value in headers.all(FieldName::Authorization).filter_map(bearer) {
             credentials.add(Door::Either, value.into());
         }
-        for value in headers.get_all(AUTHENTIFICATION).iter().filter_map(|value| bearer(value.as_bytes())) {
+        for value in headers.all(FieldName::Authentification).filter_map(bearer) {
             credentials.add(Door::Api, value.into());
         }
         for token in handshake::channel_tokens(headers) {
@@ -181,6 +176,8 @@ fn bearer(value: &[u8]) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderMap;
+
     use super::*;
     use http::{HeaderName, HeaderValue};
 

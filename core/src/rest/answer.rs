@@ -3,8 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use http::header::IF_NONE_MATCH;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use serde::Serialize;
 
 use super::Cors;
@@ -14,7 +13,7 @@ use crate::id::ChannelId;
 use crate::operator::ClusterView;
 use crate::pages::Asset;
 use crate::pattern::Pattern;
-use crate::wire::http::{BodyStream, Dated, ResponseHead, put_decimal};
+use crate::wire::http::{BodyStream, Dated, FieldName, Fields, ResponseHead, ascii, put_decimal};
 
 /// The type of every answer that is data.
 const JSON: &str = "application/json; charset=utf-8";
@@ -48,9 +47,9 @@ impl Answer {
     }
 
     /// 200 with a page or a file, or 304 if the request names its `ETag`.
-    pub fn asset(asset: &Asset, headers: &HeaderMap) -> Answer {
+    pub fn asset(asset: &Asset, headers: &impl Fields) -> Answer {
         let mut answer = Answer::from(asset);
-        let known = headers.get_all(IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
+        let known = headers.all(FieldName::IfNoneMatch).filter_map(ascii);
         // Whoever has compressed the body in between calls its tag weak (RFC 9110 §8.8.3).
         let is_same = |tag: &str| tag == "*" || tag.strip_prefix("W/").unwrap_or(tag) == asset.etag;
         if known.flat_map(|list| list.split(',')).any(|tag| is_same(tag.trim())) {

@@ -5,14 +5,11 @@
 
 use std::time::Duration;
 
-use http::HeaderMap;
-use http::header::CONTENT_TYPE;
-
 use super::Problem;
 use crate::catalogue::Retention;
 use crate::pattern::Pattern;
 use crate::text::{self, shorten};
-use crate::wire::http::Query;
+use crate::wire::http::{FieldName, Fields, Query};
 use crate::wire::members;
 
 /// The members of a body that mean something. `auth` is the admission's to read; here it must only not be there twice.
@@ -42,9 +39,9 @@ pub struct CreateChannel {
 
 impl CreateChannel {
     /// Reads the body of `POST /channels`: JSON, or a form where its head says that it is one.
-    pub fn from_request(headers: &HeaderMap, body: &[u8]) -> Result<Self, Problem> {
+    pub fn from_request(headers: &impl Fields, body: &[u8]) -> Result<Self, Problem> {
         check_content_type(headers)?;
-        let is_form = headers.get_all(CONTENT_TYPE).iter().any(|value| essence(value.as_bytes()) == FORM);
+        let is_form = headers.all(FieldName::ContentType).any(|value| essence(value) == FORM);
         CreateChannel::of_body(body, is_form)
     }
 
@@ -158,9 +155,9 @@ pub(super) fn essence(content_type: &[u8]) -> Vec<u8> {
 
 /// 415 for a body that says of itself that it is something else than JSON. No type at all passes, and so do those that nobody
 /// chose: `text/plain`, which browsers give to a text that a page sends, and curl's.
-pub fn check_content_type(headers: &HeaderMap) -> Result<(), Problem> {
-    for value in headers.get_all(CONTENT_TYPE) {
-        let essence = essence(value.as_bytes());
+pub fn check_content_type(headers: &impl Fields) -> Result<(), Problem> {
+    for value in headers.all(FieldName::ContentType) {
+        let essence = essence(value);
         let json = essence.ends_with(b"/json") || essence.ends_with(b"+json");
         if !(json || essence.is_empty() || essence == b"text/plain" || essence == FORM) {
             let given = shorten(&String::from_utf8_lossy(&essence));
@@ -173,6 +170,9 @@ pub fn check_content_type(headers: &HeaderMap) -> Result<(), Problem> {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderMap;
+    use http::header::CONTENT_TYPE;
+
     use super::*;
     use proptest::prelude::*;
 

@@ -4,15 +4,14 @@
 //! page of another host, and a change is refused to an origin that is not let in: browsers send "simple" requests
 //! without asking first. Requests without `Origin` come from no page, or from an address bar.
 
-use http::header::{ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN};
-use http::{Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 
 use super::guarded::change_by_get;
 use super::routes::tells_state;
 use super::{Allow, Answer, Cors, Field, Problem, Resources};
 use crate::admission::is_foreign;
 use crate::config::Origins;
-use crate::wire::http::Head;
+use crate::wire::http::{FieldName, Fields, Head, ascii};
 
 /// How long a browser may keep the answer to a preflight, in seconds; more than this none does.
 const MAX_AGE_SECS: &str = "7200";
@@ -22,11 +21,11 @@ const REQUEST_FIELDS: &str = "Authentification, Authorization, Content-Type, Ide
 const REQUEST_FIELDS_BYTES_MAX: usize = 1024;
 
 /// Judges a request by its origin: 403, or what its answer says. A 403 itself is answered with [`Cors::Silent`].
-pub fn check_origin(head: &Head, origins: &Origins, resources: Resources) -> Result<Cors, Problem> {
-    let mut values = head.headers.get_all(ORIGIN).iter();
+pub fn check_origin(head: &Head<impl Fields>, origins: &Origins, resources: Resources) -> Result<Cors, Problem> {
+    let mut values = head.headers.all(FieldName::Origin);
     let origin = values.next();
     // Of two, neither can be trusted: an empty one equals no origin.
-    let text = if values.next().is_some() { "" } else { origin.and_then(|value| value.to_str().ok()).unwrap_or("") };
+    let text = if values.next().is_some() { "" } else { origin.and_then(ascii).unwrap_or("") };
     let path = head.target.path();
     if is_private(path) {
         return match origin {
@@ -38,7 +37,9 @@ pub fn check_origin(head: &Head, origins: &Origins, resources: Resources) -> Res
     }
     let cors = match (origins, origin) {
         (Origins::Any, _) => Cors::Any,
-        (Origins::List(_), Some(origin)) if is_let_in(text, head, origins) => Cors::Origin(origin.clone()),
+        (Origins::List(_), Some(origin)) if is_let_in(text, head, origins) => {
+            HeaderValue::from_bytes(origin).map_or(Cors::Other, Cors::Origin)
+        }
         (Origins::List(_), _) => Cors::Other,
     };
     if origin.is_some() && !cors.lets_in() && is_change(&head.method, path, resources) {
@@ -48,7 +49,7 @@ pub fn check_origin(head: &Head, origins: &Origins, resources: Resources) -> Res
 }
 
 /// Whether pages of an origin are let in: it is listed, or it is where the request went, since these pages are the node's own.
-pub fn is_let_in(origin: &str, head: &Head, origins: &Origins) -> bool {
+pub fn is_let_in(origin: &str, head: &Head<impl Fields>, origins: &Origins) -> bool {
     origins.allows(origin) || !is_foreign(origin, head.host())
 }
 
@@ -63,22 +64,22 @@ fn is_change(method: &Method, path: &str, resources: Resources) -> bool {
 }
 
 /// Whether a browser asks before it sends the request itself. Nothing is guarded against the question.
-pub fn is_preflight(head: &Head) -> bool {
+pub fn is_preflight(head: &Head<impl Fields>) -> bool {
     head.method == Method::OPTIONS
-        && head.headers.contains_key(ORIGIN)
-        && head.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD)
+        && head.headers.has(FieldName::Origin)
+        && head.headers.has(FieldName::AccessControlRequestMethod)
 }
 
 /// The method that a request is answered by. Load balancers ask whether a node is ready with `OPTIONS` unless they are told
 /// otherwise (HAProxy's `option httpchk /readyz`), and take any 2xx for a yes. So it is answered as `GET` there, and what it may
 /// do is told to browsers alone, which do not ask for anything else.
-pub fn effective_method(head: &Head) -> &Method {
+pub fn effective_method(head: &Head<impl Fields>) -> &Method {
     let asks_state = head.method == Method::OPTIONS && !is_preflight(head) && tells_state(head.target.path());
     if asks_state { &Method::GET } else { &head.method }
 }
 
 /// Answers `OPTIONS`: 204, what the resource has, and to a preflight what its origin may do.
-pub fn options(allow: Allow, head: &Head, cors: &Cors) -> Answer {
+pub fn options(allow: Allow, head: &Head<impl Fields>, cors: &Cors) -> Answer {
     let allow = allow.to_string();
     let mut fields: Vec<Field> = Vec::new();
     if is_preflight(head) && cors.lets_in() {
@@ -91,8 +92,8 @@ pub fn options(allow: Allow, head: &Head, cors: &Cors) -> Answer {
 }
 
 /// What a page may send: what it asks for, if that is a list of field names of a sensible length.
-fn request_fields(head: &Head) -> String {
-    let asked = head.headers.get(ACCESS_CONTROL_REQUEST_HEADERS).and_then(|value| value.to_str().ok()).unwrap_or("");
+fn request_fields(head: &Head<impl Fields>) -> String {
+    let asked = head.headers.first(FieldName::AccessControlRequestHeaders).and_then(ascii).unwrap_or("");
     let listed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b',' | b' ');
     if asked.is_empty() || asked.len() > REQUEST_FIELDS_BYTES_MAX || !asked.bytes().all(listed) {
         return REQUEST_FIELDS.to_owned();

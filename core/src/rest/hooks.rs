@@ -1,7 +1,7 @@
 //! What a request says of a hook, and how a hook is shown.
 
 use bytes::{BufMut, BytesMut};
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use serde::Serialize;
 
 use super::answer::{put_json_text, put_message};
@@ -10,6 +10,7 @@ use super::{Answer, Problem};
 use crate::cursor::{Cursor, Since};
 use crate::hooks::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookId, Url};
 use crate::text::{self, shorten};
+use crate::wire::http::Fields;
 use crate::wire::members;
 
 /// What is asked about the hooks of a channel.
@@ -44,7 +45,7 @@ pub struct WantedHook {
 
 impl WantedHook {
     /// Reads the body of `POST` and `PUT`.
-    pub fn read(headers: &HeaderMap, body: &[u8]) -> Result<Self, Problem> {
+    pub fn read(headers: &impl Fields, body: &[u8]) -> Result<Self, Problem> {
         check_content_type(headers)?;
         // `auth` is the admission's to read.
         let [url, since, batch, rotate, _] = members::read(body, false, ["url", "since", "batch", "rotate", "auth"])?;
@@ -180,6 +181,7 @@ impl Problem {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderMap;
     use serde_json::Value;
 
     use super::*;

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use serde::Serialize;
 
 use super::answer::put_json_text;
 use super::{Answer, MILLIS_OR_CLIENTS_MAX, Problem, check_content_type};
 use crate::passes::{May, Pass, PassId};
 use crate::text::{self, is_same_name, shorten};
+use crate::wire::http::Fields;
 use crate::wire::members;
 
 /// The members of a body that mean something. `auth` is the admission's to read; here it must only not be there twice.
@@ -26,7 +27,7 @@ pub struct CreatePass {
 
 impl CreatePass {
     /// Reads the body of `POST /channels/{id}/tokens`.
-    pub fn read(headers: &HeaderMap, body: &[u8]) -> Result<Self, Problem> {
+    pub fn read(headers: &impl Fields, body: &[u8]) -> Result<Self, Problem> {
         check_content_type(headers)?;
         let [may, ttl, _] = members::read(body, true, MEMBERS)?;
         Ok(CreatePass { may: rights(may.as_deref())?, ttl_ms: ttl.map_or(Ok(None), |text| life(&text))? })
@@ -118,6 +119,8 @@ impl Problem {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderMap;
+
     use super::*;
 
     fn read(body: &str) -> Result<(bool, bool, Option<u64>), String> {

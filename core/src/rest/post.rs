@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::HeaderMap;
-use http::header::CONTENT_TYPE;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -14,7 +12,7 @@ use super::{Answer, Problem};
 use crate::cursor::Cursor;
 use crate::pattern::envelope::{self, Envelope, Malformed};
 use crate::refusal::Refusal;
-use crate::wire::http::Query;
+use crate::wire::http::{FieldName, Fields, Query, ascii};
 use crate::wire::message::Kind;
 
 /// The most messages in one request.
@@ -52,8 +50,8 @@ pub struct Posted {
 impl Posted {
     /// Reads the body of `POST /channels/{id}/messages`. Its type says what it is: `application/octet-stream` a binary message,
     /// `application/x-ndjson` one text a line, anything else a text.
-    pub fn read(headers: &HeaderMap, body: Bytes) -> Result<Posted, Problem> {
-        let content_type = headers.get(CONTENT_TYPE).map(|value| essence(value.as_bytes())).unwrap_or_default();
+    pub fn read(headers: &impl Fields, body: Bytes) -> Result<Posted, Problem> {
+        let content_type = headers.first(FieldName::ContentType).map(essence).unwrap_or_default();
         let layout = match &content_type[..] {
             b"application/octet-stream" => Layout::Binary,
             b"application/x-ndjson" | b"application/ndjson" | b"application/jsonl" => Layout::Lines,
@@ -117,9 +115,9 @@ impl Posted {
 }
 
 /// Reads `Idempotency-Key`.
-fn key(headers: &HeaderMap) -> Result<Option<u128>, Problem> {
-    let Some(value) = headers.get("idempotency-key") else { return Ok(None) };
-    let key = value.to_str().ok().filter(|key| !key.is_empty() && key.len() <= KEY_CHARS_MAX);
+fn key(headers: &impl Fields) -> Result<Option<u128>, Problem> {
+    let Some(value) = headers.first(FieldName::IdempotencyKey) else { return Ok(None) };
+    let key = ascii(value).filter(|key| !key.is_empty() && key.len() <= KEY_CHARS_MAX);
     let wrong = || Problem::bad_request(format!("Idempotency-Key has to have 1 to {KEY_CHARS_MAX} ASCII characters."));
     let digest = <sha2::Sha256 as sha2::Digest>::digest(key.ok_or_else(wrong)?);
     Ok(digest.first_chunk().map(|bytes| u128::from_le_bytes(*bytes)))
@@ -222,6 +220,9 @@ impl Answer {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderMap;
+    use http::header::CONTENT_TYPE;
+
     use super::*;
     use http::HeaderValue;
 

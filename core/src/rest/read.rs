@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 
 use super::answer::{put_json_text, put_message};
 use super::parameters::{choice, read, span, switch, whole};
@@ -11,7 +11,7 @@ use super::{Answer, Problem};
 use crate::cursor::{Cursor, Resume, Since};
 use crate::wire::events::Told;
 use crate::wire::frame;
-use crate::wire::http::{Head, Query};
+use crate::wire::http::{FieldName, Fields, Head, Query, ascii};
 
 /// Messages in one answer, unless the request says how many.
 const LIMIT_DEFAULT: u64 = 100;
@@ -37,7 +37,7 @@ pub struct ReadHistory {
 
 impl ReadHistory {
     /// Reads them.
-    pub fn read(query: Query<'_>, headers: &HeaderMap) -> Result<Self, Problem> {
+    pub fn read(query: Query<'_>, headers: &impl Fields) -> Result<Self, Problem> {
         let cursor = |text: &str| if text.is_empty() { Some(None) } else { Cursor::parse(text).map(Some) };
         Ok(ReadHistory {
             since: since(query, headers)?,
@@ -51,9 +51,9 @@ impl ReadHistory {
 
 /// From where a reader wants to go on. The header `Last-Event-ID` stands above the parameters: a browser that connects again repeats
 /// the old address, and says in the header where it is by now.
-pub fn since(query: Query<'_>, headers: &HeaderMap) -> Result<Option<Since>, Problem> {
-    if let Some(value) = headers.get("last-event-id").filter(|value| !value.is_empty()) {
-        return Ok(Some(value.to_str().map_or(Since::Nowhere, Since::of_last_event_id)));
+pub fn since(query: Query<'_>, headers: &impl Fields) -> Result<Option<Since>, Problem> {
+    if let Some(value) = headers.first(FieldName::LastEventId).filter(|value| !value.is_empty()) {
+        return Ok(Some(ascii(value).map_or(Since::Nowhere, Since::of_last_event_id)));
     }
     for name in ["since", "lastEventId"] {
         let given = |text: &str| if text.is_empty() { Some(None) } else { Since::parse(text).map(Some) };
@@ -65,15 +65,15 @@ pub fn since(query: Query<'_>, headers: &HeaderMap) -> Result<Option<Since>, Pro
 }
 
 /// Whether a request is that of a browser's `EventSource`, which gives up for good on any status but 200.
-pub fn wants_events(head: &Head) -> bool {
+pub fn wants_events(head: &Head<impl Fields>) -> bool {
     let path = head.target.path();
     let is_named = path.ends_with("/events") || (path.ends_with("/messages") && accepts(head, "text/event-stream"));
     is_named && head.method == http::Method::GET
 }
 
 /// Whether `Accept` names a media type.
-pub fn accepts(head: &Head, media_type: &str) -> bool {
-    let lists = head.headers.get_all(http::header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+pub fn accepts(head: &Head<impl Fields>, media_type: &str) -> bool {
+    let lists = head.headers.all(FieldName::Accept).filter_map(ascii);
     let mut types = lists.flat_map(|list| list.split(',')).map(|entry| entry.split(';').next().unwrap_or_default());
     head.method != http::Method::POST && types.any(|entry| entry.trim().eq_ignore_ascii_case(media_type))
 }
@@ -181,6 +181,8 @@ impl Answer {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderMap;
+
     use super::*;
     use crate::wire::frame::OpCode;
 

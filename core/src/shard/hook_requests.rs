@@ -19,7 +19,7 @@ use crate::peer::{HookState, Mail, Ticket, Wanted};
 use crate::rest::{self, Answer, HookCall, HookView, Problem, Progress, RETRY_AFTER, WantedHook, show_hook};
 use crate::session::Session;
 use crate::time::Time;
-use crate::wire::http::{Head, Terms};
+use crate::wire::http::{RequestHead, Terms};
 
 /// How long the cluster and a home may take for their part.
 const AGREE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,7 +60,7 @@ impl Shard {
         &mut self,
         now: Time,
         (session, terms): (&Session, Terms),
-        (head, body): (&Head, &[u8]),
+        (head, body): (&RequestHead, &[u8]),
         (channel, call): (ChannelId, HookCall),
         out: &mut Actions,
     ) -> Result<(), Problem> {

@@ -24,7 +24,7 @@ use crate::roster::SlotIndex;
 use crate::router::Sender;
 use crate::time::Time;
 use crate::wire::frame::CloseCode;
-use crate::wire::http::{Head, Terms};
+use crate::wire::http::{RequestHead, Terms};
 
 /// What somebody may do on a channel.
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +67,7 @@ impl Shard {
     // Which token allows what.
 
     /// What the tokens of a request allow. Of several that are right, one that allows all that is `wanted` is taken first.
-    fn access(&self, id: ChannelId, head: &Head, wanted: May) -> Result<Access, Problem> {
+    fn access(&self, id: ChannelId, head: &RequestHead, wanted: May) -> Result<Access, Problem> {
         let entry = self.channel(id)?;
         let credentials = Credentials::of(head.target.query(), &head.headers);
         if credentials.open_channel(&entry.channel.token) {
@@ -92,7 +92,7 @@ impl Shard {
     }
 
     /// Checks that a request has the channel's own token.
-    pub(super) fn open_channel(&self, id: ChannelId, head: &Head) -> Result<(), Problem> {
+    pub(super) fn open_channel(&self, id: ChannelId, head: &RequestHead) -> Result<(), Problem> {
         match self.access(id, head, May::ALL)?.pass {
             None => Ok(()),
             Some(_) => Err(Problem::forbidden("This needs the channel's own token.")),
@@ -100,26 +100,26 @@ impl Shard {
     }
 
     /// Checks that a request may connect, to do whatever its token allows.
-    pub(super) fn may_connect(&self, id: ChannelId, head: &Head) -> Result<Access, Problem> {
+    pub(super) fn may_connect(&self, id: ChannelId, head: &RequestHead) -> Result<Access, Problem> {
         self.access(id, head, May::ALL)
     }
 
     /// Checks that a request may send messages.
-    pub(super) fn may_send(&self, id: ChannelId, head: &Head) -> Result<Access, Problem> {
+    pub(super) fn may_send(&self, id: ChannelId, head: &RequestHead) -> Result<Access, Problem> {
         let access = self.access(id, head, May { receive: false, send: true })?;
         let refusal = || Problem::forbidden("This token only listens: it sends nothing.").coded("may-not-send");
         if access.may.send { Ok(access) } else { Err(refusal()) }
     }
 
     /// Checks that a request may have the messages of others.
-    pub(super) fn may_receive(&self, id: ChannelId, head: &Head) -> Result<Access, Problem> {
+    pub(super) fn may_receive(&self, id: ChannelId, head: &RequestHead) -> Result<Access, Problem> {
         let access = self.access(id, head, May { receive: true, send: false })?;
         let refusal = || Problem::forbidden("This token only sends: it gets no messages.").coded("may-not-receive");
         if access.may.receive { Ok(access) } else { Err(refusal()) }
     }
 
     /// Checks that a request comes from whoever gives the channel's tokens away: it has the channel's own, or the API's.
-    fn may_give_tokens(&self, id: ChannelId, head: &Head, body: &[u8]) -> Result<(), Problem> {
+    fn may_give_tokens(&self, id: ChannelId, head: &RequestHead, body: &[u8]) -> Result<(), Problem> {
         self.channel(id)?;
         let mut credentials = Credentials::of(head.target.query(), &head.headers);
         credentials.add_body(body);
@@ -136,7 +136,7 @@ impl Shard {
         &mut self,
         (conn, terms): (ConnId, Terms),
         id: ChannelId,
-        (head, body): (&Head, &[u8]),
+        (head, body): (&RequestHead, &[u8]),
         out: &mut Actions,
     ) -> Result<(), Problem> {
         self.may_give_tokens(id, head, body)?;
@@ -156,7 +156,7 @@ impl Shard {
     }
 
     /// `GET /channels/{id}/tokens`.
-    pub(super) fn list_tokens(&self, id: ChannelId, head: &Head, body: &[u8]) -> Result<Answer, Problem> {
+    pub(super) fn list_tokens(&self, id: ChannelId, head: &RequestHead, body: &[u8]) -> Result<Answer, Problem> {
         self.may_give_tokens(id, head, body)?;
         Ok(Answer::passes(self.catalogue.passes().of(id), self.router.scribe.millis()))
     }
@@ -166,7 +166,7 @@ impl Shard {
         &mut self,
         (conn, terms): (ConnId, Terms),
         (id, pass): (ChannelId, PassId),
-        (head, body): (&Head, &[u8]),
+        (head, body): (&RequestHead, &[u8]),
         out: &mut Actions,
     ) -> Result<(), Problem> {
         self.may_give_tokens(id, head, body)?;

@@ -27,12 +27,12 @@ use crate::rest::{self, Answer, AskWorker, Call, Cors, CreateChannel, Posted, Pr
 use crate::session::{Request, Session, Step};
 use crate::time::Time;
 use crate::wire::handshake::{self, Outcome as Handshake, Upgrade};
-use crate::wire::http::{self, Dated, Head, Terms};
+use crate::wire::http::{self, Dated, FieldName, Fields, RequestHead, Terms, ascii};
 
 impl Shard {
     /// Reads up to one request: how many bytes were used up, 0 when more are needed.
     pub(super) fn read_request(&mut self, now: Time, session: &mut Session, bytes: &[u8], out: &mut Actions) -> usize {
-        let (used, step) = session.next_request(now, bytes, &self.http_limits, |head| self.body_max(head));
+        let (used, step) = session.read_request(now, bytes, &self.http_limits, |head| self.body_max(head));
         match step {
             Step::More => {}
             Step::Continue => {
@@ -52,7 +52,7 @@ impl Shard {
     }
 
     /// How many bytes the body of a request may have. A message may be longer than other bodies, for those who may send it.
-    fn body_max(&self, head: &Head) -> usize {
+    fn body_max(&self, head: &RequestHead) -> usize {
         let path = head.target.path();
         if !self.config.pusher.is_empty() && path.starts_with("/apps/") && self.is_signed_by_backend(head) {
             return self.config.message_bytes_max;
@@ -88,7 +88,7 @@ impl Shard {
         self.report(Event::HttpFault { from, status: status.as_u16(), why: fault.detail() }, out);
     }
 
-    fn request(&mut self, now: Time, session: &mut Session, request: Request, out: &mut Actions) {
+    fn request(&mut self, now: Time, session: &mut Session, request: Request<RequestHead>, out: &mut Actions) {
         let Request { head, body } = request;
         let mut terms = Terms::of(&head);
         if let Err(fault) = body {
@@ -113,7 +113,7 @@ impl Shard {
         &mut self,
         now: Time,
         session: &mut Session,
-        head: &Head,
+        head: &RequestHead,
         body: &Result<bytes::Bytes, http::HttpFault>,
         terms: Terms,
         out: &mut Actions,
@@ -205,7 +205,7 @@ impl Shard {
         &mut self,
         now: Time,
         session: &mut Session,
-        head: &Head,
+        head: &RequestHead,
         body: &Result<bytes::Bytes, http::HttpFault>,
         out: &mut Actions,
     ) -> Result<Call, Problem> {
@@ -227,7 +227,7 @@ impl Shard {
 
     /// The rules of `WRS_AUTH_RESOURCES`: one of them covers one of the things that the request does, so one of its
     /// tokens must be the API's.
-    fn check_api_token(&self, head: &Head, body: &[u8]) -> Result<(), Problem> {
+    fn check_api_token(&self, head: &RequestHead, body: &[u8]) -> Result<(), Problem> {
         let Some(auth) = &self.config.auth else { return Ok(()) };
         if rest::is_preflight(head) {
             return Ok(());
@@ -247,11 +247,11 @@ impl Shard {
         }))
     }
 
-    fn address_of(&self, peer: IpAddr, head: &Head) -> IpAddr {
+    fn address_of(&self, peer: IpAddr, head: &RequestHead) -> IpAddr {
         if self.config.trusted_proxies.is_empty() {
             return peer;
         }
-        let forwarded = head.headers.get_all("x-forwarded-for").iter().map(|value| value.as_bytes());
+        let forwarded = head.headers.all(FieldName::XForwardedFor);
         client_address(peer, forwarded, &self.config.trusted_proxies)
     }
 
@@ -337,7 +337,7 @@ impl Shard {
         &mut self,
         now: Time,
         session: &mut Session,
-        head: &Head,
+        head: &RequestHead,
         id: ChannelId,
         asker: (Terms, IpAddr),
         out: &mut Actions,
@@ -352,7 +352,7 @@ impl Shard {
     }
 
     /// What a request says that opens a WebSocket.
-    pub(super) fn upgrade<'h>(&self, head: &'h Head) -> Result<Upgrade<'h>, Problem> {
+    pub(super) fn upgrade<'h>(&self, head: &'h RequestHead) -> Result<Upgrade<'h>, Problem> {
         match handshake::parse(&head.method, head.version, &head.headers, self.config.deflate) {
             Handshake::Upgrade(upgrade) => Ok(upgrade),
             Handshake::NotUpgrade => Err(Problem::upgrade_required(handshake::NO_UPGRADE)),
@@ -367,15 +367,15 @@ impl Shard {
         &mut self,
         now: Time,
         session: &mut Session,
-        head: &Head,
+        head: &RequestHead,
         (id, carrier, access): (ChannelId, Carrier, Access),
         (terms, from): (Terms, IpAddr),
         out: &mut Actions,
     ) -> Result<(), Problem> {
         let query = head.target.query();
         let (echo, pull) = (rest::switch(query, "echo")?, rest::switch(query, "pull")?);
-        if let Some(origin) = head.headers.get(::http::header::ORIGIN)
-            && !origin.to_str().is_ok_and(|origin| rest::is_let_in(origin, head, &self.config.allowed_origins))
+        if let Some(origin) = head.headers.first(FieldName::Origin)
+            && !ascii(origin).is_some_and(|origin| rest::is_let_in(origin, head, &self.config.allowed_origins))
         {
             return Err(Problem::forbidden("Pages of this origin may not connect."));
         }

@@ -17,7 +17,7 @@ use crate::session::{Phase, Session};
 use crate::time::Time;
 use crate::wire::events::Note;
 use crate::wire::frame::CloseCode;
-use crate::wire::http::{Head, LAST_CHUNK, Terms};
+use crate::wire::http::{LAST_CHUNK, RequestHead, Terms};
 
 /// A sign of life that no reader of events hears of: a comment. No empty line follows, since some libraries take that for an empty event.
 const SILENT_BEAT: &[u8] = b":\n";
@@ -28,7 +28,7 @@ impl Shard {
         &mut self,
         now: Time,
         session: &mut Session,
-        head: &Head,
+        head: &RequestHead,
         (call, id): (&Call, ChannelId),
         (terms, from): (Terms, IpAddr),
         out: &mut Actions,

@@ -11,14 +11,11 @@ use base64::Engine;
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::{BufMut, BytesMut};
-use http::header::{
-    CONNECTION, SEC_WEBSOCKET_EXTENSIONS, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
-};
-use http::{HeaderMap, HeaderName, Method, Version};
+use http::{Method, Version};
 use sha1::{Digest, Sha1};
 
 use super::deflate::Window;
-use super::http::is_token_byte;
+use super::http::{FieldName, Fields, ascii, is_token_byte};
 use crate::text::split;
 
 /// The version that a handshake must ask for, and the value of `Sec-WebSocket-Version` beside a 426.
@@ -91,21 +88,21 @@ pub struct DeflateTerms {
 }
 
 /// Reads a handshake. `compression` says whether permessage-deflate is on (`WRS_DEFLATE`).
-pub fn parse<'h>(method: &Method, version: Version, headers: &'h HeaderMap, compression: bool) -> Outcome<'h> {
+pub fn parse<'h>(method: &Method, version: Version, headers: &'h impl Fields, compression: bool) -> Outcome<'h> {
     // RFC 9110 section 7.8.
     if version < Version::HTTP_11 {
         return Outcome::OldHttp;
     }
-    if !names(headers, UPGRADE, "websocket") {
+    if !names(headers, FieldName::Upgrade, "websocket") {
         return Outcome::NotUpgrade;
     }
     if method != Method::GET {
         return Outcome::Bad("the method is not GET");
     }
-    if !names(headers, CONNECTION, "Upgrade") {
+    if !names(headers, FieldName::Connection, "Upgrade") {
         return Outcome::Bad("Connection does not name Upgrade");
     }
-    match single(headers, SEC_WEBSOCKET_VERSION) {
+    match single(headers, FieldName::SecWebSocketVersion) {
         Some(VERSION) => {}
         Some(_) => return Outcome::BadVersion,
         None => return Outcome::Bad("Sec-WebSocket-Version is missing or there twice"),
@@ -113,16 +110,16 @@ pub fn parse<'h>(method: &Method, version: Version, headers: &'h HeaderMap, comp
     upgrade(headers, compression).map_or_else(Outcome::Bad, Outcome::Upgrade)
 }
 
-fn upgrade(headers: &HeaderMap, compression: bool) -> Result<Upgrade<'_>, &'static str> {
-    let key = single(headers, SEC_WEBSOCKET_KEY).ok_or("Sec-WebSocket-Key is missing or there twice")?;
+fn upgrade(headers: &impl Fields, compression: bool) -> Result<Upgrade<'_>, &'static str> {
+    let key = single(headers, FieldName::SecWebSocketKey).ok_or("Sec-WebSocket-Key is missing or there twice")?;
     let mut bytes = [0; KEY_DIGITS];
     let drawn = BASE64.decode_slice(key, &mut bytes).map_err(|_| "Sec-WebSocket-Key is not base64")?;
     if key.len() != KEY_DIGITS || drawn != 16 {
         return Err("Sec-WebSocket-Key is not 16 bytes long");
     }
     let mut subprotocols = Vec::new();
-    for value in headers.get_all(SEC_WEBSOCKET_PROTOCOL) {
-        let value = value.to_str().map_err(|_| "Sec-WebSocket-Protocol is not a list of tokens")?;
+    for value in headers.all(FieldName::SecWebSocketProtocol) {
+        let value = ascii(value).ok_or("Sec-WebSocket-Protocol is not a list of tokens")?;
         if !elements(value).all(is_token) {
             return Err("Sec-WebSocket-Protocol is not a list of tokens");
         }
@@ -142,17 +139,17 @@ pub fn accept_key(key: &[u8]) -> [u8; 28] {
 }
 
 /// The subprotocols that a request offers, in its order, whatever else is wrong with the handshake.
-pub fn subprotocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok()).flat_map(elements)
+pub fn subprotocols(headers: &impl Fields) -> impl Iterator<Item = &str> {
+    headers.all(FieldName::SecWebSocketProtocol).filter_map(ascii).flat_map(elements)
 }
 
 /// The channel tokens that a request offers as subprotocols; readable before the handshake is found to be valid.
-pub fn channel_tokens(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+pub fn channel_tokens(headers: &impl Fields) -> impl Iterator<Item = &str> {
     subprotocols(headers).filter_map(|entry| entry.strip_prefix(CHANNEL_TOKEN_PREFIX))
 }
 
 /// The API tokens that a request offers as subprotocols; readable before the handshake is found to be valid.
-pub fn api_tokens(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+pub fn api_tokens(headers: &impl Fields) -> impl Iterator<Item = &str> {
     subprotocols(headers).filter_map(|entry| entry.strip_prefix(API_TOKEN_PREFIX))
 }
 
@@ -197,17 +194,17 @@ fn put_display(out: &mut BytesMut, text: std::fmt::Arguments<'_>) {
 }
 
 /// The value of a header that must be there once; `None` where it is not, or is not text.
-fn single(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
-    let mut values = headers.get_all(name).iter();
-    let value = values.next()?.to_str().ok()?;
+fn single(headers: &impl Fields, name: FieldName) -> Option<&str> {
+    let mut values = headers.all(name);
+    let value = ascii(values.next()?)?;
     values.next().is_none().then(|| trim(value))
 }
 
 /// Whether one of the header's lists holds `token`, in any case.
-fn names(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
+fn names(headers: &impl Fields, name: FieldName, token: &str) -> bool {
     let holds = |list| elements(list).any(|element| element.eq_ignore_ascii_case(token));
     // Nearly every client sends the token alone, and spelt as here.
-    headers.get_all(name).iter().any(|value| value == token || value.to_str().is_ok_and(holds))
+    headers.all(name).any(|value| value == token.as_bytes() || ascii(value).is_some_and(holds))
 }
 
 /// The elements of a list without quoted strings; empty ones do not count (RFC 9110 section 5.6.1.2).
@@ -227,10 +224,10 @@ fn is_token(text: &str) -> bool {
 const BAD_EXTENSIONS: &str = "Sec-WebSocket-Extensions is malformed";
 
 /// The terms of the first offer of permessage-deflate that is acceptable (RFC 7692 section 5).
-fn negotiate(headers: &HeaderMap) -> Result<Option<DeflateTerms>, &'static str> {
+fn negotiate(headers: &impl Fields) -> Result<Option<DeflateTerms>, &'static str> {
     let mut agreed = None;
-    for value in headers.get_all(SEC_WEBSOCKET_EXTENSIONS) {
-        let mut text = Scanner { rest: value.to_str().map_err(|_| BAD_EXTENSIONS)? };
+    for value in headers.all(FieldName::SecWebSocketExtensions) {
+        let mut text = Scanner { rest: ascii(value).ok_or(BAD_EXTENSIONS)? };
         loop {
             while text.eat(',') {}
             if text.is_at_end() {
@@ -333,6 +330,8 @@ impl<'a> Scanner<'a> {
 
 #[cfg(test)]
 mod tests {
+    use http::{HeaderMap, HeaderName};
+
     use super::*;
     use proptest::prelude::*;
 

@@ -23,7 +23,7 @@ use crate::pusher::{
 use crate::rest::{Answer, Deed, Problem, PusherCall};
 use crate::session::Session;
 use crate::time::Time;
-use crate::wire::http::{Head, Terms};
+use crate::wire::http::{RequestHead, Terms};
 
 /// How long the other shards may take for their answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -121,7 +121,7 @@ impl Shard {
         &mut self,
         now: Time,
         session: &mut Session,
-        (head, body): (&Head, &Bytes),
+        (head, body): (&RequestHead, &Bytes),
         call: PusherCall,
         asker: (Terms, IpAddr),
         out: &mut Actions,
@@ -155,14 +155,14 @@ impl Shard {
         }
     }
 
-    fn signature(&self, app: usize, head: &Head) -> Result<Signature, Problem> {
+    fn signature(&self, app: usize, head: &RequestHead) -> Result<Signature, Problem> {
         let app = self.config.pusher.get(app).ok_or(Problem::not_found("There is no such app."))?;
         let now = self.router.scribe.millis() / 1_000;
         Signature::check(app, &head.method, &head.target, now).map_err(Problem::unauthorized)
     }
 
     /// Whether a request is a backend's, which is known before its body comes: such a body may be as long as a message.
-    pub(in super::super) fn is_signed_by_backend(&self, head: &Head) -> bool {
+    pub(in super::super) fn is_signed_by_backend(&self, head: &RequestHead) -> bool {
         let id = head.target.path().strip_prefix("/apps/").and_then(|rest| rest.split('/').next());
         let app = id.and_then(|id| self.config.pusher.iter().position(|app| app.id == id));
         app.is_some_and(|app| self.signature(app, head).is_ok())
@@ -172,7 +172,7 @@ impl Shard {
         &mut self,
         now: Time,
         asker: (ConnId, Terms),
-        (app, head, body): (usize, &Head, &Bytes),
+        (app, head, body): (usize, &RequestHead, &Bytes),
         deed: Deed,
         out: &mut Actions,
     ) -> Result<Option<Answer>, Problem> {

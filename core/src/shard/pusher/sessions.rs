@@ -26,7 +26,7 @@ use crate::session::Session;
 use crate::time::Time;
 use crate::wire::events::put_quoted;
 use crate::wire::frame::CloseCode;
-use crate::wire::http::{Head, Terms};
+use crate::wire::http::{RequestHead, Terms};
 
 /// Characters of one answer after which a browser asks anew, as scripts count them (UTF-16).
 const STREAM_CHARS: usize = 256 << 10;
@@ -82,7 +82,7 @@ impl Shard {
         &mut self,
         now: Time,
         session: &mut Session,
-        head: &Head,
+        head: &RequestHead,
         (app, name, streams): (usize, &str, bool),
         (terms, from): (Terms, IpAddr),
         out: &mut Actions,

@@ -2,19 +2,17 @@
 
 use std::fmt;
 
-use bytes::Bytes;
-use http::header::{CONNECTION, CONTENT_LENGTH, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING};
-use http::{Method, Version};
+use http::{HeaderMap, Method, Version};
 
+use super::fields::{FieldBlock, FieldName, Fields, ascii};
 use super::target::{Target, is_host};
 use super::{
-    BodyKind, HEADERS_MAX, HttpFault, LEADING_EMPTY_LINES_MAX, Limits, METHOD_BYTES_MAX, PLAIN, TLS_HANDSHAKE,
-    is_token_byte,
+    BodyKind, HttpFault, LEADING_EMPTY_LINES_MAX, Limits, METHOD_BYTES_MAX, PLAIN, TLS_HANDSHAKE, is_token_byte,
 };
 
 /// What a request says before its body.
 #[derive(Clone)]
-pub struct Head {
+pub struct Head<F = HeaderMap> {
     /// Any token: which methods a resource has is not for the parser to say.
     pub method: Method,
     /// Which resource.
@@ -22,7 +20,7 @@ pub struct Head {
     /// 1.0 or 1.1; a later minor version counts as 1.1 (RFC 9110 §2.5).
     pub version: Version,
     /// The header fields; `Host` is the target's own authority if it has one (RFC 9112 §3.2.2).
-    pub headers: HeaderMap,
+    pub headers: F,
     /// How many of the given bytes it took, the empty lines before it included.
     pub size: usize,
     /// Whether the client wants the connection to stay.
@@ -33,14 +31,26 @@ pub struct Head {
     pub body: BodyKind,
 }
 
-impl Head {
-    /// The host and port that the request is meant for, as sent; empty if it does not say.
-    pub fn host(&self) -> &str {
-        self.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or("")
+/// A head as a node keeps it.
+pub type RequestHead = Head<FieldBlock>;
+
+impl RequestHead {
+    /// The same head with all its fields in a map.
+    pub(crate) fn with_map(self) -> Result<Head, HttpFault> {
+        let Head { method, target, version, headers, size, keep_alive, expect_continue, body } = self;
+        let headers = headers.to_map().ok_or(HttpFault::Header)?;
+        Ok(Head { method, target, version, headers, size, keep_alive, expect_continue, body })
     }
 }
 
-impl fmt::Debug for Head {
+impl<F: Fields> Head<F> {
+    /// The host and port that the request is meant for, as sent; empty if it does not say.
+    pub fn host(&self) -> &str {
+        self.headers.first(FieldName::Host).and_then(ascii).unwrap_or("")
+    }
+}
+
+impl<F> fmt::Debug for Head<F> {
     /// Shows neither fields nor query: tokens stand there.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {:?}, body {:?}", self.method, self.target.path(), self.version, self.body)
@@ -72,7 +82,7 @@ impl HeadScan {
     /// bytes further on; after a fault the connection has to end.
     ///
     /// The result does not depend on how the bytes were cut into calls.
-    pub fn parse_head(&mut self, bytes: &[u8], limits: &Limits) -> Result<Option<Head>, HttpFault> {
+    pub fn read(&mut self, bytes: &[u8], limits: &Limits) -> Result<Option<RequestHead>, HttpFault> {
         if !self.skip_empty_lines(bytes)? {
             return Ok(None);
         }
@@ -105,6 +115,11 @@ impl HeadScan {
             (true, 0) => Err(HttpFault::RequestLineTooLong),
             (true, _) => Err(HttpFault::HeadTooLong),
         }
+    }
+
+    /// As [`HeadScan::read`], for callers that want every field in a map.
+    pub fn parse_head(&mut self, bytes: &[u8], limits: &Limits) -> Result<Option<Head>, HttpFault> {
+        self.read(bytes, limits)?.map(Head::with_map).transpose()
     }
 
     /// RFC 9112 §2.2: empty lines before a request line are ignored, a few of them. False while the next byte that
@@ -161,12 +176,12 @@ fn split_at_space(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Reads the header fields (`block` ends with the empty line) and draws the conclusions.
-fn complete(request_line: RequestLine, block: &[u8], size: usize) -> Result<Head, HttpFault> {
+fn complete(request_line: RequestLine, block: &[u8], size: usize) -> Result<RequestHead, HttpFault> {
     let RequestLine { method, target, version } = request_line;
-    let mut headers = parse_headers(block)?;
+    let mut headers = FieldBlock::parse(block)?;
     check_host(&headers, version)?;
     if let Some(authority) = target.authority() {
-        headers.insert(HOST, HeaderValue::from_str(authority).map_err(|_| HttpFault::Target)?);
+        headers.set_host(authority);
     }
     let body = body_kind(&headers, version)?;
     let expect_continue = expects_continue(&headers, version)? && body != BodyKind::None;
@@ -175,50 +190,31 @@ fn complete(request_line: RequestLine, block: &[u8], size: usize) -> Result<Head
     Ok(Head { method, target, version, headers, size, keep_alive, expect_continue, body })
 }
 
-fn parse_headers(block: &[u8]) -> Result<HeaderMap, HttpFault> {
-    // One copy for all values; each is a slice of it.
-    let block = Bytes::copy_from_slice(block);
-    let mut fields = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let fields = match httparse::parse_headers(&block, &mut fields) {
-        Ok(httparse::Status::Complete((used, fields))) if used == block.len() => fields,
-        Ok(_) => return Err(HttpFault::Header),
-        Err(httparse::Error::TooManyHeaders) => return Err(HttpFault::TooManyHeaders),
-        Err(_) => return Err(HttpFault::Header),
-    };
-    let mut headers = HeaderMap::with_capacity(fields.len());
-    for field in fields {
-        let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| HttpFault::Header)?;
-        let value = HeaderValue::from_maybe_shared(block.slice_ref(field.value)).map_err(|_| HttpFault::Header)?;
-        headers.try_append(name, value).map_err(|_| HttpFault::TooManyHeaders)?;
-    }
-    Ok(headers)
-}
-
 /// RFC 9112 §3.2: exactly one `Host` in HTTP/1.1, at most one in HTTP/1.0.
-fn check_host(headers: &HeaderMap, version: Version) -> Result<(), HttpFault> {
-    let mut values = headers.get_all(HOST).iter();
+fn check_host(headers: &FieldBlock, version: Version) -> Result<(), HttpFault> {
+    let mut values = headers.all(FieldName::Host);
     match (values.next(), values.next()) {
         (None, _) if version == Version::HTTP_10 => Ok(()),
-        (Some(host), None) if std::str::from_utf8(host.as_bytes()).is_ok_and(is_host) => Ok(()),
+        (Some(host), None) if std::str::from_utf8(host).is_ok_and(is_host) => Ok(()),
         _ => Err(HttpFault::Host),
     }
 }
 
 /// RFC 9112 §6, with every doubtful shape refused.
-fn body_kind(headers: &HeaderMap, version: Version) -> Result<BodyKind, HttpFault> {
-    if headers.contains_key(TRANSFER_ENCODING) {
-        if headers.contains_key(CONTENT_LENGTH) {
+fn body_kind(headers: &FieldBlock, version: Version) -> Result<BodyKind, HttpFault> {
+    if headers.has(FieldName::TransferEncoding) {
+        if headers.has(FieldName::ContentLength) {
             return Err(HttpFault::TwoLengths);
         }
         return check_chunked(headers, version).map(|()| BodyKind::Chunked);
     }
-    let mut lengths = headers.get_all(CONTENT_LENGTH).iter();
+    let mut lengths = headers.all(FieldName::ContentLength);
     let Some(length) = lengths.next() else { return Ok(BodyKind::None) };
     // The RFC allows a list of equal values to count as one. It is refused all the same, because its sender is broken.
     if lengths.next().is_some() {
         return Err(HttpFault::ContentLength);
     }
-    match parse_length(length.as_bytes()).ok_or(HttpFault::ContentLength)? {
+    match parse_length(length).ok_or(HttpFault::ContentLength)? {
         0 => Ok(BodyKind::None),
         length => Ok(BodyKind::Length(length)),
     }
@@ -237,10 +233,9 @@ fn parse_length(text: &[u8]) -> Option<u64> {
 
 /// RFC 9112 §6.1: `chunked`, once, alone, and not in HTTP/1.0. One other coding alone is unknown (501); any list, and
 /// what RFC 7230 abolished, is a way to make two readers disagree (400).
-fn check_chunked(headers: &HeaderMap, version: Version) -> Result<(), HttpFault> {
-    let mut values = headers.get_all(TRANSFER_ENCODING).iter();
+fn check_chunked(headers: &FieldBlock, version: Version) -> Result<(), HttpFault> {
+    let mut values = headers.all(FieldName::TransferEncoding);
     let (Some(value), None) = (values.next(), values.next()) else { return Err(HttpFault::TransferEncoding) };
-    let value = value.as_bytes();
     if version == Version::HTTP_10 || value.is_empty() || !value.iter().all(|&b| is_token_byte(b)) {
         return Err(HttpFault::TransferEncoding);
     }
@@ -254,13 +249,13 @@ fn check_chunked(headers: &HeaderMap, version: Version) -> Result<(), HttpFault>
 }
 
 /// RFC 9110 §10.1.1: 100-continue or 417; an HTTP/1.0 client's expectation is ignored.
-fn expects_continue(headers: &HeaderMap, version: Version) -> Result<bool, HttpFault> {
+fn expects_continue(headers: &FieldBlock, version: Version) -> Result<bool, HttpFault> {
     let mut expects = false;
     if version == Version::HTTP_10 {
         return Ok(false);
     }
-    for value in headers.get_all(EXPECT) {
-        if !value.as_bytes().eq_ignore_ascii_case(b"100-continue") {
+    for value in headers.all(FieldName::Expect) {
+        if !value.eq_ignore_ascii_case(b"100-continue") {
             return Err(HttpFault::Expectation);
         }
         expects = true;
@@ -269,9 +264,9 @@ fn expects_continue(headers: &HeaderMap, version: Version) -> Result<bool, HttpF
 }
 
 /// RFC 9112 §9.3.
-fn wants_keep_alive(headers: &HeaderMap, version: Version) -> bool {
+fn wants_keep_alive(headers: &FieldBlock, version: Version) -> bool {
     let says = |option: &[u8]| {
-        let options = headers.get_all(CONNECTION).iter().flat_map(|value| value.as_bytes().split(|&b| b == b','));
+        let options = headers.all(FieldName::Connection).flat_map(|value| value.split(|&b| b == b','));
         options.map(<[u8]>::trim_ascii).any(|given| given.eq_ignore_ascii_case(option))
     };
     !says(b"close") && (version != Version::HTTP_10 || says(b"keep-alive"))
@@ -280,6 +275,7 @@ fn wants_keep_alive(headers: &HeaderMap, version: Version) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::http::HEADERS_MAX;
     use http::StatusCode;
     use proptest::prelude::*;
 

@@ -4,11 +4,12 @@
 //! smuggling, RFC 9112 §11.2) is refused, and the connection ends with the answer: after a [`HttpFault`] nobody knows
 //! where the next request would begin. It never waits and never keeps more than its [`Limits`] say.
 //!
-//! A connection goes round: [`HeadScan::parse_head`] until there is a [`Head`], [`Body::read`] until it is done, then a
+//! A connection goes round: [`HeadScan::read`] until there is a [`Head`], [`Body::read`] until it is done, then a
 //! [`ResponseHead`]. What a request decides about the shape of its answer is its [`Terms`].
 
 mod body;
 mod date;
+mod fields;
 mod head;
 mod response;
 mod target;
@@ -16,7 +17,8 @@ mod terms;
 
 pub use body::{Body, BodyKind};
 pub use date::{Date, Dated};
-pub use head::{Head, HeadScan};
+pub use fields::{FieldBlock, FieldName, Fields, ascii};
+pub use head::{Head, HeadScan, RequestHead};
 pub(crate) use response::put_decimal;
 pub use response::{BodyStream, CONTINUE, LAST_CHUNK, ResponseHead, put_chunk};
 pub use target::{Query, Target};

@@ -20,7 +20,7 @@ impl Terms {
     pub const UNREADABLE: Terms = Terms { http_1_0: false, head_only: false, keep_alive: false };
 
     /// The terms that a request sets.
-    pub fn of(head: &Head) -> Terms {
+    pub fn of<F>(head: &Head<F>) -> Terms {
         Terms {
             http_1_0: head.version == Version::HTTP_10,
             head_only: head.method == Method::HEAD,
