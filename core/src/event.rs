@@ -442,10 +442,15 @@ impl Event {
         Json { event: self, time, id_length }
     }
 
+    /// Whether the configuration wants it in the log.
+    pub fn is_logged(&self, config: &Config) -> bool {
+        config.debug || self.level() != Level::Debug
+    }
+
     /// The event as one line of the log that the configuration asks for; `None` if it is for a debug log that is off.
     /// `since_epoch` is what the wall clock of the adapter says.
     pub fn line(&self, config: &Config, since_epoch: Duration) -> Option<String> {
-        if self.level() == Level::Debug && !config.debug {
+        if !self.is_logged(config) {
             return None;
         }
         let time = rfc_3339(since_epoch);

@@ -82,8 +82,23 @@ pub fn value(text: &str) -> &str {
 /// on getting ready.
 #[inline]
 pub(crate) fn split_once(text: &str, mark: u8) -> Option<(&str, &str)> {
-    let at = text.bytes().position(|byte| byte == mark)?;
+    let at = position(text.as_bytes(), mark)?;
     text.get(..at).zip(text.get(at + 1..))
+}
+
+/// Where the first `mark` is. It looks at eight bytes at a time, which suits texts too short for vector registers.
+pub(crate) fn position(bytes: &[u8], mark: u8) -> Option<usize> {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    let (words, rest) = bytes.as_chunks();
+    for (index, word) in words.iter().enumerate() {
+        // Marks become zero, and the first zero is the first byte that gains its top bit when one is subtracted from each.
+        let word = u64::from_le_bytes(*word) ^ (ONES * u64::from(mark));
+        let zeros = word.wrapping_sub(ONES) & !word & (ONES << 7);
+        if zeros != 0 {
+            return Some(index * 8 + zeros.trailing_zeros() as usize / 8);
+        }
+    }
+    rest.iter().position(|byte| *byte == mark).map(|at| words.len() * 8 + at)
 }
 
 /// Cuts a text at every `mark`, as [`split_once`] does at the first.
@@ -175,6 +190,18 @@ fn with_unit(text: &str, units: &[(&str, u64)], plain: u64) -> Option<u64> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn the_first_mark_is_found_at_every_place_among_any_other_bytes() {
+        for other in (0..=u8::MAX).filter(|other| *other != b'&') {
+            let mut bytes = [other; 19];
+            assert_eq!(position(&bytes, b'&'), None);
+            for at in (0..bytes.len()).rev() {
+                bytes[at] = b'&';
+                assert_eq!(position(&bytes, b'&'), Some(at));
+            }
+        }
+    }
 
     #[test]
     fn a_byte_order_mark_says_how_a_text_is_read_and_is_no_part_of_it() {

@@ -30,7 +30,10 @@ impl Log {
 
     /// Writes one line, unless the event is for a debug log that is off.
     pub fn write(&self, event: &Event) {
-        if let Some(line) = line(&self.config, event) {
+        // Every client brings two events, and most logs want neither: the clock is not read for them.
+        if event.is_logged(&self.config)
+            && let Some(line) = line(&self.config, event)
+        {
             self.say(line);
         }
     }

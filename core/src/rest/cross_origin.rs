@@ -55,7 +55,8 @@ pub fn is_let_in(origin: &str, head: &Head<impl Fields>, origins: &Origins) -> b
 
 /// Whether a path is the operator's alone.
 fn is_private(path: &str) -> bool {
-    matches!(path.split('/').nth(1), Some("reset" | "cluster"))
+    let below = path.strip_prefix("/reset").or_else(|| path.strip_prefix("/cluster"));
+    below.is_some_and(|below| below.is_empty() || below.starts_with('/'))
 }
 
 /// Whether a request may change something. Any method that is not known to change nothing does.

@@ -41,6 +41,9 @@ pub(super) fn is_pushers(path: &str) -> bool {
 
 /// What a path is for: the only method that it has, and what that asks for. Returns `None` if it is none of Pusher's.
 pub(super) fn resource(path: &str) -> Option<(&'static str, PusherCall)> {
+    if !path.starts_with("/app") && !path.starts_with("/pusher/") {
+        return None;
+    }
     let text = str::to_owned;
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     Some(match segments[..] {

@@ -103,7 +103,7 @@ pub fn parse<'h>(method: &Method, version: Version, headers: &'h impl Fields, co
         return Outcome::Bad("Connection does not name Upgrade");
     }
     match single(headers, FieldName::SecWebSocketVersion) {
-        Some(VERSION) => {}
+        Some(version) if version == VERSION.as_bytes() => {}
         Some(_) => return Outcome::BadVersion,
         None => return Outcome::Bad("Sec-WebSocket-Version is missing or there twice"),
     }
@@ -126,7 +126,7 @@ fn upgrade(headers: &impl Fields, compression: bool) -> Result<Upgrade<'_>, &'st
         subprotocols.extend(elements(value));
     }
     let deflate = negotiate(headers)?.filter(|_| compression);
-    Ok(Upgrade { accept: accept_key(key.as_bytes()), subprotocols, deflate })
+    Ok(Upgrade { accept: accept_key(key), subprotocols, deflate })
 }
 
 /// The value of `Sec-WebSocket-Accept` for a value of `Sec-WebSocket-Key` (RFC 6455 section 4.2.2).
@@ -194,10 +194,10 @@ fn put_display(out: &mut BytesMut, text: std::fmt::Arguments<'_>) {
 }
 
 /// The value of a header that must be there once; `None` where it is not, or is not text.
-fn single(headers: &impl Fields, name: FieldName) -> Option<&str> {
+fn single(headers: &impl Fields, name: FieldName) -> Option<&[u8]> {
     let mut values = headers.all(name);
-    let value = ascii(values.next()?)?;
-    values.next().is_none().then(|| trim(value))
+    let value = values.next().filter(|value| value.is_ascii())?;
+    values.next().is_none().then(|| value.trim_ascii())
 }
 
 /// Whether one of the header's lists holds `token`, in any case.

@@ -9,6 +9,7 @@ use super::target::{Target, is_host};
 use super::{
     BodyKind, HttpFault, LEADING_EMPTY_LINES_MAX, Limits, METHOD_BYTES_MAX, PLAIN, TLS_HANDSHAKE, is_token_byte,
 };
+use crate::text::position;
 
 /// What a request says before its body.
 #[derive(Clone)]
@@ -171,7 +172,7 @@ fn parse_request_line(line: &[u8]) -> Result<RequestLine, HttpFault> {
 }
 
 fn split_at_space(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let at = memchr::memchr(b' ', bytes)?;
+    let at = position(bytes, b' ')?;
     bytes.get(..at).zip(bytes.get(at + 1..))
 }
 

@@ -10,7 +10,7 @@ use std::fmt;
 use http::Method;
 
 use super::{HttpFault, QUERY_PARAMETERS_MAX};
-use crate::text::{is_same_name, split, split_once};
+use crate::text::{is_same_name, position, split, split_once};
 
 /// The target of one request.
 #[derive(Clone, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Target {
     }
 
     fn origin_form(raw: String, authority: Option<String>) -> Result<Target, HttpFault> {
-        let path_end = memchr::memchr(b'?', raw.as_bytes()).unwrap_or(raw.len());
+        let path_end = position(raw.as_bytes(), b'?').unwrap_or(raw.len());
         let query = raw.get(path_end..).unwrap_or("");
         if query.len() >= QUERY_PARAMETERS_MAX && query.bytes().filter(|&b| b == b'&').count() >= QUERY_PARAMETERS_MAX {
             return Err(HttpFault::TooManyParameters);
@@ -108,14 +108,14 @@ impl fmt::Debug for Target {
 
 /// Whether a raw path has its one spelling already, so that nothing need be copied. Errs on the side of "no".
 fn is_normal(path: &str) -> bool {
-    let mut before = 0;
-    for byte in path.bytes() {
-        if byte == b'%' || byte >= 0x80 || (before == b'/' && matches!(byte, b'/' | b'.')) {
-            return false;
-        }
-        before = byte;
-    }
-    (before != b'/' || path.len() == 1) && path != "/channel" && !path.starts_with("/channel/")
+    // Without a branch for each byte. The first is a slash.
+    let is_odd = |(before, byte)| (byte == b'%') | (byte >= 0x80) | ((before == b'/') & matches!(byte, b'/' | b'.'));
+    let bytes = path.as_bytes();
+    let pairs = bytes.iter().copied().zip(bytes.get(1..).unwrap_or_default().iter().copied());
+    !pairs.fold(false, |any, pair| any | is_odd(pair))
+        && (!path.ends_with('/') || path.len() == 1)
+        && path != "/channel"
+        && !path.starts_with("/channel/")
 }
 
 /// Brings a path that starts with `/` to its one spelling.
@@ -200,7 +200,7 @@ impl<'a> Query<'a> {
 }
 
 fn decode_parameter(text: &str) -> Cow<'_, str> {
-    if !text.bytes().any(|b| matches!(b, b'%' | b'+')) {
+    if [b'%', b'+'].into_iter().all(|mark| position(text.as_bytes(), mark).is_none()) {
         return Cow::Borrowed(text);
     }
     let spaced = text.replace('+', " ");
