@@ -13,6 +13,7 @@
 mod decide;
 mod guests;
 mod kept;
+mod shares;
 
 use std::collections::VecDeque;
 
@@ -37,7 +38,7 @@ use crate::windows::Windows;
 use crate::wire::frame;
 use crate::wire::message::Kind;
 
-use decide::Share;
+use shares::Shares;
 
 /// Bytes that the buffer for outgoing frames is made with; a run of messages ends when it has as many.
 const BUFFER: usize = 64 << 10;
@@ -138,11 +139,9 @@ pub struct Router {
     /// The longest run that `buffer` has held.
     stretched: usize,
     /// The run that is being handed out, by where it goes: working memory.
-    shares: Vec<Share>,
+    shares: Shares,
     /// Turns that are handed out at once: working memory.
     taken: Taken,
-    /// Where frames for one client become one piece.
-    bundles: BytesMut,
     /// Where a request gets its origin: working memory, as long as the longest request.
     request: BytesMut,
 }
@@ -182,9 +181,8 @@ impl Router {
             buffer: BytesMut::with_capacity(BUFFER),
             stretched: 0,
             origins: Vec::new(),
-            shares: Vec::new(),
+            shares: Shares::default(),
             taken: Taken::default(),
-            bundles: BytesMut::new(),
             request: BytesMut::new(),
         }
     }

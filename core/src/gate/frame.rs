@@ -67,6 +67,7 @@ pub(super) fn put(out: &mut BytesMut, kind: u8, body: &[u8]) {
 
 /// Writes a frame whose body of `length` bytes comes in pieces.
 pub(super) fn put_pieces<'a>(out: &mut BytesMut, kind: u8, length: usize, body: impl Iterator<Item = &'a [u8]>) {
+    out.reserve(LENGTH_BYTES_MAX + CHECKSUM_BYTES + 1 + length);
     put_number(out, (CHECKSUM_BYTES + 1 + length) as u64);
     let at = out.len();
     out.put_u32_le(0);

@@ -78,6 +78,13 @@ impl Queue {
         list.choose(sender)
     }
 
+    /// Lets everybody go to the tail once, so many times over. That leaves the order as it is, and uses up stamps.
+    pub fn skip_rounds(&mut self, times: usize) {
+        if let Some(list) = &mut self.0 {
+            list.next = list.next.saturating_add((times * list.index.len()) as u64);
+        }
+    }
+
     /// How many clients stand in it.
     pub fn len(&self) -> usize {
         self.0.as_ref().map_or(0, |list| list.index.len())

@@ -37,7 +37,7 @@ pub struct Parcel {
     /// In which epoch their turns were taken; `None` for replies, which need none, and whose sender is told when a receiver has
     /// gone.
     pub epoch: Option<u64>,
-    /// Which they are, and who gets each, in the order of the frames; at least one.
+    /// Which they are, and who gets each; at least one. Those for one client are in the order in which it gets them.
     pub handed: Vec<Handed>,
     /// The run that they are in, with others perhaps: whole server frames.
     pub frames: Bytes,
@@ -143,6 +143,27 @@ impl Taken {
         });
         self.turns.push((at, serial, stamp));
         self.passed = passed.or(self.passed);
+    }
+
+    /// Adds `times` rounds like the last `round` turns. The places in each are `stamps` higher than in the one before.
+    pub fn repeat(&mut self, round: usize, times: usize, stamps: u64) {
+        let start = self.turns.len().saturating_sub(round);
+        for before in start..start + round * times {
+            if let Some(&(at, serial, stamp)) = self.turns.get(before) {
+                self.turns.push((at, serial, stamp.saturating_add(stamps)));
+            }
+        }
+        self.passed = self.passed.map(|passed| passed.saturating_add(stamps * times as u64));
+    }
+
+    /// After how many turns the receivers repeat in the same order. If they do not, all turns are one round.
+    pub fn round(&self) -> usize {
+        let mut receivers = self.turns.iter().map(|(at, serial, _)| (at, serial));
+        let (all, first) = (receivers.clone(), receivers.next());
+        match receivers.position(|receiver| Some(receiver) == first) {
+            Some(between) if receivers.zip(all.skip(1)).all(|(one, before)| one == before) => between + 1,
+            _ => self.turns.len(),
+        }
     }
 
     /// Takes all out, and makes room for `count` others.

@@ -1,39 +1,20 @@
 //! What a pattern must decide: the shard that took messages in asks the channel's home whose turns they are, and hands them
 //! on.
 //!
-//! The home never sees the messages. What one read brings for one channel is one question, and what of it goes to the clients
-//! of one shard is one message to that. Nothing is said back: what was sent on arrives as long as both nodes live.
-
-use std::ops::Range;
+//! The home never sees the messages. What one read brings for one channel is one question.
 
 use bytes::Bytes;
 
-use super::{RUN_MAX, Router, Sender, WayBill};
+use super::{Router, Sender, WayBill};
 use crate::action::{Action, Actions};
 use crate::asks::{Awaited, Run};
-use crate::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::id::{ChannelId, ClientId, ConnId};
 use crate::metrics::Counter;
-use crate::peer::{Count, Handed, Mail, Parcel, PeerId, Taken, Turns, Wish};
+use crate::pattern::queue::Queue;
+use crate::peer::{Count, Mail, Taken, Turns, Wish};
 use crate::refusal::Refusal;
-use crate::roster::SlotIndex;
 use crate::time::Time;
 use crate::wire::frame;
-
-/// Frames from this size on travel alone: so they are not copied on their way to another node, in bytes.
-const LARGE: usize = 4 << 10;
-/// Bytes of memory that is taken at once for what goes to clients in one piece each.
-const BUNDLES: usize = 16 << 10;
-/// Messages that a list for the clients of one shard is made for; it grows if there are more.
-const SHARE: usize = 32;
-
-/// What of a run goes to the clients of one shard elsewhere.
-#[derive(Debug)]
-pub(super) struct Share {
-    to: (Life, ShardId),
-    handed: Vec<Handed>,
-    /// Whether others may travel with it.
-    is_open: bool,
-}
 
 impl Router {
     /// Messages that need turns in the channel's queue. They are handed on at once where this shard is the channel's home.
@@ -98,25 +79,11 @@ impl Router {
         }
     }
 
-    fn turns(&mut self, (channel, wish): (ChannelId, Wish), from: ClientId, count: usize, mut taken: Taken) -> Turns {
-        let Some(home) = self.homes.get_mut(&channel) else { return Turns::Gone };
-        taken.clear(count);
-        for _ in 0..count {
-            let turn = match wish {
-                Wish::Pull => home.queue.choose(from),
-                Wish::Request => home.queue.choose_other(from),
-            };
-            if let Some(turn) = turn {
-                taken.push(turn);
-                continue;
-            }
-            // All of a run fare alike: who takes one message, and has left the queue for it, stands there again.
-            for (client, _) in taken.iter().filter(|(client, _)| client.is_once()) {
-                home.queue.to_tail(client);
-            }
-            return if wish == Wish::Pull { Turns::Back } else { Turns::Nobody };
+    fn turns(&mut self, (channel, wish): (ChannelId, Wish), from: ClientId, count: usize, taken: Taken) -> Turns {
+        match self.homes.get_mut(&channel) {
+            Some(home) => turns_in(&mut home.queue, wish, from, count, taken),
+            None => Turns::Gone,
         }
-        Turns::Taken(taken)
     }
 
     /// At the shard that asked: the home has said whose turns they are. Those of a dead home may come when the next ones are about
@@ -130,8 +97,7 @@ impl Router {
             match &run.awaited {
                 Awaited::Turns(_) => self.hand_out(&run, turns, epoch, out),
                 Awaited::Earlier(origins) => {
-                    let conn = self.roster.receiver(run.from.serial).map(|receiver| receiver.conn);
-                    self.send_replies((run.channel, run.from), origins, &run.frames, conn, out);
+                    self.send_replies((run.channel, run.from), origins, &run.frames, None, out);
                 }
             }
         }
@@ -156,28 +122,6 @@ impl Router {
         }
     }
 
-    fn hand_over(
-        &mut self,
-        (channel, from, slot): (ChannelId, ClientId, Option<SlotIndex>),
-        taken: &Taken,
-        frames: &Bytes,
-        epoch: u64,
-        out: &mut Actions,
-    ) {
-        if let Some(stamp) = taken.passed {
-            self.roster.stamp(from.serial, stamp);
-        }
-        for ((to, stamp), range) in taken.iter().zip(frame::ranges(frames)) {
-            if (to.life, to.shard) == (self.life, self.here) {
-                self.give(WayBill { slot, from, to, tell: false }, Some(stamp), (frames.slice(range), 1), out);
-            } else {
-                self.share(to, stamp, range);
-            }
-        }
-        let conn = self.roster.receiver(from.serial).map(|receiver| receiver.conn);
-        self.send_shares((channel, from), Some(epoch), frames, conn, out);
-    }
-
     /// Brings replies to their origins, behind whatever their sender has sent before.
     pub(super) fn reply(&mut self, sender: Sender, frames: Bytes, out: &mut Actions) {
         let Sender { client: from, conn, channel, .. } = sender;
@@ -193,119 +137,59 @@ impl Router {
         self.origins = origins;
     }
 
-    fn send_replies(
-        &mut self,
-        (channel, from): (ChannelId, ClientId),
-        origins: &[ClientId],
-        frames: &Bytes,
-        source: Option<ConnId>,
-        out: &mut Actions,
-    ) {
-        let slot = self.roster.find(channel);
-        for (to, range) in origins.iter().copied().zip(frame::ranges(frames)) {
-            let way = WayBill { slot, from, to, tell: true };
-            match self.toward(to.life, to.shard) {
-                Some(PeerId::Shard(shard)) if shard == self.here => self.give(way, None, (frames.slice(range), 1), out),
-                Some(_) => self.share(to, 0, range),
-                None => self.miss(way, out),
-            }
-        }
-        self.send_shares((channel, from), None, frames, source, out);
-    }
-
     fn pause_if_full(&mut self, conn: ConnId, out: &mut Actions) {
         if self.asks.is_full() && self.asks.pause(conn) {
             self.metrics.add(Counter::Paused, 1);
             out.push(Action::Pause { conn });
         }
     }
+}
 
-    /// Puts a frame of the run with those that go to the same shard.
-    fn share(&mut self, to: ClientId, stamp: u64, Range { start, end }: Range<usize>) {
-        let (place, handed) = ((to.life, to.shard), Handed { serial: to.serial, stamp, start, end });
-        let is_open = end - start < LARGE;
-        // Behind what went there last, so that order is kept.
-        match self.shares.iter_mut().rev().find(|share| share.to == place) {
-            Some(share) if share.is_open && is_open && share.handed.len() < RUN_MAX => share.handed.push(handed),
-            _ => {
-                let mut list = Vec::with_capacity(if is_open { SHARE } else { 1 });
-                list.push(handed);
-                self.shares.push(Share { to: place, handed: list, is_open });
+/// Takes the next `count` turns of a queue for the messages of `from`. `taken` is memory for them.
+fn turns_in(queue: &mut Queue, wish: Wish, from: ClientId, count: usize, mut taken: Taken) -> Turns {
+    taken.clear(count);
+    let (clients, mut first) = (queue.len(), None);
+    while taken.turns().len() < count {
+        let turn = match wish {
+            Wish::Pull => queue.choose(from),
+            Wish::Request => queue.choose_other(from),
+        };
+        let Some(turn) = turn else {
+            // All of a run fare alike: who takes one message, and has left the queue for it, stands there again.
+            for (client, _) in taken.iter().filter(|(client, _)| client.is_once()) {
+                queue.to_tail(client);
             }
+            return if wish == Wish::Pull { Turns::Back } else { Turns::Nobody };
+        };
+        let before = taken.turns().len();
+        taken.push(turn);
+        if before == 0 {
+            first = Some(turn.client);
+        } else if first.take_if(|first| *first == turn.client).is_some() && queue.len() == clients {
+            // The queue has gone round once and nobody has left it, so every further round is like that one.
+            let times = (count - before - 1) / before;
+            taken.repeat(before, times, clients as u64);
+            queue.skip_rounds(times);
         }
     }
-
-    /// Sends the messages of a run to their receivers' shards; the turns were taken in this epoch, or none were needed.
-    fn send_shares(
-        &mut self,
-        (channel, from): (ChannelId, ClientId),
-        epoch: Option<u64>,
-        frames: &Bytes,
-        source: Option<ConnId>,
-        out: &mut Actions,
-    ) {
-        let mut shares = std::mem::take(&mut self.shares);
-        for Share { to, handed, .. } in shares.drain(..) {
-            let Some(peer) = self.toward(to.0, to.1) else {
-                self.metrics.add(Counter::Undelivered, handed.len() as u64);
-                continue;
-            };
-            let frames = frames.clone();
-            let parcel = Parcel { epoch, handed, frames };
-            self.forward(peer, Mail::Deliver { channel, from, to, parcel }, source, out);
-        }
-        self.shares = shares;
-    }
-
-    /// At the receivers' shard: no further hop.
-    pub fn deliver(
-        &mut self,
-        (channel, from): (ChannelId, ClientId),
-        epoch: Option<u64>,
-        (to, mut handed): ((Life, ShardId), Vec<Handed>),
-        frames: &Bytes,
-        out: &mut Actions,
-    ) {
-        let slot = self.roster.find(channel);
-        // A place in the queue as of an epoch that this shard has told of already is none in the next.
-        let counts = epoch.is_some_and(|epoch| epoch >= self.sealed);
-        // What one client gets goes to its socket as one: the order among several is nobody's to see.
-        handed.sort_by_key(|part| part.serial);
-        for parts in handed.chunk_by(|one, next| one.serial == next.serial) {
-            let Some(last) = parts.last() else { continue };
-            let to = ClientId { life: to.0, shard: to.1, serial: last.serial };
-            let way = WayBill { slot, from, to, tell: epoch.is_none() };
-            let bytes = self.bundle(parts, frames);
-            self.give(way, counts.then_some(last.stamp), (bytes, parts.len()), out);
-        }
-    }
-
-    /// These frames of a run in one piece.
-    fn bundle(&mut self, parts: &[Handed], run: &Bytes) -> Bytes {
-        if let [one] = parts {
-            return one.frame(run);
-        }
-        let bytes: usize = parts.iter().map(|part| part.end.saturating_sub(part.start)).sum();
-        if self.bundles.capacity() < bytes {
-            self.bundles.reserve(bytes.max(BUNDLES));
-        }
-        for part in parts {
-            self.bundles.extend_from_slice(run.get(part.start..part.end).unwrap_or_default());
-        }
-        self.bundles.split().freeze()
-    }
+    Turns::Taken(taken)
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
 
     use super::*;
     use crate::admission::TokenHash;
     use crate::catalogue::Channel;
     use crate::config::Config;
     use crate::form::Form;
+    use crate::id::{Life, ShardId};
     use crate::pattern::Pattern;
+    use crate::pattern::queue::Turn;
+    use crate::peer::{Handed, PeerMessage};
     use crate::roster::Receiver;
     use crate::wire::frame::OpCode;
 
@@ -360,20 +244,93 @@ mod tests {
         let conn = ConnId { index: 1, generation: 0 };
         let receiver = Receiver { conn, echo: true, form: Form::Frames, seated: true, stamp: Some(6) };
         router.roster.seat(slot, two.serial, receiver);
-        let (mut run, mut handed) = (BytesMut::new(), Vec::new());
-        for (n, to) in [two, one, two, one, two].into_iter().enumerate() {
-            let start = run.len();
+        let (mut run, mut taken) = (BytesMut::new(), Taken::default());
+        for (n, client) in [two, one, two, one, two].into_iter().enumerate() {
             frame::encode(&mut run, OpCode::Binary, &[n as u8]);
-            handed.push(Handed { serial: to.serial, stamp: 10 + n as u64, start, end: run.len() });
+            taken.push(Turn { client, stamp: 10 + n as u64, passed: None });
         }
         let mut out = Actions::new();
-        router.deliver((channel(), one), Some(3), ((one.life, one.shard), handed), &run.freeze(), &mut out);
+        router.hand_over((channel(), one, Some(slot)), &taken, &run.freeze(), 3, &mut out);
         let sent = out.drain().map(|action| match action {
             Action::Send { conn, bytes } => (conn.index, frame::own(&bytes).map(|(_, p)| p[0]).collect()),
             other => panic!("{other:?}"),
         });
-        assert_eq!(sent.collect::<Vec<(u32, Vec<u8>)>>(), [(0, vec![1, 3]), (1, vec![0, 2, 4])]);
+        assert_eq!(sent.collect::<Vec<(u32, Vec<u8>)>>(), [(1, vec![0, 2, 4]), (0, vec![1, 3])]);
         assert_eq!([one, two].map(|to| router.roster.receiver(to.serial).unwrap().stamp), [Some(13), Some(14)]);
+    }
+
+    /// Clients on three shards of one node.
+    fn client(serial: u64) -> ClientId {
+        ClientId { life: Life(1), shard: ShardId(serial as u16 % 3), serial }
+    }
+
+    /// A queue of client 0, which stays, and of others that may each take only one message.
+    fn queue() -> impl Strategy<Value = Queue> {
+        (vec(proptest::bool::weighted(0.1), 0..6), 0..6_u64).prop_map(|(once, place)| {
+            let others =
+                once.into_iter().zip(1..).map(|(once, n)| (n, if once { client(n).once() } else { client(n) }));
+            Queue::restore(others.chain([(place, client(0))]).collect())
+        })
+    }
+
+    /// A shard of three, on which its own of these clients are seated.
+    fn shard(here: u16, clients: &[ClientId]) -> Router {
+        let mut router = Router::new(ShardId(here), Life(1), &Config { shards: 3, ..Config::default() });
+        let slot = router.roster.place_named(channel());
+        for client in clients.iter().filter(|client| client.shard.0 == here) {
+            let conn = ConnId { index: client.serial as u32, generation: 0 };
+            let receiver = Receiver { conn, echo: true, form: Form::Frames, seated: true, stamp: None };
+            router.roster.seat(slot, client.serial, receiver);
+        }
+        router
+    }
+
+    proptest! {
+        #[test]
+        fn turns_in_rounds_are_those_that_are_taken_one_by_one(
+            mut queue in queue(),
+            runs in vec((0..8_u64, 1..40_usize), 1..4),
+        ) {
+            let mut slow = queue.clone();
+            for (sender, count) in runs {
+                let mut expected = Taken::default();
+                (0..count).for_each(|_| expected.push(slow.choose(client(sender)).unwrap()));
+                let turns = turns_in(&mut queue, Wish::Pull, client(sender), count, Taken::default());
+                prop_assert_eq!(turns, Turns::Taken(expected));
+            }
+        }
+
+        #[test]
+        fn each_client_gets_the_messages_of_its_turns_in_order_whatever_their_sizes(
+            mut queue in queue(),
+            sizes in vec(prop_oneof![6 => 1..9_usize, 1 => 500..520_usize, 1 => 4_080..4_100_usize], 1..40),
+        ) {
+            let turns = turns_in(&mut queue, Wish::Pull, client(3), sizes.len(), Taken::default());
+            let Turns::Taken(taken) = turns else { panic!("{turns:?}") };
+            let clients: Vec<ClientId> = taken.iter().map(|(client, _)| client).collect();
+            let (mut run, mut expected, mut got) = (BytesMut::new(), Vec::new(), Vec::new());
+            for ((size, to), n) in sizes.into_iter().zip(&clients).zip(0..) {
+                frame::encode(&mut run, OpCode::Binary, &vec![n; size]);
+                expected.push((to.serial as u32, vec![n; size]));
+            }
+            let (mut first, mut out, mut sends) = (shard(0, &clients), Actions::new(), Actions::new());
+            first.hand_over((channel(), client(3), first.roster.find(channel())), &taken, &run.freeze(), 3, &mut out);
+            for action in out.drain() {
+                if let Action::Forward { message: PeerMessage::Mail(Mail::Deliver { from, to, parcel, .. }), peer } = action {
+                    let mut other = shard(peer.0, &clients);
+                    other.deliver((channel(), from), parcel.epoch, (to, parcel.handed), &parcel.frames, &mut sends);
+                } else {
+                    sends.push(action);
+                }
+            }
+            for action in sends.drain() {
+                let Action::Send { conn, bytes } = action else { panic!("{action:?}") };
+                got.extend(frame::own(&bytes).map(|(_, payload)| (conn.index, payload.to_vec())));
+            }
+            got.sort_by_key(|(conn, _)| *conn);
+            expected.sort_by_key(|(conn, _)| *conn);
+            prop_assert_eq!(got, expected);
+        }
     }
 
     #[test]
