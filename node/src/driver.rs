@@ -5,7 +5,6 @@
 
 use std::net::SocketAddr;
 use std::sync::mpsc::Receiver;
-use std::time::Duration;
 
 use socket2::Socket;
 use wrs_core::action::Actions;
@@ -17,7 +16,7 @@ use wrs_core::wire::line::{Incoming, Line};
 use wrs_core::wire::tls::TlsError;
 
 use crate::certificates::Certificates;
-use crate::clock::{self, Wall};
+use crate::clock::Wall;
 use crate::conn::Conn;
 use crate::doors::Doors;
 use crate::hands::Hands;
@@ -93,13 +92,13 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         self.read_buffer
     }
 
-    /// How long the loop may wait for the sockets; `None`: until something happens.
-    pub fn patience(&self) -> Option<Duration> {
+    /// Until when the loop may wait for the sockets, after a turn that began at `now`. `None`: not at all.
+    pub fn patience(&self, now: Time) -> Option<Time> {
         if self.has_mail || !self.hands.outbox.is_empty() || !self.hands.resumed.is_empty() {
-            return Some(Duration::ZERO);
+            return None;
         }
-        let deadline = earlier(self.machine.deadline(), self.doors.deadline())?;
-        Some(deadline.since(clock::now()))
+        let deadline = earlier(self.machine.deadline(), self.doors.deadline()).unwrap_or(Time::MAX);
+        (deadline > now).then_some(deadline)
     }
 
     /// Begins a turn with what others have sent, and says how much that was: what a sibling decided was said here before its client

@@ -12,6 +12,8 @@
 //! Nothing here knows a runtime, or decides what a connection or a message means: the first is the servers' own, the
 //! second the core's.
 
+#[cfg(target_os = "linux")]
+pub mod alarm;
 pub mod backlogs;
 #[cfg(target_os = "linux")]
 pub mod bell;

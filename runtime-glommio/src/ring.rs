@@ -30,13 +30,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use io_uring::types::{Fd, SubmitArgs};
+use io_uring::types::Fd;
 use io_uring::{IoUring, cqueue, opcode, squeue};
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::{PollFlags, Timespec};
 use rustix::io::Errno;
 use socket2::Socket;
 use wrs_core::id::ConnId;
+use wrs_core::time::Time;
+use wrs_node::alarm::Alarm;
 use wrs_node::bell::Bell;
 use wrs_node::tcp;
 
@@ -60,6 +62,7 @@ const CANCEL: u8 = 3;
 const BELL: u8 = 4;
 const LISTEN: u8 = 5;
 const SEND: u8 = 6;
+const ALARM: u8 = 7;
 
 /// A result's number: the socket's index, 24 bits of its generation, and what was asked. A generation comes round after
 /// sixteen million sockets in one place, each of which ended its requests.
@@ -128,13 +131,14 @@ enum Enter {
     Submit,
     /// It collects what has happened.
     Collect,
-    /// It waits for the first result, at most so long.
-    Wait(Duration),
+    /// It waits for the first result.
+    Wait,
 }
 
 struct Inner {
     uring: RefCell<IoUring>,
     bell: Arc<Bell>,
+    alarm: Alarm,
     /// Sockets that wait for room, or for their end.
     waiting: OwnedFd,
     /// Events that came while sockets were written.
@@ -172,11 +176,11 @@ impl Ring {
             waiting: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             uring: RefCell::new(uring),
             bell,
+            alarm: Alarm::new()?,
             early: RefCell::default(),
             leaving: RefCell::default(),
         }));
-        ring.listen_to(&ring.0.bell.file, BELL)?;
-        ring.listen_to(&ring.0.waiting, WAIT)?;
+        [BELL, ALARM, WAIT].into_iter().try_for_each(|request| ring.listen_to(request))?;
         Ok((ring, buffers))
     }
 
@@ -199,14 +203,18 @@ impl Ring {
         Ok(())
     }
 
-    /// Waits until something has happened, somebody rings the bell, or the time or [`WAIT_MAX`] is over. `events` is filled
-    /// anew.
-    pub fn wait(&self, events: &mut Vec<Event>, timeout: Option<Duration>) -> io::Result<()> {
+    /// Waits until something has happened or somebody rings the bell, at most `until` a time and [`WAIT_MAX`] after `now`.
+    /// Without a time it only looks. `events` is filled anew.
+    pub fn wait(&self, events: &mut Vec<Event>, now: Time, until: Option<Time>) -> io::Result<()> {
         events.clear();
         events.append(&mut self.0.early.borrow_mut());
-        let wait = if events.is_empty() { timeout.unwrap_or(WAIT_MAX).min(WAIT_MAX) } else { Duration::ZERO };
-        let mail = wait.is_zero() || self.0.bell.begin();
-        self.enter(if mail { Enter::Collect } else { Enter::Wait(wait) })?;
+        match until {
+            Some(until) if events.is_empty() && !self.0.bell.begin() => {
+                self.0.alarm.go_off_by(until.min(now + WAIT_MAX))?;
+                self.enter(Enter::Wait)?;
+            }
+            _ => self.enter(Enter::Collect)?,
+        }
         self.take_results(events, |_, _| {})?;
         self.0.bell.end();
         Ok(())
@@ -214,23 +222,22 @@ impl Ring {
 
     fn enter(&self, how: Enter) -> io::Result<()> {
         let mut uring = self.0.uring.borrow_mut();
-        let entered = match how {
-            Enter::Wait(wait) => uring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&wait.into())),
-            Enter::Submit | Enter::Collect => {
-                let queued = uring.submission().len() as u32;
-                let flags = if matches!(how, Enter::Collect) { GET_EVENTS } else { 0 };
-                // SAFETY: there is no argument.
-                unsafe { uring.submitter().enter::<u64>(queued, 0, flags, None) }
-            }
+        let (results, flags) = match how {
+            Enter::Submit => (0, 0),
+            Enter::Collect => (0, GET_EVENTS),
+            Enter::Wait => (1, GET_EVENTS),
         };
+        let queued = uring.submission().len() as u32;
+        // SAFETY: there is no argument.
+        let entered = unsafe { uring.submitter().enter::<u64>(queued, results, flags, None) };
         if uring.submission().is_empty() {
             self.0.leaving.borrow_mut().clear();
         }
         match entered {
             Ok(_) => Ok(()),
-            // The time is over, a signal came, or results must be taken first.
+            // A signal came, or results must be taken first.
             Err(error) => match Errno::from_io_error(&error) {
-                Some(Errno::TIME | Errno::INTR | Errno::BUSY | Errno::AGAIN) => Ok(()),
+                Some(Errno::INTR | Errno::BUSY | Errno::AGAIN) => Ok(()),
                 _ => Err(error),
             },
         }
@@ -238,7 +245,7 @@ impl Ring {
 
     /// Takes the results: events, and what became of writes.
     fn take_results(&self, events: &mut Vec<Event>, mut written: impl FnMut(usize, i32)) -> io::Result<()> {
-        let (mut deaf, mut waited, mut no_longer) = (false, false, false);
+        let (mut waited, mut ended) = (false, Vec::new());
         for result in self.0.uring.borrow_mut().completion() {
             let number = result.user_data();
             let (what, lent) = match number as u8 {
@@ -247,25 +254,19 @@ impl Ring {
                     written((number >> 8) as usize, result.result());
                     continue;
                 }
-                BELL => {
-                    deaf |= !cqueue::more(result.flags());
-                    continue;
-                }
-                WAIT => {
-                    waited = true;
-                    no_longer |= !cqueue::more(result.flags());
+                request @ (BELL | ALARM | WAIT) => {
+                    if request == ALARM {
+                        self.0.alarm.heard();
+                    }
+                    waited |= request == WAIT;
+                    ended.extend((!cqueue::more(result.flags())).then_some(request));
                     continue;
                 }
                 _ => continue,
             };
             events.push(Event { number, what, lent });
         }
-        if deaf {
-            self.listen_to(&self.0.bell.file, BELL)?;
-        }
-        if no_longer {
-            self.listen_to(&self.0.waiting, WAIT)?;
-        }
+        ended.into_iter().try_for_each(|request| self.listen_to(request))?;
         if waited { self.take_waiting(events) } else { Ok(()) }
     }
 
@@ -330,8 +331,13 @@ impl Ring {
         self.0.leaving.borrow_mut().push(socket);
     }
 
-    /// Hears of a file whenever it becomes readable.
-    fn listen_to(&self, file: &OwnedFd, request: u8) -> io::Result<()> {
+    /// Hears of the bell, the alarm or the epoll instance whenever it becomes readable.
+    fn listen_to(&self, request: u8) -> io::Result<()> {
+        let file = match request {
+            BELL => &self.0.bell.file,
+            ALARM => &self.0.alarm.file,
+            _ => &self.0.waiting,
+        };
         let poll = opcode::PollAdd::new(Fd(file.as_raw_fd()), mask(PollFlags::IN)).multi(true).build();
         self.request(poll.user_data(u64::from(request)))
     }

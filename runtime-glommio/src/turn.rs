@@ -4,7 +4,6 @@
 //! socket, when the outbox says so. What comes of it is the driver's.
 
 use std::io;
-use std::time::Duration;
 
 use wrs_core::host::Machine;
 use wrs_core::id::ConnId;
@@ -37,10 +36,11 @@ impl<M: Machine> Turn<M> {
 
     /// Runs until all shards have drained; why, if the node has failed.
     pub fn run(mut self) -> io::Result<Option<String>> {
-        let mut events = Vec::new();
+        let (mut events, mut now) = (Vec::new(), clock::now());
         while !self.driver.hands.is_over() {
-            self.ring.wait(&mut events, self.driver.patience())?;
-            self.turn(clock::now(), &mut events);
+            self.ring.wait(&mut events, now, self.driver.patience(now))?;
+            now = clock::now();
+            self.turn(now, &mut events);
         }
         Ok(self.driver.hands.failure)
     }
@@ -78,7 +78,7 @@ impl<M: Machine> Turn<M> {
             }
             self.driver.expect_mail();
             // An error shows itself at the next wait.
-            if self.ring.wait(events, Some(Duration::ZERO)).is_err() {
+            if self.ring.wait(events, now, None).is_err() {
                 return;
             }
             self.hear(now, events);

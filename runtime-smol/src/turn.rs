@@ -40,10 +40,11 @@ impl<M: Machine> Turn<M> {
 
     /// Runs until all shards have drained; why, if the node has failed.
     pub fn run(mut self) -> io::Result<Option<String>> {
-        let mut events = Events::default();
+        let (mut events, mut now) = (Events::default(), clock::now());
         while !self.driver.hands.is_over() {
-            self.poll.wait(&mut events, self.driver.patience())?;
-            self.turn(clock::now(), &events);
+            self.poll.wait(&mut events, self.driver.patience(now))?;
+            now = clock::now();
+            self.turn(now, &events);
         }
         Ok(self.driver.hands.failure)
     }

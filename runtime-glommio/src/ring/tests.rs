@@ -37,11 +37,16 @@ fn pair() -> (TcpStream, Socket) {
     (client, socket)
 }
 
+fn wait_for(ring: &Ring, events: &mut Vec<Event>, timeout: Option<Duration>) {
+    let now = wrs_node::clock::now();
+    ring.wait(events, now, Some(timeout.map_or(Time::MAX, |timeout| now + timeout))).unwrap();
+}
+
 fn next(ring: &Ring) -> Vec<Event> {
     let mut events = Vec::new();
     let start = Instant::now();
     while events.is_empty() && start.elapsed() < Duration::from_secs(5) {
-        ring.wait(&mut events, SOON).unwrap();
+        wait_for(ring, &mut events, SOON);
     }
     events
 }
@@ -134,7 +139,7 @@ fn the_end_of_the_other_side_is_heard_once() {
         watched.heard(What::Ended);
         watched.want(false, false).unwrap();
         let mut events = Vec::new();
-        ring.wait(&mut events, Some(Duration::from_millis(20))).unwrap();
+        wait_for(&ring, &mut events, Some(Duration::from_millis(20)));
         assert!(events.is_empty());
     });
 }
@@ -172,7 +177,7 @@ fn room_is_told_when_there_is_some_even_if_the_other_side_sends_no_more() {
         while ring.write(&[write(watched.socket(), &huge)])[0] > 0 {}
         watched.want(false, true).unwrap();
         let mut events = Vec::new();
-        ring.wait(&mut events, Some(Duration::from_millis(20))).unwrap();
+        wait_for(&ring, &mut events, Some(Duration::from_millis(20)));
         assert!(events.is_empty(), "there is no room yet");
         let reader = thread::spawn(move || client.read_exact(&mut vec![0; 1 << 20]).map(|()| client));
         assert!(matches!(next(&ring)[0].what, What::Ready { dead: false }));
@@ -216,7 +221,7 @@ fn a_bell_wakes_a_shard_that_waits_each_time() {
                 from.ring();
             });
             let (start, mut events) = (Instant::now(), Vec::new());
-            ring.wait(&mut events, SOON).unwrap();
+            wait_for(&ring, &mut events, SOON);
             assert!(events.is_empty());
             late += u32::from(start.elapsed() >= WAIT_MAX);
             ringer.join().unwrap();
@@ -230,7 +235,7 @@ fn a_bell_that_was_rung_before_the_wait_ends_it() {
     with_ring(|ring, _, bell| async move {
         bell.ring();
         let (start, mut events) = (Instant::now(), Vec::new());
-        ring.wait(&mut events, SOON).unwrap();
+        wait_for(&ring, &mut events, SOON);
         assert!(start.elapsed() < WAIT_MAX);
     });
 }
@@ -241,7 +246,7 @@ fn a_wait_ends_in_time_and_has_a_longest_time() {
         let times = [0, 1, 30].map(Duration::from_millis).map(|wait| (Some(wait), wait));
         for (wait, least) in times.into_iter().chain([(SOON, WAIT_MAX), (None, WAIT_MAX)]) {
             let (start, mut events) = (Instant::now(), Vec::new());
-            ring.wait(&mut events, wait).unwrap();
+            wait_for(&ring, &mut events, wait);
             assert!(events.is_empty() && start.elapsed() >= least && start.elapsed() < Duration::from_secs(4));
         }
     });

@@ -5,13 +5,14 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::io::Errno;
 use socket2::Socket;
+use wrs_core::time::Time;
+use wrs_node::alarm::Alarm;
 use wrs_node::bell::Bell;
 use wrs_node::{mesh, watch};
 
@@ -21,8 +22,8 @@ use super::Ready;
 const EVENTS_MAX: usize = 1024;
 /// The key of the bell, which no socket has.
 const BELL: u64 = u64::MAX;
-/// The longest wait for a time. The kernel may end a wait late by a thousandth of its length.
-const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The key of the alarm, below those of the listening sockets.
+const ALARM: u64 = u64::MAX - 3;
 
 /// What one wait has found.
 pub struct Events(Vec<epoll::Event>);
@@ -36,7 +37,7 @@ impl Default for Events {
 impl Events {
     /// The sockets that are ready.
     pub fn iter(&self) -> impl Iterator<Item = Ready> {
-        self.0.iter().map(|event| (event.data.u64(), event.flags)).filter(|(key, _)| *key != BELL).map(
+        self.0.iter().map(|event| (event.data.u64(), event.flags)).filter(|(key, _)| ![BELL, ALARM].contains(key)).map(
             |(key, flags)| {
                 let dead = flags.intersects(EventFlags::ERR | EventFlags::HUP);
                 let is = |flag| dead || flags.contains(flag);
@@ -51,6 +52,7 @@ impl Events {
 pub struct Poll {
     epoll: Arc<OwnedFd>,
     bell: Arc<Bell>,
+    alarm: Arc<Alarm>,
 }
 
 impl Poll {
@@ -58,7 +60,9 @@ impl Poll {
     pub fn new() -> io::Result<Self> {
         let (epoll, bell) = (epoll::create(epoll::CreateFlags::CLOEXEC)?, Bell::new()?);
         epoll::add(&epoll, &bell.file, EventData::new_u64(BELL), EventFlags::IN | EventFlags::ET)?;
-        Ok(Poll { epoll: Arc::new(epoll), bell })
+        let alarm = Arc::new(Alarm::new()?);
+        epoll::add(&epoll, &alarm.file, EventData::new_u64(ALARM), EventFlags::IN | EventFlags::ET)?;
+        Ok(Poll { epoll: Arc::new(epoll), bell, alarm })
     }
 
     /// Watches a socket under a key, at first for what can be read or accepted.
@@ -68,14 +72,18 @@ impl Poll {
         Ok(Watched { epoll: self.epoll.clone(), socket, key, wanted })
     }
 
-    /// Waits until something is ready, somebody rings its bell, or the time is over.
-    pub fn wait(&self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
+    /// Waits until something is ready or somebody rings the bell, at most `until` a time. Without a time it only looks.
+    pub fn wait(&self, events: &mut Events, until: Option<Time>) -> io::Result<()> {
         events.0.clear();
-        let has_work = timeout == Some(Duration::ZERO) || self.bell.begin();
-        let timeout = if has_work { Some(Duration::ZERO) } else { timeout };
-        let timeout = timeout.map(|timeout| Timespec::try_from(timeout.min(WAIT_MAX)).unwrap_or_default());
+        let timeout = match until {
+            Some(until) if !self.bell.begin() => self.alarm.go_off_by(until).map(|()| None)?,
+            _ => Some(Timespec::default()),
+        };
         let waited = epoll::wait(&self.epoll, spare_capacity(&mut events.0), timeout.as_ref());
         self.bell.end();
+        if events.0.iter().any(|event| event.data.u64() == ALARM) {
+            self.alarm.heard();
+        }
         match waited {
             Ok(_) | Err(Errno::INTR) => Ok(()),
             Err(error) => Err(error.into()),

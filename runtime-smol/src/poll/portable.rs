@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use polling::{Event, PollMode, Poller};
 use socket2::Socket;
+use wrs_core::time::Time;
+use wrs_node::clock;
 use wrs_node::mesh::Bell;
 use wrs_node::watch;
 
@@ -52,9 +54,11 @@ impl Poll {
         Ok(Watched { poll: self.clone(), socket, key, wanted: (true, false) })
     }
 
-    /// Waits until something is ready, somebody rings its bell, or the time is over.
-    pub fn wait(&self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
+    /// Waits until something is ready or somebody rings the bell, at most `until` a time. Without a time it only looks.
+    pub fn wait(&self, events: &mut Events, until: Option<Time>) -> io::Result<()> {
         events.0.clear();
+        let timeout =
+            (until != Some(Time::MAX)).then(|| until.map_or(Duration::ZERO, |until| until.since(clock::now())));
         match self.0.wait(&mut events.0, timeout) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
             result => result.map(drop),
