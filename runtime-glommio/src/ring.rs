@@ -408,7 +408,7 @@ enum Wait {
 /// A socket and its requests in the ring.
 pub struct Watched {
     ring: Ring,
-    /// Its end is [`Ring::let_go`]'s.
+    /// It may outlive this: see [`Ring::let_go`].
     socket: ManuallyDrop<Socket>,
     id: ConnId,
     receive: Request,
@@ -469,7 +469,11 @@ impl Drop for Watched {
             let _ = epoll::delete(&self.ring.0.waiting, &*self.socket);
         }
         // SAFETY: it is not used after this.
-        self.ring.let_go(unsafe { ManuallyDrop::take(&mut self.socket) });
+        let socket = unsafe { ManuallyDrop::take(&mut self.socket) };
+        // Without a request nothing would end the next wait, and the other end would not see the socket close until then.
+        if self.receive != Request::No {
+            self.ring.let_go(socket);
+        }
     }
 }
 

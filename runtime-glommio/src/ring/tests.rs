@@ -145,6 +145,19 @@ fn the_end_of_the_other_side_is_heard_once() {
 }
 
 #[test]
+fn a_socket_without_a_request_closes_before_the_next_wait() {
+    with_ring(async |ring, _, _| {
+        let (mut client, socket) = pair();
+        let mut watched = ring.watch(socket, ID).unwrap();
+        client.shutdown(std::net::Shutdown::Write).unwrap();
+        watched.heard(next(&ring)[0].what);
+        drop(watched);
+        client.set_read_timeout(SOON).unwrap();
+        assert_eq!(client.read(&mut [0]).unwrap(), 0);
+    });
+}
+
+#[test]
 fn a_socket_that_nobody_reads_still_tells_its_death() {
     with_ring(|ring, _, _| async move {
         let (client, socket) = pair();
