@@ -95,8 +95,8 @@
 //! # Messages across nodes
 //! `crossing` starts clusters of one, three and five nodes, all nodes on one core and the load on another. There are as many
 //! channels for each node, whose clients are on nodes that chance has drawn; every receipt counts. Beside each cluster stand as
-//! many nodes that are apart, with the same load each: what sharing a core costs. With more nodes more hops are under way at
-//! once: a window that fills one node does not fill five, so it is wide.
+//! many nodes that are apart, which shows what sharing a core costs, and one node with all their clients, which shows what so
+//! many sockets cost. With more nodes more hops are under way at once: a window that fills one node does not fill five, so it is wide.
 //!
 //! What waits in a socket becomes one piece, which makes each message cheaper, and in a window it waits on one node as long as on
 //! all hops of a cluster together. So in pub-sub a publisher writes its whole window at once, when its last has been received:

@@ -106,14 +106,14 @@ mod linux {
                 share,
                 pattern,
             };
-            let cells: Vec<Cell> = nodes.iter().flat_map(|&nodes| Cell::of(nodes)).collect();
+            let cells: Vec<Cell> = nodes.iter().flat_map(|&nodes| Cell::of(nodes, share.is_some())).collect();
             let mut table: Vec<Vec<Crossed>> = vec![Vec::new(); cells.len()];
             for round in 0..rounds {
                 for turn in 0..cells.len() {
                     let at = (round + turn) % cells.len();
                     let (Some(row), Some(cell)) = (table.get_mut(at), cells.get(at)) else { continue };
-                    let cluster = Cluster::start(&server, Some(node_core), cell.nodes, cell.joined, |_| Vec::new());
-                    let crossed = cluster.and_then(|cluster| load.run(cluster, warm_up, length));
+                    let started = cell.start(&server, node_core, &load);
+                    let crossed = started.and_then(|(cluster, load)| load.run(cluster, warm_up, length));
                     row.push(crossed.map_err(|error| error.to_string())?);
                 }
             }
@@ -165,18 +165,42 @@ mod linux {
         Ok(sound)
     }
 
-    /// So many nodes, and whether they are one service.
-    #[derive(Clone, Copy, PartialEq)]
+    /// The clients of so many nodes, and who serves them.
+    #[derive(Clone, Copy)]
     struct Cell {
         nodes: usize,
-        joined: bool,
+        by: By,
+    }
+
+    #[derive(Clone, Copy, PartialEq)]
+    enum By {
+        Cluster,
+        /// Nodes that know nothing of each other, which shows what sharing a core costs.
+        Apart,
+        /// A single node, which shows what so many sockets cost.
+        One,
     }
 
     impl Cell {
-        /// Beside a cluster as many nodes that know nothing of each other: what sharing a core costs them.
-        fn of(nodes: usize) -> Vec<Cell> {
-            let both = [true, false].map(|joined| Cell { nodes, joined });
-            both.into_iter().take(nodes.min(2)).collect()
+        /// A cluster and what it is compared with. One node cannot stand in for several if each has only a share of the core.
+        fn of(nodes: usize, has_shares: bool) -> impl Iterator<Item = Cell> {
+            let wanted = move |by: &By| *by == By::Cluster || nodes > 1 && (*by == By::Apart || !has_shares);
+            [By::Cluster, By::Apart, By::One].into_iter().filter(wanted).map(move |by| Cell { nodes, by })
+        }
+
+        /// Starts its nodes, and returns them with their load.
+        fn start(self, server: &str, core: usize, load: &Crossing) -> io::Result<(Cluster, Crossing)> {
+            let (nodes, times) = if self.by == By::One { (1, self.nodes) } else { (self.nodes, 1) };
+            let cluster = Cluster::start(server, Some(core), nodes, self.by != By::Apart, |_| Vec::new())?;
+            Ok((cluster, Crossing { channels: load.channels * times, ..load.clone() }))
+        }
+
+        fn name(self) -> String {
+            match self.by {
+                By::Cluster => self.nodes.to_string(),
+                By::Apart => format!("{} apart", self.nodes),
+                By::One => format!("1 with the clients of {}", self.nodes),
+            }
         }
     }
 
@@ -193,9 +217,8 @@ mod linux {
                 None => percent(|it| it.nodes, 1.0),
             };
             println!(
-                "| {pattern} | {}{} | {:.0} | {} | {:.0} | {} | {used} % | {} % | {lost} |",
-                cell.nodes,
-                if cell.joined { "" } else { " apart" },
+                "| {pattern} | {} | {:.0} | {} | {:.0} | {} | {used} % | {} % | {lost} |",
+                cell.name(),
                 middle(|it| it.per_cpu),
                 ratios(row, one, |it| it.per_cpu),
                 middle(|it| it.per_second),
