@@ -50,6 +50,9 @@ fn messages() -> Vec<(String, Work)> {
     for size in [64, 1024] {
         cells.push((format!("echo-{size}"), Work::Echo(Echo { clients: 50, size, window: 8, wire: Wire::Plain })));
     }
+    for (size, clients) in [(16_000, 50), (100_000, 10), (640_000, 10)] {
+        cells.push((format!("large-{size}"), Work::Echo(Echo { clients, size, window: 1, wire: Wire::Plain })));
+    }
     cells.push(("ping-pong".into(), Work::Echo(Echo { clients: 1, size: 64, window: 1, wire: Wire::Plain })));
     cells.push(("busy-4000".into(), Work::Fanout(Fanout { channels: 4000, ..Fanout::plain(1, 64, 8) })));
     for (name, wire) in [("tls", Wire::Tls), ("deflate", Wire::Deflate)] {
