@@ -220,13 +220,8 @@ pub fn parse(bytes: &[u8], compression: bool) -> Result<Option<Header>, Fault> {
 pub fn unmask(payload: &mut [u8], mask: [u8; 4], offset: usize) {
     let turn = 8 * (offset % 4) as u32;
     let mask = u32::from_be_bytes(mask).rotate_left(turn).to_be_bytes();
-    // Sixteen bytes at a time, which the compiler turns into vector registers; then what is left.
-    let word = u128::from(u32::from_ne_bytes(mask));
-    let wide = word | word << 32 | word << 64 | word << 96;
-    let (blocks, rest) = payload.as_chunks_mut::<16>();
-    for block in blocks {
-        *block = (u128::from_ne_bytes(*block) ^ wide).to_ne_bytes();
-    }
+    let (blocks, rest) = payload.as_chunks_mut();
+    unmask_blocks(blocks, mask);
     if rest.is_empty() {
         return;
     }
@@ -239,11 +234,10 @@ pub fn unmask(payload: &mut [u8], mask: [u8; 4], offset: usize) {
     }
 }
 
-/// Takes the mask off a whole payload. Returns whether all of it is ASCII, and so needs no second pass as UTF-8.
+/// Takes the mask off blocks, in vector registers. Returns whether they are ASCII, which costs nothing where nobody asks.
 #[inline(always)]
-pub(super) fn unmask_and_check_ascii(payload: &mut [u8], mask: [u8; 4]) -> bool {
-    let (blocks, rest) = payload.as_chunks_mut::<64>();
-    // One sum of bits for each word of a block, so that the compiler keeps them in vector registers.
+fn unmask_blocks(blocks: &mut [[u8; 64]], mask: [u8; 4]) -> bool {
+    // One sum of bits for each word of a block, so that the compiler keeps the sums in vector registers too.
     let mut lanes = [0; 16];
     for block in blocks {
         for (word, lane) in block.as_chunks_mut().0.iter_mut().zip(&mut lanes) {
@@ -252,8 +246,16 @@ pub(super) fn unmask_and_check_ascii(payload: &mut [u8], mask: [u8; 4]) -> bool 
             *lane |= plain;
         }
     }
+    lanes.iter().fold(0, |bits, lane| bits | lane) & 0x8080_8080 == 0
+}
+
+/// Takes the mask off a whole payload. Returns whether all of it is ASCII, and so needs no second pass as UTF-8.
+#[inline(always)]
+pub(super) fn unmask_and_check_ascii(payload: &mut [u8], mask: [u8; 4]) -> bool {
+    let (blocks, rest) = payload.as_chunks_mut();
+    let is_ascii = unmask_blocks(blocks, mask);
     unmask(rest, mask, 0);
-    lanes.iter().fold(0, |bits, lane| bits | lane) & 0x8080_8080 == 0 && rest.is_ascii()
+    is_ascii && rest.is_ascii()
 }
 
 /// Appends the header of a frame of ours: whole (FIN), not masked, with `length` bytes of payload to follow.
