@@ -37,6 +37,7 @@ use crate::time::Time;
 use crate::windows::Windows;
 use crate::wire::frame;
 use crate::wire::message::Kind;
+use crate::wire::payload::{Gathered, Payload};
 
 use shares::Shares;
 
@@ -272,6 +273,44 @@ impl Router {
         Ok(())
     }
 
+    /// As [`Router::take_in`], but a message that fills a run by itself leaves in the memory in which it was gathered.
+    #[inline(always)]
+    pub(crate) fn take_over(
+        &mut self,
+        now: Time,
+        sender: &Sender,
+        kind: Kind,
+        payload: Payload<'_>,
+        out: &mut Actions,
+    ) -> Result<(), Refusal> {
+        match payload {
+            Payload::Borrowed(payload) => self.take_in(now, sender, kind, payload, out),
+            Payload::Gathered(payload) => self.take_gathered(now, sender, kind, payload, out),
+        }
+    }
+
+    #[inline(never)]
+    fn take_gathered(
+        &mut self,
+        now: Time,
+        sender: &Sender,
+        kind: Kind,
+        payload: Gathered,
+        out: &mut Actions,
+    ) -> Result<(), Refusal> {
+        let Some(local) = self.roster.at(sender.slot) else { return Ok(()) };
+        let route = match (local.way, payload.len()) {
+            (Way::Envelopes(_), _) | (_, ..BUFFER) => return self.take_in(now, sender, kind, &payload, out),
+            (Way::Plain(to), _) => Route::To(to),
+            (Way::Kept, _) => Route::Home,
+        };
+        local.active = now;
+        self.metrics.message_in(local.pattern, payload.len());
+        self.flush(out);
+        self.send_frames(Run { sender: *sender, route, since: now }, payload.into_frame(kind.opcode()), 1, out);
+        Ok(())
+    }
+
     /// Takes further messages of the sender whose last one was just taken in, as long as they go its way whatever they say. It may
     /// stop before `next` has run out; [`Router::take_in`] is for the rest.
     #[inline(never)]
@@ -340,7 +379,7 @@ impl Router {
     }
 
     fn send(&mut self, run: Run, out: &mut Actions) {
-        let mut frames = self.buffer.split().freeze();
+        let frames = self.buffer.split().freeze();
         self.stretched = self.stretched.max(frames.len());
         if self.stretched > BUFFER && frames.len() < self.stretched / 2 {
             // Whoever is slow to take a run keeps its buffer: what has grown for a long one is not used for shorter ones.
@@ -348,6 +387,11 @@ impl Router {
             self.stretched = 0;
         }
         let messages = std::mem::take(&mut self.messages);
+        self.send_frames(run, frames, messages, out);
+    }
+
+    #[inline(always)]
+    fn send_frames(&mut self, run: Run, mut frames: Bytes, messages: usize, out: &mut Actions) {
         let Run { sender, route, since } = run;
         match route {
             Route::Home => self.keep(sender, None, frames, out),

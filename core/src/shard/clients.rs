@@ -27,7 +27,7 @@ use crate::time::Time;
 use crate::wire::events::Note;
 use crate::wire::frame::{self, CloseCode, OpCode};
 use crate::wire::http::Terms;
-use crate::wire::message::{self, Item, Reader};
+use crate::wire::message::{self, Found, Reader};
 
 /// The socket of a client that waits no more, or has none: no slab gives this out.
 pub(super) const NOBODY: ConnId = ConnId { index: u32::MAX, generation: u32::MAX };
@@ -366,15 +366,15 @@ impl Shard {
                 break None;
             }
             let inflate = client.inflates.then_some(&mut self.inflate);
-            match client.reader.next(&mut input, &limits, inflate) {
+            match client.reader.read(&mut input, &limits, inflate) {
                 Ok(None) => break None,
-                Ok(Some(Item::Message { kind, payload })) => {
+                Ok(Some(Found::Message(kind, payload))) => {
                     client.rate.count(now, rate);
                     let taken = match client.only {
-                        None | Some(Only::Sends) => self.router.take_in(now, &client.sender, kind, &payload, out),
+                        None | Some(Only::Sends) => self.router.take_over(now, &client.sender, kind, payload, out),
                         Some(Only::Receives) => Err(Refusal::MayNotSend),
                         Some(Only::Commands) => {
-                            let (serial, text) = (client.sender.client.serial, payload.into_owned());
+                            let (serial, text) = (client.sender.client.serial, payload.to_vec());
                             match self.hear_speaker(now, serial, &text, out) {
                                 Ok(()) => continue,
                                 Err(fault) => break Some(Err(fault)),
@@ -388,12 +388,12 @@ impl Shard {
                         self.tell_in_order(client.sender.client, taken, out);
                     }
                 }
-                Ok(Some(Item::Ping(payload))) => {
-                    let payload = payload.into_owned();
+                Ok(Some(Found::Ping(payload))) => {
+                    let payload = payload.to_vec();
                     self.send_with(session, out, |bytes| frame::encode(bytes, OpCode::Pong, &payload));
                 }
-                Ok(Some(Item::Pong(_))) => {}
-                Ok(Some(Item::Close { code, .. })) => break Some(Ok(code)),
+                Ok(Some(Found::Pong(_))) => {}
+                Ok(Some(Found::Close(code, _))) => break Some(Ok(code)),
                 Err(fault) => break Some(Err(fault)),
             }
         };
@@ -401,11 +401,7 @@ impl Shard {
         self.flush(out);
         match ended {
             None if left > 0 => {
-                self.router.metrics.add(Counter::RateLimited, 1);
-                if !session.pauses.any() {
-                    out.push(Action::Pause { conn: session.conn });
-                }
-                session.pauses.rate = true;
+                self.pause_for_rate(session, out);
                 return all - left;
             }
             None => {}
@@ -418,6 +414,15 @@ impl Shard {
             }
         }
         all
+    }
+
+    /// A client has sent too fast.
+    fn pause_for_rate(&mut self, session: &mut Session, out: &mut Actions) {
+        self.router.metrics.add(Counter::RateLimited, 1);
+        if !session.pauses.any() {
+            out.push(Action::Pause { conn: session.conn });
+        }
+        session.pauses.rate = true;
     }
 
     /// A client that sent too fast may go on.
@@ -495,9 +500,9 @@ impl Shard {
         let mut input = message::Input::new(bytes);
         loop {
             let inflate = closing.inflates.then_some(&mut self.inflate);
-            match closing.reader.next(&mut input, &limits, inflate) {
-                Ok(Some(Item::Close { .. })) => closing.answered = true,
-                Ok(Some(Item::Message { .. } | Item::Ping(_) | Item::Pong(_))) => {}
+            match closing.reader.read(&mut input, &limits, inflate) {
+                Ok(Some(Found::Close(..))) => closing.answered = true,
+                Ok(Some(Found::Message(..) | Found::Ping(_) | Found::Pong(_))) => {}
                 // After a fault its end is waited for: where its frames end is not known any more.
                 Ok(None) | Err(_) => return all,
             }

@@ -218,8 +218,7 @@ pub fn parse(bytes: &[u8], compression: bool) -> Result<Option<Header>, Fault> {
 /// Applied twice it changes nothing, so it puts a mask on as well.
 #[inline(always)]
 pub fn unmask(payload: &mut [u8], mask: [u8; 4], offset: usize) {
-    let turn = 8 * (offset % 4) as u32;
-    let mask = u32::from_be_bytes(mask).rotate_left(turn).to_be_bytes();
+    let mask = mask_from(mask, offset);
     let (blocks, rest) = payload.as_chunks_mut();
     unmask_blocks(blocks, mask);
     if rest.is_empty() {
@@ -232,6 +231,12 @@ pub fn unmask(payload: &mut [u8], mask: [u8; 4], offset: usize) {
     for (byte, key) in rest.iter_mut().zip(mask) {
         *byte ^= key;
     }
+}
+
+/// The mask of the part of a payload that begins `offset` bytes into it.
+#[inline(always)]
+pub(super) fn mask_from(mask: [u8; 4], offset: usize) -> [u8; 4] {
+    u32::from_be_bytes(mask).rotate_left(8 * (offset % 4) as u32).to_be_bytes()
 }
 
 /// Takes the mask off blocks, in vector registers. Returns whether they are ASCII, which costs nothing where nobody asks.

@@ -12,6 +12,7 @@ pub mod http;
 pub mod line;
 pub mod members;
 pub mod message;
+pub(crate) mod payload;
 pub mod pem;
 pub mod tls;
 

@@ -144,6 +144,7 @@ scenarios! {
         fan_in_out_is_exact_under_concurrent_senders
         fan_in_out_with_pull_false
         large_messages_arrive_whole
+        a_large_message_in_fragments_keeps_its_place_in_every_pattern
         channels_do_not_hear_each_other
     }
     history {

@@ -437,6 +437,34 @@ pub fn large_messages_arrive_whole(runtime: &Runtime) {
     }
 }
 
+pub fn a_large_message_in_fragments_keeps_its_place_in_every_pattern(runtime: &Runtime) {
+    let server = runtime.start(&[]);
+    let texts = ["before".to_owned(), "é€x".repeat(50_000), "after".to_owned()];
+    let mut stream = Vec::new();
+    for text in &texts {
+        let request = json!({"type": "request", "text": text}).to_string();
+        for (number, part) in request.as_bytes().chunks(125).enumerate() {
+            let mask = [1, 2, 3, number as u8];
+            stream.extend([u8::from(number == 0), 0x80 | part.len() as u8].into_iter().chain(mask));
+            stream.extend(part.iter().zip(mask.iter().cycle()).map(|(byte, key)| byte ^ key));
+        }
+        stream.extend(b"\x80\x80\0\0\0\0");
+    }
+    let plain = ["echo", "pub-sub", "push-pull", "req-repl", "fan-in-out"].map(|pattern| (pattern, false));
+    for (pattern, history) in plain.into_iter().chain([("pub-sub", true)]) {
+        let channel = server.create(&json!({"pattern": pattern, "history": history}).to_string());
+        let (mut sender, mut other) = (server.join(&channel), server.join(&channel));
+        let series = format!("wrs_messages_received_total{{pattern=\"{pattern}\"}}");
+        let before = server.metric(&series);
+        sender.write(&stream);
+        let receiver = if pattern == "echo" { &mut sender } else { &mut other };
+        for text in &texts {
+            assert!(receiver.json()["text"] == *text, "{pattern}, history {history}: {} bytes", text.len());
+        }
+        assert_eq!(server.metric(&series) - before, 3, "{pattern}, history {history}");
+    }
+}
+
 pub fn channels_do_not_hear_each_other(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let (one, two) = (server.channel("pub-sub"), server.channel("pub-sub"));
