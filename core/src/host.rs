@@ -63,6 +63,12 @@ pub trait Machine {
     fn due(&self, now: Time, sockets: &mut Vec<ConnId>) {
         let _ = (now, sockets);
     }
+    /// How many bytes are missing of a client's frame that is longer than one read. They lead to one message at most, so a loop may
+    /// read them out of turn, while the frame's start is still in the cache.
+    fn missing(&self, conn: ConnId) -> usize {
+        let _ = conn;
+        0
+    }
 }
 
 impl Machine for Shard {
@@ -77,6 +83,10 @@ impl Machine for Shard {
 
     fn due(&self, now: Time, sockets: &mut Vec<ConnId>) {
         Shard::due(self, now, sockets);
+    }
+
+    fn missing(&self, conn: ConnId) -> usize {
+        Shard::missing(self, conn)
     }
 }
 

@@ -92,6 +92,11 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         self.read_buffer
     }
 
+    /// How many more reads it takes to complete a client's large frame: see [`Machine::missing`].
+    pub fn reads_missing(&self, id: ConnId) -> usize {
+        self.machine.missing(id).div_ceil(self.read_buffer.max(1))
+    }
+
     /// Until when the loop may wait for the sockets, after a turn that began at `now`. `None`: not at all.
     pub fn patience(&self, now: Time) -> Option<Time> {
         if self.has_mail || !self.hands.outbox.is_empty() || !self.hands.resumed.is_empty() {

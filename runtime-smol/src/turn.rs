@@ -1,7 +1,7 @@
 //! One shard's loop: wait, hear what happened, let the core decide, write once per socket.
 //!
-//! A turn reads each ready socket once, so that no client holds up the others, and writes what all of it led to with one
-//! call per socket, when the outbox says so. What comes of it is the driver's.
+//! A turn reads each ready socket once, or to the end of one large frame, so that no client holds up the others. It writes what all
+//! of it led to with one call per socket, when the outbox says so. What comes of it is the driver's.
 
 use std::io;
 
@@ -15,8 +15,9 @@ use wrs_node::{clock, tcp};
 use crate::poll::{self, Events, Poll, Ready};
 use crate::tasks::Tasks;
 
-/// Reads of one link in a turn, at most: a link brings what many clients sent. Likewise of a socket that is to be judged.
-const READS_PER_LINK: usize = 16;
+/// Reads of one socket in a row, at most: of a link, which brings what many clients sent, of a socket that is to be judged, and for
+/// the rest of a large frame.
+const READS_MAX: usize = 16;
 
 /// What the loop drives.
 type Driver<M> = wrs_node::driver::Driver<M, Poll>;
@@ -60,7 +61,7 @@ impl<M: Machine> Turn<M> {
             }
         }
         for id in self.driver.judged(now) {
-            self.read_out(now, id);
+            self.read_out(now, id, READS_MAX);
         }
         self.driver.check_time(now);
         self.driver.take_due(inputs, &mut self.writing);
@@ -82,15 +83,15 @@ impl<M: Machine> Turn<M> {
             return;
         }
         if conn.is_link {
-            self.read_out(now, id);
-        } else {
-            self.read(now, id);
+            self.read_out(now, id, READS_MAX);
+        } else if self.read(now, id) {
+            self.read_out(now, id, self.driver.reads_missing(id).min(READS_MAX));
         }
     }
 
-    /// Reads a socket until there is nothing more, or the others must have their turn.
-    fn read_out(&mut self, now: Time, id: ConnId) {
-        for _ in 0..READS_PER_LINK {
+    /// Reads a socket until there is nothing more, at most so many times.
+    fn read_out(&mut self, now: Time, id: ConnId, reads: usize) {
+        for _ in 0..reads {
             if !self.read(now, id) {
                 break;
             }

@@ -416,6 +416,12 @@ impl Shard {
         all
     }
 
+    /// See [`Machine::missing`](crate::host::Machine::missing).
+    pub fn missing(&self, conn: ConnId) -> usize {
+        let client = self.sessions.get(conn).and_then(Session::client);
+        client.map_or(0, |client| client.reader.missing_beyond(self.config.read_buffer_bytes))
+    }
+
     /// A client has sent too fast.
     fn pause_for_rate(&mut self, session: &mut Session, out: &mut Actions) {
         self.router.metrics.add(Counter::RateLimited, 1);

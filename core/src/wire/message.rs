@@ -174,6 +174,13 @@ impl Reader {
         self.next_of_any_kind(input, limits, inflate)
     }
 
+    /// How many bytes are missing of the frame that is arriving, if it is longer than `length`. Otherwise 0.
+    pub fn missing_beyond(&self, length: usize) -> usize {
+        let State::Within(partial) = &self.state else { return 0 };
+        let frame = partial.frame.as_ref().filter(|frame| frame.header.length > length as u64);
+        frame.map_or(0, |frame| usize::try_from(frame.header.length - frame.arrived).unwrap_or(usize::MAX))
+    }
+
     /// Takes what nearly every frame is: a valid message in one piece, not compressed. Anything else is left for [`Reader::next`].
     #[inline(always)]
     pub fn next_plain<'a>(&self, input: &mut Input<'a>, limits: &Limits) -> Option<(Kind, &'a [u8])> {

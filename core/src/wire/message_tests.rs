@@ -137,6 +137,15 @@ fn a_message_takes_no_more_room_than_its_length() {
 }
 
 #[test]
+fn only_a_long_frame_that_has_begun_is_missing_bytes() {
+    let (stream, mut reader) = (frame(0x82, &[1; 100]), Reader::new());
+    for (part, missing) in [(0..0, 0), (0..5, 0), (5..6, 100), (6..36, 70), (36..106, 0)] {
+        read(&mut reader, &stream[part], &LIMITS);
+        assert_eq!((reader.missing_beyond(99), reader.missing_beyond(100)), (missing, 0));
+    }
+}
+
+#[test]
 fn a_message_beyond_the_limit_is_refused_at_its_header() {
     let limits = Limits { message_bytes_max: 10 };
     let fits = [frame(0x82, &[0; 10]), frame(0x02, &[0; 4]), frame(0x00, &[0; 6]), frame(0x80, &[])].concat();
