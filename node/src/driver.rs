@@ -21,6 +21,7 @@ use crate::conn::Conn;
 use crate::doors::Doors;
 use crate::hands::Hands;
 use crate::listen::{Arrival, Door};
+use crate::memory;
 use crate::news::{Connected, News};
 use crate::parcel::Parcel;
 use crate::watch::Watcher;
@@ -267,6 +268,9 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Tells the shard what has arrived at a socket, without TLS.
     pub fn received(&mut self, now: Time, id: ConnId, bytes: &mut [u8]) {
         let Some(conn) = self.hands.conns.get(id) else { return };
+        if bytes.len() >= self.read_buffer {
+            memory::expect_bulk();
+        }
         if !conn.line.is_encrypted() {
             return self.tell(now, Input::Received { conn: id, bytes });
         }

@@ -7,6 +7,7 @@
 //! This is one of the modules with `unsafe` in this crate: `malloc_trim` is a function of C.
 #![allow(unsafe_code)]
 
+use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
@@ -14,6 +15,18 @@ use std::thread;
 const CONNECTION: usize = 16 << 10;
 /// Memory that must have become free before it is worth a search, in bytes.
 const WORTH: usize = 16 << 20;
+/// Free memory that a thread may keep at the end of its heap once input has arrived in bulk, in bytes.
+const KEPT_FOR_BULK: usize = 8 << 20;
+
+/// Input arrives in bulk: lets the memory of one large message stay for the next.
+///
+/// glibc keeps twice the largest block that it has ever freed (mallopt(3), "dynamic mmap threshold"). With a few large messages
+/// under way it would give their pages back and fault them in again all the time. Freeing one untouched block raises that bound.
+/// Unlike `mallopt`, this lets it grow on for still larger messages, and leaves an operator's own setting alone.
+pub(crate) fn expect_bulk() {
+    static RAISED: Once = Once::new();
+    RAISED.call_once(|| drop(std::hint::black_box(Vec::<u8>::with_capacity(KEPT_FOR_BULK / 2))));
+}
 
 /// What one shard knows of the node's memory.
 #[derive(Debug, Default)]
