@@ -63,6 +63,7 @@
 //! - `fanout-NxSIZE`: a publisher and N subscribers; N + 1 deliveries a message, since the publisher gets its own. 32
 //!   messages outstanding (8 at 1,000); one is outstanding until the *slowest* receiver has it.
 //! - `echo-SIZE`: 50 clients with 8 messages outstanding each; the note says what the least served client got.
+//! - `large-SIZE`: echo with one message outstanding for each of 10 clients, or of 50 at 16 KB.
 //! - `ping-pong`: one client with one message outstanding. `busy-4000`: 4,000 channels of two clients, 8 messages outstanding on each.
 //! - `tls-…`, `deflate-…`: fan-out and echo with TLS, or compressed by the server. The payload is one letter over and over.
 //! - `scale-…`: ten times the subscribers, channels or bytes from cell to cell. The note compares each with the one before.
