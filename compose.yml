@@ -7,7 +7,7 @@
 # three, give each node a volume at /data and WRS_DATA_DIR=/data.
 
 x-node: &node
-  image: ${WRS_IMAGE:-wrs:0.1.0}
+  image: ${WRS_IMAGE:-wrs:0.3.0}
   restart: unless-stopped
   environment: &environment
     WRS_SEEDS: wrs-1:4000 wrs-2:4000 wrs-3:4000

@@ -9,4 +9,4 @@ images:
   # Where scripts/build-image's result was pushed to.
   - name: wrs
     newName: wrs
-    newTag: 0.1.0
+    newTag: 0.3.0
