@@ -1,4 +1,4 @@
-# Two of three are a majority: one at a time may be moved.
+# The cluster needs a majority, so evict at most one pod at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

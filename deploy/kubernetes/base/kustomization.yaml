@@ -1,4 +1,4 @@
-# What both ways to run the service have in common; apply deploy/kubernetes or deploy/kubernetes/durable.
+# Shared base. Apply deploy/kubernetes or deploy/kubernetes/durable.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -6,7 +6,7 @@ resources:
   - statefulset.yaml
   - disruption.yaml
 images:
-  # Where scripts/build-image's result was pushed to.
+  # Set newName to the image that you built with scripts/build-image and pushed.
   - name: wrs
     newName: wrs
     newTag: 0.3.0

@@ -1,4 +1,4 @@
-# Where clients go. Any node takes any client of any channel: no stickiness.
+# The Service for clients. Every node serves every channel, so no session affinity is needed.
 apiVersion: v1
 kind: Service
 metadata:
@@ -13,7 +13,7 @@ spec:
       port: 80
       targetPort: http
 ---
-# How nodes find each other: one name that resolves to all.
+# Headless Service for node discovery: one name that resolves to all pods.
 apiVersion: v1
 kind: Service
 metadata:
@@ -22,7 +22,7 @@ metadata:
     app.kubernetes.io/name: wrs
 spec:
   clusterIP: None
-  # Nodes are not ready before they have found each other.
+  # Nodes become ready only after they have found each other.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: wrs

@@ -5,12 +5,12 @@ metadata:
   labels:
     app.kubernetes.io/name: wrs
 spec:
-  # With WRS_CLUSTER_SIZE below.
+  # Keep equal to WRS_CLUSTER_SIZE below.
   replicas: 3
   serviceName: wrs-nodes
-  # All at once: a node alone never becomes ready, because it does not found a cluster without a majority of the others.
+  # Start all pods together. A single pod never becomes ready, because bootstrapping needs a majority.
   podManagementPolicy: Parallel
-  # In a rolling update a node counts when it has had the time to take its share of the clients.
+  # In a rolling update, give each new pod time to accept clients before the next one stops.
   minReadySeconds: 5
   selector:
     matchLabels:
@@ -24,7 +24,7 @@ spec:
         prometheus.io/port: "8080"
         prometheus.io/path: /metrics
     spec:
-      # Longer than WRS_DRAIN_DELAY and WRS_DRAIN_TIMEOUT together.
+      # Must exceed WRS_DRAIN_DELAY plus WRS_DRAIN_TIMEOUT.
       terminationGracePeriodSeconds: 30
       automountServiceAccountToken: false
       securityContext:
@@ -54,19 +54,19 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # Above the privileged ports, which not every cluster lets an unprivileged user have.
+            # Not every cluster lets a non-root user bind a port below 1024.
             - name: WRS_API_PORT
               value: "8080"
             - name: WRS_PUBLIC_API_PORT
               value: "80"
             - name: WRS_DOMAIN
               value: wrs
-            # One name for all nodes, and how many there are to be: a majority of them founds the cluster.
+            # One DNS name for all nodes, and their number. A majority of them bootstraps the cluster.
             - name: WRS_SEEDS
               value: wrs-nodes:4000
             - name: WRS_CLUSTER_SIZE
               value: "3"
-            # The name stays when the pod's address changes, so that a restarted pod is known to have taken its place.
+            # A stable name lets the cluster recognize a restarted pod whose IP address has changed.
             - name: WRS_NODE_ADDRESS
               value: $(POD_NAME).wrs-nodes:4000
             - name: WRS_CLUSTER_SECRET
@@ -74,22 +74,22 @@ spec:
                 secretKeyRef:
                   name: wrs
                   key: cluster-secret
-            # The one before, if there is one, while the pods are restarted with a new one.
+            # The previous secret, during a rotation.
             - name: WRS_CLUSTER_SECRET_OLD
               valueFrom:
                 secretKeyRef:
                   name: wrs
                   key: cluster-secret-old
                   optional: true
-            # In place of a preStop hook, for which the image has no shell: the node says that it is not ready and goes on
-            # serving while load balancers take it out.
+            # Replaces a preStop hook, since the image has no shell. The node fails its readiness probe and keeps
+            # serving until load balancers have removed it.
             - name: WRS_DRAIN_DELAY
               value: "5000"
             - name: WRS_DRAIN_TIMEOUT
               value: "15000"
             - name: WRS_LOG_FORMAT
               value: json
-          # Only that the process lives: one that has lost its majority heals by itself, and a restart would not help.
+          # Liveness only. A node that has lost its majority recovers without a restart.
           livenessProbe:
             httpGet:
               path: /healthz

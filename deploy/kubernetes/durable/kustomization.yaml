@@ -1,11 +1,11 @@
-# The same with a volume for each node: channels survive a restart of the whole cluster.
+# Adds a volume to each node, so that channels survive a restart of the whole cluster.
 #
 #   kubectl apply --kustomize deploy/kubernetes/durable
 #
-# A node that is to go for good is removed with DELETE /cluster/{id}: it stays a member while it is away.
+# A stopped node remains a member. Remove it permanently with DELETE /cluster/{id}.
 #
-# Kubernetes gives no volumes to a StatefulSet that is there already. To change over from deploy/kubernetes, delete it first
-# (kubectl delete statefulset wrs); channels that were in memory go with it.
+# Kubernetes cannot add volumes to an existing StatefulSet. To switch from deploy/kubernetes, first run
+# `kubectl delete statefulset wrs`. This deletes the channels that were in memory.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
