@@ -1,4 +1,4 @@
-# Alerts worth having, for Prometheus. Each says what to do.
+# Prometheus alerts for wrs, each with a suggested action.
 groups:
   - name: wrs
     rules:
@@ -6,59 +6,59 @@ groups:
         expr: up{job="wrs"} == 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          action: "Look at the process and its log."
+          summary: "{{ $labels.instance }} is not responding"
+          action: "Check the process and its log."
       - alert: WrsNotReady
         expr: wrs_ready == 0 and wrs_draining == 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} takes no traffic"
-          action: "GET /readyz on it says why."
+          summary: "{{ $labels.instance }} is not ready"
+          action: "GET /readyz on that node gives the reason."
       - alert: WrsWithoutLeader
         expr: wrs_has_leader == 0
         for: 30s
         annotations:
-          summary: "{{ $labels.instance }} hears no leader: channels cannot be created or deleted"
-          action: "Bring the other nodes back. When most of them are gone for good, run `wrs cluster recover` on one that is left."
+          summary: "{{ $labels.instance }} has no leader: channels cannot be created or deleted"
+          action: "Restart the other nodes. If the majority is permanently lost, run `wrs cluster recover` on a survivor."
       - alert: WrsMemberAway
         expr: wrs_has_leader == 1 and wrs_live_members < wrs_members
         for: 10m
         annotations:
-          summary: "{{ $value }} nodes of the cluster are live, and it has more members"
+          summary: "Only {{ $value }} of the cluster's members are live"
           action: "Start the missing node, or run `wrs cluster remove ID` if it will not come back."
       - alert: WrsClustersApart
         expr: wrs_clusters_apart == 1
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} has met another cluster that holds channels as well"
-          action: "GET /cluster names it. Keep one: `wrs cluster join HOST:PORT --force` on the nodes of the other."
+          summary: "{{ $labels.instance }} has discovered a second cluster that also has channels"
+          action: "GET /cluster identifies it. Choose one to keep, and run `wrs cluster join HOST:PORT --force` on the nodes of the other."
       - alert: WrsDiskPaused
         expr: wrs_disk_paused == 1
         for: 1m
         annotations:
-          summary: "The data directory of {{ $labels.instance }} takes nothing"
-          action: "Make room on its disk, or look at why it hangs. Messages go on meanwhile; changes of channels do not."
+          summary: "The data directory of {{ $labels.instance }} is not accepting writes"
+          action: "Free disk space, or find out why the disk is unresponsive. Messages are still relayed, but channel changes can fail."
       - alert: WrsLimitReached
         expr: sum by (instance, limit) (rate(wrs_limits_reached_total{limit!="WRS_KEEPALIVE_TIMEOUT"}[5m])) > 0.1
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} turns somebody away because of {{ $labels.limit }}"
-          action: "Raise the limit if those are your users."
+          summary: "{{ $labels.instance }} is reaching the limit {{ $labels.limit }}"
+          action: "Raise the limit if the traffic is legitimate."
       - alert: WrsSlowClients
         expr: rate(wrs_slow_clients_total[5m]) > 1
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} closes {{ $value }} clients a second that read too slowly"
-          action: "Send them less, or raise WRS_SEND_BUFFER."
+          summary: "{{ $labels.instance }} is disconnecting {{ $value }} slow clients per second"
+          action: "Reduce their traffic, or raise WRS_SEND_BUFFER."
       - alert: WrsHistoriesCutShort
         expr: rate(wrs_history_evicted_total[5m]) > 0
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} drops messages that its channels were to keep: its memory for histories is full"
-          action: "Raise WRS_HISTORY_MEMORY, or keep less per channel."
+          summary: "{{ $labels.instance }} is evicting messages early because its history memory is full"
+          action: "Raise WRS_HISTORY_MEMORY, or reduce the channels' retention."
       - alert: WrsFilesRunOut
         expr: process_open_fds / process_max_fds > 0.9
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} has opened 90 % of the files that it may"
+          summary: "{{ $labels.instance }} is using more than 90% of its file descriptors"
           action: "Raise `ulimit -n` (LimitNOFILE), or start another node."
