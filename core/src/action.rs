@@ -8,7 +8,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::config::NodeAddress;
-use crate::event::Event;
+use crate::event::{Event, ExtraEvent, LogEvent};
 use crate::hooks::{CallId, UrlRequest};
 use crate::id::{ConnId, DialId, ShardId};
 use crate::peer::{PeerMessage, Ticket};
@@ -190,7 +190,11 @@ pub enum Store {
 
 /// A caller-owned, reusable list of actions in order.
 #[derive(Debug, Default)]
-pub struct Actions(Vec<Action>);
+pub struct Actions {
+    list: Vec<Action>,
+    /// Log events that have no [`Action`]. [`perform`](crate::host::perform) passes them to the host first.
+    log: Vec<LogEvent>,
+}
 
 impl Actions {
     /// An empty list.
@@ -201,22 +205,40 @@ impl Actions {
     /// Adds one at the end.
     #[inline]
     pub fn push(&mut self, action: Action) {
-        self.0.push(action);
+        self.list.push(action);
+    }
+
+    /// Adds a log event.
+    pub(crate) fn log(&mut self, event: ExtraEvent) {
+        self.log.push(LogEvent(event));
+    }
+
+    /// Removes and returns the log events that are not [`Action::Report`]s. Call it before [`drain`](Self::drain), which
+    /// discards them.
+    pub fn drain_log(&mut self) -> impl Iterator<Item = LogEvent> + '_ {
+        self.log.drain(..)
+    }
+
+    #[inline]
+    pub(crate) fn has_log(&self) -> bool {
+        !self.log.is_empty()
     }
 
     /// Takes all of them out, front to back, and keeps the memory for the next turn.
     pub fn drain(&mut self) -> impl Iterator<Item = Action> + '_ {
-        self.0.drain(..)
+        // A host that never asks for log events must not accumulate them.
+        self.log.clear();
+        self.list.drain(..)
     }
 
     /// Whether there is nothing to do.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.list.is_empty()
     }
 
     /// How many there are.
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.list.len()
     }
 }
 
@@ -242,6 +264,16 @@ mod tests {
         ] {
             assert_eq!(FileName::parse(other), None, "{other}");
         }
+    }
+
+    #[test]
+    fn log_events_do_not_accumulate_for_a_host_that_ignores_them() {
+        let mut actions = Actions::new();
+        actions.log(ExtraEvent::NodeStalled { ms: 1 });
+        assert_eq!(actions.drain_log().map(|event| event.name()).collect::<Vec<_>>(), ["node-stalled"]);
+        actions.log(ExtraEvent::NodeStalled { ms: 1 });
+        assert_eq!(actions.drain().count(), 0);
+        assert!(!actions.has_log());
     }
 
     #[test]

@@ -4,15 +4,20 @@
 //! could hold a token or a request's query, what a stranger wrote is escaped, and a limit that is hit all the time makes
 //! one line every ten seconds.
 
+mod extra;
+
 use std::fmt::{self, Display, Formatter};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use crate::config::{Config, LogFormat};
 use crate::id::{ChannelId, ClientId, Life, NodeId};
-use crate::metrics::Limit;
+use crate::metrics::{ExtraLimit, Limit};
 use crate::pattern::Pattern;
 use crate::time::{Time, rfc_3339};
+
+pub(crate) use extra::ExtraEvent;
+pub use extra::LogEvent;
 
 /// How much an event matters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -254,6 +259,30 @@ enum Field<'a> {
     Text(&'a str),
 }
 
+/// Receives the name and value of each field.
+type EachField<'a> = dyn FnMut(&'static str, Field<'_>) -> fmt::Result + 'a;
+
+/// What the text and JSON formats need from an event.
+trait Record {
+    fn level(&self) -> Level;
+    fn name(&self) -> &'static str;
+    fn fields(&self, each: &mut EachField<'_>) -> fmt::Result;
+}
+
+impl Record for Event {
+    fn level(&self) -> Level {
+        Event::level(self)
+    }
+
+    fn name(&self) -> &'static str {
+        Event::name(self)
+    }
+
+    fn fields(&self, each: &mut EachField<'_>) -> fmt::Result {
+        Event::fields(self, each)
+    }
+}
+
 impl Event {
     /// How much it matters.
     pub fn level(&self) -> Level {
@@ -444,25 +473,33 @@ impl Event {
 
     /// Whether the configuration wants it in the log.
     pub fn is_logged(&self, config: &Config) -> bool {
-        config.debug || self.level() != Level::Debug
+        is_logged(self.level(), config)
     }
 
     /// The event as one line of the log that the configuration asks for; `None` if it is for a debug log that is off.
     /// `since_epoch` is what the wall clock of the adapter says.
     pub fn line(&self, config: &Config, since_epoch: Duration) -> Option<String> {
-        if !self.is_logged(config) {
-            return None;
-        }
-        let time = rfc_3339(since_epoch);
-        Some(match config.log_format {
-            LogFormat::Text => format!("{time} {}", self.text(config.id_length)),
-            LogFormat::Json => self.json(&time, config.id_length).to_string(),
-        })
+        line(self, config, since_epoch)
     }
 }
 
+fn is_logged(level: Level, config: &Config) -> bool {
+    config.debug || level != Level::Debug
+}
+
+fn line(event: &dyn Record, config: &Config, since_epoch: Duration) -> Option<String> {
+    if !is_logged(event.level(), config) {
+        return None;
+    }
+    let (time, id_length) = (rfc_3339(since_epoch), config.id_length);
+    Some(match config.log_format {
+        LogFormat::Text => format!("{time} {}", Text { event, id_length }),
+        LogFormat::Json => Json { event, time: &time, id_length }.to_string(),
+    })
+}
+
 struct Text<'a> {
-    event: &'a Event,
+    event: &'a dyn Record,
     id_length: usize,
 }
 
@@ -480,7 +517,7 @@ impl Display for Text<'_> {
 }
 
 struct Json<'a> {
-    event: &'a Event,
+    event: &'a dyn Record,
     time: &'a str,
     id_length: usize,
 }
@@ -517,7 +554,7 @@ pub(crate) const LIMIT_SILENCE: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Default)]
 pub struct LimitLog {
     /// For each limit: since when nothing was said, and what happened since.
-    silent: [Option<(Time, u64)>; Limit::ALL.len()],
+    silent: [Option<(Time, u64)>; Limit::ALL.len() + ExtraLimit::COUNT],
 }
 
 impl LimitLog {
@@ -528,7 +565,18 @@ impl LimitLog {
 
     /// A limit was hit: the event to report, if it is time for one.
     pub fn hit(&mut self, now: Time, limit: Limit) -> Option<Event> {
-        let silent = self.silent.get_mut(limit as usize)?;
+        self.count(now, limit as usize).map(|times| Event::LimitReached { limit, times })
+    }
+
+    /// Like [`hit`](Self::hit), for a private limit.
+    pub(crate) fn hit_extra(&mut self, now: Time, limit: ExtraLimit) -> Option<ExtraEvent> {
+        let times = self.count(now, Limit::ALL.len() + limit as usize)?;
+        Some(ExtraEvent::LimitReached { limit: limit.as_str(), times })
+    }
+
+    /// Counts a hit. Returns the number of hits since the last line if a new line is due.
+    fn count(&mut self, now: Time, index: usize) -> Option<u64> {
+        let silent = self.silent.get_mut(index)?;
         let times = match silent {
             Some((since, held)) => {
                 *held = held.saturating_add(1);
@@ -540,7 +588,7 @@ impl LimitLog {
             None => 1,
         };
         *silent = Some((now, 0));
-        Some(Event::LimitReached { limit, times })
+        Some(times)
     }
 }
 

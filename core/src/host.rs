@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::action::{Action, Actions, Over, Store};
 use crate::config::NodeAddress;
-use crate::event::Event;
+use crate::event::{Event, LogEvent};
 use crate::hooks::{CallId, UrlRequest};
 use crate::id::{ConnId, DialId, ShardId};
 use crate::input::Input;
@@ -38,6 +38,8 @@ pub trait Host {
     fn fail(&mut self, why: String);
     /// Tells the operator.
     fn report(&mut self, event: Event);
+    /// Logs an event that is not an [`Event`]. The default discards it.
+    fn log(&mut self, _event: LogEvent) {}
     /// Finds out what the process uses and tells this shard. Without a body of its own `GET /metrics` leaves that out.
     fn measure(&mut self, _ticket: Ticket) {}
     /// Sends a request to a URL and tells this shard the answer. A host without a body of its own for this calls nobody: each request
@@ -94,12 +96,20 @@ impl Machine for Shard {
 #[inline]
 pub fn perform(actions: &mut Actions, host: &mut impl Host) {
     // Most inputs lead to nothing.
-    if !actions.is_empty() {
+    if !actions.is_empty() || actions.has_log() {
         perform_each(actions, host);
     }
 }
 
+#[cold]
+fn perform_log(actions: &mut Actions, host: &mut impl Host) {
+    actions.drain_log().for_each(|event| host.log(event));
+}
+
 fn perform_each(actions: &mut Actions, host: &mut impl Host) {
+    if actions.has_log() {
+        perform_log(actions, host);
+    }
     for action in actions.drain() {
         match action {
             Action::Send { conn, bytes } => host.send(conn, bytes),

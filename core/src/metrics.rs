@@ -4,12 +4,15 @@
 //! count apart; whoever is asked for the figures merges all of them and writes them. Rule guarded: a label never holds
 //! what a client wrote.
 
+mod extra;
 mod usage;
 
 use std::fmt::{Display, Write};
 
 use crate::pattern::Pattern;
 
+#[allow(unused_imports)]
+pub(crate) use extra::{AnyLimit, ExtraCounter, ExtraGauge, ExtraLimit};
 pub use usage::Usage;
 
 /// The `Content-Type` of [`Metrics::write`]: Prometheus text exposition format 0.0.4.
@@ -257,6 +260,7 @@ pub struct Metrics {
     refused: [u64; REFUSALS.len() + 1],
     answered: [u64; STATUS_CLASSES.len()],
     limits: [u64; Limit::ALL.len()],
+    extra: extra::Values,
     /// What the process uses: the host's to say, once for all shards.
     usage: Option<Usage>,
 }
@@ -360,6 +364,7 @@ impl Metrics {
                 *mine = mine.wrapping_add(*theirs);
             }
         }
+        self.extra.merge(&other.extra);
         self.usage = self.usage.or(other.usage);
     }
 
@@ -380,6 +385,8 @@ impl Metrics {
         text.series("wrs_http_responses_total", "Responses sent.", classes, &self.answered);
         let limits = Limit::ALL.map(|limit| format!("limit=\"{}\"", limit.as_str()));
         text.series("wrs_limits_reached_total", "Times that a limit turned somebody away.", limits, &self.limits);
+        self.extra.write_limits("wrs_limits_reached_total", &mut text);
+        self.extra.write(&mut text);
         if let Some(usage) = &self.usage {
             usage.write(&mut text);
         }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use wrs_core::action::{Over, Store};
 use wrs_core::config::NodeAddress;
-use wrs_core::event::Event;
+use wrs_core::event::{Event, LogEvent};
 use wrs_core::hooks::{CallId, UrlRequest};
 use wrs_core::host::Host;
 use wrs_core::id::{ConnId, DialId, ShardId};
@@ -219,6 +219,10 @@ impl<W: Watched> Host for Hands<W> {
 
     fn report(&mut self, event: Event) {
         self.log.write(&event);
+    }
+
+    fn log(&mut self, event: LogEvent) {
+        self.log.write_extra(&event);
     }
 
     fn measure(&mut self, ticket: Ticket) {

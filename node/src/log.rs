@@ -3,10 +3,10 @@
 use std::io;
 use std::process;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use wrs_core::config::Config;
-use wrs_core::event::Event;
+use wrs_core::event::{Event, LogEvent};
 
 use crate::output::Output;
 
@@ -38,6 +38,13 @@ impl Log {
         }
     }
 
+    /// Like [`write`](Self::write), for an event that is not an [`Event`].
+    pub(crate) fn write_extra(&self, event: &LogEvent) {
+        if let Some(line) = event.line(&self.config, since_epoch()) {
+            self.say(line);
+        }
+    }
+
     /// Writes what is for people, among the events.
     pub fn say(&self, text: String) {
         self.output.say(text);
@@ -61,5 +68,9 @@ impl Log {
 }
 
 fn line(config: &Config, event: &Event) -> Option<String> {
-    event.line(config, SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+    event.line(config, since_epoch())
+}
+
+fn since_epoch() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -57,7 +57,7 @@ use crate::hooks::HookId;
 use crate::id::{ChannelId, ConnId, GATE, ShardId};
 use crate::input::Input;
 use crate::members::{Member, NodeChange};
-use crate::metrics::{Counter, Gauge, Limit, Metrics};
+use crate::metrics::{AnyLimit, Counter, ExtraGauge, Gauge, Metrics};
 use crate::operator::DiskTrouble;
 use crate::pages::Pages;
 use crate::passes::PassId;
@@ -197,7 +197,10 @@ impl Shard {
             None => (None, None),
         };
         let Boot { config, pages, key, public_port, founders, .. } = boot;
-        let router = first_life(here, key, &config, founders);
+        let mut router = first_life(here, key, &config, founders);
+        if here == GATE {
+            router.metrics.set_extra(ExtraGauge::HistoryLimitBytes, config.history_bytes_max as u64);
+        }
         Shard {
             http_limits: http::Limits {
                 header_bytes_max: config.header_bytes_max,
@@ -592,10 +595,20 @@ impl Shard {
     }
 
     /// A limit turned somebody away: it is counted each time, and told now and then.
-    fn limit_reached(&mut self, now: Time, limit: Limit, out: &mut Actions) {
-        self.router.metrics.limited(limit);
-        if let Some(event) = self.limit_log.hit(now, limit) {
-            self.report(event, out);
+    fn limit_reached(&mut self, now: Time, limit: impl Into<AnyLimit>, out: &mut Actions) {
+        let limit = limit.into();
+        self.router.metrics.count_limit(limit);
+        match limit {
+            AnyLimit::Public(limit) => {
+                if let Some(event) = self.limit_log.hit(now, limit) {
+                    self.report(event, out);
+                }
+            }
+            AnyLimit::Extra(limit) => {
+                if let Some(event) = self.limit_log.hit_extra(now, limit) {
+                    out.log(event);
+                }
+            }
         }
     }
 

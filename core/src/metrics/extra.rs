@@ -1,0 +1,155 @@
+//! Counters, gauges and limits that are private to this crate.
+//!
+//! [`Counter`](super::Counter), [`Gauge`](super::Gauge) and [`Limit`] are public exhaustive enums, so a new variant would
+//! break embedders. To add a metric or a limit, add one row to a table below.
+#![allow(dead_code)]
+
+use super::{Exposition, Limit, Metrics, bump};
+
+/// Defines an enum, and a constant array with one value per variant in the same order.
+macro_rules! table {
+    ($(#[$doc:meta])* $name:ident, $rows:ident: $row:ty { $($variant:ident => $value:expr,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub(crate) enum $name { $($variant,)* }
+
+        const $rows: &[$row] = &[$($value,)*];
+    };
+}
+
+/// A metric's name and help text.
+type Family = (&'static str, &'static str);
+
+table! {
+    /// A value that only increases.
+    ExtraCounter, COUNTERS: Family {
+        IdempotencyKeysEvicted => ("wrs_idempotency_keys_evicted_total", "Idempotency keys evicted before they expired."),
+        PusherWebhookEventsDropped => ("wrs_pusher_webhook_events_dropped_total", "Pusher webhook events dropped without being delivered."),
+    }
+}
+
+table! {
+    /// A value that goes up and down. The values of all shards are added, so only one shard may set a node-wide value.
+    ExtraGauge, GAUGES: Family {
+        HistoriesSingleCopy => ("wrs_histories_single_copy", "Histories whose primary is on this node and that have no complete replica; 0 in a cluster of one."),
+        HistoryLimitBytes => ("wrs_history_limit_bytes", "The memory limit for histories (WRS_HISTORY_MEMORY)."),
+        HistoryHeadroomLow => ("wrs_history_headroom_low", "1 while this node could not take its share of a failed node's histories."),
+        ClientMemoryBytes => ("wrs_client_memory_bytes", "Memory held for clients."),
+    }
+}
+
+table! {
+    /// A limit that rejects clients or requests. The value is the setting that changes it.
+    ExtraLimit, LIMITS: &str {
+        MessageRate => "WRS_MAX_MESSAGE_RATE",
+    }
+}
+
+impl ExtraLimit {
+    pub(crate) const COUNT: usize = LIMITS.len();
+
+    /// The setting that changes this limit.
+    pub(crate) fn as_str(self) -> &'static str {
+        LIMITS.get(self as usize).copied().unwrap_or_default()
+    }
+}
+
+/// A public or a private limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum AnyLimit {
+    Public(Limit),
+    Extra(ExtraLimit),
+}
+
+impl From<Limit> for AnyLimit {
+    fn from(limit: Limit) -> Self {
+        AnyLimit::Public(limit)
+    }
+}
+
+impl From<ExtraLimit> for AnyLimit {
+    fn from(limit: ExtraLimit) -> Self {
+        AnyLimit::Extra(limit)
+    }
+}
+
+/// The current values of all rows.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct Values {
+    counters: [u64; COUNTERS.len()],
+    gauges: [u64; GAUGES.len()],
+    limits: [u64; LIMITS.len()],
+}
+
+impl Values {
+    pub(super) fn merge(&mut self, other: &Values) {
+        let ours = self.counters.iter_mut().chain(&mut self.gauges).chain(&mut self.limits);
+        for (ours, theirs) in ours.zip(other.counters.iter().chain(&other.gauges).chain(&other.limits)) {
+            *ours = ours.wrapping_add(*theirs);
+        }
+    }
+
+    /// Writes the gauges and counters, one family each.
+    pub(super) fn write(&self, text: &mut Exposition<'_>) {
+        for (kind, families, values) in [("gauge", GAUGES, &self.gauges[..]), ("counter", COUNTERS, &self.counters)] {
+            for ((name, help), value) in families.iter().zip(values) {
+                text.family(name, kind, help);
+                text.sample(name, "", value);
+            }
+        }
+    }
+
+    /// Writes the limits as further samples of the family `name`, which must be the last one written.
+    pub(super) fn write_limits(&self, name: &str, text: &mut Exposition<'_>) {
+        for (limit, value) in LIMITS.iter().zip(self.limits) {
+            text.sample(name, &format!("limit=\"{limit}\""), value);
+        }
+    }
+}
+
+impl Metrics {
+    pub(crate) fn add_extra(&mut self, counter: ExtraCounter, by: u64) {
+        bump(&mut self.extra.counters, counter as usize, by);
+    }
+
+    pub(crate) fn set_extra(&mut self, gauge: ExtraGauge, value: u64) {
+        if let Some(slot) = self.extra.gauges.get_mut(gauge as usize) {
+            *slot = value;
+        }
+    }
+
+    /// Counts one rejection by a limit.
+    pub(crate) fn count_limit(&mut self, limit: AnyLimit) {
+        match limit {
+            AnyLimit::Public(limit) => self.limited(limit),
+            AnyLimit::Extra(limit) => bump(&mut self.extra.limits, limit as usize, 1),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn private_rows_are_merged_and_exported() {
+        let mut shard = Metrics::default();
+        shard.add_extra(ExtraCounter::PusherWebhookEventsDropped, 3);
+        shard.set_extra(ExtraGauge::ClientMemoryBytes, 50);
+        shard.count_limit(ExtraLimit::MessageRate.into());
+        shard.count_limit(Limit::Clients.into());
+        let mut node = shard.clone();
+        node.merge(&shard);
+        let mut text = String::new();
+        node.write(&mut text);
+        for line in [
+            "wrs_pusher_webhook_events_dropped_total 6",
+            "wrs_idempotency_keys_evicted_total 0",
+            "wrs_client_memory_bytes 100",
+            "wrs_limits_reached_total{limit=\"WRS_MAX_MESSAGE_RATE\"} 2",
+            "wrs_limits_reached_total{limit=\"WRS_MAX_CLIENTS\"} 2",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line} is not in {text}");
+        }
+    }
+}
