@@ -269,7 +269,7 @@ impl Caller {
         let mut why = "the name has no address".to_owned();
         for address in addresses.into_iter().take(ADDRESSES_MAX) {
             let to = SocketAddr::new(address, request.port);
-            if let Err(refusal) = self.callable.check(to, self.callable.own_ports.contains(&to.port()) && is_here(to)) {
+            if let Err(refusal) = self.check(to) {
                 why = refusal;
                 continue;
             }
@@ -287,6 +287,12 @@ impl Caller {
             }
         }
         Err(why)
+    }
+
+    /// Applies the address filter. The system is asked only about addresses that the filter would otherwise permit.
+    fn check(&self, to: SocketAddr) -> Result<(), String> {
+        self.callable.check(to, false)?;
+        self.callable.check(to, is_here(to).map_err(|error| format!("cannot connect: {error}"))?)
     }
 
     async fn secure(&self, request: &UrlRequest, tcp: Async<TcpStream>) -> Result<Stream, String> {
@@ -329,13 +335,16 @@ impl Caller {
 }
 
 /// Whether an address is one of this machine: then what goes there comes from it. Nothing is sent to find that out.
-fn is_here(to: SocketAddr) -> bool {
-    let unspecified: IpAddr = if to.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
-    let from = UdpSocket::bind((unspecified, 0)).and_then(|socket| {
-        socket.connect(to)?;
-        socket.local_addr()
-    });
-    from.is_ok_and(|from| from.ip() == to.ip())
+fn is_here(to: SocketAddr) -> io::Result<bool> {
+    let address = to.ip().to_canonical();
+    // Linux would choose the interface's primary IPv4 address as the source for a secondary one, so the source is named.
+    // Binding alone proves nothing where `ip_nonlocal_bind` is set.
+    let source = if address.is_ipv4() { address } else { [0; 16].into() };
+    match UdpSocket::bind((source, 0)) {
+        Ok(socket) => Ok(socket.connect((address, to.port())).is_ok() && socket.local_addr()?.ip() == address),
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Where a request goes, for which a connection is good.

@@ -25,6 +25,9 @@ const SPECIAL_V4: [([u8; 4], u32); 15] = [
     ([240, 0, 0, 0], 4),
 ];
 
+/// Azure's platform address (WireServer). It lies in a public range, but leads to the host of the virtual machine.
+const AZURE_PLATFORM: Ipv4Addr = Ipv4Addr::new(168, 63, 129, 16);
+
 /// What is public in IPv6 lies in 2000::/3. Loopback, local, multicast, NAT64 (64:ff9b::/96) and IPv4 addresses in disguise
 /// (::ffff:0:0/96) lie beyond it. These within it are not public: protocol assignments with Teredo, documentation, 6to4.
 const SPECIAL_V6: [([u16; 2], u32); 4] =
@@ -33,6 +36,7 @@ const SPECIAL_V6: [([u16; 2], u32); 4] =
 /// Whether an address is one of the public internet.
 pub fn is_public(address: IpAddr) -> bool {
     match address {
+        IpAddr::V4(AZURE_PLATFORM) => false,
         IpAddr::V4(address) => !SPECIAL_V4.iter().any(|(net, bits)| {
             let shift = 32 - bits;
             u32::from(address) >> shift == u32::from(Ipv4Addr::from(*net)) >> shift
@@ -74,6 +78,13 @@ mod tests {
             ("100.127.255.255", false),
             ("127.0.0.1", false),
             ("127.255.255.254", false),
+            ("168.63.129.15", true),
+            ("168.63.129.16", false),
+            ("168.63.129.17", true),
+            ("::ffff:168.63.129.16", false),
+            ("64:ff9b::168.63.129.16", false),
+            ("100.100.100.200", false),
+            ("fd00:ec2::254", false),
             ("169.254.169.254", false),
             ("172.16.0.1", false),
             ("172.31.255.255", false),

@@ -93,12 +93,19 @@ impl Callable {
         let address = to.ip();
         let is_here = is_here || address.to_canonical().is_loopback() || address.is_unspecified();
         if is_here && self.own_ports.contains(&to.port()) {
-            return Err("it leads to this relay itself".to_owned());
+            return Err("the URL points to this relay itself".to_owned());
         }
-        if is_public(address) || self.allowed.iter().any(|block| block.contains(address)) {
+        if self.allowed.iter().any(|block| block.contains(address)) {
             return Ok(());
         }
-        Err("its address is not public, and WRS_HOOKS_ALLOW does not name it".to_owned())
+        if !is_public(address) {
+            return Err("the address is not public; add it to WRS_HOOKS_ALLOW to permit it".to_owned());
+        }
+        // A connection to the machine's own public address bypasses the firewall in front of it.
+        if is_here {
+            return Err("the address belongs to the relay's machine; add it to WRS_HOOKS_ALLOW to permit it".to_owned());
+        }
+        Ok(())
     }
 }
 
@@ -141,6 +148,17 @@ mod tests {
             ("8.8.8.8:8080", true, false),
         ] {
             assert_eq!(callable.check(to.parse().unwrap(), is_here).is_ok(), allowed, "{to}");
+        }
+    }
+
+    #[test]
+    fn the_machines_own_public_address_and_the_cloud_platform_must_be_allowed_explicitly() {
+        for (to, is_here) in [("8.8.8.8:6379", true), ("[2a00:1450::1]:443", true), ("168.63.129.16:80", false)] {
+            let to: SocketAddr = to.parse().unwrap();
+            let mut callable = Callable { allowed: Vec::new(), own_ports: vec![8080] };
+            assert!(callable.check(to, is_here).is_err_and(|why| why.contains("WRS_HOOKS_ALLOW")), "{to}");
+            callable.allowed.extend(AddressBlock::parse(&to.ip().to_string()));
+            assert_eq!(callable.check(to, is_here), Ok(()), "{to}");
         }
     }
 }
