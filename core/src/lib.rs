@@ -136,6 +136,7 @@ pub mod admission;
 pub mod asks;
 pub mod boot;
 pub mod catalogue;
+pub mod client_memory;
 pub mod cluster;
 pub mod config;
 pub mod cursor;

@@ -42,6 +42,7 @@ table! {
     /// A limit that rejects clients or requests. The value is the setting that changes it.
     ExtraLimit, LIMITS: &str {
         MessageRate => "WRS_MAX_MESSAGE_RATE",
+        ClientMemory => "WRS_CLIENT_MEMORY",
     }
 }
 

@@ -49,6 +49,7 @@ use crate::action::{Action, Actions};
 use crate::admission::CreateRates;
 use crate::boot::Boot;
 use crate::catalogue::Catalogue;
+use crate::client_memory::{ClientMemory, Exhausted};
 use crate::cluster::{Founders, VERSION, first_names};
 use crate::config::{Config, NodeAddress};
 use crate::event::{Event, LimitLog};
@@ -57,13 +58,13 @@ use crate::hooks::HookId;
 use crate::id::{ChannelId, ConnId, GATE, ShardId};
 use crate::input::Input;
 use crate::members::{Member, NodeChange};
-use crate::metrics::{AnyLimit, Counter, ExtraGauge, Gauge, Metrics};
+use crate::metrics::{AnyLimit, Counter, ExtraGauge, ExtraLimit, Gauge, Metrics};
 use crate::operator::DiskTrouble;
 use crate::pages::Pages;
 use crate::passes::PassId;
 use crate::peer::{Mail, Order, PeerId, PeerMessage};
 use crate::random::Random;
-use crate::rest::Resources;
+use crate::rest::{Problem, Resources};
 use crate::roster::{Local, SlotIndex};
 use crate::router::Router;
 use crate::session::{Phase, Session};
@@ -143,6 +144,8 @@ pub struct Shard {
     /// On shard 0: channels that each address may create.
     create_rates: CreateRates,
     resources: Resources,
+    /// The node's budget for memory that is held for clients.
+    memory: ClientMemory,
     sessions: Sessions,
     /// The deadlines of sessions. They stand apart from all others, because an entry here takes a third of the room.
     session_timers: Timers<ConnId>,
@@ -218,6 +221,7 @@ impl Shard {
             disk_trouble: None,
             create_rates: CreateRates::new(config.create_rate_max, config.addresses_max),
             resources: Resources::of(&config),
+            memory: ClientMemory::for_one_shard(&config),
             sessions: Sessions::new(),
             session_timers: Timers::new(),
             timers: Timers::new(),
@@ -248,6 +252,14 @@ impl Shard {
     /// The same shard with a host that performs [`Action::Measure`], so that `GET /metrics` tells what the process uses too.
     pub fn with_usage(mut self) -> Self {
         self.measures = true;
+        self
+    }
+
+    /// Charges the shard's clients to `memory`, which all shards of the node should share. Call it before the first input.
+    ///
+    /// Without it, each shard has an even part of the default limit.
+    pub fn with_client_memory(mut self, memory: ClientMemory) -> Self {
+        self.memory = memory;
         self
     }
 
@@ -610,6 +622,13 @@ impl Shard {
                 }
             }
         }
+    }
+
+    /// Counts and logs a refusal by `WRS_CLIENT_MEMORY`, and returns the 503 for it.
+    #[allow(dead_code)]
+    fn memory_exhausted(&mut self, now: Time, out: &mut Actions) -> Problem {
+        self.limit_reached(now, ExtraLimit::ClientMemory, out);
+        Exhausted.into()
     }
 
     fn report(&self, event: Event, out: &mut Actions) {

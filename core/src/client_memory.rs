@@ -1,0 +1,240 @@
+//! The node-wide limit on memory that is held for clients (`WRS_CLIENT_MEMORY`).
+//!
+//! All shards of a node share one [`ClientMemory`]. Whoever holds bytes for a client also holds a `Charge`, which returns them to
+//! the budget when it is dropped. Bytes that are queued on a socket are counted separately, towards `WRS_MAX_UNSENT`.
+//!
+//! The budget has three pools, so that no kind of load can starve the others:
+//!
+//! | Pool | Holds | Share of the limit |
+//! |---|---|---|
+//! | retained | sessions, subscriptions, queues and pending requests | up to 1/2 |
+//! | partial | input that is incomplete or not yet parsed | up to 3/4, together with retained |
+//! | reserved | whole messages, from their admission until they are handed on | up to 1/4 |
+//!
+//! Incomplete input cannot use the reserved pool up, so some message can always be completed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+
+use crate::config::Config;
+use crate::rest::{Problem, RETRY_AFTER};
+
+/// The default limit in bytes, unless the largest message needs more.
+const LIMIT_DEFAULT: usize = 256 << 20;
+/// The limit must be at least this many times `WRS_MAX_MESSAGE_SIZE`.
+pub(crate) const MESSAGES_MIN: usize = 8;
+
+/// The memory budget for the clients of one node. Clones share the budget, across threads too.
+///
+/// Create one for each node and pass it to [`Shard::with_client_memory`](crate::shard::Shard::with_client_memory).
+#[derive(Clone, Debug)]
+pub struct ClientMemory(Arc<Pools>);
+
+#[derive(Debug, Default)]
+struct Pools {
+    limit: usize,
+    retained: AtomicUsize,
+    partial: AtomicUsize,
+    reserved: AtomicUsize,
+}
+
+/// The part of the budget that a charge counts towards.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Pool {
+    Retained,
+}
+
+/// The budget has no room for a charge.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Exhausted;
+
+impl Exhausted {
+    /// The reason in a close frame or a protocol's error message.
+    pub(crate) const REASON: &'static str = "client memory limit reached (WRS_CLIENT_MEMORY)";
+}
+
+impl From<Exhausted> for Problem {
+    fn from(_: Exhausted) -> Problem {
+        Problem::unavailable("The node has reached its memory limit for clients (WRS_CLIENT_MEMORY).", RETRY_AFTER)
+    }
+}
+
+impl ClientMemory {
+    /// Creates a budget of `limit` bytes.
+    pub fn new(limit: usize) -> Self {
+        ClientMemory(Arc::new(Pools { limit, ..Pools::default() }))
+    }
+
+    /// Returns the default limit for a node with this configuration, in bytes.
+    pub fn default_limit(config: &Config) -> usize {
+        LIMIT_DEFAULT.max(config.message_bytes_max.saturating_mul(MESSAGES_MIN))
+    }
+
+    /// Creates the budget of a shard whose host shares none: an even part of the default that still fits the largest message.
+    pub(crate) fn for_one_shard(config: &Config) -> Self {
+        let part = LIMIT_DEFAULT / usize::from(config.shards.max(1));
+        ClientMemory::new(part.max(config.message_bytes_max.saturating_mul(MESSAGES_MIN)))
+    }
+
+    /// Returns the limit in bytes.
+    pub fn limit(&self) -> usize {
+        self.0.limit
+    }
+
+    /// Returns the number of bytes that are charged now.
+    pub fn used(&self) -> usize {
+        self.unreserved() + self.0.reserved.load(Ordering::Relaxed)
+    }
+
+    fn unreserved(&self) -> usize {
+        self.0.retained.load(Ordering::Relaxed) + self.0.partial.load(Ordering::Relaxed)
+    }
+
+    fn sixteenths(&self, count: usize) -> usize {
+        self.0.limit / 16 * count
+    }
+
+    fn counter(&self, pool: Pool) -> &AtomicUsize {
+        match pool {
+            Pool::Retained => &self.0.retained,
+        }
+    }
+
+    /// Whether a pool is within its share.
+    fn is_within(&self, pool: Pool) -> bool {
+        let own = self.counter(pool).load(Ordering::Relaxed);
+        match pool {
+            Pool::Retained => own <= self.sixteenths(8) && self.unreserved() <= self.sixteenths(12),
+        }
+    }
+
+    /// Returns a charge of zero bytes for state that is retained for a client.
+    pub(crate) fn empty_charge(&self) -> Charge {
+        Charge { memory: self.clone(), pool: Pool::Retained, bytes: 0 }
+    }
+
+    /// Charges `bytes` for state that is retained for a client. Call it before allocating them.
+    pub(crate) fn try_charge(&self, bytes: usize) -> Result<Charge, Exhausted> {
+        let mut charge = self.empty_charge();
+        charge.try_grow(bytes)?;
+        Ok(charge)
+    }
+
+    /// Charges a payload once, however many queues hold it. The charge ends when the last clone of the result is dropped.
+    #[allow(dead_code)]
+    pub(crate) fn try_share(&self, payload: Bytes) -> Result<Bytes, Exhausted> {
+        let charge = self.try_charge(payload.len() + size_of::<Shared>())?;
+        Ok(Bytes::from_owner(Shared { payload, _charge: charge }))
+    }
+}
+
+/// A payload and its charge.
+struct Shared {
+    payload: Bytes,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for Shared {
+    fn as_ref(&self) -> &[u8] {
+        &self.payload
+    }
+}
+
+/// Bytes that count towards a [`ClientMemory`] until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Charge {
+    memory: ClientMemory,
+    pool: Pool,
+    bytes: usize,
+}
+
+#[allow(dead_code)]
+impl Charge {
+    /// Returns the number of bytes that are charged.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Charges `bytes` more. On failure the charge is unchanged.
+    pub(crate) fn try_grow(&mut self, bytes: usize) -> Result<(), Exhausted> {
+        self.try_resize(self.bytes.saturating_add(bytes))
+    }
+
+    /// Returns `bytes` to the budget.
+    pub(crate) fn shrink(&mut self, bytes: usize) {
+        debug_assert!(bytes <= self.bytes, "more is returned than was charged");
+        self.resize(self.bytes.saturating_sub(bytes));
+    }
+
+    /// Changes the charge to `bytes`. Shrinking always succeeds. On failure the charge is unchanged.
+    pub(crate) fn try_resize(&mut self, bytes: usize) -> Result<(), Exhausted> {
+        let before = self.bytes;
+        if bytes > before.max(self.memory.limit()) {
+            return Err(Exhausted);
+        }
+        // Add first and check afterwards, so that two shards cannot both take the last bytes.
+        self.resize(bytes);
+        if bytes > before && !self.memory.is_within(self.pool) {
+            self.resize(before);
+            return Err(Exhausted);
+        }
+        Ok(())
+    }
+
+    /// Changes the charge to `bytes`, even beyond the limit. Use it for memory that already exists and cannot be refused.
+    pub(crate) fn resize(&mut self, bytes: usize) {
+        let counter = self.memory.counter(self.pool);
+        if bytes > self.bytes {
+            counter.fetch_add(bytes - self.bytes, Ordering::Relaxed);
+        } else if bytes < self.bytes {
+            counter.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
+        }
+        self.bytes = bytes;
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retained_state_may_take_half_of_the_limit() {
+        let memory = ClientMemory::new(1_600);
+        let mut first = memory.try_charge(500).unwrap();
+        assert!(memory.clone().try_charge(301).is_err());
+        assert_eq!((first.try_grow(301), first.try_grow(usize::MAX)), (Err(Exhausted), Err(Exhausted)));
+        assert_eq!((first.bytes(), memory.used()), (500, 500));
+        let second = memory.try_charge(300).unwrap();
+        first.shrink(100);
+        assert_eq!(memory.used(), 700);
+        drop((first, second));
+        assert_eq!(memory.used(), 0);
+    }
+
+    #[test]
+    fn a_charge_beyond_the_limit_can_shrink() {
+        let mut charge = ClientMemory::new(1_600).empty_charge();
+        charge.resize(5_000);
+        assert_eq!((charge.try_resize(4_000), charge.try_resize(4_001)), (Ok(()), Err(Exhausted)));
+    }
+
+    #[test]
+    fn a_shared_payload_is_charged_once_until_its_last_clone_is_dropped() {
+        let memory = ClientMemory::new(16_000);
+        let shared = memory.try_share(Bytes::from(vec![7; 5_000])).unwrap();
+        let (used, clones) = (memory.used(), vec![shared.slice(1..); 10]);
+        assert!((5_000..5_200).contains(&used));
+        drop(shared);
+        assert_eq!(memory.used(), used);
+        drop(clones);
+        assert_eq!(memory.used(), 0);
+    }
+}
