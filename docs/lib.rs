@@ -1,0 +1,39 @@
+//! The table of contents of the manual.
+//!
+//! The Markdown files in this directory are the only source of the manual: people read them in the repository, and the
+//! server renders them at `/readme`. The directory is a crate so that `wrs-core` can be packaged without a copy of them.
+
+/// A group of pages in the navigation.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Section {
+    /// The heading in the navigation.
+    pub title: &'static str,
+    /// The pages in reading order.
+    pub pages: &'static [Page],
+}
+
+/// One Markdown file.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Page {
+    /// The file name without `.md`.
+    pub name: &'static str,
+    /// The contents. The first line is the title, as a level-one heading.
+    pub markdown: &'static str,
+    /// Whether the examples start a server of their own. If not, they should address the server that shows the page.
+    pub starts_server: bool,
+}
+
+macro_rules! page {
+    ($name:literal) => {
+        page!($name, starts_server: false)
+    };
+    ($name:literal, starts_server: $starts_server:literal) => {
+        Page { name: $name, markdown: include_str!(concat!($name, ".md")), starts_server: $starts_server }
+    };
+}
+
+/// Every page of the manual. The first one is the entry page.
+pub static SECTIONS: &[Section] =
+    &[Section { title: "Manual", pages: &[page!("api"), page!("settings", starts_server: true)] }];
