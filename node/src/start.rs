@@ -38,7 +38,7 @@ pub fn main(program: &'static str, serve: impl FnOnce(Config, &[String], Log) ->
         open_files_limit: open_files_max(),
     };
     let done = match Config::parse_os(std::env::args_os().skip(1), std::env::vars_os(), &host) {
-        Err(error) => Err(Failure::bad_configuration(error.to_string())),
+        Err(error) => Err(Failure::bad_configuration(error.message(std::env::args_os().skip(1)))),
         Ok(Parsed { command, config, warnings }) => match command {
             Command::Help => say(&help_of(program)),
             Command::Version => say(&format!("{program} {VERSION}")),

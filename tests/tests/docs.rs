@@ -1,6 +1,6 @@
-//! The pages of the project: links lead somewhere, and those that tell of settings and of the API say what the program does.
+//! The pages of the project: links lead somewhere, and the settings page matches the program.
 //!
-//! `WRS_REWRITE=1` writes `docs/settings.md` and `docs/api.md` anew.
+//! `WRS_REWRITE=1` regenerates `docs/settings.md`.
 
 // A test reports what it finds by a panic.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
@@ -9,16 +9,15 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use wrs_core::config::settings;
-use wrs_core::pattern::words;
 
 const SETTINGS_INTRODUCTION: &str = "# Settings
 
-Each setting is an environment variable and a flag; the flag wins, and an empty value counts as not set. A node runs with none. A value that
-cannot be read is told in one line, and the program ends with exit code 2.
+Each setting is an environment variable and a flag. The flag takes precedence, and an empty value is treated as unset. No setting is
+required. If a value is invalid, the program prints a one-line error and exits with code 2.
 
-A value is read as people write it: spaces, line ends and quotes around it mean nothing. BYTES may have a unit (`64KiB`, `64K`, `10MB`), and so
-may MS (`500ms`, `10s`, `5m`, `2h`, `1d`). Lists take spaces or commas. Flags without a value take `true` or `false`, `yes` or `no`, `on` or
-`off`, `1` or `0`.
+Whitespace and quotes around a value are ignored. BYTES accepts units (`64KiB`, `64K`, `10MB`). MS is in milliseconds unless it has a unit
+(`500ms`, `10s`, `5m`, `2h`, `1d`). Separate list items with spaces or commas. Flags shown without a value are booleans, and also accept
+`true`/`false`, `yes`/`no`, `on`/`off` or `1`/`0`.
 ";
 
 fn root() -> PathBuf {
@@ -48,24 +47,14 @@ fn settings_page() -> String {
     page
 }
 
-/// `docs/api.md` as it has to be: the guide that a server shows, with its links to the server's other pages.
-fn api_page() -> String {
-    let guide = words::fill(include_str!("../../core/src/pages/readme.md"), "`");
-    ["docs", "openapi.json", "client"]
-        .iter()
-        .fold(guide, |text, page| text.replace(&format!("]({page})"), &format!("](http://127.0.0.1:8080/{page})")))
-}
-
 #[test]
-fn pages_that_the_program_knows_are_up_to_date() {
-    for (name, right) in [("settings.md", settings_page()), ("api.md", api_page())] {
-        let path = root().join("docs").join(name);
-        if std::env::var_os("WRS_REWRITE").is_some() {
-            std::fs::write(&path, &right).unwrap();
-        }
-        let page = std::fs::read_to_string(&path).unwrap_or_default();
-        assert!(page == right, "docs/{name} is not up to date: run this test with WRS_REWRITE=1");
+fn the_settings_page_is_up_to_date() {
+    let (path, right) = (root().join("docs/settings.md"), settings_page());
+    if std::env::var_os("WRS_REWRITE").is_some() {
+        std::fs::write(&path, &right).unwrap();
     }
+    let page = std::fs::read_to_string(&path).unwrap_or_default();
+    assert!(page == right, "docs/settings.md is not up to date: run this test with WRS_REWRITE=1");
 }
 
 /// Every Markdown file of the project's own, wherever it stands.

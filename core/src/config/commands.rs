@@ -47,28 +47,40 @@ impl ClientCommand {
     /// All of them with name and meaning, as `--help` lists them.
     pub const ALL: [(ClientCommand, &'static str, &'static str); 18] = [
         (ClientCommand::Create, "create", "create a channel"),
-        (ClientCommand::List, "list", "list the channels"),
+        (ClientCommand::List, "list", "list channels"),
         (ClientCommand::Delete, "delete", "delete a channel"),
-        (ClientCommand::Token, "token", "let others only listen to a channel, or only send"),
-        (ClientCommand::Connect, "connect", "send lines to a channel and print its messages, as websocat does"),
-        (ClientCommand::Sub, "sub", "print the messages of a channel"),
-        (ClientCommand::History, "history", "print the messages that a channel keeps"),
-        (ClientCommand::Hook, "hook", "have a channel call a URL with its messages"),
-        (ClientCommand::Pub, "pub", "send messages to a channel"),
+        (ClientCommand::Token, "token", "create, list or revoke scoped tokens"),
+        (ClientCommand::Connect, "connect", "publish input lines and print received messages, like websocat"),
+        (ClientCommand::Sub, "sub", "subscribe to a channel and print its messages"),
+        (ClientCommand::History, "history", "print the messages in a channel's history"),
+        (ClientCommand::Hook, "hook", "manage a channel's webhooks"),
+        (ClientCommand::Pub, "pub", "publish messages to a channel"),
         (ClientCommand::Req, "req", "send requests and print the replies"),
-        (ClientCommand::Reply, "reply", "answer requests"),
-        (ClientCommand::Echo, "echo", "measure round trips"),
+        (ClientCommand::Reply, "reply", "reply to requests"),
+        (ClientCommand::Echo, "echo", "measure round-trip time"),
         (ClientCommand::Bench, "bench", "measure throughput and latency"),
-        (ClientCommand::Health, "health", "ask whether a node is ready"),
-        (ClientCommand::Cluster, "cluster", "show or change the cluster"),
-        (ClientCommand::Reset, "reset", "delete every channel"),
-        (ClientCommand::Completions, "completions", "print the completions for bash, zsh or fish"),
+        (ClientCommand::Health, "health", "check whether a node is ready"),
+        (ClientCommand::Cluster, "cluster", "show or change cluster membership"),
+        (ClientCommand::Reset, "reset", "delete all channels"),
+        (ClientCommand::Completions, "completions", "print shell completions for bash, zsh or fish"),
         (ClientCommand::Man, "man", "print the manual page"),
     ];
 
     /// The command of this name, in whatever case.
     pub(super) fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|(_, known, _)| is_same_name(known, name)).map(|(command, _, _)| command)
+        let is_named = |(command, known, _): &(Self, &str, &str)| {
+            is_same_name(known, name) || command.alias().is_some_and(|alias| is_same_name(alias, name))
+        };
+        Self::ALL.into_iter().find(is_named).map(|(command, _, _)| command)
+    }
+
+    /// A second name that runs the same command.
+    pub const fn alias(self) -> Option<&'static str> {
+        match self {
+            ClientCommand::Pub => Some("publish"),
+            ClientCommand::Sub => Some("subscribe"),
+            _ => None,
+        }
     }
 
     /// Whether it talks to a node. The others print a text, whatever the configuration says.

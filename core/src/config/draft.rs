@@ -62,11 +62,14 @@ impl Draft {
         self.know_secret_as_written();
         let config = self.config;
         if config.api_port == config.node_port && config.api_port != 0 {
-            return Err(conflict(format!("WRS_API_PORT and WRS_NODE_PORT are both {}", config.api_port)));
+            return Err(conflict(format!(
+                "WRS_API_PORT and WRS_NODE_PORT must differ, but both are {}",
+                config.api_port
+            )));
         }
         if config.is_open() {
             warnings.push(format!(
-                "listening on {} without WRS_AUTH: whoever reaches this machine can create, list and delete channels",
+                "listening on {} without WRS_AUTH: anyone who can reach this machine can create, list and delete channels",
                 config.bind
             ));
         }
@@ -79,16 +82,16 @@ impl Draft {
             let idle =
                 [("WRS_AUTH_TOKEN", self.auth_token.is_some()), ("WRS_AUTH_RESOURCES", self.auth_rules.is_some())];
             let idle = idle.into_iter().filter(|(_, is_set)| *is_set);
-            warnings.extend(idle.map(|(name, _)| format!("{name} guards nothing: WRS_AUTH is not true")));
+            warnings.extend(idle.map(|(name, _)| format!("{name} protects nothing because WRS_AUTH is not true")));
             return Ok(());
         }
         let Some(token) = self.auth_token.take() else {
-            return Err(conflict("WRS_AUTH=true needs WRS_AUTH_TOKEN"));
+            return Err(conflict("WRS_AUTH=true requires WRS_AUTH_TOKEN"));
         };
         if !token.expose().iter().all(|&b| is_tchar(b)) {
             warnings.push(
-                "WRS_AUTH_TOKEN has characters that no WebSocket subprotocol can carry: browsers cannot offer it as \
-                 wrs.auth.<token>"
+                "WRS_AUTH_TOKEN contains characters that are not allowed in a WebSocket subprotocol, so browsers \
+                 cannot send it as wrs.auth.<token>"
                     .to_owned(),
             );
         }
@@ -99,18 +102,18 @@ impl Draft {
     fn take_tls(&mut self, warnings: &mut Vec<String>) -> Result<(), Conflict> {
         self.config.tls = match (self.ssl, self.ssl_cert.take(), self.ssl_key.take()) {
             (true, Some(cert), Some(key)) => Some(TlsPaths { cert, key }),
-            (true, _, _) => return Err(conflict("WRS_SSL=true needs WRS_SSL_CERT_PATH and WRS_SSL_KEY_PATH")),
+            (true, _, _) => return Err(conflict("WRS_SSL=true requires WRS_SSL_CERT_PATH and WRS_SSL_KEY_PATH")),
             (false, None, None) => None,
             (false, cert, _) => {
                 let name = if cert.is_some() { "WRS_SSL_CERT_PATH" } else { "WRS_SSL_KEY_PATH" };
-                warnings.push(format!("{name} does nothing: WRS_SSL is not true, so plain HTTP is served"));
+                warnings.push(format!("{name} is ignored because WRS_SSL is not true: serving plain HTTP"));
                 None
             }
         };
         self.config.node_tls = match (self.node_cert.take(), self.node_key.take()) {
             (Some(cert), Some(key)) => Some(TlsPaths { cert, key }),
             (None, None) => None,
-            _ => return Err(conflict("WRS_NODE_SSL_CERT_PATH and WRS_NODE_SSL_KEY_PATH need each other")),
+            _ => return Err(conflict("WRS_NODE_SSL_CERT_PATH and WRS_NODE_SSL_KEY_PATH must be set together")),
         };
         self.config.public_ssl = self.public_ssl.unwrap_or(self.ssl);
         self.config.api_port = self.api_port.unwrap_or(if self.ssl { 8443 } else { 8080 });
@@ -140,7 +143,7 @@ impl Draft {
         self.config.clients_max = self.clients_max.unwrap_or(by_files);
         if let Some(limit) = host.open_files_limit.filter(|_| self.config.clients_max > by_files) {
             warnings.push(format!(
-                "WRS_MAX_CLIENTS is {} but {limit} open files (ulimit -n) leave room for {by_files}",
+                "WRS_MAX_CLIENTS is {}, but the limit of {limit} open files (ulimit -n) allows only {by_files}",
                 self.config.clients_max
             ));
         }
@@ -175,7 +178,7 @@ impl Draft {
         let id_bits = 8 * u32::try_from(config.id_length).unwrap_or(u32::MAX).min(16);
         if 1u128.checked_shl(id_bits).is_some_and(|ids| ids < u128::from(config.channels_max)) {
             warnings.push(format!(
-                "WRS_ID_LENGTH={} gives fewer ids than WRS_MAX_CHANNELS, which is {}",
+                "WRS_ID_LENGTH={} allows fewer channel ids than WRS_MAX_CHANNELS, which is {}",
                 config.id_length, config.channels_max
             ));
         }
@@ -187,7 +190,7 @@ fn check_cluster(config: &Config, warnings: &mut Vec<String>) -> Result<(), Conf
     let (heartbeat, min, max) = (config.heartbeat, config.election_timeout_min, config.election_timeout_max);
     if min > max {
         return Err(conflict(format!(
-            "WRS_NODE_MIN_ELECTION_TIMEOUT is {} ms, more than WRS_NODE_MAX_ELECTION_TIMEOUT, which is {} ms",
+            "WRS_NODE_MIN_ELECTION_TIMEOUT is {} ms but must not exceed WRS_NODE_MAX_ELECTION_TIMEOUT, which is {} ms",
             min.as_millis(),
             max.as_millis()
         )));
@@ -200,18 +203,18 @@ fn check_cluster(config: &Config, warnings: &mut Vec<String>) -> Result<(), Conf
         )));
     }
     if config.cluster_secret.is_none() && config.cluster_secret_old.is_some() {
-        return Err(conflict("WRS_CLUSTER_SECRET_OLD needs WRS_CLUSTER_SECRET, the secret that takes its place"));
+        return Err(conflict("WRS_CLUSTER_SECRET_OLD requires WRS_CLUSTER_SECRET to be set to the new secret"));
     }
     match (config.seeds.as_slice(), config.cluster_size) {
         ([seed], None) if seed.port.is_none() && seed.host.parse::<std::net::IpAddr>().is_err() => Err(conflict(
-            "WRS_SEEDS is one name without a port: give WRS_CLUSTER_SIZE if it stands for all nodes, else a port",
+            "WRS_SEEDS is one name without a port: add a port, or set WRS_CLUSTER_SIZE if it resolves to all nodes",
         )),
         ([], Some(_)) => {
-            warnings.push("WRS_CLUSTER_SIZE means nothing without WRS_SEEDS".to_owned());
+            warnings.push("WRS_CLUSTER_SIZE is ignored without WRS_SEEDS".to_owned());
             Ok(())
         }
         (seeds @ [_, _, ..], Some(size)) if seeds.len() != usize::from(size) => {
-            Err(conflict(format!("WRS_CLUSTER_SIZE is {size} but WRS_SEEDS names {} nodes", seeds.len())))
+            Err(conflict(format!("WRS_CLUSTER_SIZE is {size} but WRS_SEEDS lists {} nodes", seeds.len())))
         }
         _ => Ok(()),
     }

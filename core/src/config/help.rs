@@ -5,6 +5,11 @@ use std::fmt::Write;
 use super::commands::ClientCommand;
 use super::settings::{Setting, settings};
 
+/// The maximum width of the help.
+const COLUMNS: usize = 100;
+/// The indentation of a setting's description.
+const INDENT: &str = "      ";
+
 /// This version of wrs.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -20,22 +25,25 @@ pub fn help() -> String {
 /// The text of `--help` of a program with this name, at most 100 columns wide: what it can do, then each setting of a node.
 pub fn help_of(program: &str) -> String {
     let mut out = format!(
-        "{program} {VERSION}: relays messages between WebSocket clients\n\n\
-         usage: {program} [serve] [FLAGS]            run a node\n\
-         \x20      {program} [FLAGS] COMMAND [--help]   do one of these; --help says what it takes\n\ncommands:\n"
+        "{program} {VERSION}: a real-time message relay for WebSocket and HTTP clients\n\n\
+         usage: {program} [serve] [FLAGS]               start a server node\n\
+         \x20      {program} [FLAGS] COMMAND [ARGUMENTS]   run a client command\n\ncommands:\n"
     );
-    for (_, name, meaning) in ClientCommand::ALL {
-        line(&mut out, format_args!("  {name:<11}  {meaning}"));
+    for (command, name, meaning) in ClientCommand::ALL {
+        let names = command.alias().map_or_else(|| name.to_owned(), |alias| format!("{name}, {alias}"));
+        line(&mut out, format_args!("  {names:<14}  {meaning}"));
     }
-    out.push_str("\na first message, while a node runs:\n");
+    out.push_str("\nexample, with a node running in another terminal:\n");
     for example in FIRST_MESSAGE {
         line(&mut out, format_args!("  {}", example.replacen("wrs", program, 1)));
     }
     out.push_str(
-        "\nflags:\n  -h, --help     print this; help COMMAND is COMMAND --help\n  -V, --version  print the version\n\n\
-         Each setting is an environment variable and a flag; the flag wins. An empty value counts as not set.\n\
-         Sizes (BYTES) may have a unit (64KiB, 64K, 10MB), and so may times (MS: 500ms, 10s, 5m, 2h, 1d).\n\
-         Lists take spaces or commas. Flags shown without a value take true or false, yes or no, on or off.\n",
+        "\nflags:\n  -h, --help      print this help; for a command, use COMMAND --help or help COMMAND\n\
+         \x20 -V, --version   print the version\n\n\
+         Each setting below is an environment variable and a flag. The flag takes precedence, and an empty\n\
+         value is treated as unset. BYTES accepts units (64KiB, 64K, 10MB). MS is in milliseconds unless it\n\
+         has a unit (500ms, 10s, 5m, 2h, 1d). Separate list items with spaces or commas. Flags shown without\n\
+         a value are booleans and also accept true/false, yes/no, on/off or 1/0.\n",
     );
     let mut last = "";
     for Setting { heading, variables, flags, placeholder, default, meaning } in settings() {
@@ -46,9 +54,23 @@ pub fn help_of(program: &str) -> String {
         let space = if placeholder.is_empty() { "" } else { " " };
         line(&mut out, format_args!("  {}", variables.join(", ")));
         line(&mut out, format_args!("      {}{space}{placeholder}", flags.join(", ")));
-        line(&mut out, format_args!("      {meaning} (default: {default})"));
+        let default = format!("Default: {default}");
+        wrap(&mut out, meaning.split(' ').chain([default.as_str()]));
     }
     out
+}
+
+/// Appends an indented paragraph, breaking lines only between `words`.
+fn wrap<'a>(out: &mut String, words: impl Iterator<Item = &'a str>) {
+    let mut current = String::new();
+    for word in words {
+        if !current.is_empty() && INDENT.len() + current.len() + word.len() > COLUMNS {
+            line(out, format_args!("{INDENT}{}", current.trim_end()));
+            current.clear();
+        }
+        current.extend([word, " "]);
+    }
+    line(out, format_args!("{INDENT}{}", current.trim_end()));
 }
 
 fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
@@ -63,11 +85,14 @@ mod tests {
     #[test]
     fn help_lists_every_variable_flag_and_command_and_is_not_too_wide() {
         let text = help();
+        let unwrapped = text.split_whitespace().collect::<Vec<_>>().join(" ");
         for row in crate::config::table::rows() {
-            assert!(text.contains(row.name) && text.contains(row.meaning) && text.contains(row.default));
+            assert!(text.contains(row.name) && unwrapped.contains(row.meaning) && text.contains(row.default));
+            assert!(row.meaning.ends_with('.'), "{} must be described in whole sentences", row.name);
             assert!(row.all_flags().all(|flag| text.contains(&flag)), "{}", row.name);
         }
         assert!(ClientCommand::ALL.iter().all(|(_, name, _)| text.contains(name)));
+        assert!(text.contains("pub, publish") && text.contains("sub, subscribe"), "{text}");
         let places = ["commands:", FIRST_MESSAGE[0], "WRS_API_PORT"].map(|part| text.find(part));
         assert!(places.is_sorted() && places[0].is_some(), "what most people look for comes first: {text}");
         for line in text.lines() {

@@ -15,6 +15,8 @@ use crate::text::{self, SHOWN_CHARS_MAX, is_same_name, shorten};
 
 /// How many letters may differ for a "did you mean".
 const MISSPELT_LETTERS_MAX: usize = 3;
+/// The longest unknown command that an error quotes when it resembles no known one.
+const COMMAND_BYTES_MAX: usize = 12;
 
 /// What the command line asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -102,30 +104,50 @@ pub enum ConfigError {
     },
 }
 
+impl ConfigError {
+    /// The message for a user who typed `args` (without the program's name). Unlike `Display`, it quotes an unknown command,
+    /// unless that argument could be a token.
+    pub fn message(&self, args: impl IntoIterator<Item = OsString>) -> String {
+        let ConfigError::UnknownCommand { position, meant } = self else { return self.to_string() };
+        let typed = args.into_iter().nth(position.saturating_sub(1)).and_then(|arg| arg.into_string().ok());
+        match typed.filter(|typed| meant.is_some() || looks_like_command(typed)) {
+            Some(typed) if meant.as_ref().is_some_and(|meant| is_same_name(meant, &typed)) => {
+                format!("Unexpected command {typed:?} after \"serve\". Give only one command.")
+            }
+            Some(typed) => format!("Unknown command {typed:?}. {}", hint(meant.as_deref(), "commands")),
+            None => self.to_string(),
+        }
+    }
+}
+
+/// Whether an argument is a short lowercase word. Channel tokens and URLs never are.
+fn looks_like_command(arg: &str) -> bool {
+    arg.len() <= COMMAND_BYTES_MAX && arg.bytes().all(|b| b.is_ascii_lowercase() || b == b'-')
+}
+
+/// The sentence that follows "Unknown command" or "Unknown flag".
+fn hint(meant: Option<&str>, kind: &str) -> String {
+    match meant {
+        Some(meant) => format!("Did you mean {meant:?}?"),
+        None => format!("Use --help to list the {kind}."),
+    }
+}
+
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let meant = |f: &mut fmt::Formatter<'_>, meant: &Option<String>| match meant {
-            Some(meant) => write!(f, "; did you mean {meant}?"),
-            None => write!(f, "; see --help"),
-        };
         match self {
             ConfigError::Value { name, value: Some(value), allowed } => write!(f, "{name}={value:?}: {allowed}"),
             ConfigError::Value { name, value: None, allowed } => write!(f, "{name}: {allowed}"),
             ConfigError::Conflict(why) => f.write_str(why),
-            ConfigError::MissingValue { flag } => write!(f, "{flag} needs a value"),
-            ConfigError::UnknownFlag { flag, meant: near } => {
-                write!(f, "unknown flag {flag:?}")?;
-                meant(f, near)
+            ConfigError::MissingValue { flag } => write!(f, "{flag} requires a value"),
+            ConfigError::UnknownFlag { flag, meant } => {
+                write!(f, "Unknown flag {flag:?}. {}", hint(meant.as_deref(), "flags"))
             }
-            ConfigError::UnknownCommand { position, meant: Some(near) } => {
-                write!(f, "argument {position} is no command; did you mean {near}?")
-            }
-            ConfigError::UnknownCommand { position, meant: None } => {
-                let commands = ClientCommand::ALL.map(|(_, name, _)| name).join(", ");
-                write!(f, "argument {position} is no command (serve, {commands}) and no flag; see --help")
+            ConfigError::UnknownCommand { position, meant } => {
+                write!(f, "Unknown command in argument {position}. {}", hint(meant.as_deref(), "commands"))
             }
             ConfigError::Stray { position, flag, takes } => {
-                write!(f, "argument {position} is no command, and {flag} takes {takes}")
+                write!(f, "Unexpected argument {position}: it is not a command, and {flag} takes {takes}.")
             }
             ConfigError::NotText { name } => write!(f, "{name} is not UTF-8 text"),
         }
@@ -234,7 +256,8 @@ fn read_args(args: Vec<String>, texts: &mut Texts) -> Result<Command, ConfigErro
 fn no_command(name: &str, position: usize, flag_before: Option<&Variable>) -> ConfigError {
     match (unknown_command(name, position), flag_before) {
         (ConfigError::UnknownCommand { meant: None, .. }, Some(row)) => {
-            let takes = if row.is_switch() { "true or false" } else { "one value: put quotes around one with spaces" };
+            let takes =
+                if row.is_switch() { "true or false" } else { "one value (quote a value that contains spaces)" };
             ConfigError::Stray { position, flag: row.flag(), takes }
         }
         (unknown, _) => unknown,
@@ -261,8 +284,9 @@ fn help_of(name: Option<String>, position: usize) -> Result<Command, ConfigError
 }
 
 fn unknown_command(name: &str, position: usize) -> ConfigError {
-    let known = ClientCommand::ALL.map(|(_, known, _)| known.to_owned());
-    let known = known.into_iter().chain(["serve", "help", "version"].map(str::to_owned));
+    let known =
+        ClientCommand::ALL.into_iter().flat_map(|(command, known, _)| command.alias().into_iter().chain([known]));
+    let known = known.chain(["serve", "help", "version"]).map(str::to_owned);
     ConfigError::UnknownCommand { position, meant: nearest(name, known) }
 }
 
@@ -313,7 +337,7 @@ fn read_env(
                 (Some(row), Some(text)) => match texts.get(row.name) {
                     None => keep(&mut texts, row, text),
                     Some(taken) if text::value(taken) != text::value(text) && !text::value(text).is_empty() => {
-                        warnings.push(format!("{} is ignored: {} is set too", shorten(name), row.name));
+                        warnings.push(format!("{} is ignored because {} is also set", shorten(name), row.name));
                     }
                     Some(_) => {}
                 },
@@ -356,10 +380,19 @@ fn nearest(word: &str, known: impl Iterator<Item = String>) -> Option<String> {
         return None;
     }
     known
-        .map(|known| (distance(word, &known), known))
+        .map(|known| (if is_transposed(word, &known) { 1 } else { distance(word, &known) }, known))
         .filter(|(distance, known)| *distance <= MISSPELT_LETTERS_MAX.min(known.len() / 3))
         .min()
         .map(|(_, known)| known)
+}
+
+/// Whether the words differ only in that two adjacent letters are swapped.
+fn is_transposed(a: &str, b: &str) -> bool {
+    let common = a.bytes().zip(b.bytes()).take_while(|(a, b)| a == b).count();
+    match (a.as_bytes().get(common..), b.as_bytes().get(common..)) {
+        (Some([a0, a1, a_rest @ ..]), Some([b0, b1, b_rest @ ..])) => a0 == b1 && a1 == b0 && a_rest == b_rest,
+        _ => false,
+    }
 }
 
 /// Levenshtein's distance: letters inserted, deleted or replaced.

@@ -15,7 +15,7 @@ fn config(args: &[&str], env: &[(&str, &str)]) -> Config {
 }
 
 fn refusal(args: &[&str], env: &[(&str, &str)]) -> String {
-    let text = run(args, env).unwrap_err().to_string();
+    let text = run(args, env).unwrap_err().message(args.iter().map(Into::into));
     assert!(!text.contains('\n'), "{text}");
     text
 }
@@ -200,9 +200,15 @@ fn what_is_no_text_is_refused_by_name() {
 
 #[test]
 fn every_spelling_of_a_flag_works() {
-    for spelling in
-        [&["-p", "81"][..], &["-p81"], &["-p=81"], &["--port-api", "81"], &["--portAPI=81"], &["--api_port", "81"]]
-    {
+    for spelling in [
+        &["-p", "81"][..],
+        &["-p81"],
+        &["-p=81"],
+        &["--port", "81"],
+        &["--port-api", "81"],
+        &["--portAPI=81"],
+        &["--api_port", "81"],
+    ] {
         assert_eq!(config(spelling, &[]).api_port, 81, "{spelling:?}");
     }
     assert_eq!(config(&["-n", "82"], &[]).node_port, 82);
@@ -250,7 +256,12 @@ fn commands_are_read_and_their_arguments_are_left_alone() {
     for (expected, name, _) in ClientCommand::ALL {
         assert_eq!(command(&[name]), Command::Client(expected, vec![]));
     }
-    for (given, expected) in [("Sub", ClientCommand::Sub), ("LIST", ClientCommand::List)] {
+    for (given, expected) in [
+        ("Sub", ClientCommand::Sub),
+        ("LIST", ClientCommand::List),
+        ("publish", ClientCommand::Pub),
+        ("subscribe", ClientCommand::Sub),
+    ] {
         assert_eq!(command(&[given]), Command::Client(expected, vec![]));
     }
     assert_eq!(config(&["-p", "9000", "health"], &[]).api_port, 9000, "flags before a command are the node's");
@@ -267,11 +278,11 @@ fn commands_are_read_and_their_arguments_are_left_alone() {
     let completions = Command::Client(ClientCommand::Completions, vec!["bash".to_owned()]);
     assert_eq!(run(&["completions", "bash"], &broken).unwrap().command, completions, "a text needs no configuration");
     assert_eq!(run(&["--help"], &broken).unwrap().command, Command::Help, "the environment may be broken");
-    for help in [&["help", "sub"][..], &["sub", "--help"]] {
+    for help in [&["help", "sub"][..], &["sub", "--help"], &["help", "subscribe"]] {
         let asked = run(help, &broken).unwrap().command;
         assert_eq!(asked, Command::Client(ClientCommand::Sub, vec!["--help".to_owned()]), "{help:?}");
     }
-    assert_eq!(refusal(&["help", "sud"], &[]), "argument 2 is no command; did you mean sub?");
+    assert_eq!(refusal(&["help", "sud"], &[]), r#"Unknown command "sud". Did you mean "sub"?"#);
 }
 
 #[test]
@@ -338,21 +349,30 @@ fn what_does_not_fit_together_is_refused() {
 
 #[test]
 fn an_unknown_flag_or_command_is_refused_with_a_hint() {
-    assert_eq!(refusal(&["--prot-api", "1"], &[]), r#"unknown flag "--prot-api"; did you mean --port-api?"#);
-    assert_eq!(refusal(&["--frobnicate"], &[]), r#"unknown flag "--frobnicate"; see --help"#);
-    assert_eq!(refusal(&["creat"], &[]), "argument 1 is no command; did you mean create?");
-    assert_eq!(refusal(&["-p", "1", "creat"], &[]), "argument 3 is no command; did you mean create?");
-    assert!(refusal(&["start"], &[]).starts_with("argument 1 is no command (serve, create, list, delete, "));
+    assert_eq!(refusal(&["--prot-api", "1"], &[]), r#"Unknown flag "--prot-api". Did you mean "--port-api"?"#);
+    assert_eq!(refusal(&["--frobnicate"], &[]), r#"Unknown flag "--frobnicate". Use --help to list the flags."#);
+    assert_eq!(refusal(&["creat"], &[]), r#"Unknown command "creat". Did you mean "create"?"#);
+    assert_eq!(refusal(&["pbu"], &[]), r#"Unknown command "pbu". Did you mean "pub"?"#);
+    assert_eq!(refusal(&["publsh"], &[]), r#"Unknown command "publsh". Did you mean "publish"?"#);
+    assert_eq!(refusal(&["85E997E815B3C6DA"], &[]), "Unknown command in argument 1. Use --help to list the commands.");
+    assert_eq!(refusal(&["-p", "1", "creat"], &[]), r#"Unknown command "creat". Did you mean "create"?"#);
+    assert_eq!(refusal(&["start"], &[]), r#"Unknown command "start". Use --help to list the commands."#);
     assert_eq!(
         refusal(&["--seeds", "a:1", "b:1"], &[]),
-        "argument 3 is no command, and --seeds takes one value: put quotes around one with spaces"
+        "Unexpected argument 3: it is not a command, and --seeds takes one value (quote a value that contains spaces)."
     );
-    assert_eq!(refusal(&["-s", "cert.pem"], &[]), "argument 2 is no command, and --ssl takes true or false");
-    assert_eq!(refusal(&["serve", "serve"], &[]), "argument 2 is no command; did you mean serve?");
-    assert_eq!(refusal(&["--domain"], &[]), "--domain needs a value");
-    assert_eq!(refusal(&["--domain", "--ssl"], &[]), "--domain needs a value");
-    assert!(refusal(&["--"], &[]).contains("unknown flag") && refusal(&["--p=1"], &[]).contains("unknown flag"));
-    assert!(refusal(&["-é"], &[]).contains("unknown flag"));
+    assert_eq!(
+        refusal(&["-s", "cert.pem"], &[]),
+        "Unexpected argument 2: it is not a command, and --ssl takes true or false."
+    );
+    assert_eq!(
+        refusal(&["serve", "serve"], &[]),
+        r#"Unexpected command "serve" after "serve". Give only one command."#
+    );
+    assert_eq!(refusal(&["--domain"], &[]), "--domain requires a value");
+    assert_eq!(refusal(&["--domain", "--ssl"], &[]), "--domain requires a value");
+    assert!(refusal(&["--"], &[]).contains("Unknown flag") && refusal(&["--p=1"], &[]).contains("Unknown flag"));
+    assert!(refusal(&["-é"], &[]).contains("Unknown flag"));
 }
 
 #[test]
@@ -380,7 +400,7 @@ fn both_spellings_of_a_variable_work_and_the_right_one_wins() {
     assert_eq!(config(&[], &[("WRS_NODE_SNAPSHOT_LENGHT", "5")]).snapshot_length, 5);
     let both = [("WRS_NODE_SNAPSHOT_LENGHT", "5"), ("WRS_NODE_SNAPSHOT_LENGTH", "6")];
     assert_eq!(config(&[], &both).snapshot_length, 6);
-    assert_eq!(warnings(&both), ["WRS_NODE_SNAPSHOT_LENGHT is ignored: WRS_NODE_SNAPSHOT_LENGTH is set too"]);
+    assert_eq!(warnings(&both), ["WRS_NODE_SNAPSHOT_LENGHT is ignored because WRS_NODE_SNAPSHOT_LENGTH is also set"]);
     assert_eq!(config(&[], &[("wrs_api_port", "81")]).api_port, 81);
     let emptied = [("WRS_NODE_SNAPSHOT_LENGHT", "5"), ("WRS_NODE_SNAPSHOT_LENGTH", "")];
     assert_eq!(config(&[], &emptied).snapshot_length, 5);
@@ -395,12 +415,12 @@ fn what_is_legal_but_unwise_is_a_warning() {
     let guarded = [("WRS_BIND", "0.0.0.0"), ("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", "x")];
     assert_eq!(warnings(&guarded), Vec::<String>::new());
     for idle in ["WRS_AUTH_TOKEN", "WRS_AUTH_RESOURCES"] {
-        assert_eq!(warnings(&[(idle, "*:/x")]), [format!("{idle} guards nothing: WRS_AUTH is not true")]);
+        assert_eq!(warnings(&[(idle, "*:/x")]), [format!("{idle} protects nothing because WRS_AUTH is not true")]);
     }
     for idle in ["WRS_SSL_CERT_PATH", "WRS_SSL_KEY_PATH"] {
         assert_eq!(
             warnings(&[(idle, "x")]),
-            [format!("{idle} does nothing: WRS_SSL is not true, so plain HTTP is served")]
+            [format!("{idle} is ignored because WRS_SSL is not true: serving plain HTTP")]
         );
     }
     assert!(warnings(&[("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", "a/b")])[0].contains("subprotocol"));
@@ -436,6 +456,8 @@ fn no_error_or_warning_shows_a_token() {
         (&["--tokken=s3cr3t t0ken"], &[]),
         (&["-xs3cr3t t0ken"], &[]),
         (&["-a", token], &[]),
+        (&[token], &[]),
+        (&["help", "s3cr3t"], &[]),
         (&["-ts3cr3t", "t0ken"], &[]),
         (&[], &[("WRS_AUTH_TOKEN", token)]),
         (&[], &[("WRS_AUTH_TOKENS", token), ("WRS_SHARDS", "0")]),

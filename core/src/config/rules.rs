@@ -56,11 +56,11 @@ pub enum RuleError {
 impl fmt::Display for RuleError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RuleError::TooMany => write!(f, "at most {RULES_MAX} rules"),
+            RuleError::TooMany => write!(f, "must have at most {RULES_MAX} rules"),
             RuleError::Method { rule } => {
-                write!(f, "{rule:?} is neither METHOD:REGEX (METHOD is letters, or * for any) nor {MANAGE}")
+                write!(f, "invalid rule {rule:?}: expected METHOD:REGEX (* matches any method) or {MANAGE}")
             }
-            RuleError::Regex { rule, why } => write!(f, "{rule:?} has a bad regex: {why}"),
+            RuleError::Regex { rule, why } => write!(f, "{rule:?} has an invalid regex: {why}"),
         }
     }
 }
@@ -273,7 +273,7 @@ mod tests {
             assert!(!error.contains('\n') && error.len() < 200, "{error}");
         }
         assert_eq!(Rules::parse(&"*:/x ".repeat(RULES_MAX + 1)).unwrap_err(), RuleError::TooMany);
-        assert_eq!(Rules::parse("GET:(").unwrap_err().to_string(), r#""GET:(" has a bad regex: unclosed group"#);
+        assert_eq!(Rules::parse("GET:(").unwrap_err().to_string(), r#""GET:(" has an invalid regex: unclosed group"#);
     }
 
     #[test]

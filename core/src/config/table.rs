@@ -20,7 +20,7 @@ pub(super) struct Variable {
     pub placeholder: &'static str,
     /// The default, as text for `--help`.
     pub default: &'static str,
-    /// What it is for, with the unit.
+    /// What it is for, in whole sentences. Shell completions show only the first.
     pub meaning: &'static str,
     /// Whether the value is never shown.
     pub secret: bool,
@@ -116,9 +116,9 @@ pub(super) const TABLE: &[(&str, &[Variable])] = &[
     ("Authentication", AUTHENTICATION),
     ("TLS", TLS),
     ("Limits", LIMITS),
-    ("Times", TIMES),
-    ("Web", WEB),
-    ("Machine and log", MACHINE),
+    ("Timeouts", TIMES),
+    ("Web and protocols", WEB),
+    ("Threads and logging", MACHINE),
     ("Cluster", CLUSTER),
 ];
 
@@ -127,211 +127,394 @@ const SERVICE: &[Variable] = &[
         "WRS_API_PORT",
         "PORT",
         "8080, 8443 with TLS",
-        "REST and WebSocket port; 0 lets the system choose",
+        "Port for HTTP and WebSocket clients. 0 picks a free port.",
         |d, t| put(&mut d.api_port, v::port(t).map(Some)),
     )
-    .flags(&["-p", "--port-api", "--portAPI"]),
-    value("WRS_BIND", "ADDRESS", "127.0.0.1", "address to listen on (:: for all, 0.0.0.0 for all of IPv4)", |d, t| {
-        put(&mut d.config.bind, v::ip(t))
-    }),
-    value("WRS_PUBLIC_API_PORT", "PORT", "WRS_API_PORT", "port as seen outside", |d, t| {
-        put(&mut d.config.public_api_port, v::small(t, 1, u16::MAX).map(Some))
-    }),
-    value("WRS_DOMAIN", "HOST", "127.0.0.1", "domain or address of the service as seen outside", |d, t| {
-        put(&mut d.config.domain, v::domain(t))
-    }),
+    .flags(&["-p", "--port", "--port-api", "--portAPI"]),
+    value(
+        "WRS_BIND",
+        "ADDRESS",
+        "127.0.0.1",
+        "IP address to listen on. Use :: for all interfaces, or 0.0.0.0 for all IPv4 interfaces.",
+        |d, t| put(&mut d.config.bind, v::ip(t)),
+    ),
+    value(
+        "WRS_PUBLIC_API_PORT",
+        "PORT",
+        "WRS_API_PORT",
+        "Port that clients use to reach the service. Set it when a proxy or a container maps the port.",
+        |d, t| put(&mut d.config.public_api_port, v::small(t, 1, u16::MAX).map(Some)),
+    ),
+    value(
+        "WRS_DOMAIN",
+        "HOST",
+        "127.0.0.1",
+        "Public host name or IP address of the service. Also used for cluster discovery: a node without WRS_SEEDS \
+         polls GET /cluster at this host, on WRS_PUBLIC_API_PORT, every 5 to 30 seconds. If another cluster \
+         responds, a node that has no channels may join it.",
+        |d, t| put(&mut d.config.domain, v::domain(t)),
+    ),
     // Eight digits are 32 bits: fewer can be guessed by trying. 128 are 512 bits, more than anyone needs, and stand in URLs.
-    value("WRS_TOKEN_LENGTH", "DIGITS", "16", "hex digits of a channel token, 8 to 128", |d, t| {
+    value("WRS_TOKEN_LENGTH", "DIGITS", "16", "Length of a channel token in hex digits, 8 to 128.", |d, t| {
         put(&mut d.config.token_length, v::length(t, 8, 128))
     }),
-    value("WRS_ID_LENGTH", "DIGITS", "4", "hex digits of each of the two groups of a channel id, 1 to 16", |d, t| {
-        put(&mut d.config.id_length, v::length(t, 1, 16))
-    }),
-    value("WRS_README_PATH", "PATH", "built in", "Markdown behind /readme", |d, t| {
-        put(&mut d.config.readme_path, v::path(t))
-    }),
+    value(
+        "WRS_ID_LENGTH",
+        "DIGITS",
+        "4",
+        "Length of each half of a channel id in hex digits, 1 to 16. Must be the same on all nodes.",
+        |d, t| put(&mut d.config.id_length, v::length(t, 1, 16)),
+    ),
+    value(
+        "WRS_README_PATH",
+        "PATH",
+        "built in",
+        "Markdown file to serve at /readme instead of the built-in guide.",
+        |d, t| put(&mut d.config.readme_path, v::path(t)),
+    ),
 ];
 
 const AUTHENTICATION: &[Variable] = &[
-    switch("WRS_AUTH", "guard resources with the API token", |d, t| put(&mut d.auth, v::switch(t)))
-        .flags(&["-a", "--auth"]),
-    value("WRS_AUTH_TOKEN", "TOKEN", "none", "the API token; needed with WRS_AUTH=true", |d, t| {
-        put(&mut d.auth_token, v::token(t))
-    })
+    switch(
+        "WRS_AUTH",
+        "Require the API token for requests that match WRS_AUTH_RESOURCES. Without it, anyone who can reach the \
+         node can create, list and delete channels.",
+        |d, t| put(&mut d.auth, v::switch(t)),
+    )
+    .flags(&["-a", "--auth"]),
+    value(
+        "WRS_AUTH_TOKEN",
+        "TOKEN",
+        "none",
+        "The API token. Required when WRS_AUTH is true. Client commands send it to the node.",
+        |d, t| put(&mut d.auth_token, v::token(t)),
+    )
     .flags(&["-t", "--token"])
     .secret(),
     value(
         "WRS_AUTH_RESOURCES",
         "RULES",
         "*:*",
-        "METHOD:REGEX, or manage: create, list and delete channels, and operate",
+        "Requests that require the API token. Each rule is METHOD:REGEX, matched from the start of the path. The \
+         preset manage covers creating, listing and deleting channels, /reset, /cluster and /metrics.",
         |d, t| put(&mut d.auth_rules, Rules::parse(t).map(Some).map_err(|error| error.to_string())),
     )
     .aliases(&["WRS_AUTH_RESSOURCES"]),
 ];
 
 const TLS: &[Variable] = &[
-    switch("WRS_SSL", "serve with TLS", |d, t| put(&mut d.ssl, v::switch(t))).flags(&["-s", "--ssl"]),
-    value("WRS_SSL_CERT_PATH", "PATH", "none", "certificate chain, PEM; read again on SIGHUP", |d, t| {
+    switch("WRS_SSL", "Serve HTTPS and WSS. Requires WRS_SSL_CERT_PATH and WRS_SSL_KEY_PATH.", |d, t| {
+        put(&mut d.ssl, v::switch(t))
+    })
+    .flags(&["-s", "--ssl"]),
+    value("WRS_SSL_CERT_PATH", "PATH", "none", "TLS certificate chain in PEM format. Reloaded on SIGHUP.", |d, t| {
         put(&mut d.ssl_cert, v::path(t))
     }),
-    value("WRS_SSL_KEY_PATH", "PATH", "none", "private key, PEM", |d, t| put(&mut d.ssl_key, v::path(t))),
-    value("WRS_PUBLIC_SSL", "", "WRS_SSL", "links on pages and the join probe use https and wss", |d, t| {
-        put(&mut d.public_ssl, v::switch(t).map(Some))
+    value("WRS_SSL_KEY_PATH", "PATH", "none", "TLS private key in PEM format. Reloaded on SIGHUP.", |d, t| {
+        put(&mut d.ssl_key, v::path(t))
     }),
+    value(
+        "WRS_PUBLIC_SSL",
+        "",
+        "WRS_SSL",
+        "Use https and wss in links on the web pages and for polling WRS_DOMAIN. Set it when a proxy terminates \
+         TLS.",
+        |d, t| put(&mut d.public_ssl, v::switch(t).map(Some)),
+    ),
 ];
 
 const LIMITS: &[Variable] = &[
-    value("WRS_MAX_MESSAGE_SIZE", "BYTES", "1MiB", "one message", |d, t| {
-        put(&mut d.config.message_bytes_max, v::size(t, 1, GIB))
-    }),
-    value("WRS_MAX_BODY_SIZE", "BYTES", "64KiB", "one REST body", |d, t| {
-        put(&mut d.config.body_bytes_max, v::size(t, 1, GIB))
-    }),
+    value(
+        "WRS_MAX_MESSAGE_SIZE",
+        "BYTES",
+        "1MiB",
+        "Maximum size of a message. A larger one closes the WebSocket with 1009, or gets HTTP 413.",
+        |d, t| put(&mut d.config.message_bytes_max, v::size(t, 1, GIB)),
+    ),
+    value(
+        "WRS_MAX_BODY_SIZE",
+        "BYTES",
+        "64KiB",
+        "Maximum size of a request body other than a message. A larger one gets HTTP 413.",
+        |d, t| put(&mut d.config.body_bytes_max, v::size(t, 1, GIB)),
+    ),
     value(
         "WRS_SEND_BUFFER",
         "BYTES",
         "4 x WRS_MAX_MESSAGE_SIZE",
-        "unsent bytes per client before it is closed",
+        "Send buffer limit per client. A client with a larger backlog is disconnected with 1013. Must be at least \
+         twice WRS_MAX_MESSAGE_SIZE.",
         |d, t| put(&mut d.send_buffer, v::size(t, 1, 16 * GIB).map(Some)),
     ),
     value(
         "WRS_MAX_UNSENT",
         "BYTES",
-        "256MiB, or WRS_SEND_BUFFER",
-        "memory of all unsent bytes; more closes who owes most",
+        "256MiB, or WRS_SEND_BUFFER if larger",
+        "Total send buffer limit of the node. Clients with the largest backlog are disconnected first. Must be at \
+         least twice WRS_MAX_MESSAGE_SIZE.",
         |d, t| put(&mut d.unsent, v::size(t, 1, 1024 * GIB).map(Some)),
     ),
-    value("WRS_HISTORY_MEMORY", "BYTES", "64MiB", "memory of all kept messages; more lets the oldest go", |d, t| {
-        put(&mut d.config.history_bytes_max, v::size(t, 1, 1024 * GIB))
-    }),
-    value("WRS_MAX_HEADER_SIZE", "BYTES", "16KiB", "the head of one request, 1KiB to 1MiB", |d, t| {
-        put(&mut d.config.header_bytes_max, v::size(t, KIB, MIB))
-    }),
-    value("WRS_MAX_CHANNELS", "COUNT", "1000000", "channels in the cluster", |d, t| {
+    value(
+        "WRS_HISTORY_MEMORY",
+        "BYTES",
+        "64MiB",
+        "Memory limit for all channel histories on the node. The oldest messages of the largest histories are \
+         evicted first.",
+        |d, t| put(&mut d.config.history_bytes_max, v::size(t, 1, 1024 * GIB)),
+    ),
+    value(
+        "WRS_MAX_HEADER_SIZE",
+        "BYTES",
+        "16KiB",
+        "Maximum size of the request line and headers, 1KiB to 1MiB.",
+        |d, t| put(&mut d.config.header_bytes_max, v::size(t, KIB, MIB)),
+    ),
+    value("WRS_MAX_CHANNELS", "COUNT", "1000000", "Maximum number of channels in the cluster.", |d, t| {
         put(&mut d.config.channels_max, v::whole(t, 1, COUNT_MAX))
     }),
-    value("WRS_MAX_CLIENTS", "COUNT", "by ulimit -n", "clients on this node", |d, t| {
+    value("WRS_MAX_CLIENTS", "COUNT", "derived from ulimit -n", "Maximum number of clients on this node.", |d, t| {
         put(&mut d.clients_max, v::whole(t, 1, COUNT_MAX).map(Some))
     }),
-    value("WRS_MAX_MESSAGE_RATE", "RATE", "0 (off)", "messages per second and client", |d, t| {
-        put(&mut d.config.message_rate_max, v::whole(t, 0, RATE_MAX))
-    }),
-    value("WRS_MAX_CREATE_RATE", "RATE", "0 (off)", "channels created per second and address", |d, t| {
-        put(&mut d.config.create_rate_max, v::whole(t, 0, RATE_MAX))
-    }),
-    value("WRS_MAX_CLIENTS_PER_ADDRESS", "COUNT", "0 (off)", "clients of one address on this node", |d, t| {
-        put(&mut d.config.clients_per_address_max, v::whole(t, 0, COUNT_MAX))
-    }),
-    value("WRS_TRUSTED_PROXIES", "ADDRESSES", "none", "whose X-Forwarded-For counts (10.0.0.0/8 ::1)", |d, t| {
-        put(&mut d.config.trusted_proxies, v::blocks(t))
-    }),
+    value(
+        "WRS_MAX_MESSAGE_RATE",
+        "RATE",
+        "0 (off)",
+        "Maximum messages per second from one client. The node pauses reading from a faster client.",
+        |d, t| put(&mut d.config.message_rate_max, v::whole(t, 0, RATE_MAX)),
+    ),
+    value(
+        "WRS_MAX_CREATE_RATE",
+        "RATE",
+        "0 (off)",
+        "Maximum channels created per second from one IP address. Further requests get HTTP 429.",
+        |d, t| put(&mut d.config.create_rate_max, v::whole(t, 0, RATE_MAX)),
+    ),
+    value(
+        "WRS_MAX_CLIENTS_PER_ADDRESS",
+        "COUNT",
+        "0 (off)",
+        "Maximum number of clients from one IP address on this node.",
+        |d, t| put(&mut d.config.clients_per_address_max, v::whole(t, 0, COUNT_MAX)),
+    ),
+    value(
+        "WRS_TRUSTED_PROXIES",
+        "ADDRESSES",
+        "none",
+        "Proxies whose X-Forwarded-For header is trusted. Takes IP addresses or CIDR ranges, such as 10.0.0.0/8 or \
+         ::1.",
+        |d, t| put(&mut d.config.trusted_proxies, v::blocks(t)),
+    ),
 ];
 
 const TIMES: &[Variable] = &[
-    value("WRS_PING_INTERVAL", "MS", "30000", "between two pings to a client; 0 sends none", |d, t| {
-        put(&mut d.config.ping_interval, v::millis_or_none(t, 10, DAY))
-    }),
-    value("WRS_HANDSHAKE_TIMEOUT", "MS", "10000", "for the head of a request, and again for its body", |d, t| {
-        put(&mut d.config.handshake_timeout, v::millis(t, 10, DAY))
-    }),
-    value("WRS_KEEPALIVE_TIMEOUT", "MS", "75000", "between two requests; an answer must move meanwhile", |d, t| {
-        put(&mut d.config.keepalive_timeout, v::millis(t, 10, DAY))
-    }),
-    value("WRS_DRAIN_DELAY", "MS", "0", "from the signal to the drain: not ready, still serving", |d, t| {
-        put(&mut d.config.drain_delay, v::millis(t, 0, DAY))
-    }),
-    value("WRS_DRAIN_TIMEOUT", "MS", "10000", "how long a drain may take", |d, t| {
+    value(
+        "WRS_PING_INTERVAL",
+        "MS",
+        "30000",
+        "Interval between WebSocket pings to a client. 0 disables pings.",
+        |d, t| put(&mut d.config.ping_interval, v::millis_or_none(t, 10, DAY)),
+    ),
+    value(
+        "WRS_HANDSHAKE_TIMEOUT",
+        "MS",
+        "10000",
+        "Time allowed for the headers of a request to arrive, and again for its body.",
+        |d, t| put(&mut d.config.handshake_timeout, v::millis(t, 10, DAY)),
+    ),
+    value(
+        "WRS_KEEPALIVE_TIMEOUT",
+        "MS",
+        "75000",
+        "Idle timeout between requests on an HTTP connection. A client that reads a response at less than 256 bytes \
+         per second for this long is also disconnected.",
+        |d, t| put(&mut d.config.keepalive_timeout, v::millis(t, 10, DAY)),
+    ),
+    value(
+        "WRS_DRAIN_DELAY",
+        "MS",
+        "0",
+        "Delay between the shutdown signal and draining connections. During the delay the node keeps serving and \
+         /readyz returns 503.",
+        |d, t| put(&mut d.config.drain_delay, v::millis(t, 0, DAY)),
+    ),
+    value("WRS_DRAIN_TIMEOUT", "MS", "10000", "Maximum time to drain connections at shutdown.", |d, t| {
         put(&mut d.config.drain_timeout, v::millis(t, 0, DAY))
     }),
 ];
 
 const WEB: &[Variable] = &[
-    switch("WRS_BROWSER_ONLY", "create and delete channels with GET too", |d, t| {
-        put(&mut d.config.browser_only, v::switch(t))
-    }),
-    value("WRS_ALLOWED_ORIGINS", "ORIGINS", "*", "origins that may connect (https://app.example), or none", |d, t| {
-        put(&mut d.config.allowed_origins, v::origins(t))
-    }),
-    value("WRS_CORS_ORIGINS", "ORIGINS", "*", "origins that may use REST, or none", |d, t| {
-        put(&mut d.config.cors_origins, v::origins(t))
-    }),
-    switch("WRS_HOOKS", "let channels with a history call URLs", |d, t| put(&mut d.config.hooks, v::switch(t))),
-    value("WRS_HOOKS_ALLOW", "ADDRESSES", "none", "private addresses that hooks may call (10.0.0.0/8)", |d, t| {
-        put(&mut d.config.hooks_allow, v::blocks(t))
-    }),
-    value("WRS_PUSHER_APP", "ID:KEY:SECRET", "none", "serve the clients of Pusher apps; several by spaces", |d, t| {
-        put(&mut d.config.pusher, v::pusher_apps(t))
-    })
+    switch(
+        "WRS_BROWSER_ONLY",
+        "Also allow creating and deleting channels with GET requests, as from an address bar.",
+        |d, t| put(&mut d.config.browser_only, v::switch(t)),
+    ),
+    value(
+        "WRS_ALLOWED_ORIGINS",
+        "ORIGINS",
+        "*",
+        "Web origins that may connect to channels. Takes origins such as https://app.example, * for all, or none.",
+        |d, t| put(&mut d.config.allowed_origins, v::origins(t)),
+    ),
+    value(
+        "WRS_CORS_ORIGINS",
+        "ORIGINS",
+        "*",
+        "Web origins that may call the REST API (CORS). Takes origins, * for all, or none.",
+        |d, t| put(&mut d.config.cors_origins, v::origins(t)),
+    ),
+    switch(
+        "WRS_HOOKS",
+        "Enable webhooks for channels that have a history. Set it on every node of a cluster.",
+        |d, t| put(&mut d.config.hooks, v::switch(t)),
+    ),
+    value(
+        "WRS_HOOKS_ALLOW",
+        "ADDRESSES",
+        "none",
+        "Private IP addresses or CIDR ranges that webhooks may call, such as 10.0.0.0/8. Otherwise only public \
+         addresses are allowed.",
+        |d, t| put(&mut d.config.hooks_allow, v::blocks(t)),
+    ),
+    value(
+        "WRS_PUSHER_APP",
+        "ID:KEY:SECRET",
+        "none",
+        "Enable the Pusher protocol for these apps. Separate several apps with spaces.",
+        |d, t| put(&mut d.config.pusher, v::pusher_apps(t)),
+    )
     .secret(),
-    value("WRS_PUSHER_HOOK", "URL", "none", "where Pusher apps are told of channels and members", |d, t| {
-        put(&mut d.config.pusher_hook, v::url(t).map(Some))
+    value(
+        "WRS_PUSHER_HOOK",
+        "URL",
+        "none",
+        "URL that receives Pusher webhooks, such as channel_occupied and member_added.",
+        |d, t| put(&mut d.config.pusher_hook, v::url(t).map(Some)),
+    ),
+    switch("WRS_DEFLATE", "Enable WebSocket compression (permessage-deflate).", |d, t| {
+        put(&mut d.config.deflate, v::switch(t))
     }),
-    switch("WRS_DEFLATE", "offer permessage-deflate", |d, t| put(&mut d.config.deflate, v::switch(t))),
 ];
 
 const MACHINE: &[Variable] = &[
-    value("WRS_SHARDS", "COUNT", "one per core", "threads of the node, 1 to 1024", |d, t| {
+    value("WRS_SHARDS", "COUNT", "one per core", "Number of worker threads (shards), 1 to 1024.", |d, t| {
         put(&mut d.shards, v::small(t, 1, super::SHARDS_MAX).map(Some))
     }),
-    switch("WRS_PIN", "pin each thread to a core", |d, t| put(&mut d.config.pin, v::switch(t))),
-    switch("WRS_DEBUG", "log at level debug", |d, t| put(&mut d.config.debug, v::switch(t))),
-    value("WRS_LOG_FORMAT", "FORMAT", "text", "text or json", |d, t| put(&mut d.config.log_format, v::log_format(t))),
+    switch("WRS_PIN", "Pin each worker thread to a CPU core.", |d, t| put(&mut d.config.pin, v::switch(t))),
+    switch("WRS_DEBUG", "Include debug events in the log.", |d, t| put(&mut d.config.debug, v::switch(t))),
+    value("WRS_LOG_FORMAT", "FORMAT", "text", "Log format: text or json.", |d, t| {
+        put(&mut d.config.log_format, v::log_format(t))
+    }),
 ];
 
 const CLUSTER: &[Variable] = &[
-    value("WRS_NODE_PORT", "PORT", "4000", "cluster port; 0 lets the system choose", |d, t| {
-        put(&mut d.config.node_port, v::port(t))
-    })
+    value(
+        "WRS_NODE_PORT",
+        "PORT",
+        "4000",
+        "Port for connections between nodes (the cluster port). 0 picks a free port.",
+        |d, t| put(&mut d.config.node_port, v::port(t)),
+    )
     .flags(&["-n", "--port-node", "--portNode"]),
-    value("WRS_NODE_HEARTBEAT", "MS", "300", "between two signs of life of a leader", |d, t| {
-        put(&mut d.config.heartbeat, v::millis(t, 1, DAY))
-    }),
-    value("WRS_NODE_MIN_ELECTION_TIMEOUT", "MS", "2000", "shortest silence before an election", |d, t| {
-        put(&mut d.config.election_timeout_min, v::millis(t, 1, DAY))
-    }),
-    value("WRS_NODE_MAX_ELECTION_TIMEOUT", "MS", "3000", "longest silence before an election", |d, t| {
-        put(&mut d.config.election_timeout_max, v::millis(t, 1, DAY))
-    }),
-    value("WRS_NODE_SNAPSHOT_LENGTH", "ENTRIES", "10000", "log entries between snapshots, at least", |d, t| {
-        put(&mut d.config.snapshot_length, v::whole(t, 1, COUNT_MAX))
-    })
+    value(
+        "WRS_NODE_HEARTBEAT",
+        "MS",
+        "300",
+        "Interval between heartbeats from the leader. Must be less than WRS_NODE_MIN_ELECTION_TIMEOUT.",
+        |d, t| put(&mut d.config.heartbeat, v::millis(t, 1, DAY)),
+    ),
+    value(
+        "WRS_NODE_MIN_ELECTION_TIMEOUT",
+        "MS",
+        "2000",
+        "Minimum time without a heartbeat before a node starts an election.",
+        |d, t| put(&mut d.config.election_timeout_min, v::millis(t, 1, DAY)),
+    ),
+    value(
+        "WRS_NODE_MAX_ELECTION_TIMEOUT",
+        "MS",
+        "3000",
+        "Maximum time without a heartbeat before a node starts an election.",
+        |d, t| put(&mut d.config.election_timeout_max, v::millis(t, 1, DAY)),
+    ),
+    value(
+        "WRS_NODE_SNAPSHOT_LENGTH",
+        "ENTRIES",
+        "10000",
+        "Minimum number of Raft log entries between snapshots.",
+        |d, t| put(&mut d.config.snapshot_length, v::whole(t, 1, COUNT_MAX)),
+    )
     .aliases(&["WRS_NODE_SNAPSHOT_LENGHT"]),
-    value("WRS_NODE_ADDRESS", "HOST:PORT", "seen by the first peer", "what this node tells others to dial", |d, t| {
-        put(&mut d.config.node_address, v::node(t))
-    }),
+    value(
+        "WRS_NODE_ADDRESS",
+        "HOST:PORT",
+        "as seen by the first peer",
+        "Cluster address that this node advertises to other nodes. Prefer a name that stays valid after a restart.",
+        |d, t| put(&mut d.config.node_address, v::node(t)),
+    ),
     value(
         "WRS_NODE_SSL_CERT_PATH",
         "PATH",
         "none",
-        "certificates of the node links, PEM: all in it are trusted",
+        "Certificates for TLS between nodes, in PEM format. Every certificate in the file is trusted.",
         |d, t| put(&mut d.node_cert, v::path(t)),
     ),
-    value("WRS_NODE_SSL_KEY_PATH", "PATH", "none", "private key of the one that this node shows, PEM", |d, t| {
-        put(&mut d.node_key, v::path(t))
-    }),
-    value("WRS_MAX_STARTUP_DELAY", "MS", "6000", "longest random delay before joining by itself", |d, t| {
-        put(&mut d.config.startup_delay_max, v::millis(t, 0, DAY))
-    }),
-    value("WRS_SEEDS", "ADDRESSES", "none", "host:port of each node, or one name that resolves to all", |d, t| {
-        put(&mut d.config.seeds, v::nodes(t))
-    }),
-    value("WRS_CLUSTER_SIZE", "COUNT", "none", "how many nodes the one name in WRS_SEEDS stands for", |d, t| {
-        put(&mut d.config.cluster_size, v::small(t, 1, 1024).map(Some))
-    }),
-    value("WRS_CLUSTER_SECRET", "SECRET", "none", "shared by all nodes; without it loopback only", |d, t| {
-        put(&mut d.cluster_secret_written, v::secret(t))?;
-        put(&mut d.config.cluster_secret, v::secret(text::value(t)))
-    })
+    value(
+        "WRS_NODE_SSL_KEY_PATH",
+        "PATH",
+        "none",
+        "Private key for TLS between nodes, in PEM format. The node presents the certificate that matches this key.",
+        |d, t| put(&mut d.node_key, v::path(t)),
+    ),
+    value(
+        "WRS_MAX_STARTUP_DELAY",
+        "MS",
+        "6000",
+        "Maximum random delay before a node without WRS_SEEDS looks for a cluster to join at WRS_DOMAIN.",
+        |d, t| put(&mut d.config.startup_delay_max, v::millis(t, 0, DAY)),
+    ),
+    value(
+        "WRS_SEEDS",
+        "ADDRESSES",
+        "none",
+        "Nodes to form a cluster with. Takes the host:port of each node, or one DNS name that resolves to all of \
+         them. Setting it turns off polling of WRS_DOMAIN.",
+        |d, t| put(&mut d.config.seeds, v::nodes(t)),
+    ),
+    value(
+        "WRS_CLUSTER_SIZE",
+        "COUNT",
+        "none",
+        "Number of nodes to expect when WRS_SEEDS is a single DNS name.",
+        |d, t| put(&mut d.config.cluster_size, v::small(t, 1, 1024).map(Some)),
+    ),
+    value(
+        "WRS_CLUSTER_SECRET",
+        "SECRET",
+        "none",
+        "Shared secret that authenticates nodes to each other. Without it, only nodes on the same machine can join.",
+        |d, t| {
+            put(&mut d.cluster_secret_written, v::secret(t))?;
+            put(&mut d.config.cluster_secret, v::secret(text::value(t)))
+        },
+    )
     .secret()
     .verbatim(),
-    value("WRS_CLUSTER_SECRET_OLD", "SECRET", "none", "the one before, while nodes are changed one by one", |d, t| {
-        put(&mut d.config.cluster_secret_old, v::secret(t))
-    })
+    value(
+        "WRS_CLUSTER_SECRET_OLD",
+        "SECRET",
+        "none",
+        "Previous cluster secret, still accepted while you rotate the secret node by node.",
+        |d, t| put(&mut d.config.cluster_secret_old, v::secret(t)),
+    )
     .secret(),
-    value("WRS_DATA_DIR", "PATH", "none", "where the log and snapshots live; none keeps all in memory", |d, t| {
-        put(&mut d.config.data_dir, v::path(t))
-    }),
+    value(
+        "WRS_DATA_DIR",
+        "PATH",
+        "none",
+        "Directory for the Raft log and snapshots, which persists channels across restarts. If unset, all state is \
+         kept in memory.",
+        |d, t| put(&mut d.config.data_dir, v::path(t)),
+    ),
 ];
 
 /// Every row.
@@ -359,8 +542,14 @@ mod tests {
 
     #[test]
     fn the_defaults_that_the_table_shows_are_the_defaults_that_apply() {
-        let shown =
-            ["by ulimit -n", "one per core", "built in", "none", "seen by the first peer", "8080, 8443 with TLS"];
+        let shown = [
+            "derived from ulimit -n",
+            "one per core",
+            "built in",
+            "none",
+            "as seen by the first peer",
+            "8080, 8443 with TLS",
+        ];
         for row in rows().filter(|row| !shown.contains(&row.default) && !row.default.contains("WRS_")) {
             let mut draft = Draft::new();
             let untouched = format!("{draft:?}");

@@ -39,7 +39,8 @@ pub(super) fn small(text: &str, min: u16, max: u16) -> Read<u16> {
 pub(super) fn port(text: &str) -> Read<u16> {
     small(text, 0, u16::MAX).map_err(|why| {
         let from_kubernetes = text.contains("://");
-        let hint = "; Kubernetes sets it for a service of that name: rename it or set enableServiceLinks to false";
+        let hint = ". Kubernetes sets this variable for a Service with a matching name. Rename the Service or set \
+                    enableServiceLinks to false";
         format!("{why}{}", if from_kubernetes { hint } else { "" })
     })
 }
@@ -49,7 +50,7 @@ pub(super) fn millis(text: &str, min: u64, max: u64) -> Read<Duration> {
     let (shortest, longest) = (Duration::from_millis(min), Duration::from_millis(max));
     text::duration(text, Duration::from_millis(1))
         .filter(|duration| (shortest..=longest).contains(duration))
-        .ok_or_else(|| format!("must be milliseconds from {min} to {max}, or a duration (500ms, 10s, 5m, 2h, 1d)"))
+        .ok_or_else(|| format!("must be from {min} to {max} ms, as a number or with a unit (500ms, 10s, 5m, 2h, 1d)"))
 }
 
 /// The same, 0 for none.
@@ -57,7 +58,7 @@ pub(super) fn millis_or_none(text: &str, min: u64, max: u64) -> Read<Option<Dura
     if text::duration(text, Duration::from_millis(1)) == Some(Duration::ZERO) {
         return Ok(None);
     }
-    millis(text, min, max).map(Some).map_err(|why| format!("{why}, or 0 for none"))
+    millis(text, min, max).map(Some).map_err(|why| format!("{why}, or 0 to disable"))
 }
 
 /// Bytes, plain or with a unit.
@@ -65,18 +66,18 @@ pub(super) fn size(text: &str, min: u64, max: u64) -> Read<usize> {
     text::size(text)
         .filter(|n| (min..=max).contains(n))
         .and_then(|n| usize::try_from(n).ok())
-        .ok_or_else(|| format!("must be bytes from {min} to {max}, plain or with a unit (64KiB, 64K, 10MB, 1GB)"))
+        .ok_or_else(|| format!("must be from {min} to {max} bytes, as a number or with a unit (64KiB, 64K, 10MB, 1GB)"))
 }
 
 /// Yes or no.
 pub(super) fn switch(text: &str) -> Read<bool> {
-    text::switch(text).ok_or_else(|| "must be true or false (yes or no, on or off, 1 or 0)".to_owned())
+    text::switch(text).ok_or_else(|| "must be true or false (or yes/no, on/off, 1/0)".to_owned())
 }
 
 /// An IP address to listen on.
 pub(super) fn ip(text: &str) -> Read<IpAddr> {
     let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
-    bare.parse().map_err(|_| "must be an IP address (127.0.0.1, 0.0.0.0, ::)".to_owned())
+    bare.parse().map_err(|_| "must be an IP address, such as 127.0.0.1, 0.0.0.0 or ::".to_owned())
 }
 
 /// A host name or an address, as it stands in a URL: an IPv6 address gets brackets.
@@ -85,7 +86,7 @@ pub(super) fn domain(text: &str) -> Read<String> {
     match bare.parse::<IpAddr>() {
         Ok(IpAddr::V6(v6)) => Ok(format!("[{v6}]")),
         _ if is_host_name(text) => Ok(text.to_owned()),
-        _ => Err("must be a host name or an address, without scheme, port or path".to_owned()),
+        _ => Err("must be a host name or an IP address, without scheme, port or path".to_owned()),
     }
 }
 
@@ -118,18 +119,22 @@ fn list<T>(text: &str, read: impl Fn(&str) -> Option<T>, allowed: &str) -> Read<
     let items: Option<Vec<T>> = items(text).take(LIST_MAX + 1).map(read).collect();
     items
         .filter(|items| items.len() <= LIST_MAX)
-        .ok_or_else(|| format!("must be {allowed}, separated by spaces, at most {LIST_MAX}"))
+        .ok_or_else(|| format!("must be {allowed}, with at most {LIST_MAX} entries separated by spaces or commas"))
 }
 
 /// Addresses and blocks of addresses.
 pub(super) fn blocks(text: &str) -> Read<Vec<AddressBlock>> {
-    list(text, AddressBlock::parse, "addresses or blocks (10.0.0.1 10.0.0.0/8 ::1)")
+    list(text, AddressBlock::parse, "IP addresses or CIDR ranges (10.0.0.1 10.0.0.0/8 ::1)")
 }
 
 /// Where something is sent. Whether it is a whole URL, who sends it will see.
 pub(super) fn url(text: &str) -> Read<String> {
     let is_one = ["http://", "https://"].iter().any(|scheme| text.starts_with(scheme));
-    if is_one { Ok(text.to_owned()) } else { Err("must be a URL (https://app.example/hook)".to_owned()) }
+    if is_one {
+        Ok(text.to_owned())
+    } else {
+        Err("must be an http or https URL, such as https://app.example/hook".to_owned())
+    }
 }
 
 /// Applications of Pusher's clients.
@@ -137,7 +142,7 @@ pub(super) fn pusher_apps(text: &str) -> Read<Vec<PusherApp>> {
     let apps = list(text, PusherApp::parse, "id:key:secret")?;
     let doubled =
         apps.iter().enumerate().any(|(at, app)| apps.iter().take(at).any(|a| a.id == app.id || a.key == app.key));
-    if doubled { Err("must name each id and each key once".to_owned()) } else { Ok(apps) }
+    if doubled { Err("must not repeat an app id or a key".to_owned()) } else { Ok(apps) }
 }
 
 /// Cluster addresses.
