@@ -69,9 +69,10 @@ impl Grammar {
                         None => return Err(self.usage(&format!("{name} takes true, false or no value"))),
                     },
                     (false, Some(value)) => value,
-                    (false, None) => {
-                        rest.next().cloned().ok_or_else(|| self.usage(&format!("{name} needs {}", flag.value)))?
-                    }
+                    (false, None) => rest
+                        .next()
+                        .cloned()
+                        .ok_or_else(|| self.usage(&format!("{name} requires a value ({})", flag.value)))?,
                 };
                 flags.insert(flag.name, value);
             } else {
@@ -82,10 +83,10 @@ impl Grammar {
             return Ok(Read::Help(help(self, program())));
         }
         if positionals.len() < *self.positionals.start() {
-            return Err(self.usage("an argument is missing"));
+            return Err(self.usage("missing argument"));
         }
         if positionals.len() > *self.positionals.end() {
-            return Err(self.usage("there are too many arguments"));
+            return Err(self.usage("too many arguments"));
         }
         Ok(Read::Arguments(Arguments { positionals: positionals.into_iter(), literal, flags }))
     }
@@ -130,7 +131,7 @@ impl Arguments {
     /// # Errors
     /// [`Failure::Usage`] if some are.
     pub fn done(&self) -> Result<(), Failure> {
-        if self.remaining() == 0 { Ok(()) } else { Err(Failure::usage("there are too many arguments; see --help")) }
+        if self.remaining() == 0 { Ok(()) } else { Err(Failure::usage("too many arguments; see --help")) }
     }
 
     /// Whether a flag was given.
@@ -151,7 +152,7 @@ impl Arguments {
     /// That the value of a flag that is not secret has to be something else.
     pub fn wrong(&self, flag: &str, right: &str) -> Failure {
         let shown: String = self.text(flag).unwrap_or_default().chars().take(SHOWN_CHARS_MAX).collect();
-        Failure::usage(format!("{flag} is {shown:?}; it must be {right}"))
+        Failure::usage(format!("invalid value {shown:?} for {flag}: expected {right}"))
     }
 
     /// A flag's value as a number of this range.
@@ -200,7 +201,7 @@ impl Arguments {
         let limit = |count: &u64| Duration::from_millis(count.saturating_mul(plain.as_millis() as u64));
         match text::duration(text, plain) {
             Some(duration) if (limit(from)..=limit(to)).contains(&duration) => Ok(Some(duration)),
-            _ => Err(self.wrong(flag, &format!("a time from {from} to {to} {unit}, such as 500ms, 10s or 5m"))),
+            _ => Err(self.wrong(flag, &format!("a duration from {from} to {to} {unit}, such as 500ms, 10s or 5m"))),
         }
     }
 
@@ -262,18 +263,18 @@ mod tests {
     #[test]
     fn an_error_says_what_is_wrong_and_repeats_no_argument() {
         for (line, part) in [
-            ("--json", "an argument is missing"),
+            ("--json", "missing argument"),
             ("s3cret s3cret s3cret", "too many arguments"),
             ("x --auht s3cret", "unknown flag \"--auht\""),
             ("x --auht=s3cret", "unknown flag \"--auht\""),
             ("x --json=s3cret", "--json takes true, false or no value"),
-            ("x --count", "--count needs N"),
+            ("x --count", "--count requires a value (N)"),
         ] {
             let why = read(line).unwrap_err();
             assert!(why.contains(part) && why.contains("usage: wrs try A [B]") && !why.contains("s3cret"), "{why}");
         }
         let why = read("x --count ten").unwrap().number("--count", 1..=9).unwrap_err();
-        assert_eq!(why, Failure::usage("--count is \"ten\"; it must be a number from 1 to 9"));
+        assert_eq!(why, Failure::usage("invalid value \"ten\" for --count: expected a number from 1 to 9"));
     }
 
     #[test]
@@ -289,7 +290,7 @@ mod tests {
         assert_eq!(count("64K").size("--count", 1..=65_536), Ok(Some(65_536)));
         for wrong in ["10s", "soon"] {
             let why = Failure::usage(format!(
-                "--count is {wrong:?}; it must be a time from 1 to 9 s, such as 500ms, 10s or 5m"
+                "invalid value {wrong:?} for --count: expected a duration from 1 to 9 s, such as 500ms, 10s or 5m"
             ));
             assert_eq!(count(wrong).seconds("--count", 1..=9), Err(why));
         }

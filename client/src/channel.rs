@@ -48,8 +48,9 @@ impl Channel {
     ) -> Result<(Node, Channel), Failure> {
         let given = Given::take(arguments, input).await?;
         let Named { id, token, options, .. } = &given.named;
-        let channel = Channel::new(id, token.as_deref())
-            .map_err(|failure| given.blame(failure, "the first line of standard input is not CHANNEL TOKEN"))?;
+        let channel = Channel::new(id, token.as_deref()).map_err(|failure| {
+            given.blame(failure, "the first line of standard input must be a channel id and its token")
+        })?;
         Ok((Node::holding(&given.named, arguments, config)?, Channel { options: options.clone(), ..channel }))
     }
 
@@ -61,7 +62,8 @@ impl Channel {
     ) -> Result<(Node, String), Failure> {
         let given = Given::take(arguments, input).await?;
         let id = text::value(&given.named.id);
-        check_id(id).map_err(|failure| given.blame(failure, "the first line of standard input is no CHANNEL"))?;
+        check_id(id)
+            .map_err(|failure| given.blame(failure, "the first line of standard input is not a valid channel"))?;
         Ok((Node::holding(&given.named, arguments, config)?, id.to_owned()))
     }
 
@@ -72,8 +74,10 @@ impl Channel {
             Some(token) if !token.is_empty() && is_field_value(token) => {
                 Ok(Channel { id: id.to_owned(), token: token.to_owned(), options: Vec::new() })
             }
-            Some(_) => Err(Failure::usage("TOKEN is not the token of a channel")),
-            None => Err(Failure::usage("TOKEN is missing: it was printed when the channel was created")),
+            Some(_) => Err(Failure::usage("TOKEN is not a valid channel token")),
+            None => {
+                Err(Failure::usage("TOKEN is missing: pass the token that was printed when the channel was created"))
+            }
         }
     }
 
@@ -81,7 +85,7 @@ impl Channel {
     pub fn created(answer: &Value) -> Result<Channel, Failure> {
         let id = answer.pointer("/data/id").and_then(Value::as_str).unwrap_or_default();
         let channel = Channel::new(id, answer.get("token").and_then(Value::as_str));
-        channel.map_err(|_| Failure::refused("the answer names no channel: is this a wrs node?"))
+        channel.map_err(|_| Failure::refused("the response contains no channel: is this a wrs node?"))
     }
 }
 
@@ -94,13 +98,13 @@ struct Given {
 impl Given {
     /// Takes one argument, and the one behind it if the first says no token.
     async fn take(arguments: &mut Arguments, input: &mut Input) -> Result<Given, Failure> {
-        let first = arguments.next().ok_or_else(|| Failure::usage("the channel is missing"))?;
+        let first = arguments.next().ok_or_else(|| Failure::usage("CHANNEL is missing"))?;
         if first == FROM_INPUT {
             return Given::read_from(input).await;
         }
         let mut named = match file::path_in(&first) {
             Some(path) => in_file(path)?,
-            None => Named::read(&first).map_err(|why| Failure::usage(format!("CHANNEL cannot be read: {why}")))?,
+            None => Named::read(&first).map_err(|why| Failure::usage(format!("invalid CHANNEL: {why}")))?,
         };
         if named.token.is_none() {
             named.token = match arguments.next() {
@@ -117,11 +121,13 @@ impl Given {
         while text.trim().is_empty() || is_unfinished(&text) && text.len() <= NAMED_BYTES_MAX {
             match input.line().await? {
                 Some(line) => text.extend([String::from_utf8(line).unwrap_or_default().as_str(), "\n"]),
-                None if text.trim().is_empty() => return Err(Failure::refused("standard input holds no channel")),
+                None if text.trim().is_empty() => {
+                    return Err(Failure::refused("expected a channel on standard input, but it is empty"));
+                }
                 None => break,
             }
         }
-        let refused = |why| Failure::refused(format!("the first line of standard input is not CHANNEL TOKEN: {why}"));
+        let refused = |why| Failure::refused(format!("the first line of standard input is not a valid channel: {why}"));
         Ok(Given { named: Named::first_in(&text).map_err(refused)?, from_input: true })
     }
 
@@ -133,21 +139,21 @@ impl Given {
 
 fn in_file(path: &str) -> Result<Named, Failure> {
     let named = file::read(path).and_then(|text| Named::first_in(&text));
-    named.map_err(|why| Failure::usage(format!("CHANNEL cannot be read from {path}: {why}")))
+    named.map_err(|why| Failure::usage(format!("cannot read CHANNEL from {path}: {why}")))
 }
 
 /// A token as it is, or that of a file. A file with nothing but a token has it in the place of an id.
 fn token_in(argument: String) -> Result<String, Failure> {
     let Some(path) = file::path_in(&argument) else { return Ok(argument) };
     let named = file::read(path).and_then(|text| Named::first_in(&text));
-    let named = named.map_err(|why| Failure::usage(format!("TOKEN cannot be read from {path}: {why}")))?;
+    let named = named.map_err(|why| Failure::usage(format!("cannot read TOKEN from {path}: {why}")))?;
     Ok(named.token.unwrap_or(named.id))
 }
 
 fn check_id(id: &str) -> Result<(), Failure> {
     match !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
         true => Ok(()),
-        false => Err(Failure::usage("CHANNEL is not the id of a channel, such as D679-05F5")),
+        false => Err(Failure::usage("CHANNEL must be a channel id such as D679-05F5")),
     }
 }
 
@@ -179,7 +185,7 @@ impl Node {
         let deleted = self.ask("DELETE", &path, None).await.and_then(|answer| answer.success());
         if deleted.is_err() {
             remark(&format!(
-                "channel {id} could not be deleted; it goes {FORGOTTEN_AFTER_MS} ms after its last message"
+                "could not delete channel {id}; it expires {FORGOTTEN_AFTER_MS} ms after its last message"
             ));
         }
         result

@@ -34,7 +34,12 @@ pub fn grammar(command: ClientCommand) -> Grammar {
 
 /// Every command, in the order of `--help`.
 pub fn table() -> Vec<Command> {
-    let row = |(command, name, meaning)| Command { name, meaning, grammar: grammar(command) };
+    let row = |(command, name, meaning): (ClientCommand, _, _)| Command {
+        name,
+        alias: command.alias(),
+        meaning,
+        grammar: grammar(command),
+    };
     ClientCommand::ALL.into_iter().map(row).collect()
 }
 

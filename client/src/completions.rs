@@ -15,9 +15,10 @@ use crate::stdio::Output;
 /// The grammar of `completions`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "completions bash|zsh|fish",
-    about: "Prints what a shell needs to complete commands, flags and their values. To have it in every new shell:\n\n\
+    about: "Prints a shell script that completes commands, flags and their values. To enable it in every new \
+            shell:\n\n\
             \x20 bash  echo 'source <(wrs completions bash)' >>~/.bashrc\n\
-            \x20 zsh   echo 'source <(wrs completions zsh)' >>~/.zshrc    (behind compinit)\n\
+            \x20 zsh   echo 'source <(wrs completions zsh)' >>~/.zshrc    (after compinit)\n\
             \x20 fish  wrs completions fish >~/.config/fish/completions/wrs.fish",
     positionals: 1..=1,
     choices: "bash|zsh|fish",
@@ -70,7 +71,7 @@ pub async fn run(mut arguments: Arguments, commands: &[Command]) -> Result<(), F
     let shell = given.rsplit('/').next().unwrap_or_default();
     let shells = [("bash", bash as fn(&str, &[Scene]) -> String), ("zsh", zsh), ("fish", fish)];
     let known = shells.into_iter().find(|(name, _)| is_same_name(name, shell));
-    let (_, write) = known.ok_or_else(|| Failure::usage("completions are there for bash, zsh and fish"))?;
+    let (_, write) = known.ok_or_else(|| Failure::usage("completions are only available for bash, zsh and fish"))?;
     Output::new().last(write(program(), &scenes(commands)).trim_end().as_bytes()).await
 }
 
@@ -80,14 +81,16 @@ fn split(choices: &str) -> Vec<String> {
 
 fn scenes(commands: &[Command]) -> Vec<Scene> {
     let named = |(name, meaning): (&str, &str)| (name.to_owned(), meaning.to_owned());
-    let names: Vec<(String, String)> = commands.iter().map(|command| named((command.name, command.meaning))).collect();
-    let others = [("serve", "run a node"), ("help", "say what a command takes"), ("version", "print the version")];
+    let spellings = || commands.iter().flat_map(|command| command.names().map(move |name| (name, command)));
+    let names: Vec<(String, String)> = spellings().map(|(name, command)| named((name, command.meaning))).collect();
+    let others =
+        [("serve", "start a server node"), ("help", "print the help for a command"), ("version", "print the version")];
     let mut scenes = vec![
         Scene { command: "", words: names.iter().cloned().chain(others.map(named)).collect(), flags: of_node() },
         Scene { command: "serve", words: Vec::new(), flags: of_node() },
         Scene { command: "help", words: names, flags: Vec::new() },
     ];
-    scenes.extend(commands.iter().map(|Command { name, grammar, .. }| {
+    scenes.extend(spellings().map(|(name, Command { grammar, .. })| {
         let flags = grammar.flags().map(|flag| Offer {
             names: [flag.short, flag.name].into_iter().filter(|name| !name.is_empty()).map(str::to_owned).collect(),
             value: Value::of(flag.value, flag.choices),
@@ -105,7 +108,7 @@ fn of_node() -> Vec<Offer> {
         names: setting.flags,
         // A placeholder that lists its values says them all.
         value: Value::of(setting.placeholder, if setting.placeholder.contains('|') { setting.placeholder } else { "" }),
-        meaning: setting.meaning.to_owned(),
+        meaning: first_sentence(setting.meaning).to_owned(),
     });
     let text = |short: &str, long: &str, meaning: &str| Offer {
         names: vec![short.to_owned(), long.to_owned()],
@@ -113,6 +116,11 @@ fn of_node() -> Vec<Offer> {
         meaning: meaning.to_owned(),
     };
     setting.chain([text("-h", "--help", "print the help"), text("-V", "--version", "print the version")]).collect()
+}
+
+/// The part of a description that fits into a completion menu.
+fn first_sentence(text: &str) -> &str {
+    text.split_once(". ").map_or(text, |(first, _)| first).trim_end_matches('.')
 }
 
 /// The name of a shell's function for a program.
@@ -275,6 +283,26 @@ mod tests {
             }
             assert!(script.contains("port-api") && script.contains("push-pull") && script.contains("wrs-glommio"));
         }
+    }
+
+    #[test]
+    fn an_alias_completes_like_its_command() {
+        let scenes = scenes(&table());
+        let flags = |command| {
+            let scene = scenes.iter().find(|scene| scene.command == command).unwrap();
+            scene.flags.iter().map(|flag| &flag.names).collect::<Vec<_>>()
+        };
+        for (alias, name) in [("publish", "pub"), ("subscribe", "sub")] {
+            assert!(scenes[0].words.iter().any(|(word, _)| word == alias), "{alias}");
+            assert_eq!(flags(alias), flags(name));
+        }
+        assert!(flags("").iter().any(|names| names.iter().any(|name| name == "--port")));
+    }
+
+    #[test]
+    fn a_setting_is_offered_with_its_first_sentence() {
+        assert_eq!(first_sentence("Listens on 0.0.0.0 or ::. More."), "Listens on 0.0.0.0 or ::");
+        assert_eq!(first_sentence("One sentence."), "One sentence");
     }
 
     #[test]

@@ -22,13 +22,14 @@ use crate::stdio::{Input, Output};
 /// The grammar of `connect`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "connect CHANNEL [--no-close | --wait MS] [--no-echo] [--count N] [--binary hex|base64|raw] [--json]",
-    about: "Sends each line of standard input as a message and prints each message of the channel, as websocat does. When \
-            the input ends, it waits until nothing has come for half a second. With --no-close it goes on until Ctrl-C, \
-            or until the node closes the connection (exit 1); with --count, until so many messages are printed.",
+    about: "Publishes each line of standard input and prints each message from the channel, like websocat. After \
+            the input ends, it exits once no message has arrived for half a second. With --no-close it runs until \
+            Ctrl-C or until the node closes the connection (exit code 1). With --count it runs until N messages are \
+            printed.",
     flags: &[
-        flag("--no-close", "", "go on after the end of input").or("-n"),
-        flag("--wait", "MS", "how long nothing may come after it (default: 500)"),
-        flag("--no-echo", "", "leave out your own messages (pub-sub)"),
+        flag("--no-close", "", "stay connected after the input ends").or("-n"),
+        flag("--wait", "MS", "idle time before exit after input ends (default: 500)"),
+        flag("--no-echo", "", "do not receive your own messages (pub-sub)"),
         incoming::COUNT,
         incoming::BINARY,
         incoming::JSON,
@@ -52,7 +53,7 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
     let count = arguments.number("--count", 1..=u64::MAX)?;
     let wait = arguments.millis("--wait", 0..=86_400_000)?;
     let patience = match (arguments.has("--no-close"), wait) {
-        (true, Some(_)) => return Err(Failure::usage("--wait ends what --no-close keeps open")),
+        (true, Some(_)) => return Err(Failure::usage("--wait cannot be combined with --no-close")),
         (false, Some(wait)) => Patience::Quiet(wait),
         (false, None) if count.is_none() => Patience::Quiet(QUIET_AFTER_INPUT),
         (_, None) => Patience::Endless,
@@ -66,7 +67,7 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
     }
     let socket = interrupt.unless(node.join(&channel, Part::Whole)).await?;
     if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
-        remark(&format!("connected to {}; each line is a message, Ctrl-D or Ctrl-C ends", channel.id));
+        remark(&format!("connected to {}. Type one message per line; press Ctrl-D or Ctrl-C to exit.", channel.id));
     }
     let (mut sender, mut receiver) = socket.split();
     let mut output = Output::new();

@@ -14,17 +14,18 @@ use crate::stdio::Output;
 /// The grammar of `create`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "create PATTERN [--history] [--client-limit N] [--timeout MS] [--json]",
-    about: "Creates a channel and prints ID TOKEN, which the other commands take. PATTERN is {{patterns: or}}. Times may have \
-            a unit (10m, 2h); --timeout -1 keeps the channel for good. With --history, or one of its limits, a {{patterns with history: or}} \
-            channel keeps its newest messages for those who come later or lose their connection.",
+    about: "Creates a channel and prints ID TOKEN, which the other commands accept. PATTERN is {{patterns: or}}. \
+            Durations accept units (10m, 2h). With --timeout -1 the channel never expires. With --history or any \
+            --history-* flag, a {{patterns with history: or}} channel stores recent messages for clients that join \
+            late or reconnect.",
     flags: &[
-        flag("--client-limit", "N", "so many clients at a time; -1: any number (default: -1)"),
-        flag("--timeout", "MS", "delete it so long after its last message (default: 1d)"),
-        flag("--history", "", "keep the last 100 messages of 5 minutes, at most 1M"),
-        flag("--history-size", "N", "keep so many"),
-        flag("--history-ttl", "MS", "keep them so long"),
-        flag("--history-bytes", "N", "keep so many bytes of them, such as 64K"),
-        flag("--json", "", "print the node's whole answer"),
+        flag("--client-limit", "N", "maximum connected clients; -1 is unlimited (default: -1)"),
+        flag("--timeout", "MS", "expire after this long without a message (default: 1d)"),
+        flag("--history", "", "store up to 100 messages, for 5 minutes, at most 1M"),
+        flag("--history-size", "N", "maximum number of stored messages"),
+        flag("--history-ttl", "MS", "maximum age of stored messages"),
+        flag("--history-bytes", "N", "maximum total size of stored messages, such as 64K"),
+        flag("--json", "", "print the full JSON response"),
     ],
     positionals: 1..=1,
     choices: "{{patterns: |}}",
@@ -61,7 +62,7 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
         Some("-1") => Some(Value::from(-1)),
         _ => arguments
             .millis("--timeout", 0..=LARGEST as u64)
-            .map_err(|_| arguments.wrong("--timeout", "a time such as 500ms, 10s or 5m, or -1 for never"))?
+            .map_err(|_| arguments.wrong("--timeout", "a duration such as 500ms, 10s or 5m, or -1 for no expiry"))?
             .map(|timeout| Value::from(timeout.as_millis() as u64)),
     };
     wanted.extend(timeout.map(|timeout| ("timeout".to_owned(), timeout)));

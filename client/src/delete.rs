@@ -12,7 +12,7 @@ use crate::stdio::{Input, Output};
 /// The grammar of `delete`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "delete CHANNEL",
-    about: "Deletes a channel and closes its clients' connections (4404). The channel's token is not needed.",
+    about: "Deletes a channel and disconnects its clients with close code 4404. The channel token is not required.",
     positionals: 1..=2,
     ..Grammar::PLAIN
 };

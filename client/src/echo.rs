@@ -22,14 +22,14 @@ use crate::stdio::{Input, Output};
 /// The grammar of `echo`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "echo [CHANNEL] [--count N] [--size BYTES] [--interval MS] [--timeout MS] [--json]",
-    about: "Measures round trips as ping does: on an echo channel of its own, which it deletes afterwards, or on CHANNEL, \
-            which gives a client its own messages back. Exits with 1 if a message did not come back.",
+    about: "Measures round-trip time, like ping. Uses a temporary echo channel, or CHANNEL, which must deliver a \
+            client's own messages back to it. Exits with 1 if a message is lost.",
     flags: &[
-        flag("--count", "N", "so many messages; 0: until Ctrl-C (default: 10)"),
-        flag("--size", "BYTES", "bytes of a message, at least 16 (default: 64)"),
-        flag("--interval", "MS", "from one message to the next (default: 200)"),
-        flag("--timeout", "MS", "how long a message may be on its way (default: 1000)"),
-        flag("--json", "", "print the summary alone, as JSON"),
+        flag("--count", "N", "messages to send; 0 runs until Ctrl-C (default: 10)"),
+        flag("--size", "BYTES", "message size, at least 16 bytes (default: 64)"),
+        flag("--interval", "MS", "time between messages (default: 200)"),
+        flag("--timeout", "MS", "time to wait for each message (default: 1000)"),
+        flag("--json", "", "print only the summary, as JSON"),
     ],
     positionals: 0..=2,
     ..Grammar::PLAIN
@@ -95,7 +95,8 @@ async fn trips(socket: &mut Socket, output: &mut Output, plan: &Plan, tally: &mu
     let mut message = vec![0; plan.size];
     // Others may use the channel too: what does not begin with this is not ours.
     let random = message.get_mut(..FIELD_BYTES).unwrap_or_default();
-    getrandom::fill(random).map_err(|error| Failure::refused(format!("the system gives no random bytes: {error}")))?;
+    getrandom::fill(random)
+        .map_err(|error| Failure::refused(format!("cannot get random bytes from the operating system: {error}")))?;
     let mut number: u64 = 0;
     loop {
         number += 1;

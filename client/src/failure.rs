@@ -35,7 +35,7 @@ impl Failure {
                 ExitCode::from(1)
             }
             Failure::Barred(why) => {
-                remark(&format!("{why}; sub, pub and req do without a WebSocket"));
+                remark(&format!("{why}; sub, pub and req also work without WebSockets"));
                 ExitCode::from(1)
             }
             // What a shell says of a program that Ctrl-C ended.

@@ -22,7 +22,7 @@ pub fn read(path: &str) -> Result<String, String> {
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|error| error.to_string())?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("it is longer than {FILE_BYTES_MAX} bytes"));
+        return Err(format!("the file is larger than {FILE_BYTES_MAX} bytes"));
     }
-    text::decode(&bytes).map(std::borrow::Cow::into_owned).map_err(|why| format!("it is {why}"))
+    text::decode(&bytes).map(std::borrow::Cow::into_owned).map_err(|why| format!("the file is {why}"))
 }

@@ -61,9 +61,9 @@ impl Line<'_> {
 pub fn tell_gap(lost: Option<u64>) {
     match lost {
         Some(0) => {}
-        Some(1) => remark("a gap: 1 message is not kept any more"),
-        Some(lost) => remark(&format!("a gap: {lost} messages are not kept any more")),
-        None => remark("a gap: the history has begun anew, and messages may be missing"),
+        Some(1) => remark("gap: 1 message is no longer in the history"),
+        Some(lost) => remark(&format!("gap: {lost} messages are no longer in the history")),
+        None => remark("gap: the history was reset, so messages may be missing"),
     }
 }
 
@@ -110,11 +110,11 @@ impl<'a> Follower<'a> {
     /// The next line; silence ends the connection, since a node gives signs of life.
     async fn line(&mut self) -> Result<Vec<u8>, End> {
         let line = async { Ok(self.answer.line().await) };
-        match within(SILENCE_MAX, "a sign of life", line).await {
+        match within(SILENCE_MAX, "waiting for a heartbeat", line).await {
             Ok(Ok(Some(line))) => Ok(line),
-            Ok(Ok(None)) => Err(End::Broken("it ended without a close code".to_owned())),
+            Ok(Ok(None)) => Err(End::Broken("no close code was received".to_owned())),
             Ok(Err(why)) => Err(End::Broken(why)),
-            Err(_) => Err(End::Broken("nothing came for too long".to_owned())),
+            Err(_) => Err(End::Broken("heartbeat timed out".to_owned())),
         }
     }
 
@@ -122,7 +122,7 @@ impl<'a> Follower<'a> {
     async fn message(&mut self) -> Result<Told, End> {
         loop {
             let line = self.line().await?;
-            let broken = || End::Broken("what came is no message".to_owned());
+            let broken = || End::Broken("received an invalid message".to_owned());
             let text = String::from_utf8(line).map_err(|_| broken())?;
             let line: Line<'_> = serde_json::from_str(&text).map_err(|_| broken())?;
             if let (Some(since), Some(cursor)) = (&mut self.since, &line.cursor) {
@@ -137,7 +137,7 @@ impl<'a> Follower<'a> {
                     if line.cursor.is_none() {
                         let id = &self.channel.id;
                         remark(&format!(
-                            "channel {id} keeps no history: what comes while the connection is lost is missed"
+                            "channel {id} has no history: messages published while disconnected will be missed"
                         ));
                         self.since = Some(String::new());
                     }
@@ -189,7 +189,7 @@ impl Incoming for Follower<'_> {
             if self.since.is_none() || !goes_on {
                 return Err(end);
             }
-            remark(&format!("{end}; connecting again"));
+            remark(&format!("{end}; reconnecting"));
             self.again().await?;
         }
     }
@@ -200,13 +200,13 @@ async fn open(node: &Node, channel: &Channel, since: Option<&str>) -> Result<Ope
     let query = since.into_iter().chain(channel.options.iter().cloned()).collect::<Vec<_>>().join("&");
     let path = format!("/channels/{}/stream?{query}", channel.id);
     let call = Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None };
-    let head = within(ANSWER_TIMEOUT, &format!("the answer of {node}"), node.begin(call)).await;
+    let head = within(ANSWER_TIMEOUT, &format!("the request to {node}"), node.begin(call)).await;
     let opened = head.map_err(Refusal::Later)?;
     if opened.status == 200 {
         return Ok(opened);
     }
     let whole = async { opened.whole().await.map_err(Failure::refused) };
-    let answer = within(ANSWER_TIMEOUT, "the refusal", whole).await.map_err(Refusal::Later)?;
+    let answer = within(ANSWER_TIMEOUT, "reading the error response", whole).await.map_err(Refusal::Later)?;
     match GOES_ON_AFTER_STATUS.contains(&answer.status) {
         true => Err(Refusal::Later(answer.refusal())),
         false => Err(Refusal::Final(answer.refusal())),

@@ -49,19 +49,19 @@ impl Body {
                     content.extend_from_slice(rest);
                     (rest.len(), Body::UntilEnd)
                 }
-                Body::ChunkSize => match httparse::parse_chunk_size(rest).map_err(|_| "a chunk is malformed")? {
+                Body::ChunkSize => match httparse::parse_chunk_size(rest).map_err(|_| "malformed chunk")? {
                     // Trailers are not looked at.
                     httparse::Status::Complete((used, 0)) => (used, Body::ENDED),
                     httparse::Status::Complete((used, size)) => (used, Body::Chunk(size)),
                     httparse::Status::Partial if rest.len() > HEAD_BYTES_MAX => {
-                        return Err("a chunk's head is too long");
+                        return Err("chunk header is too long");
                     }
                     httparse::Status::Partial => break,
                 },
                 Body::ChunkEnd => match rest {
                     [b'\r', b'\n', ..] => (2, Body::ChunkSize),
                     [b'\r'] => break,
-                    _ => return Err("a chunk is longer than it says"),
+                    _ => return Err("chunk is longer than its declared size"),
                 },
             };
             taken += used;
@@ -81,9 +81,11 @@ pub fn take_head(received: &mut Vec<u8>) -> Result<Option<(u16, Body)>, &'static
     loop {
         let mut fields = [httparse::EMPTY_HEADER; HEAD_FIELDS_MAX];
         let mut response = httparse::Response::new(&mut fields);
-        let length = match response.parse(received).map_err(|_| "the head is malformed")? {
+        let length = match response.parse(received).map_err(|_| "malformed response headers")? {
             httparse::Status::Complete(length) => length,
-            httparse::Status::Partial if received.len() > HEAD_BYTES_MAX => return Err("the head is too long"),
+            httparse::Status::Partial if received.len() > HEAD_BYTES_MAX => {
+                return Err("response headers are too long");
+            }
             httparse::Status::Partial => return Ok(None),
         };
         let status = response.code.unwrap_or_default();
@@ -103,11 +105,11 @@ fn framing(status: u16, fields: &[httparse::Header<'_>]) -> Result<Body, &'stati
     let mut values = fields.iter().map(|field| (field.name.to_ascii_lowercase(), field.value.trim_ascii()));
     if let Some((_, coding)) = values.clone().find(|(name, _)| name == "transfer-encoding") {
         let chunked = coding.eq_ignore_ascii_case(b"chunked");
-        return if chunked { Ok(Body::ChunkSize) } else { Err("a transfer coding that nobody asked for") };
+        return if chunked { Ok(Body::ChunkSize) } else { Err("unsupported transfer encoding") };
     }
     let Some((_, length)) = values.find(|(name, _)| name == "content-length") else { return Ok(Body::UntilEnd) };
     let length = std::str::from_utf8(length).ok().and_then(|text| text.parse().ok());
-    length.map(Body::Bytes).ok_or("the length is no number")
+    length.map(Body::Bytes).ok_or("invalid Content-Length")
 }
 
 #[cfg(test)]

@@ -36,14 +36,14 @@ impl Flag {
 
 /// What every command understands that talks to a node.
 const OF_NODE: [Flag; 4] = [
-    flag("--url", "URL", "the node: http(s)://HOST[:PORT] (default: this machine's)"),
-    flag("--auth", "TOKEN", "the API token, or @FILE (default: WRS_AUTH_TOKEN)"),
-    flag("--ca", "FILE", "trust these certificates (PEM) and no others"),
-    flag("--insecure", "", "trust any certificate"),
+    flag("--url", "URL", "node URL, http(s)://HOST[:PORT] (default: the local node)"),
+    flag("--auth", "TOKEN", "API token, or @FILE (default: WRS_AUTH_TOKEN)"),
+    flag("--ca", "FILE", "trust only the certificates in this PEM file"),
+    flag("--insecure", "", "skip TLS certificate verification"),
 ];
 
 /// What every command understands.
-const HELP: Flag = flag("--help", "", "print this").or("-h");
+const HELP: Flag = flag("--help", "", "print this help").or("-h");
 
 /// What a command takes and does. Where a text lists patterns it has [gaps](wrs_core::pattern::words) for them.
 #[derive(Clone, Debug)]
@@ -79,8 +79,17 @@ impl Grammar {
 pub struct Command {
     /// What people type.
     pub name: &'static str,
+    /// A second name for the same command.
+    pub alias: Option<&'static str>,
     /// What it is for, as a list says it behind the name.
     pub meaning: &'static str,
     /// What it takes.
     pub grammar: Grammar,
+}
+
+impl Command {
+    /// The command's name, then its alias if it has one.
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+        std::iter::once(self.name).chain(self.alias)
+    }
 }

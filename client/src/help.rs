@@ -13,8 +13,8 @@ const COLUMNS: usize = 80;
 const MEANING_COLUMN: usize = 21;
 
 /// What CHANNEL stands for in every usage that names it.
-const CHANNEL: &str = "CHANNEL is ID TOKEN as create prints them, the channel's URL or JSON, @FILE with one of these in it, or \
-                       - for the first line of standard input.";
+const CHANNEL: &str = "CHANNEL is ID TOKEN as printed by create, the channel's URL or JSON, @FILE containing one of \
+                     these, or - to read it from standard input.";
 
 /// The help of a command of this program.
 pub fn help(grammar: &Grammar, program: &str) -> String {

@@ -16,13 +16,14 @@ use crate::subscribe::{SINCE, since};
 /// The grammar of `hook`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "hook add CHANNEL URL | list CHANNEL | remove CHANNEL HOOK | replay CHANNEL HOOK [--json]",
-    about: "Has a channel with a history send its messages to a URL. add prints HOOK SECRET, once the URL has answered \
-            that it wants them; replay sends again what came since WHERE.",
+    about: "Manages webhooks, which send the messages of a channel with a history to a URL. add prints the \
+            webhook's id (HOOK) and its secret once the URL has answered a verification request. replay resends \
+            messages starting at --since.",
     flags: &[
         SINCE,
-        flag("--batch", "N", "send up to N messages at once, as a list"),
-        flag("--batch-delay", "MS", "let the first of them wait so long for others"),
-        flag("--json", "", "print the node's whole answer"),
+        flag("--batch", "N", "send up to N messages per request, as a list"),
+        flag("--batch-delay", "MS", "maximum time to wait for a batch to fill"),
+        flag("--json", "", "print the full JSON response"),
     ],
     positionals: 2..=4,
     choices: "add|list|remove|replay",
@@ -57,11 +58,11 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         ("list", None) => ("GET", hooks, None),
         ("remove", Some(hook)) => ("DELETE", format!("{hooks}/{}", id(&hook)?), None),
         ("replay", Some(hook)) => {
-            let since = since.ok_or_else(|| Failure::usage("replay needs --since: from where on?"))?;
+            let since = since.ok_or_else(|| Failure::usage("replay requires --since to say where to start"))?;
             ("POST", format!("{hooks}/{}/replay?since={since}", id(&hook)?), None)
         }
         _ => {
-            let right = "hook takes add CHANNEL URL, list CHANNEL, remove CHANNEL HOOK or replay CHANNEL HOOK";
+            let right = "expected hook add CHANNEL URL, list CHANNEL, remove CHANNEL HOOK or replay CHANNEL HOOK";
             return Err(Failure::usage(right));
         }
     };
@@ -78,14 +79,16 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
 async fn ask(node: &Node, channel: &Channel, method: &str, path: &str, body: Option<&str>) -> Result<Answer, Failure> {
     let body = body.map(|body| ("application/json", body.as_bytes()));
     let call = Call { method, path, channel: Some(channel), body, key: None };
-    within(HOOK_TIMEOUT, &format!("the answer of {node}"), node.call(call)).await
+    within(HOOK_TIMEOUT, &format!("the request to {node}"), node.call(call)).await
 }
 
 /// A hook's id as it may stand in a path.
 fn id(text: &str) -> Result<&str, Failure> {
     match text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         true => Ok(text),
-        false => Err(Failure::usage("HOOK is the id that add and list print: sixteen digits")),
+        false => {
+            Err(Failure::usage("HOOK must be a webhook id of 16 hex digits, as printed by hook add and hook list"))
+        }
     }
 }
 

@@ -35,7 +35,8 @@ impl Answer {
         if !(200..300).contains(&self.status) {
             return Err(self.refusal());
         }
-        serde_json::from_slice(&self.body).map_err(|_| Failure::refused("the answer is not JSON: is this a wrs node?"))
+        serde_json::from_slice(&self.body)
+            .map_err(|_| Failure::refused("the response is not JSON: is this a wrs node?"))
     }
 
     /// Whether a refusal is the node's own: it gives its reasons as RFC 9457 has them.
@@ -48,8 +49,8 @@ impl Answer {
         let problem: Value = serde_json::from_slice(&self.body).unwrap_or_default();
         let said = ["detail", "message", "title"].iter().find_map(|member| problem.get(*member)?.as_str());
         Failure::refused(match said {
-            Some(said) => format!("the node answers {}: {said}", self.status),
-            None => format!("the node answers {}", self.status),
+            Some(said) => format!("the node returned {}: {said}", self.status),
+            None => format!("the node returned {}", self.status),
         })
     }
 }
@@ -99,7 +100,7 @@ pub struct Opened {
 impl Node {
     /// Sends a request, with a JSON body if there is one, and waits [`ANSWER_TIMEOUT`] for the answer.
     pub async fn ask(&self, method: &str, path: &str, body: Option<&str>) -> Result<Answer, Failure> {
-        within(ANSWER_TIMEOUT, &format!("the answer of {self}"), self.exchange(method, path, body)).await
+        within(ANSWER_TIMEOUT, &format!("the request to {self}"), self.exchange(method, path, body)).await
     }
 
     /// The same without a limit of time; the caller sets one.
@@ -127,7 +128,7 @@ impl Node {
         let mut opened = Opened { status: 0, stream, body: Body::UntilEnd, received, content, taken: 0, ended: false };
         loop {
             if !opened.read().await.map_err(unreachable)? {
-                return Err(self.unreachable(&"the connection ended before the answer"));
+                return Err(self.unreachable(&"the connection closed before a response arrived"));
             }
             if let Some((status, body)) = take_head(&mut opened.received).map_err(|why| self.does_not_speak(why))? {
                 return Ok(Opened { status, body, ..opened });
@@ -136,7 +137,7 @@ impl Node {
     }
 
     fn does_not_speak(&self, why: &str) -> Failure {
-        Failure::refused(format!("{self} does not speak HTTP as expected: {why}"))
+        Failure::refused(format!("invalid HTTP response from {self}: {why}"))
     }
 
     fn head_of(&self, call: Call<'_>) -> String {
@@ -184,7 +185,7 @@ impl Opened {
                 _ if self.content.len() > before => return Ok(true),
                 Body::ENDED => return Ok(false),
                 Body::UntilEnd if self.ended => return Ok(false),
-                _ if self.ended => return Err("the connection ended within the answer".to_owned()),
+                _ if self.ended => return Err("the connection closed in the middle of the response".to_owned()),
                 _ => self.read().await.map_err(|error| error.to_string())?,
             };
         }
@@ -197,7 +198,7 @@ impl Opened {
     pub async fn whole(mut self) -> Result<Answer, String> {
         while self.more().await? {
             if self.content.len() > BODY_BYTES_MAX {
-                return Err("the body is too long".to_owned());
+                return Err("the response body is too large".to_owned());
             }
         }
         Ok(Answer { status: self.status, body: self.content })
@@ -219,7 +220,7 @@ impl Opened {
             }
             looked_at = self.content.len() - self.taken;
             if looked_at > TOLD_BYTES_MAX {
-                return Err("a line is too long".to_owned());
+                return Err("a line of the response is too long".to_owned());
             }
             if !self.more().await? {
                 let line = std::mem::take(&mut self.content);
@@ -237,8 +238,8 @@ mod tests {
     fn a_refusal_has_the_nodes_own_words() {
         let refusal = |body: &str| Answer { status: 404, body: body.into() }.success();
         let detail = r#"{"title":"Not Found","detail":"There is no such channel.","message":"x"}"#;
-        assert_eq!(refusal(detail), Err(Failure::refused("the node answers 404: There is no such channel.")));
-        assert_eq!(refusal("<html>"), Err(Failure::refused("the node answers 404")));
+        assert_eq!(refusal(detail), Err(Failure::refused("the node returned 404: There is no such channel.")));
+        assert_eq!(refusal("<html>"), Err(Failure::refused("the node returned 404")));
         assert!(Answer { status: 200, body: b"<html>".to_vec() }.success().is_err());
     }
 }

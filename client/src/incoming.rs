@@ -19,12 +19,12 @@ use crate::socket::{End, Received, receive};
 use crate::stdio::Output;
 
 /// `--count`: how many messages are printed.
-pub const COUNT: Flag = flag("--count", "N", "end after so many messages");
+pub const COUNT: Flag = flag("--count", "N", "exit after N messages");
 /// `--binary`: how bytes are printed.
 pub const BINARY: Flag =
-    flag("--binary", "FORM", "bytes as hex, base64, or raw without line ends").one_of("hex|base64|raw");
+    flag("--binary", "FORM", "print messages as hex, base64, or raw (no newline)").one_of("hex|base64|raw");
 /// `--json`: each message as an object.
-pub const JSON: Flag = flag("--json", "", "as {\"type\":\"text\"|\"binary\",\"data\":…}, bytes as base64");
+pub const JSON: Flag = flag("--json", "", "print {\"type\":\"text\"|\"binary\",\"data\":…}; binary is base64");
 
 /// How messages are printed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,7 +51,7 @@ impl Form {
         let given = arguments.text("--binary").unwrap_or("hex");
         let forms = [("hex", Form::Hex), ("base64", Form::Base64), ("raw", Form::Raw)];
         let form = forms.into_iter().find(|(name, _)| is_same_name(name, given));
-        form.map(|(_, form)| form).ok_or_else(|| Failure::usage("--binary is hex, base64 or raw"))
+        form.map(|(_, form)| form).ok_or_else(|| Failure::usage("--binary must be hex, base64 or raw"))
     }
 
     /// Writes a message; [`Output::flush`] sends it.

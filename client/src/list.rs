@@ -14,9 +14,9 @@ use crate::stdio::Output;
 /// The grammar of `list`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "list [--json]",
-    about: "Lists the channels of the cluster, sorted by id: how messages go there, how many clients are connected, how \
-            many may be, and how long the channel stays if no message comes. Tokens are not shown: the node keeps none.",
-    flags: &[flag("--json", "", "print each channel as JSON on a line of its own")],
+    about: "Lists the cluster's channels, sorted by id, with their pattern, connected clients, client limit and \
+            time left until they expire if idle. Tokens are not shown, because the node does not store them.",
+    flags: &[flag("--json", "", "print one JSON object per channel, one per line")],
     ..Grammar::PLAIN
 };
 
@@ -31,7 +31,7 @@ pub async fn run(arguments: Arguments, node: Node) -> Result<(), Failure> {
         let path = format!("/channels?limit={CHANNELS_PER_PAGE}{after}");
         let answer = node.ask("GET", &path, None).await?.success()?;
         let Some(channels) = answer.get("data").and_then(Value::as_array) else {
-            return Err(Failure::refused("the answer lists no channels: is this a wrs node?"));
+            return Err(Failure::refused("the response contains no channel list: is this a wrs node?"));
         };
         let lines: Vec<String> = if arguments.has("--json") {
             channels.iter().map(Value::to_string).collect()

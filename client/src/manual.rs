@@ -14,23 +14,28 @@ use crate::stdio::Output;
 /// The grammar of `man`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "man",
-    about: "Prints the manual page. To read it, and to have it where man looks:\n\n\
+    about: "Prints the manual page. To read it or install it:\n\n\
             \x20 wrs man | man -l -\n\
             \x20 wrs man >/usr/local/share/man/man1/wrs.1",
     needs_node: false,
     ..Grammar::PLAIN
 };
 
-const DESCRIPTION: &str = "Clients that speak nothing but HTTP and WebSocket create channels over REST, connect with a token, and \
-                           exchange messages by the channel's pattern. Without a command, wrs runs a node. The commands talk to \
-                           the node that the same settings would run, or to another one with --url.";
+const DESCRIPTION: &str = "wrs relays messages between clients over WebSocket and HTTP. Clients create a channel with the \
+                     REST API, connect with its token, and exchange messages according to the channel's messaging \
+                     pattern. Without a command, wrs starts a server node. Client commands connect to the local \
+                     node that the same settings describe, or to the node given with --url.";
 
 /// What each exit code says.
 const EXIT_CODES: [(&str, &str); 4] = [
-    ("0", "Done, also when whoever reads standard output has had enough."),
-    ("1", "The node refused, cannot be reached or closed the connection; standard error says why."),
-    ("2", "The command line or a setting cannot be read."),
-    ("130", "Interrupted before it was done."),
+    ("0", "Success. Also returned when the reader of standard output closes the pipe."),
+    (
+        "1",
+        "The node rejected the request, could not be reached or closed the connection. The reason is on standard \
+          error.",
+    ),
+    ("2", "Invalid command line or setting."),
+    ("130", "Interrupted before the command finished."),
 ];
 
 /// Prints the manual page.
@@ -43,7 +48,7 @@ fn page(program: &str, commands: &[Command]) -> String {
     let name = program.to_uppercase();
     let mut page = Page(format!(".TH {name} 1 \"\" \"{program} {VERSION}\" \"User Commands\"\n"));
     page.heading("SH", "NAME");
-    page.text(&format!("{program} - relays messages between WebSocket clients"));
+    page.text(&format!("{program} - real-time message relay for WebSocket and HTTP clients"));
     page.heading("SH", "SYNOPSIS");
     page.example(&format!("{program} [serve] [FLAGS]\n{program} [FLAGS] COMMAND [ARGUMENTS]"));
     page.heading("SH", "DESCRIPTION");
@@ -61,12 +66,15 @@ fn page(program: &str, commands: &[Command]) -> String {
             page.item(&name_and_value(flag), &words::fill(flag.meaning, ""));
         }
     }
-    page.heading("SS", "Flags of every command");
+    page.heading("SS", "Common flags");
     for flag in Grammar::PLAIN.flags() {
         page.item(&name_and_value(flag), flag.meaning);
     }
     page.heading("SH", "SETTINGS");
-    page.text("Each setting is an environment variable and a flag; the flag wins. An empty value counts as not set.");
+    page.text(
+        "Each setting is an environment variable and a flag. The flag takes precedence, and an empty value is \
+              treated as unset.",
+    );
     let mut last = "";
     for setting in settings() {
         if setting.heading != last {
@@ -74,14 +82,14 @@ fn page(program: &str, commands: &[Command]) -> String {
             page.heading("SS", last);
         }
         let names = format!("{}, {} {}", setting.variables.join(", "), setting.flags.join(", "), setting.placeholder);
-        page.item(names.trim_end(), &format!("{} (default: {})", setting.meaning, setting.default));
+        page.item(names.trim_end(), &format!("{} Default: {}", setting.meaning, setting.default));
     }
     page.heading("SH", "EXIT STATUS");
     for (code, meaning) in EXIT_CODES {
         page.item(code, meaning);
     }
     page.heading("SH", "EXAMPLES");
-    page.text("A first message, while a node runs:");
+    page.text("Publish and receive a message, with a node running in another terminal:");
     page.example(&in_own_name(&FIRST_MESSAGE.join("\n"), program));
     page.0
 }
@@ -149,6 +157,7 @@ mod tests {
             assert!(grammar.flags().all(|flag| page.contains(&escaped(flag.name))), "{page}");
         }
         assert!(settings().all(|setting| page.contains(&escaped(setting.meaning))), "{page}");
+        assert!(table().iter().filter_map(|row| row.alias).all(|alias| page.contains(&format!("Alias: {alias}."))));
         assert!(!page.contains("{{"), "{page}");
     }
 

@@ -36,13 +36,13 @@ impl Named {
         }
         if given.contains("://") {
             return Named::in_url(given)
-                .map_err(|why| format!("the URL of a channel is http(s)://HOST/channels/ID: {why}"));
+                .map_err(|why| format!("expected a channel URL, http(s)://HOST/channels/ID, but {why}"));
         }
         if given.contains('/') {
-            return Err("a URL begins with http://, https://, ws:// or wss://".to_owned());
+            return Err("a URL must start with http://, https://, ws:// or wss://".to_owned());
         }
         if given.split_whitespace().nth(2).is_some() {
-            return Err("there is more than ID TOKEN".to_owned());
+            return Err("expected only ID TOKEN, but found more".to_owned());
         }
         Ok(Named::in_words(given))
     }
@@ -69,9 +69,9 @@ impl Named {
     /// An answer with a channel in it, or the channel alone as `list --json` prints it. What follows is not looked at.
     fn in_json(text: &str) -> Result<Named, String> {
         let first = serde_json::Deserializer::from_str(text).into_iter::<Value>().next();
-        let Some(Ok(answer)) = first else { return Err("this is not JSON: put quotes around it".to_owned()) };
+        let Some(Ok(answer)) = first else { return Err("the JSON is malformed (check the shell quoting)".to_owned()) };
         let id = answer.pointer("/data/id").or_else(|| answer.get("id")).and_then(Value::as_str);
-        let id = id.ok_or("this JSON names no channel: it has no \"id\"")?.to_owned();
+        let id = id.ok_or("the JSON has no \"id\" field")?.to_owned();
         let token = answer.get("token").and_then(Value::as_str).map(str::to_owned);
         Ok(Named { id, token, ..Named::default() })
     }
@@ -91,8 +91,8 @@ impl Named {
         }
         let segments: Vec<&str> = path.split('/').collect();
         let is_channels = |segment: &&str| CHANNELS.iter().any(|name| is_same_name(name, segment));
-        let at = segments.iter().rposition(is_channels).ok_or("it has no such path")?;
-        let id = segments.get(at + 1).filter(|id| !id.is_empty()).ok_or("it has no ID")?;
+        let at = segments.iter().rposition(is_channels).ok_or("the path does not contain /channels/")?;
+        let id = segments.get(at + 1).filter(|id| !id.is_empty()).ok_or("the channel id is missing")?;
         let base = segments.get(..at).unwrap_or_default().join("/");
         let of_connection = |pair: &&str| {
             let name = pair.split_once('=').map_or(*pair, |(name, _)| name);

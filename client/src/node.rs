@@ -57,7 +57,7 @@ impl Node {
     /// [`Failure::Usage`] as for [`Node::of`].
     pub fn holding(channel: &Named, arguments: &Arguments, config: &Config) -> Result<Node, Failure> {
         let own = Place::of(config);
-        let bad = |why| Failure::usage(format!("--url is http://HOST[:PORT] or https://HOST[:PORT]: {why}"));
+        let bad = |why| Failure::usage(format!("--url must be http://HOST[:PORT] or https://HOST[:PORT], but {why}"));
         let asked = arguments.text("--url").map(Place::parse).transpose().map_err(bad)?;
         // A channel's URL may come from anybody, and whoever it leads to is not to learn the token of our own node.
         let is_foreign = asked.is_none() && channel.place.as_ref().is_some_and(|place| !place.is_same_node(&own));
@@ -77,7 +77,7 @@ impl Node {
             None => channel.auth.clone().or_else(|| of_config().filter(|_| !is_foreign)),
         };
         if auth.as_deref().is_some_and(|token| !is_field_value(token)) {
-            return Err(Failure::usage("the API token is no token: see --auth"));
+            return Err(Failure::usage("the API token contains invalid characters; check --auth or WRS_AUTH_TOKEN"));
         }
         Ok(Node { place, tls, auth })
     }
@@ -104,7 +104,7 @@ impl Node {
     }
 
     async fn open(&self) -> io::Result<Stream> {
-        let mut result = Err(io::Error::other("the name has no address"));
+        let mut result = Err(io::Error::other("the host name resolves to no address"));
         for address in smol::net::resolve((self.place.host.as_str(), self.place.port)).await? {
             result = Async::<TcpStream>::connect(address).await;
             if result.is_ok() {
@@ -118,7 +118,7 @@ impl Node {
         let stream = tls.connect(name, tcp).await.map_err(|error| {
             let reason = error.get_ref().and_then(|reason| reason.downcast_ref::<rustls::Error>());
             match reason {
-                Some(rustls::Error::InvalidMessage(_)) => io::Error::other("it does not speak TLS; is it http://?"),
+                Some(rustls::Error::InvalidMessage(_)) => io::Error::other("the server does not use TLS; try http://"),
                 _ => error,
             }
         })?;
@@ -139,7 +139,7 @@ pub async fn within<T>(
 ) -> Result<T, Failure> {
     let too_long = async {
         Timer::after(limit).await;
-        Err(Failure::refused(format!("{what} took longer than {} s", limit.as_secs_f64())))
+        Err(Failure::refused(format!("{what} timed out after {} s", limit.as_secs_f64())))
     };
     smol::future::or(work, too_long).await
 }
@@ -150,7 +150,7 @@ fn in_file(token: &str) -> String {
     match file::path_in(token).map(file::read) {
         Some(Ok(text)) => text::value(text::trim(&text).lines().next().unwrap_or_default()).to_owned(),
         Some(Err(why)) => {
-            remark(&format!("--auth names no file that can be read ({why}); it is taken as the token itself"));
+            remark(&format!("cannot read the file given to --auth ({why}); using the value itself as the token"));
             token.to_owned()
         }
         None => token.to_owned(),
@@ -169,6 +169,6 @@ mod tests {
     #[test]
     fn a_wait_has_an_end() {
         let never = within(Duration::from_millis(1), "waiting", smol::future::pending::<Result<(), Failure>>());
-        assert_eq!(smol::block_on(never), Err(Failure::refused("waiting took longer than 0.001 s")));
+        assert_eq!(smol::block_on(never), Err(Failure::refused("waiting timed out after 0.001 s")));
     }
 }

@@ -16,20 +16,21 @@ use crate::stdio::Output;
 /// The grammar of `health`.
 pub const HEALTH: Grammar = Grammar {
     usage: "health [--live]",
-    about: "Asks a node whether it takes traffic: exit 0 if it does, 1 if not or if it cannot be reached.",
-    flags: &[flag("--live", "", "ask only whether it lives")],
+    about: "Checks whether a node is ready for traffic. Exits with 0 if it is, and with 1 if it is not ready or \
+            cannot be reached.",
+    flags: &[flag("--live", "", "only check that the process is alive")],
     ..Grammar::PLAIN
 };
 
 /// The grammar of `cluster`.
 pub const CLUSTER: Grammar = Grammar {
     usage: "cluster [join HOST:PORT [--force] | remove ID | recover] [--json]",
-    about: "Shows the nodes of the cluster and what the one that is asked says of itself, or changes the cluster: the node \
-            joins the cluster of the one whose cluster port is HOST:PORT; the node ID is removed; the survivors go on \
-            without those that were lost for good.",
+    about: "Shows the cluster's nodes and the status of the queried node. join adds that node to the cluster that \
+            has a cluster port at HOST:PORT. remove removes the node with that ID. recover restores a cluster from \
+            its surviving nodes after a majority is permanently lost.",
     flags: &[
-        flag("--force", "", "join even if it loses channels or leaves another cluster"),
-        flag("--json", "", "print the node's whole answer"),
+        flag("--force", "", "join even if the node loses channels or leaves a cluster"),
+        flag("--json", "", "print the full JSON response"),
     ],
     positionals: 0..=2,
     choices: "join|remove|recover",
@@ -39,14 +40,14 @@ pub const CLUSTER: Grammar = Grammar {
 /// The grammar of `reset`.
 pub const RESET: Grammar = Grammar {
     usage: "reset --yes",
-    about: "Deletes every channel and closes their clients' connections.",
-    flags: &[flag("--yes", "", "yes, every channel")],
+    about: "Deletes all channels and disconnects their clients.",
+    flags: &[flag("--yes", "", "confirm that all channels should be deleted")],
     ..Grammar::PLAIN
 };
 
 /// Asks whether a node is ready.
 pub async fn health(arguments: &Arguments, node: Node) -> Result<(), Failure> {
-    let (path, good) = if arguments.has("--live") { ("/healthz", "lives") } else { ("/readyz", "is ready") };
+    let (path, good) = if arguments.has("--live") { ("/healthz", "is alive") } else { ("/readyz", "is ready") };
     let answer = node.ask("GET", path, None).await?;
     match answer.status {
         200 => Output::new().last(format!("{node} {good}").as_bytes()).await,
@@ -65,9 +66,13 @@ pub async fn cluster(arguments: &mut Arguments, node: Node) -> Result<(), Failur
         }
         (Some("remove"), Some(id)) => ("DELETE", format!("/cluster/{}", path_segment(&id)?)),
         (Some("recover"), None) => ("POST", "/cluster/recover".to_owned()),
-        _ => return Err(Failure::usage("cluster takes join HOST:PORT, remove ID, recover or nothing")),
+        _ => {
+            return Err(Failure::usage(
+                "expected cluster, cluster join HOST:PORT, cluster remove ID or cluster recover",
+            ));
+        }
     };
-    let changing = within(CLUSTER_CHANGE_TIMEOUT, "the change", node.exchange(method, &path, None));
+    let changing = within(CLUSTER_CHANGE_TIMEOUT, "the cluster change", node.exchange(method, &path, None));
     let answer = match method {
         "GET" => node.ask(method, &path, None).await?,
         _ => changing.await?,
@@ -84,7 +89,7 @@ pub async fn cluster(arguments: &mut Arguments, node: Node) -> Result<(), Failur
 /// Deletes every channel.
 pub async fn reset(arguments: &Arguments, node: Node) -> Result<(), Failure> {
     if !arguments.has("--yes") {
-        return Err(Failure::usage("reset deletes every channel of the cluster; say so with --yes"));
+        return Err(Failure::usage("reset deletes all channels in the cluster; add --yes to confirm"));
     }
     let answer = node.ask("DELETE", "/reset", None).await?.success()?;
     Output::new().last(word(&answer, "message").as_bytes()).await
@@ -95,7 +100,7 @@ fn path_segment(text: &str) -> Result<&str, Failure> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
     match !text.is_empty() && text.bytes().all(plain) {
         true => Ok(text),
-        false => Err(Failure::usage("this is neither HOST:PORT nor the ID of a node")),
+        false => Err(Failure::usage("expected HOST:PORT or a node id")),
     }
 }
 

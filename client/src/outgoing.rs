@@ -98,7 +98,8 @@ impl Source {
         if self.shape.binary {
             return Ok(Message::binary(bytes));
         }
-        let not_text = |why| Failure::refused(format!("message {} is {why}: see pub --binary", self.taken));
+        let not_text =
+            |why| Failure::refused(format!("message {} is {why}; use pub --binary to publish binary data", self.taken));
         text::decode(&bytes).map(|text| Message::text(text.into_owned())).map_err(not_text)
     }
 }

@@ -44,11 +44,11 @@ impl Place {
     /// What is wrong with it.
     pub fn parse(url: &str) -> Result<Place, &'static str> {
         if url.contains(['?', '#']) {
-            return Err("it has a query");
+            return Err("it has a query or a fragment");
         }
         let (place, path) = Place::split(url)?;
         if path.split('/').any(|segment| CHANNELS.contains(&segment)) {
-            return Err("the URL of a channel stands in the place of CHANNEL");
+            return Err("it is a channel URL, which belongs in the CHANNEL argument");
         }
         Ok(place.below(path))
     }
@@ -59,16 +59,16 @@ impl Place {
     /// # Errors
     /// What is wrong with it.
     pub fn split(url: &str) -> Result<(Place, &str), &'static str> {
-        let (scheme, rest) = url.split_once("://").ok_or("it has no scheme")?;
+        let (scheme, rest) = url.split_once("://").ok_or("the scheme is missing")?;
         let tls = match scheme.to_ascii_lowercase().as_str() {
             "http" | "ws" => false,
             "https" | "wss" => true,
-            _ => return Err("the scheme is neither"),
+            _ => return Err("the scheme is not supported"),
         };
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let (host, port) = match authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             Some((host, port)) if host.parse::<Ipv6Addr>().is_ok() => (host, port.strip_prefix(':')),
-            Some(_) => return Err("between the brackets is no IPv6 address"),
+            Some(_) => return Err("the IPv6 address is invalid"),
             None => match authority.split_once(':') {
                 Some((host, port)) => (host, Some(port)),
                 None => (authority, None),
@@ -76,15 +76,15 @@ impl Place {
         };
         let of_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte);
         if host.is_empty() || !host.bytes().all(of_name) {
-            return Err("it has no host");
+            return Err("the host is missing or invalid");
         }
         let port = match port {
-            Some(port) => port.parse().ok().filter(|port| *port != 0).ok_or("the port is none")?,
+            Some(port) => port.parse().ok().filter(|port| *port != 0).ok_or("the port is invalid")?,
             None if tls => 443,
             None => 80,
         };
         if !path.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err("its path has a character that a URL cannot have");
+            return Err("the path contains an invalid character");
         }
         Ok((Place { tls, host: host.to_owned(), port, base: String::new() }, path))
     }

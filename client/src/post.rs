@@ -94,7 +94,7 @@ impl<'a> Poster<'a> {
                 return sent(answer);
             }
         }
-        let mut last = Err(Failure::refused("there is nothing to send"));
+        let mut last = Err(Failure::refused("there is nothing to publish"));
         for message in messages {
             last = Ok(sent(self.post(message_body(message)).await?)?);
         }
@@ -110,7 +110,7 @@ impl<'a> Poster<'a> {
         let call = Call { method: "POST", path: &path, channel: Some(channel), body: Some(body), key: key.as_deref() };
         let start = Instant::now();
         loop {
-            let answer = within(ANSWER_TIMEOUT, &format!("the answer of {node}"), node.call(call)).await;
+            let answer = within(ANSWER_TIMEOUT, &format!("the request to {node}"), node.call(call)).await;
             let goes_again = match &answer {
                 Ok(answer) => may_be_taken_later(answer) || answer.status == 504 && key.is_some(),
                 Err(_) => key.is_some(),
@@ -160,7 +160,7 @@ pub async fn ask(
     let path = format!("/channels/{}/requests?wait={}&replies={replies}", channel.id, timeout.as_millis());
     let body = Some((TEXT, question.as_bytes()));
     let call = Call { method: "POST", path: &path, channel: Some(channel), body, key: None };
-    let answer = within(timeout + ANSWER_TIMEOUT, &format!("the answer of {node}"), node.call(call)).await?;
+    let answer = within(timeout + ANSWER_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?;
     match answer.status {
         200 => {}
         504 if answer.is_of_node() => return Ok(Vec::new()),

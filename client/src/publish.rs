@@ -23,20 +23,20 @@ use crate::stdio::Input;
 use crate::stream::Stream;
 
 /// `--http`: do without a WebSocket.
-pub const HTTP: Flag = flag("--http", "", "use plain requests, no WebSocket");
+pub const HTTP: Flag = flag("--http", "", "use HTTP requests instead of a WebSocket");
 
 /// The grammar of `pub`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "pub CHANNEL [MESSAGE… | -] [--binary] [--whole] [--http] [--json]",
-    about: "Sends each MESSAGE, or each line of standard input if there is none or where a dash stands, and ends when \
-            the node has taken them all. Messages may follow two dashes; there a dash is a message. If nobody else is on \
-            the channel, it waits up to two seconds for somebody, and says so if nobody comes. Where no WebSocket gets \
-            through, it sends by plain requests.",
+    about: "Publishes each MESSAGE and exits once the node has accepted them all. With no MESSAGE, or with -, \
+            publishes each line of standard input. Arguments after -- are always messages. If no other client is \
+            connected, waits up to two seconds for one, then warns. Falls back to HTTP if WebSockets are blocked. \
+            Alias: publish.",
     flags: &[
-        flag("--binary", "", "binary messages; a line keeps its end: no byte is lost"),
-        flag("--whole", "", "all of standard input as one message"),
+        flag("--binary", "", "publish binary messages; lines keep their line endings"),
+        flag("--whole", "", "publish all of standard input as one message"),
         HTTP,
-        flag("--json", "", "print each one's receipt (cursor, clients); implies --http"),
+        flag("--json", "", "print each receipt (cursor, clients); implies --http"),
     ],
     positionals: 1..=usize::MAX,
     ..Grammar::PLAIN
@@ -49,7 +49,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let (node, channel) = Channel::take(&mut arguments, &mut input, config).await?;
     let reads = arguments.remaining() == 0;
     if whole && !reads && !(arguments.remaining() == 1 && arguments.next_is_input()) {
-        return Err(Failure::usage("--whole is for standard input: there is a MESSAGE too"));
+        return Err(Failure::usage("--whole reads standard input and cannot be combined with MESSAGE"));
     }
     let receipts = arguments.has("--json");
     let joined = match arguments.has("--http") || receipts {
@@ -63,7 +63,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     // Whoever posts is no client.
     let own = u64::from(joined.as_ref().is_some_and(|(_, is_counted)| *is_counted));
     if !audience::gathers(&node, &channel, own).await {
-        remark(&format!("nobody else is on channel {}; messages are not kept for later", channel.id));
+        remark(&format!("no other client is connected to channel {}; messages are not stored for later", channel.id));
     }
     let source = Source::new(arguments, input, Shape { binary, whole });
     let Some((socket, _)) = joined else { return post::send(&node, &channel, source, receipts).await };

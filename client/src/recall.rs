@@ -19,9 +19,9 @@ use crate::subscribe::{SINCE, since};
 /// The grammar of `history`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "history CHANNEL [--since WHERE] [--limit N] [--binary hex|base64|raw] [--json]",
-    about: "Prints the messages that a channel with a history keeps, the newest last. If some are missing behind a CURSOR, \
-            standard error says how many. --json shows each message's cursor and time.",
-    flags: &[SINCE, flag("--limit", "N", "only the N newest of them"), incoming::BINARY, incoming::JSON],
+    about: "Prints the messages in a channel's history, oldest first. If messages after the given cursor are no \
+            longer stored, reports how many on standard error. --json includes each message's cursor and timestamp.",
+    flags: &[SINCE, flag("--limit", "N", "print only the newest N messages"), incoming::BINARY, incoming::JSON],
     positionals: 1..=2,
     ..Grammar::PLAIN
 };
@@ -72,10 +72,10 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
 async fn page(node: &Node, channel: &Channel, query: &str) -> Result<Vec<u8>, Failure> {
     let path = format!("/channels/{}/messages?{query}", channel.id);
     let call = Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None };
-    let answer = within(ANSWER_TIMEOUT, &format!("the answer of {node}"), node.call(call)).await?;
+    let answer = within(ANSWER_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?;
     if answer.status == 200 { Ok(answer.body) } else { Err(answer.refusal()) }
 }
 
 fn no_messages() -> Failure {
-    Failure::refused("the answer holds no messages: is this a wrs node?")
+    Failure::refused("the response contains no messages: is this a wrs node?")
 }

@@ -21,14 +21,15 @@ use crate::stdio::{Input, Output};
 /// The grammar of `reply`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "reply CHANNEL [--data DATA | --pipe] [--count N]",
-    about: "Answers the requests of a {{patterns with requests: or}} channel with their own data, until the node closes \
-            the connection (exit 1) or Ctrl-C ends it (exit 0). With --pipe the data of each request is a line on standard \
-            output, and the next line of standard input is the data of its reply:\n\n\
-            \x20 mkfifo answers; wrs reply CHANNEL --pipe <answers | ./program >answers",
+    about: "Replies to each request on a {{patterns with requests: or}} channel, by default with the request's own \
+            data. Runs until Ctrl-C (exit code 0) or until the node closes the connection (exit code 1). With \
+            --pipe, prints each request's data as a line on standard output and reads the reply from the next line \
+            of standard input:\n\n\
+            \x20 mkfifo replies; wrs reply CHANNEL --pipe <replies | ./program >replies",
     flags: &[
-        flag("--data", "DATA", "answer every request with this: JSON, or else text"),
-        flag("--pipe", "", "let the other ends of standard output and input answer"),
-        flag("--count", "N", "end after so many replies"),
+        flag("--data", "DATA", "reply to every request with DATA (JSON or plain text)"),
+        flag("--pipe", "", "print requests and read replies from standard input"),
+        flag("--count", "N", "exit after N replies"),
     ],
     positionals: 1..=2,
     ..Grammar::PLAIN
@@ -54,7 +55,7 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
     let (node, channel) = Channel::take(&mut arguments, &mut input, config).await?;
     arguments.done()?;
     let mut answers = match (arguments.data("--data"), arguments.has("--pipe")) {
-        (Some(_), true) => return Err(Failure::usage("--data and --pipe are two ways to answer")),
+        (Some(_), true) => return Err(Failure::usage("--data cannot be combined with --pipe")),
         (Some(data), false) => Answers::Fixed(json_or_text(data)),
         (None, true) => Answers::Pipe(Box::new((Output::new(), input))),
         (None, false) => Answers::Same,
@@ -66,7 +67,7 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
     }
     let mut desk = Desk { socket, waiting: VecDeque::new() };
     if std::io::stderr().is_terminal() {
-        remark(&format!("answering on {}; Ctrl-C ends", channel.id));
+        remark(&format!("replying to requests on {}. Press Ctrl-C to exit.", channel.id));
     }
     let interrupted = async {
         interrupt.heard().await;
@@ -133,7 +134,7 @@ impl Desk {
             smol::future::pending().await
         };
         let Some(line) = smol::future::or(answer, keeping).await? else { return Ok(None) };
-        let text = String::from_utf8(line).map_err(|_| Failure::refused("an answer of the pipe is not UTF-8"))?;
+        let text = String::from_utf8(line).map_err(|_| Failure::refused("a reply on standard input is not UTF-8"))?;
         Ok(Some(json_or_text(&text)))
     }
 }

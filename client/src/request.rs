@@ -22,14 +22,15 @@ use crate::stdio::{Input, Output};
 /// The grammar of `req`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "req CHANNEL [DATA] [--replies N] [--timeout MS] [--http] [--json]",
-    about: "Sends DATA, or each line of standard input in turn, as a request on a {{patterns with requests: or}} channel \
-            and prints the data of the reply. DATA is JSON, or else text; {\"type\":\"request\",…} is sent as it is. Where no \
-            WebSocket gets through, it asks by plain requests, which wait at most 60 s.",
+    about: "Sends DATA, or each line of standard input, as a request on a {{patterns with requests: or}} channel \
+            and prints the data of the reply. DATA is JSON or plain text. A complete {\"type\":\"request\",…} \
+            object is sent unchanged. Falls back to HTTP if WebSockets are blocked; an HTTP request waits at most \
+            60 s.",
     flags: &[
-        flag("--replies", "N", "wait for so many replies to each request (default: 1)"),
-        flag("--timeout", "MS", "wait so long for them (default: 10000)"),
+        flag("--replies", "N", "replies to wait for per request (default: 1)"),
+        flag("--timeout", "MS", "time to wait for the replies (default: 10000)"),
         HTTP,
-        flag("--json", "", "print replies whole"),
+        flag("--json", "", "print the full JSON of each reply"),
     ],
     positionals: 1..=3,
     ..Grammar::PLAIN
@@ -123,7 +124,7 @@ async fn show(output: &mut Output, reply: &str, wanted: &Wanted) -> Result<(), F
 
 /// That a reply is missing, after so many that have come.
 fn late(seen: u64, all: u64, timeout: Duration) -> Failure {
-    Failure::refused(format!("reply {} of {all} did not come within {} ms", seen + 1, timeout.as_millis()))
+    Failure::refused(format!("reply {} of {all} did not arrive within {} ms", seen + 1, timeout.as_millis()))
 }
 
 /// One request and its replies.

@@ -49,7 +49,7 @@ impl<'a> Envelope<'a> {
     /// What the relay complains of, if this is from the relay.
     pub fn complaint(&self) -> Option<String> {
         let code = self.code.as_ref().filter(|_| self.kind == "error")?;
-        Some(format!("the relay answers {code}: {}", self.message.as_deref().unwrap_or_default()))
+        Some(format!("the node returned the error {code}: {}", self.message.as_deref().unwrap_or_default()))
     }
 }
 
@@ -84,8 +84,8 @@ impl Request {
 
 /// Why a request on this channel would stay without an answer, and what to do instead.
 pub fn no_requests(id: &str, pattern: Pattern) -> String {
-    let instead = words::fill("send with connect or pub, or create a {{patterns with requests: or}} channel", "");
-    format!("channel {id} is {}, which knows no requests: {instead}", pattern.as_str())
+    let instead = words::fill("use connect or pub, or create a {{patterns with requests: or}} channel", "");
+    format!("channel {id} uses the {} pattern, which does not support requests: {instead}", pattern.as_str())
 }
 
 /// JSON as it is written; anything else as a JSON string.
@@ -141,7 +141,7 @@ mod tests {
     fn a_complaint_is_the_relays_alone() {
         let complaint = |message: &str| Envelope::read(message.as_bytes()).and_then(|envelope| envelope.complaint());
         let error = r#"{"type":"error","code":"no-recipient","message":"nobody is there"}"#;
-        assert_eq!(complaint(error).as_deref(), Some("the relay answers no-recipient: nobody is there"));
+        assert_eq!(complaint(error).as_deref(), Some("the node returned the error no-recipient: nobody is there"));
         assert_eq!(complaint(r#"{"type":"reply","code":"x"}"#), None);
         assert_eq!(complaint("[]"), None);
     }

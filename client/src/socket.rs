@@ -69,7 +69,7 @@ impl fmt::Display for End {
                 write!(f, "the node closed the connection with {code}: {meaning}")?;
                 if reason.is_empty() || reason == meaning { Ok(()) } else { write!(f, " ({reason})") }
             }
-            End::Broken(why) => write!(f, "the connection broke: {why}"),
+            End::Broken(why) => write!(f, "connection lost: {why}"),
             End::Refused(why) => write!(f, "{why}"),
         }
     }
@@ -90,20 +90,20 @@ impl From<Error> for End {
 /// What a close code says (RFC 6455 section 7.4.1, and the relay's own).
 fn meaning(code: u16) -> &'static str {
     match code {
-        1000 => "done",
-        1001 => "the node shuts down",
-        1002 => "a frame that breaks the protocol",
-        1005 => "no code",
-        1007 => "a text that is not UTF-8",
-        1008 => "no answer to its pings",
-        1009 => "a message longer than the node takes",
-        1011 => "a fault of the node",
-        1012 => "the node left its cluster; connect again",
-        1013 => "this client reads too slowly",
-        4401 => "the token was revoked, or its time is over",
-        4404 => "the channel was deleted",
-        4408 => "the channel timed out",
-        _ => "a code that is not the relay's",
+        1000 => "normal closure",
+        1001 => "the node is shutting down",
+        1002 => "WebSocket protocol error",
+        1005 => "no close code",
+        1007 => "text message is not valid UTF-8",
+        1008 => "ping timeout",
+        1009 => "message too large",
+        1011 => "internal server error",
+        1012 => "the node left its cluster; reconnect",
+        1013 => "reading too slowly",
+        4401 => "token revoked or expired",
+        4404 => "channel deleted",
+        4408 => "channel timed out",
+        _ => "unknown close code",
     }
 }
 
@@ -134,7 +134,7 @@ impl Node {
         let mut request = url.into_client_request().map_err(|error| self.unreachable(&error))?;
         let bearer = |token: &str| -> Result<HeaderValue, Failure> {
             let mut value = HeaderValue::try_from(format!("Bearer {token}"))
-                .map_err(|_| Failure::usage("a token that no header field can carry"))?;
+                .map_err(|_| Failure::usage("the token contains characters that are not allowed in an HTTP header"))?;
             value.set_sensitive(true);
             Ok(value)
         };
@@ -151,7 +151,7 @@ impl Node {
         match client_async_with_config(request, stream, Some(config)).await {
             Ok((socket, response)) => match response.headers().get("WRS-May").map(HeaderValue::as_bytes) {
                 Some(b"receive") if matches!(part, Part::Sender) => {
-                    Err(Failure::refused("this token only listens: nothing can be sent with it"))
+                    Err(Failure::refused("this token is receive-only and cannot publish"))
                 }
                 may => Ok((socket, may != Some(b"send"))),
             },
@@ -174,12 +174,12 @@ fn refusal(response: Response<Option<Vec<u8>>>) -> Failure {
         return answer.refusal();
     }
     let meaning = match status {
-        401 => "no or the wrong token",
+        401 => "missing or invalid token",
         404 => "no such channel",
-        429 => "the channel or the address has as many clients as it may have",
+        429 => "the client limit of the channel or of this IP address is reached",
         _ => return answer.refusal().barred(),
     };
-    Failure::refused(format!("the node answers {status}: {meaning}"))
+    Failure::refused(format!("the node returned {status}: {meaning}"))
 }
 
 /// The next message; pings are answered on the way.
@@ -208,7 +208,7 @@ pub async fn receive(
             Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => {}
         }
     }
-    Err(End::Broken("it ended without a close code".to_owned()))
+    Err(End::Broken("no close code was received".to_owned()))
 }
 
 /// Lets `work` be done while what comes over the socket is read and dropped, so that pings are answered.
@@ -257,12 +257,12 @@ mod tests {
     #[test]
     fn every_close_code_has_a_meaning() {
         for code in [1000, 1001, 1002, 1007, 1008, 1009, 1011, 1012, 1013, 4401, 4404, 4408] {
-            assert!(!meaning(code).contains("not the relay's"), "{code}");
+            assert!(!meaning(code).contains("unknown"), "{code}");
         }
         let end = End::Closed(4404, "gone".into());
-        assert_eq!(end.to_string(), "the node closed the connection with 4404: the channel was deleted (gone)");
-        let end = End::Closed(1001, "the node shuts down".into());
-        assert_eq!(end.to_string(), "the node closed the connection with 1001: the node shuts down");
+        assert_eq!(end.to_string(), "the node closed the connection with 4404: channel deleted (gone)");
+        let end = End::Closed(1001, "the node is shutting down".into());
+        assert_eq!(end.to_string(), "the node closed the connection with 1001: the node is shutting down");
         assert!(!end.is_normal() && End::Closed(1000, String::new()).is_normal());
     }
 
@@ -270,8 +270,8 @@ mod tests {
     fn a_refused_handshake_is_told_in_the_nodes_words_or_in_ours() {
         let told = |body: &[u8]| refusal(Response::builder().status(401).body(Some(body.to_vec())).unwrap());
         let problem = br#"{"detail":"The token is wrong."}"#;
-        assert_eq!(told(problem), Failure::refused("the node answers 401: The token is wrong."));
-        assert_eq!(told(b"{\"deta"), Failure::refused("the node answers 401: no or the wrong token"));
+        assert_eq!(told(problem), Failure::refused("the node returned 401: The token is wrong."));
+        assert_eq!(told(b"{\"deta"), Failure::refused("the node returned 401: missing or invalid token"));
     }
 
     #[test]
@@ -282,6 +282,6 @@ mod tests {
         {
             assert!(matches!(told(status, body), Failure::Barred(_)), "{status}");
         }
-        assert_eq!(told(503, br#"{"detail":"It drains."}"#), Failure::refused("the node answers 503: It drains."));
+        assert_eq!(told(503, br#"{"detail":"It drains."}"#), Failure::refused("the node returned 503: It drains."));
     }
 }

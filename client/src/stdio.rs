@@ -142,7 +142,7 @@ impl Input {
     async fn more(&mut self) -> Result<bool, Failure> {
         self.read.drain(..std::mem::take(&mut self.taken));
         if self.read.len() > MESSAGE_BYTES_MAX {
-            let why = format!("a line or message of standard input is longer than {MESSAGE_BYTES_MAX} bytes");
+            let why = format!("a line or message on standard input is larger than {MESSAGE_BYTES_MAX} bytes");
             return Err(Failure::refused(why));
         }
         if !self.ended {

@@ -18,15 +18,15 @@ use crate::socket::{End, Part, close};
 use crate::stdio::{Input, Output};
 
 /// `--since`: from where on a history is read.
-pub const SINCE: Flag = flag("--since", "WHERE", "behind a CURSOR, or now, all, -5 (the last five), 10m");
+pub const SINCE: Flag = flag("--since", "WHERE", "start after a cursor, or: now, all, -5 (last five), 10m");
 
 /// The grammar of `sub`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "sub CHANNEL [--since WHERE] [--count N] [--binary hex|base64|raw] [--json]",
-    about: "Prints each message of a channel on a line of its own until the node closes the connection (exit 1, with the \
-            close code) or Ctrl-C ends it (exit 0). With --since it begins with what the channel's history holds, goes on \
-            after a lost connection where it was, and says on standard error if messages are missing; --json then shows \
-            each message's cursor and time.",
+    about: "Subscribes to a channel and prints each message on its own line. Runs until Ctrl-C (exit code 0) or \
+            until the node closes the connection (exit code 1, with the close code). With --since, starts from the \
+            channel's history, resumes after a lost connection and reports missing messages on standard error; \
+            --json then includes each message's cursor and timestamp. Alias: subscribe.",
     flags: &[SINCE, incoming::COUNT, incoming::BINARY, incoming::JSON],
     positionals: 1..=2,
     ..Grammar::PLAIN
@@ -40,7 +40,7 @@ pub fn since(arguments: &Arguments) -> Result<Option<String>, Failure> {
     let Some(given) = arguments.text("--since") else { return Ok(None) };
     match Since::parse(given) {
         Some(_) => Ok(Some(text::value(given).split_whitespace().collect())),
-        None => Err(Failure::usage(format!("--since is {}", Since::ALLOWED))),
+        None => Err(Failure::usage(format!("--since must be {}", Since::ALLOWED))),
     }
 }
 
@@ -53,7 +53,7 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
     arguments.done()?;
     let greet = || {
         if std::io::stderr().is_terminal() {
-            remark(&format!("connected to {}; Ctrl-C ends", channel.id));
+            remark(&format!("connected to {}. Press Ctrl-C to exit.", channel.id));
         }
     };
     let joined = match since {
@@ -69,7 +69,7 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
         greet();
         let end = print_until_interrupted(&mut follower, form, count, interrupt).await?;
         if let (Some(cursor), true) = (follower.cursor(), std::io::stderr().is_terminal()) {
-            remark(&format!("--since {cursor} goes on from here"));
+            remark(&format!("to resume from here, use --since {cursor}"));
         }
         return end.map_or(Ok(()), judge);
     };

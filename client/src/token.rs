@@ -15,13 +15,14 @@ use crate::stdio::{Input, Output};
 /// The grammar of `token`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "token CHANNEL [--may receive|send [--ttl MS] | --revoke ID]",
-    about: "Creates a token of a channel that only listens or only sends, and prints ID TOKEN as create does, for the other commands or \
-            for somebody else. Without a flag it lists such tokens by their ids. --revoke ends one and closes who is there by it (4401).",
+    about: "With --may, creates a scoped token, such as a receive-only one, and prints ID TOKEN like create does. \
+            Without flags, lists the ids of the channel's scoped tokens. --revoke revokes a token and disconnects \
+            its clients with close code 4401.",
     flags: &[
-        flag("--may", "RIGHT", "create one for: receive, send, or receive,send"),
-        flag("--ttl", "MS", "let it end after that time, such as 10m (default: never)"),
-        flag("--revoke", "ID", "revoke the one with this id"),
-        flag("--json", "", "print the node's whole answer"),
+        flag("--may", "RIGHT", "permissions: receive, send, or receive,send"),
+        flag("--ttl", "MS", "expire the token after this time (default: never)"),
+        flag("--revoke", "ID", "revoke the token with this id"),
+        flag("--json", "", "print the full JSON response"),
     ],
     positionals: 1..=2,
     ..Grammar::PLAIN
@@ -35,23 +36,23 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let (may, ttl, revoked) = (arguments.text("--may"), arguments.text("--ttl"), arguments.text("--revoke"));
     let (method, path, body) = match (may, revoked) {
         (Some(_), Some(_)) => {
-            return Err(Failure::usage("--may creates a token and --revoke ends one: give one of the two"));
+            return Err(Failure::usage("--may cannot be combined with --revoke"));
         }
         (None, _) if ttl.is_some() => {
-            return Err(Failure::usage("--ttl is for a new token: say what it is for with --may"));
+            return Err(Failure::usage("--ttl applies to a new token and requires --may"));
         }
         (Some(may), None) => ("POST", tokens, Some(json!({"may": may, "ttl": ttl}).to_string())),
         (None, Some(id)) if id.bytes().all(|digit| digit.is_ascii_hexdigit()) => {
             ("DELETE", format!("{tokens}/{id}"), None)
         }
         (None, Some(_)) => {
-            return Err(Failure::usage("--revoke takes the id of a token, as `wrs token CHANNEL` lists it"));
+            return Err(Failure::usage("--revoke requires a token id, as listed by `wrs token CHANNEL`"));
         }
         (None, None) => ("GET", tokens, None),
     };
     let body = body.as_deref().map(|body| ("application/json", body.as_bytes()));
     let call = Call { method, path: &path, channel: Some(&channel), body, key: None };
-    let answer = within(ANSWER_TIMEOUT, &format!("the answer of {node}"), node.call(call)).await?.success()?;
+    let answer = within(ANSWER_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?.success()?;
     let mut output = Output::new();
     match answer.get("data") {
         _ if arguments.has("--json") => output.line(answer.to_string().as_bytes()).await?,

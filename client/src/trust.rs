@@ -37,7 +37,7 @@ impl Trust<'_> {
             Trust::Machine | Trust::File(_) => Some(
                 WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
                     .build()
-                    .map_err(|error| Failure::refused(format!("no certificate to trust: {error}; see --ca")))?,
+                    .map_err(|error| Failure::refused(format!("no trusted certificates found: {error}; use --ca")))?,
             ),
         };
         let verifier = Arc::new(Verifier { chain, listed, provider: provider.clone() });
@@ -66,7 +66,7 @@ impl Trust<'_> {
                 let listed = pem::certificates(&pem).map_err(|fault| cannot(&format_args!("the file {fault}")))?;
                 let (usable, _) = roots.add_parsable_certificates(listed.iter().cloned());
                 if usable == 0 {
-                    return Err(cannot(&"holds no certificate"));
+                    return Err(cannot(&"the file contains no usable certificate"));
                 }
                 Ok((roots, listed))
             }

@@ -15,7 +15,7 @@ const DIGITS: u8 = 3;
 /// No times yet, in ns.
 pub fn histogram() -> Result<Histogram<u64>, Failure> {
     Histogram::new_with_bounds(1, LONGEST_NS, DIGITS)
-        .map_err(|error| Failure::refused(format!("no histogram: {error}")))
+        .map_err(|error| Failure::refused(format!("cannot create the latency histogram: {error}")))
 }
 
 /// Counts a time.

@@ -37,19 +37,19 @@ use report::{Figures, Report};
 /// The grammar of `bench`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "bench [--pattern PATTERN] [--publishers P] [--subscribers S] [FLAGS]",
-    about: "Measures what a node delivers: messages a second, their time from send to receipt, and loss, on a channel of \
-            its own that it deletes afterwards. In pub-sub each message goes to the subscribers and the other publishers, \
-            and all of these count; in push-pull to one subscriber; in echo back to its publisher. Exits with 1 if a \
-            message was lost or a connection closed.",
+    about: "Measures throughput, latency and loss on a temporary channel. In pub-sub, each message is delivered to \
+            the subscribers and the other publishers, and every delivery counts. In push-pull it goes to one \
+            subscriber, and in echo back to its publisher. Exits with 1 if a message is lost or a connection \
+            closes.",
     flags: &[
         flag("--pattern", "PATTERN", "{{patterns without requests: or}} (default: pub-sub)")
             .one_of("{{patterns without requests: |}}"),
-        flag("--publishers", "P", "connections that send (default: 1; echo: 10)"),
-        flag("--subscribers", "S", "connections that only receive (default: 10; echo: 0)"),
-        flag("--size", "BYTES", "bytes of a message, at least 20 (default: 64)"),
-        flag("--window", "W", "messages a publisher has outstanding (default: 32)"),
-        flag("--rate", "R", "messages a second in all; 0: as many as go (default: 0)"),
-        flag("--seconds", "T", "how long (default: 5)"),
+        flag("--publishers", "P", "publishing connections (default: 1; echo: 10)"),
+        flag("--subscribers", "S", "receive-only connections (default: 10; echo: 0)"),
+        flag("--size", "BYTES", "message size, at least 20 bytes (default: 64)"),
+        flag("--window", "W", "messages in flight per publisher (default: 32)"),
+        flag("--rate", "R", "total messages per second; 0 is unlimited (default: 0)"),
+        flag("--seconds", "T", "length of the run (default: 5)"),
         flag("--json", "", "print the result as JSON"),
     ],
     ..Grammar::PLAIN
@@ -85,7 +85,7 @@ impl Plan {
     fn read(arguments: &Arguments) -> Result<Plan, Failure> {
         let pattern = arguments.text("--pattern").map_or(Some(Pattern::PubSub), Pattern::parse);
         let Some(pattern) = pattern.filter(|pattern| !pattern.has_requests()) else {
-            return Err(Failure::usage(words::fill("--pattern is {{patterns without requests: or}}", "")));
+            return Err(Failure::usage(words::fill("--pattern must be {{patterns without requests: or}}", "")));
         };
         let comes_back = reach(pattern) == To::Sender;
         let (publishers, subscribers) = if comes_back { (10, 0) } else { (1, 10) };
@@ -100,10 +100,13 @@ impl Plan {
             json: arguments.has("--json"),
         };
         if comes_back && plan.subscribers > 0 {
-            return Err(Failure::usage(format!("in {} nobody subscribes", pattern.as_str())));
+            return Err(Failure::usage(format!(
+                "the {} pattern has no subscribers: omit --subscribers",
+                pattern.as_str()
+            )));
         }
         if plan.receivers() == 0 {
-            return Err(Failure::usage("nobody would receive: --subscribers is 0"));
+            return Err(Failure::usage("--subscribers must be at least 1, or nothing would be received"));
         }
         Ok(plan)
     }

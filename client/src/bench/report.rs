@@ -121,7 +121,7 @@ impl Report<'_> {
     }
 
     fn times(&self) -> Result<hdrhistogram::Histogram<u64>, Failure> {
-        self.board.times().ok_or_else(|| Failure::refused("the times cannot be put together"))
+        self.board.times().ok_or_else(|| Failure::refused("cannot merge the latency histograms"))
     }
 }
 

@@ -73,7 +73,10 @@ fn a_list_needs_the_api_token_where_it_is_guarded() {
     node.run(&["list", "--auth", &format!("@{}", path.display())]).done();
     // A token may begin like a file's name.
     let why = node.run(&["list", "--auth", "@s3cret"]).failed(1);
-    assert!(why.contains("taken as the token itself") && why.contains("401") && !why.contains("s3cret"), "{why}");
+    assert!(
+        why.contains("using the value itself as the token") && why.contains("401") && !why.contains("s3cret"),
+        "{why}"
+    );
 }
 
 #[test]
@@ -147,11 +150,11 @@ fn what_names_no_channel_is_refused_without_its_token() {
         (&["sub", "@/nowhere"][..], "from /nowhere"),
         (&["sub", &empty], "CHANNEL"),
         (&["sub", "http://h/x?token=s3cret"], "http(s)://HOST/channels/ID"),
-        (&["sub", "{\"token\":\"s3cret\"}"], "names no channel"),
-        (&["sub", "{\"token\":", "\"s3cret\"}"], "quotes"),
-        (&["pub", "D679-05F5 s3cret hello"], "more than ID TOKEN"),
+        (&["sub", "{\"token\":\"s3cret\"}"], "the JSON has no"),
+        (&["sub", "{\"token\":", "\"s3cret\"}"], "shell quoting"),
+        (&["pub", "D679-05F5 s3cret hello"], "expected only ID TOKEN"),
         (&["sub", "D679-05F5", "@/nowhere"], "TOKEN"),
-        (&["list", "--url", "http://h/channels/1?token=s3cret"], "--url is"),
+        (&["list", "--url", "http://h/channels/1?token=s3cret"], "--url must be"),
     ] {
         let mut command = wrs(&[]);
         command.args(arguments);
@@ -175,7 +178,7 @@ fn who_asks_or_answers_where_there_are_no_requests_is_told_so_and_goes_on() {
         for command in [&["reply", &id, &token][..], &["req", &id, &token, "1", "--timeout", "1h"]] {
             let mut running = node.start_command(command);
             let said = remark(&mut running);
-            assert!(said.contains(&format!("is {pattern}, which knows no requests")), "{said}");
+            assert!(said.contains(&format!("uses the {pattern} pattern, which does not support requests")), "{said}");
             assert!(said.contains("connect") && said.contains("req-repl or fan-in-out"), "{said}");
             if pattern == "pub-sub" {
                 assert!(running.child().try_wait().unwrap().is_none());

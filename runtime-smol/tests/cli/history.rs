@@ -123,7 +123,7 @@ fn what_nobody_was_there_to_hear_is_read_later() {
     assert!(node.run(&["history", &id, &token]).done() == kept);
     let behind = node.run(&["history", &id, &token, "--since", last["cursor"].as_str().unwrap(), "--limit", "2"]);
     assert_eq!(behind.out, "3998\n3999\n");
-    assert!(behind.err.contains("a gap: 1000 messages"), "{behind:?}");
+    assert!(behind.err.contains("gap: 1000 messages"), "{behind:?}");
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn a_history_is_asked_for_where_there_is_one() {
     let node = Node::start(&[]);
     let [id, token] = node.create("pub-sub");
     assert!(node.run(&["history", &id, &token]).failed(1).contains("keeps no messages"));
-    assert!(node.run(&["history", &id, &token, "--since", "yesterday"]).failed(2).contains("--since is a cursor"));
+    assert!(node.run(&["history", &id, &token, "--since", "yesterday"]).failed(2).contains("--since must be a cursor"));
     assert!(node.run(&["create", "push-pull", "--history"]).failed(1).contains("push-pull"));
     let answer = node.run(&["create", "pub-sub", "--history-ttl", "1m", "--history-bytes", "64K", "--json"]).done();
     let answer: Value = serde_json::from_str(&answer).unwrap();
@@ -151,22 +151,22 @@ fn a_subscriber_that_is_cut_off_goes_on_where_it_was() {
     assert_eq!(lines.next().as_deref(), Some("1"));
 
     proxy.close();
-    assert!(remarks.next().unwrap().contains("connecting again"));
+    assert!(remarks.next().unwrap().contains("reconnecting"));
     node.run(&["pub", &id, &token, "2", "3"]).done();
     proxy.open();
     assert_eq!([lines.next(), lines.next()].map(Option::unwrap), ["2", "3"]);
 
     proxy.close();
-    assert!(remarks.next().unwrap().contains("connecting again"), "nothing was missing, so nothing was said of it");
+    assert!(remarks.next().unwrap().contains("reconnecting"), "nothing was missing, so nothing was said of it");
     node.run(&["pub", &id, &token, "4", "5", "6", "7", "8"]).done();
     proxy.open();
     assert_eq!([lines.next(), lines.next(), lines.next()].map(Option::unwrap), ["6", "7", "8"]);
-    assert!(remarks.next().unwrap().contains("a gap: 2 messages"));
+    assert!(remarks.next().unwrap().contains("gap: 2 messages"));
 
     node.run(&["delete", &id]).done();
     let finished = sub_end(sub);
     assert_eq!(finished, Some(1), "a channel that is gone is not waited for");
-    assert!(remarks.next().unwrap().contains("4404: the channel was deleted"));
+    assert!(remarks.next().unwrap().contains("4404: channel deleted"));
 }
 
 fn sub_end(mut sub: Running) -> Option<i32> {
@@ -197,10 +197,10 @@ fn where_no_websocket_gets_through_plain_requests_do() {
         assert_eq!(replies, ["\"a\"", "\"b\""]);
         let few = proxy.command(&node, &["req", &id, &token, "1", "--replies", "3", "--timeout", "300"]).finish();
         assert_eq!(few.out.lines().count(), 2, "{few:?}");
-        assert!(few.failed(1).contains("reply 3 of 3 did not come within 300 ms"));
+        assert!(few.failed(1).contains("reply 3 of 3 did not arrive within 300 ms"));
         drop(workers);
         let why = proxy.command(&node, &["connect", &id, &token]).finish().failed(1);
-        assert!(why.contains("do without a WebSocket"), "{why}");
+        assert!(why.contains("also work without WebSockets"), "{why}");
     }
     // What the node itself refuses, it would refuse either way.
     let proxy = Proxy::before(&node, None);

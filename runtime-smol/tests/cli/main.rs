@@ -234,7 +234,22 @@ fn a_script_that_publishes_right_after_it_subscribes_loses_nothing() {
     }
     let [id, token] = node.create("pub-sub");
     let unheard = node.run(&["pub", &id, &token, "hello?"]);
-    assert!(unheard.code == Some(0) && unheard.err.contains("nobody else is on channel"), "{unheard:?}");
+    assert!(unheard.code == Some(0) && unheard.err.contains("no other client is connected"), "{unheard:?}");
+}
+
+#[test]
+fn publish_subscribe_and_port_work_like_their_short_forms() {
+    let node = Node::start(&[]);
+    let [id, token] = node.create("pub-sub");
+    let start = |arguments: &[&str]| {
+        let mut command = wrs(&[]);
+        command.args(["--port", node.port()]).args(arguments);
+        Running::start(command)
+    };
+    let subscriber = start(&["subscribe", &id, &token, "--count", "1"]);
+    node.await_clients(&id, 1);
+    start(&["publish", &id, &token, "hello"]).finish().done();
+    assert_eq!(subscriber.finish().done(), "hello\n");
 }
 
 #[test]
@@ -268,14 +283,14 @@ fn a_dash_takes_the_channel_from_a_pipe() {
     assert_eq!((&channel["clientLimit"], &channel["timeout"]), (&Value::from(1), &Value::from(-1)));
     node.await_clients(channel["id"].as_str().unwrap(), 1);
     node.run(&["reset", "--yes"]).done();
-    assert!(sub.finish().failed(1).contains("4404: the channel was deleted"));
+    assert!(sub.finish().failed(1).contains("4404: channel deleted"));
 
     let [id, token] = node.create("push-pull");
     let sub = node.start_command(&["sub", &id, &token, "--count", "2"]);
     node.await_clients(&id, 1);
     node.run_with(format!("{id} {token}\na\nb\n").as_bytes(), &["pub", "-"]).done();
     assert_eq!(sub.finish().done(), "a\nb\n");
-    assert!(node.run_with(b"nothing\n", &["sub", "-"]).failed(1).contains("not CHANNEL TOKEN"));
+    assert!(node.run_with(b"nothing\n", &["sub", "-"]).failed(1).contains("must be a channel id and its token"));
 }
 
 #[test]
@@ -447,7 +462,7 @@ fn several_replies_are_waited_for_and_missing_ones_told() {
     both.sort_unstable();
     assert_eq!(both, ["\"a\"", "\"b\""]);
     let late = node.run(&["req", &id, &token, "1", "--replies", "3", "--timeout", "300"]);
-    assert!(late.failed(1).contains("reply 3 of 3 did not come within 300 ms"));
+    assert!(late.failed(1).contains("reply 3 of 3 did not arrive within 300 ms"));
     assert!(node.run(&["pub", &id, &token, "no JSON"]).failed(1).contains("malformed"));
 }
 
@@ -530,9 +545,9 @@ fn bench_counts_every_delivery_and_leaves_nothing_behind() {
 fn an_operator_asks_a_node_without_a_shell() {
     let mut node = Node::start(&[]);
     assert!(node.run(&["health"]).done().ends_with(" is ready\n"));
-    assert!(node.run(&["health", "--live"]).done().ends_with(" lives\n"));
+    assert!(node.run(&["health", "--live"]).done().ends_with(" is alive\n"));
     let encrypted = node.url.replace("http://", "https://");
-    assert!(node.run(&["health", "--url", &encrypted]).failed(1).contains("does not speak TLS"));
+    assert!(node.run(&["health", "--url", &encrypted]).failed(1).contains("does not use TLS"));
     // The node of the same configuration needs no URL.
     let mut own = wrs(&[("WRS_API_PORT", node.port())]);
     own.arg("health");
@@ -573,7 +588,7 @@ fn delete_takes_what_create_prints() {
     node.run_with(piped.as_bytes(), &["delete", "-"]).done();
     assert_eq!(node.get("/channels")["data"].as_array().unwrap().len(), 0);
     assert!(node.run(&["delete", &one]).failed(1).contains("404"));
-    assert!(node.run_with(b"../reset\n", &["delete", "-"]).failed(1).contains("standard input is no CHANNEL"));
+    assert!(node.run_with(b"../reset\n", &["delete", "-"]).failed(1).contains("standard input is not a valid channel"));
     assert!(node.run_with(piped.as_bytes(), &["delete", "-", "x"]).failed(2).contains("too many arguments"));
 }
 
@@ -587,7 +602,7 @@ fn a_token_for_others_listens_only_until_it_is_revoked() {
     assert_eq!(id, own[0]);
     let sub = node.start_command(&["sub", id, listener]);
     node.await_clients(id, 1);
-    assert!(node.run(&["pub", id, listener, "no"]).failed(1).contains("only listens"));
+    assert!(node.run(&["pub", id, listener, "no"]).failed(1).contains("receive-only"));
     let sender = on(&["--may", "send"]).done();
     node.run_with(sender.as_bytes(), &["pub", "-", "yes"]).done();
     let listed = on(&[]).done();
@@ -606,8 +621,8 @@ fn a_token_for_others_listens_only_until_it_is_revoked() {
 #[test]
 fn what_cannot_be_read_is_named_without_its_value_and_exits_with_2() {
     for (arguments, part) in [
-        (&["health", "--url", "s3cret"][..], "--url is"),
-        (&["health", "--url", "http://user:s3cret@host"], "--url is"),
+        (&["health", "--url", "s3cret"][..], "--url must be"),
+        (&["health", "--url", "http://user:s3cret@host"], "--url must be"),
         (&["health", "--auht", "s3cret"], "unknown flag"),
         (&["health", "--auth", "s3cret\nx"], "API token"),
         (&["health", "s3cret"], "too many arguments"),
@@ -617,7 +632,7 @@ fn what_cannot_be_read_is_named_without_its_value_and_exits_with_2() {
         (&["sub", "D679-05F5", "s3cret", "--binary", "s3cret"], "--binary"),
         (&["reply", "D679-05F5", "s3cret", "--pipe", "--data", "s3cret"], "--pipe"),
         (&["delete", "../s3cret"], "CHANNEL"),
-        (&["create"], "argument is missing"),
+        (&["create"], "missing argument"),
         (&["health", "--url", "https://localhost", "--ca", "/nowhere"], "--ca /nowhere"),
     ] {
         let mut command = wrs(&[]);
@@ -629,7 +644,7 @@ fn what_cannot_be_read_is_named_without_its_value_and_exits_with_2() {
     let mut command = wrs(&[]);
     command.args(["create", "echo", "--timeout", "soon"]);
     let why = Running::start(command).finish().failed(2);
-    assert!(why.contains("--timeout is \"soon\""), "{why}");
+    assert!(why.contains("invalid value \"soon\" for --timeout"), "{why}");
 }
 
 #[test]
@@ -645,7 +660,7 @@ fn help_of_a_command_needs_no_node() {
     }
     let mut command = wrs(&[]);
     command.args(["help", "sud"]);
-    assert!(Running::start(command).finish().failed(2).contains("did you mean sub?"));
+    assert!(Running::start(command).finish().failed(2).contains(r#"Unknown command "sud". Did you mean "sub"?"#));
 }
 
 #[test]
@@ -670,17 +685,17 @@ fn why_the_node_closed_a_connection_is_told() {
     let node = Node::start(&[("WRS_MAX_MESSAGE_SIZE", "1KiB")]);
     let [id, token] = node.create("pub-sub");
     let long = "x".repeat(1025);
-    assert!(node.run(&["pub", &id, &token, "fits", &long]).failed(1).contains("1009: a message longer than"));
+    assert!(node.run(&["pub", &id, &token, "fits", &long]).failed(1).contains("1009: message too large"));
     let timeout = node.run(&["create", "pub-sub", "--timeout", "300"]).done();
     let (id, token) = timeout.trim_end().split_once(' ').unwrap();
-    assert!(node.run(&["sub", id, token]).failed(1).contains("4408: the channel timed out"));
+    assert!(node.run(&["sub", id, token]).failed(1).contains("4408: channel timed out"));
 }
 
 #[cfg(unix)]
 #[test]
 fn a_node_that_goes_is_told_from_one_that_breaks() {
     use rustix::process::Signal;
-    for (signal, part) in [(Signal::TERM, "1001: the node shuts down"), (Signal::KILL, "the connection broke")] {
+    for (signal, part) in [(Signal::TERM, "1001: the node is shutting down"), (Signal::KILL, "connection lost")] {
         let mut node = Node::start(&[]);
         let [id, token] = node.create("pub-sub");
         let sub = node.start_command(&["sub", &id, &token]);
@@ -702,7 +717,7 @@ fn a_node_that_goes_is_told_from_one_that_breaks() {
 fn what_is_no_node_is_told() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let answers = [(&b""[..], "cannot reach"), (b"SSH-2.0-x\r\n\r\n", "does not speak HTTP")];
+    let answers = [(&b""[..], "cannot reach"), (b"SSH-2.0-x\r\n\r\n", "invalid HTTP response")];
     std::thread::spawn(move || {
         for (answer, _) in answers {
             let (mut stream, _) = listener.accept().unwrap();
