@@ -1,4 +1,4 @@
-// Compiled and never run: a program that uses every part of the types.
+// This file is type-checked but never run. It uses every part of the type definitions.
 import { join, type Channel } from 'wrs-client';
 
 const channel: Channel = join(['http://a/channels/ID', new URL('http://b/channels/ID')], { token: 'T', since: null, confirm: false });
@@ -9,8 +9,8 @@ channel.addEventListener('error', ({ message, code, data }) => console.log(messa
 channel.addEventListener('close', ({ code, reason, wasClean }) => console.log(code, reason, wasClean), { once: true });
 channel.send(new Uint8Array([1]));
 channel.send(new Blob(['a']));
-// @ts-expect-error: an object is no message.
+// @ts-expect-error: an object is not a valid message.
 channel.send({});
-// @ts-expect-error: the relay says what the state is.
+// @ts-expect-error: readyState is read-only.
 channel.readyState = 1;
 if (channel.cursor !== null && channel.readyState < 2 && channel.bufferedAmount === 0) channel.close(1000, 'done');

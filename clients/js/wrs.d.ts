@@ -1,16 +1,16 @@
-/** The type of `wrs.js`, which relays serve and `wrs-client` holds. */
+/** Types for `wrs.js`, which every node serves and the `wrs-client` package contains. */
 
 export interface Options {
-  /** The channel's token, if the address has none. It stays out of addresses and logs. */
+  /** The channel token. Defaults to the URL's `token` parameter. The client never sends it in a URL, so it stays out of logs. */
   token?: string | null;
   /**
-   * What comes first: a cursor (everything after that message), `now` (the default), `all`, `-5` for the last five, or `30s` for what
-   * is not older. Nothing, `null` and `''` count as `now`, so that what a page has stored can be given as it is.
+   * Where to start: a cursor (messages after it), `now` (the default), `all`, `-5` for the last five messages, or a maximum age such
+   * as `30s`. `undefined`, `null` and `''` mean `now`, so you can pass a stored cursor without checking it.
    */
   since?: string | null;
   /**
-   * On a channel with a history each message is sent by HTTP, and repeated until there is a receipt. With `false` it goes by the
-   * WebSocket where there is one: sooner, but what is under way when that breaks is lost.
+   * On a channel with a history, messages are published over HTTP and retried until the server confirms them. Set this to `false` to
+   * publish over the WebSocket when one is open. That is faster, but messages in flight are lost if the connection drops.
    */
   confirm?: boolean;
 }
@@ -21,24 +21,24 @@ export interface MessageOfChannel extends MessageEvent<string | ArrayBuffer> {
 }
 
 export interface GapEvent extends Event {
-  /** How many messages are missing; `null` where nobody can know, because the history has begun anew. */
+  /** The number of missed messages, or `null` if it is unknown because the history was reset. */
   readonly lost: number | null;
 }
 
 export interface TroubleEvent extends Event {
   /** What went wrong. */
   readonly message: string;
-  /** An HTTP status or a close code; 0 or 1006 where there was no answer. */
+  /** An HTTP status or a close code. 0 or 1006 means that there was no response. */
   readonly code: number;
-  /** Messages that were refused, or whose fate is not known. They are not sent again. */
+  /** Messages that were rejected, or whose outcome is unknown. They are not retried. */
   readonly data?: (string | Blob)[];
 }
 
 export interface EndEvent extends Event {
-  /** 1000 after `close()`; 4404 and 4408: the channel is gone; 4401: the token is wrong, revoked or over; 4400: an option is wrong. */
+  /** 1000: `close()` was called. 4400: invalid option. 4401: token invalid, revoked or expired. 4404, 4408: channel deleted or expired. */
   readonly code: number;
   readonly reason: string;
-  /** Whether it was closed from here, and everything was sent. */
+  /** Whether this client closed the channel and all queued messages were sent. */
   readonly wasClean: boolean;
 }
 
@@ -51,26 +51,26 @@ export interface ChannelEvents {
 }
 
 export interface Channel extends EventTarget {
-  /** 0: it connects, for the first time or again; 1: open; 2: it closes once all is sent; 3: closed. */
+  /** 0: connecting or reconnecting. 1: open. 2: closing, once queued messages are sent. 3: closed. */
   readonly readyState: number;
-  /** The place behind the last message; `null` before the first connection and on a channel without a history. */
+  /** The cursor to resume from. `null` before the first connection and on a channel without a history. */
   readonly cursor: string | null;
-  /** What waits to be sent, in characters of texts and bytes of others. */
+  /** The size of the send queue, counting characters for text and bytes for binary messages. */
   readonly bufferedAmount: number;
 
-  /** The channel is connected, for the first time or again. */
+  /** Called when the channel connects or reconnects. */
   onopen?: ((event: Event) => void) | null;
   onmessage?: ((event: MessageOfChannel) => void) | null;
-  /** Messages are missing before the next one: the history no longer had them. */
+  /** Called when messages were missed because they are no longer in the history. */
   ongap?: ((event: GapEvent) => void) | null;
-  /** The connection was lost, and comes again by itself; or messages were refused, which are in `data`. */
+  /** Called when the connection is lost (the client reconnects automatically), or when the messages in `data` were rejected. */
   onerror?: ((event: TroubleEvent) => void) | null;
-  /** It has ended for good. */
+  /** Called when the channel is closed permanently. */
   onclose?: ((event: EndEvent) => void) | null;
 
-  /** Sends a message, or keeps it until there is a connection. Throws once the channel is closed, or if 16 MiB wait. */
+  /** Publishes a message, or queues it until connected. Throws if the channel is closed or the queue would exceed 16 MiB. */
   send(data: string | ArrayBuffer | ArrayBufferView<ArrayBuffer> | Blob): void;
-  /** Ends it once what was sent before has gone out, or sending fails. */
+  /** Closes the channel once queued messages have been sent, or sending has failed. */
   close(code?: number, reason?: string): void;
 
   addEventListener<K extends keyof ChannelEvents>(
@@ -79,8 +79,8 @@ export interface Channel extends EventTarget {
 }
 
 /**
- * Joins a channel, and stays on it whatever breaks.
- * @param urls The channel's address, `http://relay/channels/ID`, also with `/connect` or `?token=`; several if it can be reached by
- * several nodes.
+ * Connects to a channel, and reconnects automatically after failures.
+ * @param urls The channel's URL, `http://relay/channels/ID`, optionally with `/connect` or `?token=`. Pass several URLs to fail over
+ * between nodes.
  */
 export function join(urls: string | URL | (string | URL)[], options?: Options): Channel;

@@ -333,7 +333,7 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
     gate.blocked = {};
     await send('c');
     await eventually(heard, ['before', 'after', 'c']);
-    assert.match(await page.evaluate(() => { try { return globalThis.channel.send('x'.repeat(17 << 20)); } catch (error) { return error.message; } }), /wait to be sent/);
+    assert.match(await page.evaluate(() => { try { return globalThis.channel.send('x'.repeat(17 << 20)); } catch (error) { return error.message; } }), /send queue would exceed/);
     await fetch(`${node.origin}/channels/${channel.id}`, { method: 'DELETE' });
     await eventually(async () => (await told()).at(-1), 'close 4404');
     await context.close();

@@ -1,53 +1,53 @@
-// The JavaScript client of wrs: a channel that looks like a WebSocket, works without one, and goes on exactly where it stopped.
+// The wrs JavaScript client. It has a WebSocket-like API, falls back to HTTP, and reconnects and resumes automatically.
 //
-// A channel is heard in one of three ways: by a WebSocket, by Server-Sent Events, or by long polls. A way is a function that begins
-// at a place of the history, tells what it hears by the relay's own names (`open`, `message`, `gap`, `beat`, `close`), and returns how
-// to stop it. `Channel` decides which way counts. Rule guarded: where the channel has a history, each of its messages is handed on once
-// and in order, and each message that is sent arrives once and in order, whatever breaks in between.
+// There are three transports: WebSocket, Server-Sent Events and long polling. Each is a function (`Way`) that subscribes at a cursor,
+// reports the server's events (`open`, `message`, `gap`, `beat`, `close`) and returns a handle that stops it. `Channel` picks the
+// active transport. Invariant: on a channel with a history, every message is delivered once and in order, and every published
+// message is stored once and in order, across any connection failures.
 //
-// Nodes serve this file without its comments, so a comment has lines of its own.
+// The server strips comments from this file line by line, so a `//` comment must be on its own line.
 
 /** @typedef {import('./wrs.d.ts').Options} Options */
-/** @typedef {{ url: URL, token: string | null, since: string }} Place The channel as one node has it. */
-/** @typedef {Record<string, any>} Note What the relay says beside a name. */
+/** @typedef {{ url: URL, token: string | null, since: string }} Place The channel's endpoint on one node. */
+/** @typedef {Record<string, any>} Note The payload of a server event. */
 /** @typedef {(name: string, note?: Note) => void} Tell */
-/** @typedef {{ stop: () => void, send?: (data: string | Blob) => void, unsent?: () => number }} Line A way in use. */
+/** @typedef {{ stop: () => void, send?: (data: string | Blob) => void, unsent?: () => number }} Line A running transport. */
 /** @typedef {(place: Place, cursor: () => string | null, tell: Tell) => Line} Way */
 /** @typedef {Partial<Line> & { way: number, place: number, opened: number, beat: number, period: number }} Attempt */
-/** @typedef {{ count: number, body: string | Blob, size: number, type: string, key: string, until: number }} Batch `until`: may be repeated. */
+/** @typedef {{ count: number, body: string | Blob, size: number, type: string, key: string, until: number }} Batch `until`: retry deadline. */
 
-// A way that has not opened after this time gets company by the next.
+// If a transport has not opened after this time, the next one is started in parallel.
 const NEXT_WAY_MS = 2_500;
-// When the last way was started so long ago and none has opened, all begin anew.
+// If no transport has opened this long after the last one was started, back off and start over.
 const GIVE_UP_MS = 10_000;
-// The wait before the first attempt to connect again is at most this, and doubles with each attempt up to the second.
+// Reconnect backoff: the maximum delay starts at WAIT_MS and doubles with each attempt, up to WAIT_MS_MAX.
 const WAIT_MS = 500;
 const WAIT_MS_MAX = 20_000;
-// A connection that lasted so long was a good one: the wait begins small again.
+// A connection that lasts this long resets the backoff.
 const STEADY_MS = 5_000;
-// How long the way that worked is taken first, and how often a WebSocket is tried beside another way.
+// How long the last working transport is preferred, and how often a WebSocket is retried while on a fallback.
 const REMEMBER_MS = 30 * 60_000;
 const SOCKET_AGAIN_MS = 5 * 60_000;
 // How long a poll waits for a message.
 const POLL_MS = 25_000;
-// Relays give a sign of life every 30 s. Who looks again after this much silence connects anew; without a look it takes twice as long.
+// The server sends a heartbeat every 30 s. Reconnect after this much silence when the page wakes up, and after twice as much otherwise.
 const SILENCE_MS = 40_000;
-// Messages that wait to be sent, in characters or bytes. `send` throws beyond it.
+// Send queue limit, in characters or bytes. `send` throws when it is exceeded.
 const UNSENT_MAX = 16 << 20;
-// Messages in one request, and their characters.
+// Limits per publish request: number of messages, and total characters.
 const BATCH_MAX = 1_000;
 const BATCH_SIZE_MAX = 60_000;
-// The relay knows a repeated request for five minutes. After this time, one without a receipt is not repeated but reported.
+// The server deduplicates retries for five minutes. After this time, an unconfirmed request is reported as an error instead of retried.
 const REPEAT_MS_MAX = 4 * 60_000;
-// How long a receipt may take, and how many bytes a slow line carries in a millisecond.
+// Publish timeout: a fixed time, plus the upload time at the speed of a slow network.
 const RECEIPT_MS = 30_000;
 const SLOW_BYTES_PER_MS = 4;
-// A browser finishes a request of a page that is left if it is no longer than this, in characters.
+// Requests below this size, in characters, use `keepalive`, so that the browser completes them after the page unloads.
 const LAST_WORDS_MAX = 15_000;
-// Refusals that no attempt can change. Others may be a proxy's, or pass.
+// Statuses that a retry cannot fix. Others may be temporary or come from a proxy.
 const FINAL = [400, 401, 403, 404];
 
-/** The address of a part of the channel. @param {Place} place @param {string} path @param {Record<string, string>} [query] */
+/** Builds the URL of one of the channel's endpoints. @param {Place} place @param {string} path @param {Record<string, string>} [query] */
 function address({ url }, path, query = {}) {
   const part = new URL(url);
   part.pathname = `${url.pathname}/${path}`;
@@ -55,7 +55,7 @@ function address({ url }, path, query = {}) {
   return part;
 }
 
-/** Asks the relay by HTTP. A refusal is thrown, with the relay's reason. @param {Place} place @param {URL} url @param {RequestInit} options */
+/** Sends an HTTP request. Throws with the server's reason if it fails. @param {Place} place @param {URL} url @param {RequestInit} options */
 async function ask({ token }, url, options) {
   const headers = new Headers(options.headers);
   if (token) headers.set('Authorization', `Bearer ${token}`);
@@ -87,25 +87,25 @@ function socket(place, cursor, tell) {
   return { stop: () => ws.close(), send: (data) => ws.send(data), unsent: () => ws.bufferedAmount };
 }
 
-/** A message as the relay writes it in JSON. @param {Note} message */
+/** Decodes a message from the server's JSON format. @param {Note} message */
 function plain({ cursor, type, data }) {
   return { cursor, data: type === 'binary' ? Uint8Array.from(atob(data), (char) => char.charCodeAt(0)).buffer : data };
 }
 
 /** @typedef {(path: string, query: Record<string, string>) => Promise<Response>} Get */
-/** A way by HTTP: runs until it ends or is stopped. @param {(get: Get, tell: Tell) => Promise<void>} run @returns {Way} */
+/** Builds an HTTP transport that runs until it ends or is stopped. @param {(get: Get, tell: Tell) => Promise<void>} run @returns {Way} */
 const byHttp = (run) => (place, cursor, tell) => {
   const stop = new AbortController();
   /** @type {Get} */
   const get = (path, query) => {
     const headers = new Headers();
-    // In a header the cursor leaves the address as it is, so that a browser asks only once whether the page may.
+    // Passing the cursor in a header keeps the URL constant, so the browser needs only one CORS preflight.
     if (cursor()) headers.set('Last-Event-ID', String(cursor()));
     return ask(place, address(place, path, { since: place.since, ...query }), { headers, signal: stop.signal });
   };
   run(get, tell).then(
     () => tell('close'),
-    // Whoever may only send has nothing to wait for, and can do so by requests.
+    // A send-only token cannot subscribe, but it can publish over HTTP, so the channel counts as open.
     ({ message, status, code, isFinal }) => code === 'may-not-receive'
       ? tell('open', { cursor: cursor() })
       : tell('close', { code: isFinal ? 4000 + status : 1006, reason: message }),
@@ -124,7 +124,7 @@ const events = byHttp(async (get, tell) => {
     if (!value.includes('\n')) continue;
     const lines = text.split('\n');
     text = lines.pop() ?? '';
-    // In this format all data is JSON on one line, behind its name and its cursor.
+    // With format=json, each event's data is one line of JSON, after its name and cursor.
     for (const line of lines) {
       const data = line.slice(line.indexOf(' ') + 1);
       if (line.startsWith('event:')) [name, id] = [data, ''];
@@ -136,7 +136,7 @@ const events = byHttp(async (get, tell) => {
 });
 
 const polls = byHttp(async (get, tell) => {
-  // The first is answered at once, and says that this way works.
+  // The first poll returns immediately and confirms that this transport works.
   for (let wait = 1; ; wait = POLL_MS) {
     const { data, cursor, resume, lost } = await (await get('messages', { limit: '1000', wait: String(wait) })).json();
     const [epoch, first] = split(data[0]?.cursor);
@@ -148,7 +148,7 @@ const polls = byHttp(async (get, tell) => {
 
 const WAYS = [socket, events, polls];
 
-/** Epoch and number of a cursor. @param {string | null} [cursor] @returns {[string, number]} */
+/** Splits a cursor into its epoch and sequence number. @param {string | null} [cursor] @returns {[string, number]} */
 function split(cursor) {
   const [epoch, number] = (cursor ?? '').split('-');
   return [epoch, Number(number)];
@@ -156,7 +156,7 @@ function split(cursor) {
 
 /** @type {Record<string, string>} */
 const page = {};
-/** What outlives a reload, where there is such a thing. */
+/** Returns storage that survives a reload if it is available, and an in-memory object otherwise. */
 function memory() {
   try {
     return globalThis.document ? localStorage : page;
@@ -165,13 +165,13 @@ function memory() {
   }
 }
 
-/** The way that worked last. */
+/** Returns the index of the last transport that worked. */
 function remembered() {
   const [way, time] = (memory()['wrs.way'] ?? '').split(' ').map(Number);
   return WAYS[way] && Date.now() - time < REMEMBER_MS ? way : 0;
 }
 
-/** Whether a message can share a request with others, as one of its lines. @param {unknown} message */
+/** Whether a message can be one line of a batched request. @param {unknown} message */
 const isLine = (message) => typeof message === 'string' && !/^$|\n|\r$/.test(message);
 
 /** @param {string | Blob} message */
@@ -184,11 +184,11 @@ class Channel extends EventTarget {
   /** @type {Place[]} */
   #places;
   #confirm;
-  /** Ways that are in use or begin. @type {Set<Attempt>} */
+  /** Transports that are open or connecting. @type {Set<Attempt>} */
   #attempts = new Set();
-  /** The one that counts. @type {Attempt | null} */
+  /** The active transport. @type {Attempt | null} */
   #current = null;
-  /** What is tried next, as way and place. @type {[number, number][]} */
+  /** Remaining attempts, as transport and endpoint indexes. @type {[number, number][]} */
   #plan = [];
   #place = 0;
   #misses = 0;
@@ -203,12 +203,12 @@ class Channel extends EventTarget {
   /** @type {(string | Blob)[]} */
   #unsent = [];
   #unsentSize = 0;
-  /** What is under way, or has to be repeated. @type {Batch | null} */
+  /** The batch that is in flight or awaiting a retry. @type {Batch | null} */
   #batch = null;
   #batchMax = BATCH_MAX;
   #isSending = false;
   #hurry = () => {};
-  /** Why the ways that were tried together have failed. @type {Set<string>} */
+  /** Failure reasons from the current round of attempts. @type {Set<string>} */
   #reasons = new Set();
   #farewell = { code: 1000, reason: '' };
 
@@ -240,9 +240,9 @@ class Channel extends EventTarget {
   send(data) {
     if (this.readyState > 1) throw new Error('The channel is closed.');
     const isBinary = data instanceof Blob || data instanceof ArrayBuffer || ArrayBuffer.isView(data);
-    // A blob is a copy: what is sent stays as it is now.
+    // A Blob copies the data, so the caller can reuse its buffer.
     const message = isBinary ? new Blob([data]) : String(data);
-    if (this.bufferedAmount + sizeOf(message) > UNSENT_MAX) throw new RangeError(`More than ${UNSENT_MAX} bytes wait to be sent.`);
+    if (this.bufferedAmount + sizeOf(message) > UNSENT_MAX) throw new RangeError(`The send queue would exceed its limit of ${UNSENT_MAX} bytes.`);
     this.#unsent.push(message);
     this.#unsentSize += sizeOf(message);
     this.#flush();
@@ -252,7 +252,7 @@ class Channel extends EventTarget {
     if (this.readyState > 1) return;
     this.#farewell = { code, reason };
     if (!this.#unsent.length) return this.#end(this.#farewell);
-    // What was sent before goes out first, if the next attempt succeeds.
+    // Queued messages are flushed before closing, provided that the next attempt succeeds.
     this.readyState = 2;
   }
 
@@ -268,14 +268,14 @@ class Channel extends EventTarget {
     globalThis.document?.[verb]('visibilitychange', this.#wake);
   }
 
-  /** Somebody looks, or the network is back: connects at once where that is due. */
+  /** Reconnects immediately, if needed, when the page becomes visible or the network returns. */
   #wake = (/** @type {Event} */ { type }) => {
     if (type === 'visibilitychange' && document.hidden) return;
     this.#hurry();
     if (this.#isWaiting || (this.#current && Date.now() - this.#heard > SILENCE_MS)) this.#connect();
   };
 
-  /** Starts one way after the other until one opens. One that is open goes on meanwhile. */
+  /** Tries the transports in order until one opens. An open transport keeps running meanwhile. */
   #connect() {
     this.#tidy();
     this.#reasons.clear();
@@ -306,12 +306,12 @@ class Channel extends EventTarget {
     try {
       Object.assign(attempt, WAYS[way](this.#places[place], () => this.cursor, tell));
     } catch {
-      // There is no WebSocket here, or the page may not have one.
+      // WebSocket is unavailable, or blocked for this page.
       tell('close');
     }
   }
 
-  /** Ends every way but the one that counts. */
+  /** Stops every transport except the active one. */
   #tidy() {
     clearTimeout(this.#timer);
     this.#isWaiting = false;
@@ -327,7 +327,7 @@ class Channel extends EventTarget {
     return Math.random() * Math.min(WAIT_MS_MAX, WAIT_MS * 2 ** this.#misses++);
   }
 
-  /** Connects again after a random time, so that the clients of a node that has died do not come all at once. */
+  /** Reconnects after a random delay, so that the clients of a failed node do not all return at once. */
   #wait() {
     if (this.readyState > 1) return this.#end(this.#farewell);
     this.#tidy();
@@ -349,7 +349,7 @@ class Channel extends EventTarget {
   /** @param {Note} message */
   #take({ cursor, data }) {
     const [[epoch, number], [here, last]] = [split(cursor), split(this.cursor)];
-    // A way that has just taken over begins where it was started, and the last one went on from there.
+    // Drop duplicates: a new transport starts at a cursor that the previous one may have since passed.
     if (epoch && epoch === here && number <= last) return;
     this.cursor = cursor || null;
     this.dispatchEvent(new MessageEvent('message', { data, lastEventId: cursor ?? '' }));
@@ -378,20 +378,20 @@ class Channel extends EventTarget {
     this.#trySocket(attempt);
   }
 
-  /** Without a history a change of ways could lose messages, so the way stays until it ends. @param {Attempt} attempt */
+  /** Tries to upgrade to a WebSocket. Skipped without a history, where switching could lose messages. @param {Attempt} attempt */
   #trySocket({ way, place }) {
     if (way === 0 || !this.cursor || Date.now() < this.#socketAgain) return;
     this.#socketAgain = Date.now() + SOCKET_AGAIN_MS;
     this.#start(0, place);
   }
 
-  /** The relay gives signs of life. Once it has begun to, they may not end. @param {Attempt} attempt */
+  /** Handles a heartbeat. After the first one, reconnects if they stop. @param {Attempt} attempt */
   #isAlive(attempt) {
     attempt.period = Math.min(attempt.period, this.#heard - attempt.beat);
     attempt.beat = this.#heard;
     clearTimeout(this.#watch);
     this.#watch = setTimeout(() => {
-      // A long message on a slow line is silent, too: next time there is more time.
+      // A large message on a slow network also looks like silence, so allow more time next time.
       this.#slack *= 2;
       this.#connect();
     }, 2 * Math.max(SILENCE_MS, attempt.period) * this.#slack);
@@ -401,7 +401,7 @@ class Channel extends EventTarget {
   /** @param {Attempt} attempt @param {Note} why */
   #closed(attempt, { code = 1006, reason = '' }) {
     this.#attempts.delete(attempt);
-    // The channel is gone, or this client may not hear it.
+    // The channel no longer exists, or this client is not authorized.
     if (code >= 4400) return this.#end({ code, reason });
     if (attempt === this.#current) {
       this.#current = null;
@@ -433,7 +433,7 @@ class Channel extends EventTarget {
     this.#fire('close', { code, reason, wasClean: code < 4400 && !this.#unsent.length });
   }
 
-  /** Sends what waits, in order: by the socket what needs no receipt, and one request after the other by HTTP. */
+  /** Sends queued messages in order: over the WebSocket if no receipt is needed, otherwise as sequential HTTP requests. */
   async #flush() {
     if (this.#isSending) return;
     this.#isSending = true;
@@ -445,7 +445,7 @@ class Channel extends EventTarget {
     if (this.readyState === 2) this.#end(this.#farewell);
   }
 
-  /** Takes messages out of the queue. @param {number} count */
+  /** Removes messages from the send queue. @param {number} count */
   #sent(count) {
     const messages = this.#unsent.splice(0, count);
     for (const message of messages) this.#unsentSize -= sizeOf(message);
@@ -453,7 +453,7 @@ class Channel extends EventTarget {
     return messages;
   }
 
-  /** The next request: as many texts as can share one, or a single message. @returns {Batch} */
+  /** Builds the next request: as many text messages as fit, or a single message. @returns {Batch} */
   #gather() {
     let [count, size] = [1, sizeOf(this.#unsent[0])];
     if (isLine(this.#unsent[0])) {
@@ -470,7 +470,7 @@ class Channel extends EventTarget {
     const batch = this.#batch ??= this.#gather();
     const { count, body, size, type, key } = batch;
     const [began, hasReceipt] = [Date.now(), Boolean(this.cursor)];
-    if (began > batch.until) return this.#fire('error', { message: 'No receipt came in time.', code: 0, data: this.#sent(count) });
+    if (began > batch.until) return this.#fire('error', { message: 'Timed out waiting for a publish receipt.', code: 0, data: this.#sent(count) });
     try {
       await ask(place, address(place, 'messages'), {
         method: 'POST',
@@ -485,13 +485,13 @@ class Channel extends EventTarget {
     } catch (error) {
       const { status = 0, message, isFinal } = /** @type {{ status?: number, message: string, isFinal?: boolean }} */ (error);
       const isRefused = status >= 400 && status < 500 && status !== 408 && status !== 429;
-      // 429 and 503: certainly not sent. Whatever else has no receipt may have arrived, and only a history knows repeats, for a while.
+      // 429 and 503 mean not published. After any other failure the outcome is unknown, and only a history deduplicates retries.
       const mayBeThere = status !== 429 && status !== 503;
       if (mayBeThere) batch.until = Math.min(batch.until, began + REPEAT_MS_MAX);
       if (isFinal && (status === 401 || status === 404)) {
         this.#end({ code: 4000 + status, reason: message });
       } else if (isRefused && count > 1) {
-        // One of them is too long or wrong, and none was taken: it is found by halves.
+        // One message is too large or invalid, so the whole batch was rejected. Halve the batch to find it.
         [this.#batch, this.#batchMax] = [null, count >> 1];
       } else if (isRefused || (mayBeThere && !hasReceipt)) {
         this.#fire('error', { message, code: status, data: this.#sent(count) });
