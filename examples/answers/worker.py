@@ -1,8 +1,8 @@
-"""Answers questions that are asked over HTTP: the prime factors of a number. Needs nothing but Python.
+"""A request-reply worker that returns the prime factors of a number. Uses only HTTP and the Python standard library.
 
     python3 worker.py ID TOKEN [http://127.0.0.1:8080]
 
-ID and TOKEN are those of a fan-in-out channel. Any number of workers share the questions.
+ID and TOKEN identify a fan-in-out channel. Start several workers to spread the requests across them.
 """
 
 import json
@@ -16,7 +16,7 @@ LARGEST = 10**12
 
 
 def factors(number: int) -> list[int]:
-    """The primes whose product is the number."""
+    """Returns the prime factors of the number."""
     found: list[int] = []
     divisor = 2
     while divisor * divisor <= number:
@@ -28,20 +28,20 @@ def factors(number: int) -> list[int]:
 
 
 def answer(question: dict[str, Any]) -> dict[str, Any]:
-    """What the reply says beside whom it is for."""
+    """Returns the payload of the reply to a request."""
     number = question.get("data")
     if type(number) is not int or not 1 <= number <= LARGEST:
-        return {"error": f"ask for a whole number from 1 to {LARGEST}"}
+        return {"error": f"expected an integer from 1 to {LARGEST}"}
     return {"number": number, "factors": factors(number)}
 
 
 def work(channel: str, headers: dict[str, str]) -> None:
-    """Listens to the channel and answers, until the connection ends."""
+    """Subscribes to the channel and replies to requests until the connection closes."""
     stream = urllib.request.urlopen(urllib.request.Request(f"{channel}/stream", headers=headers))
     for line in stream:
         told = json.loads(line)
         if told.get("event") == "open":
-            print("ready for questions", flush=True)
+            print("ready for requests", flush=True)
         if told.get("type") != "text":
             continue
         question = json.loads(told["data"])
@@ -50,7 +50,7 @@ def work(channel: str, headers: dict[str, str]) -> None:
             body = json.dumps(reply).encode()
             urllib.request.urlopen(urllib.request.Request(f"{channel}/messages", body, headers)).close()
         except urllib.error.HTTPError as refusal:
-            print(f"a reply was refused: {refusal}", file=sys.stderr)  # 410: whoever asked has gone
+            print(f"reply rejected: {refusal}", file=sys.stderr)  # 410: the requester has disconnected
 
 
 def main() -> None:
@@ -64,7 +64,7 @@ def main() -> None:
             if refusal.code < 500:
                 sys.exit(f"{refusal}: {refusal.read().decode()}")
         except OSError as lost:
-            print(f"{lost}; trying again", file=sys.stderr)
+            print(f"{lost}; reconnecting", file=sys.stderr)
         time.sleep(1)
 
 

@@ -65,7 +65,7 @@ describe('examples', () => {
     const ticker = shell(text, { TICKER_PORT: String(TICKER_PORT) });
     const browser = await startBrowser();
     try {
-      await eventually(() => ticker.heard.err || ticker.heard.out.includes('Then send more'), true, 40000);
+      await eventually(() => ticker.heard.err || ticker.heard.out.includes('Then publish again'), true, 40000);
       const [, address] = /(file:\S+)/.exec(ticker.heard.out);
       const [, send] = /(curl .*)/.exec(ticker.heard.out);
       const [, kill] = /(kill -9 \d+)/.exec(ticker.heard.out);
@@ -78,7 +78,7 @@ describe('examples', () => {
       await news('<b>Text stays text</b>');
       await eventually(shown, ['<b>Text stays text</b>', 'It works']);
       await run(kill);
-      await eventually(() => page.textContent('#state'), `Live from http://127.0.0.1:${TICKER_PORT + 1}, and nothing is missing`, 20000);
+      await eventually(() => page.textContent('#state'), `Live from http://127.0.0.1:${TICKER_PORT + 1}, no headlines missed`, 20000);
       await news('Still here');
       await eventually(shown, ['Still here', '<b>Text stays text</b>', 'It works']);
     } finally {
@@ -147,7 +147,7 @@ describe('examples', () => {
     const asked = await node.create('fan-in-out');
     const worker = shell(`python3 examples/answers/worker.py ${asked.id} ${asked.token} ${node.origin}`);
     t.after(() => worker.stop());
-    await eventually(() => worker.heard.out, 'ready for questions\n');
+    await eventually(() => worker.heard.out, 'ready for requests\n');
     let answered = 0;
     const sections = [
       ['Sending without a WebSocket', kept], ['Histories', kept], ['Listening without a WebSocket', kept], ['Questions over HTTP', asked],
