@@ -58,7 +58,7 @@ describe('test client', { skip: withoutChromium }, () => {
     await create(page, 'pub-sub', 3);
     await send(page, 'A', 'one');
     await eventually(() => counts(page), ['1', '1', '1']);
-    await card(page, 'A').getByLabel('gets its own messages').uncheck();
+    await card(page, 'A').getByLabel('Receive own messages').uncheck();
     await eventually(() => page.locator('.card[data-state=open]').count(), 3);
     await send(page, 'A', 'two');
     await eventually(() => counts(page), ['1', '2', '2']);
@@ -97,7 +97,7 @@ describe('test client', { skip: withoutChromium }, () => {
       assert.equal(await words(page, letter).count(), heard.length - 2);
       await card(page, letter).getByRole('button', { name: 'Connect', exact: true }).click();
       await everybodyHeard();
-      assert.match((await words(page, letter, 'info').allTextContents()).at(-1), /nothing is missing/);
+      assert.match((await words(page, letter, 'info').allTextContents()).at(-1), /resumed with no messages missed/);
     }
     const token = await page.textContent('#channel-token');
     assert.deepEqual(asked.filter((url) => url.includes(token)), []);
@@ -189,13 +189,13 @@ describe('test client', { skip: withoutChromium }, () => {
     const { page, leave } = await visit(browser, node.origin, '/client', { allowed: /WebSocket connection|status of 404/ });
     await create(page, 'pub-sub', 3);
     await page.getByRole('button', { name: 'Delete channel' }).click();
-    await page.getByRole('button', { name: 'Keep it' }).click();
+    await page.getByRole('button', { name: 'Cancel' }).click();
     assert.equal(await page.locator('.card[data-state=open]').count(), 3);
     await page.getByRole('button', { name: 'Delete channel' }).click();
     await page.getByRole('button', { name: 'Delete', exact: true }).click();
     await eventually(() => page.locator('.status').allTextContents(), Array(3).fill('closed 4404: channel deleted'));
     await card(page, 'A').getByRole('button', { name: 'Connect', exact: true }).click();
-    await eventually(() => words(page, 'A', 'bad').last().textContent(), 'refused: there is no such channel');
+    await eventually(() => words(page, 'A', 'bad').last().textContent(), 'refused: channel not found');
     await leave();
   });
 
@@ -209,7 +209,7 @@ describe('test client', { skip: withoutChromium }, () => {
     await page.fill('#join-id', id);
     await page.fill('#join-token', 'wrong');
     await page.getByRole('button', { name: 'Join channel' }).click();
-    await eventually(() => words(page, 'A', 'bad').allTextContents(), ['refused: wrong token']);
+    await eventually(() => words(page, 'A', 'bad').allTextContents(), ['refused: invalid token']);
     await leave();
   });
 
@@ -273,7 +273,7 @@ describe('test client', { skip: withoutChromium }, () => {
   test('a link to listen only lets nobody send', async () => {
     const { page, leave } = await visit(browser, node.origin, '/client', { permissions: ['clipboard-read', 'clipboard-write'] });
     await create(page, 'pub-sub', 3);
-    await page.getByRole('button', { name: 'Copy link to listen only' }).click();
+    await page.getByRole('button', { name: 'Copy receive-only link' }).click();
     await eventually(() => page.evaluate(() => navigator.clipboard.readText().then((text) => /#id=.*&token=/.test(text))), true);
     const link = new URL(await page.evaluate(() => navigator.clipboard.readText()));
     const other = await visit(browser, node.origin, `/client${link.hash}`);

@@ -52,7 +52,7 @@ describe('pages', { skip: withoutChromium }, () => {
       await eventually(async () => (await states()).filter((text) => text.startsWith('live')).length, 2);
       const links = await page.locator('#cluster-nodes td:nth-child(5)').allTextContents();
       assert.ok(links.includes('this node') && links.some((text) => text.startsWith('up')), links.join());
-      assert.match(await page.textContent('#cluster-words'), /^2 nodes, 2 of them live/);
+      assert.match(await page.textContent('#cluster-words'), /^2 nodes, 2 live/);
       await two.stop();
       await eventually(async () => (await states()).length, 1, 10000);
       await leave();
@@ -74,7 +74,7 @@ describe('pages', { skip: withoutChromium }, () => {
       const fresh = await look();
       await brief.stop();
       await eventually(() => page.getAttribute('#pulse', 'class'), 'pulse off', 10000);
-      assert.match(await page.textContent('#fresh'), /does not answer.* The figures are of \d/);
+      assert.match(await page.textContent('#fresh'), /not responding.* Last updated at \d/);
       assert.notEqual(await look(), fresh);
       await leave();
     } finally {

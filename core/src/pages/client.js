@@ -52,7 +52,7 @@ function share(card, hue) {
 }
 
 function addCard(options = {}) {
-  if (cards.length >= CLIENTS_MAX) return say(`${CLIENTS_MAX} clients are the most this page shows.`, true);
+  if (cards.length >= CLIENTS_MAX) return say(`This page supports at most ${CLIENTS_MAX} clients.`, true);
   const taken = new Set(cards.map((card) => card.letter));
   const number = Array.from({ length: CLIENTS_MAX }, (_, n) => n).find((n) => !taken.has(String.fromCharCode(65 + n)));
   const hue = number % HUES;
@@ -78,7 +78,7 @@ function hasRoom() {
 document.addEventListener('visibilitychange', () => {
   for (const card of cards.filter(({ way }) => way !== 'socket' && channel.history)) {
     if (document.hidden && card.line) {
-      card.disconnect('rests while nobody sees this tab');
+      card.disconnect('paused while this tab is hidden');
       card.rests = true;
     } else if (!document.hidden && card.rests) {
       card.connect();
@@ -146,7 +146,7 @@ function showGone() {
   place('channel').classList.add('gone');
   place('delete').disabled = true;
   place('channel-clients').textContent = '0';
-  place('channel-countdown').textContent = 'gone';
+  place('channel-countdown').textContent = 'deleted';
 }
 
 async function ask() {
@@ -182,7 +182,7 @@ place('create').onsubmit = async (event) => {
   if (PATTERNS[body.pattern].history && place('history').checked) body.history = true;
   try {
     const { data, token } = await call('POST', 'channels', apiToken(), body);
-    say(`Created ${data.id}. Its token is shown below, and this browser keeps it.`);
+    say(`Created ${data.id}. Its token is shown below and saved in this browser.`);
     const room = data.clientLimit >= 0 ? data.clientLimit : Infinity;
     open({ ...data, token }, Math.min(PATTERNS[data.pattern]?.crew ?? 1, room));
   } catch (error) {

@@ -39,7 +39,7 @@ class Card {
     this.element.querySelector('h3').textContent = name;
     this.element.setAttribute('aria-label', name);
     this.part('remove').setAttribute('aria-label', `Remove client ${this.letter}`);
-    this.part('log').setAttribute('aria-label', `Messages of client ${this.letter}`);
+    this.part('log').setAttribute('aria-label', `Message log of client ${this.letter}`);
     for (const field of ['kind', 'body', 'file']) {
       const id = `${field}-${this.letter}`;
       this.part(field).id = id;
@@ -103,7 +103,7 @@ class Card {
   connect() {
     if (this.line) return;
     if (this.way !== 'socket' && !this.settings.hasRoom()) {
-      this.note('bad', `A browser keeps few connections for plain requests to one node: disconnect one of the ${REQUEST_WAYS_MAX} clients that use them, or choose WebSocket.`);
+      this.note('bad', `Browsers limit HTTP connections per host. Disconnect one of the ${REQUEST_WAYS_MAX} clients that use HTTP, or choose WebSocket.`);
       return;
     }
     const query = new URLSearchParams();
@@ -124,7 +124,7 @@ class Card {
     try {
       line = new WAYS[this.way](at, hears);
     } catch {
-      this.note('bad', 'A token holds characters that a subprotocol cannot carry.');
+      this.note('bad', 'A token contains characters that are not allowed in a WebSocket subprotocol.');
       return;
     }
     this.line = line;
@@ -132,7 +132,7 @@ class Card {
     this.show('wait', 'connecting');
     if (this.way === 'socket') return;
     setTimeout(() => {
-      if (this.line === line && this.element.dataset.state === 'wait') this.note('bad', 'No answer yet. Do other tabs of this page hold the browser\'s connections to this node?');
+      if (this.line === line && this.element.dataset.state === 'wait') this.note('bad', 'No response yet. Other tabs may be using all of the browser\'s connections to this node.');
     }, OPEN_MS);
   }
 
@@ -162,7 +162,7 @@ class Card {
       this.note('bad', `refused: ${refused}`);
       return;
     }
-    const meaning = CLOSE_CODES[code] ?? 'a code of the application';
+    const meaning = CLOSE_CODES[code] ?? 'application-defined code';
     this.show(code === 1000 ? 'idle' : 'bad', `closed ${code}: ${meaning}`);
     this.note(code === 1000 ? 'info' : 'bad', `closed ${code}: ${meaning}${reason ? ` (“${reason}”)` : ''}`);
     this.settings.changed();

@@ -124,7 +124,7 @@ const REQUEST_WAYS_MAX = 4;
 
 // How a client goes on from where it was.
 function howItResumes({ resume, lost }) {
-  if (resume === 'exact') return 'goes on where it was: nothing is missing';
-  if (resume === 'gap') return lost === null ? 'the history began anew: messages may be missing' : `${lost} ${lost === 1 ? 'message is' : 'messages are'} missing`;
+  if (resume === 'exact') return 'resumed with no messages missed';
+  if (resume === 'gap') return lost === null ? 'the history was reset: messages may be missing' : `${lost} ${lost === 1 ? 'message is' : 'messages are'} missing`;
   return '';
 }

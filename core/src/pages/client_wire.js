@@ -7,17 +7,17 @@ for (const kind of Object.values(PATTERNS)) {
 }
 
 const CLOSE_CODES = {
-  1000: 'closed normally', 1001: 'the node shuts down', 1002: 'protocol error', 1005: 'closed without a code',
-  1006: 'the connection ended without a close frame', 1007: 'text that is not UTF-8', 1008: 'no answer to pings',
-  1009: 'message too big', 1011: 'a fault of the node', 1012: 'the node left its cluster: connect again',
-  1013: 'this client reads too slowly', 4401: 'the token was revoked or is over', 4404: 'channel deleted', 4408: 'channel timed out',
+  1000: 'closed normally', 1001: 'the node is shutting down', 1002: 'protocol error', 1005: 'closed without a code',
+  1006: 'connection lost', 1007: 'invalid UTF-8', 1008: 'ping timeout',
+  1009: 'message too big', 1011: 'internal server error', 1012: 'the node left its cluster, reconnect',
+  1013: 'client too slow', 4401: 'token revoked or expired', 4404: 'channel deleted', 4408: 'channel timed out',
 };
 
 const bytesOf = (text) => new TextEncoder().encode(text);
 
 function parseHex(text) {
   const digits = text.replace(/0x|[\s,:]/gi, '');
-  if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) throw new Error('Hex needs pairs of digits, such as 00 ff 7e.');
+  if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) throw new Error('Enter pairs of hex digits, such as 00 ff 7e.');
   return Uint8Array.from(digits.match(/../g) ?? [], (pair) => parseInt(pair, 16));
 }
 
@@ -37,7 +37,7 @@ function size(bytes) {
 }
 
 function span(ms) {
-  if (ms < 0) return 'no limit';
+  if (ms < 0) return 'never';
   const seconds = Math.ceil(ms / 1000);
   const parts = [Math.floor(seconds / 3600), Math.floor(seconds / 60) % 60, seconds % 60];
   return parts.map((part) => String(part).padStart(2, '0')).join(':');
@@ -67,7 +67,7 @@ async function call(method, path, apiToken, body) {
   try {
     response = await fetch(path, { method, headers, body: body && JSON.stringify(body), cache: 'no-store', signal: AbortSignal.timeout(CALL_MS_MAX) });
   } catch {
-    throw Object.assign(new Error('The node does not answer.'), { status: 0 });
+    throw Object.assign(new Error('The node is not responding.'), { status: 0 });
   }
   const answer = await response.json().catch(() => ({}));
   if (response.ok) return answer;
@@ -81,13 +81,13 @@ async function whyRefused(channel, apiToken) {
   try {
     state = (await call('GET', `channels/${encodeURIComponent(channel.id)}`, apiToken)).data;
   } catch (error) {
-    return error.status === 404 ? 'there is no such channel' : error.message;
+    return error.status === 404 ? 'channel not found' : error.message;
   }
   const headers = { Authorization: `Bearer ${channel.token}` };
   if (apiToken) headers.Authentification = `Bearer ${apiToken}`;
   const probe = await fetch(`channels/${encodeURIComponent(state.id)}/connect`, { headers, cache: 'no-store' }).catch(() => undefined);
-  if (probe?.status === 401) return 'wrong token';
+  if (probe?.status === 401) return 'invalid token';
   if (state.clientLimit >= 0 && state.clients >= state.clientLimit) return `the channel is full (${state.clientLimit})`;
-  return 'the node is at its limit, or this page\'s origin is not allowed';
+  return 'the node has reached its client limit, or this page\'s origin is not allowed';
 }
 

@@ -9,7 +9,7 @@ document.head.prepend(style);
 
 const script = document.createElement('script');
 script.src = `docs/swagger-ui-bundle.js${query}`;
-script.onerror = () => { document.querySelector('.wait').textContent = 'This node does not give the files of this page.'; };
+script.onerror = () => { document.querySelector('.wait').textContent = 'Could not load Swagger UI from this node.'; };
 script.onload = () => {
   const ui = window.SwaggerUIBundle({
     url: `${service.http}/openapi.json${query}`,

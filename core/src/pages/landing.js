@@ -20,7 +20,7 @@ function state(mark, words) {
   const stale = mark === 'off' && seen;
   if (mark === 'on') seen = new Date().toLocaleTimeString();
   document.body.classList.toggle('stale', Boolean(stale));
-  if (stale) words += ` The figures are of ${seen}.`;
+  if (stale) words += ` Last updated at ${seen}.`;
   document.getElementById('pulse').className = `pulse ${mark}`;
   document.getElementById('fresh').textContent = words;
 }
@@ -41,8 +41,8 @@ if (token) {
 let before;
 async function refresh() {
   const response = await fetch('metrics', { headers, cache: 'no-store', signal: AbortSignal.timeout(5 * REFRESH_MS) });
-  if (response.status === 401) return state('', 'The counts stand behind this node\'s API token.');
-  if (!response.ok) return state('off', `This node answers ${response.status} to /metrics.`);
+  if (response.status === 401) return state('', 'Statistics require the API token.');
+  if (!response.ok) return state('off', `The request for /metrics returned ${response.status}.`);
   const sums = readMetrics(await response.text());
   const now = { at: performance.now(), in: sums.get('wrs_messages_received_total'), out: sums.get('wrs_messages_sent_total') };
   const perSecond = (name) => before && Math.max(0, (now[name] - before[name]) / (now.at - before.at) * 1000);
@@ -51,7 +51,7 @@ async function refresh() {
   shown('rate-in', perSecond('in'));
   shown('rate-out', perSecond('out'));
   before = now;
-  state('on', 'Counted anew every two seconds.');
+  state('on', 'Updated every two seconds.');
 }
 
 // The rest of a node's row: what it is, how far it is, how it is reached from here.
@@ -72,12 +72,12 @@ function memberCells(node, cluster) {
 
 function clusterWords(cluster) {
   const live = cluster.nodes.filter((node) => node.live).length;
-  if (!cluster.cluster) return 'This node is in no cluster yet.';
-  if (cluster.apart) return `Another cluster, with a node at ${cluster.apart}, holds channels as this one does: the two stay apart until one is joined to the other by hand.`;
-  if (cluster.disk) return `${cluster.disk} Until that is over, this node neither creates nor deletes channels.`;
-  if (!cluster.leader) return 'No leader is known: channels can be neither created nor deleted until there is one.';
-  if (cluster.nodes.length === 1) return 'One node, which leads itself. Any number can join it.';
-  return `${cluster.nodes.length} nodes, ${live} of them live, one service: a client may connect to any. Term ${cluster.term}, epoch ${cluster.epoch}.`;
+  if (!cluster.cluster) return 'This node has not joined a cluster yet.';
+  if (cluster.apart) return `Found another cluster at ${cluster.apart}. Both clusters have channels, so they stay separate until you join one to the other manually.`;
+  if (cluster.disk) return `${cluster.disk} Until this is resolved, this node cannot create or delete channels.`;
+  if (!cluster.leader) return 'The cluster has no leader. Channels cannot be created or deleted until one is elected.';
+  if (cluster.nodes.length === 1) return 'Running as a single node. More nodes can join at any time.';
+  return `${cluster.nodes.length} nodes, ${live} live. Clients can connect to any node. Term ${cluster.term}, epoch ${cluster.epoch}.`;
 }
 
 // False: it is guarded, and not asked for again.
@@ -107,7 +107,7 @@ async function refreshCluster() {
 let showsCluster = true;
 async function loop() {
   if (!document.hidden) {
-    await refresh().catch(() => state('off', 'This node does not answer. Trying again…'));
+    await refresh().catch(() => state('off', 'The node is not responding. Retrying…'));
     if (showsCluster) showsCluster = await refreshCluster().catch(() => true);
   }
   setTimeout(loop, REFRESH_MS);

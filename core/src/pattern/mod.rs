@@ -91,48 +91,48 @@ macro_rules! patterns {
 patterns! {
     Echo {
         name: "echo",
-        about: "back to its sender",
+        about: "each message returns to its sender",
         code: 0,
         since: 1,
         messages: Messages::Plain(To::Sender),
-        landing: "Back to its sender. For measuring and for trying things out.",
-        client: "Every message comes back to its sender.",
+        landing: "Each message returns to its sender. Useful for testing and measuring latency.",
+        client: "Each message returns to its sender.",
     }
     PubSub {
         name: "pub-sub",
-        about: "to every client",
+        about: "each message goes to every client",
         code: 1,
         since: 1,
         messages: Messages::Plain(To::Everyone),
-        landing: "To everyone on the channel, the sender included unless it asks not to.",
-        client: "Every message goes to every client, the sender included unless it opts out.",
+        landing: "Each message goes to every client, including the sender unless it opts out.",
+        client: "Each message goes to every client, including the sender unless it opts out.",
     }
     PushPull {
         name: "push-pull",
-        about: "to exactly one, in turn",
+        about: "each message goes to one client, round-robin",
         code: 2,
         since: 1,
         messages: Messages::Plain(To::Next),
-        landing: "To exactly one, in turn. Work is shared out evenly, to the message.",
-        client: "Every message goes to exactly one client, in turn. The first client here only sends; the others take the work.",
+        landing: "Each message goes to one client, round-robin, so work is spread evenly.",
+        client: "Each message goes to one client, round-robin. Here the first client only publishes, and the others are workers.",
     }
     ReqRepl {
         name: "req-repl",
-        about: "a request to all others, a reply to the one that asked",
+        about: "requests go to all other clients, and replies to the requester",
         code: 3,
         since: 1,
         messages: Messages::Envelopes { requests: To::Others },
-        landing: "A request to all others; each reply to the one that asked, alone.",
-        client: "A request goes to all other clients; each reply goes to the one that asked.",
+        landing: "Requests go to all other clients. Replies go only to the requester.",
+        client: "Requests go to all other clients. Replies go only to the requester.",
     }
     FanInOut {
         name: "fan-in-out",
-        about: "a request to exactly one, in turn, its reply to the one that asked",
+        about: "each request goes to one client, round-robin, and its reply to the requester",
         code: 4,
         since: 1,
         messages: Messages::Envelopes { requests: To::NextOther },
-        landing: "A request to exactly one, in turn; its reply back to the one that asked.",
-        client: "A request goes to exactly one client, in turn; its reply goes back to the one that asked.",
+        landing: "Each request goes to one worker, round-robin. The reply goes to the requester.",
+        client: "Each request goes to one worker, round-robin. The reply goes to the requester.",
     }
 }
 
