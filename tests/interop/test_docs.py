@@ -25,10 +25,6 @@ SOON = 20
 # Where Debian's package golang-github-gorilla-websocket-dev puts its source.
 GO_SOURCES = pathlib.Path("/usr/share/gocode")
 GO = {"GO111MODULE": "off", "GOPATH": str(GO_SOURCES)}
-# A clone of github.com/Links2004/arduinoWebSockets. Its sources and the sketch are built for this machine, with what arduino/ has.
-ARDUINO = pathlib.Path(os.environ.get("ARDUINO_WEBSOCKETS", "none")) / "src"
-SKETCH = ["client.cpp", *map(str, [HERE / "arduino/main.cpp", ARDUINO / "WebSockets.cpp", ARDUINO / "WebSocketsClient.cpp"])]
-LIBRARIES = map(str, [*ARDUINO.glob("libb64/*.c"), *ARDUINO.glob("libsha1/*.c")])
 
 # How the example in each language is built and run, and what has to be on the machine for it.
 CLIENTS = {
@@ -39,12 +35,6 @@ CLIENTS = {
         ["go", "build", "client.go"],
         ["./client"],
         shutil.which("go") and (GO_SOURCES / "src/github.com/gorilla/websocket").is_dir(),
-    ),
-    "cpp": (
-        "client.cpp",
-        ["gcc", "-w", f"-I{HERE / 'arduino'}", f"-I{ARDUINO}", *SKETCH, *LIBRARIES, "-lstdc++", "-o", "client"],
-        ["./client"],
-        shutil.which("g++") and ARDUINO.is_dir(),
     ),
     "csharp": ("client.cs", ["mcs", "client.cs"], ["mono", "client.exe"], shutil.which("mcs") and shutil.which("mono")),
 }
@@ -91,7 +81,6 @@ def prepare(folder, language, port, channel, token):
         (folder / "node_modules").symlink_to(HERE / "node_modules")
     [example] = examples("clients.md", language)
     example = example.replace("127.0.0.1:8080", f"127.0.0.1:{port}")
-    example = example.replace('"192.168.1.10", 8080', f'"127.0.0.1", {port}')
     example = example.replace("channels/ID/", f"channels/{channel}/").replace("TOKEN", token)
     (folder / file).write_text(example, encoding="utf-8")
     if build:
