@@ -173,15 +173,15 @@ impl Directory {
             return Ok(open);
         }
         let path = self.place(name);
-        let file = match self.files.open(options().append(true), &path) {
+        let file = match self.files.open(options().write(true), &path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                let file = self.files.open(options().append(true).create_new(true), &path)?;
+                let file = self.files.open(options().write(true).create_new(true), &path)?;
                 self.sync_names()?;
                 file
             }
             opened => opened?,
         };
-        let length = self.files.length(&file)?;
+        let length = self.files.seek_end(&file)?;
         Ok(Open { name, file, length, torn: false })
     }
 

@@ -5,7 +5,7 @@
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
 use std::path::Path;
 
 /// The calls. Each says what the system says; nothing is asked twice.
@@ -14,13 +14,15 @@ pub(super) trait Files: Debug + Send {
     fn open(&mut self, options: &OpenOptions, path: &Path) -> io::Result<File>;
     /// Writes some of it: how much.
     fn write(&mut self, file: &mut File, bytes: &[u8]) -> io::Result<usize>;
-    /// How long a file is, in bytes.
-    fn length(&mut self, file: &File) -> io::Result<u64>;
+    /// Moves the write position to the end of the file, and returns its length in bytes.
+    fn seek_end(&mut self, file: &File) -> io::Result<u64>;
     /// Makes what was written durable, whatever else is known of the file (`fdatasync`).
     fn sync_data(&mut self, file: &File) -> io::Result<()>;
     /// Makes all of a file durable (`fsync`).
     fn sync_all(&mut self, file: &File) -> io::Result<()>;
-    /// Makes a file so long, in bytes.
+    /// Sets the length of the file in bytes, and moves the write position to the new end.
+    ///
+    /// Windows denies this on a file opened in append mode, so files are opened for writing and positioned explicitly.
     fn cut(&mut self, file: &File, length: u64) -> io::Result<()>;
     /// Puts a file in the place of another.
     fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()>;
@@ -43,8 +45,8 @@ impl Files for System {
         file.write(bytes)
     }
 
-    fn length(&mut self, file: &File) -> io::Result<u64> {
-        Ok(file.metadata()?.len())
+    fn seek_end(&mut self, mut file: &File) -> io::Result<u64> {
+        file.seek(SeekFrom::End(0))
     }
 
     fn sync_data(&mut self, file: &File) -> io::Result<()> {
@@ -55,8 +57,9 @@ impl Files for System {
         file.sync_all()
     }
 
-    fn cut(&mut self, file: &File, length: u64) -> io::Result<()> {
-        file.set_len(length)
+    fn cut(&mut self, mut file: &File, length: u64) -> io::Result<()> {
+        file.set_len(length)?;
+        file.seek(SeekFrom::Start(length)).map(drop)
     }
 
     fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
@@ -102,6 +105,18 @@ pub(super) mod tests {
     use std::sync::{Arc, Mutex};
 
     use super::*;
+
+    /// Fails the test if the file was opened in append mode, in which Windows denies a change of length.
+    fn cut_like_windows(mut file: &File, length: u64) -> io::Result<()> {
+        // Only append mode keeps a write from starting at the chosen position. The cut removes the byte again.
+        let position = file.stream_position()?;
+        let beyond = file.seek(SeekFrom::End(1))?.max(length);
+        file.seek(SeekFrom::Start(beyond))?;
+        file.write_all(&[0])?;
+        assert_eq!(file.stream_position()?, beyond + 1, "the file is in append mode");
+        file.seek(SeekFrom::Start(position))?;
+        System.cut(file, length)
+    }
 
     /// One of the calls.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -174,8 +189,8 @@ pub(super) mod tests {
             System.open(options, path)
         }
 
-        fn length(&mut self, file: &File) -> io::Result<u64> {
-            System.length(file)
+        fn seek_end(&mut self, file: &File) -> io::Result<u64> {
+            System.seek_end(file)
         }
 
         fn write(&mut self, file: &mut File, bytes: &[u8]) -> io::Result<usize> {
@@ -198,7 +213,7 @@ pub(super) mod tests {
 
         fn cut(&mut self, file: &File, length: u64) -> io::Result<()> {
             self.ask(Call::Cut)?;
-            System.cut(file, length)
+            cut_like_windows(file, length)
         }
 
         fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
@@ -254,8 +269,8 @@ pub(super) mod tests {
             }
         }
 
-        fn length(&mut self, file: &File) -> io::Result<u64> {
-            System.length(file)
+        fn seek_end(&mut self, file: &File) -> io::Result<u64> {
+            System.seek_end(file)
         }
 
         fn sync_data(&mut self, file: &File) -> io::Result<()> {
@@ -267,7 +282,7 @@ pub(super) mod tests {
         }
 
         fn cut(&mut self, file: &File, length: u64) -> io::Result<()> {
-            System.cut(file, length)
+            cut_like_windows(file, length)
         }
 
         fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {

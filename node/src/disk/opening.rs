@@ -276,8 +276,8 @@ mod tests {
             System.write(file, bytes)
         }
 
-        fn length(&mut self, file: &File) -> io::Result<u64> {
-            System.length(file)
+        fn seek_end(&mut self, file: &File) -> io::Result<u64> {
+            System.seek_end(file)
         }
 
         fn sync_data(&mut self, file: &File) -> io::Result<()> {

@@ -52,15 +52,15 @@ impl Reserve {
     fn try_to_fill(&mut self, files: &mut dyn Files, directory: &Path) -> io::Result<()> {
         let mut file = match self.file.take() {
             Some(file) => file,
-            None => files.open(options().create(true).append(true), &directory.join(RESERVE))?,
+            None => files.open(options().create(true).write(true), &directory.join(RESERVE))?,
         };
-        let before = files.length(&file)?;
+        let before = files.seek_end(&file)?;
         let wanted = if self.short.is_some() { AGAIN_BYTES } else { RESERVE_BYTES };
         let missing = usize::try_from(wanted.saturating_sub(before)).unwrap_or(0);
         let filled = write_all(files, &mut file, &vec![0; missing]);
         // Of a disk that stays full nothing more is taken.
         let cut = files.cut(&file, if filled.is_ok() { RESERVE_BYTES } else { before });
-        self.held = files.length(&file)?;
+        self.held = files.seek_end(&file)?;
         self.file = Some(file);
         filled.and(cut)
     }
