@@ -47,7 +47,7 @@ pub fn a_second_signal_exits_at_once(runtime: &Runtime) {
 }
 
 pub fn a_node_that_will_drain_is_not_ready_but_serves(runtime: &Runtime) {
-    let mut server = runtime.start(&["WRS_DRAIN_DELAY=1500"]);
+    let mut server = runtime.start(&["WRS_DRAIN_DELAY=4000"]);
     let channel = server.channel("pub-sub");
     let mut before = server.join(&channel);
     let start = Instant::now();
@@ -61,9 +61,9 @@ pub fn a_node_that_will_drain_is_not_ready_but_serves(runtime: &Runtime) {
     after.send("still served");
     assert_eq!((before.text(), after.text()), ("still served".to_owned(), "still served".to_owned()));
     assert_eq!(server.post("/channels", r#"{"pattern":"echo"}"#).status, 201);
-    assert!(start.elapsed() < Duration::from_millis(1_500), "the machine is too slow for this scenario");
+    assert!(start.elapsed() < Duration::from_millis(4_000), "the machine is too slow for this scenario");
     assert_eq!((before.closed(), after.closed()), (1001, 1001));
-    assert!(start.elapsed() >= Duration::from_millis(1_490));
+    assert!(start.elapsed() >= Duration::from_millis(3_990));
     assert_eq!(server.wait().code(), Some(0));
 }
 

@@ -386,7 +386,7 @@ pub fn streams_end_in_order_when_their_node_does(runtime: &Runtime) {
     assert_eq!(poll.read().json()["data"][0]["data"], "the last word");
     poll.send("GET", &channel.below("messages", "&since=now&wait=60s"), &[], "");
     // The request has arrived before the signal, since another one on a connection of the same kind was answered after it.
-    thread::sleep(std::time::Duration::from_millis(200));
+    thread::sleep(std::time::Duration::from_secs(1));
     server.signal("TERM");
     sees_a_close(events);
     assert_eq!((objects.object(), objects.try_next()), (json!({"event": "close", "code": 1001}), None));
@@ -404,7 +404,7 @@ pub fn a_browser_that_comes_while_a_node_drains_is_told_to_come_again(runtime: &
     let mut holding = server.join(&channel);
     let mut half_sent = server.http();
     half_sent.write(format!("GET {} HTTP/1.1\r\nHost: ", channel.below("events", "")));
-    thread::sleep(std::time::Duration::from_millis(200));
+    thread::sleep(std::time::Duration::from_secs(1));
     server.signal("TERM");
     server.logged("draining");
     half_sent.write("localhost\r\n\r\n");

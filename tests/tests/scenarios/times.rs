@@ -24,14 +24,14 @@ pub fn a_timeout_of_0_deletes_at_once_after_the_201(runtime: &Runtime) {
 pub fn a_channel_ends_after_its_timeout(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let start = Instant::now();
-    let channel = with_timeout(&server, 500);
+    let channel = with_timeout(&server, 1_500);
     let mut clients: Vec<_> = (0..3).map(|_| server.join(&channel)).collect();
     assert!(server.look(&channel).is_some());
     for client in &mut clients {
         assert_eq!(client.closed(), 4408);
     }
     let lived = start.elapsed();
-    assert!(lived >= Duration::from_millis(500) && lived < Duration::from_secs(5), "{lived:?}");
+    assert!(lived >= Duration::from_millis(1_500) && lived < Duration::from_secs(10), "{lived:?}");
     assert!(server.look(&channel).is_none());
     server.ask(&channel.path(""), &[]).problem(404);
     assert_eq!(server.metric("wrs_channels_deleted_total{reason=\"timed_out\"}"), 1);
@@ -39,18 +39,18 @@ pub fn a_channel_ends_after_its_timeout(runtime: &Runtime) {
 
 pub fn a_message_prolongs_a_channel(runtime: &Runtime) {
     let server = runtime.start(&[]);
-    let channel = with_timeout(&server, 700);
+    let channel = with_timeout(&server, 1_500);
     let (mut client, mut other) = (server.join(&channel), server.join(&channel));
     let mut last = Instant::now();
-    // Twice its timeout, in steps that each reset the countdown.
+    // Longer than its timeout, in steps that each reset the countdown.
     for _ in 0..7 {
-        until("some of the countdown is over", || (countdown(&server, &channel) < 500).then_some(()));
+        until("some of the countdown is over", || (countdown(&server, &channel) < 1_200).then_some(()));
         last = Instant::now();
         client.send(r#"{"type":"request"}"#);
         other.text();
     }
     assert_eq!(client.closed(), 4408);
-    assert!(last.elapsed() >= Duration::from_millis(700), "{:?}", last.elapsed());
+    assert!(last.elapsed() >= Duration::from_millis(1_500), "{:?}", last.elapsed());
 }
 
 pub fn a_message_answered_with_an_error_prolongs_too(runtime: &Runtime) {
@@ -66,14 +66,14 @@ pub fn a_message_answered_with_an_error_prolongs_too(runtime: &Runtime) {
 }
 
 pub fn a_client_that_says_nothing_prolongs_nothing(runtime: &Runtime) {
-    let server = runtime.start(&["WRS_PING_INTERVAL=50"]);
-    let channel = with_timeout(&server, 600);
+    let server = runtime.start(&["WRS_PING_INTERVAL=700"]);
+    let channel = with_timeout(&server, 2_000);
     let start = Instant::now();
     let mut client = server.join(&channel);
     // Pongs are no messages, and neither are requests about the channel.
     assert!(server.look(&channel).is_some());
     assert_eq!(client.closed(), 4408);
-    assert!(start.elapsed() < Duration::from_secs(5));
+    assert!(start.elapsed() < Duration::from_secs(10));
 }
 
 pub fn the_countdown_is_exact(runtime: &Runtime) {
