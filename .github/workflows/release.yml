@@ -1,0 +1,198 @@
+# Pushing a tag such as v1.2.3 builds and publishes a release. Starting the workflow by hand builds the same files and publishes
+# nothing. All addresses are derived from the repository in which the workflow runs.
+name: Release
+
+on:
+  push:
+    tags: ["v[0-9]+.[0-9]+.[0-9]+*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: release-${{ github.ref }}
+
+defaults:
+  run:
+    shell: bash
+
+env:
+  CARGO_INCREMENTAL: "0"
+  REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    outputs:
+      version: ${{ steps.versions.outputs.version }}
+      rust: ${{ steps.versions.outputs.rust }}
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: Check that the tag, the crates and the npm package have the same version
+        id: versions
+        run: |
+          version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
+          npm_version=$(node -p 'require("./clients/js/package.json").version')
+          if [ "$npm_version" != "$version" ]; then
+            echo "::error::Cargo.toml has version $version, but clients/js/package.json has $npm_version."
+            exit 1
+          fi
+          if [ "$GITHUB_EVENT_NAME" = push ] && [ "$GITHUB_REF_NAME" != "v$version" ]; then
+            echo "::error::Cargo.toml has version $version, but the tag is $GITHUB_REF_NAME."
+            exit 1
+          fi
+          echo "version=$version" >>"$GITHUB_OUTPUT"
+          echo "rust=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)" >>"$GITHUB_OUTPUT"
+      - name: Install Rust
+        env:
+          RUST: ${{ steps.versions.outputs.rust }}
+        run: rustup toolchain install "$RUST" --profile minimal --no-self-update && rustup default "$RUST"
+      - run: cargo test --workspace --locked
+
+  server:
+    needs: test
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          # Static linking lets one Linux binary run on any distribution and in an empty image. On Windows it removes the need
+          # for the Visual C++ runtime.
+          - { runner: ubuntu-24.04, target: x86_64-unknown-linux-gnu, rustflags: -C target-feature=+crt-static }
+          - { runner: ubuntu-24.04-arm, target: aarch64-unknown-linux-gnu, rustflags: -C target-feature=+crt-static }
+          - { runner: macos-15-intel, target: x86_64-apple-darwin, rustflags: "" }
+          - { runner: macos-15, target: aarch64-apple-darwin, rustflags: "" }
+          - { runner: windows-2025, target: x86_64-pc-windows-msvc, rustflags: -C target-feature=+crt-static }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 45
+    env:
+      TARGET: ${{ matrix.target }}
+      WRS_BIN: target/${{ matrix.target }}/release/wrs${{ contains(matrix.target, 'windows') && '.exe' || '' }}
+    steps:
+      - name: Keep line endings, because the server embeds its pages
+        run: git config --global core.autocrlf false
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: Install Rust
+        env:
+          RUST: ${{ needs.test.outputs.rust }}
+        run: rustup toolchain install "$RUST" --profile minimal --no-self-update && rustup default "$RUST"
+      - name: Build the server
+        env:
+          RUSTFLAGS: ${{ matrix.rustflags }}
+        run: cargo build --release --locked --package wrs --target "$TARGET"
+      - name: Check that the server starts and creates a channel
+        timeout-minutes: 2
+        run: |
+          "$WRS_BIN" --data-dir "$RUNNER_TEMP/data" &
+          trap 'kill $!' EXIT
+          until "$WRS_BIN" health; do sleep 1; done
+          "$WRS_BIN" create pub-sub >/dev/null
+      - name: Build the archive
+        run: scripts/build-package dist
+      - name: Build the image
+        if: runner.os == 'Linux'
+        env:
+          VERSION: ${{ needs.test.outputs.version }}
+        run: |
+          sudo apt-get update -qq
+          sudo apt-get install -y -qq buildah libcap2-bin
+          sudo scripts/build-image --binary "$WRS_BIN" --source "$REPOSITORY_URL" --output "dist/wrs-$VERSION-$(uname -m)-image.tar"
+      - uses: actions/upload-artifact@v6
+        with:
+          name: part-${{ matrix.target }}
+          path: dist
+          if-no-files-found: error
+
+  npm:
+    needs: test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: Build the npm package
+        working-directory: clients/js
+        run: |
+          npm pkg set repository.type=git repository.url="git+$REPOSITORY_URL.git" repository.directory=clients/js
+          mkdir -p ../../dist
+          npm pack --pack-destination ../../dist
+      - uses: actions/upload-artifact@v6
+        with:
+          name: part-npm
+          path: dist
+          if-no-files-found: error
+
+  checksums:
+    needs: [server, npm]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          pattern: part-*
+          merge-multiple: true
+          path: dist
+      - name: Compute the checksums
+        working-directory: dist
+        run: sha256sum wrs-* >SHA256SUMS
+      - uses: actions/upload-artifact@v6
+        with:
+          name: release
+          path: dist
+
+  publish:
+    if: github.event_name == 'push'
+    needs: [test, checksums]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      contents: write
+      packages: write
+    env:
+      VERSION: ${{ needs.test.outputs.version }}
+      PRERELEASE: ${{ contains(needs.test.outputs.version, '-') }}
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          name: release
+          path: dist
+      - name: Verify the checksums
+        working-directory: dist
+        run: sha256sum --check SHA256SUMS
+      - name: Publish the image
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          sudo apt-get update -qq
+          sudo apt-get install -y -qq buildah
+          image=ghcr.io/${GITHUB_REPOSITORY,,}
+          buildah login --username "$GITHUB_ACTOR" --password-stdin "${image%%/*}" <<<"$GH_TOKEN"
+          buildah manifest create release
+          for archive in dist/*-image.tar; do buildah manifest add release "docker-archive:$archive"; done
+          # The OCI format would drop the image's health check.
+          buildah manifest push --all --format v2s2 release "docker://$image:$VERSION"
+          [ "$PRERELEASE" = true ] || buildah manifest push --all --format v2s2 release "docker://$image:latest"
+      - name: Publish the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          gh release create "$GITHUB_REF_NAME" dist/* --repo "$GITHUB_REPOSITORY" --verify-tag --prerelease="$PRERELEASE" \
+            --title "wrs $VERSION" --notes "See the [changelog]($REPOSITORY_URL/blob/$GITHUB_REF_NAME/CHANGELOG.md)."
+      - name: Publish the npm package, if the repository has the secret NPM_TOKEN
+        env:
+          NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
+        run: |
+          if [ -z "$NPM_TOKEN" ]; then
+            echo "::notice::NPM_TOKEN is not set. The npm package is only attached to the release."
+            exit
+          fi
+          registry=$(npm config get registry)
+          npm config set "${registry#https:}:_authToken" "$NPM_TOKEN"
+          if [ "$PRERELEASE" = true ]; then tag=next; else tag=latest; fi
+          npm publish ./dist/*.tgz --access public --tag "$tag"
