@@ -46,11 +46,12 @@ const MUCH: usize = 16 << 20;
 /// Runs a node with puppets for shards, until they have stopped.
 pub type Serve = fn(Node, Puppeteer) -> Result<(), Failure>;
 
-/// A test for each trial: `serve` runs a node (see [`Serve`](crate::trial::Serve)), `available` says why none can run here.
+/// A test for each trial: `serve` runs a node (see [`Serve`](crate::trial::Serve)), `available` says why none can run here,
+/// which fails the tests. An attribute before `serve`, such as `#[ignore]`, applies to each test.
 #[macro_export]
 macro_rules! trials {
-    ($serve:path, $available:path) => {
-        $crate::trials! { $serve, $available,
+    (#[$mark:meta] $serve:path, $available:path) => {
+        $crate::trials! { #[$mark] $serve, $available,
             nodes_talk_over_a_link
             what_is_not_read_waits_and_nothing_is_lost
             an_end_and_a_close_are_told_apart
@@ -69,14 +70,16 @@ macro_rules! trials {
             a_node_that_fails_says_why_when_all_shards_have_stopped
         }
     };
-    ($serve:path, $available:path, $($name:ident)*) => {
+    (#[$mark:meta] $serve:path, $available:path, $($name:ident)*) => {
         $(#[test]
+        #[$mark]
         fn $name() {
-            match $available() {
-                Ok(()) => $crate::trial::$name($serve),
-                Err(why) => eprintln!("SKIPPED: {why}"),
-            }
+            assert_eq!($available(), Ok(()), "the server cannot run on this machine");
+            $crate::trial::$name($serve);
         })*
+    };
+    ($serve:path, $($rest:tt)*) => {
+        $crate::trials! { #[cfg(test)] $serve, $($rest)* }
     };
 }
 

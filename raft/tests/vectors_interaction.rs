@@ -9,8 +9,9 @@ mod transcript;
 use transcript::{Command, World};
 
 #[test]
+#[ignore = "needs etcd's test vectors: scripts/test-long"]
 fn interaction_28_transcripts() {
-    let Some(cases) = common::json_lines("interaction.jsonl") else { return };
+    let cases = common::json_lines("interaction.jsonl");
     let only = std::env::var("WRS_TRANSCRIPT").ok();
     let (mut failed, mut passed, mut commands) = (Vec::new(), 0, 0);
     let mut at = 0;

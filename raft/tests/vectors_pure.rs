@@ -21,8 +21,9 @@ fn by_node<T>(value: &Value, read: impl Fn(&Value) -> T) -> BTreeMap<NodeId, T> 
 }
 
 #[test]
+#[ignore = "needs etcd's test vectors: scripts/test-long"]
 fn quorum_127_cases() {
-    let Some(cases) = common::json_lines("quorum.jsonl") else { return };
+    let cases = common::json_lines("quorum.jsonl");
     for case in &cases {
         let (voters, outgoing) = (ids(&case["voters"]), ids(&case["outgoing"]));
         match case["op"].as_str().unwrap() {
@@ -71,8 +72,9 @@ struct Tracked {
 }
 
 #[test]
+#[ignore = "needs etcd's test vectors: scripts/test-long"]
 fn confchange_58_steps() {
-    let Some(cases) = common::json_lines("confchange.jsonl") else { return };
+    let cases = common::json_lines("confchange.jsonl");
     let (mut file, mut last_index, mut at) = (String::new(), 0, Tracked::default());
     for case in &cases {
         if file != case["file"].as_str().unwrap() {

@@ -182,15 +182,14 @@ mod tests {
 
     /// Many times as long as an executor of glommio's lets a task run by default.
     #[test]
+    #[ignore = "needs io_uring: scripts/test-long"]
     fn an_executor_whose_thread_is_held_up_does_not_take_its_task_for_none() {
-        if let Err(why) = probe::check() {
-            return eprintln!("SKIPPED: {why}");
-        }
+        probe::check().unwrap();
         executor(ShardId(0)).unwrap().run(async {
             thread::sleep(Duration::from_millis(500));
             assert!(!glommio::executor().need_preempt());
         });
     }
 
-    wrs_node::trials!(run, probe::check);
+    wrs_node::trials! { #[ignore = "needs io_uring: scripts/test-long"] run, probe::check }
 }

@@ -21,14 +21,12 @@ fn too_little_locked_memory_is_one_line_that_names_the_smol_server_and_exit_2() 
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn a_soft_limit_on_locked_memory_is_raised() {
     // The port that is refused shows that it got that far.
     let output = in_shell("ulimit -S -l 64 && WRS_BIND=192.0.2.1 WRS_API_PORT=8080 exec \"$0\"");
     let said = String::from_utf8(output.stderr).unwrap();
     assert!(!said.contains("KiB"), "{said}");
-    if output.status.code() == Some(2) {
-        return eprintln!("SKIPPED: no io_uring here: {said}");
-    }
     assert_eq!(output.status.code(), Some(1), "{said}");
 }
 

@@ -13,8 +13,10 @@ use wrs_tests::cluster_sim::plan::Aim;
 use wrs_tests::cluster_sim::replay;
 use wrs_tests::cluster_sim::straggler::{self, First};
 
-/// What a continuous integration run has time for.
-const SEEDS: Range<u64> = 0..150;
+/// The seeds of `cargo test`.
+const QUICK: Range<u64> = 0..10;
+/// The seeds of `scripts/test-long`.
+const LONG: Range<u64> = 0..150;
 /// Each of these many is run twice, to the same byte.
 const TWICE_EVERY: u64 = 20;
 
@@ -101,7 +103,8 @@ fn seeds_that_once_failed_hold() {
 /// All nodes keep their log on disks that break, hang and are full, one at a time or all at once.
 #[test]
 fn disks_that_hang_and_are_full_break_no_promise() {
-    let range = if std::env::var_os("WRS_SIM_SEED").is_some() { 0..0 } else { 0..12 };
+    let range =
+        if std::env::var_os("WRS_SIM_SEED").is_some() { 0..0 } else { 0..if replay::is_long() { 12 } else { 2 } };
     for seed in range {
         let told = cluster_sim::run_aimed(seed, Aim { disks: true, ..Aim::of(seed) });
         assert!(told.is_ok(), "{told:?}\n  again: WRS_SIM_DISKS=1 WRS_SIM_SEED={seed} (see above)");
@@ -118,12 +121,12 @@ fn a_newcomer_hears_when_the_last_client_of_a_node_that_was_alone_has_gone() {
 
 #[test]
 fn of_an_older_node_and_a_newer_channel_exactly_one_gets_in() {
-    let firsts = replay::side_by_side(&replay::wanted().unwrap_or(0..40), straggler::run);
+    let firsts = replay::side_by_side(&replay::seeds(0..8, 0..40), straggler::run);
     assert!(firsts.len() < 40 || firsts.contains(&First::Channel) && firsts.contains(&First::Newcomer), "{firsts:?}");
 }
 
 #[test]
 fn every_promise_holds_for_every_seed() {
-    let seeds: Vec<u64> = replay::wanted().unwrap_or(SEEDS).collect();
+    let seeds: Vec<u64> = replay::seeds(QUICK, LONG).collect();
     replay::all("cluster_simulation", &seeds, TWICE_EVERY, EVENTS_MIN, cluster_sim::run);
 }

@@ -9,8 +9,10 @@ use std::ops::Range;
 
 use wrs_tests::cluster_sim::{kept, replay};
 
-/// What a continuous integration run has time for.
-const SEEDS: Range<u64> = 0..200;
+/// The seeds of `cargo test`.
+const QUICK: Range<u64> = 0..16;
+/// The seeds of `scripts/test-long`.
+const LONG: Range<u64> = 0..200;
 
 /// Seeds that once failed, and what they had found.
 const ONCE_FAILED: [(u64, &str); 3] = [
@@ -21,7 +23,7 @@ const ONCE_FAILED: [(u64, &str); 3] = [
 
 #[test]
 fn nobody_misses_a_message_unless_told() {
-    let runs = replay::side_by_side(&replay::wanted().unwrap_or(SEEDS), kept::run);
+    let runs = replay::side_by_side(&replay::seeds(QUICK, LONG), kept::run);
     let (given, gaps) = runs.iter().fold((0, 0), |(given, gaps), (more, lost)| (given + more, gaps + lost));
     println!("{} seeds: {given} messages read, {gaps} gaps told", runs.len());
     assert!(given > 20 * runs.len() as u64, "readers got only {given} messages");

@@ -7,8 +7,10 @@ use std::ops::Range;
 
 use wrs_tests::cluster_sim::{alone, replay};
 
-/// What a continuous integration run has time for.
-const SEEDS: Range<u64> = 0..300;
+/// The seeds of `cargo test`.
+const QUICK: Range<u64> = 0..40;
+/// The seeds of `scripts/test-long`.
+const LONG: Range<u64> = 0..300;
 /// Seeds beyond those that failed once, and why.
 const ONCE_FAILED: &[(u64, &str)] = &[];
 /// Each of these many is run twice, to the same byte.
@@ -16,7 +18,7 @@ const TWICE_EVERY: u64 = 50;
 
 #[test]
 fn every_promise_holds_for_every_seed() {
-    let usual = || SEEDS.chain(ONCE_FAILED.iter().map(|(seed, _)| *seed)).collect();
+    let usual = || replay::seeds(QUICK, LONG).chain(ONCE_FAILED.iter().map(|(seed, _)| *seed)).collect();
     let seeds: Vec<u64> = replay::wanted().map_or_else(usual, Iterator::collect);
     replay::all("node_simulation", &seeds, TWICE_EVERY, 0, alone::run);
 }

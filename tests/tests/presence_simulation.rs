@@ -9,12 +9,14 @@ use std::ops::Range;
 
 use wrs_tests::cluster_sim::{present, replay};
 
-/// What a continuous integration run has time for.
-const SEEDS: Range<u64> = 0..200;
+/// The seeds of `cargo test`.
+const QUICK: Range<u64> = 0..16;
+/// The seeds of `scripts/test-long`.
+const LONG: Range<u64> = 0..200;
 
 #[test]
 fn everybody_knows_who_is_there() {
-    let runs = replay::side_by_side(&replay::wanted().unwrap_or(SEEDS), present::run);
+    let runs = replay::side_by_side(&replay::seeds(QUICK, LONG), present::run);
     let told: u64 = runs.iter().sum();
     println!("{} seeds: clients were told {told} things", runs.len());
     assert!(told > 50 * runs.len() as u64, "clients were told only {told} things");

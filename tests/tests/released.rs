@@ -17,7 +17,6 @@
 #[path = "../released/d8e5f08/embed.rs"]
 mod embed_d8e5f08;
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
@@ -37,16 +36,12 @@ fn released_data_directories_open_with_smol() {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn released_data_directories_open_with_glommio() {
     every_folder_opens(Kind::Glommio);
 }
 
 fn every_folder_opens(kind: Kind) {
-    if let Err(why) = kind.availability() {
-        let mut past_the_capture = std::io::stderr();
-        writeln!(past_the_capture, "SKIPPED: released data directories with {kind:?}: {why}").unwrap();
-        return;
-    }
     let mut stores = 0;
     for folder in std::fs::read_dir(released()).unwrap() {
         stores += folder_opens(kind, &folder.unwrap().path());

@@ -3,16 +3,13 @@
 
 use std::path::PathBuf;
 
-/// The folder of the vectors from outside, or `None`, said aloud, where it is absent.
-pub fn vectors(file: &str) -> Option<PathBuf> {
+/// The path of a file of etcd's test vectors, which are not part of the repository.
+pub fn vectors(file: &str) -> PathBuf {
     let folder = std::env::var_os("WRS_VECTORS")
         .map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../shared/vectors/raft"), PathBuf::from);
     let path = folder.join(file);
-    if path.exists() {
-        return Some(path);
-    }
-    println!("skipped: no vectors at {} (set WRS_VECTORS to their folder)", path.display());
-    None
+    assert!(path.exists(), "no vectors at {} (set WRS_VECTORS to their folder)", path.display());
+    path
 }
 
 /// One change as etcd writes it: `v1` adds a voter, `l1` a learner, `r1` removes, `u1` updates.
@@ -30,7 +27,7 @@ pub fn change(token: &str) -> wrs_raft::Change {
 }
 
 /// The lines of a file of vectors, as JSON values.
-pub fn json_lines(file: &str) -> Option<Vec<serde_json::Value>> {
-    let text = std::fs::read_to_string(vectors(file)?).unwrap();
-    Some(text.lines().map(|line| serde_json::from_str(line).unwrap()).collect())
+pub fn json_lines(file: &str) -> Vec<serde_json::Value> {
+    let text = std::fs::read_to_string(vectors(file)).unwrap();
+    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }

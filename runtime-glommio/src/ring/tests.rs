@@ -16,11 +16,9 @@ const SOON: Option<Duration> = Some(Duration::from_secs(5));
 /// Long enough that a shard waits by then.
 const MOMENT: Duration = Duration::from_millis(10);
 
-/// Runs a test on a ring, or says that there can be none.
+/// Runs a test on a ring.
 fn with_ring<F: Future<Output = ()>>(test: impl FnOnce(Ring, Buffers, Arc<Bell>) -> F) {
-    if let Err(error) = probe() {
-        return eprintln!("SKIPPED: no io_uring here: {error}");
-    }
+    probe().expect("this test needs io_uring");
     let executor = LocalExecutorBuilder::new(Placement::Unbound).io_memory(1 << 16).ring_depth(32).make().unwrap();
     executor.run(async {
         let bell = Bell::new().unwrap();
@@ -56,6 +54,7 @@ fn write<'a>(socket: &'a Socket, bytes: &'a [u8]) -> Write<'a> {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn few_buffers_are_in_use_while_little_arrives_and_all_once_they_run_out() {
     with_ring(async |ring, mut buffers, _| {
         let (mut client, socket) = pair();
@@ -79,6 +78,7 @@ fn few_buffers_are_in_use_while_little_arrives_and_all_once_they_run_out() {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn what_arrives_is_lent_and_the_request_stays_armed() {
     with_ring(|ring, mut buffers, _| async move {
         let (mut client, socket) = pair();
@@ -99,6 +99,7 @@ fn what_arrives_is_lent_and_the_request_stays_armed() {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn without_a_buffer_left_receiving_rests_and_goes_on_later() {
     with_ring(|ring, mut buffers, _| async move {
         let (mut client, socket) = pair();
@@ -129,6 +130,7 @@ fn without_a_buffer_left_receiving_rests_and_goes_on_later() {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn the_end_of_the_other_side_is_heard_once() {
     with_ring(|ring, _, _| async move {
         let (client, socket) = pair();
@@ -145,6 +147,7 @@ fn the_end_of_the_other_side_is_heard_once() {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn a_socket_without_a_request_closes_before_the_next_wait() {
     with_ring(async |ring, _, _| {
         let (mut client, socket) = pair();
@@ -158,6 +161,7 @@ fn a_socket_without_a_request_closes_before_the_next_wait() {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn a_socket_that_nobody_reads_still_tells_its_death() {
     with_ring(|ring, _, _| async move {
         let (client, socket) = pair();
@@ -179,6 +183,7 @@ fn a_socket_that_nobody_reads_still_tells_its_death() {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn room_is_told_when_there_is_some_even_if_the_other_side_sends_no_more() {
     with_ring(|ring, _, _| async move {
         let (mut client, socket) = pair();
@@ -200,6 +205,7 @@ fn room_is_told_when_there_is_some_even_if_the_other_side_sends_no_more() {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn many_sockets_are_written_with_one_call_and_a_full_one_takes_what_it_can() {
     with_ring(|ring, _, _| async move {
         let pairs: Vec<_> = (0..100).map(|_| pair()).collect();
@@ -224,6 +230,7 @@ fn many_sockets_are_written_with_one_call_and_a_full_one_takes_what_it_can() {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn a_bell_wakes_a_shard_that_waits_each_time() {
     with_ring(|ring, _, bell| async move {
         let mut late = 0;
@@ -244,6 +251,7 @@ fn a_bell_wakes_a_shard_that_waits_each_time() {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn a_bell_that_was_rung_before_the_wait_ends_it() {
     with_ring(|ring, _, bell| async move {
         bell.ring();
@@ -254,6 +262,7 @@ fn a_bell_that_was_rung_before_the_wait_ends_it() {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn a_wait_ends_in_time_and_has_a_longest_time() {
     with_ring(|ring, _, _| async move {
         let times = [0, 1, 30].map(Duration::from_millis).map(|wait| (Some(wait), wait));
@@ -266,6 +275,7 @@ fn a_wait_ends_in_time_and_has_a_longest_time() {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn a_socket_wakes_a_shard_that_waits() {
     with_ring(|ring, mut buffers, _| async move {
         let (mut client, socket) = pair();
@@ -285,6 +295,7 @@ fn a_socket_wakes_a_shard_that_waits() {
 }
 
 #[test]
+#[ignore = "needs io_uring: scripts/test-long"]
 fn a_socket_that_ends_before_its_request_is_handed_over_takes_nothing_from_the_next() {
     const NEXT: ConnId = ConnId { generation: ID.generation + 1, ..ID };
     with_ring(|ring, mut buffers, _| async move {

@@ -1,4 +1,4 @@
-//! Completions and the manual page, read by the programs that they are for. A test says that it skips what is not at hand.
+//! Completions and the manual page, read by the programs that they are for.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -12,15 +12,12 @@ fn printed(arguments: &[&str]) -> String {
     Running::start(command).finish().done()
 }
 
-/// What a program prints that reads this script; nothing if it is not at hand.
-fn read_by(program: &[&str], script: &str) -> Option<String> {
+/// What a program prints that reads this script.
+fn read_by(program: &[&str], script: &str) -> String {
     let (name, arguments) = program.split_first().unwrap();
     let mut command = Command::new(name);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let Ok(mut child) = command.spawn() else {
-        eprintln!("SKIPPED: no {name} here");
-        return None;
-    };
+    let mut child = command.spawn().map_err(|error| format!("this test needs {name}: {error}")).unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let script = script.to_owned();
     let writing = std::thread::spawn(move || stdin.write_all(script.as_bytes()));
@@ -28,10 +25,11 @@ fn read_by(program: &[&str], script: &str) -> Option<String> {
     writing.join().unwrap().unwrap();
     let complaints = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && complaints.is_empty(), "{program:?}: {complaints}");
-    Some(String::from_utf8(output.stdout).unwrap())
+    String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
+#[cfg(unix)]
 fn bash_completes_commands_flags_and_values() {
     let script = printed(&["completions", "bash"]);
     let try_all = r#"
@@ -47,7 +45,7 @@ fn bash_completes_commands_flags_and_values() {
         try wrs serve --data-d
         try wrs help cl
     "#;
-    let Some(out) = read_by(&["bash", "--norc"], &format!("{script}\n{try_all}")) else { return };
+    let out = read_by(&["bash", "--norc"], &format!("{script}\n{try_all}"));
     let expected = [
         "complete -o default -F _wrs wrs",
         "create",
@@ -64,18 +62,22 @@ fn bash_completes_commands_flags_and_values() {
 }
 
 #[test]
-fn zsh_and_fish_take_their_completions() {
+#[ignore = "needs zsh: scripts/test-long"]
+fn zsh_loads_its_completions() {
     let script = printed(&["completions", "/usr/bin/zsh"]);
     let loaded = "autoload -U compinit && compinit -D -u\n";
-    if let Some(out) = read_by(&["zsh", "-f"], &format!("{loaded}{script}\necho $_comps[wrs]\n")) {
-        assert_eq!(out, "_wrs\n");
-    }
+    let out = read_by(&["zsh", "-f"], &format!("{loaded}{script}\necho $_comps[wrs]\n"));
+    assert_eq!(out, "_wrs\n");
+}
+
+#[test]
+#[ignore = "needs fish: scripts/test-long"]
+fn fish_completes_commands_and_values() {
     let script = printed(&["completions", "fish"]);
     let tries = "complete -C 'wrs cr'\ncomplete -C 'wrs sub --binary '\n";
-    if let Some(out) = read_by(&["fish", "--no-config"], &format!("{script}\n{tries}")) {
-        let words: Vec<&str> = out.lines().filter_map(|line| line.split('\t').next()).collect();
-        assert_eq!(words, ["create", "base64", "hex", "raw"], "{out}");
-    }
+    let out = read_by(&["fish", "--no-config"], &format!("{script}\n{tries}"));
+    let words: Vec<&str> = out.lines().filter_map(|line| line.split('\t').next()).collect();
+    assert_eq!(words, ["create", "base64", "hex", "raw"], "{out}");
 }
 
 #[test]
@@ -86,14 +88,21 @@ fn a_shell_that_nobody_knows_is_refused() {
 }
 
 #[test]
-fn the_manual_page_is_read_without_complaint() {
-    let page = printed(&["man"]);
-    for reader in [&["groff", "-man", "-Tascii", "-ww", "-P-c"][..], &["mandoc", "-Tascii", "-Werror"]] {
-        let Some(text) = read_by(reader, &page) else { continue };
-        let text = without_overstriking(&text);
-        for part in ["wrs create PATTERN", "--client-limit N", "WRS_API_PORT", "130", "wrs sub @channel &"] {
-            assert!(text.contains(part), "{reader:?}: {part}\n{text}");
-        }
+#[ignore = "needs groff: scripts/test-long"]
+fn groff_renders_the_manual_page() {
+    renders_the_manual_page(&["groff", "-man", "-Tascii", "-ww", "-P-c"]);
+}
+
+#[test]
+#[ignore = "needs mandoc: scripts/test-long"]
+fn mandoc_renders_the_manual_page() {
+    renders_the_manual_page(&["mandoc", "-Tascii", "-Werror"]);
+}
+
+fn renders_the_manual_page(reader: &[&str]) {
+    let text = without_overstriking(&read_by(reader, &printed(&["man"])));
+    for part in ["wrs create PATTERN", "--client-limit N", "WRS_API_PORT", "130", "wrs sub @channel &"] {
+        assert!(text.contains(part), "{reader:?}: {part}\n{text}");
     }
 }
 

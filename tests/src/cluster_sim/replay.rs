@@ -23,6 +23,16 @@ pub fn wanted() -> Option<Range<u64>> {
     Some(number(from)..number(to))
 }
 
+/// Whether this is the long run of the simulations: `scripts/test-long` sets `WRS_SIM_LONG`.
+pub fn is_long() -> bool {
+    std::env::var_os("WRS_SIM_LONG").is_some()
+}
+
+/// The seeds to run: those that the environment asks for, or `long` in `scripts/test-long`, or else `quick`.
+pub fn seeds(quick: Range<u64>, long: Range<u64>) -> Range<u64> {
+    wanted().unwrap_or(if is_long() { long } else { quick })
+}
+
 /// Runs seeds on all cores, without a word in between. Returns what each came to.
 ///
 /// # Panics

@@ -22,6 +22,7 @@ mod runtime;
 mod scratch;
 mod server;
 mod stream;
+mod tiers;
 mod tls;
 mod ws;
 

@@ -34,7 +34,7 @@ impl Kind {
     }
 
     /// What names the program in the environment.
-    pub(super) const fn variable(self) -> &'static str {
+    const fn variable(self) -> &'static str {
         match self {
             Kind::Smol => "WRS_BIN_SMOL",
             Kind::Glommio => "WRS_BIN_GLOMMIO",
@@ -55,7 +55,7 @@ impl Kind {
         place.get_or_init(|| match std::env::var_os(self.variable()) {
             Some(path) => path.into(),
             None => {
-                assert!(self != Kind::Released, "{} names none", self.variable());
+                assert!(self != Kind::Released, "set {} to the output of scripts/build-released", self.variable());
                 self.build()
             }
         })
@@ -81,7 +81,9 @@ impl Kind {
                 cargo.env_remove(name);
             }
         }
-        cargo.args(["build", "--quiet", "--package", self.package(), "--bin", self.package(), "--target-dir"]);
+        // `--workspace --examples` selects the same dependency features as `cargo test --workspace`, which has then built the
+        // server already. `--package` would compile it and some of its dependencies a second time.
+        cargo.args(["build", "--quiet", "--workspace", "--examples", "--bin", self.package(), "--target-dir"]);
         cargo.arg(profile.parent().unwrap());
         match profile.file_name().and_then(|name| name.to_str()) {
             Some("debug") | None => {}

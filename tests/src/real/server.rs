@@ -2,12 +2,12 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Instant;
 
 use serde_json::Value;
 
-use super::{Events, Http, Kind, Objects, PATIENCE, Response, Runtime, Stream, Ws, upgrade_request};
+use super::{Events, Http, Objects, PATIENCE, Response, Runtime, Stream, Ws, upgrade_request};
 
 /// What a child has written so far.
 #[derive(Default)]
@@ -444,30 +444,6 @@ impl Drop for Server {
             assert!(!said.contains("panicked"), "the server panicked: {said}");
         } else if !said.is_empty() {
             eprintln!("the server said: {said}");
-        }
-    }
-}
-
-impl Kind {
-    /// Whether the server can run here. What the generic server says in vain is a fault; the other one asks for much of
-    /// its machine, and where it starts in vain, or is not built and not asked for, `Err` says why. `WRS_REQUIRE_GLOMMIO`
-    /// makes a fault of that too.
-    pub fn availability(self) -> &'static Result<(), String> {
-        static GLOMMIO: OnceLock<Result<(), String>> = OnceLock::new();
-        static RELEASED: OnceLock<Result<(), String>> = OnceLock::new();
-        match self {
-            Kind::Smol => &Ok(()),
-            Kind::Released => RELEASED.get_or_init(|| match std::env::var_os(self.variable()) {
-                Some(_) => Ok(()),
-                None => Err(format!("{} names no program (scripts/build-released)", self.variable())),
-            }),
-            Kind::Glommio => GLOMMIO.get_or_init(|| {
-                let found = Server::try_start(Runtime { kind: Kind::Glommio, shards: 1 }, &[]).map(drop);
-                if let Err(why) = &found {
-                    assert!(std::env::var_os("WRS_REQUIRE_GLOMMIO").is_none(), "wrs-glommio does not run: {why}");
-                }
-                found
-            }),
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Disks that hang, are full or break: that concerns their own node.
 #![cfg(target_os = "linux")]
 
-use std::io::Write;
 use std::time::{Duration, Instant};
 
 use wrs_tests::real::{BrokenDisk, Cluster, Runtime, Server, attempt, until, view};
@@ -77,25 +76,14 @@ pub fn a_full_disk_costs_a_follower_its_place_until_it_has_room(runtime: &Runtim
 
 /// What one call of the system does from a moment on, in all three nodes of a cluster.
 fn with_broken_disks(runtime: &Runtime, name: &str, run: impl FnOnce((Dirs, Cluster), &BrokenDisk)) {
-    let disk = match BrokenDisk::new(&dir(runtime, name, 3)) {
-        Ok(disk) => disk,
-        Err(why) => return skip(&why),
-    };
+    let disk = BrokenDisk::new(&dir(runtime, name, 3)).expect("this test needs a C compiler");
     let [heartbeat, min, max] = DEFAULT_TIMES;
     // Whole files, and names, are made durable at each snapshot.
     let (dirs, mut cluster) = Dirs::places(runtime, name, &[heartbeat, min, max, "WRS_NODE_SNAPSHOT_LENGTH=50"]);
     (0..3).for_each(|index| cluster.set(index, &disk.setting(index)));
     start(&mut cluster);
-    if !cluster.running().all(|server| disk.is_in(server)) {
-        return skip("the server is linked to no library of the system");
-    }
+    assert!(cluster.running().all(|server| disk.is_in(server)), "this test needs a dynamically linked server");
     run((dirs, cluster), &disk);
-}
-
-/// Says past the test's captured output why nothing was tried.
-fn skip(why: &str) {
-    let mut past_the_capture = std::io::stderr();
-    writeln!(past_the_capture, "\nbroken disks SKIPPED: {why}").unwrap();
 }
 
 fn pausing_call(runtime: &Runtime, call: &str, leads: bool, says: &str) {

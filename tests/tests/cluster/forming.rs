@@ -105,10 +105,8 @@ pub fn a_node_says_which_seeds_it_waits_for(runtime: &Runtime) {
 #[cfg(target_os = "linux")]
 pub fn nodes_with_ipv4_and_ipv6_addresses_behind_one_name_count_once(runtime: &Runtime) {
     let addresses: [IpAddr; 4] = ["127.0.1.1", "127.0.1.2", "127.0.1.3", "::1"].map(|ip| ip.parse().unwrap());
-    let hosts = match Hosts::new(&addresses.map(|ip| format!("{ip} wrs-nodes"))) {
-        Ok(hosts) if TcpListener::bind(("::1", 0)).is_ok() => hosts,
-        found => return println!("skipped: {:?}", found.err()),
-    };
+    let hosts = Hosts::new(&addresses.map(|ip| format!("{ip} wrs-nodes"))).expect("this test needs mount namespaces");
+    TcpListener::bind(("::1", 0)).expect("this test needs IPv6");
     // One port at all addresses, each with a node behind it.
     let doors: Vec<Balancer> = until("a port is free everywhere", || {
         let first = Balancer::at((addresses[0], 0).into()).ok()?;
@@ -320,9 +318,6 @@ pub fn a_member_is_removed(runtime: &Runtime) {
 
 pub fn both_servers_are_one_cluster(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 2, &[]);
-    if Kind::Glommio.availability().is_err() {
-        return;
-    }
     let other = if runtime.kind == Kind::Smol { Kind::Glommio } else { Kind::Smol };
     cluster.run_as(1, Runtime { kind: other, shards: 2 });
     cluster.seed(2);

@@ -3,6 +3,8 @@
 //! Each scenario has a cluster of its own, whose nodes run several shards and one in turn, and whose links pass through
 //! relays that can cut them. To add one, write a `pub fn name(runtime: &Runtime)` in its group's file and its name in the
 //! list. Figures (gaps, times) are printed: `--show-output` shows them.
+//!
+//! A scenario without a tag is long and runs in `scripts/test-long`. See `wrs_tests::scenario_test` for the tags.
 #![cfg(unix)]
 #![allow(
     clippy::unwrap_used,
@@ -15,56 +17,38 @@
 
 mod load;
 
-use std::io::Write;
-use std::sync::Once;
-
-use wrs_tests::real::{Kind, Runtime};
-
-/// Modules of scenarios, the list of all of them, and a test for each on each server.
+/// Declares the modules of scenarios, and a test for each scenario on each server.
 macro_rules! scenarios {
-    ($($group:ident { $($(#[$mark:meta])* $name:ident)* })*) => {
+    ($($group:ident { $($list:tt)* })*) => {
         $(mod $group;)*
 
-        tests! { smol, Kind::Smol, $($group { $($(#[$mark])* $name)* })* }
-        tests! { glommio, Kind::Glommio, $($group { $($(#[$mark])* $name)* })* }
+        tests! { smol, quick, Smol, 2, $($group { $($list)* })* }
+        tests! { glommio, io_uring, Glommio, 2, $($group { $($list)* })* }
     };
 }
 
 macro_rules! tests {
-    ($runtime:ident, $kind:expr, $($group:ident { $($(#[$mark:meta])* $name:ident)* })*) => {
-        mod $runtime {
+    ($server:ident, $tier:ident, $kind:ident, $shards:literal,
+        $($group:ident { $($(#[$mark:meta])* $name:ident $([$tag:ident])?)* })*) => {
+        mod $server {
             $(mod $group {
-                use crate::*;
-                $(#[test]
-                $(#[$mark])*
-                fn $name() {
-                    run(Runtime { kind: $kind, shards: 2 }, crate::$group::$name);
-                })*
+                $(wrs_tests::scenario_test! { [$tier] [$($tag)? long] $(#[$mark])* $name {
+                    use wrs_tests::real::{Kind, Runtime};
+                    crate::$group::$name(&Runtime { kind: Kind::$kind, shards: $shards });
+                } })*
             })*
         }
     };
 }
 
-/// Runs a scenario, or says once and past the test's captured output why none runs on this server.
-fn run(runtime: Runtime, scenario: fn(&Runtime)) {
-    static SAID: Once = Once::new();
-    match runtime.kind.availability() {
-        Ok(()) => scenario(&runtime),
-        Err(why) => SAID.call_once(|| {
-            let mut past_the_capture = std::io::stderr();
-            writeln!(past_the_capture, "\n{:?}: clusters SKIPPED: {why}", runtime.kind).unwrap();
-        }),
-    }
-}
-
 scenarios! {
     forming {
-        seeds_found_one_cluster
+        seeds_found_one_cluster [quick]
         a_majority_of_the_seeds_founds_and_the_last_one_joins
         a_minority_of_the_seeds_founds_nothing
         a_node_says_which_seeds_it_waits_for
-        #[cfg(target_os = "linux")] nodes_with_ipv4_and_ipv6_addresses_behind_one_name_count_once
-        nodes_join_by_rest
+        #[cfg(target_os = "linux")] nodes_with_ipv4_and_ipv6_addresses_behind_one_name_count_once [needs_namespaces]
+        nodes_join_by_rest [quick]
         a_node_that_has_joined_serves_at_once
         a_node_with_channels_joins_only_by_force
         what_must_agree_is_refused_and_nothing_is_harmed
@@ -76,12 +60,12 @@ scenarios! {
         a_node_that_is_alone_says_at_once_that_it_cannot_be_removed
         a_member_is_removed
         seven_of_nine_nodes_vote_and_all_serve
-        both_servers_are_one_cluster
+        both_servers_are_one_cluster [needs_io_uring]
     }
     catalogue {
-        a_change_is_everywhere_once_it_is_answered
-        channels_survive_their_leader
-        channels_come_back_from_disk
+        a_change_is_everywhere_once_it_is_answered [quick]
+        channels_survive_their_leader [quick]
+        channels_come_back_from_disk [quick]
         tokens_hold_on_every_node_and_come_back_from_disk
         a_node_with_a_disk_comes_back_as_itself
         an_operator_recovers_who_is_left_of_a_lost_majority
@@ -89,27 +73,27 @@ scenarios! {
     disks {
         #[cfg(target_os = "linux")] a_full_disk_costs_the_leader_its_lead_and_nobody_else_anything
         #[cfg(target_os = "linux")] a_full_disk_costs_a_follower_its_place_until_it_has_room
-        #[cfg(target_os = "linux")] a_disk_that_hangs_costs_the_leader_its_lead_and_nobody_else_anything
-        #[cfg(target_os = "linux")] a_disk_that_hangs_costs_a_follower_its_place_until_it_goes_on
-        #[cfg(target_os = "linux")] a_snapshot_that_is_not_put_in_place_is_tried_again
-        #[cfg(target_os = "linux")] a_log_that_is_not_made_durable_ends_the_leader_and_the_others_go_on
-        #[cfg(target_os = "linux")] a_log_that_is_not_made_durable_ends_a_follower_and_the_others_go_on
-        #[cfg(target_os = "linux")] a_snapshot_that_is_not_made_durable_ends_its_node_and_the_others_go_on
+        #[cfg(target_os = "linux")] a_disk_that_hangs_costs_the_leader_its_lead_and_nobody_else_anything [needs_cc]
+        #[cfg(target_os = "linux")] a_disk_that_hangs_costs_a_follower_its_place_until_it_goes_on [needs_cc]
+        #[cfg(target_os = "linux")] a_snapshot_that_is_not_put_in_place_is_tried_again [needs_cc]
+        #[cfg(target_os = "linux")] a_log_that_is_not_made_durable_ends_the_leader_and_the_others_go_on [needs_cc]
+        #[cfg(target_os = "linux")] a_log_that_is_not_made_durable_ends_a_follower_and_the_others_go_on [needs_cc]
+        #[cfg(target_os = "linux")] a_snapshot_that_is_not_made_durable_ends_its_node_and_the_others_go_on [needs_cc]
         #[cfg(target_os = "linux")] a_node_alone_relays_while_its_disk_is_full
     }
     data {
-        pub_sub_gives_each_client_each_message_once_and_in_order
+        pub_sub_gives_each_client_each_message_once_and_in_order [quick]
         a_message_after_the_101_arrives
         echo_gives_a_message_back_to_its_sender_alone
-        push_pull_is_exact_over_nodes
+        push_pull_is_exact_over_nodes [quick]
         fan_in_out_is_exact_over_nodes_and_replies_come_back
-        req_repl_asks_all_nodes_and_replies_come_back
+        req_repl_asks_all_nodes_and_replies_come_back [quick]
         errors_come_back_over_nodes
         clients_and_countdown_are_the_clusters
         a_post_prolongs_a_channel_on_all_nodes
         a_channel_ends_on_all_nodes
         a_client_limit_is_exact_over_nodes
-        messages_cross_links_that_have_tls_and_a_secret
+        messages_cross_links_that_have_tls_and_a_secret [quick]
     }
     faults {
         the_leader_is_killed_under_load
@@ -129,15 +113,15 @@ scenarios! {
     }
     hooks {
         a_hook_skips_nothing_while_homes_die
-        #[ignore = "takes a minute; see CONTRIBUTING"] a_hundred_thousand_messages_and_ten_deaths
+        a_hundred_thousand_messages_and_ten_deaths [load]
     }
     presence {
         everybody_and_the_backend_know_who_is_there_when_a_node_dies
-        #[ignore = "takes a minute; see CONTRIBUTING"] a_thousand_members_and_a_death
+        a_thousand_members_and_a_death [load]
     }
     upgrade {
-        released_nodes_in_memory_are_replaced_one_by_one
-        released_nodes_with_data_directories_are_replaced_one_by_one
+        released_nodes_in_memory_are_replaced_one_by_one [needs_released]
+        released_nodes_with_data_directories_are_replaced_one_by_one [needs_released]
     }
     work {
         push_pull_goes_on_while_a_node_leaves
@@ -158,16 +142,16 @@ scenarios! {
     }
     resume {
         readers_miss_nothing_while_homes_are_killed
-        #[ignore = "takes minutes; see CONTRIBUTING"] three_hundred_readers_and_twenty_kills
+        three_hundred_readers_and_twenty_kills [load]
         browsers_come_back_one_by_one_when_a_node_is_restarted
-        #[ignore = "takes a minute; see CONTRIBUTING"] a_thousand_browsers_and_a_rolling_restart
+        a_thousand_browsers_and_a_rolling_restart [load]
     }
     five {
         five_nodes_outlive_two
     }
     audit {
-        #[ignore = "takes minutes; see CONTRIBUTING"] twenty_leaders_are_killed
-        #[ignore = "takes a minute; see CONTRIBUTING"] ten_thousand_joins_race_for_ten_seats
+        twenty_leaders_are_killed [load]
+        ten_thousand_joins_race_for_ten_seats [load]
         a_rolling_restart_under_load_tells_every_client
     }
 }

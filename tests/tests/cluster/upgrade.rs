@@ -4,7 +4,6 @@
 //! The older nodes are those of a released version: `scripts/build-released` builds them, and `WRS_BIN_RELEASED` names the program.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::thread;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ const WHILE: Duration = Duration::from_millis(700);
 const PATTERNS: [&str; 2] = ["pub-sub", "push-pull"];
 const CHANNELS: usize = 6;
 
-/// Creates a channel that no released version knows.
+/// Creates a channel with a history, which the first release (`d8e5f08`) does not support.
 fn create_newer(server: &Server) -> Response {
     server.post("/channels", r#"{"pattern":"pub-sub","history":true}"#)
 }
@@ -58,24 +57,50 @@ pub fn released_nodes_with_data_directories_are_replaced_one_by_one(runtime: &Ru
 
 /// `own`: a setting for each node, if any.
 fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
-    if let Err(why) = Kind::Released.availability() {
-        // Past the harness, which shows nothing of a test that passes.
-        let mut past_the_capture = std::io::stderr();
-        writeln!(past_the_capture, "SKIPPED: an upgrade from a released version: {why}").unwrap();
-        return;
-    }
     let mut cluster = Cluster::places(&Runtime { kind: Kind::Released, ..*runtime }, 3, &DEFAULT_TIMES);
     own.iter().enumerate().for_each(|(index, setting)| cluster.set(index, setting));
     cluster.seed(3);
     (0..3).for_each(|index| cluster.start(index));
     cluster.ready();
+    let has_histories = supports_histories(cluster.node(0));
     each_is_replaced(&mut cluster, |cluster, index| {
-        newer_is_refused(cluster, index);
+        if has_histories { history_crosses_versions(cluster) } else { newer_is_refused(cluster, index) }
         cluster.run_as(index, *runtime);
     });
     newer_is_created(&cluster);
     assert!(cluster.running().all(|server| server.runtime.kind == runtime.kind), "no released node is left");
-    older_is_not_let_in(&mut cluster, runtime);
+    if has_histories { released_node_joins(&mut cluster, runtime) } else { older_is_not_let_in(&mut cluster, runtime) }
+}
+
+fn supports_histories(server: &Server) -> bool {
+    let response = create_newer(server);
+    response.status == 201 && !response.json()["data"]["history"].is_null()
+}
+
+/// Publishes to a history on each node, whatever its version, and reads all the messages back from each node.
+#[track_caller]
+fn history_crosses_versions(cluster: &Cluster) {
+    let channel = cluster.node(0).create(r#"{"pattern":"pub-sub","history":true}"#);
+    let published = ["0", "1", "2"];
+    for (server, text) in cluster.running().zip(published) {
+        server.publish(&channel, text);
+    }
+    for server in cluster.running() {
+        let page = server.get(&channel.below("messages", "&since=-3")).json();
+        let read: Vec<_> = page["data"].as_array().unwrap().iter().map(|message| &message["data"]).collect();
+        assert_eq!(read, published, "{page}");
+    }
+}
+
+/// An upgrade can be rolled back as long as the cluster uses no feature that the released version lacks.
+#[track_caller]
+fn released_node_joins(cluster: &mut Cluster, runtime: &Runtime) {
+    let late = cluster.add_place(&Runtime { kind: Kind::Released, ..*runtime }, &DEFAULT_TIMES);
+    cluster.start(late);
+    let response = cluster.node(late).post(&format!("/cluster/join/{}", cluster.address(0)), "");
+    assert_eq!(response.status, 200, "{}", response.text());
+    cluster.ready();
+    assert_eq!(ids(cluster.node(late)), ids(cluster.node(0)));
 }
 
 /// Once the log has held something newer, no node is let in that could not read it.

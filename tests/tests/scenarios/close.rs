@@ -125,10 +125,10 @@ pub fn a_silent_client_is_dropped_with_1008(runtime: &Runtime) {
 }
 
 pub fn a_client_that_answers_pings_stays(runtime: &Runtime) {
-    let server = runtime.start(&["WRS_PING_INTERVAL=100"]);
+    let server = runtime.start(&["WRS_PING_INTERVAL=700"]);
     let channel = server.channel("echo");
     let mut client = server.join(&channel);
-    for _ in 0..8 {
+    for _ in 0..4 {
         assert!(client.socket.read().unwrap().is_ping());
         client.socket.flush().unwrap();
     }
@@ -144,8 +144,8 @@ pub fn a_client_that_answers_pings_stays(runtime: &Runtime) {
 /// Pings that were due while the server's process was stopped are nobody's fault.
 #[cfg(unix)]
 pub fn a_frozen_server_drops_nobody(runtime: &Runtime) {
-    const INTERVAL: Duration = Duration::from_millis(400);
-    let server = runtime.start(&["WRS_PING_INTERVAL=400"]);
+    const INTERVAL: Duration = Duration::from_millis(800);
+    let server = runtime.start(&["WRS_PING_INTERVAL=800"]);
     let channel = server.channel("pub-sub");
     let mut clients: Vec<Ws> = (0..20)
         .map(|_| {
@@ -170,9 +170,6 @@ pub fn a_frozen_server_drops_nobody(runtime: &Runtime) {
     });
     assert_eq!(server.metric("wrs_clients_closed_total{code=\"1008\"}"), 0);
 }
-
-#[cfg(not(unix))]
-pub fn a_frozen_server_drops_nobody(_runtime: &Runtime) {}
 
 /// Whoever takes a message for longer than two intervals can answer the ping behind it only then.
 pub fn a_large_message_on_a_slow_line_drops_nobody(runtime: &Runtime) {

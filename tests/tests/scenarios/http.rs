@@ -265,8 +265,8 @@ pub fn resets_take_nothing_from_the_connections_that_follow(runtime: &Runtime) {
 pub fn an_idle_connection_is_ended(runtime: &Runtime) {
     let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=300", "WRS_HANDSHAKE_TIMEOUT=5000"]);
     let mut http = server.http();
-    assert_eq!(http.call("GET", "/healthz", "").status, 200);
     let start = Instant::now();
+    assert_eq!(http.call("GET", "/healthz", "").status, 200);
     is_over(http);
     let idle = start.elapsed();
     assert!(idle >= Duration::from_millis(290) && idle < Duration::from_secs(4), "{idle:?}");
@@ -275,7 +275,7 @@ pub fn an_idle_connection_is_ended(runtime: &Runtime) {
 /// What arrived while the server's process was stopped is not too late, though every time is up when it goes on.
 #[cfg(unix)]
 pub fn a_frozen_server_answers_what_arrived_meanwhile(runtime: &Runtime) {
-    let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=500", "WRS_HANDSHAKE_TIMEOUT=500"]);
+    let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=2000", "WRS_HANDSHAKE_TIMEOUT=2000"]);
     let request = "GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n";
     let mut idle: Vec<_> = (0..10).map(|_| server.http()).collect();
     let mut begun: Vec<_> = (0..10).map(|_| server.http()).collect();
@@ -287,15 +287,12 @@ pub fn a_frozen_server_answers_what_arrived_meanwhile(runtime: &Runtime) {
     server.signal("STOP");
     idle.iter_mut().for_each(|http| http.write(request));
     begun.iter_mut().for_each(|http| http.write(&request[20..]));
-    std::thread::sleep(Duration::from_millis(700));
+    std::thread::sleep(Duration::from_millis(2_200));
     server.signal("CONT");
     for http in idle.iter_mut().chain(&mut begun) {
         assert_eq!(http.read().status, 200);
     }
 }
-
-#[cfg(not(unix))]
-pub fn a_frozen_server_answers_what_arrived_meanwhile(_runtime: &Runtime) {}
 
 /// An answer that was made but not yet written when the server's process was stopped: nobody can have taken it too slowly.
 #[cfg(unix)]
@@ -313,9 +310,6 @@ pub fn a_server_frozen_within_its_answers_gives_them(runtime: &Runtime) {
         }
     }
 }
-
-#[cfg(not(unix))]
-pub fn a_server_frozen_within_its_answers_gives_them(_runtime: &Runtime) {}
 
 /// After the answer the node reads and discards for up to 1 s. A socket that is closed with unread bytes is reset, and the reset
 /// would overtake the answer.

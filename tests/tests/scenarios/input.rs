@@ -102,9 +102,6 @@ pub fn bytes_that_are_no_text_are_refused_by_name(runtime: &Runtime) {
     }
 }
 
-#[cfg(not(unix))]
-pub fn bytes_that_are_no_text_are_refused_by_name(_: &Runtime) {}
-
 pub fn rules_may_have_commas_and_guard_something_or_the_node_does_not_start(runtime: &Runtime) {
     let token = ["WRS_AUTH=true", "WRS_AUTH_TOKEN=s3cret"];
     let with = |rules: &str| runtime.start(&[&token[..], &[&format!("WRS_AUTH_RESOURCES={rules}")]].concat());

@@ -255,9 +255,6 @@ pub fn readers_that_stop_share_what_waits_for_them_and_leave_no_memory_behind(ru
     until("nothing waits any more", || (server.metric("wrs_unsent_bytes") == 0).then_some(()));
 }
 
-#[cfg(not(target_os = "linux"))]
-pub fn readers_that_stop_share_what_waits_for_them_and_leave_no_memory_behind(_runtime: &Runtime) {}
-
 /// Clients that each wait for messages of their own: those that owe most are closed when the node's limit is reached, the
 /// others are not, and what the former held goes back to the system.
 #[cfg(target_os = "linux")]
@@ -302,9 +299,6 @@ pub fn unsent_bytes_have_a_limit_and_those_that_owe_most_go(runtime: &Runtime) {
     let after = before + (24 << 20) + (10 << 20) * u64::from(runtime.shards);
     until("the memory goes back to the system", || (server.resident() < after).then_some(()));
 }
-
-#[cfg(not(target_os = "linux"))]
-pub fn unsent_bytes_have_a_limit_and_those_that_owe_most_go(_runtime: &Runtime) {}
 
 /// An answer may take many times `WRS_KEEPALIVE_TIMEOUT`, as long as it moves.
 pub fn an_answer_that_moves_is_not_cut_off(runtime: &Runtime) {
@@ -384,9 +378,6 @@ pub fn without_files_health_is_told_and_others_are_turned_away(runtime: &Runtime
     drop((others, silent));
     until("there is room again", || (ask().status == 101).then_some(()));
 }
-
-#[cfg(not(unix))]
-pub fn without_files_health_is_told_and_others_are_turned_away(_runtime: &Runtime) {}
 
 /// User and system time of a process, in ticks of 10 ms; 0 where nobody says.
 fn cpu_ticks(pid: u32) -> u64 {

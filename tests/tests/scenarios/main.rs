@@ -2,6 +2,9 @@
 //!
 //! Each scenario starts servers of its own on ports of the system's choice, so that all of them run side by side. To add
 //! one, write a `pub fn name(runtime: &Runtime)` in its group's file and its name in the list.
+//!
+//! `cargo test` runs the list on `wrs` with two shards, and `scripts/test-long` runs it on the other servers. See
+//! `wrs_tests::scenario_test` for the tags.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -11,52 +14,30 @@
     reason = "see wrs_tests::real"
 )]
 
-use std::io::Write;
-use std::sync::Once;
-
-use wrs_tests::real::{Kind, Runtime};
-
-/// Modules of scenarios, the list of all of them, and a test for each on each server.
+/// Declares the modules of scenarios, and a test for each scenario on each server.
 macro_rules! scenarios {
-    ($($group:ident { $($name:ident)* })*) => {
+    ($($group:ident { $($list:tt)* })*) => {
         $(mod $group;)*
 
-        /// Every scenario.
-        const SCENARIOS: &[(&str, fn(&Runtime))] =
-            &[$($((concat!(stringify!($group), "::", stringify!($name)), $group::$name),)*)*];
-
-        tests! { smol, Kind::Smol, 2, $($group { $($name)* })* }
-        tests! { smol_one_shard, Kind::Smol, 1, $($group { $($name)* })* }
-        tests! { smol_sixteen_shards, Kind::Smol, 16, $($group { $($name)* })* }
-        tests! { glommio, Kind::Glommio, 2, $($group { $($name)* })* }
+        tests! { smol, quick, Smol, 2, $($group { $($list)* })* }
+        tests! { smol_one_shard, long, Smol, 1, $($group { $($list)* })* }
+        tests! { smol_sixteen_shards, long, Smol, 16, $($group { $($list)* })* }
+        tests! { glommio, io_uring, Glommio, 2, $($group { $($list)* })* }
     };
 }
 
 macro_rules! tests {
-    ($runtime:ident, $kind:expr, $shards:expr, $($group:ident { $($name:ident)* })*) => {
-        mod $runtime {
+    ($server:ident, $tier:ident, $kind:ident, $shards:literal,
+        $($group:ident { $($(#[$mark:meta])* $name:ident $([$tag:ident])?)* })*) => {
+        mod $server {
             $(mod $group {
-                use crate::*;
-                $(#[test]
-                fn $name() {
-                    run(Runtime { kind: $kind, shards: $shards }, crate::$group::$name);
-                })*
+                $(wrs_tests::scenario_test! { [$tier] [$($tag)? quick] $(#[$mark])* $name {
+                    use wrs_tests::real::{Kind, Runtime};
+                    crate::$group::$name(&Runtime { kind: Kind::$kind, shards: $shards });
+                } })*
             })*
         }
     };
-}
-
-/// Runs a scenario, or says once and past the test's captured output why none runs on this server.
-fn run(runtime: Runtime, scenario: fn(&Runtime)) {
-    static SAID: Once = Once::new();
-    match runtime.kind.availability() {
-        Ok(()) => scenario(&runtime),
-        Err(why) => SAID.call_once(|| {
-            let count = SCENARIOS.len();
-            let mut past_the_capture = std::io::stderr();
-            writeln!(past_the_capture, "\n{:?}: {count} scenarios SKIPPED: {why}", runtime.kind).unwrap();
-        }),
-    }
 }
 
 scenarios! {
@@ -104,8 +85,8 @@ scenarios! {
         a_connection_that_says_nothing_is_ended
         resets_take_nothing_from_the_connections_that_follow
         an_idle_connection_is_ended
-        a_frozen_server_answers_what_arrived_meanwhile
-        a_server_frozen_within_its_answers_gives_them
+        #[cfg(unix)] a_frozen_server_answers_what_arrived_meanwhile
+        #[cfg(unix)] a_server_frozen_within_its_answers_gives_them
         an_answer_arrives_though_the_client_goes_on_sending
         a_client_that_has_said_all_gets_its_answer
         a_request_cut_anywhere_is_the_same_request
@@ -174,8 +155,8 @@ scenarios! {
         a_request_takes_one_message_in_its_turn
         no_message_is_lost_between_two_requests
         a_browser_is_told_to_come_again_where_others_are_refused
-        streams_end_in_order_when_their_node_does
-        a_browser_that_comes_while_a_node_drains_is_told_to_come_again
+        #[cfg(unix)] streams_end_in_order_when_their_node_does
+        #[cfg(unix)] a_browser_that_comes_while_a_node_drains_is_told_to_come_again
     }
     posting {
         a_message_is_answered_with_a_receipt
@@ -213,11 +194,11 @@ scenarios! {
         a_message_that_is_too_long_is_1009
         a_slow_reader_is_1013_after_the_frame_in_flight
         a_reader_of_a_byte_at_a_time_harms_nobody
-        readers_that_stop_share_what_waits_for_them_and_leave_no_memory_behind
-        unsent_bytes_have_a_limit_and_those_that_owe_most_go
+        #[cfg(target_os = "linux")] readers_that_stop_share_what_waits_for_them_and_leave_no_memory_behind
+        #[cfg(target_os = "linux")] unsent_bytes_have_a_limit_and_those_that_owe_most_go
         an_answer_that_moves_is_not_cut_off
         an_answer_that_drips_is_cut_off
-        without_files_health_is_told_and_others_are_turned_away
+        #[cfg(unix)] without_files_health_is_told_and_others_are_turned_away
     }
     auth {
         the_api_token_may_stand_in_any_of_its_places
@@ -249,7 +230,7 @@ scenarios! {
         an_idle_client_is_pinged
         a_silent_client_is_dropped_with_1008
         a_client_that_answers_pings_stays
-        a_frozen_server_drops_nobody
+        #[cfg(unix)] a_frozen_server_drops_nobody
         a_large_message_on_a_slow_line_drops_nobody
         a_lost_connection_frees_its_seat
         fragments_are_one_message
@@ -263,31 +244,31 @@ scenarios! {
     }
     tls {
         rest_and_websockets_work_by_tls
-        certificates_are_read_again_on_sighup
-        a_bad_certificate_leaves_the_old_one
+        #[cfg(unix)] certificates_are_read_again_on_sighup
+        #[cfg(unix)] a_bad_certificate_leaves_the_old_one
         plain_http_on_the_tls_port_is_told_so
         rubbish_on_the_tls_port_harms_nobody
         a_handshake_that_takes_too_long_is_cut_off
         large_messages_pass_by_tls
-        a_drain_by_tls_says_1001
+        #[cfg(unix)] a_drain_by_tls_says_1001
         a_client_that_ends_its_side_by_tls_is_gone
     }
     drain {
-        sigterm_closes_clients_with_1001_and_exits_0
-        sigint_drains_too
-        a_second_signal_exits_at_once
-        a_node_that_will_drain_is_not_ready_but_serves
-        idle_connections_end_at_once_and_none_is_taken
-        a_request_under_way_is_answered
-        a_client_that_never_reads_cannot_hold_up_the_exit
+        #[cfg(unix)] sigterm_closes_clients_with_1001_and_exits_0
+        #[cfg(unix)] sigint_drains_too
+        #[cfg(unix)] a_second_signal_exits_at_once
+        #[cfg(unix)] a_node_that_will_drain_is_not_ready_but_serves
+        #[cfg(unix)] idle_connections_end_at_once_and_none_is_taken
+        #[cfg(unix)] a_request_under_way_is_answered
+        #[cfg(unix)] a_client_that_never_reads_cannot_hold_up_the_exit
     }
     start {
         the_node_says_where_it_listens
-        a_node_whose_rings_are_late_starts_and_serves
+        #[cfg(target_os = "linux")] a_node_whose_rings_are_late_starts_and_serves [needs_cc]
         a_bad_value_is_one_line_and_exit_2
         a_port_in_use_is_exit_1
         the_cluster_port_in_use_is_exit_1
-        a_node_that_has_ended_starts_again_at_once_on_its_ports
+        #[cfg(unix)] a_node_that_has_ended_starts_again_at_once_on_its_ports
         the_cluster_port_is_beyond_loopback_only_with_a_secret
         the_node_certificate_is_read_at_start_and_on_sighup
         a_data_directory_is_used_by_one_process
@@ -305,7 +286,7 @@ scenarios! {
         an_id_has_no_case_and_no_rule_is_got_round_by_it
         a_token_matches_however_its_plus_was_encoded
         what_an_env_file_keeps_around_a_value_means_nothing
-        bytes_that_are_no_text_are_refused_by_name
+        #[cfg(unix)] bytes_that_are_no_text_are_refused_by_name
         rules_may_have_commas_and_guard_something_or_the_node_does_not_start
         a_setting_without_effect_is_a_warning
         the_nodes_own_pages_work_when_origins_are_listed

@@ -19,24 +19,15 @@ pub fn the_node_says_where_it_listens(runtime: &Runtime) {
 #[cfg(target_os = "linux")]
 pub fn a_node_whose_rings_are_late_starts_and_serves(runtime: &Runtime) {
     let name = format!("wrs-late-{:?}-{}-{}", runtime.kind, runtime.shards, std::process::id());
-    let late = match LateRing::new(&std::env::temp_dir().join(name)) {
-        Ok(late) => late,
-        Err(why) => return eprintln!("SKIPPED: {why}"),
-    };
+    let late = LateRing::new(&std::env::temp_dir().join(name)).expect("this test needs a C compiler");
     let server = runtime.start(&[&late.setting()]);
-    if !late.is_in(&server) {
-        return eprintln!("SKIPPED: the server is linked to no library of the system");
-    }
+    assert!(late.is_in(&server), "this test needs a dynamically linked server");
     let mut client = server.join(&server.channel("echo"));
     for round in 0..5 {
         client.send(&round.to_string());
         assert_eq!(client.text(), round.to_string());
     }
 }
-
-/// There is no io_uring here.
-#[cfg(not(target_os = "linux"))]
-pub fn a_node_whose_rings_are_late_starts_and_serves(_: &Runtime) {}
 
 pub fn a_bad_value_is_one_line_and_exit_2(runtime: &Runtime) {
     let certificate = Certificate::new();
@@ -102,10 +93,6 @@ pub fn a_node_that_has_ended_starts_again_at_once_on_its_ports(runtime: &Runtime
         server = server.start_again(&SETTINGS).unwrap_or_else(|why| panic!("round {round}, after {signal}: {why}"));
     }
 }
-
-/// Other systems have no signals.
-#[cfg(not(unix))]
-pub fn a_node_that_has_ended_starts_again_at_once_on_its_ports(_: &Runtime) {}
 
 pub fn the_cluster_port_is_beyond_loopback_only_with_a_secret(runtime: &Runtime) {
     let beyond = ["WRS_BIND=0.0.0.0"];

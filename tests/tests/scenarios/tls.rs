@@ -64,12 +64,6 @@ pub fn a_bad_certificate_leaves_the_old_one(runtime: &Runtime) {
     assert_eq!(server.get("/channels").status, 200);
 }
 
-#[cfg(not(unix))]
-pub fn certificates_are_read_again_on_sighup(_runtime: &Runtime) {}
-
-#[cfg(not(unix))]
-pub fn a_bad_certificate_leaves_the_old_one(_runtime: &Runtime) {}
-
 pub fn plain_http_on_the_tls_port_is_told_so(runtime: &Runtime) {
     let certificate = Certificate::new();
     let server = encrypted(runtime, &certificate, &[]);
@@ -135,9 +129,6 @@ pub fn a_drain_by_tls_says_1001(runtime: &Runtime) {
     assert!(clients.iter_mut().all(|client| client.closed() == 1001));
     assert_eq!(server.wait().code(), Some(0));
 }
-
-#[cfg(not(unix))]
-pub fn a_drain_by_tls_says_1001(_runtime: &Runtime) {}
 
 pub fn a_client_that_ends_its_side_by_tls_is_gone(runtime: &Runtime) {
     let certificate = Certificate::new();

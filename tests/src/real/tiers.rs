@@ -1,0 +1,62 @@
+//! Decides which command runs a scenario: `cargo test`, or `scripts/test-long`.
+//!
+//! A test never checks for a prerequisite and returns early, because the harness would report that as a pass. It is marked
+//! `#[ignore]` with the prerequisite as the reason, and fails if it is run without it.
+
+/// Defines the test for one scenario on one server.
+///
+/// The first list holds the tier of the server: `quick`, `long` or `io_uring`. The second holds the scenario's tag, if it has one,
+/// followed by the default tag of its test binary.
+///
+/// | Tag | Run by |
+/// |---|---|
+/// | `quick` | `cargo test`, if the server's tier is `quick` too |
+/// | `long` | `scripts/test-long` |
+/// | `needs_cc`, `needs_io_uring`, `needs_namespaces`, `needs_released` | `scripts/test-long`, if the prerequisite is present |
+/// | `load` | `scripts/test-long load` |
+///
+/// The tags of the last two rows become the last part of the test's name, so that the script can select them.
+#[macro_export]
+macro_rules! scenario_test {
+    ([quick] [quick $($default:ident)?] $($test:tt)*) => {
+        $crate::scenario_test! { @plain [] $($test)* }
+    };
+    ([$tier:ident] [needs_cc $default:ident] $($test:tt)*) => {
+        $crate::scenario_test! { @tagged needs_cc "needs a C compiler: scripts/test-long" $($test)* }
+    };
+    ([$tier:ident] [needs_io_uring $default:ident] $($test:tt)*) => {
+        $crate::scenario_test! { @tagged needs_io_uring "needs io_uring: scripts/test-long" $($test)* }
+    };
+    ([$tier:ident] [needs_namespaces $default:ident] $($test:tt)*) => {
+        $crate::scenario_test! { @tagged needs_namespaces "needs mount namespaces and IPv6: scripts/test-long" $($test)* }
+    };
+    ([$tier:ident] [needs_released $default:ident] $($test:tt)*) => {
+        $crate::scenario_test! { @tagged needs_released "needs a released server: scripts/test-long" $($test)* }
+    };
+    ([$tier:ident] [load $default:ident] $($test:tt)*) => {
+        $crate::scenario_test! { @tagged load_test "needs an idle machine: scripts/test-long load" $($test)* }
+    };
+    ([$tier:ident] [quick $($default:ident)?] $($test:tt)*) => {
+        $crate::scenario_test! { [$tier] [long] $($test)* }
+    };
+    ([io_uring] [long $($default:ident)?] $($test:tt)*) => {
+        $crate::scenario_test! { @plain [#[ignore = "needs io_uring: scripts/test-long"]] $($test)* }
+    };
+    ([$tier:ident] [long $($default:ident)?] $($test:tt)*) => {
+        $crate::scenario_test! { @plain [#[ignore = "long: scripts/test-long"]] $($test)* }
+    };
+    (@plain [$($ignore:tt)*] $(#[$mark:meta])* $name:ident $body:block) => {
+        $(#[$mark])*
+        #[test]
+        $($ignore)*
+        fn $name() $body
+    };
+    (@tagged $tag:ident $reason:literal $(#[$mark:meta])* $name:ident $body:block) => {
+        $(#[$mark])*
+        mod $name {
+            #[test]
+            #[ignore = $reason]
+            fn $tag() $body
+        }
+    };
+}
