@@ -11,6 +11,15 @@ import trustme
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """With WRS_REQUIRE_ALL, as in CI, a test whose prerequisite is missing fails instead of being skipped."""
+    report = yield
+    if report.skipped and os.environ.get("WRS_REQUIRE_ALL") and not item.get_closest_marker("optional"):
+        report.outcome, report.longrepr = "failed", f"WRS_REQUIRE_ALL is set. {report.longrepr[2]}"
+    return report
+
+
 @pytest.fixture(scope="session")
 def binary():
     """The program: the one that WRS_BIN names, or the workspace's own, built now."""

@@ -265,6 +265,7 @@ def test_a_tutorials_proxy_passes_lines_and_long_polls_on(proxy):
             at = answer.json()["cursor"]
 
 
+@pytest.mark.optional
 @pytest.mark.skipif("WRS_PATIENT" not in os.environ, reason="takes over a minute; WRS_PATIENT=1 runs it")
 def test_a_silent_stream_outlives_a_tutorials_proxys_time_outs(proxy):
     channel = Channel(proxy.http, history=True)
