@@ -132,7 +132,7 @@ pub fn a_setting_without_effect_is_a_warning(runtime: &Runtime) {
     let certificate = Certificate::new();
     let (cert, key) = (certificate.cert_setting(), certificate.key_setting());
     let server = runtime.start(&[&cert, &key, "WRS_AUTH_RESOURCES=manage"]);
-    for name in ["WRS_SSL_CERT_PATH does nothing", "WRS_AUTH_RESOURCES guards nothing"] {
+    for name in ["WRS_SSL_CERT_PATH is ignored", "WRS_AUTH_RESOURCES protects nothing"] {
         assert!(server.logged(name).contains("warn"), "{name}");
     }
 }
