@@ -196,52 +196,102 @@ const fn row<K>(kind: K, name: &'static str, label: &'static str, help: &'static
 /// In the order of the enum.
 const COUNTERS: [Row<Counter>; 28] = [
     row(Counter::ConnectionsAccepted, "wrs_connections_accepted_total", "", "Sockets accepted."),
-    row(Counter::BytesIn, "wrs_received_bytes_total", "", "Bytes read from sockets, without TLS."),
-    row(Counter::BytesOut, "wrs_sent_bytes_total", "", "Bytes queued on sockets, without TLS."),
-    row(Counter::MessageBytesIn, "wrs_message_bytes_received_total", "", "Payload bytes of messages taken in."),
-    row(Counter::MessagesOut, "wrs_messages_sent_total", "", "Messages queued on connections of clients."),
-    row(Counter::MessagesRefused, "wrs_messages_refused_total", "", "Messages answered with an error message."),
-    row(Counter::Undelivered, "wrs_messages_undelivered_total", "", "Messages whose receiver left on the way."),
-    row(Counter::ClientsJoined, "wrs_clients_joined_total", "", "Clients that got their 101."),
-    row(Counter::SlowClients, "wrs_slow_clients_total", "", "Clients closed with 1013."),
-    row(Counter::Paused, "wrs_pauses_total", "reason=\"peer_window\"", "Times that reading from a client stopped."),
+    row(Counter::BytesIn, "wrs_received_bytes_total", "", "Bytes read from sockets, excluding TLS overhead."),
+    row(Counter::BytesOut, "wrs_sent_bytes_total", "", "Bytes queued for sending on sockets, excluding TLS overhead."),
+    row(Counter::MessageBytesIn, "wrs_message_bytes_received_total", "", "Payload bytes of messages received."),
+    row(Counter::MessagesOut, "wrs_messages_sent_total", "", "Messages queued for delivery to clients."),
+    row(Counter::MessagesRefused, "wrs_messages_refused_total", "", "Messages rejected with an error message."),
+    row(
+        Counter::Undelivered,
+        "wrs_messages_undelivered_total",
+        "",
+        "Messages dropped because the recipient disconnected before delivery.",
+    ),
+    row(Counter::ClientsJoined, "wrs_clients_joined_total", "", "Clients that connected to a channel."),
+    row(Counter::SlowClients, "wrs_slow_clients_total", "", "Slow clients disconnected with close code 1013."),
+    row(Counter::Paused, "wrs_pauses_total", "reason=\"peer_window\"", "Times that reading from a client was paused."),
     row(Counter::RateLimited, "wrs_pauses_total", "reason=\"message_rate\"", ""),
     row(Counter::ChannelsCreated, "wrs_channels_created_total", "", "Channels created."),
     row(Counter::ChannelsDeleted, "wrs_channels_deleted_total", "reason=\"deleted\"", "Channels deleted."),
     row(Counter::ChannelsTimedOut, "wrs_channels_deleted_total", "reason=\"timed_out\"", ""),
-    row(Counter::PeerMessages, "wrs_peer_messages_total", "", "Messages handed to other shards."),
-    row(Counter::PeerBytes, "wrs_peer_bytes_total", "", "Payload bytes handed to other shards."),
-    row(Counter::HttpFaults, "wrs_http_faults_total", "", "Requests that were not HTTP."),
-    row(Counter::TlsFaults, "wrs_tls_faults_total", "", "Connections that were not TLS or broke it."),
-    row(Counter::LinkFaults, "wrs_link_faults_total", "", "Connections between nodes that ended for a fault."),
-    row(Counter::LinkBytesIn, "wrs_link_received_bytes_total", "", "Bytes read from other nodes, without TLS."),
-    row(Counter::LinkBytesOut, "wrs_link_sent_bytes_total", "", "Bytes queued for other nodes, without TLS."),
-    row(Counter::LogWrites, "wrs_log_writes_total", "", "Writes to the data directory that the disk confirmed."),
-    row(Counter::Unmailed, "wrs_link_unsendable_total", "", "Messages to live nodes that no frame can hold."),
-    row(Counter::FellBehind, "wrs_readers_behind_total", "", "Times that a reader of a history did not keep up."),
-    row(Counter::Gaps, "wrs_readers_gaps_total", "", "Times that a connected reader was told of missing messages."),
-    row(Counter::HistoryEvicted, "wrs_history_evicted_total", "", "Kept messages that went for want of memory."),
-    row(Counter::HookCalls, "wrs_hook_requests_total", "", "Requests of hooks to their receivers."),
-    row(Counter::HookFailures, "wrs_hook_failures_total", "", "Those of them that came to nothing."),
+    row(Counter::PeerMessages, "wrs_peer_messages_total", "", "Messages forwarded to other shards."),
+    row(Counter::PeerBytes, "wrs_peer_bytes_total", "", "Payload bytes forwarded to other shards."),
+    row(Counter::HttpFaults, "wrs_http_faults_total", "", "Malformed HTTP requests."),
+    row(Counter::TlsFaults, "wrs_tls_faults_total", "", "Connections that failed with a TLS error."),
+    row(
+        Counter::LinkFaults,
+        "wrs_link_faults_total",
+        "",
+        "Connections between nodes that were closed because of an error.",
+    ),
+    row(
+        Counter::LinkBytesIn,
+        "wrs_link_received_bytes_total",
+        "",
+        "Bytes received from other nodes, excluding TLS overhead.",
+    ),
+    row(
+        Counter::LinkBytesOut,
+        "wrs_link_sent_bytes_total",
+        "",
+        "Bytes queued for other nodes, excluding TLS overhead.",
+    ),
+    row(Counter::LogWrites, "wrs_log_writes_total", "", "Completed writes to the data directory."),
+    row(
+        Counter::Unmailed,
+        "wrs_link_unsendable_total",
+        "",
+        "Messages dropped because they were too large to send to another node.",
+    ),
+    row(
+        Counter::FellBehind,
+        "wrs_readers_behind_total",
+        "",
+        "Times that a slow subscriber fell back to reading from the history.",
+    ),
+    row(Counter::Gaps, "wrs_readers_gaps_total", "", "Gaps reported to connected subscribers."),
+    row(
+        Counter::HistoryEvicted,
+        "wrs_history_evicted_total",
+        "",
+        "History messages evicted because of the memory limit.",
+    ),
+    row(Counter::HookCalls, "wrs_hook_requests_total", "", "Webhook requests sent."),
+    row(Counter::HookFailures, "wrs_hook_failures_total", "", "Webhook requests that failed."),
 ];
 
 /// In the order of the enum.
 const GAUGES: [Row<Gauge>; 15] = [
-    row(Gauge::Clients, "wrs_clients", "", "Clients connected."),
-    row(Gauge::Connections, "wrs_connections", "", "Sockets open, those of clients included."),
-    row(Gauge::Channels, "wrs_channels", "", "Channels that exist."),
-    row(Gauge::Draining, "wrs_draining", "", "1 while the node drains."),
-    row(Gauge::Links, "wrs_links", "", "Other nodes that there is a link with."),
-    row(Gauge::Apart, "wrs_clusters_apart", "", "1 while another cluster that holds channels too stays apart."),
-    row(Gauge::DiskPaused, "wrs_disk_paused", "", "1 while the data directory takes nothing, so that changes get 503."),
-    row(Gauge::Ready, "wrs_ready", "", "1 while the node takes traffic: what /readyz says."),
-    row(Gauge::Led, "wrs_has_leader", "", "1 while the node hears a leader of its cluster, or leads it."),
-    row(Gauge::Leads, "wrs_is_leader", "", "1 while the node leads its cluster."),
+    row(Gauge::Clients, "wrs_clients", "", "Connected clients."),
+    row(Gauge::Connections, "wrs_connections", "", "Open sockets, including those of clients."),
+    row(Gauge::Channels, "wrs_channels", "", "Number of channels."),
+    row(Gauge::Draining, "wrs_draining", "", "1 while the node is draining."),
+    row(Gauge::Links, "wrs_links", "", "Other nodes that this node is connected to."),
+    row(
+        Gauge::Apart,
+        "wrs_clusters_apart",
+        "",
+        "1 while another cluster is visible but cannot be merged, because both have channels.",
+    ),
+    row(
+        Gauge::DiskPaused,
+        "wrs_disk_paused",
+        "",
+        "1 while the data directory is not accepting writes, so that changes get 503.",
+    ),
+    row(Gauge::Ready, "wrs_ready", "", "1 while the node is ready for traffic, as reported by /readyz."),
+    row(Gauge::Led, "wrs_has_leader", "", "1 while the node is the cluster leader or in contact with it."),
+    row(Gauge::Leads, "wrs_is_leader", "", "1 while the node is the cluster leader."),
     row(Gauge::Members, "wrs_members", "", "Members of the cluster."),
-    row(Gauge::LiveMembers, "wrs_live_members", "", "Members that are live; 0 while the node hears no leader."),
-    row(Gauge::Unsent, "wrs_unsent_bytes", "", "Memory of what waits for sockets to take it."),
-    row(Gauge::History, "wrs_history_bytes", "", "Memory of kept messages."),
-    row(Gauge::Hooks, "wrs_hooks", "", "Hooks that this node delivers."),
+    row(
+        Gauge::LiveMembers,
+        "wrs_live_members",
+        "",
+        "Live members of the cluster; 0 while the node has no contact with a leader.",
+    ),
+    row(Gauge::Unsent, "wrs_unsent_bytes", "", "Memory used by send buffers."),
+    row(Gauge::History, "wrs_history_bytes", "", "Memory used by channel histories."),
+    row(Gauge::Hooks, "wrs_hooks", "", "Webhooks that this node delivers."),
 ];
 
 /// Close codes with a series of their own; all others share one.
@@ -371,20 +421,25 @@ impl Metrics {
     /// Appends the figures as Prometheus reads them ([`CONTENT_TYPE`]).
     pub fn write(&self, out: &mut String) {
         let mut text = Exposition(out);
-        text.family("wrs_build_info", "gauge", "The version that runs.");
+        text.family("wrs_build_info", "gauge", "The running version of wrs.");
         text.sample("wrs_build_info", concat!("version=\"", env!("CARGO_PKG_VERSION"), "\""), 1);
         text.rows(&GAUGES, "gauge", |row| self.gauge(row.kind));
         text.rows(&COUNTERS, "counter", |row| self.counter(row.kind));
         let patterns = Pattern::ALL.map(|pattern| format!("pattern=\"{}\"", pattern.as_str()));
-        text.series("wrs_messages_received_total", "Messages taken in.", patterns, &self.messages_in);
+        text.series("wrs_messages_received_total", "Messages received from publishers.", patterns, &self.messages_in);
         let codes = labelled("code", &CODES);
-        text.series("wrs_clients_closed_total", "Clients whose connection was closed.", codes, &self.closed);
+        text.series("wrs_clients_closed_total", "Client connections closed, by close code.", codes, &self.closed);
         let statuses = labelled("status", &REFUSALS);
-        text.series("wrs_clients_refused_total", "Requests to connect that got no 101.", statuses, &self.refused);
+        text.series(
+            "wrs_clients_refused_total",
+            "Rejected connection requests, by HTTP status.",
+            statuses,
+            &self.refused,
+        );
         let classes = STATUS_CLASSES.map(|class| format!("status=\"{class}\""));
-        text.series("wrs_http_responses_total", "Responses sent.", classes, &self.answered);
+        text.series("wrs_http_responses_total", "HTTP responses sent.", classes, &self.answered);
         let limits = Limit::ALL.map(|limit| format!("limit=\"{}\"", limit.as_str()));
-        text.series("wrs_limits_reached_total", "Times that a limit turned somebody away.", limits, &self.limits);
+        text.series("wrs_limits_reached_total", "Times that a limit was reached.", limits, &self.limits);
         self.extra.write_limits("wrs_limits_reached_total", &mut text);
         self.extra.write(&mut text);
         if let Some(usage) = &self.usage {

@@ -46,7 +46,7 @@ impl Usage {
             text.sample(name, "", format_args!("{}.{:03}", cpu.as_secs(), cpu.subsec_millis()));
         }
         let name = "wrs_log_lines_dropped_total";
-        text.family(name, "counter", "Lines of the log that were dropped because nobody read them.");
+        text.family(name, "counter", "Log lines dropped because the output was not read fast enough.");
         text.sample(name, "", self.log_lines_dropped);
     }
 
