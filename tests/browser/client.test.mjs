@@ -58,7 +58,7 @@ describe('test client', { skip: withoutChromium }, () => {
     await create(page, 'pub-sub', 3);
     await send(page, 'A', 'one');
     await eventually(() => counts(page), ['1', '1', '1']);
-    await card(page, 'A').getByLabel('Receive own messages').uncheck();
+    await card(page, 'A').getByLabel('Echo').uncheck();
     await eventually(() => page.locator('.card[data-state=open]').count(), 3);
     await send(page, 'A', 'two');
     await eventually(() => counts(page), ['1', '2', '2']);
