@@ -108,8 +108,10 @@ pub fn check_rules(config: &Config) -> Result<Vec<String>, String> {
     let idle: Vec<&str> = auth.rules.idle(&routes).map(Rule::text).collect();
     if idle.len() == auth.rules.count() {
         let written = shorten(&idle.join(" "));
-        let right = "right would be DELETE:/channels, or manage";
-        return Err(format!("WRS_AUTH_RESOURCES={written:?}: no rule covers a route, so nothing is guarded; {right}"));
+        let right = "valid examples are DELETE:/channels and manage";
+        return Err(format!(
+            "WRS_AUTH_RESOURCES={written:?}: no rule matches a route, so nothing is protected; {right}"
+        ));
     }
-    Ok(idle.iter().map(|rule| format!("WRS_AUTH_RESOURCES: the rule {rule} covers no route")).collect())
+    Ok(idle.iter().map(|rule| format!("WRS_AUTH_RESOURCES: the rule {rule} matches no route")).collect())
 }

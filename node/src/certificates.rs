@@ -167,7 +167,7 @@ mod tests {
         fs::write(scratch.path().join("cert.pem"), format!("{whole}{cut}")).unwrap();
         assert!(Certificates::read_again(&config, &log(&config)).is_none());
         let why = Certificates::read(&config).unwrap_err();
-        assert!(why.ends_with("the certificate file is cut off: PEM block 2 has no BEGIN or no END"), "{why}");
+        assert!(why.ends_with("the certificate file is truncated: PEM block 2 has no BEGIN or END line"), "{why}");
     }
 
     #[test]

@@ -196,7 +196,7 @@ fn write_all(stream: &mut impl Write, mut bytes: &[u8]) -> io::Result<()> {
 /// Says why the process ends, or what has gone wrong in it, on standard error, and waits until it is read, but not for long.
 pub fn complain(text: String) {
     // Without a thread nobody is told: the write might wait for ever, and the end of the process with it.
-    if let Ok(errors) = Output::start("errors", io::stderr(), |lines| format!("{lines} lines are missing")) {
+    if let Ok(errors) = Output::start("errors", io::stderr(), |lines| format!("{lines} log lines were dropped")) {
         errors.say(text);
         errors.flush();
     }
@@ -206,7 +206,7 @@ pub fn complain(text: String) {
 pub fn tell_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let thread = thread::current();
-        let mut text = format!("thread '{}' {panic}", thread.name().unwrap_or("without a name"));
+        let mut text = format!("thread '{}' {panic}", thread.name().unwrap_or("<unnamed>"));
         let backtrace = Backtrace::capture();
         if backtrace.status() == BacktraceStatus::Captured {
             text.push_str(&format!("\n{backtrace}"));

@@ -21,7 +21,9 @@ pub fn bind(port: u16, bind: impl Fn() -> io::Result<()>) -> io::Result<()> {
         done => done,
     };
     done.map_err(|error| match refused(&error) {
-        true => io::Error::new(error.kind(), "this user may not use ports below 1024 here; choose another"),
+        true => {
+            io::Error::new(error.kind(), "this user is not permitted to use ports below 1024; choose a higher port")
+        }
         false => error,
     })
 }
@@ -53,7 +55,7 @@ mod tests {
     #[test]
     fn a_refusal_below_1024_says_what_would_help() {
         let refuse = || Err(io::ErrorKind::PermissionDenied.into());
-        assert!(bind(80, refuse).unwrap_err().to_string().contains("choose another"));
+        assert!(bind(80, refuse).unwrap_err().to_string().contains("choose a higher port"));
         assert_eq!(bind(8080, refuse).unwrap_err().to_string(), "permission denied");
         assert_eq!(bind(80, || Err(io::ErrorKind::AddrInUse.into())).unwrap_err().kind(), io::ErrorKind::AddrInUse);
         bind(80, || Ok(())).unwrap();

@@ -98,7 +98,8 @@ impl Reach {
 impl Names {
     /// Runs something on a thread of its own, or says why there is none.
     fn on_a_thread(&self, run: impl FnOnce() + Send + 'static) -> Result<(), String> {
-        let attempt = Attempt::take(&self.attempts).ok_or_else(|| format!("{ATTEMPTS_MAX} attempts are under way"))?;
+        let attempt = Attempt::take(&self.attempts)
+            .ok_or_else(|| format!("{ATTEMPTS_MAX} connection attempts are already in progress"))?;
         let run = move || {
             run();
             drop(attempt);
@@ -117,11 +118,11 @@ impl Names {
         let mut addresses = match answered.recv_timeout(until.saturating_duration_since(Instant::now())) {
             Ok(Ok(addresses)) => addresses,
             Ok(Err(error)) => return Err(error.to_string()),
-            Err(_) => return Err("the name was not looked up in time".to_owned()),
+            Err(_) => return Err("the DNS lookup timed out".to_owned()),
         };
         // A resolver names an address once for each kind of socket.
         addresses.dedup();
-        if addresses.is_empty() { Err("the name has no address".to_owned()) } else { Ok(addresses) }
+        if addresses.is_empty() { Err("the host name resolves to no address".to_owned()) } else { Ok(addresses) }
     }
 }
 
@@ -130,7 +131,7 @@ fn ask_the_system(name: &str) -> io::Result<Vec<IpAddr>> {
 }
 
 fn connect(address: &NodeAddress, until: Instant, names: &Names) -> Result<(Socket, SocketAddr), String> {
-    let port = address.port.ok_or("no port is given")?;
+    let port = address.port.ok_or("the address has no port")?;
     let mut addresses = names.look_up(&address.host, until).map_err(|why| format!("{}: {why}", address.host))?;
     addresses.truncate(DIALED_MAX);
     let mut why = String::new();
@@ -264,7 +265,7 @@ mod tests {
         };
         let within = Duration::from_millis(50);
         reach.dial(DialId(1), address("node", 4000), Over::Link, within);
-        assert!(matches!(next(&news), News::Fact(Input::DialFailed { why, .. }) if why.contains("in time")));
+        assert!(matches!(next(&news), News::Fact(Input::DialFailed { why, .. }) if why.contains("timed out")));
         reach.resolve("node".to_owned(), within);
         assert!(matches!(next(&news), News::Fact(Input::Resolved { addresses: Err(_), .. })));
     }
@@ -305,7 +306,7 @@ mod tests {
         let (reach, news) = reach();
         reach.names.attempts.store(ATTEMPTS_MAX, Ordering::Relaxed);
         reach.dial(DialId(1), address("127.0.0.1", 1), Over::Link, WITHIN);
-        assert!(matches!(next(&news), News::Fact(Input::DialFailed { why, .. }) if why.contains("under way")));
+        assert!(matches!(next(&news), News::Fact(Input::DialFailed { why, .. }) if why.contains("in progress")));
         reach.resolve("10.1.2.3".to_owned(), WITHIN);
         assert!(matches!(next(&news), News::Fact(Input::Resolved { addresses: Err(_), .. })));
         assert_eq!(reach.names.attempts.load(Ordering::Relaxed), ATTEMPTS_MAX, "what was refused is given back");

@@ -64,7 +64,7 @@ fn serve_and_flush(
     serve: impl FnOnce(Config, &[String], Log) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     output::tell_panics();
-    let log = Log::new(Arc::new(config.clone())).map_err(Failure::cannot("cannot start the log"))?;
+    let log = Log::new(Arc::new(config.clone())).map_err(Failure::cannot("cannot start the logging thread"))?;
     let served = serve(config, warnings, log.clone());
     log.flush();
     served
@@ -115,16 +115,17 @@ impl Node {
         let of_links = SocketAddr::new(config.node_bind(), config.node_port);
         let links = open_port(of_links, " for other nodes (WRS_NODE_PORT)")?;
         let mut key = [0; 32];
-        getrandom::fill(&mut key)
-            .map_err(|error| Failure::cannot_run(format!("the system gives no random bytes: {error}")))?;
+        getrandom::fill(&mut key).map_err(|error| {
+            Failure::cannot_run(format!("cannot get random bytes from the operating system: {error}"))
+        })?;
         let port = listen::port(&clients);
         let mut boot = Boot::new(config.clone(), key, port, readme);
         boot.node_port = listen::port(&links);
-        let meter = Meter::start(log.clone()).map_err(Failure::cannot("cannot start the meter"))?;
+        let meter = Meter::start(log.clone()).map_err(Failure::cannot("cannot start the process metrics thread"))?;
         let own_ports = vec![port, boot.public_port, boot.node_port];
         let callable = Callable { allowed: config.hooks_allow.clone(), own_ports };
         let calls = (config.hooks || config.pusher_hook.is_some()).then(|| Calls::start(callable)).transpose();
-        let calls = calls.map_err(Failure::cannot("cannot start what calls hooks"))?;
+        let calls = calls.map_err(Failure::cannot("cannot start the webhook sender"))?;
         let (mut directory, mut doubts) = (None, Vec::new());
         if let Some(path) = &config.data_dir {
             // Said first: a disk that does not answer holds up the start here.
@@ -136,8 +137,8 @@ impl Node {
             doubts = opened.warnings;
         }
         if is_long {
-            let shown = "/readme shows it as plain text";
-            doubts.push(format!("WRS_README_PATH is longer than {MARKDOWN_BYTES_MAX} bytes: {shown}"));
+            let shown = "/readme will show it as plain text";
+            doubts.push(format!("WRS_README_PATH is larger than {MARKDOWN_BYTES_MAX} bytes: {shown}"));
         }
         for why in warnings.iter().cloned().chain(boot.warnings()).chain(doubts) {
             log.write(&Event::ConfigDoubtful { why });
@@ -192,7 +193,7 @@ fn read_guide(path: &Path) -> Result<String, String> {
     // One more than there may be, so that a file that is too long shows itself.
     file.take(GUIDE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(|error| refuse(&error))?;
     if bytes.len() > GUIDE_BYTES_MAX {
-        return Err(refuse(&format_args!("longer than {GUIDE_BYTES_MAX} bytes, which is the limit")));
+        return Err(refuse(&format_args!("the file exceeds the limit of {GUIDE_BYTES_MAX} bytes")));
     }
     text::decode(&bytes).map(Cow::into_owned).map_err(|why| refuse(&why))
 }

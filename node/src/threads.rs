@@ -127,7 +127,7 @@ pub fn join(threads: Vec<JoinHandle<Result<(), Failure>>>) -> Result<(), Failure
         match thread.join() {
             Ok(Ok(())) => {}
             Ok(Err(failure)) => result = Err(failure),
-            Err(_) => result = Err(Failure::cannot_run("a shard's thread ended")),
+            Err(_) => result = Err(Failure::cannot_run("a shard thread exited unexpectedly")),
         }
     }
     result

@@ -305,11 +305,11 @@ impl fmt::Display for RecoverError {
             RecoverError::Empty => f.write_str("there are no segments"),
             RecoverError::Header => f.write_str("a segment has no header"),
             RecoverError::Version { version } => {
-                write!(f, "a segment is of version {version}, this is version {VERSION}")
+                write!(f, "a segment has format version {version}, but this build uses version {VERSION}")
             }
             RecoverError::Foreign { at } => write!(f, "segment {at} does not belong to this log"),
             RecoverError::Corrupt { at, offset, record } => {
-                write!(f, "record {} was durable and does not read: segment {at}, offset {offset}", record.0)
+                write!(f, "durable record {} is unreadable (segment {at}, offset {offset})", record.0)
             }
             RecoverError::Inconsistent { record } => write!(f, "record {} contradicts those before it", record.0),
         }

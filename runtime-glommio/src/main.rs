@@ -31,8 +31,6 @@ fn main() -> ExitCode {
 /// There is no io_uring here.
 #[cfg(not(target_os = "linux"))]
 fn main() -> ExitCode {
-    eprintln!(
-        "wrs-glommio: this server needs Linux; run the smol server, which takes the same options: cargo run --release"
-    );
+    eprintln!("wrs-glommio: this server requires Linux; use the wrs binary instead, which takes the same options");
     ExitCode::from(2)
 }

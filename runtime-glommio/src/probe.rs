@@ -10,7 +10,7 @@ use crate::ring;
 /// Locked memory without which glommio makes no executor, in bytes.
 const LOCKED: u64 = 512 << 10;
 /// What to do instead.
-const INSTEAD: &str = "run the smol server, which takes the same options: cargo run --release";
+const INSTEAD: &str = "use the wrs binary (smol runtime), which takes the same options: cargo run --release";
 
 /// What stands in the way, in one line.
 pub fn check() -> Result<(), String> {
@@ -20,7 +20,7 @@ pub fn check() -> Result<(), String> {
 
 /// What to say when one of so many shards could not be made.
 pub fn shortage(shards: usize, error: &io::Error) -> String {
-    format!("{shards} shards (WRS_SHARDS) are too many here: {}; take fewer, or {INSTEAD}", reason(error))
+    format!("cannot start {shards} shards: {}; lower WRS_SHARDS, or {INSTEAD}", reason(error))
 }
 
 /// Raises the limit on locked memory as far as an ordinary user may.
@@ -43,13 +43,13 @@ fn raise_locked_memory() -> Result<(), String> {
 /// Why there is no ring.
 fn reason(error: &io::Error) -> String {
     match Errno::from_io_error(error) {
-        Some(Errno::NOSYS) => "this kernel has no io_uring".to_owned(),
+        Some(Errno::NOSYS) => "this kernel does not support io_uring".to_owned(),
         Some(Errno::PERM | Errno::ACCESS) => {
-            "io_uring is forbidden here (by a seccomp profile, as in many containers, or by kernel.io_uring_disabled)"
+            "io_uring is blocked (by a seccomp profile, as in many containers, or by kernel.io_uring_disabled)"
                 .to_owned()
         }
         Some(Errno::INVAL) => "this kernel's io_uring is too old (Linux 6.1 or newer is needed)".to_owned(),
-        Some(Errno::NOMEM) => format!("there is no memory for io_uring (see ulimit -l): {error}"),
+        Some(Errno::NOMEM) => format!("not enough memory for io_uring (see ulimit -l): {error}"),
         _ => format!("io_uring cannot be used: {error}"),
     }
 }
@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn each_reason_is_one_line_that_names_it() {
         let of = |errno: Errno| reason(&io::Error::from(errno));
-        assert!(of(Errno::NOSYS).contains("no io_uring"));
+        assert!(of(Errno::NOSYS).contains("does not support io_uring"));
         assert!(of(Errno::PERM).contains("seccomp"));
         assert!(of(Errno::INVAL).contains("6.1"));
         assert!(of(Errno::NOMEM).contains("ulimit -l"));

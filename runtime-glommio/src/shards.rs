@@ -40,12 +40,12 @@ const TASK_TURN: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 pub fn serve(config: Config, warnings: &[String], log: Log) -> Result<(), Failure> {
     probe::check().map_err(Failure::bad_configuration)?;
     let node = Node::prepare(config, warnings, log)?;
-    let signals = signals::take().map_err(Failure::cannot("cannot hear signals"))?;
+    let signals = signals::take().map_err(Failure::cannot("cannot install signal handlers"))?;
     let shards = Shards::prepare(&node.boot.config).map_err(Failure::cannot("cannot wake shards"))?;
     let operator = Operator::new(node.boot.config.clone(), shards.mesh.clone(), node.log.clone());
     let greeting = node.greeting("glommio");
     let running = shards.start(node, |here, boot| Shard::new(here, boot).with_usage())?;
-    signals::attend(signals, operator).map_err(Failure::cannot("cannot hear signals"))?;
+    signals::attend(signals, operator).map_err(Failure::cannot("cannot install signal handlers"))?;
     greeting.say();
     running.join()
 }

@@ -28,7 +28,7 @@ use crate::turn::Turn;
 /// Runs a node until it has drained.
 pub fn serve(config: Config, warnings: &[String], log: Log) -> Result<(), Failure> {
     let node = Node::prepare(config, warnings, log)?;
-    let signals = signals::take().map_err(Failure::cannot("cannot hear signals"))?;
+    let signals = signals::take().map_err(Failure::cannot("cannot install signal handlers"))?;
     let shards = Shards::prepare(&node.boot.config).map_err(Failure::cannot("cannot poll sockets"))?;
     let operator = Operator::new(node.boot.config.clone(), shards.mesh.clone(), node.log.clone());
     node.greeting("smol").say();

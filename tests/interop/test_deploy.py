@@ -150,7 +150,7 @@ def test_an_ordinary_user_listens_on_port_80(binary):
                     if "listening on" in line:
                         break
                 assert ("listening on" in said) == expected, said
-                assert expected or "choose another" in said, said
+                assert expected or "choose a higher port" in said, said
             finally:
                 process.kill()
                 process.wait()

@@ -144,7 +144,7 @@ fn a_node_says_what_keeps_its_seeds_from_answering() {
     let stranger = told(&|rig| rig.config.seeds = vec![Rig::address(7), Rig::address(8)]);
     assert!(stranger.contains("none that answers is this node itself"), "{stranger}");
     let secret = told(&|rig| rig.refusal = Some(LinkFault::Secret));
-    assert!(secret.contains("10.0.0.2:4000: the other node refuses this one: it has another WRS_CLUSTER_SECRET"));
+    assert!(secret.contains("10.0.0.2:4000: the other node rejected the connection and reported: the peer has a different WRS_CLUSTER_SECRET"));
     let open = told(&|rig| rig.config.cluster_secret = None::<Secret>);
     assert!(open.contains("without WRS_CLUSTER_SECRET"), "{open}");
     let ipv6 = told(&|rig| rig.config.seeds = vec![NodeAddress { host: ipv6(0).to_string(), port: Some(4000) }]);

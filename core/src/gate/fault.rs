@@ -96,26 +96,28 @@ impl LinkFault {
 impl fmt::Display for LinkFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            LinkFault::NotALink => f.write_str("it does not speak the protocol of the cluster port"),
-            LinkFault::Encrypted => f.write_str("it speaks TLS, and this node has no WRS_NODE_SSL_CERT_PATH"),
-            LinkFault::Version { oldest: 0, newest: 0 } => f.write_str("it speaks other versions of the protocol"),
-            LinkFault::Version { oldest, newest } => {
-                write!(f, "it speaks versions {oldest} to {newest} of the protocol, none of which this node speaks")
+            LinkFault::NotALink => f.write_str("the peer does not speak the cluster protocol"),
+            LinkFault::Encrypted => f.write_str("the peer uses TLS, but this node has no WRS_NODE_SSL_CERT_PATH"),
+            LinkFault::Version { oldest: 0, newest: 0 } => {
+                f.write_str("the peer uses an incompatible protocol version")
             }
-            LinkFault::Secret => f.write_str("it has another WRS_CLUSTER_SECRET"),
-            LinkFault::IdLength { theirs: 0 } => f.write_str("it has another WRS_ID_LENGTH"),
-            LinkFault::IdLength { theirs } => write!(f, "its WRS_ID_LENGTH is {theirs}"),
-            LinkFault::Oneself => f.write_str("it is this node itself"),
-            LinkFault::Double => f.write_str("it has this node's id: a copy of its data directory, maybe"),
-            LinkFault::Malformed => f.write_str("it sent a frame that is none of the protocol"),
-            LinkFault::Damaged => f.write_str("it sent a frame that was damaged on the way"),
-            LinkFault::TooLong => f.write_str("it sent a frame that is too long"),
-            LinkFault::OutOfTurn => f.write_str("it sent a frame out of turn"),
-            LinkFault::Miscounted => f.write_str("it counts other messages than were sent"),
-            LinkFault::Slow => f.write_str("it did not introduce itself in time"),
-            LinkFault::Crowded => f.write_str("too many connections have not introduced themselves"),
-            LinkFault::Full => f.write_str("too many nodes are known"),
-            LinkFault::Superfluous => f.write_str("the two nodes have a link already"),
+            LinkFault::Version { oldest, newest } => {
+                write!(f, "the peer supports protocol versions {oldest} to {newest}, none of which this node supports")
+            }
+            LinkFault::Secret => f.write_str("the peer has a different WRS_CLUSTER_SECRET"),
+            LinkFault::IdLength { theirs: 0 } => f.write_str("the peer has a different WRS_ID_LENGTH"),
+            LinkFault::IdLength { theirs } => write!(f, "the peer's WRS_ID_LENGTH is {theirs}"),
+            LinkFault::Oneself => f.write_str("the peer is this node itself"),
+            LinkFault::Double => f.write_str("the peer has this node's id, possibly from a copy of its data directory"),
+            LinkFault::Malformed => f.write_str("the peer sent a malformed frame"),
+            LinkFault::Damaged => f.write_str("a frame from the peer was corrupted in transit"),
+            LinkFault::TooLong => f.write_str("the peer sent a frame that is too long"),
+            LinkFault::OutOfTurn => f.write_str("the peer sent an unexpected frame"),
+            LinkFault::Miscounted => f.write_str("the peer's message count does not match the messages sent"),
+            LinkFault::Slow => f.write_str("the handshake timed out"),
+            LinkFault::Crowded => f.write_str("too many handshakes are pending"),
+            LinkFault::Full => f.write_str("the limit on known nodes is reached"),
+            LinkFault::Superfluous => f.write_str("the two nodes are already connected"),
         }
     }
 }
@@ -177,14 +179,14 @@ impl fmt::Display for LinkEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             LinkEnd::Fault(fault) => write!(f, "{fault}"),
-            LinkEnd::Refused(fault) => write!(f, "the other node refuses this one: {fault}"),
-            LinkEnd::Unreachable(why) => write!(f, "it cannot be reached: {why}"),
-            LinkEnd::Ended => f.write_str("the connection has ended"),
+            LinkEnd::Refused(fault) => write!(f, "the other node rejected the connection and reported: {fault}"),
+            LinkEnd::Unreachable(why) => write!(f, "the peer cannot be reached: {why}"),
+            LinkEnd::Ended => f.write_str("the connection was closed"),
             LinkEnd::Broken(why) => write!(f, "TLS: {why}"),
-            LinkEnd::Silent => f.write_str("nothing was heard of it"),
-            LinkEnd::Replaced => f.write_str("a newer connection took its place"),
-            LinkEnd::HungUp => f.write_str("nothing more is to be said"),
-            LinkEnd::Over => f.write_str("it, or this node, begins anew"),
+            LinkEnd::Silent => f.write_str("the peer stopped responding"),
+            LinkEnd::Replaced => f.write_str("a newer connection replaced this one"),
+            LinkEnd::HungUp => f.write_str("the link is no longer needed"),
+            LinkEnd::Over => f.write_str("the peer or this node started a new session"),
         }
     }
 }

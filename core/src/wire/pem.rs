@@ -50,19 +50,20 @@ impl fmt::Display for PemFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             PemFault::NotText(why) => write!(f, "is {why}; PEM is needed, not DER or PKCS #12"),
-            PemFault::Missing { what } => write!(f, "holds no PEM {what}"),
-            PemFault::Cut { block } => write!(f, "is cut off: PEM block {block} has no BEGIN or no END"),
+            PemFault::Missing { what } => write!(f, "contains no PEM {what}"),
+            PemFault::Cut { block } => write!(f, "is truncated: PEM block {block} has no BEGIN or END line"),
             PemFault::Garbled { block } => write!(f, "is damaged: PEM block {block} cannot be decoded"),
-            PemFault::Other { label } => write!(f, "holds a {label}, which is no plain CERTIFICATE"),
+            PemFault::Other { label } => write!(f, "contains a {label} instead of a CERTIFICATE"),
             PemFault::Encrypted => {
-                f.write_str("is encrypted with a passphrase; write it without one: openssl pkey -in KEY -out FILE")
+                f.write_str("is encrypted with a passphrase; decrypt it with: openssl pkey -in KEY -out FILE")
             }
-            PemFault::P521 => f.write_str("is on the curve P-521, which is not supported; take P-256 or P-384"),
-            PemFault::UnknownKey => f.write_str(
-                "is of a kind that is not supported; take RSA (2048 to 8192 bits), ECDSA (P-256 or P-384) or Ed25519",
-            ),
+            PemFault::P521 => f.write_str("uses the unsupported curve P-521; use P-256 or P-384"),
+            PemFault::UnknownKey => {
+                f.write_str("has an unsupported type; use RSA (2048 to 8192 bits), ECDSA (P-256 or P-384) or Ed25519")
+            }
             PemFault::Version1 => f.write_str(
-                "is of X.509 version 1, which TLS clients refuse; make one of version 3, as openssl req -x509 does",
+                "uses X.509 version 1, which TLS clients reject; create a version 3 certificate, for example with \
+                openssl req -x509",
             ),
         }
     }

@@ -55,7 +55,7 @@ impl Directory {
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                return Err(format!("{}: another process uses this data directory", path.display()));
+                return Err(format!("{}: another process is using this data directory", path.display()));
             }
             Err(TryLockError::Error(error)) => return Err(of(&lock_path, error)),
         }
@@ -66,8 +66,8 @@ impl Directory {
         if !names {
             let place = path.display();
             opened.warnings.push(format!(
-                "WRS_DATA_DIR: the file system of {place} cannot make the names of files durable; if the machine loses its power, \
-                 the node may have to begin without what it has stored"
+                "WRS_DATA_DIR: the file system of {place} cannot sync directories, so after a power failure the node \
+                may have to start without its stored data"
             ));
         }
         opened.read().map_err(|error| of(path, error))?;
@@ -84,7 +84,7 @@ impl Opened {
             let name = entry.file_name().to_string_lossy().into_owned();
             let is_file = entry.file_type()?.is_file();
             if index >= NAMES_MAX {
-                return Err(io::Error::other(format!("holds more than {NAMES_MAX} files")));
+                return Err(io::Error::other(format!("the data directory contains more than {NAMES_MAX} files")));
             }
             if name == LOCK || name == RESERVE {
                 continue;
@@ -95,13 +95,13 @@ impl Opened {
                 None if is_of_the_system(&name) => {}
                 _ if strangers < WARNINGS_MAX => {
                     strangers += 1;
-                    self.warnings.push(format!("WRS_DATA_DIR: {name:?} is not a file of ours; it is left alone"));
+                    self.warnings.push(format!("WRS_DATA_DIR: ignoring unknown file {name:?}"));
                 }
                 _ => strangers += 1,
             }
         }
         if strangers > WARNINGS_MAX {
-            self.warnings.push(format!("WRS_DATA_DIR: so are {} more", strangers - WARNINGS_MAX));
+            self.warnings.push(format!("WRS_DATA_DIR: ignoring {} more unknown files", strangers - WARNINGS_MAX));
         }
         self.stored.sort_by_key(|(file, _)| *file);
         Ok(())
@@ -119,7 +119,7 @@ fn is_of_the_system(name: &str) -> bool {
 }
 
 fn read_at_most(path: &Path, left: &mut u64) -> io::Result<Bytes> {
-    let too_much = || io::Error::other(format!("holds more than {STORED_BYTES_MAX} bytes"));
+    let too_much = || io::Error::other(format!("the data directory contains more than {STORED_BYTES_MAX} bytes"));
     let file = File::open(path)?;
     if file.metadata()?.len() > *left {
         return Err(too_much());
@@ -325,7 +325,11 @@ mod tests {
             let scratch = Scratch::new();
             let files = Named { fails: Some(kind), ..Named::default() };
             let mut opened = Directory::open_with(&scratch.path().join("new"), Box::new(files)).unwrap();
-            assert!(opened.warnings.len() == 1 && opened.warnings[0].contains("durable"), "{:?}", opened.warnings);
+            assert!(
+                opened.warnings.len() == 1 && opened.warnings[0].contains("cannot sync directories"),
+                "{:?}",
+                opened.warnings
+            );
             let replace = Step::Replace { file: STATE, bytes: Bytes::from_static(b"state") };
             let append = Step::Append { file: LOG, pieces: vec![Bytes::from_static(b"log")] };
             for step in [replace, append, Step::Sync(LOG), Step::SyncNames] {

@@ -42,7 +42,10 @@ impl Poll {
     pub fn new() -> io::Result<Self> {
         let poller = Poller::new()?;
         if !poller.supports_level() {
-            return Err(io::Error::new(io::ErrorKind::Unsupported, "this system has no level-triggered readiness"));
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "this system does not support level-triggered polling",
+            ));
         }
         Ok(Poll(Arc::new(poller)))
     }

@@ -99,6 +99,6 @@ pub fn a_certificate_that_is_not_trusted_is_told_at_both_ends(runtime: &Runtime)
     assert!(told.contains(untrusted), "{told}");
     server.logged(unknown);
     let told = join(&runtime.start(&[]), &server).problem(502);
-    assert!(told.contains("it speaks TLS"), "{told}");
+    assert!(told.contains("the peer uses TLS"), "{told}");
     server.logged("it does not speak TLS");
 }

@@ -180,7 +180,7 @@ pub fn a_guide_reads_the_same_however_it_was_saved(runtime: &Runtime) {
         assert!(page.contains("<h1 id=\"the-api\">The API</h1>") && !page.contains("title: x"), "{bytes:?}");
     }
     let server = shown("* [a](b) **c**\n".repeat(100_000).as_bytes());
-    assert!(server.logged("WRS_README_PATH is longer than 1048576 bytes").contains("warn"));
+    assert!(server.logged("WRS_README_PATH is larger than 1048576 bytes").contains("warn"));
     assert!(server.get("/readme").text().contains("* [a](b) **c**\n* [a]"));
     std::fs::write(&path, b"# Gr\xFC\xDFe\n").unwrap();
     let (code, _, err) = exit_of(*runtime, &[&setting]);

@@ -345,7 +345,7 @@ fn a_stranger_hears_a_hello_and_no_proof() {
             Action::Send { .. },
             Action::Finish { .. },
             Action::Report(Event::LinkRefused { why, .. })
-        ] if why == "it has another WRS_CLUSTER_SECRET"),
+        ] if why == "the peer has a different WRS_CLUSTER_SECRET"),
         "{actions:?}"
     );
     assert!(gate.next_heard().is_none());
@@ -528,7 +528,7 @@ fn chaos(seed: u64) {
         assert!(rig.gates[from - 1].is_up(life(3 - from)));
     }
     assert_eq!(rig.open_wires().len(), 1);
-    let fault = |event: &&Event| matches!(event, Event::LinkRefused { why, .. } if !why.contains("in time"));
+    let fault = |event: &&Event| matches!(event, Event::LinkRefused { why, .. } if !why.contains("timed out"));
     let refused = rig.events.iter().find(fault);
     assert!(refused.is_none(), "{refused:?}");
 }
@@ -609,8 +609,11 @@ fn a_frame_that_is_too_long_ends_the_link_and_both_say_why() {
             _ => None,
         })
     };
-    assert_eq!(why(1), Some("it sent a frame that is too long"));
-    assert_eq!(why(2), Some("the other node refuses this one: it sent a frame that is too long"));
+    assert_eq!(why(1), Some("the peer sent a frame that is too long"));
+    assert_eq!(
+        why(2),
+        Some("the other node rejected the connection and reported: the peer sent a frame that is too long")
+    );
     let mut metrics = crate::metrics::Metrics::default();
     rig.gates[1].count(&mut metrics);
     assert_eq!(metrics.counter(crate::metrics::Counter::LinkFaults), 1);
@@ -632,7 +635,7 @@ fn no_more_nodes_are_known_than_may_be() {
     let full = rig
         .events
         .iter()
-        .any(|event| matches!(event, Event::LinkRefused { why, .. } if why == "too many nodes are known"));
+        .any(|event| matches!(event, Event::LinkRefused { why, .. } if why == "the limit on known nodes is reached"));
     assert!(full, "{:?}", rig.events);
     let mut ended = Ended::default();
     for n in 0..=ENDED_MAX as u64 {

@@ -32,14 +32,14 @@ fn two_nodes_are_linked_that_have_one_secret_in_common() {
         assert_eq!(reaches(from, to), (true, Vec::new()), "{from:?} {to:?}");
     }
     // The only one that has to try twice: the other end says why it let nobody in at first.
-    assert_eq!(reaches(between, after), (true, vec!["it has another WRS_CLUSTER_SECRET".to_owned()]));
+    assert_eq!(reaches(between, after), (true, vec!["the peer has a different WRS_CLUSTER_SECRET".to_owned()]));
 }
 
 #[test]
 fn two_nodes_without_a_secret_in_common_both_say_so() {
     let expected = [
-        "it has another WRS_CLUSTER_SECRET".to_owned(),
-        "the other node refuses this one: it has another WRS_CLUSTER_SECRET".to_owned(),
+        "the peer has a different WRS_CLUSTER_SECRET".to_owned(),
+        "the other node rejected the connection and reported: the peer has a different WRS_CLUSTER_SECRET".to_owned(),
     ];
     for (from, to) in [(("new", None), ("old", None)), (("new", Some("older")), ("old", None))] {
         let (met, refused) = reaches(from, to);
