@@ -10,6 +10,7 @@ mod name;
 mod note;
 mod said;
 mod signed;
+mod terminate;
 mod told;
 
 pub use app::{channel_id, is_signed, sign};
@@ -18,6 +19,7 @@ pub use name::{Kind, NAME_BYTES_MAX, USER_PREFIX, is_cached};
 pub use note::{LIST_MAX, RoomView, Rooms, Whisper, Word};
 pub use said::{Said, Subscribe};
 pub use signed::{BATCH_MAX, CHANNELS_MAX, Event, Signature, read_batch, read_event};
+pub(crate) use terminate::TerminateUser;
 pub use told::{Told, channel_event};
 
 use crate::id::{ClientId, Life, ShardId};

@@ -5,9 +5,10 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 use http::StatusCode;
 
+use super::pusher::FallbackRequest;
 use crate::cursor::{Cursor, Resume};
 use crate::form::Form;
-use crate::id::{ChannelId, ClientId};
+use crate::id::ClientId;
 use crate::passes::May;
 use crate::rest::Cors;
 use crate::wire::handshake::{self, DeflateTerms};
@@ -52,24 +53,15 @@ pub(super) enum Carrier {
         /// Of which application it is, or that it is of none.
         app: Option<usize>,
     },
-    /// An answer without an end that brings what such a client is told where it has no WebSocket.
-    Taker {
-        /// See [`Form::is_in_chunks`].
-        in_chunks: bool,
-        /// Of which application it is.
-        app: usize,
-        /// The channel through which its session is reached.
-        inbox: ChannelId,
-    },
+    /// The first request of a session of Pusher's HTTP fallback. The session becomes the client.
+    Fallback(FallbackRequest),
 }
 
-/// What begins with a connection that serves a client of Pusher's.
+/// What begins with the WebSocket of a client of Pusher's.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Begins {
-    /// The client itself, of an application if there is one.
-    Speaker(Option<usize>),
-    /// A stream to it: of which application it is, and where its session is reached.
-    Taker(usize, ChannelId),
+pub(super) struct Begins {
+    /// The index of its app, if the key is known.
+    pub(super) app: Option<usize>,
 }
 
 /// How a client begins, as the head of its answer says it.
@@ -91,17 +83,15 @@ impl Carrier {
             Carrier::Socket { protocol: Some(protocol), .. } if protocol == NUMBERED => Form::Numbered,
             Carrier::Socket { deflate, .. } => deflate.map_or(Form::Frames, |terms| Form::Deflated(terms.window)),
             Carrier::Stream { form, .. } => *form,
-            Carrier::Once(_) => Form::Held,
+            Carrier::Once(_) | Carrier::Fallback(_) => Form::Held,
             Carrier::Speaker { .. } => Form::Frames,
-            Carrier::Taker { in_chunks, .. } => Form::Quoted { in_chunks: *in_chunks },
         }
     }
 
     /// What begins with it for a client of Pusher's.
     pub(super) fn begins(&self) -> Option<Begins> {
         match self {
-            Carrier::Speaker { app, .. } => Some(Begins::Speaker(*app)),
-            Carrier::Taker { app, inbox, .. } => Some(Begins::Taker(*app, *inbox)),
+            Carrier::Speaker { app, .. } => Some(Begins { app: *app }),
             _ => None,
         }
     }
@@ -128,9 +118,9 @@ impl Carrier {
                     out.put_slice(fields.as_bytes());
                 }
             }
-            Carrier::Stream { .. } | Carrier::Taker { .. } => open_stream(out, self.form(), greeting),
+            Carrier::Stream { .. } => open_stream(out, self.form(), greeting),
             // It is answered when there is a message.
-            Carrier::Once(_) => {}
+            Carrier::Once(_) | Carrier::Fallback(_) => {}
             Carrier::Speaker { accept, .. } => {
                 handshake::encode_response(out, accept, None, None, greeting.client);
                 greeting.date.add_to_head(out);

@@ -32,6 +32,11 @@ use crate::wire::message::{self, Found, Reader};
 /// The socket of a client that waits no more, or has none: no slab gives this out.
 pub(super) const NOBODY: ConnId = ConnId { index: u32::MAX, generation: u32::MAX };
 
+/// Whether a connection counts as a client. A stream of Pusher's HTTP fallback does not, because its session does.
+pub(super) fn is_counted(sender: &Sender) -> bool {
+    !matches!(sender.form, Form::Quoted { .. })
+}
+
 /// A client between its request and its seat.
 #[derive(Debug)]
 pub(super) struct Applicant {
@@ -304,6 +309,9 @@ impl Shard {
             self.hold_by(now, conn, channel, pass);
         }
         let sender = Sender { client, conn, channel, slot, form };
+        if let Carrier::Fallback(request) = carrier {
+            return self.open_session(now, session, sender, request, (terms, applicant.from), out);
+        }
         if let Carrier::Once(wait) = carrier {
             self.router.metrics.joined();
             self.report(Event::ClientJoined { channel, client }, out);
@@ -479,8 +487,10 @@ impl Shard {
         let (sender, inflates) = (client.sender, client.inflates);
         session.is_steady = false;
         self.flush(out);
-        self.router.metrics.closed(code.0);
-        self.report(Event::ClientLeft { channel: sender.channel, client: sender.client, code: code.0 }, out);
+        if is_counted(&sender) {
+            self.router.metrics.closed(code.0);
+            self.report(Event::ClientLeft { channel: sender.channel, client: sender.client, code: code.0 }, out);
+        }
         self.depart(&sender, session.from, out);
         if matches!(session.phase, Phase::Stream(_)) {
             return self.end_stream(now, session, sender.form, code, out);
@@ -532,8 +542,11 @@ impl Shard {
     /// Takes a client out of its channel, here, at the home and in the node's count.
     pub(super) fn depart(&mut self, sender: &Sender, from: IpAddr, out: &mut Actions) {
         let Sender { client, channel, slot, .. } = *sender;
-        self.router.metrics.left();
         self.forget_speaker(client.serial, out);
+        if !is_counted(sender) {
+            return;
+        }
+        self.router.metrics.left();
         self.forget_holder(sender);
         self.say(GATE, Order::Uncount(from), out);
         if self.router.roster.find(channel) == Some(slot) {

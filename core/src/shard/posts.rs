@@ -149,9 +149,6 @@ impl Shard {
         let Some((conn, channel)) = self.errands.get(serial).map(|errand| (errand.conn, errand.channel)) else {
             return;
         };
-        if self.begin_taking(serial, out) {
-            return;
-        }
         if let Some(receipt) = self.errands.receipts.get_mut(&serial) {
             receipt.stage = Stage::Sent;
             let posted = std::mem::take(&mut receipt.posted);

@@ -362,6 +362,16 @@ impl Shard {
         }
     }
 
+    /// Enforces `WRS_ALLOWED_ORIGINS`.
+    pub(super) fn check_client_origin(&self, head: &RequestHead) -> Result<(), Problem> {
+        if let Some(origin) = head.headers.first(FieldName::Origin)
+            && !ascii(origin).is_some_and(|origin| rest::is_let_in(origin, head, &self.config.allowed_origins))
+        {
+            return Err(Problem::forbidden("Pages of this origin may not connect."));
+        }
+        Ok(())
+    }
+
     /// Asks for a seat, in whatever way messages are to be carried.
     pub(super) fn join(
         &mut self,
@@ -374,11 +384,7 @@ impl Shard {
     ) -> Result<(), Problem> {
         let query = head.target.query();
         let (echo, pull) = (rest::switch(query, "echo")?, rest::switch(query, "pull")?);
-        if let Some(origin) = head.headers.first(FieldName::Origin)
-            && !ascii(origin).is_some_and(|origin| rest::is_let_in(origin, head, &self.config.allowed_origins))
-        {
-            return Err(Problem::forbidden("Pages of this origin may not connect."));
-        }
+        self.check_client_origin(head)?;
         if self.is_draining() {
             return Err(Problem::unavailable("The node is draining.", RETRY_AFTER));
         }

@@ -14,10 +14,11 @@ use serde_json::{Map, Value, json};
 use super::super::Shard;
 use super::super::carrier::Carrier;
 use super::super::passes::Access;
+use super::{FallbackRequest, user_key};
 use crate::action::Actions;
 use crate::id::{ChannelId, ClientId, ConnId, Life, ShardId};
 use crate::pusher::{
-    Event, Kind, LIST_MAX, Member, RoomView, Rooms, Signature, USER_PREFIX, Whisper, Word, channel_event, channel_id,
+    Event, Kind, LIST_MAX, Member, RoomView, Rooms, Signature, TerminateUser, Whisper, Word, channel_event, channel_id,
     read_batch, read_event, read_socket_id,
 };
 use crate::rest::{Answer, Deed, Problem, PusherCall};
@@ -41,6 +42,8 @@ enum Shape {
     Triggered(Vec<String>, String),
     /// The channel of each of several events, and what is wanted about it.
     Batch(Vec<(String, String)>),
+    /// An empty object. The replies only confirm that each shard has processed an earlier message.
+    Empty,
 }
 
 /// A question to all shards.
@@ -90,6 +93,7 @@ impl Inquiry {
                 shown.insert("occupied".to_owned(), self.rooms.contains_key(name).into());
                 shown.into()
             }
+            Shape::Empty => json!({}),
             Shape::Users => json!({ "users": self.users.iter().map(|user| json!({ "id": user })).collect::<Vec<_>>() }),
             Shape::Triggered(names, info) => {
                 let channels: Map<_, _> =
@@ -139,11 +143,14 @@ impl Shard {
             }
             PusherCall::Receive(key, name, streams) => {
                 let app = by_key(&key).ok_or_else(no_app)?;
-                self.take_lines(now, session, head, (app, &name, streams), asker, out)
+                let inbox = self.session_channel(app, &name).ok_or_else(no_app)?;
+                self.take_lines(now, session, head, FallbackRequest { app, inbox, streams }, asker, out)?;
+                Ok(None)
             }
             PusherCall::Send(key, name) => {
-                let app = by_key(&key).ok_or_else(no_app)?;
-                self.say_in_session(now, (app, &name), body, out).map(Some)
+                let inbox = by_key(&key).and_then(|app| self.session_channel(app, &name)).ok_or_else(no_app)?;
+                self.check_client_origin(head)?;
+                self.say_in_session(now, session.conn, inbox, body, out).map(Some)
             }
             PusherCall::Backend(id, deed) => {
                 let app = self.config.pusher.iter().position(|app| app.id == id).ok_or_else(no_app)?;
@@ -225,15 +232,25 @@ impl Shard {
                 (Sought::Users(channel), Shape::Users)
             }
             Deed::Terminate(user) => {
-                if let Some(app) = self.app(app) {
-                    let channel = channel_id(app, &format!("{USER_PREFIX}{user}"));
-                    self.whisper(channel, self.nobody_here(), &Whisper::Terminate, out);
-                    self.terminate_here(now, channel, out);
-                }
-                return Ok(Some(done(&json!({}))));
+                let user = self.app(app).map(|app| user_key(app, &user));
+                let user = user.ok_or(Problem::not_found("There is no such app."))?;
+                self.terminate_everywhere(now, user, out);
+                // Nodes of every version answer this query, and each shard receives it after the order to terminate.
+                (Sought::Users(user), Shape::Empty)
             }
         };
         Ok(self.ask_all_shards(now, asker, app, &sought, shape, out))
+    }
+
+    /// Closes all connections of a user, on every shard of every node.
+    fn terminate_everywhere(&mut self, now: Time, user: ChannelId, out: &mut Actions) {
+        // Older nodes understand only this message, which reaches the subscribers of the user's channel.
+        self.whisper(user, self.nobody_here(), &Whisper::Terminate, out);
+        self.terminate_here(now, user, out);
+        let (here, note) = (self.place_here(), TerminateUser { user }.encode());
+        for place in self.all_places().into_iter().filter(|place| *place != here) {
+            self.send_note(place, note.clone(), out);
+        }
     }
 
     /// Sends a backend's event to its channels.

@@ -10,11 +10,13 @@
 
 mod backend;
 mod events;
+mod inbound;
 mod reports;
 mod rooms;
 mod sessions;
 #[cfg(test)]
 mod tests;
+mod users;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +31,7 @@ use crate::form::Form;
 use crate::id::{ChannelId, ClientId, ConnId, Life, ShardId};
 use crate::metrics::Counter;
 use crate::peer::{Mail, PeerId};
-use crate::pusher::{Member, Said, Told, Whisper, Word, is_signed, socket_id};
+use crate::pusher::{Member, Said, TerminateUser, Told, Whisper, Word, is_signed, socket_id};
 use crate::roster::{Receiver, SlotIndex};
 use crate::time::Time;
 use crate::wire::frame::{self, CloseCode, Fault, OpCode};
@@ -38,7 +40,9 @@ use backend::Inquiry;
 use events::{KeptEvents, Recall};
 use reports::Reports;
 use rooms::Room;
+pub(super) use sessions::FallbackRequest;
 use sessions::{Mailbox, Taker};
+use users::{UserIndex, user_key};
 
 /// Clients are told so where their application is unknown: they do not try again.
 const NO_SUCH_APP: (CloseCode, &str) = (CloseCode(4001), "there is no such app here");
@@ -95,6 +99,8 @@ impl Speaker {
 pub(super) struct PusherDesk {
     /// By serial number.
     speakers: BTreeMap<u64, Speaker>,
+    /// The connections of each user.
+    users: UserIndex,
     /// Channels that speakers of this shard listen to.
     rooms: BTreeMap<ChannelId, Room>,
     /// Last events of channels that keep theirs.
@@ -133,14 +139,7 @@ impl Shard {
         begins: Begins,
         out: &mut Actions,
     ) -> Result<(), (CloseCode, &'static str)> {
-        let app = match begins {
-            Begins::Speaker(app) => app.ok_or(NO_SUCH_APP)?,
-            Begins::Taker(app, inbox) => {
-                self.pusher.takers.insert(client.serial, Taker { inbox, app, streams: true });
-                self.begin_taking(client.serial, out);
-                return Ok(());
-            }
-        };
+        let app = begins.app.ok_or(NO_SUCH_APP)?;
         self.pusher.speakers.insert(client.serial, Speaker::new(client, app, Exit::Socket(conn)));
         self.tell_speaker(client.serial, Told::Established(&socket_id(client)), out);
         Ok(())
@@ -157,7 +156,11 @@ impl Shard {
         for name in names {
             self.leave_room(serial, &name, out);
         }
-        self.pusher.speakers.remove(&serial);
+        if let Some(Speaker { app, user: Some(user), .. }) = self.pusher.speakers.remove(&serial)
+            && let Some(app) = self.config.pusher.get(app)
+        {
+            self.pusher.users.remove(user_key(app, &user), serial);
+        }
     }
 
     /// The node was counted out: its clients have gone, and what it knew of others counts for nothing.
@@ -215,12 +218,27 @@ impl Shard {
         let Some(speaker) = self.pusher.speakers.get_mut(&serial) else { return Ok(()) };
         let app = self.config.pusher.get(speaker.app);
         let id = socket_id(speaker.client);
-        if !app.is_some_and(|app| is_signed(app, auth, &[&id, "::user::", user_data])) {
+        let Some(app) = app.filter(|app| is_signed(app, auth, &[&id, "::user::", user_data])) else {
             return Err(Fault { code: CloseCode(4009), reason: "the signature of the user is wrong" });
-        }
-        speaker.user = Some(user);
-        self.tell_speaker(serial, Told::SignedIn(user_data), out);
+        };
+        let reply = match &speaker.user {
+            None => {
+                self.pusher.users.add(user_key(app, &user), serial);
+                speaker.user = Some(user);
+                Told::SignedIn(user_data)
+            }
+            Some(current) if *current == user => Told::SignedIn(user_data),
+            Some(_) => Told::Error(Some(4009), "This connection is already signed in as another user."),
+        };
+        self.tell_speaker(serial, reply, out);
         Ok(())
+    }
+
+    /// Closes all connections of a user on this shard.
+    fn terminate_here(&mut self, now: Time, user: ChannelId, out: &mut Actions) {
+        for serial in self.pusher.users.connections(user) {
+            self.close_speaker(now, serial, TERMINATED, out);
+        }
     }
 
     fn tell_speaker(&mut self, serial: u64, told: Told<'_>, out: &mut Actions) {
@@ -250,10 +268,22 @@ impl Shard {
 
     /// To every other shard that has clients on a channel.
     fn whisper(&mut self, channel: ChannelId, from: ClientId, whisper: &Whisper, out: &mut Actions) {
+        self.whisper_from(None, channel, from, whisper, out);
+    }
+
+    /// Like [`Shard::whisper`], and pauses the connection `source` while a peer's window is full.
+    fn whisper_from(
+        &mut self,
+        source: Option<ConnId>,
+        channel: ChannelId,
+        from: ClientId,
+        whisper: &Whisper,
+        out: &mut Actions,
+    ) {
         self.router.flush(out);
         if let Some(slot) = self.router.roster.find(channel) {
             let note = whisper.encode();
-            self.router.send_out(slot, || Mail::Whisper { channel, from, note: note.clone() }, None, out);
+            self.router.send_out(slot, || Mail::Whisper { channel, from, note: note.clone() }, source, out);
         }
     }
 
@@ -282,13 +312,17 @@ impl Shard {
 
     /// To one shard, which may be this one.
     fn send_word(&mut self, to: (Life, ShardId), word: &Word, out: &mut Actions) {
+        self.send_note(to, word.encode(), out);
+    }
+
+    fn send_note(&mut self, to: (Life, ShardId), note: Bytes, out: &mut Actions) {
         let from = self.place_here();
-        self.send_on(Mail::Word { to, from, note: word.encode() }, out);
+        self.send_on(Mail::Word { to, from, note }, out);
     }
 
     /// Another shard, or this one, has said something.
     pub(super) fn hear_word(&mut self, now: Time, from: (Life, ShardId), note: Bytes, out: &mut Actions) {
-        match Word::decode(note) {
+        match Word::decode(note.clone()) {
             Some(Word::AskWho(ticket, channel)) => self.say_who_is_here(from, ticket, channel, out),
             Some(Word::Who(0, channel, more, members)) => self.roll_was_answered(from, channel, more, members, out),
             Some(Word::Who(ticket, _, more, members)) => self.users_are_known(now, from, ticket, more, &members, out),
@@ -307,7 +341,11 @@ impl Shard {
             Some(Word::Came(channel, again, client, user)) => self.user_came(channel, again, client, user, out),
             Some(Word::Went(channel, client)) => self.user_went(channel, client, out),
             Some(Word::WentWithHome(channel, user)) => self.user_went_with_home(channel, user, out),
-            None => {}
+            None => {
+                if let Some(TerminateUser { user }) = TerminateUser::decode(note) {
+                    self.terminate_here(now, user, out);
+                }
+            }
         }
     }
 

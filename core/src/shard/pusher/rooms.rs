@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Shard, TERMINATED, text_frame};
+use super::{Shard, text_frame, user_key};
 use crate::action::Actions;
 use crate::id::{ChannelId, ClientId, Life, ShardId};
 use crate::pusher::{
@@ -18,7 +18,6 @@ use crate::pusher::{
     socket_id,
 };
 use crate::roster::{Entry, SlotIndex};
-use crate::time::Time;
 
 /// Channels that one client may listen to, at most.
 const SEATS_MAX: usize = 4_096;
@@ -119,6 +118,9 @@ impl Shard {
     ) {
         let Some(app) = self.pusher.speakers.get(&serial).map(|speaker| speaker.app) else { return };
         let Some(slot) = self.place(channel) else { return };
+        if let (Some(member), Some(app)) = (&member, self.config.pusher.get(app)) {
+            self.pusher.users.add(user_key(app, &member.user), serial);
+        }
         if let Some(speaker) = self.pusher.speakers.get_mut(&serial) {
             speaker.seats.insert(name.to_owned(), super::Seat { channel, member });
         }
@@ -169,8 +171,7 @@ impl Shard {
                 self.withdraw(channel, out);
             }
             self.close_room_if_empty(channel);
-            if wants && let Some(speaker) = self.pusher.speakers.get_mut(&serial) {
-                speaker.seats.remove(&name);
+            if wants && self.remove_seat(serial, &name).is_some() {
                 let why = "This channel has as many members as it may.";
                 self.tell_speaker(serial, Told::Refused(&name, "LimitReached", why, 429), out);
             }
@@ -204,11 +205,19 @@ impl Shard {
         }
     }
 
+    /// Removes a subscription from its client's list. Returns the client and the channel.
+    fn remove_seat(&mut self, serial: u64, name: &str) -> Option<(ClientId, ChannelId)> {
+        let speaker = self.pusher.speakers.get_mut(&serial)?;
+        let seat = speaker.seats.remove(name)?;
+        if let (Some(member), Some(app)) = (&seat.member, self.config.pusher.get(speaker.app)) {
+            self.pusher.users.remove(user_key(app, &member.user), serial);
+        }
+        Some((speaker.client, seat.channel))
+    }
+
     /// A speaker listens no more to a channel.
     pub(super) fn leave_room(&mut self, serial: u64, name: &str, out: &mut Actions) {
-        let Some(speaker) = self.pusher.speakers.get_mut(&serial) else { return };
-        let client = speaker.client;
-        let Some(super::Seat { channel, .. }) = speaker.seats.remove(name) else { return };
+        let Some((client, channel)) = self.remove_seat(serial, name) else { return };
         let Some(room) = self.pusher.rooms.get_mut(&channel) else { return };
         if let Some(wants) = room.waiting.get_mut(&serial) {
             *wants = false;
@@ -349,15 +358,5 @@ impl Shard {
         let Some(room) = self.pusher.rooms.get(&channel) else { return Vec::new() };
         let clients = room.crowd.clients().filter(|(client, _)| (client.life, client.shard) == here);
         clients.map(|(client, member)| (client, Arc::clone(member))).collect()
-    }
-
-    /// The application ends the connections of a user: those that listen to the user's own channel.
-    pub(super) fn terminate_here(&mut self, now: Time, channel: ChannelId, out: &mut Actions) {
-        let Some(room) = self.pusher.rooms.get(&channel).filter(|room| room.kind == Kind::User) else { return };
-        let receivers = self.router.roster.at(room.slot).map(|local| local.receivers.keys().copied().collect());
-        let serials: Vec<u64> = receivers.unwrap_or_default();
-        for serial in serials {
-            self.close_speaker(now, serial, TERMINATED, out);
-        }
     }
 }

@@ -1,5 +1,7 @@
 //! A node of two shards with an application of Pusher's: what its clients and its backend cannot see from outside.
 
+mod guards;
+
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
@@ -20,8 +22,12 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        let pusher = vec![app()];
-        let config = Arc::new(Config { pusher, shards: 2, ..Config::default() });
+        Node::with(Config::default())
+    }
+
+    fn with(config: Config) -> Self {
+        let pusher = vec![app(), PusherApp::parse("5:other:secret").unwrap()];
+        let config = Arc::new(Config { pusher, shards: 2, ..config });
         let shard = |here| Shard::new(ShardId(here), Boot::new(Arc::clone(&config), [7; 32], 8080, None));
         let mut node = Node { shards: vec![shard(0), shard(1)], sent: BTreeMap::new(), now: Time::ZERO, last: 0 };
         for shard in 0..2 {
@@ -52,6 +58,17 @@ impl Node {
             let input = Input::Peer { peer: ShardId(from as u16), message };
             handle(self, usize::from(to.0), input, &mut under_way);
         }
+    }
+
+    /// Advances the clock and fires every timer that becomes due.
+    fn pass(&mut self, duration: std::time::Duration) {
+        let end = self.now + duration;
+        let next = |node: &Node| (0..2).filter_map(|shard| Some((node.shards[shard].deadline()?, shard))).min();
+        while let Some((at, shard)) = next(self).filter(|(at, _)| *at <= end) {
+            self.now = self.now.max(at);
+            self.tell(shard, Input::Timeout);
+        }
+        self.now = end;
     }
 
     fn open(&mut self, shard: usize, request: &str) -> ConnId {
@@ -99,12 +116,17 @@ impl Node {
         self.told(shard, conn)
     }
 
+    /// The socket id of the client that connected to a shard last.
+    fn last_socket_id(&self, shard: usize) -> String {
+        socket_id(self.shards[shard].pusher.speakers.values().next_back().unwrap().client)
+    }
+
     /// Channels that shards know of beside those of the catalogue, and what the adapters know.
     fn leftovers(&self) -> usize {
         let count = |shard: &Shard| {
             let named = shard.router.roster.locals().filter(|local| local.id.is_named()).count();
             let desk = &shard.pusher;
-            named + desk.rooms.len() + desk.speakers.len() + desk.sessions.len() + desk.takers.len()
+            named + desk.rooms.len() + desk.speakers.len() + desk.sessions.len() + desk.takers.len() + desk.users.len()
         };
         self.shards.iter().map(count).sum()
     }
@@ -112,6 +134,19 @@ impl Node {
 
 fn app() -> PusherApp {
     PusherApp::parse("3:k:s").unwrap()
+}
+
+fn sign_in(socket: &str, user: &str) -> Value {
+    let user_data = json!({ "id": user }).to_string();
+    let auth = format!("k:{}", sign(&app(), &[socket, "::user::", &user_data]));
+    json!({"event": "pusher:signin", "data": {"auth": auth, "user_data": user_data}})
+}
+
+/// A signed subscription to a private or presence channel.
+fn subscription(socket: &str, channel: &str, user: &str) -> Value {
+    let data = json!({ "user_id": user }).to_string();
+    let auth = format!("k:{}", sign(&app(), &[socket, ":", channel, ":", &data]));
+    json!({"event": "pusher:subscribe", "data": {"channel": channel, "auth": auth, "channel_data": data}})
 }
 
 /// A backend's request with a good signature.
@@ -187,8 +222,12 @@ fn a_backend_needs_its_signature_and_a_client_its_app() {
 
 /// A request of the client without a socket.
 fn request(what: &str, body: &str) -> String {
+    session_request("abc", what, body)
+}
+
+fn session_request(session: &str, what: &str, body: &str) -> String {
     let length = body.len();
-    format!("POST /pusher/app/k/1/abc/{what} HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}")
+    format!("POST /pusher/app/k/1/{session}/{what} HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}")
 }
 
 #[test]

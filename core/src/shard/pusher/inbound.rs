@@ -1,0 +1,58 @@
+//! Messages that a client of the HTTP fallback has sent and that wait for its rate limit.
+//!
+//! A WebSocket that exceeds `WRS_MAX_MESSAGE_RATE` is paused. A fallback client has no connection to pause: it sends each
+//! message in a request of its own, to any node. So its session meters the messages and queues the excess.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::admission::MessageRate;
+use crate::time::Time;
+
+/// A queue accepts no further message once it holds this many bytes.
+const QUEUE_BYTES_MAX: usize = 256 << 10;
+/// Approximate memory of a queued message in addition to its text.
+const MESSAGE_OVERHEAD: usize = 64;
+
+/// The inbound messages of one session, in order.
+#[derive(Debug, Default)]
+pub(super) struct InboundQueue {
+    messages: VecDeque<Bytes>,
+    bytes: usize,
+    rate: MessageRate,
+}
+
+impl InboundQueue {
+    /// Queues a message. Returns false if the queue is full.
+    pub(super) fn push(&mut self, text: &[u8]) -> bool {
+        if self.bytes >= QUEUE_BYTES_MAX {
+            return false;
+        }
+        self.bytes += text.len() + MESSAGE_OVERHEAD;
+        // Copied, because a slice would keep the whole receive buffer of a link alive.
+        self.messages.push_back(Bytes::copy_from_slice(text));
+        true
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
+    /// When the limit of `rate` messages per second allows the next message, if that is later than `now`.
+    pub(super) fn delayed_until(&self, now: Time, rate: u64) -> Option<Time> {
+        self.rate.wait(now, rate)
+    }
+
+    /// Takes the next message and counts it towards the rate limit.
+    pub(super) fn pop(&mut self, now: Time, rate: u64) -> Option<Bytes> {
+        let text = self.messages.pop_front()?;
+        self.bytes -= text.len() + MESSAGE_OVERHEAD;
+        self.rate.count(now, rate);
+        Some(text)
+    }
+
+    pub(super) fn clear(&mut self) {
+        (self.messages, self.bytes) = (VecDeque::new(), 0);
+    }
+}

@@ -1,0 +1,44 @@
+//! Index from users to their connections on this shard, for `terminate_connections`.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use crate::config::PusherApp;
+use crate::id::ChannelId;
+use crate::pusher::{USER_PREFIX, channel_id};
+
+/// Identifies a user of an app on every node: the id of the user's own channel.
+pub(super) fn user_key(app: &PusherApp, user: &str) -> ChannelId {
+    channel_id(app, &format!("{USER_PREFIX}{user}"))
+}
+
+/// A connection belongs to the user it signed in as, and to the `user_id` of each of its presence subscriptions.
+#[derive(Debug, Default)]
+pub(super) struct UserIndex {
+    /// Number of sign-ins and subscriptions, by user and client serial number.
+    references: BTreeMap<(ChannelId, u64), u32>,
+}
+
+impl UserIndex {
+    pub(super) fn add(&mut self, user: ChannelId, serial: u64) {
+        *self.references.entry((user, serial)).or_default() += 1;
+    }
+
+    pub(super) fn remove(&mut self, user: ChannelId, serial: u64) {
+        match self.references.entry((user, serial)) {
+            Entry::Occupied(entry) if *entry.get() == 1 => drop(entry.remove()),
+            Entry::Occupied(mut entry) => *entry.get_mut() -= 1,
+            Entry::Vacant(_) => debug_assert!(false, "client {serial} is not in the user index"),
+        }
+    }
+
+    /// Serial numbers of the user's connections.
+    pub(super) fn connections(&self, user: ChannelId) -> Vec<u64> {
+        self.references.range((user, 0)..=(user, u64::MAX)).map(|((_, serial), _)| *serial).collect()
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.references.len()
+    }
+}
