@@ -1,7 +1,5 @@
 //! What must not regress, as counts: allocations per delivery, bytes of what is idle, instructions with many channels.
 
-use std::io::{self, Write};
-
 use wrs_benches::counting::{Counting, Tally};
 use wrs_benches::micro::node::{Node, masked};
 use wrs_benches::micro::report::{self, Row};
@@ -39,13 +37,9 @@ fn what_is_idle_keeps_no_more_than_it_may() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "instructions of a build without optimisation say nothing: --release")]
+#[ignore = "needs valgrind and an optimized build: scripts/test-long load"]
 fn a_request_takes_no_more_instructions_with_many_channels() {
-    if !instructions::are_countable() {
-        // Past the harness, which shows nothing of a test that passes.
-        writeln!(io::stderr(), "SKIPPED: no valgrind here, instructions were not counted").unwrap();
-        return;
-    }
+    assert!(instructions::are_countable(), "valgrind is not installed");
     let program = std::path::Path::new(env!("CARGO_BIN_EXE_micro"));
     let row = |name: &str| {
         let case = micro::cases().find(|case| case.name == name).unwrap();
