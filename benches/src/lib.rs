@@ -1,141 +1,142 @@
-//! Micro-benches of the core as counts, and the socket bench.
+//! Benchmarks for wrs. This page is the reference for their options. `docs/performance.md` has the current results.
 //!
-//! # The micro-benches
-//! Instructions and allocations per unit of work (a message read, a request, a delivery) of the core, driven by hand
-//! through its public API with everything that an adapter does but the system calls. Counts, not times: a busy machine
-//! gives the same. Instructions need valgrind; without it their column is empty.
+//! | Program | Measures |
+//! |---|---|
+//! | `micro` | instructions and allocations in the core |
+//! | `socket_bench` | real servers over loopback, compared with other WebSocket servers (peers) |
+//! | `compression` | the size of compressed messages, compared with zlib level 6 |
+//! | `commits` | consensus throughput |
+//! | `crossing` | throughput and latency across the nodes of a cluster |
+//! | `load` | one workload against a server that is already running |
+//!
+//! # `micro`
+//! Counts instructions and allocations per unit of work (a message read, a request, a delivery). It drives the core through its
+//! public API and does everything a runtime does except system calls, so machine load does not affect the results. Instruction
+//! counts need valgrind; without it that column is empty.
 //! ```sh
-//! cargo run --release -p wrs-benches --bin micro                         # all
-//! cargo run --release -p wrs-benches --bin micro -- --cases publish      # those whose names begin so
+//! cargo run --release -p wrs-benches --bin micro                         # all cases
+//! cargo run --release -p wrs-benches --bin micro -- --cases publish      # cases with this prefix
 //! ```
-//! The table goes to stdout as Markdown; the exit code is 1 if a budget is broken: allocations per unit, bytes of what is
-//! idle, and the instructions of a request with 100,000 channels as a multiple of those with one. The budgets stand
-//! beside the cases in [`micro`]; `cargo test` holds the core to those in memory, and where it is built with `--release`
-//! to those in instructions too.
+//! It prints a Markdown table and exits with 1 if a budget is exceeded. Budgets cover allocations per unit, idle memory, and the
+//! instructions of a request with 100,000 channels relative to one channel. They are defined with the cases in [`micro`].
+//! `cargo test` enforces the memory budgets. The instruction budgets are an ignored test that needs an optimized build.
 //!
-//! # The socket bench
-//! Deliveries per CPU-second of the server process, wrs beside servers of the same kind, in one run: each round starts
-//! every server anew in every cell, in turn (A B C, B C A, …), with the server on core 0 (wrs with `WRS_SHARDS=1`) and
-//! the load on core 1. CPU time is what the kernel has charged to the server's threads, so that other work on the
-//! machine costs wall time, and as far as caches and wake-ups go some of the figure: hence rounds, and the spread. It
-//! needs Linux (epoll, `/proc`).
-//!
-//! One command builds all, the next ones measure:
+//! # `socket_bench`
+//! Measures work per CPU-second of the server process. A *cell* is one workload. Each round restarts every server for every cell
+//! and rotates their order (A B C, B C A, …). The server runs on core 0 (wrs with `WRS_SHARDS=1`) and the load generator on
+//! core 1. Other processes are not charged to the server, but they still disturb its caches and wake-ups, so check the spread.
+//! It needs Linux (epoll, `/proc`).
 //! ```sh
 //! cargo build --release -p wrs -p wrs-benches && npm ci --prefix benches/peers/ws \
 //!   && cargo build --release --manifest-path benches/peers/Cargo.toml
 //! target/release/socket_bench                                 # fan-out and echo, five rounds
-//! target/release/socket_bench --cells fanout-100x64           # one cell; a name's beginning names many
+//! target/release/socket_bench --cells fanout-100x64           # all cells with this prefix
 //! target/release/socket_bench --cells idle,handshake,rest     # memory, connections, requests
-//! target/release/socket_bench --cells latency,stalled         # p50, p99, p99.9 at a steady rate; beside stalled clients
-//! target/release/socket_bench --cells push-pull               # and whether each worker got the same
-//! target/release/socket_bench --cells readers,resume,handshake-clean   # histories, event streams and long polls
+//! target/release/socket_bench --cells latency,stalled         # p50, p99 and p99.9 at a fixed rate
+//! target/release/socket_bench --cells readers,resume          # history, SSE, long polling and Pusher
 //! target/release/socket_bench --cells list                    # all names
 //! ```
-//! The table goes to stdout as Markdown, the progress to stderr; the exit code is 1 if a message was lost or a run
-//! failed. A cell is *median (min–max)* of the rounds; a ratio is the median of the rounds' ratios, each to the same
-//! round's run of that peer.
+//! It prints a Markdown table to stdout and progress to stderr, and exits with 1 if wrs lost a message or one of its runs failed.
+//! Results are the *median (lower quartile–upper quartile)* over the rounds. Ratios are computed within each round first.
 //!
-//! | option | default | meaning |
+//! | Option | Default | Meaning |
 //! |---|---|---|
-//! | `--server NAME=COMMAND` | `wrs=target/release/wrs` | a relay, told its port by `WRS_API_PORT`; more than one may be given |
-//! | `--peer NAME=COMMAND` | | one more peer: `{port}` stands for its port, it serves `/echo` and `/pub` |
-//! | `--without NAME,…` | | leave out peers of `benches/peers` |
-//! | `--cells NAME,…` | `fanout,echo` | what to measure |
-//! | `--rounds`, `--seconds`, `--warm-up` | 5, 1, 0.3 | how often, how long, what does not count |
-//! | `--server-core`, `--load-core` | 0, 1 | `none`: not pinned |
-//! | `--cert`, `--key` | made with `openssl` | PEM files for the cells with TLS |
+//! | `--server NAME=COMMAND` | `wrs=target/release/wrs` | a wrs server, which gets its port in `WRS_API_PORT`; repeatable |
+//! | `--peer NAME=COMMAND` | | a peer that serves `/echo` and `/pub`; `{port}` is replaced with its port |
+//! | `--peer-binary NAME=PATH` | | a peer that also supports many channels, TLS and compression; see `docs/performance.md` |
+//! | `--without NAME,…` | | skip peers from `benches/peers` |
+//! | `--cells NAME,…` | `fanout,echo` | name prefixes of the cells to run |
+//! | `--rounds`, `--seconds`, `--warm-up` | 5, 1, 0.3 | number of rounds, measured seconds, warm-up seconds |
+//! | `--server-core`, `--load-core` | 0, 1 | CPU affinity; `none` disables it |
+//! | `--cert`, `--key` | generated with `openssl` | PEM files for the TLS cells |
 //!
-//! # Peers
-//! `benches/peers` lies outside the workspace, with its own lock files. Each peer takes its port as argument, sends
-//! back what it gets on `/echo`, and sends what it gets on `/pub` to every connection there, the sender's too.
-//! - `bare`: the ceiling. One thread, one epoll, frames encoded once per turn, one `send()` per client and turn, and
-//!   nothing else that a server must do.
-//! - `tungstenite`: tokio and tokio-tungstenite with batched flushes.
-//! - `ws`: npm `ws`.
-//! - `uws`: uWebSockets with its own topics, OpenSSL and a shared compressor; the one peer with many channels, TLS and compression.
-//!   `benches/peers/uws/build CLONE` builds it from a clone of `github.com/uNetworking/uWebSockets` with its submodule `uSockets`.
-//! - `sockudo-ws`, `wtx`, `tokio-websockets`: echo loops on tokio, in one thread, that write once for all that a read has brought.
-//! - `nchan`: nginx with nchan, in one process, for event streams and long polls. It needs Debian's `libnginx-mod-nchan`, or
-//!   `NCHAN_MODULE=` the path of its module.
+//! ## Included peers
+//! `benches/peers` is outside the workspace and has its own lock files. A peer takes part if it has been built or installed.
+//! - `bare`: a minimal epoll loop that encodes frames once and calls `send()` once per client and iteration. It validates nothing.
+//! - `tungstenite`: tokio and tokio-tungstenite, with one flush per batch.
+//! - `ws`: npm `ws`, with one write per client and tick.
+//! - `sockudo-ws`, `wtx`, `tokio-websockets`: single-threaded echo loops on tokio that write once per read.
+//! - `nchan`: nginx with nchan in one process, for SSE and long polling. It needs Debian's `libnginx-mod-nchan`, or the module's
+//!   path in `NCHAN_MODULE`.
 //!
-//! # Cells
-//! - `fanout-NxSIZE`: a publisher and N subscribers; N + 1 deliveries a message, since the publisher gets its own. 32
-//!   messages outstanding (8 at 1,000); one is outstanding until the *slowest* receiver has it.
-//! - `echo-SIZE`: 50 clients with 8 messages outstanding each; the note says what the least served client got.
-//! - `large-SIZE`: echo with one message outstanding for each of 10 clients, or of 50 at 16 KB.
-//! - `ping-pong`: one client with one message outstanding. `busy-4000`: 4,000 channels of two clients, 8 messages outstanding on each.
-//! - `tls-…`, `deflate-…`: fan-out and echo with TLS, or compressed by the server. The payload is one letter over and over.
-//! - `scale-…`: ten times the subscribers, channels or bytes from cell to cell. The note compares each with the one before.
-//! - `readers-N-WAY`: a sender that hears nothing and N readers of 64 B. `plain` are WebSockets without a history and `kept` with one;
-//!   `pusher` are clients of Pusher's protocol, as the sender is then; `events` are event streams, with as many messages outstanding as
-//!   these or with `one`; `polls` are long polls, with one. The note compares `pusher` and `kept` with `plain`, and `events` with
-//!   `kept`, by messages and by bytes written.
-//! - `resume-10`: connect with a cursor, get the ten messages behind it, close; `handshake-clean` is the same without them.
-//! - `latency-…`: so many messages a second to so many subscribers. Times run from when a message was *due*.
-//!   `stalled-…`: the same beside clients that never read.
-//! - `push-pull-…`: one distributor and workers, `idle-…`: memory per connection (`RssAnon`), `handshake-…`: connect,
-//!   upgrade, close; `rest-…`: requests, with 1 or 100,000 channels present.
+//! ## Cells
+//! Messages are text frames with JSON from [`payload`]. Each receiver checks their sequence numbers. A missing, duplicated or
+//! reordered message counts as *lost*, and that count must be 0.
 //!
-//! 9,000 connections need `ulimit -n` above 9,100. What grows with the number of channels shows as the ratio of
-//! `rest-…-100000` to `rest-…-1`; a machine that has performance counters counts instructions with `perf stat -p`.
+//! | Cell | Workload |
+//! |---|---|
+//! | `fanout-NxSIZE-single`, `-burst` | One publisher writes 1 or 32 messages, then waits until N subscribers and the publisher itself have them. |
+//! | `echo-SIZE` | 50 clients with 8 messages in flight each. The note shows how evenly they were served. |
+//! | `large-SIZE` | Echo with one message in flight for each of 10 clients (50 at 16 KB). |
+//! | `ping-pong` | One client with one message in flight. |
+//! | `busy-4000` | 4,000 channels of two clients, with 8 messages per write. |
+//! | `tls-…`, `deflate-…` | Fan-out and echo with TLS, or with compression by the server. |
+//! | `scale-…` | Ten times the subscribers, channels or bytes from one cell to the next. The note compares them. |
+//! | `readers-N-single-KIND`, `-burst-KIND` | Fan-out of 64 B to N subscribers of one kind. The note compares it with `plain`. |
+//! | `resume-10` | Connect with a cursor, receive ten missed messages, close. |
+//! | `handshake-clean`, `-abrupt` | Connect, upgrade and disconnect, with or without a Close frame. |
+//! | `latency-NxRATE` | A fixed message rate. Latency is measured from the scheduled send time. |
+//! | `stalled-N` | A fixed message rate, with N more clients that never read. |
+//! | `push-pull-10x64` | One producer and ten workers, which must get equal shares. |
+//! | `idle-plain`, `-tls` | Memory (`RssAnon`) per connection, with 9,000 connections. Needs `ulimit -n` above 9,100. |
+//! | `rest-…` | HTTP requests with 1 or 100,000 existing channels. |
 //!
-//! In all of them each receiver checks that the messages' numbers come without a gap and in order; what is missing,
-//! doubled or out of order is *lost*, and must be 0.
+//! The kinds of readers are `plain` (WebSocket), `kept` (WebSocket with history), `pusher` (Pusher protocol, also for the
+//! publisher), `events` (SSE with history) and `polls` (long polling with history).
 //!
-//! # Commits of a cluster
-//! `commits` starts nodes, joins them, lets clients dealt out over all of them create channels, and says how many per second, per
-//! CPU-second of all nodes together, and, with a data directory, per write that the disk of the busiest node has confirmed.
+//! # `compression`
+//! Compresses generated JSON of five sizes, or your own messages, and prints the mean sizes.
+//! ```sh
+//! cargo run --release -p wrs-benches --bin compression -- --file messages.jsonl   # one message per line
+//! ```
+//!
+//! # `commits`
+//! Starts a cluster and creates channels through all of its nodes. It reports commits per second, per CPU-second of all nodes and,
+//! with a data directory, per disk sync of the busiest node.
 //! ```sh
 //! cargo build --release -p wrs -p wrs-benches
 //! target/release/commits                                      # three nodes in memory, 96 clients
 //! target/release/commits --nodes 1 --clients 32
-//! target/release/commits --data-dir /var/tmp/wrs-commits      # on a disk; remove it afterwards
+//! target/release/commits --data-dir /var/tmp/wrs-commits      # on disk; remove the directory afterwards
 //! ```
 //!
-//! # Messages across nodes
-//! `crossing` starts clusters of one, three and five nodes, all nodes on one core and the load on another. There are as many
-//! channels for each node, whose clients are on nodes that chance has drawn; every receipt counts. Beside each cluster stand as
-//! many nodes that are apart, which shows what sharing a core costs, and one node with all their clients, which shows what so
-//! many sockets cost. With more nodes more hops are under way at once: a window that fills one node does not fill five, so it is wide.
+//! # `crossing`
+//! Starts clusters of one, three and five nodes on one core, with the load generator on another, and counts every delivery. Each
+//! node adds the same number of channels, and clients connect to random nodes. Each cluster has two controls. The same number of
+//! unclustered nodes (*apart*) shows the cost of sharing a core. One node with all the clients shows the cost of the extra sockets.
 //!
-//! What waits in a socket becomes one piece, which makes each message cheaper, and in a window it waits on one node as long as on
-//! all hops of a cluster together. So in pub-sub a publisher writes its whole window at once, when its last has been received:
-//! then pieces are as large however many nodes they cross, and it is the number of channels that keeps the nodes busy.
+//! The window is large because more nodes have more messages in transit. In pub-sub a publisher writes its whole window at once
+//! after the previous one has been delivered, so that the batch size does not depend on the number of nodes.
 //! ```sh
-//! target/release/crossing --share 0.1                         # each node with a tenth of a core: what more nodes bring
-//! target/release/crossing                                     # nodes that share a whole core: what a receipt costs
+//! target/release/crossing                                     # nodes share a core: the cost of a delivery
+//! target/release/crossing --share 0.1                         # a tenth of a core per node: the gain from more nodes
 //! target/release/crossing --patterns push-pull --nodes 1,3 --window 256 --batch 64
-//! target/release/crossing --rate 1000 --nodes 2,3             # what a hop adds to the time of a message, in microseconds
+//! target/release/crossing --rate 1000 --nodes 2,3             # the latency that a hop adds, in microseconds
 //! ```
-//! With `--share` each node is in a control group of its own with that quota of CPU time in each 10 ms (version 2's `cpu.max`,
-//! else version 1's `cpu.cfs_quota_us`), so that five nodes have five times the CPU time of one, and *per second, of one node's*
-//! is what more nodes bring. It needs the right to make groups; without it the program ends with an error. *Share used* is that
-//! of the least and of the most busy node, and the figure says what nodes can do only near 100 %; *load* is the core of the load,
-//! and the figure is the nodes' only well below 100 %. The groups are removed at the end, but not if the program is killed.
+//! With `--share` each node runs in its own cgroup with that CPU quota per 10 ms (`cpu.max`, or `cpu.cfs_quota_us` in cgroup v1).
+//! The program fails if it may not create cgroups. It removes them on exit, unless it is killed. A result is valid only if *share
+//! used* (least and most busy node) is near 100 % and *load* (the load generator's core) is well below 100 %. Without `--share`,
+//! a low *core of the nodes* means that the load generator is the bottleneck.
 //!
-//! With `--rate` messages are sent at that rate, one receiver each, by turns to *near* ones on the sender's node and to *far* ones;
-//! *added* is how much later the same share of the far ones came. A home may be on either node, or a third.
+//! With `--rate` each message has one receiver, alternately on the publisher's node (*near*) and on another (*far*). *Added* is the
+//! difference between the two at the same percentile. The channel's primary may be on either node or on a third.
 //!
-//! Without `--share` the nodes take turns on the core, with what each does to the others' caches, and while the load is the
-//! slower of the two each wakes for little: *core of the nodes* says so.
-//!
-//! | option | default | meaning |
+//! | Option | Default | Meaning |
 //! |---|---|---|
-//! | `--server COMMAND` | `target/release/wrs` | the relay |
-//! | `--nodes`, `--patterns` | `1,3,5`, four | the first number of nodes is what the others are compared with |
-//! | `--share` | none | of a core for each node: at least 0.1, and all of them on one core |
-//! | `--rate` | none | messages per second, over all channels, and times instead of receipts |
-//! | `--history` | `false` | with `--rate`, `true`: the same again on channels with a history, round by round |
-//! | `--window` | 512, pub-sub 128 | messages of each sender that are outstanding |
-//! | `--batch` | half the window, pub-sub all | room in the window at which a sender writes |
-//! | `--channels` | 6, pub-sub 20, with `--rate` 5 | channels per node; with `--rate` of each kind |
-//! | `--senders`, `--receivers`, `--size` | by pattern, 64 | clients of each channel, bytes of a message |
-//! | `--rounds`, `--seconds`, `--warm-up` | 3, 2, 0.5 | how often, how long, what does not count |
-//! | `--node-core`, `--load-core` | 0, 1 | where they run |
+//! | `--server COMMAND` | `target/release/wrs` | the server |
+//! | `--nodes`, `--patterns` | `1,3,5`, four patterns | the first cluster size is the baseline |
+//! | `--share` | none | CPU quota per node: at least 0.1, and at most 1 in total |
+//! | `--rate` | none | messages per second over all channels; reports latency instead of throughput |
+//! | `--history` | `false` | with `--rate`, `true` also measures channels with history |
+//! | `--window` | 512, pub-sub 128 | messages in flight per publisher |
+//! | `--batch` | half the window, pub-sub all | free window slots at which a publisher writes |
+//! | `--channels` | 6, pub-sub 20, with `--rate` 5 | channels per node; with `--rate`, of each kind |
+//! | `--senders`, `--receivers`, `--size` | by pattern, 64 | clients per channel, bytes per message |
+//! | `--rounds`, `--seconds`, `--warm-up` | 3, 2, 0.5 | number of rounds, measured seconds, warm-up seconds |
+//! | `--node-core`, `--load-core` | 0, 1 | CPU affinity |
 //!
-//! # One load, by hand
-//! `load` runs one of these against a server that is already listening, with every dimension an option:
+//! # `load`
+//! Runs one workload against a running server. Every dimension is an option; run it without arguments to list them.
 //! ```sh
 //! target/release/load fanout --at http://127.0.0.1:8080 --subscribers 250 --size 512 --window 16 --seconds 10 --pid PID
 //! ```
@@ -150,4 +151,5 @@ pub mod report;
 pub mod arguments;
 pub mod counting;
 pub mod micro;
+pub mod payload;
 mod tls_client;

@@ -36,7 +36,7 @@ impl Sheet {
 
 /// One table for all cells, with a column of ratios per peer.
 pub fn markdown(sheets: &[Sheet], peers: &[String]) -> String {
-    let mut text = String::from("| cell | unit | server | median (min–max) |");
+    let mut text = String::from("| cell | unit | server | median (quartiles) |");
     for peer in peers {
         let _ = write!(text, " × {peer} |");
     }
@@ -56,16 +56,13 @@ fn line(text: &mut String, (sheet, beside): (&Sheet, Option<&Sheet>), row: &Row,
     let runs: Vec<&Outcome> = row.rounds.iter().flatten().collect();
     let failed = row.rounds.len() - runs.len();
     let figures: Vec<f64> = runs.iter().map(|run| run.figure).collect();
-    let spread = match (least(&figures), median(&figures), most(&figures)) {
-        (Some(least), Some(median), Some(most)) => format!("{} ({}–{})", short(median), short(least), short(most)),
-        _ => "failed".into(),
-    };
+    let spread = summary(&figures, short).unwrap_or_else(|| "failed".into());
     let _ = write!(text, "| {} | {} | {} | {spread} |", sheet.cell, sheet.unit, row.server);
     for peer in peers {
         let other = sheet.rows.iter().find(|other| other.server == *peer);
-        let ratio =
-            other.filter(|other| other.server != row.server).and_then(|other| ratio(row, other, |run| run.figure));
-        let _ = write!(text, " {} |", ratio.map_or_else(String::new, |ratio| format!("{ratio:.2}")));
+        let other = other.filter(|other| other.server != row.server);
+        let ratio = other.and_then(|other| summary(&ratios(row, other, |run| run.figure), two_decimals));
+        let _ = write!(text, " {} |", ratio.unwrap_or_default());
     }
     let middle = |value: fn(&Outcome) -> f64| {
         median(&runs.iter().map(|run| value(run)).collect::<Vec<_>>()).filter(|median| *median > 0.0)
@@ -83,10 +80,10 @@ fn line(text: &mut String, (sheet, beside): (&Sheet, Option<&Sheet>), row: &Row,
         beside.and_then(|base| Some((base, base.rows.iter().find(|it| it.server == row.server)?)))
     {
         let [each, byte] = [|run: &Outcome| run.figure, |run: &Outcome| run.figure * run.bytes];
-        if let Some(each) = ratio(row, other, each) {
-            let byte = ratio(row, other, byte).filter(|byte| byte.is_finite());
+        if let Some(each) = summary(&ratios(row, other, each), |ratio| format!("{ratio:.3}")) {
+            let byte = median(&ratios(row, other, byte)).filter(|byte| byte.is_finite());
             let byte = byte.map(|byte| format!(", by bytes {byte:.2}")).unwrap_or_default();
-            notes.push(format!("{each:.3} of {}{byte}", base.cell));
+            notes.push(format!("{each} of {}{byte}", base.cell));
         }
     }
     if failed > 0 {
@@ -96,11 +93,20 @@ fn line(text: &mut String, (sheet, beside): (&Sheet, Option<&Sheet>), row: &Row,
     let _ = writeln!(text, " {per_second} | {share} | {} | {lost} | {notes} |", times.join(" / "));
 }
 
-/// The median of the rounds' own ratios: two runs that lie side by side share what disturbed them.
-fn ratio(row: &Row, other: &Row, figure: fn(&Outcome) -> f64) -> Option<f64> {
+/// The ratio in each round. Runs of the same round are adjacent in time, so they share most background noise.
+fn ratios(row: &Row, other: &Row, figure: fn(&Outcome) -> f64) -> Vec<f64> {
     let pairs = row.rounds.iter().zip(&other.rounds);
-    let ratios = pairs.filter_map(|(one, other)| Some(figure(one.as_ref()?) / figure(other.as_ref()?)));
-    median(&ratios.collect::<Vec<_>>())
+    pairs.filter_map(|(one, other)| Some(figure(one.as_ref()?) / figure(other.as_ref()?))).collect()
+}
+
+/// `median (lower quartile–upper quartile)`.
+fn summary(values: &[f64], show: fn(f64) -> String) -> Option<String> {
+    let [lower, median, upper] = [0.25, 0.5, 0.75].map(|share| quantile(values, share).map(show));
+    Some(format!("{} ({}–{})", median?, lower?, upper?))
+}
+
+fn two_decimals(value: f64) -> String {
+    format!("{value:.2}")
 }
 
 fn middle_of(mut times: Vec<Duration>) -> Option<Duration> {
@@ -109,19 +115,16 @@ fn middle_of(mut times: Vec<Duration>) -> Option<Duration> {
 }
 
 fn median(values: &[f64]) -> Option<f64> {
+    quantile(values, 0.5)
+}
+
+/// Interpolates linearly between the two nearest values.
+fn quantile(values: &[f64], share: f64) -> Option<f64> {
     let mut values = values.to_vec();
     values.sort_unstable_by(f64::total_cmp);
-    let upper = values.get(values.len() / 2)?;
-    let lower = values.get(values.len().saturating_sub(1) / 2)?;
-    Some((upper + lower) / 2.0)
-}
-
-fn least(values: &[f64]) -> Option<f64> {
-    values.iter().copied().min_by(f64::total_cmp)
-}
-
-fn most(values: &[f64]) -> Option<f64> {
-    values.iter().copied().max_by(f64::total_cmp)
+    let position = values.len().checked_sub(1)? as f64 * share;
+    let (lower, upper) = (values.get(position.floor() as usize)?, values.get(position.ceil() as usize)?);
+    Some(lower + (upper - lower) * position.fract())
 }
 
 /// Three digits and a unit.
@@ -155,11 +158,11 @@ mod tests {
     #[test]
     fn a_ratio_is_the_median_of_the_rounds_ratios() {
         let (one, other) = (row("one", false, &[2.0, 30.0, 4.0], 0), row("other", true, &[1.0, 10.0, 4.0], 0));
-        assert_eq!(ratio(&one, &other, |run| run.figure), Some(2.0));
+        assert_eq!(ratios(&one, &other, |run| run.figure), [2.0, 3.0, 1.0]);
         let rows = vec![one, other];
         let text = markdown(&[Sheet { cell: "c".into(), base: None, unit: "u", rows }], &["other".into()]);
-        assert!(text.contains("| c | u | one | 4 (2–30) | 2.00 |"), "{text}");
-        assert!(text.contains("| c | u | other | 4 (1–10) |  |"), "{text}");
+        assert!(text.contains("| c | u | one | 4 (3–17) | 2.00 (1.50–2.50) |"), "{text}");
+        assert!(text.contains("| c | u | other | 4 (2–7) |  |"), "{text}");
     }
 
     #[test]
@@ -171,7 +174,7 @@ mod tests {
             rows: vec![row("s", false, &[figure], 0)],
         };
         let text = markdown(&[sheet("one", None, 4.0), sheet("other", Some("one"), 3.0)], &[]);
-        assert!(text.contains("0.750 of one, by bytes 0.75"), "{text}");
+        assert!(text.contains("0.750 (0.750–0.750) of one, by bytes 0.75"), "{text}");
     }
 
     #[test]

@@ -60,7 +60,7 @@ fn client(mut socket: TcpStream, fault: Fault, audience: &Mutex<Vec<TcpStream>>)
     while socket.read_exact(&mut frame).is_ok() {
         let key = [frame[2], frame[3], frame[4], frame[5]];
         let payload = frame[6..].iter().zip(key.iter().cycle()).map(|(byte, key)| byte ^ key);
-        let answer: Vec<u8> = [0x82, SIZE as u8].into_iter().chain(payload).collect();
+        let answer: Vec<u8> = [0x81, SIZE as u8].into_iter().chain(payload).collect();
         count += 1;
         let wrong = match fault {
             _ if count % EVERY != 0 => vec![std::mem::take(&mut late), answer.clone()],

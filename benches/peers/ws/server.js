@@ -1,4 +1,4 @@
-// npm ws with its defaults: `/echo` sends a message back, `/pub` sends it to every client of that path.
+// npm ws with one write per client and tick: `/echo` sends a message back, `/pub` sends it to every client of that path.
 import { createServer } from 'node:http';
 import { WebSocketServer, WebSocket } from 'ws';
 
@@ -7,13 +7,24 @@ const options = { noServer: true, perMessageDeflate: false, clientTracking: true
 const echo = new WebSocketServer(options);
 const pub = new WebSocketServer(options);
 
+const sockets = new WeakMap();
+
+function send(client, data, binary) {
+  const socket = sockets.get(client);
+  if (!socket.writableCorked) {
+    socket.cork();
+    process.nextTick(() => socket.uncork());
+  }
+  client.send(data, { binary });
+}
+
 echo.on('connection', (client) => {
-  client.on('message', (data, binary) => client.send(data, { binary }));
+  client.on('message', (data, binary) => send(client, data, binary));
   client.on('error', () => client.terminate());
 });
 pub.on('connection', (client) => {
   client.on('message', (data, binary) => {
-    for (const other of pub.clients) if (other.readyState === WebSocket.OPEN) other.send(data, { binary });
+    for (const other of pub.clients) if (other.readyState === WebSocket.OPEN) send(other, data, binary);
   });
   client.on('error', () => client.terminate());
 });
@@ -23,6 +34,9 @@ server.on('upgrade', (request, socket, head) => {
   const endpoint = { '/echo': echo, '/pub': pub }[request.url];
   if (!endpoint) return socket.destroy();
   socket.setNoDelay(true);
-  endpoint.handleUpgrade(request, socket, head, (client) => endpoint.emit('connection', client));
+  endpoint.handleUpgrade(request, socket, head, (client) => {
+    sockets.set(client, socket);
+    endpoint.emit('connection', client);
+  });
 });
 server.listen(port, '127.0.0.1', 4096, () => console.log(`listening on 127.0.0.1:${port}`));

@@ -29,6 +29,7 @@ mod linux {
     const OPTIONS: &[&str] = &[
         "server",
         "peer",
+        "peer-binary",
         "without",
         "cells",
         "rounds",
@@ -115,8 +116,7 @@ mod linux {
         }
         let module = std::env::var("NCHAN_MODULE").unwrap_or_else(|_| NCHAN.into());
         let echoes = format!("{PEERS}/target/release/peer-echoes");
-        let own: [(_, _, _, Kind); 8] = [
-            ("uws", format!("{PEERS}/target/release/peer-uws"), "{}", Service::FullPeer),
+        let own: [(_, _, _, Kind); 7] = [
             ("bare", format!("{PEERS}/target/release/peer-bare"), "{}", Service::Peer),
             ("tungstenite", format!("{PEERS}/target/release/peer-tungstenite"), "{}", Service::Peer),
             ("sockudo-ws", echoes.clone(), "{} sockudo-ws", Service::EchoPeer),
@@ -137,7 +137,18 @@ mod linux {
             entrants.push(Entrant { name: name.into(), command, kind });
         }
         entrants.extend(named(arguments, "peer", Service::Peer)?);
+        for pair in arguments.all("peer-binary") {
+            entrants.push(peer_binary(pair)?);
+        }
         if entrants.is_empty() { Err("no server to measure: build one, or name one".into()) } else { Ok(entrants) }
+    }
+
+    /// A peer that was built elsewhere, from `NAME=PATH`. `docs/performance.md` says what it must do.
+    fn peer_binary(pair: &str) -> Result<Entrant, String> {
+        let (name, path) = pair.split_once('=').ok_or_else(|| format!("--peer-binary {pair}: expected NAME=PATH"))?;
+        let path = std::fs::canonicalize(path).map_err(|error| format!("--peer-binary {pair}: {error}"))?;
+        let command = format!("'{}' {{port}}", path.display().to_string().replace('\'', r"'\''"));
+        Ok(Entrant { name: name.into(), command, kind: Service::FullPeer })
     }
 
     fn named(arguments: &Arguments, option: &str, kind: Kind) -> Result<Vec<Entrant>, String> {

@@ -11,6 +11,7 @@ use crate::load::frame::{Template, text};
 use crate::load::poll::Poll;
 use crate::load::server::Process;
 use crate::load::service::{Room, Service};
+use crate::payload;
 use std::io;
 use std::time::{Duration, Instant};
 use wrs_core::pattern::{Pattern, To};
@@ -100,6 +101,8 @@ impl Crossing {
         let (mut conns, mut channels) = self.open(&cluster, &poll)?;
         self.share.map_or(Ok(()), |share| cluster.limit(share))?;
         let template = Template::new(self.size);
+        let (filler, mut request) = (payload::text(self.size.saturating_sub(26)), Vec::new());
+        text(format!(r#"{{"type":"request","d":"{filler}"}}"#).as_bytes(), &mut request);
         let (mut buffer, mut ready) = (vec![0; READ_SIZE], Vec::new());
         let (mut first, mut last): (Option<Reading>, Option<Reading>) = (None, None);
         let start = Instant::now();
@@ -118,7 +121,7 @@ impl Crossing {
             }
             if last.is_none() {
                 for channel in &mut channels {
-                    self.fill(channel, &mut conns, &template, &poll)?;
+                    self.fill(channel, &mut conns, &template, &request, &poll)?;
                 }
             }
             poll.wait(Duration::from_millis(100), &mut ready)?;
@@ -168,7 +171,14 @@ impl Crossing {
     }
 
     /// Fills a channel's window, in one write of each sender.
-    fn fill(&self, channel: &mut Channel, conns: &mut [Client], template: &Template, poll: &Poll) -> io::Result<()> {
+    fn fill(
+        &self,
+        channel: &mut Channel,
+        conns: &mut [Client],
+        template: &Template,
+        request: &[u8],
+        poll: &Poll,
+    ) -> io::Result<()> {
         let senders = channel.senders.len().max(1) as u64;
         let outstanding = channel.sent.saturating_sub(channel.got / self.receipts());
         let room = (self.window as u64 * senders).saturating_sub(outstanding);
@@ -180,8 +190,7 @@ impl Crossing {
             let Some((conn, _)) = conns.get_mut(*sender) else { continue };
             for _ in 0..room / senders {
                 if self.pattern.has_requests() {
-                    let filler = "x".repeat(self.size.saturating_sub(26));
-                    text(format!(r#"{{"type":"request","d":"{filler}"}}"#).as_bytes(), &mut conn.outbox);
+                    conn.outbox.extend_from_slice(request);
                 } else {
                     template.encode(channel.sent, &mut conn.outbox);
                 }

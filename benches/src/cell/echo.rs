@@ -3,11 +3,12 @@
 use super::Outcome;
 use super::span::{DRAIN_TIMEOUT, Span};
 use crate::load::conn::{Conn, READ_SIZE};
-use crate::load::frame::{Template, sequence};
+use crate::load::frame::Template;
 use crate::load::histogram::Histogram;
 use crate::load::poll::Poll;
 use crate::load::service::Service;
 use crate::load::wire::Wire;
+use crate::payload::sequence;
 use std::io;
 use std::time::{Duration, Instant};
 

@@ -4,10 +4,11 @@ use super::Outcome;
 use super::ledger::Ledger;
 use super::span::Span;
 use crate::load::conn::{Conn, READ_SIZE};
-use crate::load::frame::{Template, sequence};
+use crate::load::frame::Template;
 use crate::load::poll::Poll;
 use crate::load::service::Service;
 use crate::load::wire::Wire;
+use crate::payload::sequence;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,7 @@ pub struct Fanout {
     pub subscribers: usize,
     /// Bytes of payload.
     pub size: usize,
-    /// Messages outstanding.
+    /// Messages in each write of a publisher.
     pub window: usize,
     /// How they travel.
     pub wire: Wire,
@@ -51,11 +52,14 @@ impl Fanout {
         let mut moved: Vec<usize> = (0..self.channels).collect();
         let (mut buffer, mut ready) = (vec![0; READ_SIZE], Vec::new());
         span.restart();
-        let mut progress = Instant::now();
+        let (mut progress, mut goes_on) = (Instant::now(), true);
         loop {
             let now = Instant::now();
-            let goes_on = span.goes_on(now, ledger.delivered)?;
-            if ledger.is_over(goes_on, now.saturating_duration_since(progress)) {
+            let silence = now.saturating_duration_since(progress);
+            if ledger.can_sample(silence) {
+                goes_on = span.goes_on(now, ledger.delivered)?;
+            }
+            if ledger.is_over(goes_on, silence) {
                 break;
             }
             moved.dedup();
@@ -77,6 +81,8 @@ impl Fanout {
                 progress = now;
             }
         }
-        span.outcome(ledger.lost(), ledger.times, Vec::new())
+        let bytes = conns.iter().map(|(conn, _)| conn.received()).sum::<u64>() as f64 / ledger.delivered.max(1) as f64;
+        let note = (self.wire == Wire::Deflate).then(|| format!("{bytes:.0} bytes per frame"));
+        span.outcome(ledger.lost(), ledger.times, note.into_iter().collect())
     }
 }

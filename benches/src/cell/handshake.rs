@@ -7,6 +7,7 @@ use crate::load::frame;
 use crate::load::histogram::Histogram;
 use crate::load::poll::Poll;
 use crate::load::service::{Room, Service, call};
+use crate::payload;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -134,7 +135,7 @@ impl Handshake {
         let address = service.address();
         let (id, token) = Service::make(&mut TcpStream::connect(address)?, address, "pub-sub", true)?;
         let path = format!("/channels/{id}/messages?token={token}");
-        let send = || call(&mut TcpStream::connect(address)?, address, "POST", &path, &"x".repeat(SIZE));
+        let send = || call(&mut TcpStream::connect(address)?, address, "POST", &path, &payload::text(SIZE));
         let receipt: serde_json::Value = serde_json::from_str(&send()?)?;
         let cursor = receipt.get("data").and_then(|data| data.get("cursor")).and_then(|cursor| cursor.as_str());
         let cursor = cursor.ok_or_else(|| io::Error::other(format!("no cursor in {receipt}")))?;

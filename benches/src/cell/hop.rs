@@ -4,9 +4,10 @@
 use super::span::DRAIN_TIMEOUT;
 use crate::load::cluster::Cluster;
 use crate::load::conn::{Conn, READ_SIZE};
-use crate::load::frame::{Template, sequence, text};
+use crate::load::frame::{Template, text};
 use crate::load::poll::Poll;
 use crate::load::service::{Room, Service};
+use crate::payload::{self, sequence};
 use std::io;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -48,7 +49,7 @@ impl Hop {
         let (mut senders, mut receivers) = (Vec::new(), Vec::new());
         self.open(cluster, &poll, &mut senders, &mut receivers)?;
         let template = Template::new(self.size);
-        let filler = "x".repeat(self.size.saturating_sub(60));
+        let filler = payload::text(self.size.saturating_sub(60));
         let interval = Duration::from_secs(1) / self.rate.max(1);
         let count = |span: Duration| (span.as_secs_f64() * f64::from(self.rate)) as u64;
         let (skipped, all) = (count(warm_up), count(warm_up + length));
@@ -146,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_message_says_its_number_whatever_its_pattern() {
-        let mut payload = 7_u64.to_le_bytes().to_vec();
+        let mut payload = br##"{"seq":"#00000000007","note":""}"##.to_vec();
         assert_eq!(number(&payload), 7);
         payload = br#"{"type":"request","n":"12","d":"x","origin":"a"}"#.to_vec();
         assert_eq!(number(&payload), 12);

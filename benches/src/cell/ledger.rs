@@ -1,7 +1,7 @@
 //! Which message of a fan-out has got how far.
 //!
-//! The window is honest: a message stays outstanding until the slowest receiver has it. Every payload starts with a
-//! number; each receiver must see them without a gap, in order.
+//! A publisher sends a whole window in one write, and the next one when the slowest receiver has all of it. Every payload
+//! has a sequence number, and each receiver must see the numbers in order and without a gap.
 
 use super::span::DRAIN_TIMEOUT;
 use crate::load::histogram::Histogram;
@@ -45,10 +45,12 @@ impl Ledger {
         }
     }
 
-    /// Lets `encode` write messages until a channel's window is full. Returns whether there were any.
+    /// Lets `encode` write a channel's next window if the previous one has been delivered. Returns whether it did.
     pub(super) fn fill(&mut self, channel: usize, mut encode: impl FnMut(u64)) -> bool {
-        let Some(window) = self.windows.get_mut(channel) else { return false };
-        let (from, until, now) = (window.sent, window.done + window.underway.len() as u64, Instant::now());
+        let Some(window) = self.windows.get_mut(channel).filter(|window| window.done == window.sent) else {
+            return false;
+        };
+        let (until, now) = (window.sent + window.underway.len() as u64, Instant::now());
         while window.sent < until {
             encode(window.sent);
             if let Some(slot) = window.slot(window.sent) {
@@ -56,7 +58,13 @@ impl Ledger {
             }
             window.sent += 1;
         }
-        window.sent > from
+        true
+    }
+
+    /// Whether a measurement may start or end now. With one channel it covers whole windows only, because the server spends
+    /// its CPU time on a window before the receivers count it. Several channels are never idle at the same time.
+    pub(super) fn can_sample(&self, silence: Duration) -> bool {
+        silence > DRAIN_TIMEOUT || !matches!(self.windows.as_slice(), [only] if only.done != only.sent)
     }
 
     /// Whether all has arrived that was sent, or nothing comes any more.
@@ -86,5 +94,26 @@ impl Ledger {
             self.times.add(now.saturating_duration_since(*since));
             window.done = sequence + 1;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_next_window_is_sent_whole_after_every_receiver_has_the_previous_one() {
+        let (mut ledger, mut expected, mut sent) = (Ledger::new(1, 2, 3), [0, 0], Vec::new());
+        assert!(ledger.fill(0, |sequence| sent.push(sequence)));
+        for sequence in 0..3 {
+            for expected in &mut expected {
+                assert!(!ledger.fill(0, |sequence| sent.push(sequence)));
+                assert!(!ledger.can_sample(Duration::ZERO));
+                ledger.arrive(0, expected, sequence, Instant::now());
+            }
+        }
+        assert!(ledger.can_sample(Duration::ZERO));
+        assert!(ledger.fill(0, |sequence| sent.push(sequence)));
+        assert_eq!(sent, [0, 1, 2, 3, 4, 5]);
     }
 }

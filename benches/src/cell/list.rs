@@ -5,6 +5,9 @@ use super::fanout::Fanout;
 use super::{Work, handshake, idle, latency, push_pull, readers, rest};
 use crate::load::wire::Wire;
 
+/// Messages per write of a publisher: one at a time, and a burst that a server can coalesce.
+const WRITES: [(&str, usize); 2] = [("single", 1), ("burst", 32)];
+
 /// Every cell with its name.
 pub fn cells() -> Vec<(String, Work)> {
     let mut cells = messages();
@@ -42,9 +45,8 @@ pub fn cells() -> Vec<(String, Work)> {
 fn messages() -> Vec<(String, Work)> {
     let mut cells = Vec::new();
     for size in [64, 1024] {
-        for (subscribers, window) in [(10, 32), (100, 32), (1000, 8)] {
-            cells
-                .push((format!("fanout-{subscribers}x{size}"), Work::Fanout(Fanout::plain(subscribers, size, window))));
+        for subscribers in [10, 100, 1000] {
+            cells.extend(fanouts("", subscribers, size, Wire::Plain));
         }
     }
     for size in [64, 1024] {
@@ -57,12 +59,19 @@ fn messages() -> Vec<(String, Work)> {
     cells.push(("busy-4000".into(), Work::Fanout(Fanout { channels: 4000, ..Fanout::plain(1, 64, 8) })));
     for (name, wire) in [("tls", Wire::Tls), ("deflate", Wire::Deflate)] {
         for size in [64, 1024] {
-            let fanout = Fanout { wire, ..Fanout::plain(100, size, 32) };
-            cells.push((format!("{name}-fanout-100x{size}"), Work::Fanout(fanout)));
+            cells.extend(fanouts(&format!("{name}-"), 100, size, wire));
             cells.push((format!("{name}-echo-{size}"), Work::Echo(Echo { clients: 50, size, window: 8, wire })));
         }
     }
     cells
+}
+
+/// One fan-out load, once for each entry of [`WRITES`].
+fn fanouts(prefix: &str, subscribers: usize, size: usize, wire: Wire) -> [(String, Work); 2] {
+    WRITES.map(|(name, window)| {
+        let work = Work::Fanout(Fanout { wire, ..Fanout::plain(subscribers, size, window) });
+        (format!("{prefix}fanout-{subscribers}x{size}-{name}"), work)
+    })
 }
 
 /// One dimension grows tenfold from cell to cell, while the others stay.
@@ -77,20 +86,18 @@ fn scales() -> impl Iterator<Item = (String, Work)> {
 
 /// The ways to read, each right behind the one that it is compared with.
 fn readers() -> impl Iterator<Item = (String, Work)> {
-    let ways = [
-        ("plain", readers::By::Socket, false, [32, 8]),
-        ("pusher", readers::By::Pusher, false, [32, 8]),
-        ("kept", readers::By::Socket, true, [32, 8]),
-        ("events", readers::By::Events, true, [32, 8]),
-        ("events-one", readers::By::Events, true, [1, 1]),
-        ("polls", readers::By::Polls, true, [32, 8]),
-        ("polls-one", readers::By::Polls, true, [1, 1]),
+    let transports = [
+        ("plain", readers::By::Socket, false),
+        ("pusher", readers::By::Pusher, false),
+        ("kept", readers::By::Socket, true),
+        ("events", readers::By::Events, true),
+        ("polls", readers::By::Polls, true),
     ];
-    [100, 1000].into_iter().enumerate().flat_map(move |(at, readers)| {
-        ways.map(|(name, by, history, windows)| {
-            let window = windows.get(at).copied().unwrap_or(1);
+    let loads = [100, 1000].into_iter().flat_map(|readers| WRITES.map(|writes| (readers, writes)));
+    loads.flat_map(move |(readers, (writes, window))| {
+        transports.map(|(name, by, history)| {
             let work = Work::Readers(readers::Readers { by, readers, size: 64, window, history });
-            (format!("readers-{readers}-{name}"), work)
+            (format!("readers-{readers}-{writes}-{name}"), work)
         })
     })
 }
@@ -100,11 +107,6 @@ pub fn base(cell: &str) -> Option<String> {
     if cell.starts_with("scale-") {
         return cell.strip_suffix('0').map(str::to_owned);
     }
-    let (readers, way) = cell.strip_prefix("readers-")?.split_once('-')?;
-    let base = match way {
-        "kept" | "pusher" => "plain",
-        "events" => "kept",
-        _ => return None,
-    };
-    Some(format!("readers-{readers}-{base}"))
+    let (load, transport) = cell.strip_prefix("readers-")?.rsplit_once('-')?;
+    (transport != "plain").then(|| format!("readers-{load}-plain"))
 }

@@ -1,7 +1,7 @@
 //! Fan-out to readers by any way: WebSockets, Pusher's clients, event streams, long polls. One client sends and hears nothing of it.
 //!
 //! As in `fanout`, a message stays outstanding until the slowest reader has it, and each reader must see the numbers without a gap,
-//! in order. Messages are texts, so that they look alike in every form: `<0000000000000017>xxx…`.
+//! in order. Each reader also compares what it receives with the payload that was sent.
 
 use super::Outcome;
 use super::ledger::Ledger;
@@ -11,6 +11,7 @@ use crate::load::frame;
 use crate::load::poll::Poll;
 use crate::load::pusher;
 use crate::load::service::{Room, Service};
+use crate::payload;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::thread;
@@ -18,8 +19,6 @@ use std::time::{Duration, Instant};
 
 /// How long the server has to seat all readers: an answer to a poll does not come before the first message.
 const SETTLE: Duration = Duration::from_millis(400);
-/// Bytes of the number that a message begins with, and the smallest message.
-const NUMBER_BYTES: usize = 18;
 
 /// How messages are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +42,7 @@ pub struct Readers {
     pub readers: usize,
     /// Bytes of a message.
     pub size: usize,
-    /// Messages outstanding.
+    /// Messages in each write of the publisher.
     pub window: usize,
     /// Whether the channel keeps a history.
     pub history: bool,
@@ -77,20 +76,22 @@ impl Readers {
         let mut readers: Vec<(Reader, u64)> = (0..self.readers).map(&mut open).collect::<io::Result<_>>()?;
         let mut sender = self.connect(&paths.sender, self.readers, &poll, &mut buffer)?;
         thread::sleep(SETTLE);
-        let size = self.size.max(NUMBER_BYTES);
-        let filler = "x".repeat(size - NUMBER_BYTES);
+        let messages = Messages::new(self.size);
         let mut ledger = Ledger::new(1, self.readers, self.window);
         let (mut ready, mut bytes) = (Vec::new(), 0);
         span.restart();
-        let mut progress = Instant::now();
+        let (mut progress, mut goes_on) = (Instant::now(), true);
         loop {
             let now = Instant::now();
-            let goes_on = span.goes_on(now, ledger.delivered)?;
-            if ledger.is_over(goes_on, now.saturating_duration_since(progress)) {
+            let silence = now.saturating_duration_since(progress);
+            if ledger.can_sample(silence) {
+                goes_on = span.goes_on(now, ledger.delivered)?;
+            }
+            if ledger.is_over(goes_on, silence) {
                 break;
             }
             let mut encode = |number| {
-                let text = format!("<{number:016}>{filler}");
+                let text = messages.text(number);
                 let text = if self.by == By::Pusher { pusher::event(&text) } else { text };
                 frame::text(text.as_bytes(), &mut sender.outbox);
             };
@@ -107,7 +108,7 @@ impl Readers {
                     continue;
                 };
                 let mut each = |number| ledger.arrive(0, expected, number, now);
-                bytes += reader.receive(&paths, size, &mut buffer, &mut each)?;
+                bytes += reader.receive(&paths, &messages, &mut buffer, &mut each)?;
                 progress = now;
             }
         }
@@ -187,7 +188,7 @@ impl Reader {
     fn receive(
         &mut self,
         paths: &Paths,
-        size: usize,
+        messages: &Messages,
         buffer: &mut [u8],
         each: &mut dyn FnMut(u64),
     ) -> io::Result<usize> {
@@ -196,20 +197,20 @@ impl Reader {
                 let mut bytes = 0;
                 conn.receive(buffer, |payload| {
                     bytes += payload.len() + if payload.len() < 126 { 2 } else { 4 };
-                    scan(payload, size, each);
+                    messages.scan(payload, each);
                 })?;
                 Ok(bytes)
             }
             Reader::Events { socket, inbox } => {
                 let came = take(socket, inbox, buffer)?;
-                let used = scan(inbox, size, each);
+                let used = messages.scan(inbox, each);
                 inbox.drain(..used);
                 Ok(came)
             }
             Reader::Polls { socket, inbox } => {
                 let came = take(socket, inbox, buffer)?;
                 while let Some((body, end)) = answer(inbox)? {
-                    scan(inbox.get(body..end).unwrap_or_default(), size, each);
+                    messages.scan(inbox.get(body..end).unwrap_or_default(), each);
                     let head = String::from_utf8_lossy(inbox.get(..body).unwrap_or_default()).into_owned();
                     socket.write_all(next_poll(paths, &head).as_bytes())?;
                     inbox.drain(..end);
@@ -287,44 +288,73 @@ fn next_poll(paths: &Paths, head: &str) -> String {
     format!("GET {since}{} HTTP/1.1\r\nHost: {address}\r\n\r\n", field(head, "wrs-cursor"))
 }
 
-/// Calls `each(number)` for every whole message, whatever is written around them. Returns how many bytes are done with.
-fn scan(bytes: &[u8], size: usize, each: &mut dyn FnMut(u64)) -> usize {
-    let mut at = 0;
-    while let Some(rest) = bytes.get(at..) {
-        let Some(start) = rest.iter().position(|byte| *byte == b'<') else { return bytes.len() };
-        let Some(message) = rest.get(start..start + size) else { return at + start };
-        each(number(message));
-        at += start + size;
-    }
-    bytes.len()
+/// The payloads of a run, and how to recognise them inside any transport's framing.
+struct Messages {
+    /// What follows the sequence number in each payload: as sent, and escaped as in a JSON string.
+    suffixes: Vec<(String, String)>,
 }
 
-/// The number of a message; `u64::MAX`, which none has, if it is not whole.
-fn number(message: &[u8]) -> u64 {
-    let digits = message.get(1..NUMBER_BYTES - 1).and_then(|digits| std::str::from_utf8(digits).ok());
-    let is_whole =
-        message.get(NUMBER_BYTES - 1) == Some(&b'>') && message.iter().skip(NUMBER_BYTES).all(|x| *x == b'x');
-    digits.filter(|_| is_whole).and_then(|digits| digits.parse().ok()).unwrap_or(u64::MAX)
+impl Messages {
+    fn new(size: usize) -> Self {
+        let suffixes = payload::pool(size).into_iter().map(|mut payload| {
+            let suffix = payload.split_off(payload::PREFIX.len() + payload::DIGITS);
+            let escaped = suffix.replace('"', "\\\"");
+            (suffix, escaped)
+        });
+        Self { suffixes: suffixes.collect() }
+    }
+
+    fn text(&self, sequence: u64) -> String {
+        let suffix = payload::select(&self.suffixes, sequence).map_or("", |(suffix, _)| suffix);
+        [payload::PREFIX, &String::from_utf8_lossy(&payload::digits(sequence)), suffix].concat()
+    }
+
+    /// Calls `each(sequence)` for every complete message, with `u64::MAX` for a damaged one. Returns the bytes consumed.
+    fn scan(&self, bytes: &[u8], each: &mut dyn FnMut(u64)) -> usize {
+        let mut rest = bytes;
+        while let Some(start) = rest.iter().position(|byte| *byte == b'#') {
+            let message = rest.get(start + 1..).unwrap_or_default();
+            let Some((sequence, length)) = self.check(message) else { return bytes.len() - rest.len() + start };
+            each(sequence);
+            rest = message.get(length..).unwrap_or_default();
+        }
+        bytes.len()
+    }
+
+    /// The sequence number at the start of `bytes` and the length of the message from there; `None` if it is incomplete.
+    fn check(&self, bytes: &[u8]) -> Option<(u64, usize)> {
+        let (digits, rest) = bytes.split_at_checked(payload::DIGITS)?;
+        let Some(sequence) = payload::parse_digits(digits) else { return Some((u64::MAX, 0)) };
+        let (plain, escaped) = payload::select(&self.suffixes, sequence)?;
+        let suffix = if *rest.first()? == b'\\' { escaped } else { plain };
+        let is_intact = rest.get(..suffix.len())? == suffix.as_bytes();
+        Some(if is_intact { (sequence, payload::DIGITS + suffix.len()) } else { (u64::MAX, 0) })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn scan(stream: &str) -> (Vec<u64>, &str) {
+        let mut seen = Vec::new();
+        let used = Messages::new(64).scan(stream.as_bytes(), &mut |number| seen.push(number));
+        (seen, &stream[used..])
+    }
+
     #[test]
     fn messages_are_found_in_whatever_is_around_them() {
-        let stream = b"1c\r\nid: a-1\ndata: <0000000000000007>xx\n\n\r\ndata: <0000000000000008>xx\n\ndata: <00000";
-        let mut seen = Vec::new();
-        let used = scan(stream, 20, &mut |number| seen.push(number));
-        assert_eq!(seen, [7, 8]);
-        assert_eq!(&stream[used..], b"<00000");
+        let [plain, escaped, partial] = [7, 8, 9].map(|sequence| Messages::new(64).text(sequence));
+        let escaped = serde_json::json!({ "data": escaped });
+        let stream = format!("1c\r\nid: a-1\ndata: {plain}\n\n\r\n{escaped}data: {}", &partial[..40]);
+        assert_eq!(scan(&stream), (vec![7, 8], &partial[payload::PREFIX.len() - 1..40]));
     }
 
     #[test]
     fn a_message_that_was_changed_has_no_number() {
-        assert_eq!(number(b"<0000000000000007>xx"), 7);
-        for wrong in [&b"<0000000000000007>xy"[..], b"<000000000000000\n>xx", b"<7>", b""] {
-            assert_eq!(number(wrong), u64::MAX);
+        let message = Messages::new(64).text(7);
+        for (from, to) in [("note", "nose"), ("#0", "#\n"), ("007", "008")] {
+            assert_eq!(scan(&message.replacen(from, to, 1)), (vec![u64::MAX], ""));
         }
     }
 

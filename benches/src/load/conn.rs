@@ -27,6 +27,7 @@ pub struct Conn {
     tail: Vec<u8>,
     watches_room: bool,
     inflate: Inflate,
+    received: u64,
 }
 
 impl Conn {
@@ -40,7 +41,12 @@ impl Conn {
         let tail = upgrade(&mut stream, room)?;
         stream.socket().set_nonblocking(true)?;
         poll.add(stream.socket(), key)?;
-        Ok(Self { stream, outbox: Vec::new(), key, tail, watches_room: false, inflate: Inflate::new() })
+        Ok(Self { stream, outbox: Vec::new(), key, tail, watches_room: false, inflate: Inflate::new(), received: 0 })
+    }
+
+    /// Bytes of frames received so far, before decompression.
+    pub(crate) fn received(&self) -> u64 {
+        self.received
     }
 
     /// Takes what has arrived, as far as `buffer` holds it, and calls `each(payload)` for every message. Pings are
@@ -60,6 +66,7 @@ impl Conn {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
             Err(error) => return Err(error),
         };
+        self.received += taken as u64;
         let bytes = buffer.get(..kept + taken).unwrap_or_default();
         let mut closed = None;
         let outbox = &mut self.outbox;

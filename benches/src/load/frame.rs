@@ -2,6 +2,7 @@
 //! counted by their heads. Never checks what a client library would (UTF-8, close codes): it has to be faster than
 //! the server it measures.
 
+use crate::payload;
 use std::io;
 
 /// Opcode of a Close frame.
@@ -12,32 +13,37 @@ pub const PING: u8 = 9;
 pub const PONG: u8 = 10;
 /// The bit that [`scan`] leaves in the opcode of a compressed message.
 pub const COMPRESSED: u8 = 0x40;
-/// Bytes of the sequence number that each payload starts with: the smallest payload.
-pub const SIZE_MIN: usize = 8;
 
 /// A constant key does: masking is to protect proxies from scripts (section 10.3), and there is neither here.
 const KEY: [u8; 4] = [0x5A, 0xC3, 0x3C, 0xA5];
-const KEY_WORD: [u8; 8] = [0x5A, 0xC3, 0x3C, 0xA5, 0x5A, 0xC3, 0x3C, 0xA5];
 
-/// A client's binary message of one size, masked already but for its sequence number.
+/// A client's text messages of one size: a pool of JSON payloads, framed and masked in advance.
 pub struct Template {
-    head: Vec<u8>,
-    filler: Vec<u8>,
+    frames: Vec<Vec<u8>>,
+    /// Bytes of each payload.
+    size: usize,
 }
 
 impl Template {
-    /// A message of `size` bytes of payload, at least [`SIZE_MIN`].
+    /// Messages with `size` bytes of payload, at least [`payload::SIZE_MIN`].
     pub fn new(size: usize) -> Self {
-        let size = size.max(SIZE_MIN);
-        let masked: Vec<u8> = KEY.iter().cycle().map(|key| key ^ b'x').take(size - SIZE_MIN).collect();
-        Self { head: head(2, size), filler: masked }
+        let frame = |payload: &String| {
+            let mut frame = Vec::new();
+            text(payload.as_bytes(), &mut frame);
+            frame
+        };
+        Self { frames: payload::pool(size).iter().map(frame).collect(), size: size.max(payload::SIZE_MIN) }
     }
 
-    /// Appends the message with this number.
+    /// Appends the message with this sequence number.
     pub fn encode(&self, sequence: u64, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.head);
-        out.extend_from_slice(&(sequence ^ u64::from_le_bytes(KEY_WORD)).to_le_bytes());
-        out.extend_from_slice(&self.filler);
+        let Some(frame) = payload::select(&self.frames, sequence) else { return };
+        out.extend_from_slice(frame);
+        let start = out.len() - self.size + payload::PREFIX.len();
+        // The frame holds masked zeros here. XOR replaces them and keeps the mask.
+        for (byte, digit) in out.iter_mut().skip(start).zip(payload::digits(sequence)) {
+            *byte ^= b'0' ^ digit;
+        }
     }
 }
 
@@ -69,11 +75,6 @@ fn head(opcode: u8, size: usize) -> Vec<u8> {
     head
 }
 
-/// The number that a payload starts with; `u64::MAX`, which no message has, if it is too short.
-pub fn sequence(payload: &[u8]) -> u64 {
-    payload.first_chunk::<8>().map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes))
-}
-
 /// Calls `each(opcode, payload)` for every whole frame at the start of `bytes`; says how many bytes those were.
 ///
 /// # Errors
@@ -101,6 +102,7 @@ pub fn scan(bytes: &[u8], mut each: impl FnMut(u8, &[u8])) -> io::Result<usize> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::payload::{SIZE_MIN, sequence};
 
     /// A server's answer to a client's frame: unmasked.
     fn served(client: &[u8], head: usize, payload: usize) -> Vec<u8> {
@@ -112,14 +114,14 @@ mod tests {
 
     #[test]
     fn a_template_carries_its_number_at_every_length_form() {
-        for (size, head) in [(8, 2), (64, 2), (125, 2), (126, 4), (1024, 4), (65535, 4), (65536, 10)] {
+        for (size, head) in [(SIZE_MIN, 2), (64, 2), (125, 2), (126, 4), (1024, 4), (65535, 4), (65536, 10)] {
             let mut sent = Vec::new();
             Template::new(size).encode(77, &mut sent);
             assert_eq!(sent.len(), head + 4 + size);
             let mut seen = Vec::new();
             let frame = served(&sent, head, size);
             let taken = scan(&frame, |opcode, payload| seen.push((opcode, payload.len(), sequence(payload)))).unwrap();
-            assert_eq!((taken, seen), (frame.len(), vec![(2, size, 77)]));
+            assert_eq!((taken, seen), (frame.len(), vec![(1, size, 77)]));
         }
     }
 

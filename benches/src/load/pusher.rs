@@ -31,9 +31,9 @@ pub fn join(conn: &mut Conn, buffer: &mut [u8]) -> io::Result<()> {
     conn.stream.socket().set_nonblocking(true)
 }
 
-/// A message from client to clients. `data` needs no escapes.
+/// A message from client to clients. `data` is JSON.
 pub fn event(data: &str) -> String {
-    format!(r#"{{"event":"client-x","channel":"{CHANNEL}","data":"{data}"}}"#)
+    format!(r#"{{"event":"client-x","channel":"{CHANNEL}","data":{data}}}"#)
 }
 
 fn say(conn: &mut Conn, message: &Value) -> io::Result<()> {
