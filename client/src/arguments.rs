@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
+use wrs_core::config::settings;
 use wrs_core::text::{self, is_same_name};
 
 use wrs_core::pattern::words;
@@ -95,6 +96,10 @@ impl Grammar {
         let known = self.flags().find(|flag| flag.short == name || is_same_name(flag.name, name));
         let unknown = || {
             let shown: String = name.chars().take(SHOWN_CHARS_MAX).collect();
+            if self.needs_node && settings().any(|setting| setting.flags.iter().any(|flag| flag == name)) {
+                let hint = "put it before the command, or choose a node with --url";
+                return Failure::usage(format!("{shown} is a node setting: {hint}"));
+            }
             self.usage(&format!("unknown flag {shown:?}"))
         };
         known.copied().ok_or_else(unknown)
@@ -275,6 +280,12 @@ mod tests {
         }
         let why = read("x --count ten").unwrap().number("--count", 1..=9).unwrap_err();
         assert_eq!(why, Failure::usage("invalid value \"ten\" for --count: expected a number from 1 to 9"));
+    }
+
+    #[test]
+    fn a_node_setting_after_the_command_is_explained() {
+        let why = read("x --port=s3cret").unwrap_err();
+        assert_eq!(why, "--port is a node setting: put it before the command, or choose a node with --url");
     }
 
     #[test]
