@@ -40,6 +40,7 @@ pub fn text(length: usize) -> String {
 }
 
 /// A sequence number as it is written after [`PREFIX`].
+#[cfg(any(target_os = "linux", test))]
 pub(crate) fn digits(sequence: u64) -> [u8; DIGITS] {
     std::array::from_fn(|index| {
         let nibble = (sequence >> (4 * (DIGITS - 1 - index))) as u8 & 0xF;
