@@ -130,6 +130,8 @@
 
 #[macro_use]
 pub mod mutant;
+#[macro_use]
+pub mod mutation;
 
 pub mod action;
 pub mod admission;

@@ -50,7 +50,8 @@ pub enum NodeChange {
         /// Whether its clients are gone for sure; if not, some may be connected until it has noticed by itself.
         closed: bool,
     },
-    /// The clients of a life that has ended are gone for sure by now.
+    /// The clients of a life that has ended are gone for sure by now. For a life that lasts: the node is closing its clients in order
+    /// to stop, and hands its channels over to the others.
     Closed(Life),
 }
 
@@ -63,6 +64,8 @@ pub struct Members {
     lives: BTreeMap<Life, NodeId>,
     /// Lives that have ended and whose clients may still be connected: no seat of theirs is given away.
     lingering: BTreeSet<Life>,
+    /// Live nodes that are about to stop. They own no channel, unless all live nodes are stopping.
+    stopping: BTreeSet<Life>,
 }
 
 impl Members {
@@ -74,10 +77,15 @@ impl Members {
     /// The table as a snapshot tells it.
     pub fn restore(epoch: u64, nodes: BTreeMap<NodeId, Member>, lingering: BTreeSet<Life>) -> Self {
         let lives = nodes.iter().filter_map(|(node, member)| Some((member.life?, *node))).collect();
-        Members { epoch, nodes, lives, lingering }
+        Members { epoch, nodes, lives, lingering, stopping: BTreeSet::new() }
     }
 
-    /// Applies a change. True: the set of lives is another, and with it the epoch.
+    /// Adds the stopping nodes of a snapshot. Returns `None` if one of them is not live.
+    pub(crate) fn with_stopping(self, stopping: BTreeSet<Life>) -> Option<Self> {
+        stopping.iter().all(|life| self.lives.contains_key(life)).then_some(Members { stopping, ..self })
+    }
+
+    /// Applies a change. True: it begins a new epoch.
     pub fn apply(&mut self, change: &NodeChange) -> bool {
         let before = self.epoch;
         match change {
@@ -96,6 +104,7 @@ impl Members {
                 {
                     if let Some(old) = member.life.replace(*life) {
                         self.lives.remove(&old);
+                        self.stopping.remove(&old);
                     }
                     self.lives.insert(*life, *node);
                     self.epoch += 1;
@@ -110,18 +119,22 @@ impl Members {
                 }
                 self.end(*life);
             }
+            NodeChange::Closed(life) if self.lives.contains_key(life) => {
+                self.epoch += u64::from(self.stopping.insert(*life));
+            }
             NodeChange::Closed(life) => drop(self.lingering.remove(life)),
         }
         self.epoch != before
     }
 
     fn end(&mut self, life: Life) {
+        self.stopping.remove(&life);
         if self.lives.remove(&life).is_some() {
             self.epoch += 1;
         }
     }
 
-    /// Counts the changes of the set of lives.
+    /// Counts the changes of the set of lives, and of those among them that are stopping.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -151,6 +164,17 @@ impl Members {
         self.lingering.iter().copied()
     }
 
+    /// The live nodes that are handing their channels over.
+    pub(crate) fn stopping(&self) -> &BTreeSet<Life> {
+        &self.stopping
+    }
+
+    /// The live nodes that channels are assigned to.
+    pub(crate) fn owners(&self) -> impl Iterator<Item = Life> + '_ {
+        let takes_all = self.stopping.is_empty() || self.stopping.len() == self.lives.len();
+        self.lives().filter(move |life| takes_all || !self.stopping.contains(life))
+    }
+
     /// Whose life it is, if it lasts.
     pub fn node_of(&self, life: Life) -> Option<NodeId> {
         self.lives.get(&life).copied()
@@ -159,7 +183,7 @@ impl Members {
     /// The life that decides for a channel, and the one that would if that ended.
     pub fn pair(&self, channel: ChannelId) -> Option<(Life, Option<Life>)> {
         let home = self.home(channel)?;
-        let others = self.lives.keys().copied().filter(|life| *life != home);
+        let others = self.owners().filter(|life| *life != home);
         Some((home, others.max_by_key(|life| rank(channel, *life))))
     }
 
@@ -169,7 +193,7 @@ impl Members {
         if self.lives.len() <= 1 {
             return self.lives.keys().next().copied();
         }
-        self.lives.keys().copied().max_by_key(|life| rank(channel, *life))
+        self.owners().max_by_key(|life| rank(channel, *life))
     }
 }
 
@@ -221,6 +245,25 @@ mod tests {
         assert!(!members.apply(&NodeChange::Leave(NodeId(3))), "it was away");
         assert_eq!((members.epoch(), members.live_count()), (6, 1));
         assert_eq!(members.node_of(Life(202)), Some(NodeId(1)));
+    }
+
+    #[test]
+    fn a_stopping_node_owns_nothing_unless_all_are_stopping() {
+        let mut members = members(3);
+        let used = |members: &Members| -> BTreeSet<Life> {
+            let pairs = (0..200u128).filter_map(|n| members.pair(ChannelId::from_bits(n << 4, 8)));
+            pairs.flat_map(|(primary, replica)| [Some(primary), replica]).flatten().collect()
+        };
+        assert!(members.apply(&NodeChange::Closed(Life(101))));
+        assert!(!members.apply(&NodeChange::Closed(Life(101))), "it is stopping already");
+        assert_eq!((used(&members), members.live_count()), ([Life(102), Life(103)].into(), 3));
+        members.apply(&NodeChange::Closed(Life(102)));
+        assert_eq!(used(&members), [Life(103)].into());
+        members.apply(&NodeChange::Closed(Life(103)));
+        assert_eq!(used(&members).len(), 3);
+        members.apply(&NodeChange::Gone { life: Life(101), closed: true });
+        members.apply(&NodeChange::Live { node: NodeId(2), life: Life(202) });
+        assert_eq!((used(&members), members.stopping()), ([Life(202)].into(), &[Life(103)].into()));
     }
 
     #[test]

@@ -210,6 +210,12 @@ impl Changes {
         }
     }
 
+    /// Leaves a stall of this node out of the time that changes have waited.
+    pub(super) fn postpone(&mut self, stall: Duration) {
+        self.untold.iter_mut().for_each(|change| change.since = change.since + stall);
+        self.decided.iter_mut().for_each(|change| change.since = change.since + stall);
+    }
+
     /// When the oldest change will have waited for `limit`.
     pub(super) fn deadline(&self, limit: Duration) -> Option<Time> {
         let untold = self.untold.front().map(|change| change.since + limit);

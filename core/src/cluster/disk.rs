@@ -350,7 +350,7 @@ impl Cluster {
 
     /// Everything up to this record number is durable.
     pub fn persisted(&mut self, now: Time, record: u64) {
-        self.now = now;
+        self.advance(now);
         self.disk_answers();
         while let Some((_, waits)) =
             self.disk.as_mut().and_then(|disk| disk.waiting.pop_front_if(|(number, _)| *number <= record))
@@ -380,7 +380,7 @@ impl Cluster {
 
     /// The data directory has failed. Nothing that is stored after this counts.
     pub fn persist_failed(&mut self, now: Time, why: &str) {
-        self.now = now;
+        self.advance(now);
         let record = self.disk.as_ref().map_or(RecordId(0), |disk| disk.durable);
         self.step(Input::PersistFailed { record });
         self.fail(format!("the data directory: {why}"));

@@ -350,7 +350,7 @@ impl Cluster {
     /// The answer to [`Deed::Probe`]: the body of `GET /cluster` at `WRS_DOMAIN`, or `None` if no answer was understood. The body
     /// names the cluster in `data.cluster`, as sixteen hexadecimal digits, and its nodes with their addresses in `data.nodes`.
     pub fn probed(&mut self, now: Time, body: Option<Bytes>) {
-        self.now = now;
+        self.advance(now);
         let value = body.and_then(|body| serde_json::from_slice::<serde_json::Value>(&body).ok());
         let Some(value) = value else { return };
         let data = value.get("data");

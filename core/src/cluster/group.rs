@@ -7,7 +7,7 @@ use wrs_raft::{
 
 use super::names::{raft_id, raft_time};
 use super::wire::{ControlMessage, Refusal};
-use super::{Cluster, Deed, Founders, Leading, StartError, Transfers, codec, draw};
+use super::{Cluster, Deed, Founders, Leading, StartError, Transfers, codec, draw, handover};
 use crate::catalogue::Command;
 use crate::config::NodeAddress;
 use crate::event::Event;
@@ -209,6 +209,9 @@ impl Cluster {
 
     /// Applies one entry of the log.
     fn apply_entry(&mut self, index: u64, payload: &Bytes) {
+        if let Some(life) = handover::decode(payload) {
+            return self.apply_stopping(index, life);
+        }
         let number = self.base + index;
         let logged = codec::decode(payload);
         if !self.reads_log(logged.as_ref().map_or(u8::MAX, codec::Logged::since)) {

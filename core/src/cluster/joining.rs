@@ -10,6 +10,7 @@ use wrs_raft::{Boot, EntryKind};
 
 use super::codec::{self, VERSION_MIN};
 use super::deed::{Deed, State};
+use super::handover;
 use super::wire::{ControlMessage, JoinRequest};
 use super::{Changes, Cluster, Members, Snapshots, Transfers, draw};
 use crate::config::NodeAddress;
@@ -62,7 +63,7 @@ pub(super) struct Removing {
 impl Cluster {
     /// An operator wants this node to join the cluster of the node at `address`. The answer is a [`Deed::Answer`].
     pub fn join(&mut self, now: Time, ticket: Ticket, address: NodeAddress, force: bool) {
-        self.now = now;
+        self.advance(now);
         let others = self.members.iter().any(|(node, _)| node != self.me.node);
         let refused = if self.joining.as_ref().is_some_and(|joining| joining.ticket.is_some()) || self.leaving.is_some()
         {
@@ -292,7 +293,9 @@ impl Cluster {
         }
         let log = group.raft.log();
         let under_way = log.slice(log.applied() + 1, log.last_index(), u64::MAX);
-        let of_channels = |payload| codec::decode(payload).is_none_or(|logged| logged.is_of_a_shard());
+        let of_channels = |payload| {
+            handover::decode(payload).is_none() && codec::decode(payload).is_none_or(|logged| logged.is_of_a_shard())
+        };
         let changes = |entry: &wrs_raft::Entry| entry.kind == EntryKind::Normal && !entry.payload.is_empty();
         let empty = self.channels == 0 && !under_way.iter().any(|entry| changes(entry) && of_channels(&entry.payload));
         let moved = || group.raft.conf().all_voters().all(|node| self.is_elsewhere(NodeId(node.0)));
@@ -316,7 +319,7 @@ impl Cluster {
 
     /// An operator wants to remove `node`. The answer is a [`Deed::Answer`].
     pub fn remove(&mut self, now: Time, ticket: Ticket, node: NodeId) {
-        self.now = now;
+        self.advance(now);
         if self.members.get(node).is_none() {
             return self.answer(ticket, Err(Refused::NoSuchNode));
         }
@@ -359,12 +362,18 @@ impl Cluster {
         }
     }
 
+    /// Leaves a stall of this node out of the time that joining and removing have taken.
+    pub(super) fn postpone_requests(&mut self, stall: Duration) {
+        self.joining.iter_mut().for_each(|joining| joining.since = joining.since + stall);
+        self.removing.iter_mut().for_each(|removing| removing.since = removing.since + stall);
+    }
+
     // Leaving.
 
     /// The node stops, and its clients are gone. It hands leadership over if it leads. Then it leaves the cluster, or with a
     /// data directory stays a member that is away. [`Deed::Left`] follows; if it does not come in time, stop all the same.
     pub fn drain(&mut self, now: Time) {
-        self.now = now;
+        self.advance(now);
         if self.leaving.is_some() {
             return;
         }
@@ -403,7 +412,7 @@ impl Cluster {
 
     /// Whether any node stays that has to know that this one leaves. In memory, nodes that leave as well do not count.
     /// With a data directory they do: the leader first has to log that they are away.
-    fn anybody_stays(&self) -> bool {
+    pub(super) fn anybody_stays(&self) -> bool {
         let lost = |life: Life| self.unlinked.before(self.now - GONE_AFTER).any(|other| other == life);
         self.members.iter().filter(|(node, _)| *node != self.me.node).any(|(node, member)| {
             let leaves = !self.is_kept() && self.leavers.contains_key(&node);

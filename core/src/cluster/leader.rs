@@ -67,7 +67,7 @@ impl Cluster {
         }
         let Some(life) = self.links.life_of(leader) else { return };
         let round = self.lease.round(self.now, life);
-        let linked = self.is_linked_with_all() && self.leaving.is_none();
+        let linked = self.is_linked_with_all() && self.leaving.is_none() && !self.handover.is_wanted();
         if self.watch.trouble().is_some() {
             self.post(life, &ControlMessage::Complaint(self.me.life));
         }
@@ -236,6 +236,7 @@ impl Cluster {
             return;
         }
         self.propose_again();
+        self.check_contact();
         let (now, spans, own) = (self.now, self.spans, self.me.life);
         let Some(leading) = &mut self.leading else { return };
         if let Some(life) =
@@ -243,9 +244,11 @@ impl Cluster {
         {
             leading.drop_life(life, &spans);
         }
-        let links = &self.links;
-        let lives = self.members.lives().filter(|life| *life != own).map(|life| (life, links.get(life).is_some()));
-        for life in leading.overdue(now, lives, &spans) {
+        let is_judged =
+            |life: &Life| leading.is_dropped(*life) || leading.contact.may_evict(now, self.members.node_of(*life));
+        let lives = self.members.lives().filter(|life| *life != own).filter(is_judged);
+        let lives: Vec<_> = lives.map(|life| (life, self.links.get(life).is_some())).collect();
+        for life in leading.overdue(now, lives.into_iter(), &spans) {
             self.propose_node(NodeChange::Gone { life, closed: false });
         }
         self.next_look = self.next_look.min(now + LOOK_EVERY);

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use super::contact::Contact;
 use super::membership::Comings;
 use crate::config::Config;
 use crate::id::{Life, NodeId};
@@ -49,7 +50,7 @@ impl Spans {
 
     /// How long the leader waits before it counts a life out that got a lease of this length. It adds a tenth for
     /// clocks that differ, and what a stalled loop may take.
-    fn margin(length: Duration) -> Duration {
+    pub(super) fn margin(length: Duration) -> Duration {
         length + length / 10 + Duration::from_millis(100)
     }
 }
@@ -175,6 +176,7 @@ pub(super) struct Leading {
     /// Changes of the members that Raft has not taken yet.
     pub(super) unproposed: VecDeque<NodeChange>,
     pub(super) comings: Comings,
+    pub(super) contact: Contact,
 }
 
 impl Leading {
@@ -194,6 +196,7 @@ impl Leading {
             everywhere: 0,
             unproposed: VecDeque::new(),
             comings: Comings::default(),
+            contact: Contact::new(now),
         }
     }
 
@@ -217,8 +220,8 @@ impl Leading {
         if held.dropped {
             return None;
         }
-        let lasts = if length.is_zero() { spans.lease } else { length };
-        held.until = held.until.max(now + Spans::margin(lasts));
+        // A lease that is short because the leader's own is about to end must not shorten the node's time to ask again.
+        held.until = held.until.max(now + Spans::margin(spans.lease));
         (!length.is_zero()).then_some(length)
     }
 
@@ -290,6 +293,11 @@ impl Leading {
     /// Gives the life no further lease.
     pub(super) fn drop_life(&mut self, life: Life, spans: &Spans) {
         self.held(life, spans).dropped = true;
+    }
+
+    /// Whether the life gets no further lease.
+    pub(super) fn is_dropped(&self, life: Life) -> bool {
+        self.lives.get(&life).is_some_and(|held| held.dropped)
     }
 
     /// Ends a life that need not be waited for. Returns whether to propose its end now.

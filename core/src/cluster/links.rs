@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use crate::config::NodeAddress;
 use crate::gate::{Introduction, LinkEnd};
@@ -93,6 +94,11 @@ impl<K: Ord + Copy> Since<K> {
     pub(super) fn are(&mut self, now: Time, keys: impl IntoIterator<Item = K>) {
         let before = std::mem::take(&mut self.0);
         self.0 = keys.into_iter().map(|key| (key, before.get(&key).copied().unwrap_or(now))).collect();
+    }
+
+    /// Leaves a stall of this node out of all durations.
+    pub(super) fn postpone(&mut self, stall: Duration) {
+        self.0.values_mut().for_each(|since| *since = *since + stall);
     }
 
     /// Returns the keys for which it has been the case since `at` or longer.

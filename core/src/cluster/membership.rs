@@ -60,6 +60,11 @@ pub(super) struct Comings {
 }
 
 impl Comings {
+    /// Leaves a stall of this node out of the time that new members have had to show up.
+    pub(super) fn postpone(&mut self, stall: Duration) {
+        self.awaited.values_mut().for_each(|seen| *seen = *seen + stall);
+    }
+
     /// Keeps a node that was to be removed, if its removal has not been proposed yet.
     pub(super) fn keep(&mut self, node: NodeId) {
         self.removing.remove(&node);
@@ -273,6 +278,7 @@ impl Cluster {
                 continue;
             }
             match self.members.get(node).map(|member| member.life) {
+                Some(Some(life)) if !closed && !self.hand_over_histories_of(life) => {}
                 Some(Some(life)) => self.end_life_of_leaver(life, closed),
                 Some(None) if returns => self.bid_farewell(node, true),
                 Some(None) => {

@@ -17,11 +17,13 @@
 
 mod changes;
 pub mod codec;
+mod contact;
 mod deed;
 mod disk;
 mod fields;
 mod forming;
 mod group;
+mod handover;
 mod hooks;
 mod joining;
 mod leader;
@@ -34,6 +36,7 @@ mod recovery;
 mod seeds;
 mod seen;
 mod snapshot;
+mod stall;
 mod transfer;
 mod trouble;
 mod versions;
@@ -82,6 +85,7 @@ use codec::Logged;
 use disk::Disk;
 use forming::Forming;
 use group::Group;
+use handover::Handover;
 use joining::{Joining, Removing};
 use lease::{Leading, Lease, Spans};
 use links::{Links, Meetings, Since};
@@ -94,6 +98,7 @@ use yielding::Yielding;
 
 pub use codec::{PASSES_SINCE, Unspoken, VERSION, VERSION_MIN};
 pub use deed::{Deed, NotReady, Part, StartError, State};
+pub(crate) use handover::{HISTORIES_SINCE, SINCE as HANDOVER_SINCE};
 pub use membership::VOTERS_MAX;
 pub use wire::{ControlMessage, Greeting, JoinRequest, Refusal};
 
@@ -186,6 +191,9 @@ pub struct Cluster {
     /// Nodes that have said that they leave: under which life, and whether they will come back.
     leavers: BTreeMap<NodeId, (Life, bool)>,
     has_left: bool,
+    handover: Handover,
+    /// The longest stall of this node that was not reported yet.
+    stalled: Duration,
     /// Until then this node does not try by itself to join or found a cluster.
     next_try: Time,
     /// Lives that have ended while their clients may still be connected, and the node of each.
@@ -273,6 +281,8 @@ impl Cluster {
             leaving: None,
             leavers: BTreeMap::new(),
             has_left: false,
+            handover: Handover::default(),
+            stalled: Duration::ZERO,
             next_try: now,
             ended: BTreeMap::new(),
             base: 0,
@@ -316,7 +326,7 @@ impl Cluster {
 
     /// A shard proposes this change. [`Deed::Settle`] says what became of it, once.
     pub fn propose(&mut self, now: Time, from: ShardId, ticket: Ticket, command: Command) {
-        self.now = now;
+        self.advance(now);
         let asker = (from, ticket);
         let stays = !self.is_about_to_join() && self.leaving.is_none() && self.watch.trouble().is_none();
         let may = self.leader.is_some() && self.lease.holds(now) && self.failed.is_none() && stays;
@@ -351,13 +361,13 @@ impl Cluster {
 
     /// Every shard of this node has applied all changes up to this number.
     pub fn applied(&mut self, now: Time, number: u64) {
-        self.now = now;
+        self.advance(now);
         self.applied = self.applied.max(number.saturating_sub(self.base));
     }
 
     /// A link to another life is up, whichever end began it.
     pub fn link_up(&mut self, now: Time, life: Life, introduction: &Introduction, from: SocketAddr) {
-        self.now = now;
+        self.advance(now);
         self.links.up(life, introduction.clone(), from);
         self.is_back(introduction.node, life);
         if self.leader == Some(introduction.node) {
@@ -370,7 +380,7 @@ impl Cluster {
 
     /// A linked node has introduced itself anew.
     pub fn link_told(&mut self, now: Time, life: Life, introduction: &Introduction) {
-        self.now = now;
+        self.advance(now);
         if let Some(linked) = self.links.get_mut(life) {
             linked.introduction = introduction.clone();
             self.greet(life);
@@ -381,7 +391,7 @@ impl Cluster {
 
     /// The link to a life is down. It may come up again.
     pub fn link_down(&mut self, now: Time, life: Life) {
-        self.now = now;
+        self.advance(now);
         if let Some(node) = self.links.down(life) {
             self.step(wrs_raft::Input::Unreachable { peer: wrs_raft::NodeId(node.0) });
         }
@@ -390,7 +400,7 @@ impl Cluster {
 
     /// The answer to a [`Deed::Meet`]: this node is at the address.
     pub fn met(&mut self, now: Time, dial: DialId, introduction: &Introduction, from: SocketAddr) {
-        self.now = now;
+        self.advance(now);
         let _ = from;
         self.meetings.ended(now, dial, Ok(introduction.clone()));
         self.look_soon();
@@ -398,7 +408,7 @@ impl Cluster {
 
     /// Another node than expected is at the address of `life`, which this node wants a link to.
     pub fn succeeded(&mut self, now: Time, life: Life, introduction: &Introduction) {
-        self.now = now;
+        self.advance(now);
         let at = self.members.iter().find(|(_, member)| member.life == Some(life));
         if let Some(address) = at.map(|(_, member)| member.address.clone()) {
             self.meetings.note(now, address, introduction.clone());
@@ -408,7 +418,7 @@ impl Cluster {
 
     /// The answer to a [`Deed::Meet`]: no node was found at the address, or only this one.
     pub fn unmet(&mut self, now: Time, dial: DialId, why: &LinkEnd) {
-        self.now = now;
+        self.advance(now);
         let who = match why {
             LinkEnd::Fault(LinkFault::Oneself) | LinkEnd::Refused(LinkFault::Oneself) => Ok(self.me.clone()),
             why => Err(why.clone()),
@@ -418,17 +428,19 @@ impl Cluster {
 
     /// A message from the control plane of another node has arrived over a link.
     pub fn heard(&mut self, now: Time, life: Life, bytes: &Bytes) {
-        self.now = now;
-        if self.failed.is_none()
-            && let Some(message) = wire::decode(bytes)
-        {
+        self.advance(now);
+        let Some(node) = self.links.node_of(life).filter(|_| self.failed.is_none()) else { return };
+        self.note_contact(node);
+        if let Some(message) = wire::decode(bytes) {
             self.heard_message(life, message);
+        } else if bytes == handover::REQUEST {
+            self.mark_as_stopping(life);
         }
     }
 
     /// Does what is due. Call it at [`Cluster::deadline`]; calls at other times do no harm.
     pub fn timeout(&mut self, now: Time) {
-        self.now = now;
+        self.advance(now);
         if self.failed.is_some() {
             return self.changes.time_out(now, Duration::ZERO);
         }
@@ -582,6 +594,7 @@ impl Cluster {
             self.tell_what_is_new();
         }
         self.look_at_removing();
+        self.look_at_handover();
         self.look_at_leaving();
         self.look_at_joining();
         self.look_whether_forgotten();
@@ -644,6 +657,9 @@ impl Cluster {
             _ => None,
         };
         self.note_departure(change);
+        if let NodeChange::Leave(node) = change {
+            self.forget_contact(*node);
+        }
         self.members.apply(change);
         let lingering: Vec<Life> = self.members.lingering().collect();
         self.ended.retain(|life, _| lingering.contains(life));
@@ -693,7 +709,7 @@ impl Cluster {
 
     /// Every shard of this node has closed the clients of its first `count` lives. Each [`Deed::Out`] ends one life.
     pub fn fallen(&mut self, now: Time, count: u64) {
-        self.now = now;
+        self.advance(now);
         self.fallen = count;
         self.look_soon();
     }

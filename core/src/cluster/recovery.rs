@@ -153,7 +153,7 @@ impl Cluster {
 
     /// An operator wants the cluster to go on from this node's state, whoever is missing.
     pub fn recover(&mut self, now: Time, ticket: Ticket) {
-        self.now = now;
+        self.advance(now);
         let own = self.me.node;
         let refused = match &self.group {
             _ if self.leader.is_some() => Some(Refused::HasLeader),

@@ -103,7 +103,7 @@ impl Cluster {
 
     /// The answer to [`Deed::Resolve`]: the seeds' name has these addresses.
     pub fn resolved(&mut self, now: Time, host: &str, addresses: Result<Vec<IpAddr>, String>) {
-        self.now = now;
+        self.advance(now);
         let Some(seed) = self.config.seeds.first().filter(|seed| seed.host == host) else { return };
         let port = seed.port.or(Some(self.config.node_port));
         match addresses {

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{BufMut, Bytes, BytesMut};
 use wrs_raft::{Input, SnapshotMeta};
 
+use super::HANDOVER_SINCE;
 use super::codec::{PASSES_SINCE, VERSION, put_channel, put_pass, read_channel, read_pass};
 use super::fields::{Reader, put_count, put_member};
 use super::{Cluster, Deed, State, hooks};
@@ -58,6 +59,10 @@ impl Making {
     /// Adds the rest after the last channel, and the version that a node must speak to read all of it.
     fn finish(mut self, log_needs: u8, members: &Members, seen: &BTreeMap<Life, u64>) -> Bytes {
         put_rest(&mut self.out, members, seen);
+        if log_needs >= HANDOVER_SINCE {
+            put_count(&mut self.out, members.stopping().len());
+            members.stopping().iter().for_each(|life| self.out.put_u64_le(life.0));
+        }
         if let Some(version) = self.out.first_mut() {
             *version = log_needs;
         }
@@ -220,6 +225,8 @@ pub(super) fn read(bytes: &Bytes) -> Option<Whole> {
     let lingering = reader.list(8, Reader::life)?;
     let seen = reader.list(16, |reader| Some((reader.life()?, reader.u64()?)))?;
     let members = Members::restore(epoch, nodes.into_iter().collect(), lingering.into_iter().collect());
+    let stopping = if log_needs >= HANDOVER_SINCE { reader.list(8, Reader::life)? } else { Vec::new() };
+    let members = members.with_stopping(stopping.into_iter().collect())?;
     let channels = channels.into_iter().collect();
     let of = |(channel, hooks): (ChannelId, BTreeMap<HookId, Hook>)| {
         hooks.into_iter().map(move |(id, hook)| (channel, id, hook))
@@ -374,6 +381,21 @@ pub(super) mod tests {
             put_item(&mut making.out, ChannelId::from_bits(n, 16), Some(&echo()));
         }
         making.finish(FIRST, members, &BTreeMap::new())
+    }
+
+    #[test]
+    fn stopping_nodes_are_stored_after_everything_that_format_2_has() {
+        let mut members = Members::new();
+        let address = crate::config::NodeAddress::parse("127.0.0.1:4000").unwrap();
+        let member = crate::members::Member { incarnation: 1, address, shards: 1, version: HANDOVER_SINCE, life: None };
+        let (node, life) = (crate::id::NodeId(1), Life(7));
+        members.apply(&crate::members::NodeChange::Join { node, member });
+        members.apply(&crate::members::NodeChange::Live { node, life });
+        members.apply(&crate::members::NodeChange::Closed(life));
+        let written = |version| Making::new().finish(version, &members, &BTreeMap::new());
+        let (older, newer) = (written(HANDOVER_SINCE - 1), written(HANDOVER_SINCE));
+        assert_eq!(newer[1..], [&older[1..], &[1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0]].concat());
+        assert_eq!(read(&newer).unwrap().members, members);
     }
 
     proptest! {

@@ -57,7 +57,7 @@ impl Watch {
 impl Cluster {
     /// The disk refuses something for now; it has no room if `full`. Or it has used the last room that it had.
     pub fn store_paused(&mut self, now: Time, full: bool, why: String) {
-        self.now = now;
+        self.advance(now);
         let what = if full { DiskTrouble::Full } else { DiskTrouble::Refuses };
         self.watch.paused = Some((what, why));
         self.look_at_disk();
@@ -69,7 +69,7 @@ impl Cluster {
 
     /// The disk stores things again, or still does.
     pub fn storing(&mut self, now: Time) {
-        self.now = now;
+        self.advance(now);
         self.watch.paused = None;
         self.disk_answers();
     }

@@ -46,6 +46,14 @@ impl Cluster {
         self.channels == 0 && (greeting.channels > 0 || theirs > own)
     }
 
+    /// Leaves a stall of this node out of the time that members have been out of reach.
+    pub(super) fn postpone_yielding(&mut self, stall: Duration) {
+        if let Some(yielding) = &mut self.yielding {
+            yielding.since = yielding.since + stall;
+            yielding.lost.postpone(stall);
+        }
+    }
+
     /// Begins to leave for the cluster of the node at this address.
     pub(super) fn begin_yielding(&mut self, to: NodeAddress) {
         let settled = self.is_live() && self.lease.holds(self.now) && self.now >= self.next_try;

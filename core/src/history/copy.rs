@@ -10,17 +10,23 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::Place;
+use super::usage::Footprint;
 use crate::catalogue::Retention;
 use crate::cursor::{Cursor, Edition, Resume, Since};
 use crate::id::{ClientId, Life};
 use crate::peer::{Key, Page, PageRun, Piece, SeenAt, Ticket, Wanted};
-use crate::time::Time;
+use crate::time::{Time, earlier};
 use crate::wire::frame;
 
 /// How long an idempotency key is remembered.
 const KEY_AGE_MAX: Duration = Duration::from_secs(300);
 /// The most idempotency keys that one channel remembers; then the oldest go.
 const KEYS_MAX: usize = 10_000;
+/// How long an idle history keeps its sender counters. They recognise a batch that is sent again after a failover, which happens within
+/// seconds of the failover.
+const SENDER_AGE_MAX: Duration = Duration::from_secs(60);
+/// Expired keys and counters are collected this much later, so that a timer collects many at once.
+const COLLECTION_DELAY: Duration = Duration::from_secs(1);
 /// Bytes of frames in one page, at most, unless its first message alone is longer.
 const PAGE_BYTES: usize = 256 << 10;
 /// Messages in one piece of a copy, at most.
@@ -105,6 +111,8 @@ pub struct Copy {
     keys: BTreeMap<u128, u64>,
     /// The keys by age, the oldest first.
     key_ages: VecDeque<(Time, u128)>,
+    /// When the sender counters were last needed.
+    active: Time,
     /// When this copy is looked at for messages that are too old.
     pub timer: Option<Time>,
 }
@@ -121,6 +129,7 @@ impl Copy {
             seen: BTreeMap::new(),
             keys: BTreeMap::new(),
             key_ages: VecDeque::new(),
+            active: Time::ZERO,
             timer: None,
         }
     }
@@ -147,8 +156,32 @@ impl Copy {
 
     /// Bytes of memory that it takes, as good as can be told.
     pub fn bytes(&self) -> usize {
+        self.footprint().total()
+    }
+
+    /// The same by kind.
+    pub(super) fn footprint(&self) -> Footprint {
         let offsets: usize = self.seen.values().map(|seen| 1 + seen.offsets.len()).sum();
-        self.held + (offsets + self.keys.len()) * ENTRY_WEIGHT
+        Footprint { messages: self.held, keys: self.keys.len() * ENTRY_WEIGHT, senders: offsets * ENTRY_WEIGHT }
+    }
+
+    /// When the next idempotency key or the sender counters are to be collected.
+    pub(crate) fn next_collection(&self) -> Option<Time> {
+        let key = self.key_ages.front().map(|(since, _)| *since + KEY_AGE_MAX);
+        let senders = (!self.seen.is_empty()).then(|| self.active + SENDER_AGE_MAX);
+        earlier(key, senders).map(|at| at + COLLECTION_DELAY).filter(|_| !mutation!(KeysNeverExpire))
+    }
+
+    /// A batch may be sent again from this time on, so the sender counters are needed.
+    pub(crate) fn keep_senders(&mut self, since: Time) {
+        self.active = self.active.max(since);
+    }
+
+    /// Forgets the sender counters if the history has been idle for long enough.
+    pub(crate) fn expire_senders(&mut self, now: Time) {
+        if now.since(self.active) >= SENDER_AGE_MAX {
+            self.seen.clear();
+        }
     }
 
     /// The number of the last message of a run that is here already; `None` for a new run.
@@ -202,18 +235,31 @@ impl Copy {
         seen.offsets = seen.offsets.split_off(&(origin.heard + 1));
         seen.offsets.insert(origin.number, self.last);
         if let Some(key) = origin.key {
-            self.keys.insert(key, self.last);
+            if self.keys.insert(key, self.last).is_some() {
+                // The primary had evicted the key, and this replica had not.
+                self.key_ages.retain(|(_, known)| *known != key);
+            }
             self.key_ages.push_back((now, key));
         }
+        self.keep_senders(now);
         self.forget_keys(now);
     }
 
     fn forget_keys(&mut self, now: Time) {
-        while let Some((since, key)) = self.key_ages.front().copied()
+        while let Some((since, _)) = self.key_ages.front().copied()
             && (self.key_ages.len() > KEYS_MAX || now.since(since) >= KEY_AGE_MAX)
         {
-            self.key_ages.pop_front();
+            self.drop_oldest_key();
+        }
+    }
+
+    /// Forgets the oldest idempotency key.
+    pub(super) fn drop_oldest_key(&mut self) {
+        if let Some((_, key)) = self.key_ages.pop_front() {
             self.keys.remove(&key);
+        }
+        if self.key_ages.len() <= self.key_ages.capacity() / 4 {
+            self.key_ages.shrink_to(self.key_ages.len() * 2);
         }
     }
 

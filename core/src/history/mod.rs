@@ -8,21 +8,33 @@
 //! | room | what is in it |
 //! |---|---|
 //! | `copy` | messages with their numbers, and what is needed to know one that is sent again |
+//! | `usage`, `budget` | memory: what a shard evicts at its limit, and how the shards of a node share `WRS_HISTORY_MEMORY` |
+//! | `replication` | whether all histories of the cluster have their copies in the current epoch |
+//! | `notice` | what shards and nodes tell each other about memory and replication |
 //! | `keeper` | what the home does with its copy in one epoch: first get it where it belongs, then serve |
 //! | `outgoing` | at the senders' shard: messages until their home has confirmed them |
 //! | `reading` | at the readers' shard: how far they are, and who gets messages as they come |
 //!
 //! Nothing here sends anything. `shard/history.rs` is where these rooms meet.
 
+mod budget;
 mod copy;
 mod keeper;
+mod notice;
 mod outgoing;
 mod reading;
+mod replication;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::id::{ChannelId, Life, ShardId};
 use crate::time::Time;
+
+pub(crate) use budget::Budget;
+pub(crate) use notice::Notice;
+pub(crate) use replication::{ClusterReplication, ShardReplication};
+use usage::{Footprint, Usage, Victim};
 
 pub use copy::{Copy, Origin, Run, Seen};
 pub use keeper::{Keeper, Numbered, Repeat, Stage};
@@ -56,10 +68,10 @@ pub struct Histories {
     pub moving: VecDeque<Move>,
     /// Channels whose home waits until a reader's shard has dealt with what it was sent.
     pub stalled: BTreeSet<ChannelId>,
-    /// The copies by the power of two below their size: where memory is found when it is needed.
-    sizes: BTreeSet<(u32, ChannelId)>,
-    bytes: usize,
+    usage: Usage,
     bytes_max: usize,
+    /// Idempotency keys that were evicted since the last [`Histories::take_evicted_keys`].
+    evicted_keys: u64,
 }
 
 impl Histories {
@@ -71,9 +83,9 @@ impl Histories {
             arriving: BTreeMap::new(),
             moving: VecDeque::new(),
             stalled: BTreeSet::new(),
-            sizes: BTreeSet::new(),
-            bytes: 0,
+            usage: Usage::default(),
             bytes_max,
+            evicted_keys: 0,
         }
     }
 
@@ -90,61 +102,65 @@ impl Histories {
     /// Changes a channel's copy, and counts what that means for memory.
     pub fn change<T>(&mut self, channel: ChannelId, change: impl FnOnce(&mut Copy) -> T) -> Option<T> {
         let copy = self.copies.get_mut(&channel)?;
-        let before = copy.bytes();
+        let before = copy.footprint();
         let changed = change(copy);
-        let after = copy.bytes();
-        self.count(channel, Some(before), Some(after));
+        self.usage.update(channel, before, copy.footprint());
         Some(changed)
     }
 
     /// Puts a whole copy in place of what was there.
     pub fn insert(&mut self, channel: ChannelId, copy: Copy) {
         self.remove(channel);
-        self.count(channel, None, Some(copy.bytes()));
+        self.usage.update(channel, Footprint::default(), copy.footprint());
         self.copies.insert(channel, copy);
     }
 
     /// Takes a copy out.
     pub fn remove(&mut self, channel: ChannelId) -> Option<Copy> {
         let copy = self.copies.remove(&channel)?;
-        self.count(channel, Some(copy.bytes()), None);
+        self.usage.update(channel, copy.footprint(), Footprint::default());
         Some(copy)
-    }
-
-    fn count(&mut self, channel: ChannelId, before: Option<usize>, after: Option<usize>) {
-        self.bytes = (self.bytes + after.unwrap_or_default()).saturating_sub(before.unwrap_or_default());
-        let class = |bytes: usize| bytes.checked_ilog2().unwrap_or_default();
-        let (before, after) = (before.map(class), after.map(class));
-        if before != after {
-            before.map(|class| self.sizes.remove(&(class, channel)));
-            after.map(|class| self.sizes.insert((class, channel)));
-        }
     }
 
     /// Bytes of memory that all copies take.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.usage.bytes()
     }
 
-    /// Lets the oldest messages of the largest histories go until all fit into memory again. Returns how many have gone.
+    /// Changes the limit that [`Histories::make_room`] enforces.
+    pub(crate) fn set_limit(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
+    }
+
+    /// Evicts the oldest messages and idempotency keys of the largest histories until all fit into memory. Returns how many messages
+    /// were evicted.
     pub fn make_room(&mut self) -> u64 {
-        let mut gone = 0;
-        // What a history still has may be no message, or not released yet: then the next one is looked at.
-        let mut passed_over = Vec::new();
-        while self.bytes > self.bytes_max
-            && let Some(largest) = self.sizes.last().copied()
-        {
-            let (_, channel) = largest;
-            let released = self.released(channel);
-            let went = self.change(channel, |copy| copy.drop_oldest(released)).unwrap_or_default();
-            gone += went;
-            if went == 0 {
-                self.sizes.remove(&largest);
-                passed_over.push(largest);
+        let mut evicted = 0;
+        while let Some(victim) = self.usage.victim(self.bytes_max) {
+            let is_known = match victim {
+                Victim::Key(channel) => self.change(channel, Copy::drop_oldest_key).map(|()| self.evicted_keys += 1),
+                Victim::Messages(channel) => self.evict_messages(channel).map(|count| evicted += count),
+            };
+            // `copies` is public, so a copy can be taken out behind the accounting.
+            if is_known.is_none() {
+                break;
             }
         }
-        self.sizes.extend(passed_over);
-        gone
+        evicted
+    }
+
+    fn evict_messages(&mut self, channel: ChannelId) -> Option<u64> {
+        let released = self.released(channel);
+        let (count, footprint) = self.change(channel, |copy| (copy.drop_oldest(released), copy.footprint()))?;
+        if count == 0 {
+            self.usage.pin(channel, footprint);
+        }
+        Some(count)
+    }
+
+    /// How many idempotency keys were evicted before their time since the last call.
+    pub(crate) fn take_evicted_keys(&mut self) -> u64 {
+        std::mem::take(&mut self.evicted_keys)
     }
 
     /// Up to which message readers may have seen a history. An heir does not know, and need not.
@@ -158,12 +174,17 @@ impl Histories {
         self.arriving.clear();
         self.moving.clear();
         self.stalled.clear();
+        for channel in self.usage.pinned() {
+            self.change(channel, |_| ());
+        }
     }
 
     /// Senders whose lives have ended ask for nothing again.
     pub fn forget_ended(&mut self, is_live: impl Fn(Life) -> bool) {
-        for copy in self.copies.values_mut() {
+        for (channel, copy) in &mut self.copies {
+            let before = copy.footprint();
             copy.forget_ended(&is_live);
+            self.usage.update(*channel, before, copy.footprint());
         }
     }
 
@@ -210,6 +231,6 @@ mod tests {
         let sum: usize = histories.copies().map(|(_, copy)| copy.bytes()).sum();
         assert_eq!(sum, histories.bytes());
         assert!([1, 2, 3].iter().all(|number| histories.remove(channel(*number)).is_some()));
-        assert_eq!((histories.bytes(), histories.sizes.len()), (0, 0));
+        assert_eq!(histories.bytes(), 0);
     }
 }

@@ -221,6 +221,7 @@ impl Shard {
             if self.router.members.apply(change) {
                 self.lives_changed(now, &before, out);
             }
+            self.check_replication(now, out);
         }
         if let (Command::Revoke { channel, pass }, Outcome::Noted) = (command, outcome) {
             self.end_pass(now, *channel, *pass, out);

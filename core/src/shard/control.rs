@@ -6,15 +6,15 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use super::Shard;
 use super::operate::Arrival;
+use super::{Drain, Shard};
 use crate::action::{Action, Actions, Over};
 use crate::admission::Headcount;
 use crate::boot::Boot;
 use crate::catalogue::{Command, Outcome, Removal};
 use crate::cluster::{Cluster, Deed, Start, State};
 use crate::config::NodeAddress;
-use crate::event::Event;
+use crate::event::{Event, ExtraEvent};
 use crate::gate::{Gate, Heard};
 use crate::hooks::{Hook, HookChange, HookId};
 use crate::id::{ChannelId, ConnId, DialId, Life, ShardId};
@@ -75,7 +75,8 @@ impl Control {
             stored: boot.stored.clone(),
             founders: boot.founders.clone(),
         };
-        let cluster = Cluster::new(config, start, Time::ZERO).map_err(|error| error.to_string())?;
+        let mut cluster = Cluster::new(config, start, Time::ZERO).map_err(|error| error.to_string())?;
+        cluster.replicated(0);
         let random = Random::stream(boot.key, GATE_STREAM);
         let gate = Gate::new(config.clone(), cluster.introduction().clone(), random);
         Ok(Control {
@@ -262,6 +263,9 @@ impl Shard {
         if control.cluster.deadline().is_some_and(|at| at <= now) {
             control.cluster.timeout(now);
         }
+        if let Some(stall) = control.cluster.take_stall() {
+            out.log(ExtraEvent::NodeStalled { ms: u64::try_from(stall.as_millis()).unwrap_or(u64::MAX) });
+        }
         if let Some(probe) = control.probe.take_if(|probe| probe.deadline() <= now) {
             control.cluster.probed(now, None);
             if let Some(conn) = probe.conn() {
@@ -430,16 +434,20 @@ impl Shard {
     }
 
     /// Whether this shard, whose last connection has gone, may stop. Shard 0 waits until the clients of all others have gone,
-    /// and then until the cluster can do without the node, within the time for the drain.
+    /// until the other nodes have its histories, and then until the cluster can do without the node, within the time for the drain.
     pub(super) fn may_stop(&mut self, now: Time, out: &mut Actions) -> bool {
+        let is_late = self.left || matches!(self.drain, Drain::Until(until) if now >= self.last_call(until));
         let Some(control) = &mut self.control else {
             self.say(crate::id::GATE, Order::Drained, out);
             return true;
         };
         let alone = control.drained >= control.applied.len();
         control.gathers = false;
-        if alone && !std::mem::replace(&mut control.leaving, true) {
-            control.stirred = true;
+        if alone && !control.leaving && (is_late || control.cluster.has_handed_over()) {
+            if !control.cluster.has_handed_over() {
+                out.log(ExtraEvent::HistoryHandoverIncomplete {});
+            }
+            (control.leaving, control.stirred) = (true, true);
             control.cluster.drain(now);
             self.run_control(now, out);
         }

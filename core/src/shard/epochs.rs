@@ -9,12 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Shard;
 use super::barrier::Stay;
 use super::clients::Applicant;
-use super::{Shard, Wake};
 use crate::action::Actions;
 use crate::admission::Verdict;
-use crate::home::{Home, home_of, is_asked_for_seats};
+use crate::home::{home_of, is_asked_for_seats};
 use crate::id::{ChannelId, GATE, Life, ShardId};
 use crate::members::Members;
 use crate::peer::{CopyAt, Ledger, Mail, Order, PeerId, Seat, Step};
@@ -144,8 +144,7 @@ impl Shard {
     /// The lives have changed: this shard decides nothing more in the old epoch.
     fn hold(&mut self, now: Time, out: &mut Actions) {
         self.router.asks.hold(true);
-        self.move_homes(now);
-        self.histories.hold();
+        self.begin_rebalance(now);
         self.hold_hooks(out);
         // What was asked in the old epoch is over; whoever asked asks again.
         self.go_through_waiting(now, out);
@@ -191,7 +190,7 @@ impl Shard {
         self.pass_barriers(out);
     }
 
-    fn pass_barriers(&mut self, out: &mut Actions) {
+    pub(super) fn pass_barriers(&mut self, out: &mut Actions) {
         let (stay, shards) = (self.stay(), self.config.shards);
         let mut passes = |step| self.barriers.of(step).is_passed(stay, shards) || mutant!(SealsAtOnce);
         let (decided, sent) = (passes(Step::Decide), passes(Step::Send));
@@ -200,7 +199,7 @@ impl Shard {
             self.router.spent = stay.1;
             self.say_to_all(|| Mail::Held { step: Step::Send, life: stay.0, epoch: stay.1 }, out);
         }
-        if decided && sent && self.router.sealed < stay.1 {
+        if decided && sent && self.router.sealed < stay.1 && self.rebalance.is_assigned() {
             self.seal(out);
         }
     }
@@ -222,21 +221,6 @@ impl Shard {
         let epoch = router.members.epoch();
         ledger.copies = self.copies_here();
         self.say(GATE, Order::Sealed(epoch, Box::new(ledger)), out);
-    }
-
-    /// Homes are where the new epoch puts them, empty until it is open.
-    fn move_homes(&mut self, now: Time) {
-        for (id, mut home) in std::mem::take(&mut self.router.homes) {
-            self.timers.set(&mut home.timer, Wake::Channel(id), None);
-        }
-        let here: Vec<ChannelId> =
-            self.catalogue.range(None).map(|(id, _)| id).filter(|id| self.router.is_home(*id)).collect();
-        for id in here {
-            self.router.homes.insert(id, Home::default());
-            if !mutant!(NeverExpires) {
-                self.start_countdown(now, id);
-            }
-        }
     }
 
     /// Whatever waited for a life that has ended waits no longer.
@@ -360,7 +344,7 @@ impl Shard {
             }
         }
         (self.router.opened, self.epochs.closed) = (epoch, 0);
-        self.begin_histories(now, ledger.copies, out);
+        self.start_histories(now, ledger.copies, out);
         self.ask_for_seats_again(now, out);
         self.go_through_waiting(now, out);
         self.router.ask_again(out);
@@ -484,7 +468,8 @@ impl Shard {
         self.epochs = Epochs::default();
         // What was still to be said to other nodes is nothing that the next life has to say.
         self.router.outbox.clear();
-        self.move_homes(now);
+        self.forget_replication();
+        self.begin_rebalance(now);
         // What was asked of other nodes is lost with this life.
         self.forget_surveyed(now, |_| true, out);
         self.forget_all_inquiries(now, out);
@@ -502,6 +487,7 @@ impl Shard {
         if self.router.members.epoch() != epoch || !self.router.members.lives().eq(before.iter().copied()) {
             self.lives_changed(now, if left { &[] } else { &before }, out);
         }
+        self.check_replication(now, out);
     }
 
     /// Other nodes are live than before.

@@ -16,7 +16,6 @@ use crate::cursor::{Cursor, Edition};
 use crate::history::{Copy, Keeper, Move, Numbered, Origin, Place, Stage};
 use crate::home::home_of;
 use crate::id::{ChannelId, Life, ShardId};
-use crate::metrics::{Counter, Gauge};
 use crate::peer::{CopyAt, CopyRun, Live, Mail, Piece, Put, Question};
 use crate::time::Time;
 use crate::wire::frame;
@@ -59,16 +58,16 @@ impl Shard {
         self.histories.copies().map(|(channel, copy)| CopyAt { channel, place, end: copy.end() }).collect()
     }
 
-    /// An epoch is open: the homes of histories that somebody has a copy of begin. All others begin at the first question.
-    pub(super) fn begin_histories(&mut self, now: Time, copies: Vec<CopyAt>, out: &mut Actions) {
-        let members = &self.router.members;
-        self.histories.forget_ended(|life| members.node_of(life).is_some());
-        let mut by_channel: BTreeMap<ChannelId, BTreeMap<Place, Cursor>> = BTreeMap::new();
-        for CopyAt { channel, place, end } in copies {
-            by_channel.entry(channel).or_default().insert(place, end);
+    /// Starts a history with the copies that were reported for it, unless it is started already.
+    pub(super) fn start_history(&mut self, now: Time, channel: ChannelId, out: &mut Actions) {
+        if self.histories.keepers.contains_key(&channel) {
+            return;
         }
-        for (channel, copies) in by_channel {
-            self.begin(now, channel, copies, out);
+        let copies = self.rebalance.shard.copies(channel);
+        let count = copies.len();
+        self.begin(now, channel, copies, out);
+        if count > 0 && self.histories.keepers.get(&channel).is_some_and(|keeper| !keeper.is_open()) {
+            self.rebalance.shard.wait_for(channel, count);
         }
     }
 
@@ -91,7 +90,7 @@ impl Shard {
             Some(_) => self.have_copy(now, channel, out),
             None => {
                 let edition = if mutant!(BeginsUnderTheOldName) { 0 } else { self.random.bits() };
-                self.put_copy(channel, Copy::new(Edition::of_bits(edition)));
+                self.put_copy(now, channel, Copy::new(Edition::of_bits(edition)));
                 self.have_copy(now, channel, out);
             }
         }
@@ -134,7 +133,9 @@ impl Shard {
         let Some(keeper) = self.histories.keepers.get_mut(&channel).filter(|keeper| !keeper.is_open()) else { return };
         keeper.stage = Stage::Open;
         (keeper.released, keeper.copied) = (last, last);
-        for mail in std::mem::take(&mut keeper.waiting) {
+        let waiting = std::mem::take(&mut keeper.waiting);
+        self.history_is_settled(channel);
+        for mail in waiting {
             self.take_kept(now, mail, out);
         }
         self.begin_hooks(now, channel, out);
@@ -168,16 +169,18 @@ impl Shard {
     }
 
     /// Puts a copy in place of what was there.
-    fn put_copy(&mut self, channel: ChannelId, copy: Copy) {
+    fn put_copy(&mut self, now: Time, channel: ChannelId, mut copy: Copy) {
         self.drop_copy(channel);
+        copy.keep_senders(now);
         self.histories.insert(channel, copy);
-        self.wait_for_expiry(channel);
+        self.wait_for_expiry(channel, Time::ZERO);
     }
 
     /// Lets a copy go.
     fn drop_copy(&mut self, channel: ChannelId) {
         if let Some(mut copy) = self.histories.remove(channel) {
             self.timers.set(&mut copy.timer, Wake::History(channel), None);
+            self.note_history_usage();
         }
     }
 
@@ -187,6 +190,7 @@ impl Shard {
         self.histories.keepers.remove(&channel);
         self.histories.arriving.remove(&channel);
         self.histories.stalled.remove(&channel);
+        self.history_is_settled(channel);
     }
 
     /// The node's life is over, and so is what it has kept.
@@ -195,35 +199,13 @@ impl Shard {
         channels.into_iter().for_each(|channel| self.forget_history(channel));
         self.forget_all_hooks(out);
         self.histories.hold();
-    }
-
-    /// Looks at a copy again when its oldest message is too old.
-    fn wait_for_expiry(&mut self, channel: ChannelId) {
-        let ttl = self.retention(channel).map(|limits| std::time::Duration::from_millis(limits.ttl_ms));
-        let timers = &mut self.timers;
-        self.histories.change(channel, |copy| {
-            let at = copy.oldest().zip(ttl).map(|(born, ttl)| born + ttl).filter(|at| *at < Time::MAX);
-            if copy.timer.is_none() {
-                timers.set(&mut copy.timer, Wake::History(channel), at);
-            }
-        });
-    }
-
-    /// The oldest message of a copy is too old by now.
-    pub(super) fn expire_messages(&mut self, now: Time, channel: ChannelId) {
-        let ttl_ms = self.retention(channel).map_or(0, |limits| limits.ttl_ms);
-        self.histories.expire(channel, ttl_ms, now);
-        self.histories.change(channel, |copy| copy.timer = None);
-        self.wait_for_expiry(channel);
-        self.router.metrics.set(Gauge::History, self.histories.bytes() as u64);
+        self.reset_history_budget();
     }
 
     /// Where questions about a history wait until its home serves it. `None`: it does. The first question makes it begin. Whoever sent
     /// them is credited at once: the home may wait for a copy that comes the other way, and senders have bounds of their own.
     pub(super) fn waiting_room(&mut self, now: Time, channel: ChannelId, out: &mut Actions) -> Option<&mut Vec<Mail>> {
-        if !self.histories.keepers.contains_key(&channel) {
-            self.begin(now, channel, BTreeMap::new(), out);
-        }
+        self.start_history(now, channel, out);
         let keeper = self.histories.keepers.get_mut(&channel)?;
         (!keeper.is_open()).then_some(&mut keeper.waiting)
     }
@@ -280,7 +262,7 @@ impl Shard {
             self.send_on(Mail::Copy { to, channel, epoch, run: Box::new(copied) }, out);
         }
         self.release(now, channel, out);
-        self.wait_for_expiry(channel);
+        self.wait_for_expiry(channel, Time::ZERO);
     }
 
     /// At the home: whatever the heir has is told to readers and senders, in order.
@@ -315,12 +297,6 @@ impl Shard {
         let released = self.histories.keepers.get(&channel).map_or(u64::MAX, |keeper| keeper.released);
         self.histories.change(channel, |copy| copy.trim(limits, now, released));
         self.make_room();
-    }
-
-    fn make_room(&mut self) {
-        let gone = self.histories.make_room();
-        self.router.metrics.add(Counter::HistoryEvicted, gone);
-        self.router.metrics.set(Gauge::History, self.histories.bytes() as u64);
     }
 
     /// At the home: gives the run behind this message to every shard with readers at the end, by way of one message to each node.
@@ -427,7 +403,7 @@ impl Shard {
             return;
         }
         let end = copy.end();
-        self.put_copy(channel, copy);
+        self.put_copy(now, channel, copy);
         self.make_room();
         match self.histories.keepers.get(&channel) {
             Some(keeper) if keeper.stage == Stage::Fetching => self.have_copy(now, channel, out),
@@ -452,7 +428,7 @@ impl Shard {
             copy.end()
         });
         self.make_room();
-        self.wait_for_expiry(channel);
+        self.wait_for_expiry(channel, Time::ZERO);
         if let Some(end) = end {
             self.send_on(Mail::Copied { to: *home, channel, epoch, end }, out);
         }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::changes::Change;
 use super::hook_requests::HookRequest;
 use super::readers::runs_of;
+use super::times::HELD_UP;
 use super::{Shard, Wake};
 use crate::action::{Action, Actions};
 use crate::catalogue::{Command, Outcome};
@@ -383,7 +384,10 @@ impl Shard {
     /// A time has come that a hook waits for.
     pub(super) fn hook_is_due(&mut self, now: Time, channel: ChannelId, id: HookId, out: &mut Actions) {
         let Some(delivery) = self.hooks.deliveries.get_mut(&(channel, id)) else { return };
-        delivery.timer = None;
+        if delivery.timer.take().is_some_and(|due| now.since(due) >= HELD_UP) && delivery.call.is_some() {
+            // This node stalled, so the response may be waiting to be read.
+            return self.wait_with_hook(channel, id, Some(now + LOOK_AGAIN));
+        }
         if let Some(call) = delivery.call.take() {
             self.hang_up(call, out);
             let why = format!("no answer within {} s", CALL_TIMEOUT.as_secs());

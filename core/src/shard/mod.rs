@@ -19,6 +19,7 @@ mod debts;
 mod epochs;
 mod errands;
 mod history;
+mod history_memory;
 mod hook_requests;
 mod hooks;
 mod list;
@@ -30,6 +31,7 @@ mod polls;
 mod posts;
 mod pusher;
 mod readers;
+mod rebalance;
 mod refusals;
 mod requests;
 mod sessions;
@@ -53,7 +55,7 @@ use crate::client_memory::{ClientMemory, Exhausted};
 use crate::cluster::{Founders, VERSION, first_names};
 use crate::config::{Config, NodeAddress};
 use crate::event::{Event, LimitLog};
-use crate::history::Histories;
+use crate::history::{Budget, Histories};
 use crate::hooks::HookId;
 use crate::id::{ChannelId, ConnId, GATE, ShardId};
 use crate::input::Input;
@@ -81,6 +83,7 @@ use errands::Errands;
 use hooks::HookDesk;
 use passes::Holders;
 use pusher::PusherDesk;
+use rebalance::Rebalance;
 use sessions::Sessions;
 use tickets::Tickets;
 use visitors::Visitors;
@@ -97,6 +100,8 @@ enum Wake {
     Pass(ChannelId, PassId),
     /// The oldest message of a channel's history.
     History(ChannelId),
+    /// The next step after a membership change, or a report about histories.
+    Rebalance,
     /// A hook of a channel.
     Hook(ChannelId, HookId),
     Drain,
@@ -154,6 +159,10 @@ pub struct Shard {
     tickets: Tickets,
     /// The histories that have their home or their heir here.
     histories: Histories,
+    /// This shard's part in the node's budget for them.
+    history_budget: Budget,
+    /// How far channels and histories have moved since the last membership change.
+    rebalance: Rebalance,
     /// The hooks of channels that have their home here, and requests about hooks.
     hooks: HookDesk,
     /// Requests over HTTP that wait for messages.
@@ -204,6 +213,7 @@ impl Shard {
         if here == GATE {
             router.metrics.set_extra(ExtraGauge::HistoryLimitBytes, config.history_bytes_max as u64);
         }
+        let history_budget = Budget::new(config.history_bytes_max, config.shards);
         Shard {
             http_limits: http::Limits {
                 header_bytes_max: config.header_bytes_max,
@@ -214,6 +224,7 @@ impl Shard {
             random: Random::stream(key, u64::from(here.0)),
             catalogue: Catalogue::new(),
             epochs: Epochs::at_start(router.opened > 0, config.shards),
+            rebalance: Rebalance::at_start(router.opened > 0),
             router,
             control,
             failed_start,
@@ -227,7 +238,8 @@ impl Shard {
             timers: Timers::new(),
             applicants: BTreeMap::new(),
             tickets: Tickets::default(),
-            histories: Histories::new(config.history_bytes_max / usize::from(config.shards.max(1))),
+            histories: Histories::new(history_budget.limit()),
+            history_budget,
             hooks: HookDesk::default(),
             errands: Errands::default(),
             holders: Holders::default(),

@@ -162,7 +162,8 @@ impl Shard {
     pub(super) fn answer_arrivals(&mut self, now: Time, out: &mut Actions) -> bool {
         let serves = self.is_serving_everywhere(now);
         let Some(control) = self.control.as_mut().filter(|control| !control.arrivals.is_empty()) else { return false };
-        let is_due = |arrival: &mut Arrival| serves || arrival.deadline() <= now;
+        let is_ready = serves && self.rebalance.cluster.was_complete();
+        let is_due = |arrival: &mut Arrival| is_ready || arrival.deadline() <= now;
         let due: Vec<Arrival> = control.arrivals.extract_if(.., is_due).collect();
         let answer = if serves { Ok(Done::Joined) } else { Err(Refused::NotServing) };
         let any = !due.is_empty();
@@ -212,7 +213,9 @@ impl Shard {
             })
         });
         let (committed, applied) = cluster.indexes();
+        let is_replicating = !self.rebalance.cluster.was_complete();
         let not_ready = self.not_ready(now).map(|why| cluster.explain(why));
+        let not_ready = not_ready.or_else(|| is_replicating.then(|| "histories are still being replicated".to_owned()));
         let view = ClusterView {
             id: cluster.node().to_string(),
             cluster: cluster.cluster().map(|id| format!("{id:016x}")),
@@ -241,7 +244,8 @@ impl Shard {
 
     /// On shard 0: puts into its figures how the cluster stands.
     pub(super) fn count_cluster(&mut self, now: Time) {
-        let ready = self.drain == Drain::No && self.not_ready(now).is_none();
+        self.count_histories();
+        let ready = self.drain == Drain::No && self.not_ready(now).is_none() && self.rebalance.cluster.was_complete();
         let Some(control) = &self.control else { return };
         let (cluster, metrics) = (&control.cluster, &mut self.router.metrics);
         let (is_led, members) = (cluster.is_led(), cluster.members());

@@ -4,6 +4,7 @@ use super::Shard;
 use super::clients::Applicant;
 use crate::action::Actions;
 use crate::admission::Verdict;
+use crate::history::Notice;
 use crate::home::Full;
 use crate::id::{ChannelId, ClientId, ShardId};
 use crate::peer::{Address, Handed, Mail, Parcel, PeerId, PeerMessage};
@@ -75,6 +76,9 @@ impl Shard {
                 return Heard::Kept;
             }
             _ => {}
+        }
+        if matches!(mail, Mail::Piece { .. }) {
+            self.rebalance.cluster.note_transfer(now);
         }
         if let Some(next) = next {
             return if self.router.is_gate() { self.relay(next, mail, out) } else { Heard::Done };
@@ -170,7 +174,10 @@ impl Shard {
                     return Heard::Full(full);
                 }
             }
-            Mail::Word { from, note, .. } => self.hear_word(now, from, note, out),
+            Mail::Word { from, note, .. } => match Notice::decode(&note) {
+                Some(notice) => self.handle_notice(now, from, notice, out),
+                None => self.hear_word(now, from, note, out),
+            },
             mail => return self.take_kept(now, mail, out),
         }
         Heard::Done

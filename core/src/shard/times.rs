@@ -46,6 +46,7 @@ impl Shard {
             Wake::Errand(serial) => self.errand_is_due(now, serial, out),
             Wake::Pass(channel, pass) => self.pass_is_due(now, channel, pass, out),
             Wake::History(channel) => self.expire_messages(now, channel),
+            Wake::Rebalance => self.rebalance_is_due(now, out),
             Wake::Hook(channel, hook) => self.hook_is_due(now, channel, hook, out),
             Wake::Backend => self.report_is_due(out),
             Wake::Moved => self.forget_moved(),
@@ -155,6 +156,10 @@ impl Shard {
             self.report(Event::Draining, out);
             self.router.metrics.set(Gauge::Draining, 1);
         }
+        if let Some(control) = &mut self.control {
+            control.stirred = true;
+            control.cluster.begin_handover(now);
+        }
         let until = now + self.config.drain_delay;
         self.drain = Drain::Announced(until);
         self.drain_is_due(now, out);
@@ -168,7 +173,7 @@ impl Shard {
             Drain::Announced(_) => {
                 let until = now + self.config.drain_timeout;
                 self.drain = Drain::Until(until);
-                let last = until - self.config.discard_timeout.min(self.config.drain_timeout / 4);
+                let last = self.last_call(until);
                 self.timers.set(&mut self.drain_timer, Wake::Drain, Some(last));
                 out.push(Action::StopListening);
                 self.let_go(now, out);
@@ -210,6 +215,11 @@ impl Shard {
             self.close_client(now, &mut session, CloseCode::GOING_AWAY, "the node shuts down", out);
             self.put_back(session);
         }
+    }
+
+    /// When a drain that ends at `until` stops waiting for other nodes, so that there is time left to answer clients and to leave.
+    pub(super) fn last_call(&self, until: Time) -> Time {
+        until - self.config.discard_timeout.min(self.config.drain_timeout / 4)
     }
 
     /// Whether nothing new is taken any more.

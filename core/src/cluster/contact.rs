@@ -1,0 +1,119 @@
+//! Whether the leader can hear the cluster, and so may take a node's silence for that node's failure.
+//!
+//! A leader that was paused, or whose network was down, has heard nobody, although the others are healthy. So a leader evicts only while
+//! it hears a majority, and after it has not, every node gets time to reconnect. This only delays evictions, so leases stay safe.
+
+use std::collections::BTreeMap;
+
+use wrs_raft::quorum::{self, VoteResult};
+
+use super::Cluster;
+use super::lease::Spans;
+use crate::id::NodeId;
+use crate::time::Time;
+
+/// How often in a row a silent node gets more time. Without a limit, a leader that stalls every second would never evict a dead node.
+const EXTENSIONS_MAX: u8 = 3;
+
+/// What a leader has heard of the members in its term.
+#[derive(Debug)]
+pub(super) struct Contact {
+    elected: Time,
+    nodes: BTreeMap<NodeId, Heard>,
+    /// Whether a majority has been silent for two heartbeats.
+    is_lost: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Heard {
+    at: Time,
+    /// The node is not evicted before this time.
+    extended_until: Time,
+    extensions: u8,
+}
+
+impl Heard {
+    fn new(at: Time) -> Self {
+        Heard { at, extended_until: Time::ZERO, extensions: 0 }
+    }
+}
+
+impl Contact {
+    pub(super) fn new(elected: Time) -> Self {
+        Contact { elected, nodes: BTreeMap::new(), is_lost: false }
+    }
+
+    /// Whether the node's silence counts against it.
+    pub(super) fn may_evict(&self, now: Time, node: Option<NodeId>) -> bool {
+        let is_extended = node.and_then(|node| self.nodes.get(&node)).is_some_and(|heard| now < heard.extended_until);
+        !(self.is_lost || is_extended) || mutation!(EvictsAfterOwnStall)
+    }
+
+    /// The leader hears a majority again.
+    fn regain(&mut self, until: Time, members: impl Iterator<Item = NodeId>) {
+        self.is_lost = false;
+        let extend = |node| {
+            let mut heard = self.nodes.get(&node).copied().unwrap_or(Heard::new(self.elected));
+            if heard.extensions < EXTENSIONS_MAX {
+                (heard.extended_until, heard.extensions) = (until, heard.extensions + 1);
+            }
+            (node, heard)
+        };
+        self.nodes = members.map(extend).collect();
+    }
+}
+
+impl Cluster {
+    /// As leader: a message of this node has arrived.
+    pub(super) fn note_contact(&mut self, node: NodeId) {
+        // Messages that queued up during a pause must not hide the pause.
+        self.check_contact();
+        let Some(leading) = self.leading.as_mut().filter(|_| self.members.get(node).is_some()) else { return };
+        let heard = leading.contact.nodes.entry(node).or_insert(Heard::new(self.now));
+        (heard.at, heard.extensions) = (self.now, 0);
+        if leading.contact.is_lost {
+            self.check_contact();
+        }
+    }
+
+    /// As leader: notes whether a majority of the voters was heard recently.
+    pub(super) fn check_contact(&mut self) {
+        let (Some(group), Some(leading)) = (&self.group, &mut self.leading) else { return };
+        let (contact, conf) = (&mut leading.contact, group.raft.conf());
+        let is_recent = |node: wrs_raft::NodeId| {
+            let at = contact.nodes.get(&NodeId(node.0)).map_or(contact.elected, |heard| heard.at);
+            Some(node.0 == self.me.node.0 || self.now.since(at) <= self.spans.heartbeat * 2)
+        };
+        if quorum::joint_vote(&conf.voters, &conf.outgoing, is_recent) != VoteResult::Won {
+            contact.is_lost = true;
+        } else if contact.is_lost {
+            contact.regain(self.now + Spans::margin(self.spans.lease), self.members.iter().map(|(node, _)| node));
+        }
+    }
+
+    /// As leader: forgets a node that is no longer a member.
+    pub(super) fn forget_contact(&mut self, node: NodeId) {
+        if let Some(leading) = &mut self.leading {
+            leading.contact.nodes.remove(&node);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_that_keeps_stalling_still_evicts_a_dead_node() {
+        let (mut contact, node) = (Contact::new(Time::ZERO), NodeId(2));
+        let mut verdicts = Vec::new();
+        for second in 1..=5 {
+            let now = Time::from_millis(second * 1_000);
+            contact.is_lost = true;
+            assert!(!contact.may_evict(now, Some(node)));
+            contact.regain(Time::from_millis(second * 1_000 + 1_750), [node].into_iter());
+            verdicts.push(contact.may_evict(now, Some(node)));
+        }
+        assert_eq!(verdicts, [false, false, false, false, true]);
+    }
+}

@@ -1,0 +1,180 @@
+//! A node that stops, or is removed, first hands its histories over.
+//!
+//! The leader logs that the node is stopping. That begins an epoch in which the node is live but is neither primary nor replica of any
+//! channel, so its copies move to the others while it still has them. It leaves once every node has reported that its histories are
+//! replicated in the current epoch. Nodes older than [`SINCE`] cannot read the log entry, so a mixed cluster only waits for the reports.
+
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use wrs_raft::Input;
+
+use super::fields::Reader;
+use super::{Cluster, Deed};
+use crate::catalogue::Command;
+use crate::id::Life;
+use crate::members::NodeChange;
+use crate::time::Time;
+
+/// The protocol version that introduced the handover and the replication reports.
+pub(crate) const SINCE: u8 = 4;
+/// The protocol version that introduced histories.
+pub(crate) const HISTORIES_SINCE: u8 = 2;
+/// The control message that asks the leader for a handover: the format of `wire`, with a kind that it does not use.
+pub(super) const REQUEST: &[u8] = &[1, 22];
+/// The kind of the log entry, among those of `codec`.
+const ENTRY_KIND: u8 = 18;
+/// The pause between two requests.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// This node's part in handovers.
+#[derive(Debug, Default)]
+pub(super) struct Handover {
+    /// Whether this node is about to stop.
+    is_wanted: bool,
+    next_request: Time,
+    /// The latest epoch in which all histories were replicated. `None` if the owner of this [`Cluster`] does not report that.
+    replicated: Option<u64>,
+}
+
+impl Handover {
+    pub(super) fn is_wanted(&self) -> bool {
+        self.is_wanted
+    }
+}
+
+/// The log entry. Its header is that of an entry that the leader proposes itself.
+fn encode(life: Life) -> Bytes {
+    let mut out = BytesMut::with_capacity(26);
+    out.put_u8(SINCE);
+    out.put_bytes(0, 16);
+    out.put_u8(ENTRY_KIND);
+    out.put_u64_le(life.0);
+    out.freeze()
+}
+
+/// The node that a log entry marks as stopping; `None` for other entries.
+pub(super) fn decode(entry: &Bytes) -> Option<Life> {
+    entry.first().filter(|version| **version == SINCE)?;
+    let mut reader = Reader::new(entry.slice(1..));
+    let header = (reader.u128()?, reader.u8()?);
+    let life = reader.life().filter(|_| header == (0, ENTRY_KIND))?;
+    reader.end(life)
+}
+
+impl Cluster {
+    /// This node is about to stop.
+    pub(crate) fn begin_handover(&mut self, now: Time) {
+        self.advance(now);
+        self.handover.is_wanted = true;
+        self.look_soon();
+    }
+
+    /// Every history has its copies where this epoch puts them. 0: not yet in this life.
+    pub(crate) fn replicated(&mut self, epoch: u64) {
+        self.handover.replicated = Some(epoch);
+        if self.handover.is_wanted || self.leading.is_some() {
+            self.look_soon();
+        }
+    }
+
+    /// Whether this node can leave without taking along a copy that the others need.
+    pub(crate) fn has_handed_over(&self) -> bool {
+        !self.needs_handover(self.me.life) || !self.anybody_stays()
+    }
+
+    fn may_have_histories(&self) -> bool {
+        self.handover.replicated.is_some() && self.channels > 0 && self.log_needs >= HISTORIES_SINCE
+    }
+
+    /// Whether the others still depend on the copies of this life.
+    fn needs_handover(&self, life: Life) -> bool {
+        let stopping = self.members.stopping();
+        let has_successor = self.members.lives().any(|other| other != life && !stopping.contains(&other));
+        if !self.may_have_histories() || self.members.node_of(life).is_none() || !has_successor {
+            return false;
+        }
+        let is_replicated = self.handover.replicated == Some(self.members.epoch()) || mutation!(LeavesDuringHandover);
+        self.can_be_marked(life) || !is_replicated && self.config.protocol >= SINCE
+    }
+
+    fn can_be_marked(&self, life: Life) -> bool {
+        let is_owner = self.members.node_of(life).is_some() && !self.members.stopping().contains(&life);
+        is_owner && self.version() >= SINCE && !mutation!(SkipsHandover)
+    }
+
+    /// Asks the leader to mark this node as stopping, until it has.
+    pub(super) fn look_at_handover(&mut self) {
+        let life = self.me.life;
+        if !self.handover.is_wanted || self.leaving.is_some() || !self.may_have_histories() {
+            return;
+        }
+        match self.leader {
+            Some(leader) if leader == self.me.node => self.retry_marking(life),
+            Some(leader) if self.can_be_marked(life) && self.now >= self.handover.next_request => {
+                if let Some(leader) = self.links.life_of(leader) {
+                    self.handover.next_request = self.now + RETRY_AFTER;
+                    self.deeds.push_back(Deed::Post { life: leader, bytes: Bytes::from_static(REQUEST) });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// As leader: hands over the histories of a node that an operator removes. Returns true when that is done.
+    pub(super) fn hand_over_histories_of(&mut self, life: Life) -> bool {
+        let is_needed = self.needs_handover(life);
+        if is_needed {
+            self.retry_marking(life);
+        }
+        !is_needed
+    }
+
+    fn retry_marking(&mut self, life: Life) {
+        if self.can_be_marked(life) && self.now >= self.handover.next_request {
+            self.handover.next_request = self.now + RETRY_AFTER;
+            self.mark_as_stopping(life);
+        }
+    }
+
+    /// As leader: logs that a node is stopping. If Raft refuses the entry, the request is repeated.
+    pub(super) fn mark_as_stopping(&mut self, life: Life) {
+        if self.leads_fully()
+            && self.can_be_marked(life)
+            && self.newest_to_append(SINCE).0 >= SINCE
+            && self.step(Input::Propose { ticket: wrs_raft::Ticket(0), payload: encode(life) })
+        {
+            self.note_appended(SINCE);
+        }
+    }
+
+    /// Applies the log entry at `index`. It may be a repetition, or the life may have ended since.
+    pub(super) fn apply_stopping(&mut self, index: u64, life: Life) {
+        if self.reads_log(SINCE) && self.members.node_of(life).is_some() {
+            let change = NodeChange::Closed(life);
+            self.handed = index;
+            self.node_changed(&change);
+            self.deeds.push_back(Deed::Apply { number: self.base + index, command: Command::Node(change), own: None });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{codec, wire};
+    use super::*;
+
+    #[test]
+    fn the_stored_entry_keeps_its_bytes() {
+        let stored = Bytes::from([&[4][..], &[0; 16], &[18, 8, 7, 6, 5, 4, 3, 2, 1]].concat());
+        let life = Life(0x0102_0304_0506_0708);
+        assert_eq!((encode(life), decode(&stored)), (stored.clone(), Some(life)));
+        assert!((0..stored.len()).all(|length| decode(&stored.slice(..length)).is_none()));
+    }
+
+    #[test]
+    fn released_messages_and_entries_are_distinct_from_these() {
+        assert_eq!(wire::decode(&Bytes::from_static(REQUEST)), None);
+        assert_eq!(codec::decode(&encode(Life(7))), None);
+    }
+}

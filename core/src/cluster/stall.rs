@@ -1,0 +1,41 @@
+//! The control plane's clock. Time during which this node did not run does not count towards the timeouts of others.
+//!
+//! Leases and the waits that are derived from them are not adjusted: they protect against this node's pauses, and need real time.
+//! `contact` keeps a leader from evicting nodes after a pause.
+
+use std::time::Duration;
+
+use super::Cluster;
+use crate::time::Time;
+
+/// A deadline that is missed by this much means that the process or its machine was not running.
+const STALL_MIN: Duration = Duration::from_millis(250);
+
+impl Cluster {
+    /// Sets the time. If the node has stalled, whatever it was waiting for gets that much longer.
+    pub(super) fn advance(&mut self, now: Time) {
+        // Before its first input the node has not read a clock.
+        if now.since(self.now) >= STALL_MIN
+            && self.now > Time::ZERO
+            && let Some(stall) = self.deadline().map(|due| now.since(due.max(self.now)))
+            && stall >= STALL_MIN
+        {
+            self.stalled = self.stalled.max(stall);
+            self.unlinked.postpone(stall);
+            self.strange.postpone(stall);
+            self.changes.postpone(stall);
+            self.postpone_requests(stall);
+            self.postpone_yielding(stall);
+            self.seen_others = self.seen_others.map(|at| at + stall);
+            if let Some(leading) = &mut self.leading {
+                leading.comings.postpone(stall);
+            }
+        }
+        self.now = now;
+    }
+
+    /// Returns the longest stall since the last call, if it lasted for two heartbeats or more.
+    pub(crate) fn take_stall(&mut self) -> Option<Duration> {
+        Some(std::mem::take(&mut self.stalled)).filter(|stall| *stall >= self.spans.heartbeat * 2)
+    }
+}
