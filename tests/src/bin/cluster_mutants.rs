@@ -5,37 +5,69 @@
 // What a command line says is for a person to see.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::print_stdout)]
 
+/// A fault, and the simulation that has to notice it.
+#[cfg(feature = "mutants")]
+struct Fault {
+    name: String,
+    what: &'static str,
+    switch: Box<dyn Fn(bool)>,
+    /// Runs a seed and returns the promise that was broken.
+    run: fn(u64) -> Option<String>,
+}
+
+#[cfg(feature = "mutants")]
+fn faults() -> Vec<Fault> {
+    use wrs_core::mutant::{self, Mutant};
+    use wrs_core::mutation::{self, Mutation};
+    use wrs_tests::cluster_sim::{self, kept, present, retention, straggler};
+    type Run = fn(u64) -> Option<String>;
+    let mutants: [(&[(Mutant, &str)], Run); 3] = [
+        (mutant::MUTANTS, |seed| cluster_sim::run(seed).err()),
+        (mutant::OF_HISTORIES, |seed| kept::run(seed).err()),
+        (mutant::OF_PRESENCE, |seed| present::run(seed).err()),
+    ];
+    let mutations: [(&[(Mutation, &str)], Run); 1] = [(mutation::OF_RETENTION, |seed| retention::run(seed).err())];
+    let mut faults = Vec::new();
+    for (list, run) in mutants {
+        faults.extend(list.iter().map(|&(fault, what)| Fault {
+            name: format!("{fault:?}"),
+            what,
+            switch: Box::new(move |on| mutant::switch_on(on.then_some(fault))),
+            run: if fault == Mutant::AppendsUnreadable { |seed| straggler::run(seed).err() } else { run },
+        }));
+    }
+    for (list, run) in mutations {
+        faults.extend(list.iter().map(|&(fault, what)| Fault {
+            name: format!("{fault:?}"),
+            what,
+            switch: Box::new(move |on| mutation::switch_on(on.then_some(fault))),
+            run,
+        }));
+    }
+    faults
+}
+
 #[cfg(feature = "mutants")]
 fn main() {
-    use wrs_core::mutant::{MUTANTS, Mutant, OF_HISTORIES, OF_PRESENCE, switch_on};
-    use wrs_tests::cluster_sim::{self, kept, present, straggler};
     let number = |at: usize, default: u64| std::env::args().nth(at).map_or(default, |n| n.parse().expect("a number"));
     let (most, first) = (number(1, 300), number(2, 0));
     std::panic::set_hook(Box::new(|_| {}));
-    // Faults of histories, of presence and of versions show in runs about those.
-    let run = |mutant: Mutant, seed: u64| {
-        let is_among = |list: &[(Mutant, &str)]| list.iter().any(|(one, _)| *one == mutant);
-        let run = || match () {
-            () if is_among(OF_HISTORIES) => kept::run(seed).err(),
-            () if is_among(OF_PRESENCE) => present::run(seed).err(),
-            () if mutant == Mutant::AppendsUnreadable => straggler::run(seed).err(),
-            () => cluster_sim::run(seed).err(),
-        };
-        std::panic::catch_unwind(run).unwrap_or(Some("a panic".to_owned()))
-    };
     println!("| fault | seeds | noticed as |\n|---|---|---|");
     let names: Vec<String> = std::env::args().skip(3).collect();
-    let wanted = |mutant: &wrs_core::mutant::Mutant| names.is_empty() || names.contains(&format!("{mutant:?}"));
     let (mut missed, mut run_of) = (0, 0);
-    for (mutant, what) in MUTANTS.iter().chain(OF_HISTORIES).chain(OF_PRESENCE).filter(|(mutant, _)| wanted(mutant)) {
+    for Fault { name, what, switch, run } in faults() {
+        if !names.is_empty() && !names.contains(&name) {
+            continue;
+        }
         run_of += 1;
+        let run = |seed| std::panic::catch_unwind(|| run(seed)).unwrap_or(Some("a panic".to_owned()));
         let mut found = None;
         for seed in first..first + most {
-            switch_on(Some(*mutant));
-            let noticed = run(*mutant, seed);
-            switch_on(None);
+            switch(true);
+            let noticed = run(seed);
+            switch(false);
             // A seed that fails without the fault proves nothing.
-            if let Some(why) = noticed.filter(|_| run(*mutant, seed).is_none()) {
+            if let Some(why) = noticed.filter(|_| run(seed).is_none()) {
                 found = Some((seed - first + 1, why));
                 break;
             }
@@ -48,7 +80,7 @@ fn main() {
             }
         };
         let why: String = why.split_once(": ").map_or(&*why, |(_, why)| why).chars().take(90).collect();
-        println!("| {mutant:?}: {what} | {seeds} | {} |", why.replace(['|', '\n'], " "));
+        println!("| {name}: {what} | {seeds} | {} |", why.replace(['|', '\n'], " "));
     }
     println!("\n{run_of} faults, {missed} not noticed");
     std::process::exit(i32::from(missed > 0));

@@ -21,6 +21,7 @@
 //! | `alone` | a run of one node |
 //! | `replay` | many seeds, as the tests run them |
 //! | `kept`, `hooked` | a run whose readers go on from where they were; hooks among them |
+//! | `retention` | many histories through pauses, restarts, scale-down and memory pressure, over slow links |
 //! | `present` | a run about who is on a presence channel |
 //! | `straggler` | a run in which an older node and a newer channel race for the log |
 
@@ -41,6 +42,7 @@ pub mod present;
 pub mod probes;
 pub mod program;
 pub mod replay;
+pub mod retention;
 pub mod rush;
 pub mod scenes;
 pub mod seam;

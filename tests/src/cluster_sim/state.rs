@@ -24,7 +24,7 @@ use super::plan::Plan;
 use super::present::Present;
 use super::rush::Rush;
 use super::store::Directory;
-use crate::sim::{Agenda, Clock, Digest, MICRO, MILLI, Network, Random};
+use crate::sim::{Agenda, Clock, Digest, MICRO, MILLI, Network, Random, SECOND};
 
 /// What lies ahead.
 #[derive(Clone, Debug)]
@@ -293,6 +293,8 @@ pub struct Node {
     pub started: u64,
     /// Until when its disk may keep it from being one of those that the cluster counts on.
     pub ails_until: u64,
+    /// How often a process in this place was evicted from its cluster.
+    pub evictions: u64,
 }
 
 /// Everything but the shards.
@@ -326,6 +328,8 @@ pub struct State {
     pub trace: bool,
     /// Bytes that links have carried.
     pub link_bytes: u64,
+    /// Bytes per second that each direction of a connection between nodes carries; `None` for no limit.
+    pub bandwidth: Option<u64>,
     /// The history of the run's channel, if it is about one.
     pub kept: Option<Box<Kept>>,
     /// A presence channel whose clients come and go, in runs that are about that.
@@ -396,11 +400,13 @@ impl State {
     /// Sends a piece from one end of a wire to the other.
     pub fn send(&mut self, wire: usize, side: usize, chunk: Chunk) {
         let now = self.now();
-        let State { wires, network, random, agenda, .. } = self;
+        let State { wires, network, random, agenda, bandwidth, .. } = self;
         let it = &mut wires[wire];
         let pipe = &mut it.pipes[side];
+        let mut transmission = 0;
         if let Chunk::Data(bytes) = &chunk {
             pipe.flight_bytes += bytes.len();
+            transmission = it.route.and(*bandwidth).map_or(0, |rate| bytes.len() as u64 * SECOND / rate);
         }
         pipe.flight.push_back(chunk);
         if pipe.stalled {
@@ -417,7 +423,7 @@ impl State {
         };
         match arrives {
             Some(at) => {
-                pipe.newest = at.max(pipe.newest);
+                pipe.newest = at.max(pipe.newest) + transmission;
                 pipe.scheduled += 1;
                 agenda.at(pipe.newest, Event::Arrive { wire, from: side });
             }
@@ -683,6 +689,7 @@ impl Host for Hands<'_> {
             }
             Told::DrainTimedOut => self.state.check_who_holds_up(self.slot, self.shard),
             Told::LifeEnded { life } => {
+                self.state.nodes[self.slot].evictions += 1;
                 self.state.model.lives_over.insert(format!("{:016x}", life.0));
                 self.state.rush();
             }

@@ -66,6 +66,7 @@ impl World {
                 trouble: 0,
                 started: 0,
                 ails_until: 0,
+                evictions: 0,
             })
             .collect();
         World {
@@ -97,6 +98,7 @@ impl World {
                 inflate: Inflate::new(),
                 trace: std::env::var_os("WRS_SIM_TRACE").is_some(),
                 link_bytes: 0,
+                bandwidth: None,
                 kept: None,
                 present: None,
             },

@@ -1,0 +1,216 @@
+//! The users and the operator of a run: they publish, remember what was acknowledged, and read it back.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::cluster_sim::model::Want;
+use crate::cluster_sim::plan::pick;
+use crate::cluster_sim::state::Fact;
+use crate::cluster_sim::world::World;
+use crate::sim::{MILLI, SECOND};
+use crate::wire::Response;
+
+/// How long the cluster may take for anything that the operator waits for.
+const PATIENCE: u64 = 60 * SECOND;
+/// The interval at which the operator polls.
+const POLL: u64 = 40 * MILLI;
+
+struct Channel {
+    id: String,
+    token: String,
+    /// Acknowledged messages by cursor.
+    acknowledged: BTreeMap<String, String>,
+}
+
+/// A publish request without a response yet.
+struct Pending {
+    conn: usize,
+    channel: usize,
+    text: String,
+}
+
+pub(super) struct Workload {
+    pub(super) world: World,
+    channels: Vec<Channel>,
+    pending: Vec<Pending>,
+    published: u64,
+}
+
+impl Workload {
+    pub(super) fn new(world: World) -> Self {
+        Workload { world, channels: Vec::new(), pending: Vec::new(), published: 0 }
+    }
+
+    /// The nodes that run and are not stopping or paused.
+    pub(super) fn serving(&self) -> Vec<usize> {
+        let state = &self.world.state;
+        let serves = |slot: &usize| !state.nodes[*slot].draining && state.nodes[*slot].paused.is_none();
+        state.up().into_iter().filter(serves).collect()
+    }
+
+    pub(super) fn any_node(&mut self) -> usize {
+        let serving = self.serving();
+        pick(&mut self.world.state.random, &serving)
+    }
+
+    fn send(&mut self, request: String) -> Option<usize> {
+        let slot = self.any_node();
+        let conn = self.world.connect(slot, true)?;
+        self.world.state.ask(conn, request.into_bytes(), Want::Anything);
+        Some(conn)
+    }
+
+    /// Sends a request to any node until it succeeds.
+    fn request(&mut self, head: &str, body: &str) -> Result<Response, String> {
+        let until = self.world.state.now() + PATIENCE;
+        loop {
+            let conn = self.send(format!("{head}\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}", body.len()));
+            let conn = conn.ok_or("no node listens")?;
+            self.world.pass_until(PATIENCE, |world| world.state.model.clients[conn].answer.is_some());
+            self.world.state.hang_up(conn);
+            match self.world.state.model.clients[conn].answer.take() {
+                Some(response) if response.status < 300 => return Ok(response),
+                Some(response) if response.status == 503 && self.world.state.now() < until => self.world.pass(POLL),
+                response => return Err(format!("{head} got {:?}", response.map(|response| response.head))),
+            }
+        }
+    }
+
+    /// Creates channels that keep `size` messages each. Returns their indexes.
+    pub(super) fn create(&mut self, count: usize, size: u64) -> Result<std::ops::Range<usize>, String> {
+        let body = format!(r#"{{"pattern":"pub-sub","timeout":-1,"history":{{"size":{size},"ttl":"1d"}}}}"#);
+        for _ in 0..count {
+            let response = self.request("POST /channels HTTP/1.1", &body)?;
+            let (id, token) = response.text("id").zip(response.text("token")).ok_or("a channel without an id")?;
+            self.channels.push(Channel { id, token, acknowledged: BTreeMap::new() });
+        }
+        Ok(self.channels.len() - count..self.channels.len())
+    }
+
+    fn publish_head(&self, channel: usize) -> String {
+        let Channel { id, token, .. } = &self.channels[channel];
+        format!("POST /channels/{id}/messages?token={token} HTTP/1.1")
+    }
+
+    fn next_text(&mut self, bytes: usize) -> String {
+        self.published += 1;
+        format!("#{:x<bytes$}", self.published)
+    }
+
+    /// Publishes a message that must stay readable, and waits for its receipt.
+    pub(super) fn publish(&mut self, channel: usize, bytes: usize) -> Result<(), String> {
+        let text = self.next_text(bytes);
+        let cursor = self.request(&self.publish_head(channel), &text)?.text("cursor").ok_or("no cursor")?;
+        self.channels[channel].acknowledged.insert(cursor, text);
+        Ok(())
+    }
+
+    /// Publishes a message that may be evicted. Returns its cursor.
+    pub(super) fn publish_keyed(&mut self, channel: usize, key: u64, bytes: usize) -> Result<String, String> {
+        let (head, text) =
+            (format!("{}\r\nIdempotency-Key: k{key}", self.publish_head(channel)), self.next_text(bytes));
+        self.request(&head, &text)?.text("cursor").ok_or_else(|| "no cursor".to_owned())
+    }
+
+    /// Lets time pass while users publish now and then.
+    pub(super) fn pass(&mut self, span: u64) {
+        let until = self.world.state.now() + span;
+        while !self.world.is_broken() && self.world.state.now() < until {
+            if self.world.state.random.below(3) == 0 {
+                let channel = self.world.state.random.below(self.channels.len() as u64) as usize;
+                let (head, text) = (self.publish_head(channel), self.next_text(8));
+                let conn = self.send(format!("{head}\r\nHost: a\r\nContent-Length: {}\r\n\r\n{text}", text.len()));
+                self.pending.extend(conn.map(|conn| Pending { conn, channel, text }));
+            }
+            self.world.pass(POLL.min(until - self.world.state.now()));
+            self.collect_receipts();
+        }
+    }
+
+    fn collect_receipts(&mut self) {
+        let state = &mut self.world.state;
+        self.pending.retain(|Pending { conn, channel, text }| {
+            let Some(response) = state.model.clients[*conn].answer.take() else { return true };
+            if let Some(cursor) = response.text("cursor").filter(|_| response.status == 200) {
+                self.channels[*channel].acknowledged.insert(cursor, text.clone());
+            }
+            if state.model.clients[*conn].lasts() {
+                state.hang_up(*conn);
+            }
+            false
+        });
+    }
+
+    /// Polls until `done` while users publish.
+    pub(super) fn wait(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) -> Result<(), String> {
+        let until = self.world.state.now() + PATIENCE;
+        while !done(self) {
+            if self.world.is_broken() || self.world.state.now() > until {
+                return Err(format!("waited in vain for {what}"));
+            }
+            self.pass(POLL);
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_ready(&mut self, slot: usize) -> bool {
+        self.world.ask_node(slot, "GET", "/readyz", Want::Anything).is_some_and(|response| response.status == 200)
+    }
+
+    pub(super) fn wait_until_ready(&mut self) -> Result<(), String> {
+        self.wait("/readyz", |load| load.serving().into_iter().all(|slot| load.is_ready(slot)))
+    }
+
+    /// The largest value of a metric on any serving node.
+    pub(super) fn metric(&mut self, name: &str) -> u64 {
+        let value = |response: Response| {
+            let text = String::from_utf8(response.body).ok()?;
+            text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        };
+        let serving = self.serving();
+        let values = serving.into_iter().map(|slot| self.world.ask_node(slot, "GET", "/metrics", Want::Anything));
+        let largest = values.filter_map(|response| value(response?)).max();
+        largest.unwrap_or_else(|| {
+            self.world.state.model.break_off(format!("no node reports {name}"));
+            0
+        })
+    }
+
+    pub(super) fn leader(&mut self) -> Result<usize, String> {
+        let leads = |response: Response| response.text("role").as_deref() == Some("leader");
+        let mut serving = self.serving().into_iter();
+        let leader =
+            serving.find(|slot| self.world.ask_node(*slot, "GET", "/cluster", Want::Anything).is_some_and(leads));
+        leader.ok_or_else(|| "there is no leader".to_owned())
+    }
+
+    /// SIGTERM, without a restart.
+    pub(super) fn terminate(&mut self, slot: usize) {
+        self.world.trouble(&[slot]);
+        self.world.state.nodes[slot].draining = true;
+        for shard in 0..self.world.state.nodes[slot].desks.len() {
+            self.world.state.fact(slot, shard, Fact::Drain);
+        }
+    }
+
+    pub(super) fn wait_for_exit(&mut self, slot: usize) -> Result<(), String> {
+        self.wait("a node to exit", |load| !load.world.state.is_up(slot))
+    }
+
+    /// Reads every history and finds every acknowledged message at its cursor. Returns how many there are.
+    pub(super) fn verify(&mut self) -> Result<usize, String> {
+        self.collect_receipts();
+        let mut lost = 0;
+        for at in 0..self.channels.len() {
+            let Channel { id, token, .. } = &self.channels[at];
+            let head = format!("GET /channels/{id}/messages?since=all&limit=1000&token={token} HTTP/1.1");
+            let page: Value = serde_json::from_slice(&self.request(&head, "")?.body).map_err(|why| why.to_string())?;
+            let messages = page["data"].as_array().ok_or("a page without data")?;
+            let has = |cursor: &str, text: &str| messages.iter().any(|it| it["cursor"] == cursor && it["data"] == text);
+            lost += self.channels[at].acknowledged.iter().filter(|(cursor, text)| !has(cursor, text)).count();
+        }
+        let all = self.channels.iter().map(|channel| channel.acknowledged.len()).sum();
+        if lost == 0 { Ok(all) } else { Err(format!("{lost} of {all} acknowledged messages are lost")) }
+    }
+}
