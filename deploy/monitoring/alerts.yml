@@ -56,6 +56,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is evicting messages early because its history memory is full"
           action: "Raise WRS_HISTORY_MEMORY, or reduce the channels' retention."
+      - alert: WrsHistoriesSingleCopy
+        expr: wrs_histories_single_copy > 0
+        for: 1m
+        annotations:
+          summary: "{{ $value }} histories on {{ $labels.instance }} have no replica"
+          action: "Do not stop another node. Start the missing nodes, or check the bandwidth between nodes."
+      - alert: WrsHistoryHeadroomLow
+        expr: wrs_history_headroom_low == 1
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} would have to evict messages if another node failed or stopped"
+          action: "Raise WRS_HISTORY_MEMORY, add a node, or reduce the channels' retention."
       - alert: WrsFilesRunOut
         expr: process_open_fds / process_max_fds > 0.9
         for: 5m
