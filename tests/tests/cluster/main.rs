@@ -146,6 +146,10 @@ scenarios! {
         browsers_come_back_one_by_one_when_a_node_is_restarted
         a_thousand_browsers_and_a_rolling_restart [load]
     }
+    handover {
+        readers_see_no_gap_through_a_pause_a_rolling_restart_and_a_scale_down
+        readers_see_no_gap_when_two_nodes_are_removed_at_once
+    }
     five {
         five_nodes_outlive_two
     }

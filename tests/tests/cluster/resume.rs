@@ -15,21 +15,21 @@ use wrs_core::members::{Member, Members, NodeChange};
 use wrs_tests::real::{Channel, Cluster, PATIENCE, Runtime, Stream, Ws, until};
 
 /// The text that ends every reader.
-const THE_END: &str = "the end";
+pub const THE_END: &str = "the end";
 /// Between two messages of a sender.
 const PACE: Duration = Duration::from_millis(40);
 /// A history that holds all that these scenarios send.
-const CHANNEL: &str = r#"{"pattern":"pub-sub","history":{"size":1000000,"ttl":"1h","bytes":"32MiB"}}"#;
+pub const CHANNEL: &str = r#"{"pattern":"pub-sub","history":{"size":1000000,"ttl":"1h","bytes":"32MiB"}}"#;
 
 /// The API ports that clients may be sent to, as a load balancer knows them; 0 for a node that is out.
-struct Ports(Vec<AtomicU16>);
+pub struct Ports(Vec<AtomicU16>);
 
 impl Ports {
-    fn of(cluster: &Cluster) -> Ports {
+    pub fn of(cluster: &Cluster) -> Ports {
         Ports(cluster.nodes.iter().map(|node| AtomicU16::new(node.as_ref().map_or(0, |node| node.port))).collect())
     }
 
-    fn set(&self, index: usize, port: u16) {
+    pub fn set(&self, index: usize, port: u16) {
         self.0[index].store(port, Ordering::SeqCst);
     }
 
@@ -40,10 +40,10 @@ impl Ports {
 }
 
 /// Numbers that differ from client to client, and are the same in each run.
-struct Random(u64);
+pub struct Random(u64);
 
 impl Random {
-    fn of(number: u64) -> Random {
+    pub fn of(number: u64) -> Random {
         let mut random = Random(number.wrapping_mul(0x9E37_79B9_7F4A_7C15));
         (0..4).for_each(|_| _ = random.below(2));
         random
@@ -128,17 +128,17 @@ enum Way {
 const WAYS: [Way; 4] = [Way::Numbered, Way::Events, Way::Lines, Way::Polls];
 
 /// What a reader has seen.
-struct Seen {
+pub struct Seen {
     way: Way,
     /// The last cursor.
     at: String,
-    texts: Vec<String>,
+    pub texts: Vec<String>,
     /// How often it connected.
     connections: u64,
     /// Answers that let it in and those that did not, by status; 0 for none.
     told: BTreeMap<u16, u64>,
     /// What must not be.
-    faults: Vec<String>,
+    pub faults: Vec<String>,
 }
 
 impl Seen {
@@ -295,7 +295,7 @@ impl Seen {
 }
 
 /// Reads to the end, and drops its connection at random.
-fn reader(number: u64, ports: &Ports, channel: &Channel, start: &str) -> Seen {
+pub fn reader(number: u64, ports: &Ports, channel: &Channel, start: &str) -> Seen {
     let mut random = Random::of(number);
     let mut seen = Seen {
         way: WAYS[number as usize % WAYS.len()],
@@ -316,7 +316,7 @@ fn reader(number: u64, ports: &Ports, channel: &Channel, start: &str) -> Seen {
 }
 
 /// Sends a message until there is a receipt for it; its cursor, and the answers that were none.
-fn post(ports: &Ports, random: &mut Random, channel: &Channel, text: &str) -> (String, Vec<u16>) {
+pub fn post(ports: &Ports, random: &mut Random, channel: &Channel, text: &str) -> (String, Vec<u16>) {
     let key = format!("Idempotency-Key: {text}\r\n");
     let mut refusals = Vec::new();
     let cursor = until("a message is taken", || {
