@@ -137,12 +137,12 @@ pub(super) struct Kept {
 }
 
 /// What an operator can do about a data directory that this node cannot go on with.
-pub(super) const REMEDY: &str = "start with an empty directory: in a cluster this node then joins again and gets everything from \
-                                 the others, alone it begins without channels";
+pub(super) const REMEDY: &str = "start with an empty directory (a cluster member then rejoins and gets its data from the other \
+                     nodes; a single node starts without channels)";
 
 fn stored(why: impl ToString) -> StartError {
     StartError::Stored(format!(
-        "{}; put back a whole copy that was made while the node was stopped, or {REMEDY}",
+        "{}; restore a complete backup that was taken while the node was stopped, or {REMEDY}",
         why.to_string()
     ))
 }
@@ -150,9 +150,9 @@ fn stored(why: impl ToString) -> StartError {
 fn unread(error: RecoverError) -> StartError {
     match error {
         RecoverError::Version { .. } => {
-            StartError::Stored(format!("the log: {error}; start the version of wrs that has written it"))
+            StartError::Stored(format!("cannot read the log: {error}; run the version of wrs that wrote it"))
         }
-        _ => stored(format!("the log: {error}")),
+        _ => stored(format!("cannot read the log: {error}")),
     }
 }
 
@@ -168,7 +168,7 @@ pub(super) fn read(files: Vec<(FileName, Bytes)>, random: &mut Random) -> Result
         None if segments.is_empty() && snapshots.is_empty() => {
             Identity { node: NodeId(draw(random)), incarnation: draw(random), cluster: 0, first: 0 }
         }
-        None => return Err(stored("there is a log, but the file `node`, which says whose, is missing")),
+        None => return Err(stored("there is a log, but its identity file `node` is missing")),
     };
     if identity.cluster == 0 {
         let mut stores: Vec<Store> =
@@ -198,11 +198,11 @@ fn recover(identity: Identity, mut disk: Disk, files: &BTreeMap<FileName, Bytes>
     let recovered = record::recover(&bytes, RecordId(0)).map_err(unread)?;
     let begins = disk.segments.first().copied().unwrap_or_default();
     if recovered.boot.snapshot.index == 0 && begins != identity.first {
-        return Err(stored("the log: what it begins with does not read"));
+        return Err(stored("cannot read the log: its first segment is missing or damaged"));
     }
     let Segment { cluster, node, incarnation, .. } = recovered.segment;
     if (cluster.0, node.0, incarnation.0) != (identity.cluster, identity.node.0, identity.incarnation) {
-        return Err(stored("the log is another node's than the file `node` says"));
+        return Err(stored("the log and the identity file `node` belong to different nodes"));
     }
     let at = disk.segments.get(recovered.at).copied().unwrap_or_default();
     if recovered.cut_bytes > 0 {
@@ -217,7 +217,7 @@ fn recover(identity: Identity, mut disk: Disk, files: &BTreeMap<FileName, Bytes>
         raw = unseal(SNAPSHOT_MAGIC, sealed).ok_or_else(|| stored(format!("snapshot {index} is damaged")))?;
         whole = Some(snapshot::read(&raw).ok_or_else(|| stored(format!("snapshot {index} cannot be read")))?);
     } else if index > 1 {
-        return Err(stored(format!("snapshot {index}, with which the log begins, is missing")));
+        return Err(stored(format!("snapshot {index}, which the log depends on, is missing")));
     }
     disk.snapshots.retain(|other| {
         if *other != index {
@@ -383,7 +383,7 @@ impl Cluster {
         self.advance(now);
         let record = self.disk.as_ref().map_or(RecordId(0), |disk| disk.durable);
         self.step(Input::PersistFailed { record });
-        self.fail(format!("the data directory: {why}"));
+        self.fail(format!("the data directory failed: {why}"));
     }
 
     /// Begins a new segment if a snapshot has made the old ones useless. Call it right after Raft was asked for
@@ -441,16 +441,16 @@ mod tests {
         let log = (FileName::Segment(1), Bytes::from_static(b"x"));
         let why = |files: Vec<(FileName, Bytes)>, random: &mut Random| read(files, random).unwrap_err().to_string();
         let told = why(vec![log.clone()], &mut random);
-        assert!(told.starts_with("WRS_DATA_DIR: there is a log, but the file `node`"), "{told}");
+        assert!(told.starts_with("WRS_DATA_DIR: there is a log, but its identity file `node`"), "{told}");
         let told = why(vec![(FileName::Identity, Bytes::from_static(b"x"))], &mut random);
-        assert!(told.starts_with("WRS_DATA_DIR: the file `node` is damaged; put back a whole copy"), "{told}");
+        assert!(told.starts_with("WRS_DATA_DIR: the file `node` is damaged; restore a complete backup"), "{told}");
         let identity = Identity { node: NodeId(7), incarnation: 8, cluster: 9, first: 0 }.encode();
         let told = why(vec![(FileName::Identity, identity.clone()), log], &mut random);
-        assert!(told.starts_with("WRS_DATA_DIR: the log: a segment has no header; put back"), "{told}");
+        assert!(told.starts_with("WRS_DATA_DIR: cannot read the log: a segment has no header; restore"), "{told}");
         let told = why(vec![(FileName::Identity, identity)], &mut random);
-        assert!(told.starts_with("WRS_DATA_DIR: the log: there are no segments; put back"), "{told}");
+        assert!(told.starts_with("WRS_DATA_DIR: cannot read the log: there are no segments; restore"), "{told}");
         assert!(told.contains("or start with an empty directory") && told.lines().count() == 1, "{told}");
         let newer = unread(RecoverError::Version { version: 9 }).to_string();
-        assert!(newer.ends_with("start the version of wrs that has written it"), "{newer}");
+        assert!(newer.ends_with("run the version of wrs that wrote it"), "{newer}");
     }
 }

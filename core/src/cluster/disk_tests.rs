@@ -161,7 +161,7 @@ fn an_older_copy_of_a_data_directory_is_refused_with_what_to_do() {
         rig.start_kept(n);
         rig.pass(millis(2_000));
         let why = rig.nodes[&n].failed.clone().unwrap();
-        assert!(why.contains("an older copy of it") && why.contains("start with an empty directory"), "{why}");
+        assert!(why.contains("an older copy") && why.contains("start with an empty directory"), "{why}");
         rig.kill(n);
         rig.disks.remove(&n);
         rig.start_kept(n);

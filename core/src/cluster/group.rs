@@ -153,10 +153,11 @@ impl Cluster {
     fn end_of_log(&self, fatal: Fatal) -> String {
         match fatal {
             Fatal::LogLost { .. } | Fatal::Diverged { .. } if self.is_kept() => format!(
-                "the data directory lacks what this node had agreed to, as an older copy of it does ({fatal}); {}",
+                "the data directory lacks entries that this node had acknowledged, possibly because it is an older \
+                copy ({fatal}); {}",
                 super::disk::REMEDY
             ),
-            _ => format!("the cluster's log: {fatal}"),
+            _ => format!("the cluster log failed: {fatal}"),
         }
     }
 

@@ -130,10 +130,12 @@ impl Cluster {
             why.extend(self.silent_seeds());
         }
         if let Some((address, refused)) = &self.forming.seeds.refused {
-            why.push(format!("{address} has not let it in: {refused}"));
+            why.push(format!("{address} rejected the join: {refused}"));
         }
         if !here.iter().any(|(_, who)| who.node == self.me.node) {
-            why.push("none that answers is this node itself, and only seeds found a cluster".to_owned());
+            why.push(
+                "this node is not among the seeds that responded, and only seeds can bootstrap a cluster".to_owned(),
+            );
         }
         why.join("; ")
     }
@@ -153,10 +155,10 @@ impl Cluster {
             why.push(format!("and {more} more"));
         }
         if self.config.cluster_secret.is_none() && silent.iter().any(|address| !is_this_machine(&address.host)) {
-            why.push("without WRS_CLUSTER_SECRET nodes are reached from their own machine alone".to_owned());
+            why.push("without WRS_CLUSTER_SECRET, nodes accept connections only from their own machine".to_owned());
         }
         if self.config.bind.is_ipv4() && silent.iter().any(|address| address.host.contains(':')) {
-            why.push(format!("with WRS_BIND={} nodes answer at no IPv6 address", self.config.bind));
+            why.push(format!("with WRS_BIND={}, nodes do not listen on IPv6 addresses", self.config.bind));
         }
         why
     }

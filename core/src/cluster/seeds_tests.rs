@@ -142,13 +142,13 @@ fn a_node_says_what_keeps_its_seeds_from_answering() {
     });
     assert!(unknown.contains("0 of 3 seeds") && unknown.contains("nodes.example: no such name"), "{unknown}");
     let stranger = told(&|rig| rig.config.seeds = vec![Rig::address(7), Rig::address(8)]);
-    assert!(stranger.contains("none that answers is this node itself"), "{stranger}");
+    assert!(stranger.contains("this node is not among the seeds that responded"), "{stranger}");
     let secret = told(&|rig| rig.refusal = Some(LinkFault::Secret));
     assert!(secret.contains("10.0.0.2:4000: the other node rejected the connection and reported: the peer has a different WRS_CLUSTER_SECRET"));
     let open = told(&|rig| rig.config.cluster_secret = None::<Secret>);
     assert!(open.contains("without WRS_CLUSTER_SECRET"), "{open}");
     let ipv6 = told(&|rig| rig.config.seeds = vec![NodeAddress { host: ipv6(0).to_string(), port: Some(4000) }]);
-    assert!(ipv6.contains("with WRS_BIND=127.0.0.1 nodes answer at no IPv6 address"), "{ipv6}");
+    assert!(ipv6.contains("with WRS_BIND=127.0.0.1, nodes do not listen on IPv6 addresses"), "{ipv6}");
     let many = told(&|rig| rig.config.seeds = (0..30).map(Rig::address).collect());
     assert!(many.contains("1 of 30 seeds and needs 16") && many.ends_with("; and 24 more"), "{many}");
 }
@@ -163,5 +163,5 @@ fn a_node_says_why_a_seed_does_not_let_it_in() {
     let n = rig.start();
     rig.pass(millis(8_000));
     let why = explanation(&rig, n);
-    assert!(why.contains("10.0.0.1:4000 has not let it in: that node refuses: its WRS_ID_LENGTH is another"), "{why}");
+    assert!(why.contains("10.0.0.1:4000 rejected the join: that node refuses: its WRS_ID_LENGTH is another"), "{why}");
 }

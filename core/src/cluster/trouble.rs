@@ -134,7 +134,7 @@ impl Cluster {
     }
 
     fn disk_pauses(&mut self, what: DiskTrouble) {
-        let silent = || format!("nothing was heard of it for {} ms", self.disk_patience().as_millis());
+        let silent = || format!("the disk has not responded for {} ms", self.disk_patience().as_millis());
         let why = self.watch.paused.as_ref().map_or_else(silent, |(_, why)| why.clone());
         if self.watch.trouble.is_none() && self.leading.is_some() && !self.is_alone() && self.is_live() {
             // This changes nothing. It only adds an entry to the log, and who stores it shows whose disk works.

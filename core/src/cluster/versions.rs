@@ -44,7 +44,7 @@ impl Cluster {
         self.log_needs = self.log_needs.max(needs);
         let reads = needs <= self.config.protocol;
         if !reads {
-            self.fail("the log holds a change that this version does not know".to_owned());
+            self.fail("the log contains a change that this version does not support".to_owned());
         }
         reads
     }
