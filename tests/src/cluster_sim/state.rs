@@ -675,7 +675,7 @@ impl Host for Hands<'_> {
 
     fn fail(&mut self, why: String) {
         self.say(|| format!("fails: {why}"));
-        if why.contains("the log holds a change") {
+        if why.contains("the log contains a change") {
             self.state.model.break_off(format!("node {} stops: {why}", self.slot));
         }
         self.state.nodes[self.slot].failed.get_or_insert(why);

@@ -115,7 +115,11 @@ fn a_link_that_falls_silent_is_closed_and_made_again() {
     assert_eq!(rig.ups(1).len(), 1, "not yet");
     rig.run_until(500 + 2_000 + 1_000);
     assert_eq!(rig.ups(1), [(true, life(2)), (false, life(2)), (true, life(2))]);
-    assert!(rig.events.iter().any(|event| matches!(event, Event::LinkDown { why, .. } if why.contains("nothing"))));
+    assert!(
+        rig.events
+            .iter()
+            .any(|event| matches!(event, Event::LinkDown { why, .. } if why.contains("stopped responding")))
+    );
 }
 
 #[test]
