@@ -35,5 +35,54 @@ macro_rules! page {
 }
 
 /// Every page of the manual. The first one is the entry page.
-pub static SECTIONS: &[Section] =
-    &[Section { title: "Manual", pages: &[page!("api"), page!("settings", starts_server: true)] }];
+pub static SECTIONS: &[Section] = &[
+    Section {
+        title: "Getting started",
+        pages: &[
+            page!("quickstart"),
+            page!("install", starts_server: true),
+            page!("examples", starts_server: true),
+            page!("backend", starts_server: true),
+        ],
+    },
+    Section {
+        title: "Concepts",
+        pages: &[
+            page!("channels"),
+            page!("patterns"),
+            page!("history"),
+            page!("reconnect"),
+            page!("guarantees"),
+            page!("access"),
+        ],
+    },
+    Section {
+        title: "API",
+        pages: &[
+            page!("api"),
+            page!("websocket"),
+            page!("publish"),
+            page!("subscribe"),
+            page!("webhooks"),
+            page!("errors"),
+        ],
+    },
+    Section { title: "Clients", pages: &[page!("javascript"), page!("clients"), page!("commands"), page!("pusher")] },
+    Section {
+        title: "Operations",
+        pages: &[
+            page!("settings", starts_server: true),
+            page!("limits"),
+            page!("persistence", starts_server: true),
+            page!("cluster", starts_server: true),
+            page!("cluster-operations"),
+            page!("monitoring"),
+            page!("proxies", starts_server: true),
+            page!("service", starts_server: true),
+            page!("container", starts_server: true),
+            page!("kubernetes", starts_server: true),
+            page!("glommio", starts_server: true),
+            page!("performance", starts_server: true),
+        ],
+    },
+];

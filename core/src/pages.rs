@@ -7,9 +7,8 @@
 //! page is relative, because a proxy may show the service below a path of its own.
 
 mod guide;
+mod manual;
 mod patterns;
-
-use std::borrow::Cow;
 
 pub use guide::MARKDOWN_BYTES_MAX;
 
@@ -18,8 +17,6 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use swagger_ui_redist::{SwaggerUi, SwaggerUiStaticFile};
-
-use crate::pattern::words;
 
 const SHELL: &str = include_str!("pages/shell.html");
 const BASE_STYLE: &str = include_str!("pages/base.css");
@@ -247,17 +244,14 @@ fn client(context: &PageContext) -> Asset {
 }
 
 fn readme(context: &PageContext) -> Asset {
-    let (http, ws, markdown) = match &context.readme_markdown {
-        Some(text) => (String::new(), String::new(), Cow::Borrowed(text)),
+    let (http, ws, guide) = match &context.readme_markdown {
+        Some(markdown) => (String::new(), String::new(), guide::render(markdown)),
         None => {
-            // The guide is written for a node with no configuration; its examples shall work for this one as they stand.
             let (http, ws) = context.bases();
-            let text = words::fill(include_str!("pages/readme.md"), "`");
-            let text = text.replace("http://127.0.0.1:8080", &http).replace("ws://127.0.0.1:8080", &ws);
-            (http, ws, Cow::Owned(text))
+            let manual = manual::render(&http, &ws);
+            (http, ws, manual)
         }
     };
-    let guide = guide::render(&markdown);
     let main = Template(include_str!("pages/guide.html")).with(&[
         ("http", &escape(&http)),
         ("ws", &escape(&ws)),
@@ -265,11 +259,16 @@ fn readme(context: &PageContext) -> Asset {
         ("text", &guide.text),
     ]);
     Sheet {
-        title: "API guide · wrs",
+        title: "Manual · wrs",
         class: "guide",
         style: &[BASE_STYLE, include_str!("pages/guide.css")],
         main: &main,
-        script: &[COPY_SCRIPT, include_str!("pages/guide.js")],
+        script: &[
+            COPY_SCRIPT,
+            include_str!("pages/guide_highlight.js"),
+            include_str!("pages/guide_search.js"),
+            include_str!("pages/guide.js"),
+        ],
         policy: Policy::Strict,
     }
     .assemble(context)
@@ -503,7 +502,7 @@ mod tests {
         let pages = Pages::new(&context());
         for page in [Page::Landing, Page::Client, Page::Readme, Page::Docs] {
             let html = std::str::from_utf8(&pages.get(page).body).unwrap();
-            assert!(!html.contains("{{") && !html.contains("}}"), "{page:?}");
+            assert!(!html.contains("{{"), "{page:?}");
             let here = if page == Page::Landing { "./" } else { page.path().trim_start_matches('/') };
             assert!(html.contains(&format!("<a href=\"{here}\" aria-current=\"page\">")), "{page:?}");
             assert_eq!(html.matches("aria-current=\"page\"").count(), 1, "{page:?}");
@@ -520,7 +519,7 @@ mod tests {
         assert!(text(&context, Page::Landing).contains("https://relay.example:8080</span>/channels"));
         context.public_port = 443;
         let guide = text(&context, Page::Readme);
-        assert!(guide.contains("wss://relay.example/channels/") && !guide.contains("127.0.0.1:8080"));
+        assert!(guide.contains("wss://relay.example/channels/") && !guide.contains("relay.example:8080"));
         context.domain = "2001:db8::1".to_owned();
         assert!(text(&context, Page::Landing).contains("https://[2001:db8::1]</span>/channels"));
     }

@@ -1,9 +1,9 @@
-// The examples of the README, run as it says, and the requests of the API guide.
+// Runs the examples of the README and the manual as they are printed.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
+import { mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { after, before, describe, test } from 'node:test';
@@ -15,19 +15,33 @@ const root = fileURLToPath(new URL('../../', import.meta.url));
 // Ports of its own for each process that runs this, below those that systems give to connections.
 const TICKER_PORT = 20000 + process.pid % 1000 * 10;
 
-// The commands below a heading, by language.
+// The code blocks of a file, or of the section with this heading.
 function snippets(file, heading) {
-  const section = readFileSync(join(root, file), 'utf8').split(/^##+ /m).find((part) => part.startsWith(`${heading}\n`));
+  const whole = readFileSync(join(root, file), 'utf8');
+  const section = heading ? whole.split(/^##+ /m).find((part) => part.startsWith(`${heading}\n`)) : whole;
   assert.ok(section, `${file} has no section "${heading}"`);
   return [...section.matchAll(/^```(\w+)\n([^]*?)^```/gm)].map(([, language, text]) => ({ language, text }));
 }
 
+// Stands in for the README's three cargo commands, which would rebuild the server and rerun the tests. CI runs them itself.
+const CARGO = `#!/bin/sh
+case "$*" in
+  'run --release') exec "$WRS_BIN" ;;
+  'test --workspace') ;;
+  'install --locked --path '*) grep -qx 'name = "wrs"' "${root}$4/Cargo.toml" ;;
+  *) echo "unexpected: cargo $*" >&2; exit 1 ;;
+esac
+`;
+
 // Runs commands in a folder in which the examples are where the README has them, and with the program installed.
+// With WRS_API_PORT in `env`, curl's requests to port 8080 go to that port, as those of `wrs` do.
 function shell(commands, env = {}) {
   const folder = mkdtempSync(join(tmpdir(), 'wrs-readme-'));
   symlinkSync(join(root, 'examples'), join(folder, 'examples'));
   symlinkSync(resolve(BINARY), join(folder, 'wrs'));
-  const installed = { PATH: `${folder}:${process.env.PATH}`, WRS_BIN: join(folder, 'wrs') };
+  writeFileSync(join(folder, 'cargo'), CARGO, { mode: 0o755 });
+  writeFileSync(join(folder, '.curlrc'), env.WRS_API_PORT ? `connect-to = 127.0.0.1:8080:127.0.0.1:${env.WRS_API_PORT}\n` : '');
+  const installed = { PATH: `${folder}:${process.env.PATH}`, WRS_BIN: join(folder, 'wrs'), CURL_HOME: folder };
   const options = { cwd: folder, env: { ...process.env, ...installed, ...env }, detached: true };
   // Node's pipes are sockets, so bash may take itself for a remote shell and read the machine's start-up files.
   const child = spawn('bash', ['--norc', '-euc', commands], options);
@@ -38,6 +52,7 @@ function shell(commands, env = {}) {
   return {
     heard,
     ended,
+    type: (text) => child.stdin.write(text),
     // Ends the shell and whatever it started: they are one group.
     async stop() {
       try { process.kill(-child.pid, 'SIGTERM'); } catch { /* All have ended. */ }
@@ -60,8 +75,45 @@ describe('examples', () => {
   before(async () => { node = await startNode(); });
   after(async () => { await node?.stop(); });
 
+  test('the examples of the README work in order, as printed', { skip: withoutChromium }, async (t) => {
+    const [{ text: start }, ...blocks] = snippets('README.md');
+    const server = shell(start, { WRS_API_PORT: '0', WRS_NODE_PORT: '0' });
+    t.after(() => server.stop());
+    const listening = () => /http:\/\/127\.0\.0\.1:(\d+)/.exec(server.heard.out);
+    await eventually(() => server.heard.err || listening() !== null, true, 20000);
+    const [origin, port] = listening();
+    await eventually(async () => (await fetch(`${origin}/readyz`)).status, 200, 20000);
+    const terminal = shell('exec bash --norc -eu -o pipefail', { WRS_API_PORT: port });
+    t.after(() => terminal.stop());
+    const printed = (pattern) => eventually(() => pattern.test(terminal.heard.out), true, 20000)
+      .then(() => pattern.exec(terminal.heard.out), () => assert.fail(`no ${pattern} in ${terminal.heard.out}${terminal.heard.err}`));
+    const browser = await startBrowser();
+    t.after(() => browser.close());
+
+    assert.deepEqual(new Set(blocks.map(({ language }) => language)), new Set(['sh', 'json', 'js']));
+    for (const [at, { language, text }] of blocks.entries()) {
+      if (language === 'sh') {
+        terminal.type(`${text}echo "block ${at} done"\n`);
+        await printed(new RegExp(`block ${at} done`));
+      } else if (language === 'json') {
+        // Only the cursor and the time differ from run to run.
+        await printed(new RegExp(text.trim().replace(/[{}]/g, '\\$&').replace(/"\w+-1"/, '"[^"]+-1"').replace(/\d{13}/, '\\d+')));
+        terminal.type('kill $!\n');
+      } else {
+        const [, id, token] = await printed(/^([0-9A-F-]+) ([0-9A-F]+)$/m);
+        const page = await browser.newPage();
+        const logged = [];
+        page.on('console', (message) => logged.push(message.text()));
+        await page.goto(`${origin}/wrs.js`);
+        await page.addScriptTag({ type: 'module', content: text.replaceAll('http://127.0.0.1:8080', origin).replace('/ID', `/${id}`).replace('TOKEN', token) });
+        await eventually(() => logged.filter((line) => line.startsWith('hello')), ['hello', 'hello from the browser'], 20000);
+      }
+    }
+    await printed(/^hello, world$/m);
+  });
+
   test('the news ticker goes on when its node is killed', { skip: withoutChromium }, async () => {
-    const [{ text }] = snippets('README.md', 'News that outlives its server');
+    const [{ text }] = snippets('docs/examples.md', 'A news ticker that survives a node failure');
     const ticker = shell(text, { TICKER_PORT: String(TICKER_PORT) });
     const browser = await startBrowser();
     try {
@@ -88,13 +140,13 @@ describe('examples', () => {
   });
 
   test('curl asks and a worker in Python answers', async () => {
-    const [{ text }] = snippets('README.md', 'curl asks, Python answers');
-    const port = new URL(node.origin).port;
-    const commands = text.replace('$token &', `$token ${node.origin} >worker &`)
-      .replaceAll('127.0.0.1:8080', `127.0.0.1:${port}`).replace('create fan-in-out', `create fan-in-out --url ${node.origin}`);
-    const asking = shell(commands);
-    await eventually(() => asking.heard.out.includes('}'), true, 20000).catch((error) => { throw new Error(asking.heard.err, { cause: error }); });
+    const [{ text }] = snippets('docs/examples.md', 'A pool of Python workers');
+    // Another job is already running, as the README's subscriber would be. `wait` returns only if the worker was stopped.
+    const commands = `sleep 600 & other=$!\n${text.replace('$token &', `$token ${node.origin} >worker &`)}wait $worker || kill $other`;
+    const asking = shell(commands, { WRS_API_PORT: new URL(node.origin).port });
+    const [code] = await asking.ended;
     await asking.stop();
+    assert.equal(code, 0, asking.heard.err);
     const { origin, ...reply } = JSON.parse(asking.heard.out);
     const promised = JSON.parse(/# (\{.*\})/.exec(text)[1]);
     assert.ok(origin);
@@ -102,7 +154,7 @@ describe('examples', () => {
   });
 
   test('a backend creates channels, and its users hold tokens', { skip: withoutChromium }, async () => {
-    const [{ text: settings }, { text: backend }, { text: page }, { text: revoke }] = snippets('docs/access.md', 'An app with a backend of its own');
+    const [{ text: settings }, { text: backend }, { text: page }, { text: revoke }] = snippets('docs/backend.md');
     const port = String(TICKER_PORT + 9);
     // The relay runs as the page says, but on a port of its own, and the backend knows the token from the same variable.
     const [, rules] = /(WRS_AUTH_RESOURCES)=manage/.exec(settings);
@@ -142,6 +194,53 @@ describe('examples', () => {
     }
   });
 
+  test('the backend keeps a room working when it restarts, and when wrs restarts', async (t) => {
+    const [, { text: backend }] = snippets('docs/backend.md');
+    const [port, relayPort] = [String(TICKER_PORT + 8), String(TICKER_PORT + 7)];
+    const settings = { WRS_API_PORT: relayPort, WRS_AUTH: 'true', WRS_AUTH_TOKEN: 'not-for-users', WRS_AUTH_RESOURCES: 'manage' };
+    let relay = await startNode(settings);
+    t.after(() => relay.stop());
+    // Each line of input restarts the backend.
+    const script = `cat >backend.py <<'END'\n${backend.replace('8080', relayPort).replace('8000', port)}END\n`;
+    const serving = shell(`${script}while true; do python3 backend.py & read -r; kill $!; wait $! || echo stopped; done`, settings);
+    t.after(() => serving.stop());
+    const enter = async () => {
+      let room;
+      await eventually(() => fetch(`http://127.0.0.1:${port}/lobby?user=ada`).then(async (response) => {
+        room = await response.json();
+        return (await fetch(`${relay.origin}/channels/${room.id}/messages?token=${room.token}`, { method: 'POST', body: 'hi' })).ok;
+      }, () => false), true, 20000);
+      return room;
+    };
+    const first = await enter();
+    serving.type('\n');
+    await eventually(() => serving.heard.out, 'stopped\n');
+    assert.deepEqual(await enter(), first);
+    await relay.stop();
+    relay = await startNode(settings);
+    assert.notEqual((await enter()).id, first.id);
+  });
+
+  test('the reconnect example resumes without a gap or a duplicate', { skip: withoutChromium }, async (t) => {
+    const [{ text }] = snippets('docs/reconnect.md');
+    const { id, token } = await node.create('pub-sub', { history: true });
+    const publish = (body) => fetch(`${node.origin}/channels/${id}/messages?token=${token}`, { method: 'POST', body });
+    const browser = await startBrowser();
+    t.after(() => browser.close());
+    const page = await browser.newPage();
+    const logged = [];
+    page.on('console', (message) => logged.push(message.text()));
+    await page.goto(`${node.origin}/wrs.js`);
+    const own = text.replace('127.0.0.1:8080', new URL(node.origin).host).replace('/ID', `/${id}`).replace('TOKEN', token);
+    await page.addScriptTag({ content: own.replace('const ws =', 'const ws = window.socket =') });
+    await eventually(() => page.evaluate('cursor !== "now"'), true);
+    await publish('before');
+    await eventually(() => logged.at(-1), 'before');
+    await page.evaluate('socket.close()');
+    await publish('while\naway');
+    await eventually(() => logged.slice(logged.indexOf('before')), ['before', 'while\naway'], 20000);
+  });
+
   test('the requests of the guide work as they stand and answer as it says', async (t) => {
     const kept = await node.create('pub-sub', { history: true });
     const asked = await node.create('fan-in-out');
@@ -150,16 +249,17 @@ describe('examples', () => {
     await eventually(() => worker.heard.out, 'ready for requests\n');
     let answered = 0;
     const sections = [
-      ['Sending without a WebSocket', kept], ['Histories', kept], ['Listening without a WebSocket', kept], ['Questions over HTTP', asked],
-      ['Tokens that only listen or only send', kept],
+      ['publish', 'Publish a message', kept], ['history', 'Enable a history', kept], ['subscribe', 'JSON stream', kept],
+      ['subscribe', 'Long polling', kept], ['publish', 'Request and reply', asked], ['access', 'Scoped tokens', kept],
+      ['quickstart', 'Create a channel', kept], ['channels', 'Create a channel', kept],
     ];
-    for (const [heading, { id, token }] of sections) {
-      const parts = snippets('docs/api.md', heading);
+    for (const [page, heading, { id, token }] of sections) {
+      const parts = snippets(`docs/${page}.md`, heading);
       for (const [at, { language, text }] of parts.entries()) {
         if (language !== 'sh' || !text.startsWith('curl')) continue;
         const own = text.replaceAll('ID', id).replaceAll('TOKEN', token).replaceAll('http://127.0.0.1:8080', node.origin);
         // What has no end is read for a second.
-        const out = await run(own.replace(/^curl -N (.*)/, 'curl -N --max-time 1 $1 || [ $? -eq 28 ]'));
+        const out = await run(own.replace(/^curl -N (.*)\n/s, 'curl -N --max-time 1 $1 || [ $? -eq 28 ]'));
         const promised = parts[at + 1]?.language === 'json' ? parts[at + 1].text : '{"message":"","token":"","data":{}}';
         const lines = (json) => (promised.includes('\n{') ? json.trim().split('\n') : [json]).map((line) => JSON.parse(line));
         const [first, second] = lines(out);
@@ -171,6 +271,6 @@ describe('examples', () => {
         answered += 1;
       }
     }
-    assert.equal(answered, 6);
+    assert.equal(answered, 8);
   });
 });

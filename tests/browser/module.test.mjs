@@ -113,7 +113,7 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
 
   test('the example of the manual works as it stands', async () => {
     const channel = await node.create('pub-sub', HISTORY);
-    const [, example] = /```html\n(.*?)```/s.exec(readFileSync(new URL('../../docs/clients.md', import.meta.url), 'utf8'));
+    const [, example] = /```html\n(.*?)```/s.exec(readFileSync(new URL('../../docs/javascript.md', import.meta.url), 'utf8'));
     const page = await browser.newPage();
     const said = [];
     page.on('console', (message) => said.push(message.text()));

@@ -149,40 +149,6 @@ describe('pages', { skip: withoutChromium }, () => {
     }
   });
 
-  test('the guide is rendered, with anchors and working links', async () => {
-    const { page, leave } = await visit(browser, node.origin, '/readme');
-    assert.equal(await page.textContent('.prose h1'), 'API guide#');
-    assert.ok(await page.locator('.prose table').count() >= 5);
-    const { components } = await (await fetch(`${node.origin}/openapi.json`)).json();
-    for (const pattern of components.schemas.Pattern.enum) {
-      assert.equal(await page.locator(`.prose h3#${pattern}`).count(), 1, pattern);
-    }
-    await page.click('.contents a[href="#close-codes"]');
-    assert.ok(await page.evaluate(() => {
-      const top = document.getElementById('close-codes').getBoundingClientRect().top;
-      return top >= 0 && top < innerHeight / 2;
-    }));
-    const links = await page.$$eval('.prose a:not([href^="#"])', (found) => found.map((link) => link.href));
-    assert.ok(links.length >= 3);
-    for (const link of links) assert.equal((await fetch(link)).status, 200, link);
-    await leave();
-  });
-
-  test('on a phone the tables of the guide fit, and nothing covers its examples', async () => {
-    const { page, leave } = await visit(browser, node.origin, '/readme', { width: 390, height: 844 });
-    const wide = await page.$$eval('.prose .scroll', (all) => all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.textContent.slice(0, 60)));
-    assert.deepEqual(wide, []);
-    const isCovered = await page.$$eval('.prose .holder', (all) => all.map((one) => {
-      const lines = document.createRange();
-      lines.selectNodeContents(one.querySelector('code'));
-      return one.querySelector('button').getBoundingClientRect().bottom > lines.getBoundingClientRect().top;
-    }));
-    assert.ok(isCovered.length > 5 && !isCovered.includes(true), 'a button lies on its example');
-    const parts = await page.$$eval('.contents a', (all) => all.map((one) => one.getClientRects().length));
-    assert.deepEqual(new Set(parts), new Set([1]), 'an entry is torn apart');
-    await leave();
-  });
-
   test('the OpenAPI page shows every operation, and executes one', async () => {
     const { page, asked, leave } = await visit(browser, node.origin, '/docs');
     await page.waitForSelector('.opblock');

@@ -86,9 +86,7 @@ fn links_between_pages_lead_somewhere() {
     for page in found {
         let text = std::fs::read_to_string(&page).unwrap();
         for target in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            // The guide's links to other pages are paths of a running server.
-            let is_served = page.ends_with("core/src/pages/readme.md") && !target.starts_with('#');
-            if is_served || target.contains("://") || target.contains(char::is_whitespace) {
+            if target.contains("://") || target.contains(char::is_whitespace) {
                 continue;
             }
             let (file, part) = target.split_once('#').unwrap_or((target, ""));

@@ -1,16 +1,26 @@
 const prose = document.querySelector('.prose');
 
-// The examples of the built-in guide name the service as it is configured. Here it was reached by this address.
+// The examples use the configured address. Replace it with the address that this browser used.
 const configured = prose.dataset;
 if (configured.http) {
   for (const code of prose.querySelectorAll('code')) {
+    if (code.closest('[data-verbatim]')) continue;
     code.textContent = code.textContent.replaceAll(configured.http, service.http).replaceAll(configured.ws, service.ws);
   }
 }
 
-// On a phone a path or a variable in a table is broken between its parts.
+for (const code of prose.querySelectorAll('pre code')) highlight(code);
+
+// Let long paths and variable names in tables wrap between their parts.
 for (const code of prose.querySelectorAll('td code')) {
   code.replaceChildren(...code.textContent.split(/(?=\/)|(?<=_)/).flatMap((part) => [part, document.createElement('wbr')]));
+}
+
+// On a phone, a table with more than two columns becomes a list in which each cell is labelled with its column.
+for (const table of prose.querySelectorAll('table')) {
+  const labels = [...table.querySelectorAll('th')].map((cell) => cell.textContent);
+  table.classList.toggle('stacked', labels.length > 2);
+  for (const cell of table.querySelectorAll('td')) cell.dataset.label = labels[cell.cellIndex];
 }
 
 for (const heading of prose.querySelectorAll('h1[id], h2[id], h3[id], h4[id]')) {
@@ -35,12 +45,45 @@ prose.querySelectorAll('pre').forEach((block, n) => {
   holder.append(block, button);
 });
 
-// Marks the section that is being read.
+// Mark the section that is being read.
 const links = new Map([...document.querySelectorAll('.contents a')].map((link) => [link.hash.slice(1), link]));
 const watch = new IntersectionObserver((seen) => {
   const top = seen.find((entry) => entry.isIntersecting);
   if (!top) return;
-  for (const link of links.values()) link.removeAttribute('aria-current');
+  document.querySelector('.contents [aria-current=true]')?.removeAttribute('aria-current');
   links.get(top.target.id)?.setAttribute('aria-current', 'true');
 }, { rootMargin: '-80px 0px -70% 0px' });
 for (const heading of prose.querySelectorAll('h2[id]')) watch.observe(heading);
+
+// On narrow screens the navigation is a collapsed menu.
+const menu = document.querySelector('.contents details');
+const narrow = matchMedia('(max-width: 60rem)');
+const resetMenu = () => { menu.open = !narrow.matches; };
+narrow.addEventListener('change', resetMenu);
+menu.addEventListener('click', (event) => { if (event.target.closest('a')) resetMenu(); });
+resetMenu();
+
+// The built-in manual has several pages, of which one is shown. An operator's own guide has none.
+const pages = [...prose.querySelectorAll('.page')];
+
+function showPage() {
+  const target = document.getElementById(location.hash.slice(1));
+  const current = target?.closest('.page') ?? pages.find((page) => !page.hidden);
+  for (const page of pages) {
+    page.hidden = page !== current;
+    links.get(page.id).parentElement.classList.toggle('current', page === current);
+  }
+  document.title = `${links.get(current.id).textContent} · wrs`;
+  if (!narrow.matches) links.get(current.id).parentElement.scrollIntoView({ block: 'nearest' });
+  if (!target || target === current) scrollTo(0, 0);
+  else target.scrollIntoView();
+}
+
+if (pages.length > 0) {
+  addEventListener('hashchange', () => {
+    if (!location.hash) pages[0].hidden = false;
+    showPage();
+  });
+  showPage();
+  enableSearch(pages.map((page) => ({ page, link: links.get(page.id) })));
+}

@@ -28,13 +28,22 @@ pub(super) fn render(markdown: &str) -> Guide {
     if markdown.len() > MARKDOWN_BYTES_MAX {
         return Guide { contents: String::new(), text: format!("<pre tabindex=\"0\">{}</pre>", escape(markdown)) };
     }
+    let mut events = parse(markdown);
+    let contents = anchor_headings(&mut events, "");
+    Guide { contents, text: to_html(events) }
+}
+
+/// Parses Markdown into events that are safe to render.
+pub(super) fn parse(markdown: &str) -> Vec<Event<'_>> {
     let options =
         Options::ENABLE_TABLES | Options::ENABLE_STRIKETHROUGH | Options::ENABLE_TASKLISTS | Options::ENABLE_FOOTNOTES;
-    let mut events: Vec<Event<'_>> = Parser::new_ext(markdown, options).flat_map(tame).collect();
-    let contents = anchor_headings(&mut events);
-    let mut text = String::with_capacity(markdown.len() * 2);
+    Parser::new_ext(markdown, options).flat_map(tame).collect()
+}
+
+pub(super) fn to_html(events: Vec<Event<'_>>) -> String {
+    let mut text = String::new();
     html::push_html(&mut text, events.into_iter());
-    Guide { contents, text }
+    text
 }
 
 /// The text behind the settings that site generators keep at the top of a page, between two lines `---` or `+++`. Markdown alone
@@ -100,8 +109,8 @@ fn safe_target(url: CowStr<'_>) -> CowStr<'_> {
 
 const SCHEMES: [&str; 5] = ["http", "https", "mailto", "ws", "wss"];
 
-/// Gives every heading an id made of its text, and returns the list of the sections.
-fn anchor_headings(events: &mut [Event<'_>]) -> String {
+/// Gives every heading an id made of `prefix` and its text, and returns the list of the sections.
+pub(super) fn anchor_headings(events: &mut [Event<'_>], prefix: &str) -> String {
     let mut taken = BTreeMap::new();
     let mut contents = String::new();
     let mut open: Option<(usize, String)> = None;
@@ -116,7 +125,7 @@ fn anchor_headings(events: &mut [Event<'_>]) -> String {
             Some(Event::End(TagEnd::Heading(level))) => {
                 let level = *level;
                 let Some((start, title)) = open.take() else { continue };
-                let anchor = free_anchor(&title, &mut taken);
+                let anchor = format!("{prefix}{}", free_anchor(&title, &mut taken));
                 if level == HeadingLevel::H2 {
                     contents.push_str(&format!("<li><a href=\"#{anchor}\">{}</a></li>\n", escape(&title)));
                 }

@@ -1,0 +1,150 @@
+//! Renders the built-in manual (`docs/*.md`) as one HTML document.
+//!
+//! Each page is a `<section>` whose id is its file name, and each heading has the id `page/heading`. `guide.js` shows one
+//! page at a time. A single document needs no further routes, works below any proxy path, and can be searched in the browser.
+
+use pulldown_cmark::{CowStr, Event, Tag, TagEnd};
+use wrs_manual::{Page, SECTIONS};
+
+use super::escape;
+use super::guide::{self, Guide};
+
+/// The address that the examples are written for.
+const EXAMPLE_HTTP: &str = "http://127.0.0.1:8080";
+const EXAMPLE_WS: &str = "ws://127.0.0.1:8080";
+
+/// Anchors of the single-page guide of versions 0.1 and 0.2, each with the heading that it leads to now. `channels`,
+/// `patterns`, `errors` and `limits` are page names and need no entry.
+const RELEASED_ANCHORS: [(&str, &str); 21] = [
+    ("api-guide", "quickstart/quick-start"),
+    ("in-one-minute", "quickstart/create-a-channel"),
+    ("connecting", "websocket/websocket"),
+    ("histories", "history/message-history"),
+    ("listening-without-a-websocket", "subscribe/subscribe-over-http"),
+    ("sending-without-a-websocket", "publish/publish-over-http"),
+    ("questions-over-http", "publish/request-and-reply"),
+    ("hooks", "webhooks/webhooks"),
+    ("echo", "patterns/echo"),
+    ("pub-sub", "patterns/pub-sub"),
+    ("push-pull", "patterns/push-pull"),
+    ("req-repl", "patterns/req-repl"),
+    ("fan-in-out", "patterns/fan-in-out"),
+    ("when-a-request-or-a-reply-finds-nobody", "patterns/undeliverable-requests-and-replies"),
+    ("close-codes", "websocket/close-codes"),
+    ("authentication", "access/authentication"),
+    ("tokens-that-only-listen-or-only-send", "access/scoped-tokens"),
+    ("operating-a-node", "api/operations"),
+    ("behind-a-proxy", "proxies/reverse-proxies"),
+    ("several-nodes", "cluster/clustering"),
+    ("configuration", "settings/settings"),
+];
+
+/// Renders every page and the navigation. `http` and `ws` are the public address of the service, for the examples.
+pub(super) fn render(http: &str, ws: &str) -> Guide {
+    let mut manual = Guide { contents: String::new(), text: String::new() };
+    let mut following = pages().skip(1);
+    for section in SECTIONS {
+        manual.contents.push_str(&format!("<li class=\"group\"><h3>{}</h3><ol>\n", escape(section.title)));
+        for page in section.pages {
+            let Guide { contents, text } = render_page(page, http, ws);
+            manual.contents.push_str(&format!("<li>{}<ol>{contents}</ol></li>\n", link_to(page)));
+            let next = following.next().map(|next| format!("<p class=\"next\">Next: {}</p>", link_to(next)));
+            let verbatim = if page.starts_server { " data-verbatim" } else { "" };
+            let (name, next) = (page.name, next.unwrap_or_default());
+            manual
+                .text
+                .push_str(&format!("<section class=\"page\" id=\"{name}\"{verbatim}>\n{text}{next}</section>\n"));
+        }
+        manual.contents.push_str("</ol></li>\n");
+    }
+    manual
+}
+
+fn pages() -> impl Iterator<Item = &'static Page> {
+    SECTIONS.iter().flat_map(|section| section.pages)
+}
+
+fn link_to(page: &Page) -> String {
+    let title = page.markdown.lines().next().unwrap_or_default().trim_start_matches("# ");
+    format!("<a href=\"#{}\">{}</a>", page.name, escape(title))
+}
+
+fn render_page(page: &Page, http: &str, ws: &str) -> Guide {
+    let mut events = guide::parse(page.markdown);
+    let contents = guide::anchor_headings(&mut events, &format!("{}/", page.name));
+    let mut rendered = Vec::with_capacity(events.len());
+    let mut is_link_dropped = false;
+    for mut event in events {
+        match &mut event {
+            Event::Start(Tag::Heading { id: Some(id), .. }) => {
+                let released = RELEASED_ANCHORS.iter().filter(|(_, heading)| *heading == &**id);
+                rendered.extend(released.map(|(old, _)| Event::Html(format!("<span id=\"{old}\"></span>").into())));
+            }
+            Event::Start(Tag::Link { dest_url, .. }) => match served_target(page, dest_url) {
+                Some(target) => *dest_url = CowStr::from(target),
+                None => {
+                    is_link_dropped = true;
+                    continue;
+                }
+            },
+            Event::End(TagEnd::Link) if std::mem::take(&mut is_link_dropped) => continue,
+            Event::Text(text) | Event::Code(text) if !page.starts_server => {
+                *text = text.replace(EXAMPLE_HTTP, http).replace(EXAMPLE_WS, ws).into();
+            }
+            _ => {}
+        }
+        rendered.push(event);
+    }
+    Guide { contents, text: guide::to_html(rendered) }
+}
+
+/// Translates a link of the repository into one of the served manual. `None` for what the server does not have, such as
+/// other files of the repository: the link is then shown as plain text.
+fn served_target(from: &Page, target: &str) -> Option<String> {
+    if let Some(path) = target.strip_prefix(EXAMPLE_HTTP) {
+        return Some(format!(".{path}"));
+    }
+    let (file, heading) = target.split_once('#').unwrap_or((target, ""));
+    let page = if file.is_empty() { from } else { pages().find(|page| file.strip_suffix(".md") == Some(page.name))? };
+    Some(if heading.is_empty() { format!("#{}", page.name) } else { format!("#{}/{heading}", page.name) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn values<'a>(html: &'a str, opening: &'a str) -> impl Iterator<Item = &'a str> {
+        html.split(opening).skip(1).map(|rest| rest.split('"').next().unwrap())
+    }
+
+    fn page<'a>(html: &'a str, name: &str) -> &'a str {
+        html.split_once(&format!("class=\"page\" id=\"{name}\"")).unwrap().1.split_once("</section>").unwrap().0
+    }
+
+    #[test]
+    fn every_link_and_every_released_anchor_has_exactly_one_target() {
+        let Guide { contents, text } = render(EXAMPLE_HTTP, EXAMPLE_WS);
+        let links = values(&contents, "href=\"#").chain(values(&text, "href=\"#"));
+        let released = RELEASED_ANCHORS.iter().map(|(old, _)| *old).chain(["channels", "patterns", "errors", "limits"]);
+        let ids: Vec<&str> = values(&text, " id=\"").collect();
+        for anchor in links.chain(released) {
+            assert_eq!(ids.iter().filter(|id| **id == anchor).count(), 1, "#{anchor}");
+        }
+    }
+
+    #[test]
+    fn links_to_the_server_are_relative_and_links_to_the_repository_are_text() {
+        let text = render("https://relay.example", "wss://relay.example").text;
+        assert!(page(&text, "quickstart").contains("<a href=\"./client\">test client</a>"));
+        assert!(page(&text, "container").contains("<p>compose.yml runs"));
+        assert_eq!(text.matches("<a ").count(), text.matches("</a>").count());
+    }
+
+    #[test]
+    fn examples_address_this_server_unless_they_start_their_own() {
+        let text = render("https://relay.example", "wss://relay.example").text;
+        let quickstart = page(&text, "quickstart");
+        assert!(quickstart.contains("wss://relay.example/channels/") && !quickstart.contains("127.0.0.1"));
+        assert!(page(&text, "proxies").contains("proxy_pass http://127.0.0.1:8080;"));
+    }
+}

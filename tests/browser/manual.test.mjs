@@ -1,0 +1,94 @@
+// The manual at /readme in a browser: navigation, search, highlighting, and its layout on a phone.
+
+import assert from 'node:assert/strict';
+import { after, before, describe, test } from 'node:test';
+import { eventually, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
+import { startNode } from './node_of_wrs.mjs';
+
+const shown = (page) => page.$$eval('.page:not([hidden])', (pages) => pages.map(({ id }) => id));
+const isNearTop = (page, id) => page.evaluate((wanted) => {
+  const { top } = document.getElementById(wanted).getBoundingClientRect();
+  return top >= 0 && top < innerHeight / 2;
+}, id);
+
+describe('the manual', { skip: withoutChromium }, () => {
+  let node;
+  let browser;
+  before(async () => { [node, browser] = await Promise.all([startNode(), startBrowser()]); });
+  after(async () => { await Promise.all([browser?.close(), node?.stop()]); });
+
+  test('shows one page at a time, and follows links and the back button', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme');
+    assert.deepEqual(await shown(page), ['quickstart']);
+    await page.click('.contents a[href="#websocket"]');
+    await page.click('.contents a[href="#websocket/close-codes"]');
+    await eventually(() => isNearTop(page, 'websocket/close-codes'), true);
+    assert.deepEqual([await shown(page), await page.title()], [['websocket'], 'WebSocket · wrs']);
+    await page.goBack();
+    await page.goBack();
+    await eventually(() => shown(page), ['quickstart']);
+    const links = await page.$$eval('.prose a:not([href^="#"])', (found) => found.map((link) => link.href));
+    assert.ok(links.length >= 3);
+    for (const link of links) assert.equal((await fetch(link)).status, 200, link);
+    await leave();
+  });
+
+  test('opens the anchors of earlier versions', async () => {
+    for (const [anchor, name] of [['hooks', 'webhooks'], ['close-codes', 'websocket'], ['several-nodes', 'cluster']]) {
+      const { page, leave } = await visit(browser, node.origin, `/readme#${anchor}`);
+      assert.deepEqual(await shown(page), [name]);
+      await eventually(() => isNearTop(page, anchor), true);
+      await leave();
+    }
+  });
+
+  test('ranks the right page first in a search', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme');
+    const expected = {
+      reconnect: 'reconnect', expire: 'channels', persist: 'persistence', SSE: 'subscribe', webhook: 'webhooks', publish: 'publish', subscribe: 'subscribe',
+    };
+    for (const [word, name] of Object.entries(expected)) {
+      await page.fill('#search', word);
+      await page.press('#search', 'Enter');
+      await eventually(() => shown(page), [name]);
+    }
+    await page.fill('#search', 'xyzzy (');
+    assert.equal(await page.textContent('#results'), 'No results');
+    await page.fill('#search', '');
+    assert.ok(await page.isVisible('#outline'));
+    await leave();
+  });
+
+  test('highlights code without changing it', async () => {
+    const plain = await visit(browser, node.origin, '/readme', { javaScriptEnabled: false });
+    const source = await plain.page.locator('pre code').allTextContents();
+    assert.ok(await plain.page.isVisible('#webhooks'), 'without scripts, every page is shown');
+    await plain.leave();
+    const { page, leave } = await visit(browser, node.origin, '/readme');
+    assert.deepEqual(await page.locator('pre code').allTextContents(), source);
+    const languages = (selector) => page.$$eval(selector, (all) => [...new Set(all.map(({ dataset }) => dataset.language))].filter(Boolean).sort());
+    assert.deepEqual(await languages('pre code:has(span)'), await languages('pre code'));
+    await leave();
+  });
+
+  test('fits a phone on every page', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme', { width: 390, height: 844 });
+    for (const name of await page.$$eval('.page', (pages) => pages.map(({ id }) => id))) {
+      await page.click('.contents summary');
+      await page.click(`.contents a[href="#${name}"]`);
+      await eventually(() => shown(page), [name]);
+      assert.ok(!await page.isVisible('#outline'), 'the menu closes');
+      assert.ok(await noSidewaysScroll(page), name);
+      const wide = await page.$$eval(`#${name} .scroll`, (all) => all
+        .filter((table) => table.scrollWidth > table.clientWidth).map((table) => table.textContent.slice(0, 60)));
+      assert.deepEqual(wide, [], name);
+      const isCovered = await page.$$eval(`#${name} .holder`, (all) => all.map((holder) => {
+        const lines = document.createRange();
+        lines.selectNodeContents(holder.querySelector('code'));
+        return holder.querySelector('button').getBoundingClientRect().bottom > lines.getBoundingClientRect().top;
+      }));
+      assert.ok(!isCovered.includes(true), `a button covers an example of ${name}`);
+    }
+    await leave();
+  });
+});
