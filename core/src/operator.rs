@@ -126,10 +126,10 @@ pub enum Done {
 impl fmt::Display for Done {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Done::Joined => f.write_str("Success: this node is a member of that cluster."),
+            Done::Joined => f.write_str("Success: this node has joined the cluster."),
             Done::Removed => f.write_str("Success: the node was removed."),
             Done::Recovered { missing } => {
-                f.write_str("Success: the cluster goes on; what only these nodes knew is lost:")?;
+                f.write_str("Success: the cluster was recovered. Changes stored only on these nodes are lost:")?;
                 missing.iter().try_for_each(|node| write!(f, " {node}"))
             }
         }
@@ -166,17 +166,17 @@ pub enum Refused {
 impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refused::WouldLoseChannels => f.write_str("this node has channels, which it would lose"),
-            Refused::WouldLeaveCluster => f.write_str("this node would leave the cluster that it is in"),
-            Refused::Busy => f.write_str("another request to join is under way"),
-            Refused::Unreachable(why) => write!(f, "that address cannot be reached: {why}"),
-            Refused::NotAccepted(why) => write!(f, "that node refuses: {why}"),
-            Refused::TimedOut => f.write_str("it was not done in time"),
-            Refused::NotServing => f.write_str("this node is a member of that cluster, but does not serve there yet"),
-            Refused::NoSuchNode => f.write_str("there is no such node"),
-            Refused::Alone => f.write_str("this node is alone in its cluster: there is nothing to remove it from"),
-            Refused::HasLeader => f.write_str("the cluster has a leader, so that nothing is to be recovered"),
-            Refused::NoLeader => f.write_str("the cluster has no leader now"),
+            Refused::WouldLoseChannels => f.write_str("this node would lose its channels; use force to join anyway"),
+            Refused::WouldLeaveCluster => f.write_str("this node would leave its current cluster; use force to join anyway"),
+            Refused::Busy => f.write_str("another join request is in progress"),
+            Refused::Unreachable(why) => write!(f, "the address is unreachable: {why}"),
+            Refused::NotAccepted(why) => write!(f, "the other node rejected the request: {why}"),
+            Refused::TimedOut => f.write_str("it timed out; check GET /cluster before you retry"),
+            Refused::NotServing => f.write_str("this node has joined the cluster but is not ready yet; wait for /readyz"),
+            Refused::NoSuchNode => f.write_str("the node was not found"),
+            Refused::Alone => f.write_str("the only node of a cluster cannot be removed"),
+            Refused::HasLeader => f.write_str("the cluster has a leader and needs no recovery"),
+            Refused::NoLeader => f.write_str("the cluster has no leader; retry later"),
         }
     }
 }
@@ -197,8 +197,8 @@ impl fmt::Display for DiskTrouble {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             DiskTrouble::Full => "is full",
-            DiskTrouble::Refuses => "refuses what is written",
-            DiskTrouble::Silent => "does not answer",
+            DiskTrouble::Refuses => "rejects writes",
+            DiskTrouble::Silent => "is not responding",
         })
     }
 }
@@ -223,12 +223,12 @@ pub enum JoinRefusal {
 impl fmt::Display for JoinRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            JoinRefusal::IdLength => "its WRS_ID_LENGTH is another",
-            JoinRefusal::Version => "it speaks another version",
-            JoinRefusal::NotLoopback => "without WRS_CLUSTER_SECRET only loopback addresses join",
-            JoinRefusal::NoCluster => "it is in no cluster yet",
-            JoinRefusal::NoLeader => "its cluster has no leader now",
-            JoinRefusal::Full => "its cluster has as many nodes as it may",
+            JoinRefusal::IdLength => "its WRS_ID_LENGTH is different",
+            JoinRefusal::Version => "its protocol version is incompatible",
+            JoinRefusal::NotLoopback => "only loopback addresses can join unless WRS_CLUSTER_SECRET is set",
+            JoinRefusal::NoCluster => "it is not in a cluster yet",
+            JoinRefusal::NoLeader => "its cluster has no leader",
+            JoinRefusal::Full => "its cluster has reached the maximum number of nodes",
         })
     }
 }

@@ -32,9 +32,9 @@ impl Refusal {
     pub fn reason(self) -> &'static str {
         match self {
             Refusal::Malformed(malformed) => malformed.reason(),
-            Refusal::NoRecipient => "no other client is there to take the request",
-            Refusal::OriginGone => "the client that the reply is for has gone, or is not of this channel",
-            Refusal::MayNotSend => "this token only listens: the message was not sent",
+            Refusal::NoRecipient => "no other client is connected to receive the request; retry when a worker is connected",
+            Refusal::OriginGone => "the client named in \"origin\" has disconnected or is not on this channel",
+            Refusal::MayNotSend => "the message was not published because this token lacks the \"send\" permission",
         }
     }
 }

@@ -128,7 +128,7 @@ async fn serve(orders: &Receiver<Order>, caller: &Rc<Caller>) {
                     let task = executor.spawn(async move {
                         let late = async {
                             Timer::after(CALL_TIMEOUT).await;
-                            Err(format!("no answer within {} s", CALL_TIMEOUT.as_secs()))
+                            Err(format!("no response within {} s", CALL_TIMEOUT.as_secs()))
                         };
                         let answer = or(caller.call(&request), late).await;
                         if let Some(task) = others.borrow_mut().remove(&(from, call)) {
@@ -175,7 +175,7 @@ impl Caller {
 
     /// Sends a request and reads the answer. The inner error says that none of that has come.
     async fn exchange(&self, request: &UrlRequest, mut stream: Stream) -> Result<Result<UrlAnswer, String>, String> {
-        let broken = |error: io::Error| format!("the connection broke: {error}");
+        let broken = |error: io::Error| format!("the connection failed: {error}");
         let send = async {
             for bytes in &request.bytes {
                 stream.write_all(bytes).await?;
@@ -188,27 +188,27 @@ impl Caller {
         let (mut received, mut piece) = (Vec::new(), vec![0; READ_BYTES]);
         let (mut answer, mut body, keeps) = loop {
             match stream.read(&mut piece).await {
-                Ok(0) if received.is_empty() => return Ok(Err("the connection ended before the answer".to_owned())),
-                Ok(0) => return Err("the connection ended within the answer".to_owned()),
+                Ok(0) if received.is_empty() => return Ok(Err("the connection closed before the response".to_owned())),
+                Ok(0) => return Err("the connection closed during the response".to_owned()),
                 Ok(count) => received.extend_from_slice(piece.get(..count).unwrap_or_default()),
                 Err(error) if received.is_empty() => return Ok(Err(broken(error))),
                 Err(error) => return Err(broken(error)),
             }
             let (retry_after, keeps) = fields(&received);
-            let head = take_head(&mut received).map_err(|why| format!("the answer is no HTTP: {why}"))?;
+            let head = take_head(&mut received).map_err(|why| format!("the response is not valid HTTP: {why}"))?;
             if let Some((status, body)) = head {
                 break (UrlAnswer { status, retry_after, body: Vec::new() }, body, keeps);
             }
         };
         let mut rest = async || {
             while answer.body.len() < ANSWER_BYTES_MAX {
-                body.take(&mut received, &mut answer.body).map_err(|why| format!("the answer is no HTTP: {why}"))?;
+                body.take(&mut received, &mut answer.body).map_err(|why| format!("the response is not valid HTTP: {why}"))?;
                 if body == Body::ENDED {
                     break;
                 }
                 match stream.read(&mut piece).await {
                     Ok(0) if body == Body::UntilEnd => break,
-                    Ok(0) => return Err("the connection ended within the answer".to_owned()),
+                    Ok(0) => return Err("the connection closed during the response".to_owned()),
                     Ok(count) => received.extend_from_slice(piece.get(..count).unwrap_or_default()),
                     // Many end TLS without saying so.
                     Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && body == Body::UntilEnd => break,
@@ -266,7 +266,7 @@ impl Caller {
 
     async fn connect(&self, request: &UrlRequest) -> Result<Stream, String> {
         let addresses = self.look_up(&request.host).await?;
-        let mut why = "the name has no address".to_owned();
+        let mut why = "the host name has no address".to_owned();
         for address in addresses.into_iter().take(ADDRESSES_MAX) {
             let to = SocketAddr::new(address, request.port);
             if let Err(refusal) = self.check(to) {
@@ -320,7 +320,7 @@ impl Caller {
         let found = smol::unblock(move || {
             (&name[..], 0).to_socket_addrs().map(|found| found.map(|found| found.ip()).collect::<Vec<_>>())
         });
-        let mut addresses = found.await.map_err(|error| format!("cannot look up the name: {error}"))?;
+        let mut addresses = found.await.map_err(|error| format!("cannot resolve the host name: {error}"))?;
         drop(turn);
         addresses.dedup();
         let mut names = self.names.borrow_mut();

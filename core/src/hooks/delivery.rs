@@ -256,8 +256,8 @@ impl Delivery {
 
 fn failure_of(status: u16) -> String {
     match status {
-        300..400 => format!("the receiver answered {status}, and redirects are not followed"),
-        _ => format!("the receiver answered {status}"),
+        300..400 => format!("the endpoint responded with {status}; redirects are not followed"),
+        _ => format!("the endpoint responded with {status}"),
     }
 }
 

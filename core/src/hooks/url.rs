@@ -35,21 +35,21 @@ impl Url {
             return Err("is longer than 2048 bytes");
         }
         if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err("has characters that a URL writes with a percent sign");
+            return Err("contains characters that must be percent-encoded");
         }
-        let (scheme, rest) = text.split_once("://").ok_or("is no URL such as https://example.com/path")?;
+        let (scheme, rest) = text.split_once("://").ok_or("is not an absolute URL such as https://example.com/path")?;
         let is_tls = match scheme {
             _ if scheme.eq_ignore_ascii_case("https") => true,
             _ if scheme.eq_ignore_ascii_case("http") => false,
-            _ => return Err("begins neither with https:// nor with http://"),
+            _ => return Err("must start with https:// or http://"),
         };
         if rest.contains('#') {
-            return Err("has a fragment (#), which is never sent");
+            return Err("must not contain a fragment (#)");
         }
         let length = rest.find(['/', '?']).unwrap_or(rest.len());
         let (authority, _) = rest.split_at_checked(length).unwrap_or_default();
         if authority.contains('@') {
-            return Err("has a user name, which would be shown to whoever lists the hooks");
+            return Err("must not contain a user name or password, because the webhook list shows the URL");
         }
         let (host, port) = match authority.strip_prefix('[') {
             Some(inner) => {
@@ -65,10 +65,10 @@ impl Url {
         let port = match port.strip_prefix(':') {
             Some("") => None,
             Some(digits) if digits.bytes().all(|digit| digit.is_ascii_digit()) => {
-                Some(digits.parse().ok().filter(|port| *port != 0).ok_or("has a port that is none")?)
+                Some(digits.parse().ok().filter(|port| *port != 0).ok_or("has an invalid port")?)
             }
             None if port.is_empty() => None,
-            _ => return Err("has a port that is none"),
+            _ => return Err("has an invalid port"),
         };
         Ok(Url {
             is_tls,

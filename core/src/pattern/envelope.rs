@@ -68,13 +68,13 @@ impl Malformed {
     /// One sentence for the sender.
     pub fn reason(self) -> &'static str {
         match self {
-            Malformed::NotAnObject => "the message is not one JSON object in UTF-8",
-            Malformed::NoType => "the message has no \"type\"",
-            Malformed::UnknownType => "\"type\" is neither \"request\" nor \"reply\"",
-            Malformed::DoubledType => "\"type\" stands there more than once",
-            Malformed::DoubledOrigin => "\"origin\" stands there more than once",
-            Malformed::OriginNotString => "\"origin\" is not a string",
-            Malformed::NoOrigin => "a reply needs an \"origin\"",
+            Malformed::NotAnObject => "the message must be a single JSON object in UTF-8",
+            Malformed::NoType => "the message needs a \"type\" field, either \"request\" or \"reply\"",
+            Malformed::UnknownType => "the field \"type\" must be \"request\" or \"reply\"",
+            Malformed::DoubledType => "the field \"type\" must appear only once",
+            Malformed::DoubledOrigin => "the field \"origin\" must appear only once",
+            Malformed::OriginNotString => "the field \"origin\" must be a string",
+            Malformed::NoOrigin => "a reply needs an \"origin\" field; copy it from the request",
         }
     }
 }

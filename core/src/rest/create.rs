@@ -97,7 +97,7 @@ fn retention(pattern: Pattern, text: &str) -> Result<Option<Retention>, Problem>
     if given.is_some() && !pattern.keeps_history() {
         let name = pattern.as_str();
         let why = format!(
-            "Only pub-sub channels keep a \"history\". With the pattern {name}, who gets a message is decided once, when it is sent."
+            "The pattern {name} does not support \"history\". Use pub-sub, or remove the field."
         );
         return Err(Problem::bad_request(why));
     }
@@ -107,20 +107,20 @@ fn retention(pattern: Pattern, text: &str) -> Result<Option<Retention>, Problem>
 fn no_limit(name: &str, given: &str) -> Problem {
     let given = shorten(given);
     let right =
-        format!("it must be a whole number from 1 to {MILLIS_OR_CLIENTS_MAX}, or with a unit (\"5m\", \"1MiB\")");
-    Problem::bad_request(format!("The member \"{name}\" of \"history\" is {given:?}; {right}."))
+        format!("it must be a whole number from 1 to {MILLIS_OR_CLIENTS_MAX}, optionally with a unit (\"5m\", \"1MiB\")");
+    Problem::bad_request(format!("The field \"{name}\" of \"history\" is {given:?}; {right}."))
 }
 
 fn no_history(given: &str) -> Problem {
     let right = "it must be true, false, or an object such as {\"size\":100,\"ttl\":\"5m\",\"bytes\":\"1MiB\"}";
-    Problem::bad_request(format!("The member \"history\" is {:?}; {right}.", shorten(given)))
+    Problem::bad_request(format!("The field \"history\" is {:?}; {right}.", shorten(given)))
 }
 
 fn no_pattern(given: Option<&str>) -> Problem {
     let names = Pattern::ALL.map(|pattern| format!("\"{}\"", pattern.as_str())).join(", ");
     Problem::bad_request(match given {
-        Some(text) => format!("The member \"pattern\" is {:?}, which is no pattern; there are {names}.", shorten(text)),
-        None => format!("The member \"pattern\" is missing; it is one of {names}."),
+        Some(text) => format!("The field \"pattern\" is {:?}; it must be one of {names}.", shorten(text)),
+        None => format!("The field \"pattern\" is missing; it must be one of {names}."),
     })
 }
 
@@ -136,8 +136,8 @@ fn bound(name: &str, text: &str, read: fn(&str) -> Option<u64>, allowed: &str) -
     };
     number.filter(|&number| number <= MILLIS_OR_CLIENTS_MAX).map(Some).ok_or_else(|| {
         let (given, most) = (shorten(text), MILLIS_OR_CLIENTS_MAX);
-        let right = format!("it must be {allowed}, from 0 to {most}, or -1 for none");
-        Problem::bad_request(format!("The member \"{name}\" is {given:?}; {right}."))
+        let right = format!("it must be {allowed}, from 0 to {most}, or -1 for no limit");
+        Problem::bad_request(format!("The field \"{name}\" is {given:?}; {right}."))
     })
 }
 
@@ -161,7 +161,7 @@ pub fn check_content_type(headers: &impl Fields) -> Result<(), Problem> {
         let json = essence.ends_with(b"/json") || essence.ends_with(b"+json");
         if !(json || essence.is_empty() || essence == b"text/plain" || essence == FORM) {
             let given = shorten(&String::from_utf8_lossy(&essence));
-            let detail = format!("The body's type is {given:?}; send JSON as application/json.");
+            let detail = format!("The Content-Type {given:?} is not supported. Send JSON as application/json.");
             return Err(Problem::new(http::StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
         }
     }

@@ -30,7 +30,7 @@ pub fn check_origin(head: &Head<impl Fields>, origins: &Origins, resources: Reso
     if is_private(path) {
         return match origin {
             Some(_) if is_foreign(text, head.host()) => {
-                Err(Problem::forbidden("Pages of another host may not use this resource."))
+                Err(Problem::forbidden("Cross-origin requests to this endpoint are not allowed."))
             }
             _ => Ok(Cors::Silent),
         };
@@ -43,7 +43,7 @@ pub fn check_origin(head: &Head<impl Fields>, origins: &Origins, resources: Reso
         (Origins::List(_), _) => Cors::Other,
     };
     if origin.is_some() && !cors.lets_in() && is_change(&head.method, path, resources) {
-        return Err(Problem::forbidden("Pages of this origin may not change anything here."));
+        return Err(Problem::forbidden("This origin is not allowed to make changes. Add it to WRS_CORS_ORIGINS."));
     }
     Ok(cors)
 }

@@ -50,10 +50,10 @@ impl WantedHook {
         // `auth` is the admission's to read.
         let [url, since, batch, rotate, _] = members::read(body, false, ["url", "since", "batch", "rotate", "auth"])?;
         let wrong = |name: &str, text: &str, right: &str| {
-            Problem::bad_request(format!("The member \"{name}\" is {:?}; it must be {right}.", shorten(text)))
+            Problem::bad_request(format!("The field \"{name}\" is {:?}; it must be {right}.", shorten(text)))
         };
         let url = url.map(|text| {
-            let why = |why| Problem::bad_request(format!("The member \"url\" is {:?}: it {why}.", shorten(&text)));
+            let why = |why| Problem::bad_request(format!("The field \"url\" is {:?}: it {why}.", shorten(&text)));
             Url::parse(text::value(&text)).map_err(why)
         });
         let since = since.map(|text| Since::parse(&text).ok_or_else(|| wrong("since", &text, Since::ALLOWED)));
@@ -76,7 +76,7 @@ fn read_batch(text: &str) -> Result<Option<Batch>, Problem> {
              and a delay of at most {} s",
             BATCH_DELAY_MS_MAX / 1_000
         );
-        Problem::bad_request(format!("The member \"batch\" is {:?}; {right}.", shorten(text)))
+        Problem::bad_request(format!("The field \"batch\" is {:?}; {right}.", shorten(text)))
     };
     if text::switch(text) == Some(false) {
         return Ok(None);
@@ -173,7 +173,7 @@ impl Problem {
     /// 422: whoever has a URL does not want to be called, or may not be.
     pub fn not_confirmed(why: &str) -> Self {
         let detail = format!(
-            "The URL is not confirmed: {why}. It is asked with ?challenge=… and must answer 200 with that text alone."
+            "Webhook verification failed: {why}. The URL must respond to GET ?challenge=… with 200 and only the challenge as its body."
         );
         Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail).coded("not-confirmed")
     }

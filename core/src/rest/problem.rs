@@ -73,7 +73,7 @@ impl Problem {
 
     /// 405, with what would be allowed.
     pub fn method_not_allowed(allow: Allow) -> Self {
-        Problem::new(StatusCode::METHOD_NOT_ALLOWED, "The resource does not have this method.")
+        Problem::new(StatusCode::METHOD_NOT_ALLOWED, "This endpoint does not support the method. The Allow header lists the supported methods.")
             .with("Allow", allow.to_string())
     }
 
@@ -103,13 +103,13 @@ impl Problem {
 
     /// 409: questions are asked on channels whose messages are requests and replies.
     pub fn no_requests() -> Self {
-        let detail = "On this channel nobody answers: questions are asked on req-repl and fan-in-out channels.";
+        let detail = "This channel does not support requests. Use a req-repl or fan-in-out channel.";
         Problem::new(StatusCode::CONFLICT, detail)
     }
 
     /// 504: a question was asked, and nobody has answered in time.
     pub fn no_reply() -> Self {
-        Problem::new(StatusCode::GATEWAY_TIMEOUT, "Nobody has answered the question in time.").coded("no-reply")
+        Problem::new(StatusCode::GATEWAY_TIMEOUT, "No worker replied in time. Retry, or increase the parameter \"wait\".").coded("no-reply")
     }
 
     /// The answer to a request whose message reached nobody.

@@ -145,14 +145,14 @@ fn revoke(given: Given<'_>) -> Result<Call, Problem> {
 }
 
 fn no_resource() -> Problem {
-    Problem::not_found("There is no such resource.")
+    Problem::not_found("Endpoint not found. See /docs for the available endpoints.")
 }
 
 fn list(given: Given<'_>) -> Result<Call, Problem> {
     let after = match given.query.first("after").filter(|text| !text.is_empty()) {
         Some(text) => {
             let id = ChannelId::parse(&text, given.id_length);
-            Some(id.ok_or_else(|| Problem::bad_request("The parameter \"after\" is not a channel id."))?)
+            Some(id.ok_or_else(|| Problem::bad_request("The parameter \"after\" must be a channel id."))?)
         }
         None => None,
     };
@@ -162,7 +162,7 @@ fn list(given: Given<'_>) -> Result<Call, Problem> {
 }
 
 fn join(given: Given<'_>) -> Result<Call, Problem> {
-    let bad_address = || Problem::bad_request("The address to join is not host:port.");
+    let bad_address = || Problem::bad_request("The address to join must have the form host:port.");
     let address = NodeAddress::parse(given.segment).ok_or_else(bad_address)?;
     Ok(Call::Join { address, force: switch(given.query, "force")?.unwrap_or(false) })
 }

@@ -161,7 +161,7 @@ impl Inflate {
     }
 }
 
-const NOT_DEFLATED: Fault = Fault::invalid_data("message does not inflate");
+const NOT_DEFLATED: Fault = Fault::invalid_data("invalid compressed data");
 
 /// Inflates all of `part` behind what is in `out`; says whether its last byte ended a stream.
 ///

@@ -89,10 +89,10 @@ impl Fault {
     }
 
     /// The message is longer than the node takes: 1009.
-    pub const TOO_BIG: Fault = Fault { code: CloseCode::TOO_BIG, reason: "message too big" };
+    pub const TOO_BIG: Fault = Fault { code: CloseCode::TOO_BIG, reason: "message too large" };
 
     /// Text that is not UTF-8: 1007.
-    pub const NOT_UTF8: Fault = Fault::invalid_data("text is not UTF-8");
+    pub const NOT_UTF8: Fault = Fault::invalid_data("text message is not valid UTF-8");
 }
 
 /// What a frame is (RFC 6455 section 5.2); the reserved ones have no value.
@@ -204,10 +204,10 @@ pub fn parse(bytes: &[u8], compression: bool) -> Result<Option<Header>, Fault> {
         _ => true,
     };
     if !shortest {
-        return Err(Fault::protocol("length is not in its shortest form"));
+        return Err(Fault::protocol("payload length is not minimally encoded"));
     }
     if length > i64::MAX.unsigned_abs() {
-        return Err(Fault::protocol("length has its top bit set"));
+        return Err(Fault::protocol("payload length has its most significant bit set"));
     }
     let Some((mask, rest)) = rest.split_first_chunk() else { return Ok(None) };
     Ok(Some(Header { fin, rsv1, opcode, mask: *mask, length, size: bytes.len() - rest.len() }))
@@ -400,9 +400,9 @@ mod tests {
         assert_eq!(reason(&[0x09], false), "fragmented control frame");
         assert_eq!(reason(&[0x81, 0x05], false), "frame is not masked");
         assert_eq!(reason(&[0x89, 0xfe], false), "control frame too long");
-        assert_eq!(reason(&[0x81, 0xfe, 0, 125], false), "length is not in its shortest form");
-        assert_eq!(reason(&[0x81, 0xff, 0, 0, 0, 0, 0, 0, 0xff, 0xff], false), "length is not in its shortest form");
-        assert_eq!(reason(&[0x81, 0xff, 0x80, 0, 0, 0, 0, 0, 0, 0], false), "length has its top bit set");
+        assert_eq!(reason(&[0x81, 0xfe, 0, 125], false), "payload length is not minimally encoded");
+        assert_eq!(reason(&[0x81, 0xff, 0, 0, 0, 0, 0, 0, 0xff, 0xff], false), "payload length is not minimally encoded");
+        assert_eq!(reason(&[0x81, 0xff, 0x80, 0, 0, 0, 0, 0, 0, 0], false), "payload length has its most significant bit set");
     }
 
     #[test]

@@ -23,11 +23,11 @@ pub const VERSION: &str = "13";
 
 /// What a client is told if its request asks for no upgrade. The client may have asked: proxies drop these fields
 /// unless they are configured to pass them on.
-pub const NO_UPGRADE: &str = "This is a WebSocket: connect by ws:// or wss://. A proxy in between must pass on the fields Upgrade and Connection.";
+pub const NO_UPGRADE: &str = "This is a WebSocket endpoint. Connect with ws:// or wss://. A proxy must forward the Upgrade and Connection headers.";
 
 /// What a client is told if its request came as HTTP/1.0. Most often a proxy has changed it, as nginx does by default.
-pub const OLD_HTTP: &str = "The request came as HTTP/1.0, which has no upgrade: the proxy in between must pass it on as \
-    HTTP/1.1 (nginx: proxy_http_version 1.1), with its fields Upgrade and Connection.";
+pub const OLD_HTTP: &str = "The request uses HTTP/1.0, which cannot be upgraded. The proxy must forward it as \
+    HTTP/1.1 (nginx: proxy_http_version 1.1), with the Upgrade and Connection headers.";
 
 /// The prefix of a subprotocol that carries a channel's token.
 pub const CHANNEL_TOKEN_PREFIX: &str = "wrs.token.";
@@ -97,21 +97,21 @@ pub fn parse<'h>(method: &Method, version: Version, headers: &'h impl Fields, co
         return Outcome::NotUpgrade;
     }
     if method != Method::GET {
-        return Outcome::Bad("the method is not GET");
+        return Outcome::Bad("the method must be GET");
     }
     if !names(headers, FieldName::Connection, "Upgrade") {
-        return Outcome::Bad("Connection does not name Upgrade");
+        return Outcome::Bad("the Connection header must include Upgrade");
     }
     match single(headers, FieldName::SecWebSocketVersion) {
         Some(version) if version == VERSION.as_bytes() => {}
         Some(_) => return Outcome::BadVersion,
-        None => return Outcome::Bad("Sec-WebSocket-Version is missing or there twice"),
+        None => return Outcome::Bad("Sec-WebSocket-Version is missing or duplicated"),
     }
     upgrade(headers, compression).map_or_else(Outcome::Bad, Outcome::Upgrade)
 }
 
 fn upgrade(headers: &impl Fields, compression: bool) -> Result<Upgrade<'_>, &'static str> {
-    let key = single(headers, FieldName::SecWebSocketKey).ok_or("Sec-WebSocket-Key is missing or there twice")?;
+    let key = single(headers, FieldName::SecWebSocketKey).ok_or("Sec-WebSocket-Key is missing or duplicated")?;
     let mut bytes = [0; KEY_DIGITS];
     let drawn = BASE64.decode_slice(key, &mut bytes).map_err(|_| "Sec-WebSocket-Key is not base64")?;
     if key.len() != KEY_DIGITS || drawn != 16 {

@@ -36,11 +36,11 @@ impl fmt::Display for BodyFault {
             BodyFault::NotText(why) => write!(f, "The body is {why}."),
             BodyFault::NotObject => f.write_str("The body is not a JSON object."),
             BodyFault::Unquoted => f.write_str(
-                "The body is malformed: a JSON object needs quotes around names and texts. The shell took them away; on \
-                 Windows write each as \\\".",
+                "The body is malformed: JSON needs double quotes around keys and strings. The shell may have removed them; on \
+                 Windows, write each as \\\".",
             ),
             BodyFault::Malformed(why) => write!(f, "The body is malformed: {why}."),
-            BodyFault::Twice(name) => write!(f, "The member \"{name}\" is there twice."),
+            BodyFault::Twice(name) => write!(f, "The field \"{name}\" appears more than once."),
             BodyFault::TooManyFields => write!(f, "The form has more than {QUERY_PARAMETERS_MAX} fields."),
         }
     }
@@ -114,7 +114,7 @@ impl<'de, const N: usize> Visitor<'de> for Members<N> {
                 continue;
             };
             if std::mem::replace(seen, true) {
-                return Err(A::Error::custom(format_args!("the member \"{name}\" is there twice")));
+                return Err(A::Error::custom(format_args!("the field \"{name}\" appears more than once")));
             }
             *value = text_of(object.next_value::<&'de RawValue>()?.get());
         }

@@ -101,7 +101,7 @@ pub fn a_disk_that_hangs_costs_a_follower_its_place_until_it_goes_on(runtime: &R
 }
 
 pub fn a_snapshot_that_is_not_put_in_place_is_tried_again(runtime: &Runtime) {
-    pausing_call(runtime, "rename", false, "refuses what is written");
+    pausing_call(runtime, "rename", false, "rejects writes");
 }
 
 /// A node that cannot make something durable does not know what its disk holds: it says so, lets its clients go to others, and ends.

@@ -375,7 +375,7 @@ pub fn requests_behind_a_poll_wait_for_it(runtime: &Runtime) {
     http.send("GET", &channel.below("messages", "&since=-1"), &[], "");
     publish(&server, &channel, ["first".to_owned()]);
     assert_eq!(http.read().json()["data"][0]["data"], "first");
-    assert_eq!(http.read().json()["message"], "Success: the node lives.");
+    assert_eq!(http.read().json()["message"], "Success: the node is alive.");
     assert!(http.read().json()["data"]["cursor"].as_str().unwrap().ends_with("-2"));
     assert_eq!(http.read().json()["data"][0]["data"], "from behind");
 }

@@ -66,8 +66,8 @@ pub fn a_token_matches_however_its_plus_was_encoded(runtime: &Runtime) {
     for spelt in ["a+b/c+", "a%2Bb%2Fc%2B", "a%20b/c%20"] {
         assert_eq!(server.get(&format!("/channels?auth={spelt}")).status, 200, "{spelt}");
     }
-    assert_eq!(server.get("/channels?auth=a-b/c-").problem(401), "The API token is wrong.");
-    assert_eq!(server.get("/channels").problem(401), "This resource needs the API token.");
+    assert_eq!(server.get("/channels?auth=a-b/c-").problem(401), "The API token is invalid.");
+    assert_eq!(server.get("/channels").problem(401), "This endpoint requires the API token. Pass it as \"Authorization: Bearer TOKEN\" or as ?auth=TOKEN.");
     let open = runtime.start(&[]);
     let channel = open.channel("echo");
     let path = format!("{}/connect", channel.resource());
