@@ -7,11 +7,13 @@
 mod credentials;
 mod headcount;
 mod rate;
+mod serials;
 mod source;
 mod verdict;
 
 pub use credentials::{CANDIDATES_MAX, Credentials, TokenHash};
 pub use headcount::Headcount;
 pub use rate::{AddressCounts, CreateRates, MessageRate};
+pub(crate) use serials::SerialCipher;
 pub use source::{address_key, client_address, is_foreign};
 pub use verdict::Verdict;

@@ -14,7 +14,7 @@ const MANAGE: &str = "manage";
 /// What an app keeps for its backend when its users hold channel tokens: creating, listing and deleting channels, and all that is
 /// the operator's. Pages, health, and whatever a channel's token guards stay open.
 const MANAGE_RULES: [&str; 6] =
-    ["POST:/channels$", "GET:/channels$", "DELETE:/channels", "*:/reset", "*:/cluster", "*:/metrics"];
+    ["POST:/channels$", "GET:/channels$", "DELETE:/channels(/[^/]*)?$", "*:/reset", "*:/cluster", "*:/metrics"];
 
 /// Rules in one list, at most.
 pub const RULES_MAX: usize = 256;

@@ -111,6 +111,11 @@ impl Answer {
 }
 
 impl Problem {
+    /// 401 for a request whose token was revoked or expired while it waited.
+    pub(crate) fn token_ended() -> Self {
+        Problem::unauthorized("The token was revoked or has expired. Request a new token.")
+    }
+
     /// 404 for a token that is not there.
     pub fn no_pass(id: PassId) -> Problem {
         Problem::new(StatusCode::NOT_FOUND, format!("This channel has no token {id}."))

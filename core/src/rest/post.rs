@@ -5,11 +5,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde_json::value::RawValue;
+use sha2::{Digest, Sha256};
 
 use super::create::essence;
 use super::parameters::{span, whole};
 use super::{Answer, Problem};
 use crate::cursor::Cursor;
+use crate::passes::PassId;
 use crate::pattern::envelope::{self, Envelope, Malformed};
 use crate::refusal::Refusal;
 use crate::wire::http::{FieldName, Fields, Query, ascii};
@@ -71,6 +73,12 @@ impl Posted {
         }
     }
 
+    /// Moves the idempotency key into the namespace of a scoped token. Keys sent with the channel's own token stay as they are.
+    pub(crate) fn scope_key(&mut self, token: PassId) {
+        // A key is ASCII, so the first byte keeps this input apart from every unscoped key.
+        self.key = self.key.map(|key| digest(&[&[0xFF], &token.0.to_le_bytes(), &key.to_le_bytes()]));
+    }
+
     /// Its messages, in order.
     pub fn messages(&self) -> impl Iterator<Item = (Kind, &[u8])> {
         let (whole, lines) = match self.layout {
@@ -119,8 +127,13 @@ fn key(headers: &impl Fields) -> Result<Option<u128>, Problem> {
     let Some(value) = headers.first(FieldName::IdempotencyKey) else { return Ok(None) };
     let key = ascii(value).filter(|key| !key.is_empty() && key.len() <= KEY_CHARS_MAX);
     let wrong = || Problem::bad_request(format!("Idempotency-Key has to have 1 to {KEY_CHARS_MAX} ASCII characters."));
-    let digest = <sha2::Sha256 as sha2::Digest>::digest(key.ok_or_else(wrong)?);
-    Ok(digest.first_chunk().map(|bytes| u128::from_le_bytes(*bytes)))
+    Ok(Some(digest(&[key.ok_or_else(wrong)?.as_bytes()])))
+}
+
+/// The first 128 bits of the SHA-256 of the concatenated parts.
+fn digest(parts: &[&[u8]]) -> u128 {
+    let digest = parts.iter().fold(Sha256::new(), Sha256::chain_update).finalize();
+    u128::from_le_bytes(digest.first_chunk().copied().unwrap_or_default())
 }
 
 /// A question for a worker.

@@ -122,7 +122,7 @@ impl Shard {
         wishes: Wishes,
         out: &mut Actions,
     ) {
-        let mut client = self.next_client();
+        let mut client = self.next_client_of(slot);
         if matches!(wishes.carrier, Carrier::Once(_)) {
             client = client.once();
         }
@@ -203,6 +203,17 @@ impl Shard {
         }
     }
 
+    /// Rejects a pending subscription whose token was revoked or has expired since its request arrived.
+    fn recheck_token(&mut self, now: Time, serial: u64, out: &mut Actions) {
+        let Some(applicant) = self.applicants.get_mut(&serial) else { return };
+        let (Some(pass), Some(_)) = (applicant.access.pass, self.catalogue.get(applicant.channel)) else { return };
+        let millis = self.router.scribe.millis();
+        if self.catalogue.passes().get(applicant.channel, pass).is_none_or(|pass| pass.is_over(millis)) {
+            let (conn, terms) = (std::mem::replace(&mut applicant.conn, NOBODY), applicant.terms);
+            self.answer_later(now, conn, terms, Err(Problem::token_ended()), out);
+        }
+    }
+
     /// The answer to a wish for a seat. `counted` says whether the node counts the client already.
     pub(super) fn seated(
         &mut self,
@@ -213,6 +224,7 @@ impl Shard {
         counted: bool,
         out: &mut Actions,
     ) {
+        self.recheck_token(now, client.serial, out);
         let Some(mut applicant) = self.applicants.remove(&client.serial) else { return };
         self.timers.set(&mut applicant.timer, Wake::Seat(client.serial), None);
         // The channel may have gone on this shard while its home still had a seat.
@@ -262,6 +274,7 @@ impl Shard {
 
     /// The home has said what a client has missed.
     pub(super) fn begin_reading(&mut self, now: Time, serial: u64, page: &Page, out: &mut Actions) {
+        self.recheck_token(now, serial, out);
         let Some(mut applicant) = self.applicants.remove(&serial) else { return };
         self.timers.set(&mut applicant.timer, Wake::Seat(serial), None);
         if let Some(mut session) = self.sessions.take(applicant.conn) {

@@ -9,9 +9,10 @@ use super::polls::{Poll, Taker};
 use super::posts::{Exchange, Receipt};
 use super::{Shard, Wake};
 use crate::action::Actions;
-use crate::admission::MessageRate;
+use crate::admission::{MessageRate, SerialCipher};
 use crate::id::{ChannelId, ClientId, ConnId};
 use crate::rest::{Answer, Problem};
+use crate::roster::{SlotIndex, Way};
 use crate::time::Time;
 use crate::wire::http::Terms;
 
@@ -29,6 +30,8 @@ pub(super) struct Errand {
 pub(super) struct Errands {
     waiting: BTreeMap<u64, Errand>,
     by_conn: BTreeMap<ConnId, u64>,
+    /// Makes serial numbers unguessable. Its key is drawn at the first use.
+    cipher: Option<SerialCipher>,
     /// They read a history.
     pub(super) polls: BTreeMap<u64, Poll>,
     /// They take one message, as a client that is there for so long.
@@ -68,6 +71,16 @@ impl Shard {
     pub(super) fn next_client(&mut self) -> ClientId {
         self.last_serial += 1;
         ClientId { life: self.router.life, shard: self.here, serial: self.last_serial }
+    }
+
+    /// The id for a new client of a channel. It is unguessable if replies can be addressed to it.
+    pub(super) fn next_client_of(&mut self, slot: SlotIndex) -> ClientId {
+        let mut client = self.next_client();
+        if self.router.roster.at(slot).is_some_and(|local| matches!(local.way, Way::Envelopes(_))) {
+            let cipher = self.errands.cipher.get_or_insert_with(|| SerialCipher::new(&mut self.random));
+            client.serial = cipher.encrypt(client.serial);
+        }
+        client
     }
 
     /// Lets a request wait, until then at most.
@@ -130,9 +143,8 @@ impl Shard {
             self.leave_queue(now, serial, out);
         } else if self.errands.receipts.contains_key(&serial) {
             self.receipt_is_due(now, serial, out);
-        } else if let Some(exchange) = self.errands.exchanges.get(&serial) {
-            let answer = exchange.over();
-            self.answer_errand(now, serial, answer, out);
+        } else if self.errands.exchanges.contains_key(&serial) {
+            self.exchange_is_due(now, serial, out);
         } else if !self.backend_is_due(now, serial, out) {
             self.hook_request_is_due(now, serial, out);
         }

@@ -236,8 +236,7 @@ impl Shard {
         let conns = self.holders.passes.get(&(channel, pass)).map(|held| held.conns.clone()).unwrap_or_default();
         for conn in conns {
             if self.errands.has(conn) {
-                let problem = Problem::unauthorized("The token was revoked, or its time is over.");
-                self.answer_errand_of(now, conn, problem, out);
+                self.answer_errand_of(now, conn, Problem::token_ended(), out);
             } else {
                 self.close_by(now, conn, CloseCode::TOKEN_OVER, "the token is over", out);
             }

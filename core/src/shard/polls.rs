@@ -57,7 +57,7 @@ impl Shard {
     ) {
         let serial = self.next_client().serial;
         // Nothing more comes before a message.
-        let until = (!read.wait.is_zero() && read.before.is_none()).then(|| now + read.wait);
+        let until = (!read.wait.is_zero() && read.before.is_none() && !self.is_draining()).then(|| now + read.wait);
         let wanted = Wanted {
             since: read.since.unwrap_or(Since::All),
             before: read.before,

@@ -10,6 +10,7 @@ use ::http::StatusCode;
 use bytes::Bytes;
 
 use super::Shard;
+use super::passes::Access;
 use super::surveys::Purpose;
 use crate::action::Actions;
 use crate::cursor::Cursor;
@@ -19,7 +20,7 @@ use crate::metrics::Counter;
 use crate::pattern::envelope::{self, Envelope};
 use crate::peer::{Mail, Order, Ticket};
 use crate::refusal::Refusal;
-use crate::rest::{Answer, AskWorker, Posted, Problem};
+use crate::rest::{Answer, AskWorker, Posted, Problem, RETRY_AFTER};
 use crate::roster::Way;
 use crate::router::Sender;
 use crate::time::Time;
@@ -59,7 +60,10 @@ enum Stage {
 /// A question that a worker is to answer.
 #[derive(Debug)]
 pub(super) struct Exchange {
+    /// The request, until it is published.
     question: Option<Bytes>,
+    /// How long it waits for replies from then on.
+    wait: Duration,
     /// How many replies are wanted.
     replies: u64,
     /// Those that have come.
@@ -85,7 +89,8 @@ impl Shard {
         now: Time,
         asker: (ConnId, Terms),
         channel: ChannelId,
-        posted: Posted,
+        access: Access,
+        mut posted: Posted,
         out: &mut Actions,
     ) -> Result<Option<Answer>, Problem> {
         let slot = self.place(channel).ok_or(Problem::not_found("There is no such channel."))?;
@@ -98,6 +103,9 @@ impl Shard {
             Way::Envelopes(_) => posted.check_replies()?,
             Way::Plain(_) | Way::Kept => {}
         }
+        if let Some(pass) = access.pass {
+            posted.scope_key(pass);
+        }
         let serial = self.next_client().serial;
         let begins = self.may_send_from(now, asker.0, posted.messages().count());
         self.errands.receipts.insert(serial, Receipt { posted, stage: Stage::New, cursor: None });
@@ -105,6 +113,8 @@ impl Shard {
         if begins.is_none() {
             // It begins once the connection is at rest, since the answer may come at once.
             self.say(self.here, Order::Errand(serial), out);
+        } else if let Some(pass) = access.pass {
+            self.hold_by(now, asker.0, channel, pass);
         }
         Ok(None)
     }
@@ -128,6 +138,7 @@ impl Shard {
         now: Time,
         asker: (ConnId, Terms),
         channel: ChannelId,
+        access: Access,
         ask: AskWorker,
         out: &mut Actions,
     ) -> Result<(), Problem> {
@@ -135,13 +146,47 @@ impl Shard {
         if !self.router.roster.at(slot).is_some_and(|local| local.pattern.has_requests()) {
             return Err(Problem::no_requests());
         }
-        let serial = self.next_client().serial;
+        let serial = self.next_client_of(slot).serial;
+        let begins = self.may_send_from(now, asker.0, 1);
         let AskWorker { question, replies, wait } = ask;
-        let exchange = Exchange { question: Some(question), replies, got: Vec::new(), bytes: 0 };
+        let exchange = Exchange { question: Some(question), wait, replies, got: Vec::new(), bytes: 0 };
         self.errands.exchanges.insert(serial, exchange);
-        self.wait_on(serial, asker, channel, now + wait);
-        self.say(self.here, Order::Errand(serial), out);
+        self.wait_on(serial, asker, channel, begins.unwrap_or(now + wait));
+        if let Some(pass) = access.pass {
+            self.hold_by(now, asker.0, channel, pass);
+        }
+        if begins.is_none() {
+            self.say(self.here, Order::Errand(serial), out);
+        }
         Ok(())
+    }
+
+    /// A request has waited long enough: for its replies, or for the rate limit.
+    pub(super) fn exchange_is_due(&mut self, now: Time, serial: u64, out: &mut Actions) {
+        let Some(exchange) = self.errands.exchanges.get(&serial) else { return };
+        if exchange.question.is_some() {
+            self.give_time(serial, now + exchange.wait);
+            return self.begin_errand(now, serial, out);
+        }
+        let answer = exchange.over();
+        self.answer_errand(now, serial, answer, out);
+    }
+
+    /// The drain is about to time out: answers the publishes and requests that still wait, with what is known about them.
+    pub(super) fn abort_posts(&mut self, now: Time, out: &mut Actions) {
+        let unsent = || Problem::unavailable("The node is shutting down. Nothing was published; retry.", RETRY_AFTER);
+        let unconfirmed = "The node is shutting down. The messages may or may not have been published.";
+        let receipts = self.errands.receipts.iter().map(|(serial, receipt)| match receipt.stage {
+            Stage::New => (*serial, Err(unsent())),
+            _ => (*serial, Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, unconfirmed))),
+        });
+        let exchanges = self.errands.exchanges.iter().map(|(serial, exchange)| match exchange.question {
+            Some(_) => (*serial, Err(unsent())),
+            None => (*serial, exchange.over()),
+        });
+        for (serial, answer) in receipts.chain(exchanges).collect::<Vec<_>>() {
+            self.answer_errand(now, serial, answer, out);
+        }
     }
 
     /// A request that waits has its connection at rest: it does what it is for.
@@ -152,6 +197,8 @@ impl Shard {
         if let Some(receipt) = self.errands.receipts.get_mut(&serial) {
             receipt.stage = Stage::Sent;
             let posted = std::mem::take(&mut receipt.posted);
+            // Once the messages are published, the receipt must say so even if the token ends.
+            self.release_holder(conn);
             return self.send_posted(now, serial, conn, channel, &posted, out);
         }
         let question = self.errands.exchanges.get_mut(&serial).and_then(|exchange| exchange.question.take());

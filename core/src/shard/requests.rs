@@ -134,6 +134,11 @@ impl Shard {
             return Err(Problem::unavailable(why, RETRY_AFTER));
         }
         match call {
+            // Link previews and crawlers send HEAD, which must change nothing.
+            Call::BrowserCreate | Call::BrowserDelete(_) if terms.head_only => {
+                let problem = Problem::new(StatusCode::METHOD_NOT_ALLOWED, "This URL makes a change. Use GET.");
+                return Err(problem.with("Allow", "GET, OPTIONS"));
+            }
             Call::CreateChannel => {
                 let wanted = CreateChannel::from_request(&head.headers, body)?;
                 self.create(conn, terms, from, &wanted, out)?;
@@ -164,14 +169,14 @@ impl Shard {
                 return self.read_or_stream(now, session, head, (&call, id), (terms, from), out);
             }
             Call::Post(id) => {
-                self.may_send(id, head)?;
+                let access = self.may_send(id, head)?;
                 let posted = Posted::read(&head.headers, body.clone())?;
-                return self.post(now, (conn, terms), id, posted, out);
+                return self.post(now, (conn, terms), id, access, posted, out);
             }
             Call::Ask(id) => {
-                self.may_send(id, head)?;
+                let access = self.may_send(id, head)?;
                 let ask = AskWorker::read(head.target.query(), body)?;
-                self.ask_workers(now, (conn, terms), id, ask, out)?;
+                self.ask_workers(now, (conn, terms), id, access, ask, out)?;
             }
             Call::Hooks(id, what) => {
                 self.ask_about_hooks(now, (session, terms), (head, body), (id, what), out)?;

@@ -54,6 +54,10 @@ impl Shard {
                 && pattern.gives_single_messages()
                 && !ReadHistory::read(query, &head.headers)?.wait.is_zero() =>
             {
+                if terms.head_only {
+                    // The response has no body, so a message taken from the queue would be lost.
+                    return Ok(Some(Answer::passing(0, &Bytes::new())));
+                }
                 let wait = ReadHistory::read(query, &head.headers)?.wait;
                 self.join(now, session, head, (id, Carrier::Once(wait), access), (terms, from), out)?;
                 return Ok(None);

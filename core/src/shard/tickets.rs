@@ -75,5 +75,6 @@ impl Shard {
             };
             self.answer_later(now, conn, terms, Err(problem), out);
         }
+        self.abort_posts(now, out);
     }
 }
