@@ -126,7 +126,8 @@ pub enum Since {
 
 impl Since {
     /// What may stand in the parameter, for errors.
-    pub const ALLOWED: &str = "a cursor, \"now\", \"all\", a count such as -5 for the last five messages, or a duration such as \"30s\"";
+    pub const ALLOWED: &str =
+        "a cursor, \"now\", \"all\", a count such as -5 for the last five messages, or a duration such as \"30s\"";
 
     /// Reads the parameter `since`; `None` if it is none of [`Since::ALLOWED`].
     pub fn parse(text: &str) -> Option<Self> {

@@ -167,12 +167,16 @@ impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Refused::WouldLoseChannels => f.write_str("this node would lose its channels; use force to join anyway"),
-            Refused::WouldLeaveCluster => f.write_str("this node would leave its current cluster; use force to join anyway"),
+            Refused::WouldLeaveCluster => {
+                f.write_str("this node would leave its current cluster; use force to join anyway")
+            }
             Refused::Busy => f.write_str("another join request is in progress"),
             Refused::Unreachable(why) => write!(f, "the address is unreachable: {why}"),
             Refused::NotAccepted(why) => write!(f, "the other node rejected the request: {why}"),
             Refused::TimedOut => f.write_str("it timed out; check GET /cluster before you retry"),
-            Refused::NotServing => f.write_str("this node has joined the cluster but is not ready yet; wait for /readyz"),
+            Refused::NotServing => {
+                f.write_str("this node has joined the cluster but is not ready yet; wait for /readyz")
+            }
             Refused::NoSuchNode => f.write_str("the node was not found"),
             Refused::Alone => f.write_str("the only node of a cluster cannot be removed"),
             Refused::HasLeader => f.write_str("the cluster has a leader and needs no recovery"),

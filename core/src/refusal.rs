@@ -32,7 +32,9 @@ impl Refusal {
     pub fn reason(self) -> &'static str {
         match self {
             Refusal::Malformed(malformed) => malformed.reason(),
-            Refusal::NoRecipient => "no other client is connected to receive the request; retry when a worker is connected",
+            Refusal::NoRecipient => {
+                "no other client is connected to receive the request; retry when a worker is connected"
+            }
             Refusal::OriginGone => "the client named in \"origin\" has disconnected or is not on this channel",
             Refusal::MayNotSend => "the message was not published because this token lacks the \"send\" permission",
         }

@@ -202,7 +202,8 @@ impl Caller {
         };
         let mut rest = async || {
             while answer.body.len() < ANSWER_BYTES_MAX {
-                body.take(&mut received, &mut answer.body).map_err(|why| format!("the response is not valid HTTP: {why}"))?;
+                body.take(&mut received, &mut answer.body)
+                    .map_err(|why| format!("the response is not valid HTTP: {why}"))?;
                 if body == Body::ENDED {
                     break;
                 }
@@ -441,7 +442,7 @@ mod tests {
             assert_eq!(answer.retry_after.as_deref(), (status == 302).then_some("7"));
         }
         calls.call(ShardId(0), CallId(5), challenge(port), tell);
-        assert!(next(&news).1.unwrap_err().contains("no HTTP"));
+        assert!(next(&news).1.unwrap_err().contains("not valid HTTP"));
         let received = received.join().unwrap();
         assert_eq!(received.len(), 5, "nobody follows a redirect");
         assert!(received[0].starts_with("GET /x?challenge=word HTTP/1.1\r\n"));

@@ -279,7 +279,7 @@ describe('test client', { skip: withoutChromium }, () => {
     const other = await visit(browser, node.origin, `/client${link.hash}`);
     await eventually(() => other.page.locator('.card[data-state=open]').count(), 1);
     await send(other.page, 'A', 'no');
-    await eventually(async () => (await other.page.textContent('.log')).includes('this token only listens'), true);
+    await eventually(async () => (await other.page.textContent('.log')).includes('this token lacks the'), true);
     await send(page, 'A', 'yes');
     await eventually(async () => (await words(other.page, 'A').allTextContents()).at(-1), 'yes');
     await other.leave();

@@ -153,9 +153,9 @@ mod tests {
     #[test]
     fn what_is_no_url_of_a_hook_is_refused_with_its_reason() {
         for (text, why) in [
-            ("", "no URL"),
-            ("example.com", "no URL"),
-            ("ftp://example.com", "neither"),
+            ("", "absolute URL"),
+            ("example.com", "absolute URL"),
+            ("ftp://example.com", "must start with"),
             ("http://", "no host"),
             ("http:///x", "no host"),
             ("http://[::1", "no host"),

@@ -74,7 +74,7 @@ impl Answer {
         let mut writer = body.writer();
         if serde_json::to_writer(&mut writer, data).is_err() {
             let status = StatusCode::INTERNAL_SERVER_ERROR;
-            return Answer { status, ..Answer::message("The answer cannot be written.") };
+            return Answer { status, ..Answer::message("The server could not encode the response.") };
         }
         let mut body = writer.into_inner();
         body.put_u8(b'}');

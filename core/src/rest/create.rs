@@ -96,9 +96,7 @@ fn retention(pattern: Pattern, text: &str) -> Result<Option<Retention>, Problem>
     };
     if given.is_some() && !pattern.keeps_history() {
         let name = pattern.as_str();
-        let why = format!(
-            "The pattern {name} does not support \"history\". Use pub-sub, or remove the field."
-        );
+        let why = format!("The pattern {name} does not support \"history\". Use pub-sub, or remove the field.");
         return Err(Problem::bad_request(why));
     }
     Ok(given)
@@ -106,8 +104,9 @@ fn retention(pattern: Pattern, text: &str) -> Result<Option<Retention>, Problem>
 
 fn no_limit(name: &str, given: &str) -> Problem {
     let given = shorten(given);
-    let right =
-        format!("it must be a whole number from 1 to {MILLIS_OR_CLIENTS_MAX}, optionally with a unit (\"5m\", \"1MiB\")");
+    let right = format!(
+        "it must be a whole number from 1 to {MILLIS_OR_CLIENTS_MAX}, optionally with a unit (\"5m\", \"1MiB\")"
+    );
     Problem::bad_request(format!("The field \"{name}\" of \"history\" is {given:?}; {right}."))
 }
 

@@ -36,9 +36,9 @@ impl CreatePass {
 
 /// Reads `["receive"]`, `["send"]`, both, or one or more words without the brackets.
 fn rights(given: Option<&str>) -> Result<May, Problem> {
-    let right = "it lists what the token allows: [\"receive\"], [\"send\"], or both";
+    let right = "it must list the token's permissions: [\"receive\"], [\"send\"], or both";
     let given = given.map(text::value).unwrap_or_default();
-    let wrong = || Problem::bad_request(format!("The member \"may\" is {:?}; {right}.", shorten(given)));
+    let wrong = || Problem::bad_request(format!("The field \"may\" is {:?}; {right}.", shorten(given)));
     let words = match serde_json::from_str::<Vec<String>>(given) {
         Ok(words) => words,
         Err(_) if given.starts_with('[') => return Err(wrong()),
@@ -53,7 +53,7 @@ fn rights(given: Option<&str>) -> Result<May, Problem> {
         }
     }
     match (words.is_empty(), given) {
-        (true, "") => Err(Problem::bad_request(format!("The member \"may\" is missing; {right}."))),
+        (true, "") => Err(Problem::bad_request(format!("The field \"may\" is missing; {right}."))),
         (true, _) => Err(wrong()),
         (false, _) => Ok(may),
     }
@@ -67,9 +67,8 @@ fn life(given: &str) -> Result<Option<u64>, Problem> {
     }
     let millis = text::duration(given, Duration::from_millis(1)).and_then(|ttl| u64::try_from(ttl.as_millis()).ok());
     millis.filter(|millis| (1..=MILLIS_OR_CLIENTS_MAX).contains(millis)).map(Some).ok_or_else(|| {
-        let right =
-            "it must be milliseconds or a duration such as \"10m\", at least 1, or -1 for as long as the channel lives";
-        Problem::bad_request(format!("The member \"ttl\" is {:?}; {right}.", shorten(given)))
+        let right = "it must be milliseconds or a duration such as \"10m\", at least 1, or -1 for no expiry";
+        Problem::bad_request(format!("The field \"ttl\" is {:?}; {right}.", shorten(given)))
     })
 }
 
@@ -106,7 +105,7 @@ impl Answer {
     pub fn passes<'p>(passes: impl Iterator<Item = &'p Pass>, millis: u64) -> Answer {
         let shown: Vec<Shown> =
             passes.filter(|pass| !pass.is_over(millis)).map(|pass| Shown::of(pass, millis)).collect();
-        Answer::data("Success: the tokens beside the channel's own.", &shown)
+        Answer::data("Success: the channel's scoped tokens.", &shown)
     }
 }
 
@@ -118,7 +117,7 @@ impl Problem {
 
     /// 404 for a token that is not there.
     pub fn no_pass(id: PassId) -> Problem {
-        Problem::new(StatusCode::NOT_FOUND, format!("This channel has no token {id}."))
+        Problem::new(StatusCode::NOT_FOUND, format!("Token {id} was not found on this channel."))
     }
 }
 

@@ -60,15 +60,15 @@ impl Posted {
             _ => Layout::Text,
         };
         if layout != Layout::Binary && std::str::from_utf8(&body).is_err() {
-            let right = "a binary message has the type application/octet-stream";
-            return Err(Problem::bad_request(format!("The message is not UTF-8; {right}.")));
+            let right = "send binary messages with Content-Type: application/octet-stream";
+            return Err(Problem::bad_request(format!("The message is not valid UTF-8; {right}.")));
         }
         let posted = Posted { body, layout, key: key(headers)? };
         match posted.messages().take(POSTED_MAX + 1).count() {
-            0 => Err(Problem::bad_request("The body has no line that is not empty.")),
-            count if count > POSTED_MAX => {
-                Err(Problem::bad_request(format!("The body has more than {POSTED_MAX} messages; send them in parts.")))
-            }
+            0 => Err(Problem::bad_request("The body contains no messages. Send at least one non-empty line.")),
+            count if count > POSTED_MAX => Err(Problem::bad_request(format!(
+                "The body has more than {POSTED_MAX} messages. Split it into several requests."
+            ))),
             _ => Ok(posted),
         }
     }
@@ -107,11 +107,11 @@ impl Posted {
             match envelope::parse(payload) {
                 Ok(Envelope::Reply(_)) => {}
                 Ok(Envelope::Request(_)) => {
-                    let detail = "A request is sent to /channels/{id}/requests, which answers with the reply.";
+                    let detail = "Send requests to /channels/{id}/requests, which responds with the reply.";
                     return Err(Problem::bad_request(detail).coded("malformed"));
                 }
                 Err(Malformed::NoType | Malformed::UnknownType) => {
-                    let detail = "Only replies are sent here ({\"type\":\"reply\",\"origin\":…}); requests are sent to \
+                    let detail = "Only replies are accepted here ({\"type\":\"reply\",\"origin\":…}). Send requests to \
                                   /channels/{id}/requests.";
                     return Err(Problem::bad_request(detail).coded("malformed"));
                 }
@@ -126,7 +126,8 @@ impl Posted {
 fn key(headers: &impl Fields) -> Result<Option<u128>, Problem> {
     let Some(value) = headers.first(FieldName::IdempotencyKey) else { return Ok(None) };
     let key = ascii(value).filter(|key| !key.is_empty() && key.len() <= KEY_CHARS_MAX);
-    let wrong = || Problem::bad_request(format!("Idempotency-Key has to have 1 to {KEY_CHARS_MAX} ASCII characters."));
+    let wrong =
+        || Problem::bad_request(format!("The Idempotency-Key header must have 1 to {KEY_CHARS_MAX} ASCII characters."));
     Ok(Some(digest(&[key.ok_or_else(wrong)?.as_bytes()])))
 }
 
@@ -150,7 +151,8 @@ pub struct AskWorker {
 impl AskWorker {
     /// Reads `POST /channels/{id}/requests`. Whatever the body is becomes a request.
     pub fn read(query: Query<'_>, body: &[u8]) -> Result<AskWorker, Problem> {
-        let text = std::str::from_utf8(body).map_err(|_| Problem::bad_request("The question is not UTF-8."))?;
+        let text =
+            std::str::from_utf8(body).map_err(|_| Problem::bad_request("The request body is not valid UTF-8."))?;
         let replies = whole(query, "replies")?.unwrap_or(1).clamp(1, REPLIES_MAX);
         let wait = span(query, "wait")?.unwrap_or(WAIT_DEFAULT).min(WAIT_MAX);
         Ok(AskWorker { question: question(text), replies, wait })

@@ -73,8 +73,11 @@ impl Problem {
 
     /// 405, with what would be allowed.
     pub fn method_not_allowed(allow: Allow) -> Self {
-        Problem::new(StatusCode::METHOD_NOT_ALLOWED, "This endpoint does not support the method. The Allow header lists the supported methods.")
-            .with("Allow", allow.to_string())
+        Problem::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "This endpoint does not support the method. The Allow header lists the supported methods.",
+        )
+        .with("Allow", allow.to_string())
     }
 
     /// 426: the resource is a WebSocket of this version (RFC 6455 §4.4).
@@ -109,7 +112,11 @@ impl Problem {
 
     /// 504: a question was asked, and nobody has answered in time.
     pub fn no_reply() -> Self {
-        Problem::new(StatusCode::GATEWAY_TIMEOUT, "No worker replied in time. Retry, or increase the parameter \"wait\".").coded("no-reply")
+        Problem::new(
+            StatusCode::GATEWAY_TIMEOUT,
+            "No worker replied in time. Retry, or increase the parameter \"wait\".",
+        )
+        .coded("no-reply")
     }
 
     /// The answer to a request whose message reached nobody.

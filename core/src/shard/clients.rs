@@ -357,7 +357,7 @@ impl Shard {
             session.is_steady = self.stand(channel, client.serial, page, out);
         }
         if session.ended || self.is_draining() {
-            return self.close_client(now, session, CloseCode::GOING_AWAY, "the node shuts down", out);
+            return self.close_client(now, session, CloseCode::GOING_AWAY, "the node is shutting down", out);
         }
         if let Some(begins) = begins
             && let Err((code, why)) = self.begin_for_pusher(client, conn, begins, out)
@@ -602,7 +602,7 @@ impl Shard {
             self.forget_inquiries(now, channel, out);
         }
         if !self.errands.is_empty() {
-            let why = || Problem::not_found("There is no such channel any more.");
+            let why = || Problem::not_found("The channel was deleted or has expired.");
             self.break_off_errands(now, Some(channel), why, out);
         }
         self.router.outgoing.remove(channel);
@@ -637,7 +637,7 @@ impl Shard {
             session.spared = false;
         } else if !held_up || std::mem::replace(&mut session.spared, true) {
             if session.unsent == 0 {
-                return self.close_client(now, session, CloseCode::POLICY, "no answer to pings", out);
+                return self.close_client(now, session, CloseCode::POLICY, "ping timeout", out);
             }
             // The ping waits behind what the socket does not take: the client is slow, for as long as a reader of an answer
             // may be.

@@ -66,11 +66,11 @@ impl Shard {
     ) -> Result<(), Problem> {
         self.open_channel(channel, head)?;
         if self.retention(channel).is_none() {
-            let detail = "This channel keeps no messages, so that a hook could miss some: create it with \"history\".";
+            let detail = "Webhooks require a history. Create the channel with \"history\".";
             return Err(Problem::needs_history(detail));
         }
         let known = |id: HookId| self.catalogue.hooks().get(channel, id).cloned().map(Box::new);
-        let no_hook = || Problem::not_found("There is no such hook.");
+        let no_hook = || Problem::not_found("Webhook not found.");
         let (id, old) = match call {
             HookCall::Create => (HookId(self.random.bits()), None),
             HookCall::List => (HookId(0), None),
@@ -95,7 +95,7 @@ impl Shard {
             HookCall::Replay(_) => {
                 let given = rest::since(head.target.query(), &head.headers)?;
                 let missing = || {
-                    let detail = format!("The parameter \"since\" is missing; it is {}.", Since::ALLOWED);
+                    let detail = format!("The parameter \"since\" is missing; it must be {}.", Since::ALLOWED);
                     Problem::bad_request(detail)
                 };
                 since = Some(given.ok_or_else(missing)?);
@@ -103,7 +103,7 @@ impl Shard {
             HookCall::List | HookCall::Get(_) | HookCall::Delete(_) => {}
         }
         if is_new && !self.hooks.has_room(false) {
-            return Err(Problem::unavailable("Too many URLs are being called now.", RETRY_AFTER));
+            return Err(Problem::unavailable("Too many webhook requests are in progress. Retry later.", RETRY_AFTER));
         }
         let serial = self.next_client().serial;
         let stage = Stage::Placing;
@@ -125,7 +125,8 @@ impl Shard {
         let mut key = Key([0; crate::hooks::KEY_BYTES]);
         self.random.fill(&mut key.0);
         let Some(mut hook) = old else {
-            let missing = || Problem::bad_request("The member \"url\" is missing: where shall the messages go?");
+            let missing =
+                || Problem::bad_request("The field \"url\" is missing; it must be the URL that receives the messages.");
             let start = Cursor { edition: crate::cursor::Edition::of_bits(0), offset: 0 };
             return Ok(Box::new(Hook {
                 url: wanted.url.ok_or_else(missing)?,
@@ -169,9 +170,9 @@ impl Shard {
         let Stage::Confirming(_, word) = &request.stage else { return };
         let fault = match answer {
             Ok(UrlAnswer { status, body, .. }) if (200..300).contains(&status) => {
-                (body.trim_ascii() != word.as_bytes()).then(|| "it answers with another text".to_owned())
+                (body.trim_ascii() != word.as_bytes()).then(|| "the response body is not the challenge".to_owned())
             }
-            Ok(UrlAnswer { status, .. }) => Some(format!("it answers {status}")),
+            Ok(UrlAnswer { status, .. }) => Some(format!("the endpoint responded with {status}")),
             Err(why) => Some(why),
         };
         match fault {
@@ -225,28 +226,34 @@ impl Shard {
         let Some(request) = self.hooks.requests.get(&serial) else { return };
         let answer = match outcome {
             Outcome::Hooked if matches!(request.call, HookCall::Delete(_)) => {
-                Ok(Answer::message("Success: the hook was deleted."))
+                Ok(Answer::message("Success: the webhook was deleted."))
             }
             Outcome::Hooked => return self.ask_how_hooks_stand(serial, out),
             Outcome::Taken => {
-                let detail = "Somebody else has changed the hook meanwhile: nothing was changed.";
+                let detail = "Another request modified the webhook at the same time, so nothing was changed. Retry.";
                 Err(Problem::new(StatusCode::CONFLICT, detail))
             }
             Outcome::Full => {
-                let detail =
-                    format!("The channel has as many hooks as it may ({}).", crate::hooks::HOOKS_PER_CHANNEL_MAX);
+                let detail = format!(
+                    "The channel has reached its limit of {} webhooks. Delete one first.",
+                    crate::hooks::HOOKS_PER_CHANNEL_MAX
+                );
                 Err(Problem::new(StatusCode::CONFLICT, detail))
             }
             Outcome::TooNew => {
-                let detail = "A node of the cluster runs an older version that knows no hooks: they can be made once all run the newer one.";
+                let detail = "A node of the cluster runs an older version without webhooks. Retry after all nodes have been upgraded.";
                 Err(Problem::unavailable(detail, RETRY_AFTER))
             }
             Outcome::Unknown => {
-                let detail = "The cluster has not said what became of it: it may have been done or not.";
+                let detail =
+                    "The cluster did not confirm the change in time. Check whether it was applied before you retry.";
                 Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, detail))
             }
-            Outcome::Absent => Err(Problem::not_found("There is no such hook.")),
-            _ => Err(Problem::unavailable("The cluster has no leader now: nothing was changed.", RETRY_AFTER)),
+            Outcome::Absent => Err(Problem::not_found("Webhook not found.")),
+            _ => Err(Problem::unavailable(
+                "The cluster has no leader, so nothing was changed. Retry later.",
+                RETRY_AFTER,
+            )),
         };
         self.answer_errand(now, serial, answer, out);
     }
@@ -306,14 +313,14 @@ impl Shard {
         let answer = match (call, hooks.get(*channel, *id).or(hook.as_deref())) {
             (HookCall::List, _) => {
                 let all: Vec<HookView> = hooks.of(*channel).map(|(id, hook)| show(id, hook)).collect();
-                Answer::data("Success: the hooks.", &all)
+                Answer::data("Success: the webhooks.", &all)
             }
             (_, None) => {
-                return self.answer_errand(now, serial, Err(Problem::not_found("There is no such hook.")), out);
+                return self.answer_errand(now, serial, Err(Problem::not_found("Webhook not found.")), out);
             }
-            (HookCall::Get(_), Some(hook)) => Answer::data("Success: the hook.", &show(*id, hook)),
+            (HookCall::Get(_), Some(hook)) => Answer::data("Success: the webhook.", &show(*id, hook)),
             (HookCall::Create, Some(hook)) => {
-                let text = "Success: the hook was created.";
+                let text = "Success: the webhook was created.";
                 let answer = Answer::hook(StatusCode::CREATED, text, *id, secret.as_deref(), &show(*id, hook));
                 let channel = channel.display(self.config.id_length);
                 let location = ("Location", format!("/channels/{channel}/hooks/{id}").into());
@@ -321,8 +328,8 @@ impl Shard {
             }
             (_, Some(hook)) => {
                 let text = match call {
-                    HookCall::Replay(_) => "Success: the hook goes on from there.",
-                    _ => "Success: the hook was changed.",
+                    HookCall::Replay(_) => "Success: the webhook resumes from that position.",
+                    _ => "Success: the webhook was updated.",
                 };
                 Answer::hook(StatusCode::OK, text, *id, secret.as_deref(), &show(*id, hook))
             }
@@ -338,13 +345,14 @@ impl Shard {
             Stage::Showing if !matches!(request.call, HookCall::List | HookCall::Get(_)) => {
                 return self.show_hooks(now, serial, &[], out);
             }
-            Stage::Confirming(..) => Problem::not_confirmed("it does not answer"),
+            Stage::Confirming(..) => Problem::not_confirmed("the endpoint did not respond"),
             Stage::Agreeing => {
-                let detail = "The cluster has not said what became of it: it may have been done or not.";
+                let detail =
+                    "The cluster did not confirm the change in time. Check whether it was applied before you retry.";
                 Problem::new(StatusCode::GATEWAY_TIMEOUT, detail)
             }
             Stage::Placing | Stage::Showing => {
-                Problem::unavailable("The home of this channel cannot be reached now.", RETRY_AFTER)
+                Problem::unavailable("The node that owns this channel is unreachable. Retry later.", RETRY_AFTER)
             }
         };
         self.answer_errand(now, serial, Err(problem), out);

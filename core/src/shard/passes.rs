@@ -85,8 +85,8 @@ impl Shard {
         }
         found.map(|pass| Access { may: pass.may, pass: Some(pass.id) }).ok_or_else(|| {
             Problem::unauthorized(match credentials.offer_channel() {
-                true => "The token is wrong: it is not this channel's.",
-                false => "This channel needs its token.",
+                true => "The token is not valid for this channel. It may have expired or been revoked.",
+                false => "A channel token is required. Pass it as \"Authorization: Bearer TOKEN\" or as ?token=TOKEN.",
             })
         })
     }
@@ -95,7 +95,7 @@ impl Shard {
     pub(super) fn open_channel(&self, id: ChannelId, head: &RequestHead) -> Result<(), Problem> {
         match self.access(id, head, May::ALL)?.pass {
             None => Ok(()),
-            Some(_) => Err(Problem::forbidden("This needs the channel's own token.")),
+            Some(_) => Err(Problem::forbidden("This operation requires the channel's own token, not a scoped token.")),
         }
     }
 
@@ -107,14 +107,20 @@ impl Shard {
     /// Checks that a request may send messages.
     pub(super) fn may_send(&self, id: ChannelId, head: &RequestHead) -> Result<Access, Problem> {
         let access = self.access(id, head, May { receive: false, send: true })?;
-        let refusal = || Problem::forbidden("This token only listens: it sends nothing.").coded("may-not-send");
+        let refusal = || {
+            Problem::forbidden("This token cannot publish. Use a token with the \"send\" permission.")
+                .coded("may-not-send")
+        };
         if access.may.send { Ok(access) } else { Err(refusal()) }
     }
 
     /// Checks that a request may have the messages of others.
     pub(super) fn may_receive(&self, id: ChannelId, head: &RequestHead) -> Result<Access, Problem> {
         let access = self.access(id, head, May { receive: true, send: false })?;
-        let refusal = || Problem::forbidden("This token only sends: it gets no messages.").coded("may-not-receive");
+        let refusal = || {
+            Problem::forbidden("This token cannot receive messages. Use a token with the \"receive\" permission.")
+                .coded("may-not-receive")
+        };
         if access.may.receive { Ok(access) } else { Err(refusal()) }
     }
 
@@ -144,7 +150,7 @@ impl Shard {
         self.check_disk()?;
         let at = self.router.scribe.millis();
         if ttl_ms.is_some() && at == 0 {
-            let detail = "This node does not know the time of day, so no token of its ends by itself.";
+            let detail = "This node has no wall-clock time, so it cannot create tokens that expire. Omit \"ttl\".";
             return Err(Problem::unavailable(detail, RETRY_AFTER));
         }
         let token = self.random.hex(self.config.token_length);
@@ -189,11 +195,13 @@ impl Shard {
                 let location = format!("/channels/{}/tokens/{}", channel.display(self.config.id_length), pass.id);
                 Ok(Answer::pass_created(pass, token, location, self.router.scribe.millis()))
             }
-            Outcome::Absent => Err(Problem::not_found("There is no such channel.")),
+            Outcome::Absent => {
+                Err(Problem::not_found("Channel not found. It may have been deleted or may have expired."))
+            }
             _ => {
-                let most = format!("A channel has {PASSES_MAX} tokens beside its own at most");
-                let all = "all channels together as many as there may be channels (WRS_MAX_CHANNELS)";
-                Err(Problem::unavailable(format!("{most}, and {all}: revoke some."), RETRY_AFTER))
+                let most = format!("The limit for scoped tokens is reached: {PASSES_MAX} per channel");
+                let all = "WRS_MAX_CHANNELS in total";
+                Err(Problem::unavailable(format!("{most}, and {all}. Revoke unused tokens."), RETRY_AFTER))
             }
         }
     }
@@ -238,7 +246,7 @@ impl Shard {
             if self.errands.has(conn) {
                 self.answer_errand_of(now, conn, Problem::token_ended(), out);
             } else {
-                self.close_by(now, conn, CloseCode::TOKEN_OVER, "the token is over", out);
+                self.close_by(now, conn, CloseCode::TOKEN_OVER, "token revoked or expired", out);
             }
         }
     }
@@ -324,7 +332,7 @@ impl Change {
         match outcome {
             Outcome::Noted => Ok(Answer::message("Success: the token was revoked.")),
             Outcome::Absent => Err(Problem::no_pass(pass)),
-            _ => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "The token was not revoked.")),
+            _ => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "The token could not be revoked. Retry later.")),
         }
     }
 }

@@ -146,7 +146,9 @@ impl Shard {
                 let excerpt = Excerpt { before: at, next: at, resume, limit: 0, more: false, newest: false };
                 Ok(Answer::messages(&excerpt, std::iter::empty()))
             }
-            None => Err(Problem::unavailable("The home of this channel cannot be reached now.", RETRY_AFTER)),
+            None => {
+                Err(Problem::unavailable("The node that owns this channel is unreachable. Retry later.", RETRY_AFTER))
+            }
         };
         self.answer_errand(now, serial, answer, out);
     }

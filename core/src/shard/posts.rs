@@ -93,7 +93,9 @@ impl Shard {
         mut posted: Posted,
         out: &mut Actions,
     ) -> Result<Option<Answer>, Problem> {
-        let slot = self.place(channel).ok_or(Problem::not_found("There is no such channel."))?;
+        let slot = self
+            .place(channel)
+            .ok_or(Problem::not_found("Channel not found. It may have been deleted or may have expired."))?;
         let Some(local) = self.router.roster.at(slot) else { return Ok(None) };
         match local.way {
             Way::Plain(crate::pattern::To::Sender) => {
@@ -142,7 +144,9 @@ impl Shard {
         ask: AskWorker,
         out: &mut Actions,
     ) -> Result<(), Problem> {
-        let slot = self.place(channel).ok_or(Problem::not_found("There is no such channel."))?;
+        let slot = self
+            .place(channel)
+            .ok_or(Problem::not_found("Channel not found. It may have been deleted or may have expired."))?;
         if !self.router.roster.at(slot).is_some_and(|local| local.pattern.has_requests()) {
             return Err(Problem::no_requests());
         }
@@ -218,7 +222,7 @@ impl Shard {
             self.give_time(serial, now + RECEIPT_TIMEOUT);
             return self.say(self.here, Order::Errand(serial), out);
         }
-        let detail = "Nobody has said in time what became of the messages.";
+        let detail = "The publish was not confirmed in time. The messages may or may not have been published.";
         self.answer_errand(now, serial, Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, detail)), out);
     }
 

@@ -286,7 +286,7 @@ impl Shard {
         if let Some(bytes) = form.note(Note::Gap(Some(at), lost), None) {
             out.push(Action::Send { conn, bytes });
         } else if let Some(mut session) = self.sessions.take(conn) {
-            self.close_client(now, &mut session, CloseCode::TOO_SLOW, "messages are missing: connect again", out);
+            self.close_client(now, &mut session, CloseCode::TOO_SLOW, "messages were missed; reconnect", out);
             self.put_back(session);
         }
     }

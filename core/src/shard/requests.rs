@@ -69,7 +69,7 @@ impl Shard {
     fn problem_of_body(&self, fault: http::HttpFault, call: &Call) -> Problem {
         if fault == http::HttpFault::BodyTooLong && matches!(call, Call::Post(_) | Call::Ask(_)) {
             let limit = self.config.message_bytes_max;
-            let detail = format!("The message is too long. The limit is {limit} bytes (WRS_MAX_MESSAGE_SIZE).");
+            let detail = format!("The message is too large. The limit is {limit} bytes (WRS_MAX_MESSAGE_SIZE).");
             return Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail);
         }
         Problem::of_fault(fault, &self.http_limits)
@@ -128,9 +128,12 @@ impl Shard {
             return Ok(None);
         }
         if call.is_about_channels() && !self.is_serving(now) {
-            let why =
-                self.disk_trouble.map(|trouble| format!("The disk of this node {trouble}, and it serves no channel."));
-            let why = why.unwrap_or_else(|| "This node hears no leader of its cluster now.".to_owned());
+            let why = self.disk_trouble.map(|trouble| {
+                format!("This node's disk {trouble}, so the node cannot serve channels. Retry on another node.")
+            });
+            let why = why.unwrap_or_else(|| {
+                "This node cannot reach the cluster leader. Retry later or on another node.".to_owned()
+            });
             return Err(Problem::unavailable(why, RETRY_AFTER));
         }
         match call {
@@ -196,10 +199,10 @@ impl Shard {
             }
             Call::Page(page) => return Ok(Some(Answer::asset(self.pages.get(page), &head.headers))),
             Call::DocsAsset(name) => {
-                let asset = self.pages.docs_asset(&name).ok_or(Problem::not_found("There is no such file."))?;
+                let asset = self.pages.docs_asset(&name).ok_or(Problem::not_found("File not found."))?;
                 return Ok(Some(Answer::asset(asset, &head.headers)));
             }
-            Call::Healthz => return Ok(Some(Answer::message("Success: the node lives."))),
+            Call::Healthz => return Ok(Some(Answer::message("Success: the node is alive."))),
             Call::Options(allow) => return Ok(Some(rest::options(allow, head, &session.cors))),
         }
         Ok(None)
@@ -247,8 +250,10 @@ impl Shard {
             return Ok(());
         }
         Err(Problem::unauthorized(match credentials.offer_api() {
-            true => "The API token is wrong.",
-            false => "This resource needs the API token.",
+            true => "The API token is invalid.",
+            false => {
+                "This endpoint requires the API token. Pass it as \"Authorization: Bearer TOKEN\" or as ?auth=TOKEN."
+            }
         }))
     }
 
@@ -261,7 +266,9 @@ impl Shard {
     }
 
     pub(super) fn channel(&self, id: ChannelId) -> Result<&Entry, Problem> {
-        self.catalogue.get(id).ok_or(Problem::not_found("There is no such channel."))
+        self.catalogue
+            .get(id)
+            .ok_or(Problem::not_found("Channel not found. It may have been deleted or may have expired."))
     }
 
     /// The survey for `GET /channels/{id}` is complete.
@@ -333,7 +340,8 @@ impl Shard {
     /// A head or body took too long.
     pub(super) fn answer_late(&mut self, now: Time, session: &mut Session, out: &mut Actions) {
         session.cors = Cors::Silent;
-        let problem = Problem::new(StatusCode::REQUEST_TIMEOUT, "The request took too long to arrive.");
+        let problem =
+            Problem::new(StatusCode::REQUEST_TIMEOUT, "The request was not received in time (WRS_HANDSHAKE_TIMEOUT).");
         self.answer_problem(now, session, session.late_terms(), problem, out);
     }
 
@@ -362,8 +370,8 @@ impl Shard {
             Handshake::Upgrade(upgrade) => Ok(upgrade),
             Handshake::NotUpgrade => Err(Problem::upgrade_required(handshake::NO_UPGRADE)),
             Handshake::OldHttp => Err(Problem::upgrade_required(handshake::OLD_HTTP)),
-            Handshake::BadVersion => Err(Problem::upgrade_required("Only version 13 of WebSocket is spoken.")),
-            Handshake::Bad(why) => Err(Problem::bad_request(format!("The handshake is wrong: {why}."))),
+            Handshake::BadVersion => Err(Problem::upgrade_required("Only WebSocket version 13 is supported.")),
+            Handshake::Bad(why) => Err(Problem::bad_request(format!("Invalid WebSocket handshake: {why}."))),
         }
     }
 
@@ -372,7 +380,7 @@ impl Shard {
         if let Some(origin) = head.headers.first(FieldName::Origin)
             && !ascii(origin).is_some_and(|origin| rest::is_let_in(origin, head, &self.config.allowed_origins))
         {
-            return Err(Problem::forbidden("Pages of this origin may not connect."));
+            return Err(Problem::forbidden("This origin is not allowed to connect. Add it to WRS_ALLOWED_ORIGINS."));
         }
         Ok(())
     }
@@ -391,9 +399,11 @@ impl Shard {
         let (echo, pull) = (rest::switch(query, "echo")?, rest::switch(query, "pull")?);
         self.check_client_origin(head)?;
         if self.is_draining() {
-            return Err(Problem::unavailable("The node is draining.", RETRY_AFTER));
+            return Err(Problem::unavailable("The node is shutting down. Retry on another node.", RETRY_AFTER));
         }
-        let slot = self.place(id).ok_or(Problem::not_found("There is no such channel."))?;
+        let slot = self
+            .place(id)
+            .ok_or(Problem::not_found("Channel not found. It may have been deleted or may have expired."))?;
         // Without a history there is nothing to begin with, whatever the request says. A WebSocket has never been refused there for what
         // stands in this parameter; a stream is told of a mistake.
         let has_history = self.router.roster.at(slot).is_some_and(|local| local.reading.is_some());
@@ -417,21 +427,28 @@ impl Shard {
         let (limit, problem) = match verdict {
             Verdict::NodeFull => (
                 Some(Limit::Clients),
-                Problem::unavailable("The node has as many clients as it may (WRS_MAX_CLIENTS).", RETRY_AFTER),
+                Problem::unavailable(
+                    "The node has reached its client limit (WRS_MAX_CLIENTS). Retry later or on another node.",
+                    RETRY_AFTER,
+                ),
             ),
             Verdict::ChannelFull => (
                 Some(Limit::ChannelClients),
-                Problem::too_many("The channel has as many clients as it may (clientLimit).", RETRY_AFTER),
+                Problem::too_many("The channel has reached its client limit (clientLimit). Retry later.", RETRY_AFTER),
             ),
             Verdict::AddressFull => (
                 Some(Limit::ClientsPerAddress),
                 Problem::too_many(
-                    "This address has as many clients as it may (WRS_MAX_CLIENTS_PER_ADDRESS).",
+                    "This address has reached its client limit (WRS_MAX_CLIENTS_PER_ADDRESS). Close another connection first.",
                     RETRY_AFTER,
                 ),
             ),
-            Verdict::Undecided => (None, Problem::unavailable("The channel's home may not decide now.", RETRY_AFTER)),
-            Verdict::Absent | Verdict::Seated => (None, Problem::not_found("There is no such channel.")),
+            Verdict::Undecided => {
+                (None, Problem::unavailable("The channel is temporarily unavailable. Retry later.", RETRY_AFTER))
+            }
+            Verdict::Absent | Verdict::Seated => {
+                (None, Problem::not_found("Channel not found. It may have been deleted or may have expired."))
+            }
         };
         if let Some(limit) = limit {
             self.limit_reached(now, limit, out);

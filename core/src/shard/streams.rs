@@ -38,7 +38,7 @@ impl Shard {
         let (pattern, has_history) = (entry.channel.pattern, entry.channel.history.is_some());
         if pattern.rules().messages.to() == To::Sender {
             return Err(Problem::needs_history(
-                "On this channel messages go back to their sender: nobody else hears them.",
+                "An echo channel returns each message only to its publisher. Use a WebSocket or POST.",
             ));
         }
         let query = head.target.query();
@@ -63,7 +63,8 @@ impl Shard {
                 return Ok(None);
             }
             _ if !has_history => {
-                let detail = "This channel keeps no messages: create it with \"history\", or listen to its events or its stream.";
+                let detail =
+                    "This channel has no history. Create it with \"history\", or subscribe to its /events or /stream.";
                 return Err(Problem::needs_history(detail));
             }
             _ => {

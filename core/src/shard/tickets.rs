@@ -70,8 +70,11 @@ impl Shard {
     pub(super) fn wait_for_nobody(&mut self, now: Time, out: &mut Actions) {
         for (conn, terms, changes) in self.tickets.take_waiting() {
             let problem = match changes {
-                true => Problem::new(StatusCode::GATEWAY_TIMEOUT, "The node stops: it may have been done or not."),
-                false => Problem::unavailable("The node is draining.", RETRY_AFTER),
+                true => Problem::new(
+                    StatusCode::GATEWAY_TIMEOUT,
+                    "The node is shutting down. Check whether the change was applied before you retry.",
+                ),
+                false => Problem::unavailable("The node is shutting down. Retry on another node.", RETRY_AFTER),
             };
             self.answer_later(now, conn, terms, Err(problem), out);
         }

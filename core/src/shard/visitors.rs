@@ -66,7 +66,10 @@ impl Shard {
         if matches!(call, Call::Connect(_)) {
             self.count_refusal(session, StatusCode::SERVICE_UNAVAILABLE, out);
         }
-        Err(Problem::unavailable("The node has as many files open as it may (ulimit -n).", RETRY_AFTER))
+        Err(Problem::unavailable(
+            "The node has reached its open file limit (ulimit -n). Retry later or on another node.",
+            RETRY_AFTER,
+        ))
     }
 
     /// The system gives no further connection.

@@ -401,8 +401,14 @@ mod tests {
         assert_eq!(reason(&[0x81, 0x05], false), "frame is not masked");
         assert_eq!(reason(&[0x89, 0xfe], false), "control frame too long");
         assert_eq!(reason(&[0x81, 0xfe, 0, 125], false), "payload length is not minimally encoded");
-        assert_eq!(reason(&[0x81, 0xff, 0, 0, 0, 0, 0, 0, 0xff, 0xff], false), "payload length is not minimally encoded");
-        assert_eq!(reason(&[0x81, 0xff, 0x80, 0, 0, 0, 0, 0, 0, 0], false), "payload length has its most significant bit set");
+        assert_eq!(
+            reason(&[0x81, 0xff, 0, 0, 0, 0, 0, 0, 0xff, 0xff], false),
+            "payload length is not minimally encoded"
+        );
+        assert_eq!(
+            reason(&[0x81, 0xff, 0x80, 0, 0, 0, 0, 0, 0, 0], false),
+            "payload length has its most significant bit set"
+        );
     }
 
     #[test]

@@ -130,7 +130,7 @@ fn what_nobody_was_there_to_hear_is_read_later() {
 fn a_history_is_asked_for_where_there_is_one() {
     let node = Node::start(&[]);
     let [id, token] = node.create("pub-sub");
-    assert!(node.run(&["history", &id, &token]).failed(1).contains("keeps no messages"));
+    assert!(node.run(&["history", &id, &token]).failed(1).contains("has no history"));
     assert!(node.run(&["history", &id, &token, "--since", "yesterday"]).failed(2).contains("--since must be a cursor"));
     assert!(node.run(&["create", "push-pull", "--history"]).failed(1).contains("push-pull"));
     let answer = node.run(&["create", "pub-sub", "--history-ttl", "1m", "--history-bytes", "64K", "--json"]).done();

@@ -93,11 +93,11 @@ fn pausing_call(runtime: &Runtime, call: &str, leads: bool, says: &str) {
 }
 
 pub fn a_disk_that_hangs_costs_the_leader_its_lead_and_nobody_else_anything(runtime: &Runtime) {
-    pausing_call(runtime, "hang", true, "does not answer");
+    pausing_call(runtime, "hang", true, "is not responding");
 }
 
 pub fn a_disk_that_hangs_costs_a_follower_its_place_until_it_goes_on(runtime: &Runtime) {
-    pausing_call(runtime, "hang", false, "does not answer");
+    pausing_call(runtime, "hang", false, "is not responding");
 }
 
 pub fn a_snapshot_that_is_not_put_in_place_is_tried_again(runtime: &Runtime) {

@@ -297,7 +297,7 @@ pub fn a_node_that_is_alone_says_at_once_that_it_cannot_be_removed(runtime: &Run
     let start = Instant::now();
     let id = view(&server)["id"].as_str().unwrap().to_owned();
     let why = server.delete(&format!("/cluster/{id}")).problem(409);
-    assert!(why.contains("alone") && start.elapsed() < AT_ONCE, "{why} after {:?}", start.elapsed());
+    assert!(why.contains("only node") && start.elapsed() < AT_ONCE, "{why} after {:?}", start.elapsed());
     serves(&server);
 }
 

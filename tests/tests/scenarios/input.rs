@@ -71,8 +71,8 @@ pub fn a_token_matches_however_its_plus_was_encoded(runtime: &Runtime) {
     let open = runtime.start(&[]);
     let channel = open.channel("echo");
     let path = format!("{}/connect", channel.resource());
-    assert!(open.ask(&format!("{path}?token=x"), &[]).problem(401).contains("wrong"));
-    assert!(open.ask(&path, &[]).problem(401).contains("needs its token"));
+    assert!(open.ask(&format!("{path}?token=x"), &[]).problem(401).contains("not valid"));
+    assert!(open.ask(&path, &[]).problem(401).contains("token is required"));
 }
 
 pub fn what_an_env_file_keeps_around_a_value_means_nothing(runtime: &Runtime) {
@@ -163,7 +163,7 @@ pub fn a_refusal_names_the_limit_or_the_cause(runtime: &Runtime) {
     let channel = server.channel("echo");
     let old = upgrade_request(&channel.path(""), &[]).replace("HTTP/1.1", "HTTP/1.0");
     assert!(server.raw(old).problem(426).contains("proxy_http_version 1.1"));
-    assert!(server.raw(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc").problem(400).contains("TLS came"));
+    assert!(server.raw(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc").problem(400).contains("received TLS"));
 }
 
 pub fn a_guide_reads_the_same_however_it_was_saved(runtime: &Runtime) {
