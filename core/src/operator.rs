@@ -172,7 +172,7 @@ impl fmt::Display for Refused {
             }
             Refused::Busy => f.write_str("another join request is in progress"),
             Refused::Unreachable(why) => write!(f, "the address is unreachable: {why}"),
-            Refused::NotAccepted(why) => write!(f, "the other node rejected the request: {why}"),
+            Refused::NotAccepted(why) => write!(f, "the other node refused: {why}"),
             Refused::TimedOut => f.write_str("it timed out; check GET /cluster before you retry"),
             Refused::NotServing => {
                 f.write_str("this node has joined the cluster but is not ready yet; wait for /readyz")

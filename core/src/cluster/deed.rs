@@ -184,13 +184,13 @@ pub enum NotReady {
 impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            NotReady::Disk(trouble) => return write!(f, "the disk of the node {trouble}"),
-            NotReady::Forming => "the node is in no cluster yet",
-            NotReady::NoLeader => "the cluster has no leader that this node hears",
+            NotReady::Disk(trouble) => return write!(f, "the node's disk {trouble}"),
+            NotReady::Forming => "the node has not joined a cluster yet",
+            NotReady::NoLeader => "the cluster has no leader that this node can reach",
             NotReady::CatchingUp => "the node has not caught up yet",
-            NotReady::NotVoting => "the node is to vote and does not yet",
-            NotReady::Opening => "not all shards of the node serve yet",
-            NotReady::Leaving => "the node leaves its cluster",
+            NotReady::NotVoting => "the node is waiting to become a voter",
+            NotReady::Opening => "some shards are still starting",
+            NotReady::Leaving => "the node is leaving its cluster",
             NotReady::Failed => "the data directory has failed",
         })
     }

@@ -74,7 +74,7 @@ impl Cluster {
             NotReady::NoLeader => match self.lost_majority() {
                 Some((here, voters)) => format!(
                     "{why}: it reaches {here} of {voters} voters; if the others never come back, \"wrs cluster recover\" \
-                     (POST /cluster/recover) goes on without them, and without what only they knew"
+                     (POST /cluster/recover) continues without them and loses the changes that only they stored"
                 ),
                 None => why.to_string(),
             },

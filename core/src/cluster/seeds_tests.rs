@@ -112,7 +112,7 @@ fn a_node_says_which_seeds_it_waits_for_soon_and_then_now_and_then() {
     rig.pass(millis(4_000));
     assert!(said(&rig, n, "not-ready").is_empty(), "others may only be slow to start");
     rig.pass(millis(3_000));
-    let expected = "warn not-ready why=\"the node is in no cluster yet: it reaches 1 of 3 seeds and needs 2; \
+    let expected = "warn not-ready why=\"the node has not joined a cluster yet: it reaches 1 of 3 seeds and needs 2; \
                     10.0.0.2:4000: nobody; 10.0.0.3:4000: nobody\"";
     assert_eq!(said(&rig, n, "not-ready"), [expected]);
     rig.pass(millis(600_000));
@@ -163,5 +163,8 @@ fn a_node_says_why_a_seed_does_not_let_it_in() {
     let n = rig.start();
     rig.pass(millis(8_000));
     let why = explanation(&rig, n);
-    assert!(why.contains("10.0.0.1:4000 rejected the join: that node refuses: its WRS_ID_LENGTH is another"), "{why}");
+    assert!(
+        why.contains("10.0.0.1:4000 rejected the join: the other node refused: its WRS_ID_LENGTH is different"),
+        "{why}"
+    );
 }

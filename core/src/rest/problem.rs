@@ -71,6 +71,11 @@ impl Problem {
         Problem::new(StatusCode::NOT_FOUND, detail)
     }
 
+    /// 404 for a channel id that does not exist.
+    pub(crate) fn no_channel() -> Self {
+        Problem::not_found("Channel not found. It may have been deleted or may have expired.")
+    }
+
     /// 405, with what would be allowed.
     pub fn method_not_allowed(allow: Allow) -> Self {
         Problem::new(

@@ -65,7 +65,7 @@ impl Shard {
     pub(super) fn check_disk(&self) -> Result<(), Problem> {
         match self.disk_trouble {
             Some(trouble) => {
-                let detail = format!("The disk of this node {trouble}: nothing was changed.");
+                let detail = format!("This node's disk {trouble}, so nothing was changed. Retry on another node.");
                 Err(Problem::unavailable(detail, RETRY_AFTER))
             }
             None => Ok(()),
@@ -81,7 +81,7 @@ impl Shard {
         out: &mut Actions,
     ) -> Result<(), Problem> {
         if self.is_draining() {
-            return Err(Problem::unavailable("The node is draining.", RETRY_AFTER));
+            return Err(Problem::unavailable("The node is shutting down. Retry on another node.", RETRY_AFTER));
         }
         self.check_disk()?;
         let token = self.random.hex(self.config.token_length);
@@ -142,7 +142,8 @@ impl Shard {
                 return self.refuse_change(conn, terms, out);
             }
             (Some((conn, terms)), Outcome::Unknown) => {
-                let detail = "The cluster has not said what became of it: it may have been done or not.";
+                let detail =
+                    "The cluster did not confirm the change in time. Check whether it was applied before you retry.";
                 let problem = Problem::new(StatusCode::GATEWAY_TIMEOUT, detail);
                 return self.answer_later(now, conn, terms, Err(problem), out);
             }
@@ -159,29 +160,29 @@ impl Shard {
                 if attempts < ID_ATTEMPTS {
                     return self.propose_channel(conn, terms, channel, token, attempts + 1, None, out);
                 }
-                (conn, terms, Err(limit("Nearly every id of this length is taken.")))
+                (conn, terms, Err(limit("Almost all channel ids are in use. Increase WRS_ID_LENGTH.")))
             }
             (Change::Create { conn, terms, .. }, Outcome::TooOften) => {
-                let detail = "This address creates channels faster than it may (WRS_MAX_CREATE_RATE).";
+                let detail = "This address is creating channels too fast (WRS_MAX_CREATE_RATE). Retry later.";
                 (conn, terms, Err(Problem::too_many(detail, RETRY_AFTER)))
             }
             (Change::Create { conn, terms, channel, .. }, Outcome::TooNew) => {
                 (conn, terms, Err(self.too_new(channel.since(), "this kind of channel")))
             }
             (Change::Admit { conn, terms, .. } | Change::Revoke { conn, terms, .. }, Outcome::TooNew) => {
-                (conn, terms, Err(self.too_new(crate::cluster::PASSES_SINCE, "tokens beside a channel's own")))
+                (conn, terms, Err(self.too_new(crate::cluster::PASSES_SINCE, "scoped tokens")))
             }
             (Change::Admit { conn, terms, channel, pass, token }, outcome) => {
                 (conn, terms, self.token_answer(channel, &pass, &token, outcome))
             }
             (Change::Revoke { conn, terms, pass }, outcome) => (conn, terms, Change::revoked(pass, outcome)),
             (Change::Create { conn, terms, .. }, _) => {
-                (conn, terms, Err(limit("There are as many channels as there may be (WRS_MAX_CHANNELS).")))
+                (conn, terms, Err(limit("Too many channels (WRS_MAX_CHANNELS). Delete unused ones.")))
             }
             (Change::Delete { conn, terms }, Outcome::Deleted) => {
                 (conn, terms, Ok(Answer::message("Success: the channel was deleted.")))
             }
-            (Change::Delete { conn, terms }, _) => (conn, terms, Err(Problem::not_found("There is no such channel."))),
+            (Change::Delete { conn, terms }, _) => (conn, terms, Err(Problem::no_channel())),
             (Change::Reset { conn, terms }, _) => {
                 (conn, terms, Ok(Answer::message("Success: every channel was deleted.")))
             }
@@ -196,9 +197,9 @@ impl Shard {
         let who = match &older[..] {
             // This shard has not heard yet of one that is just joining or leaving.
             [] => "A node of the cluster runs an older version and does".to_owned(),
-            nodes => format!("Nodes of the cluster run an older version ({}) and do", nodes.join(", ")),
+            nodes => format!("Some nodes ({}) run an older version and do", nodes.join(", ")),
         };
-        let detail = format!("{who} not know {what} yet: that can be created once all nodes run the newer one.");
+        let detail = format!("{who} not support {what}. Retry after all nodes have been upgraded.");
         Problem::unavailable(detail, RETRY_AFTER)
     }
 

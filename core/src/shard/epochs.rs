@@ -473,7 +473,8 @@ impl Shard {
         // What was asked of other nodes is lost with this life.
         self.forget_surveyed(now, |_| true, out);
         self.forget_all_inquiries(now, out);
-        let why = || Problem::unavailable("This node has left its cluster, or lost it.", RETRY_AFTER);
+        let why =
+            || Problem::unavailable("This node is no longer part of its cluster. Retry on another node.", RETRY_AFTER);
         self.break_off_errands(now, None, why, out);
     }
 
@@ -522,7 +523,7 @@ impl Shard {
         }
         for conn in self.sessions.conns() {
             let Some(mut session) = self.sessions.take(conn) else { continue };
-            self.close_client(now, &mut session, CloseCode::RESTART, "this node left its cluster", out);
+            self.close_client(now, &mut session, CloseCode::RESTART, "the node left its cluster; reconnect", out);
             self.put_back(session);
         }
     }

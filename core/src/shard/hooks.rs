@@ -390,7 +390,7 @@ impl Shard {
         }
         if let Some(call) = delivery.call.take() {
             self.hang_up(call, out);
-            let why = format!("no answer within {} s", CALL_TIMEOUT.as_secs());
+            let why = format!("no response within {} s", CALL_TIMEOUT.as_secs());
             return self.hook_answered(now, channel, id, Answered::Nothing(why), out);
         }
         self.look_at_hook(now, channel, id, out);

@@ -82,10 +82,10 @@ impl Shard {
 
     /// What a request wants of the control plane.
     pub(super) fn operation(&self, call: &Call) -> Result<(About, Operation), Problem> {
-        let unknown = || Problem::not_found("There is no such node.");
+        let unknown = || Problem::not_found("Node not found. GET /cluster lists the node ids.");
         Ok(match call {
             Call::Readyz if self.drain != Drain::No => {
-                return Err(Problem::unavailable("The node is draining.", RETRY_AFTER));
+                return Err(Problem::unavailable("The node is shutting down. Retry on another node.", RETRY_AFTER));
             }
             Call::Readyz => (About::Ready, Operation::View),
             Call::Join { address, force } => (About::Done, Operation::Join { address: address.clone(), force: *force }),
@@ -111,8 +111,8 @@ impl Shard {
             (Ok(standing), About::Cluster) => Ok(Answer::cluster(&standing.view)),
             (Ok(standing), About::Done) => Ok(Answer::message(&standing.done)),
             (Ok(standing), About::Ready) => match standing.not_ready {
-                None => Ok(Answer::message("Success: the node takes traffic.")),
-                Some(why) => Err(Problem::unavailable(format!("Not yet: {why}."), RETRY_AFTER)),
+                None => Ok(Answer::message("Success: the node is ready.")),
+                Some(why) => Err(Problem::unavailable(format!("The node is not ready: {why}."), RETRY_AFTER)),
             },
             (Ok(standing), About::Refusal) => {
                 let why = standing.not_ready.unwrap_or_else(|| "the cluster had no leader".to_owned());
@@ -280,7 +280,7 @@ fn problem(refused: &Refused) -> Problem {
         Refused::Unreachable(_) | Refused::NotAccepted(_) => StatusCode::BAD_GATEWAY,
         Refused::TimedOut | Refused::NotServing => StatusCode::GATEWAY_TIMEOUT,
         Refused::NoSuchNode => StatusCode::NOT_FOUND,
-        Refused::NoLeader => return Problem::unavailable(format!("Not done: {refused}."), RETRY_AFTER),
+        Refused::NoLeader => return Problem::unavailable(format!("The operation failed: {refused}."), RETRY_AFTER),
     };
-    Problem::new(status, format!("Not done: {refused}."))
+    Problem::new(status, format!("The operation failed: {refused}."))
 }

@@ -195,9 +195,7 @@ impl Shard {
                 let location = format!("/channels/{}/tokens/{}", channel.display(self.config.id_length), pass.id);
                 Ok(Answer::pass_created(pass, token, location, self.router.scribe.millis()))
             }
-            Outcome::Absent => {
-                Err(Problem::not_found("Channel not found. It may have been deleted or may have expired."))
-            }
+            Outcome::Absent => Err(Problem::no_channel()),
             _ => {
                 let most = format!("The limit for scoped tokens is reached: {PASSES_MAX} per channel");
                 let all = "WRS_MAX_CHANNELS in total";

@@ -93,9 +93,7 @@ impl Shard {
         mut posted: Posted,
         out: &mut Actions,
     ) -> Result<Option<Answer>, Problem> {
-        let slot = self
-            .place(channel)
-            .ok_or(Problem::not_found("Channel not found. It may have been deleted or may have expired."))?;
+        let slot = self.place(channel).ok_or_else(Problem::no_channel)?;
         let Some(local) = self.router.roster.at(slot) else { return Ok(None) };
         match local.way {
             Way::Plain(crate::pattern::To::Sender) => {
@@ -144,9 +142,7 @@ impl Shard {
         ask: AskWorker,
         out: &mut Actions,
     ) -> Result<(), Problem> {
-        let slot = self
-            .place(channel)
-            .ok_or(Problem::not_found("Channel not found. It may have been deleted or may have expired."))?;
+        let slot = self.place(channel).ok_or_else(Problem::no_channel)?;
         if !self.router.roster.at(slot).is_some_and(|local| local.pattern.has_requests()) {
             return Err(Problem::no_requests());
         }

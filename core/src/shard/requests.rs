@@ -266,9 +266,7 @@ impl Shard {
     }
 
     pub(super) fn channel(&self, id: ChannelId) -> Result<&Entry, Problem> {
-        self.catalogue
-            .get(id)
-            .ok_or(Problem::not_found("Channel not found. It may have been deleted or may have expired."))
+        self.catalogue.get(id).ok_or_else(Problem::no_channel)
     }
 
     /// The survey for `GET /channels/{id}` is complete.
@@ -401,9 +399,7 @@ impl Shard {
         if self.is_draining() {
             return Err(Problem::unavailable("The node is shutting down. Retry on another node.", RETRY_AFTER));
         }
-        let slot = self
-            .place(id)
-            .ok_or(Problem::not_found("Channel not found. It may have been deleted or may have expired."))?;
+        let slot = self.place(id).ok_or_else(Problem::no_channel)?;
         // Without a history there is nothing to begin with, whatever the request says. A WebSocket has never been refused there for what
         // stands in this parameter; a stream is told of a mistake.
         let has_history = self.router.roster.at(slot).is_some_and(|local| local.reading.is_some());
@@ -446,9 +442,7 @@ impl Shard {
             Verdict::Undecided => {
                 (None, Problem::unavailable("The channel is temporarily unavailable. Retry later.", RETRY_AFTER))
             }
-            Verdict::Absent | Verdict::Seated => {
-                (None, Problem::not_found("Channel not found. It may have been deleted or may have expired."))
-            }
+            Verdict::Absent | Verdict::Seated => (None, Problem::no_channel()),
         };
         if let Some(limit) = limit {
             self.limit_reached(now, limit, out);

@@ -29,7 +29,7 @@ fn newer_is_refused(cluster: &Cluster, index: usize) {
     if index == 1 {
         let older = view(cluster.node(2))["id"].as_str().unwrap().to_owned();
         let why = create_newer(cluster.node(0)).problem(503);
-        assert!(why.contains(&older) && why.contains("once all nodes run the newer one"), "{why}");
+        assert!(why.contains(&older) && why.contains("after all nodes have been upgraded"), "{why}");
         let channel = cluster.node(0).channel("pub-sub");
         let tokens = format!("{}/tokens?token={}", channel.resource(), channel.token);
         let why = cluster.node(0).post(&tokens, r#"{"may":["send"]}"#).problem(503);
