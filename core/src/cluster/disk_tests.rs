@@ -101,7 +101,7 @@ fn a_disk_that_fails_ends_the_node_and_its_peers_go_on() {
         rig.set_disk(n, Mood::Breaks);
         let ticket = rig.create((n + 1) % 3);
         rig.pass(millis(100));
-        assert_eq!(rig.nodes[&n].failed.as_deref(), Some("the data directory: the disk is broken"));
+        assert_eq!(rig.nodes[&n].failed.as_deref(), Some("the data directory failed: the disk is broken"));
         assert_eq!(rig.nodes[&n].cluster.not_ready(), Some(NotReady::Failed));
         assert!(!rig.has_lease(n), "it decides nothing any more");
         let refused = rig.create(n);
@@ -142,7 +142,7 @@ fn check_damage(rig: &Rig) {
     let config = Arc::new(rig.config.clone());
     assert!(Cluster::new(&config, start(stored(false)), Time::ZERO).is_ok());
     let error = Cluster::new(&config, start(stored(true)), Time::ZERO).unwrap_err().to_string();
-    assert!(error.starts_with("WRS_DATA_DIR: the log: "), "{error}");
+    assert!(error.starts_with("WRS_DATA_DIR: cannot read the log: "), "{error}");
 }
 
 #[test]
