@@ -7,8 +7,11 @@
 //! page is relative, because a proxy may show the service below a path of its own.
 
 mod guide;
+mod gzip;
 mod manual;
 mod patterns;
+
+use std::collections::BTreeMap;
 
 pub use guide::MARKDOWN_BYTES_MAX;
 
@@ -17,6 +20,8 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use swagger_ui_redist::{SwaggerUi, SwaggerUiStaticFile};
+
+use crate::wire::http::FieldBlock;
 
 const SHELL: &str = include_str!("pages/shell.html");
 const BASE_STYLE: &str = include_str!("pages/base.css");
@@ -150,12 +155,14 @@ pub struct Pages {
     module: Asset,
     docs_style: Asset,
     docs_script: Asset,
+    /// The gzip variants, by the `ETag` of the uncompressed asset.
+    gzip: BTreeMap<String, Asset>,
 }
 
 impl Pages {
     /// Assembles every page. Called once, at start-up.
     pub fn new(context: &PageContext) -> Self {
-        Pages {
+        let pages = Pages {
             landing: landing(context),
             client: client(context),
             readme: readme(context),
@@ -164,7 +171,16 @@ impl Pages {
             module: module(context),
             docs_style: file("text/css; charset=utf-8", SwaggerUiStaticFile::Css),
             docs_script: file(SCRIPT, SwaggerUiStaticFile::Js),
-        }
+            gzip: BTreeMap::new(),
+        };
+        let assets = Page::ALL.map(|page| pages.get(page)).into_iter().chain([&pages.docs_style, &pages.docs_script]);
+        let gzip = assets.filter_map(|asset| Some((asset.etag.clone(), gzip::compress(asset)?))).collect();
+        Pages { gzip, ..pages }
+    }
+
+    /// The gzip variant of one of these pages or files, if it has one and a request with these headers accepts it.
+    pub(crate) fn gzip_variant(&self, asset: &Asset, headers: &FieldBlock) -> Option<&Asset> {
+        self.gzip.get(&asset.etag).filter(|_| gzip::is_accepted(headers))
     }
 
     /// The page that `page` names.
@@ -211,7 +227,7 @@ fn landing(context: &PageContext) -> Asset {
         ],
     );
     Sheet {
-        title: "wrs, a WebSocket relay",
+        title: "wrs, a real-time message relay",
         class: "landing",
         style: &[BASE_STYLE, include_str!("pages/landing.css")],
         main: &main,

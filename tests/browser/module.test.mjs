@@ -11,7 +11,6 @@ import path from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as pause } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
-import { gzipSync } from 'node:zlib';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { openGate } from './gate.mjs';
 import { startNode } from './node_of_wrs.mjs';
@@ -99,8 +98,11 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
 
   test('is small, and is asked for again without being sent again', async () => {
     const answer = await fetch(`${node.origin}/wrs.js`);
-    const size = gzipSync(await answer.text()).length;
-    assert.ok(size <= MODULE_BYTES_MAX, `${size} bytes`);
+    assert.deepEqual([answer.headers.get('content-encoding'), answer.headers.get('vary')], ['gzip', 'Accept-Encoding']);
+    const plain = await fetch(`${node.origin}/wrs.js`, { headers: { 'Accept-Encoding': 'gzip;q=0' } });
+    assert.deepEqual([plain.headers.get('content-encoding'), await plain.text()], [null, await answer.text()]);
+    const size = Number(answer.headers.get('content-length'));
+    assert.ok(size > 0 && size <= MODULE_BYTES_MAX, `${size} bytes`);
     const again = await fetch(`${node.origin}/wrs.js`, { headers: { 'If-None-Match': answer.headers.get('etag') } });
     assert.deepEqual([answer.headers.get('content-type'), again.status], ['text/javascript; charset=utf-8', 304]);
   });

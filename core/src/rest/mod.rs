@@ -13,6 +13,7 @@ mod create;
 mod cross_origin;
 mod guarded;
 mod hooks;
+mod page;
 mod parameters;
 mod passes;
 mod post;

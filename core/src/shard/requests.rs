@@ -197,10 +197,10 @@ impl Shard {
                 let (about, what) = self.operation(&call)?;
                 self.ask_control(conn, terms, about, what, out);
             }
-            Call::Page(page) => return Ok(Some(Answer::asset(self.pages.get(page), &head.headers))),
+            Call::Page(page) => return Ok(Some(Answer::page(&self.pages, self.pages.get(page), &head.headers))),
             Call::DocsAsset(name) => {
                 let asset = self.pages.docs_asset(&name).ok_or(Problem::not_found("File not found."))?;
-                return Ok(Some(Answer::asset(asset, &head.headers)));
+                return Ok(Some(Answer::page(&self.pages, asset, &head.headers)));
             }
             Call::Healthz => return Ok(Some(Answer::message("Success: the node is alive."))),
             Call::Options(allow) => return Ok(Some(rest::options(allow, head, &session.cors))),

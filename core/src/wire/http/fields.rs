@@ -118,7 +118,7 @@ pub struct FieldBlock {
 
 impl FieldBlock {
     /// Reads fields up to the empty line, which must be the end of `block`.
-    pub(super) fn parse(block: &[u8]) -> Result<Self, HttpFault> {
+    pub(crate) fn parse(block: &[u8]) -> Result<Self, HttpFault> {
         match Self::parse_in(block, &mut [httparse::EMPTY_HEADER; USUAL]) {
             Err(HttpFault::TooManyHeaders) => Self::parse_in(block, &mut vec![httparse::EMPTY_HEADER; HEADERS_MAX]),
             parsed => parsed,
@@ -154,7 +154,7 @@ impl FieldBlock {
     }
 
     /// All fields, the unknown ones too. Returns `None` if a name is longer than a map allows.
-    pub(super) fn to_map(&self) -> Option<HeaderMap> {
+    pub(crate) fn to_map(&self) -> Option<HeaderMap> {
         let mut room = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let httparse::Status::Complete((_, fields)) = httparse::parse_headers(&self.bytes, &mut room).ok()? else {
             return None;
