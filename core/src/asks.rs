@@ -143,6 +143,11 @@ impl Asks {
         self.runs.is_empty()
     }
 
+    /// Returns the memory that the waiting messages take.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Whether its sources shall pause.
     pub fn is_full(&self) -> bool {
         self.bytes > self.bytes_max || self.messages >= self.messages_max

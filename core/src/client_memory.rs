@@ -38,12 +38,27 @@ struct Pools {
     retained: AtomicUsize,
     partial: AtomicUsize,
     reserved: AtomicUsize,
+    /// The number of shards with connections that wait for a reservation.
+    waiting_shards: AtomicUsize,
 }
 
 /// The part of the budget that a charge counts towards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Pool {
     Retained,
+    Partial,
+    Reserved,
+}
+
+/// How full the retained and partial pools may be together for some kind of input, in sixteenths of the limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Level {
+    /// The input of slow senders.
+    Slow = 10,
+    /// The input of connections that wait.
+    Waiting = 11,
+    /// Small requests and messages.
+    Small = 12,
 }
 
 /// The budget has no room for a charge.
@@ -99,6 +114,8 @@ impl ClientMemory {
     fn counter(&self, pool: Pool) -> &AtomicUsize {
         match pool {
             Pool::Retained => &self.0.retained,
+            Pool::Partial => &self.0.partial,
+            Pool::Reserved => &self.0.reserved,
         }
     }
 
@@ -106,8 +123,58 @@ impl ClientMemory {
     fn is_within(&self, pool: Pool) -> bool {
         let own = self.counter(pool).load(Ordering::Relaxed);
         match pool {
-            Pool::Retained => own <= self.sixteenths(8) && self.unreserved() <= self.sixteenths(12),
+            Pool::Retained => own <= self.sixteenths(8) && self.has_room(Level::Small),
+            Pool::Partial => self.has_room(Level::Small),
+            Pool::Reserved => own <= self.sixteenths(4),
         }
+    }
+
+    pub(crate) fn has_room(&self, level: Level) -> bool {
+        self.unreserved() <= self.sixteenths(level as usize)
+    }
+
+    /// Whether so little input is buffered that large messages need no reservation.
+    pub(crate) fn is_relaxed(&self) -> bool {
+        let input = self.0.partial.load(Ordering::Relaxed) + self.0.reserved.load(Ordering::Relaxed);
+        input <= self.sixteenths(4) && self.has_room(Level::Slow)
+    }
+
+    /// Returns a charge of zero bytes for incomplete input.
+    pub(crate) fn empty_partial(&self) -> Charge {
+        Charge { memory: self.clone(), pool: Pool::Partial, bytes: 0 }
+    }
+
+    /// Returns a charge of zero bytes for whole messages.
+    pub(crate) fn empty_reservation(&self) -> Charge {
+        Charge { memory: self.clone(), pool: Pool::Reserved, bytes: 0 }
+    }
+
+    /// Reserves memory for a whole message, for a shard that has `own` reservations and may be one of the waiting shards.
+    ///
+    /// While other shards wait, a shard gets no more than its even share. Otherwise it would always take back what it has just
+    /// released.
+    pub(crate) fn try_reserve(&self, bytes: usize, own: usize, is_waiting: bool) -> Result<Charge, Exhausted> {
+        let pool = self.sixteenths(4);
+        let shards = self.0.waiting_shards.load(Ordering::Relaxed) + usize::from(!is_waiting);
+        if shards > 1 && own.saturating_mul(bytes) >= pool / shards {
+            return Err(Exhausted);
+        }
+        let mut reservation = self.empty_reservation();
+        // A request body may be larger than the pool (`WRS_MAX_BODY_SIZE`). It then has the pool to itself.
+        reservation.try_resize(bytes.min(pool))?;
+        Ok(reservation)
+    }
+
+    pub(crate) fn add_waiting_shard(&self) {
+        self.0.waiting_shards.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn remove_waiting_shard(&self) {
+        self.0.waiting_shards.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_waiting_shards(&self) -> bool {
+        self.0.waiting_shards.load(Ordering::Relaxed) > 0
     }
 
     /// Returns a charge of zero bytes for state that is retained for a client.
@@ -150,7 +217,6 @@ pub(crate) struct Charge {
     bytes: usize,
 }
 
-#[allow(dead_code)]
 impl Charge {
     /// Returns the number of bytes that are charged.
     pub(crate) fn bytes(&self) -> usize {

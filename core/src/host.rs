@@ -71,6 +71,12 @@ pub trait Machine {
         let _ = conn;
         0
     }
+    /// Reports that the host holds `bytes` of a client's input that it has not delivered yet, such as an incomplete TLS record.
+    /// Call it whenever the number changes. The bytes count towards `WRS_CLIENT_MEMORY`, and the connection is closed if they do not
+    /// fit.
+    fn buffered(&mut self, now: Time, conn: ConnId, bytes: usize, out: &mut Actions) {
+        let _ = (now, conn, bytes, out);
+    }
 }
 
 impl Machine for Shard {
@@ -89,6 +95,10 @@ impl Machine for Shard {
 
     fn missing(&self, conn: ConnId) -> usize {
         Shard::missing(self, conn)
+    }
+
+    fn buffered(&mut self, now: Time, conn: ConnId, bytes: usize, out: &mut Actions) {
+        self.host_buffered(now, conn, bytes, out);
     }
 }
 

@@ -339,6 +339,11 @@ impl Roster {
         }
         local.receivers.remove(&serial).is_some() && local.withdraw()
     }
+
+    /// Returns the channel of a client of this shard.
+    pub(crate) fn channel_of(&self, serial: u64) -> Option<ChannelId> {
+        Some(self.slots.get(*self.seats.get(&serial)?)?.as_ref()?.id)
+    }
 }
 
 impl Local {

@@ -611,6 +611,17 @@ impl Router {
         self.windows.is_paused(conn) || self.asks.is_paused(conn) || self.outgoing.is_paused(conn)
     }
 
+    /// Whether the window of the next hop to a shard has room.
+    pub(crate) fn has_room_toward(&self, (life, shard): (Life, ShardId)) -> bool {
+        self.toward(life, shard).is_none_or(|hop| !self.windows.is_full(hop))
+    }
+
+    /// Returns the bytes of published messages that wait for another shard or node.
+    #[inline]
+    pub(crate) fn bytes_in_transit(&self) -> usize {
+        self.windows.excess() + self.asks.bytes() + self.outgoing.bytes()
+    }
+
     /// Forgets a socket.
     pub fn forget(&mut self, conn: ConnId) {
         self.windows.forget(conn);

@@ -18,7 +18,7 @@ use crate::rest::Cors;
 use crate::router::Sender;
 use crate::time::{Time, earlier};
 use crate::wire::http::{Body, BodyKind, BodyStream, Head, HeadScan, HttpFault, Limits, RequestHead, Terms};
-use crate::wire::message::Reader;
+use crate::wire::message::{self, Reader};
 
 /// The most bytes that a ping takes on a socket, TLS included.
 const PING_BYTES_MAX: u32 = 64;
@@ -37,6 +37,40 @@ impl Pauses {
     pub fn any(self) -> bool {
         self.rate || self.request
     }
+}
+
+/// Whether a session's buffered input is charged to `WRS_CLIENT_MEMORY`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum InputState {
+    /// It has no charge.
+    Untracked,
+    /// It has a charge.
+    Tracked,
+    /// It has a charge, and is paused until there is memory for the rest of its message.
+    Waiting,
+    /// It has a charge for a message that has been completed since.
+    Completed,
+}
+
+impl InputState {
+    /// Records that a message or a request is complete.
+    #[inline]
+    pub(crate) fn complete(&mut self) {
+        if *self != InputState::Untracked {
+            *self = InputState::Completed;
+        }
+    }
+}
+
+/// The input that a session has buffered, in bytes.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Buffered {
+    /// The size of its buffers.
+    pub(crate) held: usize,
+    /// How much of the current message has arrived.
+    pub(crate) arrived: usize,
+    /// The size that the buffers can reach until that message is complete. `None` unless a message is being read.
+    pub(crate) needed: Option<usize>,
 }
 
 /// A request as it was sent. A body that cannot be read still leaves the head, whose rules come first.
@@ -196,6 +230,7 @@ pub struct Session {
     pub is_visitor: bool,
     /// Whether it is a client that gets each message as it comes, so that nothing is to be done when its socket takes some.
     pub is_steady: bool,
+    pub(crate) input: InputState,
 }
 
 impl Session {
@@ -215,6 +250,55 @@ impl Session {
             spared: false,
             is_visitor: false,
             is_steady: false,
+            input: InputState::Untracked,
+        }
+    }
+
+    /// Whether it has buffered input, or is still charged for some.
+    #[inline]
+    pub(crate) fn has_input(&self) -> bool {
+        let is_within = match &self.phase {
+            Phase::Client(client) => client.reader.is_within(),
+            Phase::Body(_) => true,
+            _ => false,
+        };
+        is_within || !self.held.is_empty() || self.input != InputState::Untracked
+    }
+
+    /// Returns the input that it has buffered.
+    pub(crate) fn buffered(&self, message_bytes_max: usize) -> Buffered {
+        let limits = message::Limits { message_bytes_max: message_bytes_max as u64 };
+        let (head, progress) = match &self.phase {
+            Phase::Body(arriving) => (arriving.head.size, Some(arriving.body.progress())),
+            Phase::Client(client) => (0, client.reader.progress(&limits)),
+            _ => (0, None),
+        };
+        let held = head + self.held.capacity();
+        let Some(progress) = progress else { return Buffered { held, ..Buffered::default() } };
+        let is_read = self.held.is_empty() && !self.pauses.any();
+        let needed = is_read.then(|| held.saturating_add(progress.total));
+        Buffered { held: held + progress.capacity, arrived: progress.arrived, needed }
+    }
+
+    /// Frees the unused capacity of its input buffers.
+    pub(crate) fn shrink_buffers(&mut self) {
+        match &mut self.phase {
+            Phase::Body(arriving) => arriving.body.shrink_to_fit(),
+            Phase::Client(client) => client.reader.shrink_to_fit(),
+            _ => {}
+        }
+    }
+
+    /// Whether it is paused until there is memory for the rest of its message.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.input == InputState::Waiting
+    }
+
+    /// Ends that pause. Its duration does not count towards the deadline of a request body.
+    pub(crate) fn stop_waiting(&mut self, waited: Duration) {
+        self.input = InputState::Tracked;
+        if let Phase::Body(arriving) = &mut self.phase {
+            arriving.since = arriving.since + waited;
         }
     }
 
@@ -346,6 +430,7 @@ impl Session {
     }
 
     fn body_is_here(&mut self, read: Result<(), HttpFault>) -> Step<RequestHead> {
+        self.input.complete();
         match std::mem::replace(&mut self.phase, Phase::Asked) {
             Phase::Body(arriving) => {
                 let Arriving { head, body, .. } = *arriving;
@@ -393,6 +478,7 @@ impl Session {
                 Some(self.pace.since + config.keepalive_timeout)
             }
             Phase::Head { since, .. } => Some(*since + config.handshake_timeout),
+            Phase::Body(_) if self.is_waiting() => None,
             Phase::Body(arriving) => Some(arriving.since + config.handshake_timeout),
             Phase::Asked => None,
             Phase::Discarding(Some(until)) => return Some(*until),

@@ -38,12 +38,14 @@ pub struct Windows {
     shards: Vec<Window>,
     nodes: BTreeMap<Life, Window>,
     size: usize,
+    /// The bytes by which all windows together are over their size.
+    excess: usize,
 }
 
 impl Windows {
     /// Windows of `size` bytes each, to `shards` shards and to no node.
     pub fn new(shards: u16, size: usize) -> Self {
-        Windows { shards: (0..shards).map(|_| Window::default()).collect(), nodes: BTreeMap::new(), size }
+        Windows { shards: (0..shards).map(|_| Window::default()).collect(), nodes: BTreeMap::new(), size, excess: 0 }
     }
 
     fn window(&mut self, peer: PeerId) -> Option<&mut Window> {
@@ -68,10 +70,16 @@ impl Windows {
     /// Counts so many bytes of clients' data as under way to `peer`. True: the window is full, pause the source.
     pub fn sent(&mut self, peer: PeerId, bytes: usize) -> bool {
         let size = self.size;
-        self.window(peer).is_some_and(|window| {
-            window.under_way += bytes;
-            window.under_way > size
-        })
+        let Some(window) = self.window(peer) else { return false };
+        window.under_way += bytes;
+        let over = window.under_way.saturating_sub(size);
+        self.excess += over.min(bytes);
+        over > 0
+    }
+
+    /// Returns the bytes in transit beyond the size of their windows. Each source adds one read before it is paused.
+    pub(crate) fn excess(&self) -> usize {
+        self.excess
     }
 
     /// Whether the window to `peer` is full.
@@ -117,6 +125,7 @@ impl Windows {
     /// `peer` has dealt with `bytes`: says which sockets may go on, and which credits are due.
     pub fn credited(&mut self, peer: PeerId, bytes: usize) -> (Vec<ConnId>, Vec<Credit>) {
         let half = self.size / 2;
+        self.excess -= self.known(peer).map_or(0, |window| window.under_way.saturating_sub(self.size).min(bytes));
         let Some(window) = self.window(peer) else { return Default::default() };
         window.under_way = window.under_way.saturating_sub(bytes);
         if window.under_way > half {
@@ -129,6 +138,7 @@ impl Windows {
     /// A node's life has ended: whatever waited for it waits no longer.
     pub fn remove_node(&mut self, life: Life) -> (Vec<ConnId>, Vec<Credit>) {
         let Some(window) = self.nodes.remove(&life) else { return Default::default() };
+        self.excess -= window.under_way.saturating_sub(self.size);
         self.release(window.paused, window.kept)
     }
 
@@ -160,6 +170,19 @@ mod tests {
             assert_eq!(windows.credited(peer, 628).0, [conn]);
             assert!(!windows.is_paused(conn));
         }
+    }
+
+    #[test]
+    fn bytes_beyond_the_windows_are_counted() {
+        let (mut windows, node) = (Windows::new(2, 1_000), PeerId::Node(Life(9)));
+        for (peer, bytes) in [(ONE, 900), (ONE, 300), (ONE, 50), (node, 1_400)] {
+            windows.sent(peer, bytes);
+        }
+        assert_eq!(windows.excess(), 650);
+        windows.credited(ONE, 600);
+        assert_eq!(windows.excess(), 400);
+        windows.remove_node(Life(9));
+        assert_eq!(windows.excess(), 0);
     }
 
     #[test]

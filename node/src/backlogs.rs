@@ -9,6 +9,9 @@ use wrs_core::wire::backlog::Held;
 /// Bytes by which one shard's figure must have grown before it wakes the others for it.
 const STEP: usize = 1 << 20;
 
+/// Bytes by which a shard's figure must have grown before the shard is told in the middle of an iteration.
+const SURGE: usize = 8 << 20;
+
 /// The figures of all shards of a node.
 #[derive(Debug)]
 pub struct Backlogs {
@@ -18,12 +21,14 @@ pub struct Backlogs {
     some: bool,
     /// Its own figure when others were last woken for it.
     announced: usize,
+    /// Its own figure when the shard was last told.
+    told: usize,
 }
 
 impl Backlogs {
     /// As shard `here` sees them, of all shards in order.
     pub fn new(here: usize, all: Vec<Held>) -> Self {
-        Backlogs { here, all, some: false, announced: 0 }
+        Backlogs { here, all, some: false, announced: 0, told: 0 }
     }
 
     fn own(&self) -> usize {
@@ -34,12 +39,18 @@ impl Backlogs {
     /// own is not zero, and once when it is again.
     pub fn news(&mut self) -> Option<Input<'static>> {
         let shard = self.own();
+        self.told = shard;
         let was_some = std::mem::replace(&mut self.some, shard > 0);
         (shard > 0 || was_some).then(|| {
             let sum = |(most, node): (usize, usize), bytes: usize| (most.max(bytes), node + bytes);
             let (most, node) = self.all.iter().map(Held::bytes).fold((0, 0), sum);
             Input::Backlog { shard, most, node }
         })
+    }
+
+    /// Whether the shard's figure grows too fast for the news to wait until the end of the iteration.
+    pub(crate) fn is_surging(&self) -> bool {
+        self.own() >= self.told.saturating_add(SURGE)
     }
 
     /// Which other shards must wake to hear that the node holds more.

@@ -10,6 +10,7 @@ use wrs_core::wire::line::Line;
 
 use crate::outbox::Waiting;
 use crate::watch::Watched;
+use crate::write_queue::Ticket;
 use crate::{pulse, tcp};
 
 /// One socket.
@@ -30,13 +31,15 @@ pub struct Conn<W> {
     /// Whether it waits for room to write.
     writes: bool,
     finished: bool,
+    /// Its state in the queue of deferred writes.
+    pub(crate) ticket: Ticket,
 }
 
 impl<W: Watched> Conn<W> {
     /// A new socket, read from the start.
     pub fn new(watched: W, line: Line, is_link: bool) -> Self {
-        let waiting = Waiting::default();
-        Conn { watched, line, waiting, is_link, reads: true, open: true, writes: false, finished: false }
+        let (waiting, ticket) = (Waiting::default(), Ticket::default());
+        Conn { watched, line, waiting, is_link, reads: true, open: true, writes: false, finished: false, ticket }
     }
 
     /// Whether it is read at present.

@@ -24,10 +24,15 @@ use crate::listen::{Arrival, Door};
 use crate::memory;
 use crate::news::{Connected, News};
 use crate::parcel::Parcel;
-use crate::watch::Watcher;
+use crate::watch::{Watched, Watcher};
+use crate::write_queue::WriteQueue;
 
 /// Parcels that are looked at before the sockets have their turn.
 const PARCELS_PER_TURN: usize = 4096;
+/// Bytes of messages that an iteration takes from parcels. It also reads this much before it stops completing large frames early.
+const BYTES_PER_TURN: usize = 16 << 20;
+/// Deferred output of at least this many bytes counts towards `WRS_MAX_UNSENT` right away.
+const COUNTED_WHEN_DEFERRED: usize = 64 << 10;
 
 /// A shard with all that it works with, whichever way its sockets are watched.
 pub struct Driver<M, W: Watcher> {
@@ -48,6 +53,9 @@ pub struct Driver<M, W: Watcher> {
     read_buffer: usize,
     plain: Vec<u8>,
     scratch: Vec<u8>,
+    /// Bytes that were read in this iteration.
+    bytes_read: usize,
+    writes: WriteQueue,
 }
 
 /// What a driver is made of.
@@ -85,6 +93,8 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             read_buffer: parts.read_buffer,
             plain: Vec::new(),
             scratch: Vec::new(),
+            bytes_read: 0,
+            writes: WriteQueue::default(),
         }
     }
 
@@ -95,12 +105,15 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
 
     /// How many more reads it takes to complete a client's large frame: see [`Machine::missing`].
     pub fn reads_missing(&self, id: ConnId) -> usize {
+        if self.bytes_read >= BYTES_PER_TURN {
+            return 0;
+        }
         self.machine.missing(id).div_ceil(self.read_buffer.max(1))
     }
 
     /// Until when the loop may wait for the sockets, after a turn that began at `now`. `None`: not at all.
     pub fn patience(&self, now: Time) -> Option<Time> {
-        if self.has_mail || !self.hands.outbox.is_empty() || !self.hands.resumed.is_empty() {
+        if self.has_mail || !self.hands.outbox.is_empty() || !self.hands.resumed.is_empty() || !self.writes.is_empty() {
             return None;
         }
         let deadline = earlier(self.machine.deadline(), self.doors.deadline()).unwrap_or(Time::MAX);
@@ -113,16 +126,21 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         if let Some(time_of_day) = self.wall.look(now) {
             self.tell(now, time_of_day);
         }
-        let mut opened = 0;
+        self.bytes_read = 0;
+        let (mut opened, mut bytes) = (0, 0);
         while opened < PARCELS_PER_TURN
+            && bytes < BYTES_PER_TURN
             && let Ok(parcel) = self.inbox.try_recv()
         {
+            if let Parcel::Peer(_, message) = &parcel {
+                bytes += message.data().unwrap_or(0);
+            }
             self.open(now, parcel);
             write(self);
             opened += 1;
         }
         // Whoever wrote what is left will not wake this shard again.
-        self.has_mail = opened == PARCELS_PER_TURN;
+        self.has_mail = opened == PARCELS_PER_TURN || bytes >= BYTES_PER_TURN;
         opened
     }
 
@@ -166,7 +184,8 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     pub fn check_time(&mut self, now: Time) {
         for id in self.judged(now) {
             // What gathers in the outbox was never offered to the socket.
-            if self.hands.conns.get(id).is_some_and(|conn| conn.waiting.take() || conn.is_held_up()) {
+            let has_output = |conn: &mut Conn<_>| conn.waiting.take() || conn.is_held_up() || conn.ticket.is_deferred();
+            if self.hands.conns.get(id).is_some_and(has_output) {
                 self.write(now, id);
             }
             if let Some(bytes) = self.hands.conns.get(id).map(|conn| conn.taken()) {
@@ -268,6 +287,8 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Tells the shard what has arrived at a socket, without TLS.
     pub fn received(&mut self, now: Time, id: ConnId, bytes: &mut [u8]) {
         let Some(conn) = self.hands.conns.get(id) else { return };
+        conn.ticket.note_read();
+        self.bytes_read = self.bytes_read.saturating_add(bytes.len());
         if bytes.len() >= self.read_buffer {
             memory::expect_bulk();
         }
@@ -275,13 +296,16 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             return self.tell(now, Input::Received { conn: id, bytes });
         }
         self.plain.clear();
+        let buffered = conn.line.buffered_input();
         let incoming = conn.line.received(bytes, &mut self.plain);
+        let has_changed = conn.line.buffered_input() != buffered;
         self.hands.mark(id);
         for bytes in self.plain.chunks_mut(self.read_buffer.max(1)) {
             self.machine.handle(now, Input::Received { conn: id, bytes }, &mut self.actions);
             perform(&mut self.actions, &mut self.hands);
         }
         match incoming {
+            Incoming::Open if has_changed => self.report_buffered(now, id),
             Incoming::Open => {}
             Incoming::Ended => self.tell(now, Input::Ended { conn: id }),
             Incoming::Broken(why) => {
@@ -292,6 +316,15 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
                     self.tell(now, Input::Broken { conn: id, why });
                 }
             }
+        }
+    }
+
+    /// Tells the shard how much input is held for a socket outside of it: see [`Machine::buffered`].
+    pub fn report_buffered(&mut self, now: Time, id: ConnId) {
+        if let Some(conn) = self.hands.conns.get(id).filter(|conn| !conn.is_link) {
+            let bytes = conn.line.buffered_input() + conn.watched.kept_bytes();
+            self.machine.buffered(now, id, bytes, &mut self.actions);
+            perform(&mut self.actions, &mut self.hands);
         }
     }
 
@@ -307,14 +340,58 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// one.
     pub fn take_due(&mut self, inputs: usize, into: &mut Vec<ConnId>) {
         self.hands.outbox.take_due(if self.hands.is_over() { 0 } else { inputs }, into);
+        self.defer_excess(into);
+        let conns = &mut self.hands.conns;
+        self.writes.end_iteration(|id| {
+            let conn = conns.get(id)?;
+            conn.ticket.dequeue().then(|| {
+                conn.waiting.set();
+                into.push(id);
+                conn.line.unsent()
+            })
+        });
+    }
+
+    /// Lists the sockets that have so much output that they are written before the next read.
+    pub fn take_full(&mut self, into: &mut Vec<ConnId>) {
+        self.hands.outbox.take_full(into);
+        self.defer_excess(into);
+    }
+
+    /// Removes the sockets from the list that exceed the iteration's quota. Later iterations write them.
+    fn defer_excess(&mut self, sockets: &mut Vec<ConnId>) {
+        let Hands { conns, backlog, .. } = &mut self.hands;
+        sockets.retain(|id| {
+            let Some(conn) = conns.get(*id).filter(|conn| conn.waiting.is_set()) else { return false };
+            if conn.waiting.has_output() {
+                conn.ticket.note_output();
+            }
+            let unsent = conn.line.unsent();
+            if conn.is_link || self.writes.admit(*id, &mut conn.ticket, unsent) {
+                return true;
+            }
+            conn.waiting.take();
+            if unsent >= COUNTED_WHEN_DEFERRED {
+                conn.line.hold_up_in(backlog);
+            }
+            false
+        });
     }
 
     /// Writes to a socket. What the shard answers to that goes out in the next turn.
     pub fn write(&mut self, now: Time, id: ConnId) {
         let Some(conn) = self.hands.conns.get(id) else { return };
+        conn.ticket.note_write();
         if conn.flush(&mut self.scratch, &mut self.hands.backlog) {
             let unsent = conn.line.unsent();
             self.tell(now, Input::Flushed { conn: id, unsent });
+            if unsent > 0
+                && self.hands.backlogs.is_surging()
+                && let Some(news) = self.hands.backlogs.news()
+            {
+                self.tell(now, news);
+                self.hands.wake_mailed();
+            }
         } else {
             self.lose(now, id);
         }

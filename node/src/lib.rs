@@ -48,3 +48,4 @@ pub mod threads;
 pub mod trial;
 pub mod usage;
 pub mod watch;
+mod write_queue;

@@ -34,6 +34,21 @@ impl Waiting {
         self.bytes = 0;
         std::mem::take(&mut self.is_dirty)
     }
+
+    /// Whether a write is to be tried.
+    pub(crate) fn is_set(&self) -> bool {
+        self.is_dirty
+    }
+
+    /// Asks for a write. The caller lists the socket.
+    pub(crate) fn set(&mut self) {
+        self.is_dirty = true;
+    }
+
+    /// Whether output was added since the last [`Waiting::take`].
+    pub(crate) fn has_output(&self) -> bool {
+        self.bytes > 0
+    }
 }
 
 /// The sockets of one shard that have something to write.

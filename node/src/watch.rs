@@ -40,4 +40,9 @@ pub trait Watched {
     fn has_kept(&self) -> bool {
         false
     }
+
+    /// Returns the memory that those bytes take.
+    fn kept_bytes(&self) -> usize {
+        0
+    }
 }

@@ -8,7 +8,7 @@ use wrs_node::listen::Door;
 use wrs_node::watch::{self, Watcher};
 
 use crate::listen::Listening;
-use crate::ring::{Ring, Watched, What};
+use crate::ring::{BUFFER, Ring, Watched, What};
 
 /// One socket.
 pub type Conn = wrs_node::conn::Conn<Inlet>;
@@ -17,6 +17,8 @@ pub type Conn = wrs_node::conn::Conn<Inlet>;
 pub enum Got {
     /// Bytes arrived.
     Bytes,
+    /// Bytes arrived that the shard does not want yet, and are kept.
+    Kept,
     /// Nothing.
     Nothing,
     /// There may be room to write.
@@ -61,18 +63,25 @@ impl watch::Watched for Inlet {
     fn has_kept(&self) -> bool {
         self.kept.is_some()
     }
+
+    fn kept_bytes(&self) -> usize {
+        self.kept.as_ref().map_or(0, |kept| kept.len())
+    }
 }
 
 /// Takes note of what has happened at a socket; `bytes` is what arrived.
 pub fn heard(conn: &mut Conn, what: What, bytes: &[u8]) -> Got {
     conn.watched.watched.heard(what);
+    if (1..BUFFER).contains(&bytes.len()) {
+        conn.watched.watched.caught_up();
+    }
     let is_read = conn.is_read();
     let got = match what {
         What::Received { .. } if is_read && conn.watched.kept.is_none() => Got::Bytes,
         What::Received { .. } => {
             // They were on their way when reading was to stop.
             conn.watched.kept.get_or_insert_default().extend_from_slice(bytes);
-            Got::Nothing
+            Got::Kept
         }
         What::Ended if is_read => {
             conn.ended();

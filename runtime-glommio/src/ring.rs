@@ -42,7 +42,7 @@ use wrs_node::alarm::Alarm;
 use wrs_node::bell::Bell;
 use wrs_node::tcp;
 
-pub use buffers::{Buffers, Lent};
+pub use buffers::{BUFFER, Buffers, Lent};
 
 /// How long a shard waits at most: a wait that nothing ends, by whose fault ever, ends all the same.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -187,7 +187,7 @@ impl Ring {
     /// Watches a socket, at first for what can be read.
     pub fn watch(&self, socket: Socket, id: ConnId) -> io::Result<Watched> {
         let (receive, wait, socket) = (Request::No, Wait::No, ManuallyDrop::new(socket));
-        let mut watched = Watched { ring: self.clone(), socket, id, receive, wait };
+        let mut watched = Watched { ring: self.clone(), socket, id, receive, wait, is_throttled: false };
         watched.want(true, false)?;
         Ok(watched)
     }
@@ -413,6 +413,9 @@ pub struct Watched {
     id: ConnId,
     receive: Request,
     wait: Wait,
+    /// Whether the socket receives one buffer per request. A multishot request delivers everything that the kernel holds, often
+    /// megabytes, before a pause takes effect. So a socket that was paused is read this way until it has caught up.
+    is_throttled: bool,
 }
 
 impl Watched {
@@ -430,12 +433,23 @@ impl Watched {
         }
     }
 
+    /// Records that a read has emptied the kernel's buffer.
+    pub fn caught_up(&mut self) {
+        self.is_throttled = false;
+    }
+
     /// Watches for what can be read, for room to write, for both or for neither. A request that is ending is made anew
     /// once it has ended.
     pub fn want(&mut self, read: bool, write: bool) -> io::Result<()> {
         match (self.receive, read) {
             (Request::No, true) => {
-                let receive = opcode::RecvMulti::new(Fd(self.socket.as_raw_fd()), buffers::GROUP).build();
+                let socket = Fd(self.socket.as_raw_fd());
+                let receive = if self.is_throttled {
+                    let once = opcode::Recv::new(socket, std::ptr::null_mut(), BUFFER as u32);
+                    once.buf_group(buffers::GROUP).build().flags(squeue::Flags::BUFFER_SELECT)
+                } else {
+                    opcode::RecvMulti::new(socket, buffers::GROUP).build()
+                };
                 self.ring.request(receive.user_data(number(self.id, RECEIVE)))?;
                 self.receive = Request::Armed;
             }
@@ -445,6 +459,7 @@ impl Watched {
             }
             _ => {}
         }
+        self.is_throttled |= !read;
         // What is no longer wanted tells once at most.
         if (write || !read) && self.wait != (Wait::For { room: write }) {
             let wanted = if write { EventFlags::OUT } else { EventFlags::empty() } | EventFlags::ONESHOT;

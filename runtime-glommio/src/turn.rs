@@ -95,6 +95,7 @@ impl<M: Machine> Turn<M> {
             match conn::heard(conn, event.what, bytes) {
                 Got::Nothing => {}
                 Got::Bytes => self.driver.received(now, id, bytes),
+                Got::Kept => self.driver.report_buffered(now, id),
                 Got::Room => self.driver.hands.mark(id),
                 Got::End => {
                     self.driver.tell(now, Input::Ended { conn: id });
@@ -118,6 +119,7 @@ impl<M: Machine> Turn<M> {
             if bytes.is_empty() {
                 return;
             }
+            self.driver.report_buffered(now, id);
             self.driver.received(now, id, &mut bytes);
         }
     }

@@ -36,7 +36,7 @@ impl Writes {
     /// Writes what has become worth it before the end of the turn, if it is worth one call.
     pub fn write_full<M: Machine>(&mut self, driver: &mut Driver<M>, now: Time) {
         if driver.hands.outbox.full() >= WORTH_ONE_CALL {
-            driver.hands.outbox.take_full(&mut self.writing);
+            driver.take_full(&mut self.writing);
             self.write(driver, now);
         }
     }

@@ -122,7 +122,7 @@ impl<M: Machine> Turn<M> {
 /// Writes what has become worth it before the end of the turn.
 fn write_full<M: Machine>(driver: &mut Driver<M>, writing: &mut Vec<ConnId>, now: Time) {
     if driver.hands.outbox.full() > 0 {
-        driver.hands.outbox.take_full(writing);
+        driver.take_full(writing);
         write(driver, writing, now);
     }
 }

@@ -40,12 +40,19 @@ pub struct Outgoing {
     /// Sockets that wait until there is room on their channel.
     paused: BTreeMap<ConnId, ChannelId>,
     line_bytes_max: usize,
+    /// The bytes of all lines.
+    bytes: usize,
 }
 
 impl Outgoing {
     /// Nothing under way; at most about `line_bytes_max` bytes of each channel shall be.
     pub fn new(line_bytes_max: usize) -> Self {
-        Outgoing { last: 0, lines: BTreeMap::new(), paused: BTreeMap::new(), line_bytes_max }
+        Outgoing { last: 0, lines: BTreeMap::new(), paused: BTreeMap::new(), line_bytes_max, bytes: 0 }
+    }
+
+    /// Returns the memory that unconfirmed messages take.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Adds a batch. Returns its number, which is greater than all before it on this shard.
@@ -53,6 +60,7 @@ impl Outgoing {
         self.last += 1;
         let line = self.lines.entry(channel).or_default();
         line.bytes += WEIGHT + batch.frames.len();
+        self.bytes += WEIGHT + batch.frames.len();
         line.batches.push_back((self.last, Some(batch)));
         self.last
     }
@@ -71,6 +79,7 @@ impl Outgoing {
         let at = line.batches.binary_search_by_key(&number, |(number, _)| *number).ok()?;
         let batch = line.batches.get_mut(at)?.1.take()?;
         line.bytes = line.bytes.saturating_sub(WEIGHT + batch.frames.len());
+        self.bytes -= WEIGHT + batch.frames.len();
         while line.batches.pop_front_if(|(_, batch)| batch.is_none()).is_some() {}
         if line.batches.is_empty() {
             self.lines.remove(&channel);
@@ -119,12 +128,14 @@ impl Outgoing {
     /// A channel has gone, and with it what was under way. Says who sent it.
     pub fn remove(&mut self, channel: ChannelId) -> Vec<ClientId> {
         let line = self.lines.remove(&channel).unwrap_or_default();
+        self.bytes -= line.bytes;
         line.batches.into_iter().filter_map(|(_, batch)| Some(batch?.from)).collect()
     }
 
     /// Forgets all of it; numbers go on. Says which sockets may.
     pub fn clear(&mut self) -> Vec<ConnId> {
         self.lines.clear();
+        self.bytes = 0;
         std::mem::take(&mut self.paused).into_keys().collect()
     }
 }
@@ -157,6 +168,7 @@ mod tests {
         assert_eq!(outgoing.get(channel(1), 4).map(|(_, heard)| heard), Some(3));
         assert_eq!(outgoing.remove(channel(1)).len(), 1);
         assert_eq!(outgoing.open(), [(channel(2), 2)]);
+        assert_eq!(outgoing.bytes(), WEIGHT + 1);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::id::ChannelId;
 use crate::operator::ClusterView;
 use crate::pages::Asset;
 use crate::pattern::Pattern;
-use crate::wire::http::{BodyStream, Dated, FieldName, Fields, ResponseHead, ascii, put_decimal};
+use crate::wire::http::{BodyStream, Dated, FieldName, Fields, ResponseHead, Terms, ascii, put_decimal};
 
 /// The type of every answer that is data.
 const JSON: &str = "application/json; charset=utf-8";
@@ -23,6 +23,8 @@ const NO_STORE: Field = ("Cache-Control", Cow::Borrowed("no-store"));
 const CHANNEL_BYTES: usize = 224;
 /// What the head of an answer takes, likewise.
 const HEAD_BYTES: usize = 400;
+/// A smaller body is cheaper to copy than to write with a second system call.
+const SHARED_BODY_MIN: usize = 16 << 10;
 
 /// One header field.
 pub type Field = (&'static str, Cow<'static, str>);
@@ -123,6 +125,23 @@ impl Answer {
     /// Writes the response.
     pub fn encode<'d>(&self, terms: impl Into<Dated<'d>>, cors: &Cors, out: &mut BytesMut) {
         out.reserve(HEAD_BYTES + self.body.len());
+        self.put(terms.into(), cors, out);
+    }
+
+    /// Encodes the response. A large body is returned separately and not copied, so that equal responses share it.
+    pub(crate) fn encode_shared(&self, dated: Dated<'_>, cors: &Cors) -> (Bytes, Option<Bytes>) {
+        let mut out = BytesMut::new();
+        let has_body = self.status == StatusCode::OK && self.content_type.is_some() && !dated.terms.head_only;
+        if !has_body || self.body.len() < SHARED_BODY_MIN {
+            self.encode(dated, cors, &mut out);
+            return (out.freeze(), None);
+        }
+        out.reserve(HEAD_BYTES);
+        self.put(Dated { terms: Terms { head_only: true, ..dated.terms }, ..dated }, cors, &mut out);
+        (out.freeze(), Some(self.body.clone()))
+    }
+
+    fn put(&self, terms: Dated<'_>, cors: &Cors, out: &mut BytesMut) {
         let mut head = ResponseHead::begin(out, terms, self.status);
         for (name, value) in &self.fields {
             head = head.header(name, value);
@@ -271,7 +290,6 @@ pub(super) fn put_json_text(out: &mut BytesMut, text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::http::Terms;
     use proptest::prelude::*;
     use serde_json::{Value, json};
 

@@ -4,9 +4,11 @@
 //! connection meanwhile waits for nothing any more. What each waits for stands in the list of the room that deals with it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::polls::{Poll, Taker};
 use super::posts::{Exchange, Receipt};
+use super::tasks::Task;
 use super::{Shard, Wake};
 use crate::action::Actions;
 use crate::admission::{MessageRate, SerialCipher};
@@ -166,8 +168,15 @@ impl Shard {
         why: impl Fn() -> Problem,
         out: &mut Actions,
     ) {
+        let mut problem = None;
         for serial in self.errands.about(channel) {
-            self.answer_errand(now, serial, Err(why()), out);
+            let problem = problem.get_or_insert_with(|| Arc::new(why()));
+            if self.errands.polls.contains_key(&serial) {
+                self.spawn(now, Task::FailRequest(serial, problem.clone()), out);
+            } else {
+                // Other requests refer to their channel's state, which is about to be removed.
+                self.answer_errand(now, serial, Err(Problem::clone(problem)), out);
+            }
         }
     }
 

@@ -10,6 +10,8 @@
 //! unsent) and `visitors` (who connects when the process is nearly out of files).
 
 mod abroad;
+mod allowance;
+mod backpressure;
 mod barrier;
 mod carrier;
 mod changes;
@@ -22,9 +24,12 @@ mod history;
 mod history_memory;
 mod hook_requests;
 mod hooks;
+mod intake;
 mod list;
 mod operate;
 mod orders;
+mod page_cache;
+mod page_requests;
 mod passes;
 mod peers;
 mod polls;
@@ -37,6 +42,7 @@ mod requests;
 mod sessions;
 mod streams;
 mod surveys;
+mod tasks;
 mod tickets;
 mod times;
 mod visitors;
@@ -69,7 +75,7 @@ use crate::random::Random;
 use crate::rest::{Problem, Resources};
 use crate::roster::{Local, SlotIndex};
 use crate::router::Router;
-use crate::session::{Phase, Session};
+use crate::session::{InputState, Phase, Session};
 use crate::time::{Time, earlier};
 use crate::timers::Timers;
 use crate::wire::deflate::Inflate;
@@ -81,10 +87,14 @@ use control::{CONTROL_STREAM, Control};
 use epochs::{Epochs, Falls};
 use errands::Errands;
 use hooks::HookDesk;
+use intake::Intake;
+use page_cache::PageCache;
+use page_requests::PageRequests;
 use passes::Holders;
 use pusher::PusherDesk;
 use rebalance::Rebalance;
 use sessions::Sessions;
+use tasks::Tasks;
 use tickets::Tickets;
 use visitors::Visitors;
 
@@ -113,6 +123,14 @@ enum Wake {
     Moved,
     /// Nobody was turned away for want of files for a while.
     Room,
+    /// Connections wait for memory, or have buffered input.
+    Intake,
+    /// Tasks are queued.
+    Tasks,
+    /// Requests for pages of a history are queued.
+    PageRequests,
+    /// Encoded pages are cached.
+    PageCache,
 }
 
 /// How far the shard has come in stopping.
@@ -151,6 +169,10 @@ pub struct Shard {
     resources: Resources,
     /// The node's budget for memory that is held for clients.
     memory: ClientMemory,
+    intake: Intake,
+    tasks: Tasks,
+    page_requests: PageRequests,
+    page_cache: PageCache,
     sessions: Sessions,
     /// The deadlines of sessions. They stand apart from all others, because an entry here takes a third of the room.
     session_timers: Timers<ConnId>,
@@ -214,6 +236,7 @@ impl Shard {
             router.metrics.set_extra(ExtraGauge::HistoryLimitBytes, config.history_bytes_max as u64);
         }
         let history_budget = Budget::new(config.history_bytes_max, config.shards);
+        let memory = ClientMemory::for_one_shard(&config);
         Shard {
             http_limits: http::Limits {
                 header_bytes_max: config.header_bytes_max,
@@ -232,7 +255,11 @@ impl Shard {
             disk_trouble: None,
             create_rates: CreateRates::new(config.create_rate_max, config.addresses_max),
             resources: Resources::of(&config),
-            memory: ClientMemory::for_one_shard(&config),
+            intake: Intake::new(memory.clone(), config.message_bytes_max),
+            tasks: Tasks::default(),
+            page_requests: PageRequests::default(),
+            page_cache: PageCache::new(&memory, config.shards),
+            memory,
             sessions: Sessions::new(),
             session_timers: Timers::new(),
             timers: Timers::new(),
@@ -271,6 +298,8 @@ impl Shard {
     ///
     /// Without it, each shard has an even part of the default limit.
     pub fn with_client_memory(mut self, memory: ClientMemory) -> Self {
+        self.intake = Intake::new(memory.clone(), self.config.message_bytes_max);
+        self.page_cache = PageCache::new(&memory, self.config.shards);
         self.memory = memory;
         self
     }
@@ -332,6 +361,10 @@ impl Shard {
             self.say_to_all(|| Order::Fail, out);
         }
         self.run_control(now, out);
+        self.intake.set_transit(self.router.bytes_in_transit());
+        if self.intake.has_waiting() {
+            self.resume_admitted(now, out);
+        }
         self.check_drained(now, out);
         debug_assert!(self.router.refused.is_empty(), "somebody was not told");
     }
@@ -402,12 +435,19 @@ impl Shard {
             return self.link_received(now, conn, bytes, out);
         };
         self.router.metrics.add(Counter::BytesIn, bytes.len() as u64);
+        if self.intake.is_congested() && !self.is_accepted_when_congested(&session, bytes.len()) {
+            return self.refuse_input(now, session, out);
+        }
+        let was_waiting = session.is_waiting();
         if session.held.is_empty() {
             self.read(now, &mut session, bytes, out);
         } else {
             let mut held = std::mem::take(&mut session.held);
             held.extend_from_slice(bytes);
             self.read_held(now, &mut session, held, out);
+        }
+        if session.has_input() {
+            return self.admit_input(now, session, was_waiting, out);
         }
         self.put_back(session);
     }
@@ -476,7 +516,7 @@ impl Shard {
 
     /// Goes on reading once no reason against it is left.
     fn resume(&mut self, session: &Session, out: &mut Actions) {
-        if !session.pauses.any() && !self.router.is_paused(session.conn) {
+        if !session.pauses.any() && !session.is_waiting() && !self.router.is_paused(session.conn) {
             out.push(Action::Resume { conn: session.conn });
         }
     }
@@ -566,6 +606,9 @@ impl Shard {
     /// Forgets a connection; `close` if its socket is still there.
     fn drop_session(&mut self, mut session: Session, close: bool, out: &mut Actions) {
         self.abandon_errand(session.conn, out);
+        if session.input != InputState::Untracked {
+            self.intake.remove(session.conn);
+        }
         if let Some(client) = session.client() {
             let sender = client.sender;
             self.router.metrics.closed(1006);
@@ -585,7 +628,9 @@ impl Shard {
         out.push(Action::Finish { conn: session.conn });
         session.phase = Phase::Discarding((session.unsent == 0).then(|| now + self.config.discard_timeout));
         session.held = Vec::new();
-        if std::mem::take(&mut session.pauses) != Default::default() {
+        let was_waiting = session.is_waiting();
+        session.input.complete();
+        if std::mem::take(&mut session.pauses) != Default::default() || was_waiting {
             self.resume(session, out);
         }
     }
@@ -608,6 +653,9 @@ impl Shard {
     /// Puts a session back where it was taken from, and arms its deadline if that has come nearer. A deadline that has
     /// moved away is looked at when the armed one is reached: so what happens often moves nothing.
     fn put_back(&mut self, mut session: Box<Session>) {
+        if session.input != InputState::Untracked {
+            self.intake.update(self.router.scribe.now, &mut session);
+        }
         if let Some(at) = session.deadline(&self.config)
             && session.timer.is_none_or(|armed| at < armed)
         {
@@ -637,7 +685,6 @@ impl Shard {
     }
 
     /// Counts and logs a refusal by `WRS_CLIENT_MEMORY`, and returns the 503 for it.
-    #[allow(dead_code)]
     fn memory_exhausted(&mut self, now: Time, out: &mut Actions) -> Problem {
         self.limit_reached(now, ExtraLimit::ClientMemory, out);
         Exhausted.into()

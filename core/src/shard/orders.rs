@@ -10,6 +10,7 @@ use crate::action::Actions;
 use crate::admission::Verdict;
 use crate::home::is_asked_for_seats;
 use crate::id::{ChannelId, ClientId, GATE, ShardId};
+use crate::metrics::ExtraGauge;
 use crate::peer::{Mail, Order};
 use crate::time::Time;
 
@@ -73,6 +74,9 @@ impl Shard {
 
             Order::Measure(ticket) => {
                 self.count_cluster(now);
+                if self.here == GATE {
+                    self.router.metrics.set_extra(ExtraGauge::ClientMemoryBytes, self.memory.used() as u64);
+                }
                 let metrics = Box::new(self.router.metrics.clone());
                 self.say(from, Order::Measured(ticket, metrics), out);
             }

@@ -167,6 +167,7 @@ impl Shard {
                 self.resume_all(resumed, out);
                 self.give_credit(credits, out);
                 self.go_on_with_histories(now, out);
+                self.schedule_page_requests(now);
             }
             Mail::Held { step, life, epoch } => self.held(peer, step, (life, epoch), out),
             Mail::Whisper { channel, from, note } => {
@@ -187,7 +188,7 @@ impl Shard {
     pub(super) fn take_kept(&mut self, now: Time, mail: Mail, out: &mut Actions) -> Heard {
         match mail {
             Mail::Put { channel, epoch, put } => self.put(now, channel, epoch, put, out),
-            Mail::Read { channel, epoch, question } => self.read_history(now, channel, epoch, question, out),
+            Mail::Read { channel, epoch, question } => self.request_page(now, channel, epoch, question, out),
             Mail::Live { channel, epoch, live } => {
                 return self.live(now, channel, epoch, *live, out).map_or(Heard::Done, Heard::Full);
             }

@@ -3,13 +3,17 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::Shard;
+use super::page_cache::PageKey;
 use super::readers::{Asker, runs_of};
+use super::tasks::Task;
 use crate::action::Actions;
+use crate::client_memory::Charge;
 use crate::cursor::{Cursor, Resume, Since};
 use crate::id::ChannelId;
 use crate::peer::{Mail, Page, Wanted};
@@ -33,6 +37,18 @@ pub(super) struct Poll {
     until: Option<Time>,
     /// What its home has said of where it began, once it has, and where it is.
     began: Option<(Resume, Cursor)>,
+}
+
+/// The messages that a group of long polls has waited for.
+#[derive(Debug)]
+pub(super) struct NewMessages {
+    /// The cursors before the first message and after the last.
+    span: (Cursor, Cursor),
+    /// The time and the frames of each batch.
+    runs: Vec<(u64, Bytes)>,
+    resume: Resume,
+    /// For the frames.
+    charge: Charge,
 }
 
 /// A request that takes one message.
@@ -88,12 +104,14 @@ impl Shard {
         let has_news = !page.frames.is_empty() || matches!(page.resume, Resume::Gap(_));
         if has_news || poll.until.is_none_or(|until| until <= now) {
             let end = Cursor { offset: page.before.offset + frame::count(&page.frames) as u64, ..page.before };
-            let Wanted { newest, limit, .. } = poll.wanted;
+            let (newest, limit) = (poll.wanted.newest, poll.wanted.limit.min(end.offset - page.before.offset));
             let runs: Vec<_> = runs_of(page).map(|(time, _, frames)| (time, frames)).collect();
             // Who reads backwards goes on forwards from the end.
             let next = if newest { page.end } else { end };
             let excerpt = Excerpt { before: page.before, next, resume, limit, more: page.more, newest };
-            let answer = Answer::messages(&excerpt, runs.iter().map(|(time, frames)| (*time, &frames[..])));
+            let encode =
+                |_: &mut Self| Answer::messages(&excerpt, runs.iter().map(|(time, frames)| (*time, &frames[..])));
+            let (answer, _) = self.encoded_page((channel, page.frames.len()), PageKey::Json(excerpt), encode);
             return self.answer_errand(now, serial, Ok(answer), out);
         }
         poll.began = Some((resume, page.end));
@@ -118,25 +136,37 @@ impl Shard {
         &mut self,
         now: Time,
         polls: BTreeSet<u64>,
-        (before, end): (Cursor, Cursor),
+        span: (Cursor, Cursor),
         runs: &[(u64, Bytes)],
         how: Resume,
         out: &mut Actions,
     ) {
+        let mut charge = self.memory.empty_charge();
+        charge.resize(runs.iter().map(|(_, frames)| frames.len()).sum());
+        let messages = Arc::new(NewMessages { span, runs: runs.to_vec(), resume: how, charge });
         for serial in polls {
-            let Some(poll) = self.errands.polls.get(&serial) else { continue };
-            let resume = match (how, poll.began) {
-                (Resume::Exact, Some((began, _))) => began,
-                _ => how,
-            };
-            let Wanted { newest, limit, .. } = poll.wanted;
-            let last = Cursor { offset: end.offset.min(before.offset.saturating_add(limit)), ..end };
-            // Who reads backwards goes on forwards from the end.
-            let next = if newest { end } else { last };
-            let excerpt = Excerpt { before, next, resume, limit, more: last != end, newest };
-            let answer = Answer::messages(&excerpt, runs.iter().map(|(time, frames)| (*time, &frames[..])));
-            self.answer_errand(now, serial, Ok(answer), out);
+            self.spawn(now, Task::AnswerPoll(serial, messages.clone()), out);
         }
+    }
+
+    /// Responds to one of those long polls. Returns the number of bytes that were encoded for it.
+    pub(super) fn answer_poll(&mut self, now: Time, serial: u64, messages: &NewMessages, out: &mut Actions) -> usize {
+        let (Some(errand), Some(poll)) = (self.errands.get(serial), self.errands.polls.get(&serial)) else { return 0 };
+        let NewMessages { span: (before, end), ref runs, resume, ref charge } = *messages;
+        let resume = match (resume, poll.began) {
+            (Resume::Exact, Some((began, _))) => began,
+            _ => resume,
+        };
+        // Limits that are not reached give equal responses.
+        let (newest, limit) = (poll.wanted.newest, poll.wanted.limit.min(end.offset.saturating_sub(before.offset)));
+        let last = Cursor { offset: before.offset + limit, ..end };
+        // A client that reads newest first continues from the end.
+        let next = if newest { end } else { last };
+        let excerpt = Excerpt { before, next, resume, limit, more: last != end, newest };
+        let encode = |_: &mut Self| Answer::messages(&excerpt, runs.iter().map(|(time, frames)| (*time, &frames[..])));
+        let (answer, encoded) = self.encoded_page((errand.channel, charge.bytes()), PageKey::Json(excerpt), encode);
+        self.answer_errand(now, serial, Ok(answer), out);
+        encoded
     }
 
     /// The time of a poll is up: nothing has come, or the home cannot be reached.
@@ -173,7 +203,10 @@ impl Shard {
 
     /// A message has come for a request that waits for one.
     pub(super) fn taken_by_request(&mut self, now: Time, serial: u64, frames: &Bytes, out: &mut Actions) {
-        let answer = Answer::passing(self.router.scribe.millis(), frames);
+        let Some(channel) = self.errands.get(serial).map(|errand| errand.channel) else { return };
+        let time = self.router.scribe.millis();
+        let key = PageKey::Live(time, frames.clone());
+        let (answer, _) = self.encoded_page((channel, frames.len()), key, |_| Answer::passing(time, frames));
         self.answer_errand(now, serial, Ok(answer), out);
     }
 
@@ -190,12 +223,17 @@ impl Shard {
 
     /// The node is about to stop: requests that wait for messages are answered with what there is, and go on elsewhere.
     pub(super) fn let_polls_go(&mut self, now: Time, out: &mut Actions) {
-        let polls: Vec<u64> = self.errands.polls.keys().copied().collect();
-        for serial in polls {
-            self.end_poll(now, serial, out);
+        let waiting: Vec<u64> = self.errands.polls.keys().chain(self.errands.takers.keys()).copied().collect();
+        for serial in waiting {
+            self.spawn(now, Task::ReleaseRequest(serial), out);
         }
-        let takers: Vec<u64> = self.errands.takers.keys().copied().collect();
-        for serial in takers {
+    }
+
+    /// Ends one of those requests, if it is still pending.
+    pub(super) fn release_request(&mut self, now: Time, serial: u64, out: &mut Actions) {
+        if self.errands.polls.contains_key(&serial) {
+            self.end_poll(now, serial, out);
+        } else {
             self.leave_queue(now, serial, out);
         }
     }

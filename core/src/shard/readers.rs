@@ -5,13 +5,15 @@
 //! order, or is told how many are missing.
 
 use super::Shard;
+use super::page_cache::{PageKey, SHARED_MIN};
 use crate::action::{Action, Actions};
 use crate::cursor::{Cursor, Resume, Since};
-use crate::form::{Form, Place};
+use crate::form::{Form, Place, Scribe};
 use crate::history::{Apart, Standing};
 use crate::id::{ChannelId, ClientId, ConnId, ShardId};
 use crate::metrics::Counter;
 use crate::peer::{Live, Mail, Page, PeerId, Question, Ticket, Wanted};
+use crate::rest::Answer;
 use crate::roster::{Local, Receiver};
 use crate::session::Session;
 use crate::time::Time;
@@ -311,6 +313,17 @@ impl Shard {
     pub(super) fn give_page(&mut self, serial: u64, receiver: Receiver, page: &Page, out: &mut Actions) {
         let mut before = page.before;
         let own = ClientId { life: self.router.life, shard: self.here, serial };
+        if page.frames.len() >= SHARED_MIN
+            && (receiver.echo || page.runs.iter().all(|run| run.from != own))
+            && let Some(channel) = self.router.roster.channel_of(serial)
+        {
+            let (key, length) = (PageKey::Stream(before, receiver.form), page.frames.len());
+            let encode =
+                |shard: &mut Self| Answer::body("", encode_page(&mut shard.router.scribe, page, receiver.form));
+            let (encoded, _) = self.encoded_page((channel, length), key, encode);
+            self.router.metrics.messages_out(frame::count(&page.frames) as u64, length);
+            return out.push(Action::Send { conn: receiver.conn, bytes: encoded.body });
+        }
         for (time, from, mut frames) in runs_of(page) {
             let (count, place) = (frame::count(&frames) as u64, Place::Kept { before, time });
             before.offset += count;
@@ -391,6 +404,21 @@ impl Shard {
             keeper.followers.remove(&from);
         }
     }
+}
+
+/// Encodes all messages of a page into one buffer.
+fn encode_page(scribe: &mut Scribe, page: &Page, form: Form) -> bytes::Bytes {
+    if form == Form::Frames {
+        return page.frames.clone();
+    }
+    let mut before = page.before;
+    let encode = |(time, _, mut frames): (u64, ClientId, bytes::Bytes)| {
+        let place = Place::Kept { before, time };
+        before.offset += frame::count(&frames) as u64;
+        scribe.write(&mut frames, form, place);
+        frames
+    };
+    runs_of(page).map(encode).collect::<Vec<_>>().concat().into()
 }
 
 /// The messages of a page by run: when they came, who sent them, and their frames.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::surveys::Purpose;
+use super::tasks::Task;
 use super::{Drain, Shard, Wake};
 use crate::action::{Action, Actions};
 use crate::event::Event;
@@ -17,12 +18,17 @@ const EXPIRE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// A deadline that is looked at so late was missed because the node was held up: its process was stopped, or its machine
 /// asleep. Who is at the other end may have been, too.
 pub(super) const HELD_UP: Duration = Duration::from_millis(250);
+/// Timers that one `Input::Timeout` handles. If more are due, the shard's deadline stays in the past.
+const TIMERS_PER_ITERATION: usize = 2_048;
 
 impl Shard {
     /// Every waiter whose time has come, and those that it makes wait until no later than now.
     pub(super) fn time_is_up(&mut self, now: Time, out: &mut Actions) {
         self.control_timeout(now, out);
-        while let Some(at) = earlier(self.session_timers.first(), self.timers.first()).filter(|at| *at <= now) {
+        for _ in 0..TIMERS_PER_ITERATION {
+            let Some(at) = earlier(self.session_timers.first(), self.timers.first()).filter(|at| *at <= now) else {
+                return;
+            };
             if let Some(conn) = self.session_timers.pop_due(at) {
                 self.session_is_due(now, conn, out);
             } else if let Some(wake) = self.timers.pop_due(at) {
@@ -52,6 +58,10 @@ impl Shard {
             Wake::Moved => self.forget_moved(),
             Wake::Speaker(serial) => self.speaker_is_due(now, serial, out),
             Wake::Room => self.has_room(out),
+            Wake::Intake => self.intake_is_due(now, out),
+            Wake::Tasks => self.tasks_are_due(now, out),
+            Wake::PageRequests => self.page_requests_are_due(now, out),
+            Wake::PageCache => self.page_cache_is_due(now),
             Wake::Drain => {
                 self.drain_timer = None;
                 self.drain_is_due(now, out);
@@ -65,7 +75,7 @@ impl Shard {
             let session = self.sessions.get(*conn);
             session.and_then(|session| session.deadline(&self.config)).is_some_and(|at| at <= now)
         };
-        sockets.extend(self.session_timers.due(now).filter(is_due));
+        sockets.extend(self.session_timers.due(now).take(TIMERS_PER_ITERATION).filter(is_due));
     }
 
     fn session_is_due(&mut self, now: Time, conn: ConnId, out: &mut Actions) {
@@ -207,10 +217,15 @@ impl Shard {
         }
         self.let_polls_go(now, out);
         for conn in self.sessions.conns() {
-            let Some(mut session) = self.sessions.take(conn) else { continue };
+            self.spawn(now, Task::Drain(conn), out);
+        }
+    }
+
+    /// Closes a connection that is idle or has a client, because the node is draining.
+    pub(super) fn drain_connection(&mut self, now: Time, conn: ConnId, out: &mut Actions) {
+        if let Some(mut session) = self.sessions.take(conn) {
             if session.is_idle() {
-                self.drop_session(*session, true, out);
-                continue;
+                return self.drop_session(*session, true, out);
             }
             self.close_client(now, &mut session, CloseCode::GOING_AWAY, "the node shuts down", out);
             self.put_back(session);
@@ -232,6 +247,7 @@ impl Shard {
         if matches!(self.drain, Drain::Until(_)) && self.sessions.is_empty() && self.may_stop(now, out) {
             self.drain = Drain::Done;
             self.timers.set(&mut self.drain_timer, Wake::Drain, None);
+            self.timers.set(&mut self.intake.timer, Wake::Intake, None);
             if self.here.0 == 0 {
                 self.report(Event::Drained, out);
             }

@@ -7,7 +7,7 @@
 //!
 //! Nothing here decides who may wait. The memory is counted ([`Held`]), and the shard is told.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -64,11 +64,9 @@ struct Block {
 }
 
 impl Block {
-    /// Whether the block holds exactly these bytes. Long runs are not compared byte by byte: they are equal if they lie
-    /// in the same place.
+    /// Whether the block holds exactly these bytes.
     fn holds(&self, bytes: &[u8]) -> bool {
-        let same_place = self.bytes.as_ptr() == bytes.as_ptr();
-        self.bytes.len() == bytes.len() && (same_place || bytes.len() < WHOLE && self.bytes == bytes)
+        self.bytes == bytes
     }
 }
 
@@ -77,6 +75,10 @@ impl Block {
 pub struct Backlog {
     held: Held,
     recent: VecDeque<Weak<Block>>,
+    /// The blocks of [`WHOLE`] bytes or more, by address and length. Readers of a history wait for many different pages at once.
+    large: BTreeMap<(usize, usize), Weak<Block>>,
+    /// How many entries `large` had when those of freed blocks were last removed.
+    large_pruned: usize,
     /// The newest run that had to wait, and whether a block begins with it.
     newest: Option<(Bytes, bool)>,
 }
@@ -107,11 +109,23 @@ impl Backlog {
 
     /// Returns the block with these bytes: an existing one, or a new one that `make` makes.
     fn block(&mut self, bytes: &[u8], make: impl FnOnce() -> Bytes) -> Arc<Block> {
-        let there = self.recent.iter().filter_map(Weak::upgrade).find(|block| block.holds(bytes));
+        let (is_large, place) = (bytes.len() >= WHOLE, (bytes.as_ptr().addr(), bytes.len()));
+        let there = match is_large {
+            true => self.large.get(&place).and_then(Weak::upgrade),
+            false => self.recent.iter().filter_map(Weak::upgrade).find(|block| block.holds(bytes)),
+        };
         there.unwrap_or_else(|| {
             let bytes = make();
             let claim = self.claim(bytes.len() + size_of::<Block>());
             let block = Arc::new(Block { bytes, _claim: claim });
+            if is_large {
+                if self.large.len() >= 2 * self.large_pruned + RECENT {
+                    self.large.retain(|_, block| block.strong_count() > 0);
+                    self.large_pruned = self.large.len();
+                }
+                self.large.insert(place, Arc::downgrade(&block));
+                return block;
+            }
             self.recent.truncate(RECENT - 1);
             self.recent.push_front(Arc::downgrade(&block));
             block

@@ -136,6 +136,11 @@ impl Line {
         incoming
     }
 
+    /// Returns the number of received bytes that TLS holds until their record is complete.
+    pub fn buffered_input(&self) -> usize {
+        self.encrypted.as_ref().map_or(0, |encrypted| encrypted.tls.buffered_input())
+    }
+
     /// Queues bytes: whole frames, or anything that is not a frame. If they have to wait, only this line keeps them.
     /// Where many lines get the same bytes, use [`Line::push_shared`].
     #[inline]
@@ -324,6 +329,17 @@ mod tests {
             drop(lines);
             assert_eq!(held.bytes(), 0, "{size}");
         }
+    }
+
+    #[test]
+    fn lines_share_a_large_chunk_however_many_others_wait() {
+        let held = Held::default();
+        let mut backlog = Backlog::new(held.clone());
+        let pages: Vec<Bytes> = (0..50).map(|page| frame(&[page; 100 << 10])).collect();
+        let lines: Vec<_> = pages.iter().cycle().take(500).map(|page| held_up(1, page, &mut backlog)).collect();
+        assert!(held.bytes() < 51 * (100 << 10), "{} bytes for 50 pages", held.bytes());
+        drop(lines);
+        assert_eq!(held.bytes(), 0);
     }
 
     #[test]

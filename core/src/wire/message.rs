@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::mem;
 
+use super::Progress;
 use super::deflate::{self, Inflate};
 use super::frame::{self, CloseCode, Fault, HEADER_BYTES_MAX, Header, OpCode};
 use super::payload::{Gathered, Payload};
@@ -179,6 +180,46 @@ impl Reader {
         let State::Within(partial) = &self.state else { return 0 };
         let frame = partial.frame.as_ref().filter(|frame| frame.header.length > length as u64);
         frame.map_or(0, |frame| usize::try_from(frame.header.length - frame.arrived).unwrap_or(usize::MAX))
+    }
+
+    /// Whether a frame or a fragmented message is incomplete.
+    #[inline]
+    pub(crate) fn is_within(&self) -> bool {
+        matches!(self.state, State::Within(_))
+    }
+
+    /// Returns the memory that an incomplete message takes.
+    pub(crate) fn progress(&self, limits: &Limits) -> Option<Progress> {
+        let State::Within(partial) = &self.state else { return None };
+        let Message { first, payload, .. } = partial.message.as_ref()?;
+        let total = match &partial.frame {
+            Some(Frame { header, arrived }) if header.fin && !header.opcode.is_control() => {
+                (header.length - arrived).saturating_add(payload.len() as u64)
+            }
+            _ => wire_bytes_max(limits, first.rsv1),
+        };
+        let total = usize::try_from(total).unwrap_or(usize::MAX);
+        Some(Progress { arrived: payload.len(), capacity: payload.capacity(), total })
+    }
+
+    fn message_mut(&mut self) -> Option<&mut Message> {
+        let State::Within(partial) = &mut self.state else { return None };
+        partial.message.as_mut()
+    }
+
+    /// Frees the memory for the parts of a message that have not arrived.
+    pub(crate) fn shrink_to_fit(&mut self) {
+        if let Some(message) = self.message_mut() {
+            message.payload.shrink_to_fit();
+        }
+    }
+
+    /// Drops what has arrived of an incomplete message. The rest is read as a binary message, to find the frames after it.
+    pub(crate) fn discard_payload(&mut self) {
+        if let Some(message) = self.message_mut() {
+            (message.first.opcode, message.first.rsv1) = (OpCode::Binary, false);
+            (message.payload, message.checked) = (Gathered::default(), 0);
+        }
     }
 
     /// Takes what nearly every frame is: a valid message in one piece, not compressed. Anything else is left for [`Reader::next`].

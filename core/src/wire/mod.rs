@@ -18,3 +18,13 @@ pub mod tls;
 
 #[doc(hidden)]
 pub use crate::released::wire::peer;
+
+/// How much of an incomplete message or request body has arrived, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Progress {
+    pub(crate) arrived: usize,
+    /// The size of its buffer.
+    pub(crate) capacity: usize,
+    /// The largest size that it can reach.
+    pub(crate) total: usize,
+}

@@ -79,9 +79,13 @@ impl Gathered {
     }
 
     /// For how many bytes of payload it has memory.
-    #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         self.0.capacity().saturating_sub(HEADER_BYTES_MAX)
+    }
+
+    /// Frees the memory for parts that have not arrived.
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.0.shrink_to_fit();
     }
 }
 

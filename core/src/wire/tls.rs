@@ -309,6 +309,36 @@ pub struct Tls {
     connection: Connection,
     /// Whether nothing has arrived yet, so that the first bytes may turn out to be HTTP without TLS.
     may_be_plain: bool,
+    record: PartialRecord,
+}
+
+/// Follows the record boundaries in received ciphertext. rustls buffers an incomplete record, but does not report its size.
+#[derive(Debug, Default)]
+struct PartialRecord {
+    /// Bytes of the record that have arrived, including its header.
+    arrived: usize,
+    /// The last two bytes of the header, which are the length of the payload (RFC 8446 section 5.1).
+    length: u16,
+}
+
+impl PartialRecord {
+    const HEADER: usize = 5;
+
+    fn advance(&mut self, mut cipher: &[u8]) {
+        while let Some(byte) = cipher.first() {
+            let mut taken = 1;
+            if self.arrived < Self::HEADER {
+                self.length = self.length << 8 | u16::from(*byte);
+            } else {
+                taken = cipher.len().min(Self::HEADER + usize::from(self.length) - self.arrived);
+            }
+            self.arrived += taken;
+            cipher = cipher.get(taken..).unwrap_or_default();
+            if self.arrived == Self::HEADER + usize::from(self.length) {
+                *self = PartialRecord::default();
+            }
+        }
+    }
 }
 
 impl Tls {
@@ -335,7 +365,12 @@ impl Tls {
     fn new(mut connection: Connection) -> Self {
         // Plaintext waits in the line's own queue, which is counted; here it only passes through.
         connection.set_buffer_limit(None);
-        Tls { connection, may_be_plain: false }
+        Tls { connection, may_be_plain: false, record: PartialRecord::default() }
+    }
+
+    /// Returns the number of received bytes that are buffered until their record is complete.
+    pub(super) fn buffered_input(&self) -> usize {
+        self.record.arrived
     }
 
     /// Whether the other end begins with a request in plain HTTP: a method is in capital letters, which no record of TLS begins with.
@@ -346,6 +381,7 @@ impl Tls {
     /// Takes ciphertext from the socket and adds the plaintext in it to `plain`. Returns true if the other end has said
     /// that it sends no more (close_notify).
     pub fn received(&mut self, mut cipher: &[u8], plain: &mut Vec<u8>) -> Result<bool, TlsFault> {
+        self.record.advance(cipher);
         let mut ended = false;
         while !cipher.is_empty() {
             let before = cipher.len();
@@ -398,6 +434,17 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+
+    #[test]
+    fn an_incomplete_record_is_counted_however_it_is_split() {
+        let record = |length: u16| [&[23, 3, 3][..], &length.to_be_bytes(), &vec![7; length.into()]].concat();
+        let cipher = [record(300), record(0), record(1), record(16_000)[..9_000].to_vec()].concat();
+        for size in [1, 2, 5, 306, cipher.len()] {
+            let mut partial = PartialRecord::default();
+            cipher.chunks(size).for_each(|part| partial.advance(part));
+            assert_eq!(partial.arrived, 9_000, "in parts of {size}");
+        }
+    }
     use crate::wire::line::{Incoming, Line};
 
     fn pem() -> (String, String) {

@@ -18,7 +18,7 @@ pub(super) const BUFFERS: u16 = 128;
 pub(super) const BUFFERS_MIN: usize = 32;
 /// Bytes in each, as many as the core takes at a time: a request that has filled a buffer goes on in the next turn, so that
 /// smaller ones would split what belongs in one write. Memory is used as far as it has been filled.
-pub(super) const BUFFER: usize = 64 << 10;
+pub const BUFFER: usize = 64 << 10;
 /// From one buffer to the next. The odd line keeps their starts, which are all that small messages touch, from falling on the
 /// same places of the cache.
 const STRIDE: usize = BUFFER + 64;

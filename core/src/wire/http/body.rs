@@ -2,12 +2,13 @@
 
 use std::fmt;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::{
     CHUNK_EXTENSION_BYTES_MAX, CHUNK_SIZE_DIGITS_MAX, HttpFault, Limits, TRAILER_BYTES_MAX, is_token_byte,
     is_value_byte,
 };
+use crate::wire::Progress;
 
 /// How the end of a body is known (RFC 9112 §6.3).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,7 +25,7 @@ pub enum BodyKind {
 /// are only announced.
 pub struct Body {
     state: State,
-    bytes: BytesMut,
+    bytes: Vec<u8>,
     bytes_max: usize,
     /// Bytes of chunk extensions, then of trailer fields.
     dressing: usize,
@@ -79,7 +80,7 @@ impl Body {
             BodyKind::Length(length) => State::Plain(length),
             BodyKind::Chunked => State::Size { size: 0, digits: 0 },
         };
-        Ok(Body { state, bytes: BytesMut::new(), bytes_max: limits.body_bytes_max, dressing: 0 })
+        Ok(Body { state, bytes: Vec::new(), bytes_max: limits.body_bytes_max, dressing: 0 })
     }
 
     /// Takes what belongs to the body from the front of `input`: how many bytes, and whether the body is complete. All
@@ -90,7 +91,7 @@ impl Body {
             if let State::Plain(left) | State::Data(left) = self.state {
                 let here = usize::try_from(left).unwrap_or(usize::MAX).min(rest.len());
                 let (data, behind) = rest.split_at_checked(here).unwrap_or((rest, &[]));
-                self.bytes.extend_from_slice(data);
+                self.append(data);
                 rest = behind;
                 let left = left - here as u64;
                 self.state = match self.state {
@@ -109,6 +110,31 @@ impl Body {
             self.state = self.after(byte)?;
         }
         Ok((input.len() - rest.len(), self.state == State::Done))
+    }
+
+    /// Appends data. The buffer doubles, but never beyond the size that the body can reach.
+    fn append(&mut self, data: &[u8]) {
+        let Progress { arrived, capacity, total } = self.progress();
+        if arrived + data.len() > capacity {
+            let wanted = capacity.saturating_mul(2).min(total).max(arrived + data.len());
+            self.bytes.reserve_exact(wanted - arrived);
+        }
+        self.bytes.extend_from_slice(data);
+    }
+
+    /// Returns the memory that the body takes.
+    pub(crate) fn progress(&self) -> Progress {
+        let arrived = self.bytes.len();
+        let total = match self.state {
+            State::Plain(left) => arrived.saturating_add(usize::try_from(left).unwrap_or(usize::MAX)),
+            _ => self.bytes_max,
+        };
+        Progress { arrived, capacity: self.bytes.capacity(), total }
+    }
+
+    /// Frees the memory for bytes that have not arrived.
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.bytes.shrink_to_fit();
     }
 
     /// Returns the state after one byte that is not data.
@@ -167,7 +193,7 @@ impl Body {
 
     /// The body, once [`Body::read`] has said that it is complete.
     pub fn into_bytes(self) -> Bytes {
-        self.bytes.freeze()
+        self.bytes.into()
     }
 }
 

@@ -1,0 +1,160 @@
+//! Spreads a burst of writes over several iterations of a shard's loop.
+//!
+//! Writing one message to thousands of sockets takes long enough to delay every other client of the shard. Each iteration
+//! therefore has a quota, and the remaining sockets are deferred. Two kinds of sockets are never deferred: one whose client has
+//! just sent something and probably waits for the response, and one that is deferred already and has received more since. The
+//! second rule keeps a fast publisher from getting ahead of the writes to its subscribers.
+
+use std::collections::VecDeque;
+
+use wrs_core::id::ConnId;
+
+/// Bytes that one iteration writes for new output, and again for deferred output.
+const QUOTA: usize = 24 << 20;
+/// The cost of a system call, in bytes.
+const PER_WRITE: usize = 8 << 10;
+/// The most that a socket typically accepts in one write, in bytes.
+const WRITE_MAX: usize = 4 << 20;
+/// A deferred socket is written out of turn when new output brings it to this many unsent bytes.
+const OVERDUE: usize = 16 << 10;
+
+/// What the queue knows about one socket.
+#[derive(Debug, Default)]
+pub(crate) struct Ticket {
+    /// Whether the socket has output that was deferred.
+    is_deferred: bool,
+    /// Whether the socket is in the queue. It stays there when it is written out of turn.
+    is_queued: bool,
+    /// Whether output was added since it was deferred.
+    has_grown: bool,
+    /// Whether the socket was read since its last write.
+    was_read: bool,
+}
+
+impl Ticket {
+    #[inline]
+    pub(crate) fn note_read(&mut self) {
+        self.was_read = true;
+    }
+
+    #[inline]
+    pub(crate) fn note_write(&mut self) {
+        *self = Ticket { is_queued: self.is_queued, ..Ticket::default() };
+    }
+
+    pub(crate) fn note_output(&mut self) {
+        self.has_grown = self.is_deferred;
+    }
+
+    pub(crate) fn is_deferred(&self) -> bool {
+        self.is_deferred
+    }
+
+    /// The socket has left the queue. Returns whether it still has deferred output.
+    pub(crate) fn dequeue(&mut self) -> bool {
+        self.is_queued = false;
+        self.is_deferred
+    }
+}
+
+/// The deferred sockets of a shard.
+#[derive(Debug, Default)]
+pub(crate) struct WriteQueue {
+    deferred: VecDeque<ConnId>,
+    spent: usize,
+}
+
+impl WriteQueue {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.deferred.is_empty()
+    }
+
+    /// Returns whether a socket is written now. If not, it is queued.
+    #[inline]
+    pub(crate) fn admit(&mut self, id: ConnId, ticket: &mut Ticket, unsent: usize) -> bool {
+        let is_due = if ticket.is_deferred { ticket.has_grown && unsent >= OVERDUE } else { self.spent < QUOTA };
+        if is_due || ticket.was_read {
+            self.spent = self.spent.saturating_add(cost(unsent));
+            return true;
+        }
+        ticket.is_deferred = true;
+        if !std::mem::replace(&mut ticket.is_queued, true) {
+            self.deferred.push_back(id);
+        }
+        false
+    }
+
+    /// Ends an iteration and offers one quota of deferred sockets to `take`. It returns a socket's unsent bytes if it will write them.
+    #[inline]
+    pub(crate) fn end_iteration(&mut self, mut take: impl FnMut(ConnId) -> Option<usize>) {
+        self.spent = 0;
+        let mut spent = 0;
+        while spent < QUOTA
+            && let Some(id) = self.deferred.pop_front()
+        {
+            spent += take(id).map_or(0, cost);
+        }
+    }
+}
+
+fn cost(unsent: usize) -> usize {
+    PER_WRITE + unsent.min(WRITE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MESSAGE: usize = 1 << 20;
+
+    fn conn(index: usize) -> ConnId {
+        ConnId { index: index as u32, generation: 0 }
+    }
+
+    /// Offers one message for each of `count` sockets. Returns the tickets, and the sockets that were written at once.
+    fn burst(queue: &mut WriteQueue, count: usize) -> (Vec<Ticket>, Vec<usize>) {
+        let mut tickets: Vec<Ticket> = (0..count).map(|_| Ticket::default()).collect();
+        let written = (0..count).filter(|index| queue.admit(conn(*index), &mut tickets[*index], MESSAGE)).collect();
+        (tickets, written)
+    }
+
+    #[test]
+    fn a_burst_is_written_in_order_and_in_bounded_steps() {
+        let mut queue = WriteQueue::default();
+        let (mut tickets, mut written) = burst(&mut queue, 1_000);
+        assert_eq!(written.len(), QUOTA / MESSAGE);
+        while !queue.is_empty() {
+            let before = written.len();
+            queue.end_iteration(|id| {
+                written.push(id.index as usize);
+                tickets[id.index as usize].dequeue().then_some(MESSAGE)
+            });
+            assert!(written.len() - before <= QUOTA / MESSAGE);
+        }
+        assert_eq!(written, (0..1_000).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_response_overtakes_the_burst() {
+        let mut queue = WriteQueue::default();
+        burst(&mut queue, 100);
+        let mut ticket = Ticket::default();
+        ticket.note_read();
+        assert!(queue.admit(conn(100), &mut ticket, 10));
+        queue.end_iteration(|_| Some(MESSAGE));
+        assert!(queue.admit(conn(101), &mut Ticket::default(), 10), "new output has a quota of its own");
+    }
+
+    #[test]
+    fn a_deferred_socket_is_written_when_its_next_message_arrives() {
+        let mut queue = WriteQueue::default();
+        let (mut tickets, _) = burst(&mut queue, 100);
+        let (queued, ticket) = (queue.deferred.len(), &mut tickets[99]);
+        assert!(!queue.admit(conn(99), ticket, MESSAGE), "being writable is no reason");
+        ticket.note_output();
+        assert!(queue.admit(conn(99), ticket, 2 * MESSAGE));
+        ticket.note_write();
+        assert!(!queue.admit(conn(99), ticket, MESSAGE));
+        assert_eq!(queue.deferred.len(), queued, "a socket is queued once");
+    }
+}
