@@ -14,6 +14,7 @@ use wrs_core::boot::{Boot, check_rules, check_urls};
 use wrs_core::config::{Command, Config, HostFacts, LogFormat, Parsed, VERSION, help_of};
 use wrs_core::event::Event;
 use wrs_core::hooks::Callable;
+use wrs_core::options::Options;
 use wrs_core::pages::MARKDOWN_BYTES_MAX;
 use wrs_core::text;
 
@@ -32,18 +33,28 @@ const GUIDE_BYTES_MAX: usize = 64 << 20;
 /// Does what the command line asks for. `program` is what the binary is called; `serve` runs a server with this configuration, these
 /// warnings and this log, to its end.
 pub fn main(program: &'static str, serve: impl FnOnce(Config, &[String], Log) -> Result<(), Failure>) -> ExitCode {
+    main_with_options(program, |config, _, warnings, log| serve(config, warnings, log))
+}
+
+/// Does what [`main`] does, and passes the [`Options`] to `serve` too.
+pub fn main_with_options(
+    program: &'static str,
+    serve: impl FnOnce(Config, &Options, &[String], Log) -> Result<(), Failure>,
+) -> ExitCode {
     wrs_client::name_program(program);
     let host = HostFacts {
         parallelism: std::thread::available_parallelism().map_or(1, usize::from),
         open_files_limit: open_files_max(),
     };
-    let done = match Config::parse_os(std::env::args_os().skip(1), std::env::vars_os(), &host) {
+    let done = match Options::parse_os(std::env::args_os().skip(1), std::env::vars_os(), &host) {
         Err(error) => Err(Failure::bad_configuration(error.message(std::env::args_os().skip(1)))),
-        Ok(Parsed { command, config, warnings }) => match command {
+        Ok((Parsed { command, config, warnings }, options)) => match command {
             Command::Help => say(&help_of(program)),
             Command::Version => say(&format!("{program} {VERSION}")),
             Command::Client(command, arguments) => return wrs_client::run(command, &arguments, &config),
-            Command::Serve => serve_and_flush(config, &warnings, serve),
+            Command::Serve => {
+                serve_and_flush(config, &warnings, |config, warnings, log| serve(config, &options, warnings, log))
+            }
         },
     };
     match done {

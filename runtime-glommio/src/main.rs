@@ -25,7 +25,7 @@ use std::process::ExitCode;
 
 #[cfg(target_os = "linux")]
 fn main() -> ExitCode {
-    wrs_node::start::main(env!("CARGO_PKG_NAME"), shards::serve)
+    wrs_node::start::main_with_options(env!("CARGO_PKG_NAME"), shards::serve)
 }
 
 /// There is no io_uring here.

@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use glommio::{GlommioError, LocalExecutor, LocalExecutorBuilder, Placement};
 use wrs_core::boot::Boot;
+use wrs_core::client_memory::ClientMemory;
 use wrs_core::config::Config;
 use wrs_core::host::Machine;
 use wrs_core::id::ShardId;
+use wrs_core::options::Options;
 use wrs_core::shard::Shard;
 use wrs_node::failure::Failure;
 use wrs_node::log::Log;
@@ -37,14 +39,16 @@ const RING_DEPTH: usize = 32;
 const TASK_TURN: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Runs a node until it has drained.
-pub fn serve(config: Config, warnings: &[String], log: Log) -> Result<(), Failure> {
+pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -> Result<(), Failure> {
     probe::check().map_err(Failure::bad_configuration)?;
+    let memory = ClientMemory::new(options.client_memory(&config));
     let node = Node::prepare(config, warnings, log)?;
     let signals = signals::take().map_err(Failure::cannot("cannot install signal handlers"))?;
     let shards = Shards::prepare(&node.boot.config).map_err(Failure::cannot("cannot wake shards"))?;
     let operator = Operator::new(node.boot.config.clone(), shards.mesh.clone(), node.log.clone());
     let greeting = node.greeting("glommio");
-    let running = shards.start(node, |here, boot| Shard::new(here, boot).with_usage())?;
+    let running =
+        shards.start(node, move |here, boot| Shard::new(here, boot).with_usage().with_client_memory(memory.clone()))?;
     signals::attend(signals, operator).map_err(Failure::cannot("cannot install signal handlers"))?;
     greeting.say();
     running.join()

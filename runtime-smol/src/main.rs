@@ -12,5 +12,5 @@ mod turn;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    wrs_node::start::main(env!("CARGO_PKG_NAME"), shards::serve)
+    wrs_node::start::main_with_options(env!("CARGO_PKG_NAME"), shards::serve)
 }

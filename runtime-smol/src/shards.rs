@@ -8,9 +8,11 @@ use std::sync::mpsc::Receiver;
 use async_signal::Signals;
 use smol::LocalExecutor;
 use wrs_core::boot::Boot;
+use wrs_core::client_memory::ClientMemory;
 use wrs_core::config::Config;
 use wrs_core::host::Machine;
 use wrs_core::id::ShardId;
+use wrs_core::options::Options;
 use wrs_core::shard::Shard;
 use wrs_node::failure::Failure;
 use wrs_node::log::Log;
@@ -26,13 +28,16 @@ use crate::tasks::Tasks;
 use crate::turn::Turn;
 
 /// Runs a node until it has drained.
-pub fn serve(config: Config, warnings: &[String], log: Log) -> Result<(), Failure> {
+pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -> Result<(), Failure> {
+    let memory = ClientMemory::new(options.client_memory(&config));
     let node = Node::prepare(config, warnings, log)?;
     let signals = signals::take().map_err(Failure::cannot("cannot install signal handlers"))?;
     let shards = Shards::prepare(&node.boot.config).map_err(Failure::cannot("cannot poll sockets"))?;
     let operator = Operator::new(node.boot.config.clone(), shards.mesh.clone(), node.log.clone());
     node.greeting("smol").say();
-    shards.run(node, Some((signals, operator)), |here, boot| Shard::new(here, boot).with_usage())
+    shards.run(node, Some((signals, operator)), move |here, boot| {
+        Shard::new(here, boot).with_usage().with_client_memory(memory.clone())
+    })
 }
 
 /// The shards of this node before they run: where each sleeps, and its inbox.

@@ -4,11 +4,14 @@
 use std::path::PathBuf;
 
 use super::{Auth, Config, HostFacts, Origin, Origins, Rules, SHARDS_MAX, Secret, TlsPaths, clients_max_by_open_files};
+use crate::client_memory::MESSAGES_MIN;
+use crate::options::Options;
 
 /// Variables whose meaning depends on others wait here beside the rest.
 #[derive(Debug)]
 pub(super) struct Draft {
     pub config: Config,
+    pub options: Options,
     pub api_port: Option<u16>,
     pub auth: bool,
     pub auth_token: Option<Secret>,
@@ -32,6 +35,7 @@ impl Draft {
     pub(super) fn new() -> Self {
         Draft {
             config: Config::default(),
+            options: Options::default(),
             api_port: None,
             auth: false,
             auth_token: None,
@@ -173,6 +177,13 @@ impl Draft {
             return Err(conflict(format!(
                 "WRS_MAX_UNSENT is {} bytes but must be at least twice WRS_MAX_MESSAGE_SIZE, which is {message}",
                 config.unsent_bytes_max
+            )));
+        }
+        let client_memory = self.options.client_memory(config);
+        if client_memory < message.saturating_mul(MESSAGES_MIN) {
+            return Err(conflict(format!(
+                "WRS_CLIENT_MEMORY is {client_memory} bytes but must be at least {MESSAGES_MIN} times \
+                 WRS_MAX_MESSAGE_SIZE, which is {message}"
             )));
         }
         let id_bits = 8 * u32::try_from(config.id_length).unwrap_or(u32::MAX).min(16);

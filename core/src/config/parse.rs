@@ -11,6 +11,7 @@ use super::commands::ClientCommand;
 use super::draft::{Conflict, Draft};
 use super::table::{self, Variable};
 use super::{Config, HostFacts};
+use crate::options::Options;
 use crate::text::{self, SHOWN_CHARS_MAX, is_same_name, shorten};
 
 /// How many letters may differ for a "did you mean".
@@ -171,26 +172,41 @@ pub(super) fn parse(
     env: impl IntoIterator<Item = (OsString, OsString)>,
     host: &HostFacts,
 ) -> Result<Parsed, ConfigError> {
-    let mut flags = Texts::new();
-    let command = read_args(texts_of(args)?, &mut flags)?;
-    let mut warnings = Vec::new();
-    if command.asks_for_text() {
-        return Ok(Parsed { command, config: Config::default(), warnings });
+    Options::parse_os(args, env, host).map(|(parsed, _)| parsed)
+}
+
+impl Options {
+    /// Does what [`Config::parse_os`] does, and returns the options too.
+    ///
+    /// # Errors
+    /// The same as [`Config::parse_os`].
+    pub fn parse_os(
+        args: impl IntoIterator<Item = OsString>,
+        env: impl IntoIterator<Item = (OsString, OsString)>,
+        host: &HostFacts,
+    ) -> Result<(Parsed, Options), ConfigError> {
+        let mut flags = Texts::new();
+        let command = read_args(texts_of(args)?, &mut flags)?;
+        let mut warnings = Vec::new();
+        if command.asks_for_text() {
+            return Ok((Parsed { command, config: Config::default(), warnings }, Options::default()));
+        }
+        let mut texts = read_env(env, &mut warnings)?;
+        texts.extend(flags);
+        let mut draft = Draft::new();
+        for row in table::rows() {
+            let Some(text) = texts.get(row.name) else { continue };
+            let text = if row.verbatim { text } else { text::value(text) };
+            (row.set)(&mut draft, text).map_err(|allowed| ConfigError::Value {
+                name: row.name,
+                value: (!row.secret).then(|| shorten(text)),
+                allowed,
+            })?;
+        }
+        let options = draft.options.clone();
+        let config = draft.finish(host, &mut warnings)?;
+        Ok((Parsed { command, config, warnings }, options))
     }
-    let mut texts = read_env(env, &mut warnings)?;
-    texts.extend(flags);
-    let mut draft = Draft::new();
-    for row in table::rows() {
-        let Some(text) = texts.get(row.name) else { continue };
-        let text = if row.verbatim { text } else { text::value(text) };
-        (row.set)(&mut draft, text).map_err(|allowed| ConfigError::Value {
-            name: row.name,
-            value: (!row.secret).then(|| shorten(text)),
-            allowed,
-        })?;
-    }
-    let config = draft.finish(host, &mut warnings)?;
-    Ok(Parsed { command, config, warnings })
 }
 
 /// The arguments as texts. One that is none is named by the flag that it belongs to, or by its place.

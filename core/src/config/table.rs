@@ -255,6 +255,15 @@ const LIMITS: &[Variable] = &[
         |d, t| put(&mut d.unsent, v::size(t, 1, 1024 * GIB).map(Some)),
     ),
     value(
+        "WRS_CLIENT_MEMORY",
+        "BYTES",
+        "256MiB, or 8 x WRS_MAX_MESSAGE_SIZE if larger",
+        "Memory limit of the node for incoming messages, pending requests and Pusher sessions. Near the limit, senders \
+         of large messages wait. At the limit, they get 503 or close code 1013. Must be at least 8 times \
+         WRS_MAX_MESSAGE_SIZE.",
+        |d, t| put(&mut d.options.client_memory, v::size(t, MIB, 1024 * GIB).map(Some)),
+    ),
+    value(
         "WRS_HISTORY_MEMORY",
         "BYTES",
         "64MiB",

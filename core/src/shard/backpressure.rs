@@ -5,6 +5,7 @@ use super::{Shard, Wake};
 use crate::action::{Action, Actions};
 use crate::client_memory::Exhausted;
 use crate::id::ConnId;
+use crate::metrics::ExtraCounter;
 use crate::rest::Cors;
 use crate::session::{InputState, Phase, Session};
 use crate::time::{Time, earlier};
@@ -30,6 +31,7 @@ impl Shard {
             Verdict::Wait => {
                 session.input = InputState::Waiting;
                 if !was_waiting {
+                    self.router.metrics.add_extra(ExtraCounter::ClientMemoryWaits, 1);
                     out.push(Action::Pause { conn });
                 }
             }

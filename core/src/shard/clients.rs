@@ -1,11 +1,14 @@
 //! A client's life: the wish for a seat, the seat, its messages, its end.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use bytes::BytesMut;
 
+use super::allowance::next_iteration;
 use super::carrier::{Carrier, Greeting};
 use super::passes::Access;
+use super::tasks::Task;
 use super::times::HELD_UP;
 use super::{Shard, Wake};
 use crate::action::{Action, Actions};
@@ -36,6 +39,11 @@ pub(super) const NOBODY: ConnId = ConnId { index: u32::MAX, generation: u32::MAX
 pub(super) fn is_counted(sender: &Sender) -> bool {
     !matches!(sender.form, Form::Quoted { .. })
 }
+
+/// Bytes that one read may decompress to. The rest of the read waits for the next iteration.
+const INFLATED_PER_READ: usize = 256 << 10;
+/// How often a client with compressed input that waits checks whether its messages can be handed on.
+const BLOCKED_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A client between its request and its seat.
 #[derive(Debug)]
@@ -378,7 +386,12 @@ impl Shard {
         let all = bytes.len();
         let limits = message::Limits { message_bytes_max: self.config.message_bytes_max as u64 };
         let rate = self.config.message_rate_max;
+        if let Some((code, reason)) = self.tasks.pending_close(session.conn) {
+            self.close_client(now, session, code, reason, out);
+            return self.read_closing(session, bytes);
+        }
         let mut input = message::Input::new(bytes);
+        let mut inflated = 0;
         let ended = loop {
             let Phase::Client(client) = &mut session.phase else { return all };
             client.hear(now);
@@ -386,11 +399,17 @@ impl Shard {
                 client.resume = Some(resume);
                 break None;
             }
+            if inflated >= INFLATED_PER_READ && !input.is_empty() {
+                client.resume = Some(next_iteration(now));
+                break None;
+            }
             let inflate = client.inflates.then_some(&mut self.inflate);
             match client.reader.read(&mut input, &limits, inflate) {
                 Ok(None) => break None,
                 Ok(Some(Found::Message(kind, payload))) => {
                     client.rate.count(now, rate);
+                    session.input.complete();
+                    inflated += if client.inflates { payload.len() } else { 0 };
                     let taken = match client.only {
                         None | Some(Only::Sends) => self.router.take_over(now, &client.sender, kind, payload, out),
                         Some(Only::Receives) => Err(Refusal::MayNotSend),
@@ -422,6 +441,7 @@ impl Shard {
         self.flush(out);
         match ended {
             None if left > 0 => {
+                self.router.metrics.add(Counter::RateLimited, u64::from(inflated < INFLATED_PER_READ));
                 self.pause_for_rate(session, out);
                 return all - left;
             }
@@ -445,7 +465,6 @@ impl Shard {
 
     /// A client has sent too fast.
     fn pause_for_rate(&mut self, session: &mut Session, out: &mut Actions) {
-        self.router.metrics.add(Counter::RateLimited, 1);
         if !session.pauses.any() {
             out.push(Action::Pause { conn: session.conn });
         }
@@ -455,7 +474,13 @@ impl Shard {
     /// A client that sent too fast may go on.
     pub(super) fn resume_rate(&mut self, now: Time, session: &mut Session, out: &mut Actions) {
         if let Phase::Client(client) = &mut session.phase {
-            client.resume = None;
+            // Its held input may decompress to a thousand times its size, so it waits while its messages cannot be handed on.
+            let is_blocked =
+                client.inflates && self.config.message_rate_max == 0 && self.router.is_paused(session.conn);
+            client.resume = is_blocked.then(|| now + BLOCKED_INTERVAL);
+            if is_blocked {
+                return;
+            }
         }
         session.pauses.rate = false;
         let held = std::mem::take(&mut session.held);
@@ -517,6 +542,7 @@ impl Shard {
         let mut held = std::mem::take(&mut session.held);
         self.read_closing(session, &mut held);
         session.pauses = Default::default();
+        session.input.complete();
         out.push(Action::Resume { conn: session.conn });
         out.push(Action::Finish { conn: session.conn });
     }
@@ -533,7 +559,10 @@ impl Shard {
                 Ok(Some(Found::Close(..))) => closing.answered = true,
                 Ok(Some(Found::Message(..) | Found::Ping(_) | Found::Pong(_))) => {}
                 // After a fault its end is waited for: where its frames end is not known any more.
-                Ok(None) | Err(_) => return all,
+                Ok(None) | Err(_) => {
+                    closing.reader.discard_payload();
+                    return all;
+                }
             }
         }
     }
@@ -616,9 +645,8 @@ impl Shard {
         let reason = if code == CloseCode::CHANNEL_DELETED { "channel deleted" } else { "channel timed out" };
         self.close_senders(now, channel, code, reason, out);
         for (_, receiver) in local.receivers.iter() {
-            if let Some(mut session) = self.sessions.take(receiver.conn) {
-                self.close_client(now, &mut session, code, reason, out);
-                self.put_back(session);
+            if receiver.form != Form::Held {
+                self.spawn(now, Task::Close(receiver.conn, code, reason), out);
             }
         }
     }
@@ -627,7 +655,12 @@ impl Shard {
     /// `held_up`: the node itself is late, and pings it once more before that.
     pub(super) fn check_pulse(&mut self, now: Time, held_up: bool, session: &mut Session, out: &mut Actions) {
         let interval = self.config.ping_interval;
+        let is_waiting = session.is_waiting();
         let Phase::Client(client) = &mut session.phase else { return };
+        if is_waiting {
+            // Its pongs are not read while it is paused.
+            client.hear(now);
+        }
         if client.next_ping(interval).is_none_or(|at| at > now) {
             return;
         }

@@ -13,6 +13,7 @@ use super::Shard;
 use super::passes::Access;
 use super::surveys::Purpose;
 use crate::action::Actions;
+use crate::client_memory::Charge;
 use crate::cursor::Cursor;
 use crate::form::Form;
 use crate::id::{ChannelId, ClientId, ConnId};
@@ -41,6 +42,8 @@ pub(super) struct Receipt {
     stage: Stage,
     /// The place behind the last of them, where the channel keeps a history.
     cursor: Option<Cursor>,
+    /// For the body, while the rate limit delays it.
+    charge: Option<Charge>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -69,6 +72,8 @@ pub(super) struct Exchange {
     /// Those that have come.
     got: Vec<Bytes>,
     bytes: usize,
+    /// For those replies, and for the request if the rate limit has delayed it.
+    charge: Charge,
 }
 
 impl Exchange {
@@ -108,7 +113,9 @@ impl Shard {
         }
         let serial = self.next_client().serial;
         let begins = self.may_send_from(now, asker.0, posted.messages().count());
-        self.errands.receipts.insert(serial, Receipt { posted, stage: Stage::New, cursor: None });
+        let charge = begins.map(|_| self.memory.try_charge(posted.as_sent().1.len())).transpose();
+        let charge = charge.map_err(|_| self.memory_exhausted(now, out))?;
+        self.errands.receipts.insert(serial, Receipt { posted, stage: Stage::New, cursor: None, charge });
         self.wait_on(serial, asker, channel, begins.unwrap_or(now + RECEIPT_TIMEOUT));
         if begins.is_none() {
             // It begins once the connection is at rest, since the answer may come at once.
@@ -149,7 +156,9 @@ impl Shard {
         let serial = self.next_client_of(slot).serial;
         let begins = self.may_send_from(now, asker.0, 1);
         let AskWorker { question, replies, wait } = ask;
-        let exchange = Exchange { question: Some(question), wait, replies, got: Vec::new(), bytes: 0 };
+        let delayed = if begins.is_some() { question.len() } else { 0 };
+        let charge = self.memory.try_charge(delayed).map_err(|_| self.memory_exhausted(now, out))?;
+        let exchange = Exchange { question: Some(question), wait, replies, got: Vec::new(), bytes: 0, charge };
         self.errands.exchanges.insert(serial, exchange);
         self.wait_on(serial, asker, channel, begins.unwrap_or(now + wait));
         if let Some(pass) = access.pass {
@@ -195,7 +204,7 @@ impl Shard {
             return;
         };
         if let Some(receipt) = self.errands.receipts.get_mut(&serial) {
-            receipt.stage = Stage::Sent;
+            (receipt.stage, receipt.charge) = (Stage::Sent, None);
             let posted = std::mem::take(&mut receipt.posted);
             // Once the messages are published, the receipt must say so even if the token ends.
             self.release_holder(conn);
@@ -348,9 +357,15 @@ impl Shard {
         let Some(exchange) = self.errands.exchanges.get_mut(&serial) else { return };
         for (_, payload) in frame::own(frames) {
             exchange.bytes += payload.len();
+            let is_last = exchange.got.len() as u64 + 1 >= exchange.replies || exchange.bytes > REPLY_BYTES_MAX;
+            // Without memory to keep a reply, the request ends early with the replies so far.
+            let is_refused = !is_last && exchange.charge.try_grow(payload.len()).is_err();
             exchange.got.push(Bytes::copy_from_slice(payload));
-            if exchange.got.len() as u64 >= exchange.replies || exchange.bytes > REPLY_BYTES_MAX {
+            if is_last || is_refused {
                 let answer = exchange.over();
+                if is_refused {
+                    self.memory_exhausted(now, out);
+                }
                 return self.answer_errand(now, serial, answer, out);
             }
         }

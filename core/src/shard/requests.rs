@@ -6,9 +6,9 @@
 use std::net::IpAddr;
 
 use ::http::StatusCode;
-use bytes::BytesMut;
 
 use super::Shard;
+use super::backpressure::ALWAYS_ACCEPTED;
 use super::carrier::{Carrier, NUMBERED};
 use super::changes::Change;
 use super::clients::Wishes;
@@ -135,6 +135,9 @@ impl Shard {
                 "This node cannot reach the cluster leader. Retry later or on another node.".to_owned()
             });
             return Err(Problem::unavailable(why, RETRY_AFTER));
+        }
+        if body.len() > ALWAYS_ACCEPTED && self.intake.is_congested() {
+            return Err(self.memory_exhausted(now, out));
         }
         match call {
             // Link previews and crawlers send HEAD, which must change nothing.
@@ -323,11 +326,13 @@ impl Shard {
         out: &mut Actions,
     ) {
         self.router.metrics.answered(answer.status.as_u16());
-        let mut bytes = BytesMut::new();
         let terms = if self.is_draining() { terms.closing() } else { terms };
-        answer.encode(Dated { terms, date: &self.date }, &session.cors, &mut bytes);
+        let (bytes, shared_body) = answer.encode_shared(Dated { terms, date: &self.date }, &session.cors);
         session.owes_from(now);
-        self.send(session, bytes.freeze(), out);
+        self.send(session, bytes, out);
+        if let Some(body) = shared_body {
+            self.send(session, body, out);
+        }
         if terms.keep_alive {
             session.answered(now);
         } else {

@@ -1,0 +1,38 @@
+//! Settings beside [`Config`], whose fields are all public and therefore fixed.
+
+use crate::client_memory::ClientMemory;
+use crate::config::Config;
+
+/// The settings of a node that are not fields of [`Config`]. The default leaves each of them unset.
+#[derive(Clone, Default, Debug)]
+pub struct Options {
+    pub(crate) client_memory: Option<usize>,
+}
+
+impl Options {
+    /// Returns `WRS_CLIENT_MEMORY` in bytes, or its default for this configuration.
+    pub fn client_memory(&self, config: &Config) -> usize {
+        self.client_memory.unwrap_or_else(|| ClientMemory::default_limit(config))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::HostFacts;
+
+    fn client_memory_mib(env: &[(&str, &str)]) -> Result<usize, String> {
+        let env = env.iter().map(|(name, value)| (name.into(), value.into()));
+        let (parsed, options) = Options::parse_os([], env, &HostFacts::default()).map_err(|error| error.to_string())?;
+        Ok(options.client_memory(&parsed.config) >> 20)
+    }
+
+    #[test]
+    fn client_memory_always_fits_eight_messages() {
+        assert_eq!(client_memory_mib(&[]), Ok(256));
+        assert_eq!(client_memory_mib(&[("WRS_MAX_MESSAGE_SIZE", "64MiB"), ("WRS_SHARDS", "64")]), Ok(512));
+        assert_eq!(client_memory_mib(&[("WRS_CLIENT_MEMORY", "8MiB")]), Ok(8));
+        let error = client_memory_mib(&[("WRS_CLIENT_MEMORY", "7MiB")]).unwrap_err();
+        assert!(error.contains("WRS_CLIENT_MEMORY") && error.contains("WRS_MAX_MESSAGE_SIZE"), "{error}");
+    }
+}
