@@ -1,0 +1,244 @@
+//! A node of two shards without sockets. It checks the memory limit after every input.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use wrs_core::action::{Action, Actions};
+use wrs_core::boot::Boot;
+use wrs_core::client_memory::ClientMemory;
+use wrs_core::config::Config;
+use wrs_core::host::Machine;
+use wrs_core::id::{ConnId, ShardId};
+use wrs_core::input::Input;
+use wrs_core::peer::PeerMessage;
+use wrs_core::shard::Shard;
+use wrs_core::time::Time;
+
+pub const KIB: usize = 1 << 10;
+pub const MIB: usize = 1 << 20;
+/// `WRS_CLIENT_MEMORY` of the node.
+pub const LIMIT: usize = 16 * MIB;
+/// The size of one read.
+pub const READ: usize = 64 * KIB;
+const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
+                       Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+
+/// The client's end of a connection.
+#[derive(Default)]
+pub struct Conn {
+    shard: usize,
+    /// What the client has written and the node has not read.
+    pub unread: Bytes,
+    /// What the node has sent.
+    pub sent: Vec<Bytes>,
+    pub is_paused: bool,
+    /// Whether the node has ended its side.
+    pub is_ended: bool,
+}
+
+pub struct Channel {
+    id: String,
+    token: String,
+}
+
+impl Channel {
+    pub fn path(&self, resource: &str, query: &str) -> String {
+        format!("/channels/{}{resource}?token={}{query}", self.id, self.token)
+    }
+}
+
+pub struct Node {
+    shards: Vec<Shard>,
+    pub memory: ClientMemory,
+    pub conns: Vec<Conn>,
+    parcels: VecDeque<(usize, ShardId, PeerMessage)>,
+    /// Whether messages between the shards are held back.
+    pub is_stalled: bool,
+    /// The most that was charged after any input.
+    pub peak: usize,
+    pub now: Time,
+}
+
+pub fn request(method: &str, path: &str, body: &[u8]) -> Bytes {
+    let head = format!("{method} {path} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n", body.len());
+    [head.as_bytes(), body].concat().into()
+}
+
+pub fn upgrade(path: &str, headers: &str) -> Bytes {
+    format!("GET {path} HTTP/1.1\r\nHost: a\r\n{UPGRADE}{headers}\r\n").into()
+}
+
+/// A client's frame with this first byte and a mask of zeros.
+pub fn frame(first: u8, payload: &[u8]) -> Bytes {
+    let length = match payload.len() {
+        length @ ..126 => vec![0x80 | length as u8],
+        length @ ..65_536 => [&[0xFE][..], &(length as u16).to_be_bytes()].concat(),
+        length => [&[0xFF][..], &(length as u64).to_be_bytes()].concat(),
+    };
+    [&[first][..], &length, &[0; 4], payload].concat().into()
+}
+
+fn id(conn: usize) -> ConnId {
+    ConnId { index: conn as u32, generation: 0 }
+}
+
+impl Node {
+    pub fn new() -> Self {
+        Node::with(|_| {})
+    }
+
+    pub fn with(change: impl FnOnce(&mut Config)) -> Self {
+        let mut config = Config { shards: 2, clients_max: 100_000, ..Config::default() };
+        change(&mut config);
+        let (boot, memory) = (Boot::new(Arc::new(config), [7; 32], 8080, None), ClientMemory::new(LIMIT));
+        let shard = |here| Shard::new(ShardId(here), boot.clone()).with_client_memory(memory.clone());
+        let shards = (0..boot.config.shards).map(shard).collect();
+        let (conns, parcels) = Default::default();
+        Node { shards, memory, conns, parcels, is_stalled: false, peak: 0, now: Time::from_millis(1) }
+    }
+
+    fn tell(&mut self, shard: usize, input: Input<'_>) {
+        let mut actions = Actions::new();
+        self.shards[shard].handle(self.now, input, &mut actions);
+        self.perform(shard, actions);
+    }
+
+    fn perform(&mut self, shard: usize, mut actions: Actions) {
+        self.peak = self.peak.max(self.memory.used());
+        assert!(self.peak <= LIMIT + READ, "{} bytes are charged", self.peak);
+        for action in actions.drain() {
+            match action {
+                Action::Send { conn, bytes } => self.conns[conn.index as usize].sent.push(bytes),
+                Action::Pause { conn } => self.conns[conn.index as usize].is_paused = true,
+                Action::Resume { conn } => self.conns[conn.index as usize].is_paused = false,
+                Action::Finish { conn } | Action::Close { conn } => self.conns[conn.index as usize].is_ended = true,
+                Action::Forward { peer, message } => self.parcels.push_back((shard, peer, message)),
+                _ => {}
+            }
+        }
+    }
+
+    fn deliver_parcels(&mut self) {
+        while !self.is_stalled
+            && let Some((from, to, message)) = self.parcels.pop_front()
+        {
+            self.tell(to.0.into(), Input::Peer { peer: ShardId(from as u16), message });
+        }
+    }
+
+    /// Opens a connection on the next shard. The node reads `bytes` in the following iterations.
+    pub fn open(&mut self, bytes: Bytes) -> usize {
+        self.open_on(self.conns.len() % self.shards.len(), bytes)
+    }
+
+    pub fn open_on(&mut self, shard: usize, unread: Bytes) -> usize {
+        let conn = self.conns.len();
+        self.conns.push(Conn { shard, unread, ..Conn::default() });
+        self.tell(shard, Input::Opened { conn: id(conn), from: IpAddr::from([192, 0, 2, 1]) });
+        conn
+    }
+
+    /// Reads a connection once, unless it is paused.
+    pub fn read(&mut self, conn: usize) {
+        let Conn { shard, unread, is_paused, .. } = &mut self.conns[conn];
+        if !*is_paused && !unread.is_empty() {
+            let (shard, mut bytes) = (*shard, unread.split_to(unread.len().min(READ)).to_vec());
+            self.tell(shard, Input::Received { conn: id(conn), bytes: &mut bytes });
+            self.deliver_parcels();
+        }
+    }
+
+    /// Writes to a connection, and lets the node read once.
+    pub fn write(&mut self, conn: usize, bytes: Bytes) {
+        self.conns[conn].unread = bytes;
+        self.read(conn);
+    }
+
+    /// One iteration of the event loop, `millis` after the last: reads each connection once and handles the timers.
+    pub fn iterate(&mut self, millis: u64) {
+        self.now = self.now + Duration::from_millis(millis);
+        self.deliver_parcels();
+        (0..self.conns.len()).for_each(|conn| self.read(conn));
+        for shard in 0..self.shards.len() {
+            if self.shards[shard].deadline().is_some_and(|at| at <= self.now) {
+                self.tell(shard, Input::Timeout);
+            }
+        }
+        self.deliver_parcels();
+    }
+
+    /// Iterates every 10 ms for this long.
+    pub fn run(&mut self, millis: u64) {
+        (0..millis / 10).for_each(|_| self.iterate(10));
+    }
+
+    /// Tells the node that a client has taken everything that was sent.
+    pub fn flush(&mut self, conn: usize) {
+        self.tell(self.conns[conn].shard, Input::Flushed { conn: id(conn), unsent: 0 });
+        self.deliver_parcels();
+    }
+
+    pub fn disconnect(&mut self, conn: usize) {
+        self.tell(self.conns[conn].shard, Input::Closed { conn: id(conn) });
+        self.deliver_parcels();
+    }
+
+    /// Tells the node that its host holds input of a connection.
+    pub fn buffer_in_host(&mut self, conn: usize, bytes: usize) {
+        let (shard, mut actions) = (self.conns[conn].shard, Actions::new());
+        self.shards[shard].buffered(self.now, id(conn), bytes, &mut actions);
+        self.perform(shard, actions);
+    }
+
+    pub fn drain(&mut self) {
+        (0..self.shards.len()).for_each(|shard| self.tell(shard, Input::Drain));
+    }
+
+    /// Sends a request on a new connection and returns the response.
+    pub fn ask(&mut self, request: Bytes) -> String {
+        let conn = self.open(request);
+        self.now = self.now + Duration::from_millis(1);
+        while !self.conns[conn].unread.is_empty() && !self.conns[conn].is_paused {
+            self.read(conn);
+        }
+        self.text(conn)
+    }
+
+    pub fn create(&mut self, body: &str) -> Channel {
+        let created = self.ask(request("POST", "/channels", body.as_bytes()));
+        let field = |name: &str| created.split(&format!("\"{name}\":\"")).nth(1)?.split('"').next().map(str::to_owned);
+        Channel { id: field("id").expect(&created), token: field("token").expect(&created) }
+    }
+
+    /// Connects a WebSocket client, and forgets the response.
+    pub fn join(&mut self, shard: usize, channel: &Channel, headers: &str) -> usize {
+        let conn = self.open_on(shard, upgrade(&channel.path("/connect", ""), headers));
+        self.read(conn);
+        assert!(self.text(conn).starts_with("HTTP/1.1 101 "), "{}", self.text(conn));
+        self.conns[conn].sent.clear();
+        conn
+    }
+
+    /// Returns everything that was sent to a connection.
+    pub fn text(&self, conn: usize) -> String {
+        String::from_utf8_lossy(&self.conns[conn].sent.concat()).into_owned()
+    }
+
+    pub fn bytes_sent(&self, conn: usize) -> usize {
+        self.conns[conn].sent.iter().map(Bytes::len).sum()
+    }
+
+    /// Returns the memory that the output to these connections takes: shared buffers count once.
+    pub fn distinct_bytes(&self, conns: &[usize]) -> usize {
+        let buffers = conns.iter().flat_map(|conn| &self.conns[*conn].sent);
+        buffers.map(|bytes| (bytes.as_ptr(), bytes.len())).collect::<BTreeMap<_, _>>().values().sum()
+    }
+
+    /// Counts the connections whose output contains `text`.
+    pub fn count(&self, conns: &[usize], text: &str) -> usize {
+        conns.iter().filter(|conn| self.text(**conn).contains(text)).count()
+    }
+}
