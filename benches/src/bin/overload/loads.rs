@@ -1,0 +1,168 @@
+//! The list of loads, and those that use the native API.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use wrs_benches::load::cluster::Cluster;
+use wrs_benches::load::server::Server;
+
+use crate::client::{Channel, Client, connect_narrow, discard, request, upgrade};
+use crate::probe::{Measurement, measure};
+use crate::pusher;
+
+/// The measurement, and what the clients of the load saw.
+pub type Outcome = io::Result<(Measurement, String)>;
+type Load = fn(&Setup) -> Outcome;
+
+pub const ALL: &[(&str, Load)] = &[
+    ("long-polls", long_polls),
+    ("uploads", uploads),
+    ("stalled-sse", |setup| stalled(setup, |channel| get(channel, "events"))),
+    ("stalled-stream", |setup| stalled(setup, |channel| get(channel, "stream"))),
+    ("stalled-websocket", |setup| stalled(setup, |channel| upgrade(&channel.path("connect", "&since=all")))),
+    ("stalled-pages", |setup| stalled(setup, |channel| get(channel, "messages"))),
+    ("pusher-sessions", pusher::abandoned_sessions),
+    ("pusher-presence", pusher::presence),
+    ("pusher-subscriptions", pusher::subscriptions),
+    ("pusher-webhook", pusher::webhook),
+    ("membership", membership),
+];
+
+pub const SECOND: Duration = Duration::from_secs(1);
+/// Long enough for a cluster with default timeouts to evict a dead node and recover.
+pub const FAILOVER: Duration = Duration::from_secs(10);
+const HISTORY: &str = r#"{"pattern":"pub-sub","history":true}"#;
+
+/// How servers are started.
+pub struct Setup {
+    pub command: String,
+    pub shards: usize,
+}
+
+impl Setup {
+    /// Starts a cluster and returns its nodes. Pings are off, because the clients of the loads do not answer them.
+    pub fn start(&self, nodes: usize, settings: &[(&str, &str)]) -> io::Result<Vec<Server>> {
+        let shards = self.shards.to_string();
+        let all = [&[("WRS_SHARDS", &shards[..]), ("WRS_PING_INTERVAL", "0")], settings].concat();
+        let environment = |_| all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        Ok(std::mem::take(&mut Cluster::start(&self.command, None, nodes, true, environment)?.nodes))
+    }
+
+    pub fn start_one(&self, settings: &[(&str, &str)]) -> io::Result<Server> {
+        self.start(1, settings)?.pop().ok_or_else(|| io::Error::other("no node was started"))
+    }
+
+    /// Starts three nodes. The first one bootstraps the cluster, and leads it.
+    pub fn start_three(&self) -> io::Result<[Server; 3]> {
+        self.start(3, &[])?.try_into().map_err(|_| io::Error::other("three nodes were not started"))
+    }
+}
+
+fn get(channel: &Channel, resource: &str) -> Vec<u8> {
+    request("GET", &channel.path(resource, "&since=all&limit=1000"), b"")
+}
+
+/// 1,500 long polls wait on one channel. One message of 1 MB arrives, and all read it.
+fn long_polls(setup: &Setup) -> Outcome {
+    const SIZE: usize = 1_000_000;
+    let server = setup.start_one(&[])?;
+    let mut publisher = Client::connect(server.address)?;
+    let channel = publisher.create(HISTORY)?;
+    let poll = |_| {
+        let mut client = Client::connect(server.address)?;
+        client.write(&request("GET", &channel.path("messages", "&since=all&wait=60s"), b""))?;
+        Ok(client.into_stream())
+    };
+    let polls: Vec<TcpStream> = (0..1_500).map(poll).collect::<io::Result<_>>()?;
+    sleep(SECOND);
+    measure(&server, setup.shards, || {
+        publisher.write(&request("POST", &channel.path("messages", ""), &vec![b'x'; SIZE]))?;
+        let complete = discard(&polls, 3 * SECOND)?.into_iter().filter(|bytes| *bytes > SIZE).count();
+        Ok(format!("{complete} of {} received the message", polls.len()))
+    })
+}
+
+/// 1,200 clients upload 1 MiB each, a part at a time. They pause before their last bytes, so that the uploads overlap.
+fn uploads(setup: &Setup) -> Outcome {
+    let server = setup.start_one(&[])?;
+    let channel = Client::connect(server.address)?.create(HISTORY)?;
+    let upload = request("POST", &channel.path("messages", ""), &vec![b'x'; 1 << 20]);
+    measure(&server, setup.shards, || {
+        let mut clients = Vec::new();
+        for _ in 0..1_200 {
+            let stream = connect_narrow(server.address, b"")?;
+            stream.set_nonblocking(true)?;
+            clients.push((stream, 0));
+        }
+        send_in_parts(&mut clients, upload.get(..upload.len() - 1_000).unwrap_or_default(), 4 * SECOND);
+        sleep(SECOND);
+        send_in_parts(&mut clients, &upload, 30 * SECOND);
+        let mut accepted = 0;
+        for (stream, _) in &mut clients {
+            let mut status = [0; 12];
+            stream.set_nonblocking(false)?;
+            accepted += usize::from(stream.read_exact(&mut status).is_ok() && status == *b"HTTP/1.1 200");
+        }
+        Ok(format!("{accepted} of {} were accepted", clients.len()))
+    })
+}
+
+/// Writes `bytes` to each stream in turn, from the position that is stored with it, for at most `patience`.
+fn send_in_parts(clients: &mut [(TcpStream, usize)], bytes: &[u8], patience: Duration) {
+    let start = Instant::now();
+    while start.elapsed() < patience && clients.iter().any(|(_, sent)| *sent < bytes.len()) {
+        for (stream, sent) in clients.iter_mut().filter(|(_, sent)| *sent < bytes.len()) {
+            match stream.write(bytes.get(*sent..bytes.len().min(*sent + (256 << 10))).unwrap_or_default()) {
+                Ok(count) => *sent += count,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                // The upload was refused.
+                Err(_) => *sent = usize::MAX,
+            }
+        }
+        sleep(Duration::from_millis(10));
+    }
+}
+
+/// 5,000 clients request a history of 1 MB at the same time, and read nothing.
+fn stalled(setup: &Setup, request_of: fn(&Channel) -> Vec<u8>) -> Outcome {
+    let server = setup.start_one(&[])?;
+    let mut publisher = Client::connect(server.address)?;
+    let channel = publisher.create(HISTORY)?;
+    publisher.call_all(&vec![request("POST", &channel.path("messages", ""), &[b'x'; 10_000]); 100])?;
+    let mut readers: Vec<TcpStream> =
+        (0..5_000).map(|_| connect_narrow(server.address, b"")).collect::<io::Result<_>>()?;
+    measure(&server, setup.shards, || {
+        let bytes = request_of(&channel);
+        readers.iter_mut().try_for_each(|reader| reader.write_all(&bytes))?;
+        sleep(4 * SECOND);
+        let metrics = String::from_utf8_lossy(&publisher.call("GET", "/metrics", b"")?).into_owned();
+        let closed =
+            metrics.lines().find_map(|line| line.strip_prefix("wrs_limits_reached_total{limit=\"WRS_MAX_UNSENT\"} "));
+        Ok(format!("{} disconnects for WRS_MAX_UNSENT", closed.unwrap_or("0")))
+    })
+}
+
+/// A cluster of three has 100,000 channels, half of them with a message in their history. A follower is killed.
+fn membership(setup: &Setup) -> Outcome {
+    const CONNECTIONS: usize = 100;
+    let [leader, _survivor, victim] = setup.start_three()?;
+    let fill = || {
+        let mut client = Client::connect(leader.address)?;
+        client.create_all(r#"{"pattern":"pub-sub"}"#, 500)?;
+        let publish = |channel: &Channel| request("POST", &channel.path("messages", ""), b"hello");
+        let requests: Vec<_> = client.create_all(HISTORY, 500)?.iter().map(publish).collect();
+        client.call_all(&requests).map(drop)
+    };
+    thread::scope(|scope| {
+        let threads: Vec<_> = (0..CONNECTIONS).map(|_| scope.spawn(fill)).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| io::Error::other("a client panicked"))?)
+    })?;
+    measure(&leader, setup.shards, || {
+        drop(victim);
+        sleep(FAILOVER);
+        Client::connect(leader.address)?.call("GET", "/readyz", b"")?;
+        Ok("the leader is ready".to_owned())
+    })
+}

@@ -1,0 +1,63 @@
+//! Overloads a server in several ways. Reports its peak memory and the longest stall of an unrelated client.
+//!
+//! ```sh
+//! cargo build --release -p wrs -p wrs-benches
+//! target/release/overload --server target/release/wrs [--loads NAME,…] [--shards 2]
+//! ```
+//!
+//! Each load gets new server processes with default limits. The exit code is 1 if a load fails or takes 512 MiB or more. Stalls
+//! are only reported, because they also depend on what else the machine does. Linux only.
+
+#[cfg(target_os = "linux")]
+mod client;
+#[cfg(target_os = "linux")]
+mod loads;
+#[cfg(target_os = "linux")]
+mod probe;
+#[cfg(target_os = "linux")]
+mod pusher;
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    wrs_benches::arguments::end(run())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn run() -> Result<bool, String> {
+    Err("This benchmark needs Linux.".to_owned())
+}
+
+#[cfg(target_os = "linux")]
+#[allow(clippy::print_stdout)]
+fn run() -> Result<bool, String> {
+    const PEAK_MAX_MIB: u64 = 512;
+
+    let arguments = wrs_benches::arguments::Arguments::parse(std::env::args().skip(1), &["server", "loads", "shards"])?;
+    let setup = loads::Setup {
+        command: arguments.get_or("server", "target/release/wrs".to_owned())?,
+        shards: arguments.get_or("shards", 2)?,
+    };
+    let wanted: String = arguments.get_or("loads", String::new())?;
+    let is_wanted = |name: &str| wanted.split(',').any(|prefix| name.starts_with(prefix));
+    if !loads::ALL.iter().any(|(name, _)| is_wanted(name)) {
+        let names: Vec<&str> = loads::ALL.iter().map(|(name, _)| *name).collect();
+        return Err(format!("No load matches {wanted:?}. The loads are: {}.", names.join(", ")));
+    }
+    wrs_benches::load::server::lift_file_limit().map_err(|error| error.to_string())?;
+    println!("| Load | Peak memory | Longest stall | Outcome |\n|---|--:|--:|---|");
+    let mut is_good = true;
+    for (name, load) in loads::ALL.iter().filter(|(name, _)| is_wanted(name)) {
+        match load(&setup) {
+            Ok((probe::Measurement { peak_mib, stall }, outcome)) => {
+                println!("| {name} | {peak_mib} MiB | {} ms | {outcome} |", stall.as_millis());
+                is_good &= peak_mib < PEAK_MAX_MIB;
+            }
+            Err(error) => {
+                println!("| {name} | | | failed: {error} |");
+                is_good = false;
+            }
+        }
+    }
+    Ok(is_good)
+}
