@@ -14,10 +14,10 @@ use crate::action::Actions;
 use crate::history::Place;
 use crate::id::ChannelId;
 use crate::metrics::Counter;
-use crate::peer::{Mail, PeerMessage, Question, Ticket};
+use crate::peer::{PeerMessage, Question, Ticket};
 use crate::time::{Time, earlier};
 
-/// How often blocked requests are checked when no credit arrives. Their reader's node may have left.
+/// How often blocked requests are checked when no credit arrives. The lease may be back, or their reader's node may have left.
 const BLOCKED_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A channel and the shard that reads it.
@@ -89,18 +89,15 @@ impl Shard {
         let mut allowance = Allowance::default();
         while allowance.is_left(now) {
             let router = &self.router;
-            let Some((channel, epoch, question)) = self.page_requests.pop(|to| router.has_room_toward(to)) else {
+            let next = router.may_decide(now).then(|| self.page_requests.pop(|to| router.has_room_toward(to)));
+            let Some((channel, epoch, question)) = next.flatten() else {
                 let at = (!self.page_requests.waiting.is_empty()).then(|| now + BLOCKED_INTERVAL);
                 return self.timers.set(&mut self.page_requests.timer, Wake::PageRequests, at);
             };
-            let mut bytes = 0;
-            if epoch != self.router.members.epoch() {
-                // Its reader asks again in the new epoch.
-            } else if self.router.may_decide(now) {
-                bytes = self.serve_page(now, channel, epoch, question, out);
-            } else {
-                self.waiting.push_back((self.me(), Mail::Read { channel, epoch, question }));
-            }
+            // After a membership change the reader asks again, unless its node has left.
+            let is_current =
+                epoch == router.members.epoch() && router.toward(question.from.0, question.from.1).is_some();
+            let bytes = if is_current { self.serve_page(now, channel, epoch, question, out) } else { 0 };
             allowance.spend(now, bytes);
         }
         self.schedule_page_requests(now);
