@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use wrs_core::action::{Actions, Over};
+use wrs_core::client_memory::ClientMemory;
 use wrs_core::config::NodeAddress;
 use wrs_core::id::{DialId, ShardId};
 use wrs_core::shard::Shard;
@@ -21,6 +22,8 @@ use crate::sim::{Agenda, Clock, Digest, LinkFaults, MILLI, Network, Random, SECO
 /// A whole run.
 pub struct World {
     pub(super) processes: Vec<Vec<Shard>>,
+    /// The budget that the shards of each node share.
+    pub(super) client_memory: Vec<ClientMemory>,
     pub(super) actions: Actions,
     pub(super) scratch: Vec<u8>,
     pub(super) buffer: Vec<u8>,
@@ -82,6 +85,7 @@ impl World {
             open: vec![false; plan.slots],
             belongs: vec![false; plan.slots],
             looks: vec![None; plan.slots],
+            client_memory: vec![ClientMemory::new(0); plan.slots],
             state: State {
                 network: Network::new(plan.slots, faults, root.branch(3)),
                 model: Model { exact: plan.alone.is_some().then(|| Exact::new(plan.config_of(0))), ..Model::default() },
@@ -129,11 +133,12 @@ impl World {
         boot.stored = node.directory.as_ref().map(Directory::stored);
         self.state.say(|| format!("node {slot} starts"));
         let siblings = boot.for_sibling();
+        self.client_memory[slot] = ClientMemory::new(ClientMemory::default_limit(&boot.config));
         self.processes[slot].clear();
         for here in 0..count {
             let boot = if here == 0 { boot.clone() } else { siblings.clone() };
             match super::seam::shard(ShardId(here as u16), boot, local) {
-                Ok(shard) => self.processes[slot].push(shard),
+                Ok(shard) => self.processes[slot].push(shard.with_client_memory(self.client_memory[slot].clone())),
                 Err(why) => return self.state.model.break_off(format!("node {slot} cannot start: {why}")),
             }
             self.state.wake(slot, here);

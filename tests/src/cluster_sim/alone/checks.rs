@@ -191,6 +191,10 @@ impl World {
         if let Some(number) = open.next() {
             self.state.model.break_off(format!("conn {number} outlives the node"));
         }
+        let charged = self.client_memory[slot].used();
+        if charged > 0 {
+            self.state.model.break_off(format!("{charged} bytes of client memory are charged without a client"));
+        }
         let counts = |want: &Want| matches!(want, Want::Create(..));
         let asked = self.state.model.clients.iter().flat_map(|client| &client.asked).any(|asked| counts(&asked.want));
         let counts =
