@@ -85,6 +85,7 @@ fn the_time_spent_waiting_does_not_count_against_a_sender() {
     });
     let (channel, echo) = (node.create(PUB_SUB), node.create(ECHO));
     let uploads = open_all(&mut node, 60, &upload(&channel, MIB));
+    node.run(50);
     let sockets = join_all(&mut node, &echo, 10, &frame(0x82, &vec![7; MIB]));
     node.run(1_500);
     assert!(sockets.iter().all(|conn| node.conns[*conn].is_paused && !node.conns[*conn].is_ended));
