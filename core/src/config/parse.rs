@@ -16,7 +16,7 @@ use crate::text::{self, SHOWN_CHARS_MAX, is_same_name, shorten};
 
 /// How many letters may differ for a "did you mean".
 const MISSPELT_LETTERS_MAX: usize = 3;
-/// The longest unknown command that an error quotes when it resembles no known one.
+/// The longest unknown command that an error quotes.
 const COMMAND_BYTES_MAX: usize = 12;
 
 /// What the command line asks for.
@@ -111,7 +111,7 @@ impl ConfigError {
     pub fn message(&self, args: impl IntoIterator<Item = OsString>) -> String {
         let ConfigError::UnknownCommand { position, meant } = self else { return self.to_string() };
         let typed = args.into_iter().nth(position.saturating_sub(1)).and_then(|arg| arg.into_string().ok());
-        match typed.filter(|typed| meant.is_some() || looks_like_command(typed)) {
+        match typed.filter(|typed| looks_like_command(typed)) {
             Some(typed) if meant.as_ref().is_some_and(|meant| is_same_name(meant, &typed)) => {
                 format!("Unexpected command {typed:?} after \"serve\". Give only one command.")
             }
