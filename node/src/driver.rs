@@ -270,7 +270,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             self.hands.mark(id);
             self.tell(now, Input::Linked { conn: id, from, dial: Some(dial) });
         } else {
-            self.tell(now, Input::DialFailed { dial, why: "there is no memory for a connection".to_owned() });
+            self.tell(now, Input::DialFailed { dial, why: "out of memory for a new connection".to_owned() });
         }
     }
 

@@ -39,12 +39,12 @@ pub enum TlsError {
 impl std::fmt::Display for TlsError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            TlsError::NoCertificate => f.write_str("the certificate file holds no PEM certificate"),
-            TlsError::NoKey => f.write_str("the key file holds no PEM private key"),
+            TlsError::NoCertificate => f.write_str("the certificate file contains no PEM certificate"),
+            TlsError::NoKey => f.write_str("the key file contains no PEM private key"),
             TlsError::Certificate(why) => write!(f, "the certificate file {why}"),
             TlsError::Key(why) => write!(f, "the key {why}"),
             TlsError::Unfit(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
-                f.write_str("the key is not that of the first certificate, which must be the node's own")
+                f.write_str("the key does not match the first certificate, which must be the node's own")
             }
             TlsError::Unfit(why) => write!(f, "certificate and key cannot be used: {why}"),
         }
@@ -286,18 +286,22 @@ impl std::fmt::Display for TlsFault {
         match &self.0 {
             // Only links check certificates.
             rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure) => {
-                f.write_str("its certificate is none of those in WRS_NODE_SSL_CERT_PATH")
+                f.write_str("the peer's certificate is not in WRS_NODE_SSL_CERT_PATH")
             }
-            rustls::Error::NoCertificatesPresented => f.write_str("it shows no certificate"),
+            rustls::Error::NoCertificatesPresented => f.write_str("the peer presented no certificate"),
             rustls::Error::AlertReceived(
                 Alert::AccessDenied
                 | Alert::BadCertificate
                 | Alert::CertificateExpired
                 | Alert::CertificateUnknown
                 | Alert::UnknownCA,
-            ) => f.write_str("it does not trust the certificate of this node"),
-            rustls::Error::AlertReceived(Alert::CertificateRequired) => f.write_str("it wants this node's certificate"),
-            rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => f.write_str("it does not speak TLS"),
+            ) => f.write_str("the peer does not trust the certificate of this node"),
+            rustls::Error::AlertReceived(Alert::CertificateRequired) => {
+                f.write_str("the peer requires a certificate from this node")
+            }
+            rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+                f.write_str("the peer does not speak TLS")
+            }
             other => write!(f, "{other}"),
         }
     }
@@ -537,7 +541,7 @@ mod tests {
             }
         }
         let refused = link(&made[0], &made[3]).unwrap_err();
-        assert_eq!(refused, "its certificate is none of those in WRS_NODE_SSL_CERT_PATH");
+        assert_eq!(refused, "the peer's certificate is not in WRS_NODE_SSL_CERT_PATH");
     }
 
     #[test]
@@ -555,10 +559,13 @@ mod tests {
         };
         let encrypted = |tls: &LinkTls| Line::encrypted(tls.server.clone()).unwrap();
         let dials = |tls: &LinkTls| Line::encrypted_client(tls.client.clone(), "node").unwrap();
-        let unknown = "its certificate is none of those in WRS_NODE_SSL_CERT_PATH";
-        assert_eq!(shake(dials(&ours), encrypted(&other)), [unknown, "it does not trust the certificate of this node"]);
-        assert_eq!(shake(dials(&ours), Line::plain())[0], "it does not speak TLS");
-        assert_eq!(shake(Line::plain(), encrypted(&ours))[1], "it does not speak TLS");
+        let unknown = "the peer's certificate is not in WRS_NODE_SSL_CERT_PATH";
+        assert_eq!(
+            shake(dials(&ours), encrypted(&other)),
+            [unknown, "the peer does not trust the certificate of this node"]
+        );
+        assert_eq!(shake(dials(&ours), Line::plain())[0], "the peer does not speak TLS");
+        assert_eq!(shake(Line::plain(), encrypted(&ours))[1], "the peer does not speak TLS");
     }
 
     #[test]

@@ -135,7 +135,7 @@ impl Buffers {
 fn refused(error: io::Error, page: usize) -> io::Error {
     match Errno::from_io_error(&error) {
         Some(Errno::INVAL) => io::Error::other(format!(
-            "the kernel refuses the list of buffers for what arrives (its pages have {} KiB): {error}",
+            "cannot register the io_uring receive buffers (the page size is {} KiB): {error}",
             page >> 10
         )),
         _ => error,

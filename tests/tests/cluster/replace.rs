@@ -86,8 +86,8 @@ pub fn a_certificate_is_replaced_node_by_node(runtime: &Runtime) {
 pub fn a_certificate_that_is_not_trusted_is_told_at_both_ends(runtime: &Runtime) {
     let (ours, theirs) = (Files::new(), Files::new());
     let (server, stranger) = (ours.start(runtime), theirs.start(runtime));
-    let unknown = "its certificate is none of those in WRS_NODE_SSL_CERT_PATH";
-    let untrusted = "it does not trust the certificate of this node";
+    let unknown = "the peer's certificate is not in WRS_NODE_SSL_CERT_PATH";
+    let untrusted = "the peer does not trust the certificate of this node";
     let told = join(&stranger, &server).problem(502);
     assert!(told.contains(unknown), "{told}");
     server.logged(untrusted);
@@ -100,5 +100,5 @@ pub fn a_certificate_that_is_not_trusted_is_told_at_both_ends(runtime: &Runtime)
     server.logged(unknown);
     let told = join(&runtime.start(&[]), &server).problem(502);
     assert!(told.contains("the peer uses TLS"), "{told}");
-    server.logged("it does not speak TLS");
+    server.logged("the peer does not speak TLS");
 }
