@@ -103,6 +103,11 @@ impl ClientMemory {
         self.unreserved() + self.0.reserved.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of bytes that are charged for retained state.
+    pub(crate) fn retained(&self) -> usize {
+        self.0.retained.load(Ordering::Relaxed)
+    }
+
     fn unreserved(&self) -> usize {
         self.0.retained.load(Ordering::Relaxed) + self.0.partial.load(Ordering::Relaxed)
     }

@@ -37,6 +37,11 @@ impl Member {
         let user = read_id(user_id)?;
         Some(Member { user, info: user_info.map(|info| info.get().to_owned()) })
     }
+
+    /// The length of its id and its info.
+    pub(crate) fn text_bytes(&self) -> usize {
+        self.user.len() + self.info.as_ref().map_or(0, String::len)
+    }
 }
 
 /// An id is a text, or a number that is taken for its text.
@@ -55,12 +60,16 @@ pub struct Crowd {
     clients: BTreeMap<ClientId, Arc<Member>>,
     /// How many clients each user has, and how the first of them has shown it.
     users: BTreeMap<String, (usize, Arc<Member>)>,
+    /// The total length of the user id and the user info of all clients.
+    text_bytes: usize,
 }
 
 impl Crowd {
     /// A client has come. Returns its user if that was not there before.
     pub fn enter(&mut self, client: ClientId, member: Arc<Member>) -> Option<Arc<Member>> {
-        if self.clients.insert(client, Arc::clone(&member)).is_some() {
+        self.text_bytes += member.text_bytes();
+        if let Some(before) = self.clients.insert(client, Arc::clone(&member)) {
+            self.text_bytes -= before.text_bytes();
             return None;
         }
         let (count, _) = self.users.entry(member.user.clone()).or_insert_with(|| (0, Arc::clone(&member)));
@@ -71,6 +80,7 @@ impl Crowd {
     /// A client has gone. Returns its user if that is not there any more.
     pub fn leave(&mut self, client: ClientId) -> Option<Arc<Member>> {
         let member = self.clients.remove(&client)?;
+        self.text_bytes -= member.text_bytes();
         let (count, _) = self.users.get_mut(&member.user)?;
         *count -= 1;
         if *count > 0 && !mutant!(CountsClients) {
@@ -99,6 +109,22 @@ impl Crowd {
     /// Whether a user is there.
     pub fn has(&self, user: &str) -> bool {
         self.users.contains_key(user)
+    }
+
+    /// Whether a client is a member.
+    pub(crate) fn has_client(&self, client: ClientId) -> bool {
+        self.clients.contains_key(&client)
+    }
+
+    /// The total length of the user id and the user info of all clients.
+    pub(crate) fn text_bytes(&self) -> usize {
+        self.text_bytes
+    }
+
+    /// The approximate memory of all members, in bytes.
+    pub(crate) fn memory(&self) -> usize {
+        const CLIENT_BYTES: usize = 256;
+        self.clients.len() * CLIENT_BYTES + self.text_bytes
     }
 
     /// How many clients there are.

@@ -35,17 +35,17 @@ impl Signature {
         pairs.sort();
         let get = |wanted: &str| pairs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
         if get("auth_key") != Some(&app.key) {
-            return Err("The parameter \"auth_key\" is not the key of this app.");
+            return Err("The parameter \"auth_key\" does not match the app's key.");
         }
         let time: u64 = get("auth_timestamp").and_then(|text| text.parse().ok()).unwrap_or_default();
         if now > 0 && time.abs_diff(now) > AGE_SECS_MAX {
-            return Err("The parameter \"auth_timestamp\" is more than 600 s away from this node's time.");
+            return Err("The parameter \"auth_timestamp\" differs from the server's time by more than 600 seconds.");
         }
         let given = get("auth_signature").unwrap_or_default();
         let signed = pairs.iter().filter(|(name, _)| name != "auth_signature");
         let signed: Vec<String> = signed.map(|(name, value)| format!("{name}={value}")).collect();
         if !has_signed(app, given, &[method.as_str(), "\n", target.raw_path(), "\n", &signed.join("&")]) {
-            return Err("The parameter \"auth_signature\" is wrong.");
+            return Err("The parameter \"auth_signature\" is invalid.");
         }
         Ok(Signature { body_md5: get("body_md5").map(str::to_ascii_lowercase) })
     }
@@ -90,12 +90,12 @@ impl Given {
         let Given { name, data, mut channels, channel, socket_id, info } = self;
         channels.extend(channel);
         if name.is_empty() || name.len() > EVENT_BYTES_MAX {
-            return Err(format!("The name of an event has 1 to {EVENT_BYTES_MAX} bytes."));
+            return Err(format!("The event name must be 1 to {EVENT_BYTES_MAX} bytes long."));
         }
         if channels.is_empty() || channels.len() > CHANNELS_MAX {
-            return Err(format!("An event goes to 1 to {CHANNELS_MAX} channels."));
+            return Err(format!("An event must have 1 to {CHANNELS_MAX} channels."));
         }
-        let Some(data) = data else { return Err("The member \"data\" is missing.".to_owned()) };
+        let Some(data) = data else { return Err("The field \"data\" is missing.".to_owned()) };
         let data = data.get().to_owned();
         Ok(Event { name, data, channels, socket_id, info: info.unwrap_or_default() })
     }
@@ -106,7 +106,8 @@ impl Given {
 /// # Errors
 /// What is wrong with it.
 pub fn read_event(body: &[u8]) -> Result<Event, String> {
-    let given: Given = serde_json::from_slice(body).map_err(|error| format!("The body is no event: {error}."))?;
+    let given: Given =
+        serde_json::from_slice(body).map_err(|error| format!("The body is not a valid event: {error}."))?;
     given.check()
 }
 
@@ -120,9 +121,9 @@ pub fn read_batch(body: &[u8]) -> Result<Vec<Event>, String> {
         batch: Vec<Given>,
     }
     let Batch { batch } =
-        serde_json::from_slice(body).map_err(|error| format!("The body is no list of events: {error}."))?;
+        serde_json::from_slice(body).map_err(|error| format!("The body is not a valid batch of events: {error}."))?;
     if batch.len() > BATCH_MAX {
-        return Err(format!("Batch too large: a request brings at most {BATCH_MAX} events."));
+        return Err(format!("Batch too large. The limit is {BATCH_MAX} events."));
     }
     batch.into_iter().map(Given::check).collect()
 }

@@ -415,10 +415,14 @@ impl Shard {
                         Some(Only::Receives) => Err(Refusal::MayNotSend),
                         Some(Only::Commands) => {
                             let (serial, text) = (client.sender.client.serial, payload.to_vec());
-                            match self.hear_speaker(now, serial, &text, out) {
-                                Ok(()) => continue,
-                                Err(fault) => break Some(Err(fault)),
+                            if let Err(fault) = self.hear_speaker(now, serial, &text, out) {
+                                break Some(Err(fault));
                             }
+                            match self.pusher_busy_until(now).filter(|_| !input.is_empty()) {
+                                Some(resume) => client.resume = Some(resume),
+                                None => continue,
+                            }
+                            break None;
                         }
                     };
                     if taken.is_ok() && rate == 0 && !input.is_empty() {
@@ -441,7 +445,7 @@ impl Shard {
         self.flush(out);
         match ended {
             None if left > 0 => {
-                self.router.metrics.add(Counter::RateLimited, u64::from(inflated < INFLATED_PER_READ));
+                self.router.metrics.add(Counter::RateLimited, u64::from(rate > 0 && inflated < INFLATED_PER_READ));
                 self.pause_for_rate(session, out);
                 return all - left;
             }

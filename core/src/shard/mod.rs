@@ -121,6 +121,8 @@ enum Wake {
     Backend,
     /// Channels of Pusher's clients whose home was here.
     Moved,
+    /// The next step of the deferred work for Pusher's clients.
+    PusherStep,
     /// Nobody was turned away for want of files for a while.
     Room,
     /// Connections wait for memory, or have buffered input.
@@ -611,7 +613,9 @@ impl Shard {
         }
         if let Some(client) = session.client() {
             let sender = client.sender;
-            self.router.metrics.closed(1006);
+            if clients::is_counted(&sender) {
+                self.router.metrics.closed(1006);
+            }
             self.depart(&sender, session.from, out);
         }
         self.session_timers.set(&mut session.timer, session.conn, None);

@@ -57,6 +57,7 @@ impl Shard {
             Wake::Backend => self.report_is_due(out),
             Wake::Moved => self.forget_moved(),
             Wake::Speaker(serial) => self.speaker_is_due(now, serial, out),
+            Wake::PusherStep => self.run_pusher_step(now, out),
             Wake::Room => self.has_room(out),
             Wake::Intake => self.intake_is_due(now, out),
             Wake::Tasks => self.tasks_are_due(now, out),
@@ -216,6 +217,7 @@ impl Shard {
             self.wait_is_over(now, serial, out);
         }
         self.let_polls_go(now, out);
+        self.drain_fallback(now, out);
         for conn in self.sessions.conns() {
             self.spawn(now, Task::Drain(conn), out);
         }
@@ -246,6 +248,7 @@ impl Shard {
     pub(super) fn check_drained(&mut self, now: Time, out: &mut Actions) {
         if matches!(self.drain, Drain::Until(_)) && self.sessions.is_empty() && self.may_stop(now, out) {
             self.drain = Drain::Done;
+            self.drop_pending_webhooks(now, out);
             self.timers.set(&mut self.drain_timer, Wake::Drain, None);
             self.timers.set(&mut self.intake.timer, Wake::Intake, None);
             if self.here.0 == 0 {

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use serde_json::{Map, Value, json};
 use super::super::Shard;
 use super::super::carrier::Carrier;
 use super::super::passes::Access;
-use super::{FallbackRequest, user_key};
+use super::scheduler::Task;
+use super::{APP_NOT_FOUND, FallbackRequest, Room, user_key};
 use crate::action::Actions;
 use crate::id::{ChannelId, ClientId, ConnId, Life, ShardId};
 use crate::pusher::{
@@ -44,6 +46,17 @@ enum Shape {
     Batch(Vec<(String, String)>),
     /// An empty object. The replies only confirm that each shard has processed an earlier message.
     Empty,
+}
+
+/// A shard's progress in reporting its channels.
+#[derive(Debug)]
+pub(super) struct Listing {
+    /// The shard that asked, and its ticket.
+    to: (Life, ShardId),
+    ticket: u64,
+    app: usize,
+    prefix: String,
+    after: Bound<ChannelId>,
 }
 
 /// A question to all shards.
@@ -83,10 +96,17 @@ impl Inquiry {
     fn answer(&self) -> Answer {
         let body = match &self.shape {
             Shape::List(shows_users) => {
-                let info = if *shows_users { "user_count" } else { "" };
-                let channels: Map<_, _> =
-                    self.rooms.keys().map(|name| (name.clone(), self.about(name, info).into())).collect();
-                json!({ "channels": channels })
+                // Written directly, because a tree of JSON values is slow to build for many channels.
+                let mut body = String::from(r#"{"channels":{"#);
+                for (index, (name, (_, users))) in self.rooms.iter().enumerate() {
+                    let comma = if index == 0 { "" } else { "," };
+                    body.extend([comma, &Value::from(name.as_str()).to_string(), ":{"]);
+                    if *shows_users {
+                        body.extend([r#""user_count":"#, &users.to_string()]);
+                    }
+                    body.push('}');
+                }
+                return Answer::body("application/json", Bytes::from(body + "}}"));
             }
             Shape::One(name, info) => {
                 let mut shown = self.about(name, info);
@@ -130,7 +150,7 @@ impl Shard {
         asker: (Terms, IpAddr),
         out: &mut Actions,
     ) -> Result<Option<Answer>, Problem> {
-        let no_app = || Problem::not_found("There is no such app.");
+        let no_app = || Problem::not_found(APP_NOT_FOUND);
         let by_key = |key: &str| self.config.pusher.iter().position(|app| app.key == key);
         match call {
             PusherCall::Connect(key) => {
@@ -155,7 +175,7 @@ impl Shard {
             PusherCall::Backend(id, deed) => {
                 let app = self.config.pusher.iter().position(|app| app.id == id).ok_or_else(no_app)?;
                 if !self.signature(app, head)?.covers(body) {
-                    return Err(Problem::unauthorized("The parameter \"body_md5\" is not that of the body."));
+                    return Err(Problem::unauthorized("The parameter \"body_md5\" does not match the request body."));
                 }
                 self.serve_backend(now, (session.conn, asker.0), (app, head, body), deed, out)
             }
@@ -163,7 +183,7 @@ impl Shard {
     }
 
     fn signature(&self, app: usize, head: &RequestHead) -> Result<Signature, Problem> {
-        let app = self.config.pusher.get(app).ok_or(Problem::not_found("There is no such app."))?;
+        let app = self.config.pusher.get(app).ok_or(Problem::not_found(APP_NOT_FOUND))?;
         let now = self.router.scribe.millis() / 1_000;
         Signature::check(app, &head.method, &head.target, now).map_err(Problem::unauthorized)
     }
@@ -214,26 +234,26 @@ impl Shard {
                 let shows_users = info.contains("user_count");
                 if shows_users && !prefix.starts_with("presence-") {
                     return Err(Problem::bad_request(
-                        "Only presence channels have a user_count: filter by their prefix.",
+                        "user_count is only available for presence channels. Add filter_by_prefix=presence-.",
                     ));
                 }
                 (Sought::Rooms(Rooms::From(prefix)), Shape::List(shows_users))
             }
             Deed::Show(name) => {
                 if info.contains("user_count") && Kind::of(&name) != Some(Kind::Presence) {
-                    return Err(Problem::bad_request("Only presence channels have a user_count."));
+                    return Err(Problem::bad_request("user_count is only available for presence channels."));
                 }
                 (Sought::Rooms(Rooms::Named(vec![name.clone()])), Shape::One(name, info))
             }
             Deed::ListUsers(name) => {
                 let channel = self.app(app).map(|app| channel_id(app, &name));
                 let channel = channel.filter(|_| Kind::of(&name) == Some(Kind::Presence));
-                let channel = channel.ok_or(Problem::bad_request("Only presence channels have users."))?;
+                let channel = channel.ok_or(Problem::bad_request("Users can only be listed for presence channels."))?;
                 (Sought::Users(channel), Shape::Users)
             }
             Deed::Terminate(user) => {
                 let user = self.app(app).map(|app| user_key(app, &user));
-                let user = user.ok_or(Problem::not_found("There is no such app."))?;
+                let user = user.ok_or(Problem::not_found(APP_NOT_FOUND))?;
                 self.terminate_everywhere(now, user, out);
                 // Nodes of every version answer this query, and each shard receives it after the order to terminate.
                 (Sought::Users(user), Shape::Empty)
@@ -249,7 +269,7 @@ impl Shard {
         self.terminate_here(now, user, out);
         let (here, note) = (self.place_here(), TerminateUser { user }.encode());
         for place in self.all_places().into_iter().filter(|place| *place != here) {
-            self.send_note(place, note.clone(), out);
+            self.send_note(None, place, note.clone(), out);
         }
     }
 
@@ -263,16 +283,17 @@ impl Shard {
         out: &mut Actions,
     ) -> Result<(), Problem> {
         if let Some(name) = event.channels.iter().find(|name| Kind::of(name).is_none()) {
-            return Err(Problem::bad_request(format!("{:?} is no name of a channel.", crate::text::shorten(name))));
+            return Err(Problem::bad_request(format!("Invalid channel name {:?}.", crate::text::shorten(name))));
         }
         if event.data.len() > self.config.message_bytes_max {
             let most = self.config.message_bytes_max;
-            let detail =
-                format!("The data of the event is too long. The limit is {most} bytes (WRS_MAX_MESSAGE_SIZE).");
+            let detail = format!("The event data is too large. The limit is {most} bytes (WRS_MAX_MESSAGE_SIZE).");
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
         }
         let except = match event.socket_id.as_deref().filter(|id| !id.is_empty()) {
-            Some(id) => Some(read_socket_id(id).ok_or(Problem::bad_request("The \"socket_id\" is none of this app."))?),
+            Some(id) => Some(
+                read_socket_id(id).ok_or(Problem::bad_request("Invalid \"socket_id\". Expected the form 123.456."))?,
+            ),
             None => None,
         };
         for name in &event.channels {
@@ -294,12 +315,18 @@ impl Shard {
         out: &mut Actions,
     ) -> Option<Answer> {
         let here = self.place_here();
-        let left: BTreeSet<_> = self.all_places().into_iter().filter(|place| *place != here).collect();
+        let mut left: BTreeSet<_> = self.all_places().into_iter().filter(|place| *place != here).collect();
+        if matches!(sought, Sought::Rooms(Rooms::From(_))) {
+            // A listing takes several steps, so this shard replies to itself like any other.
+            left.insert(here);
+        }
         let mut inquiry = Inquiry { shape, left: left.clone(), rooms: BTreeMap::new(), users: BTreeSet::new() };
         let serial = self.next_client().serial;
         let word = match sought {
             Sought::Rooms(rooms) => {
-                inquiry.add(self.rooms_here(app, rooms));
+                if let Rooms::Named(names) = rooms {
+                    inquiry.add(self.rooms_named(app, names));
+                }
                 Word::AskRooms(serial, self.app(app)?.id.clone(), rooms.clone())
             }
             Sought::Users(channel) => {
@@ -319,18 +346,17 @@ impl Shard {
         None
     }
 
-    /// The channels of an application that clients of this shard listen to.
-    fn rooms_here(&self, app: usize, wanted: &Rooms) -> Vec<RoomView> {
-        let is_wanted = |name: &str| match wanted {
-            Rooms::From(prefix) => name.starts_with(prefix) && !name.starts_with('\0'),
-            Rooms::Named(names) => names.iter().any(|wanted| wanted == name),
-        };
-        let rooms = self.pusher.rooms.iter().filter(|(_, room)| room.app == app && is_wanted(&room.name));
-        let view = |(channel, room): (&ChannelId, &super::Room)| {
-            let clients = self.router.roster.get(*channel).map_or(0, |local| local.receivers.len() as u64);
-            RoomView { name: room.name.clone(), clients, users: room.crowd.user_count() as u64 }
-        };
-        rooms.map(view).filter(|room| room.clients > 0).collect()
+    /// What this shard reports about a channel, if it has subscribers here.
+    fn room_view(&self, channel: ChannelId, room: &Room) -> Option<RoomView> {
+        let clients = self.router.roster.get(channel)?.receivers.len() as u64;
+        (clients > 0).then(|| RoomView { name: room.name.clone(), clients, users: room.crowd.user_count() as u64 })
+    }
+
+    /// The channels with these names that have subscribers on this shard.
+    fn rooms_named(&self, app: usize, names: &[String]) -> Vec<RoomView> {
+        let Some(app) = self.app(app) else { return Vec::new() };
+        let channels: BTreeSet<ChannelId> = names.iter().map(|name| channel_id(app, name)).collect();
+        channels.into_iter().filter_map(|channel| self.room_view(channel, self.pusher.rooms.get(&channel)?)).collect()
     }
 
     /// Another shard wants to know which channels clients of this one listen to.
@@ -339,19 +365,38 @@ impl Shard {
         to: (Life, ShardId),
         ticket: u64,
         app: &str,
-        wanted: &Rooms,
+        wanted: Rooms,
         out: &mut Actions,
     ) {
-        let app = self.config.pusher.iter().position(|known| known.id == app);
-        let rooms = app.map(|app| self.rooms_here(app, wanted)).unwrap_or_default();
-        let mut parts = rooms.chunks(LIST_MAX).peekable();
-        while let Some(part) = parts.next() {
-            let more = parts.peek().is_some();
-            self.send_word(to, &Word::AreRooms(ticket, more, part.to_vec()), out);
+        let rooms = match (self.config.pusher.iter().position(|known| known.id == app), wanted) {
+            (Some(app), Rooms::From(prefix)) => {
+                let listing = Listing { to, ticket, app, prefix, after: Bound::Unbounded };
+                return self.schedule(Task::List(Box::new(listing)), out);
+            }
+            (Some(app), Rooms::Named(names)) => self.rooms_named(app, &names),
+            (None, _) => Vec::new(),
+        };
+        self.send_word(to, &Word::AreRooms(ticket, false, rooms), out);
+    }
+
+    /// Runs [`Task::List`]. Returns the work done.
+    pub(super) fn list_rooms(&mut self, mut listing: Box<Listing>, out: &mut Actions) -> Option<usize> {
+        let visited: Vec<_> = self.pusher.rooms.range((listing.after, Bound::Unbounded)).take(LIST_MAX).collect();
+        let is_wanted = |room: &Room| {
+            room.app == listing.app && room.name.starts_with(&listing.prefix) && !room.name.starts_with('\0')
+        };
+        let wanted = visited.iter().filter(|(_, room)| is_wanted(room));
+        let rooms: Vec<RoomView> = wanted.filter_map(|(channel, room)| self.room_view(**channel, room)).collect();
+        let work = visited.len() + rooms.len() * usize::from(self.config.shards);
+        let last = visited.get(LIST_MAX - 1).map(|(channel, _)| **channel);
+        if last.is_none() || !rooms.is_empty() {
+            self.send_word(listing.to, &Word::AreRooms(listing.ticket, last.is_some(), rooms), out);
         }
-        if rooms.is_empty() {
-            self.send_word(to, &Word::AreRooms(ticket, false, Vec::new()), out);
+        if let Some(last) = last {
+            listing.after = Bound::Excluded(last);
+            self.defer(Task::List(listing));
         }
+        Some(work)
     }
 
     pub(super) fn rooms_are_known(
@@ -422,7 +467,7 @@ impl Shard {
             self.takes_no_more(serial, false, out);
             Ok(Answer::body(super::sessions::LINES, Bytes::from_static(b"h\n")))
         } else if self.pusher.inquiries.contains_key(&serial) {
-            Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, "Not all nodes have answered in time."))
+            Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, "Timed out waiting for other nodes. Retry the request."))
         } else {
             return false;
         };

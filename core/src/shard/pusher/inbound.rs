@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::admission::MessageRate;
+use crate::client_memory::{Charge, ClientMemory, Exhausted};
 use crate::time::Time;
 
 /// A queue accepts no further message once it holds this many bytes.
@@ -16,23 +17,27 @@ const QUEUE_BYTES_MAX: usize = 256 << 10;
 const MESSAGE_OVERHEAD: usize = 64;
 
 /// The inbound messages of one session, in order.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct InboundQueue {
     messages: VecDeque<Bytes>,
-    bytes: usize,
+    charge: Charge,
     rate: MessageRate,
 }
 
 impl InboundQueue {
+    pub(super) fn new(memory: &ClientMemory) -> Self {
+        InboundQueue { messages: VecDeque::new(), charge: memory.empty_charge(), rate: MessageRate::new() }
+    }
+
     /// Queues a message. Returns false if the queue is full.
-    pub(super) fn push(&mut self, text: &[u8]) -> bool {
-        if self.bytes >= QUEUE_BYTES_MAX {
-            return false;
+    pub(super) fn push(&mut self, text: &[u8]) -> Result<bool, Exhausted> {
+        if self.charge.bytes() >= QUEUE_BYTES_MAX {
+            return Ok(false);
         }
-        self.bytes += text.len() + MESSAGE_OVERHEAD;
+        self.charge.try_grow(text.len() + MESSAGE_OVERHEAD)?;
         // Copied, because a slice would keep the whole receive buffer of a link alive.
         self.messages.push_back(Bytes::copy_from_slice(text));
-        true
+        Ok(true)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -47,12 +52,16 @@ impl InboundQueue {
     /// Takes the next message and counts it towards the rate limit.
     pub(super) fn pop(&mut self, now: Time, rate: u64) -> Option<Bytes> {
         let text = self.messages.pop_front()?;
-        self.bytes -= text.len() + MESSAGE_OVERHEAD;
+        self.charge.shrink(text.len() + MESSAGE_OVERHEAD);
+        if self.messages.is_empty() {
+            self.messages.shrink_to(4);
+        }
         self.rate.count(now, rate);
         Some(text)
     }
 
     pub(super) fn clear(&mut self) {
-        (self.messages, self.bytes) = (VecDeque::new(), 0);
+        self.messages = VecDeque::new();
+        self.charge.resize(0);
     }
 }

@@ -6,17 +6,25 @@
 //! the adapters of several shards have to tell one another goes beside them as notes.
 //!
 //! The rooms here: `rooms` (who listens, and who is there), `events` (what is sent), `backend` (signed requests), `reports` (what a
-//! backend is told by itself), `sessions` (clients without a WebSocket).
+//! backend is told by itself), `sessions` (clients without a WebSocket). Work that grows with the number of clients or
+//! subscriptions goes through the `scheduler`.
 
 mod backend;
+mod cache;
 mod events;
 mod inbound;
+mod membership;
+mod outbound;
+mod presence;
 mod reports;
 mod rooms;
+mod scheduler;
 mod sessions;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod users;
+mod webhook_queue;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,28 +34,36 @@ use bytes::{Bytes, BytesMut};
 use super::Shard;
 use super::carrier::Begins;
 use crate::action::{Action, Actions};
+use crate::client_memory::{Charge, ClientMemory};
 use crate::config::PusherApp;
 use crate::form::Form;
 use crate::id::{ChannelId, ClientId, ConnId, Life, ShardId};
 use crate::metrics::Counter;
-use crate::peer::{Mail, PeerId};
+use crate::peer::{Mail, Order, PeerId, PeerMessage};
 use crate::pusher::{Member, Said, TerminateUser, Told, Whisper, Word, is_signed, socket_id};
 use crate::roster::{Receiver, SlotIndex};
 use crate::time::Time;
 use crate::wire::frame::{self, CloseCode, Fault, OpCode};
 
 use backend::Inquiry;
-use events::{KeptEvents, Recall};
+use cache::{CacheLimit, EventCache};
+use events::Recall;
+use membership::Sweep;
+use outbound::{BatchEncoder, SharedBodies};
 use reports::Reports;
 use rooms::Room;
+use scheduler::Scheduler;
 pub(super) use sessions::FallbackRequest;
 use sessions::{Mailbox, Taker};
 use users::{UserIndex, user_key};
 
 /// Clients are told so where their application is unknown: they do not try again.
-const NO_SUCH_APP: (CloseCode, &str) = (CloseCode(4001), "there is no such app here");
+const NO_SUCH_APP: (CloseCode, &str) = (CloseCode(4001), "unknown app key");
 /// Likewise where their user may not be here any more.
-const TERMINATED: (CloseCode, &str) = (CloseCode(4009), "the app has ended this connection");
+const TERMINATED: (CloseCode, &str) = (CloseCode(4009), "connection terminated by the app");
+
+/// The error detail for an unknown app id or key.
+const APP_NOT_FOUND: &str = "App not found. Check the app id and key against WRS_PUSHER_APP.";
 
 /// How a speaker is told things.
 #[derive(Debug)]
@@ -77,11 +93,13 @@ struct Speaker {
     seats: BTreeMap<String, Seat>,
     /// Who it has signed in as.
     user: Option<String>,
+    /// The memory of `seats`.
+    charge: Charge,
 }
 
 impl Speaker {
-    fn new(client: ClientId, app: usize, exit: Exit) -> Self {
-        Speaker { client, app, exit, seats: BTreeMap::new(), user: None }
+    fn new(client: ClientId, app: usize, exit: Exit, memory: &ClientMemory) -> Self {
+        Speaker { client, app, exit, seats: BTreeMap::new(), user: None, charge: memory.empty_charge() }
     }
 
     /// How the roster knows it on a channel.
@@ -104,7 +122,9 @@ pub(super) struct PusherDesk {
     /// Channels that speakers of this shard listen to.
     rooms: BTreeMap<ChannelId, Room>,
     /// Last events of channels that keep theirs.
-    kept: KeptEvents,
+    kept: EventCache,
+    /// Copies of the last events of cache channels with subscribers on this shard.
+    copies: EventCache,
     /// Requests of backends that wait for other shards, by serial number.
     inquiries: BTreeMap<u64, Inquiry>,
     /// The clients without a WebSocket that have their session here, by the channel through which others reach it.
@@ -116,7 +136,13 @@ pub(super) struct PusherDesk {
     /// Who sent the last event, and where to: those that follow on it go in one run.
     last: Option<(u64, SlotIndex)>,
     /// Who has just begun to listen to a channel that keeps its last event, and waits for that.
-    recalls: BTreeMap<(u64, ChannelId), Recall>,
+    recalls: BTreeMap<ChannelId, Recall>,
+    scheduler: Scheduler,
+    /// When the scheduler's next step is due.
+    step_timer: Option<Time>,
+    sweep: Sweep,
+    encoder: BatchEncoder,
+    bodies: SharedBodies,
 }
 
 impl Shard {
@@ -140,7 +166,7 @@ impl Shard {
         out: &mut Actions,
     ) -> Result<(), (CloseCode, &'static str)> {
         let app = begins.app.ok_or(NO_SUCH_APP)?;
-        self.pusher.speakers.insert(client.serial, Speaker::new(client, app, Exit::Socket(conn)));
+        self.pusher.speakers.insert(client.serial, Speaker::new(client, app, Exit::Socket(conn), &self.memory));
         self.tell_speaker(client.serial, Told::Established(&socket_id(client)), out);
         Ok(())
     }
@@ -167,10 +193,15 @@ impl Shard {
     pub(super) fn forget_all_speakers(&mut self, out: &mut Actions) {
         let serials: Vec<u64> = self.pusher.speakers.keys().copied().collect();
         for serial in serials {
-            self.end_session(serial, (CloseCode::RESTART, "this node left its cluster"), out);
+            self.end_session(serial, (CloseCode::RESTART, "the node left its cluster; reconnect"), out);
         }
         self.pusher.speakers.clear();
         self.pusher.rooms.clear();
+        self.pusher.copies = EventCache::default();
+        self.pusher.recalls.clear();
+        // Its tasks refer to the roster of the life that has ended.
+        self.pusher.scheduler = Scheduler::default();
+        self.pusher.sweep = Sweep::default();
         self.pusher.reports.forget_channels();
     }
 
@@ -179,11 +210,10 @@ impl Shard {
         if self.config.pusher.is_empty() {
             return;
         }
-        self.forget_members_of(life, out);
+        self.pusher.sweep.node_left(life);
         self.forget_keepers_of(life, out);
         self.forget_takers_of(life);
         self.forget_answers_of(life, out);
-        self.vacate_for(life, out);
     }
 
     /// Whether a client of this shard is a speaker.
@@ -191,20 +221,35 @@ impl Shard {
         !self.pusher.speakers.is_empty() && self.pusher.speakers.contains_key(&serial)
     }
 
-    /// A speaker says something.
+    /// Handles a message of a client.
     pub(super) fn hear_speaker(&mut self, now: Time, serial: u64, text: &[u8], out: &mut Actions) -> Result<(), Fault> {
-        match Said::read(text) {
-            None => self.tell_speaker(serial, Told::Error(None, "This is no message of Pusher's protocol."), out),
+        let said = Said::read(text);
+        let is_paced = matches!(said, Some(Said::Subscribe(_) | Said::Unsubscribe(_)));
+        match said {
+            None => self.tell_speaker(
+                serial,
+                Told::Error(None, "Invalid message. Expected a JSON object in the Pusher protocol."),
+                out,
+            ),
             Some(Said::Ping) => self.tell_speaker(serial, Told::Pong, out),
             Some(Said::Subscribe(wish)) => self.subscribe(serial, wish, out),
             Some(Said::Unsubscribe(name)) => self.leave_room(serial, &name, out),
             Some(Said::Event { event, channel, data }) => {
                 self.send_client_event(now, serial, (&event, &channel), data, out);
             }
-            Some(Said::SignIn { auth, user_data, user }) => return self.sign_in(serial, &auth, &user_data, user, out),
+            Some(Said::SignIn { auth, user_data, user }) => self.sign_in(serial, &auth, &user_data, user, out)?,
             Some(Said::Pong | Said::Other) => {}
         }
+        if is_paced {
+            self.pusher.scheduler.spend(now, scheduler::TASK_WORK_MIN);
+        }
         Ok(())
+    }
+
+    /// The work that a message to all other shards causes. It grows with their number, so that all of them together send no
+    /// more than the gate and the other nodes can process.
+    fn broadcast_work(&self) -> usize {
+        16 * usize::from(self.config.shards.max(1))
     }
 
     fn sign_in(
@@ -219,7 +264,7 @@ impl Shard {
         let app = self.config.pusher.get(speaker.app);
         let id = socket_id(speaker.client);
         let Some(app) = app.filter(|app| is_signed(app, auth, &[&id, "::user::", user_data])) else {
-            return Err(Fault { code: CloseCode(4009), reason: "the signature of the user is wrong" });
+            return Err(Fault { code: CloseCode(4009), reason: "invalid sign-in signature" });
         };
         let reply = match &speaker.user {
             None => {
@@ -242,28 +287,35 @@ impl Shard {
     }
 
     fn tell_speaker(&mut self, serial: u64, told: Told<'_>, out: &mut Actions) {
-        self.tell_text(serial, &told.write(), out);
+        self.tell_own_frames(serial, &text_frame(&told.write()), out);
     }
 
-    fn tell_text(&mut self, serial: u64, text: &[u8], out: &mut Actions) {
+    /// Sends WebSocket frames to one client, in the encoding of its transport.
+    fn tell_own_frames(&mut self, serial: u64, frames: &Bytes, out: &mut Actions) {
         // What was sent before comes before.
         self.router.flush(out);
-        let Some(speaker) = self.pusher.speakers.get_mut(&serial) else { return };
-        match &speaker.exit {
-            Exit::Socket(conn) => {
-                let bytes = text_frame(text);
-                self.router.metrics.add(Counter::BytesOut, bytes.len() as u64);
-                out.push(Action::Send { conn: *conn, bytes });
+        match self.pusher.speakers.get(&serial).map(|speaker| &speaker.exit) {
+            Some(Exit::Socket(conn)) => {
+                self.router.metrics.add(Counter::BytesOut, frames.len() as u64);
+                out.push(Action::Send { conn: *conn, bytes: frames.clone() });
             }
-            Exit::Session(_) => self.post_line(serial, text, out),
+            Some(Exit::Session(_)) => {
+                let lines = outbound::encode(&self.memory, frame::own(frames).map(|(_, text)| text));
+                self.queue_lines(serial, lines, out);
+            }
+            None => {}
         }
     }
 
     /// Events have come for a speaker that has no socket.
     pub(super) fn tell_frames(&mut self, _now: Time, serial: u64, frames: &Bytes, out: &mut Actions) {
-        for (_, text) in frame::own(frames) {
-            self.post_line(serial, text, out);
+        let lines = self.pusher.encoder.lines(&self.memory, frames);
+        // The router queues the recipients of a batch one after another.
+        let next = self.router.inbox.front();
+        if !matches!(next, Some(PeerMessage::Order(Order::Caught(next, _))) if self.is_speaker(*next)) {
+            self.pusher.encoder.clear();
         }
+        self.queue_lines(serial, lines, out);
     }
 
     /// To every other shard that has clients on a channel.
@@ -299,7 +351,7 @@ impl Shard {
         let slot = self.router.roster.find(channel)?;
         let full = self.router.hand_on(slot, from.life, || Mail::Whisper { channel, from, note: note.clone() }, out);
         match Whisper::decode(note.clone()) {
-            Some(Whisper::Joined(member)) => self.member_came(channel, from, member, out),
+            Some(Whisper::Joined(member)) => self.members_came(channel, [(from, member)], out),
             Some(Whisper::Left) => self.member_went(channel, from, out),
             Some(Whisper::Event(except, frames)) => self.hand_out_event(channel, except, &frames, out),
             Some(Whisper::Terminate) => self.terminate_here(now, channel, out),
@@ -312,12 +364,14 @@ impl Shard {
 
     /// To one shard, which may be this one.
     fn send_word(&mut self, to: (Life, ShardId), word: &Word, out: &mut Actions) {
-        self.send_note(to, word.encode(), out);
+        self.send_note(None, to, word.encode(), out);
     }
 
-    fn send_note(&mut self, to: (Life, ShardId), note: Bytes, out: &mut Actions) {
-        let from = self.place_here();
-        self.send_on(Mail::Word { to, from, note }, out);
+    /// Sends an encoded message to one shard, and pauses the connection `source` while the peer's window is full.
+    fn send_note(&mut self, source: Option<ConnId>, to: (Life, ShardId), note: Bytes, out: &mut Actions) {
+        let mail = Mail::Word { to, from: self.place_here(), note };
+        let next = self.router.next_hop(&mail).unwrap_or(self.me());
+        self.router.forward(next, mail, source, out);
     }
 
     /// Another shard, or this one, has said something.
@@ -326,9 +380,11 @@ impl Shard {
             Some(Word::AskWho(ticket, channel)) => self.say_who_is_here(from, ticket, channel, out),
             Some(Word::Who(0, channel, more, members)) => self.roll_was_answered(from, channel, more, members, out),
             Some(Word::Who(ticket, _, more, members)) => self.users_are_known(now, from, ticket, more, &members, out),
-            Some(Word::AskRooms(ticket, app, rooms)) => self.say_which_rooms(from, ticket, &app, &rooms, out),
+            Some(Word::AskRooms(ticket, app, rooms)) => self.say_which_rooms(from, ticket, &app, rooms, out),
             Some(Word::AreRooms(ticket, more, rooms)) => self.rooms_are_known(now, from, ticket, more, rooms, out),
-            Some(Word::Keep(channel, time, frame)) => self.pusher.kept.keep(now, channel, time, frame),
+            Some(Word::Keep(channel, time, frame)) => {
+                self.pusher.kept.insert(now, channel, time, &frame, CacheLimit::store(self.config.shards));
+            }
             Some(Word::AskKept(ticket, channel)) => self.say_what_is_kept(now, from, ticket, channel, out),
             Some(Word::Kept(ticket, channel, time, frame)) => {
                 self.last_event_is_known(from, (ticket, channel), (time, frame), out);
@@ -349,16 +405,17 @@ impl Shard {
         }
     }
 
-    /// Every shard of every live node that serves Pusher's clients.
-    fn all_places(&self) -> Vec<(Life, ShardId)> {
+    /// Every live node that serves Pusher's clients, and its number of shards.
+    fn pusher_nodes(&self) -> impl Iterator<Item = (Life, u16)> {
         /// The version of the links that brought the notes.
         const SINCE: u8 = 3;
         let members = self.router.members.iter().filter(|(_, member)| member.version >= SINCE);
-        let places = |life| move |shard| (life, ShardId(shard));
-        members
-            .filter_map(|(_, member)| Some((member.life?, member.shards)))
-            .flat_map(|(life, shards)| (0..shards.max(1)).map(places(life)))
-            .collect()
+        members.filter_map(|(_, member)| Some((member.life?, member.shards.max(1))))
+    }
+
+    /// Every shard of those nodes.
+    fn all_places(&self) -> Vec<(Life, ShardId)> {
+        self.pusher_nodes().flat_map(|(life, shards)| (0..shards).map(move |shard| (life, ShardId(shard)))).collect()
     }
 }
 

@@ -5,7 +5,8 @@
 //! one request at a time, and what comes meanwhile goes together in the next. A node that dies takes with it what it was about to tell,
 //! and what nobody else knew.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,27 +14,34 @@ use bytes::BytesMut;
 use serde_json::{Value, json};
 
 use super::super::{Shard, Wake};
+use super::membership::next_channels;
+use super::webhook_queue::{Batch, WebhookQueue};
 use crate::action::Actions;
+use crate::client_memory::Charge;
+use crate::event::{ExtraEvent, LIMIT_SILENCE};
+use crate::home::home_of;
 use crate::hooks::{Url, UrlRequest};
 use crate::id::{ChannelId, ClientId, Life, ShardId};
-use crate::metrics::Counter;
+use crate::metrics::{Counter, ExtraCounter};
 use crate::pusher::{Crowd, Member, Word, sign};
 use crate::time::Time;
 
-/// Events that wait to be told, at most. What is more is not told.
-const WAITING_MAX: usize = 10_000;
-/// Events in one request.
-const EVENTS_MAX: usize = 100;
 /// How often a request is tried: with the pauses between, for about four minutes.
 const TRIES_MAX: u32 = 8;
 /// How long shards may take to turn to a channel's new home.
 const LATE_WORDS: Duration = Duration::from_secs(10);
 
+/// Approximate memory of an occupied channel, apart from its name and its members.
+const OCCUPIED_BYTES: usize = 512;
+
 /// What shards tell a backend.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// Events, and the index of the application that each is about.
-    waiting: VecDeque<(usize, Value)>,
+    waiting: WebhookQueue,
+    /// Events that were dropped because the queue was full, and that have not been logged yet.
+    overflowed: u64,
+    /// Until when such events are counted without being logged.
+    quiet_until: Time,
     /// The request that is under way, or waits to be tried again.
     current: Option<Report>,
     timer: Option<Time>,
@@ -54,15 +62,28 @@ struct Occupied {
     crowd: Crowd,
     /// Its home is elsewhere now, but who has not heard of that yet may still say something.
     has_moved: bool,
+    /// The last change of the cluster's membership that was applied to it.
+    generation: u32,
+    charge: Charge,
 }
 
 impl Occupied {
-    fn new(app: usize, name: String) -> Self {
-        Occupied { app, name, shards: BTreeSet::new(), crowd: Crowd::default(), has_moved: false }
+    fn new(app: usize, name: String, generation: u32, charge: Charge) -> Self {
+        Occupied { app, name, shards: BTreeSet::new(), crowd: Crowd::default(), has_moved: false, generation, charge }
+    }
+
+    /// Charges the current members. They belong to existing subscriptions, so they cannot be refused.
+    fn update_charge(&mut self) {
+        self.charge.resize(OCCUPIED_BYTES + self.name.len() + self.crowd.memory());
     }
 }
 
 impl Reports {
+    /// The next occupied channels for a sweep.
+    pub(super) fn next_channels(&self, after: Bound<ChannelId>) -> Vec<ChannelId> {
+        next_channels(&self.occupied, after)
+    }
+
     /// This node has left its cluster, and is no channel's home any more.
     pub(super) fn forget_channels(&mut self) {
         self.occupied.clear();
@@ -72,6 +93,8 @@ impl Reports {
 #[derive(Debug)]
 struct Report {
     request: UrlRequest,
+    /// The number of events in it.
+    events: u64,
     tries: u32,
 }
 
@@ -81,31 +104,55 @@ impl Shard {
         if self.config.pusher_hook.is_none() {
             return;
         }
-        if self.pusher.reports.waiting.len() < WAITING_MAX {
-            self.pusher.reports.waiting.push_back((app, event()));
-        } else {
-            self.router.metrics.add(Counter::HookFailures, 1);
+        if self.pusher.reports.waiting.push(app, &event(), self.config.shards) {
+            return self.send_reports(out);
         }
-        self.send_reports(out);
+        self.router.metrics.add(Counter::HookFailures, 1);
+        self.router.metrics.add_extra(ExtraCounter::PusherWebhookEventsDropped, 1);
+        self.pusher.reports.overflowed += 1;
+        let now = self.router.scribe.now;
+        if now >= self.pusher.reports.quiet_until {
+            self.log_webhook_overflow(now, out);
+        }
+    }
+
+    /// Logs the events that did not fit into the queue since the last such line, and starts a quiet period.
+    fn log_webhook_overflow(&mut self, now: Time, out: &mut Actions) {
+        let count = std::mem::take(&mut self.pusher.reports.overflowed);
+        if count > 0 {
+            out.log(ExtraEvent::PusherWebhookEventsDropped { count, reason: "queue full" });
+            self.pusher.reports.quiet_until = now + LIMIT_SILENCE;
+        }
+    }
+
+    fn drop_webhook_events(&mut self, count: u64, reason: &'static str, out: &mut Actions) {
+        if count > 0 {
+            self.router.metrics.add_extra(ExtraCounter::PusherWebhookEventsDropped, count);
+            out.log(ExtraEvent::PusherWebhookEventsDropped { count, reason });
+        }
+    }
+
+    /// The shard stops: the events that the backend has not confirmed are lost.
+    pub(in super::super) fn drop_pending_webhooks(&mut self, now: Time, out: &mut Actions) {
+        self.log_webhook_overflow(now, out);
+        let reports = &mut self.pusher.reports;
+        let count = reports.waiting.clear() as u64 + reports.current.take().map_or(0, |report| report.events);
+        self.timers.set(&mut reports.timer, Wake::Backend, None);
+        self.drop_webhook_events(count, "node stopped", out);
     }
 
     /// Makes a request of what waits, unless one is under way.
     fn send_reports(&mut self, out: &mut Actions) {
-        let Some(url) = self.config.pusher_hook.as_deref().and_then(|url| Url::parse(url).ok()) else { return };
-        let reports = &mut self.pusher.reports;
-        if reports.current.is_some() {
+        if self.pusher.reports.current.is_some() {
             return;
         }
-        let Some(app) = reports.waiting.front().map(|(app, _)| *app) else { return };
-        let mut events = Vec::new();
-        while events.len() < EVENTS_MAX && reports.waiting.front().is_some_and(|(of, _)| *of == app) {
-            events.extend(reports.waiting.pop_front().map(|(_, event)| event));
-        }
+        let Some(url) = self.config.pusher_hook.as_deref().and_then(|url| Url::parse(url).ok()) else { return };
+        let Some(Batch { app, events }) = self.pusher.reports.waiting.next_batch() else { return };
         let Some(app) = self.config.pusher.get(app) else { return };
-        let body = json!({ "time_ms": self.router.scribe.millis(), "events": events }).to_string();
+        let body = format!(r#"{{"events":[{}],"time_ms":{}}}"#, events.join(","), self.router.scribe.millis());
         let fields = [("X-Pusher-Key", app.key.clone()), ("X-Pusher-Signature", sign(app, &[&body]))];
         let request = UrlRequest::post(&url, &fields, BytesMut::from(&*body));
-        self.pusher.reports.current = Some(Report { request, tries: 0 });
+        self.pusher.reports.current = Some(Report { request, events: events.len() as u64, tries: 0 });
         self.try_report(out);
     }
 
@@ -119,9 +166,14 @@ impl Shard {
 
     /// The backend has answered; `is_taken`: with success.
     pub(in super::super) fn backend_answered(&mut self, now: Time, is_taken: bool, out: &mut Actions) {
+        // A request is pending as long as the queue has events, so every overflow is logged here at the latest.
+        if now >= self.pusher.reports.quiet_until || self.pusher.reports.waiting.is_empty() {
+            self.log_webhook_overflow(now, out);
+        }
         let Some(report) = &self.pusher.reports.current else { return };
         self.router.metrics.add(Counter::HookFailures, u64::from(!is_taken));
         if is_taken || report.tries >= TRIES_MAX {
+            self.drop_webhook_events(if is_taken { 0 } else { report.events }, "retries exhausted", out);
             self.pusher.reports.current = None;
             return self.send_reports(out);
         }
@@ -189,54 +241,26 @@ impl Shard {
 
     fn home_of_named(&self, channel: ChannelId) -> Option<(Life, ShardId)> {
         let home = self.router.members.home(channel)?;
-        self.keepers(channel).into_iter().find(|(life, _)| *life == home)
+        self.pusher_nodes().find(|(life, _)| *life == home).map(|(life, shards)| (life, home_of(channel, shards)))
     }
 
-    /// These users have gone with a node. If it was the channel's home, the next one cannot know them.
-    pub(super) fn say_who_went_with(
-        &mut self,
-        life: Life,
-        channel: ChannelId,
-        gone: &[Arc<Member>],
-        out: &mut Actions,
-    ) {
-        let Some(room) = self.pusher.rooms.get(&channel).filter(|room| room.home.is_some_and(|home| home.0 == life))
-        else {
-            return;
-        };
-        let oldest = room.crowd.clients().next().map(|(client, _)| (client.life, client.shard));
-        self.turn_to_home(channel, out);
-        if oldest == Some(self.place_here())
-            && let Some(home) = self.knowing_home(channel)
-        {
-            for member in gone {
-                self.send_word(home, &Word::WentWithHome(channel, member.user.clone()), out);
-            }
-        }
-    }
-
-    /// Other nodes are live than before: channels may have other homes, which know nothing yet.
-    pub(in super::super) fn turn_to_homes(&mut self, now: Time, out: &mut Actions) {
-        if self.config.pusher_hook.is_none() {
-            return;
-        }
-        let here = self.place_here();
-        let mut occupied = std::mem::take(&mut self.pusher.reports.occupied);
-        occupied.retain(|channel, occupied| {
-            let had_moved = std::mem::replace(&mut occupied.has_moved, self.home_of_named(*channel) != Some(here));
-            !had_moved
-        });
-        self.pusher.reports.occupied = occupied;
-        self.timers.set(&mut self.pusher.reports.late, Wake::Moved, Some(now + LATE_WORDS));
-        let channels: Vec<ChannelId> = self.pusher.rooms.keys().copied().collect();
-        for channel in channels {
-            if self.router.roster.get(channel).is_some_and(|local| !local.receivers.is_empty()) {
-                self.turn_to_home(channel, out);
+    /// Tells a channel's new home about users who were lost together with its previous home.
+    pub(super) fn say_who_went_with_home(&mut self, channel: ChannelId, users: BTreeSet<String>, out: &mut Actions) {
+        if let Some(home) = self.knowing_home(channel) {
+            for user in users {
+                self.send_word(home, &Word::WentWithHome(channel, user), out);
             }
         }
     }
 
     // At a channel's home.
+
+    /// Starts the time after which channels that have moved are forgotten, or stops it.
+    pub(super) fn expire_moved_channels(&mut self, start: Option<Time>) {
+        if self.config.pusher_hook.is_some() {
+            self.timers.set(&mut self.pusher.reports.late, Wake::Moved, start.map(|start| start + LATE_WORDS));
+        }
+    }
 
     /// All shards have turned to the new homes of channels whose home was here.
     pub(in super::super) fn forget_moved(&mut self) {
@@ -253,12 +277,16 @@ impl Shard {
         out: &mut Actions,
     ) {
         let Some(app) = self.config.pusher.iter().position(|known| known.id == app) else { return };
+        self.sync_occupied(channel, out);
         let known = &mut self.pusher.reports.occupied;
         if again && known.get(&channel).is_some_and(|occupied| occupied.has_moved) {
             // It comes back: what was known of it is of before it went.
             known.remove(&channel);
         }
-        let occupied = known.entry(channel).or_insert_with(|| Occupied::new(app, name));
+        let occupied = known
+            .entry(channel)
+            .or_insert_with(|| Occupied::new(app, name, self.pusher.sweep.generation(), self.memory.empty_charge()));
+        occupied.update_charge();
         let is_first = occupied.shards.is_empty();
         occupied.shards.insert(from);
         if is_first && !again {
@@ -269,6 +297,7 @@ impl Shard {
 
     /// A shard has no clients there any more.
     pub(super) fn is_vacated(&mut self, from: (Life, ShardId), channel: ChannelId, out: &mut Actions) {
+        self.sync_occupied(channel, out);
         let Some(occupied) = self.pusher.reports.occupied.get_mut(&channel) else { return };
         occupied.shards.remove(&from);
         if occupied.shards.is_empty()
@@ -287,8 +316,10 @@ impl Shard {
         user: String,
         out: &mut Actions,
     ) {
+        self.sync_occupied(channel, out);
         let Some(occupied) = self.pusher.reports.occupied.get_mut(&channel) else { return };
         let new = occupied.crowd.enter(client, Arc::new(Member { user, info: None }));
+        occupied.update_charge();
         if let Some(new) = new.filter(|_| !again) {
             self.report_member(channel, "member_added", &new, out);
         }
@@ -296,14 +327,18 @@ impl Shard {
 
     /// It has gone.
     pub(super) fn user_went(&mut self, channel: ChannelId, client: ClientId, out: &mut Actions) {
-        let occupied = self.pusher.reports.occupied.get_mut(&channel);
-        if let Some(gone) = occupied.and_then(|occupied| occupied.crowd.leave(client)) {
+        self.sync_occupied(channel, out);
+        let Some(occupied) = self.pusher.reports.occupied.get_mut(&channel) else { return };
+        let gone = occupied.crowd.leave(client);
+        occupied.update_charge();
+        if let Some(gone) = gone {
             self.report_member(channel, "member_removed", &gone, out);
         }
     }
 
     /// A user went with the home before this one.
     pub(super) fn user_went_with_home(&mut self, channel: ChannelId, user: String, out: &mut Actions) {
+        self.sync_occupied(channel, out);
         let occupied = self.pusher.reports.occupied.get(&channel);
         if occupied.is_some_and(|occupied| !occupied.crowd.has(&user)) {
             self.report_member(channel, "member_removed", &Member { user, info: None }, out);
@@ -316,20 +351,30 @@ impl Shard {
         self.report_to_backend(app, || json!({ "name": name, "channel": room, "user_id": member.user }), out);
     }
 
-    /// A node's life has ended, and with it its clients are gone.
-    pub(super) fn vacate_for(&mut self, life: Life, out: &mut Actions) {
-        let own = self.pusher.reports.occupied.iter().filter(|(_, occupied)| !occupied.has_moved);
-        let channels: Vec<ChannelId> = own.map(|(channel, _)| *channel).collect();
-        for channel in channels {
-            let Some(occupied) = self.pusher.reports.occupied.get_mut(&channel) else { continue };
-            let places: Vec<_> = occupied.shards.iter().filter(|place| place.0 == life).copied().collect();
-            for gone in occupied.crowd.forget(life) {
-                self.report_member(channel, "member_removed", &gone, out);
-            }
-            for place in places {
-                self.is_vacated(place, channel, out);
-            }
+    /// Applies the membership changes that an occupied channel has not seen yet. Returns the work done.
+    pub(super) fn sync_occupied(&mut self, channel: ChannelId, out: &mut Actions) -> usize {
+        let (generation, ended) = (self.pusher.sweep.generation(), self.pusher.sweep.ended());
+        if self.pusher.reports.occupied.get(&channel).is_none_or(|occupied| occupied.generation == generation) {
+            return 0;
         }
+        let has_moved = self.home_of_named(channel) != Some(self.place_here());
+        let Some(occupied) = self.pusher.reports.occupied.get_mut(&channel) else { return 0 };
+        if std::mem::replace(&mut occupied.has_moved, has_moved) {
+            self.pusher.reports.occupied.remove(&channel);
+            return 0;
+        }
+        occupied.generation = generation;
+        let places: Vec<_> = occupied.shards.iter().filter(|(life, _)| ended.contains(life)).copied().collect();
+        let work = occupied.crowd.client_count();
+        let gone: Vec<_> = ended.iter().flat_map(|life| occupied.crowd.forget(*life)).collect();
+        occupied.update_charge();
+        for member in gone {
+            self.report_member(channel, "member_removed", &member, out);
+        }
+        for place in places {
+            self.is_vacated(place, channel, out);
+        }
+        work
     }
 }
 

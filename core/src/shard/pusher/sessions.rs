@@ -9,20 +9,23 @@
 //! A browser lets a stream grow to 256 KiB, then drops it and opens another. What was sent in between would be lost, so a session stops
 //! exactly there, and goes on with the next request.
 
-use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use ::http::StatusCode;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::super::carrier::{Carrier, Greeting};
 use super::super::clients::NOBODY;
 use super::super::passes::Access;
+use super::super::times::HELD_UP;
 use super::super::{Shard, Wake};
 use super::inbound::InboundQueue;
-use super::{Exit, NO_SUCH_APP, Speaker};
+use super::outbound::{OutboundQueue, SHARED_BYTES_MIN, STREAM_CHARS};
+use super::scheduler::Task;
+use super::{APP_NOT_FOUND, Exit, Speaker};
 use crate::action::Actions;
+use crate::client_memory::{ClientMemory, Exhausted};
 use crate::event::Event;
 use crate::form::Form;
 use crate::id::{ChannelId, ClientId, ConnId, Life};
@@ -34,12 +37,9 @@ use crate::roster::SlotIndex;
 use crate::router::Sender;
 use crate::session::{Client, Phase, Session};
 use crate::time::{Time, earlier};
-use crate::wire::events::put_quoted;
 use crate::wire::frame::CloseCode;
 use crate::wire::http::{RequestHead, Terms};
 
-/// Characters of one answer after which a browser asks anew, as scripts count them (UTF-16).
-const STREAM_CHARS: usize = 256 << 10;
 /// How long a session waits for the next request.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Likewise if the client has cut off the last one, after which none is to be expected: it may have been overtaken.
@@ -50,6 +50,10 @@ const POLL_WAIT: Duration = Duration::from_secs(25);
 const WINDOW_RETRY: Duration = Duration::from_millis(5);
 /// Closes a session whose inbound queue is full. pusher-js reconnects after one second.
 const SENDING_TOO_FAST: (CloseCode, &str) = (CloseCode(4100), "client is sending too fast");
+/// Closes a session for whose messages the node has no memory.
+const OUT_OF_MEMORY: (CloseCode, &str) = (CloseCode(4100), Exhausted::REASON);
+/// Bytes of a response that are prepared per unit of work.
+const BYTES_PER_WORK: usize = 512;
 /// The type of the answers, which are lines of letters and JSON.
 pub(super) const LINES: &str = "application/javascript; charset=UTF-8";
 
@@ -68,12 +72,15 @@ pub(super) struct Mailbox {
     inbound: InboundQueue,
     /// When the next inbound message is processed.
     resume: Option<Time>,
-    lines: VecDeque<Bytes>,
-    bytes: usize,
+    outbound: OutboundQueue,
+    /// Whether a [`Task::Deliver`] is pending.
+    is_delivering: bool,
     /// The request that takes what it is told.
     taker: Option<Sent>,
     /// When it ends if none comes.
     expires: Option<Time>,
+    /// Whether `expires` was postponed because the node itself had stalled.
+    is_spared: bool,
     /// The earlier of `resume` and `expires`.
     timer: Option<Time>,
     /// Why it was closed, while no request has taken that.
@@ -81,20 +88,33 @@ pub(super) struct Mailbox {
 }
 
 impl Mailbox {
-    fn new(inbox: ChannelId, lobby: Sender, from: IpAddr) -> Self {
+    fn new(inbox: ChannelId, lobby: Sender, from: IpAddr, memory: &ClientMemory) -> Self {
         Mailbox {
             inbox,
             lobby,
             from,
-            inbound: InboundQueue::default(),
+            inbound: InboundQueue::new(memory),
             resume: None,
-            lines: VecDeque::new(),
-            bytes: 0,
+            outbound: OutboundQueue::new(memory),
+            is_delivering: false,
             taker: None,
             expires: None,
+            is_spared: false,
             timer: None,
             closed: None,
         }
+    }
+
+    /// Whether a request is waiting that can take more lines.
+    fn can_send(&self) -> bool {
+        self.taker.as_ref().is_some_and(|taker| taker.chars <= STREAM_CHARS)
+    }
+
+    /// Returns whether to schedule a [`Task::Deliver`], and notes that one is pending.
+    fn starts_delivering(&mut self) -> bool {
+        let starts = !self.is_delivering && self.can_send() && (self.outbound.bytes() > 0 || self.closed.is_some());
+        self.is_delivering |= starts;
+        starts
     }
 }
 
@@ -143,14 +163,14 @@ impl Shard {
         (terms, from): (Terms, IpAddr),
         out: &mut Actions,
     ) -> Result<(), Problem> {
-        let lobby = self.hidden_channel(request.app, "lobby").ok_or(Problem::not_found(NO_SUCH_APP.1))?;
+        let lobby = self.hidden_channel(request.app, "lobby").ok_or(Problem::not_found(APP_NOT_FOUND))?;
         if !self.has_session(request.inbox) {
             let client = (lobby, Carrier::Fallback(request), Access::ALL);
             return self.join(now, session, head, client, (terms, from), out);
         }
         self.check_client_origin(head)?;
-        if request.streams && self.is_draining() {
-            return Err(Problem::unavailable("The node is draining.", RETRY_AFTER));
+        if self.is_draining() {
+            return Err(Problem::unavailable("The node is shutting down. Retry on another node.", RETRY_AFTER));
         }
         self.attach_request(now, session, terms, request, out);
         Ok(())
@@ -171,8 +191,8 @@ impl Shard {
         self.router.metrics.joined();
         if !self.has_session(inbox) {
             self.report(Event::ClientJoined { channel: lobby.channel, client }, out);
-            let mailbox = Box::new(Mailbox::new(inbox, lobby, from));
-            self.pusher.speakers.insert(client.serial, Speaker::new(client, app, Exit::Session(mailbox)));
+            let mailbox = Box::new(Mailbox::new(inbox, lobby, from, &self.memory));
+            self.pusher.speakers.insert(client.serial, Speaker::new(client, app, Exit::Session(mailbox), &self.memory));
             self.pusher.sessions.insert(inbox, client.serial);
             self.enter_room(client.serial, INBOX, inbox, (Kind::Public, None), out);
         } else {
@@ -228,7 +248,7 @@ impl Shard {
     pub(super) fn session_is_open(&mut self, serial: u64, out: &mut Actions) {
         let Some(speaker) = self.pusher.speakers.get(&serial) else { return };
         let id = socket_id(speaker.client);
-        self.queue_line(serial, Bytes::from_static(b"o\n"), out);
+        self.queue_lines(serial, Ok(Bytes::from_static(b"o\n")), out);
         self.tell_speaker(serial, Told::Established(&id), out);
     }
 
@@ -242,9 +262,9 @@ impl Shard {
         out: &mut Actions,
     ) -> Result<Answer, Problem> {
         let said: Vec<String> = serde_json::from_slice(body)
-            .map_err(|error| Problem::bad_request(format!("The body is no list of texts: {error}.")))?;
+            .map_err(|error| Problem::bad_request(format!("The body must be a JSON array of strings: {error}.")))?;
         if !self.has_session(inbox) {
-            return Err(Problem::not_found("There is no such session."));
+            return Err(Problem::not_found("Session not found. It may have expired."));
         }
         let limit = self.config.message_bytes_max;
         if said.iter().any(|text| text.len() > limit) {
@@ -276,10 +296,11 @@ impl Shard {
         match whisper {
             Whisper::Said(text) => {
                 let Some(mailbox) = self.open_mailbox(serial) else { return };
-                if !mailbox.inbound.push(&text) {
-                    self.close_session(serial, SENDING_TOO_FAST, out);
-                } else if mailbox.resume.is_none() {
-                    self.process_inbound(now, serial, out);
+                match mailbox.inbound.push(&text) {
+                    Ok(true) if mailbox.resume.is_none() => self.process_inbound(now, serial, out),
+                    Ok(true) => {}
+                    Ok(false) => self.close_session(serial, SENDING_TOO_FAST, out),
+                    Err(Exhausted) => self.close_for_memory(serial, out),
                 }
             }
             Whisper::Takes(client, streams) => self.takes(serial, client, streams, out),
@@ -296,19 +317,21 @@ impl Shard {
     /// Processes the queued messages of a session as far as its rate limit and the peer windows allow.
     fn process_inbound(&mut self, now: Time, serial: u64, out: &mut Actions) {
         let rate = self.config.message_rate_max;
+        let mut busy = None;
         loop {
             // All sessions publish as `NOBODY`, which the router pauses in place of a socket.
             let congested = self.router.is_paused(NOBODY).then(|| now + WINDOW_RETRY);
             let Some(mailbox) = self.open_mailbox(serial).filter(|mailbox| !mailbox.inbound.is_empty()) else { return };
             let limited = mailbox.inbound.delayed_until(now, rate);
-            if let Some(resume) = limited.or(congested) {
+            if let Some(resume) = limited.or(congested).or(busy) {
                 mailbox.resume = Some(resume);
                 self.router.metrics.add(Counter::RateLimited, u64::from(limited.is_some()));
                 return self.arm_session_timer(serial);
             }
             let Some(text) = mailbox.inbound.pop(now, rate) else { return };
-            if let Err(fault) = self.hear_speaker(now, serial, &text, out) {
-                self.close_session(serial, (fault.code, fault.reason), out);
+            match self.hear_speaker(now, serial, &text, out) {
+                Ok(()) => busy = self.pusher_busy_until(now),
+                Err(fault) => self.close_session(serial, (fault.code, fault.reason), out),
             }
         }
     }
@@ -334,7 +357,7 @@ impl Shard {
     fn takes(&mut self, serial: u64, client: ClientId, streams: bool, out: &mut Actions) {
         let Some(mailbox) = self.mailbox(serial) else { return };
         let before = mailbox.taker.replace(Sent { client, streams, chars: 0 });
-        mailbox.expires = None;
+        (mailbox.expires, mailbox.is_spared) = (None, false);
         self.arm_session_timer(serial);
         if let Some(before) = before.filter(|before| before.client != client) {
             // The browser has given it up, or is about to.
@@ -359,70 +382,93 @@ impl Shard {
     pub(in super::super) fn speaker_is_due(&mut self, now: Time, serial: u64, out: &mut Actions) {
         let Some(mailbox) = self.mailbox(serial) else { return };
         mailbox.timer = None;
+        if !mailbox.is_spared && mailbox.expires.is_some_and(|at| now.since(at) >= HELD_UP) {
+            // The node itself has stalled, so the client's next request may be waiting to be read.
+            (mailbox.expires, mailbox.is_spared) = (Some(now + PATIENCE), true);
+        }
         if mailbox.expires.is_some_and(|at| at <= now) {
-            return self.end_session(serial, (CloseCode::GOING_AWAY, "nobody listens"), out);
+            return self.end_session(serial, (CloseCode::GOING_AWAY, "session expired"), out);
         }
         mailbox.resume = None;
         self.process_inbound(now, serial, out);
         self.arm_session_timer(serial);
     }
 
-    /// A text message for a client without a socket.
-    pub(super) fn post_line(&mut self, serial: u64, text: &[u8], out: &mut Actions) {
-        let mut line = BytesMut::with_capacity(text.len() + 16);
-        put_quoted(&mut line, text);
-        self.queue_line(serial, line.freeze(), out);
-    }
-
-    fn queue_line(&mut self, serial: u64, line: Bytes, out: &mut Actions) {
-        let most = self.config.send_buffer_bytes_max;
+    /// Queues encoded lines for a session, or closes it if there is no room for them.
+    pub(super) fn queue_lines(&mut self, serial: u64, lines: Result<Bytes, Exhausted>, out: &mut Actions) {
+        let limit = self.config.send_buffer_bytes_max;
         let Some(mailbox) = self.open_mailbox(serial) else { return };
-        mailbox.bytes += line.len();
-        mailbox.lines.push_back(line);
-        if mailbox.bytes > most {
-            (mailbox.lines, mailbox.bytes) = (VecDeque::new(), 0);
+        if lines.and_then(|lines| mailbox.outbound.push(lines)).is_err() {
+            return self.close_for_memory(serial, out);
+        }
+        if mailbox.outbound.bytes() > limit {
+            mailbox.outbound.clear();
+            self.router.metrics.add(Counter::SlowClients, 1);
             return self.close_session(serial, (CloseCode::TOO_SLOW, "reading too slowly"), out);
         }
         self.give(serial, out);
     }
 
+    fn close_for_memory(&mut self, serial: u64, out: &mut Actions) {
+        self.memory_exhausted(self.router.scribe.now, out);
+        if let Some(mailbox) = self.mailbox(serial) {
+            mailbox.outbound.clear();
+        }
+        self.close_session(serial, OUT_OF_MEMORY, out);
+    }
+
     /// Sends what waits to the request that takes it.
     fn give(&mut self, serial: u64, out: &mut Actions) {
-        let Some(mailbox) = self.mailbox(serial) else { return };
-        let Some(taker) = mailbox.taker.as_mut().filter(|taker| taker.chars <= STREAM_CHARS) else { return };
-        let mut lines = BytesMut::new();
-        while taker.chars <= STREAM_CHARS
-            && let Some(line) = mailbox.lines.pop_front()
-        {
-            mailbox.bytes -= line.len();
-            taker.chars += chars(&line);
-            lines.extend_from_slice(&line);
+        if self.mailbox(serial).is_some_and(Mailbox::starts_delivering) {
+            self.schedule(Task::Deliver(serial), out);
         }
-        if lines.is_empty() {
-            if let Some(why) = mailbox.closed {
-                self.end_session(serial, why, out);
-            }
-            return;
-        }
+    }
+
+    /// Runs [`Task::Deliver`]. Returns the work done.
+    pub(super) fn deliver_lines(&mut self, serial: u64, out: &mut Actions) -> Option<usize> {
+        let Exit::Session(mailbox) = &mut self.pusher.speakers.get_mut(&serial)?.exit else { return None };
+        mailbox.is_delivering = false;
+        let taker = mailbox.taker.as_mut().filter(|taker| taker.chars <= STREAM_CHARS)?;
         let (client, streams) = (taker.client, taker.streams);
-        self.send_word((client.life, client.shard), &Word::Give(client.serial, !streams, lines.freeze()), out);
-        if streams {
-            // A close may wait behind the lines.
-            self.give(serial, out);
-        } else {
-            self.wait_for_taker(serial, client, PATIENCE);
+        let peer = self.router.toward(client.life, client.shard);
+        // While the peer's window is full, the lines wait in the queue, where they are shared and limited.
+        let is_congested = peer.is_some_and(|peer| self.router.windows.is_full(peer));
+        let lines = if is_congested { Bytes::new() } else { mailbox.outbound.take(&mut taker.chars) };
+        let work = lines.len() / BYTES_PER_WORK;
+        if !lines.is_empty() {
+            self.send_word((client.life, client.shard), &Word::Give(client.serial, !streams, lines), out);
+            if !streams {
+                self.wait_for_taker(serial, client, PATIENCE);
+            }
         }
+        let mailbox = self.mailbox(serial)?;
+        if let Some(why) = mailbox.closed.filter(|_| mailbox.outbound.bytes() == 0 && mailbox.can_send()) {
+            self.end_session(serial, why, out);
+        } else if mailbox.starts_delivering() {
+            self.defer(Task::Deliver(serial));
+        }
+        Some(work)
     }
 
     /// A session has sent lines to a request of this shard.
     pub(super) fn give_lines(&mut self, now: Time, serial: u64, last: bool, lines: Bytes, out: &mut Actions) {
         let Some(taker) = self.pusher.takers.get(&serial) else { return };
+        let lines = self.pusher.bodies.share(lines);
         let Some((conn, form)) = taker.stream else {
             self.pusher.takers.remove(&serial);
             return self.answer_errand(now, serial, Ok(Answer::body(LINES, lines)), out);
         };
         let Some(mut session) = self.sessions.take(conn) else { return };
-        if !lines.is_empty() {
+        if lines.len() >= SHARED_BYTES_MIN {
+            // The chunk's framing is sent separately, so that the lines are not copied.
+            if form.is_in_chunks() {
+                self.send(&mut session, Bytes::from(format!("{:x}\r\n", lines.len())), out);
+            }
+            self.send(&mut session, lines, out);
+            if form.is_in_chunks() {
+                self.send(&mut session, Bytes::from_static(b"\r\n"), out);
+            }
+        } else if !lines.is_empty() {
             let bytes = form.piece(lines.len(), |out| out.extend_from_slice(&lines));
             self.send(&mut session, bytes, out);
         }
@@ -438,6 +484,19 @@ impl Shard {
         if let Some(taker) = self.pusher.takers.remove(&serial) {
             let client = ClientId { life: self.router.life, shard: self.here, serial };
             self.tell_session(taker.inbox, client, Whisper::TakesNoMore(client, cut), out);
+        }
+    }
+
+    /// The node is shutting down: its sessions and its long polls end like its WebSockets.
+    pub(in super::super) fn drain_fallback(&mut self, now: Time, out: &mut Actions) {
+        let why = (CloseCode::GOING_AWAY, "the node is shutting down");
+        let sessions: Vec<u64> = self.pusher.sessions.values().copied().collect();
+        for serial in sessions {
+            self.end_session(serial, why, out);
+        }
+        let polls = self.pusher.takers.iter().filter(|(_, taker)| taker.stream.is_none());
+        for serial in polls.map(|(serial, _)| *serial).collect::<Vec<_>>() {
+            self.answer_errand(now, serial, Ok(Answer::body(LINES, close_line(why))), out);
         }
     }
 
@@ -487,7 +546,7 @@ impl Shard {
         let (lobby, from) = (mailbox.lobby, mailbox.from);
         self.timers.set(&mut timer, Wake::Speaker(serial), None);
         if let Some(Sent { client, .. }) = taker {
-            let last = Bytes::from(format!("c[{},\"{why}\"]\n", code.0));
+            let last = close_line((code, why));
             self.send_word((client.life, client.shard), &Word::Give(client.serial, true, last), out);
         }
         self.router.metrics.closed(code.0);
@@ -497,20 +556,7 @@ impl Shard {
     }
 }
 
-/// How many characters a script counts in a line.
-fn chars(line: &[u8]) -> usize {
-    // Each byte that begins a character is one, and one that begins four bytes is two.
-    line.iter().map(|byte| usize::from(byte & 0xC0 != 0x80) + usize::from(*byte >= 0xF0)).sum()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn characters_are_counted_as_scripts_do() {
-        for text in ["", "abc\n", "äöü", "日本", "😀!"] {
-            assert_eq!(chars(text.as_bytes()), text.encode_utf16().count(), "{text}");
-        }
-    }
+/// The last line of a session.
+fn close_line((code, reason): (CloseCode, &str)) -> Bytes {
+    Bytes::from(format!("c[{},\"{reason}\"]\n", code.0))
 }

@@ -1,6 +1,7 @@
 //! A node of two shards with an application of Pusher's: what its clients and its backend cannot see from outside.
 
 mod guards;
+mod load;
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -18,6 +19,14 @@ struct Node {
     sent: BTreeMap<(usize, ConnId), Vec<u8>>,
     now: Time,
     last: u32,
+    memory: ClientMemory,
+    /// Everything that was sent to sockets, as the buffers that the shards passed to their host.
+    buffers: Vec<Bytes>,
+    /// The most actions that one input has caused.
+    actions_max: usize,
+    /// Webhook requests that have not been answered, and their shards.
+    calls: VecDeque<(usize, crate::hooks::CallId)>,
+    log: Vec<String>,
 }
 
 impl Node {
@@ -26,10 +35,16 @@ impl Node {
     }
 
     fn with(config: Config) -> Self {
-        let pusher = vec![app(), PusherApp::parse("5:other:secret").unwrap()];
-        let config = Arc::new(Config { pusher, shards: 2, ..config });
-        let shard = |here| Shard::new(ShardId(here), Boot::new(Arc::clone(&config), [7; 32], 8080, None));
-        let mut node = Node { shards: vec![shard(0), shard(1)], sent: BTreeMap::new(), now: Time::ZERO, last: 0 };
+        Node::with_memory(config, 256 << 20)
+    }
+
+    fn with_memory(config: Config, limit: usize) -> Self {
+        let config = Arc::new(Config { pusher: vec![app()], shards: 2, ..config });
+        let memory = ClientMemory::new(limit);
+        let boot = || Boot::new(Arc::clone(&config), [7; 32], 8080, None);
+        let shards = (0..2).map(|here| Shard::new(ShardId(here), boot()).with_client_memory(memory.clone())).collect();
+        let (sent, buffers, calls, log) = Default::default();
+        let mut node = Node { shards, sent, now: Time::ZERO, last: 0, memory, buffers, actions_max: 0, calls, log };
         for shard in 0..2 {
             node.tell(shard, Input::Clock { since_epoch: std::time::Duration::from_secs(1_700_000_000) });
             node.tell(shard, Input::Timeout);
@@ -43,11 +58,15 @@ impl Node {
         let handle = |node: &mut Node, shard: usize, input: Input<'_>, under_way: &mut VecDeque<_>| {
             let mut actions = Actions::new();
             node.shards[shard].handle(node.now, input, &mut actions);
+            node.actions_max = node.actions_max.max(actions.len());
+            node.log.extend(actions.drain_log().map(|event| event.text(4).to_string()));
             for action in actions.drain() {
                 match action {
                     Action::Send { conn, bytes } => {
                         node.sent.entry((shard, conn)).or_default().extend_from_slice(&bytes);
+                        node.buffers.push(bytes);
                     }
+                    Action::CallUrl { call, .. } => node.calls.push_back((shard, call)),
                     Action::Forward { peer, message } => under_way.push_back((shard, peer, message)),
                     _ => {}
                 }
@@ -247,8 +266,7 @@ fn a_session_that_is_closed_between_two_requests_tells_the_next_one_why() {
             let [before, last] = polls.map(|(shard, conn)| node.answer(shard, conn));
             assert!(before.contains("early") && last.contains("\r\n\r\nc[4009,"), "{before}{last}");
         } else {
-            node.now = node.now + std::time::Duration::from_secs(6);
-            (0..2).for_each(|shard| node.tell(shard, Input::Timeout));
+            node.pass(std::time::Duration::from_secs(6));
         }
         assert_eq!(node.leftovers(), 0);
     }
@@ -268,7 +286,6 @@ fn a_session_without_a_socket_is_found_from_every_shard_and_ends_with_its_reques
     let third = node.open(1, &request("xhr", ""));
     assert_eq!(node.answer(1, third), "", "there is nothing to tell");
     node.tell(1, Input::Closed { conn: third });
-    node.now = node.now + std::time::Duration::from_secs(2);
-    (0..2).for_each(|shard| node.tell(shard, Input::Timeout));
+    node.pass(std::time::Duration::from_secs(2));
     assert_eq!(node.leftovers(), 0);
 }

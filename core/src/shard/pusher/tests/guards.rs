@@ -166,6 +166,28 @@ fn a_fallback_session_that_keeps_sending_too_fast_is_closed() {
 }
 
 #[test]
+fn a_drain_ends_fallback_polls_and_sessions() {
+    let mut node = Node::new();
+    (0..2).for_each(|_| _ = node.open(0, &request("xhr", "")));
+    let poll = node.open(1, &request("xhr", ""));
+    assert_eq!(node.answer(1, poll), "");
+    [1, 0].into_iter().for_each(|shard| node.tell(shard, Input::Drain));
+    assert!(node.answer(1, poll).contains("\r\n\r\nc[1001,"));
+    assert_eq!((node.leftovers(), node.clients()), (0, 0));
+}
+
+#[test]
+fn a_fallback_session_outlives_a_stall_of_its_node() {
+    let mut node = Node::new();
+    node.open(0, &request("xhr", ""));
+    node.now = node.now + Duration::from_secs(8);
+    node.tell(0, Input::Timeout);
+    assert_eq!(node.clients(), 1);
+    node.pass(Duration::from_secs(6));
+    assert_eq!(node.clients(), 0);
+}
+
+#[test]
 fn the_message_size_limit_applies_to_the_fallback() {
     let mut node = Node::with(Config { message_bytes_max: 100, ..Config::default() });
     node.open(0, &request("xhr_streaming", ""));

@@ -1,0 +1,135 @@
+//! Work that grows with clients or subscriptions, and the budget that spreads it over time.
+//!
+//! A task runs at once while the current step has budget left, so a lightly loaded shard defers nothing. Otherwise it waits for
+//! a later step, and the shard serves its sockets in between. Each kind of task has its own queue, and the queues take turns.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::backend::Listing;
+use crate::id::ChannelId;
+use crate::time::Time;
+
+/// The shortest time between two steps.
+pub(super) const STEP_INTERVAL: Duration = Duration::from_millis(1);
+/// The budget of one step. One unit of work takes roughly a microsecond. The last task of a step may exceed the budget.
+pub(super) const STEP_WORK: usize = 4_096;
+/// The least that a task costs, even if it finds nothing to do.
+pub(super) const TASK_WORK_MIN: usize = 8;
+const QUEUES: usize = 6;
+
+/// A bounded piece of work. A task that leaves something undone schedules itself again.
+#[derive(Debug)]
+pub(super) enum Task {
+    /// Withdraw the interest in a channel whose last subscriber has left.
+    Release(ChannelId),
+    /// Add waiting clients to a presence channel.
+    Admit(ChannelId),
+    /// Remove members who have left from a presence channel, and notify the subscribers.
+    Depart(ChannelId),
+    /// Send queued messages to the request of the fallback session with this serial number.
+    Deliver(u64),
+    /// Apply a change of the cluster's membership to the next channels.
+    Sweep,
+    /// Report the next channels for `GET /apps/{id}/channels`.
+    List(Box<Listing>),
+}
+
+impl Task {
+    fn queue(&self) -> usize {
+        match self {
+            Task::Release(_) => 0,
+            Task::Admit(_) => 1,
+            Task::Depart(_) => 2,
+            Task::Deliver(_) => 3,
+            Task::Sweep => 4,
+            Task::List(_) => 5,
+        }
+    }
+}
+
+/// The deferred tasks of a shard and the budget of its current step.
+#[derive(Debug, Default)]
+pub(super) struct Scheduler {
+    queues: [VecDeque<Task>; QUEUES],
+    /// The queue that runs next.
+    next: usize,
+    /// Work done in the current step.
+    spent: usize,
+    step_end: Time,
+}
+
+impl Scheduler {
+    /// Starts a step with a full budget.
+    pub(super) fn start_step(&mut self, now: Time) {
+        (self.spent, self.step_end) = (0, now + STEP_INTERVAL);
+    }
+
+    /// Records work that was done.
+    pub(super) fn spend(&mut self, now: Time, work: usize) {
+        if now >= self.step_end {
+            self.start_step(now);
+        }
+        self.spent = self.spent.saturating_add(work);
+    }
+
+    /// When the next step starts, if the budget of the current one is used up.
+    pub(super) fn busy_until(&self, now: Time) -> Option<Time> {
+        (now < self.step_end && self.spent >= STEP_WORK).then_some(self.step_end)
+    }
+
+    /// Whether a task may run now, without exceeding the budget or overtaking a task of its kind.
+    pub(super) fn may_run(&self, now: Time, task: &Task) -> bool {
+        self.busy_until(now).is_none() && self.queues.get(task.queue()).is_some_and(VecDeque::is_empty)
+    }
+
+    pub(super) fn push(&mut self, task: Task) {
+        if let Some(queue) = self.queues.get_mut(task.queue()) {
+            queue.push_back(task);
+        }
+    }
+
+    /// Takes the next task, unless the budget is used up.
+    pub(super) fn pop(&mut self, now: Time) -> Option<Task> {
+        if self.busy_until(now).is_some() {
+            return None;
+        }
+        (0..QUEUES).find_map(|_| {
+            let queue = self.queues.get_mut(self.next)?;
+            self.next = (self.next + 1) % QUEUES;
+            let task = queue.pop_front();
+            if queue.is_empty() {
+                queue.shrink_to(16);
+            }
+            task
+        })
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.queues.iter().map(VecDeque::len).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_queue_does_not_delay_tasks_of_another_kind() {
+        let (mut scheduler, now) = (Scheduler::default(), Time::from_millis(5));
+        (0..1_000).for_each(|serial| scheduler.push(Task::Deliver(serial)));
+        assert!(scheduler.may_run(now, &Task::Sweep) && !scheduler.may_run(now, &Task::Deliver(0)));
+        scheduler.push(Task::Sweep);
+        assert!(matches!([scheduler.pop(now), scheduler.pop(now)], [Some(Task::Deliver(0)), Some(Task::Sweep)]));
+    }
+
+    #[test]
+    fn nothing_runs_between_the_end_of_the_budget_and_the_next_step() {
+        let (mut scheduler, now) = (Scheduler::default(), Time::from_millis(5));
+        scheduler.push(Task::Sweep);
+        scheduler.spend(now, STEP_WORK);
+        assert_eq!(scheduler.busy_until(now), Some(now + STEP_INTERVAL));
+        assert!(scheduler.pop(now).is_none() && !scheduler.may_run(now, &Task::Deliver(0)));
+        assert!(scheduler.pop(now + STEP_INTERVAL).is_some());
+    }
+}
