@@ -2,8 +2,8 @@
 //!
 //! Writing one message to thousands of sockets takes long enough to delay every other client of the shard. Each iteration
 //! therefore has a quota, and the remaining sockets are deferred. Two kinds of sockets are never deferred: one whose client has
-//! just sent something and probably waits for the response, and one that is deferred already and has received more since. The
-//! second rule keeps a fast publisher from getting ahead of the writes to its subscribers.
+//! sent something and gets a small response, and one that is deferred already and has received more since. The second rule
+//! keeps a fast publisher from getting ahead of the writes to its subscribers.
 
 use std::collections::VecDeque;
 
@@ -73,7 +73,7 @@ impl WriteQueue {
     #[inline]
     pub(crate) fn admit(&mut self, id: ConnId, ticket: &mut Ticket, unsent: usize) -> bool {
         let is_due = if ticket.is_deferred { ticket.has_grown && unsent >= OVERDUE } else { self.spent < QUOTA };
-        if is_due || ticket.was_read {
+        if is_due || ticket.was_read && unsent < OVERDUE {
             self.spent = self.spent.saturating_add(cost(unsent));
             return true;
         }
@@ -141,6 +141,7 @@ mod tests {
         let mut ticket = Ticket::default();
         ticket.note_read();
         assert!(queue.admit(conn(100), &mut ticket, 10));
+        assert!(!queue.admit(conn(100), &mut ticket, MESSAGE), "a large response waits, such as that to a long poll");
         queue.end_iteration(|_| Some(MESSAGE));
         assert!(queue.admit(conn(101), &mut Ticket::default(), 10), "new output has a quota of its own");
     }
