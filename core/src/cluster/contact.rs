@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use wrs_raft::quorum::{self, VoteResult};
 
 use super::Cluster;
-use super::lease::Spans;
 use crate::id::NodeId;
 use crate::time::Time;
 
@@ -87,7 +86,7 @@ impl Cluster {
         if quorum::joint_vote(&conf.voters, &conf.outgoing, is_recent) != VoteResult::Won {
             contact.is_lost = true;
         } else if contact.is_lost {
-            contact.regain(self.now + Spans::margin(self.spans.lease), self.members.iter().map(|(node, _)| node));
+            contact.regain(self.now + self.spans.silence_max(), self.members.iter().map(|(node, _)| node));
         }
     }
 

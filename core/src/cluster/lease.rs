@@ -48,9 +48,14 @@ impl Spans {
         }
     }
 
+    /// How long a node may be silent before the leader evicts it.
+    pub(super) fn silence_max(&self) -> Duration {
+        Spans::margin(self.lease)
+    }
+
     /// How long the leader waits before it counts a life out that got a lease of this length. It adds a tenth for
     /// clocks that differ, and what a stalled loop may take.
-    pub(super) fn margin(length: Duration) -> Duration {
+    fn margin(length: Duration) -> Duration {
         length + length / 10 + Duration::from_millis(100)
     }
 }
