@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
+#[cfg(unix)]
 use wrs_core::config::OPEN_FILES_FOR_VISITORS;
 
 use crate::usage::open_files_max;

@@ -92,6 +92,7 @@ pub(super) fn write_all(files: &mut dyn Files, file: &mut File, mut bytes: &[u8]
 pub(super) fn options() -> OpenOptions {
     #[cfg(unix)]
     use std::os::unix::fs::OpenOptionsExt;
+    #[cfg_attr(not(unix), expect(unused_mut, reason = "only Unix has a mode to set"))]
     let mut options = OpenOptions::new();
     #[cfg(unix)]
     options.mode(0o600);
