@@ -174,20 +174,33 @@ pub fn a_frozen_server_drops_nobody(runtime: &Runtime) {
 /// Whoever takes a message for longer than two intervals can answer the ping behind it only then.
 pub fn a_large_message_on_a_slow_line_drops_nobody(runtime: &Runtime) {
     const SIZE: usize = 3 << 20;
-    let server = runtime.start(&["WRS_PING_INTERVAL=400", "WRS_MAX_MESSAGE_SIZE=4MiB"]);
+    let server = runtime.start(&["WRS_PING_INTERVAL=800", "WRS_MAX_MESSAGE_SIZE=4MiB"]);
     let channel = server.channel("pub-sub");
+    // Built in advance with a zero mask, because a busy machine may take longer than two intervals to mask it.
+    let frame = [&b"\x82\xFF"[..], &(SIZE as u64).to_be_bytes(), &[0; 4], &vec![b'x'; SIZE]].concat();
     let mut slow = server.http();
     slow.write(wrs_tests::real::upgrade_request(&channel.path(""), &[]));
     assert_eq!(slow.read().status, 101);
     let mut sender = server.join_as(&channel, "&echo=false");
-    sender.send_binary(&vec![b'x'; SIZE]);
+    thread::scope(|scope| {
+        scope.spawn(|| sender.write(&frame));
+        // The subscriber answers pings until the message begins.
+        loop {
+            let mut head = [0; 2];
+            slow.stream.read_exact(&mut head).unwrap();
+            match &head {
+                b"\x89\0" => slow.write(b"\x8A\x80\0\0\0\0"),
+                _ => break assert_eq!(&head, b"\x82\x7F"),
+            }
+        }
+    });
     let (start, mut taken, mut part) = (Instant::now(), 0, vec![0; 64 << 10]);
     while taken < SIZE {
         taken += slow.stream.read(&mut part).unwrap();
-        thread::sleep(Duration::from_millis(50));
+        thread::sleep(Duration::from_millis(100));
         assert!(!part.starts_with(b"\x88"), "closed after {:?}", start.elapsed());
     }
-    assert!(start.elapsed() > Duration::from_millis(1_200), "{:?}", start.elapsed());
+    assert!(start.elapsed() > Duration::from_millis(2_400), "{:?}", start.elapsed());
     let mut witness = server.join(&channel);
     slow.write(b"\x81\x82\0\0\0\0ok");
     assert_eq!(witness.text(), "ok");
