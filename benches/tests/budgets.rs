@@ -23,10 +23,22 @@ fn the_allocator_counts_what_is_made_grown_and_given_back() {
 
 #[test]
 fn no_case_allocates_more_than_it_may() {
+    assert!(check_allocations(false) > 30);
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn no_case_with_many_channels_allocates_more_than_it_may() {
+    assert!(check_allocations(true) >= 3);
+}
+
+/// Checks the cases that create 100,000 channels first, or all the others. Returns how many there are.
+fn check_allocations(many_channels: bool) -> usize {
     let row = |case| Row { case, cost: micro::cost(case).unwrap(), instructions: None };
-    let rows: Vec<Row> = micro::cases().map(row).collect();
-    assert!(rows.len() > 30);
+    let rows: Vec<Row> =
+        micro::cases().filter(|case| case.name.contains("100,000") == many_channels).map(row).collect();
     assert_eq!(report::broken(&rows, &[]), [""; 0]);
+    rows.len()
 }
 
 #[test]

@@ -14,7 +14,7 @@ use wrs_tests::cluster_sim::replay;
 use wrs_tests::cluster_sim::straggler::{self, First};
 
 /// The seeds of `cargo test`.
-const QUICK: Range<u64> = 0..10;
+const QUICK: Range<u64> = 0..6;
 /// The seeds of `scripts/test-long`.
 const LONG: Range<u64> = 0..150;
 /// Each of these many is run twice, to the same byte.
@@ -94,7 +94,8 @@ fn seeds_that_once_failed_hold() {
     let harsh = ONCE_FAILED_HARSH.iter().map(|(seed, what)| (seed, what, Aim { harsh: true, ..aim(*seed) }));
     let aimed = ONCE_FAILED_AIMED.iter().map(|(seed, what)| (seed, what, aim(*seed)));
     let upgrading = ONCE_FAILED_UPGRADING.iter().map(|(seed, what)| (seed, what, Aim::of(*seed)));
-    for (seed, what, aim) in plain.chain(harsh).chain(aimed).chain(upgrading) {
+    let step = if replay::is_long() { 1 } else { 8 };
+    for (seed, what, aim) in plain.chain(harsh).chain(aimed).chain(upgrading).step_by(step) {
         let told = cluster_sim::run_aimed(*seed, aim);
         assert!(told.is_ok(), "{what}: {told:?}");
     }

@@ -10,7 +10,7 @@ use std::ops::Range;
 use wrs_tests::cluster_sim::{kept, replay};
 
 /// The seeds of `cargo test`.
-const QUICK: Range<u64> = 0..16;
+const QUICK: Range<u64> = 0..8;
 /// The seeds of `scripts/test-long`.
 const LONG: Range<u64> = 0..200;
 

@@ -1,7 +1,8 @@
 //! The bounded run of the raft simulator: so many seeds, each with its own faults, none of which may break a rule.
 //!
-//! `RAFT_SIM_SEEDS` and `RAFT_SIM_EVENTS` make it longer, `RAFT_SIM_FROM` begins elsewhere. Without optimisation it runs fewer.
+//! `RAFT_SIM_SEEDS` and `RAFT_SIM_EVENTS` make it longer, `RAFT_SIM_FROM` begins elsewhere. `scripts/test-long` runs 2,000.
 
+use wrs_tests::cluster_sim::replay;
 use wrs_tests::raft_sim::{RaftCluster, shallow};
 use wrs_tests::sim::runner::{Plan, run_seeds};
 
@@ -14,7 +15,7 @@ fn setting(name: &str, default: u64) -> u64 {
 
 #[test]
 fn no_seed_breaks_a_rule() {
-    let seeds = setting("RAFT_SIM_SEEDS", if cfg!(debug_assertions) { 60 } else { 2_000 });
+    let seeds = setting("RAFT_SIM_SEEDS", if replay::is_long() { 2_000 } else { 12 });
     let from = setting("RAFT_SIM_FROM", 0);
     let plan = Plan {
         seeds: from..from + seeds,
@@ -38,11 +39,12 @@ fn no_seed_breaks_a_rule() {
 #[test]
 fn seeds_that_once_broke_a_rule_break_none() {
     use wrs_tests::sim::{Scenario, Spec};
-    for seed in [
+    let seeds = [
         6_102, 9_452, 103_998, 1_000_329, 1_002_615, 1_005_198, 1_006_108, 1_016_181, 1_023_241, 1_027_991, 2_003_234,
         3_008_707, 3_020_239, 5_022_622, 20_000_580, 40_002_759, 40_002_991, 40_006_348, 40_006_970, 40_011_979,
         40_012_445, 40_015_862, 50_005_312, 60_025_725,
-    ] {
+    ];
+    for seed in seeds.into_iter().step_by(if replay::is_long() { 1 } else { 4 }) {
         assert_eq!(RaftCluster.run(&Spec::new(seed, 20_000), false).violation, None, "seed {seed}");
     }
 }

@@ -5,9 +5,13 @@ use std::time::Duration;
 use super::rig::{Rig, millis};
 use super::*;
 
-/// How many seeds a test takes: `CLUSTER_SEEDS` of the environment, or this many.
-pub(super) fn seeds(few: u64) -> u64 {
-    std::env::var("CLUSTER_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(few)
+/// `cargo test` runs one in this many seeds.
+const QUICK_FRACTION: u64 = 5;
+
+/// How many seeds a test runs: `CLUSTER_SEEDS` if it is set, `long` in `scripts/test-long`, and a fraction of that otherwise.
+pub(super) fn seeds(long: u64) -> u64 {
+    let default = if std::env::var_os("WRS_SIM_LONG").is_some() { long } else { long.div_ceil(QUICK_FRACTION) };
+    std::env::var("CLUSTER_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(default)
 }
 
 #[test]
