@@ -479,6 +479,8 @@ proptest! {
     fn changes_come_back_from_bytes(changes in proptest::collection::vec(any_change(), 0..5), noise in proptest::collection::vec(any::<u8>(), 0..40)) {
         let change = ConfChange { transition: Transition::JointExplicit, changes, context: Bytes::from(noise.clone()) };
         prop_assert_eq!(ConfChange::decode(&change.encode()).unwrap(), change);
-        let _ = ConfChange::decode(&Bytes::from(noise));
+        if let Some(decoded) = ConfChange::decode(&Bytes::from(noise)) {
+            prop_assert_eq!(ConfChange::decode(&decoded.encode()).unwrap(), decoded);
+        }
     }
 }

@@ -208,18 +208,19 @@ fn the_machines_own_checkpoint_brings_it_back() {
 }
 
 proptest! {
-    /// No bytes make recovery panic; what it accepts, a machine can start from or says why not.
+    /// No bytes make recovery panic; what it accepts is the records before the damage, and a machine starts from them.
     #[test]
     fn recovery_survives_any_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..300), at in 0usize..400, flip in 1u8..) {
-        let (good, _) = write(&segment(0), &three(), 1);
+        let (good, ends) = write(&segment(0), &three(), 1);
         let mut damaged = BytesMut::from(&good[..]);
         let at = at % damaged.len();
         damaged[at] ^= flip;
         damaged.extend_from_slice(&bytes);
-        for bytes in [Bytes::from(bytes), damaged.freeze()] {
-            if let Ok(found) = recover(&[bytes], RecordId(0)) {
-                let _ = Raft::new(Config::new(NodeId(1)), found.boot, Time::ZERO);
-            }
+        prop_assert!(recover(&[Bytes::from(bytes)], RecordId(0)).is_err());
+        if let Ok(found) = recover(&[damaged.freeze()], RecordId(0)) {
+            let intact = ends.iter().filter(|end| **end <= at).count();
+            prop_assert_eq!(found.boot.record, RecordId(intact as u64));
+            prop_assert!(Raft::new(Config::new(NodeId(1)), found.boot, Time::ZERO).is_ok());
         }
     }
 }

@@ -140,11 +140,19 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_do_no_harm(bytes in vec(any::<u8>(), 0..200)) {
-        let _ = (decode(&Bytes::from(bytes.clone())), decode_part(&Bytes::from(bytes)));
+    fn any_bytes_are_refused_or_are_the_encoding_of_what_they_decode_to(bytes in vec(any::<u8>(), 0..200)) {
+        let bytes = Bytes::from(bytes);
+        if let Ok(message) = decode(&bytes) {
+            prop_assert_eq!(&bytes_of(&message), &bytes);
+        }
+        if let Ok(part) = decode_part(&bytes) {
+            let mut again = BytesMut::new();
+            encode_part(&part, &mut again);
+            prop_assert_eq!(again, bytes);
+        }
     }
 
-    /// No valid message stops a machine with a panic, whatever it says.
+    /// No valid message stops a machine with a panic or lowers its term or commit index, whatever it says.
     #[test]
     fn any_messages_do_no_harm(messages in vec(message(), 0..20), terms in vec(0u64..5, 20)) {
         let (ids, mut out) = ([NodeId(1), NodeId(2), NodeId(3)], Vec::new());
@@ -157,6 +165,7 @@ proptest! {
             message.session %= 2;
             message.term = if message.term % 3 == 0 { message.term } else { term };
             let now = Time::from_nanos(at as u64 * 300_000_000);
+            let (term, commit) = (raft.status().term, raft.status().commit);
             raft.handle(now, Input::Receive(message), &mut out);
             raft.handle(now, Input::Timeout, &mut out);
             for action in std::mem::take(&mut out) {
@@ -164,6 +173,7 @@ proptest! {
                     raft.handle(now, Input::Persisted { record: record.id }, &mut out);
                 }
             }
+            prop_assert!(raft.status().term >= term && raft.status().commit >= commit);
         }
     }
 

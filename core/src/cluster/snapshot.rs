@@ -462,8 +462,23 @@ pub(super) mod tests {
         }
 
         #[test]
-        fn bytes_that_are_no_snapshot_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = read(&Bytes::from(bytes));
+        fn bytes_that_are_no_snapshot_are_refused(
+            count in 0..4u128,
+            nodes in proptest::collection::btree_map((1..50u64).prop_map(NodeId), member(), 0..3),
+            noise in proptest::collection::vec(any::<u8>(), 1..200),
+            version in prop_oneof![0..FIRST, VERSION + 1..],
+            kind in HOOK + 1..,
+        ) {
+            let valid = snapshot_of(&Members::restore(9, nodes, BTreeSet::new()), count);
+            prop_assert_eq!(read(&valid).map(|whole| whole.channels.len() as u128), Some(count));
+            for length in 0..valid.len() {
+                prop_assert!(read(&valid.slice(..length)).is_none(), "truncated to {length} bytes");
+            }
+            let is_refused = |parts: &[&[u8]]| read(&parts.concat().into()).is_none();
+            prop_assert!(is_refused(&[&valid, &noise]), "trailing bytes");
+            prop_assert!(is_refused(&[&[version], &valid[1..]]), "unknown version");
+            prop_assert!(is_refused(&[&[FIRST, kind], &valid[1..]]), "unknown item");
+            prop_assert!(is_refused(&[&[FIRST, kind % (HOOK + 1)], &noise]), "random item");
         }
     }
 }

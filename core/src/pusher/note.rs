@@ -386,8 +386,14 @@ mod tests {
         }
 
         #[test]
-        fn nothing_that_arrives_does_harm(bytes in bytes()) {
-            let _ = (Whisper::decode(bytes.clone()), Word::decode(bytes));
+        fn any_bytes_are_refused_or_decode_to_a_note_that_round_trips(kind in 0..20u8, rest in bytes()) {
+            let bytes = Bytes::from([&[kind], &rest[..]].concat());
+            if let Some(whisper) = Whisper::decode(bytes.clone()) {
+                prop_assert_eq!(Whisper::decode(whisper.encode()), Some(whisper));
+            }
+            if let Some(word) = Word::decode(bytes) {
+                prop_assert_eq!(Word::decode(word.encode()), Some(word));
+            }
         }
     }
 }

@@ -215,7 +215,15 @@ mod tests {
     proptest! {
         #[test]
         fn any_body_is_read_or_refused(bytes: Vec<u8>, text in "[{}\":,a-c0-9=& ]{0,20}") {
-            let _ = (ab(&bytes, true), ab(&bytes, false), ab(&text, true), ab(&text, false));
+            for body in [&bytes, text.as_bytes()] {
+                let (json_only, or_form) = (ab(body, false), ab(body, true));
+                prop_assert!(json_only.is_err() || json_only == or_form, "allowing forms changed how JSON is read");
+                for error in [json_only, or_form].into_iter().filter_map(Result::err) {
+                    prop_assert!(error.ends_with('.'), "{error}");
+                }
+            }
+            let is_object = serde_json::from_str::<serde_json::Map<_, _>>(&text).is_ok();
+            prop_assert!(is_object || text.trim().is_empty() || ab(&text, false).is_err());
         }
     }
 }

@@ -267,9 +267,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_file_makes_a_reader_panic(bytes: Vec<u8>, text in "(-----BEGIN |-----END |CERTIFICATE|-----|\n|MIIB|=|:){0,12}") {
-            let _ = (certificates(&bytes), private_key(&bytes), content(&bytes));
-            let _ = (certificates(text.as_bytes()), private_key(text.as_bytes()));
+        fn a_file_without_a_certificate_or_key_is_refused(bytes: Vec<u8>, text in "(-----BEGIN |-----END |CERTIFICATE|-----|\n|MIIB|=|:){0,12}") {
+            for file in [&bytes, text.as_bytes()] {
+                prop_assert!(certificates(file).is_err() && private_key(file).is_err());
+            }
+            prop_assert!(content(&bytes).is_none_or(|content| content.len() + 2 <= bytes.len()));
         }
     }
 }
