@@ -56,7 +56,8 @@ fn what_an_older_member_cannot_read_is_refused_until_all_speak_the_newer_version
 #[test]
 fn an_older_node_and_a_newer_channel_never_come_into_one_log() {
     let (mut let_in, mut refused) = (0, 0);
-    for seed in 0..seeds(24) {
+    // Fewer seeds do not reach both outcomes.
+    for seed in 0..seeds(24).max(24) {
         let mut rig = Rig::new(seed);
         rig.config.protocol = VERSION;
         rig.found(3);
