@@ -74,7 +74,10 @@ function showPage() {
     links.get(page.id).parentElement.classList.toggle('current', page === current);
   }
   document.title = `${links.get(current.id).textContent} · wrs`;
-  if (!narrow.matches) links.get(current.id).parentElement.scrollIntoView({ block: 'nearest' });
+  // Scroll the sidebar just far enough to show the page's entry and its sections.
+  const { offsetTop, offsetHeight } = links.get(current.id).parentElement;
+  const sidebar = menu.parentElement;
+  sidebar.scrollTop = Math.min(offsetTop, Math.max(sidebar.scrollTop, offsetTop + offsetHeight + 48 - sidebar.clientHeight));
   if (!target || target === current) scrollTo(0, 0);
   else target.scrollIntoView();
 }
