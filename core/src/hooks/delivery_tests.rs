@@ -105,7 +105,7 @@ fn a_failure_is_tried_again_later_and_later_until_it_is_a_day_old() {
     assert_eq!(waits[..11], [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300]);
     assert_eq!(end, Step::Disable);
     assert!(now >= secs(86_400) && now < secs(86_400 + 300), "{now:?}");
-    assert_eq!(delivery.last.error.as_deref(), Some("the receiver answered 500"));
+    assert_eq!(delivery.last.error.as_deref(), Some("the endpoint responded with 500"));
 }
 
 #[test]

@@ -244,10 +244,7 @@ mod tests {
             ("  \n", "pattern"),
             ("{}", "pattern"),
             (r#"{"pattern":null}"#, "pattern"),
-            (
-                r#"{"pattern":"nope"}"#,
-                "is \"nope\", which is no pattern; there are \"echo\", \"pub-sub\", \"push-pull\"",
-            ),
+            (r#"{"pattern":"nope"}"#, "is \"nope\"; it must be one of \"echo\", \"pub-sub\", \"push-pull\""),
             (r#"{"pattern":5}"#, "pattern"),
             (r#"{"pattern":["echo"]}"#, "pattern"),
             (r#"{"pattern":"echo","pattern":"echo"}"#, "pattern"),

@@ -233,7 +233,7 @@ mod tests {
             (HttpFault::BodyTooLong, 413, "100 bytes (WRS_MAX_BODY_SIZE)"),
             (HttpFault::RequestLineTooLong, 414, "2048 bytes (WRS_MAX_HEADER_SIZE)"),
             (HttpFault::HeadTooLong, 431, "2048 bytes (WRS_MAX_HEADER_SIZE)"),
-            (HttpFault::TooManyHeaders, 431, "100 header fields"),
+            (HttpFault::TooManyHeaders, 431, "100 headers"),
             (HttpFault::TrailersTooLong, 431, "4096 bytes"),
             (HttpFault::TooManyParameters, 400, "64"),
         ] {

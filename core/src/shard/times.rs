@@ -229,7 +229,7 @@ impl Shard {
             if session.is_idle() {
                 return self.drop_session(*session, true, out);
             }
-            self.close_client(now, &mut session, CloseCode::GOING_AWAY, "the node shuts down", out);
+            self.close_client(now, &mut session, CloseCode::GOING_AWAY, "the node is shutting down", out);
             self.put_back(session);
         }
     }

@@ -183,7 +183,7 @@ mod tests {
     fn a_form_says_the_same_where_one_may_come() {
         assert_eq!(ab("b=1+2&A-b=%C3%BC&c=3&b=\n", true).as_deref(), Ok("\u{fc} 1 2"));
         assert!(ab("aB=1", false).unwrap_err().contains("JSON object"));
-        assert!(ab("aB=1&ab=2", true).unwrap_err().contains("\"aB\" is there twice"));
+        assert!(ab("aB=1&ab=2", true).unwrap_err().contains("\"aB\" appears more than once"));
         let many = "x=1&".repeat(QUERY_PARAMETERS_MAX);
         assert!(ab(format!("{many}b=1"), true).unwrap_err().contains("more than 64 fields"));
     }
@@ -192,8 +192,8 @@ mod tests {
     fn what_is_wrong_with_a_body_is_told() {
         let deep = "[".repeat(60_000);
         for (body, why) in [
-            (&br#"{"b":1,"b":1}"#[..], "\"b\" is there twice"),
-            (br#"{"ab":null,"aB":1}"#, "\"aB\" is there twice"),
+            (&br#"{"b":1,"b":1}"#[..], "\"b\" appears more than once"),
+            (br#"{"ab":null,"aB":1}"#, "\"aB\" appears more than once"),
             (br#"{"b":1} x"#, "malformed"),
             (br#"{"b":1,}"#, "malformed"),
             (br#"{"b":01}"#, "malformed"),

@@ -357,18 +357,18 @@ fn close(payload: &[u8]) -> Result<Found<'static>, Fault> {
     let Some((code, reason)) = payload.split_first_chunk() else {
         return match payload {
             [] => Ok(Found::Close(None, String::new())),
-            _ => Err(Fault::protocol("close code of one byte")),
+            _ => Err(Fault::protocol("close frame has a truncated code")),
         };
     };
     let code = CloseCode(u16::from_be_bytes(*code));
     if !code.may_be_received() {
-        return Err(Fault::protocol("close code not allowed"));
+        return Err(Fault::protocol("invalid close code"));
     }
-    let reason = std::str::from_utf8(reason).map_err(|_| Fault::invalid_data("close reason is not UTF-8"))?;
+    let reason = std::str::from_utf8(reason).map_err(|_| Fault::invalid_data("close reason is not valid UTF-8"))?;
     Ok(Found::Close(Some(code), reason.to_owned()))
 }
 
-const STRAY_CONTINUATION: Fault = Fault::protocol("continuation of no message");
+const STRAY_CONTINUATION: Fault = Fault::protocol("unexpected continuation frame");
 
 /// A frame or message that has not arrived whole.
 #[derive(Debug, Default)]
@@ -461,7 +461,7 @@ impl Partial {
             let message = match (self.message.take(), header.opcode) {
                 (Some(message), OpCode::Continuation) => message,
                 (None, OpCode::Continuation) => return Err(STRAY_CONTINUATION),
-                (Some(_), _) => return Err(Fault::protocol("new message within a fragmented one")),
+                (Some(_), _) => return Err(Fault::protocol("expected a continuation frame")),
                 (None, _) => Message { first: header, payload: Gathered::default(), checked: 0 },
             };
             let length = header.length.saturating_add(message.payload.len() as u64);

@@ -379,7 +379,7 @@ pub fn a_stopped_node_leaves(runtime: &Runtime) {
     stopped.signal("TERM");
     for (number, client) in clients.iter_mut().enumerate() {
         if number % 3 == index {
-            assert_eq!(client.recv(), Got::Closed(1001, "the node shuts down".to_owned()));
+            assert_eq!(client.recv(), Got::Closed(1001, "the node is shutting down".to_owned()));
         }
     }
     assert_eq!(stopped.wait().code(), Some(0), "{:#?}", stopped.log());

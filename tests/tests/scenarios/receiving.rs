@@ -409,7 +409,7 @@ pub fn a_browser_that_comes_while_a_node_drains_is_told_to_come_again(runtime: &
     server.logged("draining");
     half_sent.write("localhost\r\n\r\n");
     sees_a_close(Events::open(half_sent));
-    assert_eq!(holding.recv(), Got::Closed(1001, "the node shuts down".to_owned()));
+    assert_eq!(holding.recv(), Got::Closed(1001, "the node is shutting down".to_owned()));
     drop(holding);
     assert_eq!(server.wait().code(), Some(0));
 }
