@@ -1,0 +1,257 @@
+//! How each guard is put to the test, on any transport.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::transport::Transport;
+use crate::world::{API_TOKEN, Client, Identity, OWNER, World};
+use crate::{Guard, Sign};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+pub fn check(guard: Guard, transport: Transport, sign: Sign) {
+    match guard {
+        Guard::ApiToken => {
+            let world = World::new(transport, &["WRS_AUTH=true", &format!("WRS_AUTH_TOKEN={API_TOKEN}")]);
+            let intruders = ["", "wrong"].map(|api_token| Identity { api_token, ..world.identity() });
+            admission(world, None, &intruders, sign);
+        }
+        Guard::Token => token(transport, sign),
+        Guard::MayReceive => permission(transport, "receive", sign),
+        Guard::MayPublish => permission(transport, "send", sign),
+        Guard::Revocation => token_end(transport, sign, |world, path| drop(world.manage("DELETE", path, ""))),
+        Guard::Expiry => token_end(transport, sign, |world, _| world.wait(2 * SECOND)),
+        Guard::AllowedOrigins => origins(transport, "WRS_ALLOWED_ORIGINS", sign),
+        Guard::CorsOrigins => origins(transport, "WRS_CORS_ORIGINS", sign),
+        // The owner is a client too, at another address.
+        Guard::NodeClients => client_limit(World::new(transport, &["WRS_MAX_CLIENTS=2"]), sign),
+        Guard::ChannelClients => client_limit(World::with_client_limit(transport, &[], 2), sign),
+        Guard::AddressClients => client_limit(World::new(transport, &["WRS_MAX_CLIENTS_PER_ADDRESS=1"]), sign),
+        Guard::OpenFiles => {
+            let world = World::new(transport, &[]);
+            let last = Identity { is_last: true, ..world.identity() };
+            admission(world, None, &[last], sign);
+        }
+        Guard::MessageRate => message_rate(transport, sign),
+        Guard::MessageSize => message_size(transport, sign),
+        Guard::SendBuffer => send_buffer(transport, sign),
+        Guard::ChannelDeletion => channel_deletion(transport, sign),
+        Guard::Drain => drain(transport, sign),
+        Guard::ArrivalDuringDrain => arrival_during_drain(transport, sign),
+    }
+}
+
+#[track_caller]
+fn assert_sign(world: &World, client: Client, sign: Sign) {
+    let (told, codes) = (world.told(client), world.codes(client));
+    let is_shown = match sign {
+        Sign::Code(code) => codes.contains(&code),
+        Sign::Error(text) => told.contains(text),
+        Sign::Hidden => !codes.is_empty() && !told.contains("Access-Control-Allow-Origin"),
+        Sign::Disconnected => world.node.has_ended(world.conn(client)),
+        Sign::Silent => codes.iter().all(|code| *code < 300),
+    };
+    assert!(is_shown, "expected {sign:?}, but the client got {codes:?}:\n{told}");
+}
+
+/// Connects a client and checks that messages get through in every direction.
+#[track_caller]
+fn admitted(world: &mut World, identity: &Identity) -> Client {
+    let client = world.connect(identity);
+    assert!(!world.directions(client).contains(&false), "a permitted client is blocked:\n{}", world.told(client));
+    client
+}
+
+#[track_caller]
+fn assert_blocked(world: &mut World, client: Client) {
+    assert!(!world.directions(client).contains(&true), "a message got past the guard:\n{}", world.told(client));
+}
+
+/// No intruder gets a message through, and the permitted client, by default one that may do everything, does.
+fn admission(mut world: World, permitted: Option<Identity>, intruders: &[Identity], sign: Sign) {
+    for intruder in intruders {
+        let client = world.connect(intruder);
+        if matches!(sign, Sign::Hidden) {
+            world.directions(client);
+        } else {
+            assert_blocked(&mut world, client);
+        }
+        assert_sign(&world, client, sign);
+        world.stall(client);
+    }
+    if matches!(sign, Sign::Hidden) {
+        // The intruder's last poll still takes a job.
+        world.delivers(OWNER, OWNER);
+    }
+    let permitted = permitted.unwrap_or(world.identity());
+    let client = admitted(&mut world, &permitted);
+    assert!(!matches!(sign, Sign::Hidden) || world.told(client).contains("Access-Control-Allow-Origin"));
+}
+
+fn token(transport: Transport, sign: Sign) {
+    let mut world = World::new(transport, &[]);
+    let of_another_channel = world.manage("POST", "/channels", r#"{"pattern":"pub-sub"}"#).text("token").unwrap();
+    let tokens = if transport.is_pusher() { vec!["3:other:secret"] } else { vec!["", "wrong", &of_another_channel] };
+    let intruders: Vec<_> =
+        tokens.iter().map(|token| Identity { token: (*token).into(), ..world.identity() }).collect();
+    admission(world, None, &intruders, sign);
+}
+
+/// `right` is `receive` or `send`. On Pusher both come from a signature with the app's secret.
+fn permission(transport: Transport, right: &str, sign: Sign) {
+    let mut world = World::new(transport, &[]);
+    let (without, with) = if transport.is_pusher() {
+        (Identity { token: "3:key:guessed".into(), ..world.identity() }, world.identity())
+    } else {
+        let other = if right == "send" { "receive" } else { "send" };
+        (world.scoped(&json!({"may": [other]})).0, world.scoped(&json!({"may": [right]})).0)
+    };
+    for (identity, is_allowed) in [(without, false), (with, true)] {
+        let client = world.connect(&identity);
+        let delivered = if right == "send" { world.delivers(client, OWNER) } else { world.delivers(OWNER, client) };
+        assert_eq!(delivered, is_allowed, "{}", world.told(client));
+        assert_sign(&world, client, if is_allowed { Sign::Silent } else { sign });
+    }
+}
+
+/// The rate in worlds that use [`leave_waiting`].
+const SLOW_RATE: &str = "WRS_MAX_MESSAGE_RATE=2";
+
+/// Leaves a request of the client waiting for 30 s, where the transport does not wait anyway. Returns the text of a message
+/// that has not been published yet, if there is one.
+fn leave_waiting(world: &mut World, client: Client) -> Option<String> {
+    world.owner_replies = false;
+    let text = world.fresh();
+    if world.transport == Transport::Post {
+        let batch =
+            world.native(client, "POST", "messages?", "Content-Type: application/x-ndjson\r\n", &"x\n".repeat(62));
+        world.node.write(world.conn(client), &batch);
+    }
+    if matches!(world.transport, Transport::Post | Transport::Request) {
+        world.publish(client, &text);
+    }
+    assert_sign(world, client, Sign::Silent);
+    (world.transport == Transport::Post).then_some(text)
+}
+
+/// `end` revokes the token at a path, or waits until it expires.
+fn token_end(transport: Transport, sign: Sign, end: impl Fn(&mut World, &str)) {
+    let mut world = World::new(transport, &[SLOW_RATE]);
+    let (identity, path) = world.scoped(&json!({"may": ["receive", "send"], "ttl": "2s"}));
+    let client = admitted(&mut world, &identity);
+    let delayed = leave_waiting(&mut world, client);
+    end(&mut world, &path);
+    assert_sign(&world, client, sign);
+    assert_blocked(&mut world, client);
+    let returning = world.connect(&identity);
+    assert_blocked(&mut world, returning);
+    assert_sign(&world, returning, Sign::Code(401));
+    world.wait(35 * SECOND);
+    assert!(delayed.is_none_or(|text| !world.told(OWNER).contains(&text)), "the delayed message was published");
+}
+
+fn origins(transport: Transport, setting: &str, sign: Sign) {
+    let world = World::new(transport, &[&format!("{setting}=https://good.example")]);
+    let from = |origin| Identity { origin: Some(origin), ..world.identity() };
+    let (good, evil) = (from("https://good.example"), from("https://evil.example"));
+    admission(world, Some(good), &[evil], sign);
+}
+
+/// The world has room for one more client.
+fn client_limit(mut world: World, sign: Sign) {
+    let identity = world.identity();
+    admitted(&mut world, &identity);
+    let excess = world.connect(&identity);
+    assert_blocked(&mut world, excess);
+    assert_sign(&world, excess, sign);
+}
+
+fn message_rate(transport: Transport, sign: Sign) {
+    let mut world = World::new(transport, &["WRS_MAX_MESSAGE_RATE=5"]);
+    let client = world.connect(&world.identity());
+    world.wait(SECOND);
+    (0..20).for_each(|_| world.publish(client, "<flood>"));
+    for expected in [5, 10, 15, 20] {
+        assert_eq!(world.told(OWNER).matches("<flood>").count(), expected);
+        world.wait(SECOND);
+    }
+    assert_sign(&world, client, sign);
+}
+
+fn message_size(transport: Transport, sign: Sign) {
+    let mut world = World::new(transport, &["WRS_MAX_MESSAGE_SIZE=1024"]);
+    let client = world.connect(&world.identity());
+    // Pusher's envelope counts towards the limit.
+    let largest = "a".repeat(if transport.is_pusher() { 900 } else { 1024 });
+    for (text, fits) in [(largest, true), ("b".repeat(1025), false)] {
+        world.publish(client, &text);
+        world.wait(SECOND);
+        assert_eq!(world.told(OWNER).contains(&text), fits, "a message of {} bytes", text.len());
+        assert_sign(&world, client, if fits { Sign::Silent } else { sign });
+    }
+}
+
+fn send_buffer(transport: Transport, sign: Sign) {
+    let mut world = World::new(transport, &["WRS_MAX_MESSAGE_SIZE=1024", "WRS_SEND_BUFFER=8192"]);
+    let identity = world.identity();
+    let (slow, fast) = (admitted(&mut world, &identity), admitted(&mut world, &identity));
+    world.stall(slow);
+    (0..20).for_each(|_| world.publish(OWNER, &"a".repeat(900)));
+    assert!(!world.delivers(OWNER, slow) && world.delivers(OWNER, fast));
+    world.resume_polling(slow);
+    assert_sign(&world, slow, sign);
+}
+
+fn channel_deletion(transport: Transport, sign: Sign) {
+    let mut world = World::new(transport, &[SLOW_RATE]);
+    let (scoped, _) = world.scoped(&json!({"may": [if transport.publishes() { "send" } else { "receive" }]}));
+    let clients = [world.identity(), scoped].map(|identity| world.connect(&identity));
+    for client in clients {
+        leave_waiting(&mut world, client);
+    }
+    world.manage("DELETE", &world.channel.clone(), "");
+    clients.iter().for_each(|client| assert_sign(&world, *client, sign));
+}
+
+/// The node stops within `WRS_DRAIN_TIMEOUT` without cutting off a connection.
+#[track_caller]
+fn assert_drains(world: &mut World) {
+    world.wait(11 * SECOND);
+    assert!(
+        world.node.log.contains(&"drained") && !world.node.log.contains(&"drain-timed-out"),
+        "{:?}",
+        world.node.log
+    );
+}
+
+fn drain(transport: Transport, sign: Sign) {
+    let mut world = World::new(transport, &[SLOW_RATE]);
+    let identity = world.identity();
+    let client = admitted(&mut world, &identity);
+    leave_waiting(&mut world, client);
+    world.node.drain();
+    if transport.receives() {
+        world.wait(SECOND);
+        assert_sign(&world, client, sign);
+    }
+    assert_drains(&mut world);
+    assert_sign(&world, client, sign);
+}
+
+fn arrival_during_drain(transport: Transport, sign: Sign) {
+    let mut world = World::new(transport, &[]);
+    let client = world.add(transport, world.identity());
+    // The request's first byte arrives before the drain, so the connection is not idle.
+    world.node.delay_after_first_byte(world.conn(client));
+    world.subscribe(client);
+    if !transport.receives() {
+        world.publish(client, "late");
+    }
+    world.node.drain();
+    world.node.release(world.conn(client));
+    world.wait(SECOND);
+    assert!(!world.codes(client).is_empty(), "the request was not answered");
+    assert_sign(&world, client, sign);
+    assert_drains(&mut world);
+}

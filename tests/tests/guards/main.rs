@@ -1,0 +1,217 @@
+//! Every guard against every transport.
+//!
+//! [`cell`] is the table. It has no wildcard arm, so a new [`Transport`] or [`Guard`] does not compile until each of its cells
+//! says what a rejected client sees, or why the guard does not apply. A new route fails a test in [`transport`] until it is
+//! classified. Each check in [`checks`] also shows that a client who satisfies the guard gets through.
+
+// A test reports what it finds by a panic.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
+
+/// Defines an enum with a constant `ALL` that cannot miss a variant.
+macro_rules! enumerate {
+    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub(crate) enum $name { $($(#[$variant_doc])* $variant,)* }
+
+        impl $name {
+            pub(crate) const ALL: &[$name] = &[$($name::$variant,)*];
+        }
+    };
+}
+
+mod checks;
+mod node;
+mod regressions;
+mod transport;
+mod world;
+
+use Cell::*;
+use Guard::*;
+use Sign::*;
+use transport::Transport::{self, *};
+
+enumerate! {
+    /// Something that keeps a client from publishing or receiving.
+    Guard {
+        /// `WRS_AUTH_RESOURCES`.
+        ApiToken,
+        /// The channel token, or the key of a Pusher app.
+        Token,
+        MayReceive,
+        MayPublish,
+        Revocation,
+        Expiry,
+        /// `WRS_ALLOWED_ORIGINS`.
+        AllowedOrigins,
+        /// `WRS_CORS_ORIGINS`.
+        CorsOrigins,
+        /// `WRS_MAX_CLIENTS`.
+        NodeClients,
+        /// `clientLimit`.
+        ChannelClients,
+        /// `WRS_MAX_CLIENTS_PER_ADDRESS`.
+        AddressClients,
+        /// `ulimit -n`.
+        OpenFiles,
+        /// `WRS_MAX_MESSAGE_RATE`.
+        MessageRate,
+        /// `WRS_MAX_MESSAGE_SIZE`.
+        MessageSize,
+        /// `WRS_SEND_BUFFER`.
+        SendBuffer,
+        ChannelDeletion,
+        /// The node starts to shut down while the client is connected or its request waits.
+        Drain,
+        /// The client's first request arrives while the node shuts down.
+        ArrivalDuringDrain,
+    }
+}
+
+/// How a client notices a guard.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Sign {
+    /// An HTTP status, a close code, or an error code of Pusher's protocol.
+    Code(u16),
+    /// An error message that contains this text.
+    Error(&'static str),
+    /// The response has no `Access-Control-Allow-Origin`, so the browser hides it from the page.
+    Hidden,
+    /// The node ends the connection.
+    Disconnected,
+    /// No error: the messages are withheld or delayed.
+    Silent,
+}
+
+enum Cell {
+    Enforced(Sign),
+    NotApplicable(&'static str),
+}
+
+fn cell(guard: Guard, transport: Transport) -> Cell {
+    const RECEIVES_ONLY: Cell = NotApplicable("the transport cannot publish");
+    const PUBLISHES_ONLY: Cell = NotApplicable("the transport cannot subscribe");
+    const NO_CLIENT: Cell = NotApplicable("the request holds no subscription and is not a client; OpenFiles limits it");
+    const NO_TOKENS: Cell = NotApplicable("Pusher has no scoped tokens; a backend terminates a user's connections");
+    const NO_CATALOGUE: Cell = NotApplicable("Pusher channels are not created, configured or deleted");
+    const REST: Cell = NotApplicable("it is a REST request, which CorsOrigins covers");
+    /// EventSource gives up on any status but 200, so it gets a stream that closes at once.
+    const RECONNECT: Cell = Enforced(Code(1001));
+    let code = |code| Enforced(Code(code));
+    match guard {
+        ApiToken => match transport {
+            WebSocket | Sse | Stream | HistoryPoll | QueuePoll | Post | Request => code(401),
+            PusherSocket | PusherStreaming | PusherPolling | PusherBackend => {
+                NotApplicable("Pusher's libraries cannot send the API token; apps have their own keys")
+            }
+        },
+        Token => match transport {
+            WebSocket | Sse | Stream | HistoryPoll | QueuePoll | Post | Request | PusherBackend => code(401),
+            PusherSocket => code(4001),
+            PusherStreaming | PusherPolling => code(404),
+        },
+        MayReceive => match transport {
+            WebSocket => Enforced(Silent),
+            Sse | Stream | HistoryPoll | QueuePoll => code(403),
+            PusherSocket | PusherStreaming | PusherPolling => Enforced(Error("AuthError")),
+            Post | Request | PusherBackend => PUBLISHES_ONLY,
+        },
+        MayPublish => match transport {
+            WebSocket => Enforced(Error("may-not-send")),
+            Post | Request => code(403),
+            PusherSocket | PusherStreaming | PusherPolling => code(4301),
+            PusherBackend => code(401),
+            Sse | Stream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
+        },
+        Revocation | Expiry => match transport {
+            WebSocket | Sse | Stream => code(4401),
+            HistoryPoll | QueuePoll | Post | Request => code(401),
+            PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_TOKENS,
+        },
+        AllowedOrigins => match transport {
+            WebSocket | Sse | Stream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => code(403),
+            HistoryPoll | Post | Request | PusherBackend => REST,
+        },
+        CorsOrigins => match transport {
+            Sse | Stream | HistoryPoll | QueuePoll => Enforced(Hidden),
+            Post | Request | PusherStreaming | PusherPolling | PusherBackend => code(403),
+            WebSocket | PusherSocket => NotApplicable("browsers do not apply CORS to WebSockets; AllowedOrigins does"),
+        },
+        NodeClients => match transport {
+            WebSocket | Stream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => code(503),
+            Sse => RECONNECT,
+            HistoryPoll | Post | Request | PusherBackend => NO_CLIENT,
+        },
+        ChannelClients => match transport {
+            WebSocket | Stream | QueuePoll => code(429),
+            Sse => RECONNECT,
+            HistoryPoll | Post | Request => NO_CLIENT,
+            PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_CATALOGUE,
+        },
+        AddressClients => match transport {
+            WebSocket | Stream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => code(429),
+            Sse => RECONNECT,
+            HistoryPoll | Post | Request | PusherBackend => NO_CLIENT,
+        },
+        OpenFiles => match transport {
+            WebSocket | Stream | HistoryPoll | QueuePoll | Post | Request => code(503),
+            PusherSocket | PusherStreaming | PusherPolling | PusherBackend => code(503),
+            Sse => RECONNECT,
+        },
+        MessageRate => match transport {
+            WebSocket | Post | Request | PusherSocket | PusherStreaming | PusherPolling => Enforced(Silent),
+            PusherBackend => NotApplicable("a backend holds the app's secret and publishes for all of its users"),
+            Sse | Stream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
+        },
+        MessageSize => match transport {
+            WebSocket | PusherSocket => code(1009),
+            Post | Request | PusherStreaming | PusherPolling | PusherBackend => code(413),
+            Sse | Stream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
+        },
+        SendBuffer => match transport {
+            WebSocket | PusherSocket | PusherPolling => code(1013),
+            Sse | Stream | PusherStreaming => Enforced(Disconnected),
+            HistoryPoll | QueuePoll => NotApplicable("nothing is queued for a client between two polls"),
+            Post | Request | PusherBackend => PUBLISHES_ONLY,
+        },
+        ChannelDeletion => match transport {
+            WebSocket | Sse | Stream => code(4404),
+            HistoryPoll | QueuePoll | Post | Request => code(404),
+            PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_CATALOGUE,
+        },
+        Drain => match transport {
+            WebSocket | Sse | Stream | PusherSocket => code(1001),
+            HistoryPoll | QueuePoll | PusherStreaming | PusherPolling | PusherBackend => Enforced(Disconnected),
+            // A delayed message has not been published. A request has been, and its outcome is unknown.
+            Post => code(503),
+            Request => code(504),
+        },
+        ArrivalDuringDrain => match transport {
+            WebSocket | Stream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => code(503),
+            Sse => RECONNECT,
+            // These are answered without waiting. The only worker has been disconnected.
+            HistoryPoll | Post | PusherBackend => Enforced(Disconnected),
+            Request => code(503),
+        },
+    }
+}
+
+#[test]
+#[allow(clippy::print_stdout, reason = "`--nocapture` shows the table")]
+fn every_guard_holds_on_every_transport() {
+    let mut failed = Vec::new();
+    for &guard in Guard::ALL {
+        for &transport in Transport::ALL {
+            match cell(guard, transport) {
+                NotApplicable(why) => println!("{guard:?} on {transport:?}: not applicable: {why}"),
+                Enforced(sign) => {
+                    println!("{guard:?} on {transport:?}: {sign:?}");
+                    if std::panic::catch_unwind(|| checks::check(guard, transport, sign)).is_err() {
+                        failed.push((guard, transport));
+                    }
+                }
+            }
+        }
+    }
+    assert_eq!(failed, [], "these cells failed");
+}

@@ -1,0 +1,203 @@
+//! A node of two shards that runs in memory, on a simulated clock.
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use wrs_core::action::{Action, Actions};
+use wrs_core::boot::Boot;
+use wrs_core::config::{Config, HostFacts};
+use wrs_core::id::{ConnId, ShardId};
+use wrs_core::input::Input;
+use wrs_core::peer::PeerMessage;
+use wrs_core::shard::Shard;
+use wrs_core::time::Time;
+use wrs_core::wire::deflate::Inflate;
+use wrs_tests::wire::{Piece, Response, Stream, frame};
+
+const SHARDS: usize = 2;
+/// The wall-clock time at which every node starts, in seconds since 1970.
+pub const START: u64 = 1_700_000_000;
+
+/// A connection to the node. Connections alternate between the shards.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Conn(usize);
+
+impl Conn {
+    fn id(self) -> ConnId {
+        ConnId { index: self.0 as u32, generation: 0 }
+    }
+
+    fn shard(self) -> usize {
+        self.0 % SHARDS
+    }
+}
+
+#[derive(Default)]
+struct Socket {
+    received: Vec<u8>,
+    /// While the client does not read: the bytes that have queued up since it stopped.
+    unread: Option<usize>,
+    needs_flush: bool,
+    /// While the network delays the client's bytes: all that it has written, of which only the first has arrived.
+    delayed: Option<Vec<u8>>,
+    /// The node has ended its side.
+    is_finished: bool,
+    is_closed: bool,
+}
+
+pub struct Node {
+    shards: Vec<Shard>,
+    sockets: Vec<Socket>,
+    mail: VecDeque<(usize, ShardId, PeerMessage)>,
+    /// Whether messages between the shards are held back.
+    pub holds_mail: bool,
+    now: Time,
+    /// The names of all events that were logged.
+    pub log: Vec<&'static str>,
+}
+
+impl Node {
+    /// Starts a node with settings of the form `NAME=value`.
+    pub fn start(settings: &[&str]) -> Node {
+        let pairs = settings.iter().map(|setting| setting.split_once('=').unwrap());
+        let variables = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let config = Config::parse([], variables, &HostFacts::default()).unwrap().config;
+        let boot = Boot::new(Arc::new(Config { shards: SHARDS as u16, ..config }), [7; 32], 8080, None);
+        let shards = (0..SHARDS).map(|shard| Shard::new(ShardId(shard as u16), boot.clone())).collect();
+        let (sockets, mail, log) = Default::default();
+        let mut node = Node { shards, sockets, mail, holds_mail: false, now: Time::ZERO, log };
+        node.advance(Duration::ZERO);
+        node
+    }
+
+    pub fn advance(&mut self, by: Duration) {
+        self.now = self.now + by;
+        let since_epoch = Duration::from_secs(START) + self.now.since(Time::ZERO);
+        (0..SHARDS).for_each(|shard| self.handle(shard, Input::Clock { since_epoch }));
+        self.settle();
+    }
+
+    pub fn drain(&mut self) {
+        (0..SHARDS).for_each(|shard| self.handle(shard, Input::Drain));
+        self.settle();
+    }
+
+    /// Opens a connection. `is_last` says that the process is about to run out of file descriptors.
+    pub fn open(&mut self, from: IpAddr, is_last: bool) -> Conn {
+        let conn = Conn(self.sockets.len());
+        self.sockets.push(Socket::default());
+        let id = conn.id();
+        let input = if is_last { Input::OpenedLast { conn: id, from } } else { Input::Opened { conn: id, from } };
+        self.handle(conn.shard(), input);
+        conn
+    }
+
+    pub fn write(&mut self, conn: Conn, bytes: &[u8]) {
+        let mut bytes = bytes;
+        if let Some(delayed) = &mut self.sockets[conn.0].delayed {
+            let arriving = usize::from(delayed.is_empty());
+            delayed.extend_from_slice(bytes);
+            bytes = &bytes[..arriving];
+        }
+        if !self.sockets[conn.0].is_closed {
+            self.handle(conn.shard(), Input::Received { conn: conn.id(), bytes: &mut bytes.to_vec() });
+            self.settle();
+        }
+    }
+
+    /// Only the first byte that the client writes arrives, until [`Node::release`].
+    pub fn delay_after_first_byte(&mut self, conn: Conn) {
+        self.sockets[conn.0].delayed = Some(Vec::new());
+    }
+
+    pub fn release(&mut self, conn: Conn) {
+        let delayed = self.sockets[conn.0].delayed.take().unwrap();
+        self.write(conn, &delayed[1..]);
+    }
+
+    /// Sends a WebSocket text message.
+    pub fn write_text(&mut self, conn: Conn, text: &str) {
+        let mut bytes = Vec::new();
+        frame(&mut bytes, 0x81, text.as_bytes(), [1, 2, 3, 4]);
+        self.write(conn, &bytes);
+    }
+
+    /// The client stops reading.
+    pub fn stall(&mut self, conn: Conn) {
+        self.sockets[conn.0].unread = Some(0);
+    }
+
+    /// Whether the node has ended the connection.
+    pub fn has_ended(&self, conn: Conn) -> bool {
+        self.sockets[conn.0].is_finished || self.sockets[conn.0].is_closed
+    }
+
+    /// Everything that the node has sent on a connection.
+    pub fn text(&self, conn: Conn) -> String {
+        String::from_utf8_lossy(&self.sockets[conn.0].received).into_owned()
+    }
+
+    /// The complete responses and WebSocket frames that the node has sent on a connection.
+    pub fn pieces(&self, conn: Conn) -> Vec<Piece> {
+        let (mut stream, mut inflate) = (Stream::default(), Inflate::new());
+        stream.feed(&self.sockets[conn.0].received);
+        std::iter::from_fn(|| stream.next(&mut inflate).unwrap()).collect()
+    }
+
+    /// The last complete response on a connection.
+    pub fn response(&self, conn: Conn) -> Option<Response> {
+        self.pieces(conn).into_iter().rev().find_map(|piece| match piece {
+            Piece::Answer(response) => Some(response),
+            Piece::Frame(..) => None,
+        })
+    }
+
+    fn handle(&mut self, shard: usize, input: Input<'_>) {
+        let mut actions = Actions::new();
+        self.shards[shard].handle(self.now, input, &mut actions);
+        for action in actions.drain() {
+            match action {
+                Action::Send { conn, bytes } => {
+                    let socket = &mut self.sockets[conn.index as usize];
+                    socket.received.extend_from_slice(&bytes);
+                    socket.unread = socket.unread.map(|unread| unread + bytes.len());
+                    socket.needs_flush = true;
+                }
+                Action::Finish { conn } => {
+                    let socket = &mut self.sockets[conn.index as usize];
+                    (socket.is_finished, socket.needs_flush) = (true, true);
+                }
+                Action::Close { conn } => self.sockets[conn.index as usize].is_closed = true,
+                Action::Forward { peer, message } => {
+                    self.mail.push_back((peer.0.into(), ShardId(shard as u16), message));
+                }
+                Action::Report(event) => self.log.push(event.name()),
+                _ => {}
+            }
+        }
+    }
+
+    /// Runs until nothing is left to do at the present time. A client closes its side as soon as the node has.
+    fn settle(&mut self) {
+        loop {
+            let now = self.now;
+            if let Some((shard, peer, message)) = self.mail.pop_front_if(|_| !self.holds_mail) {
+                self.handle(shard, Input::Peer { peer, message });
+            } else if let Some(index) = self.sockets.iter().position(|socket| socket.needs_flush && !socket.is_closed) {
+                let (conn, socket) = (Conn(index), &mut self.sockets[index]);
+                socket.needs_flush = false;
+                let (unsent, hangs_up) = (socket.unread.unwrap_or(0), socket.is_finished && socket.unread.is_none());
+                self.handle(conn.shard(), Input::Flushed { conn: conn.id(), unsent });
+                if hangs_up && !self.sockets[index].is_closed {
+                    self.handle(conn.shard(), Input::Ended { conn: conn.id() });
+                }
+            } else if let Some(shard) = self.shards.iter().position(|s| s.deadline().is_some_and(|at| at <= now)) {
+                self.handle(shard, Input::Timeout);
+            } else {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The transports, and a check that none is missing.
+
+use wrs_core::rest::{Deed, PusherCall, ROUTES};
+
+use crate::world::World;
+
+enumerate! {
+    /// A way in which a client publishes or receives messages.
+    Transport {
+        WebSocket,
+        Sse,
+        Stream,
+        /// A long poll on a channel with a history.
+        HistoryPoll,
+        /// A long poll that takes one job from a queue.
+        QueuePoll,
+        Post,
+        /// A POST that waits for a worker's reply.
+        Request,
+        PusherSocket,
+        /// `xhr_streaming` with `xhr_send`.
+        PusherStreaming,
+        /// `xhr` with `xhr_send`.
+        PusherPolling,
+        /// Events that a backend triggers.
+        PusherBackend,
+    }
+}
+
+use Transport::*;
+
+impl Transport {
+    pub fn receives(self) -> bool {
+        match self {
+            WebSocket | Sse | Stream | HistoryPoll | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => true,
+            Post | Request | PusherBackend => false,
+        }
+    }
+
+    pub fn publishes(self) -> bool {
+        match self {
+            WebSocket | Post | Request | PusherSocket | PusherStreaming | PusherPolling | PusherBackend => true,
+            Sse | Stream | HistoryPoll | QueuePoll => false,
+        }
+    }
+
+    pub fn is_pusher(self) -> bool {
+        matches!(self, PusherSocket | PusherStreaming | PusherPolling | PusherBackend)
+    }
+
+    /// Its route, unless it is one of Pusher's, which are in no table.
+    fn route(self) -> Option<&'static str> {
+        match self {
+            WebSocket => Some("GET /channels/{id}/connect"),
+            Sse => Some("GET /channels/{id}/events"),
+            Stream => Some("GET /channels/{id}/stream"),
+            HistoryPoll | QueuePoll => Some("GET /channels/{id}/messages"),
+            Post => Some("POST /channels/{id}/messages"),
+            Request => Some("POST /channels/{id}/requests"),
+            PusherSocket | PusherStreaming | PusherPolling | PusherBackend => None,
+        }
+    }
+}
+
+/// Routes over which no client publishes or receives messages.
+const OTHER_ROUTES: &[&str] = &[
+    "/channels",
+    "/channels/create",
+    "/channels/{id}",
+    "/channels/{id}/delete",
+    "/channels/{id}/tokens",
+    "/channels/{id}/tokens/{token}",
+    "/channels/{id}/hooks",
+    "/channels/{id}/hooks/{hook}",
+    "/channels/{id}/hooks/{hook}/replay",
+    "/cluster",
+    "/cluster/join/{peer}",
+    "/cluster/recover",
+    "/cluster/{id}",
+    "/reset",
+    "/",
+    "/readme",
+    "/client",
+    "/docs",
+    "/docs/{file}",
+    "/openapi.json",
+    "/wrs.js",
+    "/healthz",
+    "/readyz",
+    "/metrics",
+];
+
+#[test]
+fn every_route_is_a_transport_of_the_table_or_carries_no_messages() {
+    let mut routes: Vec<(String, String)> =
+        ROUTES.iter().map(|route| (route.method.into(), route.path.into())).collect();
+    let response = World::new(Post, &["WRS_HOOKS=true", "WRS_BROWSER_ONLY=true"]).manage("GET", "/openapi.json", "");
+    let document: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+    for (path, item) in document["paths"].as_object().unwrap() {
+        let methods = ["get", "post", "put", "patch", "delete"].into_iter().filter(|method| item.get(method).is_some());
+        routes.extend(methods.map(|method| (method.to_uppercase(), path.clone())));
+    }
+    for (method, path) in routes {
+        let route = format!("{method} {path}");
+        let is_transport = Transport::ALL.iter().any(|transport| transport.route() == Some(&route));
+        assert!(is_transport || OTHER_ROUTES.contains(&&*path), "add {route} to Transport or to OTHER_ROUTES");
+    }
+}
+
+/// Stops compiling when Pusher's API gets a route that is not classified here.
+const _: fn(PusherCall) -> &'static [Transport] = |call| match call {
+    PusherCall::Connect(_) => &[PusherSocket],
+    PusherCall::Receive(..) | PusherCall::Send(..) => &[PusherStreaming, PusherPolling],
+    PusherCall::Backend(_, Deed::Trigger | Deed::TriggerAll) => &[PusherBackend],
+    PusherCall::Backend(_, Deed::List | Deed::Show(_) | Deed::ListUsers(_) | Deed::Terminate(_)) => &[],
+};

@@ -1,0 +1,311 @@
+//! A node with one channel, its owner, and clients that use the channel over one transport.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use md5::{Digest, Md5};
+use serde_json::{Value, json};
+use wrs_core::config::PusherApp;
+use wrs_core::pusher::sign;
+use wrs_tests::wire::{Piece, Response};
+
+use crate::node::{Conn, Node, START};
+use crate::transport::Transport::{self, *};
+
+pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
+const APP: &str = "3:key:secret";
+const ROOM: &str = "private-room";
+const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
+                       Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+const STEP: Duration = Duration::from_millis(100);
+
+/// What a client presents.
+#[derive(Clone)]
+pub struct Identity {
+    /// The channel token, or for Pusher the app as `id:key:secret`.
+    pub token: String,
+    pub api_token: &'static str,
+    pub origin: Option<&'static str>,
+    pub from: IpAddr,
+    /// Whether its connections take the last file descriptors of the process.
+    pub is_last: bool,
+}
+
+/// A client of a [`World`].
+#[derive(Clone, Copy)]
+pub struct Client(usize);
+
+struct State {
+    transport: Transport,
+    identity: Identity,
+    /// The connection on which it receives or publishes.
+    conn: Conn,
+    /// Its connections of `xhr_send`.
+    senders: Vec<Conn>,
+    /// The number of long polls that it has sent.
+    polls: usize,
+    /// The number of requests that it has replied to, if it is a worker.
+    replies: usize,
+    is_stalled: bool,
+}
+
+pub struct World {
+    pub node: Node,
+    pub transport: Transport,
+    /// `/channels/{id}`.
+    pub channel: String,
+    token: String,
+    /// The first is the owner, which is connected by WebSocket.
+    clients: Vec<State>,
+    /// Whether the owner replies to requests.
+    pub owner_replies: bool,
+    messages: usize,
+}
+
+pub const OWNER: Client = Client(0);
+
+pub fn request(method: &str, target: &str, fields: &str, body: &str) -> Vec<u8> {
+    format!("{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n{fields}\r\n{body}", body.len()).into()
+}
+
+impl World {
+    pub fn new(transport: Transport, settings: &[&str]) -> World {
+        World::with_client_limit(transport, settings, -1)
+    }
+
+    pub fn with_client_limit(transport: Transport, settings: &[&str], limit: i64) -> World {
+        let app = format!("WRS_PUSHER_APP={APP}");
+        let node = Node::start(&[settings, &[&app]].concat());
+        let (channel, token, clients) = Default::default();
+        let mut world = World { node, transport, channel, token, clients, owner_replies: true, messages: 0 };
+        let pattern = match transport {
+            QueuePoll => "push-pull",
+            Request => "req-repl",
+            _ => "pub-sub",
+        };
+        let wanted = json!({"pattern": pattern, "history": transport == HistoryPoll, "clientLimit": limit});
+        let created = world.manage("POST", "/channels", &wanted.to_string());
+        world.channel = format!("/channels/{}", created.text("id").unwrap());
+        world.token = if transport.is_pusher() { APP.to_owned() } else { created.text("token").unwrap() };
+        let owner = Identity { from: [192, 0, 2, 1].into(), ..world.identity() };
+        world.add(if transport.is_pusher() { PusherSocket } else { WebSocket }, owner);
+        world.subscribe(OWNER);
+        world
+    }
+
+    /// A request of the operator, who has all tokens.
+    pub fn manage(&mut self, method: &str, path: &str, body: &str) -> Response {
+        let conn = self.node.open([192, 0, 2, 1].into(), false);
+        let target = format!("{path}?auth={API_TOKEN}&token={}", self.token);
+        self.node.write(conn, &request(method, &target, "Connection: close\r\n", body));
+        let response = self.node.response(conn).unwrap();
+        assert!(response.status < 300, "{method} {path}: {}", self.node.text(conn));
+        response
+    }
+
+    /// An identity that may do everything.
+    pub fn identity(&self) -> Identity {
+        let from = [192, 0, 2, 2].into();
+        Identity { token: self.token.clone(), api_token: API_TOKEN, origin: None, from, is_last: false }
+    }
+
+    /// An identity with a new scoped token, and the path at which that token is revoked.
+    pub fn scoped(&mut self, wanted: &Value) -> (Identity, String) {
+        let created = self.manage("POST", &format!("{}/tokens", self.channel), &wanted.to_string());
+        let identity = Identity { token: created.text("token").unwrap(), ..self.identity() };
+        (identity, created.field("Location").unwrap().to_owned())
+    }
+
+    /// Connects a client and subscribes it, as far as the node allows.
+    pub fn connect(&mut self, identity: &Identity) -> Client {
+        let client = self.add(self.transport, identity.clone());
+        self.subscribe(client);
+        client
+    }
+
+    /// Opens the connection of a client without sending anything.
+    pub fn add(&mut self, transport: Transport, identity: Identity) -> Client {
+        let conn = self.node.open(identity.from, identity.is_last);
+        let state = State { transport, identity, conn, senders: Vec::new(), polls: 0, replies: 0, is_stalled: false };
+        self.clients.push(state);
+        Client(self.clients.len() - 1)
+    }
+
+    pub fn conn(&self, client: Client) -> Conn {
+        self.clients[client.0].conn
+    }
+
+    /// Sends the request by which a client receives.
+    fn receive(&mut self, client: Client) {
+        let bytes = match self.clients[client.0].transport {
+            WebSocket if client.0 == OWNER.0 => self.native(client, "GET", "connect?pull=false", UPGRADE, ""),
+            WebSocket => self.native(client, "GET", "connect?echo=false", UPGRADE, ""),
+            Sse => self.native(client, "GET", "events?", "Accept: text/event-stream\r\n", ""),
+            Stream => self.native(client, "GET", "stream?", "", ""),
+            HistoryPoll | QueuePoll => self.native(client, "GET", "messages?since=now&wait=30s", "", ""),
+            PusherSocket => {
+                self.build(client, "GET", &format!("/app/{}?protocol=7", self.app(client).key), UPGRADE, "")
+            }
+            PusherStreaming => self.fallback(client, "xhr_streaming", ""),
+            PusherPolling => self.fallback(client, "xhr", ""),
+            Post | Request | PusherBackend => return,
+        };
+        self.clients[client.0].polls += 1;
+        self.node.write(self.conn(client), &bytes);
+    }
+
+    pub fn subscribe(&mut self, client: Client) {
+        self.receive(client);
+        self.react();
+        let told = self.told(client).replace('\\', "");
+        if let Some((_, rest)) = told.split_once("\"socket_id\":\"") {
+            let (app, socket) = (self.app(client), rest.split('"').next().unwrap());
+            let auth = format!("{}:{}", app.key, sign(&app, &[socket, ":", ROOM]));
+            self.command(client, &json!({"event": "pusher:subscribe", "data": {"channel": ROOM, "auth": auth}}));
+        }
+    }
+
+    pub fn publish(&mut self, client: Client, text: &str) {
+        let conn = self.conn(client);
+        let bytes = match self.clients[client.0].transport {
+            WebSocket => return self.node.write_text(conn, text),
+            Post => self.native(client, "POST", "messages?", "", text),
+            Request => self.native(client, "POST", "requests?wait=30s", "", text),
+            PusherBackend => self.trigger(client, text),
+            PusherSocket | PusherStreaming | PusherPolling => {
+                return self.command(client, &json!({"event": "client-e", "channel": ROOM, "data": text}));
+            }
+            Sse | Stream | HistoryPoll | QueuePoll => panic!("this transport cannot publish"),
+        };
+        self.node.write(conn, &bytes);
+        self.react();
+    }
+
+    /// Sends a message of Pusher's protocol.
+    fn command(&mut self, client: Client, message: &Value) {
+        let State { transport, identity, conn, .. } = &self.clients[client.0];
+        if *transport == PusherSocket {
+            self.node.write_text(*conn, &message.to_string());
+        } else {
+            // A new connection each time: the limits must apply to the session.
+            let conn = self.node.open(identity.from, identity.is_last);
+            self.clients[client.0].senders.push(conn);
+            self.node.write(conn, &self.fallback(client, "xhr_send", &json!([message.to_string()]).to_string()));
+        }
+        self.react();
+    }
+
+    fn app(&self, client: Client) -> PusherApp {
+        PusherApp::parse(&self.clients[client.0].identity.token).unwrap()
+    }
+
+    fn build(&self, client: Client, method: &str, target: &str, fields: &str, body: &str) -> Vec<u8> {
+        let origin = self.clients[client.0].identity.origin.map(|origin| format!("Origin: {origin}\r\n"));
+        request(method, target, &(origin.unwrap_or_default() + fields), body)
+    }
+
+    /// A request below the channel. `resource` contains a `?`.
+    pub fn native(&self, client: Client, method: &str, resource: &str, fields: &str, body: &str) -> Vec<u8> {
+        let Identity { token, api_token, .. } = &self.clients[client.0].identity;
+        self.build(client, method, &format!("{}/{resource}&token={token}&auth={api_token}", self.channel), fields, body)
+    }
+
+    fn fallback(&self, client: Client, resource: &str, body: &str) -> Vec<u8> {
+        let target = format!("/pusher/app/{}/0/session{}/{resource}?protocol=7", self.app(client).key, client.0);
+        self.build(client, "POST", &target, "", body)
+    }
+
+    fn trigger(&self, client: Client, text: &str) -> Vec<u8> {
+        let (app, body) = (self.app(client), json!({"name": "e", "channel": ROOM, "data": text}).to_string());
+        let md5: String = Md5::digest(&body).iter().map(|byte| format!("{byte:02x}")).collect();
+        let path = format!("/apps/{}/events", app.id);
+        let query = format!("auth_key={}&auth_timestamp={START}&auth_version=1.0&body_md5={md5}", app.key);
+        let signature = sign(&app, &["POST\n", &path, "\n", &query]);
+        self.build(client, "POST", &format!("{path}?{query}&auth_signature={signature}"), "", &body)
+    }
+
+    /// The client stops reading and polling.
+    pub fn stall(&mut self, client: Client) {
+        self.clients[client.0].is_stalled = true;
+        if self.transport != PusherPolling {
+            self.node.stall(self.conn(client));
+        }
+    }
+
+    /// The client polls again.
+    pub fn resume_polling(&mut self, client: Client) {
+        self.clients[client.0].is_stalled = false;
+        self.react();
+    }
+
+    /// Lets clients do what they do on their own: poll again after a successful poll, and reply to requests.
+    fn react(&mut self) {
+        for client in (0..self.clients.len()).map(Client) {
+            while self.should_poll(client) {
+                self.receive(client);
+            }
+        }
+        while self.transport == Request && self.owner_replies {
+            let told = self.told(OWNER);
+            let Some(rest) = told.split("{\"origin\":\"").nth(self.clients[OWNER.0].replies + 1) else { break };
+            self.clients[OWNER.0].replies += 1;
+            self.node.write_text(self.conn(OWNER), &json!({"type": "reply", "origin": rest[..32]}).to_string());
+        }
+    }
+
+    fn should_poll(&self, client: Client) -> bool {
+        let State { transport, conn, polls, is_stalled, .. } = self.clients[client.0];
+        matches!(transport, HistoryPoll | QueuePoll | PusherPolling)
+            && !is_stalled
+            && polls > 0
+            && self.node.pieces(conn).len() == polls
+            && !self.node.has_ended(conn)
+            && self.codes(client).iter().all(|code| *code < 300)
+    }
+
+    pub fn wait(&mut self, time: Duration) {
+        for _ in 0..time.as_millis() / STEP.as_millis() {
+            self.node.advance(STEP);
+            self.react();
+        }
+    }
+
+    /// Everything that the node has sent to a client.
+    pub fn told(&self, client: Client) -> String {
+        let State { conn, senders, .. } = &self.clients[client.0];
+        [conn].into_iter().chain(senders).map(|conn| self.node.text(*conn)).collect()
+    }
+
+    /// The HTTP statuses and the close and error codes that a client was sent.
+    pub fn codes(&self, client: Client) -> Vec<u16> {
+        let told = self.told(client).replace('\\', "");
+        let after = |prefix| told.split(prefix).skip(1);
+        let number = |text: &str| text.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();
+        let closes = self.node.pieces(self.conn(client)).into_iter().filter_map(|piece| match piece {
+            Piece::Frame(0x88, payload) => payload.first_chunk().copied().map(u16::from_be_bytes),
+            _ => None,
+        });
+        after("HTTP/1.1 ").chain(after("\"code\":")).chain(after("c[")).filter_map(number).chain(closes).collect()
+    }
+
+    /// A message text that has not been used before.
+    pub fn fresh(&mut self) -> String {
+        self.messages += 1;
+        format!("<message {}>", self.messages)
+    }
+
+    /// Whether a message that `from` publishes now reaches `to`.
+    pub fn delivers(&mut self, from: Client, to: Client) -> bool {
+        let text = self.fresh();
+        self.publish(from, &text);
+        self.wait(STEP);
+        self.told(to).contains(&text)
+    }
+
+    /// For each direction that the transport has, whether a message gets through.
+    pub fn directions(&mut self, client: Client) -> Vec<bool> {
+        let receives = self.transport.receives().then(|| self.delivers(OWNER, client));
+        let publishes = self.transport.publishes().then(|| self.delivers(client, OWNER));
+        receives.into_iter().chain(publishes).collect()
+    }
+}
