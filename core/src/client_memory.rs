@@ -195,7 +195,6 @@ impl ClientMemory {
     }
 
     /// Charges a payload once, however many queues hold it. The charge ends when the last clone of the result is dropped.
-    #[allow(dead_code)]
     pub(crate) fn try_share(&self, payload: Bytes) -> Result<Bytes, Exhausted> {
         let charge = self.try_charge(payload.len() + size_of::<Shared>())?;
         Ok(Bytes::from_owner(Shared { payload, _charge: charge }))

@@ -11,7 +11,6 @@ use std::fmt::{Display, Write};
 
 use crate::pattern::Pattern;
 
-#[allow(unused_imports)]
 pub(crate) use extra::{AnyLimit, ExtraCounter, ExtraGauge, ExtraLimit};
 pub use usage::Usage;
 

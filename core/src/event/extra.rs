@@ -2,7 +2,6 @@
 //!
 //! `Event` is a public exhaustive enum, so a new variant would break embedders. To add an event, add one row to the table
 //! below and emit it with [`Actions::log`](crate::action::Actions::log). Hosts receive it as an opaque [`LogEvent`].
-#![allow(dead_code)]
 
 use std::fmt::{self, Display};
 use std::time::Duration;
@@ -124,7 +123,7 @@ mod tests {
     fn a_private_limit_is_logged_like_a_public_one() {
         let mut log = LimitLog::new();
         let lines: Vec<String> = (0..15)
-            .filter_map(|second| log.hit_extra(Time::from_millis(second * 1_000), ExtraLimit::MessageRate))
+            .filter_map(|second| log.hit_extra(Time::from_millis(second * 1_000), ExtraLimit::ClientMemory))
             .map(|event| LogEvent(event).text(4).to_string())
             .collect();
         let public = |times| Event::LimitReached { limit: Limit::Clients, times }.text(4).to_string();

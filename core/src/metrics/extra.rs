@@ -2,7 +2,6 @@
 //!
 //! [`Counter`](super::Counter), [`Gauge`](super::Gauge) and [`Limit`] are public exhaustive enums, so a new variant would
 //! break embedders. To add a metric or a limit, add one row to a table below.
-#![allow(dead_code)]
 
 use super::{Exposition, Limit, Metrics, bump};
 
@@ -42,7 +41,6 @@ table! {
 table! {
     /// A limit that rejects clients or requests. The value is the setting that changes it.
     ExtraLimit, LIMITS: &str {
-        MessageRate => "WRS_MAX_MESSAGE_RATE",
         ClientMemory => "WRS_CLIENT_MEMORY",
     }
 }
@@ -138,7 +136,7 @@ mod tests {
         let mut shard = Metrics::default();
         shard.add_extra(ExtraCounter::PusherWebhookEventsDropped, 3);
         shard.set_extra(ExtraGauge::ClientMemoryBytes, 50);
-        shard.count_limit(ExtraLimit::MessageRate.into());
+        shard.count_limit(ExtraLimit::ClientMemory.into());
         shard.count_limit(Limit::Clients.into());
         let mut node = shard.clone();
         node.merge(&shard);
@@ -148,7 +146,7 @@ mod tests {
             "wrs_pusher_webhook_events_dropped_total 6",
             "wrs_idempotency_keys_evicted_total 0",
             "wrs_client_memory_bytes 100",
-            "wrs_limits_reached_total{limit=\"WRS_MAX_MESSAGE_RATE\"} 2",
+            "wrs_limits_reached_total{limit=\"WRS_CLIENT_MEMORY\"} 2",
             "wrs_limits_reached_total{limit=\"WRS_MAX_CLIENTS\"} 2",
         ] {
             assert!(text.lines().any(|found| found == line), "{line} is not in {text}");
