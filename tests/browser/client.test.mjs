@@ -250,7 +250,8 @@ describe('test client', { skip: withoutChromium }, () => {
   });
 
   test('the tokens of its channels stay in this browser until they are forgotten', async () => {
-    const { page, leave } = await visit(browser, node.origin, '/client');
+    // The page may poll a channel just after the test has deleted it.
+    const { page, leave } = await visit(browser, node.origin, '/client', { allowed: /status of 404/ });
     await create(page, 'echo', 1);
     const first = await page.textContent('#channel-id');
     await create(page, 'pub-sub', 3);
