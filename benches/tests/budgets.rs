@@ -67,8 +67,10 @@ fn a_request_takes_no_more_instructions_with_many_channels() {
 #[test]
 fn histories_take_no_more_memory_than_they_may() {
     const MEMORY: usize = 1 << 20;
-    const BESIDE: usize = 640 << 10;
+    const BESIDE: usize = 384 << 10;
     let mut node = Node::of(Config { shards: 1, history_bytes_max: MEMORY, ..Config::default() });
+    // The node's web pages are no part of this.
+    let start = Tally::so_far();
     for (size, per_read) in [(1, 1), (64, 1), (64, 100), (1_000, 3), (20_000, 1)] {
         let channels: Vec<_> = (0..8).map(|_| node.create_kept(1_000_000).unwrap()).collect();
         let senders = channels.iter().map(|channel| node.join(0, channel, "&echo=false", "").unwrap().conn);
@@ -79,7 +81,7 @@ fn histories_take_no_more_memory_than_they_may() {
         let (mut most, mut least) = (0, i64::MAX);
         for turn in 0..turns {
             node.turn(senders[turn % senders.len()], &read);
-            let live = Tally::so_far().live;
+            let live = Tally::so_far().since(start).live;
             most = most.max(live);
             least = if turn > turns / 2 { least.min(live) } else { least };
         }
