@@ -46,7 +46,7 @@ fn every_folder_opens(kind: Kind) {
     for folder in std::fs::read_dir(released()).unwrap() {
         stores += folder_opens(kind, &folder.unwrap().path());
     }
-    assert!(stores >= 5, "the directories are there");
+    assert!(stores >= 8, "the directories are there");
 }
 
 fn released() -> PathBuf {
@@ -69,21 +69,31 @@ fn what_is_written_today_opens() {
     let scratch = Scratch::new();
     let kept = std::env::var("WRS_WRITE_RELEASED").ok().map(|commit| released().join(commit));
     let folder = kept.unwrap_or_else(|| scratch.path().to_owned());
-    let stores = json!({ "log": write(&folder, "log", 10_000), "snapshot": write(&folder, "snapshot", 100) });
+    let stores = json!({
+        "log": write(&folder, &["log"], 10_000),
+        "snapshot": write(&folder, &["snapshot"], 100),
+        "handover": write(&folder, &["stayed-1", "stayed-2", "stopped"], 100),
+    });
     std::fs::write(folder.join("channels.json"), format!("{stores:#}\n")).unwrap();
-    assert_eq!(folder_opens(Kind::Smol, &folder), 2);
+    assert_eq!(folder_opens(Kind::Smol, &folder), 3);
 }
 
-/// Has a node write all that a store can hold, and kills it. Returns what has to be found there.
-fn write(folder: &Path, name: &str, snapshot_length: usize) -> Value {
-    let directory = folder.join("data").join(name);
-    std::fs::create_dir_all(&directory).unwrap();
+/// Has a node or a cluster write all that a store can hold, and kills it. The third node of a cluster stops gracefully, which the
+/// others log before they make their snapshots. Returns what has to be found there.
+fn write(folder: &Path, names: &[&str], snapshot_length: usize) -> Value {
+    let directories: Vec<PathBuf> = names.iter().map(|name| folder.join("data").join(name)).collect();
     let receiver = Receiver::start(|_| Some("204 No Content"));
-    let mut settings = vec![format!("WRS_DATA_DIR={}", directory.display()), "WRS_HOOKS_ALLOW=127.0.0.1".to_owned()];
-    settings.push(format!("WRS_NODE_SNAPSHOT_LENGTH={snapshot_length}"));
-    let settings: Vec<&str> = SETTINGS.into_iter().chain(settings.iter().map(String::as_str)).collect();
-    let mut cluster = Cluster::places(&Runtime { kind: Kind::Smol, shards: 2 }, 1, &settings);
-    cluster.start(0);
+    let snapshots = format!("WRS_NODE_SNAPSHOT_LENGTH={snapshot_length}");
+    let settings: Vec<&str> = SETTINGS.into_iter().chain(["WRS_HOOKS_ALLOW=127.0.0.1", &snapshots]).collect();
+    let mut cluster = Cluster::places(&Runtime { kind: Kind::Smol, shards: 2 }, names.len(), &settings);
+    if names.len() > 1 {
+        cluster.seed(names.len());
+    }
+    for (index, directory) in directories.iter().enumerate() {
+        std::fs::create_dir_all(directory).unwrap();
+        cluster.set(index, &format!("WRS_DATA_DIR={}", directory.display()));
+        cluster.start(index);
+    }
     cluster.ready();
     let server = cluster.node(0);
     let history = json!({ "size": 7, "ttl": 60_000, "bytes": 65_536 });
@@ -95,15 +105,24 @@ fn write(folder: &Path, name: &str, snapshot_length: usize) -> Value {
         json!({ "pattern": "pub-sub", "history": true }),
     ];
     let channels: Vec<Value> = bodies.chain(kept).map(|body| filled(server, &body, &receiver.url)).collect();
+    if names.len() > 2 {
+        cluster.node(2).signal("TERM");
+        assert!(cluster.nodes[2].as_mut().unwrap().wait().success());
+        cluster.kill(2);
+        cluster.ready();
+    }
+    let server = cluster.node(0);
     // As many changes as make a snapshot, if there is to be one.
     for _ in 0..snapshot_length.min(150) {
         let passing = server.channel("echo");
         assert_eq!(server.delete(&format!("{}?token={}", passing.resource(), passing.token)).status, 200);
     }
-    cluster.kill(0);
-    // Room for a full disk, and large.
-    let _ = std::fs::remove_file(directory.join("reserve"));
-    json!({ "nodes": [name], "channels": channels })
+    for (index, directory) in directories.iter().enumerate() {
+        cluster.kill(index);
+        // Room for a full disk, and large.
+        let _ = std::fs::remove_file(directory.join("reserve"));
+    }
+    json!({ "nodes": names, "channels": channels })
 }
 
 /// Makes a channel with two tokens, and a hook where it may have one. Returns what has to be found.
