@@ -5,10 +5,9 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 use http::StatusCode;
 
-use super::pusher::FallbackRequest;
 use crate::cursor::{Cursor, Resume};
 use crate::form::Form;
-use crate::id::ClientId;
+use crate::id::{ChannelId, ClientId};
 use crate::passes::May;
 use crate::rest::Cors;
 use crate::wire::handshake::{self, DeflateTerms};
@@ -55,6 +54,17 @@ pub(super) enum Carrier {
     },
     /// The first request of a session of Pusher's HTTP fallback. The session becomes the client.
     Fallback(FallbackRequest),
+}
+
+/// A request to `…/xhr` or `…/xhr_streaming` of Pusher's HTTP fallback.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FallbackRequest {
+    /// The index of its app.
+    pub(super) app: usize,
+    /// The channel through which its session is reached.
+    pub(super) inbox: ChannelId,
+    /// Whether the response is a stream.
+    pub(super) streams: bool,
 }
 
 /// What begins with the WebSocket of a client of Pusher's.

@@ -13,10 +13,10 @@ use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
 use super::super::Shard;
-use super::super::carrier::Carrier;
+use super::super::carrier::{Carrier, FallbackRequest};
 use super::super::passes::Access;
-use super::scheduler::Task;
-use super::{APP_NOT_FOUND, FallbackRequest, Room, user_key};
+use super::scheduler::{Listing, Task};
+use super::{APP_NOT_FOUND, Room, user_key};
 use crate::action::Actions;
 use crate::id::{ChannelId, ClientId, ConnId, Life, ShardId};
 use crate::pusher::{
@@ -46,17 +46,6 @@ enum Shape {
     Batch(Vec<(String, String)>),
     /// An empty object. The replies only confirm that each shard has processed an earlier message.
     Empty,
-}
-
-/// A shard's progress in reporting its channels.
-#[derive(Debug)]
-pub(super) struct Listing {
-    /// The shard that asked, and its ticket.
-    to: (Life, ShardId),
-    ticket: u64,
-    app: usize,
-    prefix: String,
-    after: Bound<ChannelId>,
 }
 
 /// A question to all shards.

@@ -53,7 +53,6 @@ use outbound::{BatchEncoder, SharedBodies};
 use reports::Reports;
 use rooms::Room;
 use scheduler::Scheduler;
-pub(super) use sessions::FallbackRequest;
 use sessions::{Mailbox, Taker};
 use users::{UserIndex, user_key};
 

@@ -4,10 +4,10 @@
 //! a later step, and the shard serves its sockets in between. Each kind of task has its own queue, and the queues take turns.
 
 use std::collections::VecDeque;
+use std::ops::Bound;
 use std::time::Duration;
 
-use super::backend::Listing;
-use crate::id::ChannelId;
+use crate::id::{ChannelId, Life, ShardId};
 use crate::time::Time;
 
 /// The shortest time between two steps.
@@ -33,6 +33,17 @@ pub(super) enum Task {
     Sweep,
     /// Report the next channels for `GET /apps/{id}/channels`.
     List(Box<Listing>),
+}
+
+/// A shard's progress in reporting its channels.
+#[derive(Debug)]
+pub(super) struct Listing {
+    /// The shard that asked, and its ticket.
+    pub(super) to: (Life, ShardId),
+    pub(super) ticket: u64,
+    pub(super) app: usize,
+    pub(super) prefix: String,
+    pub(super) after: Bound<ChannelId>,
 }
 
 impl Task {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use ::http::StatusCode;
 use bytes::Bytes;
 
-use super::super::carrier::{Carrier, Greeting};
+use super::super::carrier::{Carrier, FallbackRequest, Greeting};
 use super::super::clients::NOBODY;
 use super::super::passes::Access;
 use super::super::times::HELD_UP;
@@ -125,17 +125,6 @@ struct Sent {
     /// Whether its answer has no end.
     streams: bool,
     chars: usize,
-}
-
-/// A request to `…/xhr` or `…/xhr_streaming`.
-#[derive(Clone, Copy, Debug)]
-pub(in super::super) struct FallbackRequest {
-    /// The index of its app.
-    pub(super) app: usize,
-    /// The channel through which its session is reached.
-    pub(super) inbox: ChannelId,
-    /// Whether the response is a stream.
-    pub(super) streams: bool,
 }
 
 /// A request of this shard that takes what a session is told.
