@@ -2,7 +2,7 @@
 //!
 //! Several clients may be one user. Each keeps the list of users that it was told, and whatever it is told later has to fit: a user who
 //! comes was not there, and one who goes was. When the cluster is whole again, every list names exactly those who are there, and an event
-//! reaches everybody but its sender once.
+//! reaches everybody but its sender once. `terminate_connections` closes exactly the clients of its user, on every node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +29,9 @@ const CLIENTS: usize = 12;
 const ACTS: u64 = 40;
 /// Troubles of a run, at most.
 const TROUBLES: u64 = 4;
+/// One client in so many also subscribes to public channels, enough of them that its shard has to defer work.
+const BUSY_ONE_IN: u64 = 16;
+const BUSY_CHANNELS: u64 = 160;
 /// How long everything may take to be known to everybody.
 const REST: u64 = 30 * SECOND;
 
@@ -36,6 +39,8 @@ const REST: u64 = 30 * SECOND;
 #[derive(Debug, Default)]
 struct Conn {
     user: u64,
+    /// The public channels that it subscribes to.
+    public_channels: u64,
     stream: Stream,
     /// Its name, once it was told.
     socket: String,
@@ -53,6 +58,8 @@ pub struct Present {
     /// All connections that there have been, and those that are open.
     all: BTreeSet<usize>,
     conns: BTreeMap<usize, Conn>,
+    /// Connections of the app's backend, and what each has received.
+    backends: BTreeMap<usize, Vec<u8>>,
     inflate: Inflate,
     /// How often somebody was told who is there, came or went.
     pub told: u64,
@@ -62,6 +69,9 @@ pub struct Present {
 impl Present {
     /// Bytes have come to a client. Returns what it answers; `None` if its connection is of no use any more.
     fn read(&mut self, number: usize, bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
+        if let Some(response) = self.backends.get_mut(&number) {
+            response.extend_from_slice(bytes);
+        }
         let Some(conn) = self.conns.get_mut(&number) else { return Ok(Some(Vec::new())) };
         conn.stream.feed(bytes);
         let mut answer = Vec::new();
@@ -73,11 +83,19 @@ impl Present {
                 Piece::Frame(first, _) if first & 0x0F == 8 => return Ok(None),
                 Piece::Frame(first, text) if first & 0x0F == 1 => {
                     let message: Value = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
+                    if message["event"] == "pusher_internal:subscription_succeeded" && message["channel"] != ROOM {
+                        continue;
+                    }
                     let data = message["data"].as_str().map(|data| serde_json::from_str(data).unwrap_or_default());
                     let data: Value = data.unwrap_or_else(|| message["data"].clone());
                     self.told += 1;
                     conn.hear(message["event"].as_str().unwrap_or_default(), &data)?;
                     if message["event"] == "pusher:connection_established" {
+                        for n in 0..conn.public_channels {
+                            let text =
+                                format!(r#"{{"event":"pusher:subscribe","data":{{"channel":"a{number}-{n}"}}}}"#);
+                            frame(&mut answer, 0x81, text.as_bytes(), [1, 2, 3, 4]);
+                        }
                         let text = subscription(&self.app, &conn.socket, conn.user);
                         frame(&mut answer, 0x81, text.as_bytes(), [1, 2, 3, 4]);
                     }
@@ -168,9 +186,10 @@ impl World {
         let from = std::net::IpAddr::from([172, 17, 0, 1]);
         let Some(number) = self.connect_from(from, slot, shard, Reading::Prompt, WINDOW_PROMPT) else { return };
         let (user, node) = (self.state.random.below(USERS), (slot, self.state.nodes[slot].run));
+        let public_channels = if self.state.random.below(BUSY_ONE_IN) == 0 { BUSY_CHANNELS } else { 0 };
         let Some(present) = &mut self.state.present else { return };
         present.all.insert(number);
-        present.conns.insert(number, Conn { user, node, ..Conn::default() });
+        present.conns.insert(number, Conn { user, node, public_channels, ..Conn::default() });
         let request = "GET /app/k?protocol=7 HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
                        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
         self.state.program_sends(number, request.into());
@@ -237,6 +256,35 @@ impl World {
         }
     }
 
+    /// The backend terminates a user's connections through any shard of any node.
+    fn terminate_user(&mut self) {
+        let up = self.state.up();
+        let Some(slot) = self.state.random.pick(&up).copied() else { return };
+        let shard = self.state.random.below(self.state.nodes[slot].desks.len() as u64) as usize;
+        let from = std::net::IpAddr::from([172, 17, 0, 2]);
+        let Some(backend) = self.connect_from(from, slot, shard, Reading::Prompt, WINDOW_PROMPT) else { return };
+        let user = self.state.random.below(USERS);
+        let Some(present) = &mut self.state.present else { return };
+        present.all.insert(backend);
+        present.backends.insert(backend, Vec::new());
+        let others: Vec<usize> = present.conns.iter().filter(|(_, conn)| conn.user != user).map(|(n, _)| *n).collect();
+        let path = format!("/apps/a/users/u{user}/terminate_connections");
+        let query = "auth_key=k&auth_timestamp=0&auth_version=1.0";
+        let signature = sign(&present.app, &["POST\n", &path, "\n", query]);
+        let request = format!("POST {path}?{query}&auth_signature={signature} HTTP/1.1\r\nHost: a\r\n\r\n");
+        self.state.program_sends(backend, request.into());
+        self.pass(5 * SECOND);
+        self.state.hang_up(backend);
+        let Some(present) = &mut self.state.present else { return };
+        let response = present.backends.remove(&backend).unwrap_or_default();
+        let open: Vec<usize> = present.conns.keys().copied().collect();
+        if !response.starts_with(b"HTTP/1.1 200 ") || open != others {
+            let response = String::from_utf8_lossy(&response);
+            let what = format!("after terminating u{user}, {open:?} are open instead of {others:?}: {response}");
+            self.state.model.break_off(what);
+        }
+    }
+
     fn users_and_troubles(&mut self) {
         for _ in 0..1 + self.state.random.below(TROUBLES) {
             self.users_act(ACTS);
@@ -270,9 +318,11 @@ pub fn run(seed: u64) -> Result<u64, String> {
     let Some(app) = PusherApp::parse("a:k:secret") else { return Err("no app".to_owned()) };
     plan.config.pusher = vec![app.clone()];
     let mut world = World::of(plan, &root);
-    let (all, conns) = Default::default();
-    world.state.present = Some(Box::new(Present { app, all, conns, inflate: Inflate::new(), told: 0, events: 0 }));
-    for part in [World::form, World::users_and_troubles, World::heal, World::compare_lists, World::send_to_all] {
+    let (all, conns, backends) = Default::default();
+    let present = Present { app, all, conns, backends, inflate: Inflate::new(), told: 0, events: 0 };
+    world.state.present = Some(Box::new(present));
+    let parts = [World::form, World::users_and_troubles, World::heal, World::compare_lists, World::send_to_all];
+    for part in parts.into_iter().chain([World::terminate_user, World::compare_lists]) {
         if !world.is_broken() {
             part(&mut world);
         }
