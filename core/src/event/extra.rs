@@ -127,6 +127,6 @@ mod tests {
             .map(|event| LogEvent(event).text(4).to_string())
             .collect();
         let public = |times| Event::LimitReached { limit: Limit::Clients, times }.text(4).to_string();
-        assert_eq!(lines, [1, 10].map(|times| public(times).replace("CLIENTS", "MESSAGE_RATE")));
+        assert_eq!(lines, [1, 10].map(|times| public(times).replace("MAX_CLIENTS", "CLIENT_MEMORY")));
     }
 }
