@@ -18,13 +18,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use crate::config::Config;
+use crate::config::{Config, Options};
 use crate::rest::{Problem, RETRY_AFTER};
-
-/// The default limit in bytes, unless the largest message needs more.
-const LIMIT_DEFAULT: usize = 256 << 20;
-/// The limit must be at least this many times `WRS_MAX_MESSAGE_SIZE`.
-pub(crate) const MESSAGES_MIN: usize = 8;
 
 /// The memory budget for the clients of one node. Clones share the budget, across threads too.
 ///
@@ -84,13 +79,12 @@ impl ClientMemory {
 
     /// Returns the default limit for a node with this configuration, in bytes.
     pub fn default_limit(config: &Config) -> usize {
-        LIMIT_DEFAULT.max(config.message_bytes_max.saturating_mul(MESSAGES_MIN))
+        Options::default().client_memory(config)
     }
 
     /// Creates the budget of a shard whose host shares none: an even part of the default that still fits the largest message.
     pub(crate) fn for_one_shard(config: &Config) -> Self {
-        let part = LIMIT_DEFAULT / usize::from(config.shards.max(1));
-        ClientMemory::new(part.max(config.message_bytes_max.saturating_mul(MESSAGES_MIN)))
+        ClientMemory::new(Options::default_client_memory(config, usize::from(config.shards)))
     }
 
     /// Returns the limit in bytes.

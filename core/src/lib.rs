@@ -156,7 +156,6 @@ pub mod members;
 pub mod metrics;
 pub mod openapi;
 pub mod operator;
-pub mod options;
 pub mod pages;
 pub mod passes;
 pub mod pattern;

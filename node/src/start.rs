@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use socket2::Socket;
 use wrs_core::boot::{Boot, check_rules, check_urls};
+use wrs_core::config::Options;
 use wrs_core::config::{Command, Config, HostFacts, LogFormat, Parsed, VERSION, help_of};
 use wrs_core::event::Event;
 use wrs_core::hooks::Callable;
-use wrs_core::options::Options;
 use wrs_core::pages::MARKDOWN_BYTES_MAX;
 use wrs_core::text;
 

@@ -3,9 +3,8 @@
 
 use std::path::PathBuf;
 
+use super::options::{MESSAGES_MIN, Options};
 use super::{Auth, Config, HostFacts, Origin, Origins, Rules, SHARDS_MAX, Secret, TlsPaths, clients_max_by_open_files};
-use crate::client_memory::MESSAGES_MIN;
-use crate::options::Options;
 
 /// Variables whose meaning depends on others wait here beside the rest.
 #[derive(Debug)]

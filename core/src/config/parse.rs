@@ -9,9 +9,9 @@ use std::fmt;
 
 use super::commands::ClientCommand;
 use super::draft::{Conflict, Draft};
+use super::options::Options;
 use super::table::{self, Variable};
 use super::{Config, HostFacts};
-use crate::options::Options;
 use crate::text::{self, SHOWN_CHARS_MAX, is_same_name, shorten};
 
 /// How many letters may differ for a "did you mean".

@@ -11,9 +11,8 @@ use bytes::Bytes;
 use super::Shard;
 use super::page_cache::PageKey;
 use super::readers::{Asker, runs_of};
-use super::tasks::Task;
+use super::tasks::{NewMessages, Task};
 use crate::action::Actions;
-use crate::client_memory::Charge;
 use crate::cursor::{Cursor, Resume, Since};
 use crate::id::ChannelId;
 use crate::peer::{Mail, Page, Wanted};
@@ -37,18 +36,6 @@ pub(super) struct Poll {
     until: Option<Time>,
     /// What its home has said of where it began, once it has, and where it is.
     began: Option<(Resume, Cursor)>,
-}
-
-/// The messages that a group of long polls has waited for.
-#[derive(Debug)]
-pub(super) struct NewMessages {
-    /// The cursors before the first message and after the last.
-    span: (Cursor, Cursor),
-    /// The time and the frames of each batch.
-    runs: Vec<(u64, Bytes)>,
-    resume: Resume,
-    /// For the frames.
-    charge: Charge,
 }
 
 /// A request that takes one message.

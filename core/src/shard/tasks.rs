@@ -6,14 +6,29 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::allowance::{Allowance, next_iteration};
-use super::polls::NewMessages;
 use super::{Shard, Wake};
 use crate::action::Actions;
+use crate::client_memory::Charge;
+use crate::cursor::{Cursor, Resume};
 use crate::id::ConnId;
 use crate::rest::Problem;
 use crate::time::Time;
 use crate::wire::frame::CloseCode;
+
+/// The messages that a group of long polls has waited for.
+#[derive(Debug)]
+pub(super) struct NewMessages {
+    /// The cursors before the first message and after the last.
+    pub(super) span: (Cursor, Cursor),
+    /// The time and the frames of each batch.
+    pub(super) runs: Vec<(u64, Bytes)>,
+    pub(super) resume: Resume,
+    /// For the frames.
+    pub(super) charge: Charge,
+}
 
 /// One step of work for one client.
 #[derive(Debug)]

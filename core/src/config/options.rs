@@ -1,7 +1,11 @@
 //! Settings beside [`Config`], whose fields are all public and therefore fixed.
 
-use crate::client_memory::ClientMemory;
-use crate::config::Config;
+use super::{Config, MIB};
+
+/// The default of `WRS_CLIENT_MEMORY` in bytes, unless the largest message needs more.
+const CLIENT_MEMORY_DEFAULT: usize = 256 * MIB;
+/// `WRS_CLIENT_MEMORY` must be at least this many times `WRS_MAX_MESSAGE_SIZE`.
+pub(super) const MESSAGES_MIN: usize = 8;
 
 /// The settings of a node that are not fields of [`Config`]. The default leaves each of them unset.
 #[derive(Clone, Default, Debug)]
@@ -12,7 +16,12 @@ pub struct Options {
 impl Options {
     /// Returns `WRS_CLIENT_MEMORY` in bytes, or its default for this configuration.
     pub fn client_memory(&self, config: &Config) -> usize {
-        self.client_memory.unwrap_or_else(|| ClientMemory::default_limit(config))
+        self.client_memory.unwrap_or_else(|| Self::default_client_memory(config, 1))
+    }
+
+    /// One of `parts` equal parts of the default `WRS_CLIENT_MEMORY`, or more if the largest message needs it.
+    pub(crate) fn default_client_memory(config: &Config, parts: usize) -> usize {
+        (CLIENT_MEMORY_DEFAULT / parts.max(1)).max(config.message_bytes_max.saturating_mul(MESSAGES_MIN))
     }
 }
 
