@@ -1,5 +1,8 @@
 //! What must not regress, as counts: allocations per delivery, bytes of what is idle, instructions with many channels.
 
+// A test reports what it finds by a panic.
+#![allow(clippy::unwrap_used)]
+
 use wrs_benches::counting::{Counting, Tally};
 use wrs_benches::micro::node::{Node, masked};
 use wrs_benches::micro::report::{self, Row};
