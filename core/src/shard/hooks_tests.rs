@@ -299,6 +299,8 @@ fn dead_receivers_take_no_room_from_those_that_answer() {
     let channels = CALLS_MAX / 2 / HOOKS_PER_CHANNEL_MAX + 1;
     let dead: Vec<_> = (0..channels).map(|_| node.channel(&json!(true))).collect();
     for (id, token) in &dead {
+        // A shard answers a limited number of requests in one iteration.
+        node.now = node.now + Duration::from_nanos(1);
         for _ in 0..HOOKS_PER_CHANNEL_MAX {
             node.hook(id, token, &json!({"url": "http://dead.example"}));
         }
