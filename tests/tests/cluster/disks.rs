@@ -183,7 +183,7 @@ pub fn a_node_alone_relays_while_its_disk_is_full(runtime: &Runtime) {
     let refused = until("it takes no change", || {
         attempt(node.port, "POST", "/channels", CREATE).filter(|answer| answer.status == 503)
     });
-    assert!(refused.text.contains("The disk of this node is full: nothing was changed."), "{refused:?}");
+    assert!(refused.text.contains("This node's disk is full, so nothing was changed."), "{refused:?}");
     assert_eq!(node.delete(&channel.resource()).status, 503);
     for round in 0..10 {
         clients[round % 2].send("as ever");
