@@ -116,7 +116,7 @@ impl ClusterReplication {
 
     /// Whether all histories have been replicated at some time since this node became live.
     pub(crate) fn was_complete(&self) -> bool {
-        self.complete > 0 || mutation!(ReadyBeforeReplication)
+        self.complete > 0 || mutation!(ReadyBeforeReplication) || mutant!(ReadyEarly)
     }
 
     pub(crate) fn shard_reported(&mut self, shard: ShardId, epoch: u64) {
