@@ -88,11 +88,19 @@ pub fn abandoned_sessions(setup: &Setup) -> Outcome {
 pub fn presence(setup: &Setup) -> Outcome {
     let nodes = setup.start_three()?;
     let mut users = Vec::new();
-    for (user, node) in nodes.iter().cycle().take(7_500).enumerate() {
-        users.push(subscribe(node, "presence-all", Some(user))?.into_stream());
-        if users.len() % 150 == 0 {
-            discard(&users, Duration::from_millis(20))?;
+    while users.len() < 7_500 {
+        // Users subscribe in groups. One at a time, each would cost a write to every user who is already there.
+        let mut group = Vec::new();
+        for (user, node) in (users.len()..).zip(nodes.iter().cycle().take(150)) {
+            let mut client = Client::websocket(node.address, PATH)?;
+            let id = socket_id(&client.message()?)?;
+            group.push((client, frame(&subscription(&id, "presence-all", Some(user))?)));
         }
+        for (mut client, request) in group {
+            client.write(&request)?;
+            users.push(client.into_stream());
+        }
+        discard(&users, Duration::from_millis(20))?;
     }
     discard(&users, SECOND)?;
     let [leader, _survivor, victim] = nodes;
