@@ -2,6 +2,7 @@
 //! stays is closed for it, nothing is given twice, and nothing is lost but what a dead node's clients had.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,9 @@ const PATIENT_TIMES: [&str; 3] =
 /// Times for scenes in which somebody dies: longer than by default, for the same reason.
 const STEADY_TIMES: [&str; 3] =
     ["WRS_NODE_HEARTBEAT=300", "WRS_NODE_MIN_ELECTION_TIMEOUT=4000", "WRS_NODE_MAX_ELECTION_TIMEOUT=5000"];
+
+/// The clients of one scene keep two cores busy. Several scenes at once would starve the nodes for longer than their timeouts.
+static MACHINE: Mutex<()> = Mutex::new(());
 
 /// What happens to the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -123,10 +127,12 @@ struct Scene {
     stays: Vec<usize>,
     channels: Vec<Channel>,
     loads: Vec<Load>,
+    _machine: MutexGuard<'static, ()>,
 }
 
 impl Scene {
     fn new(runtime: &Runtime, pattern: &str, change: Change) -> Scene {
+        let machine = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
         let cluster = Cluster::of(runtime, 3, &change.times());
         let goes = match change {
             Change::Leaves | Change::Dies | Change::DiesWithClients => Some(cluster.follower()),
@@ -137,7 +143,7 @@ impl Scene {
         let channels: Vec<Channel> =
             (0..CHANNELS).map(|number| channel(cluster.node(number % 3), pattern)).collect();
         let loads = channels.iter().map(|_| Load::default()).collect();
-        Scene { cluster, change, goes, stays, channels, loads }
+        Scene { cluster, change, goes, stays, channels, loads, _machine: machine }
     }
 
     /// Nodes that have clients which work; those of the nodes that stay come first.
