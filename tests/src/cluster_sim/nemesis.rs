@@ -278,7 +278,10 @@ impl World {
         let longest = *self.state.random.pick(&[500, 3_000, 20_000]).unwrap_or(&500);
         let spell = self.state.random.below(longest * MILLI);
         let after = if breaks { 3 * SECOND + self.state.random.exponential(5 * SECOND) } else { spell };
-        let slots = if all { self.state.up() } else { vec![slot] };
+        let mut slots = if all { self.state.up() } else { vec![slot] };
+        // A broken disk stays broken, since its node is expected to stop.
+        let nodes = &self.state.nodes;
+        slots.retain(|slot| nodes[*slot].directory.as_ref().is_none_or(|disk| disk.mood != Mood::Breaks));
         self.trouble(&slots);
         for slot in slots {
             self.state.say(|| format!("the disk of node {slot}: {mood:?} for {} ms", after / MILLI));
