@@ -82,7 +82,11 @@ fn tame(event: Event<'_>) -> impl Iterator<Item = Event<'_>> {
         }
         Event::Start(Tag::CodeBlock(kind)) => (Event::Html(code_block(&kind)), None),
         Event::End(TagEnd::CodeBlock) => (Event::Html(CowStr::Borrowed("</code></pre>\n")), None),
-        start @ Event::Start(Tag::Table(_)) => (Event::Html(CowStr::Borrowed(TABLE_OPENS)), Some(start)),
+        Event::Start(Tag::Table(mut columns)) => {
+            // An alignment would be rendered as an inline style, which the content security policy forbids.
+            columns.fill(pulldown_cmark::Alignment::None);
+            (Event::Html(CowStr::Borrowed(TABLE_OPENS)), Some(Event::Start(Tag::Table(columns))))
+        }
         end @ Event::End(TagEnd::Table) => (end, Some(Event::Html(CowStr::Borrowed("</div>\n")))),
         other => (other, None),
     };
