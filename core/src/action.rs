@@ -7,11 +7,11 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use crate::base::id::{ConnId, DialId, ShardId};
 use crate::config::NodeAddress;
-use crate::event::{Event, ExtraEvent, LogEvent};
 use crate::hooks::{CallId, UrlRequest};
-use crate::id::{ConnId, DialId, ShardId};
 use crate::peer::{PeerMessage, Ticket};
+use crate::telemetry::event::{Event, ExtraEvent, LogEvent};
 
 /// One thing to do.
 #[derive(Debug)]

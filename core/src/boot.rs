@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::action::FileName;
+use crate::base::text::shorten;
 use crate::cluster::Founders;
 use crate::config::{Config, Rule, VERSION};
 use crate::hooks::Url;
 use crate::pages::{PageContext, Pages};
 use crate::rest::Resources;
-use crate::text::shorten;
 
 /// What all shards of a node have in common when they start.
 #[derive(Clone, Debug)]

@@ -19,7 +19,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use crate::config::{Config, Options};
-use crate::rest::{Problem, RETRY_AFTER};
 
 /// The memory budget for the clients of one node. Clones share the budget, across threads too.
 ///
@@ -63,12 +62,6 @@ pub(crate) struct Exhausted;
 impl Exhausted {
     /// The reason in a close frame or a protocol's error message.
     pub(crate) const REASON: &'static str = "client memory limit reached (WRS_CLIENT_MEMORY)";
-}
-
-impl From<Exhausted> for Problem {
-    fn from(_: Exhausted) -> Problem {
-        Problem::unavailable("The node has reached its memory limit for clients (WRS_CLIENT_MEMORY).", RETRY_AFTER)
-    }
 }
 
 impl ClientMemory {

@@ -5,14 +5,14 @@
 use bytes::Bytes;
 
 use crate::action::{Action, Actions, Over, Store};
+use crate::base::id::{ConnId, DialId, ShardId};
+use crate::base::time::Time;
 use crate::config::NodeAddress;
-use crate::event::{Event, LogEvent};
 use crate::hooks::{CallId, UrlRequest};
-use crate::id::{ConnId, DialId, ShardId};
 use crate::input::Input;
 use crate::peer::{PeerMessage, Ticket};
 use crate::shard::Shard;
-use crate::time::Time;
+use crate::telemetry::event::{Event, LogEvent};
 
 /// What an adapter offers one shard. Calls about a socket that is gone are ignored.
 pub trait Host {

@@ -6,10 +6,10 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use crate::base::id::{ConnId, DialId, ShardId};
 use crate::hooks::{CallId, UrlAnswer};
-use crate::id::{ConnId, DialId, ShardId};
-use crate::metrics::Usage;
 use crate::peer::{PeerMessage, Ticket};
+use crate::telemetry::metrics::Usage;
 
 /// One fact.
 #[derive(Debug)]

@@ -129,52 +129,29 @@
 #![forbid(unsafe_code)]
 
 #[macro_use]
-pub mod mutant;
-#[macro_use]
-pub mod mutation;
+mod base;
 
 pub mod action;
-pub mod admission;
-pub mod asks;
 pub mod boot;
-pub mod catalogue;
 pub mod client_memory;
 pub mod cluster;
 pub mod config;
-pub mod cursor;
-pub mod dense;
-pub mod event;
-pub mod form;
 pub mod gate;
-pub mod history;
-pub mod home;
 pub mod hooks;
 pub mod host;
-pub mod id;
 pub mod input;
-pub mod members;
-pub mod metrics;
-pub mod openapi;
-pub mod operator;
 pub mod pages;
-pub mod passes;
-pub mod pattern;
 pub mod peer;
-pub mod probe;
-pub mod pusher;
-pub mod random;
-pub mod refusal;
-mod released;
 pub mod rest;
-pub mod roster;
-pub mod router;
-pub mod session;
 pub mod shard;
-pub mod text;
-pub mod time;
-pub mod timers;
-pub mod windows;
 pub mod wire;
 
-#[doc(hidden)]
-pub use released::links;
+mod auth;
+mod broker;
+mod model;
+mod protocol;
+mod released;
+mod telemetry;
+mod transport;
+
+pub use released::modules::*;

@@ -9,6 +9,7 @@
 mod guide;
 mod gzip;
 mod manual;
+pub(crate) mod openapi;
 mod patterns;
 
 use std::collections::BTreeMap;
@@ -167,7 +168,7 @@ impl Pages {
             client: client(context),
             readme: readme(context),
             docs: docs(context),
-            openapi: Asset::new(JSON, crate::openapi::document(context.version), CACHE_PAGE, None),
+            openapi: Asset::new(JSON, crate::pages::openapi::document(context.version), CACHE_PAGE, None),
             module: module(context),
             docs_style: file("text/css; charset=utf-8", SwaggerUiStaticFile::Css),
             docs_script: file(SCRIPT, SwaggerUiStaticFile::Js),

@@ -1,42 +1,83 @@
-//! Names that the first release had elsewhere, so that programs written against it still build.
+//! Released paths and methods of items that have moved, so that programs written against a release still build.
 //!
-//! Each module here stands for the module of this crate with the same name, which takes its part in with one line. New code names
-//! the places on the right.
+//! The crate root re-exports [`modules`]. Each other module here is re-exported by the module of the same name.
 
 use crate::action::Actions;
-use crate::id::ClientId;
-use crate::refusal::Refusal;
-use crate::roster::{Receiver, Roster};
-use crate::router::Router;
-use crate::session::{Request, Session, Step};
-use crate::time::Time;
+use crate::base::id::ClientId;
+use crate::base::time::Time;
+use crate::broker::router::Router;
+use crate::broker::table::{Receiver, Roster};
+use crate::model::refusal::Refusal;
+use crate::transport::session::{Request, Session, Step};
 use crate::wire::http::Limits;
 
-pub mod cluster {
-    pub use crate::operator::{Done, JoinRefusal, Refused};
+/// The top-level modules of the public API that are now grouped under private ones.
+pub mod modules {
+    pub use crate::auth::admission;
+    pub use crate::auth::tokens as passes;
+    pub use crate::base::cursor;
+    pub use crate::base::dense;
+    pub use crate::base::id;
+    pub use crate::base::mutant;
+    pub use crate::base::mutation;
+    pub use crate::base::random;
+    pub use crate::base::text;
+    pub use crate::base::time;
+    pub use crate::base::timers;
+    pub use crate::broker::assignments as asks;
+    pub use crate::broker::encoding as form;
+    pub use crate::broker::flow_control as windows;
+    pub use crate::broker::history;
+    pub use crate::broker::owner as home;
+    pub use crate::broker::router;
+    pub use crate::broker::table as roster;
+    pub use crate::model::catalogue;
+    pub use crate::model::members;
+    pub use crate::model::operator;
+    pub use crate::model::pattern;
+    pub use crate::model::refusal;
+    pub use crate::protocol::pusher::codec as pusher;
+    pub use crate::telemetry::event;
+    pub use crate::telemetry::metrics;
+    pub use crate::transport::session;
 
-    pub mod wire {
-        pub use crate::operator::JoinRefusal;
+    pub mod openapi {
+        //! The OpenAPI document.
+        pub use crate::pages::openapi::*;
+    }
+
+    pub mod probe {
+        //! The request with which a node finds the cluster behind its own domain.
+        pub use crate::cluster::probe::*;
+    }
+
+    #[doc(hidden)]
+    pub mod links {
+        //! What is under way to peers: [`Windows`](crate::windows::Windows).
+
+        pub use crate::broker::flow_control::{Credit, Windows as Links};
     }
 }
 
-pub mod links {
-    //! What is under way to peers: [`Windows`](crate::windows::Windows).
+pub mod cluster {
+    pub use crate::model::operator::{Done, JoinRefusal, Refused};
 
-    pub use crate::windows::{Credit, Windows as Links};
+    pub mod wire {
+        pub use crate::model::operator::JoinRefusal;
+    }
 }
 
 pub mod peer {
-    pub use crate::admission::Verdict;
-    pub use crate::operator::{Operation, Standing};
+    pub use crate::auth::admission::Verdict;
+    pub use crate::model::operator::{Operation, Standing};
 }
 
 pub mod rest {
-    pub use crate::operator::{ClusterView, LinkView, NodeView};
+    pub use crate::model::operator::{ClusterView, LinkView, NodeView};
 }
 
 pub mod roster {
-    pub use crate::roster::Receiver as Member;
+    pub use crate::broker::table::Receiver as Member;
 }
 
 pub mod wire {
@@ -45,9 +86,9 @@ pub mod wire {
 
         use bytes::{Bytes, BytesMut};
 
+        use crate::base::time::Time;
         pub use crate::peer::{LIST_MAX, Payload};
         use crate::peer::{Mail, PeerMessage};
-        use crate::time::Time;
 
         /// See [`Mail::encode`]. `None` too for what stays within its node.
         pub fn encode<'a>(message: &'a PeerMessage, now: Time, version: u8, out: &mut BytesMut) -> Option<Payload<'a>> {

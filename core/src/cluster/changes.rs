@@ -10,10 +10,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::wire::Refusal;
-use crate::catalogue::Outcome;
-use crate::id::{Life, ShardId};
+use crate::base::id::{Life, ShardId};
+use crate::base::time::Time;
+use crate::model::catalogue::Outcome;
 use crate::peer::Ticket;
-use crate::time::Time;
 
 /// The most changes of this node that are under way.
 pub(super) const UNTOLD_MAX: usize = 65_536;

@@ -8,12 +8,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::fields::{Reader, put_member, put_option};
 use super::hooks;
-use crate::admission::TokenHash;
-use crate::catalogue::{Channel, Command, Removal, Retention};
-use crate::id::{ChannelId, Life};
-use crate::members::NodeChange;
-use crate::passes::{May, Pass, PassId};
-use crate::pattern::Pattern;
+use crate::auth::admission::TokenHash;
+use crate::auth::tokens::{May, Pass, PassId};
+use crate::base::id::{ChannelId, Life};
+use crate::model::catalogue::{Channel, Command, Removal, Retention};
+use crate::model::members::NodeChange;
+use crate::model::pattern::Pattern;
 
 pub use crate::config::{PROTOCOL as VERSION, PROTOCOL_MIN as VERSION_MIN};
 
@@ -255,10 +255,10 @@ pub(super) mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::base::id::NodeId;
     use crate::config::NodeAddress;
     use crate::hooks::HookId;
-    use crate::id::NodeId;
-    use crate::members::Member;
+    use crate::model::members::Member;
 
     pub(in crate::cluster) fn address() -> impl Strategy<Value = NodeAddress> {
         let host = prop_oneof!["[a-z][a-z0-9.-]{0,30}", Just("10.0.0.1".to_owned()), Just("2001:db8::1".to_owned())];

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use wrs_raft::quorum::{self, VoteResult};
 
 use super::Cluster;
-use crate::id::NodeId;
-use crate::time::Time;
+use crate::base::id::NodeId;
+use crate::base::time::Time;
 
 /// How often in a row a silent node gets more time. Without a limit, a leader that stalls every second would never evict a dead node.
 const EXTENSIONS_MAX: u8 = 3;

@@ -5,16 +5,16 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::action::Store;
-use crate::catalogue::{Channel, Command, Outcome};
+use crate::auth::tokens::Pass;
+use crate::base::id::{ChannelId, DialId, Life, ShardId};
+use crate::base::time::Time;
 use crate::config::NodeAddress;
-use crate::event::Event;
 use crate::gate::Introduction;
 use crate::hooks::{Hook, HookId};
-use crate::id::{ChannelId, DialId, Life, ShardId};
-use crate::operator::{DiskTrouble, Done, Refused};
-use crate::passes::Pass;
+use crate::model::catalogue::{Channel, Command, Outcome};
+use crate::model::operator::{DiskTrouble, Done, Refused};
 use crate::peer::Ticket;
-use crate::time::Time;
+use crate::telemetry::event::Event;
 
 /// One thing to do. Shard 0 does each at once, in order.
 #[derive(Debug)]

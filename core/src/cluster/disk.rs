@@ -16,9 +16,9 @@ use super::fields::Reader;
 use super::names::raft_id;
 use super::{Cluster, Deed, StartError, draw, snapshot};
 use crate::action::{FileName, Store};
-use crate::id::NodeId;
-use crate::random::Random;
-use crate::time::Time;
+use crate::base::id::NodeId;
+use crate::base::random::Random;
+use crate::base::time::Time;
 
 const IDENTITY_MAGIC: u64 = u64::from_le_bytes(*b"wrsnode1");
 const SNAPSHOT_MAGIC: u64 = u64::from_le_bytes(*b"wrssnap1");

@@ -5,9 +5,9 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::base::id::{Life, NodeId};
 use crate::config::NodeAddress;
-use crate::id::{Life, NodeId};
-use crate::members::Member;
+use crate::model::members::Member;
 
 /// The longest host name or address, in bytes.
 const HOST_BYTES_MAX: usize = 255;

@@ -19,11 +19,11 @@ use super::links::Linked;
 use super::seeds::Seeds;
 use super::wire::{ControlMessage, Greeting};
 use super::{Cluster, Deed};
+use crate::base::id::{Life, NodeId};
+use crate::base::time::Time;
 use crate::config::NodeAddress;
-use crate::event::Event;
 use crate::gate::Introduction;
-use crate::id::{Life, NodeId};
-use crate::time::Time;
+use crate::telemetry::event::Event;
 
 /// The pause between two attempts to find out who is at a seed's address.
 const SEED_EVERY: Duration = Duration::from_millis(500);

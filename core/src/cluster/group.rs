@@ -8,11 +8,11 @@ use wrs_raft::{
 use super::names::{raft_id, raft_time};
 use super::wire::{ControlMessage, Refusal};
 use super::{Cluster, Deed, Founders, Leading, StartError, Transfers, codec, draw, handover};
-use crate::catalogue::Command;
+use crate::base::id::{Life, NodeId};
 use crate::config::NodeAddress;
-use crate::event::Event;
-use crate::id::{Life, NodeId};
-use crate::members::{Member, NodeChange};
+use crate::model::catalogue::Command;
+use crate::model::members::{Member, NodeChange};
+use crate::telemetry::event::Event;
 
 /// How far clocks may drift apart, in parts per million: one in a hundred.
 const DRIFT_PPM_MAX: u32 = 10_000;

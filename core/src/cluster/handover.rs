@@ -11,10 +11,10 @@ use wrs_raft::Input;
 
 use super::fields::Reader;
 use super::{Cluster, Deed};
-use crate::catalogue::Command;
-use crate::id::Life;
-use crate::members::NodeChange;
-use crate::time::Time;
+use crate::base::id::Life;
+use crate::base::time::Time;
+use crate::model::catalogue::Command;
+use crate::model::members::NodeChange;
 
 /// The protocol version that introduced the handover and the replication reports.
 pub(crate) const SINCE: u8 = 4;

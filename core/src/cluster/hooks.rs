@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use super::fields::{Reader, put_blob, put_option};
-use crate::cursor::{Cursor, Edition};
+use crate::base::cursor::{Cursor, Edition};
 use crate::hooks::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookChange, HookId, Key, Url};
 
 /// The version of the cluster's protocol that brought hooks.

@@ -13,12 +13,12 @@ use super::deed::{Deed, State};
 use super::handover;
 use super::wire::{ControlMessage, JoinRequest};
 use super::{Changes, Cluster, Members, Snapshots, Transfers, draw};
+use crate::base::id::{Life, NodeId};
+use crate::base::time::Time;
 use crate::config::NodeAddress;
-use crate::id::{Life, NodeId};
-use crate::members::Member;
-use crate::operator::{Done, JoinRefusal, Refused};
+use crate::model::members::Member;
+use crate::model::operator::{Done, JoinRefusal, Refused};
 use crate::peer::Ticket;
-use crate::time::Time;
 
 /// How long an attempt to join may take.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::wire::ControlMessage;
 use super::{Cluster, LOOK_EVERY};
-use crate::id::{Life, NodeId};
-use crate::members::NodeChange;
+use crate::base::id::{Life, NodeId};
+use crate::model::members::NodeChange;
 
 /// How long a live node may be out of reach before others complain about it.
 const COMPLAIN_AFTER: Duration = Duration::from_secs(2);
@@ -116,7 +116,7 @@ impl Cluster {
             return;
         }
         let own = self.group.as_ref().and_then(|group| group.raft.lease_until());
-        let own = own.map(|until| crate::time::Time::from_nanos(until.as_nanos()));
+        let own = own.map(|until| crate::base::time::Time::from_nanos(until.as_nanos()));
         let commit = self.group.as_ref().map_or(0, |group| group.raft.log().committed());
         // The others go on without a node whose disk does not work, if they can.
         let ails = self.leading.as_mut().is_some_and(|leading| leading.still_ails(life));
@@ -203,7 +203,7 @@ impl Cluster {
     }
 
     /// Whether a member's entry describes this node as it is now.
-    fn is_known_as(&self, member: &crate::members::Member) -> bool {
+    fn is_known_as(&self, member: &crate::model::members::Member) -> bool {
         let own = self.own_member();
         let there = self.me.address.is_none() || member.address == own.address;
         let same = (member.incarnation, member.shards, member.version);

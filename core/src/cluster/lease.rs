@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use super::contact::Contact;
 use super::membership::Comings;
+use crate::base::id::{Life, NodeId};
+use crate::base::time::Time;
 use crate::config::Config;
-use crate::id::{Life, NodeId};
-use crate::members::NodeChange;
-use crate::time::Time;
+use crate::model::members::NodeChange;
 
 /// How many requests for a lease are remembered with the time when they were sent.
 const ROUNDS_KEPT: usize = 32;

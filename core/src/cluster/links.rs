@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::base::id::{DialId, Life, NodeId};
+use crate::base::time::Time;
 use crate::config::NodeAddress;
 use crate::gate::{Introduction, LinkEnd};
-use crate::id::{DialId, Life, NodeId};
-use crate::time::Time;
 
 /// One link.
 #[derive(Clone, Debug)]

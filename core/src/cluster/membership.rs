@@ -13,11 +13,11 @@ use super::names::raft_id;
 use super::versions::Appended;
 use super::wire::{ControlMessage, JoinRequest, NODES_MAX};
 use super::{Cluster, VERSION_MIN};
+use crate::base::id::{Life, NodeId};
+use crate::base::time::Time;
 use crate::config::NodeAddress;
-use crate::id::{Life, NodeId};
-use crate::members::{Member, NodeChange};
-use crate::operator::JoinRefusal;
-use crate::time::Time;
+use crate::model::members::{Member, NodeChange};
+use crate::model::operator::JoinRefusal;
 
 /// The most nodes that vote. The others follow the log, and serve clients all the same.
 pub const VOTERS_MAX: usize = 7;

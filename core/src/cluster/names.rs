@@ -1,7 +1,7 @@
 //! Converts node ids and times of this crate to those of the Raft crate.
 
-use crate::id::NodeId;
-use crate::time::Time;
+use crate::base::id::NodeId;
+use crate::base::time::Time;
 
 pub(super) fn raft_id(node: NodeId) -> wrs_raft::NodeId {
     wrs_raft::NodeId(node.0)

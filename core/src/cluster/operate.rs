@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::membership::VOTERS_MAX;
 use super::{Cluster, Deed, NotReady, Part};
-use crate::event::Event;
-use crate::id::NodeId;
-use crate::time::Time;
+use crate::base::id::NodeId;
+use crate::base::time::Time;
+use crate::telemetry::event::Event;
 
 /// How long a node waits for its cluster before the log says what it waits for. Longer than a start or an election takes.
 const SILENT_FOR: Duration = Duration::from_secs(5);

@@ -14,11 +14,11 @@ use wrs_raft::{Boot, EntryKind, HardState, Role, SnapshotMeta};
 use super::names::raft_id;
 use super::wire::ControlMessage;
 use super::{Cluster, draw};
-use crate::event::Event;
-use crate::id::{Life, NodeId};
-use crate::operator::{Done, Refused};
+use crate::base::id::{Life, NodeId};
+use crate::base::time::Time;
+use crate::model::operator::{Done, Refused};
 use crate::peer::Ticket;
-use crate::time::Time;
+use crate::telemetry::event::Event;
 
 /// How old the last news of a voter's address or log may be.
 const FRESH: Duration = Duration::from_secs(3);

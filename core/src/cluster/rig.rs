@@ -21,9 +21,9 @@ pub(super) use disk::Mood;
 
 use super::codec::tests::{echo, newest};
 use super::*;
-use crate::catalogue::{Catalogue, Channel};
-use crate::event::Event;
-use crate::id::{ChannelId, DialId};
+use crate::base::id::{ChannelId, DialId};
+use crate::model::catalogue::{Catalogue, Channel};
+use crate::telemetry::event::Event;
 
 /// One node and what stands around it.
 pub(super) struct Peer {

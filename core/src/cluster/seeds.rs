@@ -8,11 +8,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::{Cluster, Deed, Introduction};
+use crate::base::id::NodeId;
+use crate::base::time::Time;
 use crate::config::NodeAddress;
 use crate::gate::LinkEnd;
-use crate::id::NodeId;
-use crate::operator::Refused;
-use crate::time::Time;
+use crate::model::operator::Refused;
 
 /// The pause between two look-ups of the seeds' name.
 const RESOLVE_EVERY: Duration = Duration::from_secs(2);

@@ -1,10 +1,10 @@
 //! What the shard may know of the control plane.
 
 use super::{Cluster, Part};
+use crate::base::id::{Life, NodeId};
+use crate::base::time::Time;
 use crate::gate::Introduction;
-use crate::id::{Life, NodeId};
-use crate::members::Members;
-use crate::time::Time;
+use crate::model::members::Members;
 
 impl Cluster {
     /// Who is in the cluster.

@@ -20,11 +20,11 @@ use super::HANDOVER_SINCE;
 use super::codec::{PASSES_SINCE, VERSION, put_channel, put_pass, read_channel, read_pass};
 use super::fields::{Reader, put_count, put_member};
 use super::{Cluster, Deed, State, hooks};
-use crate::catalogue::{Catalogue, Channel, Command};
+use crate::auth::tokens::Pass;
+use crate::base::id::{ChannelId, Life};
 use crate::hooks::{Hook, HookId};
-use crate::id::{ChannelId, Life};
-use crate::members::Members;
-use crate::passes::Pass;
+use crate::model::catalogue::{Catalogue, Channel, Command};
+use crate::model::members::Members;
 
 /// The version that introduced this layout, and that can read channels without newer settings.
 const FIRST: u8 = 1;
@@ -371,8 +371,8 @@ pub(super) mod tests {
     use super::super::codec::tests::{channel, echo, member, pass};
     use super::super::hooks::tests::change;
     use super::*;
-    use crate::id::NodeId;
-    use crate::time::Time;
+    use crate::base::id::NodeId;
+    use crate::base::time::Time;
 
     /// The bytes that say that there are `members` and `count` channels.
     pub(in super::super) fn snapshot_of(members: &Members, count: u128) -> Bytes {
@@ -387,11 +387,12 @@ pub(super) mod tests {
     fn stopping_nodes_are_stored_after_everything_that_format_2_has() {
         let mut members = Members::new();
         let address = crate::config::NodeAddress::parse("127.0.0.1:4000").unwrap();
-        let member = crate::members::Member { incarnation: 1, address, shards: 1, version: HANDOVER_SINCE, life: None };
-        let (node, life) = (crate::id::NodeId(1), Life(7));
-        members.apply(&crate::members::NodeChange::Join { node, member });
-        members.apply(&crate::members::NodeChange::Live { node, life });
-        members.apply(&crate::members::NodeChange::Closed(life));
+        let member =
+            crate::model::members::Member { incarnation: 1, address, shards: 1, version: HANDOVER_SINCE, life: None };
+        let (node, life) = (crate::base::id::NodeId(1), Life(7));
+        members.apply(&crate::model::members::NodeChange::Join { node, member });
+        members.apply(&crate::model::members::NodeChange::Live { node, life });
+        members.apply(&crate::model::members::NodeChange::Closed(life));
         let written = |version| Making::new().finish(version, &members, &BTreeMap::new());
         let (older, newer) = (written(HANDOVER_SINCE - 1), written(HANDOVER_SINCE));
         assert_eq!(newer[1..], [&older[1..], &[1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0]].concat());
@@ -421,7 +422,7 @@ pub(super) mod tests {
                 making.slice(&catalogue);
                 let mut commands: Vec<Command> = changes.into_iter().map(|(n, channel)| match channel {
                     Some(channel) => Command::Create { id: id(n), channel },
-                    None => Command::Delete { id: id(n), why: crate::catalogue::Removal::Deleted },
+                    None => Command::Delete { id: id(n), why: crate::model::catalogue::Removal::Deleted },
                 }).collect();
                 // Hooks and tokens come and go on channels that are there, before and behind the pen.
                 let ids: Vec<ChannelId> = catalogue.range(None).map(|(id, _)| id).collect();

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::Cluster;
-use crate::time::Time;
+use crate::base::time::Time;
 
 /// A deadline that is missed by this much means that the process or its machine was not running.
 const STALL_MIN: Duration = Duration::from_millis(250);

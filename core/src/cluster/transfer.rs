@@ -15,7 +15,7 @@ use wrs_raft::{Body, Input, Message, Role, Term};
 use super::Cluster;
 use super::names::{raft_id, raft_time};
 use super::wire::ControlMessage;
-use crate::id::NodeId;
+use crate::base::id::NodeId;
 
 /// Bytes in one chunk of a transfer.
 const CHUNK_BYTES: u64 = 256 * 1024;

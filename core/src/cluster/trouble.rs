@@ -15,11 +15,11 @@ use wrs_raft::quorum::{self, VoteResult};
 use super::names::raft_id;
 use super::wire::Refusal;
 use super::{Cluster, Deed, LOOK_EVERY};
-use crate::event::Event;
-use crate::id::NodeId;
-use crate::members::NodeChange;
-use crate::operator::DiskTrouble;
-use crate::time::Time;
+use crate::base::id::NodeId;
+use crate::base::time::Time;
+use crate::model::members::NodeChange;
+use crate::model::operator::DiskTrouble;
+use crate::telemetry::event::Event;
 
 /// The pause between two log lines about a disk that comes and goes.
 const TELL_EVERY: Duration = Duration::from_secs(10);

@@ -4,7 +4,7 @@ use super::disk_tests::kept;
 use super::rig::{Mood, Rig, millis};
 use super::tests::{seeds, work};
 use super::*;
-use crate::operator::DiskTrouble;
+use crate::model::operator::DiskTrouble;
 
 /// How soon the others have to answer changes again: a disk that says nothing is missed, and its node is counted out like one
 /// that says nothing.

@@ -14,8 +14,8 @@ use super::Cluster;
 use super::codec::VERSION_MIN;
 use super::names::raft_id;
 use super::wire::Refusal;
-use crate::id::NodeId;
-use crate::members::NodeChange;
+use crate::base::id::NodeId;
+use crate::model::members::NodeChange;
 
 /// What a leader has appended and not applied yet, as far as versions matter.
 #[derive(Debug)]

@@ -10,9 +10,9 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::fields::{Reader, put_address, put_blob, put_count, put_member};
+use crate::base::id::{Life, NodeId};
 use crate::config::NodeAddress;
-use crate::id::{Life, NodeId};
-use crate::members::Member;
+use crate::model::members::Member;
 
 #[doc(hidden)]
 pub use crate::released::cluster::wire::JoinRefusal;

@@ -12,10 +12,10 @@ use std::time::Duration;
 use super::links::Since;
 use super::wire::{ControlMessage, Greeting};
 use super::{Cluster, Deed};
+use crate::base::id::{Life, NodeId};
+use crate::base::time::Time;
 use crate::config::NodeAddress;
-use crate::event::Event;
-use crate::id::{Life, NodeId};
-use crate::time::Time;
+use crate::telemetry::event::Event;
 
 /// How long a node tries to leave for another cluster. Longer than its lease lasts and its removal takes.
 const YIELD_TIMEOUT: Duration = Duration::from_secs(20);

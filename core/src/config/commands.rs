@@ -1,6 +1,6 @@
 //! The commands beside `serve`: their names and what each is for. What a command takes, the client's own table says.
 
-use crate::text::is_same_name;
+use crate::base::text::is_same_name;
 
 /// What the program can do beside running a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

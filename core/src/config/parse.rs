@@ -12,7 +12,7 @@ use super::draft::{Conflict, Draft};
 use super::options::Options;
 use super::table::{self, Variable};
 use super::{Config, HostFacts};
-use crate::text::{self, SHOWN_CHARS_MAX, is_same_name, shorten};
+use crate::base::text::{self, SHOWN_CHARS_MAX, is_same_name, shorten};
 
 /// How many letters may differ for a "did you mean".
 const MISSPELT_LETTERS_MAX: usize = 3;

@@ -7,7 +7,7 @@ use std::fmt;
 
 use regex::bytes::{Regex, RegexBuilder};
 
-use crate::text::is_same_name;
+use crate::base::text::is_same_name;
 
 /// The word for a ready set of rules, [`MANAGE_RULES`].
 const MANAGE: &str = "manage";

@@ -5,7 +5,7 @@
 use super::draft::Draft;
 use super::rules::Rules;
 use super::value::{self as v, Read};
-use crate::text::{self, is_same_name};
+use crate::base::text::{self, is_same_name};
 
 /// One row.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::address::is_host_name;
 use super::{AddressBlock, LogFormat, NodeAddress, Origin, Origins, PusherApp, Secret};
-use crate::text::{self, is_same_name};
+use crate::base::text::{self, is_same_name};
 
 /// What a text was read as, or what is allowed in its place.
 pub(super) type Read<T> = Result<T, String>;

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
+use crate::base::id::Life;
+use crate::base::random::Random;
+use crate::base::time::Time;
 use crate::config::NodeAddress;
-use crate::id::Life;
-use crate::random::Random;
-use crate::time::Time;
 
 /// The average pause after the first failure.
 const PAUSE_MIN: Duration = Duration::from_millis(100);

@@ -18,9 +18,9 @@ use ring::hmac;
 
 use super::fault::LinkFault;
 use super::frame::{self, HELLO, PREFACE, PROOF};
+use crate::base::id::{Life, NodeId};
 use crate::config::NodeAddress;
 pub use crate::config::{PROTOCOL as VERSION, PROTOCOL_MIN as VERSION_MIN};
-use crate::id::{Life, NodeId};
 use crate::wire::compact::{Reader, put_life, put_number, put_optional};
 
 /// The longest frame that is accepted before the other end has proven itself, in bytes: a hello with the longest host

@@ -11,9 +11,9 @@ use super::frame::{self, ACK, Batch, Frames, PING, PONG, START, TOLD};
 use super::hello::{Handshake, Introduction, Theirs, VERSION};
 use super::mail::{Inbox, Outbox};
 use crate::action::{Action, Actions};
-use crate::id::{ConnId, DialId};
+use crate::base::id::{ConnId, DialId};
+use crate::base::time::Time;
 use crate::peer::Mail;
-use crate::time::Time;
 
 /// While this many bytes are queued on a connection, no more mail is added, so that posted messages do not have to wait
 /// long behind it.
@@ -29,7 +29,7 @@ pub(super) enum Phase {
     /// The two ends are in the handshake.
     Shaking(Box<Handshake>),
     /// It is the link to this life.
-    Up(crate::id::Life),
+    Up(crate::base::id::Life),
     /// Everything is sent, and what still arrives is ignored.
     Leaving,
 }

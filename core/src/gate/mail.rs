@@ -12,8 +12,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::fault::LinkFault;
 use super::frame::{self, LARGE, MAIL};
+use crate::base::time::Time;
 use crate::peer::{Mail, Payload};
-use crate::time::Time;
 
 /// The most bytes of small messages in one segment. Acknowledged mail is dropped segment by segment.
 const SEGMENT_BYTES: usize = 32 << 10;
@@ -236,8 +236,8 @@ impl Inbox {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::id::{ChannelId, ClientId, Life, ShardId};
     use crate::gate::frame::{Frames, PREFACE};
-    use crate::id::{ChannelId, ClientId, Life, ShardId};
 
     fn message(number: u64, bytes: usize) -> Mail {
         Mail::Publish {

@@ -30,13 +30,13 @@ use bytes::{Bytes, BytesMut};
 use ring::hmac;
 
 use crate::action::{Action, Actions, Over};
+use crate::base::id::{ConnId, DialId, Life, NodeId};
+use crate::base::random::Random;
+use crate::base::time::Time;
+use crate::base::timers::Timers;
 use crate::config::{Config, NodeAddress, Secret};
-use crate::event::Event;
-use crate::id::{ConnId, DialId, Life, NodeId};
 use crate::peer::Mail;
-use crate::random::Random;
-use crate::time::Time;
-use crate::timers::Timers;
+use crate::telemetry::event::Event;
 use crate::wire::compact::Reader;
 
 use dials::{Attempt, Purpose, Wanted};

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::LinkEnd;
-use crate::time::Time;
+use crate::base::time::Time;
 
 /// The most lines within one [`SILENCE`].
 const LINES: u32 = 8;

@@ -17,9 +17,9 @@ use super::hello::{Handshake, Introduction, Role};
 use super::link::{Conn, Link, Phase};
 use super::{FRAME_BYTES_CAP, Gate, Heard, How, NODES_MAX, Wake};
 use crate::action::{Action, Actions};
-use crate::event::Event;
-use crate::id::{ConnId, DialId, Life};
-use crate::time::Time;
+use crate::base::id::{ConnId, DialId, Life};
+use crate::base::time::Time;
+use crate::telemetry::event::Event;
 use crate::wire::compact::Reader;
 
 /// If a connection is offered this soon after a link was made, both nodes dialed at once, and the link stays.

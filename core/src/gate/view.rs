@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Gate;
-use crate::id::{Life, NodeId};
-use crate::metrics::{Counter, Gauge, Metrics};
-use crate::time::Time;
+use crate::base::id::{Life, NodeId};
+use crate::base::time::Time;
+use crate::telemetry::metrics::{Counter, Gauge, Metrics};
 
 /// A link, or one that is missing.
 #[derive(Clone, PartialEq, Eq, Debug)]

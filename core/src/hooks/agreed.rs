@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{HOOKS_PER_CHANNEL_MAX, Hook, HookId};
-use crate::id::ChannelId;
+use crate::base::id::ChannelId;
 
 /// A change of one hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,7 +108,7 @@ impl Hooks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cursor::{Cursor, Edition};
+    use crate::base::cursor::{Cursor, Edition};
     use crate::hooks::{KEY_BYTES, Key, Url};
 
     fn hook(version: u64) -> Box<Hook> {

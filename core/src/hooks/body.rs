@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::cursor::Cursor;
-use crate::time::rfc_3339;
+use crate::base::cursor::Cursor;
+use crate::base::time::rfc_3339;
 use crate::wire::events::Told;
 use crate::wire::frame;
 

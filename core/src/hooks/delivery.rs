@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use super::{CallId, Contents, Hook, Mark, Parcel};
-use crate::cursor::{Cursor, Resume};
-use crate::time::Time;
+use crate::base::cursor::{Cursor, Resume};
+use crate::base::time::Time;
 
 /// How long after the first failure it is tried again; twice as long after each further one.
 const BACK_OFF_MIN: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::cursor::Edition;
+use crate::base::cursor::Edition;
 use crate::hooks::{Batch, HookId, KEY_BYTES, Key, Url};
 
 fn hook(batch: Option<Batch>) -> Hook {

@@ -40,7 +40,7 @@ mod url;
 
 use std::fmt;
 
-use crate::cursor::Cursor;
+use crate::base::cursor::Cursor;
 
 pub use address::is_public;
 pub use agreed::{HookChange, Hooks, Unchanged};

@@ -36,7 +36,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::time::http_date;
+    use crate::base::time::http_date;
 
     #[test]
     fn seconds_and_dates_are_understood() {

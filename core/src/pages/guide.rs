@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use pulldown_cmark::{CodeBlockKind, CowStr, Event, HeadingLevel, Options, Parser, Tag, TagEnd, html};
 
 use super::escape;
-use crate::text;
+use crate::base::text;
 
 /// The longest Markdown that is rendered, in bytes. Rendering takes up to fifty times a text's memory, and that at every start; a
 /// longer text is shown as it is.

@@ -4,7 +4,7 @@
 use serde_json::json;
 
 use super::escape;
-use crate::pattern::{Messages, Pattern, To};
+use crate::model::pattern::{Messages, Pattern, To};
 
 /// The number of patterns, as a heading begins with it.
 pub(super) fn count() -> String {

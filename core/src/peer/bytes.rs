@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Count, Handed, LIST_MAX, Ledger, Parcel, Seat, Step, Taken, Tally, Ticket, Turns, Wish};
-use crate::admission::Verdict;
-use crate::id::{ChannelId, ClientId, Life, ShardId};
-use crate::time::Time;
+use crate::auth::admission::Verdict;
+use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::time::Time;
 use crate::wire::compact::{Reader, put_channel, put_client, put_life, put_number, put_optional};
 use crate::wire::frame;
 

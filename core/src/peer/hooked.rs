@@ -4,9 +4,9 @@ use bytes::{BufMut, BytesMut};
 
 use super::LIST_MAX;
 use super::bytes::{Part, list};
-use crate::cursor::Cursor;
+use crate::base::cursor::Cursor;
+use crate::base::time::Time;
 use crate::hooks::{Contents, HookId, Mark, Parcel};
-use crate::time::Time;
 use crate::wire::compact::{Reader, put_number, put_optional};
 
 /// The longest reason of a failure, in bytes; more is cut off.
@@ -150,8 +150,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::cursor::Edition;
-    use crate::id::{ChannelId, Life, ShardId};
+    use crate::base::cursor::Edition;
+    use crate::base::id::{ChannelId, Life, ShardId};
     use crate::peer::{Mail, Ticket};
 
     fn cursor() -> impl Strategy<Value = Cursor> {

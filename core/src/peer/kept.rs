@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::Ticket;
-use crate::cursor::{Cursor, Edition, Resume, Since};
-use crate::id::{ChannelId, ClientId, Life, ShardId};
-use crate::time::Time;
+use crate::base::cursor::{Cursor, Edition, Resume, Since};
+use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::time::Time;
 
 /// A copy of a history, as the shard that has it tells the channel's new home.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,9 +4,9 @@ use bytes::{BufMut, BytesMut};
 
 use super::bytes::{Part, list};
 use super::{CopyAt, CopyRun, Key, LIST_MAX, Live, Page, PageRun, Piece, Put, Question, SeenAt, Wanted};
-use crate::cursor::{Cursor, Edition, Resume, Since};
-use crate::id::ShardId;
-use crate::time::Time;
+use crate::base::cursor::{Cursor, Edition, Resume, Since};
+use crate::base::id::ShardId;
+use crate::base::time::Time;
 use crate::wire::compact::{Reader, put_number, put_optional, put_wide};
 
 /// The least bytes that a client's name takes, and a shard's.

@@ -12,11 +12,11 @@ use super::{
     CopyAt, CopyRun, Count, Handed, HookState, Ledger, Live, MarkAt, Page, Parcel, Piece, Put, Question, Step, Tally,
     Ticket, Turns, Wish,
 };
-use crate::admission::Verdict;
-use crate::cursor::Cursor;
+use crate::auth::admission::Verdict;
+use crate::base::cursor::Cursor;
+use crate::base::id::{ChannelId, ClientId, GATE, Life, ShardId};
+use crate::base::time::Time;
 use crate::hooks::HookId;
-use crate::id::{ChannelId, ClientId, GATE, Life, ShardId};
-use crate::time::Time;
 use crate::wire::compact::Reader;
 
 macro_rules! mail {

@@ -12,10 +12,11 @@ mod hooked;
 mod kept;
 mod kept_bytes;
 mod mail;
+pub(crate) mod note;
 mod order;
 mod parts;
 
-use crate::id::{Life, ShardId};
+use crate::base::id::{Life, ShardId};
 
 pub use hooked::{HookState, MarkAt, REASON_BYTES_MAX};
 pub use kept::{CopyAt, CopyRun, Key, Live, Page, PageRun, Piece, Put, Question, SeenAt, Wanted};

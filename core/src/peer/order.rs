@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use bytes::Bytes;
 
 use super::{Ledger, Step, Ticket};
-use crate::catalogue::{Command, Outcome};
-use crate::id::{ChannelId, ClientId, Life};
-use crate::members::Members;
-use crate::metrics::Metrics;
-use crate::operator::{DiskTrouble, Operation, Refused, Standing};
-use crate::time::Time;
+use crate::base::id::{ChannelId, ClientId, Life};
+use crate::base::time::Time;
+use crate::model::catalogue::{Command, Outcome};
+use crate::model::members::Members;
+use crate::model::operator::{DiskTrouble, Operation, Refused, Standing};
+use crate::telemetry::metrics::Metrics;
 
 /// A message within a node. Shard 0 is its gate: it has the control plane and the links to other nodes.
 #[derive(Debug)]

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::CopyAt;
-use crate::id::{ChannelId, ClientId, Life, ShardId};
-use crate::pattern::queue::Turn;
-use crate::time::Time;
+use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::time::Time;
+use crate::model::pattern::queue::Turn;
 
 /// Entries of one list in a message, at most: channels of a survey, seats of a ledger's part, messages of a run. Whoever has more
 /// sends several messages.

@@ -7,12 +7,12 @@ use http::StatusCode;
 use serde::Serialize;
 
 use super::Cors;
-use crate::catalogue::Retention;
-use crate::cursor::Cursor;
-use crate::id::ChannelId;
-use crate::operator::ClusterView;
+use crate::base::cursor::Cursor;
+use crate::base::id::ChannelId;
+use crate::model::catalogue::Retention;
+use crate::model::operator::ClusterView;
+use crate::model::pattern::Pattern;
 use crate::pages::Asset;
-use crate::pattern::Pattern;
 use crate::wire::http::{BodyStream, Dated, FieldName, Fields, ResponseHead, Terms, ascii, put_decimal};
 
 /// The type of every answer that is data.
@@ -293,7 +293,7 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::{Value, json};
 
-    use crate::operator::NodeView;
+    use crate::model::operator::NodeView;
 
     const RENDERING: Rendering = Rendering { id_length: 4, port: 8080 };
 

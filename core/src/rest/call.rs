@@ -1,10 +1,10 @@
 //! What a request asks for.
 
 use super::{Allow, HookCall, PusherCall};
+use crate::auth::tokens::PassId;
+use crate::base::id::ChannelId;
 use crate::config::NodeAddress;
-use crate::id::ChannelId;
 use crate::pages::Page;
-use crate::passes::PassId;
 
 /// What a request asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use super::Problem;
-use crate::catalogue::Retention;
-use crate::pattern::Pattern;
-use crate::text::{self, shorten};
+use crate::base::text::{self, shorten};
+use crate::model::catalogue::Retention;
+use crate::model::pattern::Pattern;
 use crate::wire::http::{FieldName, Fields, Query};
 use crate::wire::members;
 

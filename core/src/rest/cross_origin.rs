@@ -9,7 +9,7 @@ use http::{HeaderValue, Method, StatusCode};
 use super::guarded::change_by_get;
 use super::routes::tells_state;
 use super::{Allow, Answer, Cors, Field, Problem, Resources};
-use crate::admission::is_foreign;
+use crate::auth::admission::is_foreign;
 use crate::config::Origins;
 use crate::wire::http::{FieldName, Fields, Head, ascii};
 

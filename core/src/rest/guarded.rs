@@ -6,7 +6,7 @@ use http::Method;
 
 use super::pusher::is_pushers;
 use super::routes::{ROUTES, Resources, other_spelling, tells_state};
-use crate::id::ChannelId;
+use crate::base::id::ChannelId;
 
 /// Everything that a request does, as method and path: an access rule that covers one of them covers the request.
 /// `path` is [`Target::path`](crate::wire::http::Target::path); empty for what is never guarded. Preflights are not either: see

@@ -7,9 +7,9 @@ use serde::Serialize;
 use super::answer::{put_json_text, put_message};
 use super::create::{check_content_type, millis};
 use super::{Answer, Problem};
-use crate::cursor::{Cursor, Since};
+use crate::base::cursor::{Cursor, Since};
+use crate::base::text::{self, shorten};
 use crate::hooks::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookId, Url};
-use crate::text::{self, shorten};
 use crate::wire::http::Fields;
 use crate::wire::members;
 
@@ -185,7 +185,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::cursor::Edition;
+    use crate::base::cursor::Edition;
     use crate::hooks::{KEY_BYTES, Key};
 
     fn read(body: &str) -> Result<WantedHook, String> {

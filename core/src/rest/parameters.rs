@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Problem;
-use crate::text::{self, is_same_name, shorten};
+use crate::base::text::{self, is_same_name, shorten};
 use crate::wire::http::Query;
 
 /// Yes or no. The name alone (`?force`) says yes; `None` where the parameter is missing.

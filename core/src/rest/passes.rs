@@ -8,8 +8,8 @@ use serde::Serialize;
 
 use super::answer::put_json_text;
 use super::{Answer, MILLIS_OR_CLIENTS_MAX, Problem, check_content_type};
-use crate::passes::{May, Pass, PassId};
-use crate::text::{self, is_same_name, shorten};
+use crate::auth::tokens::{May, Pass, PassId};
+use crate::base::text::{self, is_same_name, shorten};
 use crate::wire::http::Fields;
 use crate::wire::members;
 

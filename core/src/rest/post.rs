@@ -10,10 +10,10 @@ use sha2::{Digest, Sha256};
 use super::create::essence;
 use super::parameters::{span, whole};
 use super::{Answer, Problem};
-use crate::cursor::Cursor;
-use crate::passes::PassId;
-use crate::pattern::envelope::{self, Envelope, Malformed};
-use crate::refusal::Refusal;
+use crate::auth::tokens::PassId;
+use crate::base::cursor::Cursor;
+use crate::model::pattern::envelope::{self, Envelope, Malformed};
+use crate::model::refusal::Refusal;
 use crate::wire::http::{FieldName, Fields, Query, ascii};
 use crate::wire::message::Kind;
 

@@ -7,7 +7,8 @@ use http::StatusCode;
 
 use super::answer::put_json_text;
 use super::{Allow, Answer, Field};
-use crate::refusal::Refusal;
+use crate::client_memory::Exhausted;
+use crate::model::refusal::Refusal;
 use crate::wire::http::{HttpFault, Limits};
 use crate::wire::members::BodyFault;
 
@@ -177,6 +178,12 @@ impl From<HttpFault> for Problem {
 impl From<BodyFault> for Problem {
     fn from(fault: BodyFault) -> Self {
         Problem::bad_request(fault.to_string())
+    }
+}
+
+impl From<Exhausted> for Problem {
+    fn from(_: Exhausted) -> Problem {
+        Problem::unavailable("The node has reached its memory limit for clients (WRS_CLIENT_MEMORY).", RETRY_AFTER)
     }
 }
 

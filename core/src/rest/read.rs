@@ -8,7 +8,7 @@ use http::StatusCode;
 use super::answer::{put_json_text, put_message};
 use super::parameters::{choice, read, span, switch, whole};
 use super::{Answer, Problem};
-use crate::cursor::{Cursor, Resume, Since};
+use crate::base::cursor::{Cursor, Resume, Since};
 use crate::wire::events::Told;
 use crate::wire::frame;
 use crate::wire::http::{FieldName, Fields, Head, Query, ascii};

@@ -4,12 +4,12 @@ use http::{Method, StatusCode};
 
 use super::call::{Call, NODE_ID_DIGITS_MAX};
 use super::{Allow, HookCall, Problem, pusher, switch, whole};
+use crate::auth::tokens::PassId;
+use crate::base::id::ChannelId;
+use crate::base::text::{split, split_once};
 use crate::config::{Config, NodeAddress};
 use crate::hooks::HookId;
-use crate::id::ChannelId;
 use crate::pages::Page;
-use crate::passes::PassId;
-use crate::text::{split, split_once};
 use crate::wire::http::{Query, Target};
 
 /// One row of the table of routes.
@@ -452,7 +452,7 @@ mod tests {
 
     #[test]
     fn the_openapi_document_describes_this_table() {
-        let document: serde_json::Value = serde_json::from_slice(&crate::openapi::document("0")).unwrap();
+        let document: serde_json::Value = serde_json::from_slice(&crate::pages::openapi::document("0")).unwrap();
         let mut described = Vec::new();
         for (path, item) in document["paths"].as_object().unwrap() {
             let methods =

@@ -6,10 +6,10 @@
 
 use super::Shard;
 use crate::action::Actions;
-use crate::id::{ChannelId, GATE, Life, ShardId};
+use crate::base::id::{ChannelId, GATE, Life, ShardId};
+use crate::base::time::Time;
+use crate::broker::table::{Local, Told};
 use crate::peer::{Mail, Order, PeerId};
-use crate::roster::{Local, Told};
-use crate::time::Time;
 
 impl Shard {
     fn local(&mut self, channel: ChannelId) -> Option<&mut Local> {

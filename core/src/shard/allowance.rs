@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::time::Time;
+use crate::base::time::Time;
 
 /// The work of one iteration, measured in bytes copied.
 const PER_ITERATION: usize = 8 << 20;

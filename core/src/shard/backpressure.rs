@@ -3,12 +3,12 @@
 use super::intake::Verdict;
 use super::{Shard, Wake};
 use crate::action::{Action, Actions};
+use crate::base::id::ConnId;
+use crate::base::time::{Time, earlier};
 use crate::client_memory::Exhausted;
-use crate::id::ConnId;
-use crate::metrics::ExtraCounter;
 use crate::rest::Cors;
-use crate::session::{InputState, Phase, Session};
-use crate::time::{Time, earlier};
+use crate::telemetry::metrics::ExtraCounter;
+use crate::transport::session::{InputState, Phase, Session};
 use crate::wire::frame::CloseCode;
 
 /// A read or a request body of at most this many bytes is accepted even while the shard is congested.

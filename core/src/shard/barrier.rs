@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::id::{Life, ShardId};
-use crate::members::Members;
+use crate::base::id::{Life, ShardId};
+use crate::model::members::Members;
 use crate::peer::Step;
 
 /// A node's life and the epoch that it is, or was, in.
@@ -89,9 +89,9 @@ impl Barrier {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::id::NodeId;
     use crate::config::NodeAddress;
-    use crate::id::NodeId;
-    use crate::members::{Member, NodeChange};
+    use crate::model::members::{Member, NodeChange};
 
     fn members(count: u64) -> Members {
         let address = NodeAddress::parse("127.0.0.1:4000").unwrap();

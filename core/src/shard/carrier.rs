@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 use http::StatusCode;
 
-use crate::cursor::{Cursor, Resume};
-use crate::form::Form;
-use crate::id::{ChannelId, ClientId};
-use crate::passes::May;
+use crate::auth::tokens::May;
+use crate::base::cursor::{Cursor, Resume};
+use crate::base::id::{ChannelId, ClientId};
+use crate::broker::encoding::Form;
 use crate::rest::Cors;
 use crate::wire::handshake::{self, DeflateTerms};
 use crate::wire::http::{Date, Dated, ResponseHead, Terms};

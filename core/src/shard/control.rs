@@ -9,23 +9,23 @@ use std::net::{IpAddr, SocketAddr};
 use super::operate::Arrival;
 use super::{Drain, Shard};
 use crate::action::{Action, Actions, Over};
-use crate::admission::Headcount;
+use crate::auth::admission::Headcount;
+use crate::auth::tokens::Pass;
+use crate::base::id::{ChannelId, ConnId, DialId, Life, ShardId};
+use crate::base::random::Random;
+use crate::base::time::{Time, earlier};
 use crate::boot::Boot;
-use crate::catalogue::{Command, Outcome, Removal};
+use crate::broker::router::Router;
+use crate::cluster::probe::Probe;
 use crate::cluster::{Cluster, Deed, Start, State};
 use crate::config::NodeAddress;
-use crate::event::{Event, ExtraEvent};
 use crate::gate::{Gate, Heard};
 use crate::hooks::{Hook, HookChange, HookId};
-use crate::id::{ChannelId, ConnId, DialId, Life, ShardId};
 use crate::input::Input;
-use crate::metrics::{Counter, Gauge, Limit};
-use crate::passes::Pass;
+use crate::model::catalogue::{Command, Outcome, Removal};
 use crate::peer::{Order, PeerId, PeerMessage, Ticket};
-use crate::probe::Probe;
-use crate::random::Random;
-use crate::router::Router;
-use crate::time::{Time, earlier};
+use crate::telemetry::event::{Event, ExtraEvent};
+use crate::telemetry::metrics::{Counter, Gauge, Limit};
 
 /// The stream of the node's key that the control plane draws from.
 pub(super) const CONTROL_STREAM: u64 = u64::MAX;
@@ -438,7 +438,7 @@ impl Shard {
     pub(super) fn may_stop(&mut self, now: Time, out: &mut Actions) -> bool {
         let is_late = self.left || matches!(self.drain, Drain::Until(until) if now >= self.last_call(until));
         let Some(control) = &mut self.control else {
-            self.say(crate::id::GATE, Order::Drained, out);
+            self.say(crate::base::id::GATE, Order::Drained, out);
             return true;
         };
         let alone = control.drained >= control.applied.len();

@@ -7,9 +7,9 @@
 
 use super::Shard;
 use crate::action::Actions;
-use crate::id::ConnId;
-use crate::metrics::{Gauge, Limit};
-use crate::time::Time;
+use crate::base::id::ConnId;
+use crate::base::time::Time;
+use crate::telemetry::metrics::{Gauge, Limit};
 
 /// The most times that the debts to be called in are doubled.
 const DOUBLED_MAX: u32 = 30;

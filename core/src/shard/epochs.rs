@@ -13,14 +13,14 @@ use super::Shard;
 use super::barrier::Stay;
 use super::clients::Applicant;
 use crate::action::Actions;
-use crate::admission::Verdict;
-use crate::home::{home_of, is_asked_for_seats};
-use crate::id::{ChannelId, GATE, Life, ShardId};
-use crate::members::Members;
+use crate::auth::admission::Verdict;
+use crate::base::id::{ChannelId, GATE, Life, ShardId};
+use crate::base::time::Time;
+use crate::broker::owner::{home_of, is_asked_for_seats};
+use crate::broker::table::Roster;
+use crate::model::members::Members;
 use crate::peer::{CopyAt, Ledger, Mail, Order, PeerId, Seat, Step};
 use crate::rest::{Problem, RETRY_AFTER};
-use crate::roster::Roster;
-use crate::time::Time;
 use crate::wire::frame::CloseCode;
 
 /// Items of each kind in one report; what is more follows in another.
@@ -211,7 +211,7 @@ impl Shard {
         let mut ledger = Ledger::default();
         for local in router.roster.locals() {
             for (serial, receiver) in local.receivers.iter().filter(|(_, receiver)| receiver.seated) {
-                let client = crate::id::ClientId { life: router.life, shard: self.here, serial: *serial };
+                let client = crate::base::id::ClientId { life: router.life, shard: self.here, serial: *serial };
                 let stamp = receiver.stamp.filter(|_| !mutant!(ForgetsStamps));
                 if !mutant!(ForgetsSeats) {
                     ledger.seats.push(Seat { client, channel: local.id, stamp });

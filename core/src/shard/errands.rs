@@ -11,11 +11,11 @@ use super::posts::{Exchange, Receipt};
 use super::tasks::Task;
 use super::{Shard, Wake};
 use crate::action::Actions;
-use crate::admission::{MessageRate, SerialCipher};
-use crate::id::{ChannelId, ClientId, ConnId};
+use crate::auth::admission::{MessageRate, SerialCipher};
+use crate::base::id::{ChannelId, ClientId, ConnId};
+use crate::base::time::Time;
+use crate::broker::table::{SlotIndex, Way};
 use crate::rest::{Answer, Problem};
-use crate::roster::{SlotIndex, Way};
-use crate::time::Time;
 use crate::wire::http::Terms;
 
 /// A request that waits.

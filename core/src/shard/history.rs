@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Shard, Wake};
 use crate::action::Actions;
-use crate::catalogue::Retention;
-use crate::cursor::{Cursor, Edition};
-use crate::history::{Copy, Keeper, Move, Numbered, Origin, Place, Stage};
-use crate::home::home_of;
-use crate::id::{ChannelId, Life, ShardId};
+use crate::base::cursor::{Cursor, Edition};
+use crate::base::id::{ChannelId, Life, ShardId};
+use crate::base::time::Time;
+use crate::broker::history::{Copy, Keeper, Move, Numbered, Origin, Place, Stage};
+use crate::broker::owner::home_of;
+use crate::model::catalogue::Retention;
 use crate::peer::{CopyAt, CopyRun, Live, Mail, Piece, Put, Question};
-use crate::time::Time;
 use crate::wire::frame;
 
 impl Shard {

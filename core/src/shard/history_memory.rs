@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use super::{Shard, Wake};
 use crate::action::Actions;
-use crate::event::ExtraEvent;
-use crate::history::{Budget, Notice};
-use crate::id::{ChannelId, GATE, ShardId};
-use crate::metrics::{Counter, ExtraCounter, ExtraGauge, Gauge};
-use crate::time::{Time, earlier};
+use crate::base::id::{ChannelId, GATE, ShardId};
+use crate::base::time::{Time, earlier};
+use crate::broker::history::{Budget, Notice};
+use crate::telemetry::event::ExtraEvent;
+use crate::telemetry::metrics::{Counter, ExtraCounter, ExtraGauge, Gauge};
 
 /// The pause before a history is checked again whose expired messages still wait for the replica.
 const RETRY_EXPIRY_AFTER: Duration = Duration::from_millis(100);

@@ -11,14 +11,14 @@ use super::Shard;
 use super::changes::Change;
 use super::readers::Asker;
 use crate::action::Actions;
-use crate::catalogue::{Command, Outcome};
-use crate::cursor::{Cursor, Since};
+use crate::base::cursor::{Cursor, Since};
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
 use crate::hooks::{CALL_TIMEOUT, CallId, Hook, HookChange, HookId, Key, OLD_KEY_MS, UrlAnswer, UrlRequest};
-use crate::id::ChannelId;
+use crate::model::catalogue::{Command, Outcome};
 use crate::peer::{HookState, Mail, Ticket, Wanted};
 use crate::rest::{self, Answer, HookCall, HookView, Problem, Progress, RETRY_AFTER, WantedHook, show_hook};
-use crate::session::Session;
-use crate::time::Time;
+use crate::transport::session::Session;
 use crate::wire::http::{RequestHead, Terms};
 
 /// How long the cluster and a home may take for their part.
@@ -127,7 +127,7 @@ impl Shard {
         let Some(mut hook) = old else {
             let missing =
                 || Problem::bad_request("The field \"url\" is missing; it must be the URL that receives the messages.");
-            let start = Cursor { edition: crate::cursor::Edition::of_bits(0), offset: 0 };
+            let start = Cursor { edition: crate::base::cursor::Edition::of_bits(0), offset: 0 };
             return Ok(Box::new(Hook {
                 url: wanted.url.ok_or_else(missing)?,
                 key,

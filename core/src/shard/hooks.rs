@@ -12,17 +12,17 @@ use super::readers::runs_of;
 use super::times::HELD_UP;
 use super::{Shard, Wake};
 use crate::action::{Action, Actions};
-use crate::catalogue::{Command, Outcome};
-use crate::cursor::Since;
-use crate::history::{Keeper, Place};
+use crate::base::cursor::Since;
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
+use crate::broker::history::{Keeper, Place};
 use crate::hooks::{
     Ahead, Answered, CALL_TIMEOUT, CallId, Contents, Delivery, Hook, HookChange, HookId, Mark, Parcel, Step, UrlAnswer,
     UrlRequest, put_gap, put_messages, retry_after, signature,
 };
-use crate::id::ChannelId;
-use crate::metrics::{Counter, Gauge};
+use crate::model::catalogue::{Command, Outcome};
 use crate::peer::{HookState, Mail, MarkAt, Page, REASON_BYTES_MAX, Ticket, Wanted};
-use crate::time::Time;
+use crate::telemetry::metrics::{Counter, Gauge};
 use crate::wire::frame;
 
 /// Requests of one shard that are under way, at most.
@@ -243,7 +243,7 @@ impl Shard {
             let Some(hook) = self.catalogue.hooks().get(channel, id) else { return };
             let Some(page) = self.page_ahead(now, channel, hook, delivery) else { return };
             let end = page.before.offset + frame::count(&page.frames) as u64;
-            let end = crate::cursor::Cursor { offset: end, ..page.before };
+            let end = crate::base::cursor::Cursor { offset: end, ..page.before };
             let ahead = Ahead { resume: page.resume, before: page.before, end, more: page.more };
             let Some(delivery) = self.hooks.deliveries.get_mut(&(channel, id)) else { return };
             match delivery.look(now, hook, &ahead) {

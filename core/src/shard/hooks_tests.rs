@@ -6,10 +6,10 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::base::id::{ConnId, ShardId};
 use crate::boot::Boot;
 use crate::config::Config;
 use crate::hooks::{HOOKS_PER_CHANNEL_MAX, UrlAnswer};
-use crate::id::{ConnId, ShardId};
 use crate::input::Input;
 
 struct Node {

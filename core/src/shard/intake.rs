@@ -11,10 +11,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::base::id::ConnId;
+use crate::base::time::Time;
 use crate::client_memory::{Charge, ClientMemory, Level};
-use crate::id::ConnId;
-use crate::session::{Buffered, InputState, Session};
-use crate::time::Time;
+use crate::transport::session::{Buffered, InputState, Session};
 
 /// A connection may buffer this many bytes without a reservation.
 const SMALL_BUFFER: usize = 16 << 10;

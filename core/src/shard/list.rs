@@ -7,12 +7,12 @@ use bytes::BytesMut;
 use super::Shard;
 use super::surveys::{Purpose, view};
 use crate::action::Actions;
-use crate::cursor::Cursor;
-use crate::id::{ChannelId, ConnId};
+use crate::base::cursor::Cursor;
+use crate::base::id::{ChannelId, ConnId};
+use crate::base::time::Time;
 use crate::peer::Tally;
 use crate::rest;
-use crate::session::{Listing, Phase, Session};
-use crate::time::Time;
+use crate::transport::session::{Listing, Phase, Session};
 use crate::wire::http::{Dated, Terms};
 
 /// A list goes on when less than this is unsent, in bytes.

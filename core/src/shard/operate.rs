@@ -6,13 +6,13 @@ use ::http::StatusCode;
 
 use super::{Drain, Shard};
 use crate::action::Actions;
+use crate::base::id::{ConnId, NodeId, ShardId};
+use crate::base::time::Time;
 use crate::cluster::{NotReady, Part};
-use crate::id::{ConnId, NodeId, ShardId};
-use crate::metrics::Gauge;
-use crate::operator::{ClusterView, Done, LinkView, NodeView, Operation, Refused, Standing};
+use crate::model::operator::{ClusterView, Done, LinkView, NodeView, Operation, Refused, Standing};
 use crate::peer::{Order, Ticket};
 use crate::rest::{Answer, Call, Problem, RETRY_AFTER};
-use crate::time::Time;
+use crate::telemetry::metrics::Gauge;
 use crate::wire::http::Terms;
 
 /// What a request about the cluster is answered with.
@@ -72,7 +72,7 @@ impl Shard {
     pub(super) fn ask_control(&mut self, conn: ConnId, terms: Terms, about: About, what: Operation, out: &mut Actions) {
         let ticket = self.tickets.draw();
         self.tickets.questions.insert(ticket, Question { conn, terms, about });
-        self.say(crate::id::GATE, Order::Operate(ticket, what), out);
+        self.say(crate::base::id::GATE, Order::Operate(ticket, what), out);
     }
 
     /// Refuses a change that was certainly not made, with the reason that the control plane knows.

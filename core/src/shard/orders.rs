@@ -7,12 +7,12 @@ use std::net::IpAddr;
 use super::Shard;
 use super::peers::ANY_EPOCH;
 use crate::action::Actions;
-use crate::admission::Verdict;
-use crate::home::is_asked_for_seats;
-use crate::id::{ChannelId, ClientId, GATE, ShardId};
-use crate::metrics::ExtraGauge;
+use crate::auth::admission::Verdict;
+use crate::base::id::{ChannelId, ClientId, GATE, ShardId};
+use crate::base::time::Time;
+use crate::broker::owner::is_asked_for_seats;
 use crate::peer::{Mail, Order};
-use crate::time::Time;
+use crate::telemetry::metrics::ExtraGauge;
 
 impl Shard {
     /// One order from a shard of this node, which may be this one.

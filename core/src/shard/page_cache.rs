@@ -9,12 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Shard, Wake};
+use crate::base::cursor::Cursor;
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
+use crate::broker::encoding::Form;
 use crate::client_memory::{Charge, ClientMemory};
-use crate::cursor::Cursor;
-use crate::form::Form;
-use crate::id::ChannelId;
 use crate::rest::{Answer, Excerpt};
-use crate::time::Time;
 
 /// Pages of fewer bytes are encoded for each reader.
 pub(super) const SHARED_MIN: usize = 8 << 10;

@@ -11,11 +11,11 @@ use std::time::Duration;
 use super::allowance::{Allowance, next_iteration};
 use super::{Shard, Wake};
 use crate::action::Actions;
-use crate::history::Place;
-use crate::id::ChannelId;
-use crate::metrics::Counter;
+use crate::base::id::ChannelId;
+use crate::base::time::{Time, earlier};
+use crate::broker::history::Place;
 use crate::peer::{PeerMessage, Question, Ticket};
-use crate::time::{Time, earlier};
+use crate::telemetry::metrics::Counter;
 
 /// How often blocked requests are checked when no credit arrives. The lease may be back, or their reader's node may have left.
 const BLOCKED_INTERVAL: Duration = Duration::from_millis(100);

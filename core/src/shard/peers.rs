@@ -3,15 +3,15 @@
 use super::Shard;
 use super::clients::Applicant;
 use crate::action::Actions;
-use crate::admission::Verdict;
-use crate::history::Notice;
-use crate::home::Full;
-use crate::id::{ChannelId, ClientId, ShardId};
+use crate::auth::admission::Verdict;
+use crate::base::id::{ChannelId, ClientId, ShardId};
+use crate::base::time::Time;
+use crate::broker::flow_control::Credit;
+use crate::broker::history::Notice;
+use crate::broker::owner::Full;
+use crate::broker::router::WayBill;
+use crate::model::refusal::Refusal;
 use crate::peer::{Address, Handed, Mail, Parcel, PeerId, PeerMessage};
-use crate::refusal::Refusal;
-use crate::router::WayBill;
-use crate::time::Time;
-use crate::windows::Credit;
 
 /// The epoch of an answer that no home has given: it counts in all.
 pub(super) const ANY_EPOCH: u64 = 0;
@@ -241,7 +241,7 @@ impl Shard {
     }
 
     /// Sockets whose messages are no longer too many go on, if nothing else is against it.
-    pub(super) fn resume_all(&mut self, conns: impl IntoIterator<Item = crate::id::ConnId>, out: &mut Actions) {
+    pub(super) fn resume_all(&mut self, conns: impl IntoIterator<Item = crate::base::id::ConnId>, out: &mut Actions) {
         for conn in conns {
             if let Some(session) = self.sessions.take(conn) {
                 self.resume(&session, out);

@@ -13,13 +13,13 @@ use super::page_cache::PageKey;
 use super::readers::{Asker, runs_of};
 use super::tasks::{NewMessages, Task};
 use crate::action::Actions;
-use crate::cursor::{Cursor, Resume, Since};
-use crate::id::ChannelId;
+use crate::base::cursor::{Cursor, Resume, Since};
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
+use crate::broker::router::Sender;
 use crate::peer::{Mail, Page, Wanted};
 use crate::rest::{Answer, Excerpt, Problem, RETRY_AFTER, ReadHistory};
-use crate::router::Sender;
-use crate::session::Session;
-use crate::time::Time;
+use crate::transport::session::Session;
 use crate::wire::frame;
 use crate::wire::http::Terms;
 

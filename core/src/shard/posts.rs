@@ -13,18 +13,18 @@ use super::Shard;
 use super::passes::Access;
 use super::surveys::Purpose;
 use crate::action::Actions;
+use crate::base::cursor::Cursor;
+use crate::base::id::{ChannelId, ClientId, ConnId};
+use crate::base::time::Time;
+use crate::broker::encoding::Form;
+use crate::broker::router::Sender;
+use crate::broker::table::Way;
 use crate::client_memory::Charge;
-use crate::cursor::Cursor;
-use crate::form::Form;
-use crate::id::{ChannelId, ClientId, ConnId};
-use crate::metrics::Counter;
-use crate::pattern::envelope::{self, Envelope};
+use crate::model::pattern::envelope::{self, Envelope};
+use crate::model::refusal::Refusal;
 use crate::peer::{Mail, Order, Ticket};
-use crate::refusal::Refusal;
 use crate::rest::{Answer, AskWorker, Posted, Problem, RETRY_AFTER};
-use crate::roster::Way;
-use crate::router::Sender;
-use crate::time::Time;
+use crate::telemetry::metrics::Counter;
 use crate::wire::frame;
 use crate::wire::http::Terms;
 use crate::wire::message::Kind;
@@ -101,7 +101,7 @@ impl Shard {
         let slot = self.place(channel).ok_or_else(Problem::no_channel)?;
         let Some(local) = self.router.roster.at(slot) else { return Ok(None) };
         match local.way {
-            Way::Plain(crate::pattern::To::Sender) => {
+            Way::Plain(crate::model::pattern::To::Sender) => {
                 self.note_use(now, channel, out);
                 return Ok(Some(Answer::echoed(&posted)));
             }

@@ -7,16 +7,16 @@
 use super::Shard;
 use super::page_cache::{PageKey, SHARED_MIN};
 use crate::action::{Action, Actions};
-use crate::cursor::{Cursor, Resume, Since};
-use crate::form::{Form, Place, Scribe};
-use crate::history::{Apart, Standing};
-use crate::id::{ChannelId, ClientId, ConnId, ShardId};
-use crate::metrics::Counter;
+use crate::base::cursor::{Cursor, Resume, Since};
+use crate::base::id::{ChannelId, ClientId, ConnId, ShardId};
+use crate::base::time::Time;
+use crate::broker::encoding::{Form, Place, Scribe};
+use crate::broker::history::{Apart, Standing};
+use crate::broker::table::{Local, Receiver};
 use crate::peer::{Live, Mail, Page, PeerId, Question, Ticket, Wanted};
 use crate::rest::Answer;
-use crate::roster::{Local, Receiver};
-use crate::session::Session;
-use crate::time::Time;
+use crate::telemetry::metrics::Counter;
+use crate::transport::session::Session;
 use crate::wire::events::Note;
 use crate::wire::frame::{self, CloseCode};
 
@@ -397,7 +397,7 @@ impl Shard {
     }
 
     /// At the home: a shard has no readers at the end any more, unless it has asked for others since.
-    pub(super) fn unfollowed(&mut self, channel: ChannelId, from: (crate::id::Life, ShardId), ticket: Ticket) {
+    pub(super) fn unfollowed(&mut self, channel: ChannelId, from: (crate::base::id::Life, ShardId), ticket: Ticket) {
         if let Some(keeper) = self.histories.keepers.get_mut(&channel)
             && keeper.followers.get(&from).is_some_and(|newest| *newest <= ticket)
         {

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use super::{Shard, Wake};
 use crate::action::Actions;
+use crate::base::id::{ChannelId, GATE};
+use crate::base::time::Time;
+use crate::broker::history::{ClusterReplication, Keeper, Notice, Place, ShardReplication};
 use crate::cluster::HANDOVER_SINCE;
-use crate::history::{ClusterReplication, Keeper, Notice, Place, ShardReplication};
-use crate::id::{ChannelId, GATE};
 use crate::peer::{CopyAt, Mail};
-use crate::time::Time;
 
 /// Channels in one step, as a multiple of the channels in one chunk of a list.
 const CHUNKS_PER_STEP: usize = 8;

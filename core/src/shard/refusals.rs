@@ -7,12 +7,12 @@ use bytes::BytesMut;
 
 use super::Shard;
 use crate::action::{Action, Actions};
-use crate::form::Place;
-use crate::id::ClientId;
-use crate::metrics::Counter;
-use crate::pattern::envelope;
-use crate::refusal::Refusal;
-use crate::roster::Receiver;
+use crate::base::id::ClientId;
+use crate::broker::encoding::Place;
+use crate::broker::table::Receiver;
+use crate::model::pattern::envelope;
+use crate::model::refusal::Refusal;
+use crate::telemetry::metrics::Counter;
 use crate::wire::frame::{self, OpCode};
 
 /// Bytes that are set aside for what a sender is told: enough for every refusal.

@@ -1,7 +1,7 @@
 //! The sessions of a shard, at the indexes that the adapter gave their sockets.
 
-use crate::id::ConnId;
-use crate::session::Session;
+use crate::base::id::ConnId;
+use crate::transport::session::Session;
 
 /// A table of sessions. One is taken out while it is worked on, so that the rest of the shard can be used beside it.
 #[derive(Debug, Default)]

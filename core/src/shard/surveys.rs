@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use super::Shard;
 use crate::action::{Action, Actions};
-use crate::catalogue::Channel;
-use crate::cursor::Cursor;
-use crate::id::{ChannelId, ConnId, GATE, Life};
-use crate::metrics::Metrics;
+use crate::base::cursor::Cursor;
+use crate::base::id::{ChannelId, ConnId, GATE, Life};
+use crate::base::time::Time;
+use crate::model::catalogue::Channel;
 use crate::peer::{Mail, Order, PeerId, Tally, Ticket};
 use crate::rest::{Answer, ChannelView};
-use crate::time::Time;
+use crate::telemetry::metrics::Metrics;
 use crate::wire::http::Terms;
 
 /// What a survey is for.

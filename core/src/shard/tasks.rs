@@ -11,11 +11,11 @@ use bytes::Bytes;
 use super::allowance::{Allowance, next_iteration};
 use super::{Shard, Wake};
 use crate::action::Actions;
+use crate::base::cursor::{Cursor, Resume};
+use crate::base::id::ConnId;
+use crate::base::time::Time;
 use crate::client_memory::Charge;
-use crate::cursor::{Cursor, Resume};
-use crate::id::ConnId;
 use crate::rest::Problem;
-use crate::time::Time;
 use crate::wire::frame::CloseCode;
 
 /// The messages that a group of long polls has waited for.

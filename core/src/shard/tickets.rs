@@ -13,10 +13,10 @@ use super::operate::Question;
 use super::readers::Inquiry;
 use super::surveys::{Figures, Survey, View};
 use crate::action::Actions;
-use crate::id::{ConnId, ShardId};
+use crate::base::id::{ConnId, ShardId};
+use crate::base::time::Time;
 use crate::peer::Ticket;
 use crate::rest::{Problem, RETRY_AFTER};
-use crate::time::Time;
 use crate::wire::http::Terms;
 
 /// Questions that have not been answered in full.

@@ -6,11 +6,11 @@ use super::surveys::Purpose;
 use super::tasks::Task;
 use super::{Drain, Shard, Wake};
 use crate::action::{Action, Actions};
-use crate::event::Event;
-use crate::id::{ChannelId, ConnId};
-use crate::metrics::{Gauge, Limit};
-use crate::session::Phase;
-use crate::time::{Time, earlier};
+use crate::base::id::{ChannelId, ConnId};
+use crate::base::time::{Time, earlier};
+use crate::telemetry::event::Event;
+use crate::telemetry::metrics::{Gauge, Limit};
+use crate::transport::session::Phase;
 use crate::wire::frame::CloseCode;
 
 /// How long after a deletion that the cluster did not make a channel's countdown is looked at again.

@@ -11,13 +11,13 @@ use ::http::StatusCode;
 
 use super::{Shard, Wake};
 use crate::action::Actions;
+use crate::base::id::ConnId;
+use crate::base::time::Time;
 use crate::config::OPEN_FILES_FOR_VISITORS;
-use crate::event::{Event, LIMIT_SILENCE};
-use crate::id::ConnId;
-use crate::metrics::Limit;
 use crate::rest::{Call, Problem, RETRY_AFTER};
-use crate::session::{Phase, Session};
-use crate::time::Time;
+use crate::telemetry::event::{Event, LIMIT_SILENCE};
+use crate::telemetry::metrics::Limit;
+use crate::transport::session::{Phase, Session};
 
 /// Visitors at a time. The other files of theirs are for those who come meanwhile, and for what the node opens itself.
 const VISITORS_MAX: usize = OPEN_FILES_FOR_VISITORS as usize / 2;

@@ -5,7 +5,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::id::{ChannelId, ClientId, Life, ShardId};
 
 /// Serial numbers of clients and asks stay below this, so that a [`ClientId`] can show them.
 const SERIAL_END: u64 = 1 << 48;

@@ -249,7 +249,7 @@ mod tests {
     /// zlib-rs 0.6.8 panicked here when compressed data had less room than it needed and the compressor was used again.
     #[test]
     fn a_compressor_outlives_thousands_of_messages_that_do_not_compress() {
-        let mut random = crate::random::Random::from_key([9; 32]);
+        let mut random = crate::base::random::Random::from_key([9; 32]);
         let (mut deflate, mut inflate) = (Deflate::new(), Inflate::new());
         for round in 0..120u64 {
             let mut payload = vec![0; random.below(70_000) as usize];

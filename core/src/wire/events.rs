@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, BytesMut};
 
 use super::frame::{self, OpCode};
-use crate::cursor::{Cursor, Resume};
+use crate::base::cursor::{Cursor, Resume};
 
 /// One message, and what is known of it beside its bytes.
 #[derive(Clone, Copy, Debug)]
@@ -254,7 +254,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::cursor::Edition;
+    use crate::base::cursor::Edition;
 
     fn cursor(offset: u64) -> Option<Cursor> {
         Some(Cursor { edition: Edition::of_bits(0), offset })

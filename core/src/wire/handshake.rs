@@ -16,7 +16,7 @@ use sha1::{Digest, Sha1};
 
 use super::deflate::Window;
 use super::http::{FieldName, Fields, ascii, is_token_byte};
-use crate::text::split;
+use crate::base::text::split;
 
 /// The version that a handshake must ask for, and the value of `Sec-WebSocket-Version` beside a 426.
 pub const VERSION: &str = "13";

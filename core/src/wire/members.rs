@@ -11,7 +11,7 @@ use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::http::{QUERY_PARAMETERS_MAX, Query};
-use crate::text::{self, NotText, is_same_name};
+use crate::base::text::{self, NotText, is_same_name};
 
 /// Why the members of a body cannot be read. Displayed, it is a sentence for whoever wrote the body.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -9,7 +9,7 @@ use std::fmt;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::text::{self, NotText};
+use crate::base::text::{self, NotText};
 
 /// Why a file cannot be read. Displayed, it is the rest of a sentence that begins with the file's name.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::time::Time;
+use crate::base::time::Time;
 
 /// What a clock shows.
 pub(super) fn local(now: Time, drift_ppm: i64, offset: Duration) -> Time {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::action::{FileName, Store};
-use crate::random::Random;
+use crate::base::random::Random;
 
 /// What a disk makes of what it is given.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

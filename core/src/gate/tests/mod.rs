@@ -83,7 +83,7 @@ fn mail_of_every_version_waits_for_a_link() {
             assert!(down.is_some());
         }
         // Older nodes have no such message.
-        let place = (life(2), crate::id::ShardId(0));
+        let place = (life(2), crate::base::id::ShardId(0));
         let trip = Mail::Trip { to: place, home: place, ticket: crate::peer::Ticket(7) };
         assert!(rig.at(1, |gate, now, _| gate.mail(now, life(2), &trip)));
         rig.expect(1, &[2]);
@@ -405,7 +405,7 @@ fn a_life_that_has_ended_gets_and_gives_no_mail_but_can_be_told() {
     assert!(!rig.at(1, |gate, now, _| gate.mail(
         now,
         life(2),
-        &Mail::Interest { channel: crate::id::ChannelId::from_bits(1, 4) }
+        &Mail::Interest { channel: crate::base::id::ChannelId::from_bits(1, 4) }
     )));
     rig.write(2, 1, 2);
     rig.run_until(5_000);
@@ -425,7 +425,7 @@ fn a_new_life_begins_with_new_links_and_without_the_old_mail() {
     rig.at(1, |gate, now, out| gate.set_introduction(now, new, out));
     rig.run_until(3_000);
     assert!(rig.gates[0].is_up(life(2)) && rig.gates[1].is_up(Life(500)) && !rig.gates[1].is_up(life(1)));
-    let interest = Mail::Interest { channel: crate::id::ChannelId::from_bits(1, 4) };
+    let interest = Mail::Interest { channel: crate::base::id::ChannelId::from_bits(1, 4) };
     assert!(rig.at(1, |gate, now, _| gate.mail(now, life(2), &interest)));
     rig.run_until(3_100);
     assert_eq!(rig.mail[&(2, Life(500))].len(), 1);
@@ -618,11 +618,11 @@ fn a_frame_that_is_too_long_ends_the_link_and_both_say_why() {
         why(2),
         Some("the other node rejected the connection and reported: the peer sent a frame that is too long")
     );
-    let mut metrics = crate::metrics::Metrics::default();
+    let mut metrics = crate::telemetry::metrics::Metrics::default();
     rig.gates[1].count(&mut metrics);
-    assert_eq!(metrics.counter(crate::metrics::Counter::LinkFaults), 1);
-    assert_eq!(metrics.gauge(crate::metrics::Gauge::Links), 0);
-    assert!(metrics.counter(crate::metrics::Counter::LinkBytesIn) > 100);
+    assert_eq!(metrics.counter(crate::telemetry::metrics::Counter::LinkFaults), 1);
+    assert_eq!(metrics.gauge(crate::telemetry::metrics::Gauge::Links), 0);
+    assert!(metrics.counter(crate::telemetry::metrics::Counter::LinkBytesIn) > 100);
 }
 
 #[test]
@@ -631,7 +631,7 @@ fn no_more_nodes_are_known_than_may_be() {
     for n in 0..NODES_MAX as u64 {
         rig.gates[0].peers.insert(Life(1_000 + n), Peer::default());
     }
-    let interest = Mail::Interest { channel: crate::id::ChannelId::from_bits(1, 4) };
+    let interest = Mail::Interest { channel: crate::base::id::ChannelId::from_bits(1, 4) };
     assert!(!rig.at(1, |gate, now, _| gate.mail(now, life(2), &interest)));
     rig.at(2, |gate, _, _| gate.meet(address(1)));
     rig.run_until(500);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::super::*;
-use crate::id::{ChannelId, ClientId, ShardId};
+use crate::base::id::{ChannelId, ClientId, ShardId};
 
 /// What is going to happen.
 #[derive(Debug)]

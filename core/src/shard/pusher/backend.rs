@@ -18,14 +18,14 @@ use super::super::passes::Access;
 use super::scheduler::{Listing, Task};
 use super::{APP_NOT_FOUND, Room, user_key};
 use crate::action::Actions;
-use crate::id::{ChannelId, ClientId, ConnId, Life, ShardId};
-use crate::pusher::{
+use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::base::time::Time;
+use crate::protocol::pusher::codec::{
     Event, Kind, LIST_MAX, Member, RoomView, Rooms, Signature, TerminateUser, Whisper, Word, channel_event, channel_id,
     read_batch, read_event, read_socket_id,
 };
 use crate::rest::{Answer, Deed, Problem, PusherCall};
-use crate::session::Session;
-use crate::time::Time;
+use crate::transport::session::Session;
 use crate::wire::http::{RequestHead, Terms};
 
 /// How long the other shards may take for their answers.
@@ -272,7 +272,7 @@ impl Shard {
         out: &mut Actions,
     ) -> Result<(), Problem> {
         if let Some(name) = event.channels.iter().find(|name| Kind::of(name).is_none()) {
-            return Err(Problem::bad_request(format!("Invalid channel name {:?}.", crate::text::shorten(name))));
+            return Err(Problem::bad_request(format!("Invalid channel name {:?}.", crate::base::text::shorten(name))));
         }
         if event.data.len() > self.config.message_bytes_max {
             let most = self.config.message_bytes_max;

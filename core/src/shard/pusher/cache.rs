@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::id::ChannelId;
-use crate::time::Time;
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
 
 /// How long an event is cached.
 const TTL: Duration = Duration::from_secs(30 * 60);

@@ -8,12 +8,12 @@ use serde_json::json;
 use super::cache::CacheLimit;
 use super::{Shard, text_frame};
 use crate::action::Actions;
-use crate::form::Form;
-use crate::home::home_of;
-use crate::id::{ChannelId, ClientId, ConnId, Life, ShardId};
-use crate::pusher::{Kind, Told, Whisper, Word, channel_event, channel_id, is_cached, socket_id};
-use crate::router::Sender;
-use crate::time::Time;
+use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::base::time::Time;
+use crate::broker::encoding::Form;
+use crate::broker::owner::home_of;
+use crate::broker::router::Sender;
+use crate::protocol::pusher::codec::{Kind, Told, Whisper, Word, channel_event, channel_id, is_cached, socket_id};
 use crate::wire::frame;
 use crate::wire::message::Kind as MessageKind;
 

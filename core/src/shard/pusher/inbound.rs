@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::admission::MessageRate;
+use crate::auth::admission::MessageRate;
+use crate::base::time::Time;
 use crate::client_memory::{Charge, ClientMemory, Exhausted};
-use crate::time::Time;
 
 /// A queue accepts no further message once it holds this many bytes.
 const QUEUE_BYTES_MAX: usize = 256 << 10;

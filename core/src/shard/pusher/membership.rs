@@ -10,8 +10,8 @@ use super::Shard;
 use super::rooms::Roll;
 use super::scheduler::Task;
 use crate::action::Actions;
-use crate::id::{ChannelId, ClientId, Life};
-use crate::time::Time;
+use crate::base::id::{ChannelId, ClientId, Life};
+use crate::base::time::Time;
 
 /// Channels that one task visits.
 const CHANNELS_PER_TASK: usize = 64;

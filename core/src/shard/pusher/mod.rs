@@ -34,15 +34,15 @@ use bytes::{Bytes, BytesMut};
 use super::Shard;
 use super::carrier::Begins;
 use crate::action::{Action, Actions};
+use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::base::time::Time;
+use crate::broker::encoding::Form;
+use crate::broker::table::{Receiver, SlotIndex};
 use crate::client_memory::{Charge, ClientMemory};
 use crate::config::PusherApp;
-use crate::form::Form;
-use crate::id::{ChannelId, ClientId, ConnId, Life, ShardId};
-use crate::metrics::Counter;
 use crate::peer::{Mail, Order, PeerId, PeerMessage};
-use crate::pusher::{Member, Said, TerminateUser, Told, Whisper, Word, is_signed, socket_id};
-use crate::roster::{Receiver, SlotIndex};
-use crate::time::Time;
+use crate::protocol::pusher::codec::{Member, Said, TerminateUser, Told, Whisper, Word, is_signed, socket_id};
+use crate::telemetry::metrics::Counter;
 use crate::wire::frame::{self, CloseCode, Fault, OpCode};
 
 use backend::Inquiry;
@@ -153,7 +153,7 @@ impl Shard {
     /// The channel on which all clients of an application have a seat, or that of its first letters to a session: no client may use a name
     /// that begins so.
     fn hidden_channel(&self, app: usize, name: &str) -> Option<ChannelId> {
-        Some(crate::pusher::channel_id(self.app(app)?, &format!("\0{name}")))
+        Some(crate::protocol::pusher::codec::channel_id(self.app(app)?, &format!("\0{name}")))
     }
 
     /// A connection that serves one of Pusher's clients has its seat in the lobby of its application, if there is one.

@@ -13,8 +13,8 @@ use super::rooms::Roll;
 use super::scheduler::Task;
 use super::{Shard, text_frame};
 use crate::action::Actions;
-use crate::id::{ChannelId, ClientId};
-use crate::pusher::{Member, Told, Whisper, is_cached};
+use crate::base::id::{ChannelId, ClientId};
+use crate::protocol::pusher::codec::{Member, Told, Whisper, is_cached};
 use crate::wire::frame::{self, OpCode};
 
 /// The most connections on one presence channel. Every shard with subscribers stores all of them.

@@ -17,14 +17,14 @@ use super::super::{Shard, Wake};
 use super::membership::next_channels;
 use super::webhook_queue::{Batch, WebhookQueue};
 use crate::action::Actions;
+use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::time::Time;
+use crate::broker::owner::home_of;
 use crate::client_memory::Charge;
-use crate::event::{ExtraEvent, LIMIT_SILENCE};
-use crate::home::home_of;
 use crate::hooks::{Url, UrlRequest};
-use crate::id::{ChannelId, ClientId, Life, ShardId};
-use crate::metrics::{Counter, ExtraCounter};
-use crate::pusher::{Crowd, Member, Word, sign};
-use crate::time::Time;
+use crate::protocol::pusher::codec::{Crowd, Member, Word, sign};
+use crate::telemetry::event::{ExtraEvent, LIMIT_SILENCE};
+use crate::telemetry::metrics::{Counter, ExtraCounter};
 
 /// How often a request is tried: with the pauses between, for about four minutes.
 const TRIES_MAX: u32 = 8;

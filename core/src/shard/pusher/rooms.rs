@@ -11,13 +11,13 @@ use std::sync::Arc;
 use super::scheduler::Task;
 use super::{Shard, user_key};
 use crate::action::Actions;
+use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::broker::table::{Entry, Local, SlotIndex};
 use crate::client_memory::Charge;
-use crate::id::{ChannelId, ClientId, Life, ShardId};
-use crate::pusher::{
+use crate::protocol::pusher::codec::{
     Crowd, Kind, LIST_MAX, Member, Subscribe, Told, USER_PREFIX, Whisper, Word, channel_id, is_cached, is_signed,
     socket_id,
 };
-use crate::roster::{Entry, Local, SlotIndex};
 
 /// Channels that one client may listen to, at most.
 const SEATS_MAX: usize = 4_096;

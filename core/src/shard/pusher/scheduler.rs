@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 use std::time::Duration;
 
-use crate::id::{ChannelId, Life, ShardId};
-use crate::time::Time;
+use crate::base::id::{ChannelId, Life, ShardId};
+use crate::base::time::Time;
 
 /// The shortest time between two steps.
 pub(super) const STEP_INTERVAL: Duration = Duration::from_millis(1);

@@ -3,7 +3,7 @@
 use super::super::{Shard, Wake};
 use super::scheduler::{STEP_INTERVAL, TASK_WORK_MIN, Task};
 use crate::action::Actions;
-use crate::time::Time;
+use crate::base::time::Time;
 
 impl Shard {
     /// Runs a task now if the budget allows it, and otherwise in a later step.

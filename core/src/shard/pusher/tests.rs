@@ -12,7 +12,7 @@ use super::*;
 use crate::boot::Boot;
 use crate::config::Config;
 use crate::input::Input;
-use crate::pusher::sign;
+use crate::protocol::pusher::codec::sign;
 
 struct Node {
     shards: Vec<Shard>,

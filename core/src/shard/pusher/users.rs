@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use crate::base::id::ChannelId;
 use crate::config::PusherApp;
-use crate::id::ChannelId;
-use crate::pusher::{USER_PREFIX, channel_id};
+use crate::protocol::pusher::codec::{USER_PREFIX, channel_id};
 
 /// Identifies a user of an app on every node: the id of the user's own channel.
 pub(super) fn user_key(app: &PusherApp, user: &str) -> ChannelId {

@@ -107,7 +107,7 @@ mod tests {
 
     use super::super::Inflate;
     use super::*;
-    use crate::random::Random;
+    use crate::base::random::Random;
 
     /// Compresses a message, has zlib inflate it, and returns how long it was in between.
     fn round_trip(message: &[u8], window: usize) -> usize {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 
 use super::Terms;
-use crate::time::http_date;
+use crate::base::time::http_date;
 
 /// The bytes of `Date: Sun, 06 Nov 1994 08:49:37 GMT` and the line's end.
 const LINE_BYTES: usize = 37;

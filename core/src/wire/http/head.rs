@@ -9,7 +9,7 @@ use super::target::{Target, is_host};
 use super::{
     BodyKind, HttpFault, LEADING_EMPTY_LINES_MAX, Limits, METHOD_BYTES_MAX, PLAIN, TLS_HANDSHAKE, is_token_byte,
 };
-use crate::text::position;
+use crate::base::text::position;
 
 /// What a request says before its body.
 #[derive(Clone)]

@@ -10,7 +10,7 @@ use std::fmt;
 use http::Method;
 
 use super::{HttpFault, QUERY_PARAMETERS_MAX};
-use crate::text::{is_same_name, position, split, split_once};
+use crate::base::text::{is_same_name, position, split, split_once};
 
 /// The target of one request.
 #[derive(Clone, PartialEq, Eq)]

@@ -201,7 +201,11 @@ fn the_members_of_a_dead_node_are_removed_in_bounded_steps() {
         (client, Arc::new(Member { user: format!("u{serial}"), info: None }))
     };
     // Ten of its users are on the surviving node too.
-    node.shards[0].members_came(crate::pusher::channel_id(&app(), ROOM), (10..2_520).map(member), &mut Actions::new());
+    node.shards[0].members_came(
+        crate::protocol::pusher::codec::channel_id(&app(), ROOM),
+        (10..2_520).map(member),
+        &mut Actions::new(),
+    );
     for (conn, members) in &mut clients {
         node.update_members(0, *conn, members);
         members.extend((20..2_520).map(|n| format!("u{n}")));

@@ -1,0 +1,4 @@
+//! Authentication and admission limits.
+
+pub mod admission;
+pub mod tokens;

@@ -1,0 +1,14 @@
+//! Identifiers, time and data structures that every other part uses.
+
+#[macro_use]
+pub mod mutant;
+#[macro_use]
+pub mod mutation;
+
+pub mod cursor;
+pub mod dense;
+pub mod id;
+pub mod random;
+pub mod text;
+pub mod time;
+pub mod timers;

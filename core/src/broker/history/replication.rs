@@ -1,0 +1,200 @@
+//! Whether the histories have their copies where the current epoch puts them.
+//!
+//! A primary serves a history once its replica has the same copy and all other copies are dropped. Each shard reports when it serves
+//! every history that existed at the start of the epoch, and shard 0 reports that for its node to all nodes. A stopping node waits for
+//! these reports before it leaves, and a starting node before it is ready.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::Place;
+use crate::base::cursor::Cursor;
+use crate::base::id::{ChannelId, Life, ShardId};
+use crate::base::time::Time;
+use crate::cluster::{HANDOVER_SINCE, HISTORIES_SINCE};
+use crate::model::members::Members;
+use crate::peer::CopyAt;
+
+/// Older nodes do not report. Their transfers count as finished when this node has seen none for so long.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
+
+/// The histories that a shard became the primary of when the epoch opened.
+#[derive(Debug, Default)]
+pub(crate) struct ShardReplication {
+    /// When the epoch opened.
+    opened: Time,
+    /// The copies that were reported and not looked at yet, by descending channel.
+    unstarted: Vec<CopyAt>,
+    /// Histories that are started and not served yet.
+    moving: BTreeSet<ChannelId>,
+    /// Those of them that had only one copy.
+    single: BTreeSet<ChannelId>,
+    /// The epoch, until its report is sent.
+    unreported: Option<u64>,
+}
+
+impl ShardReplication {
+    pub(crate) fn new(now: Time, epoch: u64, mut copies: Vec<CopyAt>) -> Self {
+        // The list is made of sorted stretches, which a stable sort merges.
+        copies.sort_by_key(|copy| std::cmp::Reverse(copy.channel));
+        ShardReplication { opened: now, unstarted: copies, unreported: Some(epoch), ..Self::default() }
+    }
+
+    pub(crate) fn opened(&self) -> Time {
+        self.opened
+    }
+
+    /// The next history to start.
+    pub(crate) fn next(&self) -> Option<ChannelId> {
+        self.unstarted.last().map(|copy| copy.channel)
+    }
+
+    /// Moves on from the history that [`ShardReplication::next`] returns.
+    pub(crate) fn advance(&mut self) {
+        let channel = self.next();
+        while self.unstarted.pop_if(|copy| Some(copy.channel) == channel).is_some() {}
+        if self.unstarted.is_empty() {
+            self.unstarted = Vec::new();
+        }
+    }
+
+    /// The copies of a history that is not started yet, with the end of each.
+    pub(crate) fn copies(&self, channel: ChannelId) -> BTreeMap<Place, Cursor> {
+        let first = self.unstarted.partition_point(|copy| copy.channel > channel);
+        let copies = self.unstarted.iter().skip(first).take_while(|copy| copy.channel == channel);
+        copies.map(|copy| (copy.place, copy.end)).collect()
+    }
+
+    /// A history that had so many copies has to wait for others.
+    pub(crate) fn wait_for(&mut self, channel: ChannelId, copies: usize) {
+        self.moving.insert(channel);
+        if copies < 2 {
+            self.single.insert(channel);
+        }
+    }
+
+    /// A history is served, or deleted.
+    pub(crate) fn finish(&mut self, channel: ChannelId) {
+        if self.moving.remove(&channel) {
+            self.single.remove(&channel);
+        }
+    }
+
+    /// How many histories are waiting for their second copy.
+    pub(crate) fn single_copies(&self) -> usize {
+        self.single.len()
+    }
+
+    pub(crate) fn is_report_due(&self) -> bool {
+        let is_done = self.unstarted.is_empty() && self.moving.is_empty();
+        self.unreported.is_some() && (is_done || mutation!(ReportsReplicatedEarly))
+    }
+
+    /// The epoch to report, once.
+    pub(crate) fn take_report(&mut self) -> Option<u64> {
+        if self.is_report_due() { self.unreported.take() } else { None }
+    }
+}
+
+/// On shard 0: the reports of its shards and of the other nodes, in one life of this node.
+#[derive(Debug, Default)]
+pub(crate) struct ClusterReplication {
+    shards: BTreeMap<ShardId, u64>,
+    nodes: BTreeMap<Life, u64>,
+    /// The epoch that each other node was last told about.
+    told: BTreeMap<Life, u64>,
+    last_transfer: Time,
+    /// The latest epoch for which all have reported; 0 if there is none.
+    complete: u64,
+}
+
+impl ClusterReplication {
+    /// The state of a node that is alone from the start.
+    pub(crate) fn alone() -> Self {
+        ClusterReplication { complete: 1, ..Self::default() }
+    }
+
+    /// Whether all histories have been replicated at some time since this node became live.
+    pub(crate) fn was_complete(&self) -> bool {
+        self.complete > 0 || mutation!(ReadyBeforeReplication) || mutant!(ReadyEarly)
+    }
+
+    pub(crate) fn shard_reported(&mut self, shard: ShardId, epoch: u64) {
+        self.shards.insert(shard, epoch);
+    }
+
+    pub(crate) fn node_reported(&mut self, life: Life, epoch: u64) {
+        self.nodes.insert(life, epoch);
+    }
+
+    /// An epoch has opened, or part of a history has passed through this node.
+    pub(crate) fn note_transfer(&mut self, now: Time) {
+        self.last_transfer = now;
+    }
+
+    /// Whether all shards of this node have reported the epoch.
+    pub(crate) fn is_node_done(&self, epoch: u64, shards: u16) -> bool {
+        (0..shards.max(1)).all(|shard| self.shards.get(&ShardId(shard)) == Some(&epoch))
+    }
+
+    /// The other nodes that still have to be told that this one is done. A node's version can change within an epoch.
+    pub(crate) fn take_untold(&mut self, own: Life, members: &Members) -> Vec<Life> {
+        self.told.retain(|life, _| members.node_of(*life).is_some());
+        self.nodes.retain(|life, _| members.node_of(*life).is_some());
+        let reporting = versions(own, members).filter(|(_, version)| *version >= HANDOVER_SINCE).map(|(life, _)| life);
+        reporting.filter(|life| self.told.insert(*life, members.epoch()) != Some(members.epoch())).collect()
+    }
+
+    /// When the other nodes count as done. `None` while a report is missing, or after [`ClusterReplication::complete`].
+    pub(crate) fn others_done_at(&self, own: Life, members: &Members) -> Option<Time> {
+        let mut at = Time::ZERO;
+        for (life, version) in versions(own, members) {
+            match version {
+                _ if self.nodes.get(&life) == Some(&members.epoch()) => {}
+                HANDOVER_SINCE.. => return None,
+                HISTORIES_SINCE.. => at = self.last_transfer + QUIET_PERIOD,
+                _ => {}
+            }
+        }
+        (self.complete != members.epoch()).then_some(at)
+    }
+
+    pub(crate) fn complete(&mut self, epoch: u64) {
+        self.complete = epoch;
+    }
+}
+
+/// The other live nodes and their protocol versions.
+fn versions(own: Life, members: &Members) -> impl Iterator<Item = (Life, u8)> + '_ {
+    members.iter().filter_map(move |(_, member)| Some((member.life.filter(|life| *life != own)?, member.version)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::NodeId;
+    use crate::config::NodeAddress;
+    use crate::model::members::{Member, NodeChange};
+
+    fn join(members: &mut Members, number: u64, version: u8) {
+        let (node, address) = (NodeId(number), NodeAddress::parse("127.0.0.1:4000").unwrap());
+        let member = Member { incarnation: 1, address, shards: 1, version, life: None };
+        members.apply(&NodeChange::Join { node, member });
+        members.apply(&NodeChange::Live { node, life: Life(number) });
+    }
+
+    #[test]
+    fn an_older_node_is_done_when_its_transfers_end_and_is_told_once_it_is_upgraded() {
+        let (mut members, mut cluster, own) = (Members::new(), ClusterReplication::default(), Life(1));
+        [(1, 4), (2, 4), (3, 3)].into_iter().for_each(|(number, version)| join(&mut members, number, version));
+        cluster.note_transfer(Time::from_millis(5_000));
+        cluster.node_reported(Life(2), members.epoch() - 1);
+        assert_eq!(cluster.others_done_at(own, &members), None, "a report of an earlier epoch");
+        cluster.node_reported(Life(2), members.epoch());
+        assert_eq!(cluster.others_done_at(own, &members), Some(Time::from_millis(6_000)));
+        assert_eq!(cluster.take_untold(own, &members), [Life(2)]);
+        join(&mut members, 3, 4);
+        assert_eq!(cluster.take_untold(own, &members), [Life(3)]);
+        assert_eq!(cluster.others_done_at(own, &members), None);
+    }
+}

@@ -1,0 +1,134 @@
+//! How much memory a shard's histories take, and which of them gives some back at the limit.
+//!
+//! Messages and idempotency keys are evicted from the history that has the most of them. Keys are entitled to a quarter of the limit and
+//! messages to half of it, so neither can crowd out the other. Sender counters are never evicted, since that would duplicate messages.
+
+use std::collections::BTreeSet;
+
+use crate::base::id::ChannelId;
+
+/// Bytes of memory, by kind.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Footprint {
+    pub(super) messages: usize,
+    pub(super) keys: usize,
+    pub(super) senders: usize,
+}
+
+impl Footprint {
+    pub(super) fn total(self) -> usize {
+        self.messages + self.keys + self.senders
+    }
+}
+
+/// What to evict next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Victim {
+    Key(ChannelId),
+    Messages(ChannelId),
+}
+
+/// Histories ordered by the power of two below a size, so that most changes leave the order alone. Empty ones are left out.
+#[derive(Debug, Default)]
+struct BySize(BTreeSet<(u32, ChannelId)>);
+
+impl BySize {
+    fn resize(&mut self, channel: ChannelId, before: usize, after: usize) {
+        let (before, after) = (before.checked_ilog2(), after.checked_ilog2());
+        if before != after {
+            before.map(|class| self.0.remove(&(class, channel)));
+            after.map(|class| self.0.insert((class, channel)));
+        }
+    }
+
+    fn largest(&self) -> Option<ChannelId> {
+        self.0.last().map(|(_, channel)| *channel)
+    }
+}
+
+/// The memory of all histories of a shard.
+#[derive(Debug, Default)]
+pub(super) struct Usage {
+    sum: Footprint,
+    by_messages: BySize,
+    by_keys: BySize,
+    /// Histories whose messages all wait for the replica. They are left out of `by_messages` until they change.
+    pinned: BTreeSet<ChannelId>,
+}
+
+impl Usage {
+    pub(super) fn bytes(&self) -> usize {
+        self.sum.total()
+    }
+
+    /// A history has changed.
+    pub(super) fn update(&mut self, channel: ChannelId, before: Footprint, after: Footprint) {
+        self.sum = Footprint {
+            messages: (self.sum.messages + after.messages).saturating_sub(before.messages),
+            keys: (self.sum.keys + after.keys).saturating_sub(before.keys),
+            senders: (self.sum.senders + after.senders).saturating_sub(before.senders),
+        };
+        let listed = if self.pinned.remove(&channel) { 0 } else { before.messages };
+        self.by_messages.resize(channel, listed, after.messages);
+        self.by_keys.resize(channel, before.keys, after.keys);
+    }
+
+    /// The history has no message that may be evicted now.
+    pub(super) fn pin(&mut self, channel: ChannelId, footprint: Footprint) {
+        self.by_messages.resize(channel, footprint.messages, 0);
+        self.pinned.insert(channel);
+    }
+
+    pub(super) fn pinned(&self) -> Vec<ChannelId> {
+        self.pinned.iter().copied().collect()
+    }
+
+    /// What has to go for the histories to fit into `limit` bytes; `None` if nothing has to, or nothing may.
+    pub(super) fn victim(&self, limit: usize) -> Option<Victim> {
+        if self.bytes() <= limit {
+            None
+        } else if mutation!(KeysEvictMessages) {
+            self.by_messages.largest().map(Victim::Messages)
+        } else if self.sum.keys > limit / 4 {
+            self.by_keys.largest().map(Victim::Key)
+        } else {
+            self.by_messages.largest().filter(|_| self.sum.messages > limit / 2).map(Victim::Messages)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn channel(number: u128) -> ChannelId {
+        ChannelId::from_bits(number, 4)
+    }
+
+    fn usage(histories: &[(usize, usize, usize)]) -> Usage {
+        let mut usage = Usage::default();
+        for (number, (messages, keys, senders)) in (0..).zip(histories.iter().copied()) {
+            usage.update(channel(number), Footprint::default(), Footprint { messages, keys, senders });
+        }
+        usage
+    }
+
+    #[test]
+    fn neither_keys_nor_counters_crowd_out_messages() {
+        assert_eq!(usage(&[(100, 0, 0), (0, 900, 0)]).victim(1_000), None);
+        assert_eq!(usage(&[(200, 0, 0), (0, 900, 0)]).victim(1_000), Some(Victim::Key(channel(1))));
+        assert_eq!(usage(&[(800, 0, 0), (10, 250, 0)]).victim(1_000), Some(Victim::Messages(channel(0))));
+        assert_eq!(usage(&[(500, 0, 0), (0, 0, 5_000)]).victim(1_000), None);
+    }
+
+    #[test]
+    fn histories_with_nothing_to_evict_are_not_visited() {
+        let mut usage = usage(&[(600, 0, 0), (2_000, 0, 0), (0, 0, 128), (0, 0, 128)]);
+        assert_eq!(usage.by_messages.0.len(), 2);
+        let large = Footprint { messages: 2_000, ..Footprint::default() };
+        usage.pin(channel(1), large);
+        assert_eq!(usage.victim(1_000), Some(Victim::Messages(channel(0))));
+        usage.update(channel(1), large, large);
+        assert_eq!(usage.victim(1_000), Some(Victim::Messages(channel(1))));
+    }
+}

@@ -1,0 +1,3 @@
+//! The protocol adapters.
+
+pub(crate) mod pusher;

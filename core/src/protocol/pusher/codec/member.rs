@@ -1,0 +1,52 @@
+//! Parses the user of a presence subscription.
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use crate::model::presence::Member;
+
+/// The longest id of a user, in bytes.
+const USER_BYTES_MAX: usize = 128;
+
+impl Member {
+    /// Reads the `channel_data` of a subscription. Returns `None` if it names no user.
+    pub fn read(channel_data: &str) -> Option<Member> {
+        #[derive(Deserialize)]
+        struct Data<'a> {
+            #[serde(borrow)]
+            user_id: &'a RawValue,
+            #[serde(borrow)]
+            user_info: Option<&'a RawValue>,
+        }
+        let Data { user_id, user_info } = serde_json::from_str(channel_data).ok()?;
+        let user = read_id(user_id)?;
+        Some(Member { user, info: user_info.map(|info| info.get().to_owned()) })
+    }
+}
+
+/// An id is a text, or a number that is taken for its text.
+pub(super) fn read_id(id: &RawValue) -> Option<String> {
+    let text = id.get();
+    let id = match text.starts_with('"') {
+        true => serde_json::from_str(text).ok()?,
+        false => serde_json::from_str::<serde_json::Number>(text).ok()?.to_string(),
+    };
+    (1..=USER_BYTES_MAX).contains(&id.len()).then_some(id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_read_as_apps_write_it() {
+        let read = |text| Member::read(text).map(|member| (member.user, member.info));
+        let info = Some(r#"{"name":"Mr. Channels"}"#.to_owned());
+        assert_eq!(read(r#"{"user_id":10,"user_info":{"name":"Mr. Channels"}}"#), Some(("10".to_owned(), info)));
+        assert_eq!(read(r#"{"user_id":"a\"b"}"#), Some(("a\"b".to_owned(), None)));
+        let long = format!(r#"{{"user_id":"{}"}}"#, "a".repeat(USER_BYTES_MAX + 1));
+        for bad in ["", "{}", r#"{"user_id":""}"#, r#"{"user_id":null}"#, r#"{"user_id":{}}"#, &long] {
+            assert_eq!(read(bad), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,3 @@
+//! The adapter for Pusher Channels.
+
+pub mod codec;

@@ -1,0 +1,132 @@
+//! Log events that are not variants of [`Event`](super::Event).
+//!
+//! `Event` is a public exhaustive enum, so a new variant would break embedders. To add an event, add one row to the table
+//! below and emit it with [`Actions::log`](crate::action::Actions::log). Hosts receive it as an opaque [`LogEvent`].
+
+use std::fmt::{self, Display};
+use std::time::Duration;
+
+use super::{EachField, Field, Level, Record, Text};
+use crate::config::Config;
+
+/// Defines [`ExtraEvent`] from rows of the form `Level "name" Variant { field: Type }`.
+macro_rules! events {
+    ($($(#[$doc:meta])* $level:ident $name:literal $variant:ident { $($field:ident: $type:ty),* })*) => {
+        /// The contents of a [`LogEvent`].
+        #[derive(Clone, PartialEq, Eq, Debug)]
+        pub(crate) enum ExtraEvent {
+            $($(#[$doc])* $variant { $($field: $type),* },)*
+        }
+
+        impl Record for ExtraEvent {
+            fn level(&self) -> Level {
+                match self {
+                    $(ExtraEvent::$variant { .. } => Level::$level,)*
+                }
+            }
+
+            fn name(&self) -> &'static str {
+                match self {
+                    $(ExtraEvent::$variant { .. } => $name,)*
+                }
+            }
+
+            fn fields(&self, each: &mut EachField<'_>) -> fmt::Result {
+                match self {
+                    $(ExtraEvent::$variant { $($field),* } => {
+                        $(each(stringify!($field), $field.as_field())?;)*
+                    })*
+                }
+                Ok(())
+            }
+        }
+    };
+}
+
+events! {
+    /// A private limit rejected a client or a request. [`LimitLog`](super::LimitLog) creates it.
+    Warn "limit-reached" LimitReached { limit: &'static str, times: u64 }
+    /// This node could not take its share of a failed node's histories. `used` and `limit` are in bytes.
+    Warn "history-memory-low" HistoryMemoryLow { used: u64, limit: u64, nodes: u64 }
+    /// This node stops before it has handed over all of its histories.
+    Warn "history-handover-incomplete" HistoryHandoverIncomplete {}
+    /// This node did not run for `ms` milliseconds.
+    Warn "node-stalled" NodeStalled { ms: u64 }
+    /// Pusher webhook events were dropped without being delivered.
+    Warn "pusher-webhook-events-dropped" PusherWebhookEventsDropped { count: u64, reason: &'static str }
+}
+
+/// A type that the field of an event can have.
+trait AsField {
+    fn as_field(&self) -> Field<'_>;
+}
+
+impl AsField for u64 {
+    fn as_field(&self) -> Field<'_> {
+        Field::Number(*self)
+    }
+}
+
+impl AsField for str {
+    fn as_field(&self) -> Field<'_> {
+        Field::Text(self)
+    }
+}
+
+/// A log event that [`Host::log`](crate::host::Host::log) receives. It is printed like an [`Event`](super::Event).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LogEvent(pub(crate) ExtraEvent);
+
+impl LogEvent {
+    /// The event's severity.
+    pub fn level(&self) -> Level {
+        self.0.level()
+    }
+
+    /// The event's stable name, such as `node-stalled`.
+    pub fn name(&self) -> &'static str {
+        self.0.name()
+    }
+
+    /// The event as text, without a timestamp or a newline. `id_length` is `WRS_ID_LENGTH`.
+    pub fn text(&self, id_length: usize) -> impl Display + '_ {
+        Text { event: &self.0, id_length }
+    }
+
+    /// The event as one log line in the configured format, or `None` if its level is not logged.
+    /// `since_epoch` is the wall-clock time.
+    pub fn line(&self, config: &Config, since_epoch: Duration) -> Option<String> {
+        super::line(&self.0, config, since_epoch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::time::Time;
+    use crate::config::LogFormat;
+    use crate::telemetry::event::{Event, LimitLog};
+    use crate::telemetry::metrics::{ExtraLimit, Limit};
+
+    #[test]
+    fn an_event_is_printed_as_text_and_as_json() {
+        let event = LogEvent(ExtraEvent::HistoryMemoryLow { used: 9, limit: 10, nodes: 3 });
+        let line = |log_format| event.line(&Config { log_format, ..Config::default() }, Duration::ZERO).unwrap();
+        assert_eq!(line(LogFormat::Text), "1970-01-01T00:00:00.000Z warn history-memory-low used=9 limit=10 nodes=3");
+        assert_eq!(
+            line(LogFormat::Json),
+            r#"{"time":"1970-01-01T00:00:00.000Z","level":"warn","event":"history-memory-low","used":9,"limit":10,"nodes":3}"#
+        );
+    }
+
+    #[test]
+    fn a_private_limit_is_logged_like_a_public_one() {
+        let mut log = LimitLog::new();
+        let lines: Vec<String> = (0..15)
+            .filter_map(|second| log.hit_extra(Time::from_millis(second * 1_000), ExtraLimit::ClientMemory))
+            .map(|event| LogEvent(event).text(4).to_string())
+            .collect();
+        let public = |times| Event::LimitReached { limit: Limit::Clients, times }.text(4).to_string();
+        assert_eq!(lines, [1, 10].map(|times| public(times).replace("MAX_CLIENTS", "CLIENT_MEMORY")));
+    }
+}

@@ -1,0 +1,4 @@
+//! Log events and metrics.
+
+pub mod event;
+pub mod metrics;

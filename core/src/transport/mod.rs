@@ -1,0 +1,3 @@
+//! The transport layer: connections, framing and deadlines.
+
+pub mod session;
