@@ -1,8 +1,8 @@
-//! Runs of messages that cannot go on yet: they wait for their turns in a channel's queue, or behind such.
+//! Batches that wait for a round-robin assignment, and replies queued after them.
 //!
-//! The shard that took messages in keeps them until the channel's home has said whose turns they are. Nobody else has a copy,
-//! so what becomes of a message is never in doubt: it is here, or it was sent on, once. When homes move, what is still here is
-//! asked again. Replies need no turn; they wait only behind earlier messages of their sender, so that its order is kept.
+//! The publisher's shard holds the only copy of a batch until the channel's owner has assigned it, so a message is
+//! either still here or was forwarded exactly once. Pending requests are repeated when ownership changes. Replies need
+//! no assignment. They wait only to preserve their publisher's message order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,63 +11,63 @@ use bytes::Bytes;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::peer::Wish;
 
-/// Bytes that a run weighs beside its frames.
-const WEIGHT: usize = 128;
+/// Memory charged per batch in addition to its frames, in bytes.
+const BATCH_OVERHEAD: usize = 128;
 
-/// What a run waits for.
+/// What a batch is waiting for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Awaited {
-    /// A turn for each message.
+    /// An assignment for each message.
     Turns(Wish),
-    /// The sender's earlier messages; then each goes to the client that stands in its place.
+    /// The publisher's earlier messages. The list has the recipient of each reply.
     Earlier(Vec<ClientId>),
 }
 
-/// Messages of one client, taken in one after another.
+/// A batch of consecutive messages from one client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Run {
-    /// Where.
+    /// The channel they were published to.
     pub channel: ChannelId,
-    /// Who sent them.
+    /// The publisher.
     pub from: ClientId,
-    /// What they wait for.
+    /// What the batch is waiting for.
     pub awaited: Awaited,
-    /// Whole server frames, one after another.
+    /// Complete server frames, concatenated.
     pub frames: Bytes,
 }
 
 #[derive(Debug)]
-struct Open {
-    run: Run,
+struct Pending {
+    batch: Run,
     count: usize,
-    /// The same sender's next run.
+    /// The number of the same publisher's next batch.
     next: Option<u64>,
 }
 
-/// The runs that wait on one shard, by number.
+/// A shard's pending batches, indexed by number.
 #[derive(Debug)]
 pub struct Asks {
-    /// From the oldest that is open; `None` where one is not.
-    runs: VecDeque<Option<Open>>,
-    /// The number of the first.
+    /// Starts at the oldest pending batch. Completed batches are `None`.
+    batches: VecDeque<Option<Pending>>,
+    /// The number of the first entry.
     first: u64,
-    /// The newest open run of each sender, by serial number.
+    /// The newest pending batch of each publisher, by serial number.
     newest: BTreeMap<u64, u64>,
     bytes: usize,
     bytes_max: usize,
     messages: usize,
     messages_max: usize,
-    /// Sockets that are paused until there is room again.
+    /// Connections paused until the backlog shrinks.
     paused: BTreeSet<ConnId>,
-    /// Whether nothing is asked until the homes of a new epoch are open.
+    /// Whether assignment requests are suspended until the next epoch opens.
     held: bool,
 }
 
 impl Asks {
-    /// None open; at most about `bytes_max` bytes and `messages_max` messages shall be.
+    /// Creates an empty list with soft limits of `bytes_max` bytes and `messages_max` messages.
     pub fn new(bytes_max: usize, messages_max: usize) -> Self {
         Asks {
-            runs: VecDeque::new(),
+            batches: VecDeque::new(),
             first: 1,
             newest: BTreeMap::new(),
             bytes: 0,
@@ -79,68 +79,70 @@ impl Asks {
         }
     }
 
-    fn get_mut(&mut self, number: u64) -> Option<&mut Option<Open>> {
+    fn get_mut(&mut self, number: u64) -> Option<&mut Option<Pending>> {
         let at = number.checked_sub(self.first).and_then(|at| usize::try_from(at).ok())?;
-        self.runs.get_mut(at)
+        self.batches.get_mut(at)
     }
 
-    /// Adds a run of `count` messages: its number.
-    pub fn add(&mut self, run: Run, count: usize) -> u64 {
-        let number = self.first + self.runs.len() as u64;
-        self.bytes += WEIGHT + run.frames.len();
+    /// Adds a batch of `count` messages and returns its number.
+    pub fn add(&mut self, batch: Run, count: usize) -> u64 {
+        let number = self.first + self.batches.len() as u64;
+        self.bytes += BATCH_OVERHEAD + batch.frames.len();
         self.messages += count;
-        let before = self.newest.insert(run.from.serial, number);
+        let before = self.newest.insert(batch.from.serial, number);
         if let Some(Some(before)) = before.and_then(|before| self.get_mut(before)) {
             before.next = Some(number);
         }
-        self.runs.push_back(Some(Open { run, count, next: None }));
+        self.batches.push_back(Some(Pending { batch, count, next: None }));
         number
     }
 
-    /// How many messages a run has that waits for turns, and which. `None`: no such run waits.
+    /// Returns a batch with its assignment kind and message count, or `None` if it is not awaiting assignment.
     pub fn turns(&self, number: u64) -> Option<(&Run, Wish, usize)> {
         let at = number.checked_sub(self.first).and_then(|at| usize::try_from(at).ok())?;
-        let open = self.runs.get(at)?.as_ref()?;
-        match open.run.awaited {
-            Awaited::Turns(wish) => Some((&open.run, wish, open.count)),
+        let pending = self.batches.get(at)?.as_ref()?;
+        match pending.batch.awaited {
+            Awaited::Turns(kind) => Some((&pending.batch, kind, pending.count)),
             Awaited::Earlier(_) => None,
         }
     }
 
-    /// A run's turns are known: the run, which is over here, and behind it those of its sender that waited for nothing else.
+    /// Removes an assigned batch. Returns it, followed by its publisher's replies that were waiting only for it.
     pub fn take(&mut self, number: u64) -> Vec<Run> {
-        let mut runs = Vec::with_capacity(1);
+        let mut batches = Vec::with_capacity(1);
         let mut next = self.turns(number).map(|_| number);
         while let Some(number) = next {
-            let Some(Open { run, count, next: behind }) = self.get_mut(number).and_then(Option::take) else { break };
-            self.bytes = self.bytes.saturating_sub(WEIGHT + run.frames.len());
+            let Some(Pending { batch, count, next: following }) = self.get_mut(number).and_then(Option::take) else {
+                break;
+            };
+            self.bytes = self.bytes.saturating_sub(BATCH_OVERHEAD + batch.frames.len());
             self.messages = self.messages.saturating_sub(count);
-            if self.newest.get(&run.from.serial) == Some(&number) {
-                self.newest.remove(&run.from.serial);
+            if self.newest.get(&batch.from.serial) == Some(&number) {
+                self.newest.remove(&batch.from.serial);
             }
-            runs.push(run);
-            next = behind.filter(|behind| self.turns(*behind).is_none());
+            batches.push(batch);
+            next = following.filter(|following| self.turns(*following).is_none());
         }
-        while self.runs.pop_front_if(|run| run.is_none()).is_some() {
+        while self.batches.pop_front_if(|batch| batch.is_none()).is_some() {
             self.first += 1;
         }
-        runs
+        batches
     }
 
-    /// The numbers of those that wait for turns, in order.
+    /// Returns the numbers of the batches that await assignment, in order.
     pub fn open(&self) -> Vec<u64> {
-        let numbers = self.first..self.first + self.runs.len() as u64;
+        let numbers = self.first..self.first + self.batches.len() as u64;
         numbers.filter(|number| self.turns(*number).is_some()).collect()
     }
 
-    /// Whether a client of this shard has sent something that is still here.
+    /// Returns whether a local client has a pending batch.
     pub fn has_of(&self, client: ClientId) -> bool {
         self.newest.contains_key(&client.serial)
     }
 
-    /// Whether nothing is here.
+    /// Returns whether no batch is pending.
     pub fn is_empty(&self) -> bool {
-        self.runs.is_empty()
+        self.batches.is_empty()
     }
 
     /// Returns the memory that the waiting messages take.
@@ -148,46 +150,46 @@ impl Asks {
         self.bytes
     }
 
-    /// Whether its sources shall pause.
+    /// Returns whether publishers must be paused.
     pub fn is_full(&self) -> bool {
         self.bytes > self.bytes_max || self.messages >= self.messages_max
     }
 
-    /// Remembers that a socket is paused until there is room. False: it was so already.
+    /// Marks a connection as paused until the backlog shrinks. Returns `false` if it already was.
     pub fn pause(&mut self, conn: ConnId) -> bool {
         self.paused.insert(conn)
     }
 
-    /// Whether a socket is paused here.
+    /// Returns whether this backlog has paused the connection.
     pub fn is_paused(&self, conn: ConnId) -> bool {
         self.paused.contains(&conn)
     }
 
-    /// The sockets that may go on, if there is room now.
+    /// Takes the connections to resume, once the backlog is down to half its limits.
     pub fn resumed(&mut self) -> BTreeSet<ConnId> {
-        let room = self.bytes <= self.bytes_max / 2 && self.messages <= self.messages_max / 2;
-        if room { std::mem::take(&mut self.paused) } else { BTreeSet::new() }
+        let has_capacity = self.bytes <= self.bytes_max / 2 && self.messages <= self.messages_max / 2;
+        if has_capacity { std::mem::take(&mut self.paused) } else { BTreeSet::new() }
     }
 
-    /// Forgets a socket.
+    /// Removes a closed connection.
     pub fn forget(&mut self, conn: ConnId) {
         self.paused.remove(&conn);
     }
 
-    /// Whether nothing is asked now.
+    /// Returns whether assignment requests are suspended.
     pub fn is_held(&self) -> bool {
         self.held
     }
 
-    /// Makes new ones wait, or not.
+    /// Suspends or resumes assignment requests.
     pub fn hold(&mut self, held: bool) {
         self.held = held;
     }
 
-    /// Forgets all of them; numbers go on. Says which sockets may.
+    /// Drops all batches without resetting the numbering. Returns the connections to resume.
     pub fn clear(&mut self) -> BTreeSet<ConnId> {
-        self.first += self.runs.len() as u64;
-        self.runs.clear();
+        self.first += self.batches.len() as u64;
+        self.batches.clear();
         self.newest.clear();
         (self.bytes, self.messages) = (0, 0);
         std::mem::take(&mut self.paused)
@@ -206,28 +208,28 @@ mod tests {
         ClientId { life: Life(1), shard: ShardId(0), serial }
     }
 
-    /// A run of so many messages of these many bytes each.
-    fn run(serial: u64, awaited: Awaited, count: usize, bytes: usize) -> Run {
+    /// Returns a batch of `count` messages of `bytes` bytes each.
+    fn batch(serial: u64, awaited: Awaited, count: usize, bytes: usize) -> Run {
         let mut frames = BytesMut::new();
         (0..count).for_each(|_| frame::encode(&mut frames, OpCode::Binary, &vec![0; bytes]));
         Run { channel: ChannelId::from_bits(1, 4), from: client(serial), awaited, frames: frames.freeze() }
     }
 
-    fn add(asks: &mut Asks, run: Run) -> u64 {
-        let count = frame::count(&run.frames);
-        asks.add(run, count)
+    fn add(asks: &mut Asks, batch: Run) -> u64 {
+        let count = frame::count(&batch.frames);
+        asks.add(batch, count)
     }
 
     fn pull(serial: u64) -> Run {
-        run(serial, Awaited::Turns(Wish::Pull), 1, 1)
+        batch(serial, Awaited::Turns(Wish::Pull), 1, 1)
     }
 
     fn replies(serial: u64) -> Run {
-        run(serial, Awaited::Earlier(vec![client(9)]), 1, 1)
+        batch(serial, Awaited::Earlier(vec![client(9)]), 1, 1)
     }
 
     #[test]
-    fn runs_are_taken_in_any_order_and_once() {
+    fn batches_are_taken_once_in_any_order() {
         let mut asks = Asks::new(1_000_000, 100);
         let numbers: Vec<u64> = (0..3).map(|_| add(&mut asks, pull(1))).collect();
         assert_eq!((numbers, asks.open()), (vec![1, 2, 3], vec![1, 2, 3]));
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_go_behind_what_their_sender_sent_before_them() {
+    fn replies_wait_for_earlier_messages_of_their_publisher() {
         let mut asks = Asks::new(1_000_000, 100);
         let first = add(&mut asks, pull(1));
         add(&mut asks, pull(2));
@@ -253,17 +255,17 @@ mod tests {
         let last = add(&mut asks, pull(1));
         add(&mut asks, replies(1));
         assert_eq!(asks.open(), [first, 2, last]);
-        assert!(asks.take(3).is_empty(), "nobody gives turns to replies");
+        assert!(asks.take(3).is_empty(), "replies are never assigned");
         assert_eq!(asks.take(first), [pull(1), replies(1), replies(1)]);
         assert_eq!(asks.take(last), [pull(1), replies(1)]);
         assert!(!asks.has_of(client(1)) && asks.has_of(client(2)));
     }
 
     #[test]
-    fn sources_pause_when_much_waits_and_go_on_at_half_of_it() {
+    fn sources_pause_at_the_limit_and_resume_at_half() {
         let conn = ConnId { index: 1, generation: 0 };
         let mut asks = Asks::new(1_000, 100);
-        let big = || run(1, Awaited::Turns(Wish::Pull), 2, 200);
+        let big = || batch(1, Awaited::Turns(Wish::Pull), 2, 200);
         add(&mut asks, big());
         assert!(!asks.is_full());
         add(&mut asks, big());
@@ -275,7 +277,7 @@ mod tests {
         asks.take(2);
         assert_eq!(asks.resumed().into_iter().collect::<Vec<_>>(), [conn]);
         let mut asks = Asks::new(1_000_000, 4);
-        add(&mut asks, run(1, Awaited::Turns(Wish::Pull), 3, 1));
+        add(&mut asks, batch(1, Awaited::Turns(Wish::Pull), 3, 1));
         assert!(!asks.is_full());
         add(&mut asks, pull(1));
         assert!(asks.is_full());

@@ -1,49 +1,49 @@
-//! How much is under way between this shard and its peers: the other shards of its node, and at the gate other nodes.
+//! Credit-based flow control to sibling shards and, on the gate shard, to other nodes.
 //!
-//! Every message with clients' data costs window bytes until the peer has dealt with it. Over the window the source is
-//! paused, at half of it resumed; no shard ever waits for another. Whoever hands a message on to a peer whose window is
-//! full keeps back the credit for it, so that the pressure reaches the true source.
+//! Client data counts against a peer's window until the peer has processed it. The source is paused when the window is
+//! full and resumed when it is half empty, so no shard blocks on another. A shard that relays a message into a full
+//! window withholds the credit for it, which propagates backpressure to the publisher.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::id::{ConnId, Life};
 use crate::peer::PeerId;
 
-/// Credit that is owed to a peer for a message that has not gone on yet.
+/// Credit withheld from a peer for a message that was relayed into a full window.
 #[derive(Clone, Copy, Debug)]
-struct Kept {
+struct Withheld {
     source: PeerId,
     bytes: usize,
 }
 
-/// What one peer may still be sent.
+/// The flow control state for one peer.
 #[derive(Debug, Default)]
 struct Window {
     /// Bytes sent and not yet credited.
-    under_way: usize,
-    /// Sockets that are paused because this window is full.
+    in_flight: usize,
+    /// Connections paused because this window is full.
     paused: BTreeSet<ConnId>,
-    /// Bytes dealt with and not yet credited to the other side.
+    /// Bytes processed and not yet credited to the peer.
     owed: usize,
-    /// Credits kept back while it is full.
-    kept: Vec<Kept>,
+    /// Credit withheld while this window is full.
+    withheld: Vec<Withheld>,
 }
 
-/// Credit to be given: to whom, and how many bytes.
+/// Credit to grant: the peer and the number of bytes.
 pub type Credit = (PeerId, usize);
 
-/// The windows to all peers.
+/// The flow control windows to all peers.
 #[derive(Debug)]
 pub struct Windows {
     shards: Vec<Window>,
     nodes: BTreeMap<Life, Window>,
     size: usize,
-    /// The bytes by which all windows together are over their size.
+    /// The total bytes by which the windows exceed their size.
     excess: usize,
 }
 
 impl Windows {
-    /// Windows of `size` bytes each, to `shards` shards and to no node.
+    /// Creates a window of `size` bytes for each of `shards` shards. Windows to nodes are created on first use.
     pub fn new(shards: u16, size: usize) -> Self {
         Windows { shards: (0..shards).map(|_| Window::default()).collect(), nodes: BTreeMap::new(), size, excess: 0 }
     }
@@ -62,17 +62,17 @@ impl Windows {
         }
     }
 
-    /// The nodes that something has been sent to or come from.
+    /// Iterates over the nodes that have a window.
     pub fn nodes(&self) -> impl Iterator<Item = Life> + '_ {
         self.nodes.keys().copied()
     }
 
-    /// Counts so many bytes of clients' data as under way to `peer`. True: the window is full, pause the source.
+    /// Charges client data to the window of `peer`. Returns `true` if it is full and the source must be paused.
     pub fn sent(&mut self, peer: PeerId, bytes: usize) -> bool {
         let size = self.size;
         let Some(window) = self.window(peer) else { return false };
-        window.under_way += bytes;
-        let over = window.under_way.saturating_sub(size);
+        window.in_flight += bytes;
+        let over = window.in_flight.saturating_sub(size);
         self.excess += over.min(bytes);
         over > 0
     }
@@ -82,29 +82,29 @@ impl Windows {
         self.excess
     }
 
-    /// Whether the window to `peer` is full.
+    /// Returns whether the window to `peer` is full.
     pub fn is_full(&self, peer: PeerId) -> bool {
-        self.known(peer).is_some_and(|window| window.under_way > self.size)
+        self.known(peer).is_some_and(|window| window.in_flight > self.size)
     }
 
-    /// Remembers that a socket is paused until the window to `peer` is half empty. False: it was so already.
+    /// Marks a connection as paused until the window to `peer` is half empty. Returns `false` if it already was.
     pub fn pause(&mut self, peer: PeerId, conn: ConnId) -> bool {
         self.window(peer).is_some_and(|window| window.paused.insert(conn))
     }
 
-    /// Whether a socket is still paused because some window is full.
+    /// Returns whether any window has paused the connection.
     pub fn is_paused(&self, conn: ConnId) -> bool {
         self.shards.iter().chain(self.nodes.values()).any(|window| window.paused.contains(&conn))
     }
 
-    /// Forgets a socket.
+    /// Removes a closed connection.
     pub fn forget(&mut self, conn: ConnId) {
         for window in self.shards.iter_mut().chain(self.nodes.values_mut()) {
             window.paused.remove(&conn);
         }
     }
 
-    /// A message of `bytes` from `peer` has been dealt with: says what credit to give once a quarter of a window is owed.
+    /// Records that `bytes` from `peer` were processed. Returns the credit to grant once it exceeds a quarter window.
     pub fn dealt(&mut self, peer: PeerId, bytes: usize) -> Option<Credit> {
         if mutant!(ForgetsCredit) && matches!(peer, PeerId::Node(_)) {
             return None;
@@ -115,35 +115,35 @@ impl Windows {
         (*owed > quarter).then(|| (peer, std::mem::take(owed)))
     }
 
-    /// A message of `bytes` from `source` was handed on to `peer`, whose window is full: its credit waits for that.
+    /// Withholds credit for `bytes` from `source` until the full window to `peer` has drained.
     pub fn keep_back(&mut self, peer: PeerId, source: PeerId, bytes: usize) {
         if let Some(window) = self.window(peer) {
-            window.kept.push(Kept { source, bytes });
+            window.withheld.push(Withheld { source, bytes });
         }
     }
 
-    /// `peer` has dealt with `bytes`: says which sockets may go on, and which credits are due.
+    /// Applies credit from `peer`. Returns the connections to resume and the credit that is now due.
     pub fn credited(&mut self, peer: PeerId, bytes: usize) -> (Vec<ConnId>, Vec<Credit>) {
         let half = self.size / 2;
-        self.excess -= self.known(peer).map_or(0, |window| window.under_way.saturating_sub(self.size).min(bytes));
+        self.excess -= self.known(peer).map_or(0, |window| window.in_flight.saturating_sub(self.size).min(bytes));
         let Some(window) = self.window(peer) else { return Default::default() };
-        window.under_way = window.under_way.saturating_sub(bytes);
-        if window.under_way > half {
+        window.in_flight = window.in_flight.saturating_sub(bytes);
+        if window.in_flight > half {
             return Default::default();
         }
-        let (resumed, kept) = (std::mem::take(&mut window.paused), std::mem::take(&mut window.kept));
-        self.release(resumed, kept)
+        let (resumed, withheld) = (std::mem::take(&mut window.paused), std::mem::take(&mut window.withheld));
+        self.release(resumed, withheld)
     }
 
-    /// A node's life has ended: whatever waited for it waits no longer.
+    /// Removes the window of an ended node session. Returns the connections to resume and the credit that is now due.
     pub fn remove_node(&mut self, life: Life) -> (Vec<ConnId>, Vec<Credit>) {
         let Some(window) = self.nodes.remove(&life) else { return Default::default() };
-        self.excess -= window.under_way.saturating_sub(self.size);
-        self.release(window.paused, window.kept)
+        self.excess -= window.in_flight.saturating_sub(self.size);
+        self.release(window.paused, window.withheld)
     }
 
-    fn release(&mut self, resumed: BTreeSet<ConnId>, kept: Vec<Kept>) -> (Vec<ConnId>, Vec<Credit>) {
-        let credits = kept.into_iter().filter_map(|kept| self.dealt(kept.source, kept.bytes)).collect();
+    fn release(&mut self, resumed: BTreeSet<ConnId>, withheld: Vec<Withheld>) -> (Vec<ConnId>, Vec<Credit>) {
+        let credits = withheld.into_iter().filter_map(|withheld| self.dealt(withheld.source, withheld.bytes)).collect();
         (resumed.into_iter().filter(|conn| !self.is_paused(*conn)).collect(), credits)
     }
 }
@@ -157,7 +157,7 @@ mod tests {
     const TWO: PeerId = PeerId::Shard(ShardId(2));
 
     #[test]
-    fn a_full_window_pauses_and_half_of_it_resumes() {
+    fn source_pauses_when_window_is_full_and_resumes_at_half() {
         let conn = ConnId { index: 1, generation: 0 };
         for peer in [ONE, PeerId::Node(Life(9))] {
             let mut windows = Windows::new(2, 1_000);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_credit_kept_back_is_paid_when_the_later_leg_is_free() {
+    fn withheld_credit_is_granted_when_the_next_hop_drains() {
         let mut windows = Windows::new(3, 1_000);
         assert!(windows.sent(TWO, 2_128));
         windows.keep_back(TWO, ONE, 700);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waited_for_a_node_that_has_gone_waits_no_longer() {
+    fn removing_a_node_resumes_sources_and_grants_credit() {
         let (mut windows, node) = (Windows::new(2, 1_000), PeerId::Node(Life(9)));
         let conn = ConnId { index: 1, generation: 0 };
         assert!(windows.sent(node, 2_128));

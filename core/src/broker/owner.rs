@@ -1,7 +1,7 @@
-//! What a channel's home decides: who is seated, whose turn it is, and when the channel has been idle for too long.
+//! The state of a channel's owner: the client limit, the round-robin queue and the idle timeout.
 //!
-//! One shard of one live node is each channel's home: the node by [`Members::home`](crate::members::Members::home), its
-//! shard by the id alone, so that every shard knows it without asking. Homes send nothing; the router and the shard ask them.
+//! Each channel is owned by one shard of one live node. [`crate::members::Members::home`] selects the node, and the
+//! channel id alone selects the shard, so every shard can compute the owner locally. This module sends no messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ use crate::model::catalogue::Channel;
 use crate::model::pattern::queue::Queue;
 use crate::peer::Seat;
 
-/// The shard that decides for a channel, of `shards` in all. The id's bits are mixed (SplitMix64's finaliser), so that
-/// equal low digits do not gather on one shard.
+/// Returns which of `shards` shards owns a channel. The id is mixed with SplitMix64's finalizer so that ids with equal
+/// low digits are spread evenly.
 pub fn home_of(id: ChannelId, shards: u16) -> ShardId {
     let bits = id.bits();
     let mut x = (bits as u64) ^ ((bits >> 64) as u64).rotate_left(32);
@@ -22,58 +22,60 @@ pub fn home_of(id: ChannelId, shards: u16) -> ShardId {
     ShardId((x % u64::from(shards.max(1))) as u16)
 }
 
-/// Whether a client needs its channel's home for its seat: where nothing is limited and nobody queues there is nothing to
-/// decide.
+/// Returns whether a subscription needs the owner's approval: the channel has a client limit, or the client joins its
+/// round-robin queue.
 pub fn is_asked_for_seats(channel: &Channel, pull: bool) -> bool {
     channel.client_limit.is_some() || (pull && channel.pattern.has_queue())
 }
 
-/// The channel has as many clients as it may.
+/// The channel has reached its client limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Full;
 
-/// A channel at its home.
+/// The owner's state for one channel.
 #[derive(Debug, Default)]
 pub struct Home {
-    /// Those who asked for a seat and have it.
-    seats: BTreeSet<ClientId>,
-    /// Who stands in line for the next message.
+    /// The clients that the owner has admitted.
+    clients: BTreeSet<ClientId>,
+    /// The round-robin queue.
     pub queue: Queue,
-    /// The armed countdown, kept for the list of timers.
+    /// The deadline of the armed idle timer, needed to find it in the timer list.
     pub timer: Option<Time>,
 }
 
 impl Home {
-    /// Seats a client if the limit allows it, at the tail of the queue if it pulls: its stamp there. A client that has a seat
-    /// keeps it. As many as may are seated: [`Full`].
+    /// Admits a client and, if it pulls, appends it to the queue and returns its position. A client that is already
+    /// admitted stays admitted. Fails with [`Full`] at the client limit.
     pub fn seat(&mut self, channel: &Channel, client: ClientId, pull: bool) -> Result<Option<u64>, Full> {
-        let is_full = channel.client_limit.is_some_and(|limit| self.seats.len() as u64 >= limit);
-        if is_full && !self.seats.contains(&client) {
+        let is_full = channel.client_limit.is_some_and(|limit| self.clients.len() as u64 >= limit);
+        if is_full && !self.clients.contains(&client) {
             return Err(Full);
         }
-        self.seats.insert(client);
+        self.clients.insert(client);
         Ok((pull && channel.pattern.has_queue()).then(|| self.queue.to_tail(client)))
     }
 
-    /// Frees the seat of a client that has gone; nothing if it has none.
+    /// Removes a client, if present.
     pub fn leave(&mut self, client: ClientId) {
-        self.seats.remove(&client);
+        self.clients.remove(&client);
         self.queue.remove(client);
     }
 
-    /// Begins anew from what the shards report.
-    pub fn restore(&mut self, seats: &[Seat]) {
-        self.seats = seats.iter().map(|seat| seat.client).collect();
-        self.queue = Queue::restore(seats.iter().filter_map(|seat| Some((seat.stamp?, seat.client))).collect());
+    /// Replaces the state with the subscriptions that the shards report.
+    pub fn restore(&mut self, subscriptions: &[Seat]) {
+        self.clients = subscriptions.iter().map(|subscription| subscription.client).collect();
+        self.queue = Queue::restore(
+            subscriptions.iter().filter_map(|subscription| Some((subscription.stamp?, subscription.client))).collect(),
+        );
     }
 
-    /// How many are seated.
+    /// Returns the number of admitted clients.
     pub fn seated(&self) -> u64 {
-        self.seats.len() as u64
+        self.clients.len() as u64
     }
 }
 
-/// The channels that this shard is home to.
+/// The channels that this shard owns.
 pub type Homes = BTreeMap<ChannelId, Home>;
 
 #[cfg(test)]
@@ -84,7 +86,7 @@ mod tests {
     use crate::model::pattern::Pattern;
 
     #[test]
-    fn homes_are_spread_evenly_even_over_counted_ids() {
+    fn sequential_ids_are_spread_evenly_over_shards() {
         let mut count = [0u32; 8];
         for n in 0..8_000u128 {
             count[usize::from(home_of(ChannelId::from_bits(n << 8, 4), 8).0)] += 1;
@@ -93,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_channel_seats_nobody_until_somebody_leaves() {
+    fn full_channel_admits_no_client_until_one_leaves() {
         let channel = Channel {
             pattern: Pattern::PushPull,
             client_limit: Some(1),
@@ -102,14 +104,14 @@ mod tests {
             history: None,
         };
         let client = |serial| ClientId { life: Life(0), shard: ShardId(0), serial };
-        let mut home = Home::default();
-        assert_eq!(home.seat(&channel, client(1), true), Ok(Some(0)));
-        assert_eq!(home.seat(&channel, client(1), true), Ok(Some(1)), "who asks again has its seat");
-        assert_eq!(home.seat(&channel, client(2), true), Err(Full));
-        home.leave(client(1));
-        home.leave(client(1));
-        assert_eq!(home.seat(&channel, client(2), false), Ok(None));
-        assert!(home.queue.is_empty(), "who does not pull stands in no queue");
-        assert_eq!(home.seated(), 1);
+        let mut owner = Home::default();
+        assert_eq!(owner.seat(&channel, client(1), true), Ok(Some(0)));
+        assert_eq!(owner.seat(&channel, client(1), true), Ok(Some(1)), "an admitted client stays admitted");
+        assert_eq!(owner.seat(&channel, client(2), true), Err(Full));
+        owner.leave(client(1));
+        owner.leave(client(1));
+        assert_eq!(owner.seat(&channel, client(2), false), Ok(None));
+        assert!(owner.queue.is_empty(), "a client that does not pull is not queued");
+        assert_eq!(owner.seated(), 1);
     }
 }

@@ -1,8 +1,8 @@
-//! Who is on a channel, as one shard sees it: its own receivers one by one, the other shards as a whole.
+//! A shard's subscription table: its own subscribers, and which other shards and nodes have any.
 //!
-//! A shard that has, or is about to have, clients on a channel says so to all others and seats nobody before they know
-//! (*interest*); so a message that any shard takes in after a client's 101 reaches that client. The roster sends nothing
-//! itself; it says what is to be said.
+//! Before a shard confirms its first subscription to a channel, it announces its *interest* and waits until all other
+//! shards acknowledge it. A client therefore receives every message published on any shard after its subscription is
+//! confirmed. The table sends no messages. Its return values tell the caller what to send.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,70 +16,70 @@ use crate::model::pattern::{Messages, Pattern, To};
 
 pub use crate::released::roster::Member;
 
-/// Somebody on this shard who gets a channel's messages.
+/// A local subscriber of a channel.
 #[derive(Clone, Copy, Debug)]
 pub struct Receiver {
-    /// The connection that takes them there.
+    /// The subscriber's connection.
     pub conn: ConnId,
-    /// Whether it wants to have its own messages back, where they go to everyone.
+    /// Whether it receives its own messages on a broadcast channel.
     pub echo: bool,
-    /// How its messages are written.
+    /// The encoding of its messages.
     pub form: Form,
-    /// Whether the channel's home seated it.
+    /// Whether the channel's owner admitted it.
     pub seated: bool,
-    /// Its place in the queue, if it stands there: the number that the home gave it last.
+    /// The last queue position that the owner assigned to it, if it is in the queue.
     pub stamp: Option<u64>,
 }
 
-/// What the other shards know of this one's clients on a channel.
+/// The state of this shard's interest in a channel, as known to the other shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Announced {
-    /// That there are none.
+    /// No interest is announced.
     No,
-    /// So many have not yet said that they know.
-    Under(usize),
-    /// That there may be some.
+    /// This many acknowledgements are outstanding.
+    Pending(usize),
+    /// All shards have acknowledged the interest.
     Yes,
 }
 
-/// What the gate knows of a channel on other nodes, and they of it here.
+/// The gate shard's record of interest between this node and others, for one channel.
 #[derive(Debug, Default)]
 pub struct Nodes {
-    /// Those that have clients on it.
+    /// The nodes that have subscribers.
     pub interested: BTreeSet<Life>,
-    /// Siblings that have not yet said that they know that there are some.
+    /// The number of sibling shards that have not yet acknowledged the remote interest.
     pub siblings_left: usize,
-    /// Those that are told once all siblings know.
+    /// The nodes to acknowledge once all siblings have done so.
     pub to_note: Vec<Life>,
-    /// What they know of this node's clients.
+    /// The state of this node's own announcement.
     pub told: Told,
 }
 
-/// What other nodes know of this one's clients on a channel.
+/// The state of this node's interest in a channel, as known to the other nodes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub enum Told {
-    /// That there are none.
+    /// No interest is announced.
     #[default]
     No,
-    /// These have not yet said that they know; then these shards are told.
+    /// The nodes that have yet to acknowledge it, and the local shards to notify once they have.
     Under(BTreeSet<Life>, Vec<ShardId>),
-    /// That there may be some.
+    /// All nodes have acknowledged the interest.
     Yes,
 }
 
-/// Where the messages of a channel go.
+/// How a channel routes its messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Way {
-    /// All of them to those whom the pattern says.
+    /// Every message goes to the recipients that the pattern selects.
     Plain(To),
-    /// Requests to those whom the pattern says, and replies to their origins.
+    /// Requests go to the recipients that the pattern selects, and replies go to their origins.
     Envelopes(To),
-    /// To the home, which keeps them and sends them on.
+    /// Messages go to the primary, which stores and distributes them.
     Kept,
 }
 
 impl Way {
-    /// The way of a channel's messages.
+    /// Returns the routing of a channel.
     pub fn of(channel: &Channel) -> Self {
         match channel.pattern.rules().messages {
             _ if channel.history.is_some() => Way::Kept,
@@ -89,53 +89,53 @@ impl Way {
     }
 }
 
-/// A channel on this shard.
+/// A channel's state on this shard.
 #[derive(Debug)]
 pub struct Local {
-    /// Which.
+    /// The channel's id.
     pub id: ChannelId,
-    /// How its messages travel.
+    /// The messaging pattern.
     pub pattern: Pattern,
-    /// Where they go first.
+    /// The first routing step for its messages.
     pub way: Way,
-    /// How far its readers are, if it keeps a history.
+    /// The subscribers' positions, if the channel has a history.
     pub reading: Option<Box<Reading>>,
-    /// Requests over HTTP that wait for replies, by serial number.
+    /// Serial numbers of the publish-only clients that wait for replies.
     pub guests: Option<Box<BTreeSet<u64>>>,
-    /// Its clients here, by serial number.
+    /// The local subscribers, by serial number.
     pub receivers: DenseMap<u64, Receiver>,
-    /// The other shards of this node that have clients on it.
+    /// The sibling shards that have subscribers.
     pub elsewhere: BTreeSet<ShardId>,
-    /// Whether other nodes have.
+    /// Whether remote nodes have subscribers.
     pub abroad: bool,
-    /// On the gate: what other nodes and this one know of each other's clients.
+    /// Interest between this node and others. Used on the gate shard only.
     pub nodes: Option<Box<Nodes>>,
-    /// When a message last came in here, or at a shard that has told us since.
+    /// When a message was last published here, or on a shard that has since reported it.
     pub active: Time,
-    /// Clients that are between their request and their seat.
-    applicants: usize,
+    /// The number of pending subscriptions.
+    pending: usize,
     announced: Announced,
-    /// Serial numbers of clients that wait until the others know.
-    held: Vec<u64>,
+    /// Serial numbers of the clients that wait for the interest to be acknowledged.
+    awaiting_acks: Vec<u64>,
 }
 
 impl Local {
-    /// Serial numbers of clients that wait until every other shard knows of this one's interest.
+    /// Returns the serial numbers of the clients that wait for this shard's interest to be acknowledged.
     pub fn waiting(&self) -> &[u64] {
-        &self.held
+        &self.awaiting_acks
     }
 
-    /// What the gate keeps about other nodes.
+    /// Returns the gate shard's record of other nodes, creating it if necessary.
     pub fn nodes(&mut self) -> &mut Nodes {
         self.nodes.get_or_insert_default()
     }
 
-    /// Whether this shard or a sibling has, or is about to have, clients on it.
+    /// Returns whether any shard of this node has active or pending subscriptions.
     pub fn is_wanted_here(&self) -> bool {
         self.announced != Announced::No || !self.elsewhere.is_empty()
     }
 
-    /// Whether nobody here or elsewhere has, or is about to have, anything to do with it.
+    /// Returns whether the channel has no subscriptions or outstanding announcements anywhere.
     pub fn is_idle(&self) -> bool {
         let is_quiet = |nodes: &Nodes| {
             nodes.interested.is_empty()
@@ -143,140 +143,141 @@ impl Local {
                 && nodes.to_note.is_empty()
                 && nodes.told == Told::No
         };
-        let is_empty = self.receivers.is_empty() && self.applicants == 0 && self.held.is_empty();
+        let is_empty = self.receivers.is_empty() && self.pending == 0 && self.awaiting_acks.is_empty();
         is_empty && !self.is_wanted_here() && !self.abroad && self.nodes.as_deref().is_none_or(is_quiet)
     }
 
-    /// Whether a message of `sender` could reach anybody but it.
+    /// Returns whether the channel may have a subscriber other than `sender`.
     pub fn has_others(&self, sender: ClientId, here: ShardId) -> bool {
         let own = sender.shard == here && self.receivers.contains_key(&sender.serial);
         self.receivers.len() > usize::from(own) || !self.elsewhere.is_empty() || self.abroad
     }
 }
 
-/// A place in the roster, given at the seat and good until the channel goes.
+/// An index into the subscription table, valid until the channel is removed.
 pub type SlotIndex = usize;
 
-/// What is to be done for a client that wants a seat.
+/// The next step for a pending subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Entry {
-    /// Everybody knows of this shard's interest: ask for the seat.
+    /// All shards know of this shard's interest. Proceed with the subscription.
     Ready,
-    /// Tell all others; the client comes out of [`Roster::noted`].
+    /// Announce the interest to all other shards. [`Roster::noted`] returns the client later.
     Announce,
-    /// That is under way already; the client comes out of [`Roster::noted`].
+    /// An announcement is in progress. [`Roster::noted`] returns the client later.
     Wait,
 }
 
-/// All channels that have or had clients on this shard, or about which others have said something.
+/// The subscription table: every channel that has had local clients or that another shard has announced.
 #[derive(Debug, Default)]
 pub struct Roster {
     slots: Vec<Option<Local>>,
     free: Vec<SlotIndex>,
     index: BTreeMap<ChannelId, SlotIndex>,
-    /// Where each client of this shard is seated, by serial number.
-    seats: DenseMap<u64, SlotIndex>,
+    /// The slot of each local subscriber, by serial number.
+    by_client: DenseMap<u64, SlotIndex>,
 }
 
 impl Roster {
-    /// Nobody.
+    /// Creates an empty table.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The channel at a place.
+    /// Returns the channel in a slot.
     pub fn at(&mut self, slot: SlotIndex) -> Option<&mut Local> {
         self.slots.get_mut(slot)?.as_mut()
     }
 
-    /// The place of a channel.
+    /// Returns a channel's slot.
     pub fn find(&self, id: ChannelId) -> Option<SlotIndex> {
         self.index.get(&id).copied()
     }
 
-    /// The channel by id.
+    /// Looks up a channel by id.
     pub fn get(&self, id: ChannelId) -> Option<&Local> {
         self.slots.get(self.find(id)?)?.as_ref()
     }
 
-    /// The channel's place, made if it had none.
+    /// Returns a channel's slot, allocating one if necessary.
     pub fn place(&mut self, id: ChannelId, channel: &Channel, since: Time) -> SlotIndex {
-        let reads = channel.history.is_some();
-        self.find(id).unwrap_or_else(|| self.open(id, channel.pattern, Way::of(channel), reads, since))
+        let has_history = channel.history.is_some();
+        self.find(id).unwrap_or_else(|| self.open(id, channel.pattern, Way::of(channel), has_history, since))
     }
 
-    /// The place of a channel that no catalogue has: what is sent there goes to everybody on it.
+    /// Like [`Roster::place`], for a broadcast channel that is not in the catalogue.
     pub fn place_named(&mut self, id: ChannelId) -> SlotIndex {
         let (pattern, way) = (Pattern::PubSub, Way::Plain(To::Everyone));
         self.find(id).unwrap_or_else(|| self.open(id, pattern, way, false, Time::ZERO))
     }
 
-    fn open(&mut self, id: ChannelId, pattern: Pattern, way: Way, reads: bool, since: Time) -> SlotIndex {
+    fn open(&mut self, id: ChannelId, pattern: Pattern, way: Way, has_history: bool, since: Time) -> SlotIndex {
         let local = Local {
             id,
             pattern,
             way,
-            reading: reads.then(Box::default),
+            reading: has_history.then(Box::default),
             guests: None,
             receivers: DenseMap::default(),
             elsewhere: BTreeSet::new(),
             abroad: false,
             nodes: None,
             active: since,
-            applicants: 0,
+            pending: 0,
             announced: Announced::No,
-            held: Vec::new(),
+            awaiting_acks: Vec::new(),
         };
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             self.slots.len() - 1
         });
-        if let Some(place) = self.slots.get_mut(slot) {
-            *place = Some(local);
+        debug_assert!(matches!(self.slots.get(slot), Some(None)), "slot {slot} is not free");
+        if let Some(entry) = self.slots.get_mut(slot) {
+            *entry = Some(local);
         }
         self.index.insert(id, slot);
         slot
     }
 
-    /// Takes a channel out, with whoever was on it.
+    /// Removes a channel and its subscribers.
     pub fn remove(&mut self, id: ChannelId) -> Option<Local> {
         let slot = self.index.remove(&id)?;
         self.free.push(slot);
         let local = self.slots.get_mut(slot)?.take()?;
         for serial in local.receivers.keys() {
-            self.seats.remove(serial);
+            self.by_client.remove(serial);
         }
         Some(local)
     }
 
-    /// Gives a client its new place in the queue, if that is behind the one it has.
+    /// Advances a client's queue position. Earlier positions are ignored.
     pub fn stamp(&mut self, serial: u64, stamp: u64) {
-        let seat = self.seats.get(&serial).copied();
-        if let Some(receiver) = seat.and_then(|slot| self.at(slot)?.receivers.get_mut(&serial)) {
+        let slot = self.by_client.get(&serial).copied();
+        if let Some(receiver) = slot.and_then(|slot| self.at(slot)?.receivers.get_mut(&serial)) {
             receiver.stamp = receiver.stamp.max(Some(stamp));
         }
     }
 
-    /// All channels that this shard has heard of.
+    /// Iterates over all channels in the table.
     pub fn locals(&self) -> impl Iterator<Item = &Local> {
         self.slots.iter().flatten()
     }
 
-    /// All channels that this shard has heard of.
+    /// Iterates mutably over all channels in the table.
     pub fn locals_mut(&mut self) -> impl Iterator<Item = &mut Local> {
         self.slots.iter_mut().flatten()
     }
 
-    /// A client of this shard, whatever its channel.
+    /// Looks up a local subscriber on any channel.
     pub fn receiver(&self, serial: u64) -> Option<&Receiver> {
-        let slot = *self.seats.get(&serial)?;
+        let slot = *self.by_client.get(&serial)?;
         self.slots.get(slot)?.as_ref()?.receivers.get(&serial)
     }
 
-    /// A client wants a seat; `others` is the number of other shards.
+    /// Starts a pending subscription. `others` is the number of other shards.
     pub fn enter(&mut self, slot: SlotIndex, serial: u64, others: usize) -> Entry {
         let Some(local) = self.at(slot) else { return Entry::Ready };
-        local.applicants += 1;
+        local.pending += 1;
         match local.announced {
             Announced::Yes => Entry::Ready,
             Announced::No if others == 0 => {
@@ -284,54 +285,54 @@ impl Roster {
                 Entry::Ready
             }
             Announced::No => {
-                local.announced = Announced::Under(others);
-                local.held.push(serial);
+                local.announced = Announced::Pending(others);
+                local.awaiting_acks.push(serial);
                 Entry::Announce
             }
-            Announced::Under(_) => {
-                local.held.push(serial);
+            Announced::Pending(_) => {
+                local.awaiting_acks.push(serial);
                 Entry::Wait
             }
         }
     }
 
-    /// Another shard knows of our interest: once all do, these clients may ask for their seats.
+    /// Records an acknowledgement of this shard's interest. The last one returns the clients that can now proceed.
     pub fn noted(&mut self, id: ChannelId) -> Vec<u64> {
         let Some(local) = self.find(id).and_then(|slot| self.at(slot)) else { return Vec::new() };
         match local.announced {
-            Announced::Under(left) if left > 1 => local.announced = Announced::Under(left - 1),
-            Announced::Under(_) => {
+            Announced::Pending(left) if left > 1 => local.announced = Announced::Pending(left - 1),
+            Announced::Pending(_) => {
                 local.announced = Announced::Yes;
-                return std::mem::take(&mut local.held);
+                return std::mem::take(&mut local.awaiting_acks);
             }
             Announced::No | Announced::Yes => {}
         }
         Vec::new()
     }
 
-    /// A client that entered has its seat.
+    /// Activates a pending subscription.
     pub fn seat(&mut self, slot: SlotIndex, serial: u64, receiver: Receiver) {
         if let Some(local) = self.at(slot) {
-            local.applicants = local.applicants.saturating_sub(1);
+            local.pending = local.pending.saturating_sub(1);
             local.receivers.insert(serial, receiver);
-            // Whoever sits on several channels is found at the first.
-            if !self.seats.contains_key(&serial) {
-                self.seats.insert(serial, slot);
+            // A client with several subscriptions is indexed by its first.
+            if !self.by_client.contains_key(&serial) {
+                self.by_client.insert(serial, slot);
             }
         }
     }
 
-    /// A client that entered gets no seat. True: nobody is left here, tell the others.
+    /// Cancels a pending subscription. Returns `true` if none is left and the caller must withdraw the interest.
     pub fn refuse(&mut self, slot: SlotIndex) -> bool {
         let Some(local) = self.at(slot) else { return false };
-        local.applicants = local.applicants.saturating_sub(1);
+        local.pending = local.pending.saturating_sub(1);
         local.withdraw()
     }
 
-    /// A seated client has gone. True: it was the last one here, tell the others.
+    /// Removes a subscriber. Returns `true` if none is left and the caller must withdraw the interest.
     pub fn leave(&mut self, slot: SlotIndex, serial: u64) -> bool {
-        if self.seats.get(&serial) == Some(&slot) {
-            self.seats.remove(&serial);
+        if self.by_client.get(&serial) == Some(&slot) {
+            self.by_client.remove(&serial);
         }
         let Some(local) = self.at(slot) else { return false };
         if let Some(reading) = &mut local.reading {
@@ -342,13 +343,13 @@ impl Roster {
 
     /// Returns the channel of a client of this shard.
     pub(crate) fn channel_of(&self, serial: u64) -> Option<ChannelId> {
-        Some(self.slots.get(*self.seats.get(&serial)?)?.as_ref()?.id)
+        Some(self.slots.get(*self.by_client.get(&serial)?)?.as_ref()?.id)
     }
 }
 
 impl Local {
     fn withdraw(&mut self) -> bool {
-        let last = self.receivers.is_empty() && self.applicants == 0 && self.announced == Announced::Yes;
+        let last = self.receivers.is_empty() && self.pending == 0 && self.announced == Announced::Yes;
         if last {
             self.announced = Announced::No;
         }
@@ -371,41 +372,41 @@ mod tests {
     }
 
     #[test]
-    fn nobody_asks_for_a_seat_before_every_other_shard_knows() {
+    fn subscriptions_wait_until_all_shards_acknowledge_the_interest() {
         let id = ChannelId::from_bits(1, 4);
-        let mut roster = Roster::new();
-        let slot = roster.place(id, &channel(Pattern::PubSub), Time::ZERO);
-        assert_eq!(roster.enter(slot, 1, 2), Entry::Announce);
-        assert_eq!(roster.enter(slot, 2, 2), Entry::Wait);
-        assert_eq!(roster.noted(id), [0u64; 0]);
-        assert_eq!(roster.noted(id), [1, 2]);
-        assert_eq!(roster.enter(slot, 3, 2), Entry::Ready);
+        let mut table = Roster::new();
+        let slot = table.place(id, &channel(Pattern::PubSub), Time::ZERO);
+        assert_eq!(table.enter(slot, 1, 2), Entry::Announce);
+        assert_eq!(table.enter(slot, 2, 2), Entry::Wait);
+        assert_eq!(table.noted(id), [0u64; 0]);
+        assert_eq!(table.noted(id), [1, 2]);
+        assert_eq!(table.enter(slot, 3, 2), Entry::Ready);
     }
 
     #[test]
-    fn the_last_to_go_withdraws_the_interest_once() {
+    fn last_subscriber_withdraws_the_interest_once() {
         let id = ChannelId::from_bits(1, 4);
-        let mut roster = Roster::new();
-        let slot = roster.place(id, &channel(Pattern::PubSub), Time::ZERO);
+        let mut table = Roster::new();
+        let slot = table.place(id, &channel(Pattern::PubSub), Time::ZERO);
         for serial in [1, 2, 3] {
-            assert_eq!(roster.enter(slot, serial, 0), Entry::Ready);
+            assert_eq!(table.enter(slot, serial, 0), Entry::Ready);
         }
-        roster.seat(slot, 1, receiver());
-        roster.seat(slot, 2, receiver());
-        assert!(!roster.leave(slot, 1));
-        assert!(!roster.leave(slot, 1), "a second time is no time");
-        assert!(!roster.leave(slot, 2), "one still waits for its seat");
-        assert!(roster.refuse(slot));
+        table.seat(slot, 1, receiver());
+        table.seat(slot, 2, receiver());
+        assert!(!table.leave(slot, 1));
+        assert!(!table.leave(slot, 1), "leaving twice has no effect");
+        assert!(!table.leave(slot, 2), "one subscription is still pending");
+        assert!(table.refuse(slot));
     }
 
     #[test]
-    fn a_place_is_used_again_after_its_channel_has_gone() {
-        let mut roster = Roster::new();
+    fn slot_is_reused_after_its_channel_is_removed() {
+        let mut table = Roster::new();
         let (a, b) = (ChannelId::from_bits(1, 4), ChannelId::from_bits(2, 4));
-        let slot = roster.place(a, &channel(Pattern::Echo), Time::ZERO);
-        assert!(roster.remove(a).is_some());
-        assert!(roster.remove(a).is_none());
-        assert_eq!(roster.place(b, &channel(Pattern::Echo), Time::ZERO), slot);
-        assert!(roster.get(a).is_none());
+        let slot = table.place(a, &channel(Pattern::Echo), Time::ZERO);
+        assert!(table.remove(a).is_some());
+        assert!(table.remove(a).is_none());
+        assert_eq!(table.place(b, &channel(Pattern::Echo), Time::ZERO), slot);
+        assert!(table.get(a).is_none());
     }
 }

@@ -1,14 +1,14 @@
-//! `WRS_HISTORY_MEMORY` as one budget for all shards of a node.
+//! Shares `WRS_HISTORY_MEMORY` among the shards of a node.
 //!
-//! Each shard reports its usage to shard 0 in coarse units. While the node has room, a shard may use all of it and nothing else is sent.
-//! When it is full, shard 0 announces one limit for all shards, chosen so that only the largest ones evict. Until that message arrives,
-//! the node can exceed its budget by what is published meanwhile.
+//! Each shard reports its usage to shard 0 in coarse units. While the node has free memory, any shard may use all of
+//! it. When the node is full, shard 0 announces one limit for all shards, chosen so that only the largest evict. Until
+//! that message arrives, the node can exceed its budget by what is published in the meantime.
 
 use crate::base::id::ShardId;
 
 /// Units in a shard's equal share. Rounding leaves at most two units per shard unused: 3 % of the budget.
 const UNITS_PER_SHARD: usize = 64;
-/// The warning is raised when a failover would fill this much of the budget, in percent, and cleared below the second figure.
+/// The percentages of the budget, as projected after a failover, at which the warning is raised and cleared.
 const WARN_PERCENT: (u128, u128) = (90, 80);
 
 /// A shard's view of the budget. The fields after `reported` are used on shard 0 only.
@@ -21,7 +21,7 @@ pub(crate) struct Budget {
     reported: usize,
     /// What each shard has reported.
     usage: Vec<usize>,
-    /// The limit that the shards were told last.
+    /// The limit last announced to the shards.
     limit: usize,
     is_headroom_low: bool,
 }
@@ -34,17 +34,17 @@ impl Budget {
         Budget { bytes_max, shards, unit, reported: unit, usage: Vec::new(), limit, is_headroom_low: false }
     }
 
-    /// The limit of each shard before any report, and on shard 0 the current one.
+    /// Returns the initial limit per shard or, on shard 0, the current one.
     pub(crate) fn limit(&self) -> usize {
         self.limit
     }
 
-    /// Whether this shard's usage has moved far enough to be reported.
+    /// Returns whether this shard's usage has changed enough to be reported.
     pub(crate) fn is_report_due(&self, bytes: usize) -> bool {
         bytes > self.reported || bytes.saturating_add(2 * self.unit) <= self.reported
     }
 
-    /// The usage to report, if a report is due.
+    /// Returns the usage to report, if a report is due.
     pub(crate) fn report(&mut self, bytes: usize) -> Option<usize> {
         self.is_report_due(bytes).then(|| {
             self.reported = bytes.max(1).div_ceil(self.unit).saturating_mul(self.unit);
@@ -52,7 +52,7 @@ impl Budget {
         })
     }
 
-    /// On shard 0: a shard has reported its usage. Returns the new limit for all shards, if it changes.
+    /// On shard 0, records a shard's usage. Returns the new limit for all shards, if it changes.
     pub(crate) fn update(&mut self, shard: ShardId, bytes: usize) -> Option<usize> {
         self.usage.resize(self.shards, self.unit);
         *self.usage.get_mut(usize::from(shard.0))? = bytes;
@@ -68,7 +68,8 @@ impl Budget {
         })
     }
 
-    /// The highest limit under which all shards fit: those below it keep what they have, and the others share the rest equally.
+    /// Returns the highest limit at which all shards fit. Shards below it are unaffected, and the others share the
+    /// rest.
     fn fair_limit(&self) -> usize {
         let mut usage = self.usage.clone();
         usage.sort_unstable();
@@ -82,13 +83,13 @@ impl Budget {
         (left / sharing / self.unit * self.unit).max(self.bytes_max / self.shards)
     }
 
-    /// On shard 0: the node's usage, rounded up.
+    /// On shard 0, returns the node's usage, rounded up.
     pub(crate) fn used(&self) -> usize {
         self.usage.iter().fold(0, |sum, bytes| sum.saturating_add(*bytes))
     }
 
-    /// On shard 0: checks whether this node could take its share of the histories if one of `nodes` failed. Returns true when it newly
-    /// cannot. Each of two nodes already holds every history.
+    /// On shard 0, checks whether this node could take its share of the histories if one of `nodes` failed. Returns
+    /// `true` when that first becomes impossible. In a two-node cluster, each node already holds every history.
     pub(crate) fn check_headroom(&mut self, nodes: usize) -> bool {
         let percent = if self.is_headroom_low { WARN_PERCENT.1 } else { WARN_PERCENT.0 };
         let (used, max, nodes) = (self.used() as u128, self.bytes_max as u128, nodes as u128);
@@ -110,7 +111,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     #[test]
-    fn one_shard_may_use_the_whole_node_until_others_need_room() {
+    fn one_shard_may_use_the_whole_budget_until_others_need_memory() {
         let mut budget = Budget::new(64 * MIB, 16);
         assert_eq!((budget.update(ShardId(3), 60 * MIB), budget.limit()), (None, 64 * MIB));
         let limit = budget.update(ShardId(5), 10 * MIB).unwrap();

@@ -1,8 +1,8 @@
-//! One channel's messages as one shard keeps them.
+//! The log of one channel on one shard.
 //!
-//! A run is what one read of a sender brought: its frames stay together, in memory of their own, and its messages have numbers one
-//! after another. The rule guarded: a message has one number, however often it is sent. So a copy also knows which messages of each
-//! sender's shard it has, and the idempotency keys of the last minutes; both travel with it.
+//! Each batch is stored in its own allocation, and its messages have consecutive offsets. A message gets exactly one
+//! offset, however often it is retried. To ensure this, the log records which batches it has from each publishing
+//! shard, and the recent idempotency keys. Both are transferred with the log.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,59 +20,59 @@ use crate::wire::frame;
 
 /// How long an idempotency key is remembered.
 const KEY_AGE_MAX: Duration = Duration::from_secs(300);
-/// The most idempotency keys that one channel remembers; then the oldest go.
+/// Maximum idempotency keys per channel. The oldest are evicted first.
 const KEYS_MAX: usize = 10_000;
-/// How long an idle history keeps its sender counters. They recognise a batch that is sent again after a failover, which happens within
-/// seconds of the failover.
+/// How long an idle history retains its sender counters. They detect retried batches, which arrive within seconds of a
+/// failover.
 const SENDER_AGE_MAX: Duration = Duration::from_secs(60);
 /// Expired keys and counters are collected this much later, so that a timer collects many at once.
 const COLLECTION_DELAY: Duration = Duration::from_secs(1);
-/// Bytes of frames in one page, at most, unless its first message alone is longer.
+/// Maximum bytes of frames per page, unless its first message alone is longer.
 const PAGE_BYTES: usize = 256 << 10;
-/// Messages in one piece of a copy, at most.
-const PIECE_MESSAGES: u64 = 1_024;
-/// What a run takes in memory beside its frames, in bytes: its place among the others, with its share of those that are free, and who
-/// holds the frames.
-const RUN_WEIGHT: usize = 160;
-/// Free places that are made, at least, when there are no more.
-const FREE_RUNS_MIN: usize = 4;
-/// What a key, or the number of a message that its sender has not heard of, takes in memory.
-const ENTRY_WEIGHT: usize = 64;
+/// Maximum messages per chunk of a log transfer.
+const CHUNK_MESSAGES: u64 = 1_024;
+/// Memory charged per batch in addition to its frames: its deque entry, its share of the spare capacity, and the
+/// buffer's header.
+const BATCH_OVERHEAD: usize = 160;
+/// Minimum number of entries by which the deque grows.
+const SPARE_BATCHES_MIN: usize = 4;
+/// Memory charged per idempotency key or unconfirmed batch offset.
+const ENTRY_OVERHEAD: usize = 64;
 
-/// Which message it is, as its sender's shard says.
+/// Identifies a batch for deduplication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Origin {
-    /// The sender's shard.
+    /// The publisher's shard.
     pub place: Place,
-    /// The run's number there. Later runs have greater ones.
+    /// The batch's sequence number on that shard. Later batches have higher numbers.
     pub number: u64,
-    /// That shard has heard of all runs up to this one.
+    /// That shard has received confirmations for all batches up to this number.
     pub heard: u64,
-    /// What stands for the idempotency key that the sender gave.
+    /// The digest of the publisher's idempotency key, if any.
     pub key: Option<u128>,
 }
 
-/// Messages that came together.
+/// A stored batch of messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Run {
-    /// The number of the first that is left.
+    /// The offset of the first remaining message.
     pub first: u64,
-    /// The number of the last.
+    /// The offset of the last message.
     pub last: u64,
-    /// Who sent them.
+    /// The publisher.
     pub from: ClientId,
-    /// When the home took them in: for readers, in milliseconds since 1970.
+    /// When the primary received the batch, in milliseconds since the Unix epoch. Shown to subscribers.
     pub time: u64,
-    /// The same for this node, which knows how old they are.
+    /// The same instant on this node's monotonic clock. Used for expiry.
     pub born: Time,
-    /// Whole server frames, one after another.
+    /// Complete server frames, concatenated.
     pub frames: Bytes,
-    /// Bytes of memory behind `frames`, those of messages that have gone included.
-    held: usize,
+    /// The memory that backs `frames`, including that of removed messages.
+    allocated: usize,
 }
 
 impl Run {
-    /// Drops the first message. Returns how long its payload was.
+    /// Drops the first message and returns its payload length.
     fn drop_first(&mut self) -> u64 {
         let payload = frame::own(&self.frames).next().map_or(0, |(_, payload)| payload.len());
         let frame = frame::ranges(&self.frames).next().map_or(self.frames.len(), |range| range.end);
@@ -86,46 +86,46 @@ impl Run {
     }
 }
 
-/// What a copy knows of the runs of one sender's shard.
+/// The deduplication state for one publishing shard.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Seen {
-    /// The number of the newest.
+    /// The highest sequence number received.
     pub newest: u64,
-    /// For those that the shard may not have heard of: the run's number, and that of its last message here.
+    /// The last offset of each batch whose confirmation the shard may not have received, by sequence number.
     pub offsets: BTreeMap<u64, u64>,
 }
 
-/// A copy of one channel's history.
+/// The log: one copy of a channel's history.
 #[derive(Clone, Debug)]
 pub struct Copy {
-    /// Which history it is.
+    /// The log id.
     pub edition: Edition,
-    /// The number of the newest message, 0 before the first.
+    /// The offset of the newest message, or 0 before the first.
     pub last: u64,
-    runs: VecDeque<Run>,
-    /// Bytes of all payloads that are kept.
+    batches: VecDeque<Run>,
+    /// The total size of the stored payloads.
     payload: u64,
-    /// Bytes of memory behind the runs.
-    held: usize,
+    /// The memory that backs the batches.
+    allocated: usize,
     seen: BTreeMap<Place, Seen>,
     keys: BTreeMap<u128, u64>,
-    /// The keys by age, the oldest first.
+    /// The idempotency keys, oldest first.
     key_ages: VecDeque<(Time, u128)>,
     /// When the sender counters were last needed.
     active: Time,
-    /// When this copy is looked at for messages that are too old.
+    /// When the log is next checked for expired messages.
     pub timer: Option<Time>,
 }
 
 impl Copy {
-    /// A history before its first message.
-    pub fn new(edition: Edition) -> Self {
+    /// Creates an empty log.
+    pub fn new(log_id: Edition) -> Self {
         Copy {
-            edition,
+            edition: log_id,
             last: 0,
-            runs: VecDeque::new(),
+            batches: VecDeque::new(),
             payload: 0,
-            held: 0,
+            allocated: 0,
             seen: BTreeMap::new(),
             keys: BTreeMap::new(),
             key_ages: VecDeque::new(),
@@ -134,68 +134,72 @@ impl Copy {
         }
     }
 
-    /// The place behind the newest message.
+    /// Returns the cursor after the newest message.
     pub fn end(&self) -> Cursor {
         self.at(self.last)
     }
 
-    /// A place in this history.
+    /// Returns the cursor for an offset in this log.
     pub fn at(&self, offset: u64) -> Cursor {
         Cursor { edition: self.edition, offset }
     }
 
-    /// The number of the oldest message that is kept; of the next one if none is.
+    /// Returns the offset of the oldest stored message, or the next offset if the log is empty.
     pub fn first(&self) -> u64 {
-        self.runs.front().map_or(self.last + 1, |run| run.first)
+        self.batches.front().map_or(self.last + 1, |batch| batch.first)
     }
 
-    /// When the oldest message that is kept was taken in.
+    /// Returns when the oldest stored message was published.
     pub fn oldest(&self) -> Option<Time> {
-        self.runs.front().map(|run| run.born)
+        self.batches.front().map(|batch| batch.born)
     }
 
-    /// Bytes of memory that it takes, as good as can be told.
+    /// Returns the estimated memory usage in bytes.
     pub fn bytes(&self) -> usize {
         self.footprint().total()
     }
 
-    /// The same by kind.
+    /// Returns the estimated memory usage by kind.
     pub(super) fn footprint(&self) -> Footprint {
         let offsets: usize = self.seen.values().map(|seen| 1 + seen.offsets.len()).sum();
-        Footprint { messages: self.held, keys: self.keys.len() * ENTRY_WEIGHT, senders: offsets * ENTRY_WEIGHT }
+        Footprint {
+            messages: self.allocated,
+            keys: self.keys.len() * ENTRY_OVERHEAD,
+            senders: offsets * ENTRY_OVERHEAD,
+        }
     }
 
-    /// When the next idempotency key or the sender counters are to be collected.
+    /// Returns when the next idempotency key or the sender counters are due for collection.
     pub(crate) fn next_collection(&self) -> Option<Time> {
         let key = self.key_ages.front().map(|(since, _)| *since + KEY_AGE_MAX);
         let senders = (!self.seen.is_empty()).then(|| self.active + SENDER_AGE_MAX);
         earlier(key, senders).map(|at| at + COLLECTION_DELAY).filter(|_| !mutation!(KeysNeverExpire))
     }
 
-    /// A batch may be sent again from this time on, so the sender counters are needed.
+    /// Retains the sender counters, because a batch may be retried from `since` on.
     pub(crate) fn keep_senders(&mut self, since: Time) {
         self.active = self.active.max(since);
     }
 
-    /// Forgets the sender counters if the history has been idle for long enough.
+    /// Drops the sender counters if the history has been idle for long enough.
     pub(crate) fn expire_senders(&mut self, now: Time) {
         if now.since(self.active) >= SENDER_AGE_MAX {
             self.seen.clear();
         }
     }
 
-    /// The number of the last message of a run that is here already; `None` for a new run.
+    /// Returns the last offset of a batch that was already appended, or `None` for a new batch.
     pub fn find(&self, origin: &Origin) -> Option<u64> {
         let by_key = origin.key.and_then(|key| self.keys.get(&key));
         if by_key.is_some() {
             return by_key.copied();
         }
         let seen = self.seen.get(&origin.place).filter(|seen| origin.number <= seen.newest)?;
-        // Whoever sends a run again has not heard of it, so that its number is still here.
+        // A shard only retries unconfirmed batches, whose offsets are still recorded.
         seen.offsets.get(&origin.number).copied().or(Some(self.last))
     }
 
-    /// Numbers the messages of a new run. Returns `None` if there are none.
+    /// Appends a new batch and assigns its offsets. Returns `None` if it is empty.
     pub fn append(&mut self, origin: &Origin, from: ClientId, frames: &[u8], born: Time, time: u64) -> Option<Run> {
         let count = frame::count(frames) as u64;
         if count == 0 {
@@ -203,33 +207,33 @@ impl Copy {
         }
         let first = self.last + 1;
         self.last += count;
-        // In memory of its own: what came is often a small part of a large buffer.
+        // Copy the frames, which are often a small slice of a large buffer.
         let frames = Bytes::copy_from_slice(frames);
-        let run = Run { first, last: self.last, from, time, born, held: RUN_WEIGHT + frames.len(), frames };
-        self.push(run.clone());
-        self.note(origin, born);
-        Some(run)
+        let batch = Run { first, last: self.last, from, time, born, allocated: BATCH_OVERHEAD + frames.len(), frames };
+        self.push(batch.clone());
+        self.record_origin(origin, born);
+        Some(batch)
     }
 
-    /// Adds a run that has its numbers.
-    fn push(&mut self, run: Run) {
-        self.payload += run.payload();
-        self.held += run.held;
-        if self.runs.len() == self.runs.capacity() {
-            // Not twice as many, as it would be by itself: what a history may hold in memory is said in advance.
-            self.runs.reserve_exact(self.runs.len() / 4 + FREE_RUNS_MIN);
+    /// Adds a batch that already has offsets.
+    fn push(&mut self, batch: Run) {
+        self.payload += batch.payload();
+        self.allocated += batch.allocated;
+        if self.batches.len() == self.batches.capacity() {
+            // Grow by a quarter instead of doubling, to stay within the memory charged per batch.
+            self.batches.reserve_exact(self.batches.len() / 4 + SPARE_BATCHES_MIN);
         }
-        self.runs.push_back(run);
+        self.batches.push_back(batch);
     }
 
-    /// A history that has become short holds no memory for a long one.
-    fn give_places_back(&mut self) {
-        if self.runs.len() + FREE_RUNS_MIN < self.runs.capacity() / 2 {
-            self.runs.shrink_to(self.runs.len() + self.runs.len() / 4 + FREE_RUNS_MIN);
+    /// Frees excess capacity after the log has shrunk.
+    fn shrink(&mut self) {
+        if self.batches.len() + SPARE_BATCHES_MIN < self.batches.capacity() / 2 {
+            self.batches.shrink_to(self.batches.len() + self.batches.len() / 4 + SPARE_BATCHES_MIN);
         }
     }
 
-    fn note(&mut self, origin: &Origin, now: Time) {
+    fn record_origin(&mut self, origin: &Origin, now: Time) {
         let seen = self.seen.entry(origin.place).or_default();
         seen.newest = seen.newest.max(origin.number);
         seen.offsets = seen.offsets.split_off(&(origin.heard + 1));
@@ -242,10 +246,10 @@ impl Copy {
             self.key_ages.push_back((now, key));
         }
         self.keep_senders(now);
-        self.forget_keys(now);
+        self.expire_keys(now);
     }
 
-    fn forget_keys(&mut self, now: Time) {
+    fn expire_keys(&mut self, now: Time) {
         while let Some((since, _)) = self.key_ages.front().copied()
             && (self.key_ages.len() > KEYS_MAX || now.since(since) >= KEY_AGE_MAX)
         {
@@ -253,7 +257,6 @@ impl Copy {
         }
     }
 
-    /// Forgets the oldest idempotency key.
     pub(super) fn drop_oldest_key(&mut self) {
         if let Some((_, key)) = self.key_ages.pop_front() {
             self.keys.remove(&key);
@@ -263,59 +266,59 @@ impl Copy {
         }
     }
 
-    /// Forgets what is known of senders' shards whose lives have ended.
+    /// Drops the deduplication state of ended node sessions.
     pub fn forget_ended(&mut self, is_live: impl Fn(Life) -> bool) {
         self.seen.retain(|(life, _), _| is_live(*life));
     }
 
-    /// Lets go what is beyond the limits, the oldest first. What is not `released` yet stays: some reader may still need it.
-    pub fn trim(&mut self, limits: Retention, now: Time, released: u64) {
-        self.expire(limits.ttl_ms, now, released);
-        while (self.last + 1 - self.first() > limits.size || self.payload > limits.bytes) && self.pop(released) {}
+    /// Removes the oldest messages until `limits` are met. Messages after `committed` remain, as subscribers need them.
+    pub fn trim(&mut self, limits: Retention, now: Time, committed: u64) {
+        self.expire(limits.ttl_ms, now, committed);
+        while (self.last + 1 - self.first() > limits.size || self.payload > limits.bytes) && self.pop(committed) {}
     }
 
-    /// Lets go what is too old.
-    pub fn expire(&mut self, ttl_ms: u64, now: Time, released: u64) {
+    /// Removes expired messages up to `committed`, and expired idempotency keys.
+    pub fn expire(&mut self, ttl_ms: u64, now: Time, committed: u64) {
         let ttl = Duration::from_millis(ttl_ms);
-        while self.runs.front().is_some_and(|run| now.since(run.born) >= ttl) && self.pop(released) {}
-        self.forget_keys(now);
+        while self.batches.front().is_some_and(|batch| now.since(batch.born) >= ttl) && self.pop(committed) {}
+        self.expire_keys(now);
     }
 
-    /// Lets go what the home has let go: so a reader finds as much after the home has died.
+    /// Removes the messages before `first`, as the primary has, so that a failover does not change what can be read.
     pub fn trim_to(&mut self, first: u64) {
         while self.first() < first && self.pop(u64::MAX) {}
     }
 
-    /// Lets the oldest run go, for the sake of memory. Returns how many messages it had.
-    pub fn drop_oldest(&mut self, released: u64) -> u64 {
-        let Some(last) = self.runs.front().map(|run| run.last.min(released)) else { return 0 };
+    /// Evicts the oldest batch, up to `committed`, to free memory. Returns the number of messages removed.
+    pub fn drop_oldest(&mut self, committed: u64) -> u64 {
+        let Some(last) = self.batches.front().map(|batch| batch.last.min(committed)) else { return 0 };
         let before = self.first();
-        while self.first() <= last && self.pop(released) {}
+        while self.first() <= last && self.pop(committed) {}
         self.first() - before
     }
 
-    /// Drops the oldest message. Returns false if there is none that may go.
-    fn pop(&mut self, released: u64) -> bool {
-        let is_free = |first: u64| first <= released || mutant!(TrimsUnreleased);
-        let Some(run) = self.runs.front_mut().filter(|run| is_free(run.first)) else { return false };
-        self.payload = self.payload.saturating_sub(run.drop_first());
-        if run.first > run.last {
-            self.held = self.held.saturating_sub(run.held);
-            self.runs.pop_front();
-            self.give_places_back();
+    /// Drops the oldest message. Returns `false` if there is none or it is not committed.
+    fn pop(&mut self, committed: u64) -> bool {
+        let is_committed = |first: u64| first <= committed || mutant!(TrimsUnreleased);
+        let Some(batch) = self.batches.front_mut().filter(|batch| is_committed(batch.first)) else { return false };
+        self.payload = self.payload.saturating_sub(batch.drop_first());
+        if batch.first > batch.last {
+            self.allocated = self.allocated.saturating_sub(batch.allocated);
+            self.batches.pop_front();
+            self.shrink();
         }
         true
     }
 
-    /// The runs behind a message, the one that it is in included.
+    /// Iterates over the batches that contain messages after `offset`.
     pub fn runs_behind(&self, offset: u64) -> impl Iterator<Item = &Run> {
-        let at = self.runs.partition_point(|run| run.last <= offset);
-        self.runs.range(at..)
+        let at = self.batches.partition_point(|batch| batch.last <= offset);
+        self.batches.range(at..)
     }
 
-    /// What a reader gets that wants this, if it may know all up to `released`. The ticket is that of its question.
-    pub fn page(&self, ticket: Ticket, wanted: &Wanted, released: u64, now: Time) -> Page {
-        let end = if mutant!(ShowsUnreleased) { self.last } else { released };
+    /// Builds the response to the page request `ticket` from the messages up to `committed`.
+    pub fn page(&self, ticket: Ticket, wanted: &Wanted, committed: u64, now: Time) -> Page {
+        let end = if mutant!(ShowsUnreleased) { self.last } else { committed };
         let before_first = (self.first() - 1).min(end);
         let (resume, start) = match wanted.since {
             Since::Cursor(cursor) if cursor.edition == self.edition && cursor.offset <= end => {
@@ -327,30 +330,30 @@ impl Copy {
             Since::All => (Resume::New, before_first),
             Since::Last(count) => (Resume::New, end.saturating_sub(count).max(before_first)),
             Since::Age(millis) => {
-                let is_old = |run: &Run| now.since(run.born) > Duration::from_millis(millis);
-                let young = self.runs.partition_point(is_old);
-                (Resume::New, self.runs.get(young).map_or(end, |run| run.first - 1).min(end))
+                let is_old = |batch: &Run| now.since(batch.born) > Duration::from_millis(millis);
+                let young = self.batches.partition_point(is_old);
+                (Resume::New, self.batches.get(young).map_or(end, |batch| batch.first - 1).min(end))
             }
         };
         let upto = wanted.before.map_or(end, |before| match before.edition == self.edition {
             true => before.offset.saturating_sub(1).clamp(start, end),
             false => start,
         });
-        let (runs, frames, given) = self.cut(start, upto, wanted.limit, wanted.newest);
+        let (runs, frames, given) = self.copy_range(start, upto, wanted.limit, wanted.newest);
         let more = if wanted.newest { given.0 > start } else { given.1 < upto };
         let follows = wanted.follow && given.1 == end;
         Page { ticket, resume, before: self.at(given.0), end: self.at(end), more, follows, runs, frames }
     }
 
-    /// Copies messages behind `start` and up to `end`: as many as fit, from the start or from the end. Returns behind which and up to
-    /// which.
-    fn cut(&self, start: u64, end: u64, limit: u64, newest: bool) -> (Vec<PageRun>, Bytes, (u64, u64)) {
+    /// Copies as many messages in `(start, end]` as fit into a page, from the end if `newest` is set. Also returns the
+    /// offset range that was copied, in the same notation.
+    fn copy_range(&self, start: u64, end: u64, limit: u64, newest: bool) -> (Vec<PageRun>, Bytes, (u64, u64)) {
         let start = if newest { start.max(end.saturating_sub(limit)) } else { start };
         let end = end.min(start.saturating_add(limit));
         let size = |range: &std::ops::Range<usize>| range.end - range.start;
         let frames = self
             .runs_behind(start)
-            .flat_map(|run| frame::ranges(&run.frames).zip(run.first..).map(move |at| (run, at)));
+            .flat_map(|batch| frame::ranges(&batch.frames).zip(batch.first..).map(move |at| (batch, at)));
         let mut frames: Vec<_> = frames
             .skip_while(|(_, (_, offset))| *offset <= start)
             .take_while(|(_, (_, offset))| *offset <= end)
@@ -368,19 +371,19 @@ impl Copy {
         };
         let (mut runs, mut out): (Vec<PageRun>, _) = (Vec::new(), BytesMut::with_capacity(bytes));
         for part in frames.chunk_by(|(one, _), (next, _)| one.first == next.first) {
-            let [(run, (from, _)), ..] = part else { continue };
+            let [(batch, (from, _)), ..] = part else { continue };
             let to = part.last().map_or(from.end, |(_, (range, _))| range.end);
-            let part = run.frames.get(from.start..to).unwrap_or_default();
-            runs.push(PageRun { from: run.from, time: run.time, born: run.born, bytes: part.len() });
+            let part = batch.frames.get(from.start..to).unwrap_or_default();
+            runs.push(PageRun { from: batch.from, time: batch.time, born: batch.born, bytes: part.len() });
             out.extend_from_slice(part);
         }
         (runs, out.freeze(), (first - 1, *last))
     }
 
-    /// The next part of this copy for another shard, behind what was `sent`. The first one has the tables of what is here already.
+    /// Returns the chunk of a log transfer that follows `sent`. The first chunk includes the deduplication state.
     pub fn piece(&self, sent: Option<u64>) -> Piece {
         let after = sent.unwrap_or(self.first() - 1);
-        let (runs, frames, (after, upto)) = self.cut(after, self.last, PIECE_MESSAGES, false);
+        let (runs, frames, (after, upto)) = self.copy_range(after, self.last, CHUNK_MESSAGES, false);
         let (mut seen, mut keys) = (Vec::new(), Vec::new());
         if sent.is_none() {
             for (place, known) in &self.seen {
@@ -390,29 +393,29 @@ impl Copy {
             let offset = |key: &u128| self.keys.get(key).copied().unwrap_or_default();
             keys.extend(self.key_ages.iter().map(|(since, key)| Key { key: *key, offset: offset(key), since: *since }));
         }
-        // What was still to be sent may have become too old meanwhile.
+        // The remaining messages may have expired during the transfer.
         let (is_first, is_last) = (sent.is_none(), upto == self.last || frames.is_empty());
         Piece { edition: self.edition, last: self.last, after, is_first, is_last, seen, keys, runs, frames }
     }
 
-    /// A copy that begins with this piece.
+    /// Creates a log from the first chunk of a transfer.
     pub fn of_piece(piece: &Piece) -> Self {
-        let mut copy = Copy::new(piece.edition);
-        copy.last = piece.after;
+        let mut log = Copy::new(piece.edition);
+        log.last = piece.after;
         for SeenAt { place, newest, offsets } in &piece.seen {
-            copy.seen.insert(*place, Seen { newest: *newest, offsets: offsets.iter().copied().collect() });
+            log.seen.insert(*place, Seen { newest: *newest, offsets: offsets.iter().copied().collect() });
         }
         for Key { key, offset, since } in &piece.keys {
-            copy.keys.insert(*key, *offset);
-            copy.key_ages.push_back((*since, *key));
+            log.keys.insert(*key, *offset);
+            log.key_ages.push_back((*since, *key));
         }
-        copy
+        log
     }
 
-    /// Adds the messages of a piece behind what is here.
+    /// Appends the messages of a chunk.
     pub fn add(&mut self, piece: &Piece) {
         if piece.after != self.last {
-            self.forget_runs(piece.after);
+            self.discard_through(piece.after);
         }
         let mut at = 0;
         for PageRun { from, time, born, bytes } in &piece.runs {
@@ -421,19 +424,19 @@ impl Copy {
             let count = frame::count(frames) as u64;
             let (first, frames) = (self.last + 1, Bytes::copy_from_slice(frames));
             self.last += count;
-            let held = RUN_WEIGHT + frames.len();
-            self.push(Run { first, last: self.last, from: *from, time: *time, born: *born, held, frames });
+            let allocated = BATCH_OVERHEAD + frames.len();
+            self.push(Run { first, last: self.last, from: *from, time: *time, born: *born, allocated, frames });
         }
         if piece.is_last && piece.last != self.last {
-            self.forget_runs(piece.last);
+            self.discard_through(piece.last);
         }
     }
 
-    /// Everything up to this message has become too old on the way.
-    fn forget_runs(&mut self, last: u64) {
-        self.runs.clear();
-        self.give_places_back();
-        (self.last, self.payload, self.held) = (last, 0, 0);
+    /// Drops all messages up to `last`, which expired during the transfer.
+    fn discard_through(&mut self, last: u64) {
+        self.batches.clear();
+        self.shrink();
+        (self.last, self.payload, self.allocated) = (last, 0, 0);
     }
 }
 
@@ -452,31 +455,31 @@ mod tests {
         Time::from_millis(millis)
     }
 
-    /// Appends a run of messages that say their numbers.
-    fn append(copy: &mut Copy, number: u64, count: u64, now: Time) -> Option<Run> {
+    /// Appends a batch whose payloads are their own offsets.
+    fn append(log: &mut Copy, number: u64, count: u64, now: Time) -> Option<Run> {
         let mut frames = BytesMut::new();
-        (1..=count).for_each(|n| frame::encode(&mut frames, OpCode::Text, (copy.last + n).to_string().as_bytes()));
+        (1..=count).for_each(|n| frame::encode(&mut frames, OpCode::Text, (log.last + n).to_string().as_bytes()));
         let origin = Origin { place: PLACE, number, heard: number.saturating_sub(2), key: None };
-        copy.append(&origin, FROM, &frames, now, 0)
+        log.append(&origin, FROM, &frames, now, 0)
     }
 
-    fn copy(runs: &[u64]) -> Copy {
-        let mut copy = Copy::new(Edition::of_bits(5));
-        for (number, count) in (1..).zip(runs) {
-            append(&mut copy, number, *count, at(number * 1_000)).unwrap();
+    fn log(batches: &[u64]) -> Copy {
+        let mut log = Copy::new(Edition::of_bits(5));
+        for (number, count) in (1..).zip(batches) {
+            append(&mut log, number, *count, at(number * 1_000)).unwrap();
         }
-        copy
+        log
     }
 
     fn wanted(since: Since) -> Wanted {
         Wanted { since, before: None, limit: 100, newest: false, follow: true }
     }
 
-    /// The numbers that the messages of a page say.
+    /// Returns the offsets in a page's payloads.
     fn numbers(page: &Page) -> Vec<u64> {
         let text = |payload: &[u8]| std::str::from_utf8(payload).unwrap().parse().unwrap();
         let numbers: Vec<u64> = frame::own(&page.frames).map(|(_, payload)| text(payload)).collect();
-        assert_eq!(page.runs.iter().map(|run| run.bytes).sum::<usize>(), page.frames.len());
+        assert_eq!(page.runs.iter().map(|batch| batch.bytes).sum::<usize>(), page.frames.len());
         assert!(numbers.iter().copied().eq((page.before.offset + 1..).take(numbers.len())), "{page:?}");
         numbers
     }
@@ -484,10 +487,10 @@ mod tests {
     const ALL: Retention = Retention { size: u64::MAX, ttl_ms: u64::MAX, bytes: u64::MAX };
 
     #[test]
-    fn readers_get_what_they_ask_for_and_are_told_what_is_missing() {
-        let mut copy = copy(&[3, 1, 4, 2]);
-        copy.trim(Retention { size: 6, ..ALL }, at(5_000), 10);
-        let cursor = |offset| Since::Cursor(copy.at(offset));
+    fn pages_start_at_the_requested_position_and_report_gaps() {
+        let mut log = log(&[3, 1, 4, 2]);
+        log.trim(Retention { size: 6, ..ALL }, at(5_000), 10);
+        let cursor = |offset| Since::Cursor(log.at(offset));
         let other = Since::Cursor(Cursor { edition: Edition::of_bits(6), offset: 7 });
         for (since, resume, first) in [
             (cursor(7), Resume::Exact, 8),
@@ -505,86 +508,86 @@ mod tests {
             (Since::Age(1_500), Resume::New, 9),
             (Since::Age(0), Resume::New, 10),
         ] {
-            let page = copy.page(Ticket(1), &wanted(since), 9, at(5_000));
+            let page = log.page(Ticket(1), &wanted(since), 9, at(5_000));
             assert_eq!((page.resume, numbers(&page)), (resume, (first..=9).collect()), "{since:?}");
-            assert!(page.follows && !page.more && page.end == copy.at(9));
+            assert!(page.follows && !page.more && page.end == log.at(9));
         }
     }
 
     #[test]
-    fn pages_go_forward_and_back_without_a_hole() {
-        let copy = copy(&[3, 1, 4, 2]);
+    fn pages_are_contiguous_in_both_directions() {
+        let log = log(&[3, 1, 4, 2]);
         let mut wanted = Wanted { limit: 4, ..wanted(Since::All) };
-        let page = copy.page(Ticket(1), &wanted, 10, at(0));
+        let page = log.page(Ticket(1), &wanted, 10, at(0));
         assert_eq!((numbers(&page), page.more, page.follows), (vec![1, 2, 3, 4], true, false));
-        wanted.since = Since::Cursor(copy.at(8));
-        let page = copy.page(Ticket(1), &wanted, 10, at(0));
+        wanted.since = Since::Cursor(log.at(8));
+        let page = log.page(Ticket(1), &wanted, 10, at(0));
         assert_eq!((numbers(&page), page.more, page.follows), (vec![9, 10], false, true));
         wanted = Wanted { newest: true, since: Since::All, ..wanted };
-        let page = copy.page(Ticket(1), &wanted, 10, at(0));
+        let page = log.page(Ticket(1), &wanted, 10, at(0));
         assert_eq!((numbers(&page), page.more), (vec![7, 8, 9, 10], true));
-        wanted.before = Some(copy.at(7));
-        let page = copy.page(Ticket(1), &wanted, 10, at(0));
+        wanted.before = Some(log.at(7));
+        let page = log.page(Ticket(1), &wanted, 10, at(0));
         assert_eq!((numbers(&page), page.more), (vec![3, 4, 5, 6], true));
-        wanted.before = Some(copy.at(3));
-        let page = copy.page(Ticket(1), &wanted, 10, at(0));
+        wanted.before = Some(log.at(3));
+        let page = log.page(Ticket(1), &wanted, 10, at(0));
         assert_eq!((numbers(&page), page.more), (vec![1, 2], false));
     }
 
     #[test]
     fn a_page_holds_at_least_one_message_however_long() {
-        let mut copy = Copy::new(Edition::of_bits(5));
+        let mut log = Copy::new(Edition::of_bits(5));
         for number in 1..=3 {
             let mut frames = BytesMut::new();
             frame::encode(&mut frames, OpCode::Binary, &vec![0; PAGE_BYTES]);
             let origin = Origin { place: PLACE, number, heard: 0, key: None };
-            copy.append(&origin, FROM, &frames, Time::ZERO, 0);
+            log.append(&origin, FROM, &frames, Time::ZERO, 0);
         }
         for (newest, before) in [(false, 0), (true, 2)] {
-            let page = copy.page(Ticket(1), &Wanted { newest, ..wanted(Since::All) }, 3, Time::ZERO);
+            let page = log.page(Ticket(1), &Wanted { newest, ..wanted(Since::All) }, 3, Time::ZERO);
             assert_eq!((frame::count(&page.frames), page.before.offset, page.more), (1, before, true));
         }
     }
 
     #[test]
-    fn a_run_that_comes_again_keeps_its_numbers() {
-        let mut copy = copy(&[3, 1, 4]);
+    fn retried_batch_keeps_its_offsets() {
+        let mut log = log(&[3, 1, 4]);
         let origin = |number, key| Origin { place: PLACE, number, heard: 1, key };
-        assert_eq!([1, 2, 3].map(|number| copy.find(&origin(number, None))), [Some(8), Some(4), Some(8)]);
-        assert_eq!(copy.find(&origin(4, None)), None);
-        assert_eq!(copy.find(&Origin { place: (Life(8), ShardId(1)), ..origin(1, None) }), None, "another life's");
+        assert_eq!([1, 2, 3].map(|number| log.find(&origin(number, None))), [Some(8), Some(4), Some(8)]);
+        assert_eq!(log.find(&origin(4, None)), None);
+        assert_eq!(log.find(&Origin { place: (Life(8), ShardId(1)), ..origin(1, None) }), None, "another node session");
         let mut frames = BytesMut::new();
         frame::encode(&mut frames, OpCode::Text, b"x");
-        copy.append(&origin(4, Some(99)), FROM, &frames, at(4_000), 0);
+        log.append(&origin(4, Some(99)), FROM, &frames, at(4_000), 0);
         let elsewhere = Origin { place: (Life(8), ShardId(0)), number: 77, heard: 0, key: Some(99) };
-        assert_eq!(copy.find(&elsewhere), Some(9), "the same key by way of another node");
-        copy.expire(u64::MAX, at(4_000) + KEY_AGE_MAX, 9);
-        assert_eq!(copy.find(&elsewhere), None);
-        copy.forget_ended(|life| life != Life(7));
-        assert_eq!(copy.find(&origin(4, None)), None);
+        assert_eq!(log.find(&elsewhere), Some(9), "the same key through another node");
+        log.expire(u64::MAX, at(4_000) + KEY_AGE_MAX, 9);
+        assert_eq!(log.find(&elsewhere), None);
+        log.forget_ended(|life| life != Life(7));
+        assert_eq!(log.find(&origin(4, None)), None);
     }
 
     #[test]
-    fn limits_take_the_oldest_that_are_released() {
-        let mut copy = copy(&[3, 1, 4]);
-        copy.trim(Retention { size: 1, ..ALL }, at(3_000), 5);
-        assert_eq!(copy.first(), 6, "the others are not released");
-        copy.trim(Retention { bytes: 2, ..ALL }, at(3_000), 8);
-        assert_eq!((copy.first(), copy.last), (7, 8));
-        copy.trim(Retention { ttl_ms: 10, ..ALL }, at(3_009), 8);
-        assert_eq!(copy.first(), 7);
-        copy.trim(Retention { ttl_ms: 10, ..ALL }, at(3_010), 8);
-        assert_eq!((copy.first(), copy.payload, copy.held), (9, 0, 0));
-        let page = copy.page(Ticket(1), &wanted(Since::Cursor(copy.at(8))), 8, at(4_000));
+    fn retention_removes_only_the_oldest_committed_messages() {
+        let mut log = log(&[3, 1, 4]);
+        log.trim(Retention { size: 1, ..ALL }, at(3_000), 5);
+        assert_eq!(log.first(), 6, "the others are not committed");
+        log.trim(Retention { bytes: 2, ..ALL }, at(3_000), 8);
+        assert_eq!((log.first(), log.last), (7, 8));
+        log.trim(Retention { ttl_ms: 10, ..ALL }, at(3_009), 8);
+        assert_eq!(log.first(), 7);
+        log.trim(Retention { ttl_ms: 10, ..ALL }, at(3_010), 8);
+        assert_eq!((log.first(), log.payload, log.allocated), (9, 0, 0));
+        let page = log.page(Ticket(1), &wanted(Since::Cursor(log.at(8))), 8, at(4_000));
         assert_eq!((page.resume, page.follows), (Resume::Exact, true), "all has expired, and nothing was missed");
     }
 
     proptest! {
         #[test]
-        fn a_copy_in_pieces_is_the_same_copy(
-            runs in prop::collection::vec(1u64..700, 0..20), size in 1u64..9_000, keyed in any::<bool>(),
+        fn chunked_transfer_reproduces_the_log(
+            batches in prop::collection::vec(1u64..700, 0..20), size in 1u64..9_000, keyed in any::<bool>(),
         ) {
-            let mut whole = copy(&runs);
+            let mut whole = log(&batches);
             if keyed {
                 let mut frames = BytesMut::new();
                 frame::encode(&mut frames, OpCode::Text, b"x");
@@ -601,9 +604,9 @@ mod tests {
                 }
                 piece = whole.piece(Some(other.last));
             }
-            let shown = |copy: &Copy| {
-                let frames: Vec<u8> = copy.runs.iter().flat_map(|run| run.frames.to_vec()).collect();
-                (copy.end(), copy.first(), copy.payload, copy.seen.clone(), copy.keys.clone(), copy.key_ages.clone(), frames)
+            let shown = |log: &Copy| {
+                let frames: Vec<u8> = log.batches.iter().flat_map(|batch| batch.frames.to_vec()).collect();
+                (log.end(), log.first(), log.payload, log.seen.clone(), log.keys.clone(), log.key_ages.clone(), frames)
             };
             prop_assert_eq!(shown(&whole), shown(&other));
         }

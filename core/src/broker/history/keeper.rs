@@ -1,8 +1,8 @@
-//! What a channel's home does with its history in one epoch.
+//! The primary's state for one history in one epoch.
 //!
-//! Before a home serves, its heir must have the same copy, and whoever else had one must have dropped it: else a later change could
-//! take an old copy for the newest. From then on a message goes to the heir first, and is *released* once the heir has it: only
-//! then readers get it, and its sender a receipt. What the home keeps here is forgotten when the live nodes change; copies stay.
+//! Before the primary serves, its replica must have an identical log and all other shards must have dropped theirs.
+//! Otherwise a later handover could mistake a stale log for the newest. A message is then *committed* once the replica
+//! has it, and only then delivered and confirmed. This state is discarded at each epoch change, but the logs remain.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,61 +10,61 @@ use super::Place;
 use crate::base::cursor::Cursor;
 use crate::peer::{Mail, Ticket};
 
-/// How far the home has come.
+/// The primary's progress through the handover.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Stage {
-    /// It has no copy yet, and waits for one.
+    /// Waiting to receive the log.
     Fetching,
-    /// It has one, and waits until its heir has the same.
+    /// Waiting until the replica has an identical log.
     Giving,
-    /// These have not yet dropped theirs.
+    /// Waiting for these shards to drop their logs.
     Dropping(BTreeSet<Place>),
-    /// It serves.
+    /// Serving.
     Open,
 }
 
-/// A run that has its numbers and is not released.
+/// A batch that has offsets but is not committed yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Numbered {
-    /// The number of its last message.
+    /// The offset of its last message.
     pub last: u64,
-    /// Its sender's shard.
+    /// The publisher's shard.
     pub place: Place,
-    /// Its number there.
+    /// Its sequence number on that shard.
     pub number: u64,
 }
 
-/// A run that came again before it was released.
+/// A retry of a batch that is not committed yet.
 pub type Repeat = Numbered;
 
-/// A channel's history at its home, for one epoch.
+/// The primary's state for one history in one epoch.
 #[derive(Debug)]
 pub struct Keeper {
-    /// Who has the other copy; `None` on a node alone.
+    /// The replica, or `None` on a single node.
     pub heir: Option<Place>,
-    /// How far it has come.
+    /// The progress of the handover.
     pub stage: Stage,
-    /// Who had a copy when the epoch began, and how far each went.
+    /// The shards that had a log at the start of the epoch, and the end of each log.
     pub copies: BTreeMap<Place, Cursor>,
-    /// The number up to which readers and senders may know the messages.
+    /// The committed offset. Clients may see messages up to it.
     pub released: u64,
-    /// The number up to which the heir has them.
+    /// The offset up to which the replica has the messages.
     pub copied: u64,
-    /// What is numbered and not released, in order.
+    /// Uncommitted batches, in order.
     pub open: VecDeque<Numbered>,
-    /// Senders that have sent such again.
+    /// Retries of uncommitted batches.
     pub repeats: Vec<Repeat>,
-    /// The shards whose readers get each message as it is released, each with the newest question that made it so.
+    /// The shards that receive each committed message, with the latest request by which each subscribed.
     pub followers: BTreeMap<Place, Ticket>,
-    /// What came before this home served.
+    /// Peer messages that arrived before the primary began serving.
     pub waiting: Vec<Mail>,
 }
 
 impl Keeper {
-    /// A home that has not begun.
-    pub fn new(heir: Option<Place>, copies: BTreeMap<Place, Cursor>) -> Self {
+    /// Creates a primary at the start of its handover.
+    pub fn new(replica: Option<Place>, copies: BTreeMap<Place, Cursor>) -> Self {
         Keeper {
-            heir,
+            heir: replica,
             stage: Stage::Fetching,
             copies,
             released: 0,
@@ -76,29 +76,29 @@ impl Keeper {
         }
     }
 
-    /// Whether it serves.
+    /// Returns whether the primary is serving.
     pub fn is_open(&self) -> bool {
         self.stage == Stage::Open
     }
 
-    /// Whether the heir had the same copy when the epoch began, or there is none.
+    /// Returns whether the replica's log ended at `end` when the epoch began, or there is no replica.
     pub fn heir_has(&self, end: Cursor) -> bool {
-        self.heir.is_none_or(|heir| self.copies.get(&heir) == Some(&end))
+        self.heir.is_none_or(|replica| self.copies.get(&replica) == Some(&end))
     }
 
-    /// Those who have a copy and are neither home nor heir.
-    pub fn others(&self, home: Place) -> BTreeSet<Place> {
-        self.copies.keys().copied().filter(|place| *place != home && Some(*place) != self.heir).collect()
+    /// Returns the shards other than the primary and the replica that have a log.
+    pub fn others(&self, primary: Place) -> BTreeSet<Place> {
+        self.copies.keys().copied().filter(|shard| *shard != primary && Some(*shard) != self.heir).collect()
     }
 
-    /// Whether the heir has the next run that is not released.
+    /// Returns whether the replica has the oldest uncommitted batch.
     pub fn has_copied(&self) -> bool {
-        self.open.front().is_some_and(|run| run.last <= self.copied)
+        self.open.front().is_some_and(|batch| batch.last <= self.copied)
     }
 
-    /// Takes out those who sent again what is released by now.
+    /// Removes and returns the retries whose batches are now committed.
     pub fn released_repeats(&mut self) -> Vec<Repeat> {
-        let released = self.released;
-        self.repeats.extract_if(.., |repeat| repeat.last <= released).collect()
+        let committed = self.released;
+        self.repeats.extract_if(.., |repeat| repeat.last <= committed).collect()
     }
 }

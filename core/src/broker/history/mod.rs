@@ -1,21 +1,20 @@
-//! What channels keep of their messages, so that readers resume exactly where they were.
+//! Channel histories, which let a subscriber resume exactly where it stopped.
 //!
-//! While a channel is served, two shards of two nodes have a [copy](struct@Copy) of its history: its *home* and its *heir*, the first and the
-//! second in the order in which the nodes would serve it. The home numbers each message and gives it to the heir before anybody
-//! hears of it. They differ only by what is on its way from one to the other, and nobody has seen that yet. So if either node dies,
-//! the other has all that anybody has seen. A node alone has one copy and no heir.
+//! Two nodes hold a [log](struct@Copy) of each history: the *primary* and the *replica*, which are first and second in
+//! the channel's ownership order. The primary assigns offsets and replicates each message before any client sees it. If
+//! either node fails, the other therefore has every message that a client has seen. A single node has no replica.
 //!
-//! | room | what is in it |
+//! | Module | Contents |
 //! |---|---|
-//! | `copy` | messages with their numbers, and what is needed to know one that is sent again |
-//! | `usage`, `budget` | memory: what a shard evicts at its limit, and how the shards of a node share `WRS_HISTORY_MEMORY` |
-//! | `replication` | whether all histories of the cluster have their copies in the current epoch |
-//! | `notice` | what shards and nodes tell each other about memory and replication |
-//! | `keeper` | what the home does with its copy in one epoch: first get it where it belongs, then serve |
-//! | `outgoing` | at the senders' shard: messages until their home has confirmed them |
-//! | `reading` | at the readers' shard: how far they are, and who gets messages as they come |
+//! | `log` | messages, their offsets, and deduplication state |
+//! | `usage`, `budget` | eviction at a shard's memory limit, and how shards share `WRS_HISTORY_MEMORY` |
+//! | `replication` | whether all histories in the cluster are replicated in the current epoch |
+//! | `notice` | peer messages about memory and replication |
+//! | `primary` | the primary's state in one epoch: handover, then serving |
+//! | `outgoing` | on the publisher's shard: batches that the primary has not confirmed |
+//! | `reading` | on the subscriber's shard: positions, and who is live or catching up |
 //!
-//! Nothing here sends anything. `shard/history.rs` is where these rooms meet.
+//! These modules only hold state. The broker connects them and sends the messages.
 
 mod budget;
 mod copy;
@@ -41,32 +40,32 @@ pub use keeper::{Keeper, Numbered, Repeat, Stage};
 pub use outgoing::{Batch, Outgoing};
 pub use reading::{Apart, Reading, Standing};
 
-/// A shard of a node in one life.
+/// A shard address: the node session and the shard.
 pub type Place = (Life, ShardId);
 
-/// A copy on its way to another shard.
+/// A log transfer to another shard.
 #[derive(Clone, Copy, Debug)]
 pub struct Move {
-    /// To whom.
+    /// The destination.
     pub to: Place,
-    /// Whose history.
+    /// The channel whose log is transferred.
     pub channel: ChannelId,
-    /// The number of the last message that was sent; `None` before the first piece.
+    /// The offset of the last message sent, or `None` before the first chunk.
     pub sent: Option<u64>,
 }
 
 /// The histories of one shard.
 #[derive(Debug)]
 pub struct Histories {
-    /// Of channels that have their home or their heir here, or had it until the others have what they need.
+    /// The logs for which this shard is primary or replica, and former ones until their handover completes.
     pub copies: BTreeMap<ChannelId, Copy>,
-    /// Of channels that have their home here, once there was a question about them.
+    /// The primary's state for channels owned here, created on first use.
     pub keepers: BTreeMap<ChannelId, Keeper>,
-    /// Copies that are arriving piece by piece.
+    /// Logs that are being received in chunks.
     pub arriving: BTreeMap<ChannelId, Copy>,
-    /// Copies that are leaving, one after another.
+    /// Outbound transfers, which are sent one at a time.
     pub moving: VecDeque<Move>,
-    /// Channels whose home waits until a reader's shard has dealt with what it was sent.
+    /// Channels whose primary is waiting for a subscriber's shard to process earlier messages.
     pub stalled: BTreeSet<ChannelId>,
     usage: Usage,
     bytes_max: usize,
@@ -75,7 +74,7 @@ pub struct Histories {
 }
 
 impl Histories {
-    /// None yet. Together they take about `bytes_max` bytes at most.
+    /// Creates an empty set with a soft memory limit of `bytes_max`.
     pub fn new(bytes_max: usize) -> Self {
         Histories {
             copies: BTreeMap::new(),
@@ -89,40 +88,40 @@ impl Histories {
         }
     }
 
-    /// Every copy that is whole.
+    /// Iterates over all complete logs.
     pub fn copies(&self) -> impl Iterator<Item = (ChannelId, &Copy)> {
-        self.copies.iter().map(|(channel, copy)| (*channel, copy))
+        self.copies.iter().map(|(channel, log)| (*channel, log))
     }
 
-    /// A channel's copy.
+    /// Returns a channel's log.
     pub fn copy(&self, channel: ChannelId) -> Option<&Copy> {
         self.copies.get(&channel)
     }
 
-    /// Changes a channel's copy, and counts what that means for memory.
+    /// Modifies a channel's log and updates the memory accounting.
     pub fn change<T>(&mut self, channel: ChannelId, change: impl FnOnce(&mut Copy) -> T) -> Option<T> {
-        let copy = self.copies.get_mut(&channel)?;
-        let before = copy.footprint();
-        let changed = change(copy);
-        self.usage.update(channel, before, copy.footprint());
+        let log = self.copies.get_mut(&channel)?;
+        let before = log.footprint();
+        let changed = change(log);
+        self.usage.update(channel, before, log.footprint());
         Some(changed)
     }
 
-    /// Puts a whole copy in place of what was there.
-    pub fn insert(&mut self, channel: ChannelId, copy: Copy) {
+    /// Inserts a complete log, replacing any existing one.
+    pub fn insert(&mut self, channel: ChannelId, log: Copy) {
         self.remove(channel);
-        self.usage.update(channel, Footprint::default(), copy.footprint());
-        self.copies.insert(channel, copy);
+        self.usage.update(channel, Footprint::default(), log.footprint());
+        self.copies.insert(channel, log);
     }
 
-    /// Takes a copy out.
+    /// Removes a channel's log.
     pub fn remove(&mut self, channel: ChannelId) -> Option<Copy> {
-        let copy = self.copies.remove(&channel)?;
-        self.usage.update(channel, copy.footprint(), Footprint::default());
-        Some(copy)
+        let log = self.copies.remove(&channel)?;
+        self.usage.update(channel, log.footprint(), Footprint::default());
+        Some(log)
     }
 
-    /// Bytes of memory that all copies take.
+    /// Returns the memory used by all logs, in bytes.
     pub fn bytes(&self) -> usize {
         self.usage.bytes()
     }
@@ -141,7 +140,7 @@ impl Histories {
                 Victim::Key(channel) => self.change(channel, Copy::drop_oldest_key).map(|()| self.evicted_keys += 1),
                 Victim::Messages(channel) => self.evict_messages(channel).map(|count| evicted += count),
             };
-            // `copies` is public, so a copy can be taken out behind the accounting.
+            // `copies` is public, so a caller may have removed a log without updating the accounting.
             if is_known.is_none() {
                 break;
             }
@@ -150,25 +149,25 @@ impl Histories {
     }
 
     fn evict_messages(&mut self, channel: ChannelId) -> Option<u64> {
-        let released = self.released(channel);
-        let (count, footprint) = self.change(channel, |copy| (copy.drop_oldest(released), copy.footprint()))?;
+        let committed = self.committed(channel);
+        let (count, footprint) = self.change(channel, |log| (log.drop_oldest(committed), log.footprint()))?;
         if count == 0 {
             self.usage.pin(channel, footprint);
         }
         Some(count)
     }
 
-    /// How many idempotency keys were evicted before their time since the last call.
+    /// Returns how many idempotency keys were evicted early since the last call.
     pub(crate) fn take_evicted_keys(&mut self) -> u64 {
         std::mem::take(&mut self.evicted_keys)
     }
 
-    /// Up to which message readers may have seen a history. An heir does not know, and need not.
-    fn released(&self, channel: ChannelId) -> u64 {
-        self.keepers.get(&channel).map_or(u64::MAX, |keeper| keeper.released)
+    /// Returns the committed offset. A replica does not track it and may evict any message.
+    fn committed(&self, channel: ChannelId) -> u64 {
+        self.keepers.get(&channel).map_or(u64::MAX, |primary| primary.released)
     }
 
-    /// Another epoch begins: nobody is served, and nothing moves, until all have said what they have.
+    /// Stops serving and transferring at an epoch change, until all shards have reported their logs.
     pub fn hold(&mut self) {
         self.keepers.clear();
         self.arriving.clear();
@@ -179,21 +178,21 @@ impl Histories {
         }
     }
 
-    /// Senders whose lives have ended ask for nothing again.
+    /// Drops the deduplication state of ended node sessions, which cannot retry.
     pub fn forget_ended(&mut self, is_live: impl Fn(Life) -> bool) {
-        for (channel, copy) in &mut self.copies {
-            let before = copy.footprint();
-            copy.forget_ended(&is_live);
-            self.usage.update(*channel, before, copy.footprint());
+        for (channel, log) in &mut self.copies {
+            let before = log.footprint();
+            log.forget_ended(&is_live);
+            self.usage.update(*channel, before, log.footprint());
         }
     }
 
-    /// Lets go what is too old in one history. Returns when to look again.
+    /// Removes a history's expired messages. Returns when the next one expires.
     pub fn expire(&mut self, channel: ChannelId, ttl_ms: u64, now: Time) -> Option<Time> {
-        let released = self.released(channel);
-        self.change(channel, |copy| {
-            copy.expire(ttl_ms, now, released);
-            copy.oldest().map(|born| born + std::time::Duration::from_millis(ttl_ms))
+        let committed = self.committed(channel);
+        self.change(channel, |log| {
+            log.expire(ttl_ms, now, committed);
+            log.oldest().map(|published| published + std::time::Duration::from_millis(ttl_ms))
         })?
     }
 }
@@ -208,7 +207,7 @@ mod tests {
     use crate::wire::frame::{self, OpCode};
 
     #[test]
-    fn memory_is_taken_from_the_largest_and_its_oldest_messages() {
+    fn oldest_messages_of_the_largest_history_are_evicted_first() {
         let mut histories = Histories::new(20_000);
         let channel = |n: u128| ChannelId::from_bits(n, 4);
         for (number, messages) in [(1, 3), (2, 60), (3, 5)] {
@@ -218,17 +217,21 @@ mod tests {
                 let origin = Origin { place: (Life(1), ShardId(0)), number: count, heard: count - 1, key: None };
                 let mut frames = BytesMut::new();
                 frame::encode(&mut frames, OpCode::Binary, &[0; 1_000]);
-                let appended = histories.change(channel(number), |copy| {
-                    copy.append(&origin, from, &frames, Time::ZERO, 0).map(|run| run.first)
+                let appended = histories.change(channel(number), |log| {
+                    log.append(&origin, from, &frames, Time::ZERO, 0).map(|batch| batch.first)
                 });
                 assert_eq!(appended.flatten(), Some(count));
             }
         }
-        let gone = histories.make_room();
-        assert!(gone > 40 && histories.bytes() <= 20_000, "{gone} went, {} bytes are left", histories.bytes());
+        let evicted = histories.make_room();
+        assert!(
+            evicted > 40 && histories.bytes() <= 20_000,
+            "{evicted} were evicted, {} bytes are left",
+            histories.bytes()
+        );
         let first = |number| histories.copy(channel(number)).map(Copy::first);
-        assert_eq!([first(1), first(2), first(3)], [Some(1), Some(gone + 1), Some(1)]);
-        let sum: usize = histories.copies().map(|(_, copy)| copy.bytes()).sum();
+        assert_eq!([first(1), first(2), first(3)], [Some(1), Some(evicted + 1), Some(1)]);
+        let sum: usize = histories.copies().map(|(_, log)| log.bytes()).sum();
         assert_eq!(sum, histories.bytes());
         assert!([1, 2, 3].iter().all(|number| histories.remove(channel(*number)).is_some()));
         assert_eq!(histories.bytes(), 0);

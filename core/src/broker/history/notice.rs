@@ -1,10 +1,10 @@
-//! Messages about history memory and replication. They travel as the note of a `Mail::Word`, which older nodes ignore.
+//! Peer messages about history memory and replication. They are carried in a `Mail::Word`, which older nodes ignore.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::wire::compact::{Reader, put_number};
 
-// Notes with a first byte below 128 belong to the Pusher adapter.
+// Payloads with a first byte below 128 belong to the Pusher adapter.
 const USAGE: u8 = 128;
 const LIMIT: u8 = 129;
 const SHARD_REPLICATED: u8 = 130;
@@ -12,11 +12,11 @@ const NODE_REPLICATED: u8 = 131;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Notice {
-    /// To shard 0: the sender's histories take at most this many bytes.
+    /// To shard 0: the sender's histories use at most this many bytes.
     Usage(usize),
-    /// From shard 0: the histories of a shard may take this many bytes.
+    /// From shard 0: each shard's histories may use this many bytes.
     Limit(usize),
-    /// To shard 0: every history whose primary is the sender has its copies in this epoch.
+    /// To shard 0: every history whose primary is the sender is replicated in this epoch.
     ShardReplicated(u64),
     /// To shard 0 of the other nodes: the same for all shards of the sender's node.
     NodeReplicated(u64),
@@ -36,7 +36,7 @@ impl Notice {
         out.freeze()
     }
 
-    /// `None` for any other note.
+    /// Returns `None` if the payload is a different message.
     pub(crate) fn decode(note: &Bytes) -> Option<Notice> {
         let kind = note.first().copied().filter(|kind| *kind >= USAGE)?;
         let mut reader = Reader::new(note.slice(1..));
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notices_are_read_as_written_and_other_notes_are_not() {
+    fn notices_round_trip_and_other_payloads_are_rejected() {
         for notice in
             [Notice::Usage(0), Notice::Limit(usize::MAX), Notice::ShardReplicated(7), Notice::NodeReplicated(u64::MAX)]
         {

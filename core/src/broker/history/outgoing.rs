@@ -1,8 +1,8 @@
-//! Messages of this shard's clients until their channel's home has confirmed them.
+//! Locally published batches that their channel's primary has not confirmed.
 //!
-//! They are kept here because a home may die with what it has not given to its heir. After each change of the live nodes all that is
-//! here is sent again, in order; the home knows what it has by the numbers. Each channel has a bound of its own, so that one whose
-//! home stands still holds up no other: over it, the sockets that the messages came from wait.
+//! A primary can fail before it has replicated a batch. All unconfirmed batches are therefore resent in order after
+//! each epoch change, and the primary deduplicates them by sequence number. Each channel has its own limit, above which
+//! its publishers are paused, so a stalled primary does not block other channels.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,44 +10,44 @@ use bytes::Bytes;
 
 use crate::base::id::{ChannelId, ClientId, ConnId};
 
-/// What a run weighs beside its frames, in bytes.
-const WEIGHT: usize = 128;
+/// Memory charged per batch in addition to its frames, in bytes.
+const BATCH_OVERHEAD: usize = 128;
 
-/// Messages of one client that came together.
+/// Messages that one client published together.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Batch {
-    /// Who sent them.
+    /// The publisher.
     pub from: ClientId,
-    /// What stands for the idempotency key that came with them.
+    /// The digest of the idempotency key, if any.
     pub key: Option<u128>,
-    /// Whole server frames, one after another.
+    /// Complete server frames, concatenated.
     pub frames: Bytes,
 }
 
-/// What is under way on one channel.
+/// The unconfirmed batches of one channel.
 #[derive(Debug, Default)]
-struct Line {
-    /// From the oldest that is not confirmed: its number, and the batch unless it is confirmed.
+struct Backlog {
+    /// Sequence numbers and batches, starting at the oldest unconfirmed one. Confirmed batches are `None`.
     batches: VecDeque<(u64, Option<Batch>)>,
     bytes: usize,
 }
 
-/// What is under way from one shard to the homes of all channels with a history.
+/// A shard's unconfirmed batches for all channels with a history.
 #[derive(Debug)]
 pub struct Outgoing {
     last: u64,
-    lines: BTreeMap<ChannelId, Line>,
-    /// Sockets that wait until there is room on their channel.
+    backlogs: BTreeMap<ChannelId, Backlog>,
+    /// Connections paused until their channel's backlog shrinks.
     paused: BTreeMap<ConnId, ChannelId>,
-    line_bytes_max: usize,
-    /// The bytes of all lines.
+    backlog_bytes_max: usize,
+    /// The total size of all backlogs.
     bytes: usize,
 }
 
 impl Outgoing {
-    /// Nothing under way; at most about `line_bytes_max` bytes of each channel shall be.
-    pub fn new(line_bytes_max: usize) -> Self {
-        Outgoing { last: 0, lines: BTreeMap::new(), paused: BTreeMap::new(), line_bytes_max, bytes: 0 }
+    /// Creates an empty set with a soft limit of `backlog_bytes_max` per channel.
+    pub fn new(backlog_bytes_max: usize) -> Self {
+        Outgoing { last: 0, backlogs: BTreeMap::new(), paused: BTreeMap::new(), backlog_bytes_max, bytes: 0 }
     }
 
     /// Returns the memory that unconfirmed messages take.
@@ -55,86 +55,87 @@ impl Outgoing {
         self.bytes
     }
 
-    /// Adds a batch. Returns its number, which is greater than all before it on this shard.
+    /// Adds a batch and returns its sequence number, which increases across the shard.
     pub fn add(&mut self, channel: ChannelId, batch: Batch) -> u64 {
         self.last += 1;
-        let line = self.lines.entry(channel).or_default();
-        line.bytes += WEIGHT + batch.frames.len();
-        self.bytes += WEIGHT + batch.frames.len();
-        line.batches.push_back((self.last, Some(batch)));
+        let backlog = self.backlogs.entry(channel).or_default();
+        backlog.bytes += BATCH_OVERHEAD + batch.frames.len();
+        self.bytes += BATCH_OVERHEAD + batch.frames.len();
+        backlog.batches.push_back((self.last, Some(batch)));
         self.last
     }
 
-    /// A batch that is not confirmed, and up to which number all before it are.
+    /// Returns an unconfirmed batch, and the number up to which all batches of its channel are confirmed.
     pub fn get(&self, channel: ChannelId, number: u64) -> Option<(&Batch, u64)> {
-        let line = self.lines.get(&channel)?;
-        let at = line.batches.binary_search_by_key(&number, |(number, _)| *number).ok()?;
-        let (first, _) = line.batches.front()?;
-        Some((line.batches.get(at)?.1.as_ref()?, first - 1))
+        let backlog = self.backlogs.get(&channel)?;
+        let at = backlog.batches.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+        let (first, _) = backlog.batches.front()?;
+        Some((backlog.batches.get(at)?.1.as_ref()?, first - 1))
     }
 
-    /// A home has a batch for good. Returns who sent it; `None` if that was known.
+    /// Marks a batch as committed. Returns its publisher, or `None` if it was already confirmed.
     pub fn confirm(&mut self, channel: ChannelId, number: u64) -> Option<ClientId> {
-        let line = self.lines.get_mut(&channel)?;
-        let at = line.batches.binary_search_by_key(&number, |(number, _)| *number).ok()?;
-        let batch = line.batches.get_mut(at)?.1.take()?;
-        line.bytes = line.bytes.saturating_sub(WEIGHT + batch.frames.len());
-        self.bytes -= WEIGHT + batch.frames.len();
-        while line.batches.pop_front_if(|(_, batch)| batch.is_none()).is_some() {}
-        if line.batches.is_empty() {
-            self.lines.remove(&channel);
+        let backlog = self.backlogs.get_mut(&channel)?;
+        let at = backlog.batches.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+        let batch = backlog.batches.get_mut(at)?.1.take()?;
+        backlog.bytes = backlog.bytes.saturating_sub(BATCH_OVERHEAD + batch.frames.len());
+        self.bytes -= BATCH_OVERHEAD + batch.frames.len();
+        while backlog.batches.pop_front_if(|(_, batch)| batch.is_none()).is_some() {}
+        if backlog.batches.is_empty() {
+            self.backlogs.remove(&channel);
         }
         Some(batch.from)
     }
 
-    /// Everything that is not confirmed, in order.
+    /// Returns all unconfirmed batches, in order per channel.
     pub fn open(&self) -> Vec<(ChannelId, u64)> {
-        let lines = self.lines.iter();
+        let backlogs = self.backlogs.iter();
         let open = |(number, batch): &(u64, Option<Batch>)| batch.is_some().then_some(*number);
-        lines
-            .flat_map(|(channel, line)| line.batches.iter().filter_map(open).map(|number| (*channel, number)))
+        backlogs
+            .flat_map(|(channel, backlog)| backlog.batches.iter().filter_map(open).map(|number| (*channel, number)))
             .collect()
     }
 
-    /// Whether the sources of a channel shall pause.
+    /// Returns whether a channel's publishers must be paused.
     pub fn is_full(&self, channel: ChannelId) -> bool {
-        self.lines.get(&channel).is_some_and(|line| line.bytes > self.line_bytes_max)
+        self.backlogs.get(&channel).is_some_and(|backlog| backlog.bytes > self.backlog_bytes_max)
     }
 
-    /// Remembers that a socket is paused until there is room. False: it was so already.
+    /// Marks a connection as paused until the channel's backlog shrinks. Returns `false` if it already was.
     pub fn pause(&mut self, conn: ConnId, channel: ChannelId) -> bool {
         self.paused.insert(conn, channel).is_none()
     }
 
-    /// Whether a socket is paused here.
+    /// Returns whether a backlog has paused the connection.
     pub fn is_paused(&self, conn: ConnId) -> bool {
         self.paused.contains_key(&conn)
     }
 
-    /// The sockets of a channel that may go on, if there is room now.
+    /// Takes the channel's connections to resume, once its backlog is down to half the limit.
     pub fn resumed(&mut self, channel: ChannelId) -> Vec<ConnId> {
-        let has_room = self.lines.get(&channel).is_none_or(|line| line.bytes <= self.line_bytes_max / 2);
-        if self.paused.is_empty() || !has_room {
+        let has_capacity =
+            self.backlogs.get(&channel).is_none_or(|backlog| backlog.bytes <= self.backlog_bytes_max / 2);
+        if self.paused.is_empty() || !has_capacity {
             return Vec::new();
         }
         self.paused.extract_if(.., |_, of| *of == channel).map(|(conn, _)| conn).collect()
     }
 
-    /// Forgets a socket.
+    /// Removes a closed connection.
     pub fn forget(&mut self, conn: ConnId) {
         self.paused.remove(&conn);
     }
 
-    /// A channel has gone, and with it what was under way. Says who sent it.
+    /// Drops the batches of a deleted channel and returns their publishers.
     pub fn remove(&mut self, channel: ChannelId) -> Vec<ClientId> {
-        let line = self.lines.remove(&channel).unwrap_or_default();
-        self.bytes -= line.bytes;
-        line.batches.into_iter().filter_map(|(_, batch)| Some(batch?.from)).collect()
+        let backlog = self.backlogs.remove(&channel).unwrap_or_default();
+        self.bytes -= backlog.bytes;
+        backlog.batches.into_iter().filter_map(|(_, batch)| Some(batch?.from)).collect()
     }
 
-    /// Forgets all of it; numbers go on. Says which sockets may.
+    /// Drops all batches without resetting the numbering. Returns the connections to resume.
     pub fn clear(&mut self) -> Vec<ConnId> {
-        self.lines.clear();
+        self.backlogs.clear();
         self.bytes = 0;
         std::mem::take(&mut self.paused).into_keys().collect()
     }
@@ -155,24 +156,24 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_confirmed_is_kept_in_order() {
+    fn unconfirmed_batches_are_retained_in_order() {
         let mut outgoing = Outgoing::new(1_000);
         let numbers: Vec<u64> =
             [1, 2, 1, 1].map(|number| outgoing.add(channel(number), batch(number as u64, 1))).into();
         assert_eq!(numbers, [1, 2, 3, 4]);
         assert_eq!(outgoing.confirm(channel(1), 3).map(|from| from.serial), Some(1));
-        assert_eq!(outgoing.confirm(channel(1), 3), None, "a second word is no news");
+        assert_eq!(outgoing.confirm(channel(1), 3), None, "a duplicate confirmation is ignored");
         assert_eq!(outgoing.get(channel(1), 4).map(|(_, heard)| heard), Some(0));
         assert_eq!(outgoing.open(), [(channel(1), 1), (channel(1), 4), (channel(2), 2)]);
         assert!(outgoing.confirm(channel(1), 1).is_some() && outgoing.get(channel(1), 1).is_none());
         assert_eq!(outgoing.get(channel(1), 4).map(|(_, heard)| heard), Some(3));
         assert_eq!(outgoing.remove(channel(1)).len(), 1);
         assert_eq!(outgoing.open(), [(channel(2), 2)]);
-        assert_eq!(outgoing.bytes(), WEIGHT + 1);
+        assert_eq!(outgoing.bytes(), BATCH_OVERHEAD + 1);
     }
 
     #[test]
-    fn a_channel_that_stands_still_pauses_its_own_sources_alone() {
+    fn stalled_channel_pauses_only_its_own_publishers() {
         let conn = |index| ConnId { index, generation: 0 };
         let mut outgoing = Outgoing::new(1_000);
         let numbers = [500, 500, 100].map(|bytes| outgoing.add(channel(1), batch(1, bytes)));

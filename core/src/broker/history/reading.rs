@@ -1,56 +1,56 @@
-//! How far the readers of a channel are on one shard.
+//! The positions of a shard's subscribers in one channel's history.
 //!
-//! Most of them stand at one place, get each message as it is released, and cost no more than clients of a channel without a history:
-//! they are the *group*. Who is not that far, or reads too slowly, stands *apart* and asks the home for what comes next, until it has
-//! caught up. Long polls that wait for a message stand with the group.
+//! Most subscribers belong to the *live group*. They share one cursor, receive each message when it is committed, and
+//! cost no more than subscribers without a history. A late or slow subscriber is *catching up*: it requests pages from
+//! the primary until it can join the group. Waiting long polls belong to the group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::cursor::Cursor;
 use crate::peer::Ticket;
 
-/// What a reader that stands apart waits for.
+/// What a subscriber that is catching up waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// For the answer to its question.
+    /// The response to its page request.
     Asked,
-    /// For its socket to take what it was sent.
+    /// Its socket to drain.
     Slow,
-    /// For the group, which asks how it goes on.
+    /// The response to the live group's page request.
     Parked,
 }
 
-/// A reader that stands apart.
+/// A subscriber that is catching up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Apart {
-    /// Behind the last message that it was sent.
+    /// The cursor after the last message sent to it.
     pub at: Cursor,
     /// What it waits for.
     pub standing: Standing,
 }
 
-/// The readers of one channel on one shard.
+/// The read state of one channel on one shard.
 #[derive(Debug, Default)]
 pub struct Reading {
-    /// Where the group stands. Nothing before it has its first member.
+    /// The live group's cursor, or `None` before its first member joins.
     pub at: Option<Cursor>,
-    /// Whether the home sends the group each message.
+    /// Whether the primary pushes each message to the group.
     pub follows: bool,
-    /// The group's question how it goes on, while it is open.
+    /// The group's outstanding page request, if any.
     pub asked: Option<Ticket>,
-    /// The newest question whose answer said that the home does.
+    /// The latest request whose response confirmed that the primary pushes messages.
     pub followed: Ticket,
-    /// Who stands apart, by serial number.
+    /// The subscribers that are catching up, by serial number.
     pub apart: BTreeMap<u64, Apart>,
-    /// Long polls that stand with the group, by serial number.
+    /// Serial numbers of the long polls in the live group.
     pub polls: BTreeSet<u64>,
-    /// Long polls that wait for the group.
+    /// Long polls that wait for the response to the group's page request.
     pub parked: Vec<u64>,
 }
 
 impl Reading {
-    /// Whether somebody who is at the end of the history, as far as its home has said, may get the next messages with the group:
-    /// it must be at the same place, or empty. `members` is how many others it has.
+    /// Returns whether a subscriber that has reached `end`, as reported by the primary, can join the live group. The
+    /// group must be at the same cursor or empty. `members` is its current number of subscribers.
     pub fn admits(&mut self, end: Cursor, members: usize) -> bool {
         if members == 0 && self.polls.is_empty() {
             (self.at, self.follows, self.asked) = (Some(end), true, None);
@@ -58,14 +58,14 @@ impl Reading {
         self.follows && self.at == Some(end)
     }
 
-    /// How many of so many receivers are in the group.
-    pub fn members(&self, receivers: usize) -> usize {
-        receivers.saturating_sub(self.apart.len())
+    /// Returns the size of the live group, given the total number of subscribers.
+    pub fn members(&self, subscribers: usize) -> usize {
+        subscribers.saturating_sub(self.apart.len())
     }
 
-    /// Whether the group is empty, with so many receivers.
-    pub fn is_idle(&self, receivers: usize) -> bool {
-        self.members(receivers) == 0 && self.polls.is_empty()
+    /// Returns whether the live group is empty, given the total number of subscribers.
+    pub fn is_idle(&self, subscribers: usize) -> bool {
+        self.members(subscribers) == 0 && self.polls.is_empty()
     }
 }
 
@@ -74,14 +74,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_group_takes_in_who_stands_where_it_stands() {
+    fn live_group_admits_subscribers_at_its_cursor() {
         let at = |offset| Cursor { offset, ..Cursor::parse("q8Zt1LmC-0").unwrap() };
         let mut reading = Reading::default();
-        assert!(reading.admits(at(4), 0), "the first is the group");
+        assert!(reading.admits(at(4), 0), "the first subscriber starts the group");
         assert!(reading.admits(at(4), 1));
-        assert!(!reading.admits(at(5), 2), "its own messages are still to come");
+        assert!(!reading.admits(at(5), 2), "the group has not reached this cursor");
         reading.follows = false;
-        assert!(!reading.admits(at(4), 2), "nobody knows how the group goes on");
+        assert!(!reading.admits(at(4), 2), "the group is not receiving messages");
         reading.polls.insert(1);
         assert!(!reading.admits(at(5), 0));
         reading.polls.clear();

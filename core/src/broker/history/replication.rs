@@ -1,8 +1,8 @@
-//! Whether the histories have their copies where the current epoch puts them.
+//! Tracks whether all histories are replicated in the current epoch.
 //!
-//! A primary serves a history once its replica has the same copy and all other copies are dropped. Each shard reports when it serves
-//! every history that existed at the start of the epoch, and shard 0 reports that for its node to all nodes. A stopping node waits for
-//! these reports before it leaves, and a starting node before it is ready.
+//! A primary serves a history once its replica has an identical log and all other logs are dropped. Each shard reports
+//! when it serves every history that existed at the start of the epoch, and shard 0 reports this for its node to all
+//! nodes. A stopping node waits for these reports before it leaves, and a starting node before it is ready.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,27 +15,27 @@ use crate::cluster::{HANDOVER_SINCE, HISTORIES_SINCE};
 use crate::model::members::Members;
 use crate::peer::CopyAt;
 
-/// Older nodes do not report. Their transfers count as finished when this node has seen none for so long.
+/// Older nodes do not report. Their transfers count as finished when this node has seen none for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
-/// The histories that a shard became the primary of when the epoch opened.
+/// The handover of the histories whose primary is this shard in the current epoch.
 #[derive(Debug, Default)]
 pub(crate) struct ShardReplication {
     /// When the epoch opened.
     opened: Time,
-    /// The copies that were reported and not looked at yet, by descending channel.
+    /// The reported logs whose handover has not started, by descending channel id.
     unstarted: Vec<CopyAt>,
-    /// Histories that are started and not served yet.
+    /// Histories whose handover is in progress.
     moving: BTreeSet<ChannelId>,
-    /// Those of them that had only one copy.
+    /// The subset of `moving` that had only one log.
     single: BTreeSet<ChannelId>,
-    /// The epoch, until its report is sent.
+    /// The epoch, until it has been reported.
     unreported: Option<u64>,
 }
 
 impl ShardReplication {
     pub(crate) fn new(now: Time, epoch: u64, mut copies: Vec<CopyAt>) -> Self {
-        // The list is made of sorted stretches, which a stable sort merges.
+        // The list consists of sorted sublists, which a stable sort merges efficiently.
         copies.sort_by_key(|copy| std::cmp::Reverse(copy.channel));
         ShardReplication { opened: now, unstarted: copies, unreported: Some(epoch), ..Self::default() }
     }
@@ -44,12 +44,12 @@ impl ShardReplication {
         self.opened
     }
 
-    /// The next history to start.
+    /// Returns the next history to hand over.
     pub(crate) fn next(&self) -> Option<ChannelId> {
         self.unstarted.last().map(|copy| copy.channel)
     }
 
-    /// Moves on from the history that [`ShardReplication::next`] returns.
+    /// Advances past the history that [`ShardReplication::next`] returns.
     pub(crate) fn advance(&mut self) {
         let channel = self.next();
         while self.unstarted.pop_if(|copy| Some(copy.channel) == channel).is_some() {}
@@ -58,14 +58,14 @@ impl ShardReplication {
         }
     }
 
-    /// The copies of a history that is not started yet, with the end of each.
+    /// Returns the location and end of each log of a history whose handover has not started.
     pub(crate) fn copies(&self, channel: ChannelId) -> BTreeMap<Place, Cursor> {
         let first = self.unstarted.partition_point(|copy| copy.channel > channel);
         let copies = self.unstarted.iter().skip(first).take_while(|copy| copy.channel == channel);
         copies.map(|copy| (copy.place, copy.end)).collect()
     }
 
-    /// A history that had so many copies has to wait for others.
+    /// Records that the handover of a history with `copies` logs is waiting for other shards.
     pub(crate) fn wait_for(&mut self, channel: ChannelId, copies: usize) {
         self.moving.insert(channel);
         if copies < 2 {
@@ -73,14 +73,14 @@ impl ShardReplication {
         }
     }
 
-    /// A history is served, or deleted.
+    /// Records that a history is being served or was deleted.
     pub(crate) fn finish(&mut self, channel: ChannelId) {
         if self.moving.remove(&channel) {
             self.single.remove(&channel);
         }
     }
 
-    /// How many histories are waiting for their second copy.
+    /// Returns how many histories are waiting for their second log.
     pub(crate) fn single_copies(&self) -> usize {
         self.single.len()
     }
@@ -90,31 +90,31 @@ impl ShardReplication {
         self.unreported.is_some() && (is_done || mutation!(ReportsReplicatedEarly))
     }
 
-    /// The epoch to report, once.
+    /// Returns the epoch to report, at most once.
     pub(crate) fn take_report(&mut self) -> Option<u64> {
         if self.is_report_due() { self.unreported.take() } else { None }
     }
 }
 
-/// On shard 0: the reports of its shards and of the other nodes, in one life of this node.
+/// On shard 0: the reports from local shards and other nodes during one node session.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterReplication {
     shards: BTreeMap<ShardId, u64>,
     nodes: BTreeMap<Life, u64>,
-    /// The epoch that each other node was last told about.
-    told: BTreeMap<Life, u64>,
+    /// The epoch last reported to each other node.
+    notified: BTreeMap<Life, u64>,
     last_transfer: Time,
-    /// The latest epoch for which all have reported; 0 if there is none.
+    /// The latest epoch that all nodes have reported, or 0.
     complete: u64,
 }
 
 impl ClusterReplication {
-    /// The state of a node that is alone from the start.
+    /// Creates the state of a node that starts without a cluster.
     pub(crate) fn alone() -> Self {
         ClusterReplication { complete: 1, ..Self::default() }
     }
 
-    /// Whether all histories have been replicated at some time since this node became live.
+    /// Returns whether all histories have been replicated at least once since this node became live.
     pub(crate) fn was_complete(&self) -> bool {
         self.complete > 0 || mutation!(ReadyBeforeReplication) || mutant!(ReadyEarly)
     }
@@ -127,25 +127,26 @@ impl ClusterReplication {
         self.nodes.insert(life, epoch);
     }
 
-    /// An epoch has opened, or part of a history has passed through this node.
+    /// Records that an epoch opened or that a chunk of a log passed through this node.
     pub(crate) fn note_transfer(&mut self, now: Time) {
         self.last_transfer = now;
     }
 
-    /// Whether all shards of this node have reported the epoch.
+    /// Returns whether all shards of this node have reported the epoch.
     pub(crate) fn is_node_done(&self, epoch: u64, shards: u16) -> bool {
         (0..shards.max(1)).all(|shard| self.shards.get(&ShardId(shard)) == Some(&epoch))
     }
 
-    /// The other nodes that still have to be told that this one is done. A node's version can change within an epoch.
+    /// Takes the nodes that still need this node's report. A node's version can change within an epoch.
     pub(crate) fn take_untold(&mut self, own: Life, members: &Members) -> Vec<Life> {
-        self.told.retain(|life, _| members.node_of(*life).is_some());
+        self.notified.retain(|life, _| members.node_of(*life).is_some());
         self.nodes.retain(|life, _| members.node_of(*life).is_some());
         let reporting = versions(own, members).filter(|(_, version)| *version >= HANDOVER_SINCE).map(|(life, _)| life);
-        reporting.filter(|life| self.told.insert(*life, members.epoch()) != Some(members.epoch())).collect()
+        reporting.filter(|life| self.notified.insert(*life, members.epoch()) != Some(members.epoch())).collect()
     }
 
-    /// When the other nodes count as done. `None` while a report is missing, or after [`ClusterReplication::complete`].
+    /// Returns when the other nodes count as done, or `None` while a report is missing or after
+    /// [`ClusterReplication::complete`].
     pub(crate) fn others_done_at(&self, own: Life, members: &Members) -> Option<Time> {
         let mut at = Time::ZERO;
         for (life, version) in versions(own, members) {
@@ -164,7 +165,7 @@ impl ClusterReplication {
     }
 }
 
-/// The other live nodes and their protocol versions.
+/// Iterates over the other live nodes and their protocol versions.
 fn versions(own: Life, members: &Members) -> impl Iterator<Item = (Life, u8)> + '_ {
     members.iter().filter_map(move |(_, member)| Some((member.life.filter(|life| *life != own)?, member.version)))
 }
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_node_is_done_when_its_transfers_end_and_is_told_once_it_is_upgraded() {
+    fn older_node_is_done_after_a_quiet_period_and_is_notified_once_upgraded() {
         let (mut members, mut cluster, own) = (Members::new(), ClusterReplication::default(), Life(1));
         [(1, 4), (2, 4), (3, 3)].into_iter().for_each(|(number, version)| join(&mut members, number, version));
         cluster.note_transfer(Time::from_millis(5_000));

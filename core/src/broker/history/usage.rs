@@ -1,7 +1,8 @@
-//! How much memory a shard's histories take, and which of them gives some back at the limit.
+//! Memory accounting and eviction order for a shard's histories.
 //!
-//! Messages and idempotency keys are evicted from the history that has the most of them. Keys are entitled to a quarter of the limit and
-//! messages to half of it, so neither can crowd out the other. Sender counters are never evicted, since that would duplicate messages.
+//! Messages and idempotency keys are evicted from the history that has the most. Keys are guaranteed a quarter of the
+//! limit and messages half, so neither can displace the other. Sender counters are never evicted, because that would
+//! allow duplicates.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,7 @@ pub(super) enum Victim {
     Messages(ChannelId),
 }
 
-/// Histories ordered by the power of two below a size, so that most changes leave the order alone. Empty ones are left out.
+/// Non-empty histories ordered by the base-2 logarithm of a size, so that most changes need no reordering.
 #[derive(Debug, Default)]
 struct BySize(BTreeSet<(u32, ChannelId)>);
 
@@ -46,13 +47,13 @@ impl BySize {
     }
 }
 
-/// The memory of all histories of a shard.
+/// The memory usage of all histories of a shard.
 #[derive(Debug, Default)]
 pub(super) struct Usage {
     sum: Footprint,
     by_messages: BySize,
     by_keys: BySize,
-    /// Histories whose messages all wait for the replica. They are left out of `by_messages` until they change.
+    /// Histories with only uncommitted messages. They are excluded from `by_messages` until they change.
     pinned: BTreeSet<ChannelId>,
 }
 
@@ -61,7 +62,7 @@ impl Usage {
         self.sum.total()
     }
 
-    /// A history has changed.
+    /// Records a change in a history's footprint.
     pub(super) fn update(&mut self, channel: ChannelId, before: Footprint, after: Footprint) {
         self.sum = Footprint {
             messages: (self.sum.messages + after.messages).saturating_sub(before.messages),
@@ -73,7 +74,7 @@ impl Usage {
         self.by_keys.resize(channel, before.keys, after.keys);
     }
 
-    /// The history has no message that may be evicted now.
+    /// Records that a history currently has no evictable message.
     pub(super) fn pin(&mut self, channel: ChannelId, footprint: Footprint) {
         self.by_messages.resize(channel, footprint.messages, 0);
         self.pinned.insert(channel);
@@ -83,7 +84,7 @@ impl Usage {
         self.pinned.iter().copied().collect()
     }
 
-    /// What has to go for the histories to fit into `limit` bytes; `None` if nothing has to, or nothing may.
+    /// Returns what to evict to fit into `limit` bytes, or `None` if eviction is unnecessary or impossible.
     pub(super) fn victim(&self, limit: usize) -> Option<Victim> {
         if self.bytes() <= limit {
             None
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_keys_nor_counters_crowd_out_messages() {
+    fn neither_keys_nor_counters_displace_messages() {
         assert_eq!(usage(&[(100, 0, 0), (0, 900, 0)]).victim(1_000), None);
         assert_eq!(usage(&[(200, 0, 0), (0, 900, 0)]).victim(1_000), Some(Victim::Key(channel(1))));
         assert_eq!(usage(&[(800, 0, 0), (10, 250, 0)]).victim(1_000), Some(Victim::Messages(channel(0))));

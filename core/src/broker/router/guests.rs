@@ -1,6 +1,6 @@
-//! Senders that are no clients: requests over HTTP.
+//! Publish-only clients, such as HTTP requests.
 //!
-//! A guest has a client id of its own, so that a reply finds it, and gets nothing else.
+//! Each has its own client id so that replies can reach it. It receives no other messages.
 
 use bytes::BytesMut;
 
@@ -15,34 +15,34 @@ use crate::wire::frame;
 use crate::wire::message::Kind;
 
 impl Router {
-    /// Lets a request wait for replies.
+    /// Registers a publish-only client that waits for replies.
     pub fn admit(&mut self, slot: SlotIndex, serial: u64) {
         if let Some(local) = self.roster.at(slot) {
             local.guests.get_or_insert_default().insert(serial);
         }
     }
 
-    /// A request waits no more.
+    /// Unregisters a publish-only client.
     pub fn dismiss(&mut self, channel: ChannelId, serial: u64) {
         if let Some(local) = self.roster.find(channel).and_then(|slot| self.roster.at(slot))
-            && let Some(guests) = &mut local.guests
+            && let Some(publishers) = &mut local.guests
         {
-            guests.remove(&serial);
-            if guests.is_empty() {
+            publishers.remove(&serial);
+            if publishers.is_empty() {
                 local.guests = None;
             }
         }
     }
 
-    /// Whether a message is for a request that waits here.
-    pub(super) fn is_guest(&mut self, way: WayBill) -> bool {
-        let is_here = (way.to.life, way.to.shard) == (self.life, self.here);
-        let local = way.slot.filter(|_| is_here).and_then(|slot| self.roster.at(slot));
-        local.and_then(|local| local.guests.as_ref()).is_some_and(|guests| guests.contains(&way.to.serial))
+    /// Returns whether the recipient is a publish-only client of this shard.
+    pub(super) fn is_publish_only(&mut self, address: WayBill) -> bool {
+        let is_here = (address.to.life, address.to.shard) == (self.life, self.here);
+        let local = address.slot.filter(|_| is_here).and_then(|slot| self.roster.at(slot));
+        local.and_then(|local| local.guests.as_ref()).is_some_and(|publishers| publishers.contains(&address.to.serial))
     }
 
-    /// Messages that came in one request: they go one way together. Of a queue they take turns as requests do, since their sender
-    /// does not stand there and wants none of them back.
+    /// Publishes the messages of one request as one batch. On a round-robin channel they are assigned like requests,
+    /// because the publisher is not in the queue and must not get them back.
     pub fn post<'m>(
         &mut self,
         now: Time,
@@ -65,11 +65,11 @@ impl Router {
         let frames = frames.freeze();
         match way {
             Way::Kept => self.keep(sender, key, frames, out),
-            Way::Plain(To::Next | To::NextOther) => self.take_turns(now, (sender, Wish::Request), (frames, count), out),
+            Way::Plain(To::Next | To::NextOther) => self.assign(now, sender, Wish::Request, frames, count, out),
             Way::Plain(to @ (To::Everyone | To::Others)) => {
                 self.publish(sender, &frames, count, to == To::Everyone, out)
             }
-            // These are dealt with one by one, or given back at once.
+            // The caller handles envelopes one by one, and returns echoes directly.
             Way::Plain(To::Sender) | Way::Envelopes(_) => {}
         }
     }

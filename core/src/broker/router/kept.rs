@@ -1,4 +1,4 @@
-//! Messages of channels with a history: to the home, which numbers them, and from there to the readers.
+//! Routing for channels with a history: to the primary, which assigns offsets, and from there to the subscribers.
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ use crate::telemetry::metrics::Counter;
 use crate::wire::frame;
 
 impl Router {
-    /// Sends messages to the home that keeps them. They stay here as well until it has confirmed them.
+    /// Sends a batch to the channel's primary, and retains it until the primary confirms it.
     pub fn keep(&mut self, sender: Sender, key: Option<u128>, frames: Bytes, out: &mut Actions) {
         let Sender { client: from, conn, channel, .. } = sender;
         let number = self.outgoing.add(channel, Batch { from, key, frames });
@@ -23,32 +23,33 @@ impl Router {
             out.push(Action::Pause { conn });
         }
         if self.opened > 0 && self.opened == self.members.epoch() {
-            self.put_out(channel, number, Some(conn), out);
+            self.send_to_primary(channel, number, Some(conn), out);
         }
     }
 
-    /// Sends one run to its home, in the epoch that is open.
-    fn put_out(&mut self, channel: ChannelId, number: u64, source: Option<ConnId>, out: &mut Actions) {
-        let (epoch, home) = (self.members.epoch(), self.home(channel));
-        let (Some((Batch { from, key, frames }, heard)), Some(home)) = (self.outgoing.get(channel, number), home)
-        else {
+    /// Sends an unconfirmed batch to its primary in the current epoch.
+    fn send_to_primary(&mut self, channel: ChannelId, number: u64, source: Option<ConnId>, out: &mut Actions) {
+        let (epoch, primary) = (self.members.epoch(), self.home(channel));
+        let batch = self.outgoing.get(channel, number);
+        debug_assert!(batch.is_some(), "batch {number} is not awaiting confirmation");
+        let (Some((Batch { from, key, frames }, heard)), Some(primary)) = (batch, primary) else {
             return;
         };
         let put = Box::new(Put { from: *from, number, heard, key: *key, frames: frames.clone() });
-        self.forward(home, Mail::Put { channel, epoch, put }, source, out);
+        self.forward(primary, Mail::Put { channel, epoch, put }, source, out);
     }
 
-    /// The homes of a new epoch are open: whatever is not confirmed goes to them, in order.
+    /// Resends all unconfirmed batches in order. Call this when a new epoch opens.
     pub fn put_out_again(&mut self, out: &mut Actions) {
         if mutant!(KeepsWhatIsNotConfirmed) {
             return;
         }
         for (channel, number) in self.outgoing.open() {
-            self.put_out(channel, number, None, out);
+            self.send_to_primary(channel, number, None, out);
         }
     }
 
-    /// Gives messages that are released to all on this shard who stand at their place.
+    /// Delivers a committed batch to the local subscribers that are not catching up.
     pub fn spread(
         &mut self,
         slot: SlotIndex,

@@ -1,14 +1,13 @@
-//! The data plane of a shard: a client's message goes in, sends and forwards come out.
+//! A shard's data plane: turns published messages into socket writes and peer messages.
 //!
-//! Every hop runs one function and nothing returns upstream but credit and the word that a reply's origin has gone:
-//! [`Router::take_in`] where the sender is, [`Router::land`] and [`Router::deliver`] where the receivers are. Where a pattern
-//! must decide, the sender's shard asks the channel's home first ([`Router::ask`], and back [`Router::taken`]); the messages
-//! stay where they are meanwhile. What crosses to another node goes by way of both nodes' gates.
+//! [`Router::take_in`] runs on the publisher's shard, and [`Router::land`] and [`Router::deliver`] on the subscribers'
+//! shards. Only flow control credit and reports of undeliverable replies travel upstream. For round-robin patterns, the
+//! publisher's shard holds the messages until the channel's owner has assigned them ([`Router::ask`],
+//! [`Router::taken`]). Traffic between nodes passes through the gate shard of each.
 //!
-//! Messages that one read brought and that go the same way are gathered into one run of bytes, so that a receiver costs one
-//! reference per run and not one per message. Each receiver has a [`Form`] in which it wants them, and a run is written once in
-//! each form. The router says nothing of its own to anybody: if a message reaches nobody, the shard is told why
-//! ([`Refusal`]), and tells the sender.
+//! Messages from one read with the same route form a batch, so a subscriber costs one reference per batch. A batch is
+//! encoded once per [`Form`]. The router sends clients no messages of its own. It returns a [`Refusal`] for an
+//! undeliverable message, which the caller reports to the publisher.
 
 mod decide;
 mod guests;
@@ -41,56 +40,56 @@ use crate::wire::payload::{Gathered, Payload};
 
 use shares::Shares;
 
-/// Bytes that the buffer for outgoing frames is made with; a run of messages ends when it has as many.
+/// Initial capacity of the batch buffer. A batch is flushed when it reaches this size.
 const BUFFER: usize = 64 << 10;
-/// Messages of one run, at most: what a list between nodes holds.
-const RUN_MAX: usize = 4096;
+/// Maximum messages per batch, which is the longest list in the peer protocol.
+const BATCH_MESSAGES_MAX: usize = 4096;
 
-/// Whose message it is: what the seat said, so that nothing is looked up.
+/// A publisher's identity, resolved when it connects so that publishing needs no lookup.
 #[derive(Clone, Copy, Debug)]
 pub struct Sender {
-    /// The client.
+    /// The publishing client.
     pub client: ClientId,
-    /// Its connection.
+    /// The client's connection.
     pub conn: ConnId,
-    /// Its channel.
+    /// The channel it publishes to.
     pub channel: ChannelId,
-    /// The channel's place in the roster.
+    /// The channel's slot in the subscription table.
     pub slot: SlotIndex,
-    /// How messages that come back to it are written.
+    /// The encoding of messages that are sent back to the client.
     pub form: Form,
 }
 
-/// One message's way.
+/// Addressing of a message with a single recipient.
 #[derive(Clone, Copy, Debug)]
 pub struct WayBill {
-    /// The channel's place in this shard's roster, if it has one.
+    /// The channel's slot in this shard's subscription table, if any.
     pub slot: Option<SlotIndex>,
-    /// Who sent it.
+    /// The publisher.
     pub from: ClientId,
-    /// Who gets it.
+    /// The recipient.
     pub to: ClientId,
-    /// Whether the sender is told when the receiver has gone.
+    /// Whether to notify the publisher if the recipient has disconnected.
     pub tell: bool,
 }
 
-/// Where the messages of a run go.
+/// The destination of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Route {
-    /// To those whom the channel's pattern says.
+    /// The recipients that the channel's pattern selects.
     To(To),
-    /// Each to the client whose request it answers.
+    /// Each message is a reply, and goes to the client that made the request.
     Origins,
-    /// To the channel's home, which keeps them.
-    Home,
+    /// The channel's primary, which stores the messages.
+    Primary,
 }
 
-/// Messages of one sender that go the same way and have not been sent yet.
+/// The batch being assembled: unsent messages with the same publisher and route.
 #[derive(Clone, Copy, Debug)]
-struct Run {
+struct OpenBatch {
     sender: Sender,
     route: Route,
-    /// When the first of them was taken in.
+    /// When the first message was published.
     since: Time,
 }
 
@@ -98,63 +97,63 @@ struct Run {
 pub struct Router {
     here: ShardId,
     shards: u16,
-    /// The node's present life.
+    /// The node's current session.
     pub life: Life,
-    /// Who is in the cluster.
+    /// Cluster membership.
     pub members: Members,
-    /// The epoch whose homes are open on this shard; 0 for none.
+    /// The epoch in which this shard is serving the channels it owns, or 0.
     pub opened: u64,
-    /// The newest epoch before which this shard has told how it stands; 0 for none.
+    /// The latest epoch for whose handover this shard has reported its state, or 0.
     pub sealed: u64,
-    /// The newest epoch before which turns count for nothing any more on this shard; 0 for none.
+    /// Assignments from epochs before this one are ignored. Initially 0.
     pub spent: u64,
-    /// Until when this node may decide.
+    /// When this node's lease to act as a channel owner expires.
     pub lease: Time,
-    /// Who is on which channel.
+    /// The subscription table.
     pub roster: Roster,
-    /// The channels that this shard decides for.
+    /// The channels that this shard owns.
     pub homes: Homes,
-    /// What is under way to other shards and nodes.
+    /// Flow control windows to other shards and nodes.
     pub windows: Windows,
-    /// Messages of this shard's clients that wait for their turns.
+    /// Locally published messages that await a round-robin assignment.
     pub asks: Asks,
-    /// Messages of this shard's clients that the homes of their channels have not confirmed.
+    /// Locally published messages that their primaries have not confirmed.
     pub outgoing: Outgoing,
-    /// What this shard said to itself.
+    /// Peer messages that this shard has addressed to itself.
     pub inbox: VecDeque<PeerMessage>,
-    /// On the gate: what goes to other nodes.
+    /// Peer messages for other nodes. Used on the gate shard only.
     pub outbox: VecDeque<(Life, Mail)>,
-    /// The figures of this shard.
+    /// This shard's metrics.
     pub metrics: Metrics,
-    /// Writes messages as their receivers want them.
+    /// Encodes batches for subscribers.
     pub scribe: Scribe,
-    /// Clients of this shard with messages that have turned out to reach nobody. Whoever calls the router empties it; one call adds
-    /// no more than the runs that it deals with have messages.
+    /// Local publishers of undeliverable messages. The caller drains this list. A call adds at most one entry per
+    /// message in the batches it handles.
     pub refused: Vec<(ClientId, Refusal)>,
-    /// The run that is being gathered, how many messages it has, and their frames.
-    run: Option<Run>,
+    /// The batch being assembled. `messages` counts its messages and `buffer` holds their frames.
+    batch: Option<OpenBatch>,
     messages: usize,
     buffer: BytesMut,
-    /// Whom the replies of the run are for.
+    /// The recipient of each reply in the batch.
     origins: Vec<ClientId>,
-    /// The longest run that `buffer` has held.
-    stretched: usize,
-    /// The run that is being handed out, by where it goes: working memory.
+    /// The size of the largest batch that `buffer` has held.
+    largest_batch: usize,
+    /// Scratch space for splitting a batch by destination shard.
     shares: Shares,
-    /// Turns that are handed out at once: working memory.
-    taken: Taken,
-    /// Where a request gets its origin: working memory, as long as the longest request.
+    /// Scratch space for assignments that are made locally.
+    assignments: Taken,
+    /// Scratch space for adding the origin to a request. Grows to the size of the longest request.
     request: BytesMut,
 }
 
 impl std::fmt::Debug for Router {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Router").field("here", &self.here).field("roster", &self.roster).finish_non_exhaustive()
+        f.debug_struct("Router").field("here", &self.here).field("table", &self.roster).finish_non_exhaustive()
     }
 }
 
 impl Router {
-    /// The data plane of shard `here` of a node in its first life.
+    /// Creates the router of shard `here` for the node's first session.
     pub fn new(here: ShardId, life: Life, config: &Config) -> Self {
         let shards = config.shards.max(1);
         let window = config.peer_window_bytes;
@@ -177,30 +176,30 @@ impl Router {
             metrics: Metrics::default(),
             scribe: Scribe::new(),
             refused: Vec::new(),
-            run: None,
+            batch: None,
             messages: 0,
             buffer: BytesMut::with_capacity(BUFFER),
-            stretched: 0,
+            largest_batch: 0,
             origins: Vec::new(),
             shares: Shares::default(),
-            taken: Taken::default(),
+            assignments: Taken::default(),
             request: BytesMut::new(),
         }
     }
 
-    /// Whether this shard has the links to other nodes.
+    /// Returns whether this is the gate shard, which has the links to other nodes.
     pub fn is_gate(&self) -> bool {
         self.here == GATE
     }
 
-    /// Whether homes on this shard may decide: their epoch is the present one and open, and the lease lasts.
+    /// Returns whether this shard may act as a channel owner: the current epoch is open and the lease is valid.
     pub fn may_decide(&self, now: Time) -> bool {
         let is_open = self.opened == self.members.epoch() || mutant!(DecidesInSealedEpoch);
         let has_lease = now < self.lease || mutant!(ServesWithoutLease);
         self.opened > 0 && is_open && has_lease
     }
 
-    /// The next hop to a shard of a live node; `None` if the life has ended.
+    /// Returns the next hop to a shard of a live node, or `None` if that node session has ended.
     pub fn toward(&self, life: Life, shard: ShardId) -> Option<PeerId> {
         if life == self.life {
             return (shard.0 < self.shards).then_some(PeerId::Shard(shard));
@@ -209,41 +208,41 @@ impl Router {
         Some(if self.is_gate() { PeerId::Node(life) } else { PeerId::Shard(GATE) })
     }
 
-    /// The next hop to the shard that decides for a channel; `None` while no node is live.
+    /// Returns the next hop to a channel's owner, or `None` while no node is live.
     pub fn home(&self, channel: ChannelId) -> Option<PeerId> {
         let life = self.members.home(channel)?;
         self.toward(life, home_of(channel, self.shards))
     }
 
-    /// Whether this shard decides for a channel.
+    /// Returns whether this shard owns the channel.
     pub fn is_home(&self, channel: ChannelId) -> bool {
         self.home(channel) == Some(PeerId::Shard(self.here))
     }
 
-    /// The other shards of the node.
+    /// Iterates over the other shards of this node.
     pub fn others(&self) -> impl Iterator<Item = ShardId> + use<> {
         let here = self.here;
         (0..self.shards).map(ShardId).filter(move |shard| *shard != here)
     }
 
-    /// Where mail goes on to from here: to a client's shard, to a channel's home. `None` where it ends here, or where nobody is
-    /// left to take it.
-    pub fn next_hop(&self, mail: &Mail) -> Option<PeerId> {
-        if mutant!(DropsLeave) && matches!(mail, Mail::Leave { client, .. } if client.life == self.life) {
+    /// Returns the next hop of a peer message to a client's shard or a channel's owner, or `None` if it has arrived or
+    /// its destination no longer exists.
+    pub fn next_hop(&self, message: &Mail) -> Option<PeerId> {
+        if mutant!(DropsLeave) && matches!(message, Mail::Leave { client, .. } if client.life == self.life) {
             return None;
         }
-        let hop = match mail.address()? {
+        let hop = match message.address()? {
             Address::Home(channel) => self.home(channel),
             Address::Shard(life, shard) => self.toward(life, shard),
         };
         hop.filter(|peer| *peer != PeerId::Shard(self.here))
     }
 
-    /// A message from a client of this shard. Call [`Router::flush`] when the read that brought it is used up, and then see whom
-    /// [`Router::refused`] names: for many messages it is only known later that they reach nobody.
+    /// Publishes a message from a local client. After the last message of a read, call [`Router::flush`] and then drain
+    /// [`Router::refused`], because many messages are only found to be undeliverable later.
     ///
     /// # Errors
-    /// It goes to nobody, and its sender is to be told, behind what became of its earlier messages.
+    /// The message is undeliverable. Report this to the publisher after the outcomes of its earlier messages.
     #[inline(always)]
     pub fn take_in(
         &mut self,
@@ -260,20 +259,20 @@ impl Router {
         let route = match way {
             Way::Plain(to) => Route::To(to),
             Way::Envelopes(requests) => self.read_envelope(sender, requests, payload)?,
-            Way::Kept => Route::Home,
+            Way::Kept => Route::Primary,
         };
-        self.turn_to(now, sender, route, out);
+        self.open_batch(now, sender, route, out);
         let is_request = matches!(way, Way::Envelopes(_)) && route != Route::Origins;
         let message = if is_request { &self.request[..] } else { payload };
         frame::encode(&mut self.buffer, kind.opcode(), message);
         self.messages += 1;
-        if self.is_run_full() {
+        if self.is_batch_full() {
             self.flush(out);
         }
         Ok(())
     }
 
-    /// As [`Router::take_in`], but a message that fills a run by itself leaves in the memory in which it was gathered.
+    /// Like [`Router::take_in`], but a reassembled message that fills a batch is sent without being copied.
     #[inline(always)]
     pub(crate) fn take_over(
         &mut self,
@@ -285,12 +284,12 @@ impl Router {
     ) -> Result<(), Refusal> {
         match payload {
             Payload::Borrowed(payload) => self.take_in(now, sender, kind, payload, out),
-            Payload::Gathered(payload) => self.take_gathered(now, sender, kind, payload, out),
+            Payload::Gathered(payload) => self.publish_gathered(now, sender, kind, payload, out),
         }
     }
 
     #[inline(never)]
-    fn take_gathered(
+    fn publish_gathered(
         &mut self,
         now: Time,
         sender: &Sender,
@@ -302,23 +301,23 @@ impl Router {
         let route = match (local.way, payload.len()) {
             (Way::Envelopes(_), _) | (_, ..BUFFER) => return self.take_in(now, sender, kind, &payload, out),
             (Way::Plain(to), _) => Route::To(to),
-            (Way::Kept, _) => Route::Home,
+            (Way::Kept, _) => Route::Primary,
         };
         local.active = now;
         self.metrics.message_in(local.pattern, payload.len());
         self.flush(out);
-        self.send_frames(Run { sender: *sender, route, since: now }, payload.into_frame(kind.opcode()), 1, out);
+        self.send_frames(OpenBatch { sender: *sender, route, since: now }, payload.into_frame(kind.opcode()), 1, out);
         Ok(())
     }
 
-    /// Takes further messages of the sender whose last one was just taken in, as long as they go its way whatever they say. It may
-    /// stop before `next` has run out; [`Router::take_in`] is for the rest.
+    /// Appends more messages from the last publisher to the open batch, if their route does not depend on their
+    /// content. May stop before `next` is exhausted. Pass the remaining messages to [`Router::take_in`].
     #[inline(never)]
     pub fn extend_run<'m>(&mut self, mut next: impl FnMut() -> Option<(Kind, &'m [u8])>, out: &mut Actions) {
-        let local = self.run.as_ref().and_then(|run| self.roster.at(run.sender.slot));
+        let local = self.batch.as_ref().and_then(|batch| self.roster.at(batch.sender.slot));
         let Some(&mut Local { pattern, way: Way::Plain(_) | Way::Kept, .. }) = local else { return };
         let (before, mut bytes) = (self.messages, 0);
-        while !self.is_run_full()
+        while !self.is_batch_full()
             && let Some((kind, payload)) = next()
         {
             frame::encode(&mut self.buffer, kind.opcode(), payload);
@@ -326,21 +325,21 @@ impl Router {
             bytes += payload.len();
         }
         self.metrics.messages_in(pattern, (self.messages - before) as u64, bytes);
-        if self.is_run_full() {
+        if self.is_batch_full() {
             self.flush(out);
         }
     }
 
-    fn is_run_full(&self) -> bool {
-        self.buffer.len() >= BUFFER || self.messages >= RUN_MAX
+    fn is_batch_full(&self) -> bool {
+        self.buffer.len() >= BUFFER || self.messages >= BATCH_MESSAGES_MAX
     }
 
-    /// Reads a request or a reply: where it goes. A request is then written anew, with its sender's name on it.
+    /// Parses a request or reply and returns its route. A request is rewritten with its publisher as the origin.
     fn read_envelope(&mut self, sender: &Sender, requests: To, payload: &[u8]) -> Result<Route, Refusal> {
         match envelope::parse(payload) {
             Err(malformed) => Err(Refusal::Malformed(malformed)),
             Ok(Envelope::Reply(reply)) => {
-                // If other messages are gathered now, they are sent before this one is, and leave the list alone.
+                // An open batch with another route is flushed before this message and does not touch `origins`.
                 self.origins.push(ClientId::parse(reply.origin()).ok_or(Refusal::OriginGone)?);
                 Ok(Route::Origins)
             }
@@ -357,47 +356,47 @@ impl Router {
         }
     }
 
-    /// The next message goes this way. What has been gathered is sent first if it goes another.
+    /// Opens a batch for this publisher and route, flushing the open batch if it has a different one.
     #[inline]
-    fn turn_to(&mut self, now: Time, sender: &Sender, route: Route, out: &mut Actions) {
-        let continues = |open: &Run| open.route == route && open.sender.conn == sender.conn;
-        if !self.run.as_ref().is_some_and(continues) {
+    fn open_batch(&mut self, now: Time, sender: &Sender, route: Route, out: &mut Actions) {
+        let continues = |open: &OpenBatch| open.route == route && open.sender.conn == sender.conn;
+        if !self.batch.as_ref().is_some_and(continues) {
             self.flush(out);
-            // Once all earlier runs are written the buffer is used from its start again, which is still in the cache.
+            // If all earlier batches have been written, reuse the start of the buffer, which is still in the CPU cache.
             _ = self.buffer.try_reclaim(BUFFER);
-            self.run = Some(Run { sender: *sender, route, since: now });
+            self.batch = Some(OpenBatch { sender: *sender, route, since: now });
         }
     }
 
-    /// Sends what has been gathered. To be called at the end of every read, and before anything else is sent to a socket
-    /// that may be among the receivers.
+    /// Sends the open batch. Call this at the end of every read, and before sending anything else to a socket that may
+    /// be among the recipients.
     #[inline]
     pub fn flush(&mut self, out: &mut Actions) {
-        if let Some(run) = self.run.take() {
-            self.send(run, out);
+        if let Some(batch) = self.batch.take() {
+            self.send(batch, out);
         }
     }
 
-    fn send(&mut self, run: Run, out: &mut Actions) {
+    fn send(&mut self, batch: OpenBatch, out: &mut Actions) {
         let frames = self.buffer.split().freeze();
-        self.stretched = self.stretched.max(frames.len());
-        if self.stretched > BUFFER && frames.len() < self.stretched / 2 {
-            // Whoever is slow to take a run keeps its buffer: what has grown for a long one is not used for shorter ones.
+        self.largest_batch = self.largest_batch.max(frames.len());
+        if self.largest_batch > BUFFER && frames.len() < self.largest_batch / 2 {
+            // A slow subscriber pins the whole allocation, so do not reuse an enlarged buffer for small batches.
             self.buffer = BytesMut::with_capacity(BUFFER);
-            self.stretched = 0;
+            self.largest_batch = 0;
         }
         let messages = std::mem::take(&mut self.messages);
-        self.send_frames(run, frames, messages, out);
+        self.send_frames(batch, frames, messages, out);
     }
 
     #[inline(always)]
-    fn send_frames(&mut self, run: Run, mut frames: Bytes, messages: usize, out: &mut Actions) {
-        let Run { sender, route, since } = run;
+    fn send_frames(&mut self, batch: OpenBatch, mut frames: Bytes, messages: usize, out: &mut Actions) {
+        let OpenBatch { sender, route, since } = batch;
         match route {
-            Route::Home => self.keep(sender, None, frames, out),
+            Route::Primary => self.keep(sender, None, frames, out),
             Route::Origins => self.reply(sender, frames, out),
-            Route::To(To::Next) => self.take_turns(since, (sender, Wish::Pull), (frames, messages), out),
-            Route::To(To::NextOther) => self.take_turns(since, (sender, Wish::Request), (frames, messages), out),
+            Route::To(To::Next) => self.assign(since, sender, Wish::Pull, frames, messages, out),
+            Route::To(To::NextOther) => self.assign(since, sender, Wish::Request, frames, messages, out),
             Route::To(To::Sender) => {
                 self.metrics.messages_out(messages as u64, frames.len());
                 self.scribe.write(&mut frames, sender.form, Place::Passing);
@@ -409,7 +408,7 @@ impl Router {
         }
     }
 
-    /// To every receiver on the channel, wherever it is; to the sender too if `back`.
+    /// Sends a batch to all subscribers in the cluster, including the publisher if `back` is set.
     fn publish(&mut self, sender: Sender, frames: &Bytes, messages: usize, back: bool, out: &mut Actions) {
         self.fan_out(sender.slot, frames, messages, sender.client, back, out);
         let (from, channel) = (sender.client, sender.channel);
@@ -417,27 +416,27 @@ impl Router {
         self.send_out(sender.slot, publish, Some(sender.conn), out);
     }
 
-    /// To every other shard that has receivers on a channel, wherever it is. `source` is paused if there is too much.
-    pub fn send_out(&mut self, slot: SlotIndex, mail: impl Fn() -> Mail, source: Option<ConnId>, out: &mut Actions) {
+    /// Sends a peer message to every other shard in the cluster with subscribers. Pauses `source` if a window is full.
+    pub fn send_out(&mut self, slot: SlotIndex, message: impl Fn() -> Mail, source: Option<ConnId>, out: &mut Actions) {
         let Some(local) = self.roster.at(slot) else { return };
         let channel = local.id;
-        // Lent, not copied: who is elsewhere does not change while they are told.
-        let elsewhere = std::mem::take(&mut local.elsewhere);
-        let abroad = local.abroad;
-        for shard in &elsewhere {
-            self.forward(PeerId::Shard(*shard), mail(), source, out);
+        // Moved out instead of cloned. Forwarding does not modify the set.
+        let siblings = std::mem::take(&mut local.elsewhere);
+        let has_remote = local.abroad;
+        for shard in &siblings {
+            self.forward(PeerId::Shard(*shard), message(), source, out);
         }
-        if abroad && self.is_gate() {
-            self.cross(channel, mail, source, out);
-        } else if abroad && !elsewhere.contains(&GATE) {
-            self.forward(PeerId::Shard(GATE), mail(), source, out);
+        if has_remote && self.is_gate() {
+            self.forward_to_nodes(channel, message, source, out);
+        } else if has_remote && !siblings.contains(&GATE) {
+            self.forward(PeerId::Shard(GATE), message(), source, out);
         }
         if let Some(local) = self.roster.at(slot) {
-            local.elsewhere = elsewhere;
+            local.elsewhere = siblings;
         }
     }
 
-    /// To every receiver here, but for a sender that is not to have it back.
+    /// Sends a batch to all local subscribers. The publisher is included only if it has echo on and `back` is set.
     pub fn fan_out(
         &mut self,
         slot: SlotIndex,
@@ -469,8 +468,8 @@ impl Router {
         self.metrics.messages_out((messages * receivers) as u64, frames.len() * receivers);
     }
 
-    /// On the gate: to every node that has clients on a channel. Says which window is full now, if one is.
-    fn cross(
+    /// Forwards from the gate shard to every node with subscribers. Returns a peer whose window is now full, if any.
+    fn forward_to_nodes(
         &mut self,
         channel: ChannelId,
         publish: impl Fn() -> Mail,
@@ -481,7 +480,7 @@ impl Router {
             return None;
         }
         let nodes = self.roster.find(channel).and_then(|slot| self.roster.at(slot)?.nodes.as_deref_mut());
-        // Lent, not copied, as above.
+        // Moved out instead of cloned, as in `send_out`.
         let interested = nodes.map(|nodes| std::mem::take(&mut nodes.interested)).unwrap_or_default();
         if interested.is_empty() {
             return None;
@@ -498,8 +497,8 @@ impl Router {
         full
     }
 
-    /// A run from another shard or node has arrived. At the gate it goes on: what a sibling took in, to other nodes; what
-    /// another node took in, to the siblings. Says which window is full now, if one is.
+    /// Delivers a batch from another shard or node. The gate shard also relays it, as [`Router::hand_on`] describes.
+    /// Returns a peer whose window is now full, if any.
     pub fn land(
         &mut self,
         channel: ChannelId,
@@ -514,12 +513,13 @@ impl Router {
         self.hand_on(slot, from.life, || Mail::Publish { channel, frames: frames.clone(), from, back }, out)
     }
 
-    /// At the gate: what has arrived for all who listen to a channel goes on. Says which window is full now, if one is.
+    /// On the gate shard, relays a channel's traffic from a sibling to other nodes, or from another node to the
+    /// siblings. Returns a peer whose window is now full, if any.
     pub fn hand_on(
         &mut self,
         slot: SlotIndex,
         from: Life,
-        mail: impl Fn() -> Mail,
+        message: impl Fn() -> Mail,
         out: &mut Actions,
     ) -> Option<PeerId> {
         if !self.is_gate() {
@@ -528,21 +528,28 @@ impl Router {
         let local = self.roster.at(slot)?;
         if from == self.life {
             let channel = local.id;
-            return self.cross(channel, mail, None, out);
+            return self.forward_to_nodes(channel, message, None, out);
         }
         let siblings: Vec<ShardId> = local.elsewhere.iter().copied().collect();
         let mut full = None;
         for shard in siblings {
             let peer = PeerId::Shard(shard);
-            self.forward(peer, mail(), None, out);
+            self.forward(peer, message(), None, out);
             full = self.windows.is_full(peer).then_some(peer).or(full);
         }
         full
     }
 
-    /// Gives so many messages to a client of this shard, which goes to this place in the queue.
-    fn give(&mut self, way: WayBill, stamp: Option<u64>, (mut frames, count): (Bytes, usize), out: &mut Actions) {
-        let WayBill { slot, to, .. } = way;
+    /// Delivers `count` messages to a local client and advances its queue position to `stamp`.
+    fn deliver_local(
+        &mut self,
+        address: WayBill,
+        stamp: Option<u64>,
+        mut frames: Bytes,
+        count: usize,
+        out: &mut Actions,
+    ) {
+        let WayBill { slot, to, .. } = address;
         let local =
             slot.filter(|_| to.shard == self.here && to.life == self.life).and_then(|slot| self.roster.at(slot));
         let receiver = local.and_then(|local| local.receivers.get_mut(&to.serial)).map(|receiver| {
@@ -559,35 +566,35 @@ impl Router {
                 }
                 out.push(Action::Send { conn: receiver.conn, bytes: frames });
             }
-            None if self.is_guest(way) => self.inbox.push_back(Order::Caught(to.serial, frames).into()),
-            None => (0..count).for_each(|_| self.miss(way, out)),
+            None if self.is_publish_only(address) => self.inbox.push_back(Order::Caught(to.serial, frames).into()),
+            None => (0..count).for_each(|_| self.miss(address, out)),
         }
     }
 
-    /// The receiver is not there any more.
-    pub fn miss(&mut self, way: WayBill, out: &mut Actions) {
-        let WayBill { from, tell, .. } = way;
+    /// Handles a message whose recipient has disconnected.
+    pub fn miss(&mut self, address: WayBill, out: &mut Actions) {
+        let WayBill { from, tell, .. } = address;
         match self.toward(from.life, from.shard).filter(|_| tell) {
             Some(PeerId::Shard(shard)) if shard == self.here => self.refused.push((from, Refusal::OriginGone)),
             Some(peer) => self.forward(peer, Mail::OriginGone { client: from }, None, out),
-            // Whoever sent it is gone.
+            // The publisher's node is gone too.
             None if tell => {}
             None => self.metrics.add(Counter::Undelivered, 1),
         }
     }
 
-    /// Hands mail to a peer, which may be this shard; pauses its source when the peer's window is full.
-    pub fn forward(&mut self, peer: PeerId, mail: Mail, source: Option<ConnId>, out: &mut Actions) {
+    /// Sends a message to a peer, which may be this shard. Pauses `source` if the peer's window is full.
+    pub fn forward(&mut self, peer: PeerId, message: Mail, source: Option<ConnId>, out: &mut Actions) {
         if peer == PeerId::Shard(self.here) {
-            return self.inbox.push_back(mail.into());
+            return self.inbox.push_back(message.into());
         }
-        let data = mail.data();
+        let data = message.data();
         let full = data.is_some_and(|bytes| self.windows.sent(peer, bytes));
         self.metrics.add(Counter::PeerMessages, 1);
         self.metrics.add(Counter::PeerBytes, data.map_or(0, |bytes| bytes as u64));
         match peer {
-            PeerId::Shard(peer) => out.push(Action::Forward { peer, message: mail.into() }),
-            PeerId::Node(life) => self.outbox.push_back((life, mail)),
+            PeerId::Shard(peer) => out.push(Action::Forward { peer, message: message.into() }),
+            PeerId::Node(life) => self.outbox.push_back((life, message)),
         }
         if let (true, Some(conn)) = (full, source)
             && self.windows.pause(peer, conn)
@@ -597,7 +604,7 @@ impl Router {
         }
     }
 
-    /// Gives an order to a shard of this node, which may be this one.
+    /// Sends a command to a shard of this node, which may be this shard.
     pub fn order(&mut self, shard: ShardId, order: Order, out: &mut Actions) {
         if shard == self.here {
             return self.inbox.push_back(order.into());
@@ -606,12 +613,12 @@ impl Router {
         out.push(Action::Forward { peer: shard, message: order.into() });
     }
 
-    /// Whether a socket is paused because too much of its is under way.
+    /// Returns whether a connection is paused because too much of its data is in flight.
     pub fn is_paused(&self, conn: ConnId) -> bool {
         self.windows.is_paused(conn) || self.asks.is_paused(conn) || self.outgoing.is_paused(conn)
     }
 
-    /// Whether the window of the next hop to a shard has room.
+    /// Returns whether the window of the next hop to a shard has capacity.
     pub(crate) fn has_room_toward(&self, (life, shard): (Life, ShardId)) -> bool {
         self.toward(life, shard).is_none_or(|hop| !self.windows.is_full(hop))
     }
@@ -622,7 +629,7 @@ impl Router {
         self.windows.excess() + self.asks.bytes() + self.outgoing.bytes()
     }
 
-    /// Forgets a socket.
+    /// Removes a closed connection from all pause lists.
     pub fn forget(&mut self, conn: ConnId) {
         self.windows.forget(conn);
         self.asks.forget(conn);

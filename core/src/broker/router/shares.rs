@@ -1,8 +1,8 @@
-//! Messages that go to one client each, on their way from a run to the sockets.
+//! Splits a batch whose messages each have a single recipient.
 //!
-//! What a run holds for the clients of one shard is one piece of mail, and neighbours in it that are for the same client are one
-//! send. So a run is dealt out receiver by receiver: with workers A and B, the messages 1 to 4 travel as 1, 3, 2, 4. Each client gets
-//! its own in order, and nobody can see the order among several. What was sent on arrives as long as both nodes live.
+//! The messages for one shard form a *share*, which is one peer message. Adjacent messages for the same client become
+//! one send, so a batch is grouped by recipient: with two workers, messages 1 to 4 travel as 1, 3, 2, 4. Order is
+//! preserved per client and is unobservable across clients. A forwarded share arrives unless either node fails.
 
 use std::ops::Range;
 
@@ -16,35 +16,44 @@ use crate::peer::{Handed, Mail, Parcel, Taken};
 use crate::telemetry::metrics::Counter;
 use crate::wire::frame;
 
-/// Frames from this size on travel alone, so that they are not copied on their way to another node. In bytes.
+/// Frames of at least this many bytes get their own share, so that sending them to another node does not copy them.
 const LARGE: usize = 4 << 10;
-/// Frames below this size cost less to copy together than to send one by one. In bytes.
+/// Frames below this many bytes are cheaper to coalesce than to send separately.
 const SMALL: usize = 512;
-/// Bytes of memory that are taken at once for frames that are copied together.
-const BUNDLES: usize = 16 << 10;
+/// Allocation size for coalesced frames, in bytes.
+const COALESCE_BUFFER: usize = 16 << 10;
 
-/// What a run holds for the clients of one shard elsewhere.
+/// The channel and publisher of a batch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchHeader {
+    pub(super) channel: ChannelId,
+    pub(super) from: ClientId,
+    /// The channel's slot in this shard's subscription table, if any.
+    pub(super) slot: Option<SlotIndex>,
+}
+
+/// The messages of a batch that go to one other shard.
 #[derive(Debug)]
 struct Share {
     to: (Life, ShardId),
     handed: Vec<Handed>,
-    /// Whether others may travel with it.
+    /// Whether more frames may be added.
     is_open: bool,
 }
 
-/// Working memory for the run that is being dealt out. No list is longer than a run.
+/// Scratch space for splitting a batch. No list has more entries than the batch has messages.
 #[derive(Debug, Default)]
 pub(super) struct Shares {
-    /// Where the run's frames are.
+    /// The byte range of each frame.
     ranges: Vec<Range<usize>>,
-    /// For the clients of this shard.
+    /// The frames for local clients.
     own: Vec<Handed>,
     others: Vec<Share>,
-    bundles: BytesMut,
+    coalesced: BytesMut,
 }
 
 impl Shares {
-    /// Adds frames for another shard behind those that went there last. A new list gets room for `expected` frames.
+    /// Appends frames to the last share for a shard. A new share is allocated for `expected` frames.
     fn add(&mut self, to: (Life, ShardId), parts: impl Iterator<Item = Handed>, expected: usize) {
         let mut last = self.others.iter_mut().rfind(|share| share.to == to);
         for part in parts {
@@ -52,9 +61,9 @@ impl Shares {
             let share = match last {
                 Some(share) if share.is_open && is_open => share,
                 _ => {
-                    // Behind a large frame few may follow.
-                    let room = if is_open && last.is_none() { expected } else { 1 };
-                    self.others.push_mut(Share { to, handed: Vec::with_capacity(room), is_open })
+                    // Few frames may follow a large one, so do not preallocate.
+                    let capacity = if is_open && last.is_none() { expected } else { 1 };
+                    self.others.push_mut(Share { to, handed: Vec::with_capacity(capacity), is_open })
                 }
             };
             share.handed.push(part);
@@ -62,21 +71,21 @@ impl Shares {
         }
     }
 
-    /// These frames of a run in one piece. They are copied unless they lie in one already.
-    fn bundle(&mut self, parts: &[Handed], run: &Bytes) -> Bytes {
+    /// Returns the given frames of a batch as one buffer. Copies them unless they are contiguous.
+    fn coalesce(&mut self, parts: &[Handed], batch: &Bytes) -> Bytes {
         if let Some((first, last)) = parts.first().zip(parts.last())
             && parts.is_sorted_by(|one, next| one.end == next.start)
         {
-            return Handed { end: last.end, ..*first }.frame(run);
+            return Handed { end: last.end, ..*first }.frame(batch);
         }
         let bytes: usize = parts.iter().map(length).sum();
-        if self.bundles.capacity() < bytes {
-            self.bundles.reserve(bytes.max(BUNDLES));
+        if self.coalesced.capacity() < bytes {
+            self.coalesced.reserve(bytes.max(COALESCE_BUFFER));
         }
         for part in parts {
-            self.bundles.extend_from_slice(run.get(part.start..part.end).unwrap_or_default());
+            self.coalesced.extend_from_slice(batch.get(part.start..part.end).unwrap_or_default());
         }
-        self.bundles.split().freeze()
+        self.coalesced.split().freeze()
     }
 }
 
@@ -84,16 +93,16 @@ fn length(part: &Handed) -> usize {
     part.end.saturating_sub(part.start)
 }
 
-/// Whether two neighbours in a share go to a socket as one.
-fn go_together(one: &Handed, next: &Handed) -> bool {
+/// Returns whether two adjacent frames of a share are coalesced into one send.
+fn can_coalesce(one: &Handed, next: &Handed) -> bool {
     one.serial == next.serial && length(one).max(length(next)) < SMALL
 }
 
 impl Router {
-    /// Hands the messages of a run to those whose turns they are, which were taken in this epoch.
-    pub(super) fn hand_over(
+    /// Sends each message of a batch to the recipient it was assigned to in `epoch`.
+    pub(super) fn distribute(
         &mut self,
-        (channel, from, slot): (ChannelId, ClientId, Option<SlotIndex>),
+        BatchHeader { channel, from, slot }: BatchHeader,
         taken: &Taken,
         frames: &Bytes,
         epoch: u64,
@@ -114,13 +123,14 @@ impl Router {
         }
         ranges.clear();
         self.shares.ranges = ranges;
-        self.send_shares((channel, from, slot), Some(epoch), frames, None, out);
+        self.send_shares(BatchHeader { channel, from, slot }, Some(epoch), frames, None, out);
     }
 
-    /// Hands each reply of a run to the client that asked. `source` is paused if too much is under way.
+    /// Sends each reply of a batch to its requester. Pauses `source` if a window is full.
     pub(super) fn send_replies(
         &mut self,
-        (channel, from): (ChannelId, ClientId),
+        channel: ChannelId,
+        from: ClientId,
         origins: &[ClientId],
         frames: &Bytes,
         source: Option<ConnId>,
@@ -136,10 +146,10 @@ impl Router {
                 None => parts.for_each(|_| self.miss(WayBill { slot, from, to, tell: true }, out)),
             }
         }
-        self.send_shares((channel, from, slot), None, frames, source, out);
+        self.send_shares(BatchHeader { channel, from, slot }, None, frames, source, out);
     }
 
-    /// Puts frames of the run with those that go to the same shard.
+    /// Adds frames to the share of the recipient's shard.
     #[inline]
     fn share(&mut self, to: ClientId, parts: impl Iterator<Item = Handed>, expected: usize) {
         if (to.life, to.shard) == (self.life, self.here) {
@@ -149,10 +159,10 @@ impl Router {
         }
     }
 
-    /// Sends all shares of a run. Its turns were taken in this epoch, or none were needed.
+    /// Sends all shares of a batch. `epoch` is that of its assignments, or `None` for replies.
     fn send_shares(
         &mut self,
-        (channel, from, slot): (ChannelId, ClientId, Option<SlotIndex>),
+        BatchHeader { channel, from, slot }: BatchHeader,
         epoch: Option<u64>,
         frames: &Bytes,
         source: Option<ConnId>,
@@ -160,7 +170,7 @@ impl Router {
     ) {
         let mut own = std::mem::take(&mut self.shares.own);
         let to = ClientId { life: self.life, shard: self.here, serial: 0 };
-        self.give_share(WayBill { slot, from, to, tell: epoch.is_none() }, epoch.is_some(), &own, frames, out);
+        self.deliver_share(WayBill { slot, from, to, tell: epoch.is_none() }, epoch.is_some(), &own, frames, out);
         own.clear();
         self.shares.own = own;
         if self.shares.others.is_empty() {
@@ -179,7 +189,7 @@ impl Router {
         self.shares.others = others;
     }
 
-    /// At the receivers' shard: no further hop.
+    /// Delivers a share that has reached its recipients' shard.
     pub fn deliver(
         &mut self,
         (channel, from): (ChannelId, ClientId),
@@ -189,21 +199,28 @@ impl Router {
         out: &mut Actions,
     ) {
         let (slot, to) = (self.roster.find(channel), ClientId { life, shard, serial: 0 });
-        // Places in the queue of an epoch that this shard has already reported mean nothing in the next.
+        // Ignore queue positions from an epoch whose state this shard has already handed over.
         let moves = epoch.is_some_and(|epoch| epoch >= self.sealed);
-        self.give_share(WayBill { slot, from, to, tell: epoch.is_none() }, moves, &handed, frames, out);
+        self.deliver_share(WayBill { slot, from, to, tell: epoch.is_none() }, moves, &handed, frames, out);
     }
 
-    /// Gives frames of a run to clients of the shard that `way` leads to. If `moves`, they take their new places in the queue.
+    /// Delivers a share to clients of the shard in `address`. Updates their queue positions if `moves` is set.
     #[inline]
-    fn give_share(&mut self, mut way: WayBill, moves: bool, handed: &[Handed], run: &Bytes, out: &mut Actions) {
-        // Once all earlier bundles are written their memory is used again.
-        _ = self.shares.bundles.try_reclaim(BUNDLES);
-        for parts in handed.chunk_by(go_together) {
+    fn deliver_share(
+        &mut self,
+        mut address: WayBill,
+        moves: bool,
+        handed: &[Handed],
+        batch: &Bytes,
+        out: &mut Actions,
+    ) {
+        // Reuse the buffer if all earlier coalesced frames have been written.
+        _ = self.shares.coalesced.try_reclaim(COALESCE_BUFFER);
+        for parts in handed.chunk_by(can_coalesce) {
             let Some(last) = parts.last() else { continue };
-            way.to.serial = last.serial;
-            let bytes = self.shares.bundle(parts, run);
-            self.give(way, moves.then_some(last.stamp), (bytes, parts.len()), out);
+            address.to.serial = last.serial;
+            let bytes = self.shares.coalesce(parts, batch);
+            self.deliver_local(address, moves.then_some(last.stamp), bytes, parts.len(), out);
         }
     }
 }
