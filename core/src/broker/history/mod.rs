@@ -17,10 +17,10 @@
 //! These modules only hold state. The broker connects them and sends the messages.
 
 mod budget;
-mod copy;
-mod keeper;
+mod log;
 mod notice;
 mod outgoing;
+mod primary;
 mod reading;
 mod replication;
 mod usage;
@@ -35,9 +35,9 @@ pub(crate) use notice::Notice;
 pub(crate) use replication::{ClusterReplication, ShardReplication};
 use usage::{Footprint, Usage, Victim};
 
-pub use copy::{Copy, Origin, Run, Seen};
-pub use keeper::{Keeper, Numbered, Repeat, Stage};
+pub use log::{Copy, Origin, Run, Seen};
 pub use outgoing::{Batch, Outgoing};
+pub use primary::{Keeper, Numbered, Repeat, Stage};
 pub use reading::{Apart, Reading, Standing};
 
 /// A shard address: the node session and the shard.

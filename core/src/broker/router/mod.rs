@@ -9,9 +9,9 @@
 //! encoded once per [`Form`]. The router sends clients no messages of its own. It returns a [`Refusal`] for an
 //! undeliverable message, which the caller reports to the publisher.
 
-mod decide;
-mod guests;
-mod kept;
+mod assign;
+mod history;
+mod publishers;
 mod shares;
 
 use std::collections::VecDeque;
