@@ -14,6 +14,10 @@ pub enum Kind {
     Glommio,
     /// `wrs` of a released version, for clusters that are upgraded: what `scripts/build-released` builds.
     Released,
+    /// The example host on smol. It has one shard and no cluster port.
+    SmolExample,
+    /// The example host on glommio, likewise.
+    GlommioExample,
 }
 
 /// A server and how many shards it runs.
@@ -30,7 +34,13 @@ impl Kind {
         match self {
             Kind::Smol | Kind::Released => "wrs",
             Kind::Glommio => "wrs-glommio",
+            Kind::SmolExample => "smol_host",
+            Kind::GlommioExample => "glommio_host",
         }
+    }
+
+    pub(super) const fn is_example(self) -> bool {
+        matches!(self, Kind::SmolExample | Kind::GlommioExample)
     }
 
     /// What names the program in the environment.
@@ -39,6 +49,8 @@ impl Kind {
             Kind::Smol => "WRS_BIN_SMOL",
             Kind::Glommio => "WRS_BIN_GLOMMIO",
             Kind::Released => "WRS_BIN_RELEASED",
+            Kind::SmolExample => "WRS_BIN_SMOL_EXAMPLE",
+            Kind::GlommioExample => "WRS_BIN_GLOMMIO_EXAMPLE",
         }
     }
 
@@ -47,10 +59,14 @@ impl Kind {
         static SMOL: OnceLock<PathBuf> = OnceLock::new();
         static GLOMMIO: OnceLock<PathBuf> = OnceLock::new();
         static RELEASED: OnceLock<PathBuf> = OnceLock::new();
+        static SMOL_EXAMPLE: OnceLock<PathBuf> = OnceLock::new();
+        static GLOMMIO_EXAMPLE: OnceLock<PathBuf> = OnceLock::new();
         let place = match self {
             Kind::Smol => &SMOL,
             Kind::Glommio => &GLOMMIO,
             Kind::Released => &RELEASED,
+            Kind::SmolExample => &SMOL_EXAMPLE,
+            Kind::GlommioExample => &GLOMMIO_EXAMPLE,
         };
         place.get_or_init(|| match std::env::var_os(self.variable()) {
             Some(path) => path.into(),
@@ -65,7 +81,7 @@ impl Kind {
     fn build(self) -> PathBuf {
         let test = std::env::current_exe().unwrap();
         let profile = test.ancestors().nth(2).unwrap();
-        let program = profile.join(self.package());
+        let program = profile.join(if self.is_example() { "examples" } else { "" }).join(self.package());
         // nextest runs each test in a process of its own: one of them builds for all.
         let stamp = std::env::var("NEXTEST_RUN_ID").ok().map(|run| profile.join(format!(".{}-{run}", self.package())));
         if stamp.as_ref().is_some_and(|stamp| stamp.exists()) {
@@ -83,8 +99,10 @@ impl Kind {
         }
         // `--workspace --examples` selects the same dependency features as `cargo test --workspace`, which has then built the
         // server already. `--package` would compile it and some of its dependencies a second time.
-        cargo.args(["build", "--quiet", "--workspace", "--examples", "--bin", self.package(), "--target-dir"]);
-        cargo.arg(profile.parent().unwrap());
+        cargo.args(["build", "--quiet", "--workspace", "--examples", "--target-dir"]).arg(profile.parent().unwrap());
+        if !self.is_example() {
+            cargo.args(["--bin", self.package()]);
+        }
         match profile.file_name().and_then(|name| name.to_str()) {
             Some("debug") | None => {}
             Some(profile) => drop(cargo.args(["--profile", profile])),

@@ -183,6 +183,7 @@ impl Server {
         out.follow(child.stdout.take().unwrap());
         err.follow(child.stderr.take().unwrap());
         let mut server = Server { port: 0, node_port: 0, runtime, child, out, err, tls: None };
+        let node_port_in = if runtime.kind.is_example() { |_: &str| Some(0) } else { node_port_in };
         let ports = [port_in, node_port_in].map(|find| server.out.wait_for(|line| find(line)));
         let [Some(port), Some(node_port)] = ports else {
             let status = server.child.try_wait().unwrap();

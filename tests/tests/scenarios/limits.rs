@@ -385,3 +385,14 @@ fn cpu_ticks(pid: u32) -> u64 {
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
     fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap()
 }
+
+pub fn a_stalled_client_is_disconnected_at_the_total_send_buffer_limit(runtime: &Runtime) {
+    let server = runtime.start(&["WRS_MAX_MESSAGE_SIZE=256KiB", "WRS_SEND_BUFFER=1GB", "WRS_MAX_UNSENT=1MiB"]);
+    let channel = server.channel("pub-sub");
+    let (_stalled, mut publisher) = (server.join(&channel), server.join_as(&channel, "&echo=false"));
+    until("the stalled client is disconnected", || {
+        publisher.send_binary(&[0; 256 << 10]);
+        (server.clients(&channel) == 1).then_some(())
+    });
+    server.logged("WRS_MAX_UNSENT");
+}

@@ -40,6 +40,46 @@ macro_rules! tests {
     };
 }
 
+/// Declares a test for each of these scenarios on both example hosts (`examples/hosts`).
+macro_rules! example_scenarios {
+    ($($list:tt)*) => {
+        tests! { smol_example, quick, SmolExample, 1, $($list)* }
+        tests! { glommio_example, io_uring, GlommioExample, 1, $($list)* }
+    };
+}
+
+// All five patterns, and what a host must guarantee according to docs/embedding.md.
+example_scenarios! {
+    patterns {
+        echo_gives_a_message_back_to_its_sender_alone
+        pub_sub_gives_a_message_to_everyone
+        push_pull_goes_round
+        req_repl_brings_a_request_to_all_others_and_the_reply_back
+        fan_in_out_gives_a_request_to_one
+        large_messages_arrive_whole
+    }
+    http {
+        http_1_0_ends_the_connection
+        every_answer_says_when_it_was_made
+        a_client_that_has_said_all_gets_its_answer
+    }
+    times {
+        a_channel_ends_after_its_timeout
+    }
+    limits {
+        a_client_that_sends_too_fast_is_paused_and_loses_nothing
+        a_slow_reader_is_1013_after_the_frame_in_flight
+        a_stalled_client_is_disconnected_at_the_total_send_buffer_limit
+    }
+    close {
+        a_lost_connection_frees_its_seat
+    }
+    drain {
+        #[cfg(unix)] sigterm_closes_clients_with_1001_and_exits_0
+        #[cfg(unix)] idle_connections_end_at_once_and_none_is_taken
+    }
+}
+
 scenarios! {
     rest {
         a_channel_is_created_as_its_creator_wants_it
