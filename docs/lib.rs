@@ -85,4 +85,5 @@ pub static SECTIONS: &[Section] = &[
             page!("performance", starts_server: true),
         ],
     },
+    Section { title: "Library", pages: &[page!("embedding", starts_server: true)] },
 ];
