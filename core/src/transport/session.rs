@@ -1,9 +1,8 @@
-//! One connection, from its first byte to its last: which phase it is in, what it has sent that is not yet dealt with,
-//! and until when it may stay there.
+//! The state of one connection: its phase, its buffered input and its deadline.
 //!
-//! A session reads requests out of bytes; what they mean is the shard's to say. It guards the rules that every phase but
-//! an answer of this node's own ends by a time, that an answer goes on only as long as its reader takes it at
-//! [`Config::answer_rate_min`], and that what is held for later is bounded by what one read brings and one head may take.
+//! A session parses requests but does not interpret them. It enforces three rules. Every phase has a deadline, except
+//! while this node is preparing a response. A client must read responses at [`Config::answer_rate_min`] or faster.
+//! Deferred input is bounded by one read plus one request head.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -20,20 +19,20 @@ use crate::rest::Cors;
 use crate::wire::http::{Body, BodyKind, BodyStream, Head, HeadScan, HttpFault, Limits, RequestHead, Terms};
 use crate::wire::message::{self, Reader};
 
-/// The most bytes that a ping takes on a socket, TLS included.
+/// The maximum size of a ping on the wire, including TLS overhead.
 const PING_BYTES_MAX: u32 = 64;
 
-/// Why a session's socket is not read. The window to another shard is the router's reason.
+/// Why reading from a connection is paused. The router tracks flow control pauses separately.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Pauses {
-    /// It sends more messages than it may.
+    /// The client has exceeded its message rate.
     pub rate: bool,
-    /// Its request waits for an answer, or its answers wait for it.
+    /// A request awaits its response, or the client has not read earlier responses.
     pub request: bool,
 }
 
 impl Pauses {
-    /// Whether there is any.
+    /// Returns whether any reason applies.
     pub fn any(self) -> bool {
         self.rate || self.request
     }
@@ -42,13 +41,13 @@ impl Pauses {
 /// Whether a session's buffered input is charged to `WRS_CLIENT_MEMORY`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum InputState {
-    /// It has no charge.
+    /// The input is not charged.
     Untracked,
-    /// It has a charge.
+    /// The input is charged.
     Tracked,
-    /// It has a charge, and is paused until there is memory for the rest of its message.
+    /// The input is charged, and reading is paused until there is memory for the rest of the message.
     Waiting,
-    /// It has a charge for a message that has been completed since.
+    /// The charge is for a message that has since been completed.
     Completed,
 }
 
@@ -65,7 +64,7 @@ impl InputState {
 /// The input that a session has buffered, in bytes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Buffered {
-    /// The size of its buffers.
+    /// The size of the buffers.
     pub(crate) held: usize,
     /// How much of the current message has arrived.
     pub(crate) arrived: usize,
@@ -73,168 +72,168 @@ pub(crate) struct Buffered {
     pub(crate) needed: Option<usize>,
 }
 
-/// A request as it was sent. A body that cannot be read still leaves the head, whose rules come first.
+/// A parsed request. The head is available even if the body is invalid, because its checks take precedence.
 #[derive(Debug)]
 pub struct Request<H = Head> {
-    /// Method, target, fields.
+    /// The method, target and headers.
     pub head: H,
-    /// The whole body.
+    /// The complete body.
     pub body: Result<Bytes, HttpFault>,
 }
 
-/// A request whose body is arriving.
+/// A request whose body is being received.
 #[derive(Debug)]
 pub struct Arriving {
     head: RequestHead,
     body: Body,
-    /// Since when: the body may take as long again as the head could.
+    /// When the body started. It has its own timeout, as long as that of the head.
     since: Time,
 }
 
-/// The rest of a `GET /channels`.
+/// The progress of a streamed `GET /channels` response.
 #[derive(Clone, Copy, Debug)]
 pub struct Listing {
     /// The last channel written.
     pub after: Option<ChannelId>,
-    /// How many may follow.
+    /// How many more channels may be written.
     pub left: u64,
-    /// Whether none has been written.
+    /// Whether no channel has been written yet.
     pub first: bool,
-    /// How the body is written.
+    /// The framing of the body.
     pub stream: BodyStream,
 }
 
-/// How fast the other end takes its answers, whatever they are.
+/// Measures how fast the client reads its responses.
 #[derive(Clone, Copy, Debug)]
-struct Pace {
-    /// When it last had nothing to take, or had taken as much as one `WRS_KEEPALIVE_TIMEOUT` asks for.
+struct ReadRate {
+    /// When the client last had nothing to read, or had read the minimum for one `WRS_KEEPALIVE_TIMEOUT`.
     since: Time,
-    /// Bytes that it has taken since.
+    /// Bytes read since then.
     taken: usize,
 }
 
-impl Pace {
+impl ReadRate {
     fn new(now: Time) -> Self {
-        Pace { since: now, taken: 0 }
+        ReadRate { since: now, taken: 0 }
     }
 }
 
-/// A client of a channel.
+/// The state of a connection that has joined a channel.
 #[derive(Debug)]
 pub struct Client {
-    /// What its messages carry.
+    /// The identity under which it publishes.
     pub sender: Sender,
-    /// Where its frames become messages.
+    /// Assembles its frames into messages.
     pub reader: Reader,
-    /// Whether they may be compressed.
+    /// Whether its messages may be compressed.
     pub inflates: bool,
-    /// What it is kept to, if to anything: one byte, since each client costs memory.
+    /// Its restriction, if any. Stored in one byte to save memory per client.
     pub only: Option<Only>,
-    /// On a stream: whether signs of life are events.
+    /// On an HTTP stream, whether heartbeats are sent as events.
     pub beats: bool,
-    /// When it last gave a sign of life: it sent something, or took more than a ping.
+    /// When it last showed activity by sending data or by acknowledging more than a ping.
     pub heard: Time,
-    /// When its pulse was last taken: it was pinged, or joined.
+    /// When it was last pinged, or when it joined.
     pub pinged: Time,
-    /// Bytes that its end had acknowledged then, without what does not fit: only what came since is of interest, and each
-    /// client costs memory.
+    /// The low 32 bits of its acknowledged byte count at that time. Only differences matter, and this saves memory.
     pub taken: u32,
-    /// Whether it has given no sign of life since.
+    /// Whether it has shown no activity since then.
     pub silent: bool,
-    /// Its own share of `WRS_MAX_MESSAGE_RATE`.
+    /// Its rate limiter for `WRS_MAX_MESSAGE_RATE`.
     pub rate: MessageRate,
-    /// When its reading goes on, while it is paused for its rate.
+    /// When reading resumes, while it is paused by the rate limit.
     pub resume: Option<Time>,
 }
 
-/// A client to which the close frame was sent. Once its own has come, it is the server that ends the connection (RFC 6455
-/// section 7.1.1): many a client waits for that.
+/// A WebSocket connection that was sent a close frame. After the client's close frame, the server closes the TCP
+/// connection (RFC 6455 section 7.1.1), which many clients wait for.
 #[derive(Debug)]
 pub struct Closing {
-    /// How long its own close frame, or its end, is waited for.
+    /// The deadline for the client's close frame or disconnect.
     pub until: Time,
-    /// Where its frames end.
+    /// Tracks frame boundaries.
     pub reader: Reader,
-    /// Whether they are compressed.
+    /// Whether frames may be compressed.
     pub inflates: bool,
-    /// Whether its close frame has come.
+    /// Whether the client's close frame has arrived.
     pub answered: bool,
 }
 
-/// Where a connection stands.
+/// The phase of a connection.
 #[derive(Debug)]
 pub enum Phase {
-    /// Between two requests, or within a head.
+    /// Waiting for a request, or reading its head.
     Head {
-        /// How far the head was searched.
+        /// How much of the head has been scanned.
         scan: HeadScan,
-        /// Since when the head is under way: since accept, or its first byte.
+        /// When the head started: at accept, or at its first byte.
         since: Time,
-        /// Whether nothing of the next request has come, and one was answered before.
+        /// Whether a previous request is complete and the next has not started.
         idle: bool,
     },
-    /// Within a body.
+    /// Reading a request body.
     Body(Box<Arriving>),
-    /// The node works on the answer.
+    /// The node is preparing the response.
     Asked,
-    /// The answer is a list that is written piece by piece; `asked` while a piece is made.
+    /// Streaming a list in chunks. The flag is set while a chunk is being prepared.
     Listing(Box<Listing>, bool),
-    /// The last answer is on its way, or was written and there is a time for what still comes; that is discarded.
+    /// The final response is being sent, or was sent and the connection lingers until the deadline. Input is discarded.
     Discarding(Option<Time>),
-    /// A client of a channel, on a WebSocket.
+    /// A WebSocket client.
     Client(Box<Client>),
-    /// A client of a channel that only listens: messages go on and on as the body of an answer.
+    /// A receive-only client whose messages are streamed in a response body.
     Stream(Box<Client>),
-    /// The close frame is on its way; what still comes is discarded, up to the other end's own.
+    /// The close frame is being sent. Input is discarded up to the client's close frame.
     Closing(Box<Closing>),
 }
 
-/// What the next bytes of a session came to.
+/// The result of parsing more input.
 #[derive(Debug)]
 pub enum Step<H = Head> {
     /// More bytes are needed.
     More,
-    /// The client waits for a word before it sends its body.
+    /// The client expects `100 Continue` before it sends the body.
     Continue,
-    /// A whole request.
+    /// A complete request.
     Request(Box<Request<H>>),
-    /// No request.
+    /// The input is not a valid request.
     Refused(HttpFault),
 }
 
 /// One connection.
 #[derive(Debug)]
 pub struct Session {
-    /// Its socket.
+    /// The connection's id.
     pub conn: ConnId,
-    /// The other end's address.
+    /// The remote address.
     pub from: IpAddr,
-    /// Where it stands.
+    /// The current phase.
     pub phase: Phase,
-    /// How its answers are opened to pages of other origins; set by each request.
+    /// The CORS policy for the response. Set for each request.
     pub cors: Cors,
-    /// Its armed deadline, kept for the list of timers.
+    /// The deadline of the armed timer, needed to find it in the timer list.
     pub timer: Option<Time>,
-    /// Bytes that wait for their turn.
+    /// Input that has not been processed yet.
     pub held: Vec<u8>,
-    /// Bytes given to the socket and not known to be written.
+    /// Bytes queued for the socket and not yet reported as written.
     pub unsent: usize,
-    pace: Pace,
-    /// Why it is not read.
+    read_rate: ReadRate,
+    /// Why reading is paused.
     pub pauses: Pauses,
-    /// Whether the other end has sent all that it will.
+    /// Whether the remote end has shut down its sending side.
     pub ended: bool,
-    /// Whether its time was up already while the node itself was held up.
+    /// Whether its deadline was already extended once because this node stalled.
     pub spared: bool,
-    /// Whether it has one of the last files of the process: it is answered and cannot stay.
+    /// Whether this is an overflow connection, accepted near the file descriptor limit. It is closed after one
+    /// response.
     pub is_visitor: bool,
-    /// Whether it is a client that gets each message as it comes, so that nothing is to be done when its socket takes some.
+    /// Whether this is a live subscriber, for which write progress needs no further action.
     pub is_steady: bool,
     pub(crate) input: InputState,
 }
 
 impl Session {
-    /// A connection that was accepted now.
+    /// Creates the session of a newly accepted connection.
     pub fn new(now: Time, conn: ConnId, from: IpAddr) -> Self {
         Session {
             conn,
@@ -244,7 +243,7 @@ impl Session {
             timer: None,
             held: Vec::new(),
             unsent: 0,
-            pace: Pace::new(now),
+            read_rate: ReadRate::new(now),
             pauses: Pauses::default(),
             ended: false,
             spared: false,
@@ -254,7 +253,7 @@ impl Session {
         }
     }
 
-    /// Whether it has buffered input, or is still charged for some.
+    /// Returns whether the session has buffered input or is still charged for some.
     #[inline]
     pub(crate) fn has_input(&self) -> bool {
         let is_within = match &self.phase {
@@ -265,7 +264,7 @@ impl Session {
         is_within || !self.held.is_empty() || self.input != InputState::Untracked
     }
 
-    /// Returns the input that it has buffered.
+    /// Measures the buffered input.
     pub(crate) fn buffered(&self, message_bytes_max: usize) -> Buffered {
         let limits = message::Limits { message_bytes_max: message_bytes_max as u64 };
         let (head, progress) = match &self.phase {
@@ -280,7 +279,7 @@ impl Session {
         Buffered { held: held + progress.capacity, arrived: progress.arrived, needed }
     }
 
-    /// Frees the unused capacity of its input buffers.
+    /// Frees the unused capacity of the input buffers.
     pub(crate) fn shrink_buffers(&mut self) {
         match &mut self.phase {
             Phase::Body(arriving) => arriving.body.shrink_to_fit(),
@@ -289,12 +288,12 @@ impl Session {
         }
     }
 
-    /// Whether it is paused until there is memory for the rest of its message.
+    /// Returns whether reading is paused until there is memory for the rest of the message.
     pub(crate) fn is_waiting(&self) -> bool {
         self.input == InputState::Waiting
     }
 
-    /// Ends that pause. Its duration does not count towards the deadline of a request body.
+    /// Ends a wait for memory. Its duration does not count towards the deadline of a request body.
     pub(crate) fn stop_waiting(&mut self, waited: Duration) {
         self.input = InputState::Tracked;
         if let Phase::Body(arriving) = &mut self.phase {
@@ -302,7 +301,7 @@ impl Session {
         }
     }
 
-    /// The client that it is, if it is one.
+    /// Returns the client state, if the connection has joined a channel.
     pub fn client(&self) -> Option<&Client> {
         match &self.phase {
             Phase::Client(client) | Phase::Stream(client) => Some(client),
@@ -310,12 +309,13 @@ impl Session {
         }
     }
 
-    /// Its time was up while the node itself was held up: it has it once more. False: it had.
+    /// Restarts a timeout that expired while this node was stalled. Returns `false` if it was already restarted once or
+    /// the connection is finished.
     pub fn spare(&mut self, now: Time, config: &Config) -> bool {
         if self.is_over() || std::mem::replace(&mut self.spared, true) {
             return false;
         }
-        self.pace = Pace::new(now);
+        self.read_rate = ReadRate::new(now);
         match &mut self.phase {
             Phase::Head { since, .. } => *since = now,
             Phase::Body(arriving) => arriving.since = now,
@@ -326,48 +326,48 @@ impl Session {
         true
     }
 
-    /// Something of an answer is about to be queued: its reader's time starts, unless it has more to take.
+    /// Starts the read rate measurement, unless output is already pending. Call this before queuing response bytes.
     pub fn owes_from(&mut self, now: Time) {
         if self.unsent == 0 {
-            self.pace = Pace::new(now);
+            self.read_rate = ReadRate::new(now);
         }
     }
 
-    /// A write was tried, and so many bytes are left.
+    /// Records a write attempt that left `unsent` bytes.
     pub fn flushed(&mut self, now: Time, unsent: usize, config: &Config) {
-        // With TLS what is left may be more than there was.
+        // TLS overhead can make the unsent bytes grow.
         let taken = self.unsent.saturating_sub(unsent);
         self.unsent = unsent;
-        self.pace.taken = self.pace.taken.saturating_add(taken);
-        if taken > 0 && (unsent == 0 || self.pace.taken >= config.answer_bytes_min()) {
-            self.pace = Pace::new(now);
+        self.read_rate.taken = self.read_rate.taken.saturating_add(taken);
+        if taken > 0 && (unsent == 0 || self.read_rate.taken >= config.answer_bytes_min()) {
+            self.read_rate = ReadRate::new(now);
         }
     }
 
-    /// Whether its time is up because it takes its answers too slowly.
+    /// Returns whether the client has timed out by reading its responses too slowly.
     pub fn is_too_slow(&self, now: Time, config: &Config) -> bool {
-        self.pace_deadline(config).is_some_and(|at| at <= now)
+        self.read_deadline(config).is_some_and(|at| at <= now)
     }
 
-    /// Until when enough of its answers must be taken, whatever else it does meanwhile; `None` while nothing is under way,
-    /// and where the end of its socket is settled or close codes speak.
-    fn pace_deadline(&self, config: &Config) -> Option<Time> {
+    /// Returns the deadline for the next minimum of read progress, which new requests do not extend. Returns `None` if
+    /// no output is pending, or if a close deadline or the limits for subscribers apply instead.
+    fn read_deadline(&self, config: &Config) -> Option<Time> {
         match self.phase {
             Phase::Head { .. } | Phase::Body(_) | Phase::Asked | Phase::Listing(..) | Phase::Discarding(None) => {
-                (self.unsent > 0).then(|| self.pace.since + config.keepalive_timeout)
+                (self.unsent > 0).then(|| self.read_rate.since + config.keepalive_timeout)
             }
             Phase::Discarding(Some(_)) | Phase::Client(_) | Phase::Stream(_) | Phase::Closing(_) => None,
         }
     }
 
-    /// Ready for the next request.
+    /// Prepares for the next request.
     pub fn answered(&mut self, now: Time) {
         self.spared = false;
         self.phase = Phase::Head { scan: HeadScan::default(), since: now, idle: true };
     }
 
-    /// Takes bytes from the front: how many were used up, and what they came to. Bytes that are not used up belong in
-    /// front of those that come next. If a body follows a head, `body_max` says how many bytes it may have.
+    /// Parses a prefix of `bytes` and returns its length and the result. Pass the remainder again, followed by new
+    /// input. If the request has a body, `body_max` supplies its size limit.
     pub fn read_request(
         &mut self,
         now: Time,
@@ -382,14 +382,14 @@ impl Session {
                 }
                 match scan.read(bytes, limits) {
                     Ok(None) => (0, Step::More),
-                    Ok(Some(head)) => self.head_is_here(now, head, limits, body_max),
+                    Ok(Some(head)) => self.on_head(now, head, limits, body_max),
                     Err(fault) => (bytes.len(), Step::Refused(fault)),
                 }
             }
             Phase::Body(arriving) => match arriving.body.read(bytes) {
                 Ok((used, false)) => (used, Step::More),
-                Ok((used, true)) => (used, self.body_is_here(Ok(()))),
-                Err(fault) => (bytes.len(), self.body_is_here(Err(fault))),
+                Ok((used, true)) => (used, self.on_body(Ok(()))),
+                Err(fault) => (bytes.len(), self.on_body(Err(fault))),
             },
             Phase::Asked
             | Phase::Listing(..)
@@ -400,7 +400,7 @@ impl Session {
         }
     }
 
-    fn head_is_here(
+    fn on_head(
         &mut self,
         now: Time,
         head: RequestHead,
@@ -408,7 +408,7 @@ impl Session {
         body_max: impl FnOnce(&RequestHead) -> usize,
     ) -> (usize, Step<RequestHead>) {
         let used = head.size;
-        let (waits, kind) = (head.expect_continue, head.body);
+        let (expects_continue, kind) = (head.expect_continue, head.body);
         let body_bytes_max = if kind == BodyKind::None { 0 } else { body_max(&head) };
         let mut body = match Body::new(kind, &Limits { body_bytes_max, ..*limits }) {
             Ok(body) => body,
@@ -424,12 +424,13 @@ impl Session {
             }
             Ok(_) | Err(_) => {
                 self.phase = Phase::Body(Box::new(Arriving { head, body, since: now }));
-                (used, if waits { Step::Continue } else { Step::More })
+                (used, if expects_continue { Step::Continue } else { Step::More })
             }
         }
     }
 
-    fn body_is_here(&mut self, read: Result<(), HttpFault>) -> Step<RequestHead> {
+    fn on_body(&mut self, read: Result<(), HttpFault>) -> Step<RequestHead> {
+        debug_assert!(matches!(self.phase, Phase::Body(_)), "no body is being read");
         self.input.complete();
         match std::mem::replace(&mut self.phase, Phase::Asked) {
             Phase::Body(arriving) => {
@@ -443,7 +444,7 @@ impl Session {
         }
     }
 
-    /// The terms of an answer to a request that took too long.
+    /// Returns the response options for a request that timed out.
     pub fn late_terms(&self) -> Terms {
         match &self.phase {
             Phase::Body(arriving) => Terms::of(&arriving.head).closing(),
@@ -451,14 +452,14 @@ impl Session {
         }
     }
 
-    /// Whether nothing of a request has come since the last answer.
+    /// Returns whether the connection is between requests, with no input or output pending.
     pub fn is_idle(&self) -> bool {
         matches!(self.phase, Phase::Head { .. }) && self.held.is_empty() && self.unsent == 0
     }
 
-    /// Whether nothing more is to be said on it, by either end.
+    /// Returns whether both ends have finished sending.
     pub fn is_over(&self) -> bool {
-        let over = match &self.phase {
+        let is_finished = match &self.phase {
             Phase::Discarding(_) => self.ended,
             Phase::Closing(closing) => self.ended || closing.answered,
             Phase::Head { .. }
@@ -468,14 +469,14 @@ impl Session {
             | Phase::Client(_)
             | Phase::Stream(_) => false,
         };
-        over && self.unsent == 0
+        is_finished && self.unsent == 0
     }
 
-    /// Until when things may stay as they are; `None` where the node itself must answer first.
+    /// Returns the next deadline, or `None` while the connection is waiting for this node.
     pub fn deadline(&self, config: &Config) -> Option<Time> {
         let phase = match &self.phase {
             Phase::Head { idle: true, .. } | Phase::Listing(..) | Phase::Discarding(None) => {
-                Some(self.pace.since + config.keepalive_timeout)
+                Some(self.read_rate.since + config.keepalive_timeout)
             }
             Phase::Head { since, .. } => Some(*since + config.handshake_timeout),
             Phase::Body(_) if self.is_waiting() => None,
@@ -486,12 +487,12 @@ impl Session {
             Phase::Client(client) => return client.deadline(config.ping_interval),
             Phase::Stream(client) => return client.deadline(Some(config.beat_interval)),
         };
-        earlier(phase, self.pace_deadline(config))
+        earlier(phase, self.read_deadline(config))
     }
 }
 
 impl Client {
-    /// One that has just joined.
+    /// Creates the state of a client that has just joined.
     pub fn new(now: Time, sender: Sender, inflates: bool) -> Self {
         Client {
             sender,
@@ -508,21 +509,21 @@ impl Client {
         }
     }
 
-    /// When it will have given no sign of life for an interval since its last ping; `None` if it has given one, or no pings
-    /// are sent.
+    /// Returns when a client that has been silent since its last ping times out. Returns `None` if it has shown
+    /// activity or pings are disabled.
     pub fn lost(&self, interval: Option<Duration>) -> Option<Time> {
         self.next_ping(interval).filter(|_| self.silent)
     }
 
-    /// It has given a sign of life.
+    /// Records activity from the client.
     pub fn hear(&mut self, now: Time) {
         (self.heard, self.silent) = (now, false);
     }
 
-    /// Its end has acknowledged so many bytes since the beginning.
+    /// Records the total number of bytes that the client has acknowledged.
     pub fn took(&mut self, now: Time, bytes: u64) {
         let bytes = bytes as u32;
-        // Nothing but our own signs of life comes back from a stream: that they were taken is a sign, too.
+        // A stream's client sends nothing, so acknowledging a heartbeat also counts as activity.
         let is_stream = self.sender.form.is_stream();
         if bytes.wrapping_sub(self.taken) > if is_stream { 0 } else { PING_BYTES_MAX } {
             self.hear(now);
@@ -530,7 +531,7 @@ impl Client {
         self.taken = bytes;
     }
 
-    /// When it is to be pinged next; `None` when no pings are sent.
+    /// Returns when the next ping is due, or `None` if pings are disabled.
     pub fn next_ping(&self, interval: Option<Duration>) -> Option<Time> {
         interval.map(|interval| self.pinged + interval)
     }
@@ -544,7 +545,7 @@ impl Client {
 mod tests {
     use super::*;
 
-    fn answering() -> (Config, Session) {
+    fn responding() -> (Config, Session) {
         let config = Config { keepalive_timeout: Duration::from_secs(10), answer_rate_min: 10, ..Config::default() };
         let conn = ConnId { index: 0, generation: 0 };
         let mut session = Session::new(Time::ZERO, conn, IpAddr::from([127, 0, 0, 1]));
@@ -555,24 +556,24 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_has_its_time_again_once_enough_of_it_is_taken() {
-        let (config, mut session) = answering();
+    fn response_deadline_restarts_after_enough_progress() {
+        let (config, mut session) = responding();
         let at = |session: &Session| session.deadline(&config).unwrap();
         assert_eq!(config.answer_bytes_min(), 100);
         session.flushed(Time::from_millis(3_000), 901, &config);
-        assert_eq!(at(&session), Time::from_millis(11_000), "a byte too little");
+        assert_eq!(at(&session), Time::from_millis(11_000), "one byte short");
         session.flushed(Time::from_millis(4_000), 900, &config);
         assert_eq!(at(&session), Time::from_millis(14_000));
         session.flushed(Time::from_millis(5_000), 900, &config);
         session.owes_from(Time::from_millis(6_000));
-        assert_eq!(at(&session), Time::from_millis(14_000), "neither a try nor a further answer is progress");
+        assert_eq!(at(&session), Time::from_millis(14_000), "a failed write or a new response is not progress");
         assert!(!session.is_too_slow(Time::from_millis(13_999), &config));
         assert!(session.is_too_slow(Time::from_millis(14_000), &config));
     }
 
     #[test]
-    fn half_a_request_buys_no_time_for_the_answer_before() {
-        let (config, mut session) = answering();
+    fn partial_request_does_not_extend_the_response_deadline() {
+        let (config, mut session) = responding();
         let limits = Limits::default();
         for seconds in [5, 10] {
             session.read_request(Time::from_millis(seconds * 1_000), b"GET /", &limits, |_| 0);
@@ -583,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_of_the_first_release_get_every_field_in_a_map() {
+    fn next_request_returns_all_headers_in_a_map() {
         let mut session = Session::new(Time::ZERO, ConnId { index: 0, generation: 0 }, [127, 0, 0, 1].into());
         let bytes = b"GET http://b/ HTTP/1.1\r\nHost: a\r\nX-Own: 1\r\n\r\n";
         let (used, Step::Request(request)) = session.next_request(Time::ZERO, bytes, &Limits::default()) else {
@@ -594,8 +595,8 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_for_the_next_request_begins_when_the_answer_is_taken() {
-        let (config, mut session) = answering();
+    fn keepalive_timeout_starts_when_the_response_is_written() {
+        let (config, mut session) = responding();
         session.flushed(Time::from_millis(9_000), 0, &config);
         session.flushed(Time::from_millis(9_500), 0, &config);
         assert_eq!(session.deadline(&config), Some(Time::from_millis(19_000)));
@@ -603,8 +604,8 @@ mod tests {
     }
 
     #[test]
-    fn what_tls_adds_is_no_progress_and_takes_none_back() {
-        let (config, mut session) = answering();
+    fn tls_overhead_does_not_affect_progress() {
+        let (config, mut session) = responding();
         session.flushed(Time::from_millis(2_000), 1_020, &config);
         session.flushed(Time::from_millis(3_000), 920, &config);
         assert_eq!(session.deadline(&config), Some(Time::from_millis(13_000)));

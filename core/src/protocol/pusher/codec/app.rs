@@ -1,4 +1,4 @@
-//! What an application's secret is for: signatures, and where its channels are.
+//! Signatures and channel ids, both derived from an app's secret.
 
 use ring::hmac;
 
@@ -11,22 +11,22 @@ fn context(app: &PusherApp, parts: &[&str]) -> hmac::Context {
     context
 }
 
-/// The signature of a text that is given in parts: HMAC-SHA256 in hexadecimal digits.
+/// Returns the hexadecimal HMAC-SHA256 of the concatenated `parts`.
 pub fn sign(app: &PusherApp, parts: &[&str]) -> String {
     context(app, parts).sign().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Whether `signature` is that of a text. The time it takes says nothing about how much of it is right.
+/// Verifies a signature of the concatenated `parts` in constant time.
 pub fn has_signed(app: &PusherApp, signature: &str, parts: &[&str]) -> bool {
     subtle::ConstantTimeEq::ct_eq(sign(app, parts).as_bytes(), signature.as_bytes()).into()
 }
 
-/// Whether `auth`, which is `key:signature`, is the application's word for a text.
+/// Verifies an `auth` value of the form `key:signature` against the concatenated `parts`.
 pub fn is_signed(app: &PusherApp, auth: &str, parts: &[&str]) -> bool {
     auth.split_once(':').is_some_and(|(key, signature)| key == app.key && has_signed(app, signature, parts))
 }
 
-/// The id of a channel that is known by its name. No stranger can find two names with one id, since the secret is part of it.
+/// Derives the id of a named channel. The hash is keyed with the secret, so clients cannot construct collisions.
 pub fn channel_id(app: &PusherApp, name: &str) -> ChannelId {
     let tag = context(app, &["wrs channel ", &app.key, " ", name]).sign();
     ChannelId::named(tag.as_ref().first_chunk().copied().unwrap_or_default())
@@ -41,10 +41,10 @@ pub(super) fn example() -> PusherApp {
 mod tests {
     use super::*;
 
-    /// Vectors of Pusher's documentation, but for the presence channel's: that one belongs to another name than the page says, so it was
-    /// computed anew.
+    /// Test vectors from Pusher's documentation. The presence vector is recomputed, because the published one is for a
+    /// different channel name than the page states.
     #[test]
-    fn signatures_are_those_of_pushers_libraries() {
+    fn signatures_match_pushers_libraries() {
         let app = example();
         let member = r#"{"user_id":10,"user_info":{"name":"Mr. Channels"}}"#;
         for (text, signature) in [
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_channel_is_where_its_application_and_its_name_say() {
+    fn channel_id_depends_on_app_and_name() {
         let (app, other) = (example(), PusherApp::parse("4:k:s").unwrap());
         assert_eq!(channel_id(&app, "a"), channel_id(&app, "a"));
         assert_ne!(channel_id(&app, "a"), channel_id(&app, "b"));

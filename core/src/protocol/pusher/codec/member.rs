@@ -5,11 +5,11 @@ use serde_json::value::RawValue;
 
 use crate::model::presence::Member;
 
-/// The longest id of a user, in bytes.
+/// The maximum length of a user id, in bytes.
 const USER_BYTES_MAX: usize = 128;
 
 impl Member {
-    /// Reads the `channel_data` of a subscription. Returns `None` if it names no user.
+    /// Parses the `channel_data` of a subscription. Returns `None` if it has no valid user id.
     pub fn read(channel_data: &str) -> Option<Member> {
         #[derive(Deserialize)]
         struct Data<'a> {
@@ -24,7 +24,7 @@ impl Member {
     }
 }
 
-/// An id is a text, or a number that is taken for its text.
+/// Parses a user id, which is a JSON string or number.
 pub(super) fn read_id(id: &RawValue) -> Option<String> {
     let text = id.get();
     let id = match text.starts_with('"') {
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_read_as_apps_write_it() {
+    fn parses_string_and_numeric_user_ids() {
         let read = |text| Member::read(text).map(|member| (member.user, member.info));
         let info = Some(r#"{"name":"Mr. Channels"}"#.to_owned());
         assert_eq!(read(r#"{"user_id":10,"user_info":{"name":"Mr. Channels"}}"#), Some(("10".to_owned(), info)));

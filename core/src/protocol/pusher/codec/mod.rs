@@ -1,8 +1,7 @@
-//! What Pusher's clients say and are told (protocol 7), apart from who is connected: names of channels, signatures, messages, who is
-//! on a presence channel, and what shards tell one another about all that.
+//! The codec for Pusher protocol 7: channel names, signatures, client messages, presence sets and peer messages.
 //!
-//! Nothing here knows a shard, a socket or a clock. The room beside it, `shard/pusher`, seats these clients on the same roster as all
-//! others; the rest of the node does not know that they exist.
+//! This module has no connection state, I/O or clock. The Pusher adapter uses it and subscribes its clients through the
+//! same subscription table as all others, so the rest of the node is unaware of the protocol.
 
 mod app;
 mod member;
@@ -23,16 +22,16 @@ pub use told::{Told, channel_event};
 
 use crate::base::id::{ClientId, Life, ShardId};
 
-/// How a connection is called by clients and backends: `digits.digits`, which their libraries check.
+/// Formats a client id as a Pusher socket id. Pusher's libraries require the form `digits.digits`.
 pub fn socket_id(client: ClientId) -> String {
     format!("{}.{}", client.life.0, (u64::from(client.shard.0) << 48) | client.serial)
 }
 
-/// Reads what [`socket_id`] writes.
+/// Parses the output of [`socket_id`].
 pub fn read_socket_id(text: &str) -> Option<ClientId> {
-    let (life, rest) = text.split_once('.')?;
-    let (life, rest): (u64, u64) = (life.parse().ok()?, rest.parse().ok()?);
-    Some(ClientId { life: Life(life), shard: ShardId((rest >> 48) as u16), serial: rest & 0xFFFF_FFFF_FFFF })
+    let (session, rest) = text.split_once('.')?;
+    let (session, rest): (u64, u64) = (session.parse().ok()?, rest.parse().ok()?);
+    Some(ClientId { life: Life(session), shard: ShardId((rest >> 48) as u16), serial: rest & 0xFFFF_FFFF_FFFF })
 }
 
 #[cfg(test)]
@@ -40,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_id_is_digits_and_comes_back() {
+    fn socket_id_is_numeric_and_round_trips() {
         let client = ClientId { life: Life(u64::MAX), shard: ShardId(1_023), serial: 77 };
         let text = socket_id(client);
         assert!(text.split('.').count() == 2 && text.bytes().all(|b| b.is_ascii_digit() || b == b'.'), "{text}");

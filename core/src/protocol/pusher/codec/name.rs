@@ -1,27 +1,27 @@
-//! Names of channels, whose first word says who may listen.
+//! Channel names, whose prefix determines who may subscribe.
 
-/// The longest name, in bytes.
+/// The maximum length of a channel name, in bytes.
 pub const NAME_BYTES_MAX: usize = 200;
-/// What the name of a user's own channel begins with. Only who has signed in as that user hears it.
+/// The prefix of a user's own channel, which only clients signed in as that user receive.
 pub const USER_PREFIX: &str = "#server-to-user-";
 
-/// Who may listen to a channel.
+/// The type of a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// Everybody who knows its name.
+    /// Anyone who knows the name may subscribe.
     Public,
-    /// Whoever the app's backend has signed for.
+    /// Subscriptions must be signed by the app's backend.
     Private,
-    /// Likewise, and the relay cannot read the messages: the backend and the clients encrypt them.
+    /// A private channel whose messages are end-to-end encrypted, so the relay cannot read them.
     Encrypted,
-    /// Likewise, and everybody knows who is there.
+    /// A private channel whose members are visible to each other.
     Presence,
-    /// One user, on each of its connections.
+    /// The channel of all connections of one user.
     User,
 }
 
 impl Kind {
-    /// That of a channel by its name. Returns `None` if no channel may have that name.
+    /// Returns the type of the named channel, or `None` if the name is invalid.
     pub fn of(name: &str) -> Option<Kind> {
         let (kind, rest) = match name.strip_prefix(USER_PREFIX) {
             Some(user) => (Kind::User, user),
@@ -35,20 +35,22 @@ impl Kind {
         (fits && (kind == Kind::User || rest.bytes().all(is_legal))).then_some(kind)
     }
 
-    /// Whether the app's backend signs for each who listens.
+    /// Returns whether subscriptions need the backend's signature.
     pub fn is_signed_for(self) -> bool {
         matches!(self, Kind::Private | Kind::Encrypted | Kind::Presence)
     }
 
-    /// Whether those who listen may also send.
+    /// Returns whether subscribers may publish client events.
     pub fn takes_client_events(self) -> bool {
         matches!(self, Kind::Private | Kind::Presence)
     }
 }
 
-/// Whether a channel keeps its last event for who comes later.
+/// Returns whether the channel caches its last event for new subscribers.
 pub fn is_cached(name: &str) -> bool {
-    ["cache-", "private-cache-", "private-encrypted-cache-", "presence-cache-"].iter().any(|own| name.starts_with(own))
+    ["cache-", "private-cache-", "private-encrypted-cache-", "presence-cache-"]
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -56,13 +58,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_word_says_who_may_listen() {
+    fn prefix_determines_the_channel_type() {
         for (name, kind) in [
             ("news", Some(Kind::Public)),
             ("cache-news", Some(Kind::Public)),
             ("private-a@b.example", Some(Kind::Private)),
             ("private-encrypted-a", Some(Kind::Encrypted)),
-            ("presence-room;1", Some(Kind::Presence)),
+            ("presence-chat;1", Some(Kind::Presence)),
             ("#server-to-user-12 34", Some(Kind::User)),
             ("#server-to-user-", None),
             ("#other", None),
@@ -76,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_channel_is_known_by_its_name() {
+    fn prefix_identifies_cache_channels() {
         for (name, cached) in
             [("cache-a", true), ("private-cache-a", true), ("presence-cache-a", true), ("my-cache-a", false)]
         {

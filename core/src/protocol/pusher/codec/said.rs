@@ -1,4 +1,4 @@
-//! What a client says: one JSON object in each text message.
+//! Parses client messages. Each is one JSON object in a text message.
 
 use std::borrow::Cow;
 
@@ -7,50 +7,50 @@ use serde_json::value::RawValue;
 
 use super::member::read_id;
 
-/// A wish to listen to a channel.
+/// A subscription request.
 #[derive(Debug, Default, Deserialize)]
 pub struct Subscribe {
     /// The channel's name.
     #[serde(default)]
     pub channel: String,
-    /// The backend's word for it, if the channel needs one.
+    /// The backend's signature, if the channel requires one.
     #[serde(default)]
     pub auth: Option<String>,
-    /// Who listens, on a presence channel. It is signed as it stands, byte for byte.
+    /// The member data for a presence channel. The signature covers these exact bytes.
     #[serde(default)]
     pub channel_data: Option<String>,
 }
 
-/// One message of a client.
+/// A message from a client.
 #[derive(Debug)]
 pub enum Said<'a> {
-    /// It wants to know whether anybody is there.
+    /// A heartbeat request.
     Ping,
-    /// Somebody is there.
+    /// A heartbeat response.
     Pong,
-    /// It wants to listen to a channel.
+    /// Subscribes to a channel.
     Subscribe(Subscribe),
-    /// It listens no more to the channel of this name.
+    /// Unsubscribes from the named channel.
     Unsubscribe(String),
-    /// It says which user it is.
+    /// Authenticates the connection as a user.
     SignIn {
-        /// The backend's word for it.
+        /// The backend's signature.
         auth: String,
-        /// What the backend says about the user.
+        /// The user data that the backend signed.
         user_data: String,
         /// The user's id.
         user: String,
     },
-    /// An event for the others on a channel; its name begins with `client-`.
+    /// A client event for the channel's other subscribers. Its name starts with `client-`.
     Event {
         /// The event's name.
         event: Cow<'a, str>,
         /// The channel's name.
         channel: Cow<'a, str>,
-        /// What it says, as JSON.
+        /// The payload, as JSON.
         data: &'a str,
     },
-    /// Something of a later protocol, or of another one.
+    /// An unknown event, for example from a later protocol version.
     Other,
 }
 
@@ -77,7 +77,7 @@ struct User<'a> {
 }
 
 impl Said<'_> {
-    /// Reads a message. Returns `None` if it is not one of this protocol.
+    /// Parses a message. Returns `None` if it is not a valid Pusher message.
     pub fn read(text: &[u8]) -> Option<Said<'_>> {
         let Message { event, channel, data } = serde_json::from_slice(text).ok()?;
         let data = data.map_or("null", RawValue::get);
@@ -98,7 +98,7 @@ impl Said<'_> {
     }
 }
 
-/// Reads an object, or a text that holds one: some libraries write it so.
+/// Parses a JSON object. Some libraries send it encoded in a string.
 fn read_data<T: for<'de> Deserialize<'de>>(data: &str) -> Option<T> {
     if data.starts_with('"') {
         let text: String = serde_json::from_str(data).ok()?;
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_libraries_send_is_read() {
+    fn parses_messages_from_client_libraries() {
         let read = |text: &'static str| Said::read(text.as_bytes());
         assert!(matches!(read(r#"{"event":"pusher:ping","data":{}}"#), Some(Said::Ping)));
         assert!(matches!(read(r#"{"event":"pusher:ping"}"#), Some(Said::Ping)));

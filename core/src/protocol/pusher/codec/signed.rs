@@ -1,4 +1,4 @@
-//! Requests of an application's backend: how they are signed, and which events they bring.
+//! Verifies and parses requests from an app's backend.
 
 use http::Method;
 use md5::{Digest, Md5};
@@ -9,26 +9,26 @@ use super::app::has_signed;
 use crate::config::PusherApp;
 use crate::wire::http::Target;
 
-/// How many seconds a request may be older or younger than this node's clock says.
+/// The maximum difference between a request's timestamp and this node's clock, in seconds.
 const AGE_SECS_MAX: u64 = 600;
-/// Channels that one event may go to.
+/// The maximum number of channels per event.
 pub const CHANNELS_MAX: usize = 100;
-/// Events in one request.
+/// The maximum number of events per request.
 pub const BATCH_MAX: usize = 10;
-/// The longest name of an event, in bytes.
+/// The maximum length of an event name, in bytes.
 const EVENT_BYTES_MAX: usize = 200;
 
-/// What a good signature says about the body, which comes later.
+/// A verified request signature, with the digest against which the body is checked later.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Signature {
     body_md5: Option<String>,
 }
 
 impl Signature {
-    /// Checks the signature of a request. `now` is in seconds since 1970, 0 where the time of day is not known.
+    /// Verifies a request's signature. `now` is the Unix time in seconds, or 0 if it is unknown.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A message for the caller that names the invalid parameter.
     pub fn check(app: &PusherApp, method: &Method, target: &Target, now: u64) -> Result<Signature, &'static str> {
         let mut pairs: Vec<_> =
             target.query().pairs().map(|(name, value)| (name.to_ascii_lowercase(), value.into_owned())).collect();
@@ -50,7 +50,7 @@ impl Signature {
         Ok(Signature { body_md5: get("body_md5").map(str::to_ascii_lowercase) })
     }
 
-    /// Whether the body is the one that was signed.
+    /// Returns whether `body` matches the signed digest.
     pub fn covers(&self, body: &[u8]) -> bool {
         match &self.body_md5 {
             Some(signed) => Md5::digest(body).iter().map(|byte| format!("{byte:02x}")).collect::<String>() == *signed,
@@ -59,23 +59,23 @@ impl Signature {
     }
 }
 
-/// An event that a backend sends.
+/// An event published by a backend.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event {
-    /// Its name.
+    /// The event's name.
     pub name: String,
-    /// What it says, as JSON: most often a text.
+    /// The payload as JSON, usually a string.
     pub data: String,
-    /// The names of the channels that it is for.
+    /// The names of the target channels.
     pub channels: Vec<String>,
-    /// The connection that does not get it.
+    /// A connection to exclude from delivery.
     pub socket_id: Option<String>,
-    /// What the backend wants to know about the channels.
+    /// The channel attributes to include in the response.
     pub info: String,
 }
 
 #[derive(Deserialize)]
-struct Given {
+struct RawEvent {
     name: String,
     data: Option<Box<RawValue>>,
     #[serde(default)]
@@ -85,9 +85,9 @@ struct Given {
     info: Option<String>,
 }
 
-impl Given {
+impl RawEvent {
     fn check(self) -> Result<Event, String> {
-        let Given { name, data, mut channels, channel, socket_id, info } = self;
+        let RawEvent { name, data, mut channels, channel, socket_id, info } = self;
         channels.extend(channel);
         if name.is_empty() || name.len() > EVENT_BYTES_MAX {
             return Err(format!("The event name must be 1 to {EVENT_BYTES_MAX} bytes long."));
@@ -101,31 +101,31 @@ impl Given {
     }
 }
 
-/// Reads the body of `POST …/events`.
+/// Parses the body of `POST …/events`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A message for the caller that describes the problem.
 pub fn read_event(body: &[u8]) -> Result<Event, String> {
-    let given: Given =
+    let raw: RawEvent =
         serde_json::from_slice(body).map_err(|error| format!("The body is not a valid event: {error}."))?;
-    given.check()
+    raw.check()
 }
 
-/// Reads the body of `POST …/batch_events`.
+/// Parses the body of `POST …/batch_events`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A message for the caller that describes the problem.
 pub fn read_batch(body: &[u8]) -> Result<Vec<Event>, String> {
     #[derive(Deserialize)]
     struct Batch {
-        batch: Vec<Given>,
+        batch: Vec<RawEvent>,
     }
     let Batch { batch } =
         serde_json::from_slice(body).map_err(|error| format!("The body is not a valid batch of events: {error}."))?;
     if batch.len() > BATCH_MAX {
         return Err(format!("Batch too large. The limit is {BATCH_MAX} events."));
     }
-    batch.into_iter().map(Given::check).collect()
+    batch.into_iter().map(RawEvent::check).collect()
 }
 
 #[cfg(test)]
@@ -141,9 +141,9 @@ mod tests {
         Signature::check(&example(), &Method::POST, &target, now)
     }
 
-    /// The vector of Pusher's documentation.
+    /// The test vector from Pusher's documentation.
     #[test]
-    fn a_request_of_pushers_libraries_is_let_in() {
+    fn accepts_a_request_signed_by_pushers_libraries() {
         let signed = "body_md5=ec365a775a4cd0599faeb73354201b6f&auth_version=1.0&auth_key=278d425bdf160c739803\
                       &auth_timestamp=1353088179&auth_signature=";
         let right = format!("{signed}da454824c97ba181a32ccc17a72625ba02771f50b50e1e7430e47a1f3f457e6c");
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_read_as_libraries_write_them() {
+    fn parses_events_from_server_libraries() {
         let event = read_event(BODY).unwrap();
         assert_eq!((&*event.name, &*event.data), ("foo", r#""{\"some\":\"data\"}""#));
         assert_eq!(event.channels, ["project-3"]);

@@ -1,39 +1,39 @@
-//! What clients are told: one JSON object in each text message.
+//! Encodes messages to clients. Each is one JSON object in a text message.
 
 use serde::Serialize;
 
 use crate::model::presence::{Crowd, Member};
 
-/// After so many seconds in which nothing came, a client asks whether anybody is there.
+/// A client sends a ping after this many seconds without a message.
 const ACTIVITY_TIMEOUT_SECS: u64 = 120;
 
 /// A message to a client.
 #[derive(Clone, Copy, Debug)]
 pub enum Told<'a> {
-    /// The first one: the connection has this name.
+    /// The first message on a connection, with its socket id.
     Established(&'a str),
-    /// Somebody is there.
+    /// A heartbeat response.
     Pong,
-    /// The client listens to a public or private channel.
+    /// Confirms a subscription to a public or private channel.
     Subscribed(&'a str),
-    /// The client listens to a presence channel, and these are there.
+    /// Confirms a subscription to a presence channel and lists its members.
     Joined(&'a str, &'a Crowd),
-    /// The client may not listen to a channel: what kind of error that is, why, and the status that HTTP has for it.
+    /// Rejects a subscription: the channel, the error type, the reason and the equivalent HTTP status.
     Refused(&'a str, &'static str, &'a str, u16),
-    /// A user has come to a channel.
+    /// A user has joined a presence channel.
     Added(&'a str, &'a Member),
-    /// A user has gone from a channel.
+    /// A user has left a presence channel.
     Removed(&'a str, &'a Member),
-    /// The backend's word about the user was right; what it said about it.
+    /// Confirms a sign-in and repeats the user data.
     SignedIn(&'a str),
-    /// The channel keeps its last event, and there has been none.
+    /// The cache channel has no cached event.
     CacheMiss(&'a str),
-    /// Something that the client said was wrong.
+    /// Reports an invalid client message, with an optional error code.
     Error(Option<u16>, &'a str),
 }
 
 impl Told<'_> {
-    /// The message's text.
+    /// Encodes the message.
     pub fn write(self) -> Vec<u8> {
         match self {
             Told::Established(id) => {
@@ -42,8 +42,8 @@ impl Told<'_> {
             }
             Told::Pong => event("pusher:pong", None, "{}"),
             Told::Subscribed(channel) => event("pusher_internal:subscription_succeeded", Some(channel), r#""{}""#),
-            Told::Joined(channel, crowd) => {
-                event("pusher_internal:subscription_succeeded", Some(channel), &text(&presence(crowd)))
+            Told::Joined(channel, members) => {
+                event("pusher_internal:subscription_succeeded", Some(channel), &text(&presence(members)))
             }
             Told::Refused(channel, kind, why, status) => {
                 let data = format!(r#"{{"type":{},"error":{},"status":{status}}}"#, text(kind), text(why));
@@ -70,7 +70,7 @@ impl Told<'_> {
     }
 }
 
-/// An event on a channel. `data` is JSON and goes on as it came; `user` is who sent it, on a presence channel.
+/// Encodes a channel event. `data` is JSON and is copied verbatim. `user` is the sender on a presence channel.
 pub fn channel_event(name: &str, channel: &str, data: &str, user: Option<&str>) -> Vec<u8> {
     let mut written = event(name, Some(channel), data);
     if let Some(user) = user {
@@ -97,17 +97,17 @@ fn event(name: &str, channel: Option<&str>, data: &str) -> Vec<u8> {
 }
 
 /// `{"presence":{"ids":[…],"hash":{id:info},"count":n}}`.
-fn presence(crowd: &Crowd) -> String {
+fn presence(members: &Crowd) -> String {
     let (mut ids, mut hash) = (String::new(), String::new());
-    for Member { user, info } in crowd.users() {
+    for Member { user, info } in members.users() {
         let (comma, id) = (if ids.is_empty() { "" } else { "," }, text(user));
         ids.extend([comma, &id]);
         hash.extend([comma, &id, ":", info.as_deref().unwrap_or("{}")]);
     }
-    format!(r#"{{"presence":{{"ids":[{ids}],"hash":{{{hash}}},"count":{}}}}}"#, crowd.user_count())
+    format!(r#"{{"presence":{{"ids":[{ids}],"hash":{{{hash}}},"count":{}}}}}"#, members.user_count())
 }
 
-/// A text as JSON writes it.
+/// Encodes a JSON string.
 fn text(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len() + 2);
     put_text(&mut out, text);
@@ -115,7 +115,7 @@ fn text(text: &str) -> String {
 }
 
 fn put_text(out: &mut Vec<u8>, text: &str) {
-    // Into memory, so that nothing can go wrong.
+    // Writing to a `Vec` cannot fail.
     let _ = text.serialize(&mut serde_json::Serializer::new(out));
 }
 
@@ -132,29 +132,29 @@ mod tests {
         serde_json::from_slice(&text).unwrap()
     }
 
-    fn data(told: Told<'_>) -> Value {
-        serde_json::from_str(read(told.write())["data"].as_str().unwrap()).unwrap()
+    fn data(message: Told<'_>) -> Value {
+        serde_json::from_str(read(message.write())["data"].as_str().unwrap()).unwrap()
     }
 
     #[test]
-    fn data_that_clients_expect_as_text_is_text() {
+    fn data_is_a_string_where_clients_expect_one() {
         assert_eq!(data(Told::Established("1.2")), json!({"socket_id": "1.2", "activity_timeout": 120}));
         let member = Member { user: "a\"b".into(), info: Some(r#"{"n":1}"#.into()) };
         assert_eq!(data(Told::Added("presence-a", &member)), json!({"user_id": "a\"b", "user_info": {"n": 1}}));
         assert_eq!(data(Told::Removed("presence-a", &member)), json!({"user_id": "a\"b"}));
-        let mut crowd = Crowd::default();
-        crowd.enter(ClientId { life: Life(1), shard: ShardId(0), serial: 1 }, Arc::new(member));
-        crowd.enter(
+        let mut members = Crowd::default();
+        members.enter(ClientId { life: Life(1), shard: ShardId(0), serial: 1 }, Arc::new(member));
+        members.enter(
             ClientId { life: Life(1), shard: ShardId(0), serial: 2 },
             Arc::new(Member { user: "c".into(), info: None }),
         );
         let wanted = json!({"presence": {"ids": ["a\"b", "c"], "hash": {"a\"b": {"n": 1}, "c": {}}, "count": 2}});
-        assert_eq!(data(Told::Joined("presence-a", &crowd)), wanted);
+        assert_eq!(data(Told::Joined("presence-a", &members)), wanted);
         assert_eq!(data(Told::Subscribed("a")), json!({}));
     }
 
     #[test]
-    fn an_event_goes_on_as_it_came() {
+    fn event_data_is_copied_verbatim() {
         let written = channel_event("client-a", "presence-a", r#"{"a":  1}"#, Some("7"));
         assert_eq!(
             String::from_utf8(written).unwrap(),
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_says_what_is_wrong() {
+    fn errors_include_their_reason() {
         let refused = read(Told::Refused("private-a", "AuthError", "no", 401).write());
         assert_eq!(refused["data"], json!({"type": "AuthError", "error": "no", "status": 401}));
         assert_eq!(read(Told::Error(None, "x").write())["data"], json!({"code": null, "message": "x"}));
