@@ -1,73 +1,73 @@
-//! A place in a channel's history, as readers know it: `q8Zt1LmC-184`.
+//! Cursors: positions in a channel's history, such as `q8Zt1LmC-184`.
 //!
-//! The letters say which history it is (`epoch` in the API, [`Edition`] here), the number behind them which message. A reader that
-//! shows its last cursor gets what came after that message, on any node. A cursor holds nothing but letters, digits and hyphens, so
-//! that it stands in a URL, a header and an event as it is.
+//! A cursor consists of a log id ([`Edition`], called `epoch` in the API) and an offset. A subscriber can pass its last
+//! cursor to any node to receive the messages after it. Cursors contain only letters, digits and a hyphen, so they need
+//! no escaping in URLs, headers or events.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::base::text;
 
-/// Letters and digits of an edition.
-const EDITION_CHARS: usize = 8;
+/// The length of a log id.
+const LOG_ID_CHARS: usize = 8;
 const ALPHABET: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-/// How many editions there are.
-const EDITIONS: u64 = 62u64.pow(EDITION_CHARS as u32);
+/// The number of distinct log ids.
+const LOG_IDS: u64 = 62u64.pow(LOG_ID_CHARS as u32);
 
-/// One history of one channel, from its first message until its last copy is lost. Whatever begins anew is another edition, so that
-/// an old cursor never looks right there.
+/// A log id. It identifies one history of a channel until all its copies are lost. A history that is reset gets a new
+/// id, so old cursors never match it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Edition(u64);
 
 impl Edition {
-    /// The one that these random bits stand for.
+    /// Creates a log id from random bits.
     pub fn of_bits(bits: u64) -> Self {
-        Edition(bits % EDITIONS)
+        Edition(bits % LOG_IDS)
     }
 
-    /// Its number; [`Edition::of_bits`] makes the same of it again.
+    /// Returns the numeric value, from which [`Edition::of_bits`] restores the id.
     pub fn bits(self) -> u64 {
         self.0
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let place = |letter: u8| ALPHABET.iter().position(|known| *known == letter);
-        if text.len() != EDITION_CHARS {
+        let digit = |letter: u8| ALPHABET.iter().position(|known| *known == letter);
+        if text.len() != LOG_ID_CHARS {
             return None;
         }
-        text.bytes().try_fold(0, |number, letter| Some(number * 62 + place(letter)? as u64)).map(Edition)
+        text.bytes().try_fold(0, |number, letter| Some(number * 62 + digit(letter)? as u64)).map(Edition)
     }
 }
 
 impl fmt::Display for Edition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut text, mut rest) = ([b'0'; EDITION_CHARS], self.0);
-        for place in text.iter_mut().rev() {
-            *place = ALPHABET.get((rest % 62) as usize).copied().unwrap_or_default();
+        let (mut text, mut rest) = ([b'0'; LOG_ID_CHARS], self.0);
+        for digit in text.iter_mut().rev() {
+            *digit = ALPHABET.get((rest % 62) as usize).copied().unwrap_or_default();
             rest /= 62;
         }
         f.write_str(std::str::from_utf8(&text).unwrap_or_default())
     }
 }
 
-/// A place in a history: behind the message with this number. 0 is the place before the first one.
+/// A position in a history, after the message at `offset`. Offset 0 is before the first message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Cursor {
-    /// Which history.
+    /// The log id.
     pub edition: Edition,
-    /// The last message before the place.
+    /// The offset of the last message before this position.
     pub offset: u64,
 }
 
 impl Cursor {
-    /// Reads what `Display` writes, and nothing else.
+    /// Parses exactly the `Display` format.
     pub fn parse(text: &str) -> Option<Self> {
-        let (edition, digits) = text.split_once('-')?;
+        let (log_id, digits) = text.split_once('-')?;
         let is_plain =
             digits.bytes().all(|digit| digit.is_ascii_digit()) && (digits == "0" || !digits.starts_with('0'));
         let offset = digits.parse().ok().filter(|_| is_plain)?;
-        Some(Cursor { edition: Edition::parse(edition)?, offset })
+        Some(Cursor { edition: Edition::parse(log_id)?, offset })
     }
 }
 
@@ -77,19 +77,19 @@ impl fmt::Display for Cursor {
     }
 }
 
-/// How reading began, as the reader is told.
+/// How a subscription resumed, as reported to the subscriber.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Resume {
-    /// The reader named no place that it has been at.
+    /// The subscriber supplied no cursor.
     New,
-    /// Nothing is missing behind the place that it named.
+    /// No message after the cursor is missing.
     Exact,
-    /// So many messages behind that place are not kept any more; `None` where nobody can know, as it is of another history.
+    /// This many messages after the cursor are no longer stored. `None` if the cursor is from another log.
     Gap(Option<u64>),
 }
 
 impl Resume {
-    /// The word in headers and notes.
+    /// Returns the name used in headers and control messages.
     pub fn as_str(self) -> &'static str {
         match self {
             Resume::New => "new",
@@ -98,7 +98,7 @@ impl Resume {
         }
     }
 
-    /// How many messages are missing; `None` where nobody can know.
+    /// Returns the number of missed messages, or `None` if it is unknown.
     pub fn lost(self) -> Option<u64> {
         match self {
             Resume::New | Resume::Exact => Some(0),
@@ -107,29 +107,29 @@ impl Resume {
     }
 }
 
-/// From where somebody wants to read.
+/// Where a subscriber starts reading.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Since {
-    /// Everything behind this place.
+    /// After this cursor.
     Cursor(Cursor),
-    /// Everything behind a place that cannot be read, so that it is in no history.
+    /// After an invalid cursor, which matches no log.
     Nowhere,
-    /// Only what is still to come.
+    /// With the next new message.
     Now,
-    /// Everything that is kept.
+    /// With the oldest stored message.
     All,
-    /// So many of the newest messages.
+    /// With this many of the newest messages.
     Last(u64),
-    /// What is not older than so many milliseconds.
+    /// With the messages that are at most this many milliseconds old.
     Age(u64),
 }
 
 impl Since {
-    /// What may stand in the parameter, for errors.
+    /// Describes the accepted values, for error messages.
     pub const ALLOWED: &str =
         "a cursor, \"now\", \"all\", a count such as -5 for the last five messages, or a duration such as \"30s\"";
 
-    /// Reads the parameter `since`; `None` if it is none of [`Since::ALLOWED`].
+    /// Parses the `since` parameter. Returns `None` unless it is one of [`Since::ALLOWED`].
     pub fn parse(text: &str) -> Option<Self> {
         let text = text::value(text);
         if let Some(cursor) = Cursor::parse(text) {
@@ -148,13 +148,13 @@ impl Since {
         }
     }
 
-    /// Reads `Last-Event-ID`. What is no cursor counts as one of another history: a browser sends the header by itself, and gives up
-    /// for good when it is told that something is wrong.
+    /// Parses `Last-Event-ID`. An invalid value is treated as a cursor of another log, because browsers send the header
+    /// automatically and stop reconnecting after an error response.
     pub fn of_last_event_id(text: &str) -> Self {
         Cursor::parse(text.trim()).map_or(Since::Nowhere, Since::Cursor)
     }
 
-    /// Whether it names a place that the reader has been at.
+    /// Returns whether the subscriber supplied a cursor, valid or not.
     pub fn is_a_place(self) -> bool {
         matches!(self, Since::Cursor(_) | Since::Nowhere)
     }
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn since_is_read_in_every_form_and_nothing_else() {
+    fn since_accepts_only_the_documented_forms() {
         let cursor = Cursor { edition: Edition::parse("q8Zt1LmC").unwrap(), offset: 184 };
         for (text, wanted) in [
             ("q8Zt1LmC-184", Some(Since::Cursor(cursor))),
@@ -199,7 +199,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_cursor_reads_what_it_writes(bits in any::<u64>(), offset in any::<u64>()) {
+        fn cursor_round_trips(bits in any::<u64>(), offset in any::<u64>()) {
             let cursor = Cursor { edition: Edition::of_bits(bits), offset };
             let text = cursor.to_string();
             prop_assert!(text.len() <= 64 && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-'));
@@ -208,7 +208,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_is_read_as_another(text in "\\PC{0,30}") {
+        fn only_canonical_cursors_parse(text in "\\PC{0,30}") {
             if let Some(cursor) = Cursor::parse(&text) {
                 prop_assert_eq!(cursor.to_string(), text);
             }

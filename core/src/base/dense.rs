@@ -1,7 +1,7 @@
-//! An ordered map for keys that mostly come in ascending order, as serial numbers and deadlines do.
+//! An ordered map for mostly ascending keys, such as serial numbers and deadlines.
 //!
-//! Such keys leave every node of a B-tree half empty, and each client has an entry in three maps. Here entries lie side by side in
-//! blocks that are as large as what they hold, and only the blocks stand in a tree. Keys in any other order work as well.
+//! Such keys leave every B-tree node half empty, and each client has an entry in three maps. This map stores entries
+//! contiguously in exactly sized blocks, and only the blocks in a tree. Keys may still be inserted in any order.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ const BLOCK: usize = 64;
 /// Entries in ascending order.
 type Block<K, V> = Vec<(K, V)>;
 
-/// Values in the order of their keys.
+/// A compact ordered map.
 #[derive(Debug)]
 pub struct DenseMap<K, V> {
-    /// The lowest entries, which in most maps are all. Empty only if the map is.
+    /// The block with the lowest keys, which is the only one in most maps. Empty only if the map is.
     first: Block<K, V>,
-    /// The other blocks, each under the lowest key that belongs in it. None is empty.
+    /// The other blocks, indexed by their lower bounds. None is empty.
     later: BTreeMap<K, Block<K, V>>,
     len: usize,
 }
@@ -28,48 +28,48 @@ impl<K, V> Default for DenseMap<K, V> {
 }
 
 impl<K: Ord + Copy, V> DenseMap<K, V> {
-    /// How many entries it has.
+    /// Returns the number of entries.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether it has no entry.
+    /// Returns whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The block that a key belongs in, and its name among the later ones.
+    /// Returns the block for a key, and its index key if it is in `later`.
     #[inline]
     fn block_mut(&mut self, key: &K) -> (Option<K>, &mut Block<K, V>) {
         let later = if self.later.is_empty() { None } else { self.later.range_mut(..=key).next_back() };
         later.map_or((None, &mut self.first), |(from, block)| (Some(*from), block))
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     pub fn get(&self, key: &K) -> Option<&V> {
         let later = if self.later.is_empty() { None } else { self.later.range(..=key).next_back() };
         let block = later.map_or(&self.first, |(_, block)| block);
         block.get(find(block, key).ok()?).map(|(_, value)| value)
     }
 
-    /// The value of a key, to be changed.
+    /// Returns a mutable reference to the value of a key.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let (_, block) = self.block_mut(key);
         let at = find(block, key).ok()?;
         block.get_mut(at).map(|(_, value)| value)
     }
 
-    /// Whether a key has a value.
+    /// Returns whether the map contains a key.
     pub fn contains_key(&self, key: &K) -> bool {
         self.get(key).is_some()
     }
 
-    /// The lowest key.
+    /// Returns the lowest key.
     pub fn first_key(&self) -> Option<&K> {
         self.first.first().map(|(key, _)| key)
     }
 
-    /// Sets the value of a key. Returns the one that it had.
+    /// Inserts a value and returns the previous one, if any.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let (_, block) = self.block_mut(&key);
         match find(block, &key) {
@@ -77,7 +77,7 @@ impl<K: Ord + Copy, V> DenseMap<K, V> {
             Err(at) => block.insert(at, (key, value)),
         }
         if block.len() == BLOCK {
-            // The lower half moves out and leaves its room to the upper one, where the next keys are expected.
+            // The upper half retains the spare capacity, because the next keys are expected there.
             let lower = block.drain(..BLOCK / 2).collect();
             let upper = std::mem::replace(block, lower);
             self.later.insert(upper.first()?.0, upper);
@@ -86,7 +86,7 @@ impl<K: Ord + Copy, V> DenseMap<K, V> {
         None
     }
 
-    /// Takes a key out. Returns its value.
+    /// Removes a key and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let (from, block) = self.block_mut(key);
         let (_, value) = block.remove(find(block, key).ok()?);
@@ -108,18 +108,18 @@ impl<K: Ord + Copy, V> DenseMap<K, V> {
         std::iter::once(&self.first).chain(self.later.values())
     }
 
-    /// All entries, in order.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.blocks().flatten().map(|(key, value)| (key, value))
     }
 
-    /// All keys, in order.
+    /// Iterates over the keys in order.
     pub fn keys(&self) -> impl Iterator<Item = &K> {
         self.iter().map(|(key, _)| key)
     }
 }
 
-/// Where a key is in a block, or else where it would be.
+/// Returns a key's index in a block, or the index at which to insert it.
 fn find<K: Ord, V>(block: &[(K, V)], key: &K) -> Result<usize, usize> {
     block.binary_search_by(|(other, _)| other.cmp(key))
 }
@@ -131,20 +131,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ascending_keys_leave_no_room_unused_and_memory_goes_back() {
-        let room = |map: &DenseMap<u32, ()>| map.blocks().map(Vec::capacity).sum::<usize>();
+    fn ascending_keys_waste_no_capacity_and_removal_frees_it() {
+        let capacity = |map: &DenseMap<u32, ()>| map.blocks().map(Vec::capacity).sum::<usize>();
         let mut map = DenseMap::default();
         map.insert(u32::MAX, ());
         (0..10_000).for_each(|key| _ = map.insert(key, ()));
-        assert!(room(&map) <= map.len() + BLOCK, "{}", room(&map));
+        assert!(capacity(&map) <= map.len() + BLOCK, "{}", capacity(&map));
         (0..10_000).for_each(|key| _ = map.remove(&key));
-        assert!(room(&map) < 16 && map.later.is_empty());
+        assert!(capacity(&map) < 16 && map.later.is_empty());
     }
 
     proptest! {
-        /// Whole ranges come and go, so that blocks are split and emptied.
+        /// Inserts and removes whole ranges, so that blocks are split and emptied.
         #[test]
-        fn it_behaves_as_a_b_tree_does(
+        fn matches_btree_map(
             steps in proptest::collection::vec((any::<bool>(), 0u32..500, 0u32..200, 1usize..4), 0..24),
         ) {
             let (mut map, mut tree) = (DenseMap::default(), BTreeMap::new());

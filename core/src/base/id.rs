@@ -1,45 +1,46 @@
-//! Names of things, each a type of its own so that they cannot be mixed up.
+//! Identifiers. Each has its own type so that they cannot be confused.
 
 use std::fmt;
 
-/// A channel, unique in the cluster: two groups of `WRS_ID_LENGTH` upper-case hexadecimal digits (`D679-05F5`).
+/// A cluster-wide channel id: two groups of `WRS_ID_LENGTH` upper-case hexadecimal digits, such as `D679-05F5`.
 ///
-/// The digits are kept as a number; how many there are is the node's configuration (1 to 16 per group).
+/// Only the numeric value is stored. The group length, from 1 to 16, comes from the node's configuration.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-// Aligned as a `u128` is, it would bring padding into every client, timer and action.
+// The alignment of `u128` would add padding to every client, timer and action.
 #[repr(Rust, packed(8))]
 pub struct ChannelId(u128);
 
-/// What the ids of channels that are known by a name begin with, so that a shard may make room for one that it has not heard of.
+/// The prefix of named channels' ids. It lets a shard allocate state for a channel that it has not seen before.
 const NAMED: u128 = 0x6E61_6D65 << 96;
 
 impl ChannelId {
-    /// The longest group, in digits: two of them fill the number.
+    /// The maximum number of digits per group. Two such groups fill 128 bits.
     pub const GROUP_DIGITS_MAX: usize = 16;
 
-    /// The id whose digits are the low `2 * group` hexadecimal digits of `bits`.
+    /// Creates an id from the low `2 * group` hexadecimal digits of `bits`.
     pub fn from_bits(bits: u128, group: usize) -> Self {
         let digits = 2 * group.clamp(1, Self::GROUP_DIGITS_MAX) as u32;
         ChannelId(if digits >= 32 { bits } else { bits & ((1u128 << (4 * digits)) - 1) })
     }
 
-    /// The id of a channel that comes into being when somebody uses its name, and stands in no catalogue.
+    /// Creates the id of a named channel, which exists on first use and is not in the catalogue.
     pub fn named(hash: [u8; 12]) -> Self {
         let low = hash.iter().fold(0, |bits, byte| (bits << 8) | u128::from(*byte));
         ChannelId(NAMED | low)
     }
 
-    /// Whether [`ChannelId::named`] may have made it. One in four billion ids of 32 digits looks so, too: ask the catalogue first.
+    /// Returns whether the id could come from [`ChannelId::named`]. So could one in four billion random 32-digit ids,
+    /// so check the catalogue first.
     pub fn is_named(self) -> bool {
         self.0 >> 96 == NAMED >> 96
     }
 
-    /// The digits as a number.
+    /// Returns the numeric value.
     pub fn bits(self) -> u128 {
         self.0
     }
 
-    /// Reads `D679-05F5`, in whatever case and with or without its hyphen; `None` for any other shape.
+    /// Parses an id such as `D679-05F5`, in any case and with or without the hyphen.
     pub fn parse(text: &str, group: usize) -> Option<Self> {
         let (high, low) = text.split_once(['-', '_']).or_else(|| text.split_at_checked(group))?;
         if high.len() != group || low.len() != group || group > Self::GROUP_DIGITS_MAX {
@@ -51,16 +52,15 @@ impl ChannelId {
             .map(ChannelId)
     }
 
-    /// A path below `/channels/` with the channel's id as it is shown, if it is spelt otherwise: rules about paths know one
-    /// spelling of each.
+    /// Returns a `/channels/` path with its id in canonical form, if that changes it. Path rules match only this form.
     pub fn respell(path: &str, group: usize) -> Option<String> {
         let rest = path.strip_prefix("/channels/")?;
-        let (id, behind) = rest.split_at_checked(rest.find('/').unwrap_or(rest.len()))?;
+        let (id, suffix) = rest.split_at_checked(rest.find('/').unwrap_or(rest.len()))?;
         let shown = ChannelId::parse(id, group)?.display(group).to_string();
-        (shown != id).then(|| format!("/channels/{shown}{behind}"))
+        (shown != id).then(|| format!("/channels/{shown}{suffix}"))
     }
 
-    /// Writes the id with `group` digits on each side of the hyphen.
+    /// Formats the id with `group` digits on each side of the hyphen.
     pub fn display(self, group: usize) -> impl fmt::Display {
         struct Shown(u128, usize);
         impl fmt::Display for Shown {
@@ -81,31 +81,31 @@ impl fmt::Debug for ChannelId {
     }
 }
 
-/// One core's share of a node, counted from 0. Shard 0 also holds the node's control plane.
+/// The index of a shard, which is one core's part of a node. Shard 0 also hosts the control plane.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ShardId(pub u16);
 
-/// The shard of each node that has the links to other nodes, and the control plane.
+/// The gate shard, which has the control plane and the links to other nodes.
 pub const GATE: ShardId = ShardId(0);
 
-/// A node of a cluster, never 0: drawn at random when the node starts, or kept in its data directory. What Raft knows it by.
+/// A node's id in Raft. It is never 0, and is either random or loaded from the data directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct NodeId(pub u64);
 
 impl fmt::Display for NodeId {
-    /// Sixteen lower-case hexadecimal digits.
+    /// Writes 16 lower-case hexadecimal digits.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
 }
 
-/// One unbroken stay of a node among the live ones, never 0 and never used again: the first part of each client's id. A node
-/// that was counted out closes its clients and begins another.
+/// A node session: one uninterrupted period in which a node is live. It is never 0, is never reused, and is the first
+/// part of each client id. An evicted node closes its clients and starts a new session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Life(pub u64);
 
 impl fmt::Display for Life {
-    /// Sixteen lower-case hexadecimal digits.
+    /// Writes 16 lower-case hexadecimal digits.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
@@ -117,42 +117,42 @@ impl fmt::Debug for Life {
     }
 }
 
-/// An attempt to reach another node, or an API; numbered by the shard that asked for it.
+/// An outbound connection attempt to another node or an API, numbered by the shard that requested it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct DialId(pub u64);
 
-/// A client: one connection to a channel. Opaque to clients, unique in the cluster and never used again.
+/// A client's id. It is opaque to clients, unique in the cluster and never reused.
 ///
-/// It says where its connection is: the node's life, the shard and a serial number.
+/// The id also locates the connection, by node session, shard and serial number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId {
-    /// The life of its node.
+    /// The session of the client's node.
     pub life: Life,
     /// The shard that holds the connection.
     pub shard: ShardId,
-    /// Counts the shard's clients, from 1.
+    /// The client's serial number on that shard, starting at 1.
     pub serial: u64,
 }
 
-/// The bit of a serial number that says that its client takes one message.
+/// The serial number bit that marks a one-shot client.
 const ONCE: u64 = 1 << 47;
 
 impl ClientId {
-    /// The same for a client that takes one message and leaves: a queue lets it go with its turn.
+    /// Marks the client as one-shot: a round-robin queue removes it after assigning it one message.
     #[must_use]
     pub fn once(self) -> Self {
         ClientId { serial: self.serial | ONCE, ..self }
     }
 
-    /// Whether it takes one message and leaves.
+    /// Returns whether the client is one-shot.
     pub fn is_once(self) -> bool {
         self.serial & ONCE != 0
     }
 
-    /// The digits that [`fmt::Display`] writes.
+    /// Returns the digits that [`fmt::Display`] writes.
     pub(crate) fn digits(self) -> [u8; 32] {
-        let place = (u64::from(self.shard.0) << 48) | (self.serial & 0xFFFF_FFFF_FFFF);
-        let bytes = ((u128::from(self.life.0) << 64) | u128::from(place)).to_be_bytes();
+        let low = (u64::from(self.shard.0) << 48) | (self.serial & 0xFFFF_FFFF_FFFF);
+        let bytes = ((u128::from(self.life.0) << 64) | u128::from(low)).to_be_bytes();
         let digit = |nibble: u8| b"0123456789abcdef".get(usize::from(nibble)).copied().unwrap_or_default();
         let mut digits = [0; 32];
         for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(bytes) {
@@ -161,7 +161,7 @@ impl ClientId {
         digits
     }
 
-    /// Reads what [`fmt::Display`] writes; `None` for any other shape.
+    /// Parses exactly the [`fmt::Display`] format.
     pub fn parse(text: &str) -> Option<Self> {
         if text.len() != 32 {
             return None;
@@ -181,8 +181,8 @@ impl ClientId {
 }
 
 impl fmt::Display for ClientId {
-    /// Thirty-two lower-case hexadecimal digits. A serial number is below 2^47, the bit above it aside: a shard that took a
-    /// million clients a second would come to its end after four years.
+    /// Writes 32 lower-case hexadecimal digits. Apart from the one-shot bit, serial numbers are below 2^47, which lasts
+    /// four years at a million clients per second and shard.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(std::str::from_utf8(&self.digits()).map_err(|_| fmt::Error)?)
     }
@@ -194,12 +194,12 @@ impl fmt::Debug for ClientId {
     }
 }
 
-/// A socket of one shard. The adapter's slab gives it out: an index that is used again, and a generation that is not.
+/// A socket of one shard, allocated by the host's slab. Indices are reused, each time with a new generation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnId {
-    /// The slab's index.
+    /// The slab index.
     pub index: u32,
-    /// How often the index had been used before.
+    /// How many times the index was used before.
     pub generation: u32,
 }
 
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_channel_id_reads_every_spelling_of_what_it_writes() {
+    fn channel_id_parses_in_any_spelling() {
         let id = ChannelId::from_bits(0xD679_05F5, 4);
         assert_eq!(id.display(4).to_string(), "D679-05F5");
         for same in ["D679-05F5", "d679-05f5", "D67905F5", "d679_05F5"] {
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_id_reads_what_it_writes_and_nothing_else() {
+    fn client_id_round_trips_and_rejects_other_formats() {
         let id = ClientId { life: Life(0xABCD), shard: ShardId(3), serial: 77 };
         assert_eq!(ClientId::parse(&id.to_string()), Some(id));
         for bad in ["", "+0000000000000000000000000000000", "0", &id.to_string().to_uppercase()] {

@@ -1,7 +1,7 @@
-//! The one source of chance: ChaCha20, keyed from outside.
+//! The core's only source of randomness: ChaCha20 with a key supplied by the host.
 //!
-//! A server takes the key from the operating system, a test from its seed; nothing else decides anything, so a seed
-//! replays a run to the byte. ChaCha20 is a cryptographic generator, so that channel tokens may come from it.
+//! A server gets the key from the operating system. A test derives it from its seed, which then reproduces the test
+//! exactly. ChaCha20 is cryptographically secure, so it can generate channel tokens.
 
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
@@ -11,39 +11,39 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 pub struct Random(ChaCha20Rng);
 
 impl Random {
-    /// A stream keyed with 32 bytes: equal keys give equal streams.
+    /// Creates a stream from a key. Equal keys give equal streams.
     pub fn from_key(key: [u8; 32]) -> Self {
         Random(ChaCha20Rng::from_seed(key))
     }
 
-    /// An independent stream, one per shard: the key of the node with a stream number.
+    /// Creates one of many independent streams for a key. Each shard uses its own stream number.
     pub fn stream(key: [u8; 32], stream: u64) -> Self {
         let mut rng = ChaCha20Rng::from_seed(key);
         rng.set_stream(stream);
         Random(rng)
     }
 
-    /// Sixty-four random bits.
+    /// Returns 64 random bits.
     pub fn bits(&mut self) -> u64 {
         self.0.next_u64()
     }
 
-    /// A hundred and twenty-eight random bits.
+    /// Returns 128 random bits.
     pub fn bits128(&mut self) -> u128 {
         (u128::from(self.bits()) << 64) | u128::from(self.bits())
     }
 
-    /// A number below `bound`, 0 when `bound` is 0. The bias is at most `bound / 2^64`.
+    /// Returns a number below `bound`, or 0 if `bound` is 0. The bias is at most `bound / 2^64`.
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.bits()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// Fills `out`.
+    /// Fills `out` with random bytes.
     pub fn fill(&mut self, out: &mut [u8]) {
         self.0.fill_bytes(out);
     }
 
-    /// `length` random upper-case hexadecimal digits.
+    /// Returns `length` random upper-case hexadecimal digits.
     pub fn hex(&mut self, length: usize) -> String {
         const DIGITS: [char; 16] = ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', 'A', 'B', 'C', 'D', 'E', 'F'];
         (0..length).filter_map(|_| DIGITS.get(self.below(16) as usize)).collect()
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_keys_give_equal_streams_and_stream_numbers_part_them() {
+    fn streams_depend_only_on_key_and_stream_number() {
         let draw = |mut r: Random| [r.bits(), r.bits()];
         assert_eq!(draw(Random::from_key([7; 32])), draw(Random::stream([7; 32], 0)));
         assert_ne!(draw(Random::stream([7; 32], 0)), draw(Random::stream([7; 32], 1)));

@@ -1,22 +1,22 @@
-//! Text as people bring it: what a value means, however it was saved, quoted or typed.
+//! Lenient parsing of user-supplied values, regardless of encoding, quoting and case.
 //!
-//! Every value of a variable, a flag, a query, a body or a file that the operator names is read by these functions, so that one
-//! spelling means the same everywhere. They never guess: what has no single meaning is `None` or an error, and whoever asked says
-//! which value it was and what would be right.
+//! Environment variables, flags, queries, bodies and the operator's files all use these functions, so a value means the
+//! same everywhere. Ambiguous input yields `None` or an error, and the caller reports the value and the expected
+//! format.
 
 use std::borrow::Cow;
 use std::fmt;
 use std::time::Duration;
 
-/// What editors and shells of Windows write before a text.
+/// Windows editors and shells write this at the start of a text.
 const BYTE_ORDER_MARK: char = '\u{FEFF}';
-/// The longest part of a value that an error repeats, in characters.
+/// The maximum number of characters of a value that an error message quotes.
 pub const SHOWN_CHARS_MAX: usize = 60;
 
-/// Bytes that are no text, and where that begins to show.
+/// The input is not valid text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NotText {
-    /// The first byte that cannot be read, counted from 1.
+    /// The position of the first invalid byte, starting at 1.
     pub position: usize,
 }
 
@@ -28,11 +28,11 @@ impl fmt::Display for NotText {
 
 impl std::error::Error for NotText {}
 
-/// The text of a file or a body, without its byte-order mark. It is UTF-8, unless the mark says that it is UTF-16, as
-/// PowerShell writes it.
+/// Decodes a file or body and strips its byte order mark. The encoding is UTF-8 unless the mark indicates UTF-16, which
+/// PowerShell writes.
 ///
 /// # Errors
-/// Bytes that are not what the mark says.
+/// The bytes are invalid in that encoding.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     match bytes {
         [0xFF, 0xFE, units @ ..] => decode_utf16(units, u16::from_le_bytes),
@@ -44,7 +44,7 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     }
 }
 
-/// `units` stand behind a mark of two bytes.
+/// Decodes the `units` that follow a two-byte mark.
 fn decode_utf16(units: &[u8], read: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, NotText> {
     let (pairs, rest) = units.as_chunks::<2>();
     let mut text = String::with_capacity(units.len());
@@ -57,18 +57,17 @@ fn decode_utf16(units: &[u8], read: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, 
     if rest.is_empty() { Ok(Cow::Owned(text)) } else { Err(NotText { position }) }
 }
 
-/// A text without the byte-order mark before it.
+/// Strips a leading byte order mark.
 pub fn unmarked(text: &str) -> &str {
     text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text)
 }
 
-/// A text without the byte-order marks, spaces and line ends around it.
+/// Strips surrounding whitespace and byte order marks.
 pub fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || c == BYTE_ORDER_MARK)
 }
 
-/// A value without what stands around it: byte-order marks, spaces, line ends, and the pair of quotes that `docker --env-file`
-/// keeps.
+/// Strips surrounding whitespace, byte order marks and one pair of quotes, which `docker --env-file` leaves in place.
 pub fn value(text: &str) -> &str {
     let bare = trim(text);
     let unquoted = ['"', '\''].into_iter().find_map(|quote| {
@@ -78,42 +77,42 @@ pub fn value(text: &str) -> &str {
     unquoted.map_or(bare, trim)
 }
 
-/// Cuts a text at the first `mark`, which is ASCII. On the short texts of a request `str::split_once` spends most of its time
-/// on getting ready.
+/// Splits at the first `delimiter`, which must be ASCII. On short request strings, `str::split_once` spends most of its
+/// time on setup.
 #[inline]
-pub(crate) fn split_once(text: &str, mark: u8) -> Option<(&str, &str)> {
-    let at = position(text.as_bytes(), mark)?;
+pub(crate) fn split_once(text: &str, delimiter: u8) -> Option<(&str, &str)> {
+    let at = position(text.as_bytes(), delimiter)?;
     text.get(..at).zip(text.get(at + 1..))
 }
 
-/// Where the first `mark` is. It looks at eight bytes at a time, which suits texts too short for vector registers.
-pub(crate) fn position(bytes: &[u8], mark: u8) -> Option<usize> {
+/// Finds the first `delimiter`. Checks eight bytes at a time, which suits input too short for SIMD.
+pub(crate) fn position(bytes: &[u8], delimiter: u8) -> Option<usize> {
     const ONES: u64 = u64::from_le_bytes([1; 8]);
     let (words, rest) = bytes.as_chunks();
     for (index, word) in words.iter().enumerate() {
-        // Marks become zero, and the first zero is the first byte that gains its top bit when one is subtracted from each.
-        let word = u64::from_le_bytes(*word) ^ (ONES * u64::from(mark));
+        // Delimiters become zero. The first zero is the first byte whose top bit is newly set by subtracting one.
+        let word = u64::from_le_bytes(*word) ^ (ONES * u64::from(delimiter));
         let zeros = word.wrapping_sub(ONES) & !word & (ONES << 7);
         if zeros != 0 {
             return Some(index * 8 + zeros.trailing_zeros() as usize / 8);
         }
     }
-    rest.iter().position(|byte| *byte == mark).map(|at| words.len() * 8 + at)
+    rest.iter().position(|byte| *byte == delimiter).map(|at| words.len() * 8 + at)
 }
 
-/// Cuts a text at every `mark`, as [`split_once`] does at the first.
+/// Splits at every `delimiter`. See [`split_once`].
 #[inline]
-pub(crate) fn split(text: &str, mark: u8) -> impl Iterator<Item = &str> {
+pub(crate) fn split(text: &str, delimiter: u8) -> impl Iterator<Item = &str> {
     let mut rest = Some(text);
     std::iter::from_fn(move || {
         let text = rest.take()?;
-        let Some((part, behind)) = split_once(text, mark) else { return Some(text) };
-        rest = Some(behind);
+        let Some((part, tail)) = split_once(text, delimiter) else { return Some(text) };
+        rest = Some(tail);
         Some(part)
     })
 }
 
-/// At most [`SHOWN_CHARS_MAX`] characters of `text`, for an error.
+/// Truncates `text` to [`SHOWN_CHARS_MAX`] characters for an error message.
 pub fn shorten(text: &str) -> String {
     match text.char_indices().nth(SHOWN_CHARS_MAX) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
@@ -121,7 +120,7 @@ pub fn shorten(text: &str) -> String {
     }
 }
 
-/// Whether two spellings are one name: letter case, `-` and `_` do not matter.
+/// Compares two names, ignoring case, `-` and `_`.
 pub fn is_same_name(a: &str, b: &str) -> bool {
     fn letters(text: &str) -> impl Iterator<Item = u8> {
         text.bytes().filter(|b| !matches!(b, b'-' | b'_')).map(|b| b.to_ascii_lowercase())
@@ -129,7 +128,7 @@ pub fn is_same_name(a: &str, b: &str) -> bool {
     a == b || letters(a).eq(letters(b))
 }
 
-/// `true` or `false`, `yes` or `no`, `on` or `off`, `1` or `0`.
+/// Parses a boolean: `true` or `false`, `yes` or `no`, `on` or `off`, `1` or `0`.
 pub fn switch(text: &str) -> Option<bool> {
     let text = value(text);
     let is = |words: [&str; 4]| words.into_iter().any(|word| word.eq_ignore_ascii_case(text));
@@ -140,7 +139,7 @@ pub fn switch(text: &str) -> Option<bool> {
     }
 }
 
-/// A whole number in decimal digits; zeros behind a point change nothing, as programs write them that know no integers.
+/// Parses a decimal integer. Accepts a fraction of zeros, as written by languages without an integer type.
 pub fn whole(text: &str) -> Option<u64> {
     let text = value(text);
     let digits = match text.split_once('.') {
@@ -148,11 +147,11 @@ pub fn whole(text: &str) -> Option<u64> {
         Some(_) => return None,
         None => text,
     };
-    // The standard library would take a plus sign, too.
+    // `str::parse` would also accept a plus sign.
     digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse().ok()).flatten()
 }
 
-/// A duration: `500ms`, `10s`, `5m`, `2h`, `1d`. A plain number counts in units of `plain`.
+/// Parses a duration such as `500ms`, `10s`, `5m`, `2h` or `1d`. A bare number is in units of `plain`.
 pub fn duration(text: &str, plain: Duration) -> Option<Duration> {
     const SECOND: u64 = 1_000;
     const UNITS: [(&str, u64); 5] =
@@ -161,7 +160,7 @@ pub fn duration(text: &str, plain: Duration) -> Option<Duration> {
     with_unit(text, &UNITS, plain).map(Duration::from_millis)
 }
 
-/// A size in bytes: `65536`, `64KiB`, `64KB` or `64K`, likewise with M and G. Each unit is 1,024 times the one before it.
+/// Parses a size such as `65536`, `64KiB`, `64KB` or `64K`, or the same with M or G. All units are powers of 1,024.
 pub fn size(text: &str) -> Option<u64> {
     const UNITS: [(&str, u64); 10] = [
         ("kib", 1 << 10),
@@ -178,7 +177,7 @@ pub fn size(text: &str) -> Option<u64> {
     with_unit(text, &UNITS, 1)
 }
 
-/// A number and the first of `units` that it ends with, in any case; without one it counts in units of `plain`.
+/// Parses a number with the first matching suffix of `units`, ignoring case. A bare number is in units of `plain`.
 fn with_unit(text: &str, units: &[(&str, u64)], plain: u64) -> Option<u64> {
     let lower = value(text).to_ascii_lowercase();
     let found = units.iter().find_map(|(name, unit)| Some((lower.strip_suffix(name)?, *unit)));
@@ -192,7 +191,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_first_mark_is_found_at_every_place_among_any_other_bytes() {
+    fn position_finds_the_first_delimiter_at_any_offset() {
         for other in (0..=u8::MAX).filter(|other| *other != b'&') {
             let mut bytes = [other; 19];
             assert_eq!(position(&bytes, b'&'), None);
@@ -204,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_order_mark_says_how_a_text_is_read_and_is_no_part_of_it() {
+    fn byte_order_mark_selects_the_encoding_and_is_stripped() {
         for bytes in
             ["Gr\u{fc}n".as_bytes(), b"\xEF\xBB\xBFGr\xC3\xBCn", b"\xFF\xFEG\0r\0\xFC\0n\0", b"\xFE\xFF\0G\0r\0\xFC\0n"]
         {
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_told_with_their_place() {
+    fn invalid_bytes_are_reported_with_their_position() {
         for (bytes, position) in
             [(&b"Gr\xFCn"[..], 3), (b"\xEF\xBB\xBF\xFF", 4), (b"\xFF\xFEa\0\0\xD8b\0", 5), (b"\xFF\xFEa\0b", 5)]
         {
@@ -224,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_around_a_value_means_nothing() {
+    fn surrounding_whitespace_and_quotes_are_stripped() {
         for text in ["a b", " a b\r\n", "\u{feff}a b", "\"a b\"", "'a b'\r", "\u{feff} \" a b \"\n"] {
             assert_eq!(value(text), "a b", "{text:?}");
         }
@@ -258,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_whole_however_many_zeros_follow_its_point() {
+    fn integers_may_have_a_fraction_of_zeros() {
         for text in ["60000", "60000.0", "60000.000", "060000", " 60000\n"] {
             assert_eq!(whole(text), Some(60_000), "{text:?}");
         }
@@ -269,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_have_units_and_a_plain_number_keeps_its_own() {
+    fn durations_use_their_suffix_or_the_default_unit() {
         let ms = Duration::from_millis(1);
         for (text, millis) in [
             ("500ms", 500),
@@ -301,7 +300,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_makes_a_reader_panic(text in "\\PC{0,12}|[0-9.a-zA-Z \"'-]{0,8}", bytes: Vec<u8>) {
+        fn parsers_never_panic(text in "\\PC{0,12}|[0-9.a-zA-Z \"'-]{0,8}", bytes: Vec<u8>) {
             let _ = (switch(&text), whole(&text), duration(&text, Duration::from_millis(1)), size(&text));
             prop_assert!(value(&text).len() <= text.len());
             if let Ok(decoded) = decode(&bytes) {

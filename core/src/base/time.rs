@@ -1,7 +1,7 @@
-//! Time as the core knows it: monotonic nanoseconds that the adapter reads and passes in.
+//! Monotonic time, which the host reads and passes in.
 //!
-//! Nothing in this crate reads a clock. Adapters take `CLOCK_BOOTTIME` where it exists, so that a suspended machine's
-//! sleep counts; a simulation takes whatever its seed says.
+//! This crate never reads a clock. Hosts use `CLOCK_BOOTTIME` where available, so that time spent suspended counts.
+//! Simulations derive the time from their seed.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -11,32 +11,32 @@ use std::time::Duration;
 /// A point in monotonic time, in nanoseconds since an origin that is fixed for one process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(
-    // Counted from one, so that an `Option<Time>` takes no more room: every connection has some.
+    // Offset by one so that `Option<Time>` is also eight bytes. Every connection stores several.
     NonZeroU64,
 );
 
 impl Time {
     /// The origin.
     pub const ZERO: Time = Time(NonZeroU64::MIN);
-    /// The end of time: what a deadline that is never reached saturates to.
+    /// The latest time. Deadlines that are never reached saturate to it.
     pub const MAX: Time = Time(NonZeroU64::MAX);
 
-    /// The point `nanos` nanoseconds after the origin; the last one before the end of time is that end.
+    /// Returns the time `nanos` nanoseconds after the origin. The last two values both map to [`Time::MAX`].
     pub const fn from_nanos(nanos: u64) -> Self {
         Time(NonZeroU64::MIN.saturating_add(nanos))
     }
 
-    /// The point `millis` milliseconds after the origin; saturates.
+    /// Returns the time `millis` milliseconds after the origin, saturating at [`Time::MAX`].
     pub const fn from_millis(millis: u64) -> Self {
         Time::from_nanos(millis.saturating_mul(1_000_000))
     }
 
-    /// Nanoseconds since the origin.
+    /// Returns the nanoseconds since the origin.
     pub const fn as_nanos(self) -> u64 {
         if self.0.get() == u64::MAX { u64::MAX } else { self.0.get() - 1 }
     }
 
-    /// How long after `earlier` this is; zero when it is not after.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub const fn since(self, earlier: Time) -> Duration {
         Duration::from_nanos(self.as_nanos().saturating_sub(earlier.as_nanos()))
     }
@@ -60,7 +60,7 @@ pub fn earlier(one: Option<Time>, other: Option<Time>) -> Option<Time> {
 impl Add<Duration> for Time {
     type Output = Time;
 
-    /// Saturates at [`Time::MAX`]: beyond what fits is never.
+    /// Saturates at [`Time::MAX`], which means never.
     fn add(self, rhs: Duration) -> Time {
         let nanos = u64::try_from(rhs.as_nanos()).unwrap_or(u64::MAX);
         Time(self.0.saturating_add(nanos))
@@ -83,14 +83,14 @@ impl fmt::Debug for Time {
     }
 }
 
-/// A wall clock's time, given as the span since 1970-01-01T00:00:00Z, as RFC 3339 writes it: in UTC, with milliseconds.
+/// Formats a Unix time as RFC 3339, in UTC with milliseconds.
 pub fn rfc_3339(since_epoch: Duration) -> String {
     let Civil { year, month, day, hour, minute, second, .. } = Civil::of(since_epoch);
     let millis = since_epoch.subsec_millis();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
 }
 
-/// A wall clock's time, given likewise, as HTTP writes it (RFC 9110 section 5.6.7): `Sun, 06 Nov 1994 08:49:37 GMT`.
+/// Formats a Unix time as an HTTP date (RFC 9110 section 5.6.7), such as `Sun, 06 Nov 1994 08:49:37 GMT`.
 pub fn http_date(since_epoch: Duration) -> String {
     // The first of January 1970 was a Thursday.
     const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
@@ -101,7 +101,7 @@ pub fn http_date(since_epoch: Duration) -> String {
     format!("{weekday}, {day:02} {month} {year:04} {hour:02}:{minute:02}:{second:02} GMT")
 }
 
-/// A second of the calendar, in UTC.
+/// A calendar date and time in UTC.
 struct Civil {
     /// Whole days since 1970-01-01.
     days: u64,
@@ -114,7 +114,7 @@ struct Civil {
 }
 
 impl Civil {
-    /// The civil calendar from days: Hinnant, "chrono-compatible low-level date algorithms".
+    /// Uses Hinnant's `civil_from_days` from "chrono-compatible low-level date algorithms".
     fn of(since_epoch: Duration) -> Self {
         let (days, second) = (since_epoch.as_secs() / 86_400, since_epoch.as_secs() % 86_400);
         let z = days + 719_468;
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_that_may_be_missing_takes_eight_bytes_and_keeps_its_value() {
+    fn optional_time_is_eight_bytes_and_round_trips() {
         assert_eq!(size_of::<Option<Time>>(), 8);
         for nanos in [0, 1, 1 << 63, u64::MAX - 2, u64::MAX] {
             assert_eq!(Time::from_nanos(nanos).as_nanos(), nanos);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_written_as_rfc_3339_says() {
+    fn formats_rfc_3339() {
         let at = |seconds: u64, millis: u64| rfc_3339(Duration::from_millis(seconds * 1000 + millis));
         assert_eq!(at(0, 0), "1970-01-01T00:00:00.000Z");
         assert_eq!(at(951_782_400, 7), "2000-02-29T00:00:00.007Z");
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_written_as_http_says() {
+    fn formats_http_dates() {
         let at = |seconds: u64| http_date(Duration::from_secs(seconds));
         assert_eq!(at(0), "Thu, 01 Jan 1970 00:00:00 GMT");
         assert_eq!(at(784_111_777), "Sun, 06 Nov 1994 08:49:37 GMT");
@@ -166,13 +166,13 @@ mod tests {
     }
 
     #[test]
-    fn adding_beyond_the_end_is_never() {
+    fn addition_saturates() {
         assert_eq!(Time::from_nanos(5) + Duration::MAX, Time::MAX);
         assert_eq!(Time::from_millis(u64::MAX), Time::MAX);
     }
 
     #[test]
-    fn an_earlier_point_is_zero_after_a_later_one() {
+    fn since_saturates_at_zero() {
         assert_eq!(Time::ZERO.since(Time::MAX), Duration::ZERO);
         assert_eq!(Time::from_millis(3).since(Time::from_millis(1)), Duration::from_millis(2));
     }

@@ -1,24 +1,24 @@
-//! One ordered list of everything that waits for a time.
+//! An ordered set of timers.
 //!
-//! Each waiter has at most one entry and keeps its time itself, so that it can be moved; work that happens often (a
-//! message, a ping answer) moves nothing: whoever wakes early looks at the facts and waits on.
+//! Each key has at most one timer, and the caller stores its deadline so that it can be moved. Frequent events such as
+//! messages and pongs do not move timers. Instead, a timer that fires early is checked and rearmed.
 
 use crate::base::dense::DenseMap;
 use crate::base::time::Time;
 
-/// Waiters by time, then by key.
+/// Timers ordered by deadline, then by key.
 #[derive(Debug)]
 pub struct Timers<K> {
     waiting: DenseMap<(Time, K), ()>,
 }
 
 impl<K: Ord + Copy> Timers<K> {
-    /// No waiter.
+    /// Creates an empty set.
     pub fn new() -> Self {
         Timers { waiting: DenseMap::default() }
     }
 
-    /// Lets `key` wait until `at` instead of until `slot`, the time that it kept; `None` lets it wait no more.
+    /// Moves the timer of `key` from the deadline in `slot` to `at`, and updates `slot`. `None` cancels the timer.
     pub fn set(&mut self, slot: &mut Option<Time>, key: K, at: Option<Time>) {
         if *slot == at {
             return;
@@ -32,17 +32,17 @@ impl<K: Ord + Copy> Timers<K> {
         *slot = at;
     }
 
-    /// When the first waiter is due.
+    /// Returns the earliest deadline.
     pub fn first(&self) -> Option<Time> {
         self.waiting.first_key().map(|(at, _)| *at)
     }
 
-    /// All that are due at `now`.
+    /// Iterates over the keys that are due at `now`.
     pub fn due(&self, now: Time) -> impl Iterator<Item = K> {
         self.waiting.keys().take_while(move |(at, _)| *at <= now).map(|(_, key)| *key)
     }
 
-    /// Takes out one waiter that is due at `now`. Its own slot must then be cleared.
+    /// Removes one timer that is due at `now`. The caller must then clear its slot.
     pub fn pop_due(&mut self, now: Time) -> Option<K> {
         let first = *self.waiting.first_key()?;
         if first.0 > now {
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiters_come_out_in_order_of_time_and_only_when_due() {
+    fn timers_fire_in_deadline_order_and_only_when_due() {
         let mut timers = Timers::new();
         let (mut a, mut b) = (None, None);
         timers.set(&mut a, 'a', Some(Time::from_millis(5)));

@@ -1,7 +1,8 @@
-//! The set of channels that exist: what the nodes agree on.
+//! The replicated set of channels.
 //!
-//! It changes only by applying a [`Command`], in the same order everywhere; applying reads no configuration, clock or
-//! chance, so that equal commands make equal catalogues (each copy notes when it applied one, and nothing depends on it). It knows nothing of clients, messages or countdowns.
+//! Every node applies the same [`Command`]s in the same order. Applying one uses no configuration, clock or randomness,
+//! so all catalogues are equal, apart from the local timestamp in each entry. The catalogue knows nothing about
+//! clients, messages or idle timers.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry::Vacant;
@@ -15,93 +16,92 @@ use crate::hooks::{HookChange, HookId, Hooks, Unchanged};
 use crate::model::members::NodeChange;
 use crate::model::pattern::Pattern;
 
-/// One change, as it is proposed, agreed on and applied.
+/// A change that is proposed, committed and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Add a channel.
+    /// Adds a channel.
     Create {
-        /// Its id, drawn by the proposer.
+        /// A random id chosen by the proposer.
         id: ChannelId,
-        /// What it is.
+        /// The channel's settings.
         channel: Channel,
     },
-    /// Remove one.
+    /// Removes a channel.
     Delete {
-        /// Which.
+        /// The channel to remove.
         id: ChannelId,
-        /// What its clients are told.
+        /// The reason reported to its clients.
         why: Removal,
     },
-    /// Remove all.
+    /// Removes all channels.
     Reset,
-    /// Change a hook of a channel.
+    /// Changes a channel's webhook.
     Hook {
-        /// Which channel.
+        /// The webhook's channel.
         channel: ChannelId,
-        /// Which hook.
+        /// The webhook's id.
         id: HookId,
-        /// How.
+        /// The change to apply.
         change: HookChange,
     },
-    /// Add a token that may do less than a channel's own.
+    /// Adds a scoped token.
     Admit {
-        /// On which channel.
+        /// The token's channel.
         channel: ChannelId,
-        /// The token, and what it allows.
+        /// The token and its permissions.
         pass: Pass,
-        /// When it was proposed, in milliseconds since 1970: those that were over by then make room.
+        /// The Unix time of the proposal in milliseconds. Tokens that had expired by then are removed.
         at: u64,
     },
-    /// Remove such a token.
+    /// Revokes a scoped token.
     Revoke {
-        /// Of which channel.
+        /// The token's channel.
         channel: ChannelId,
-        /// Which.
+        /// The token's id.
         pass: PassId,
     },
-    /// Change who is in the cluster. The catalogue stays as it is.
+    /// Changes cluster membership. The catalogue is unaffected.
     Node(NodeChange),
 }
 
-/// A channel as its creator wanted it.
+/// The settings with which a channel was created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Channel {
-    /// How messages travel.
+    /// The messaging pattern.
     pub pattern: Pattern,
-    /// Most clients at a time; `None` for no limit.
+    /// The maximum number of concurrent clients, or `None` for no limit.
     pub client_limit: Option<u64>,
-    /// Milliseconds without a message after which it is deleted; `None` for never.
+    /// The idle time in milliseconds after which the channel is deleted, or `None` for no timeout.
     pub timeout_ms: Option<u64>,
-    /// SHA-256 of its token.
+    /// The SHA-256 hash of the channel's token.
     pub token: TokenHash,
-    /// What of its messages is kept for readers who come later; `None` for nothing.
+    /// The retention limits of its history, or `None` if it has no history.
     pub history: Option<Retention>,
 }
 
-/// How long a channel's messages are kept: each goes when it is beyond one of these limits, the oldest first.
+/// The limits of a history. The oldest messages are removed when any limit is exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// Messages, at least 1.
+    /// The maximum number of messages, at least 1.
     pub size: u64,
-    /// Milliseconds, at least 1.
+    /// The maximum age in milliseconds, at least 1.
     pub ttl_ms: u64,
-    /// Bytes of all payloads together, at least 1.
+    /// The maximum total payload size in bytes, at least 1.
     pub bytes: u64,
 }
 
 impl Default for Retention {
-    /// A hundred messages, five minutes, 1 MiB.
+    /// 100 messages, five minutes and 1 MiB.
     fn default() -> Self {
         Retention { size: 100, ttl_ms: 300_000, bytes: 1 << 20 }
     }
 }
 
 impl Channel {
-    /// The version of the cluster's protocol that brought the newest thing this channel has. A node that speaks only older
-    /// versions cannot read it, so it enters the log only while there is no such node in the cluster.
+    /// Returns the lowest cluster protocol version that can represent this channel. The channel is appended to the Raft
+    /// log only if every member supports that version.
     ///
-    /// A setting that a later version adds belongs here: `None` or the default counts as version 1, anything else as the
-    /// version that brought the setting.
+    /// Add each new setting here. Its default needs version 1, and any other value the version that introduced it.
     pub fn since(&self) -> u8 {
         let settings = if self.history.is_some() { 2 } else { 1 };
         self.pattern.since().max(settings)
@@ -111,47 +111,47 @@ impl Channel {
 /// Why a channel was removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Removal {
-    /// Somebody deleted it.
+    /// It was deleted explicitly.
     Deleted,
-    /// Its timeout passed without a message.
+    /// Its idle timeout expired.
     TimedOut,
 }
 
-/// What applying a command did.
+/// The result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The channel exists now.
+    /// The channel was created.
     Created,
-    /// The id was taken: nothing changed, draw another.
+    /// The id is in use. Nothing changed, so retry with another.
     Taken,
-    /// The limit of channels, or of a channel's tokens, is reached: nothing changed.
+    /// The limit of channels, or of a channel's tokens, is reached. Nothing changed.
     Full,
-    /// Its address creates channels faster than it may: nothing changed.
+    /// The address has exceeded its channel creation rate. Nothing changed.
     TooOften,
-    /// Some node of the cluster speaks only older versions of the protocol and could not read it: nothing changed.
+    /// A member's protocol version is too old for this command. Nothing changed.
     TooNew,
-    /// The channel is gone.
+    /// The channel was deleted.
     Deleted,
-    /// There was no such channel, or no such hook or token.
+    /// The channel, webhook or token does not exist.
     Absent,
-    /// The hook is as it was proposed.
+    /// The webhook was changed as proposed.
     Hooked,
-    /// Every channel is gone.
+    /// All channels were deleted.
     Emptied,
-    /// Who is in the cluster has changed, or which tokens a channel has. There are the same channels as before.
+    /// Membership or a channel's tokens changed. The set of channels did not.
     Noted,
-    /// Certainly nothing was changed: the cluster has no leader that this node knows of, or it takes nothing now.
+    /// No leader is known, or the cluster is not accepting changes. Nothing changed.
     NoLeader,
-    /// It may have been made or not, or may yet be made.
+    /// The command may have been applied, or may still be.
     Unknown,
 }
 
 /// A channel in the catalogue.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// What was agreed on.
+    /// The replicated settings.
     pub channel: Channel,
-    /// When it was applied here. Each copy of the catalogue has its own time; nothing that is agreed on depends on it.
+    /// When this node applied the creation. It differs between nodes and affects no replicated state.
     pub since: Time,
 }
 
@@ -164,17 +164,17 @@ pub struct Catalogue {
 }
 
 impl Catalogue {
-    /// An empty catalogue.
+    /// Creates an empty catalogue.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Applies a change; `removed` hears of every channel that it took away.
+    /// Applies a command and calls `removed` for each channel that it deletes.
     pub fn apply(&mut self, now: Time, command: &Command, mut removed: impl FnMut(ChannelId, Removal)) -> Outcome {
         match command {
             Command::Create { id, channel } => {
-                let Vacant(place) = self.channels.entry(*id) else { return Outcome::Taken };
-                place.insert(Entry { channel: channel.clone(), since: now });
+                let Vacant(entry) = self.channels.entry(*id) else { return Outcome::Taken };
+                entry.insert(Entry { channel: channel.clone(), since: now });
                 Outcome::Created
             }
             Command::Delete { id, why } => match self.channels.remove(id) {
@@ -218,33 +218,33 @@ impl Catalogue {
         }
     }
 
-    /// One channel.
+    /// Looks up a channel.
     pub fn get(&self, id: ChannelId) -> Option<&Entry> {
         self.channels.get(&id)
     }
 
-    /// The tokens that channels have beside their own.
+    /// Returns the scoped tokens of all channels.
     pub fn passes(&self) -> &Passes {
         &self.passes
     }
 
-    /// The channels behind `after` in order of id, all of them for `None`.
+    /// Iterates in id order over the channels after `after`, or over all of them for `None`.
     pub fn range(&self, after: Option<ChannelId>) -> impl Iterator<Item = (ChannelId, &Entry)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.channels.range((from, Bound::Unbounded)).map(|(id, entry)| (*id, entry))
     }
 
-    /// The hooks of all channels.
+    /// Returns the webhooks of all channels.
     pub fn hooks(&self) -> &Hooks {
         &self.hooks
     }
 
-    /// How many there are.
+    /// Returns the number of channels.
     pub fn len(&self) -> usize {
         self.channels.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no channels.
     pub fn is_empty(&self) -> bool {
         self.channels.is_empty()
     }
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_id_changes_nothing() {
+    fn duplicate_id_changes_nothing() {
         let mut catalogue = Catalogue::new();
         assert_eq!(catalogue.apply(Time::ZERO, &create(1), |_, _| ()), Outcome::Created);
         assert_eq!(catalogue.apply(Time::ZERO, &create(1), |_, _| ()), Outcome::Taken);
@@ -278,19 +278,19 @@ mod tests {
     }
 
     #[test]
-    fn removals_are_told_and_a_second_delete_finds_nothing() {
+    fn removals_are_reported_once() {
         let mut catalogue = Catalogue::new();
         for n in [3, 1, 2] {
             catalogue.apply(Time::ZERO, &create(n), |_, _| ());
         }
         let order: Vec<_> = catalogue.range(Some(id(1))).map(|(id, _)| id).collect();
         assert_eq!(order, [id(2), id(3)]);
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         let delete = Command::Delete { id: id(2), why: Removal::TimedOut };
-        assert_eq!(catalogue.apply(Time::ZERO, &delete, |id, why| gone.push((id, why))), Outcome::Deleted);
-        assert_eq!(catalogue.apply(Time::ZERO, &delete, |id, why| gone.push((id, why))), Outcome::Absent);
-        assert_eq!(catalogue.apply(Time::ZERO, &Command::Reset, |id, why| gone.push((id, why))), Outcome::Emptied);
-        assert_eq!(gone, [(id(2), Removal::TimedOut), (id(1), Removal::Deleted), (id(3), Removal::Deleted)]);
+        assert_eq!(catalogue.apply(Time::ZERO, &delete, |id, why| removed.push((id, why))), Outcome::Deleted);
+        assert_eq!(catalogue.apply(Time::ZERO, &delete, |id, why| removed.push((id, why))), Outcome::Absent);
+        assert_eq!(catalogue.apply(Time::ZERO, &Command::Reset, |id, why| removed.push((id, why))), Outcome::Emptied);
+        assert_eq!(removed, [(id(2), Removal::TimedOut), (id(1), Removal::Deleted), (id(3), Removal::Deleted)]);
         assert!(catalogue.is_empty());
     }
 }

@@ -1,91 +1,91 @@
-//! Who is in the cluster, and who of them is live: a table that the nodes agree on, like the catalogue.
+//! The replicated table of cluster members and their sessions.
 //!
-//! It changes only by applying a [`NodeChange`], in the same order everywhere, and reads no clock, configuration or chance.
-//! Each change of the set of lives begins a new *epoch*, and with it every channel may have another home. Which node a
-//! channel's home is on follows from the table alone, so that nobody has to be asked.
+//! Every node applies the same [`NodeChange`]s in the same order, without using a clock, configuration or randomness.
+//! Each change to the set of live sessions starts a new *epoch*, in which any channel may have a new owner. Ownership
+//! is a function of this table, so every node computes it locally.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::id::{ChannelId, Life, NodeId};
 use crate::config::NodeAddress;
 
-/// What every node knows of one.
+/// A cluster member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Which run of its process: a restart in memory is another node, one with a data directory is not.
+    /// Identifies the process. A node restarted without a data directory is a new node, and one with it is not.
     pub incarnation: u64,
-    /// Where its cluster port is.
+    /// The address of its cluster port.
     pub address: NodeAddress,
-    /// How many shards it has, 1 to 1,024.
+    /// Its number of shards, from 1 to 1,024.
     pub shards: u16,
-    /// The newest version of the cluster's protocol that it speaks.
+    /// The newest cluster protocol version that it supports.
     pub version: u8,
-    /// Its present life; `None` while it is away.
+    /// Its current session, or `None` while it is not live.
     pub life: Option<Life>,
 }
 
-/// One change of the table.
+/// A change to the membership table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeChange {
-    /// A node becomes a member, or tells its new incarnation, address and shards. It is away until it is live.
+    /// Adds a member, which is not live yet, or updates its incarnation, address and shard count.
     Join {
-        /// Which.
+        /// The node's id.
         node: NodeId,
-        /// What is to be known of it; its `life` is ignored.
+        /// The member's data. Its `life` is ignored.
         member: Member,
     },
-    /// A member is none any more.
+    /// Removes a member.
     Leave(NodeId),
-    /// A member is live. Nothing changes if it is live already under the same life.
+    /// Starts a member's session. Has no effect if that session is already live.
     Live {
-        /// Which.
+        /// The node's id.
         node: NodeId,
-        /// Its new life.
+        /// The new session.
         life: Life,
     },
-    /// A life has ended.
+    /// Ends a session.
     Gone {
-        /// Which.
+        /// The session that has ended.
         life: Life,
-        /// Whether its clients are gone for sure; if not, some may be connected until it has noticed by itself.
+        /// Whether its clients are known to be disconnected. Otherwise some may remain until the node notices.
         closed: bool,
     },
-    /// The clients of a life that has ended are gone for sure by now. For a life that lasts: the node is closing its clients in order
-    /// to stop, and hands its channels over to the others.
+    /// For an ended session, confirms that its clients are disconnected. For a live session, announces that the node is
+    /// closing its clients in order to stop, and hands its channels over.
     Closed(Life),
 }
 
-/// The table.
+/// The membership table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     epoch: u64,
     nodes: BTreeMap<NodeId, Member>,
-    /// The present lives, and whose each is.
-    lives: BTreeMap<Life, NodeId>,
-    /// Lives that have ended and whose clients may still be connected: no seat of theirs is given away.
+    /// The live sessions and their nodes.
+    sessions: BTreeMap<Life, NodeId>,
+    /// Ended sessions whose clients may still be connected. Their share of client limits is not reassigned.
     lingering: BTreeSet<Life>,
     /// Live nodes that are about to stop. They own no channel, unless all live nodes are stopping.
     stopping: BTreeSet<Life>,
 }
 
 impl Members {
-    /// Nobody, in epoch 0.
+    /// Creates an empty table in epoch 0.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The table as a snapshot tells it.
+    /// Restores the table from a snapshot.
     pub fn restore(epoch: u64, nodes: BTreeMap<NodeId, Member>, lingering: BTreeSet<Life>) -> Self {
-        let lives = nodes.iter().filter_map(|(node, member)| Some((member.life?, *node))).collect();
-        Members { epoch, nodes, lives, lingering, stopping: BTreeSet::new() }
+        let sessions = nodes.iter().filter_map(|(node, member)| Some((member.life?, *node))).collect();
+        Members { epoch, nodes, sessions, lingering, stopping: BTreeSet::new() }
     }
 
     /// Adds the stopping nodes of a snapshot. Returns `None` if one of them is not live.
     pub(crate) fn with_stopping(self, stopping: BTreeSet<Life>) -> Option<Self> {
-        stopping.iter().all(|life| self.lives.contains_key(life)).then_some(Members { stopping, ..self })
+        stopping.iter().all(|life| self.sessions.contains_key(life)).then_some(Members { stopping, ..self })
     }
 
-    /// Applies a change. True: it begins a new epoch.
+    /// Applies a change. Returns `true` if it starts a new epoch.
     pub fn apply(&mut self, change: &NodeChange) -> bool {
         let before = self.epoch;
         match change {
@@ -103,15 +103,15 @@ impl Members {
                     && member.life != Some(*life)
                 {
                     if let Some(old) = member.life.replace(*life) {
-                        self.lives.remove(&old);
+                        self.sessions.remove(&old);
                         self.stopping.remove(&old);
                     }
-                    self.lives.insert(*life, *node);
+                    self.sessions.insert(*life, *node);
                     self.epoch += 1;
                 }
             }
             NodeChange::Gone { life, closed } => {
-                if let Some(member) = self.lives.get(life).and_then(|node| self.nodes.get_mut(node)) {
+                if let Some(member) = self.sessions.get(life).and_then(|node| self.nodes.get_mut(node)) {
                     member.life = None;
                     if !closed {
                         self.lingering.insert(*life);
@@ -119,7 +119,7 @@ impl Members {
                 }
                 self.end(*life);
             }
-            NodeChange::Closed(life) if self.lives.contains_key(life) => {
+            NodeChange::Closed(life) if self.sessions.contains_key(life) => {
                 self.epoch += u64::from(self.stopping.insert(*life));
             }
             NodeChange::Closed(life) => drop(self.lingering.remove(life)),
@@ -129,82 +129,82 @@ impl Members {
 
     fn end(&mut self, life: Life) {
         self.stopping.remove(&life);
-        if self.lives.remove(&life).is_some() {
+        if self.sessions.remove(&life).is_some() {
             self.epoch += 1;
         }
     }
 
-    /// Counts the changes of the set of lives, and of those among them that are stopping.
+    /// Returns the epoch, which counts changes to the sets of live and stopping sessions.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// One member.
+    /// Looks up a member.
     pub fn get(&self, node: NodeId) -> Option<&Member> {
         self.nodes.get(&node)
     }
 
-    /// All members, by id.
+    /// Iterates over all members in id order.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Member)> {
         self.nodes.iter().map(|(node, member)| (*node, member))
     }
 
-    /// The present lives, in order.
+    /// Iterates over the live sessions in order.
     pub fn lives(&self) -> impl Iterator<Item = Life> + '_ {
-        self.lives.keys().copied()
+        self.sessions.keys().copied()
     }
 
-    /// How many lives there are.
+    /// Returns the number of live sessions.
     pub fn live_count(&self) -> usize {
-        self.lives.len()
+        self.sessions.len()
     }
 
-    /// Lives that have ended and whose clients may still be connected.
+    /// Iterates over the ended sessions whose clients may still be connected.
     pub fn lingering(&self) -> impl Iterator<Item = Life> + '_ {
         self.lingering.iter().copied()
     }
 
-    /// The live nodes that are handing their channels over.
+    /// Returns the live nodes that are handing their channels over.
     pub(crate) fn stopping(&self) -> &BTreeSet<Life> {
         &self.stopping
     }
 
-    /// The live nodes that channels are assigned to.
+    /// Iterates over the live nodes that can own channels.
     pub(crate) fn owners(&self) -> impl Iterator<Item = Life> + '_ {
-        let takes_all = self.stopping.is_empty() || self.stopping.len() == self.lives.len();
+        let takes_all = self.stopping.is_empty() || self.stopping.len() == self.sessions.len();
         self.lives().filter(move |life| takes_all || !self.stopping.contains(life))
     }
 
-    /// Whose life it is, if it lasts.
+    /// Returns the node of a session, if the session is live.
     pub fn node_of(&self, life: Life) -> Option<NodeId> {
-        self.lives.get(&life).copied()
+        self.sessions.get(&life).copied()
     }
 
-    /// The life that decides for a channel, and the one that would if that ended.
+    /// Returns the sessions of a channel's primary and of its replica, which takes over if the primary fails.
     pub fn pair(&self, channel: ChannelId) -> Option<(Life, Option<Life>)> {
-        let home = self.home(channel)?;
-        let others = self.owners().filter(|life| *life != home);
-        Some((home, others.max_by_key(|life| rank(channel, *life))))
+        let primary = self.home(channel)?;
+        let others = self.owners().filter(|life| *life != primary);
+        Some((primary, others.max_by_key(|life| rank(channel, *life))))
     }
 
-    /// The life that decides for a channel: rendezvous hashing, so that a change of the lives moves as few channels as can
-    /// be (Thaler and Ravishankar, 1998). `None` while nobody is live.
+    /// Returns the session that owns a channel, or `None` while no node is live. Rendezvous hashing (Thaler and
+    /// Ravishankar, 1998) minimizes the channels that move when membership changes.
     pub fn home(&self, channel: ChannelId) -> Option<Life> {
-        if self.lives.len() <= 1 {
-            return self.lives.keys().next().copied();
+        if self.sessions.len() <= 1 {
+            return self.sessions.keys().next().copied();
         }
         self.owners().max_by_key(|life| rank(channel, *life))
     }
 }
 
-/// How a life ranks for a channel: the highest decides.
+/// Returns a session's rendezvous score for a channel. The highest score wins.
 #[inline]
 fn rank(channel: ChannelId, life: Life) -> u64 {
     let bits = channel.bits();
     mix((bits as u64) ^ ((bits >> 64) as u64).rotate_left(32) ^ life.0)
 }
 
-/// SplitMix64's finaliser.
+/// SplitMix64's finalizer.
 pub(crate) fn mix(mut x: u64) -> u64 {
     x = x.wrapping_add(0x9E37_79B9_7F4A_7C15);
     x = (x ^ (x >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -231,18 +231,21 @@ mod tests {
     }
 
     #[test]
-    fn only_a_change_of_the_lives_begins_an_epoch() {
+    fn only_a_change_of_live_sessions_starts_an_epoch() {
         let mut members = members(2);
         assert_eq!(members.epoch(), 2);
         assert!(!members.apply(&NodeChange::Live { node: NodeId(1), life: Life(101) }), "it is live already");
         assert!(!members.apply(&NodeChange::Join { node: NodeId(3), member: member() }));
-        assert!(!members.apply(&NodeChange::Gone { life: Life(7), closed: true }), "nobody's");
+        assert!(!members.apply(&NodeChange::Gone { life: Life(7), closed: true }), "unknown session");
         assert!(members.apply(&NodeChange::Gone { life: Life(101), closed: false }));
         assert!(members.apply(&NodeChange::Live { node: NodeId(1), life: Life(201) }));
-        assert!(members.apply(&NodeChange::Live { node: NodeId(1), life: Life(202) }), "one life follows another");
+        assert!(
+            members.apply(&NodeChange::Live { node: NodeId(1), life: Life(202) }),
+            "a new session replaces the old"
+        );
         assert_eq!(members.lives().collect::<Vec<_>>(), [Life(102), Life(202)]);
         assert!(members.apply(&NodeChange::Leave(NodeId(2))));
-        assert!(!members.apply(&NodeChange::Leave(NodeId(3))), "it was away");
+        assert!(!members.apply(&NodeChange::Leave(NodeId(3))), "it was not live");
         assert_eq!((members.epoch(), members.live_count()), (6, 1));
         assert_eq!(members.node_of(Life(202)), Some(NodeId(1)));
     }
@@ -267,19 +270,19 @@ mod tests {
     }
 
     #[test]
-    fn homes_are_spread_evenly_and_only_those_of_the_dead_move() {
+    fn ownership_is_even_and_only_a_failed_nodes_channels_move() {
         let mut members = members(5);
         let ids: Vec<ChannelId> = (0..5_000u128).map(|n| ChannelId::from_bits(n << 4, 8)).collect();
         let before: Vec<_> = ids.iter().map(|id| members.home(*id).unwrap()).collect();
         for life in members.lives() {
-            let count = before.iter().filter(|home| **home == life).count();
+            let count = before.iter().filter(|primary| **primary == life).count();
             assert!((850..1_150).contains(&count), "{life}: {count}");
         }
-        let heirs: Vec<_> = ids.iter().map(|id| members.pair(*id).unwrap().1.unwrap()).collect();
+        let replicas: Vec<_> = ids.iter().map(|id| members.pair(*id).unwrap().1.unwrap()).collect();
         members.apply(&NodeChange::Gone { life: Life(103), closed: true });
-        for ((id, home), heir) in ids.iter().zip(before).zip(heirs) {
+        for ((id, primary), replica) in ids.iter().zip(before).zip(replicas) {
             let now = members.home(*id).unwrap();
-            assert_eq!(now, if home == Life(103) { heir } else { home });
+            assert_eq!(now, if primary == Life(103) { replica } else { primary });
         }
     }
 }

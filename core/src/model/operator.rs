@@ -1,7 +1,6 @@
-//! What operators may ask of the cluster, and what they are told.
+//! Operator requests to the cluster and their results.
 //!
-//! These are words alone: [`rest`](crate::rest) makes requests and answers of them, the control plane does what they say. So
-//! neither has to know the other.
+//! [`rest`](crate::rest) maps these types to HTTP and the control plane executes them, so neither depends on the other.
 
 use std::fmt;
 
@@ -10,36 +9,36 @@ use serde::Serialize;
 use crate::base::id::NodeId;
 use crate::config::NodeAddress;
 
-/// What is asked of the control plane.
+/// A request to the control plane.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Operation {
-    /// How does the cluster stand?
+    /// Returns the cluster's status.
     View,
-    /// Join the cluster of whoever is at this address, whatever is lost by that if forced.
+    /// Joins the cluster of another node.
     Join {
-        /// The address.
+        /// The other node's address.
         address: NodeAddress,
-        /// Whether this node's channels, or its cluster, may be given up.
+        /// Whether this node may discard its channels or leave its current cluster.
         force: bool,
     },
-    /// Remove a node.
+    /// Removes a node.
     Remove(NodeId),
-    /// Go on without those that are lost.
+    /// Recovers the cluster without its lost nodes.
     Recover,
 }
 
-/// How the cluster stands, as this node sees it; and what was done, if anything was.
+/// This node's view of the cluster, and the result of the operation, if any.
 #[derive(Debug)]
 pub struct Standing {
-    /// What `GET /cluster` shows.
+    /// The body of `GET /cluster`.
     pub view: ClusterView,
-    /// Why the node takes no traffic, if it takes none.
+    /// Why the node is not ready, if it is not.
     pub not_ready: Option<String>,
-    /// What was done.
+    /// A description of the completed operation.
     pub done: String,
 }
 
-/// The cluster as `GET /cluster` shows it.
+/// The body of `GET /cluster`.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize)]
 pub struct ClusterView {
     /// This node's id.
@@ -48,46 +47,46 @@ pub struct ClusterView {
     pub cluster: Option<String>,
     /// This node's role.
     pub role: &'static str,
-    /// The term of its leader.
+    /// The current Raft term.
     pub term: u64,
     /// The leader's id, if one is known.
     pub leader: Option<String>,
-    /// Counts the changes of the set of live nodes.
+    /// The number of changes to the set of live nodes.
     pub epoch: u64,
-    /// Up to where the log is known to be agreed on.
+    /// The highest log index known to be committed.
     pub committed: u64,
-    /// Up to where this node has applied it.
+    /// The highest log index that this node has applied.
     pub applied: u64,
-    /// Whether the node takes traffic.
+    /// Whether the node accepts traffic.
     pub ready: bool,
-    /// What is wrong with this node's disk, if anything is: until that is over, changes get 503 here.
+    /// This node's disk problem, if any. Changes fail with 503 on this node until it is resolved.
     pub disk: Option<String>,
-    /// Why it takes none, and what helps.
+    /// Why the node is not ready, and how to fix it.
     pub reason: Option<String>,
-    /// The version of the protocol that the log is written in: the newest that all members speak.
+    /// The protocol version of the log, which is the newest that all members support.
     pub version: u8,
-    /// Where a node of another cluster is that holds channels, as this one does, so that the two stay apart.
+    /// The address of a node in another cluster that is not merged with this one, because both have channels.
     pub apart: Option<String>,
     /// All members.
     pub nodes: Vec<NodeView>,
-    /// This node's links to others.
+    /// This node's links to other nodes.
     pub links: Vec<LinkView>,
 }
 
 /// A member of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct NodeView {
-    /// Its id.
+    /// The node's id.
     pub id: String,
-    /// Where the others dial it, if it has said so.
+    /// Its advertised address, if known.
     pub address: Option<String>,
-    /// Its role.
+    /// Its Raft role.
     pub role: &'static str,
-    /// Whether it counts as live.
+    /// Whether it is live.
     pub live: bool,
-    /// The newest version of the cluster's protocol that it speaks.
+    /// The newest cluster protocol version that it supports.
     pub version: u8,
-    /// Up to where it has applied the log; known to the leader, and to a node of itself.
+    /// The highest log index it has applied. Known only to the leader and to the node itself.
     pub applied: Option<u64>,
 }
 
@@ -97,28 +96,28 @@ pub struct NodeView {
 pub struct LinkView {
     /// The other node's id.
     pub node: String,
-    /// The other end, while the link is up.
+    /// The remote address, while the link is up.
     pub address: Option<String>,
-    /// Whether it is up.
+    /// Whether the link is up.
     pub up: bool,
-    /// For how many seconds it has been.
+    /// The link's uptime in seconds.
     pub seconds: Option<u64>,
-    /// How long an answer takes, in microseconds.
+    /// The round-trip time in microseconds.
     pub round_trip_us: Option<u64>,
-    /// Bytes of clients' messages that the other node is not known to have.
+    /// Bytes of client messages that the other node has not acknowledged.
     pub unacknowledged: u64,
 }
 
-/// What an operator asked for is done.
+/// A completed operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Done {
-    /// This node is a member of that cluster.
+    /// This node has joined the cluster.
     Joined,
-    /// That node is a member no more.
+    /// The node was removed.
     Removed,
-    /// The cluster goes on from this node's state; what only these nodes knew is lost.
+    /// The cluster continues from this node's state. Changes stored only on the missing nodes are lost.
     Recovered {
-        /// The voters that are not there.
+        /// The voters that are missing.
         missing: Vec<NodeId>,
     },
 }
@@ -136,30 +135,30 @@ impl fmt::Display for Done {
     }
 }
 
-/// Why what an operator asked for is not done.
+/// Why an operation failed, with the HTTP status.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refused {
-    /// This node would lose its channels; 409.
+    /// This node would lose its channels (409).
     WouldLoseChannels,
-    /// This node would leave another cluster; 409.
+    /// This node would leave another cluster (409).
     WouldLeaveCluster,
-    /// Another such request is under way; 409.
+    /// Another such request is in progress (409).
     Busy,
-    /// Nobody, or nobody of a cluster, answers there; 502.
+    /// No cluster node responds at the address (502).
     Unreachable(String),
-    /// It answers, and refuses; 502.
+    /// The other node rejected the request (502).
     NotAccepted(JoinRefusal),
-    /// It was not done in time; 504.
+    /// The operation timed out (504).
     TimedOut,
-    /// This node is a member of that cluster, and does not serve there yet; 504.
+    /// This node has joined the cluster but is not serving yet (504).
     NotServing,
-    /// There is no such member; 404.
+    /// The member does not exist (404).
     NoSuchNode,
-    /// This node is the only one of its cluster; 409.
+    /// This node is the only member of its cluster (409).
     Alone,
-    /// There is nothing to recover: the cluster has a leader; 409.
+    /// The cluster has a leader and needs no recovery (409).
     HasLeader,
-    /// The cluster has no leader now; 503.
+    /// The cluster has no leader (503).
     NoLeader,
 }
 
@@ -185,19 +184,19 @@ impl fmt::Display for Refused {
     }
 }
 
-/// What is wrong with the disk that the data directory is on.
+/// A problem with the disk that holds the data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskTrouble {
-    /// There is no room on it.
+    /// The disk is full.
     Full,
-    /// It refuses what it is given.
+    /// The disk rejects writes.
     Refuses,
-    /// It does not answer.
+    /// The disk is not responding.
     Silent,
 }
 
 impl fmt::Display for DiskTrouble {
-    /// What follows on "the disk".
+    /// Completes a sentence that starts with "the disk".
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             DiskTrouble::Full => "is full",
@@ -207,20 +206,20 @@ impl fmt::Display for DiskTrouble {
     }
 }
 
-/// Why a node may not join a cluster. Whoever asked for it is told.
+/// Why a node may not join a cluster. This is reported to the operator who requested the join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinRefusal {
-    /// Its `WRS_ID_LENGTH` is another.
+    /// Its `WRS_ID_LENGTH` differs from the cluster's.
     IdLength,
-    /// It speaks no version that the cluster speaks.
+    /// It has no protocol version in common with the cluster.
     Version,
     /// Without `WRS_CLUSTER_SECRET` only loopback addresses may join.
     NotLoopback,
-    /// The node that was asked is in no cluster yet; ask again.
+    /// The contacted node is not in a cluster yet. Retry later.
     NoCluster,
-    /// The cluster has no leader now; ask again.
+    /// The cluster has no leader. Retry later.
     NoLeader,
-    /// The cluster has as many nodes as it may.
+    /// The cluster has reached its maximum size.
     Full,
 }
 

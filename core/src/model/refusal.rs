@@ -1,24 +1,25 @@
-//! What the sender of a message is told when it reaches nobody.
+//! Errors for messages that cannot be delivered.
 //!
-//! Whoever took the message in tells it, in the way of that sender: a client on a WebSocket gets a text. The connection stays.
+//! The publisher's adapter reports the error in its own format, such as a WebSocket text message. The connection stays
+//! open.
 
 use crate::model::pattern::envelope::Malformed;
 
-/// Why a message reached nobody.
+/// Why a message was not delivered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
-    /// It is neither a request nor a reply, where it has to be one of the two.
+    /// The pattern requires a request or a reply, and the message is neither.
     Malformed(Malformed),
-    /// It is a request, and there is nobody to take it.
+    /// No client is available to receive the request.
     NoRecipient,
-    /// It is a reply, and the client that it is for has gone or is not of the channel.
+    /// The reply's recipient has disconnected or is not on this channel.
     OriginGone,
-    /// The sender's token only listens.
+    /// The publisher's token is receive-only.
     MayNotSend,
 }
 
 impl Refusal {
-    /// The word that programs know it by.
+    /// Returns the machine-readable error code.
     pub fn code(self) -> &'static str {
         match self {
             Refusal::Malformed(_) => "malformed",
@@ -28,7 +29,7 @@ impl Refusal {
         }
     }
 
-    /// One sentence for a person.
+    /// Returns the human-readable error message.
     pub fn reason(self) -> &'static str {
         match self {
             Refusal::Malformed(malformed) => malformed.reason(),

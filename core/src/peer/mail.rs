@@ -1,9 +1,8 @@
-//! Mail: what may cross nodes, and so has bytes.
+//! Peer messages that can cross nodes, and their wire format.
 //!
-//! The table `mail!` holds one row for each message: its number, the version of the links that brought it, and its parts in the order in
-//! which they are written. Whoever adds a message adds a row here and says in `shard/peers.rs` what a shard makes of it. A payload
-//! stands last and fills what is left, so that it is never copied: neither when it is read (a slice of what arrived) nor, where it
-//! is large, when it is written.
+//! Each row of the `mail!` table gives a message's tag, the link version that introduced it, and its fields in wire
+//! order. To add a message, add a row here and handle it in `broker/dispatch.rs`. A payload comes last and has no
+//! length prefix. Decoding slices it from the input, and encoding does not copy it if it is large.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -23,21 +22,21 @@ macro_rules! mail {
     ($($(#[$about:meta])* $number:literal since $since:literal $name:ident {
         $($(#[$what:meta])* $part:ident: $kind:ty,)*
     })*) => {
-        /// A message that may cross nodes.
+        /// A peer message that can cross nodes.
         #[derive(Clone, PartialEq, Eq, Debug)]
         pub enum Mail {
             $($(#[$about])* $name { $($(#[$what])* $part: $kind,)* },)*
         }
 
         impl Mail {
-            /// Its number, and the version of the links since which there is such a message.
+            /// Returns the message's tag and the link version that introduced it.
             fn kind(&self) -> (u8, u8) {
                 match self {
                     $(Mail::$name { .. } => ($number, $since),)*
                 }
             }
 
-            /// Whether its lists keep their limits.
+            /// Returns whether all lists are within their limits.
             fn fits(&self) -> bool {
                 match self {
                     $(Mail::$name { $($part,)* } => true $(&& $part.fits())*,)*
@@ -61,392 +60,392 @@ macro_rules! mail {
 }
 
 mail! {
-    /// To a channel's home, once shard 0 has counted the client: seat it.
+    /// To a channel's owner, after shard 0 has counted the client: requests admission.
     1 since 1 Seat {
-        /// Who.
+        /// The new client.
         client: ClientId,
-        /// Where.
+        /// The channel it joins.
         channel: ChannelId,
-        /// Whether it stands in the queue.
+        /// Whether it joins the round-robin queue.
         pull: bool,
-        /// In which epoch this is asked. A home that is in a later one drops it; it is asked again.
+        /// The requester's epoch. An owner in a later epoch drops the request, which is then repeated.
         epoch: u64,
     }
-    /// To the client's shard: the answer.
+    /// To the client's shard: the response to `Seat`.
     2 since 1 Seated {
-        /// Who.
+        /// The new client.
         client: ClientId,
-        /// Whether it has a seat.
+        /// Whether it was admitted.
         verdict: Verdict,
-        /// In which epoch that was decided; once that is sealed, the answer counts for nothing.
+        /// The epoch of the decision. The response is void once that epoch is sealed.
         epoch: u64,
-        /// Its place in the queue, if it stands there.
+        /// The client's queue position, if it is in the queue.
         stamp: Option<u64>,
     }
-    /// To the home: a seated client has gone.
+    /// To the owner: an admitted client has left.
     3 since 1 Leave {
-        /// Who.
+        /// The client that left.
         client: ClientId,
-        /// Where.
+        /// The channel it left.
         channel: ChannelId,
     }
 
-    /// To all: this shard, or this node, has clients on a channel from now on. Answered with `InterestNoted`.
+    /// To all peers: this shard or node now has subscribers on a channel. Acknowledged with `InterestNoted`.
     4 since 1 Interest {
-        /// Which.
+        /// The channel.
         channel: ChannelId,
     }
-    /// The interest is known here.
+    /// Acknowledges `Interest`.
     5 since 1 InterestNoted {
-        /// Which.
+        /// The channel.
         channel: ChannelId,
     }
-    /// To all: this shard, or this node, has none any more.
+    /// To all peers: this shard or node no longer has subscribers on a channel.
     6 since 1 Disinterest {
-        /// Which.
+        /// The channel.
         channel: ChannelId,
-        /// When the last message was. Between nodes it travels as an age.
+        /// The time of the last message. Encoded as an age between nodes.
         active: Time,
     }
 
-    /// How many clients do these channels have on your shard, and when was the last message?
+    /// A statistics query for the client count and last message time of each channel.
     7 since 1 Survey {
-        /// Returns with the answer.
+        /// The request id.
         ticket: Ticket,
-        /// Which.
+        /// The channels to report on.
         channels: Vec<ChannelId>,
     }
-    /// The answer.
+    /// The response to `Survey`.
     8 since 1 Surveyed {
-        /// That of the question.
+        /// The request id.
         ticket: Ticket,
-        /// In the order of the question.
+        /// One result per channel, in request order.
         tallies: Vec<Tally>,
     }
 
-    /// To every member on that shard, but for one.
+    /// A batch for all subscribers on the receiving shard.
     9 since 1 Publish {
-        /// Where.
+        /// The channel.
         channel: ChannelId,
-        /// Who sent them.
+        /// The publisher.
         from: ClientId,
-        /// Whether the sender is among the receivers.
+        /// Whether the publisher is among the recipients.
         back: bool,
-        /// Whole server frames, one after another.
+        /// Complete server frames, concatenated.
         frames: Bytes,
     }
-    /// To the home: whose turns are these messages?
+    /// To the owner: requests round-robin assignments for a batch.
     10 since 1 Ask {
-        /// Where.
+        /// The channel.
         channel: ChannelId,
-        /// Who sent them; its shard has them.
+        /// The publisher, whose shard holds the batch.
         from: ClientId,
-        /// By which rule.
+        /// The assignment rule.
         wish: Wish,
-        /// How many they are.
+        /// The number of messages.
         count: Count,
-        /// The run's number at the sender's shard.
+        /// The batch's number on the publisher's shard.
         number: u64,
-        /// In which epoch this is asked. A home that is in a later one drops it; it is asked again.
+        /// The requester's epoch. An owner in a later epoch drops the request, which is then repeated.
         epoch: u64,
     }
-    /// To the shard that asked: whose turns they are.
+    /// The response to `Ask`.
     11 since 1 Turns {
-        /// Who asked.
+        /// The requesting shard.
         to: (Life, ShardId),
-        /// Which run.
+        /// The batch's number on that shard.
         number: u64,
-        /// In which epoch they were taken. In another one they count for nothing.
+        /// The epoch in which the assignments were made. They are void in any other.
         epoch: u64,
-        /// Whose they are.
+        /// The assignments.
         turns: Turns,
     }
-    /// To the receivers' shard.
+    /// Messages for individual clients of one shard.
     12 since 1 Deliver {
-        /// Where.
+        /// The channel.
         channel: ChannelId,
-        /// Who sent them.
+        /// The publisher.
         from: ClientId,
-        /// The shard of the receivers.
+        /// The recipients' shard.
         to: (Life, ShardId),
-        /// What they get.
+        /// The messages and their recipients.
         parcel: Parcel,
     }
-    /// To the sender's shard: the client that its reply was for has gone, or is not of the channel.
+    /// To the publisher's shard: a reply's recipient has disconnected or is not on the channel.
     13 since 1 OriginGone {
-        /// The sender.
+        /// The publisher of the reply.
         client: ClientId,
     }
 
-    /// From gate to gate: what this node knew that concerns the other; more of it follows if so.
+    /// Between gates, at an epoch change: the state that the other node needs for the channels it now owns.
     14 since 1 Reported {
         /// The new epoch.
         epoch: u64,
-        /// What is known.
+        /// The reported state.
         ledger: Box<Ledger>,
         /// Whether another part follows.
         more: bool,
     }
-    /// So many bytes of a window have been dealt with.
+    /// Grants flow control credit.
     15 since 1 Credit {
-        /// How many.
+        /// The number of bytes processed.
         bytes: usize,
     }
-    /// From a shard to all of its node, and from that to the other nodes when all of its shards have said so: in this life of the
-    /// node, this is not done any more in epochs before this one.
+    /// The sender has stopped performing `step` for earlier epochs. Each shard sends this to its siblings, and the node
+    /// sends it to the other nodes once all its shards have.
     16 since 1 Held {
-        /// What.
+        /// The step that has stopped.
         step: Step,
-        /// Whose life.
+        /// The sender's node session.
         life: Life,
-        /// The epoch.
+        /// The new epoch.
         epoch: u64,
     }
 
-    /// To the home of a channel with a history: keep these messages.
+    /// To the primary: appends a batch to a history.
     17 since 2 Put {
-        /// Where.
+        /// The channel.
         channel: ChannelId,
-        /// In which epoch this is asked. A home that is in a later one drops it; it is asked again.
+        /// The requester's epoch. A primary in a later epoch drops the request, which is then repeated.
         epoch: u64,
-        /// Which.
+        /// The batch.
         put: Box<Put>,
     }
-    /// To the senders' shard: they are kept, whichever node dies next.
+    /// To the publisher's shard: a batch is committed and survives the failure of any one node.
     18 since 2 Kept {
-        /// Who sent them.
+        /// The publisher's shard.
         to: (Life, ShardId),
-        /// Where.
+        /// The channel.
         channel: ChannelId,
-        /// The run's number there.
+        /// The batch's sequence number on that shard.
         number: u64,
-        /// The place behind the last of them.
+        /// The cursor after its last message.
         end: Cursor,
     }
-    /// To the home: what comes next for this reader?
+    /// To the primary: requests a page of a history.
     19 since 2 Read {
-        /// Where.
+        /// The channel.
         channel: ChannelId,
-        /// In which epoch this is asked. A home that is in a later one drops it; it is asked again.
+        /// The requester's epoch. A primary in a later epoch drops the request, which is then repeated.
         epoch: u64,
-        /// The question.
+        /// The page request.
         question: Box<Question>,
     }
-    /// To the reader's shard: the answer.
+    /// The response to `Read`.
     20 since 2 Page {
-        /// Who asked.
+        /// The requesting shard.
         to: (Life, ShardId),
-        /// Where.
+        /// The channel.
         channel: ChannelId,
-        /// In which epoch the home says so. In another one it counts for nothing.
+        /// The primary's epoch. The response is void in any other.
         epoch: u64,
-        /// What comes next.
+        /// The requested page.
         page: Box<Page>,
     }
-    /// To the shards of a node that have readers at the end of a history: it goes on.
+    /// To the shards of one node that have live subscribers: newly committed messages.
     21 since 2 Live {
-        /// Where.
+        /// The channel.
         channel: ChannelId,
-        /// In which epoch the home says so. In another one it counts for nothing.
+        /// The primary's epoch. The message is void in any other.
         epoch: u64,
-        /// How.
+        /// The messages and their destination shards.
         live: Box<Live>,
     }
-    /// To the home: nobody on this shard stands at the end of the history any more.
+    /// To the primary: this shard no longer has live subscribers.
     22 since 2 Unfollow {
-        /// Where.
+        /// The channel.
         channel: ChannelId,
-        /// Which shard.
+        /// The sending shard.
         from: (Life, ShardId),
-        /// In which epoch the home sent it messages.
+        /// The epoch in which the primary was pushing messages to it.
         epoch: u64,
-        /// The newest question whose answer said that it would. A later one stands.
+        /// The latest request that subscribed the shard. A subscription by a later request stays in effect.
         ticket: Ticket,
     }
 
-    /// From gate to gate, before the last `Reported`: copies of histories whose home is on the other node now.
+    /// Between gates, before the last `Reported`: the logs of histories whose primary is now on the other node.
     23 since 2 Copies {
         /// The new epoch.
         epoch: u64,
-        /// Which, and who has them.
+        /// The logs and the shards that have them.
         copies: Vec<CopyAt>,
     }
-    /// To whoever has a copy: send it to the new home.
+    /// To a shard with a log: requests its transfer to the new primary.
     24 since 2 Fetch {
-        /// Who has it.
+        /// The shard with the log.
         to: (Life, ShardId),
-        /// The home.
+        /// The primary.
         home: (Life, ShardId),
-        /// Whose history.
+        /// The channel.
         channel: ChannelId,
-        /// The epoch that the home is in.
+        /// The primary's epoch.
         epoch: u64,
     }
-    /// To a home that has asked, or to its heir: a part of a copy.
+    /// To a primary that sent `Fetch`, or to its replica: one chunk of a log transfer.
     25 since 2 Piece {
-        /// Who gets it.
+        /// The destination shard.
         to: (Life, ShardId),
-        /// Who has sent it.
+        /// The sending shard.
         from: (Life, ShardId),
-        /// Whose history.
+        /// The channel.
         channel: ChannelId,
-        /// The epoch that its sender is in.
+        /// The sender's epoch.
         epoch: u64,
-        /// The part.
+        /// The chunk.
         piece: Box<Piece>,
     }
-    /// To the heir: these messages have got their numbers.
+    /// To the replica: replicates a batch with its offsets.
     26 since 2 Copy {
-        /// The heir.
+        /// The replica.
         to: (Life, ShardId),
-        /// Whose history.
+        /// The channel.
         channel: ChannelId,
-        /// The epoch that the home is in.
+        /// The primary's epoch.
         epoch: u64,
-        /// The messages.
+        /// The batch.
         run: Box<CopyRun>,
     }
-    /// To the home: its heir has all up to here.
+    /// To the primary: the replica has all messages up to `end`.
     27 since 2 Copied {
-        /// The home.
+        /// The primary.
         to: (Life, ShardId),
-        /// Whose history.
+        /// The channel.
         channel: ChannelId,
-        /// The epoch in which the home has sent it.
+        /// The epoch in which the primary sent them.
         epoch: u64,
-        /// The place behind the last message.
+        /// The cursor after the last message.
         end: Cursor,
     }
-    /// To whoever had a copy and is neither home nor heir: it is not needed any more.
+    /// To a shard that is neither primary nor replica: drops its log.
     28 since 2 Drop {
-        /// Who has it.
+        /// The shard with the log.
         to: (Life, ShardId),
-        /// The home.
+        /// The primary.
         home: (Life, ShardId),
-        /// Whose history.
+        /// The channel.
         channel: ChannelId,
-        /// The epoch that the home is in.
+        /// The primary's epoch.
         epoch: u64,
     }
-    /// To the home: it is gone.
+    /// The response to `Drop`.
     29 since 2 Dropped {
-        /// The home.
+        /// The primary.
         to: (Life, ShardId),
-        /// Who had it.
+        /// The shard that had the log.
         from: (Life, ShardId),
-        /// Whose history.
+        /// The channel.
         channel: ChannelId,
-        /// The epoch in which the home has asked for that.
+        /// The epoch of the request.
         epoch: u64,
     }
 
-    /// To a shard and back: when it has returned, everything that was sent there before it has been dealt with, and what was to be
-    /// said about that has come.
+    /// A round-trip barrier. When it returns, the other shard has processed all earlier messages and their responses
+    /// have arrived.
     30 since 2 Trip {
-        /// Where it goes now.
+        /// The current destination.
         to: (Life, ShardId),
-        /// Where it came from; `to` on its way back.
+        /// The shard that started the round trip. Equals `to` on the way back.
         home: (Life, ShardId),
-        /// That of whoever waits for it.
+        /// The request id.
         ticket: Ticket,
     }
 
-    /// To whoever gets a copy of a history, before the copy: how far the channel's hooks have come.
+    /// To the destination of a log transfer, before the log: the consumer offsets of the channel's webhooks.
     31 since 2 Marks {
-        /// Who gets it.
+        /// The destination shard.
         to: (Life, ShardId),
-        /// Whose hooks.
+        /// The channel.
         channel: ChannelId,
-        /// The epoch that its sender is in.
+        /// The sender's epoch.
         epoch: u64,
-        /// How far each has come.
+        /// The offset of each webhook.
         marks: Vec<MarkAt>,
     }
-    /// To the heir: what a hook is about to send.
+    /// To the replica: replicates a webhook's consumer offset before the next delivery.
     32 since 2 Mark {
-        /// The heir.
+        /// The replica.
         to: (Life, ShardId),
-        /// The home, which waits until the heir has it.
+        /// The primary, which waits for the acknowledgement.
         home: (Life, ShardId),
-        /// Whose hook.
+        /// The channel.
         channel: ChannelId,
-        /// The epoch that the home is in.
+        /// The primary's epoch.
         epoch: u64,
-        /// How far it has come.
+        /// The consumer offset.
         mark: MarkAt,
     }
-    /// To the home: its heir has it.
+    /// To the primary: acknowledges `Mark`.
     33 since 2 Marked {
-        /// The home.
+        /// The primary.
         to: (Life, ShardId),
-        /// Whose hook.
+        /// The channel.
         channel: ChannelId,
-        /// The epoch in which the home has sent it.
+        /// The epoch in which the primary sent the offset.
         epoch: u64,
-        /// Which hook.
+        /// The webhook.
         hook: HookId,
     }
-    /// To the home: how do the channel's hooks stand?
+    /// To the primary: requests the status of a channel's webhooks.
     34 since 2 AskHooks {
-        /// Where.
+        /// The channel.
         channel: ChannelId,
-        /// In which epoch this is asked. A home that is in a later one drops it; it is asked again.
+        /// The requester's epoch. A primary in a later epoch drops the request, which is then repeated.
         epoch: u64,
-        /// Who asks.
+        /// The requesting shard.
         from: (Life, ShardId),
-        /// Returns with the answer.
+        /// The request id.
         ticket: Ticket,
     }
-    /// To whoever has asked: so.
+    /// The response to `AskHooks`.
     35 since 2 HookStates {
-        /// Who has asked.
+        /// The requesting shard.
         to: (Life, ShardId),
-        /// That of the question.
+        /// The request id.
         ticket: Ticket,
-        /// How each stands.
+        /// The status of each webhook.
         states: Vec<HookState>,
     }
 
-    /// To every shard with clients on a channel that is known by a name: what only those who serve such channels understand.
+    /// An opaque broadcast to every shard with subscribers on a named channel.
     36 since 3 Whisper {
-        /// Where.
+        /// The channel.
         channel: ChannelId,
-        /// Who causes it.
+        /// The client that caused it.
         from: ClientId,
-        /// What it is.
+        /// The payload.
         note: Bytes,
     }
-    /// Likewise, to one shard.
+    /// An opaque unicast message to one shard.
     37 since 3 Word {
-        /// Which.
+        /// The destination shard.
         to: (Life, ShardId),
-        /// Who says it.
+        /// The sending shard.
         from: (Life, ShardId),
-        /// What it is.
+        /// The payload.
         note: Bytes,
     }
 }
 
-/// Where a piece of mail goes that says so itself, whoever hands it on.
+/// The destination of a peer message that is routed by its own content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Address {
-    /// To the home of a channel, wherever that is now.
+    /// The channel's current owner.
     Home(ChannelId),
-    /// To a shard of a node in this life. Clients of two nodes may have equal serial numbers.
+    /// A shard in a node session. The session is needed because serial numbers are not unique across nodes.
     Shard(Life, ShardId),
 }
 
-/// What stands last in a message, and is not copied to be written.
+/// The trailing payload of a message, which encoding does not copy.
 #[derive(Debug)]
 pub enum Payload<'a> {
-    /// In one piece; empty where a message has none.
+    /// A contiguous payload. Empty if the message has none.
     Whole(Bytes),
-    /// Frames of a run.
+    /// Selected frames of a batch.
     Parts(&'a Bytes, &'a [Handed]),
 }
 
 impl Payload<'_> {
-    /// How many bytes it has.
+    /// Returns the length in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             Payload::Whole(bytes) => bytes.len(),
@@ -454,7 +453,7 @@ impl Payload<'_> {
         }
     }
 
-    /// Its pieces, one after another.
+    /// Iterates over the payload's slices in order.
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         let (whole, parts): (&[u8], _) = match self {
             Payload::Whole(bytes) => (bytes, None),
@@ -468,7 +467,7 @@ impl Payload<'_> {
 }
 
 impl Mail {
-    /// Where it goes, if it says so itself.
+    /// Returns the destination, if the message specifies one.
     pub fn address(&self) -> Option<Address> {
         match self {
             Mail::Seat { channel, .. }
@@ -497,7 +496,7 @@ impl Mail {
             | Mail::HookStates { to, .. }
             | Mail::Word { to, .. }
             | Mail::Trip { to, .. } => Some(Address::Shard(to.0, to.1)),
-            // For several shards it goes to their gate, which hands it out.
+            // A message for several shards goes to their gate, which distributes it.
             Mail::Live { live, .. } => match live.shards[..] {
                 [shard] => Some(Address::Shard(live.to, shard)),
                 _ => Some(Address::Shard(live.to, GATE)),
@@ -506,7 +505,7 @@ impl Mail {
         }
     }
 
-    /// In which epoch a channel's home is asked, if it is. Whoever asks does so again in the next one.
+    /// Returns the epoch of a request to a channel's owner. The requester repeats it in the next epoch.
     #[inline]
     pub fn asked_in(&self) -> Option<u64> {
         match self {
@@ -520,14 +519,13 @@ impl Mail {
         }
     }
 
-    /// Whether it is about one life of the node, and counts for nothing once that has ended. What has to be answered in any case
-    /// is not.
+    /// Returns whether the message is void once the node's session ends. Those that always need a response are not.
     pub fn is_of_a_life(&self) -> bool {
         !matches!(self, Mail::Survey { .. } | Mail::Surveyed { .. } | Mail::Credit { .. })
     }
 
-    /// How many bytes of a window a message with clients' data uses. The fixed part stands for what a message weighs in a
-    /// queue beside its payload.
+    /// Returns the cost of a message with client data in a flow control window: its payload plus a fixed queue
+    /// overhead.
     pub fn data(&self) -> Option<usize> {
         const WEIGHT: usize = 128;
         const HANDED_WEIGHT: usize = size_of::<Handed>();
@@ -541,7 +539,7 @@ impl Mail {
         }
     }
 
-    /// The frames of messages for or from a history, or a note, if it has any.
+    /// Returns the history frames or opaque payload, if any.
     fn payload(&self) -> Option<&Bytes> {
         match self {
             Mail::Put { put, .. } => Some(&put.frames),
@@ -554,8 +552,8 @@ impl Mail {
         }
     }
 
-    /// Appends it but for its payload, which is returned and follows. `None`, and nothing appended: `version` of the links does not
-    /// know it, or one of its lists is longer than [`LIST_MAX`](super::LIST_MAX).
+    /// Appends the message without its payload, which is returned for the caller to write next. Appends nothing and
+    /// returns `None` if link `version` does not support it, or if a list exceeds [`LIST_MAX`](super::LIST_MAX).
     pub fn encode(&self, now: Time, version: u8, out: &mut BytesMut) -> Option<Payload<'_>> {
         let (number, since) = self.kind();
         if since > version || !self.fits() {
@@ -573,7 +571,8 @@ impl Mail {
         })
     }
 
-    /// Reads what came over a link of this version. Returns `None` if the bytes are not a valid message. Payloads are slices of them.
+    /// Decodes a message from a link of this version, or returns `None` if it is invalid. Payloads are slices of
+    /// `bytes`.
     pub fn decode(bytes: Bytes, now: Time, version: u8) -> Option<Mail> {
         let mut reader = Reader::new(bytes);
         let number = reader.byte()?;

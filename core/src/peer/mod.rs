@@ -1,11 +1,11 @@
-//! What the shards of a cluster say to one another, on one node or across two.
+//! Messages between shards, on one node or across nodes.
 //!
-//! There are two kinds of messages. [`Mail`] may cross nodes, and so has bytes; an [`Order`] stays within its node. A shard sends
-//! the same messages to itself where it plays both parts, so one shard and sixteen behave alike, and so do one node and five: mail
-//! for another node goes to the *gate*, shard 0, which has the links to the others, and from there to their gates.
+//! A [`Mail`] is a peer message that can cross nodes and has a wire format. An [`Order`] is a command within one node.
+//! A shard that plays both roles sends the same messages to itself, so behaviour does not depend on the number of
+//! shards or nodes. Messages between nodes pass through the *gate* of each: shard 0, which has the links.
 //!
-//! Messages from one shard to another arrive in order. Those that carry clients' data cost window bytes ([`Mail::data`]); the
-//! others are bounded by the number of sessions that wait for their answers.
+//! Messages from one shard to another arrive in order. Those with client data count against a flow control window
+//! ([`Mail::data`]). The others are bounded by the number of connections that await their responses.
 
 mod bytes;
 mod hooked;
@@ -27,25 +27,25 @@ pub use parts::{Count, Handed, LIST_MAX, Ledger, Parcel, Seat, Step, Taken, Tall
 #[doc(hidden)]
 pub use crate::released::peer::{Operation, Standing, Verdict};
 
-/// Who says or hears a message: another shard of the node, or the gate of another node.
+/// The source or destination of a message: a sibling shard, or the gate of another node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum PeerId {
     /// A shard of this node.
     Shard(ShardId),
-    /// Another node, by its present life.
+    /// Another node, identified by its current session.
     Node(Life),
 }
 
-/// A question's number at the shard that asked; it returns with the answer, once.
+/// A request id, unique on the requesting shard. Exactly one response repeats it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Ticket(pub u64);
 
-/// One message from shard to shard. Whoever carries it needs not look inside.
+/// A message from one shard to another. It is opaque to the host that carries it.
 #[derive(Debug)]
 pub enum PeerMessage {
-    /// It may have come from another node, or go there.
+    /// A peer message, which can cross nodes.
     Mail(Mail),
-    /// It stays within its node.
+    /// A command within one node.
     Order(Order),
 }
 
@@ -62,8 +62,8 @@ impl From<Order> for PeerMessage {
 }
 
 impl PeerMessage {
-    /// Whether it is about one life of the node, and counts for nothing once that has ended. What is about the process, and
-    /// what has to be answered in any case, is not.
+    /// Returns whether the message is void once the node's session ends. Messages about the process, and those that
+    /// always need a response, are not.
     pub fn is_of_a_life(&self) -> bool {
         match self {
             PeerMessage::Mail(mail) => mail.is_of_a_life(),
@@ -71,7 +71,7 @@ impl PeerMessage {
         }
     }
 
-    /// How many bytes of a window it uses: see [`Mail::data`].
+    /// Returns the message's cost in a flow control window. See [`Mail::data`].
     pub fn data(&self) -> Option<usize> {
         match self {
             PeerMessage::Mail(mail) => mail.data(),

@@ -1,4 +1,4 @@
-//! What the shards of a cluster tell one another about Pusher's clients. The mail that carries it does not look inside.
+//! Peer messages of the Pusher adapter. They travel as opaque payloads of `Mail::Whisper` and `Mail::Word`.
 
 use std::sync::Arc;
 
@@ -8,76 +8,77 @@ use crate::base::id::{ChannelId, ClientId};
 use crate::model::presence::Member;
 use crate::wire::compact::{Reader, put_channel, put_client, put_number};
 
-/// Entries of a list in one note, at most. Whoever has more sends several.
+/// The maximum number of list entries per message. Longer lists are split over several messages.
 pub const LIST_MAX: usize = 256;
 
-/// To every shard that has clients on a channel.
+/// A broadcast to every shard with subscribers on a channel.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Whisper {
-    /// A client has come to a presence channel, and this is its user.
+    /// A client has joined a presence channel as this user.
     Joined(Arc<Member>),
-    /// It has gone.
+    /// A client has left a presence channel.
     Left,
-    /// An event for all but one connection: whole server frames.
+    /// An event, as complete server frames, for all subscribers except the given client.
     Event(ClientId, Bytes),
-    /// To a user's own channel: its connections are to be closed.
+    /// On a user's own channel: close the user's connections.
     Terminate,
-    /// To the session of a client without a WebSocket: it says this.
+    /// To the session of a client without a WebSocket: a message from that client.
     Said(Bytes),
-    /// Likewise: this request takes what it is told; `true` if it does so without an end.
+    /// To such a session: this polling request receives its output. `true` if the request is a stream.
     Takes(ClientId, bool),
-    /// Likewise: that request has ended; `true` if the client has cut it off.
+    /// To such a session: this polling request has ended. `true` if the client aborted it.
     TakesNoMore(ClientId, bool),
 }
 
-/// A channel that somebody listens to, as one shard sees it.
+/// One shard's view of an occupied channel.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RoomView {
-    /// Its name.
+    /// The channel's name.
     pub name: String,
-    /// How many clients of the shard listen.
+    /// The number of subscribers on the shard.
     pub clients: u64,
-    /// How many users are there in the whole cluster; 0 where nobody counts users.
+    /// The number of users in the whole cluster, or 0 if the channel has no presence set.
     pub users: u64,
 }
 
-/// Which channels are asked for.
+/// Selects the channels of a query.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Rooms {
-    /// All of an application whose names begin so.
+    /// All of an app's channels with this name prefix.
     From(String),
-    /// Those with these names.
+    /// The channels with these names.
     Named(Vec<String>),
 }
 
-/// To one shard.
+/// A unicast message to one shard. In requests and responses, the first field is the request id.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Word {
-    /// Which clients of yours are on this presence channel? The number returns with the answer.
+    /// Requests the shard's members of a presence channel.
     AskWho(u64, ChannelId),
-    /// These; `true` if more follow.
+    /// The response to `AskWho`. `true` if more parts follow.
     Who(u64, ChannelId, bool, Vec<(ClientId, Arc<Member>)>),
-    /// Which of these channels of an application, given by its id, has clients with you?
+    /// Asks which of the selected channels of an app, given by its id, have subscribers on the shard.
     AskRooms(u64, String, Rooms),
-    /// These; `true` if more follow.
+    /// The response to `AskRooms`. `true` if more parts follow.
     AreRooms(u64, bool, Vec<RoomView>),
-    /// Keep the last event of a channel: when it was sent, in ms since 1970, and its frame.
+    /// Caches a channel's last event: its Unix time in milliseconds and its frame.
     Keep(ChannelId, u64, Bytes),
-    /// What was the last event of a channel? The number returns with the answer.
+    /// Requests a channel's cached event.
     AskKept(u64, ChannelId),
-    /// It was this, and when it was sent; nothing if there was none.
+    /// The response to `AskKept`: the event's time and its frame, which is empty if there is none.
     Kept(u64, ChannelId, u64, Bytes),
-    /// To the request with this number, which takes what a client without a WebSocket is told: the next lines; `true` if they are the last.
+    /// Output for the polling request with this serial number. `true` if these lines are the last.
     Give(u64, bool, Bytes),
-    /// To a channel's home: clients of this shard listen to it; `true` if another home knew that before. The application's id, and its name.
+    /// To a channel's owner: this shard has subscribers. `true` if a previous owner already knew. The strings are the
+    /// app id and the channel name.
     Occupies(ChannelId, bool, String, String),
-    /// To a channel's home: none does any more.
+    /// To a channel's owner: this shard no longer has subscribers.
     Vacates(ChannelId),
-    /// To a presence channel's home: this client of this shard has come, and is this user's; `true` if another home knew that before.
+    /// To a presence channel's owner: a client has joined as this user. `true` if a previous owner already knew.
     Came(ChannelId, bool, ClientId, String),
-    /// To a presence channel's home: it has gone.
+    /// To a presence channel's owner: a client has left.
     Went(ChannelId, ClientId),
-    /// To a presence channel's home: this user went with the node that was its home before.
+    /// To a presence channel's owner: this user was lost with the previous owner's node.
     WentWithHome(ChannelId, String),
 }
 
@@ -111,7 +112,7 @@ fn read_list<T>(
 }
 
 impl Whisper {
-    /// Its bytes.
+    /// Encodes the message.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
@@ -136,19 +137,19 @@ impl Whisper {
                 put_client(&mut out, *client);
                 out.put_u8(u8::from(*streams));
             }
-            Whisper::TakesNoMore(client, cut) => {
+            Whisper::TakesNoMore(client, aborted) => {
                 out.put_u8(7);
                 put_client(&mut out, *client);
-                out.put_u8(u8::from(*cut));
+                out.put_u8(u8::from(*aborted));
             }
         }
         out.freeze()
     }
 
-    /// Reads what another shard has written. Returns `None` if it is of a later version, or nothing of this kind.
+    /// Decodes a message. Returns `None` if it is invalid or from a later version.
     pub fn decode(bytes: Bytes) -> Option<Whisper> {
         let mut reader = Reader::new(bytes);
-        let whisper = match reader.byte()? {
+        let broadcast = match reader.byte()? {
             1 => Whisper::Joined(read_member(&mut reader)?),
             2 => Whisper::Left,
             3 => Whisper::Event(reader.client()?, reader.rest()),
@@ -158,23 +159,23 @@ impl Whisper {
             7 => Whisper::TakesNoMore(reader.client()?, reader.flag()?),
             _ => return None,
         };
-        reader.end(whisper)
+        reader.end(broadcast)
     }
 }
 
 impl Word {
-    /// Its bytes.
+    /// Encodes the message.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
-            Word::AskWho(ticket, channel) => {
+            Word::AskWho(request_id, channel) => {
                 out.put_u8(1);
-                put_number(&mut out, *ticket);
+                put_number(&mut out, *request_id);
                 put_channel(&mut out, *channel);
             }
-            Word::Who(ticket, channel, more, members) => {
+            Word::Who(request_id, channel, more, members) => {
                 out.put_u8(2);
-                put_number(&mut out, *ticket);
+                put_number(&mut out, *request_id);
                 put_channel(&mut out, *channel);
                 out.put_u8(u8::from(*more));
                 put_number(&mut out, members.len() as u64);
@@ -183,11 +184,11 @@ impl Word {
                     put_member(&mut out, member);
                 }
             }
-            Word::AskRooms(ticket, app, rooms) => {
+            Word::AskRooms(request_id, app, channels) => {
                 out.put_u8(3);
-                put_number(&mut out, *ticket);
+                put_number(&mut out, *request_id);
                 put_text(&mut out, app);
-                match rooms {
+                match channels {
                     Rooms::From(prefix) => {
                         out.put_u8(0);
                         put_text(&mut out, prefix);
@@ -199,12 +200,12 @@ impl Word {
                     }
                 }
             }
-            Word::AreRooms(ticket, more, rooms) => {
+            Word::AreRooms(request_id, more, channels) => {
                 out.put_u8(4);
-                put_number(&mut out, *ticket);
+                put_number(&mut out, *request_id);
                 out.put_u8(u8::from(*more));
-                put_number(&mut out, rooms.len() as u64);
-                for RoomView { name, clients, users } in rooms {
+                put_number(&mut out, channels.len() as u64);
+                for RoomView { name, clients, users } in channels {
                     put_text(&mut out, name);
                     put_number(&mut out, *clients);
                     put_number(&mut out, *users);
@@ -216,14 +217,14 @@ impl Word {
                 put_number(&mut out, *time);
                 out.put_slice(frame);
             }
-            Word::AskKept(ticket, channel) => {
+            Word::AskKept(request_id, channel) => {
                 out.put_u8(6);
-                put_number(&mut out, *ticket);
+                put_number(&mut out, *request_id);
                 put_channel(&mut out, *channel);
             }
-            Word::Kept(ticket, channel, time, frame) => {
+            Word::Kept(request_id, channel, time, frame) => {
                 out.put_u8(7);
-                put_number(&mut out, *ticket);
+                put_number(&mut out, *request_id);
                 put_channel(&mut out, *channel);
                 put_number(&mut out, *time);
                 out.put_slice(frame);
@@ -266,30 +267,30 @@ impl Word {
         out.freeze()
     }
 
-    /// Reads what another shard has written. Returns `None` if it is of a later version, or nothing of this kind.
+    /// Decodes a message. Returns `None` if it is invalid or from a later version.
     pub fn decode(bytes: Bytes) -> Option<Word> {
         let mut reader = Reader::new(bytes);
-        let word = match reader.byte()? {
+        let unicast = match reader.byte()? {
             1 => Word::AskWho(reader.number()?, reader.channel()?),
             2 => {
-                let (ticket, channel, more) = (reader.number()?, reader.channel()?, reader.flag()?);
+                let (request_id, channel, more) = (reader.number()?, reader.channel()?, reader.flag()?);
                 let one = |reader: &mut Reader| Some((reader.client()?, read_member(reader)?));
-                Word::Who(ticket, channel, more, read_list(&mut reader, 2, one)?)
+                Word::Who(request_id, channel, more, read_list(&mut reader, 2, one)?)
             }
             3 => {
-                let (ticket, app, kind) = (reader.number()?, read_text(&mut reader)?, reader.flag()?);
-                let rooms = match kind {
+                let (request_id, app, kind) = (reader.number()?, read_text(&mut reader)?, reader.flag()?);
+                let channels = match kind {
                     true => Rooms::Named(read_list(&mut reader, 1, read_text)?),
                     false => Rooms::From(read_text(&mut reader)?),
                 };
-                Word::AskRooms(ticket, app, rooms)
+                Word::AskRooms(request_id, app, channels)
             }
             4 => {
-                let (ticket, more) = (reader.number()?, reader.flag()?);
+                let (request_id, more) = (reader.number()?, reader.flag()?);
                 let one = |reader: &mut Reader| {
                     Some(RoomView { name: read_text(reader)?, clients: reader.number()?, users: reader.number()? })
                 };
-                Word::AreRooms(ticket, more, read_list(&mut reader, 3, one)?)
+                Word::AreRooms(request_id, more, read_list(&mut reader, 3, one)?)
             }
             5 => Word::Keep(reader.channel()?, reader.number()?, reader.rest()),
             6 => Word::AskKept(reader.number()?, reader.channel()?),
@@ -305,7 +306,7 @@ impl Word {
             13 => Word::WentWithHome(reader.channel()?, read_text(&mut reader)?),
             _ => return None,
         };
-        reader.end(word)
+        reader.end(unicast)
     }
 }
 
@@ -336,7 +337,7 @@ mod tests {
         proptest::collection::vec(any::<u8>(), 0..20).prop_map(Bytes::from)
     }
 
-    fn whisper() -> impl Strategy<Value = Whisper> {
+    fn broadcast() -> impl Strategy<Value = Whisper> {
         prop_oneof![
             member().prop_map(Whisper::Joined),
             Just(Whisper::Left),
@@ -344,27 +345,29 @@ mod tests {
             Just(Whisper::Terminate),
             bytes().prop_map(Whisper::Said),
             (client(), any::<bool>()).prop_map(|(client, streams)| Whisper::Takes(client, streams)),
-            (client(), any::<bool>()).prop_map(|(client, cut)| Whisper::TakesNoMore(client, cut)),
+            (client(), any::<bool>()).prop_map(|(client, aborted)| Whisper::TakesNoMore(client, aborted)),
         ]
     }
 
-    fn word() -> impl Strategy<Value = Word> {
+    fn unicast() -> impl Strategy<Value = Word> {
         let members = proptest::collection::vec((client(), member()), 0..3);
-        let room = ("a{0,9}", any::<u64>(), any::<u64>());
-        let rooms =
-            proptest::collection::vec(room.prop_map(|(name, clients, users)| RoomView { name, clients, users }), 0..3);
+        let view = ("a{0,9}", any::<u64>(), any::<u64>());
+        let channels =
+            proptest::collection::vec(view.prop_map(|(name, clients, users)| RoomView { name, clients, users }), 0..3);
         let wanted = prop_oneof![
             ".{0,9}".prop_map(Rooms::From),
             proptest::collection::vec(".{0,9}", 0..3).prop_map(Rooms::Named)
         ];
         prop_oneof![
-            (any::<u64>(), channel()).prop_map(|(ticket, channel)| Word::AskWho(ticket, channel)),
+            (any::<u64>(), channel()).prop_map(|(request_id, channel)| Word::AskWho(request_id, channel)),
             (any::<u64>(), channel(), any::<bool>(), members)
                 .prop_map(|(t, c, more, list)| Word::Who(t, c, more, list)),
-            (any::<u64>(), "[a-z]{1,9}", wanted).prop_map(|(ticket, app, rooms)| Word::AskRooms(ticket, app, rooms)),
-            (any::<u64>(), any::<bool>(), rooms).prop_map(|(ticket, more, rooms)| Word::AreRooms(ticket, more, rooms)),
+            (any::<u64>(), "[a-z]{1,9}", wanted)
+                .prop_map(|(request_id, app, channels)| Word::AskRooms(request_id, app, channels)),
+            (any::<u64>(), any::<bool>(), channels)
+                .prop_map(|(request_id, more, channels)| Word::AreRooms(request_id, more, channels)),
             (channel(), any::<u64>(), bytes()).prop_map(|(channel, time, frame)| Word::Keep(channel, time, frame)),
-            (any::<u64>(), channel()).prop_map(|(ticket, channel)| Word::AskKept(ticket, channel)),
+            (any::<u64>(), channel()).prop_map(|(request_id, channel)| Word::AskKept(request_id, channel)),
             (any::<u64>(), channel(), any::<u64>(), bytes())
                 .prop_map(|(t, c, time, frame)| Word::Kept(t, c, time, frame)),
             (any::<u64>(), any::<bool>(), bytes()).prop_map(|(serial, last, lines)| Word::Give(serial, last, lines)),
@@ -380,19 +383,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn notes_come_back_as_they_were(whisper in whisper(), word in word()) {
-            prop_assert_eq!(Whisper::decode(whisper.encode()), Some(whisper));
-            prop_assert_eq!(Word::decode(word.encode()), Some(word));
+        fn messages_round_trip(broadcast in broadcast(), unicast in unicast()) {
+            prop_assert_eq!(Whisper::decode(broadcast.encode()), Some(broadcast));
+            prop_assert_eq!(Word::decode(unicast.encode()), Some(unicast));
         }
 
         #[test]
-        fn any_bytes_are_refused_or_decode_to_a_note_that_round_trips(kind in 0..20u8, rest in bytes()) {
+        fn arbitrary_bytes_are_rejected_or_round_trip(kind in 0..20u8, rest in bytes()) {
             let bytes = Bytes::from([&[kind], &rest[..]].concat());
-            if let Some(whisper) = Whisper::decode(bytes.clone()) {
-                prop_assert_eq!(Whisper::decode(whisper.encode()), Some(whisper));
+            if let Some(broadcast) = Whisper::decode(bytes.clone()) {
+                prop_assert_eq!(Whisper::decode(broadcast.encode()), Some(broadcast));
             }
-            if let Some(word) = Word::decode(bytes) {
-                prop_assert_eq!(Word::decode(word.encode()), Some(word));
+            if let Some(unicast) = Word::decode(bytes) {
+                prop_assert_eq!(Word::decode(unicast.encode()), Some(unicast));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What shards of one node say to one another and to no other node.
+//! Commands between the shards of one node.
 
 use std::net::IpAddr;
 
@@ -12,83 +12,84 @@ use crate::model::members::Members;
 use crate::model::operator::{DiskTrouble, Operation, Refused, Standing};
 use crate::telemetry::metrics::Metrics;
 
-/// A message within a node. Shard 0 is its gate: it has the control plane and the links to other nodes.
+/// A command within one node. The *gate* is shard 0, which has the control plane and the links to other nodes.
 #[derive(Debug)]
 pub enum Order {
-    /// To the gate: make this change, which somebody at this address wants, and answer `Settled` when every shard has applied it.
+    /// To the gate: proposes a change for a client address. `Settled` follows once every shard has applied it.
     Propose(Ticket, Command, Option<IpAddr>),
-    /// From the gate: change number so-and-so.
+    /// From the gate: applies the change with this index.
     Apply(u64, Command),
-    /// To the gate: applied up to this number.
+    /// To the gate: the shard has applied all changes up to this index.
     Applied(u64),
-    /// From the gate: what became of a proposal.
+    /// From the gate: the outcome of a proposal.
     Settled(Ticket, Outcome),
 
-    /// To the gate, which counts the node's clients and asks the channel's home: seat this client.
+    /// To the gate: counts a client towards the node's limits, then requests admission from the channel's owner.
     Count {
-        /// Who.
+        /// The new client.
         client: ClientId,
-        /// Where.
+        /// The channel it joins.
         channel: ChannelId,
-        /// Its address.
+        /// The client's address.
         from: IpAddr,
-        /// Whether it stands in the queue.
+        /// Whether it joins the round-robin queue.
         pull: bool,
-        /// Whether it takes a seat: who only sends takes none, and is never one too many for its channel.
+        /// Whether it counts towards the channel's client limit. Publish-only clients do not.
         sits: bool,
-        /// The epoch that its shard is in. In a later one the shard asks again by itself.
+        /// The epoch of the client's shard, which repeats the request in a later epoch.
         epoch: u64,
     },
-    /// To the gate: a client that it had counted, of this address, has gone or was not seated.
+    /// To the gate: a counted client with this address has disconnected or was rejected.
     Uncount(IpAddr),
-    /// From the gate: whether other nodes have clients on a channel. Answered with `AbroadNoted` where there are some now.
+    /// From the gate: whether remote nodes have subscribers on a channel. If so, the shard sends `AbroadNoted`.
     Abroad(ChannelId, bool),
-    /// To the gate: that other nodes have some is known here.
+    /// To the gate: acknowledges the remote interest.
     AbroadNoted(ChannelId),
 
-    /// From the gate: until when this node may decide.
+    /// From the gate: when this node's lease expires.
     Lease(Time),
-    /// From the gate, and from each shard to the others: this node was counted out for so many times now, and its clients are
-    /// closed. What a shard says behind it belongs to the next life.
+    /// From the gate, and from each shard to its siblings: the node has now been evicted this many times, and its
+    /// clients are closed. Later messages from the sender belong to the next node session.
     Out(u64),
-    /// From the gate: the node's new life.
+    /// From the gate: the node's new session.
     Life(Life),
-    /// From the gate: why this node can keep no change now, if it cannot.
+    /// From the gate: the disk problem that prevents storing changes, if any.
     Disk(Option<DiskTrouble>),
-    /// From the gate: all members, as a snapshot with this number has them.
+    /// From the gate: the membership table from the snapshot at this index.
     Members(u64, Box<Members>),
-    /// To the gate: this shard serves clients in this life of the node.
+    /// To the gate: this shard is serving clients in the current node session.
     Serves,
-    /// To the gate: the last connection of this shard has gone, and it takes no new ones.
+    /// To the gate: this shard has no connections left and accepts no new ones.
     Drained,
-    /// From the gate: the node can go on no longer.
+    /// From the gate: the node has failed and cannot continue.
     Fail,
 
-    /// To the gate: what an operator, or a page, wants to know or have done.
+    /// To the gate: a request from an operator or a status page.
     Operate(Ticket, Operation),
-    /// The answer.
+    /// The response to `Operate`.
     Operated(Ticket, Result<Box<Standing>, Refused>),
 
-    /// From the gate: in this life, all other nodes have ended this as of this epoch (`Held` says the same of one node).
+    /// From the gate: in this node session, all other nodes have stopped this step for epochs before the given one.
+    /// `Mail::Held` reports the same for one node.
     HeldAbroad(Step, Life, u64),
-    /// To the gate: this shard has ended the epoch before this one, and knew this.
+    /// To the gate: this shard has sealed the epoch before this one, with this state.
     Sealed(u64, Box<Ledger>),
-    /// From the gate: every node has reported, what concerns the shard is this, and homes may decide.
+    /// From the gate: all nodes have reported, so owners may serve. Carries the state for this shard's channels.
     Opened(u64, Box<Ledger>),
 
-    /// To this shard itself: begin with a request over HTTP that waits, by its serial number.
+    /// To the same shard: starts the pending HTTP request with this serial number.
     Errand(u64),
-    /// To this shard itself: messages have come for such a request.
+    /// To the same shard: messages for a pending HTTP request.
     Caught(u64, Bytes),
 
-    /// Your figures, please.
+    /// Requests the shard's metrics.
     Measure(Ticket),
-    /// The answer.
+    /// The response to `Measure`.
     Measured(Ticket, Box<Metrics>),
 }
 
 impl Order {
-    /// Whether it is about one life of the node, and counts for nothing once that has ended.
+    /// Returns whether the command is void once the node's session ends.
     pub fn is_of_a_life(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! Tokens: where a request can carry them, and whether one of them is right.
+//! Extracts tokens from a request and verifies them.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -11,38 +11,38 @@ use crate::config::Secret;
 use crate::wire::http::{FieldName, Fields, Query};
 use crate::wire::{handshake, members};
 
-/// Tokens of one request that are looked at, at most; each may cost a hash. Those beyond it count as not given.
+/// The maximum number of tokens checked per request, since each may cost a hash. Further tokens are ignored.
 pub const CANDIDATES_MAX: usize = 32;
 
-/// SHA-256 of a channel's token: what is stored and replicated in the token's place. Tokens are random, so that a plain
-/// hash hides them.
+/// The SHA-256 hash of a channel token, which is stored and replicated instead of the token. Tokens are random, so no
+/// salt is needed.
 #[derive(Clone, Copy)]
 pub struct TokenHash([u8; 32]);
 
 impl TokenHash {
-    /// The hash of a token.
+    /// Hashes a token.
     pub fn of(token: impl AsRef<[u8]>) -> Self {
         TokenHash(Sha256::digest(token).into())
     }
 
-    /// A hash that was stored or replicated.
+    /// Restores a stored or replicated hash.
     pub fn from_bytes(bytes: [u8; 32]) -> Self {
         TokenHash(bytes)
     }
 
-    /// The hash, to be stored or replicated.
+    /// Returns the bytes to store or replicate.
     pub fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// Whether `token` is the one. The time it takes depends on its length alone.
+    /// Returns whether this is the hash of `token`. The time taken depends only on the token's length.
     pub fn matches(&self, token: &str) -> bool {
         *self == TokenHash::of(token)
     }
 }
 
 impl PartialEq for TokenHash {
-    /// In constant time.
+    /// Compares in constant time.
     fn eq(&self, other: &Self) -> bool {
         let halves = |hash: &Self| {
             [hash.0.first_chunk(), hash.0.last_chunk()].map(|half| half.copied().map_or(0, u128::from_ne_bytes))
@@ -59,105 +59,105 @@ impl fmt::Debug for TokenHash {
     }
 }
 
-/// What a candidate may open.
+/// What a candidate token can authorize.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Door {
+enum Scope {
     Channel,
     Api,
-    /// A Bearer counts for whichever of the two tokens it equals.
+    /// A bearer token, which is checked against both.
     Either,
 }
 
-/// The tokens that one request carries, wherever they stand. One right one suffices.
+/// All tokens found in a request. One valid token is sufficient.
 #[derive(Default)]
 pub struct Credentials<'r> {
-    candidates: Vec<(Door, Cow<'r, str>)>,
+    candidates: Vec<(Scope, Cow<'r, str>)>,
 }
 
 impl<'r> Credentials<'r> {
-    /// The tokens in a request's query and headers: `?token=`, `?auth=`, Bearer in `Authorization` and
-    /// `Authentification`, and the subprotocols `wrs.token.…` and `wrs.auth.…`.
+    /// Collects tokens from `?token=`, `?auth=`, the `Authorization` and `Authentification` bearer headers, and the
+    /// subprotocols `wrs.token.…` and `wrs.auth.…`.
     pub fn of(query: Query<'r>, headers: &'r impl Fields) -> Self {
         let mut credentials = Credentials::default();
         for (name, value) in query.pairs() {
             match name.as_ref() {
-                name if is_same_name(name, "token") => credentials.add(Door::Channel, value),
-                name if is_same_name(name, "auth") => credentials.add(Door::Api, value),
+                name if is_same_name(name, "token") => credentials.add(Scope::Channel, value),
+                name if is_same_name(name, "auth") => credentials.add(Scope::Api, value),
                 _ => {}
             }
         }
         for value in headers.all(FieldName::Authorization).filter_map(bearer) {
-            credentials.add(Door::Either, value.into());
+            credentials.add(Scope::Either, value.into());
         }
         for value in headers.all(FieldName::Authentification).filter_map(bearer) {
-            credentials.add(Door::Api, value.into());
+            credentials.add(Scope::Api, value.into());
         }
         for token in handshake::channel_tokens(headers) {
-            credentials.add(Door::Channel, token.into());
+            credentials.add(Scope::Channel, token.into());
         }
         for token in handshake::api_tokens(headers) {
-            credentials.add(Door::Api, token.into());
+            credentials.add(Scope::Api, token.into());
         }
         credentials
     }
 
-    /// The token in a body's member `auth`. A body that cannot be read carries none.
+    /// Adds the token in the body's `auth` field. An invalid body is ignored.
     pub fn add_body(&mut self, body: &'r [u8]) {
         if let Ok([Some(token)]) = members::read(body, true, ["auth"]) {
-            self.add(Door::Api, token.into());
+            self.add(Scope::Api, token.into());
         }
     }
 
-    /// Adds a token as it came, and without what stands around it if there is anything. No token holds a space: one within it is a
-    /// `+` that nobody encoded.
-    fn add(&mut self, door: Door, token: Cow<'r, str>) {
+    /// Adds a token both as received and, if different, without surrounding quotes and whitespace. Tokens contain no
+    /// spaces, so a space is treated as an unencoded `+`.
+    fn add(&mut self, scope: Scope, token: Cow<'r, str>) {
         let bare = text::value(&token);
         if bare.len() < token.len() {
-            self.push(door, Cow::Owned(bare.replace(' ', "+")));
+            self.push(scope, Cow::Owned(bare.replace(' ', "+")));
         }
         let token = if token.as_bytes().contains(&b' ') { Cow::Owned(token.replace(' ', "+")) } else { token };
-        self.push(door, token);
+        self.push(scope, token);
     }
 
-    fn push(&mut self, door: Door, token: Cow<'r, str>) {
+    fn push(&mut self, scope: Scope, token: Cow<'r, str>) {
         if self.candidates.len() < CANDIDATES_MAX && !token.is_empty() {
-            self.candidates.push((door, token));
+            self.candidates.push((scope, token));
         }
     }
 
-    /// Whether there is any token that could be the API's.
+    /// Returns whether the request has a candidate for the API token.
     pub fn offer_api(&self) -> bool {
-        self.fitting(Door::Api).next().is_some()
+        self.in_scope(Scope::Api).next().is_some()
     }
 
-    /// Whether there is any token that could be a channel's.
+    /// Returns whether the request has a candidate for a channel token.
     pub fn offer_channel(&self) -> bool {
-        self.fitting(Door::Channel).next().is_some()
+        self.in_scope(Scope::Channel).next().is_some()
     }
 
-    /// Whether one of the tokens is the API's.
+    /// Returns whether any candidate matches the API token.
     pub fn open_api(&self, secret: &Secret) -> bool {
-        self.any(Door::Api, |token| secret.matches(token.as_bytes()))
+        self.any(Scope::Api, |token| secret.matches(token.as_bytes()))
     }
 
-    /// Whether one of the tokens is the channel's.
+    /// Returns whether any candidate matches the channel's token.
     pub fn open_channel(&self, hash: &TokenHash) -> bool {
-        self.any(Door::Channel, |token| hash.matches(token))
+        self.any(Scope::Channel, |token| hash.matches(token))
     }
 
-    /// What stands for each token that could be a channel's, to be compared with many.
+    /// Hashes each candidate for a channel token, for comparison with many stored hashes.
     pub fn channel_hashes(&self) -> impl Iterator<Item = TokenHash> {
-        self.fitting(Door::Channel).map(TokenHash::of)
+        self.in_scope(Scope::Channel).map(TokenHash::of)
     }
 
-    /// Looks at all of them, so that the time does not tell which one was right.
-    fn any(&self, door: Door, matches: impl Fn(&str) -> bool) -> bool {
-        self.fitting(door).fold(false, |open, token| open | matches(token))
+    /// Checks every candidate, so that timing does not reveal which one matched.
+    fn any(&self, scope: Scope, matches: impl Fn(&str) -> bool) -> bool {
+        self.in_scope(scope).fold(false, |open, token| open | matches(token))
     }
 
-    fn fitting(&self, door: Door) -> impl Iterator<Item = &str> {
-        let fitting = self.candidates.iter().filter(move |(own, _)| *own == door || *own == Door::Either);
-        fitting.map(|(_, token)| token.as_ref())
+    fn in_scope(&self, scope: Scope) -> impl Iterator<Item = &str> {
+        let in_scope = self.candidates.iter().filter(move |(own, _)| *own == scope || *own == Scope::Either);
+        in_scope.map(|(_, token)| token.as_ref())
     }
 }
 
@@ -167,7 +167,7 @@ impl fmt::Debug for Credentials<'_> {
     }
 }
 
-/// The token of `Bearer …` (RFC 6750 section 2.1); the scheme in any case (RFC 9110 section 11.1).
+/// Extracts a bearer token (RFC 6750 section 2.1). The scheme is case-insensitive (RFC 9110 section 11.1).
 fn bearer(value: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(value).ok()?;
     let (scheme, token) = text.trim().split_once(' ')?;
@@ -187,8 +187,8 @@ mod tests {
             .collect()
     }
 
-    /// What a request opens: (the API with token `api`, the channel with token `chan`).
-    fn opens(query: &str, list: &[(&str, &str)], body: &str) -> (bool, bool) {
+    /// Returns whether a request is authorized for the API (token `api`) and for the channel (token `chan`).
+    fn authorizes(query: &str, list: &[(&str, &str)], body: &str) -> (bool, bool) {
         let headers = headers(list);
         let mut credentials = Credentials::of(Query::new(query), &headers);
         credentials.add_body(body.as_bytes());
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_opens_its_door_from_every_place_where_it_may_stand() {
+    fn token_is_accepted_in_every_supported_location() {
         for (query, list, body, expected) in [
             ("token=chan", &[][..], "", (false, true)),
             ("auth=%61pi", &[], "", (true, false)),
@@ -222,12 +222,12 @@ mod tests {
             ("token=%22chan%22", &[("Authentification", "Bearer \"api\"")], "", (true, true)),
             ("token=chan&auth=api", &[], "", (true, true)),
         ] {
-            assert_eq!(opens(query, list, body), expected, "{query} {list:?} {body}");
+            assert_eq!(authorizes(query, list, body), expected, "{query} {list:?} {body}");
         }
     }
 
     #[test]
-    fn a_token_opens_no_other_door() {
+    fn token_is_rejected_outside_its_scope() {
         for (query, list, body) in [
             ("token=api&auth=chan", &[][..], ""),
             ("", &[("Authorization", "Basic chan")], ""),
@@ -241,27 +241,27 @@ mod tests {
             ("", &[], r#"{"a":{"auth":"api"}}"#),
             ("", &[], r#"{"auth":null}"#),
         ] {
-            assert_eq!(opens(query, list, body), (false, false), "{query} {list:?} {body}");
+            assert_eq!(authorizes(query, list, body), (false, false), "{query} {list:?} {body}");
         }
     }
 
     #[test]
     fn a_plus_in_a_token_may_be_encoded_or_not() {
         let secret = Secret::new("+a+b/c=+");
-        let opens = |query: &str| {
+        let authorizes = |query: &str| {
             let headers = HeaderMap::new();
             Credentials::of(Query::new(query), &headers).open_api(&secret)
         };
         for right in ["%2Ba%2Bb%2Fc%3D%2B", "+a+b/c=+", "%20a%20b/c=%20", "+a%2Bb/c=%20", "%2Ba+b/c%3D%2B%0A"] {
-            assert!(opens(&format!("auth={right}")), "{right}");
+            assert!(authorizes(&format!("auth={right}")), "{right}");
         }
         for wrong in ["ab/c=", "%2Ba%2Bb%2Fc%3D", "+a++b/c=+", "+a-b/c=+"] {
-            assert!(!opens(&format!("auth={wrong}")), "{wrong}");
+            assert!(!authorizes(&format!("auth={wrong}")), "{wrong}");
         }
     }
 
     #[test]
-    fn a_wrong_token_is_told_from_none() {
+    fn wrong_and_missing_tokens_are_distinguished() {
         let offers = |query: &str, list: &[(&str, &str)]| {
             let headers = headers(list);
             let credentials = Credentials::of(Query::new(query), &headers);
@@ -273,20 +273,20 @@ mod tests {
     }
 
     #[test]
-    fn of_several_tokens_one_right_one_suffices_within_the_limit() {
-        assert_eq!(opens("token=x&token=chan&auth=y", &[("Authorization", "Bearer api")], ""), (true, true));
+    fn one_valid_token_within_the_limit_is_sufficient() {
+        assert_eq!(authorizes("token=x&token=chan&auth=y", &[("Authorization", "Bearer api")], ""), (true, true));
         let wrong = "auth=x&".repeat(CANDIDATES_MAX - 1);
-        assert_eq!(opens(&format!("{wrong}auth=api"), &[], ""), (true, false));
-        assert_eq!(opens(&format!("{wrong}auth=x&auth=api"), &[], ""), (false, false));
+        assert_eq!(authorizes(&format!("{wrong}auth=api"), &[], ""), (true, false));
+        assert_eq!(authorizes(&format!("{wrong}auth=x&auth=api"), &[], ""), (false, false));
         assert_eq!(
-            opens(&format!("{}auth=api", "auth=&".repeat(40)), &[], ""),
+            authorizes(&format!("{}auth=api", "auth=&".repeat(40)), &[], ""),
             (true, false),
             "empty ones cost nothing"
         );
     }
 
     #[test]
-    fn nothing_shows_a_token_or_its_hash() {
+    fn debug_output_hides_tokens_and_hashes() {
         let list = headers(&[("Authorization", "Bearer s3cr3t")]);
         let credentials = Credentials::of(Query::new("token=s3cr3t"), &list);
         assert_eq!(format!("{credentials:?} {:?}", TokenHash::of("s3cr3t")), "2 tokens ***");

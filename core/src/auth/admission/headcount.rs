@@ -1,25 +1,25 @@
-//! How many clients a node has, and how many of each address: exact, whichever shards they are on. It lives on shard 0.
+//! Exact client counts for the node and per address. Shard 0 maintains them for all shards.
 
 use std::net::IpAddr;
 
 use super::{AddressCounts, Verdict};
 
-/// The node's clients, those who wait for a seat included.
+/// Counts the node's clients, including those whose subscription is pending.
 #[derive(Debug)]
 pub struct Headcount {
     clients: u64,
     clients_max: u64,
-    /// Clients by address, where that is limited.
+    /// The counts per address, if they are limited.
     addresses: AddressCounts,
 }
 
 impl Headcount {
-    /// At most `clients_max` clients, and at most `per_address_max` of one address (0: any number).
+    /// Creates a counter limited to `clients_max` clients, and to `per_address_max` per address unless that is 0.
     pub fn new(clients_max: u64, per_address_max: u64) -> Self {
         Headcount { clients: 0, clients_max, addresses: AddressCounts::new(per_address_max) }
     }
 
-    /// Counts one more client of an address, if the limits allow it.
+    /// Counts a new client, unless it would exceed a limit.
     pub fn enter(&mut self, from: IpAddr) -> Result<(), Verdict> {
         if self.clients >= self.clients_max {
             return Err(Verdict::NodeFull);
@@ -31,7 +31,7 @@ impl Headcount {
         Ok(())
     }
 
-    /// Counts one client less.
+    /// Stops counting a client.
     pub fn leave(&mut self, from: IpAddr) {
         self.clients = self.clients.saturating_sub(1);
         self.addresses.leave(from);

@@ -1,8 +1,7 @@
-//! Who may: tokens and where they stand in a request, where a request comes from, and how much one address may do.
+//! Admission checks: request credentials, client addresses, and limits on rates and clients.
 //!
-//! Pure questions and small counters; sessions, REST and homes ask them and answer with the status or close code. Rules
-//! guarded: tokens are compared in constant time and stored as hashes, nothing here can show one, and every table has a
-//! limit.
+//! These are pure functions and small counters. Callers turn their results into a status or close code. Tokens are
+//! stored as hashes, compared in constant time and never displayed. Every table is bounded.
 
 mod credentials;
 mod headcount;

@@ -1,7 +1,7 @@
-//! How fast and how many: a client's messages, an address's channels and connections.
+//! Limits on a client's message rate, and on an address's channel creation rate and client count.
 //!
-//! Rates are kept as one point in time each (GCRA, the leaky bucket as a meter): when the bucket would be full again. So
-//! an idle client costs nothing, and no timer refills anything.
+//! Rate limiters use the generic cell rate algorithm (GCRA) and store only the time at which the bucket is full again.
+//! An idle client therefore costs nothing, and no refill timer is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,27 +12,27 @@ use crate::base::time::Time;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// What one source has used of its rate: a second's worth may come at once, after that one by one. The rate is passed
-/// in, in units per second, 0 for off, and must stay the same.
+/// A rate limiter that allows bursts of one second's quota. Callers pass the rate per second, or 0 for no limit, and
+/// must not change it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct Meter {
-    /// When all of it will have been given back.
+    /// When the whole quota is available again.
     full_at: Time,
 }
 
 impl Meter {
-    /// Between two, on average; `None` for 0.
+    /// Returns the average interval between events, or `None` for a rate of 0.
     fn interval(rate: u64) -> Option<Duration> {
         Some(Duration::from_nanos(1_000_000_000u64.checked_div(rate)?.max(1)))
     }
 
-    /// When the next one may come, if that is not now.
+    /// Returns when the next event is allowed, or `None` if it is allowed now.
     fn wait(self, now: Time, rate: u64) -> Option<Time> {
         let free_at = self.full_at + Self::interval(rate)? - SECOND;
         (free_at > now).then_some(free_at)
     }
 
-    /// One has come.
+    /// Records an event.
     fn count(&mut self, now: Time, rate: u64) {
         if let Some(interval) = Self::interval(rate) {
             self.full_at = self.full_at.max(now) + interval;
@@ -40,57 +40,56 @@ impl Meter {
     }
 }
 
-/// One client's share of `WRS_MAX_MESSAGE_RATE`, in eight bytes.
+/// One client's rate limiter for `WRS_MAX_MESSAGE_RATE`, in eight bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct MessageRate(Meter);
 
 impl MessageRate {
-    /// Nothing used.
+    /// Creates a limiter with its full quota.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// When the client may send its next message, at `rate` messages per second (0: off), if that is not now: its reading
-    /// pauses until then.
+    /// Returns when the client may send again, or `None` if it may now. The caller pauses reading until then. `rate` is
+    /// in messages per second, or 0 for no limit.
     pub fn wait(self, now: Time, rate: u64) -> Option<Time> {
         self.0.wait(now, rate)
     }
 
-    /// The client has sent a message.
+    /// Records a message.
     pub fn count(&mut self, now: Time, rate: u64) {
         self.0.count(now, rate);
     }
 }
 
-/// `WRS_MAX_CREATE_RATE` for every address, in a table with a limit. An address is forgotten when all of its rate is
-/// given back, a second after its last use at most; where the table is full before that, the one that would be forgotten
-/// soonest goes first.
+/// A bounded table that enforces `WRS_MAX_CREATE_RATE` per address. An entry expires when its quota is full again, at
+/// most a second after its last use. A full table evicts the entry that expires first.
 #[derive(Debug)]
 pub struct CreateRates {
     rate: u64,
     addresses_max: usize,
     meters: BTreeMap<IpAddr, Meter>,
-    by_end: BTreeSet<(Time, IpAddr)>,
+    by_expiry: BTreeSet<(Time, IpAddr)>,
 }
 
 impl CreateRates {
-    /// `rate` per second (0: off) for each of at most `addresses_max` addresses.
+    /// Allows `rate` creations per second, or any number for 0, and tracks at most `addresses_max` addresses.
     pub fn new(rate: u64, addresses_max: usize) -> Self {
-        CreateRates { rate, addresses_max: addresses_max.max(1), meters: BTreeMap::new(), by_end: BTreeSet::new() }
+        CreateRates { rate, addresses_max: addresses_max.max(1), meters: BTreeMap::new(), by_expiry: BTreeSet::new() }
     }
 
-    /// Takes one for `address` ([`address_key`] of it) if there is one.
+    /// Consumes one unit of the quota for the [`address_key`] of `address`.
     ///
     /// # Errors
-    /// How long it is until there is one; nothing is taken. 429 with `Retry-After`.
+    /// The quota is exhausted and nothing was consumed. Respond with 429 and the returned delay in `Retry-After`.
     pub fn take(&mut self, now: Time, address: IpAddr) -> Result<(), Duration> {
         if self.rate == 0 {
             return Ok(());
         }
-        // Each call adds one at most, so two are enough to catch up.
+        // Each call adds at most one entry, so removing two is enough to catch up.
         for _ in 0..2 {
-            if self.by_end.first().is_some_and(|(end, _)| *end <= now) {
-                self.forget_first();
+            if self.by_expiry.first().is_some_and(|(end, _)| *end <= now) {
+                self.evict_first();
             }
         }
         let key = address_key(address);
@@ -100,24 +99,24 @@ impl CreateRates {
         }
         meter.count(now, self.rate);
         if let Some(before) = self.meters.insert(key, meter) {
-            self.by_end.remove(&(before.full_at, key));
+            self.by_expiry.remove(&(before.full_at, key));
         }
         if self.meters.len() > self.addresses_max {
-            self.forget_first();
+            self.evict_first();
         }
-        self.by_end.insert((meter.full_at, key));
+        self.by_expiry.insert((meter.full_at, key));
         Ok(())
     }
 
-    fn forget_first(&mut self) {
-        if let Some((_, address)) = self.by_end.pop_first() {
+    fn evict_first(&mut self) {
+        if let Some((_, address)) = self.by_expiry.pop_first() {
             self.meters.remove(&address);
         }
     }
 }
 
-/// How many clients each address has (`WRS_MAX_CLIENTS_PER_ADDRESS`). An address stands here only while it has one, so
-/// that the node's limit on clients bounds the table.
+/// Enforces `WRS_MAX_CLIENTS_PER_ADDRESS`. Only addresses with clients have an entry, so the node's client limit bounds
+/// the table.
 #[derive(Debug)]
 pub struct AddressCounts {
     max: u64,
@@ -125,24 +124,24 @@ pub struct AddressCounts {
 }
 
 impl AddressCounts {
-    /// At most `max` for each address; 0 is no limit.
+    /// Allows `max` clients per address, or any number for 0.
     pub fn new(max: u64) -> Self {
         AddressCounts { max, counts: BTreeMap::new() }
     }
 
-    /// Counts a client of `address` ([`address_key`] of it) unless that has its share already. Whether it was counted:
-    /// if so, [`AddressCounts::leave`] follows once.
+    /// Counts a client under the [`address_key`] of `address`, or returns `false` at the limit. Call
+    /// [`AddressCounts::leave`] once for each counted client.
     pub fn enter(&mut self, address: IpAddr) -> bool {
         if self.max == 0 {
             return true;
         }
         let count = self.counts.entry(address_key(address)).or_default();
-        let room = *count < self.max;
-        *count += u64::from(room);
-        room
+        let is_allowed = *count < self.max;
+        *count += u64::from(is_allowed);
+        is_allowed
     }
 
-    /// A client that was counted has gone.
+    /// Stops counting a client.
     pub fn leave(&mut self, address: IpAddr) {
         let key = address_key(address);
         match self.counts.get_mut(&key) {
@@ -165,8 +164,8 @@ mod tests {
         IpAddr::V4(n.into())
     }
 
-    /// How many of `tries` get through at once.
-    fn passed(meter: &mut MessageRate, now: Time, rate: u64, tries: usize) -> usize {
+    /// Returns how many of `tries` simultaneous messages are allowed.
+    fn allowed(meter: &mut MessageRate, now: Time, rate: u64, tries: usize) -> usize {
         let through = (0..tries).take_while(|_| {
             let free = meter.wait(now, rate).is_none();
             if free {
@@ -178,24 +177,24 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_lets_a_seconds_worth_through_at_once_and_then_one_by_one() {
+    fn allows_a_burst_and_then_a_steady_rate() {
         let mut meter = MessageRate::new();
-        assert_eq!(passed(&mut meter, at(0), 10, 99), 10);
+        assert_eq!(allowed(&mut meter, at(0), 10, 99), 10);
         assert_eq!(meter.wait(at(0), 10), Some(at(100)));
-        assert_eq!(meter.wait(at(99), 10), Some(at(100)), "asking takes nothing");
-        assert_eq!(passed(&mut meter, at(100), 10, 99), 1);
+        assert_eq!(meter.wait(at(99), 10), Some(at(100)), "checking consumes no quota");
+        assert_eq!(allowed(&mut meter, at(100), 10, 99), 1);
     }
 
     #[test]
-    fn an_idle_second_gives_all_of_it_back_and_no_more() {
+    fn idle_time_restores_at_most_the_full_quota() {
         let mut meter = MessageRate::new();
         for start in [0, 1_001, 60_000] {
-            assert_eq!(passed(&mut meter, at(start), 3, 99), 3, "{start}");
+            assert_eq!(allowed(&mut meter, at(start), 3, 99), 3, "{start}");
         }
     }
 
     #[test]
-    fn what_has_come_too_early_counts_too() {
+    fn early_messages_are_counted() {
         let mut meter = MessageRate::new();
         (0..3).for_each(|_| meter.count(at(0), 2));
         assert_eq!(meter.wait(at(0), 2), Some(at(1_000)));
@@ -204,7 +203,7 @@ mod tests {
     #[test]
     fn zero_is_off_and_the_fastest_rate_still_counts() {
         let mut meter = MessageRate::new();
-        assert_eq!(passed(&mut meter, at(0), 0, 5_000), 5_000);
+        assert_eq!(allowed(&mut meter, at(0), 0, 5_000), 5_000);
         assert_eq!(meter, MessageRate::new());
         meter.count(at(0), u64::MAX);
         assert_ne!(meter, MessageRate::new());
@@ -212,29 +211,29 @@ mod tests {
     }
 
     #[test]
-    fn addresses_do_not_use_each_others_rate_and_are_forgotten() {
+    fn quotas_are_per_address_and_expire() {
         let mut rates = CreateRates::new(1, 100);
         assert!(rates.take(at(0), ip(1)).is_ok() && rates.take(at(0), ip(2)).is_ok());
         assert_eq!(rates.take(at(250), ip(1)), Err(Duration::from_millis(750)));
         assert!(rates.take(at(1_000), ip(1)).is_ok());
-        assert_eq!((rates.meters.len(), rates.by_end.len()), (1, 1), "2 has its second's worth again");
+        assert_eq!((rates.meters.len(), rates.by_expiry.len()), (1, 1), "address 2 has expired");
         let mut off = CreateRates::new(0, 100);
         assert!((0..1_000).all(|_| off.take(at(0), ip(1)).is_ok()) && off.meters.is_empty());
     }
 
     #[test]
-    fn a_full_table_forgets_whom_it_would_forget_first_anyway() {
+    fn full_table_evicts_the_entry_that_expires_first() {
         let mut rates = CreateRates::new(1, 2);
         for (n, when) in [(1, 0), (2, 10), (3, 20)] {
             assert!(rates.take(at(when), ip(n)).is_ok());
         }
-        assert_eq!((rates.meters.len(), rates.by_end.len()), (2, 2));
+        assert_eq!((rates.meters.len(), rates.by_expiry.len()), (2, 2));
         assert!(rates.take(at(30), ip(3)).is_err() && rates.take(at(30), ip(2)).is_err());
-        assert!(rates.take(at(30), ip(1)).is_ok(), "1 was forgotten");
+        assert!(rates.take(at(30), ip(1)).is_ok(), "address 1 was evicted");
     }
 
     #[test]
-    fn an_address_has_so_many_clients_and_no_more() {
+    fn clients_per_address_are_limited() {
         let mut counts = AddressCounts::new(2);
         assert!(counts.enter(ip(1)) && counts.enter(ip(1)) && counts.enter(ip(2)));
         assert!(!counts.enter(ip(1)));
@@ -243,7 +242,7 @@ mod tests {
         for address in [1, 1, 2, 7] {
             counts.leave(ip(address));
         }
-        assert!(counts.counts.is_empty(), "who has no client costs nothing");
+        assert!(counts.counts.is_empty(), "an address without clients has no entry");
         let mut off = AddressCounts::new(0);
         assert!((0..1_000).all(|_| off.enter(ip(1))) && off.counts.is_empty());
     }
@@ -258,7 +257,7 @@ mod tests {
             let mut through = Vec::new();
             for gap in gaps {
                 now += gap;
-                through.extend(std::iter::repeat_n(now, passed(&mut meter, at(now), rate, 1)));
+                through.extend(std::iter::repeat_n(now, allowed(&mut meter, at(now), rate, 1)));
             }
             for start in &through {
                 let within = through.iter().filter(|t| (*start..start + 1_000).contains(t)).count() as u64;
@@ -267,7 +266,7 @@ mod tests {
         }
 
         #[test]
-        fn the_table_of_addresses_stays_within_its_limit_and_in_step(
+        fn address_table_stays_bounded_and_consistent(
             uses in proptest::collection::vec((0u32..12, 0u64..400), 1..200),
         ) {
             let mut rates = CreateRates::new(2, 5);
@@ -277,7 +276,7 @@ mod tests {
                 let _ = rates.take(at(now), ip(address));
                 prop_assert!(rates.meters.len() <= 5);
                 let ends: BTreeSet<_> = rates.meters.iter().map(|(a, m)| (m.full_at, *a)).collect();
-                prop_assert_eq!(&ends, &rates.by_end);
+                prop_assert_eq!(&ends, &rates.by_expiry);
             }
         }
     }

@@ -1,11 +1,12 @@
 //! Unguessable serial numbers for client ids.
 //!
-//! On a channel with requests and replies, a client id is the `origin` to which replies go, so knowing it is enough to answer
-//! that client. There the serial number is the shard's counter encrypted with a key of the shard. It stays unique, and other ids
-//! reveal nothing about it. Nodes route by the other two parts of the id and treat the serial number as opaque, so it is never
-//! decrypted and a message costs no extra work.
+//! On a request-reply channel, a client id is the `origin` of replies, so anyone who knows it can reply to that client.
+//! The serial number is therefore the shard's counter, encrypted with a per-shard key. It stays unique, and other ids
+//! reveal nothing about it. Routing uses the other two parts of the id, so it is never decrypted and costs nothing per
+//! message.
 //!
-//! The released id format leaves 46 bits for this. The cipher is a balanced Feistel network with SipHash as its round function.
+//! The released id format leaves 46 bits for this. The cipher is a balanced Feistel network with SipHash as its round
+//! function.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -35,7 +36,7 @@ impl SerialCipher {
         SerialCipher { key: (random.bits(), random.bits()) }
     }
 
-    /// The serial number for a counter value. Different values below 2^46 give different results.
+    /// Returns the serial number for a counter value. Distinct values below 2^46 give distinct results.
     pub(crate) fn encrypt(&self, counter: u64) -> u64 {
         let (mut left, mut right) = ((counter >> HALF_BITS) & HALF_MASK, counter & HALF_MASK);
         for round in 0..ROUNDS {

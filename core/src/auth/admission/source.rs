@@ -1,34 +1,34 @@
-//! Where a request comes from: which address, behind which proxies, and from which web page.
+//! Determines a request's client address behind proxies, and whether it is cross-origin.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use crate::config::{AddressBlock, NodeAddress, Origin};
 
-/// The address that limits and logs count a connection under. `peer` is the socket's; `forwarded_for` are the values of
-/// `X-Forwarded-For` in the order of the head.
+/// Returns the client address to use for limits and logs. `peer` is the socket's remote address, and `forwarded_for`
+/// yields the `X-Forwarded-For` values in header order.
 ///
-/// Each proxy appends whom it heard from, so the list is read from its end for as long as the speaker is trusted; what
-/// stands before the first that is not is hearsay. An entry that is no address ends the walk at who wrote it.
+/// Each proxy appends the address of its own peer, so the list is read from the end up to the first untrusted address.
+/// Earlier entries could be forged. An invalid entry ends the search at the proxy that wrote it.
 pub fn client_address<'h>(
     peer: IpAddr,
     forwarded_for: impl DoubleEndedIterator<Item = &'h [u8]>,
     trusted: &[AddressBlock],
 ) -> IpAddr {
     let is_trusted = |address: IpAddr| trusted.iter().any(|block| block.contains(address));
-    let mut speaker = peer.to_canonical();
+    let mut client = peer.to_canonical();
     for entry in forwarded_for.rev().flat_map(|value| value.rsplit(|&b| b == b',')) {
-        if !is_trusted(speaker) {
+        if !is_trusted(client) {
             break;
         }
         match forwarded_address(entry) {
-            Some(address) => speaker = address,
+            Some(address) => client = address,
             None => break,
         }
     }
-    speaker
+    client
 }
 
-/// One entry of `X-Forwarded-For`: an address, some proxies add the port.
+/// Parses one `X-Forwarded-For` entry. Some proxies append a port.
 fn forwarded_address(entry: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(entry).ok()?.trim();
     let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
@@ -36,8 +36,8 @@ fn forwarded_address(entry: &[u8]) -> Option<IpAddr> {
     Some(address.to_canonical())
 }
 
-/// What limits per address count: an IPv4 address, or an IPv6 network of 64 bits, because one subscriber has at least
-/// that many addresses and could otherwise be as many clients as it likes.
+/// Returns the key for per-address limits: an IPv4 address or an IPv6 /64 network. One customer controls at least a
+/// /64, and could otherwise bypass the limits.
 pub fn address_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(v4) => IpAddr::V4(v4),
@@ -45,8 +45,8 @@ pub fn address_key(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Whether a request's `Origin` is another site than the one it was sent to: host or port differ from `Host`. The
-/// port that a `Host` leaves out is the one that the origin's scheme implies. What is no origin is foreign.
+/// Returns whether `Origin` differs from `Host` in host or port. A missing port defaults to that of the origin's
+/// scheme. An invalid origin counts as foreign.
 pub fn is_foreign(origin: &str, host: &str) -> bool {
     let own = origin.split_once("://").and_then(|(scheme, authority)| {
         let implied = if matches!(scheme.to_ascii_lowercase().as_str(), "https" | "wss") { 443 } else { 80 };
@@ -63,33 +63,33 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn walk(peer: &str, values: &[&str]) -> String {
+    fn resolve(peer: &str, values: &[&str]) -> String {
         let trusted = ["10.0.0.0/8", "::1"].map(|b| AddressBlock::parse(b).unwrap());
         client_address(peer.parse().unwrap(), values.iter().map(|v| v.as_bytes()), &trusted).to_string()
     }
 
     #[test]
-    fn only_a_trusted_peer_may_speak_for_others() {
-        assert_eq!(walk("192.0.2.1", &["203.0.113.9"]), "192.0.2.1");
-        assert_eq!(walk("10.0.0.1", &["203.0.113.9"]), "203.0.113.9");
-        assert_eq!(walk("10.0.0.1", &[]), "10.0.0.1");
-        assert_eq!(walk("::ffff:10.0.0.1", &["203.0.113.9"]), "203.0.113.9");
+    fn forwarded_for_is_used_only_from_trusted_peers() {
+        assert_eq!(resolve("192.0.2.1", &["203.0.113.9"]), "192.0.2.1");
+        assert_eq!(resolve("10.0.0.1", &["203.0.113.9"]), "203.0.113.9");
+        assert_eq!(resolve("10.0.0.1", &[]), "10.0.0.1");
+        assert_eq!(resolve("::ffff:10.0.0.1", &["203.0.113.9"]), "203.0.113.9");
     }
 
     #[test]
-    fn the_walk_goes_from_the_right_and_stops_at_the_first_stranger() {
-        assert_eq!(walk("10.0.0.1", &["1.1.1.1, 203.0.113.9, 10.0.0.2"]), "203.0.113.9");
-        assert_eq!(walk("10.0.0.1", &["1.1.1.1", "203.0.113.9 ,10.0.0.2", "::1"]), "203.0.113.9");
-        assert_eq!(walk("10.0.0.1", &["10.0.0.3, 10.0.0.2"]), "10.0.0.3", "all trusted: the farthest");
+    fn search_stops_at_the_rightmost_untrusted_address() {
+        assert_eq!(resolve("10.0.0.1", &["1.1.1.1, 203.0.113.9, 10.0.0.2"]), "203.0.113.9");
+        assert_eq!(resolve("10.0.0.1", &["1.1.1.1", "203.0.113.9 ,10.0.0.2", "::1"]), "203.0.113.9");
+        assert_eq!(resolve("10.0.0.1", &["10.0.0.3, 10.0.0.2"]), "10.0.0.3", "all trusted: the farthest");
     }
 
     #[test]
-    fn an_entry_that_is_no_address_ends_the_walk_at_its_writer() {
-        assert_eq!(walk("10.0.0.1", &["203.0.113.9, unknown, 10.0.0.2"]), "10.0.0.2");
-        assert_eq!(walk("10.0.0.1", &["203.0.113.9,"]), "10.0.0.1");
-        assert_eq!(walk("10.0.0.1", &["203.0.113.9:1234"]), "203.0.113.9");
-        assert_eq!(walk("10.0.0.1", &["[2001:db8::1]:1234"]), "2001:db8::1");
-        assert_eq!(walk("10.0.0.1", &["[2001:db8::1]"]), "2001:db8::1");
+    fn invalid_entry_resolves_to_the_proxy_that_wrote_it() {
+        assert_eq!(resolve("10.0.0.1", &["203.0.113.9, unknown, 10.0.0.2"]), "10.0.0.2");
+        assert_eq!(resolve("10.0.0.1", &["203.0.113.9,"]), "10.0.0.1");
+        assert_eq!(resolve("10.0.0.1", &["203.0.113.9:1234"]), "203.0.113.9");
+        assert_eq!(resolve("10.0.0.1", &["[2001:db8::1]:1234"]), "2001:db8::1");
+        assert_eq!(resolve("10.0.0.1", &["[2001:db8::1]"]), "2001:db8::1");
     }
 
     #[test]
@@ -128,9 +128,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_strangers_write_the_answer_is_the_one_that_the_trusted_proxy_saw(noise in "[0-9., a-f:\\[\\]]{0,40}") {
-            prop_assert_eq!(walk("10.0.0.1", &[&noise, "203.0.113.9"]), "203.0.113.9");
-            prop_assert_eq!(walk("192.0.2.1", &[&noise]), "192.0.2.1");
+        fn untrusted_entries_never_affect_the_result(noise in "[0-9., a-f:\\[\\]]{0,40}") {
+            prop_assert_eq!(resolve("10.0.0.1", &[&noise, "203.0.113.9"]), "203.0.113.9");
+            prop_assert_eq!(resolve("192.0.2.1", &[&noise]), "192.0.2.1");
         }
     }
 }

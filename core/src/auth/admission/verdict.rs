@@ -1,18 +1,18 @@
-//! The answer to a client that asks for a seat.
+//! The result of a subscription request.
 
-/// What the home says to a client that wants to join.
+/// Whether a client may join a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It is counted and, if it pulls, queued at the tail.
+    /// The client is admitted and, if it pulls, appended to the round-robin queue.
     Seated,
-    /// The node has as many clients as it may.
+    /// The node has reached its client limit.
     NodeFull,
-    /// The channel has as many clients as it may.
+    /// The channel has reached its client limit.
     ChannelFull,
-    /// As many clients of the node have this one's address as may.
+    /// The client's address has reached its limit on this node.
     AddressFull,
-    /// The channel is gone.
+    /// The channel does not exist.
     Absent,
-    /// The channel's home may not decide now; later it may.
+    /// The channel's owner is temporarily unable to decide.
     Undecided,
 }

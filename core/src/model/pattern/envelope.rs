@@ -1,8 +1,8 @@
-//! The JSON around the messages of `req-repl` and `fan-in-out`: what it says, and a request with its sender's name on it.
+//! Parses the JSON envelopes of `req-repl` and `fan-in-out`, and adds the origin to requests.
 //!
-//! A message is read once, front to back, without building a tree: it has to be JSON, but only the names `type` and
-//! `origin` of its top level mean anything. Nothing is allocated unless an escaped reply origin or nesting deeper than a
-//! machine word asks for it. Rule guarded: whatever the relay does not write itself passes byte for byte.
+//! A message is validated in one pass without building a tree. Only the top-level fields `type` and `origin` are
+//! interpreted. Parsing allocates only for an escaped reply origin or more than 64 levels of nesting. Everything but a
+//! request's origin is forwarded byte for byte.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -11,44 +11,44 @@ use bytes::{BufMut, BytesMut};
 
 use crate::base::id::ClientId;
 
-/// By how many bytes [`write_request`] can make a message longer.
+/// The maximum number of bytes that [`write_request`] adds to a message.
 pub const ORIGIN_BYTES_MAX: usize = r#""origin":"","#.len() + 32;
 
-/// What a message is.
+/// A parsed message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Envelope<'a> {
-    /// `"type":"request"`: for others, with its sender's name.
+    /// `"type":"request"`: forwarded to other clients with the sender's id as its origin.
     Request(Request),
-    /// `"type":"reply"`: for the client that it names.
+    /// `"type":"reply"`: forwarded to the client in its origin.
     Reply(Reply<'a>),
 }
 
-/// Where a request's origin goes. Only means something together with the bytes that it was read from.
+/// The offsets at which a request's origin is replaced. Valid only for the bytes it was parsed from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Request {
-    /// Behind the opening brace.
+    /// The offset after the opening brace.
     open: usize,
-    /// The sender's own origin with one comma; empty if it wrote none.
+    /// The origin that the sender supplied, including one comma. Empty if there is none.
     cut: Range<usize>,
 }
 
-/// Whom a reply is for.
+/// A parsed reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reply<'a> {
     origin: Cow<'a, str>,
 }
 
 impl Reply<'_> {
-    /// The origin as the sender gave it, unescaped; it may name nobody.
+    /// Returns the unescaped origin. It may not be a valid client id.
     pub fn origin(&self) -> &str {
         &self.origin
     }
 }
 
-/// Why a message is neither request nor reply. The sender's fault; it is told with code `malformed` and stays connected.
+/// Why a message is not a valid envelope. The sender gets the error code `malformed` and stays connected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Malformed {
-    /// Not UTF-8, or not one JSON object (RFC 8259).
+    /// The message is not UTF-8 or not a single JSON object (RFC 8259).
     NotAnObject,
     /// No `type`.
     NoType,
@@ -65,7 +65,7 @@ pub enum Malformed {
 }
 
 impl Malformed {
-    /// One sentence for the sender.
+    /// Returns the error message for the sender.
     pub fn reason(self) -> &'static str {
         match self {
             Malformed::NotAnObject => "the message must be a single JSON object in UTF-8",
@@ -79,16 +79,16 @@ impl Malformed {
     }
 }
 
-/// Reads a message, text or binary.
+/// Parses a text or binary message.
 ///
 /// # Errors
-/// What the sender is to be told.
+/// The message is not a valid request or reply.
 pub fn parse(bytes: &[u8]) -> Result<Envelope<'_>, Malformed> {
     let text = std::str::from_utf8(bytes).map_err(|_| Malformed::NotAnObject)?;
     let mut scan = Scan { bytes: text.as_bytes(), at: 0 };
     scan.space();
     scan.take(b'{').ok_or(Malformed::NotAnObject)?;
-    let found = scan.members()?;
+    let found = scan.fields()?;
     scan.space();
     if scan.at != bytes.len() {
         return Err(Malformed::NotAnObject);
@@ -102,8 +102,8 @@ pub fn parse(bytes: &[u8]) -> Result<Envelope<'_>, Malformed> {
     }
 }
 
-/// Appends a request with `origin` as its first member. `message` is what `request` was read from. The sender's own
-/// origin is left out; every other byte stays. At least `type` follows, so that a comma always does.
+/// Appends `message`, from which `request` was parsed, with `origin` as its first field. An origin that the sender
+/// supplied is removed and all other bytes are preserved. The added comma is always valid because `type` follows.
 pub fn write_request(out: &mut BytesMut, message: &[u8], request: &Request, origin: ClientId) {
     let part = |range: Range<usize>| message.get(range).unwrap_or_default();
     out.reserve(message.len() + ORIGIN_BYTES_MAX);
@@ -119,7 +119,7 @@ pub fn write_request(out: &mut BytesMut, message: &[u8], request: &Request, orig
 pub fn error_message(out: &mut BytesMut, code: &str, message: &str) {
     let mut string = |before: &[u8], text: &str| {
         out.extend_from_slice(before);
-        // Writing to a buffer that grows cannot fail, and a `str` is always a JSON string.
+        // Serializing a `str` into a growable buffer cannot fail.
         let _ = serde_json::to_writer(out.writer(), text);
     };
     string(br#"{"type":"error","code":"#, code);
@@ -127,14 +127,13 @@ pub fn error_message(out: &mut BytesMut, code: &str, message: &str) {
     out.extend_from_slice(b"}");
 }
 
-/// The two types.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum MessageType {
     Request,
     Reply,
 }
 
-/// What the top level's members said.
+/// The top-level fields found so far.
 #[derive(Default)]
 struct Found {
     open: usize,
@@ -143,7 +142,7 @@ struct Found {
     cut: Range<usize>,
 }
 
-/// A JSON string, from behind its opening to before its closing quote.
+/// The range of a JSON string, excluding its quotes.
 #[derive(Clone, Copy)]
 struct Text {
     start: usize,
@@ -156,13 +155,13 @@ impl Text {
         text.get(self.start..self.end).unwrap_or_default()
     }
 
-    /// A surrogate without its other half becomes U+FFFD, so that it equals nothing that a relay ever wrote.
+    /// Replaces a lone surrogate with U+FFFD, so that it cannot match an origin written by the relay.
     fn unescape(self, text: &str) -> Cow<'_, str> {
         let raw = self.raw(text);
         if !self.escaped { Cow::Borrowed(raw) } else { Cow::Owned(Unescape(raw.chars()).collect()) }
     }
 
-    /// Whether the string is `expected`; allocates nothing.
+    /// Compares the unescaped string with `expected`, without allocating.
     #[inline(always)]
     fn is(self, bytes: &[u8], expected: &str) -> bool {
         let raw = bytes.get(self.start..self.end).unwrap_or_default();
@@ -173,7 +172,7 @@ impl Text {
     }
 }
 
-/// The characters that a string of valid JSON stands for (RFC 8259 section 7).
+/// Iterates over the unescaped characters of a valid JSON string (RFC 8259 section 7).
 struct Unescape<'a>(std::str::Chars<'a>);
 
 impl Unescape<'_> {
@@ -181,7 +180,7 @@ impl Unescape<'_> {
         self.0.by_ref().take(4).fold(0, |unit, c| (unit << 4) | c.to_digit(16).unwrap_or(0))
     }
 
-    /// After `\u`: one UTF-16 unit, and a second one if the two are a pair.
+    /// Decodes the UTF-16 unit after `\u`, and the following one if they form a surrogate pair.
     fn code_point(&mut self) -> char {
         let first = self.unit();
         if (0xD800..0xDC00).contains(&first) {
@@ -218,28 +217,27 @@ impl Iterator for Unescape<'_> {
     }
 }
 
-/// Which containers are open around a value, one bit each: the innermost sixty-four in a word, the others spilt. So it
-/// is bounded by the message's length, and as deep as a message can be.
+/// A stack of open containers, one bit each. The innermost 64 are in `word` and the rest spill to the heap, so depth is
+/// limited only by the message length.
 #[derive(Default)]
-struct Nest {
+struct Nesting {
     depth: usize,
     word: u64,
-    spilt: Vec<u64>,
+    spilled: Vec<u64>,
 }
 
-/// A container of values.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Container {
     Array,
     Object,
 }
 
-impl Nest {
+impl Nesting {
     const WORD: usize = 64;
 
     fn push(&mut self, container: Container) {
         if self.depth != 0 && self.depth.is_multiple_of(Self::WORD) {
-            self.spilt.push(self.word);
+            self.spilled.push(self.word);
         }
         self.word = (self.word << 1) | u64::from(container == Container::Object);
         self.depth += 1;
@@ -248,7 +246,7 @@ impl Nest {
     fn pop(&mut self) {
         self.depth = self.depth.saturating_sub(1);
         self.word = match self.depth != 0 && self.depth.is_multiple_of(Self::WORD) {
-            true => self.spilt.pop().unwrap_or_default(),
+            true => self.spilled.pop().unwrap_or_default(),
             false => self.word >> 1,
         };
     }
@@ -259,7 +257,7 @@ impl Nest {
     }
 }
 
-/// A reader of JSON that goes front to back. `None` from any of its methods: this is not JSON.
+/// A single-pass JSON scanner. Its methods return `None` for invalid JSON.
 struct Scan<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -276,7 +274,7 @@ impl Scan<'_> {
         Some(byte)
     }
 
-    /// Steps over `byte` if it is next.
+    /// Consumes `byte` if it is next.
     fn take(&mut self, byte: u8) -> Option<()> {
         (self.bytes.get(self.at) == Some(&byte)).then(|| self.at += 1)
     }
@@ -287,10 +285,10 @@ impl Scan<'_> {
         }
     }
 
-    /// The members of the top-level object and its closing brace, from behind its opening one.
-    fn members(&mut self) -> Result<Found, Malformed> {
+    /// Scans the top-level object from after its opening brace through its closing brace.
+    fn fields(&mut self) -> Result<Found, Malformed> {
         let mut found = Found { open: self.at, cut: self.at..self.at, ..Found::default() };
-        // Where the comma before the current member stands; the brace for the first one, which has no comma.
+        // The offset of the comma before the current field, or the start of the object for the first field.
         let mut before = self.at;
         self.space();
         if self.take(b'}').is_some() {
@@ -311,9 +309,9 @@ impl Scan<'_> {
                 _ => return Err(Malformed::NotAnObject),
             };
             if name.is(self.bytes, "type") {
-                self.note_type(&mut found, value)?;
+                self.record_type(&mut found, value)?;
             } else if name.is(self.bytes, "origin") {
-                Self::note_origin(&mut found, value, if last { before..end } else { start..comma + 1 })?;
+                Self::record_origin(&mut found, value, if last { before..end } else { start..comma + 1 })?;
             }
             if last {
                 return Ok(found);
@@ -322,7 +320,7 @@ impl Scan<'_> {
         }
     }
 
-    fn note_type(&self, found: &mut Found, value: Option<Text>) -> Result<(), Malformed> {
+    fn record_type(&self, found: &mut Found, value: Option<Text>) -> Result<(), Malformed> {
         if found.kind.is_some() {
             return Err(Malformed::DoubledType);
         }
@@ -334,7 +332,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    fn note_origin(found: &mut Found, value: Option<Text>, cut: Range<usize>) -> Result<(), Malformed> {
+    fn record_origin(found: &mut Found, value: Option<Text>, cut: Range<usize>) -> Result<(), Malformed> {
         if found.origin.is_some() {
             return Err(Malformed::DoubledOrigin);
         }
@@ -343,7 +341,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// The value of a member: the text if it is a string.
+    /// Scans a field's value and returns it if it is a string.
     fn text_or_other(&mut self) -> Option<Option<Text>> {
         match self.take(b'"') {
             Some(()) => self.string().map(Some),
@@ -351,7 +349,7 @@ impl Scan<'_> {
         }
     }
 
-    /// A member's name and the colon behind it.
+    /// Scans a field's name and the following colon.
     fn name(&mut self) -> Option<Text> {
         self.take(b'"')?;
         let name = self.string()?;
@@ -360,9 +358,9 @@ impl Scan<'_> {
         Some(name)
     }
 
-    /// A value of any depth, without recursion.
+    /// Scans a value of any depth, without recursion.
     fn value(&mut self) -> Option<()> {
-        let mut nest = Nest::default();
+        let mut nest = Nesting::default();
         loop {
             self.space();
             match self.next()? {
@@ -390,8 +388,8 @@ impl Scan<'_> {
         }
     }
 
-    /// Behind a value: closes containers until a comma says that another value follows. Whether one does.
-    fn after_value(&mut self, nest: &mut Nest) -> Option<bool> {
+    /// Closes containers after a value until a comma is found. Returns whether another value follows.
+    fn after_value(&mut self, nest: &mut Nesting) -> Option<bool> {
         while let Some(container) = nest.innermost() {
             self.space();
             match (self.next()?, container) {
@@ -408,7 +406,7 @@ impl Scan<'_> {
         Some(false)
     }
 
-    /// A number or one of the three names; `first` is behind us.
+    /// Scans a number, `true`, `false` or `null` whose `first` byte was already consumed.
     fn scalar(&mut self, first: u8) -> Option<()> {
         match first {
             b't' => self.literal(b"rue"),
@@ -427,7 +425,7 @@ impl Scan<'_> {
         self.rest().starts_with(rest).then(|| self.at += rest.len())
     }
 
-    /// The rest of a number (RFC 8259 section 6) whose first digit is behind us. A zero stands alone before the point.
+    /// Scans a number (RFC 8259 section 6) whose first digit was already consumed. Leading zeros are invalid.
     fn number(&mut self, first: u8) -> Option<()> {
         if first != b'0' {
             self.digits();
@@ -450,7 +448,7 @@ impl Scan<'_> {
         count
     }
 
-    /// The rest of a string whose opening quote is behind us.
+    /// Scans a string whose opening quote was already consumed.
     fn string(&mut self) -> Option<Text> {
         let start = self.at;
         let mut escaped = false;
@@ -479,9 +477,8 @@ impl Scan<'_> {
     }
 }
 
-/// How many bytes stand before the first that means something in a string: a quote, a backslash or a control character.
-/// Eight at a time: a byte that is zero, or less than a bound, borrows into its top bit when the bound is taken off, and
-/// the lowest byte that does is always a true one.
+/// Returns the number of bytes before the first quote, backslash or control character. Checks eight bytes at a time:
+/// subtracting a bound sets the top bit of each byte below it, and the lowest such byte is never a false positive.
 fn plain_bytes(bytes: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 255;
     const TOPS: u64 = ONES * 0x80;

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 const SENDER: ClientId = ClientId { life: Life(0xABCD), shard: ShardId(3), serial: 7 };
 
-fn sent_on(message: &str) -> String {
+fn forwarded(message: &str) -> String {
     let Ok(Envelope::Request(request)) = parse(message.as_bytes()) else { panic!("no request: {message}") };
     let mut out = BytesMut::new();
     write_request(&mut out, message.as_bytes(), &request, SENDER);
@@ -27,15 +27,15 @@ fn fault(message: impl AsRef<[u8]>) -> Malformed {
 
 #[test]
 fn a_request_gets_its_origin_first_and_keeps_every_other_byte() {
-    assert_eq!(sent_on(r#"{"type":"request"}"#), r#"{"origin":"ID","type":"request"}"#);
+    assert_eq!(forwarded(r#"{"type":"request"}"#), r#"{"origin":"ID","type":"request"}"#);
     assert_eq!(
-        sent_on("\n { \"a\" : [1 , 2.50e+1],\t\"type\" :\"request\" } \r\n"),
+        forwarded("\n { \"a\" : [1 , 2.50e+1],\t\"type\" :\"request\" } \r\n"),
         "\n {\"origin\":\"ID\", \"a\" : [1 , 2.50e+1],\t\"type\" :\"request\" } \r\n"
     );
 }
 
 #[test]
-fn the_senders_own_origin_is_cut_out_with_one_comma_and_the_space_between() {
+fn supplied_origin_is_removed_with_its_comma_and_whitespace() {
     for (message, expected) in [
         (r#"{"origin":"x","type":"request"}"#, r#"{"origin":"ID","type":"request"}"#),
         (r#"{ "origin" : "x" , "type":"request"}"#, r#"{"origin":"ID",  "type":"request"}"#),
@@ -45,27 +45,27 @@ fn the_senders_own_origin_is_cut_out_with_one_comma_and_the_space_between() {
         (r#"{"type":"request", "origin":"x" , "a":1}"#, r#"{"origin":"ID","type":"request",  "a":1}"#),
         (r#"{"type":"request","o\u0072igin":"a\"},b","a":1}"#, r#"{"origin":"ID","type":"request","a":1}"#),
     ] {
-        assert_eq!(sent_on(message), expected, "{message}");
+        assert_eq!(forwarded(message), expected, "{message}");
     }
 }
 
 #[test]
 fn only_the_top_level_counts() {
     let nested = r#"{"a":{"type":"x","type":1,"origin":5,"origin":6},"type":"request","b":[{"origin":1}]}"#;
-    assert_eq!(sent_on(nested), format!("{{\"origin\":\"ID\",{}", &nested[1..]));
+    assert_eq!(forwarded(nested), format!("{{\"origin\":\"ID\",{}", &nested[1..]));
     assert_eq!(fault(r#"{"a":{"type":"request"}}"#), Malformed::NoType);
 }
 
 #[test]
 fn names_and_values_are_compared_after_unescaping() {
-    assert_eq!(sent_on(r#"{"\u0074ype":"re\u0071uest"}"#), r#"{"origin":"ID","\u0074ype":"re\u0071uest"}"#);
+    assert_eq!(forwarded(r#"{"\u0074ype":"re\u0071uest"}"#), r#"{"origin":"ID","\u0074ype":"re\u0071uest"}"#);
     assert_eq!(reply_to(r#"{"typ\u0065":"\u0072eply","\u006frigin":"a\u00e9\n\ud83d\ude00\/"}"#), "aé\n😀/");
     assert_eq!(fault(r#"{"type":"request","\u0074ype":"request"}"#), Malformed::DoubledType);
     assert_eq!(fault(r#"{"type":"request","origin":"","origi\u006E":""}"#), Malformed::DoubledOrigin);
 }
 
 #[test]
-fn a_reply_names_its_receiver_without_a_copy() {
+fn reply_origin_is_borrowed() {
     let message = format!(r#"{{"type":"reply","origin":"{SENDER}","data":1}}"#);
     let Ok(Envelope::Reply(reply)) = parse(message.as_bytes()) else { panic!("no reply") };
     assert!(matches!(reply.origin, Cow::Borrowed(_)));
@@ -73,7 +73,7 @@ fn a_reply_names_its_receiver_without_a_copy() {
 }
 
 #[test]
-fn what_is_neither_request_nor_reply_is_malformed_with_its_reason() {
+fn invalid_envelopes_report_their_reason() {
     for (message, expected) in [
         ("", Malformed::NotAnObject),
         ("request", Malformed::NotAnObject),
@@ -102,9 +102,9 @@ fn what_is_neither_request_nor_reply_is_malformed_with_its_reason() {
 }
 
 #[test]
-fn a_lone_surrogate_is_json_that_equals_nothing() {
+fn lone_surrogate_is_valid_but_matches_nothing() {
     assert_eq!(
-        sent_on(r#"{"type":"request","\ud800":"\udc00"}"#),
+        forwarded(r#"{"type":"request","\ud800":"\udc00"}"#),
         r#"{"origin":"ID","type":"request","\ud800":"\udc00"}"#
     );
     assert_eq!(reply_to(r#"{"type":"reply","origin":"\ud800x\ud800\u0041\udc00"}"#), "\u{fffd}x\u{fffd}A\u{fffd}");
@@ -112,7 +112,7 @@ fn a_lone_surrogate_is_json_that_equals_nothing() {
 }
 
 #[test]
-fn nesting_may_be_as_deep_as_a_message_is_long() {
+fn nesting_is_limited_only_by_message_length() {
     for depth in [1, 63, 64, 65, 128, 129, 200_000] {
         let (open, close) = ("[{\"type\":".repeat(depth), "}]".repeat(depth));
         let message = format!(r#"{{"a":{open}0{close},"type":"request"}}"#);
@@ -123,14 +123,14 @@ fn nesting_may_be_as_deep_as_a_message_is_long() {
 }
 
 #[test]
-fn an_error_message_is_json_whatever_it_says() {
+fn error_message_is_always_valid_json() {
     let mut out = BytesMut::new();
     error_message(&mut out, "malformed", "say \"type\"\n");
     assert_eq!(&out[..], br#"{"type":"error","code":"malformed","message":"say \"type\"\n"}"#);
 }
 
 #[test]
-fn every_reason_is_its_own() {
+fn reasons_are_distinct() {
     let all = [
         Malformed::NotAnObject,
         Malformed::NoType,
@@ -144,7 +144,7 @@ fn every_reason_is_its_own() {
     assert_eq!(reasons.len(), all.len());
 }
 
-/// JSON texts with white space and every kind of value.
+/// Generates JSON with whitespace and every kind of value.
 fn json() -> impl Strategy<Value = String> {
     let space = "[ \n\r\t]{0,2}";
     let leaf = prop_oneof![
@@ -164,7 +164,7 @@ fn json() -> impl Strategy<Value = String> {
     })
 }
 
-/// A JSON string as a text, with escapes that pair their surrogates.
+/// Generates a JSON string literal whose escaped surrogates are paired.
 fn string() -> impl Strategy<Value = String> {
     let piece = prop_oneof![
         4 => "[a-z {}:,\\[\\]]{0,12}",
@@ -176,7 +176,7 @@ fn string() -> impl Strategy<Value = String> {
     proptest::collection::vec(piece, 0..4).prop_map(|pieces| format!("\"{}\"", pieces.concat()))
 }
 
-/// A request: its members, with `type` and perhaps `origin` at random places, and its text.
+/// Generates a request's fields and text, with `type` and an optional `origin` at random positions.
 fn request() -> impl Strategy<Value = (Vec<(String, String)>, bool, String)> {
     let space = || "[ \n\r\t]{0,2}";
     let others = proptest::collection::vec((string(), json(), [space(), space(), space(), space()]), 0..5);
@@ -199,7 +199,7 @@ fn without_space(text: &str) -> String {
     text.chars().filter(|c| !matches!(c, ' ' | '\n' | '\r' | '\t')).collect()
 }
 
-/// One top-level object, as serde_json sees it, read member by member.
+/// Parses the fields of a top-level object with serde_json.
 fn reference(bytes: &[u8]) -> Option<Vec<(String, Box<RawValue>)>> {
     struct Members;
     impl<'de> serde::de::Visitor<'de> for Members {
@@ -221,7 +221,7 @@ fn reference(bytes: &[u8]) -> Option<Vec<(String, Box<RawValue>)>> {
     std::str::from_utf8(bytes).ok().map(|_| members)
 }
 
-/// What a message is by the rules of the API guide, as serde_json reads it.
+/// Classifies a message with serde_json, following the rules of the API guide.
 fn expected(bytes: &[u8]) -> Result<Option<String>, ()> {
     let members = reference(bytes).ok_or(())?;
     let named = |name: &str| members.iter().filter(|(n, _)| n == name).map(|(_, v)| v.get()).collect::<Vec<_>>();
@@ -247,7 +247,7 @@ fn observed(bytes: &[u8]) -> Result<Option<String>, ()> {
     }
 }
 
-/// Whether the scanner takes the whole of `bytes` for one JSON value.
+/// Returns whether the scanner accepts all of `bytes` as one JSON value.
 fn is_value(bytes: &[u8]) -> bool {
     let mut scan = Scan { bytes, at: 0 };
     let read = scan.value().is_some();
@@ -259,7 +259,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn a_request_stays_the_same_object_but_for_its_origin((members, has_origin, text) in request()) {
+    fn request_is_unchanged_except_for_its_origin((members, has_origin, text) in request()) {
         let Ok(Envelope::Request(request)) = parse(text.as_bytes()) else { panic!("no request: {text}") };
         let mut out = BytesMut::new();
         write_request(&mut out, text.as_bytes(), &request, SENDER);
@@ -270,14 +270,14 @@ proptest! {
         prop_assert_eq!(original.remove("origin").is_some(), has_origin);
         prop_assert_eq!(object, original);
 
-        // The members in order, byte for byte, with the relay's origin first and the sender's left out.
+        // The fields are unchanged and in order, with the relay's origin first and the sender's removed.
         let kept = members.iter().filter(|(name, _)| name != "\"origin\"").map(|(n, v)| format!("{n}:{v}"));
         let own = format!(r#""origin":"{SENDER}""#);
         let all: Vec<String> = std::iter::once(own).chain(kept).collect();
         let out = std::str::from_utf8(&out).unwrap();
         prop_assert_eq!(without_space(out), without_space(&format!("{{{}}}", all.join(","))));
 
-        // And the space: without an origin of its own, taking ours out gives back every byte.
+        // Whitespace is preserved too: if the sender gave no origin, removing ours restores the input.
         if !has_origin {
             let ours = format!(r#""origin":"{SENDER}","#);
             prop_assert_eq!(out.replacen(&ours, "", 1), text);
@@ -302,7 +302,7 @@ proptest! {
     }
 
     #[test]
-    fn serde_json_agrees_on_scraps(text in "([ {}\\[\\],:\"]|type|origin|request|reply|\\\\|\\\\u|00|1|-|\\.|e|true|null){0,12}") {
+    fn serde_json_agrees_on_fragments(text in "([ {}\\[\\],:\"]|type|origin|request|reply|\\\\|\\\\u|00|1|-|\\.|e|true|null){0,12}") {
         prop_assert_eq!(is_value(text.as_bytes()), serde_json::from_str::<&RawValue>(&text).is_ok());
     }
 
@@ -320,24 +320,24 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
         prop_assert_eq!(observed(&bytes), expected(&bytes));
     }
 
     #[test]
-    fn plain_bytes_end_at_the_first_that_means_something(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+    fn plain_bytes_stops_at_the_first_special_byte(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
         let expected = bytes.iter().position(|b| matches!(b, b'"' | b'\\') || *b < 0x20).unwrap_or(bytes.len());
         prop_assert_eq!(plain_bytes(&bytes), expected);
     }
 
     #[test]
-    fn an_origin_is_written_as_an_id_is_shown(node: u64, shard: u16, serial: u64) {
+    fn origin_matches_the_displayed_client_id(node: u64, shard: u16, serial: u64) {
         let client = ClientId { life: Life(node), shard: ShardId(shard), serial };
         prop_assert_eq!(client.to_string(), format!("{}{:04x}{:012x}", client.life, client.shard.0, client.serial & 0xFFFF_FFFF_FFFF));
     }
 
     #[test]
-    fn escapes_are_undone_as_serde_json_does(text in string()) {
+    fn unescaping_matches_serde_json(text in string()) {
         let inner = Text { start: 1, end: text.len() - 1, escaped: true };
         prop_assert_eq!(inner.unescape(&text).into_owned(), serde_json::from_str::<String>(&text).unwrap());
     }

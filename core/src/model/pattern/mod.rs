@@ -1,8 +1,8 @@
-//! The messaging patterns, one row each: what its messages are, and whom they go to.
+//! The table of messaging patterns. Each row defines a message format and its recipients.
 //!
-//! Whatever depends on a pattern reads its row and names no pattern: the router, the homes, the log, the REST API and its
-//! documents, the pages and the client commands. So a new pattern is a new row, as long as its messages go where [`To`] can say.
-//! What its users are promised stands a second time, in other words, in the model that the tests compare a node with.
+//! The router, channel owners, Raft log, REST API, documentation, pages and CLI all read this table instead of naming
+//! patterns. A new pattern therefore needs only a new row, provided that [`To`] can express its recipients. The
+//! reference model in the tests specifies each pattern's guarantees independently.
 
 pub mod envelope;
 pub mod queue;
@@ -10,35 +10,35 @@ pub mod words;
 
 use crate::base::text::is_same_name;
 
-/// Whom a message goes to, from the widest reach to the narrowest.
+/// The recipients of a message, ordered from most to fewest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum To {
-    /// Every client; its sender too, unless that has connected with `echo=false`.
+    /// Every client, including the sender unless it connected with `echo=false`.
     Everyone,
-    /// Every client but its sender.
+    /// Every client except the sender.
     Others,
-    /// The client at the head of the queue. Its sender gets it back if nobody else stands there.
+    /// The next client in round-robin order. This is the sender only if no other client is queued.
     Next,
-    /// The client at the head of the queue, but never its sender.
+    /// The next client in round-robin order, never the sender.
     NextOther,
-    /// Its sender.
+    /// The sender.
     Sender,
 }
 
-/// What the messages of a pattern are.
+/// The message format of a pattern.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Messages {
-    /// Any text or bytes.
+    /// Arbitrary text or bytes.
     Plain(To),
-    /// JSON objects that are [requests or replies](envelope). A reply goes to the client whose request it answers.
+    /// JSON [requests and replies](envelope). A reply goes to the client that made the request.
     Envelopes {
-        /// Whom requests go to. Their sender is told when that is nobody.
+        /// The recipients of requests. The sender gets an error if there are none.
         requests: To,
     },
 }
 
 impl Messages {
-    /// Whom all messages go to that are no replies.
+    /// Returns the recipients of all messages other than replies.
     pub const fn to(self) -> To {
         match self {
             Messages::Plain(to) | Messages::Envelopes { requests: to } => to,
@@ -46,39 +46,40 @@ impl Messages {
     }
 }
 
-/// Everything that sets one pattern apart from the others.
+/// The definition of a pattern.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rules {
     /// The name in the REST API.
     pub name: &'static str,
-    /// The number in the log and in snapshots. It never changes, and no other pattern may ever have it.
+    /// The code in the Raft log and in snapshots. It must never change or be reused.
     pub code: u8,
-    /// The version of the cluster's protocol that brought the pattern: [`PROTOCOL`](crate::config::PROTOCOL) for a new one.
+    /// The cluster protocol version that introduced the pattern. Use [`PROTOCOL`](crate::config::PROTOCOL) for a new
+    /// one.
     pub since: u8,
-    /// What its messages are and whom they go to.
+    /// The message format and recipients.
     pub messages: Messages,
-    /// Where messages go, as a list says it behind the name.
+    /// A short description that follows the name in lists.
     pub about: &'static str,
-    /// The same in one or two sentences, for the landing page.
+    /// A description of one or two sentences for the landing page.
     pub landing: &'static str,
-    /// The same in one or two sentences, for the test client.
+    /// A description of one or two sentences for the test client.
     pub client: &'static str,
 }
 
-/// Makes [`Pattern`] and its rows of one table.
+/// Generates [`Pattern`] and its [`Rules`] from one table.
 macro_rules! patterns {
     ($($pattern:ident { name: $name:literal, about: $about:literal, $($field:ident: $value:expr,)* })*) => {
-        /// How messages travel in a channel.
+        /// A channel's messaging pattern.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         pub enum Pattern {
             $(#[doc = concat!("`", $name, "`: ", $about, ".")] $pattern,)*
         }
 
         impl Pattern {
-            /// Every pattern.
+            /// All patterns.
             pub const ALL: [Pattern; [$($name),*].len()] = [$(Pattern::$pattern),*];
 
-            /// The pattern's row.
+            /// Returns the pattern's definition.
             pub const fn rules(self) -> &'static Rules {
                 match self {
                     $(Pattern::$pattern => const { &Rules { name: $name, about: $about, $($field: $value,)* } },)*
@@ -137,42 +138,43 @@ patterns! {
 }
 
 impl Pattern {
-    /// The name as it stands in the REST API.
+    /// Returns the name used in the REST API.
     pub const fn as_str(self) -> &'static str {
         self.rules().name
     }
 
-    /// The version of the cluster's protocol that brought it. A node that speaks only older ones cannot read its channels.
+    /// Returns the cluster protocol version that introduced the pattern. Older nodes cannot decode its channels.
     pub const fn since(self) -> u8 {
         self.rules().since
     }
 
-    /// Whether its clients stand in a queue.
+    /// Returns whether messages are distributed round-robin.
     pub const fn has_queue(self) -> bool {
         matches!(self.rules().messages.to(), To::Next | To::NextOther)
     }
 
-    /// Whether its channels can keep a history: all clients get the same messages, so that one order is right for all.
+    /// Returns whether a channel can have a history, which requires that all clients receive the same messages.
     pub const fn keeps_history(self) -> bool {
         matches!(self.rules().messages, Messages::Plain(To::Everyone))
     }
 
-    /// Whether a client can take a single message of it and leave: of messages that are for everybody it would miss the others.
+    /// Returns whether a client can receive a single message and leave. On a broadcast channel it would miss the
+    /// others.
     pub const fn gives_single_messages(self) -> bool {
         self.has_queue() || self.has_requests()
     }
 
-    /// Whether its messages are requests and replies.
+    /// Returns whether messages are requests and replies.
     pub const fn has_requests(self) -> bool {
         matches!(self.rules().messages, Messages::Envelopes { .. })
     }
 
-    /// Reads what [`Pattern::as_str`] writes, in whatever case and with or without hyphens; `None` for anything else.
+    /// Parses a pattern name, ignoring case, hyphens and underscores.
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|pattern| is_same_name(pattern.as_str(), text))
     }
 
-    /// The pattern with this [number](Rules::code); `None` if this version knows none.
+    /// Returns the pattern with this [code](Rules::code), or `None` if this version does not know it.
     pub fn of_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|pattern| pattern.rules().code == code)
     }
@@ -186,7 +188,7 @@ mod tests {
     use crate::config::PROTOCOL;
 
     #[test]
-    fn a_pattern_reads_every_spelling_of_what_it_writes() {
+    fn names_parse_in_any_spelling() {
         for pattern in Pattern::ALL {
             assert_eq!(Pattern::parse(pattern.as_str()), Some(pattern));
             assert_eq!(Pattern::of_code(pattern.rules().code), Some(pattern));
@@ -200,16 +202,16 @@ mod tests {
     }
 
     #[test]
-    fn no_two_patterns_share_a_name_or_a_number() {
+    fn names_and_codes_are_unique() {
         let names: BTreeSet<&str> = Pattern::ALL.map(Pattern::as_str).into();
         let codes: BTreeSet<u8> = Pattern::ALL.map(|pattern| pattern.rules().code).into();
         assert_eq!((names.len(), codes.len()), (Pattern::ALL.len(), Pattern::ALL.len()));
         assert!(Pattern::ALL.iter().all(|pattern| (1..=PROTOCOL).contains(&pattern.rules().since)));
     }
 
-    /// The logs and snapshots of every release have these.
+    /// These codes are stored in the logs and snapshots of every release.
     #[test]
-    fn the_numbers_of_released_patterns_stay() {
+    fn codes_of_released_patterns_are_stable() {
         let released = ["echo", "pub-sub", "push-pull", "req-repl", "fan-in-out"];
         for (code, name) in released.into_iter().enumerate() {
             assert_eq!(Pattern::parse(name).map(|pattern| pattern.rules().code), Some(code as u8), "{name}");

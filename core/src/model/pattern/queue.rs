@@ -1,75 +1,74 @@
-//! The client queue of push-pull and fan-in-out: the head gets the message and moves to the tail.
+//! The round-robin queue of push-pull and fan-in-out channels: the head receives a message and moves to the tail.
 //!
-//! Each move to the tail is stamped with a number that only grows, so that the order can be told to another home and
-//! rebuilt there. The distribution is exact while the members do not change: with n members and k·n messages from outside
-//! the queue each member gets k.
+//! Each move to the tail assigns an increasing *position*, from which a new owner can rebuild the order. Distribution
+//! is exact while membership is stable: of k·n messages from outside the queue, each of n members receives k.
 
 use std::collections::BTreeMap;
 
 use crate::base::id::ClientId;
 
-/// Who gets a message, and what that does to the queue.
+/// The assignment of one message, with the resulting queue positions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Turn {
-    /// The receiver.
+    /// The recipient.
     pub client: ClientId,
-    /// Its new stamp.
+    /// The recipient's new position.
     pub stamp: u64,
-    /// The sender's new stamp, if it stood at the head and went to the tail first.
+    /// The sender's new position, if it was at the head and was moved to the tail first.
     pub passed: Option<u64>,
 }
 
-/// Where a client stands.
+/// A node of the linked list.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct Node {
     client: ClientId,
-    /// Who is served before it, and who after it.
-    before: Option<usize>,
-    after: Option<usize>,
+    /// The indices of its neighbours.
+    prev: Option<usize>,
+    next: Option<usize>,
 }
 
-/// Clients in the order in which they are served. Nothing is kept until the first comes: most channels have no queue.
+/// Clients in round-robin order. Allocated on first use, because most channels have no queue.
 #[derive(Debug, Default, Clone)]
 pub struct Queue(Option<Box<List>>);
 
 impl Queue {
-    /// An empty queue.
+    /// Creates an empty queue.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A queue in the order of the stamps that another home gave.
+    /// Rebuilds a queue from the positions that a previous owner assigned.
     pub fn restore(mut stamped: Vec<(u64, ClientId)>) -> Self {
         stamped.sort_unstable();
         let mut queue = Queue::new();
         for (stamp, client) in stamped {
-            // Stamps go up: a client keeps the one it has, unless a home gave one twice.
+            // A client retains its position, unless it is a duplicate.
             let list = queue.0.get_or_insert_default();
-            list.next = list.next.max(stamp);
-            list.put_last(client);
+            list.next_position = list.next_position.max(stamp);
+            list.push_back(client);
         }
         queue
     }
 
-    /// Puts a client at the tail, from wherever it stood: its new stamp.
+    /// Moves or adds a client to the tail and returns its new position.
     pub fn to_tail(&mut self, client: ClientId) -> u64 {
-        self.0.get_or_insert_default().put_last(client)
+        self.0.get_or_insert_default().push_back(client)
     }
 
-    /// Takes a client out; nothing if it is not in.
+    /// Removes a client, if present.
     pub fn remove(&mut self, client: ClientId) {
         if let Some(list) = &mut self.0 {
             list.remove(client);
         }
     }
 
-    /// Who gets the next message of `sender`. A sender at the head goes to the tail first, so that it gets its own
-    /// message only when it is alone in the queue; `None` when the queue is empty.
+    /// Assigns the next message of `sender`, or returns `None` if the queue is empty. A sender at the head moves to the
+    /// tail first, so it receives its own message only if it is the only member.
     pub fn choose(&mut self, sender: ClientId) -> Option<Turn> {
         self.0.as_mut()?.choose(sender)
     }
 
-    /// Who gets the next request of `sender`, never `sender` itself: alone is nobody.
+    /// Assigns the next request of `sender` to another client. Returns `None` if there is none.
     pub fn choose_other(&mut self, sender: ClientId) -> Option<Turn> {
         let list = self.0.as_mut()?;
         if list.index.len() == 1 && list.head()?.1 == sender {
@@ -78,45 +77,45 @@ impl Queue {
         list.choose(sender)
     }
 
-    /// Lets everybody go to the tail once, so many times over. That leaves the order as it is, and uses up stamps.
+    /// Advances the queue by `times` full rounds, which consumes positions but leaves the order unchanged.
     pub fn skip_rounds(&mut self, times: usize) {
         if let Some(list) = &mut self.0 {
-            list.next = list.next.saturating_add((times * list.index.len()) as u64);
+            list.next_position = list.next_position.saturating_add((times * list.index.len()) as u64);
         }
     }
 
-    /// How many clients stand in it.
+    /// Returns the number of clients.
     pub fn len(&self) -> usize {
         self.0.as_ref().map_or(0, |list| list.index.len())
     }
 
-    /// Whether nobody stands in it.
+    /// Returns whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// A list through a slab, so that a turn looks nothing up, and an index for those who come and go.
+/// A linked list in a slab, so that an assignment needs no lookup. The index serves insertion and removal.
 #[derive(Debug, Default, Clone)]
 struct List {
-    places: Vec<Place>,
+    nodes: Vec<Node>,
     free: Vec<usize>,
     head: Option<usize>,
     tail: Option<usize>,
     index: BTreeMap<ClientId, usize>,
-    next: u64,
+    next_position: u64,
 }
 
 impl List {
-    fn put_last(&mut self, client: ClientId) -> u64 {
+    fn push_back(&mut self, client: ClientId) -> u64 {
         if let Some(at) = self.index.get(&client).copied() {
             return self.move_to_tail(at);
         }
-        let place = Place { client, before: None, after: None };
-        let at = self.free.pop().unwrap_or(self.places.len());
-        match self.places.get_mut(at) {
-            Some(free) => *free = place,
-            None => self.places.push(place),
+        let node = Node { client, prev: None, next: None };
+        let at = self.free.pop().unwrap_or(self.nodes.len());
+        match self.nodes.get_mut(at) {
+            Some(free) => *free = node,
+            None => self.nodes.push(node),
         }
         self.index.insert(client, at);
         self.append(at)
@@ -144,7 +143,7 @@ impl List {
     }
 
     fn head(&self) -> Option<(usize, ClientId)> {
-        self.head.and_then(|at| Some((at, self.places.get(at)?.client)))
+        self.head.and_then(|at| Some((at, self.nodes.get(at)?.client)))
     }
 
     fn move_to_tail(&mut self, at: usize) -> u64 {
@@ -152,31 +151,31 @@ impl List {
         self.append(at)
     }
 
-    /// Takes a place out of the list.
     fn unlink(&mut self, at: usize) {
-        let Some(Place { before, after, .. }) = self.places.get(at).copied() else { return };
-        match before.and_then(|before| self.places.get_mut(before)) {
-            Some(place) => place.after = after,
-            None => self.head = after,
+        debug_assert!(at < self.nodes.len(), "node {at} does not exist");
+        let Some(Node { prev, next, .. }) = self.nodes.get(at).copied() else { return };
+        match prev.and_then(|prev| self.nodes.get_mut(prev)) {
+            Some(node) => node.next = next,
+            None => self.head = next,
         }
-        match after.and_then(|after| self.places.get_mut(after)) {
-            Some(place) => place.before = before,
-            None => self.tail = before,
+        match next.and_then(|next| self.nodes.get_mut(next)) {
+            Some(node) => node.prev = prev,
+            None => self.tail = prev,
         }
     }
 
-    /// Puts a place that is not in the list at its end.
+    /// Links an unlinked node at the tail and returns its position.
     fn append(&mut self, at: usize) -> u64 {
-        let before = self.tail.replace(at);
-        match before.and_then(|before| self.places.get_mut(before)) {
-            Some(place) => place.after = Some(at),
+        let prev = self.tail.replace(at);
+        match prev.and_then(|prev| self.nodes.get_mut(prev)) {
+            Some(node) => node.next = Some(at),
             None => self.head = Some(at),
         }
-        if let Some(place) = self.places.get_mut(at) {
-            *place = Place { client: place.client, before, after: None };
+        if let Some(node) = self.nodes.get_mut(at) {
+            *node = Node { client: node.client, prev, next: None };
         }
-        let stamp = self.next;
-        self.next = stamp.saturating_add(1);
+        let stamp = self.next_position;
+        self.next_position = stamp.saturating_add(1);
         stamp
     }
 }
@@ -195,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outside_sender_is_served_in_exact_turns() {
+    fn messages_from_outside_are_distributed_evenly() {
         let mut queue = Queue::new();
         for n in 0..5 {
             queue.to_tail(client(n));
@@ -223,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_one_message_gets_one_turn() {
+    fn one_shot_client_is_assigned_once() {
         let mut queue = Queue::new();
         queue.to_tail(client(1).once());
         queue.to_tail(client(2));
@@ -232,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_goes_on_at_another_home_from_the_stamps_alone() {
+    fn new_owner_restores_the_order_from_positions() {
         let mut queue = Queue::new();
         let mut stamps: BTreeMap<ClientId, u64> = (0..5).map(|n| (client(n), queue.to_tail(client(n)))).collect();
         for step in 0..100u64 {
@@ -240,7 +239,7 @@ mod tests {
             let turn = queue.choose(sender).unwrap();
             stamps.insert(turn.client, turn.stamp);
             if let Some(stamp) = turn.passed {
-                // The receiver's is the later one, also where it is the sender itself.
+                // If the sender is also the recipient, the recipient's position is the later one.
                 stamps.entry(sender).and_modify(|old| *old = stamp.max(*old));
             }
             let mut other = Queue::restore(stamps.iter().map(|(client, stamp)| (*stamp, *client)).collect());
@@ -249,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_that_was_given_twice_loses_nobody_his_place() {
+    fn duplicate_positions_lose_no_client() {
         let mut queue = Queue::restore(vec![(7, client(2)), (3, client(1)), (7, client(3))]);
         let served: Vec<_> = (0..4).filter_map(|_| queue.choose(client(99))).collect();
         assert_eq!(served.iter().map(|turn| turn.client.serial).collect::<Vec<_>>(), [1, 2, 3, 1]);
@@ -257,9 +256,9 @@ mod tests {
     }
 
     proptest! {
-        /// The model is a plain list, in which whoever is served is moved to the end.
+        /// The model is a plain list whose head moves to the end after each assignment.
         #[test]
-        fn it_behaves_as_a_list_moved_by_hand(steps in proptest::collection::vec((0u8..3, 0u64..6), 0..200)) {
+        fn matches_a_list_model(steps in proptest::collection::vec((0u8..3, 0u64..6), 0..200)) {
             let mut queue = Queue::new();
             let mut model: VecDeque<ClientId> = VecDeque::new();
             for (step, n) in steps {

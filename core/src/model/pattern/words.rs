@@ -1,44 +1,43 @@
-//! Lists of patterns for texts that are written by hand: the guide, the API document, the help of commands.
+//! Inserts lists of patterns into hand-written text, such as the guide, the OpenAPI document and the CLI help.
 //!
-//! Such a text has a gap where patterns are listed, `{{patterns with a queue: and}}`. Before the colon it says which are meant,
-//! behind it how their names are joined. So no text names a pattern that is gone, or leaves out a new one.
+//! In a placeholder like `{{patterns with a queue: and}}`, the part before the colon selects the patterns and the part
+//! after it selects the separator. The text therefore stays in sync with the pattern table.
 
 use super::{Messages, Pattern};
 
-/// What a gap says, and the patterns that it means by that.
-type List = (&'static str, fn() -> Vec<Pattern>);
+/// A selector, and the function that returns its patterns.
+type Selector = (&'static str, fn() -> Vec<Pattern>);
 
-/// The lists that a gap can ask for.
-const LISTS: [List; 7] = [
+const SELECTORS: [Selector; 7] = [
     ("patterns", || Pattern::ALL.to_vec()),
-    ("patterns to everyone", || those(|pattern| pattern.rules().messages.to() == super::To::Everyone)),
-    ("patterns to the sender", || those(|pattern| pattern.rules().messages.to() == super::To::Sender)),
-    ("patterns with a queue", || those(Pattern::has_queue)),
-    ("patterns with history", || those(Pattern::keeps_history)),
-    ("patterns with requests", || those(Pattern::has_requests)),
+    ("patterns to everyone", || matching(|pattern| pattern.rules().messages.to() == super::To::Everyone)),
+    ("patterns to the sender", || matching(|pattern| pattern.rules().messages.to() == super::To::Sender)),
+    ("patterns with a queue", || matching(Pattern::has_queue)),
+    ("patterns with history", || matching(Pattern::keeps_history)),
+    ("patterns with requests", || matching(Pattern::has_requests)),
     ("patterns without requests", || {
-        let mut plain = those(|pattern| matches!(pattern.rules().messages, Messages::Plain(_)));
+        let mut plain = matching(|pattern| matches!(pattern.rules().messages, Messages::Plain(_)));
         plain.sort_by_key(|pattern| pattern.rules().messages.to());
         plain
     }),
 ];
 
-/// How a gap can have names joined: what it says, what stands between two names, and before the last one.
-const JOINTS: [(&str, &str, &str); 4] =
+/// The separator styles: the keyword, the text between names, and the text before the last name.
+const SEPARATORS: [(&str, &str, &str); 4] =
     [("or", ", ", " or "), ("and", ", ", " and "), (",", ", ", ", "), ("|", "|", "|")];
 
-fn those(are_meant: fn(Pattern) -> bool) -> Vec<Pattern> {
-    Pattern::ALL.into_iter().filter(|pattern| are_meant(*pattern)).collect()
+fn matching(predicate: fn(Pattern) -> bool) -> Vec<Pattern> {
+    Pattern::ALL.into_iter().filter(|pattern| predicate(*pattern)).collect()
 }
 
-/// Fills the gaps of a text that ask for patterns, each name between two `quote`s. Other gaps stay as they are.
+/// Expands the pattern placeholders in `text`, wrapping each name in `quote`. Other placeholders are left unchanged.
 pub fn fill(text: &str, quote: &str) -> String {
     let mut text = text.to_owned();
-    for (list, patterns) in LISTS {
-        for (word, between, last) in JOINTS {
-            let gap = format!("{{{{{list}: {word}}}}}");
-            if text.contains(&gap) {
-                text = text.replace(&gap, &join(&patterns(), quote, between, last));
+    for (list, patterns) in SELECTORS {
+        for (word, between, last) in SEPARATORS {
+            let placeholder = format!("{{{{{list}: {word}}}}}");
+            if text.contains(&placeholder) {
+                text = text.replace(&placeholder, &join(&patterns(), quote, between, last));
             }
         }
     }
@@ -47,10 +46,10 @@ pub fn fill(text: &str, quote: &str) -> String {
 
 fn join(patterns: &[Pattern], quote: &str, between: &str, last: &str) -> String {
     let mut out = String::new();
-    for (place, pattern) in patterns.iter().enumerate() {
-        match place {
+    for (index, pattern) in patterns.iter().enumerate() {
+        match index {
             0 => {}
-            place if place + 1 == patterns.len() => out.push_str(last),
+            index if index + 1 == patterns.len() => out.push_str(last),
             _ => out.push_str(between),
         }
         out.extend([quote, pattern.as_str(), quote]);
@@ -63,16 +62,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_becomes_the_list_that_it_asks_for() {
+    fn placeholder_expands_to_the_selected_patterns() {
         let all = Pattern::ALL.map(Pattern::as_str).join("|");
         assert_eq!(fill("{{patterns: |}} of {{version}}", ""), format!("{all} of {{{{version}}}}"));
         let (queued, plain) = (fill("{{patterns with a queue: ,}}", "`"), fill("{{patterns without requests: |}}", ""));
         assert!(queued.starts_with("`push-pull`, ") && !queued.contains("echo"), "{queued}");
-        assert!(plain.starts_with("pub-sub|") && plain.ends_with("|echo"), "those that reach most come first: {plain}");
+        assert!(plain.starts_with("pub-sub|") && plain.ends_with("|echo"), "widest reach first: {plain}");
     }
 
     #[test]
-    fn names_stand_in_a_sentence_as_one_would_write_them() {
+    fn names_are_joined_as_an_english_list() {
         let three = &Pattern::ALL[..3];
         assert_eq!(join(three, "", ", ", " or "), "echo, pub-sub or push-pull");
         assert_eq!(join(&three[..1], "\"", ", ", " or "), "\"echo\"");
