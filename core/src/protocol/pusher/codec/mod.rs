@@ -4,21 +4,21 @@
 //! same subscription table as all others, so the rest of the node is unaware of the protocol.
 
 mod app;
+mod backend;
+mod inbound;
 mod member;
 mod name;
-mod said;
-mod signed;
+mod outbound;
 mod terminate;
-mod told;
 
 pub use crate::model::presence::{Crowd, Member};
 pub use crate::peer::note::{LIST_MAX, RoomView, Rooms, Whisper, Word};
 pub use app::{channel_id, is_signed, sign};
+pub use backend::{BATCH_MAX, CHANNELS_MAX, Event, Signature, read_batch, read_event};
+pub use inbound::{Said, Subscribe};
 pub use name::{Kind, NAME_BYTES_MAX, USER_PREFIX, is_cached};
-pub use said::{Said, Subscribe};
-pub use signed::{BATCH_MAX, CHANNELS_MAX, Event, Signature, read_batch, read_event};
+pub use outbound::{Told, channel_event};
 pub(crate) use terminate::TerminateUser;
-pub use told::{Told, channel_event};
 
 use crate::base::id::{ClientId, Life, ShardId};
 
