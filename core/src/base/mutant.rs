@@ -9,63 +9,63 @@ faults! {
 
     /// Faults of the cluster, with their descriptions.
     MUTANTS {
-        DecidesInSealedEpoch, "a home decides before its epoch is open";
+        DecidesInSealedEpoch, "an owner decides before its epoch is open";
         SealsAtOnce, "a shard seals an epoch while others may still decide in it";
-        ForgetsStamps, "reports leave out the places in the queue";
-        ForgetsSeats, "reports leave out the seats";
-        SpendsNoTurns, "turns that were given before homes move are not used";
-        TurnsSeatNobody, "a message whose turn comes before word of its receiver's seat is dropped";
-        RepliesOvertake, "a reply does not wait for its sender's earlier requests";
-        AsksNothingAgain, "what is open is not asked again in a new epoch";
-        OpensEarly, "an epoch is open when the first other node has reported";
-        IgnoresLingering, "seats of lives that may still have clients are given away";
+        ForgetsStamps, "handover reports omit queue positions";
+        ForgetsSeats, "handover reports omit subscriptions";
+        SpendsNoTurns, "assignments made before an ownership change are discarded";
+        TurnsSeatNobody, "a message assigned before its recipient's subscription is confirmed is dropped";
+        RepliesOvertake, "a reply does not wait for its publisher's earlier requests";
+        AsksNothingAgain, "pending assignment requests are not repeated in a new epoch";
+        OpensEarly, "an epoch opens when the first other node has reported";
+        IgnoresLingering, "client limits ignore ended node sessions that may still have clients";
         ServesWithoutLease, "reads and decisions are made without a lease";
-        HidesInterestFromNewcomers, "a new node is not told which channels have clients here";
-        NotesInterestEarly, "a node says that it knows of an interest before its shards do";
-        SeatsUnannounced, "a client gets its 101 before other nodes know of it";
-        DropsLeave, "a home is not told that a client of another node has left";
-        ForgetsTellAbroad, "a message is not carried to other nodes";
-        AnswersBeforeEverywhere, "a change is answered when it is agreed on, not when it is applied everywhere";
-        KeepsClientsWhenOut, "a node that was counted out keeps its clients";
+        HidesInterestFromNewcomers, "a new node is not sent this node's interest";
+        NotesInterestEarly, "a node acknowledges an interest before its shards know of it";
+        SeatsUnannounced, "a client gets its 101 before other nodes know of its subscription";
+        DropsLeave, "an owner is not notified that a client of another node has left";
+        ForgetsTellAbroad, "a message is not forwarded to other nodes";
+        AnswersBeforeEverywhere, "a change is confirmed when it is committed, not when it is applied everywhere";
+        KeepsClientsWhenOut, "an evicted node does not close its clients";
         AppliesRepeats, "a change that is proposed again is applied again";
-        DropsMailOnReconnect, "mail that was not acknowledged is not sent again";
-        TakesMailTwice, "mail that is sent again is taken again";
-        NeverExpires, "a home forgets its countdowns when homes move";
-        ExpiresOnceOnly, "a channel whose deletion the cluster refused when its time was over is forgotten";
-        ExpiresByOwnClockAlone, "a home asks nobody whether a channel was used";
-        CountsOnlyHere, "the number of clients is that of one node";
-        HearsEarlierLives, "what a sibling said before the node was counted out counts afterwards";
-        AsksForSeatsTwice, "a seat that is asked for in an epoch is asked for again when it opens";
-        TakesOldLifeForNew, "a node that has not heard of its end is taken for one that lives again";
-        TrustsOldMeetings, "a voter counts as gone for good because of who was at its address before the leader was lost";
-        ReadyEarly, "a node says that it is ready before all its shards serve";
-        StaysClosed, "a shard that let its clients go for want of a lease opens no more when the lease goes on";
-        AnswersForTheDead, "a gate takes what is for a shard of a node that has died for its own";
+        DropsMailOnReconnect, "unacknowledged peer messages are not resent";
+        TakesMailTwice, "a resent peer message is processed twice";
+        NeverExpires, "idle timers are lost when ownership changes";
+        ExpiresOnceOnly, "the deletion of an expired channel is not retried after the cluster refuses it";
+        ExpiresByOwnClockAlone, "an owner expires a channel without asking other shards about activity";
+        CountsOnlyHere, "the client count covers only one node";
+        HearsEarlierLives, "a sibling's messages from before an eviction are processed after it";
+        AsksForSeatsTwice, "a subscription requested in an epoch is requested again when that epoch opens";
+        TakesOldLifeForNew, "a node that is unaware of its eviction is mistaken for one with a new session";
+        TrustsOldMeetings, "a voter counts as permanently lost based on who had its address before the leader failed";
+        ReadyEarly, "a node reports ready before all its shards serve";
+        StaysClosed, "a shard that closed its clients when the lease expired does not reopen when it is renewed";
+        AnswersForTheDead, "a gate handles messages for a failed node's shard as its own";
         ForgetsCredit, "a message from another node is never credited";
         AppendsUnreadable, "a leader appends what an older member cannot read";
     }
     /// Faults of histories, with their descriptions.
     OF_HISTORIES {
-        ReleasesBeforeTheHeirHasIt, "readers get a kept message before the heir has it";
-        ConfirmsEarly, "a sender gets its receipt when a message has its number, not when it is released";
-        ConfirmsRepeatsEarly, "a message that comes again is confirmed though its heir does not have it yet";
-        ShowsUnreleased, "a reader who resumes is given what the heir does not have yet";
-        ServesBeforeTheHeirHasAll, "a home serves a history before its heir has the whole copy";
-        LeavesOldCopies, "nodes that are neither home nor heir any more keep their copies";
-        KeepsWhatIsNotConfirmed, "what no home has confirmed is not sent again when homes move";
-        BeginsUnderTheOldName, "a history that begins anew has the name of the old one";
-        LeavesReadersWhereTheyAre, "readers do not ask how they go on when homes have moved";
-        TrimsUnreleased, "limits push out messages that are not released yet";
-        CallsWithoutLease, "a home that is cut off goes on calling receivers";
-        CallsUnmarked, "a hook sends what the heir does not know of";
-        ForgetsMarks, "whoever gets a copy of a history is not told how far its hooks have come";
-        PlansAnew, "a request that is sent again holds what has come meanwhile as well";
+        ReleasesBeforeTheHeirHasIt, "subscribers receive a stored message before the replica has it";
+        ConfirmsEarly, "a publisher gets its receipt when a message has an offset, not when it is committed";
+        ConfirmsRepeatsEarly, "a retried message is confirmed before the replica has it";
+        ShowsUnreleased, "a resuming subscriber receives uncommitted messages";
+        ServesBeforeTheHeirHasAll, "a primary serves a history before its replica has the whole log";
+        LeavesOldCopies, "nodes that are no longer primary or replica retain their logs";
+        KeepsWhatIsNotConfirmed, "unconfirmed batches are not resent when ownership changes";
+        BeginsUnderTheOldName, "a history that is reset reuses the old log id";
+        LeavesReadersWhereTheyAre, "subscribers do not resume from the new primary after ownership changes";
+        TrimsUnreleased, "retention limits remove uncommitted messages";
+        CallsWithoutLease, "a partitioned primary continues to call webhooks";
+        CallsUnmarked, "a webhook is called before its consumer offset is replicated";
+        ForgetsMarks, "a log transfer omits the consumer offsets of webhooks";
+        PlansAnew, "a retried webhook request also includes newer messages";
     }
     /// Faults of presence channels, with their descriptions.
     OF_PRESENCE {
-        RemembersTheDead, "users whose node has died stay on the channel";
-        CallsNoRoll, "a shard with its first client on a channel asks nobody who else is there";
-        LeavesInSilence, "other shards are not told that a client has gone";
-        CountsClients, "a user who has gone with one of two clients counts as gone";
+        RemembersTheDead, "users of a failed node remain present";
+        CallsNoRoll, "a shard skips the presence sync for its first client on a channel";
+        LeavesInSilence, "other shards are not notified that a client has left";
+        CountsClients, "a user counts as absent when one of its two clients leaves";
     }
 }
