@@ -109,9 +109,8 @@ impl Host for TaskHost {
         self.connections.update(conn, |connection| connection.is_paused = !wanted);
     }
 
-    fn forward(&mut self, peer: ShardId, message: PeerMessage) {
-        // The only shard is both sender and receiver.
-        self.inputs.push_back(Input::Peer { peer, message });
+    fn forward(&mut self, _: ShardId, _: PeerMessage) {
+        // A node with one shard never forwards.
     }
 
     fn dial(&mut self, dial: DialId, _: NodeAddress, _: Over) {
