@@ -1,5 +1,5 @@
 // This file is type-checked but never run. It uses every part of the type definitions.
-import { join, type Channel } from 'wrs-client';
+import { join, type Channel, type MessageOfChannel } from 'wrs-client';
 
 const channel: Channel = join(['http://a/channels/ID', new URL('http://b/channels/ID')], { token: 'T', since: null, confirm: false });
 channel.onopen = () => channel.send('hello');
@@ -7,6 +7,9 @@ channel.onmessage = ({ data, lastEventId }) => console.log(typeof data === 'stri
 channel.ongap = ({ lost }) => console.log(lost === null ? 'some' : lost + 1);
 channel.addEventListener('error', ({ message, code, data }) => console.log(message, code + 1, data?.length));
 channel.addEventListener('close', ({ code, reason, wasClean }) => console.log(code, reason, wasClean), { once: true });
+const listener = ({ data }: MessageOfChannel) => console.log(data);
+join('http://a/channels/ID', { since: -5 }).addEventListener('message', listener);
+channel.removeEventListener('message', listener);
 channel.send(new Uint8Array([1]));
 channel.send(new Blob(['a']));
 // @ts-expect-error: an object is not a valid message.

@@ -7,7 +7,7 @@ export interface Options {
    * Where to start: a cursor (messages after it), `now` (the default), `all`, `-5` for the last five messages, or a maximum age such
    * as `30s`. `undefined`, `null` and `''` mean `now`, so you can pass a stored cursor without checking it.
    */
-  since?: string | null;
+  since?: string | number | null;
   /**
    * On a channel with a history, messages are published over HTTP and retried until the server confirms them. Set this to `false` to
    * publish over the WebSocket when one is open. That is faster, but messages in flight are lost if the connection drops.
@@ -16,7 +16,7 @@ export interface Options {
 }
 
 export interface MessageOfChannel extends MessageEvent<string | ArrayBuffer> {
-  /** The message's cursor; empty on a channel without a history. */
+  /** The cursor to resume from after this message; empty on a channel without a history. */
   readonly lastEventId: string;
 }
 
@@ -63,7 +63,7 @@ export interface Channel extends EventTarget {
   onmessage?: ((event: MessageOfChannel) => void) | null;
   /** Called when messages were missed because they are no longer in the history. */
   ongap?: ((event: GapEvent) => void) | null;
-  /** Called when the connection is lost (the client reconnects automatically), or when the messages in `data` were rejected. */
+  /** Called when connecting fails or the connection is lost (the client retries automatically), or when the messages in `data` were rejected. */
   onerror?: ((event: TroubleEvent) => void) | null;
   /** Called when the channel is closed permanently. */
   onclose?: ((event: EndEvent) => void) | null;
@@ -76,6 +76,9 @@ export interface Channel extends EventTarget {
   addEventListener<K extends keyof ChannelEvents>(
     type: K, listener: (event: ChannelEvents[K]) => void, options?: boolean | AddEventListenerOptions): void;
   addEventListener(type: string, listener: EventListenerOrEventListenerObject | null, options?: boolean | AddEventListenerOptions): void;
+  removeEventListener<K extends keyof ChannelEvents>(
+    type: K, listener: (event: ChannelEvents[K]) => void, options?: boolean | EventListenerOptions): void;
+  removeEventListener(type: string, listener: EventListenerOrEventListenerObject | null, options?: boolean | EventListenerOptions): void;
 }
 
 /**

@@ -16,7 +16,7 @@ import { openGate } from './gate.mjs';
 import { startNode } from './node_of_wrs.mjs';
 
 const CUTS_MS = Number(process.env.WRS_CUTS_SECONDS ?? 6) * 1000;
-const MODULE_BYTES_MAX = 5000;
+const MODULE_BYTES_MAX = 5500;
 const WAYS = ['socket', 'events', 'polls'];
 const HISTORY = { history: { size: 200000, ttl: 3600000, bytes: 50000000 } };
 
@@ -133,7 +133,7 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
         const gate = await gateTo(node, except(only));
         const { page, context, heard, told, send } = await visit(addressOf(gate.origin, channel));
         await eventually(told, ['open']);
-        const texts = ['a', 'b', '', 'two\nlines', 'c\r', 'd\re', '!open {}', 'é\u2028\u0000', ' ', 'data: x', 'z'.repeat(200000)];
+        const texts = ['a', 'b', '', 'two\nlines', 'c\r', 'd\re', '!open {}', 'é\u2028\u0000', ' ', 'data: x', '', '\ufeffmark', 'y', 'z'.repeat(200000)];
         await send(...texts);
         await page.evaluate(() => globalThis.channel.send(new Uint8Array([10, 0, 255])));
         await send('last');
@@ -396,6 +396,106 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
       assert.deepEqual([await listener.heard(), await speaker.heard()], [['by socket', 'by request'], []]);
       await Promise.all([listener, speaker].map((one) => one.context.close()));
     }
+  });
+
+  async function scopedToken({ id, token }, may) {
+    const request = { method: 'POST', headers: { Authorization: `Bearer ${token}` }, body: JSON.stringify({ may }) };
+    return { id, token: (await (await fetch(`${node.origin}/channels/${id}/tokens`, request)).json()).token };
+  }
+
+  test('opens where localStorage is missing, blocked or full', async () => {
+    const channel = await node.create('pub-sub');
+    for (const breakStorage of [
+      () => Object.defineProperty(globalThis, 'localStorage', { value: null }),
+      () => Object.defineProperty(globalThis, 'localStorage', { get() { throw new Error('blocked'); } }),
+      () => {
+        for (let size = 1 << 22; size >= 1; size >>= 1) {
+          try { localStorage.setItem(`${size}`, 'x'.repeat(size)); } catch { /* Try less. */ }
+        }
+      },
+    ]) {
+      const context = await browser.newContext();
+      await context.addInitScript(breakStorage);
+      const { told } = await visit(addressOf(node.origin, channel), {}, context);
+      await eventually(told, ['open']);
+      await context.close();
+    }
+  });
+
+  for (const only of WAYS) {
+    test(`${only}: echo=false skips own messages on a channel with a history, even if they arrive before their receipt`, async () => {
+      const channel = await node.create('pub-sub', HISTORY);
+      const gate = await gateTo(node, except(only));
+      const { page, context, heard, told, send } = await visit(`${addressOf(gate.origin, channel)}&echo=false`);
+      const cursor = () => page.evaluate(() => globalThis.channel.cursor.split('-')[1]);
+      const stored = async () => (await (await fetch(`${node.origin}/channels/${channel.id}/messages?token=${channel.token}`)).json()).data.length;
+      await eventually(told, ['open']);
+      gate.losesReceipts = 1;
+      await send('same', 'a', 'b');
+      await eventually(stored, 1);
+      await post(node, channel, 'same');
+      await pause(100);
+      assert.deepEqual([await heard(), await cursor()], [[], '0'], 'the cursor does not pass undelivered messages');
+      gate.losesReceipts = 0;
+      await page.evaluate(() => {
+        globalThis.channel.send(new Uint8Array([1, 2]));
+        dispatchEvent(new Event('online'));
+      });
+      await eventually(stored, 5);
+      await post(node, channel, 'last');
+      await eventually(heard, ['same', 'last']);
+      assert.equal(await cursor(), '6');
+      await context.close();
+    });
+  }
+
+  test('the channels of a page together stay within the keepalive quota', async () => {
+    const channel = await node.create('pub-sub');
+    const gate = await gateTo(node, { socket: 'refuse' });
+    const { page, context, heard, told } = await visit(addressOf(node.origin, channel));
+    await eventually(told, ['open']);
+    await page.evaluate(async ([origin, address]) => {
+      const { join: enter } = await import(`${origin}/wrs.js`);
+      const channels = [1, 2, 3].map(() => enter(address));
+      await Promise.all(channels.map((one) => new Promise((done) => { one.onopen = done; })));
+      for (const one of channels) for (let n = 0; n < 4; n += 1) one.send(`\n${'€'.repeat(14000)}`);
+    }, [node.origin, addressOf(gate.origin, channel)]);
+    await eventually(async () => (await heard()).length, 12);
+    await context.close();
+  });
+
+  test('a rejected message does not reset the cursor', async () => {
+    const channel = await node.create('pub-sub', HISTORY);
+    const gate = await gateTo(node);
+    const { page, context, heard, send } = await visit(addressOf(gate.origin, await scopedToken(channel, ['receive'])), { confirm: false, since: -5 });
+    await post(node, channel, 'one');
+    await eventually(heard, ['one']);
+    await send('not allowed');
+    await eventually(async () => /may-not-send/.test((await heard())[1]), true);
+    for (const cursor of await page.evaluate(() => [globalThis.channel.cursor, sessionStorage.getItem('cursor')])) assert.match(cursor, /-1$/);
+    gate.cut();
+    await post(node, channel, 'two');
+    await eventually(async () => (await heard()).slice(2), ['two']);
+    await context.close();
+  });
+
+  test('reports an error when other streams use all of the connections that the browser allows', async () => {
+    const channel = await node.create('pub-sub', HISTORY);
+    const gate = await gateTo(node, { socket: 'refuse' });
+    const context = await browser.newContext();
+    await context.clock.install();
+    const { page, told } = await visit(addressOf(node.origin, channel), {}, context);
+    await page.evaluate(async (url) => {
+      globalThis.streams = await Promise.all([1, 2, 3, 4, 5, 6].map((n) => fetch(`${url}&n=${n}`)));
+      globalThis.channel.close();
+    }, `${gate.origin}/channels/${channel.id}/events?token=${channel.token}`);
+    await join(page, addressOf(gate.origin, channel), {});
+    await page.evaluate(() => { globalThis.channel.onerror = ({ code, message }) => globalThis.told.push(`${code} ${message}`); });
+    await context.clock.runFor(16000);
+    assert.match((await told()).join(), /^1006 .*connection limit/);
+    await page.evaluate(() => Promise.all(globalThis.streams.map(({ body }) => body.cancel())));
+    await eventually(async () => (await told()).at(-1), 'open');
+    await context.close();
   });
 
   test('nodes are killed one after the other, and nothing is missing', { timeout: CUTS_MS + 180000 }, async () => {

@@ -15,6 +15,7 @@
 /** @typedef {(place: Place, cursor: () => string | null, tell: Tell) => Line} Way */
 /** @typedef {Partial<Line> & { way: number, place: number, opened: number, beat: number, period: number }} Attempt */
 /** @typedef {{ count: number, body: string | Blob, size: number, type: string, key: string, until: number }} Batch `until`: retry deadline. */
+/** @typedef {{ event: Event, before: string | null, cursor?: string, batch?: Batch | null }} Pending An event that awaits delivery. */
 
 // If a transport has not opened after this time, the next one is started in parallel.
 const NEXT_WAY_MS = 2_500;
@@ -42,8 +43,11 @@ const REPEAT_MS_MAX = 4 * 60_000;
 // Publish timeout: a fixed time, plus the upload time at the speed of a slow network.
 const RECEIPT_MS = 30_000;
 const SLOW_BYTES_PER_MS = 4;
-// Requests below this size, in characters, use `keepalive`, so that the browser completes them after the page unloads.
-const LAST_WORDS_MAX = 15_000;
+// Small requests use `keepalive`, so that the browser completes them after the page unloads. It rejects such requests once those in
+// flight exceed 64 KiB in total. This is the share of all channels, in characters of up to three bytes.
+const KEEPALIVE_MAX = 15_000;
+// With `echo=false`, at most this many events wait for a receipt. Beyond that they are delivered, even if they may be this client's own.
+const PENDING_MAX = 10_000;
 // Statuses that a retry cannot fix. Others may be temporary or come from a proxy.
 const FINAL = [400, 401, 403, 404];
 
@@ -154,33 +158,49 @@ function split(cursor) {
   return [epoch, Number(number)];
 }
 
-/** @type {Record<string, string>} */
-const page = {};
-/** Returns storage that survives a reload if it is available, and an in-memory object otherwise. */
-function memory() {
+/** The last transport that worked, and when. This copy is used where `localStorage` is missing, blocked or full. */
+let lastWay = '';
+
+/** Records the transport that works, across reloads if possible. @param {number} way */
+function remember(way) {
+  lastWay = `${way} ${Date.now()}`;
   try {
-    return globalThis.document ? localStorage : page;
+    if (globalThis.document) localStorage.setItem('wrs.way', lastWay);
   } catch {
-    return page;
+    // The next page starts with a WebSocket again.
   }
 }
 
 /** Returns the index of the last transport that worked. */
 function remembered() {
-  const [way, time] = (memory()['wrs.way'] ?? '').split(' ').map(Number);
+  try {
+    if (globalThis.document) lastWay ||= localStorage.getItem('wrs.way') ?? '';
+  } catch {
+    // Nothing is known about earlier pages.
+  }
+  const [way, time] = lastWay.split(' ').map(Number);
   return WAYS[way] && Date.now() - time < REMEMBER_MS ? way : 0;
 }
 
-/** Whether a message can be one line of a batched request. @param {unknown} message */
-const isLine = (message) => typeof message === 'string' && !/^$|\n|\r$/.test(message);
+/** The total size of the `keepalive` requests in flight, on all channels. */
+let keepaliveSize = 0;
 
-/** @param {string | Blob} message */
-const sizeOf = (message) => typeof message === 'string' ? message.length : message.size;
+/** Whether a message can be one line of a batched request, where the server strips a byte-order mark. @param {unknown} message */
+const isLine = (message) => typeof message === 'string' && !/^$|^\ufeff|\n|\r$/.test(message);
+
+/** The size of a string, a `Blob` or an `ArrayBuffer`. @param {any} message @returns {number} */
+const sizeOf = (message) => message.length ?? message.size ?? message.byteLength;
 
 class Channel extends EventTarget {
   readyState = 0;
-  /** @type {string | null} */
-  cursor = null;
+  /** The cursor of the last message that was received. @type {string | null} */
+  #cursor = null;
+  /** Received events that are not delivered yet, oldest first. @type {Pending[]} */
+  #pending = [];
+  /** Whether the URL has `echo=false`. The server cannot apply that to messages published over HTTP, so the client does. */
+  #skipsOwn;
+  /** The messages to skip: epoch, last sequence number and count of each confirmed batch. @type {[string, number, number][]} */
+  #own = [];
   /** @type {Place[]} */
   #places;
   #confirm;
@@ -220,16 +240,21 @@ class Channel extends EventTarget {
       const url = new URL(text, globalThis.location?.href);
       url.protocol = url.protocol.replace('ws', 'http');
       url.pathname = url.pathname.replace(/\/(connect\/?)?$/, '');
-      const place = { url, token: token ?? url.searchParams.get('token'), since: since || 'now' };
+      const place = { url, token: token ?? url.searchParams.get('token'), since: String(since || 'now') };
       url.searchParams.delete('token');
       return place;
     });
-    if (/^\w+-\d+$/.test(since ?? '')) this.cursor = /** @type {string} */ (since);
+    if (/^\w+-\d+$/.test(String(since))) this.#cursor = String(since);
+    this.#skipsOwn = this.#places.some(({ url }) => /[?&]echo=(false|no|off|0)(&|$)/i.test(url.search));
     for (const type of ['open', 'message', 'gap', 'error', 'close']) {
       this.addEventListener(type, (event) => /** @type {any} */ (this)[`on${type}`]?.(event));
     }
     this.#listen('addEventListener');
     this.#connect();
+  }
+
+  get cursor() {
+    return this.#pending.length ? this.#pending[0].before : this.#cursor;
   }
 
   get bufferedAmount() {
@@ -290,7 +315,7 @@ class Channel extends EventTarget {
     clearTimeout(this.#timer);
     this.#timer = this.#plan.length
       ? setTimeout(() => this.#next(), NEXT_WAY_MS / this.#places.length)
-      : setTimeout(() => this.#wait(), GIVE_UP_MS);
+      : setTimeout(() => this.#fail("The relay does not respond, or the browser's connection limit is reached.", 1006), GIVE_UP_MS);
     if (next) this.#start(...next);
   }
 
@@ -304,7 +329,7 @@ class Channel extends EventTarget {
       if (this.#attempts.has(attempt)) this.#hear(attempt, name, note);
     };
     try {
-      Object.assign(attempt, WAYS[way](this.#places[place], () => this.cursor, tell));
+      Object.assign(attempt, WAYS[way](this.#places[place], () => this.#cursor, tell));
     } catch {
       // WebSocket is unavailable, or blocked for this page.
       tell('close');
@@ -342,17 +367,40 @@ class Channel extends EventTarget {
     else if (name === 'close') this.#closed(attempt, note);
     else if (attempt !== this.#current) return;
     else if (name === 'message') this.#take(note);
-    else if (name === 'gap') this.#fire('gap', { lost: note.lost });
+    else if (name === 'gap') this.#gap(note.lost, this.#cursor);
     else if (name === 'beat') this.#isAlive(attempt);
   }
 
   /** @param {Note} message */
   #take({ cursor, data }) {
-    const [[epoch, number], [here, last]] = [split(cursor), split(this.cursor)];
+    const [[epoch, number], [here, last]] = [split(cursor), split(this.#cursor)];
     // Drop duplicates: a new transport starts at a cursor that the previous one may have since passed.
     if (epoch && epoch === here && number <= last) return;
-    this.cursor = cursor || null;
-    this.dispatchEvent(new MessageEvent('message', { data, lastEventId: cursor ?? '' }));
+    const before = this.#cursor;
+    // The server's error messages have no cursor, and leave the position unchanged.
+    this.#cursor = cursor || before;
+    // A message can arrive before its receipt. If it may be the first of the batch in flight, it waits for the receipt.
+    const batch = this.#skipsOwn && cursor && this.#batch && sizeOf(data) === sizeOf(this.#unsent[0]) ? this.#batch : null;
+    this.#pending.push({ event: new MessageEvent('message', { data, lastEventId: this.#cursor ?? '' }), before, cursor, batch });
+    this.#deliver();
+  }
+
+  /** @param {number | null} lost @param {string | null} before The cursor before the gap. */
+  #gap(lost, before) {
+    this.#pending.push({ event: Object.assign(new Event('gap'), { lost }), before });
+    this.#deliver();
+  }
+
+  /** Delivers pending events in order, up to the first that waits for a receipt. */
+  #deliver() {
+    while (this.#pending.length && this.readyState < 3) {
+      const { event, cursor, batch } = this.#pending[0];
+      if (batch && batch === this.#batch && this.#pending.length < PENDING_MAX) return;
+      this.#pending.shift();
+      const [epoch, number] = split(cursor);
+      this.#own = this.#own.filter(([other, last]) => other !== epoch || last >= number);
+      if (!this.#own.some(([other, last, count]) => other === epoch && last - count < number)) this.dispatchEvent(event);
+    }
   }
 
   /** @param {Attempt} attempt @param {Note} note */
@@ -363,16 +411,17 @@ class Channel extends EventTarget {
       clearTimeout(this.#watch);
       this.#place = attempt.place;
       attempt.opened = attempt.beat = Date.now();
-      memory()['wrs.way'] = `${attempt.way} ${Date.now()}`;
+      remember(attempt.way);
     }
-    const missing = lost === null ? null : split(cursor)[1] - split(this.cursor)[1];
+    const before = this.#cursor;
+    const missing = lost === null ? null : split(cursor)[1] - split(before)[1];
     const isGap = resume === 'gap' && (missing === null || missing > 0);
-    if (isGap || !cursor || !this.cursor) this.cursor = cursor;
+    if (isGap || !cursor || !before) this.#cursor = cursor;
     if (this.readyState === 0) {
       this.readyState = 1;
       this.#fire('open');
     }
-    if (isGap) this.#fire('gap', { lost: missing });
+    if (isGap) this.#gap(missing, before);
     this.#hurry();
     this.#flush();
     this.#trySocket(attempt);
@@ -380,7 +429,7 @@ class Channel extends EventTarget {
 
   /** Tries to upgrade to a WebSocket. Skipped without a history, where switching could lose messages. @param {Attempt} attempt */
   #trySocket({ way, place }) {
-    if (way === 0 || !this.cursor || Date.now() < this.#socketAgain) return;
+    if (way === 0 || !this.#cursor || Date.now() < this.#socketAgain) return;
     this.#socketAgain = Date.now() + SOCKET_AGAIN_MS;
     this.#start(0, place);
   }
@@ -438,8 +487,9 @@ class Channel extends EventTarget {
     if (this.#isSending) return;
     this.#isSending = true;
     while (this.#current && this.#unsent.length) {
-      if (!this.#batch && this.#current.send && !(this.cursor && this.#confirm)) this.#current.send(this.#sent(1)[0]);
+      if (!this.#batch && this.#current.send && !(this.#cursor && this.#confirm)) this.#current.send(this.#sent(1)[0]);
       else await this.#post(this.#places[this.#current.place]);
+      this.#deliver();
     }
     this.#isSending = false;
     if (this.readyState === 2) this.#end(this.#farewell);
@@ -469,16 +519,21 @@ class Channel extends EventTarget {
   async #post(place) {
     const batch = this.#batch ??= this.#gather();
     const { count, body, size, type, key } = batch;
-    const [began, hasReceipt] = [Date.now(), Boolean(this.cursor)];
+    const [began, hasReceipt] = [Date.now(), Boolean(this.#cursor)];
     if (began > batch.until) return this.#fire('error', { message: 'Timed out waiting for a publish receipt.', code: 0, data: this.#sent(count) });
+    // A retry does without `keepalive`, because the page's other requests may have used up the quota.
+    const reserved = batch.until === Infinity && keepaliveSize + size < KEEPALIVE_MAX ? size + 1 : 0;
+    keepaliveSize += reserved;
     try {
-      await ask(place, address(place, 'messages'), {
+      // The browser counts a request towards the quota until its response has been read.
+      const receipt = await ask(place, address(place, 'messages'), {
         method: 'POST',
         body,
         headers: { 'Content-Type': type, 'Idempotency-Key': key },
-        keepalive: size < LAST_WORDS_MAX,
+        keepalive: reserved > 0,
         signal: AbortSignal.timeout(RECEIPT_MS + Math.ceil(size / SLOW_BYTES_PER_MS)),
-      });
+      }).then((answer) => answer.text()).finally(() => { keepaliveSize -= reserved; });
+      if (this.#skipsOwn && this.#cursor) this.#own.push([...split(JSON.parse(receipt).data.cursor), count]);
       this.#sent(count);
       this.#misses = 0;
       this.#batchMax = Math.min(BATCH_MAX, this.#batchMax * 2);
