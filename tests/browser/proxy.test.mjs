@@ -4,6 +4,7 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { eventually, startBrowser, visit, withoutChromium } from './browser.mjs';
+import { openGate } from './gate.mjs';
 import { startNginx, withoutNginx } from './nginx.mjs';
 import { startNode } from './node_of_wrs.mjs';
 
@@ -90,6 +91,31 @@ describe('pages behind nginx', { skip: withoutChromium || withoutNginx }, () => 
       });
     });
   }
+
+  test('an EventSource of another origin resumes after nginx could not reach the node', async () => {
+    const gate = await openGate(node);
+    const nginx = await startNginx(gate, '/relay/');
+    const { id, token } = await node.create('pub-sub', { history: true });
+    const page = await browser.newPage();
+    try {
+      gate.isDown = true;
+      await page.goto(`${node.origin}/healthz`);
+      await page.evaluate((url) => new Promise((done) => {
+        globalThis.heard = [];
+        const events = new EventSource(url);
+        events.onmessage = ({ data }) => globalThis.heard.push(data);
+        events.onerror = done;
+      }), `${nginx.service}/channels/${id}/events?since=all&token=${token}`);
+      assert.equal((await fetch(`${nginx.service}/channels/${id}/messages`, { method: 'POST' })).status, 502);
+      gate.isDown = false;
+      await fetch(`${node.origin}/channels/${id}/messages?token=${token}`, { method: 'POST', body: 'meanwhile' });
+      await eventually(() => page.evaluate(() => globalThis.heard), ['meanwhile']);
+    } finally {
+      await page.close();
+      await nginx.stop();
+      await gate.close();
+    }
+  });
 
   test('a slash too many or too few in the address is put right without a word', async () => {
     // This location hands on its bare name as well, as proxies do that take a prefix off.

@@ -244,6 +244,10 @@ def test_behind_a_proxy(start, run, site, proxy, below):
         with connect(url, sock=raw, ssl=context, subprotocols=[f"wrs.token.{created['token']}"]) as client:
             client.send("hello")
             assert client.recv(timeout=SOON) == "hello"
+    if proxy is nginx:
+        server.stop()
+        assert ask("/channels/1/events", "-H", "Accept: text/event-stream") == (200, "retry: 3000\n")
+        assert ask("/readyz")[0] == 502
 
 
 # Root in a room of its own: what is written to /etc is a copy, and no port is taken. `sudo` is nobody there.
