@@ -125,13 +125,15 @@ impl Origins {
     pub fn allows(&self, origin: &str) -> bool {
         match self {
             Origins::Any => true,
-            Origins::List(list) => Origin::parse(origin).is_some_and(|origin| list.contains(&origin)),
+            Origins::List(list) => {
+                Origin::parse(origin).is_some_and(|origin| list.iter().any(|listed| listed.matches(&origin)))
+            }
         }
     }
 }
 
 /// One web origin, `https://app.example:8443`, `file://` or `null`, in the form in which browsers send it: lower case and
-/// without the scheme's default port.
+/// without the scheme's default port. In a list of allowed origins, the host may begin with `*.`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Origin(String);
 
@@ -152,6 +154,26 @@ impl Origin {
         let usual = matches!((scheme, address.port), ("http" | "ws", Some(80)) | ("https" | "wss", Some(443)));
         let address = NodeAddress { port: if usual { None } else { address.port }, ..address };
         Some(Origin(format!("{scheme}://{address}")))
+    }
+
+    /// Like [`parse`](Self::parse), but also accepts `https://*.app.example`, which stands for all subdomains.
+    pub(crate) fn parse_pattern(text: &str) -> Option<Self> {
+        let Some((scheme, parent)) = text.split_once("://*.") else { return Origin::parse(text) };
+        // IP addresses have no subdomains.
+        let top_label = parent.split(':').next()?.rsplit('.').next()?;
+        if !top_label.starts_with(|c: char| c.is_ascii_alphabetic()) {
+            return None;
+        }
+        let Origin(parent) = Origin::parse(&format!("{scheme}://{parent}"))?;
+        Some(Origin(parent.replacen("://", "://*.", 1)))
+    }
+
+    /// Whether this entry of a list covers a request's origin.
+    fn matches(&self, origin: &Origin) -> bool {
+        match self.0.split_once('*') {
+            Some((scheme, parent)) => origin.0.strip_prefix(scheme).is_some_and(|host| host.ends_with(parent)),
+            None => self == origin,
+        }
     }
 
     /// The origin as a header carries it.

@@ -361,7 +361,7 @@ const WEB: &[Variable] = &[
         "WRS_ALLOWED_ORIGINS",
         "ORIGINS",
         "*",
-        "Web origins that may connect to channels. Takes origins such as https://app.example, * for all, or none.",
+        "Web origins that may connect to channels. Takes origins such as https://app.example or https://*.app.example, * for all, or none.",
         |d, t| put(&mut d.config.allowed_origins, v::origins(t)),
     ),
     value(

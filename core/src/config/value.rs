@@ -139,6 +139,7 @@ pub(super) fn url(text: &str) -> Read<String> {
 
 /// Applications of Pusher's clients.
 pub(super) fn pusher_apps(text: &str) -> Read<Vec<PusherApp>> {
+    items(text).try_for_each(|item| PusherApp::read(item).map(drop))?;
     let apps = list(text, PusherApp::parse, "id:key:secret")?;
     let doubled =
         apps.iter().enumerate().any(|(at, app)| apps.iter().take(at).any(|a| a.id == app.id || a.key == app.key));
@@ -157,14 +158,14 @@ pub(super) fn node(text: &str) -> Read<Option<NodeAddress>> {
 
 /// `*`, `none`, or origins. The slash that an address bar puts behind one is no part of it.
 pub(super) fn origins(text: &str) -> Read<Origins> {
-    let origin = |item: &str| Origin::parse(item).or_else(|| Origin::parse(item.strip_suffix('/')?));
+    let origin = |item: &str| Origin::parse_pattern(item).or_else(|| Origin::parse_pattern(item.strip_suffix('/')?));
     if is_same_name(text, "none") {
         return Ok(Origins::List(Vec::new()));
     }
     if items(text).any(|item| item == "*") {
         return Ok(Origins::Any);
     }
-    list(text, origin, "*, none, or origins (https://app.example file://)").map(Origins::List)
+    list(text, origin, "*, none, or origins (https://app.example https://*.app.example file://)").map(Origins::List)
 }
 
 /// `text` or `json`.
@@ -221,6 +222,43 @@ mod tests {
         let listed = origins("https://a.example/,file:/// null").unwrap();
         assert!(["https://a.example", "file://", "null"].iter().all(|origin| listed.allows(origin)));
         assert!(origins("a.example").is_err());
+    }
+
+    #[test]
+    fn a_wildcard_covers_subdomains_with_the_same_scheme_and_port() {
+        let listed = origins("https://*.App.example:443/ http://*.localhost:3000").unwrap();
+        for allowed in ["https://a.app.example", "https://a.b.app.example:443", "http://shop.localhost:3000"] {
+            assert!(listed.allows(allowed), "{allowed}");
+        }
+        for other in [
+            "https://app.example",
+            "https://.app.example",
+            "https://myapp.example",
+            "https://a.app.example.other",
+            "https://a.app.example:444",
+            "https://other.example/.app.example",
+            "https://*.app.example",
+            "http://a.app.example",
+            "http://shop.localhost",
+        ] {
+            assert!(!listed.allows(other), "{other}");
+        }
+        for bad in ["*.a.example", "https://*", "https://*a.example", "https://*.*.example", "http://*.0.0.1"] {
+            assert!(origins(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_pusher_app_is_refused_with_the_cause_and_without_its_secret() {
+        for (text, cause) in [
+            ("1:base64:ZXhhbXBsZQ==:sesame", "base64:"),
+            ("1:a/b:sesame", "key of 1 to 100 letters"),
+            ("a+b:key:sesame", "app id of 1 to 100 letters"),
+            ("1:key:open,sesame", "cannot contain a comma"),
+        ] {
+            let why = pusher_apps(text).unwrap_err();
+            assert!(why.contains(cause) && !why.contains("sesame"), "{text}: {why}");
+        }
     }
 
     #[test]

@@ -30,7 +30,11 @@ impl Cors {
             Cors::Any => head.header(ALLOW_ORIGIN, "*").header(EXPOSE, EXPOSED),
             Cors::Origin(origin) => {
                 let head = head.header("Vary", "Origin").header(EXPOSE, EXPOSED);
-                head.header(ALLOW_ORIGIN, origin.to_str().unwrap_or("null"))
+                match origin.to_str().unwrap_or("null") {
+                    // Any site can create a page with this origin, so it never gets credentials.
+                    origin if origin.eq_ignore_ascii_case("null") => head.header(ALLOW_ORIGIN, origin),
+                    origin => head.header(ALLOW_ORIGIN, origin).header("Access-Control-Allow-Credentials", "true"),
+                }
             }
             Cors::Other => head.header("Vary", "Origin"),
         }

@@ -238,6 +238,10 @@ mod tests {
         let app = written(&Cors::Origin(HeaderValue::from_static("https://app.example")));
         assert!(app.contains("\r\nAccess-Control-Allow-Origin: https://app.example\r\n"));
         assert!(app.contains("\r\nVary: Origin\r\n"));
+        assert!(app.contains("\r\nAccess-Control-Allow-Credentials: true\r\n"));
+        for anonymous in [Cors::Any, Cors::Origin(HeaderValue::from_static("null"))] {
+            assert!(!written(&anonymous).contains("Credentials"));
+        }
         assert!(written(&Cors::Other).contains("\r\nVary: Origin\r\n"));
         assert!(!written(&Cors::Other).contains("Access-Control"));
     }
