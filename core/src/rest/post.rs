@@ -12,8 +12,10 @@ use super::parameters::{span, whole};
 use super::{Answer, Problem};
 use crate::auth::tokens::PassId;
 use crate::base::cursor::Cursor;
+use crate::base::text::unmarked;
 use crate::model::pattern::envelope::{self, Envelope, Malformed};
 use crate::model::refusal::Refusal;
+use crate::wire::events::escape_line_separators;
 use crate::wire::http::{FieldName, Fields, Query, ascii};
 use crate::wire::message::Kind;
 
@@ -81,8 +83,9 @@ impl Posted {
 
     /// Its messages, in order.
     pub fn messages(&self) -> impl Iterator<Item = (Kind, &[u8])> {
+        let unmarked = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
         let (whole, lines) = match self.layout {
-            Layout::Lines => (None, Some(self.body.split(|byte| *byte == b'\n'))),
+            Layout::Lines => (None, Some(unmarked.split(|byte| *byte == b'\n'))),
             Layout::Text => (Some((Kind::Text, &self.body[..])), None),
             Layout::Binary => (Some((Kind::Binary, &self.body[..])), None),
         };
@@ -155,7 +158,7 @@ impl AskWorker {
             std::str::from_utf8(body).map_err(|_| Problem::bad_request("The request body is not valid UTF-8."))?;
         let replies = whole(query, "replies")?.unwrap_or(1).clamp(1, REPLIES_MAX);
         let wait = span(query, "wait")?.unwrap_or(WAIT_DEFAULT).min(WAIT_MAX);
-        Ok(AskWorker { question: question(text), replies, wait })
+        Ok(AskWorker { question: question(unmarked(text)), replies, wait })
     }
 }
 
@@ -229,6 +232,7 @@ impl Answer {
             put_compact(&mut body, reply);
             body.extend_from_slice(b"\n");
         }
+        escape_line_separators(&mut body, 0);
         Answer::uncached("application/x-ndjson; charset=utf-8", body.freeze())
     }
 }
@@ -257,6 +261,9 @@ mod tests {
             ("Application/Octet-Stream", b"\xFF\n", Ok(vec![(Kind::Binary, b"\xFF\n".to_vec())])),
             ("application/x-ndjson", b"a\n\r\n\n b \r\nc", Ok(vec![text("a"), text(" b "), text("c")])),
             ("application/x-ndjson", b"\n\n", Err(400)),
+            ("application/x-ndjson", b"\xEF\xBB\xBF{}\r\n{}", Ok(vec![text("{}"), text("{}")])),
+            ("application/x-ndjson", b"\xEF\xBB\xBF\n", Err(400)),
+            ("text/plain", b"\xEF\xBB\xBFa", Ok(vec![text("\u{feff}a")])),
             ("text/plain", b"\xFF", Err(400)),
             ("application/x-ndjson", b"a\n\xFF", Err(400)),
         ] {
@@ -304,8 +311,15 @@ mod tests {
     }
 
     #[test]
+    fn a_byte_order_mark_is_not_part_of_a_request() {
+        let ask = AskWorker::read(Query::new(""), "\u{feff}{\"a\":1}".as_bytes()).unwrap();
+        assert_eq!(ask.question, r#"{"type":"request","a":1}"#);
+    }
+
+    #[test]
     fn replies_stand_on_one_line_each() {
         let replies = [Bytes::from_static(b"{ \"a\" : \"x \\\" y\",\n\t\"b\": 1.50 }"), Bytes::from_static(b"[ ]")];
         assert_eq!(Answer::replies(&replies).body, "{\"a\":\"x \\\" y\",\"b\":1.50}\n[]\n");
+        assert_eq!(Answer::replies(&[Bytes::from("[\"a\u{2028}b\"]")]).body, "[\"a\\u2028b\"]\n");
     }
 }

@@ -143,8 +143,7 @@ impl Told<'_> {
         match (as_json, is_binary) {
             (true, _) => {
                 out.put_slice(b"data: ");
-                self.put_object(out);
-                out.put_u8(b'\n');
+                self.put_line(out);
             }
             (false, true) => {
                 out.put_slice(b"data: ");
@@ -164,7 +163,9 @@ impl Told<'_> {
 
     /// The message as a line.
     pub fn put_line(&self, out: &mut BytesMut) {
+        let start = out.len();
         self.put_object(out);
+        escape_line_separators(out, start);
         out.put_u8(b'\n');
     }
 
@@ -203,6 +204,31 @@ impl Told<'_> {
         }
         out.put_u8(b'}');
     }
+}
+
+/// Escapes U+0085, U+2028 and U+2029 in the JSON text from `start` to the end of the buffer. JSON allows them in strings, but Python's
+/// `splitlines`, and thus the line iterators of its HTTP clients, end a line there.
+pub(crate) fn escape_line_separators(out: &mut BytesMut, start: usize) {
+    const ESCAPES: [(&str, &str); 3] = [("\u{85}", "\\u0085"), ("\u{2028}", "\\u2028"), ("\u{2029}", "\\u2029")];
+    let find = |json: &[u8]| {
+        memchr::memchr2_iter(0xC2, 0xE2, json).find_map(|at| {
+            let rest = json.get(at..)?;
+            ESCAPES.into_iter().find(|(raw, _)| rest.starts_with(raw.as_bytes())).map(|escape| (at, escape))
+        })
+    };
+    let written = out.get(start..).unwrap_or_default();
+    if find(written).is_none() {
+        return;
+    }
+    let json = written.to_vec();
+    out.truncate(start);
+    let mut rest = json.as_slice();
+    while let Some((at, (raw, escaped))) = find(rest) {
+        out.put_slice(rest.get(..at).unwrap_or_default());
+        out.put_slice(escaped.as_bytes());
+        rest = rest.get(at + raw.len()..).unwrap_or_default();
+    }
+    out.put_slice(rest);
 }
 
 /// Room for a cursor's letters.
@@ -258,6 +284,18 @@ mod tests {
 
     fn cursor(offset: u64) -> Option<Cursor> {
         Some(Cursor { edition: Edition::of_bits(0), offset })
+    }
+
+    #[test]
+    fn json_lines_contain_no_unicode_line_separator() {
+        let payload = "a\u{2028}€\u{85}\u{2029}©\u{b}".as_bytes();
+        let told = Told { cursor: None, time: 0, opcode: OpCode::Text, payload };
+        let (mut line, mut event) = (BytesMut::from("\u{2028}"), BytesMut::new());
+        told.put_line(&mut line);
+        told.put_event(&mut event, true);
+        let json = r#"{"cursor":null,"time":0,"type":"text","data":"a\u2028€\u0085\u2029©\u000b"}"#;
+        assert_eq!(line, format!("\u{2028}{json}\n"), "earlier output is left alone");
+        assert_eq!(event, format!("event: wrs.json\ndata: {json}\n\n"));
     }
 
     fn told(opcode: OpCode, payload: &[u8]) -> Told<'_> {
