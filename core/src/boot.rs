@@ -12,6 +12,7 @@ use crate::config::{Config, Rule, VERSION};
 use crate::hooks::Url;
 use crate::pages::{PageContext, Pages};
 use crate::rest::Resources;
+use crate::telemetry::event::{ExtraEvent, LogEvent};
 
 /// What all shards of a node have in common when they start.
 #[derive(Clone, Debug)]
@@ -71,13 +72,19 @@ impl Boot {
         };
         let base = format!("{scheme}://{host}:{port}");
         format!(
-            "wrs {VERSION} ({runtime}, {} shards) listening on {base}\n\
+            "wrs {VERSION} ({runtime}, {} shards, up to {} clients) listening on {base}\n\
              open {base}/client in a browser, or create a channel:\n  \
              curl -d '{{\"pattern\":\"pub-sub\"}}' {base}/channels\n\
              the API guide is at {base}/readme; other nodes join at {}; stop with Ctrl-C",
             self.config.shards,
+            self.config.clients_max,
             self.node_address()
         )
+    }
+
+    /// The log event that reports the node's client limit, for logs that do not get the [greeting](Self::greeting).
+    pub fn client_limit_event(&self) -> LogEvent {
+        LogEvent(ExtraEvent::ClientLimit { clients: self.config.clients_max })
     }
 
     /// What an operator should know of the rules in `WRS_AUTH_RESOURCES`; one line each. The configuration's own warnings

@@ -1,31 +1,36 @@
 //! Requests to the URLs of hooks, for all shards of the node, on one thread of their own.
 //!
-//! HTTP itself is the client commands' ([`take_head`], [`Body`]), TLS is rustls. A library for all of HTTP would bring redirects,
-//! proxies, cookies and a second runtime, none of which may have a say here. Rules guarded: the addresses of a name are checked before
-//! anything is sent, and the one that is connected to is one of those; every request has an end.
+//! `response` decodes HTTP and `tls` configures rustls. A complete HTTP client would bring redirects, proxies, cookies and a second
+//! runtime, none of which is wanted here. Invariants: the addresses of a name are checked before anything is sent, the connection goes
+//! to one of those addresses, and every request has a timeout.
+
+mod response;
+mod tls;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use futures_rustls::TlsConnector;
+use rustls::RootCertStore;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
 use smol::channel::{Receiver, Sender, bounded, unbounded};
 use smol::future::or;
 use smol::io::{AsyncReadExt, AsyncWriteExt};
 use smol::lock::Semaphore;
 use smol::{Async, LocalExecutor, Task, Timer};
-use wrs_client::{Body, Stream, take_head};
-use wrs_core::hooks::{ANSWER_BYTES_MAX, CALL_TIMEOUT, CallId, Callable, UrlAnswer, UrlRequest};
+use wrs_client::Stream;
+use wrs_core::hooks::{CALL_TIMEOUT, CallId, Callable, UrlAnswer, UrlRequest};
 use wrs_core::id::ShardId;
 use wrs_core::input::Input;
 
+use self::response::Response;
+pub(crate) use self::tls::trust_warnings;
+use self::tls::{connector, trusted};
 use crate::news::Tell;
 
 /// Addresses of one name that are tried, and how long each may take until the next one is.
@@ -94,27 +99,6 @@ impl Calls {
     }
 }
 
-/// The authorities that this machine trusts (`SSL_CERT_FILE` and `SSL_CERT_DIR` name others), or Mozilla's where it names none: an image
-/// without a system has no certificates.
-fn trusted() -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if roots.is_empty() {
-        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-    }
-    roots
-}
-
-fn connector(roots: RootCertStore) -> Result<TlsConnector, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(TlsConnector::from(Arc::new(config)))
-}
-
 /// Requests that are under way.
 type Tasks = Rc<RefCell<BTreeMap<(ShardId, CallId), Task<()>>>>;
 
@@ -175,7 +159,6 @@ impl Caller {
 
     /// Sends a request and reads the answer. The inner error says that none of that has come.
     async fn exchange(&self, request: &UrlRequest, mut stream: Stream) -> Result<Result<UrlAnswer, String>, String> {
-        let broken = |error: io::Error| format!("the connection failed: {error}");
         let send = async {
             for bytes in &request.bytes {
                 stream.write_all(bytes).await?;
@@ -183,56 +166,29 @@ impl Caller {
             stream.flush().await
         };
         if let Err(error) = send.await {
-            return Ok(Err(broken(error)));
+            return Ok(Err(broken(&error)));
         }
-        let (mut received, mut piece) = (Vec::new(), vec![0; READ_BYTES]);
-        let (mut answer, mut body, keeps) = loop {
-            match stream.read(&mut piece).await {
-                Ok(0) if received.is_empty() => return Ok(Err("the connection closed before the response".to_owned())),
-                Ok(0) => return Err("the connection closed during the response".to_owned()),
-                Ok(count) => received.extend_from_slice(piece.get(..count).unwrap_or_default()),
-                Err(error) if received.is_empty() => return Ok(Err(broken(error))),
-                Err(error) => return Err(broken(error)),
+        let mut response = Response::new()?;
+        if let Err(why) = receive(&mut stream, &mut response, Response::has_head).await {
+            // An error in the body does not matter if only the status is needed.
+            if request.wants_body || !response.has_head() {
+                return if response.is_empty() { Ok(Err(why)) } else { Err(why) };
             }
-            let (retry_after, keeps) = fields(&received);
-            let head = take_head(&mut received).map_err(|why| format!("the response is not valid HTTP: {why}"))?;
-            if let Some((status, body)) = head {
-                break (UrlAnswer { status, retry_after, body: Vec::new() }, body, keeps);
-            }
-        };
-        let mut rest = async || {
-            while answer.body.len() < ANSWER_BYTES_MAX {
-                body.take(&mut received, &mut answer.body)
-                    .map_err(|why| format!("the response is not valid HTTP: {why}"))?;
-                if body == Body::ENDED {
-                    break;
-                }
-                match stream.read(&mut piece).await {
-                    Ok(0) if body == Body::UntilEnd => break,
-                    Ok(0) => return Err("the connection closed during the response".to_owned()),
-                    Ok(count) => received.extend_from_slice(piece.get(..count).unwrap_or_default()),
-                    // Many end TLS without saying so.
-                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && body == Body::UntilEnd => break,
-                    Err(error) => return Err(broken(error)),
-                }
-            }
-            Ok(())
-        };
+        }
         if request.wants_body {
-            rest().await?;
-        } else if keeps {
+            receive(&mut stream, &mut response, Response::is_done).await?;
+        } else if !response.is_close_delimited() {
             // The status is all that counts. The rest is read for the sake of the connection, if it comes at once.
             let late = async {
                 Timer::after(REST_TIMEOUT).await;
                 Ok(())
             };
-            let _ = or(rest(), late).await;
+            let _ = or(receive(&mut stream, &mut response, Response::is_done), late).await;
         }
-        if keeps && body == Body::ENDED && received.is_empty() {
+        if response.is_reusable() {
             self.keep_idle(request, stream);
         }
-        answer.body.truncate(ANSWER_BYTES_MAX);
-        Ok(Ok(answer))
+        Ok(Ok(response.into_answer()))
     }
 
     /// A connection to the receiver of a request that waits for one.
@@ -268,7 +224,7 @@ impl Caller {
     async fn connect(&self, request: &UrlRequest) -> Result<Stream, String> {
         let addresses = self.look_up(&request.host).await?;
         let mut why = "the host name has no address".to_owned();
-        for address in addresses.into_iter().take(ADDRESSES_MAX) {
+        for address in alternate_families(addresses).into_iter().take(ADDRESSES_MAX) {
             let to = SocketAddr::new(address, request.port);
             if let Err(refusal) = self.check(to) {
                 why = refusal;
@@ -302,7 +258,8 @@ impl Caller {
         }
         let name = ServerName::try_from(request.host.clone()).map_err(|error| error.to_string())?;
         let tls = self.tls.as_ref().map_err(Clone::clone)?;
-        let stream = tls.connect(name, tcp).await.map_err(|error| format!("TLS: {error}"))?;
+        let failed = |error| tls::describe(&error).unwrap_or_else(|| format!("TLS: {error}"));
+        let stream = tls.connect(name, tcp).await.map_err(failed)?;
         Ok(Stream::Tls(Box::new(stream)))
     }
 
@@ -353,27 +310,38 @@ fn place(request: &UrlRequest) -> Place {
     (request.is_tls, request.host.clone(), request.port)
 }
 
-/// Of the head with which an answer begins, once that is whole: `Retry-After`, and whether the connection stays.
-fn fields(received: &[u8]) -> (Option<String>, bool) {
-    let mut fields = [httparse::EMPTY_HEADER; 64];
-    let mut response = httparse::Response::new(&mut fields);
-    if !response.parse(received).is_ok_and(|status| status.is_complete()) {
-        return (None, false);
+/// Reads from the connection until the response meets a condition.
+async fn receive(stream: &mut Stream, response: &mut Response, until: fn(&Response) -> bool) -> Result<(), String> {
+    let mut buffer = vec![0; READ_BYTES];
+    while !until(response) {
+        match stream.read(&mut buffer).await {
+            Ok(0) => response.close()?,
+            Ok(count) => response.push(buffer.get(..count).unwrap_or_default())?,
+            // Many servers close a TLS connection without a closure alert.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => response.close()?,
+            Err(error) => return Err(broken(&error)),
+        }
     }
-    let version = response.version;
-    let value = |name: &str| {
-        let field = response.headers.iter().find(|field| field.name.eq_ignore_ascii_case(name))?;
-        std::str::from_utf8(field.value).ok()
-    };
-    let closes = value("connection").is_some_and(|value| value.to_ascii_lowercase().contains("close"));
-    (value("retry-after").map(str::to_owned), version == Some(1) && !closes)
+    Ok(())
+}
+
+fn broken(error: &io::Error) -> String {
+    tls::describe(error).unwrap_or_else(|| format!("the connection failed: {error}"))
+}
+
+/// Alternates IPv6 and IPv4 addresses, starting with the resolver's first choice (RFC 8305 section 4). Otherwise an unreachable family
+/// could use up all connection attempts.
+fn alternate_families(addresses: Vec<IpAddr>) -> Vec<IpAddr> {
+    let preferred = addresses.first().map(IpAddr::is_ipv4);
+    let (first, second): (Vec<_>, Vec<_>) = addresses.iter().partition(|address| Some(address.is_ipv4()) == preferred);
+    (0..addresses.len()).flat_map(|index| [first.get(index), second.get(index)]).flatten().copied().collect()
 }
 
 #[cfg(test)]
 mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
-    use std::sync::mpsc;
+    use std::sync::{Arc, mpsc};
 
     use wrs_core::config::AddressBlock;
     use wrs_core::hooks::Url;
@@ -472,6 +440,47 @@ mod tests {
     }
 
     #[test]
+    fn chunks_many_headers_and_early_hints_keep_the_connection_and_retry_after() {
+        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let busy = "HTTP/1.1 429 Too Many Requests\r\nRetry-After: 7\r\n";
+        let responses = [
+            format!("{busy}Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"),
+            format!("{busy}{}Content-Length: 0\r\n\r\n", "Set-Cookie: a=b\r\n".repeat(100)),
+            format!("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n{busy}Content-Length: 0\r\n\r\n"),
+            // A malformed body does not invalidate the status.
+            format!("{busy}Transfer-Encoding: chunked\r\n\r\nnot a chunk\r\n"),
+        ];
+        let serve = thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            drop(listener);
+            for response in responses {
+                assert!(stream.read(&mut [0; 4_096]).unwrap() > 0);
+                stream.write_all(response.as_bytes()).unwrap();
+            }
+        });
+        let (calls, tell, news) = on_loopback();
+        for number in 1..=4 {
+            calls.call(ShardId(0), CallId(number), UrlRequest { wants_body: false, ..challenge(port) }, tell.clone());
+            let answer = next(&news).1.unwrap();
+            assert_eq!((answer.status, answer.retry_after.as_deref()), (429, Some("7")), "request {number}");
+        }
+        serve.join().unwrap();
+    }
+
+    #[test]
+    fn address_families_alternate() {
+        let list = |text: &str| text.split_whitespace().map(|address| address.parse().unwrap()).collect::<Vec<_>>();
+        for (resolved, wanted) in [
+            ("::1 ::2 ::3 ::4 127.0.0.1 127.0.0.2", "::1 127.0.0.1 ::2 127.0.0.2 ::3 ::4"),
+            ("127.0.0.1 ::1 ::2", "127.0.0.1 ::1 ::2"),
+            ("", ""),
+        ] {
+            assert_eq!(alternate_families(list(resolved)), list(wanted));
+        }
+    }
+
+    #[test]
     fn an_address_that_may_not_be_called_is_not_connected_to() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -537,14 +546,17 @@ mod tests {
         });
         let mut roots = RootCertStore::empty();
         roots.add(cert).unwrap();
-        for (roots, host, good) in
-            [(roots.clone(), "localhost", true), (roots, "127.0.0.1", false), (trusted(), "localhost", false)]
-        {
+        for (roots, host, wanted) in [
+            (roots.clone(), "localhost", "hi"),
+            (roots, "127.0.0.1", "TLS: the certificate is not valid for the URL's host"),
+            (trusted(), "localhost", "TLS: the certificate is not from a trusted authority"),
+        ] {
             let (calls, tell, news) = calls(Vec::new(), "127.0.0.1", roots);
             let url = Url::parse(&format!("https://{host}:{port}/")).unwrap();
             calls.call(ShardId(0), CallId(1), UrlRequest::challenge(&url, "word"), tell);
             let (_, answer) = next(&news);
-            assert_eq!(answer.is_ok_and(|answer| answer.body == b"hi"), good, "{host}");
+            let text = answer.map_or_else(|why| why, |answer| String::from_utf8(answer.body).unwrap());
+            assert!(text.starts_with(wanted), "{host}: {text}");
         }
         assert!(!trusted().is_empty());
     }

@@ -13,19 +13,19 @@ use socket2::Socket;
 use wrs_core::boot::{Boot, check_rules, check_urls};
 use wrs_core::config::Options;
 use wrs_core::config::{Command, Config, HostFacts, LogFormat, Parsed, VERSION, help_of};
-use wrs_core::event::Event;
+use wrs_core::event::{Event, LogEvent};
 use wrs_core::hooks::Callable;
 use wrs_core::pages::MARKDOWN_BYTES_MAX;
 use wrs_core::text;
 
-use crate::calls::Calls;
+use crate::calls::{Calls, trust_warnings};
 use crate::certificates::Certificates;
 use crate::disk::Directory;
 use crate::failure::Failure;
 use crate::listen;
 use crate::log::Log;
 use crate::output;
-use crate::usage::{Meter, open_files_max};
+use crate::usage::{Meter, open_files_max, raise_open_files_max};
 
 /// The longest file behind `WRS_README_PATH`, in bytes.
 const GUIDE_BYTES_MAX: usize = 64 << 20;
@@ -42,6 +42,7 @@ pub fn main_with_options(
     serve: impl FnOnce(Config, &Options, &[String], Log) -> Result<(), Failure>,
 ) -> ExitCode {
     wrs_client::name_program(program);
+    raise_open_files_max();
     let host = HostFacts {
         parallelism: std::thread::available_parallelism().map_or(1, usize::from),
         open_files_limit: open_files_max(),
@@ -147,6 +148,9 @@ impl Node {
             boot.stored = Some(opened.stored);
             doubts = opened.warnings;
         }
+        if calls.is_some() {
+            doubts.extend(trust_warnings());
+        }
         if is_long {
             let shown = "/readme will show it as plain text";
             doubts.push(format!("WRS_README_PATH is larger than {MARKDOWN_BYTES_MAX} bytes: {shown}"));
@@ -162,12 +166,15 @@ impl Node {
         let config = &self.boot.config;
         let words = match config.log_format {
             LogFormat::Text => Words::ForPeople(self.boot.greeting(runtime, self.port)),
-            LogFormat::Json => Words::ForPrograms(Event::Listening {
-                address: SocketAddr::new(config.bind, self.port),
-                cluster: self.boot.node_address(),
-                tls: config.tls.is_some(),
-                shards: config.shards,
-            }),
+            LogFormat::Json => {
+                let listening = Event::Listening {
+                    address: SocketAddr::new(config.bind, self.port),
+                    cluster: self.boot.node_address(),
+                    tls: config.tls.is_some(),
+                    shards: config.shards,
+                };
+                Words::ForPrograms(listening, self.boot.client_limit_event())
+            }
         };
         Greeting { log: self.log.clone(), words }
     }
@@ -183,7 +190,7 @@ pub struct Greeting {
 #[derive(Debug)]
 enum Words {
     ForPeople(String),
-    ForPrograms(Event),
+    ForPrograms(Event, LogEvent),
 }
 
 impl Greeting {
@@ -191,7 +198,10 @@ impl Greeting {
     pub fn say(self) {
         match self.words {
             Words::ForPeople(text) => self.log.say(text),
-            Words::ForPrograms(event) => self.log.write(&event),
+            Words::ForPrograms(listening, client_limit) => {
+                self.log.write(&listening);
+                self.log.write_extra(&client_limit);
+            }
         }
     }
 }

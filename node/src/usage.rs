@@ -64,6 +64,21 @@ pub fn open_files_max() -> Option<u64> {
     None
 }
 
+/// Raises the soft limit on open files to the hard limit. If the system refuses, the limit stays as it is.
+pub(crate) fn raise_open_files_max() {
+    #[cfg(unix)]
+    {
+        use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+        /// macOS reports no hard limit, but may reject a soft limit above its `OPEN_MAX`.
+        const OPEN_MAX: u64 = 10_240;
+        let limit = getrlimit(Resource::Nofile);
+        let set = |current| setrlimit(Resource::Nofile, Rlimit { current, ..limit });
+        if set(limit.maximum).is_err() && limit.current.is_some_and(|current| current < OPEN_MAX) {
+            let _ = set(Some(OPEN_MAX));
+        }
+    }
+}
+
 /// How many files are open: what the system says, or what a look at its list of them finds.
 fn open_files() -> Option<u64> {
     const LIST: &str = if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" };

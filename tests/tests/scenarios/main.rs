@@ -304,6 +304,8 @@ scenarios! {
     }
     start {
         the_node_says_where_it_listens
+        #[cfg(unix)] the_file_limit_is_raised_and_the_client_limit_is_logged
+        unusable_certificate_authorities_for_webhooks_are_reported
         #[cfg(target_os = "linux")] a_node_whose_rings_are_late_starts_and_serves [needs_cc]
         a_bad_value_is_one_line_and_exit_2
         a_port_in_use_is_exit_1

@@ -15,6 +15,22 @@ pub fn the_node_says_where_it_listens(runtime: &Runtime) {
     assert!(server.get("/").status == 200);
 }
 
+#[cfg(unix)]
+pub fn the_file_limit_is_raised_and_the_client_limit_is_logged(runtime: &Runtime) {
+    let limits = "sh:ulimit -S -n 256; ulimit -H -n 1000";
+    let clients = wrs_core::config::clients_max_by_open_files(Some(1_000), runtime.shards);
+    let server = runtime.start(&[limits]);
+    assert_eq!(server.metric("process_max_fds"), 1_000);
+    server.logged(&format!("up to {clients} clients"));
+    runtime.start(&[limits, "WRS_LOG_FORMAT=json"]).logged(&format!(r#""event":"client-limit","clients":{clients}"#));
+}
+
+pub fn unusable_certificate_authorities_for_webhooks_are_reported(runtime: &Runtime) {
+    let server = runtime.start(&["WRS_HOOKS=true", "sh:export SSL_CERT_FILE=/no/such/ca.pem SSL_CERT_DIR=/no/such"]);
+    server.logged("SSL_CERT_FILE=");
+    server.logged("SSL_CERT_DIR=");
+}
+
 /// On a machine with much more work than cores a thread may wait for one wherever it is, and long.
 #[cfg(target_os = "linux")]
 pub fn a_node_whose_rings_are_late_starts_and_serves(runtime: &Runtime) {

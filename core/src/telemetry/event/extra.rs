@@ -46,6 +46,8 @@ macro_rules! events {
 events! {
     /// A private limit rejected a client or a request. [`LimitLog`](super::LimitLog) creates it.
     Warn "limit-reached" LimitReached { limit: &'static str, times: u64 }
+    /// The node has started, and accepts at most this many clients.
+    Info "client-limit" ClientLimit { clients: u64 }
     /// This node could not take its share of a failed node's histories. `used` and `limit` are in bytes.
     Warn "history-memory-low" HistoryMemoryLow { used: u64, limit: u64, nodes: u64 }
     /// This node stops before it has handed over all of its histories.

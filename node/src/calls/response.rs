@@ -1,0 +1,212 @@
+//! Decodes the response to a webhook request with `ureq-proto`. This module does no I/O.
+
+use ureq_proto::client::state::{RecvBody, RecvResponse};
+use ureq_proto::client::{Call, MAX_RESPONSE_HEADERS, RecvBodyResult, RecvResponseResult, SendRequestResult};
+use ureq_proto::http::{Request, header};
+use ureq_proto::{BodyMode, Error};
+use wrs_core::hooks::{ANSWER_BYTES_MAX, UrlAnswer};
+
+/// The most bytes that are read for one request, including informational responses, chunk framing and trailers.
+const RECEIVED_BYTES_MAX: usize = 128 << 10;
+
+/// A response that is being received.
+pub(super) struct Response {
+    state: State,
+    /// Received bytes that have not been decoded yet.
+    input: Vec<u8>,
+    received: usize,
+    answer: UrlAnswer,
+}
+
+enum State {
+    Head(Call<RecvResponse>),
+    Body(Call<RecvBody>),
+    /// The body has ended, or the rest of it is not needed.
+    Done {
+        keep_alive: bool,
+    },
+}
+
+impl Response {
+    pub(super) fn new() -> Result<Self, String> {
+        let call = call_awaiting_response().ok_or("cannot start the HTTP client")?;
+        Ok(Response { state: State::Head(call), input: Vec::new(), received: 0, answer: UrlAnswer::default() })
+    }
+
+    /// Decodes the next bytes of the connection.
+    pub(super) fn push(&mut self, bytes: &[u8]) -> Result<(), String> {
+        self.received += bytes.len();
+        if self.received > RECEIVED_BYTES_MAX {
+            return Err(format!("the response headers exceed {} KiB", RECEIVED_BYTES_MAX >> 10));
+        }
+        self.input.extend_from_slice(bytes);
+        loop {
+            let (used, state) = match std::mem::replace(&mut self.state, State::Done { keep_alive: false }) {
+                State::Head(call) => self.decode_head(call).map_err(describe)?,
+                State::Body(call) => self.decode_body(call).map_err(describe)?,
+                done @ State::Done { .. } => (0, done),
+            };
+            self.state = state;
+            self.input.drain(..used);
+            if used == 0 {
+                return Ok(());
+            }
+        }
+    }
+
+    fn decode_head(&mut self, mut call: Call<RecvResponse>) -> Result<(usize, State), Error> {
+        // An informational response is consumed without a result.
+        let (used, head) = call.try_response(&self.input, false)?;
+        let Some(head) = head else { return Ok((used, State::Head(call))) };
+        self.answer.status = head.status().as_u16();
+        let retry_after = head.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
+        self.answer.retry_after = retry_after.map(str::to_owned);
+        let must_close = match call.proceed() {
+            Some(RecvResponseResult::RecvBody(call)) => return Ok((used, State::Body(call))),
+            Some(RecvResponseResult::Redirect(call)) => call.must_close_connection(),
+            Some(RecvResponseResult::Cleanup(call)) => call.must_close_connection(),
+            None => true,
+        };
+        Ok((used, State::Done { keep_alive: !must_close }))
+    }
+
+    fn decode_body(&mut self, mut call: Call<RecvBody>) -> Result<(usize, State), Error> {
+        let mut output = [0; ANSWER_BYTES_MAX];
+        let room = output.get_mut(self.answer.body.len()..).unwrap_or_default();
+        let (used, written) = call.read(&self.input, room)?;
+        self.answer.body.extend(room.iter().take(written));
+        let has_ended = call.can_proceed() && call.body_mode() != BodyMode::CloseDelimited;
+        if !has_ended && self.answer.body.len() < ANSWER_BYTES_MAX {
+            return Ok((used, State::Body(call)));
+        }
+        let must_close = match call.proceed() {
+            Some(RecvBodyResult::Redirect(call)) => call.must_close_connection(),
+            Some(RecvBodyResult::Cleanup(call)) => call.must_close_connection(),
+            None => true,
+        };
+        Ok((used, State::Done { keep_alive: !must_close }))
+    }
+
+    /// Handles the end of the connection, which is an error unless it ends the body.
+    pub(super) fn close(&mut self) -> Result<(), String> {
+        match &self.state {
+            State::Head(_) if self.is_empty() => Err("the connection closed before the response".to_owned()),
+            State::Body(call) if call.can_proceed() || call.is_ended_chunked() => {
+                self.state = State::Done { keep_alive: false };
+                Ok(())
+            }
+            _ => Err("the connection closed during the response".to_owned()),
+        }
+    }
+
+    /// Whether no byte has been received.
+    pub(super) fn is_empty(&self) -> bool {
+        self.received == 0
+    }
+
+    /// Whether the status and headers of the final response have been received.
+    pub(super) fn has_head(&self) -> bool {
+        self.answer.status != 0
+    }
+
+    /// Whether the body ends only when the connection closes.
+    pub(super) fn is_close_delimited(&self) -> bool {
+        matches!(&self.state, State::Body(call) if call.body_mode() == BodyMode::CloseDelimited)
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        matches!(self.state, State::Done { .. })
+    }
+
+    /// Whether the connection can carry another request.
+    pub(super) fn is_reusable(&self) -> bool {
+        matches!(self.state, State::Done { keep_alive: true }) && self.input.is_empty()
+    }
+
+    pub(super) fn into_answer(self) -> UrlAnswer {
+        self.answer
+    }
+}
+
+/// The core encodes the requests, but the library decodes a response only after it has written a request itself. A placeholder will do,
+/// because the responses to `GET` and `POST` are framed alike.
+fn call_awaiting_response() -> Option<Call<RecvResponse>> {
+    let mut call = Call::new(Request::get("http://localhost/").body(()).ok()?).ok()?.proceed();
+    call.write(&mut [0; 128]).ok()?;
+    match call.proceed().ok()?? {
+        SendRequestResult::RecvResponse(call) => Some(call),
+        SendRequestResult::Await100(_) | SendRequestResult::SendBody(_) => None,
+    }
+}
+
+fn describe(error: Error) -> String {
+    match error {
+        Error::HttpParseTooManyHeaders => format!("the response has more than {MAX_RESPONSE_HEADERS} headers"),
+        other => format!("the response is not valid HTTP: {other}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn decode(text: &str, step: usize) -> Result<Response, String> {
+        let mut response = Response::new()?;
+        text.as_bytes().chunks(step).try_for_each(|bytes| response.push(bytes))?;
+        Ok(response)
+    }
+
+    #[test]
+    fn a_connection_is_reused_only_after_a_complete_response() {
+        let chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\no\r\n1\r\nk\r\n0\r\n";
+        for (text, is_reusable) in [
+            ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", true),
+            (&format!("{chunked}\r\n"), true),
+            (&format!("{chunked}Server-Timing: total\r\n\r\n"), true),
+            (chunked, false),
+            ("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", true),
+            ("HTTP/1.1 200 OK\r\nConnection: TE, Close\r\nContent-Length: 2\r\n\r\nok", false),
+            ("HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok", false),
+            ("HTTP/1.1 200 OK\r\n\r\nok", false),
+            ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok and more", false),
+        ] {
+            for step in [1, 7, text.len()] {
+                let mut response = decode(text, step).unwrap();
+                assert_eq!(response.is_reusable(), is_reusable, "{text:?} in steps of {step}");
+                if !response.is_done() {
+                    response.close().unwrap();
+                }
+                assert_eq!(response.into_answer().body, b"ok", "{text:?} in steps of {step}");
+            }
+        }
+    }
+
+    #[test]
+    fn truncated_and_oversized_responses_are_errors() {
+        let error = |text: &str| decode(text, 4_096).and_then(|mut response| response.close()).unwrap_err();
+        assert!(error("").contains("before the response"));
+        assert!(error("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nok").contains("during the response"));
+        assert!(error(&format!("HTTP/1.1 200 OK\r\n{}\r\n", "A: b\r\n".repeat(129))).contains("128 headers"));
+        assert!(error(&"HTTP/1.1 102 Processing\r\n\r\n".repeat(5_000)).contains("128 KiB"));
+    }
+
+    #[test]
+    fn a_long_body_is_cut_off() {
+        let text = format!("HTTP/1.1 200 OK\r\nContent-Length: 9000\r\n\r\n{}", "x".repeat(5_000));
+        let response = decode(&text, 1_000).unwrap();
+        assert!(response.is_done() && !response.is_reusable());
+        assert_eq!(response.into_answer().body.len(), ANSWER_BYTES_MAX);
+    }
+
+    proptest! {
+        #[test]
+        fn malformed_chunks_do_not_panic(body in "([012f;é ]|\r|\n|\r\n|\r\n){0,20}", step in 1..9usize) {
+            let text = format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{body}");
+            if let Ok(response) = decode(&text, step) {
+                prop_assert!(response.into_answer().body.len() <= body.len());
+            }
+        }
+    }
+}
