@@ -358,9 +358,12 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
       };
       for (const [how, end] of Object.entries(ends)) {
         const gate = await gateTo(node, except(only));
+        // The page opens first, so that a slow browser does not use up the token's lifetime.
+        const { page, context, told } = await visit(addressOf(node.origin, channel));
+        await page.evaluate(() => globalThis.channel.close());
         const ttl = how === 'over in time' ? '2s' : '1h';
         const given = await (await fetch(tokens, { method: 'POST', headers, body: JSON.stringify({ may: ['receive'], ttl }) })).json();
-        const { context, told } = await visit(addressOf(gate.origin, { ...channel, token: given.token }));
+        await join(page, addressOf(gate.origin, { ...channel, token: given.token }), {});
         await eventually(told, ['open']);
         await end(gate, async () => assert.equal((await fetch(`${tokens}/${given.data.id}`, { method: 'DELETE', headers })).status, 200));
         await eventually(async () => (await told()).at(-1), 'close 4401');
