@@ -150,6 +150,14 @@ test("a user who has signed in is reached, and sent away", async (t) => {
   await gone;
 });
 
+test("a user whose id needs percent-encoding can be terminated", async (t) => {
+  const user = client(t, "auth0|ada l");
+  await subscribed(user, "presence-encoded");
+  const gone = next(user.connection, "disconnected");
+  await backend.terminateUserConnections("auth0|ada l");
+  await gone;
+});
+
 test("a client of an unknown app is told so, and does not try again", async (t) => {
   if (way !== "ws") return t.skip("the fallback answers 404");
   const pusher = new Pusher("unknown", options("anna"));

@@ -44,7 +44,12 @@ impl Signature {
         let given = get("auth_signature").unwrap_or_default();
         let signed = pairs.iter().filter(|(name, _)| name != "auth_signature");
         let signed: Vec<String> = signed.map(|(name, value)| format!("{name}={value}")).collect();
-        if !has_signed(app, given, &[method.as_str(), "\n", target.raw_path(), "\n", &signed.join("&")]) {
+        let query = signed.join("&");
+        let covers = |path: &str| has_signed(app, given, &[method.as_str(), "\n", path, "\n", &query]);
+        // Libraries sign a path with a user id such as `auth0|7` before their HTTP client percent-encodes it. A decoded path that still
+        // contains `%` is excluded, because it is also the encoded path of another user.
+        let decoded = Some(target.path()).filter(|path| *path != target.raw_path() && !path.contains('%'));
+        if !covers(target.raw_path()) && !decoded.is_some_and(covers) {
             return Err("The parameter \"auth_signature\" is invalid.");
         }
         Ok(Signature { body_md5: get("body_md5").map(str::to_ascii_lowercase) })
@@ -154,6 +159,25 @@ mod tests {
         assert!(check(&format!("{signed}00"), TIME).unwrap_err().contains("auth_signature"));
         assert!(check(&format!("{right}&info=user_count"), TIME).unwrap_err().contains("auth_signature"));
         assert!(check("", TIME).unwrap_err().contains("auth_key"));
+    }
+
+    #[test]
+    fn a_path_may_be_signed_before_it_is_percent_encoded() {
+        let app = example();
+        let path = |user: &str| format!("/apps/3/users/{user}/terminate_connections");
+        for (signed, sent, is_valid) in [
+            ("a|b c", "a%7Cb%20c", true),
+            ("a%7Cb", "a%7Cb", true),
+            ("a|b", "a|b", true),
+            ("a|b", "a%7Cc", false),
+            ("a%7Cb", "a%257Cb", false),
+        ] {
+            let query = format!("auth_key={}", app.key);
+            let signature = super::super::app::sign(&app, &["POST\n", &path(signed), "\n", &query]);
+            let target = format!("{}?{query}&auth_signature={signature}", path(sent));
+            let target = Target::parse(&Method::POST, target.as_bytes()).unwrap();
+            assert_eq!(Signature::check(&app, &Method::POST, &target, 0).is_ok(), is_valid, "{signed} as {sent}");
+        }
     }
 
     #[test]
