@@ -89,7 +89,7 @@ scenarios! {
         a_channel_is_shown_and_deleted
         the_token_is_shown_once
         channels_are_listed_in_order_and_in_pages
-        a_long_list_goes_at_its_readers_pace
+        a_long_list_goes_at_its_readers_pace [long]
         reset_deletes_every_channel
         one_node_is_a_cluster_of_its_own
         pages_are_html
@@ -108,7 +108,7 @@ scenarios! {
         limits_of_size_have_their_statuses
     }
     hooks {
-        dead_receivers_slow_neither_messages_nor_other_hooks
+        dead_receivers_slow_neither_messages_nor_other_hooks [long]
     }
     http {
         a_connection_carries_many_requests
@@ -179,8 +179,8 @@ scenarios! {
         a_long_poll_keeps_to_its_limit_and_order
         requests_behind_a_poll_wait_for_it
         all_readers_see_one_order
-        a_slow_reader_is_told_of_its_gap
-        a_slow_reader_catches_up
+        a_slow_reader_is_told_of_its_gap [long]
+        a_slow_reader_catches_up [long]
         a_node_forgets_the_oldest_when_its_memory_is_full
         a_reader_that_is_cut_off_again_and_again_misses_nothing
         a_deleted_channel_answers_who_waits
@@ -234,10 +234,10 @@ scenarios! {
         a_message_that_is_too_long_is_1009
         a_slow_reader_is_1013_after_the_frame_in_flight
         a_reader_of_a_byte_at_a_time_harms_nobody
-        #[cfg(target_os = "linux")] readers_that_stop_share_what_waits_for_them_and_leave_no_memory_behind
-        #[cfg(target_os = "linux")] unsent_bytes_have_a_limit_and_those_that_owe_most_go
-        an_answer_that_moves_is_not_cut_off
-        an_answer_that_drips_is_cut_off
+        #[cfg(target_os = "linux")] readers_that_stop_share_what_waits_for_them_and_leave_no_memory_behind [long]
+        #[cfg(target_os = "linux")] unsent_bytes_have_a_limit_and_those_that_owe_most_go [long]
+        an_answer_that_moves_is_not_cut_off [long]
+        an_answer_that_drips_is_cut_off [long]
         #[cfg(unix)] without_files_health_is_told_and_others_are_turned_away
     }
     auth {
@@ -270,8 +270,8 @@ scenarios! {
         an_idle_client_is_pinged
         a_silent_client_is_dropped_with_1008
         a_client_that_answers_pings_stays
-        #[cfg(unix)] a_frozen_server_drops_nobody
-        a_large_message_on_a_slow_line_drops_nobody
+        #[cfg(unix)] a_frozen_server_drops_nobody [long]
+        a_large_message_on_a_slow_line_drops_nobody [long]
         a_lost_connection_frees_its_seat
         fragments_are_one_message
         a_client_that_ends_its_side_is_gone_and_what_it_sent_is_not_lost
@@ -319,7 +319,7 @@ scenarios! {
         an_unknown_variable_is_a_warning
         the_theses_spellings_are_accepted
         the_log_can_be_json
-        a_log_that_nobody_reads_stops_nothing
+        a_log_that_nobody_reads_stops_nothing [long]
         a_node_that_nobody_reads_ends_all_the_same
     }
     input {
@@ -336,7 +336,7 @@ scenarios! {
         a_guide_reads_the_same_however_it_was_saved
     }
     shards {
-        connections_are_spread_evenly
+        connections_are_spread_evenly [long]
         a_channel_spans_all_shards
     }
 }
