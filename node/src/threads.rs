@@ -78,13 +78,11 @@ impl Start {
             if self.boot.config.pin {
                 pin(here);
             }
-            let ended = catch_unwind(AssertUnwindSafe(|| run(self)))
-                .unwrap_or_else(|_| Err(Failure::cannot_run("a shard panicked")));
-            if ended.is_err() {
+            let stop = || {
                 mesh.tell_all(|| Parcel::Drain);
                 mesh.tell_all(|| Parcel::Stopped);
-            }
-            ended
+            };
+            guard(|| run(self), stop)
         };
         let thread = thread::Builder::new().name(format!("shard-{}", here.0)).spawn(guarded);
         thread.map_err(Failure::cannot("cannot start a shard"))
@@ -120,6 +118,18 @@ impl Start {
     }
 }
 
+/// Runs a shard, and calls `stop` if it fails or panics. [`Start::spawn`] does this itself.
+///
+/// # Errors
+/// The shard's own failure, or one that reports its panic.
+pub fn guard(run: impl FnOnce() -> Result<(), Failure>, stop: impl FnOnce()) -> Result<(), Failure> {
+    let ended = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| Err(Failure::cannot_run("a shard panicked")));
+    if ended.is_err() {
+        stop();
+    }
+    ended
+}
+
 /// Waits until all shards have ended; the last failure is the node's.
 pub fn join(threads: Vec<JoinHandle<Result<(), Failure>>>) -> Result<(), Failure> {
     let mut result = Ok(());
@@ -135,7 +145,7 @@ pub fn join(threads: Vec<JoinHandle<Result<(), Failure>>>) -> Result<(), Failure
 
 /// Keeps this thread on the core with the shard's number, of those that the process may use.
 #[cfg(any(target_os = "linux", target_os = "android"))]
-fn pin(shard: ShardId) {
+pub fn pin(shard: ShardId) {
     use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
     let Ok(allowed) = sched_getaffinity(None) else { return };
     let cores: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).collect();
@@ -149,4 +159,4 @@ fn pin(shard: ShardId) {
 
 /// This system has no call for it that we use.
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
-fn pin(_shard: ShardId) {}
+pub fn pin(_shard: ShardId) {}

@@ -17,6 +17,7 @@ mod reserve;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
+use std::sync::{Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -43,8 +44,8 @@ const WAITED_FOR: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Disk {
     queue: Option<Sender<Store>>,
-    /// Something comes with each step, and nothing more when the thread has ended.
-    steps: Receiver<()>,
+    /// Something comes with each step, and nothing more when the thread has ended. The mutex only makes `Disk` `Sync`.
+    steps: Mutex<Receiver<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -58,7 +59,7 @@ impl Disk {
         let (step, steps) = sync_channel(1);
         let run = move || Keeper::new(directory, &stores, &tell, step, TRY_AGAIN_EVERY).run();
         let thread = thread::Builder::new().name("disk".to_owned()).spawn(run)?;
-        Ok(Disk { queue: Some(queue), steps, thread: Some(thread) })
+        Ok(Disk { queue: Some(queue), steps: Mutex::new(steps), thread: Some(thread) })
     }
 
     /// Keeps something, after what was given before.
@@ -73,8 +74,9 @@ impl Disk {
 impl Drop for Disk {
     fn drop(&mut self) {
         self.queue = None;
+        let steps = self.steps.get_mut().unwrap_or_else(PoisonError::into_inner);
         let ended = loop {
-            if let Err(why) = self.steps.recv_timeout(WAITED_FOR) {
+            if let Err(why) = steps.recv_timeout(WAITED_FOR) {
                 break why == RecvTimeoutError::Disconnected;
             }
         };
