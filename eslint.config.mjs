@@ -14,7 +14,7 @@ const rules = {
 
 export default [
   // Pages are put together of their scripts, which none of these rules can see.
-  { ignores: ['target/**', 'benches/**', 'clients/js/wrs.js', 'core/src/pages/*.js', '!core/src/pages/wrs.js'] },
+  { ignores: ['target/**', 'benches/**', 'tests/released/**', 'clients/js/wrs.js', 'core/src/pages/*.js', '!core/src/pages/wrs.js'] },
   { linterOptions: { reportUnusedDisableDirectives: 'error' }, rules },
   { files: ['core/src/pages/wrs.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES) } },
   { files: ['**/*.mjs', 'eslint.config.mjs'], languageOptions: { globals: globals(EVERYWHERE, IN_PAGES, IN_NODE) } },

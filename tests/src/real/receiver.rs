@@ -18,6 +18,10 @@ pub struct Call {
     pub signed: Option<(String, String)>,
     /// Its body.
     pub body: Value,
+    /// The request line and headers, as received.
+    pub head: String,
+    /// The body as received, which is what a signature covers.
+    pub raw_body: Vec<u8>,
 }
 
 /// A receiver that runs until its process ends.
@@ -32,7 +36,14 @@ pub struct Receiver {
 impl Receiver {
     /// Starts one. `answer` says with which status a call is answered, `204 No Content`; `None`: it never is, and its connection stays.
     pub fn start(answer: impl Fn(Call) -> Option<&'static str> + Send + Sync + 'static) -> Receiver {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+        Receiver::start_on(TcpListener::bind(("127.0.0.1", 0)).unwrap(), answer)
+    }
+
+    /// Like [`Receiver::start`], on a listener that the caller has bound.
+    pub fn start_on(
+        listener: TcpListener,
+        answer: impl Fn(Call) -> Option<&'static str> + Send + Sync + 'static,
+    ) -> Receiver {
         let url = format!("http://{}", listener.local_addr().unwrap());
         let receiver = Receiver { url, answer: Arc::new(answer), silent: Arc::default() };
         let own = receiver.clone();
@@ -60,11 +71,12 @@ impl Receiver {
             }
             None => {
                 let field = |name: &str| head.split("\r\n").find_map(|line| line.strip_prefix(name)).map(str::to_owned);
-                let mut body = vec![0; field("Content-Length: ")?.parse().unwrap()];
-                reader.read_exact(&mut body).ok()?;
+                let mut raw_body = vec![0; field("Content-Length: ")?.parse().unwrap()];
+                reader.read_exact(&mut raw_body).ok()?;
                 let (path, id) = (head.split(' ').nth(1)?.to_owned(), field("webhook-id: ").unwrap_or_default());
                 let signed = field("X-Pusher-Key: ").zip(field("X-Pusher-Signature: "));
-                let call = Call { path, id, signed, body: serde_json::from_slice(&body).unwrap() };
+                let body = serde_json::from_slice(&raw_body).unwrap();
+                let call = Call { path, id, signed, body, head: head.clone(), raw_body };
                 let Some(status) = (self.answer)(call) else {
                     self.silent.lock().unwrap().push(reader.into_inner());
                     return None;

@@ -14,7 +14,11 @@
     reason = "see wrs_tests::real"
 )]
 
-#[path = "../released/d8e5f08/embed.rs"]
+mod data_81942de;
+#[path = "../../released/81942de/embed.rs"]
+#[rustfmt::skip]
+mod embed_81942de;
+#[path = "../../released/d8e5f08/embed.rs"]
 mod embed_d8e5f08;
 
 use std::path::{Path, PathBuf};
@@ -31,6 +35,11 @@ fn a_program_written_against_d8e5f08_builds_and_runs() {
 }
 
 #[test]
+fn a_program_written_against_81942de_builds_and_runs() {
+    embed_81942de::main();
+}
+
+#[test]
 fn released_data_directories_open_with_smol() {
     every_folder_opens(Kind::Smol);
 }
@@ -44,7 +53,10 @@ fn released_data_directories_open_with_glommio() {
 fn every_folder_opens(kind: Kind) {
     let mut stores = 0;
     for folder in std::fs::read_dir(released()).unwrap() {
-        stores += folder_opens(kind, &folder.unwrap().path());
+        let folder = folder.unwrap().path();
+        if !folder.ends_with(data_81942de::FOLDER) {
+            stores += folder_opens(kind, &folder, &SETTINGS, holds);
+        }
     }
     assert!(stores >= 8, "the directories are there");
 }
@@ -54,12 +66,12 @@ fn released() -> PathBuf {
 }
 
 /// Opens what lies in a folder. Returns how many clusters wrote it.
-fn folder_opens(kind: Kind, folder: &Path) -> usize {
+fn folder_opens(kind: Kind, folder: &Path, settings: &[&str], check: impl Fn(&Server, &Value)) -> usize {
     let written: Value = serde_json::from_slice(&std::fs::read(folder.join("channels.json")).unwrap()).unwrap();
     let stores = written.as_object().unwrap();
     for (name, store) in stores {
         println!("{}, {name}", folder.display());
-        opens(Runtime { kind, shards: 2 }, &folder.join("data"), store);
+        opens(Runtime { kind, shards: 2 }, &folder.join("data"), store, settings, &check);
     }
     stores.len()
 }
@@ -75,7 +87,7 @@ fn what_is_written_today_opens() {
         "handover": write(&folder, &["stayed-1", "stayed-2", "stopped"], 100),
     });
     std::fs::write(folder.join("channels.json"), format!("{stores:#}\n")).unwrap();
-    assert_eq!(folder_opens(Kind::Smol, &folder), 3);
+    assert_eq!(folder_opens(Kind::Smol, &folder, &SETTINGS, holds), 3);
 }
 
 /// Has a node or a cluster write all that a store can hold, and kills it. The third node of a cluster stops gracefully, which the
@@ -146,10 +158,10 @@ fn filled(server: &Server, body: &Value, url: &str) -> Value {
 }
 
 /// Starts the nodes that wrote these directories, twice: what today's servers make of them has to open as well.
-fn opens(runtime: Runtime, data: &Path, store: &Value) {
+fn opens(runtime: Runtime, data: &Path, store: &Value, settings: &[&str], check: impl Fn(&Server, &Value)) {
     let nodes: Vec<PathBuf> = store["nodes"].as_array().unwrap().iter().map(|node| data.join(text(node))).collect();
     let directories: Vec<Scratch> = nodes.iter().map(|node| Scratch::copy_of(node)).collect();
-    let mut cluster = Cluster::places(&runtime, nodes.len(), &SETTINGS);
+    let mut cluster = Cluster::places(&runtime, nodes.len(), settings);
     for (index, directory) in directories.iter().enumerate() {
         cluster.set(index, &format!("WRS_DATA_DIR={}", directory.path().display()));
     }
@@ -161,7 +173,7 @@ fn opens(runtime: Runtime, data: &Path, store: &Value) {
         cluster.ready();
         let channels = store["channels"].as_array().unwrap();
         for (number, wanted) in channels.iter().enumerate() {
-            holds(&cluster, number % nodes.len(), wanted);
+            check(cluster.node(number % nodes.len()), wanted);
         }
         let listed = cluster.node(0).get("/channels").json()["data"].as_array().unwrap().len();
         assert_eq!(listed, channels.len(), "no other channel is there");
@@ -170,16 +182,22 @@ fn opens(runtime: Runtime, data: &Path, store: &Value) {
 }
 
 /// A channel is there as it was made, and its token alone lets in.
-fn holds(cluster: &Cluster, index: usize, wanted: &Value) {
-    let server = cluster.node(index);
+fn channel_exists(server: &Server, wanted: &Value) -> Channel {
     let channel = Channel { id: text(&wanted["id"]), token: text(&wanted["token"]) };
     let found = server.look(&channel).unwrap_or_else(|| panic!("{wanted} is gone"));
     for member in ["pattern", "timeout", "clientLimit", "history"] {
         assert_eq!(found[member], wanted[member], "{wanted}");
     }
     assert_eq!(server.ask(&channel.path(""), &[]).status, 101, "{wanted}");
+    let wrong_token = Channel { token: "0".repeat(channel.token.len()), id: channel.id.clone() };
+    assert_eq!(server.ask(&wrong_token.path(""), &[]).status, 401, "{wanted}");
+    channel
+}
+
+/// Checks a channel with its scoped tokens and webhooks, as [`filled`] describes it.
+fn holds(server: &Server, wanted: &Value) {
+    let channel = channel_exists(server, wanted);
     let other = |token: String| Channel { token, id: channel.id.clone() };
-    assert_eq!(server.ask(&other("0".repeat(channel.token.len())).path(""), &[]).status, 401, "{wanted}");
     for token in wanted["tokens"].as_array().into_iter().flatten() {
         let answer = server.ask(&other(text(&token["token"])).path(""), &[]);
         assert_eq!((answer.status, answer.header("WRS-May")), (101, token["may"].as_str()), "{wanted}");
