@@ -99,6 +99,7 @@ fn run_all(fault: Fault) -> Vec<(Work, Outcome)> {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_right_server_loses_nothing_and_has_a_figure() {
     for (work, outcome) in run_all(Fault::None) {
         assert_eq!(outcome.lost, 0, "{work:?}");
@@ -107,6 +108,7 @@ fn a_right_server_loses_nothing_and_has_a_figure() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_message_that_does_not_arrive_is_lost() {
     for (work, outcome) in run_all(Fault::Drop) {
         assert!(outcome.lost > 0, "{work:?}");
@@ -114,6 +116,7 @@ fn a_message_that_does_not_arrive_is_lost() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_message_that_arrives_twice_is_wrong() {
     for (work, outcome) in run_all(Fault::Double) {
         assert!(outcome.lost > 0, "{work:?}");
@@ -121,6 +124,7 @@ fn a_message_that_arrives_twice_is_wrong() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_message_out_of_order_is_wrong() {
     for (work, outcome) in run_all(Fault::Swap) {
         assert!(outcome.lost > 0, "{work:?}");

@@ -402,6 +402,7 @@ pub(super) mod tests {
     proptest! {
         /// Whatever changes between two slices, the bytes are the state at the end.
         #[test]
+        #[ignore = "long: scripts/test-long"]
         fn a_snapshot_made_in_slices_is_the_state_at_its_end(
             before in proptest::collection::btree_map(0..4000u128, channel(), 0..1500),
             rounds in proptest::collection::vec(

@@ -512,6 +512,7 @@ fn leases_of_a_leader_that_hands_over_are_waited_for() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_long_snapshot_arrives_although_leaders_change_and_chunks_are_lost() {
     for seed in 0..seeds(1) {
         let mut rig = Rig::new(seed);

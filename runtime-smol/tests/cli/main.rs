@@ -542,6 +542,7 @@ fn bench_counts_every_delivery_and_leaves_nothing_behind() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn an_operator_asks_a_node_without_a_shell() {
     let mut node = Node::start(&[]);
     assert!(node.run(&["health"]).done().ends_with(" is ready\n"));

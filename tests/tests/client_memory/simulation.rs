@@ -1,11 +1,14 @@
 //! Seeded runs in which many clients send, stall and disconnect at random while memory is short.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use wrs_tests::sim::Random;
 
 use crate::rig::{KIB, LIMIT, MIB, Node, READ, frame, request};
 
-const SEEDS: u64 = 12;
+const QUICK_SEEDS: Range<u64> = 0..2;
+const LONG_SEEDS: Range<u64> = 2..12;
 const CLIENTS: usize = 120;
 
 /// A client and the message that it sends.
@@ -61,8 +64,21 @@ impl Sender {
 
 #[test]
 fn every_byte_is_charged_and_no_sender_waits_forever() {
+    let (paused, _) = run(QUICK_SEEDS);
+    assert!(paused > 0, "the runs did not reach the limit");
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn every_byte_is_charged_and_no_sender_waits_forever_with_more_seeds() {
+    let (paused, refused) = run(LONG_SEEDS);
+    assert!(paused > 0 && refused > 0, "the runs did not reach the limit: {paused} pauses, {refused} refusals");
+}
+
+/// Returns how often connections were paused, and how many senders were refused.
+fn run(seeds: Range<u64>) -> (usize, usize) {
     let (mut paused, mut refused) = (0, 0);
-    for seed in 0..SEEDS {
+    for seed in seeds {
         let mut random = Random::new(seed);
         let mut node = Node::with(|config| (config.shards, config.ping_interval) = (3, None));
         let channel = node.create(r#"{"pattern":"echo"}"#);
@@ -86,5 +102,5 @@ fn every_byte_is_charged_and_no_sender_waits_forever() {
         node.run(2_000);
         assert_eq!(node.memory.used(), 0, "seed {seed}");
     }
-    assert!(paused > 0 && refused > 0, "the runs did not reach the limit: {paused} pauses, {refused} refusals");
+    (paused, refused)
 }

@@ -658,6 +658,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn what_was_written_between_two_lives_is_theirs_alone(seed in any::<u64>()) {
         rebirths(seed);
     }
