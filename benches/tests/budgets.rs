@@ -30,7 +30,7 @@ fn no_case_allocates_more_than_it_may() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs an optimized build: scripts/test-long load"]
 fn no_case_with_many_channels_allocates_more_than_it_may() {
     assert!(check_allocations(true) >= 3);
 }
@@ -68,6 +68,7 @@ fn a_request_takes_no_more_instructions_with_many_channels() {
 
 /// With ten times as much offered, the heap holds what histories may take and a constant: buffers, tables and what is on its way.
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn histories_take_no_more_memory_than_they_may() {
     const MEMORY: usize = 1 << 20;
     const BESIDE: usize = 384 << 10;

@@ -21,7 +21,7 @@ pub fn markdown(rows: &[Row]) -> String {
     let mut text = String::from("| case | per | instructions | allocations | bytes allocated | budget |\n");
     text.push_str("|---|---|---:|---:|---:|---:|\n");
     for Row { case, cost, instructions } in rows {
-        let instructions = instructions.map_or("–".into(), |count| format!("{count:.0}"));
+        let instructions = instructions.map_or("–".into(), |count| format!("{count:.2}"));
         let (allocations, bytes, budget) = (cost.allocations, cost.bytes, case.allocations_max);
         let _ = writeln!(
             text,
