@@ -129,6 +129,7 @@ pub mod wire;
 
 mod auth;
 mod broker;
+mod context;
 mod model;
 mod protocol;
 mod released;

@@ -25,7 +25,6 @@ pub mod modules {
     pub use crate::base::time;
     pub use crate::base::timers;
     pub use crate::broker::assignments as asks;
-    pub use crate::broker::encoding as form;
     pub use crate::broker::flow_control as windows;
     pub use crate::broker::history;
     pub use crate::broker::owner as home;
@@ -40,6 +39,11 @@ pub mod modules {
     pub use crate::telemetry::event;
     pub use crate::telemetry::metrics;
     pub use crate::transport::session;
+
+    pub mod form {
+        //! The encodings in which subscribers receive messages.
+        pub use crate::wire::encoding::*;
+    }
 
     pub mod openapi {
         //! The OpenAPI document.

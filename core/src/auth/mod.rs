@@ -1,4 +1,5 @@
 //! Authentication and admission limits.
 
 pub mod admission;
+pub(crate) mod grant;
 pub mod tokens;

@@ -7,10 +7,12 @@ pub mod mutant;
 #[macro_use]
 pub mod mutation;
 
+pub(crate) mod allowance;
 pub mod cursor;
 pub mod dense;
 pub mod id;
 pub mod random;
+pub(crate) mod scheduler;
 pub mod text;
 pub mod time;
 pub mod timers;

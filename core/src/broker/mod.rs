@@ -1,9 +1,501 @@
-//! The broker: channels, subscriptions, routing and histories.
+//! The broker: channels, subscriptions, routing, histories and presence. It knows no protocol and no connection state.
+//!
+//! Adapters call the methods in this file, and the broker responds with [`BrokerEvent`]s. [`Broker`] only delegates: each part owns
+//! its state, and receives the parts that it uses as arguments. `dispatch` handles peer messages and timers, and `lifecycle`
+//! coordinates the parts when channels or nodes come and go.
 
 pub mod assignments;
-pub mod encoding;
+mod barrier;
+mod bus;
+pub(crate) mod calls;
+mod changes;
+mod control;
+mod dispatch;
+mod epochs;
+mod expiry;
 pub mod flow_control;
 pub mod history;
+mod interest;
+pub(crate) mod interface;
+mod lifecycle;
+pub(crate) mod named;
 pub mod owner;
+pub(crate) mod page;
+pub(crate) mod publishes;
+pub(crate) mod readers;
+mod rebalance;
+mod replication;
+mod revocation;
 pub mod router;
+mod statistics;
+mod status;
+mod subscriptions;
 pub mod table;
+#[cfg(test)]
+mod tests;
+pub(crate) mod webhooks;
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+
+use bytes::Bytes;
+
+use crate::auth::admission::Credentials;
+use crate::auth::grant::{ChannelTokens, Denied, Grant, Intent};
+use crate::auth::tokens::Only;
+use crate::base::cursor::{Cursor, Resume};
+use crate::base::id::{ChannelId, ClientId, ConnId};
+use crate::base::time::Time;
+use crate::client_memory::Exhausted;
+use crate::config::Config;
+use crate::context::Cx;
+use crate::hooks::{CallId, UrlRequest};
+use crate::model::catalogue::{Catalogue, Command};
+use crate::model::members::Members;
+use crate::model::operator::{DiskTrouble, Operation};
+use crate::model::refusal::Refusal;
+use crate::peer::note::Whisper;
+use crate::peer::{Mail, PeerId, Tally, Wanted};
+use crate::telemetry::metrics::Metrics;
+use crate::wire::encoding::Scribe;
+use crate::wire::message::Kind;
+use crate::wire::payload::Payload;
+use bus::{Bus, Common};
+use calls::Caller;
+use control::{ControlRequests, Proposer};
+use epochs::Epochs;
+use interface::{AdapterId, Admitted, Key, NO_CONNECTION, Replay, ShardAddr, Sink, Subscribe, Subscribing, Tag};
+use named::{NamedChannels, SubscribeNamed};
+use publishes::{Publisher, Publishes};
+use readers::{Backlog, Readers};
+use rebalance::Rebalance;
+use replication::Replication;
+use revocation::TokenUsers;
+use router::{Router, Sender};
+use statistics::{Purpose, Statistics};
+use status::Status;
+use subscriptions::Subscriptions;
+use table::Local;
+use webhooks::Webhooks;
+
+/// The optional capabilities that the adapters of a node need.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Capabilities {
+    pub(crate) named_channels: bool,
+    /// Whether [`NamedEvent::Occupancy`] is reported.
+    pub(crate) occupancy: bool,
+}
+
+/// The state that a [`Bus`] borrows.
+struct Shared {
+    router: Router,
+    catalogue: Catalogue,
+    common: Common,
+}
+
+impl Shared {
+    #[inline]
+    fn bus<'a>(&'a mut self, cx: &'a mut Cx) -> Bus<'a> {
+        let Shared { router, catalogue, common } = self;
+        Bus { now: cx.now, config: cx.config, env: cx.env, out: cx.out, router, catalogue, common }
+    }
+}
+
+/// The broker of one shard.
+pub(crate) struct Broker {
+    shared: Shared,
+    subscriptions: Subscriptions,
+    token_users: TokenUsers,
+    publishes: Publishes,
+    readers: Readers,
+    replication: Replication,
+    webhooks: Webhooks,
+    named: NamedChannels,
+    statistics: Statistics,
+    control: ControlRequests,
+    epochs: Epochs,
+    rebalance: Rebalance,
+    status: Status,
+    /// Peer messages for owners that may not decide yet.
+    postponed: VecDeque<(PeerId, Mail)>,
+}
+
+impl Broker {
+    /// A router whose epoch is open belongs to a node that is alone from the start.
+    pub(crate) fn new(router: Router, config: &Config, capabilities: Capabilities) -> Self {
+        let is_alone = router.opened > 0;
+        Broker {
+            subscriptions: Subscriptions::new(router.shard(), config),
+            shared: Shared { router, catalogue: Catalogue::new(), common: Common::new(capabilities.named_channels) },
+            token_users: TokenUsers::default(),
+            publishes: Publishes::default(),
+            readers: Readers::default(),
+            replication: Replication::new(config, is_alone),
+            webhooks: Webhooks::default(),
+            named: NamedChannels::new(capabilities.occupancy),
+            statistics: Statistics::default(),
+            control: ControlRequests::new(config),
+            epochs: Epochs::default(),
+            rebalance: Rebalance::default(),
+            status: Status::new(is_alone, config.shards),
+            postponed: VecDeque::new(),
+        }
+    }
+
+    // State.
+
+    pub(crate) fn catalogue(&self) -> &Catalogue {
+        &self.shared.catalogue
+    }
+
+    pub(crate) fn members(&self) -> &Members {
+        &self.shared.router.members
+    }
+
+    pub(crate) fn named(&self) -> &NamedChannels {
+        &self.named
+    }
+
+    /// A channel's entry in this shard's subscription table.
+    pub(crate) fn local(&self, channel: ChannelId) -> Option<&Local> {
+        self.shared.router.roster.get(channel)
+    }
+
+    #[inline]
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.shared.router.metrics
+    }
+
+    #[inline]
+    pub(crate) fn metrics_mut(&mut self) -> &mut Metrics {
+        &mut self.shared.router.metrics
+    }
+
+    /// Encodes messages, and knows the wall-clock time.
+    #[inline]
+    pub(crate) fn encoder(&mut self) -> &mut Scribe {
+        &mut self.shared.router.scribe
+    }
+
+    /// The time in milliseconds since 1970, or 0 if the host does not report it.
+    pub(crate) fn millis(&self) -> u64 {
+        self.shared.router.scribe.millis()
+    }
+
+    pub(crate) fn addr(&self) -> ShardAddr {
+        (self.shared.router.life, self.shared.router.shard())
+    }
+
+    /// The id of a client of this shard. No client has the key 0.
+    pub(crate) fn client(&self, key: Key) -> ClientId {
+        let (life, shard) = self.addr();
+        ClientId { life, shard, serial: key.0 }
+    }
+
+    pub(crate) fn disk_trouble(&self) -> Option<DiskTrouble> {
+        self.status.disk_trouble()
+    }
+
+    // Clients.
+
+    pub(crate) fn authorize(
+        &self,
+        channel: ChannelId,
+        credentials: &Credentials,
+        intent: Intent,
+    ) -> Result<Grant, Denied> {
+        let own = &self.catalogue().get(channel).ok_or(Denied::NoChannel)?.channel.token;
+        Grant::authorize(
+            ChannelTokens { channel, own, scoped: self.catalogue().passes(), millis: self.millis() },
+            credentials,
+            intent,
+        )
+    }
+
+    /// A key for a request that no other client or request of this shard has.
+    pub(crate) fn next_key(&mut self, cx: &mut Cx) -> Key {
+        Key::of(self.shared.bus(cx).next_client())
+    }
+
+    /// Asks for a subscription. Returns `None` if the channel does not exist.
+    pub(crate) fn subscribe(&mut self, cx: &mut Cx, adapter: AdapterId, request: Subscribe) -> Option<Subscribing> {
+        self.subscriptions.subscribe(&mut self.shared.bus(cx), adapter, request)
+    }
+
+    /// Asks for the admission of a client of named channels. `label` is a named channel's id, which stands for it in the log.
+    pub(crate) fn connect(&mut self, cx: &mut Cx, adapter: AdapterId, label: ChannelId, from: IpAddr) -> Subscribing {
+        Subscribing::Pending(self.subscriptions.connect(&mut self.shared.bus(cx), adapter, label, from))
+    }
+
+    /// Gives up a pending subscription. No notification follows.
+    pub(crate) fn cancel(&mut self, key: Key) {
+        self.subscriptions.cancel(key);
+    }
+
+    /// Starts a client. Returns its handle, and on a channel with a history the page that must be sent to it first.
+    pub(crate) fn activate(
+        &mut self,
+        cx: &mut Cx,
+        adapter: AdapterId,
+        admitted: Admitted,
+        sink: Sink,
+    ) -> (Sender, Option<Replay>) {
+        let bus = &mut self.shared.bus(cx);
+        if let Some(conn) = sink.conn() {
+            self.token_users.watch(bus, conn, &admitted.request.grant);
+        }
+        subscriptions::activate(bus, &mut self.readers, adapter, admitted, sink)
+    }
+
+    pub(crate) fn abandon(&mut self, cx: &mut Cx, admitted: Admitted) {
+        subscriptions::abandon(&mut self.shared.bus(cx), admitted);
+    }
+
+    /// Ends a client that was activated. Its adapter ends its subscriptions to named channels first.
+    pub(crate) fn disconnect(&mut self, cx: &mut Cx, sender: &Sender, from: IpAddr) {
+        self.unwatch_token(sender.conn);
+        let bus = &mut self.shared.bus(cx);
+        bus.flush();
+        subscriptions::disconnect(bus, &mut self.readers, sender, from);
+    }
+
+    /// Takes a subscriber out of the round-robin queue. Messages that are already assigned to it still arrive.
+    pub(crate) fn leave_queue(&mut self, cx: &mut Cx, sender: &Sender) {
+        self.shared.bus(cx).send(Mail::Leave { client: sender.client, channel: sender.channel });
+    }
+
+    /// Reports [`BrokerEvent::TokenEnded`] for a pending request when its token ends.
+    pub(crate) fn watch_token(&mut self, cx: &mut Cx, conn: ConnId, grant: &Grant) {
+        self.token_users.watch(&mut self.shared.bus(cx), conn, grant);
+    }
+
+    pub(crate) fn unwatch_token(&mut self, conn: ConnId) {
+        self.token_users.unwatch(&mut self.shared.common, conn);
+    }
+
+    // Flow control.
+
+    /// Whether the broker has paused a connection. `None` stands for all clients without one.
+    pub(crate) fn is_throttled(&self, conn: Option<ConnId>) -> bool {
+        self.shared.router.is_paused(conn.unwrap_or(NO_CONNECTION))
+    }
+
+    pub(crate) fn has_room_toward(&self, shard: ShardAddr) -> bool {
+        self.shared.router.has_room_toward(shard)
+    }
+
+    /// The bytes of published messages that wait for another shard or node.
+    #[inline]
+    pub(crate) fn bytes_in_transit(&self) -> usize {
+        self.shared.router.bytes_in_transit()
+    }
+
+    /// A connection will publish nothing more.
+    pub(crate) fn forget_connection(&mut self, conn: ConnId) {
+        self.shared.router.forget(conn);
+        self.publishes.forget_connection(conn);
+    }
+
+    /// A client's connection has `unsent` bytes left after a write.
+    pub(crate) fn subscriber_flushed(&mut self, cx: &mut Cx, sender: &Sender, unsent: usize) -> Backlog {
+        self.readers.subscriber_flushed(&mut self.shared.bus(cx), sender, unsent)
+    }
+
+    // Publishing.
+
+    /// Publishes a message of an active client whose permissions are `only`. Call [`Broker::flush`] at the end of the read.
+    ///
+    /// Returns whether the message was accepted. Otherwise the client has been told.
+    #[inline(always)]
+    pub(crate) fn publish(
+        &mut self,
+        cx: &mut Cx,
+        sender: &Sender,
+        only: Option<Only>,
+        kind: Kind,
+        payload: Payload,
+    ) -> bool {
+        let result = match only {
+            Some(Only::Receives) => Err(Refusal::MayNotSend),
+            _ => self.shared.router.take_over(cx.now, sender, kind, payload, cx.out),
+        };
+        if result.is_err() || !self.shared.router.refused.is_empty() {
+            self.shared.bus(cx).report_in_order(sender.client, result);
+        }
+        result.is_ok()
+    }
+
+    /// Adds further messages to one that was just accepted. It may stop before `next` has run out.
+    #[inline]
+    pub(crate) fn publish_more<'m>(&mut self, cx: &mut Cx, next: impl FnMut() -> Option<(Kind, &'m [u8])>) {
+        self.shared.router.extend_run(next, cx.out);
+        if !self.shared.router.refused.is_empty() {
+            self.shared.bus(cx).report_refusals();
+        }
+    }
+
+    /// Sends the messages that were published since the last call.
+    #[inline]
+    pub(crate) fn flush(&mut self, cx: &mut Cx) {
+        self.shared.router.flush(cx.out);
+        if !self.shared.router.refused.is_empty() {
+            self.shared.bus(cx).report_refusals();
+        }
+    }
+
+    /// Applies `WRS_MAX_MESSAGE_RATE` to a [`Publisher`]. Returns when it may publish its messages, if not now.
+    pub(crate) fn delay_publish(
+        &mut self,
+        cx: &mut Cx,
+        conn: ConnId,
+        messages: impl FnOnce() -> usize,
+    ) -> Option<Time> {
+        self.publishes.delay(&mut self.shared.bus(cx), conn, messages)
+    }
+
+    /// [`Notification::Published`] or [`Notification::Refused`] follows. Call [`Broker::end_publish`] afterwards.
+    pub(crate) fn publish_batch<'m>(
+        &mut self,
+        cx: &mut Cx,
+        publisher: &Publisher,
+        idempotency_key: Option<u128>,
+        messages: impl Iterator<Item = (Kind, &'m [u8])>,
+    ) {
+        let sent = self.publishes.publish(&mut self.shared.bus(cx), publisher, idempotency_key, messages);
+        self.send_receipts(cx, sent);
+    }
+
+    /// The key for a [`Publisher`] that receives replies.
+    pub(crate) fn next_requester(&mut self, cx: &mut Cx, grant: &Grant) -> Option<Key> {
+        let bus = &mut self.shared.bus(cx);
+        let slot = bus.slot(grant.channel())?;
+        Some(Key::of(self.subscriptions.next_client(bus, slot)))
+    }
+
+    /// Replies arrive as [`Notification::Messages`] until [`Broker::end_publish`].
+    pub(crate) fn send_request(&mut self, cx: &mut Cx, publisher: &Publisher, request: &[u8]) {
+        publishes::send_request(&mut self.shared.bus(cx), publisher, request);
+    }
+
+    pub(crate) fn end_publish(&mut self, cx: &mut Cx, publisher: &Publisher) {
+        self.publishes.end(&mut self.shared.bus(cx), publisher.tag.key, publisher.grant.channel());
+    }
+
+    /// Resets a channel's idle timeout.
+    pub(crate) fn record_use(&mut self, cx: &mut Cx, grant: &Grant) {
+        interest::record_use(&mut self.shared.bus(cx), grant.channel());
+    }
+
+    // Histories.
+
+    /// [`Notification::Page`] follows, or [`Notification::NewMessages`] if the read waits. Call [`Broker::end_read`] afterwards.
+    pub(crate) fn read(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, wanted: Wanted) {
+        debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
+        self.readers.start_read(&mut self.shared.bus(cx), tag, grant.channel(), wanted);
+    }
+
+    /// Returns where the read was waiting, if it had reached the end of the history.
+    pub(crate) fn end_read(&mut self, cx: &mut Cx, key: Key) -> Option<(Resume, Cursor)> {
+        self.readers.end_read(&mut self.shared.bus(cx), key)
+    }
+
+    // Named channels.
+
+    /// [`Notification::Subscribed`] or [`Notification::PresenceFull`] follows.
+    pub(crate) fn subscribe_named(&mut self, cx: &mut Cx, request: SubscribeNamed) -> Result<(), Exhausted> {
+        self.named.subscribe(&mut self.shared.bus(cx), request)
+    }
+
+    pub(crate) fn unsubscribe_named(&mut self, cx: &mut Cx, client: ClientId, channel: ChannelId) {
+        self.named.unsubscribe(&mut self.shared.bus(cx), client, channel);
+    }
+
+    /// Publishes a text message to all subscribers apart from `from`, which must be an id of this node.
+    pub(crate) fn publish_named(
+        &mut self,
+        cx: &mut Cx,
+        source: Option<ConnId>,
+        channel: ChannelId,
+        from: ClientId,
+        text: &[u8],
+    ) {
+        self.named.publish(&mut self.shared.bus(cx), source, channel, from, text);
+    }
+
+    /// Sends frames to the subscribers on this shard, apart from one.
+    pub(crate) fn deliver_here(&mut self, cx: &mut Cx, channel: ChannelId, except: ClientId, frames: &Bytes) {
+        named::deliver_here(&mut self.shared.bus(cx), channel, except, frames);
+    }
+
+    /// Sends a [`NamedEvent::Broadcast`] to the other shards with subscribers, and pauses `source` while they cannot keep up.
+    pub(crate) fn broadcast(&mut self, cx: &mut Cx, source: Option<ConnId>, channel: ChannelId, message: &Whisper) {
+        let from = self.client(Key(0));
+        named::broadcast(&mut self.shared.bus(cx), source, channel, from, message);
+    }
+
+    /// Sends a [`NamedEvent::Unicast`] or [`NamedEvent::Opaque`], and pauses `source` while the peer cannot keep up.
+    pub(crate) fn unicast(&mut self, cx: &mut Cx, source: Option<ConnId>, to: ShardAddr, note: Bytes) {
+        named::unicast(&mut self.shared.bus(cx), source, to, note);
+    }
+
+    // Management.
+
+    /// [`Notification::Changed`] follows. `from` is the address that a new channel counts towards.
+    pub(crate) fn propose(&mut self, cx: &mut Cx, tag: Tag, command: Command, from: Option<IpAddr>) {
+        self.control.propose(&mut self.shared.bus(cx), Proposer::Adapter(tag), command, from);
+    }
+
+    /// [`Notification::Described`] follows.
+    pub(crate) fn describe(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId) {
+        self.statistics.query(&mut self.shared.bus(cx), &mut self.readers, Purpose::Describe(tag), vec![channel]);
+    }
+
+    /// Like [`Broker::describe`], for a channel that was just created and has no subscribers.
+    pub(crate) fn describe_new(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId) {
+        let count = Tally { clients: 0, active: cx.now };
+        self.statistics.add_history_ends(&mut self.shared.bus(cx), &mut self.readers, tag, vec![channel], vec![count]);
+    }
+
+    /// Like [`Broker::describe`], without the activity on shards that have no subscribers.
+    pub(crate) fn describe_many(&mut self, cx: &mut Cx, tag: Tag, channels: Vec<ChannelId>) {
+        self.statistics.query(&mut self.shared.bus(cx), &mut self.readers, Purpose::List(tag), channels);
+    }
+
+    /// [`Notification::Operated`] follows.
+    pub(crate) fn operate(&mut self, cx: &mut Cx, tag: Tag, operation: Operation) {
+        self.control.operate(&mut self.shared.bus(cx), tag, operation);
+    }
+
+    /// [`Notification::Metrics`] follows. `asks_host`: the host performs [`Action::Measure`].
+    pub(crate) fn measure(&mut self, cx: &mut Cx, tag: Tag, asks_host: bool) {
+        self.control.measure(&mut self.shared.bus(cx), tag, asks_host);
+    }
+
+    /// [`Notification::Webhooks`] follows.
+    pub(crate) fn query_webhooks(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId) {
+        self.webhooks.query(&mut self.shared.bus(cx), tag, channel);
+    }
+
+    pub(crate) fn cancel_webhook_query(&mut self, tag: Tag) {
+        self.webhooks.cancel_query(tag);
+    }
+
+    /// Makes the channel's removal produce a [`BrokerEvent::ChannelRemoved`] even if it has no clients on this shard.
+    pub(crate) fn watch_channel(&mut self, cx: &mut Cx, channel: ChannelId) {
+        self.shared.bus(cx).slot(channel);
+    }
+
+    /// Whether the limit for outgoing HTTP requests allows another one.
+    pub(crate) fn can_call_url(&mut self) -> bool {
+        self.webhooks.calls().has_room(false)
+    }
+
+    /// [`Notification::UrlResponse`] follows.
+    pub(crate) fn call_url(&mut self, cx: &mut Cx, tag: Tag, request: UrlRequest) -> CallId {
+        self.webhooks.calls().start(cx.out, Caller::Adapter(tag), request)
+    }
+
+    pub(crate) fn cancel_call(&mut self, cx: &mut Cx, call: CallId) {
+        self.webhooks.calls().cancel(cx.out, call);
+    }
+}

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::dense::DenseMap;
 use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
 use crate::base::time::Time;
-use crate::broker::encoding::Form;
 use crate::broker::history::Reading;
 use crate::model::catalogue::Channel;
 use crate::model::pattern::{Messages, Pattern, To};
+use crate::wire::encoding::Form;
 
 pub use crate::released::roster::Member;
 
@@ -339,11 +339,6 @@ impl Roster {
             reading.apart.remove(&serial);
         }
         local.receivers.remove(&serial).is_some() && local.withdraw()
-    }
-
-    /// Returns the channel of a client of this shard.
-    pub(crate) fn channel_of(&self, serial: u64) -> Option<ChannelId> {
-        Some(self.slots.get(*self.by_client.get(&serial)?)?.as_ref()?.id)
     }
 }
 

@@ -1,3 +1,383 @@
-//! The protocol adapters.
+//! The protocol adapters, and the table that passes events to them.
+//!
+//! An adapter translates between one wire protocol and the broker. It implements [`Adapter`], works through [`Io`], and imports no
+//! other adapter. To add one, write its module, give it a field and a row in [`Adapters`], and route its requests in `routing`.
 
+// What adapters share.
+pub(crate) mod adapter;
+mod admission;
+mod frames;
+pub(crate) mod io;
+mod page_cache;
+mod pending;
+mod request;
+mod routing;
+mod streaming;
+mod tasks;
+
+// The adapters.
+mod management;
+mod poll;
+mod publish;
 pub(crate) mod pusher;
+mod sse;
+mod webhooks;
+mod websocket;
+
+use std::sync::Arc;
+
+use crate::base::allowance::{Allowance, next_iteration};
+use crate::base::id::{ChannelId, ConnId};
+use crate::base::time::Time;
+use crate::broker::Capabilities;
+use crate::broker::interface::{AdapterId, BrokerEvent, ControlRequest};
+use crate::broker::readers::Backlog;
+use crate::broker::router::Sender;
+use crate::config::Config;
+use crate::model::catalogue::Removal;
+use crate::pages::Pages;
+use crate::rest::{Problem, RETRY_AFTER, Resources};
+use crate::telemetry::event::Event;
+use crate::telemetry::metrics::Counter;
+use crate::transport::http1::StreamId;
+use crate::transport::input::{Begin, Cause, Parsed};
+use crate::transport::{ClientInfo, TransportEvent};
+use crate::wire::frame::CloseCode;
+use adapter::{Adapter, NodeEvent};
+use io::{Io, Timer};
+use management::Management;
+use poll::Polls;
+use publish::Publishers;
+use pusher::Pusher;
+use request::{LEFT_CLUSTER, SHUTTING_DOWN};
+use sse::Streams;
+use tasks::Task;
+use webhooks::WebhookApi;
+use websocket::WebSockets;
+
+/// The adapters of one shard.
+pub(crate) struct Adapters {
+    websockets: WebSockets,
+    streams: Streams,
+    polls: Polls,
+    publishers: Publishers,
+    management: Management,
+    webhooks: WebhookApi,
+    pusher: Pusher,
+    resources: Resources,
+    pages: Arc<Pages>,
+}
+
+impl Adapters {
+    pub(crate) fn new(config: &Config, pages: Arc<Pages>, public_port: u16) -> Self {
+        Adapters {
+            websockets: WebSockets::new(),
+            streams: Streams::new(),
+            polls: Polls::new(),
+            publishers: Publishers::default(),
+            management: Management::new(config, public_port),
+            webhooks: WebhookApi::default(),
+            pusher: Pusher::new(config),
+            resources: Resources::of(config),
+            pages,
+        }
+    }
+
+    /// What the configured adapters need from the broker.
+    pub(crate) fn capabilities(config: &Config) -> Capabilities {
+        Capabilities { named_channels: !config.pusher.is_empty(), occupancy: config.pusher_hook.is_some() }
+    }
+
+    pub(crate) fn enable_host_metrics(&mut self) {
+        self.management.enable_host_metrics();
+    }
+
+    /// The adapter table. Ids are consecutive from 0.
+    fn get(&mut self, id: AdapterId) -> Option<&mut dyn Adapter> {
+        Some(match id {
+            websocket::ID => &mut self.websockets,
+            sse::ID => &mut self.streams,
+            poll::ID => &mut self.polls,
+            publish::ID => &mut self.publishers,
+            management::ID => &mut self.management,
+            webhooks::ID => &mut self.webhooks,
+            pusher::ID => &mut self.pusher,
+            _ => return None,
+        })
+    }
+
+    fn with<T: Default>(&mut self, id: AdapterId, call: impl FnOnce(&mut dyn Adapter) -> T) -> T {
+        let adapter = self.get(id);
+        debug_assert!(adapter.is_some(), "{id:?} is not in the adapter table");
+        adapter.map(call).unwrap_or_default()
+    }
+
+    // Input.
+
+    /// Handles `Input::Received`. Returns false if the connection is not a client's.
+    #[inline]
+    pub(crate) fn on_received(&mut self, io: &mut Io, conn: ConnId, bytes: &mut [u8]) -> bool {
+        match io.conns().begin_read(conn, bytes) {
+            Begin::Direct(cause) => {
+                let used = self.read_input(io, conn, bytes);
+                if let Some(rest) = bytes.get(used..).filter(|rest| !rest.is_empty()) {
+                    io.conns().hold(conn, rest);
+                }
+                io.conns().end_read(conn, cause);
+            }
+            Begin::Held(cause, held) => self.read_held(io, conn, Some((cause, held))),
+            Begin::Done => {}
+            Begin::Unknown => return false,
+        }
+        true
+    }
+
+    fn read_held(&mut self, io: &mut Io, conn: ConnId, begun: Option<(Cause, Vec<u8>)>) {
+        if let Some((cause, mut held)) = begun {
+            let used = self.read_input(io, conn, &mut held);
+            io.conns().hold_again(conn, held, used);
+            io.conns().end_read(conn, cause);
+        }
+    }
+
+    /// Handles requests and messages. Returns the number of bytes that were used.
+    fn read_input(&mut self, io: &mut Io, conn: ConnId, bytes: &mut [u8]) -> usize {
+        let mut used = 0;
+        while let Some(rest) = bytes.get_mut(used..).filter(|rest| !rest.is_empty()) {
+            let (config, broker) = (io.cx.config, &*io.broker);
+            match io
+                .transport
+                .parse(&mut io.cx, conn, rest, |head| routing::body_max(config, broker, self.resources, head))
+            {
+                Parsed::Data(adapter) => match io.services.tasks.pending_close(conn) {
+                    // The hot path has no dynamic call.
+                    None if adapter == websocket::ID => return used + self.websockets.on_data(io, conn, rest),
+                    None => return used + self.with(adapter, |adapter| adapter.on_data(io, conn, rest)),
+                    Some((code, reason)) => self.close(io, conn, code, reason),
+                },
+                Parsed::Http(count, step) => {
+                    self.on_http(io, conn, step);
+                    if count == 0 {
+                        break;
+                    }
+                    used += count;
+                }
+                Parsed::End(count) => return used + count,
+            }
+        }
+        used
+    }
+
+    // Events.
+
+    pub(crate) fn on_transport(&mut self, io: &mut Io, event: TransportEvent) {
+        match event {
+            TransportEvent::Readable(conn) => {
+                let begun = io.conns().begin_pipelined(conn);
+                self.read_held(io, conn, begun);
+            }
+            TransportEvent::RateAllows(conn) => {
+                let is_throttled = io.broker.is_throttled(Some(conn));
+                let begun = io.conns().begin_delayed(conn, is_throttled);
+                self.read_held(io, conn, begun);
+            }
+            TransportEvent::Resumable(conn) => resume(io, conn),
+            TransportEvent::ClientFlushed { sender, unsent } => {
+                match io.broker.subscriber_flushed(&mut io.cx, &sender, unsent) {
+                    Backlog::Accepted => {}
+                    Backlog::FellBehind => io.transport.set_steady(sender.conn, false),
+                    Backlog::TooSlow => self.close_slow(io, sender.conn),
+                }
+            }
+            TransportEvent::ListWritable(conn) => self.management.continue_list(io, conn),
+            TransportEvent::Close(conn, code, reason) => self.close(io, conn, code, reason),
+            TransportEvent::TooSlow(conn) => self.close_slow(io, conn),
+            TransportEvent::Closed(conn, client) => {
+                self.cancel_request(io, conn);
+                if let Some(client) = client {
+                    self.with(client.adapter, |adapter| adapter.on_disconnected(io, client));
+                }
+                io.broker.forget_connection(conn);
+            }
+        }
+    }
+
+    /// Handles an event of the broker. Returns a request that is for the control plane.
+    pub(crate) fn on_broker(&mut self, io: &mut Io, event: BrokerEvent) -> Option<ControlRequest> {
+        match event {
+            BrokerEvent::Notify(tag, notification) => {
+                self.with(tag.adapter, |adapter| adapter.on_broker(io, tag.key, notification))
+            }
+            BrokerEvent::Replay(replay) => {
+                let client = io.transport.client(replay.subscriber.conn)?;
+                self.with(client.adapter, |adapter| adapter.on_replay(io, &replay));
+            }
+            BrokerEvent::Unthrottled(conn) => resume(io, conn),
+            BrokerEvent::Gap(conn) => self.close(io, conn, CloseCode::TOO_SLOW, "messages were missed; reconnect"),
+            BrokerEvent::TokenEnded(conn) => match self.cancel_request(io, conn) {
+                Some(stream) => io.respond(stream, Err(Problem::token_ended())),
+                None => self.close(io, conn, CloseCode::TOKEN_OVER, "token revoked or expired"),
+            },
+            BrokerEvent::ChannelRemoved { channel, why, conns } => {
+                fail_requests(io, Some(channel), || Problem::not_found("The channel was deleted or has expired."));
+                let (code, reason) = match why {
+                    Removal::Deleted => (CloseCode::CHANNEL_DELETED, "channel deleted"),
+                    Removal::TimedOut => (CloseCode::CHANNEL_TIMED_OUT, "channel timed out"),
+                };
+                conns.into_iter().for_each(|conn| io.spawn(Task::Close(conn, code, reason)));
+            }
+            BrokerEvent::Evicted => {
+                self.on_node(io, NodeEvent::Unavailable);
+                self.on_node(io, NodeEvent::Evicted);
+            }
+            BrokerEvent::NodeEnded(node) => {
+                self.on_node(io, NodeEvent::NodeEnded(node));
+                return Some(ControlRequest::DropLink(node));
+            }
+            BrokerEvent::Named(event) => self.pusher.on_named(io, event),
+            BrokerEvent::Control(request) => return Some(request),
+        }
+        None
+    }
+
+    pub(crate) fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        if event == NodeEvent::Unavailable && mutant!(KeepsClientsWhenOut) {
+            return;
+        }
+        let mut ids = (0..).map(AdapterId);
+        while let Some(adapter) = ids.next().and_then(|id| self.get(id)) {
+            adapter.on_node(io, event);
+        }
+        match event {
+            NodeEvent::Draining => io.transport.all().into_iter().for_each(|conn| io.spawn(Task::Drain(conn))),
+            NodeEvent::Unavailable => {
+                for conn in io.transport.all() {
+                    if io.transport.client(conn).is_some() {
+                        io.spawn(Task::Close(conn, CloseCode::RESTART, LEFT_CLUSTER));
+                    }
+                }
+            }
+            NodeEvent::Evicted => {
+                fail_requests(io, None, || {
+                    Problem::unavailable(
+                        "This node is no longer part of its cluster. Retry on another node.",
+                        RETRY_AFTER,
+                    )
+                });
+            }
+            NodeEvent::LastCall | NodeEvent::Stopped | NodeEvent::NodeEnded(_) => {}
+        }
+    }
+
+    /// Runs the earliest timer if it is due at `at`.
+    pub(crate) fn run_timer(&mut self, io: &mut Io, at: Time) {
+        match io.services.timers.pop_due(at) {
+            None => {}
+            Some(Timer::Adapter(id, timer)) => self.with(id, |adapter| adapter.on_timer(io, timer)),
+            Some(Timer::Request(conn)) => {
+                io.services.requests.timer(conn).map(Option::take);
+                if let Some(tag) = io.services.requests.tag(conn) {
+                    self.with(tag.adapter, |adapter| adapter.on_request_timeout(io, tag.key));
+                }
+            }
+            Some(Timer::Tasks) => {
+                io.services.tasks_timer = None;
+                let mut allowance = Allowance::default();
+                while allowance.is_left(io.cx.now)
+                    && let Some(task) = io.services.tasks.next_deferred()
+                {
+                    allowance.spend(io.cx.now, self.run_task(io, task));
+                }
+                schedule_tasks(io);
+            }
+            Some(Timer::PageCache) => {
+                io.services.page_cache_timer = None;
+                io.services.page_cache.evict_unused();
+                io.schedule_page_cache();
+            }
+        }
+    }
+
+    /// Runs one new task. Returns false if there is none to run in this iteration.
+    pub(crate) fn run_new_task(&mut self, io: &mut Io) -> bool {
+        if !io.services.tasks.has_new() {
+            return false;
+        }
+        let Some(task) = io.services.tasks.next_new(io.cx.now) else {
+            schedule_tasks(io);
+            return false;
+        };
+        let bytes = self.run_task(io, task);
+        io.services.tasks.spend(io.cx.now, bytes);
+        true
+    }
+
+    /// Returns the number of bytes that were encoded.
+    fn run_task(&mut self, io: &mut Io, task: Task) -> usize {
+        match task {
+            Task::Adapter(tag) => return self.with(tag.adapter, |adapter| adapter.on_task(io, tag.key)),
+            Task::FailRequest(conn, tag, problem) => {
+                if io.services.requests.tag(conn) == Some(tag)
+                    && let Some(stream) = self.cancel_request(io, conn)
+                {
+                    io.conns().respond(stream, &Problem::clone(&problem).answer());
+                }
+            }
+            Task::Close(conn, code, reason) => self.close(io, conn, code, reason),
+            Task::Drain(conn) => {
+                if !io.conns().close_if_idle(conn) {
+                    self.close(io, conn, CloseCode::GOING_AWAY, SHUTTING_DOWN);
+                }
+            }
+        }
+        0
+    }
+
+    /// Closes a connection's client, if it has one.
+    fn close(&mut self, io: &mut Io, conn: ConnId, code: CloseCode, reason: &str) {
+        if let Some(client) = io.transport.client(conn) {
+            self.with(client.adapter, |adapter| adapter.close(io, client, code, reason));
+        }
+    }
+
+    /// Drops what is queued for a client that has exceeded its send buffer, and closes it.
+    fn close_slow(&mut self, io: &mut Io, conn: ConnId) {
+        let Some(ClientInfo { sender: Sender { channel, client, .. }, .. }) = io.transport.client(conn) else { return };
+        io.count(Counter::SlowClients);
+        io.cx.report(Event::SlowClient { channel, client });
+        io.conns().truncate(conn);
+        self.close(io, conn, CloseCode::TOO_SLOW, "reading too slowly");
+    }
+
+    /// Ends a connection's pending request without a response, and returns it.
+    fn cancel_request(&mut self, io: &mut Io, conn: ConnId) -> Option<StreamId> {
+        let tag = io.services.requests.tag(conn)?;
+        let stream = io.remove_request(conn);
+        self.with(tag.adapter, |adapter| adapter.on_request_cancelled(io, tag.key));
+        stream
+    }
+}
+
+/// Reads a connection again if neither the broker nor the transport has a reason not to.
+fn resume(io: &mut Io, conn: ConnId) {
+    if !io.broker.is_throttled(Some(conn)) {
+        io.conns().resume(conn);
+    }
+}
+
+fn schedule_tasks(io: &mut Io) {
+    let services = &mut *io.services;
+    if services.tasks.has_deferred() && services.tasks_timer.is_none() {
+        services.timers.set(&mut services.tasks_timer, Timer::Tasks, Some(next_iteration(io.cx.now)));
+    }
+}
+
+/// Fails the pending requests about one channel, or all.
+fn fail_requests(io: &mut Io, channel: Option<ChannelId>, problem: impl Fn() -> Problem) {
+    let mut shared = None;
+    for conn in io.services.requests.about(channel) {
+        if let Some(tag) = io.services.requests.tag(conn) {
+            io.spawn(Task::FailRequest(conn, tag, Arc::clone(shared.get_or_insert_with(|| Arc::new(problem())))));
+        }
+    }
+}

@@ -1,3 +1,391 @@
-//! The transport layer: connections, framing and deadlines.
+//! The transport layer: connections, framing, deadlines, unsent bytes and pauses. It never calls the broker.
+//!
+//! Adapters act on a connection by its id, through [`Connections`]. A call about a connection that has closed does nothing. What
+//! the transport needs from the layers above comes back as a [`TransportEvent`].
 
+mod deadlines;
+pub(crate) mod http1;
+pub(crate) mod input;
+mod intake;
+pub(crate) mod overload;
 pub mod session;
+mod table;
+pub(crate) mod websocket;
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::action::Action;
+use crate::auth::tokens::Only;
+use crate::base::id::ConnId;
+use crate::base::time::Time;
+use crate::base::timers::Timers;
+use crate::broker::interface::AdapterId;
+use crate::broker::router::Sender;
+use crate::client_memory::ClientMemory;
+use crate::config::Config;
+use crate::context::Cx;
+use crate::rest::Cors;
+use crate::telemetry::event::Event;
+use crate::telemetry::metrics::{Counter, Gauge, Metrics};
+use crate::wire::deflate::Inflate;
+use crate::wire::frame::CloseCode;
+use crate::wire::http;
+use crate::wire::http::Date;
+use intake::Intake;
+use overload::Overload;
+use session::{Client, InputState, Phase, Session};
+use table::Sessions;
+
+/// A client on a WebSocket or a streaming response.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClientInfo {
+    pub(crate) adapter: AdapterId,
+    pub(crate) sender: Sender,
+    /// The address that it counts towards.
+    pub(crate) from: IpAddr,
+}
+
+#[derive(Debug)]
+pub(crate) enum TransportEvent {
+    /// A response is complete, and pipelined input may be parsed.
+    Readable(ConnId),
+    /// A client's pause for its message rate has ended.
+    RateAllows(ConnId),
+    /// The transport no longer needs the connection to be paused.
+    Resumable(ConnId),
+    /// A write was tried for a client that is catching up or has too much unsent.
+    ClientFlushed { sender: Sender, unsent: usize },
+    /// A streamed list has room for its next chunk.
+    ListWritable(ConnId),
+    /// The client's adapter must close it.
+    Close(ConnId, CloseCode, &'static str),
+    /// The same for a client that reads too slowly.
+    TooSlow(ConnId),
+    /// The connection is gone, with its client if that was not closed before.
+    Closed(ConnId, Option<ClientInfo>),
+}
+
+/// The connections of one shard.
+pub(crate) struct Transport {
+    sessions: Sessions,
+    deadlines: Timers<ConnId>,
+    intake: Intake,
+    overload: Overload,
+    inflate: Inflate,
+    http_limits: http::Limits,
+    /// The `Date` of responses.
+    date: Date,
+    /// The connection whose input is being handled. Its deadline is armed when that ends.
+    reading: Option<ConnId>,
+    events: VecDeque<TransportEvent>,
+}
+
+impl Transport {
+    pub(crate) fn new(config: &Config, memory: &ClientMemory) -> Self {
+        Transport {
+            sessions: Sessions::default(),
+            deadlines: Timers::new(),
+            intake: Intake::new(memory.clone(), config.message_bytes_max),
+            overload: Overload::default(),
+            inflate: Inflate::new(),
+            http_limits: http::Limits {
+                header_bytes_max: config.header_bytes_max,
+                body_bytes_max: config.body_bytes_max,
+            },
+            date: Date::UNKNOWN,
+            reading: None,
+            events: VecDeque::new(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.events.is_empty()
+    }
+
+    pub(crate) fn next_event(&mut self) -> Option<TransportEvent> {
+        self.events.pop_front()
+    }
+
+    pub(crate) fn set_clock(&mut self, since_epoch: Duration) {
+        self.date = Date::at(since_epoch);
+    }
+
+    pub(crate) fn date(&self) -> Date {
+        self.date
+    }
+
+    pub(crate) fn http_limits(&self) -> &http::Limits {
+        &self.http_limits
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.sessions.is_empty()
+    }
+
+    pub(crate) fn contains(&self, conn: ConnId) -> bool {
+        self.sessions.get(conn).is_some()
+    }
+
+    pub(crate) fn all(&self) -> Vec<ConnId> {
+        self.sessions.iter().map(|session| session.conn).collect()
+    }
+
+    pub(crate) fn client(&self, conn: ConnId) -> Option<ClientInfo> {
+        client_of(self.sessions.get(conn)?)
+    }
+
+    /// The address of the other end.
+    pub(crate) fn peer_address(&self, conn: ConnId) -> Option<IpAddr> {
+        self.sessions.get(conn).map(|session| session.from)
+    }
+
+    /// Whether the other end has closed its sending side.
+    pub(crate) fn has_ended(&self, conn: ConnId) -> bool {
+        self.sessions.get(conn).is_some_and(|session| session.ended)
+    }
+
+    /// Sets whether a client's writes need no attention while it stays within its send buffer.
+    pub(crate) fn set_steady(&mut self, conn: ConnId, is_steady: bool) {
+        if let Some(session) = self.sessions.get_mut(conn).filter(|session| session.client().is_some()) {
+            session.is_steady = is_steady;
+        }
+    }
+
+    /// The shortcut for `Input::Flushed`, which follows every delivery. Returns false if the general path must handle it.
+    #[inline(always)]
+    pub(crate) fn flushed_steadily(&mut self, conn: ConnId, unsent: usize, config: &Config) -> bool {
+        let session =
+            self.sessions.get_mut(conn).filter(|session| session.is_steady && unsent <= config.send_buffer_bytes_max);
+        session.map(|session| session.unsent = unsent).is_some()
+    }
+
+    pub(crate) fn acknowledged(&mut self, now: Time, conn: ConnId, bytes: u64) {
+        if let Some(Session { phase: Phase::Client(client) | Phase::Stream(client), .. }) = self.sessions.get_mut(conn)
+        {
+            client.took(now, bytes);
+        }
+    }
+}
+
+fn client_of(session: &Session) -> Option<ClientInfo> {
+    session.client().map(|client| ClientInfo { adapter: session.adapter, sender: client.sender, from: session.from })
+}
+
+/// The transport with the context of one input.
+pub(crate) struct Connections<'a> {
+    state: &'a mut Transport,
+    cx: Cx<'a>,
+    metrics: &'a mut Metrics,
+}
+
+impl<'a> Connections<'a> {
+    #[inline]
+    pub(crate) fn new(state: &'a mut Transport, cx: Cx<'a>, metrics: &'a mut Metrics) -> Self {
+        Connections { state, cx, metrics }
+    }
+
+    fn emit(&mut self, event: TransportEvent) {
+        self.state.events.push_back(event);
+    }
+
+    /// Changes a session, and updates its deadline and its memory charge.
+    fn with<T>(&mut self, conn: ConnId, change: impl FnOnce(&mut Self, &mut Session) -> T) -> Option<T> {
+        let mut session = self.state.sessions.take(conn)?;
+        let result = change(self, &mut session);
+        self.put_back(session);
+        Some(result)
+    }
+
+    fn put_back(&mut self, mut session: Box<Session>) {
+        if self.state.reading != Some(session.conn) {
+            if session.input != InputState::Untracked {
+                self.state.intake.update(self.cx.now, &mut session);
+            }
+            arm(&mut self.state.deadlines, &mut session, self.cx.config);
+        }
+        self.state.sessions.put(session);
+    }
+
+    pub(crate) fn opened(&mut self, conn: ConnId, from: IpAddr) {
+        self.metrics.add(Counter::ConnectionsAccepted, 1);
+        if self.cx.is_draining() {
+            return self.cx.out.push(Action::Close { conn });
+        }
+        self.put_back(Box::new(Session::new(self.cx.now, conn, from)));
+        self.metrics.set(Gauge::Connections, self.state.sessions.len() as u64);
+    }
+
+    /// Handles `Input::Flushed`. Like the next three, returns false if the connection is not a client's.
+    pub(crate) fn flushed(&mut self, conn: ConnId, unsent: usize) -> bool {
+        let Some(mut session) = self.state.sessions.take(conn) else { return false };
+        session.flushed(self.cx.now, unsent, self.cx.config);
+        // Its last response may have been in progress when the drain began.
+        if session.is_over() || self.cx.is_draining() && session.is_idle() {
+            self.remove(&mut session, true);
+            return true;
+        }
+        match &mut session.phase {
+            Phase::Client(client) | Phase::Stream(client) => {
+                self.emit(TransportEvent::ClientFlushed { sender: client.sender, unsent })
+            }
+            Phase::Listing(..) => self.emit(TransportEvent::ListWritable(conn)),
+            Phase::Head { .. } | Phase::Body(_) if session.pauses.request && unsent == 0 => {
+                self.emit(TransportEvent::Readable(conn))
+            }
+            Phase::Discarding(until) if unsent == 0 => {
+                _ = until.get_or_insert(self.cx.now + self.cx.config.discard_timeout)
+            }
+            _ => {}
+        }
+        self.put_back(session);
+        true
+    }
+
+    /// Handles `Input::Ended`. `is_polling`: its request waits for messages, which would be lost if the client is gone.
+    pub(crate) fn ended(&mut self, conn: ConnId, is_polling: bool) -> bool {
+        let Some(mut session) = self.state.sessions.take(conn) else { return false };
+        session.ended = true;
+        let stays = match session.phase {
+            Phase::Asked => !is_polling,
+            Phase::Listing(..) => true,
+            Phase::Head { .. } | Phase::Body(_) if session.unsent > 0 => {
+                self.finish_session(&mut session);
+                true
+            }
+            // The last response, or the close frame, is still unsent.
+            Phase::Discarding(_) | Phase::Closing(_) => session.unsent > 0,
+            Phase::Head { .. } | Phase::Body(_) | Phase::Client(_) | Phase::Stream(_) => false,
+        };
+        if stays {
+            self.put_back(session)
+        } else {
+            self.remove(&mut session, true)
+        }
+        true
+    }
+
+    pub(crate) fn closed(&mut self, conn: ConnId) -> bool {
+        self.state.sessions.take(conn).map(|mut session| self.remove(&mut session, false)).is_some()
+    }
+
+    pub(crate) fn broken(&mut self, conn: ConnId, why: &str) -> bool {
+        if let Some(from) = self.state.peer_address(conn) {
+            self.metrics.add(Counter::TlsFaults, 1);
+            self.cx.report(Event::TlsFault { from, why: why.to_owned() });
+        }
+        self.closed(conn)
+    }
+
+    /// Closes a connection at once and drops what is unsent.
+    pub(crate) fn abort(&mut self, conn: ConnId) {
+        if let Some(mut session) = self.state.sessions.take(conn) {
+            self.remove(&mut session, true);
+        }
+    }
+
+    /// Closes a connection that is between two requests. Returns whether it was.
+    pub(crate) fn close_if_idle(&mut self, conn: ConnId) -> bool {
+        self.state.sessions.get(conn).is_some_and(Session::is_idle).then(|| self.abort(conn)).is_some()
+    }
+
+    /// Forgets a session that was taken from the table. `close`: its socket is still open.
+    fn remove(&mut self, session: &mut Session, close: bool) {
+        let conn = session.conn;
+        if session.input != InputState::Untracked {
+            self.state.intake.remove(conn);
+        }
+        self.state.deadlines.set(&mut session.timer, conn, None);
+        self.metrics.set(Gauge::Connections, self.state.sessions.len() as u64);
+        self.emit(TransportEvent::Closed(conn, client_of(session)));
+        if close {
+            self.cx.out.push(Action::Close { conn });
+        }
+    }
+
+    pub(crate) fn send(&mut self, conn: ConnId, bytes: Bytes) {
+        if let Some(session) = self.state.sessions.get_mut(conn) {
+            session.unsent += bytes.len();
+            self.metrics.add(Counter::BytesOut, bytes.len() as u64);
+            self.cx.out.push(Action::Send { conn, bytes });
+        }
+    }
+
+    fn send_on(&mut self, session: &mut Session, bytes: Bytes) {
+        session.unsent += bytes.len();
+        self.metrics.add(Counter::BytesOut, bytes.len() as u64);
+        self.cx.out.push(Action::Send { conn: session.conn, bytes });
+    }
+
+    /// Ends the sending side after what is queued. Further input is discarded for a while, so that the last response arrives.
+    pub(crate) fn finish(&mut self, conn: ConnId) {
+        self.with(conn, Self::finish_session);
+    }
+
+    fn finish_session(&mut self, session: &mut Session) {
+        self.cx.out.push(Action::Finish { conn: session.conn });
+        session.phase = Phase::Discarding((session.unsent == 0).then(|| self.cx.now + self.cx.config.discard_timeout));
+        (session.held, session.is_steady) = (Vec::new(), false);
+        let was_paused = session.is_waiting() | std::mem::take(&mut session.pauses).any();
+        session.input.complete();
+        if was_paused {
+            self.emit(TransportEvent::Resumable(session.conn));
+        }
+    }
+
+    /// Reads a connection again, unless the transport has a reason not to. The caller has checked that the broker has none.
+    pub(crate) fn resume(&mut self, conn: ConnId) {
+        if self.state.sessions.get(conn).is_some_and(|session| !session.pauses.any() && !session.is_waiting()) {
+            self.cx.out.push(Action::Resume { conn });
+        }
+    }
+
+    /// Turns a connection whose request has been accepted into a WebSocket or a streaming response.
+    pub(crate) fn start_client(&mut self, conn: ConnId, info: ClientInfo, options: ClientOptions) {
+        self.with(conn, |this, session| {
+            let mut client = Box::new(Client::new(this.cx.now, info.sender, options.inflates));
+            (client.only, client.beats) = (options.only, options.heartbeat_events);
+            (session.adapter, session.from, session.is_steady) = (info.adapter, info.from, true);
+            this.metrics.answered(if options.is_stream { 200 } else { 101 });
+            session.phase = if options.is_stream { Phase::Stream(client) } else { Phase::Client(client) };
+            session.cors = Cors::Silent;
+            this.continue_input(session);
+        });
+    }
+
+    /// The current request has its response.
+    fn continue_input(&mut self, session: &Session) {
+        if self.state.reading != Some(session.conn)
+            && (!session.held.is_empty() || session.pauses.request || session.ended)
+        {
+            self.emit(TransportEvent::Readable(session.conn));
+        }
+    }
+}
+
+/// How a client's connection behaves.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct ClientOptions {
+    /// Whether it is a streaming response, whose input is discarded.
+    pub(crate) is_stream: bool,
+    /// Whether its messages may be compressed.
+    pub(crate) inflates: bool,
+    /// Whether the heartbeats of an event stream are events instead of comments.
+    pub(crate) heartbeat_events: bool,
+    pub(crate) only: Option<Only>,
+}
+
+/// Arms a session's deadline if that has come nearer. A later one is found when the armed one fires, so frequent activity moves
+/// no timer.
+#[inline]
+fn arm(deadlines: &mut Timers<ConnId>, session: &mut Session, config: &Config) {
+    if let Some(at) = session.deadline(config)
+        && session.timer.is_none_or(|armed| at < armed)
+    {
+        deadlines.set(&mut session.timer, session.conn, Some(at));
+    }
+}

@@ -13,6 +13,7 @@ use crate::auth::admission::MessageRate;
 use crate::auth::tokens::Only;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::{Time, earlier};
+use crate::broker::interface::AdapterId;
 use crate::broker::router::Sender;
 use crate::config::Config;
 use crate::rest::Cors;
@@ -230,6 +231,8 @@ pub struct Session {
     /// Whether this is a live subscriber, for which write progress needs no further action.
     pub is_steady: bool,
     pub(crate) input: InputState,
+    /// The adapter of its client, if it has one.
+    pub(crate) adapter: AdapterId,
 }
 
 impl Session {
@@ -250,6 +253,7 @@ impl Session {
             is_visitor: false,
             is_steady: false,
             input: InputState::Untracked,
+            adapter: AdapterId::default(),
         }
     }
 

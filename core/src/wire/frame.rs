@@ -362,6 +362,13 @@ fn own_frame_bytes(bytes: &[u8]) -> Option<usize> {
     Some(usize::try_from(length).unwrap_or(usize::MAX).saturating_add(size))
 }
 
+/// Encodes one text message.
+pub(crate) fn text_frame(text: &[u8]) -> bytes::Bytes {
+    let mut frame = BytesMut::new();
+    encode(&mut frame, OpCode::Text, text);
+    frame.freeze()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

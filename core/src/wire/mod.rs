@@ -5,6 +5,7 @@ pub mod backlog;
 mod chunks;
 pub mod compact;
 pub mod deflate;
+pub(crate) mod encoding;
 pub mod events;
 pub mod frame;
 pub mod handshake;

@@ -82,7 +82,13 @@ impl ShardReplication {
 
     /// Returns how many histories are waiting for their second log.
     pub(crate) fn single_copies(&self) -> usize {
-        self.single.len()
+        let unstarted = self.unstarted.chunk_by(|one, next| one.channel == next.channel);
+        self.single.len() + unstarted.filter(|logs| logs.len() < 2).count()
+    }
+
+    /// The number of histories that are started and not served yet.
+    pub(crate) fn moving(&self) -> usize {
+        self.moving.len()
     }
 
     pub(crate) fn is_report_due(&self) -> bool {

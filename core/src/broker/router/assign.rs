@@ -195,13 +195,13 @@ mod tests {
     use super::*;
     use crate::auth::admission::TokenHash;
     use crate::base::id::{Life, ShardId};
-    use crate::broker::encoding::Form;
     use crate::broker::table::Receiver;
     use crate::config::Config;
     use crate::model::catalogue::Channel;
     use crate::model::pattern::Pattern;
     use crate::model::pattern::queue::Turn;
     use crate::peer::{Handed, PeerMessage};
+    use crate::wire::encoding::Form;
     use crate::wire::frame::OpCode;
 
     fn channel() -> ChannelId {

@@ -6,11 +6,11 @@ use super::{Router, Sender};
 use crate::action::{Action, Actions};
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId, ConnId};
-use crate::broker::encoding::Place;
 use crate::broker::history::Batch;
 use crate::broker::table::SlotIndex;
-use crate::peer::{Mail, Put};
+use crate::peer::{Mail, Order, Put};
 use crate::telemetry::metrics::Counter;
+use crate::wire::encoding::{Form, Place};
 use crate::wire::frame;
 
 impl Router {
@@ -69,7 +69,15 @@ impl Router {
                 continue;
             }
             receivers += 1;
-            out.push(Action::Send { conn: receiver.conn, bytes: copies.get(receiver.form) });
+            let bytes = match receiver.form {
+                Form::Frames => frames.clone(),
+                Form::Held => {
+                    self.inbox.push_back(Order::Caught(*serial, frames.clone()).into());
+                    continue;
+                }
+                form => copies.get(form),
+            };
+            out.push(Action::Send { conn: receiver.conn, bytes });
         }
         self.metrics.messages_out((frame::count(frames) * receivers) as u64, frames.len() * receivers);
     }

@@ -22,7 +22,6 @@ use crate::action::{Action, Actions};
 use crate::base::id::{ChannelId, ClientId, ConnId, GATE, Life, ShardId};
 use crate::base::time::Time;
 use crate::broker::assignments::Asks;
-use crate::broker::encoding::{Form, Place, Scribe};
 use crate::broker::flow_control::Windows;
 use crate::broker::history::Outgoing;
 use crate::broker::owner::{Homes, home_of};
@@ -34,6 +33,7 @@ use crate::model::pattern::envelope::{self, Envelope};
 use crate::model::refusal::Refusal;
 use crate::peer::{Address, Mail, Order, PeerId, PeerMessage, Taken, Wish};
 use crate::telemetry::metrics::{Counter, Metrics};
+use crate::wire::encoding::{Form, Place, Scribe};
 use crate::wire::frame;
 use crate::wire::message::Kind;
 use crate::wire::payload::{Gathered, Payload};
@@ -185,6 +185,11 @@ impl Router {
             assignments: Taken::default(),
             request: BytesMut::new(),
         }
+    }
+
+    #[inline]
+    pub(crate) fn shard(&self) -> ShardId {
+        self.here
     }
 
     /// Returns whether this is the gate shard, which has the links to other nodes.
@@ -399,7 +404,11 @@ impl Router {
             Route::To(To::NextOther) => self.assign(since, sender, Wish::Request, frames, messages, out),
             Route::To(To::Sender) => {
                 self.metrics.messages_out(messages as u64, frames.len());
-                self.scribe.write(&mut frames, sender.form, Place::Passing);
+                match sender.form {
+                    Form::Frames => {}
+                    Form::Held => return self.inbox.push_back(Order::Caught(sender.client.serial, frames).into()),
+                    form => self.scribe.write(&mut frames, form, Place::Passing),
+                }
                 out.push(Action::Send { conn: sender.conn, bytes: frames });
             }
             Route::To(to @ (To::Everyone | To::Others)) => {

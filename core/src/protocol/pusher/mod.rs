@@ -1,3 +1,396 @@
-//! The adapter for Pusher Channels.
+//! The adapter for Pusher Channels (protocol 7).
+//!
+//! A Pusher channel is one of the broker's named channels, with an id that is derived from the app's secret and the channel's name.
+//! `clients` handles the WebSocket protocol, `fallback` its HTTP transport, `events` publishing and cache channels, `backend` the
+//! signed HTTP API, and `webhooks` the notifications for backends.
 
+mod backend;
+mod cache;
+mod clients;
 pub mod codec;
+mod events;
+mod fallback;
+mod inbound;
+mod outbound;
+#[cfg(test)]
+mod tests;
+mod users;
+mod webhook_queue;
+mod webhooks;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::adapter::{Adapter, NodeEvent};
+use super::admission::{Handshake, Handshakes};
+use super::io::{AdapterTimer, Io};
+use super::request::{HttpRequest, LEFT_CLUSTER};
+use super::streaming;
+use crate::base::id::{ChannelId, ConnId};
+use crate::base::scheduler::{Queued, STEP_INTERVAL, Scheduler, TASK_WORK_MIN};
+use crate::base::time::Time;
+use crate::broker::interface::{AdapterId, Admitted, Key, NamedEvent, Notification, ShardAddr};
+use crate::broker::router::Sender;
+use crate::config::Config;
+use crate::peer::note::{Whisper, Word};
+use crate::rest::{Answer, Problem, PusherCall};
+use crate::transport::ClientInfo;
+use crate::wire::frame::CloseCode;
+use backend::{Listing, Query};
+use cache::{CacheLimit, EventCache};
+use clients::PusherClient;
+use codec::{TerminateUser, channel_id};
+use events::CacheQuery;
+use fallback::{Attached, FallbackRequest, FallbackSession};
+use outbound::{BatchEncoder, SharedBodies};
+use users::UserIndex;
+use webhooks::Webhooks;
+
+pub(super) use backend::is_signed_by_backend;
+
+pub(super) const ID: AdapterId = AdapterId(6);
+
+/// Why a client is closed.
+#[derive(Clone, Copy, Debug)]
+struct Closure {
+    code: CloseCode,
+    reason: &'static str,
+}
+
+/// What a client is admitted for.
+#[derive(Debug)]
+enum Connect {
+    /// A WebSocket. A client of an unknown app is told so on it, because its library understands only that.
+    WebSocket {
+        accept: [u8; 28],
+        app: Option<usize>,
+    },
+    Fallback(FallbackRequest),
+}
+
+/// A bounded piece of work. A job that leaves something undone schedules itself again.
+#[derive(Debug)]
+enum Job {
+    /// Send queued messages to the request of a fallback session.
+    Deliver(Key),
+    /// Report the next channels for `GET /apps/{id}/channels`.
+    List(Box<Listing>),
+}
+
+impl Queued for Job {
+    fn queue(&self) -> usize {
+        match self {
+            Job::Deliver(_) => 0,
+            Job::List(_) => 1,
+        }
+    }
+}
+
+/// Pusher's clients on one shard.
+#[derive(Debug)]
+pub(super) struct Pusher {
+    /// The id of each app, in the order of `Config::pusher`.
+    namespaces: Vec<Arc<str>>,
+    handshakes: Handshakes<Connect>,
+    clients: BTreeMap<Key, PusherClient>,
+    users: UserIndex,
+    /// The fallback sessions on this shard.
+    sessions: BTreeMap<Key, Box<FallbackSession>>,
+    /// The same by the internal channel through which their requests reach them.
+    inboxes: BTreeMap<ChannelId, Key>,
+    /// The requests on this shard that receive the messages of a fallback session.
+    attached: BTreeMap<Key, Attached>,
+    encoder: BatchEncoder,
+    bodies: SharedBodies,
+    /// This shard's part of the node's store of last events.
+    stored: EventCache,
+    /// Copies of the last events of cache channels with subscribers on this shard.
+    copies: EventCache,
+    cache_queries: BTreeMap<ChannelId, CacheQuery>,
+    /// Backend requests that wait for other shards.
+    queries: BTreeMap<Key, Query>,
+    webhooks: Webhooks,
+    scheduler: Scheduler<Job>,
+    step_timer: Option<Time>,
+}
+
+fn app_not_found() -> Problem {
+    Problem::not_found("App not found. Check the app id and key against WRS_PUSHER_APP.")
+}
+
+/// The id of a channel that no client can name.
+fn internal_channel(config: &Config, app: usize, name: &str) -> Result<ChannelId, Problem> {
+    config.pusher.get(app).map(|app| channel_id(app, &format!("\0{name}"))).ok_or_else(app_not_found)
+}
+
+/// The id that stands for an app where the log or a pending request needs a channel.
+fn app_label(config: &Config, app: usize) -> Result<ChannelId, Problem> {
+    internal_channel(config, app, "lobby")
+}
+
+fn send_word(io: &mut Io, to: ShardAddr, word: &Word) {
+    io.broker.unicast(&mut io.cx, None, to, word.encode());
+}
+
+impl Pusher {
+    pub(super) fn new(config: &Config) -> Self {
+        Pusher {
+            namespaces: config.pusher.iter().map(|app| app.id.as_str().into()).collect(),
+            handshakes: Handshakes::new(ID),
+            clients: BTreeMap::new(),
+            users: UserIndex::default(),
+            sessions: BTreeMap::new(),
+            inboxes: BTreeMap::new(),
+            attached: BTreeMap::new(),
+            encoder: BatchEncoder::default(),
+            bodies: SharedBodies::default(),
+            stored: EventCache::default(),
+            copies: EventCache::default(),
+            cache_queries: BTreeMap::new(),
+            queries: BTreeMap::new(),
+            webhooks: Webhooks::default(),
+            scheduler: Scheduler::default(),
+            step_timer: None,
+        }
+    }
+
+    fn app_index(&self, id: &str) -> Option<usize> {
+        self.namespaces.iter().position(|known| **known == *id)
+    }
+
+    pub(super) fn serve(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        call: PusherCall,
+    ) -> Result<Option<Answer>, Problem> {
+        let config = io.cx.config;
+        let by_key = |key: &str| config.pusher.iter().position(|app| app.key == key);
+        let session = |key: &str, name: &str| {
+            let app = by_key(key).ok_or_else(app_not_found)?;
+            Ok::<_, Problem>((app, internal_channel(config, app, &format!("session {name}"))?))
+        };
+        match call {
+            PusherCall::Connect(key) => {
+                let (accept, app) = (request.upgrade(config)?.accept, by_key(&key));
+                self.connect(io, request, app.unwrap_or_default(), Connect::WebSocket { accept, app })?;
+            }
+            PusherCall::Receive(key, name, is_stream) => {
+                let (app, inbox) = session(&key, &name)?;
+                self.receive(io, request, FallbackRequest { app, inbox, is_stream })?;
+            }
+            PusherCall::Send(key, name) => return self.send_to_session(io, request, session(&key, &name)?.1).map(Some),
+            PusherCall::Backend(id, call) => {
+                return self.serve_backend(io, request, self.app_index(&id).ok_or_else(app_not_found)?, call);
+            }
+        }
+        Ok(None)
+    }
+
+    fn connect(&mut self, io: &mut Io, request: &HttpRequest, app: usize, options: Connect) -> Result<(), Problem> {
+        request.check_new_client(&io.cx)?;
+        let label = app_label(io.cx.config, app)?;
+        let subscribing = io.broker.connect(&mut io.cx, ID, label, request.from);
+        if let Some((handshake, admitted)) = self.handshakes.begin(
+            io,
+            subscribing,
+            Handshake { stream: request.stream, is_event_source: false, options },
+        ) {
+            self.accept(io, handshake, admitted);
+        }
+        Ok(())
+    }
+
+    fn accept(&mut self, io: &mut Io, handshake: Handshake<Connect>, admitted: Admitted) {
+        match handshake.options {
+            Connect::WebSocket { accept, app } => {
+                self.open_websocket(io, handshake.stream.conn(), &accept, app, admitted)
+            }
+            Connect::Fallback(request) => self.open_session(io, handshake.stream, request, admitted),
+        }
+    }
+
+    pub(super) fn on_named(&mut self, io: &mut Io, event: NamedEvent) {
+        match event {
+            NamedEvent::Released(channel) => {
+                self.copies.remove(channel);
+                self.cache_queries.remove(&channel);
+            }
+            NamedEvent::Occupancy { namespace, name, change } => {
+                if let Some(app) = self.app_index(&namespace) {
+                    self.webhooks.report_occupancy(io, app, &name, change);
+                }
+            }
+            NamedEvent::Broadcast(channel, Whisper::Event(except, frames)) => {
+                self.deliver_event(io, channel, except, &frames)
+            }
+            NamedEvent::Broadcast(user, Whisper::Terminate) => self.terminate_user(io, user),
+            NamedEvent::Broadcast(inbox, message) => self.on_session_message(io, inbox, message),
+            NamedEvent::Unicast(from, word) => self.on_unicast(io, from, word),
+            NamedEvent::Opaque(note) => {
+                if let Some(TerminateUser { user }) = TerminateUser::decode(note) {
+                    self.terminate_user(io, user);
+                }
+            }
+        }
+    }
+
+    fn on_unicast(&mut self, io: &mut Io, from: ShardAddr, word: Word) {
+        match word {
+            Word::AskRooms(ticket, app, wanted) => self.report_channels(io, from, ticket, &app, wanted),
+            Word::AreRooms(ticket, more, channels) => {
+                self.on_query_response(io, Key(ticket), from, more, |query| query.add_channels(channels))
+            }
+            Word::Who(ticket, _, more, members) => {
+                self.on_query_response(io, Key(ticket), from, more, |query| query.add_users(&members))
+            }
+            Word::Keep(channel, time, frame) => {
+                self.stored.insert(io.cx.now, channel, time, &frame, CacheLimit::store(io.cx.config.shards))
+            }
+            Word::AskKept(ticket, channel) => {
+                let (time, frame) = self.stored.get(io.cx.now, channel).unwrap_or_default();
+                send_word(io, from, &Word::Kept(ticket, channel, time, frame));
+            }
+            Word::Kept(ticket, channel, time, frame) => {
+                self.on_stored_event(io, from, Key(ticket), channel, time, frame)
+            }
+            Word::Give(key, is_last, lines) => self.on_lines(io, Key(key), is_last, lines),
+            Word::AskWho(..)
+            | Word::Occupies(..)
+            | Word::Vacates(_)
+            | Word::Came(..)
+            | Word::Went(..)
+            | Word::WentWithHome(..) => {
+                debug_assert!(false, "the broker handles {word:?}");
+            }
+        }
+    }
+
+    /// Runs a job now if the budget allows it, and otherwise in a later step.
+    fn schedule(&mut self, io: &mut Io, job: Job) {
+        if self.scheduler.may_run(io.cx.now, &job) { self.run(io, job) } else { self.defer(io, job) }
+    }
+
+    fn defer(&mut self, io: &mut Io, job: Job) {
+        self.scheduler.push(job);
+        if self.step_timer.is_none() {
+            io.set_timer(&mut self.step_timer, ID, AdapterTimer::Step, Some(io.cx.now + STEP_INTERVAL));
+        }
+    }
+
+    fn run(&mut self, io: &mut Io, job: Job) {
+        let work = match job {
+            Job::Deliver(key) => self.deliver_lines(io, key).unwrap_or(0),
+            Job::List(listing) => self.list_channels(io, listing),
+        };
+        self.scheduler.spend(io.cx.now, work + TASK_WORK_MIN);
+    }
+
+    /// When a client's next message may be handled, if a budget is used up. A flood of subscriptions is therefore read no faster than
+    /// the cluster can process it.
+    fn busy_until(&self, io: &Io) -> Option<Time> {
+        io.broker.named().busy_until(io.cx.now).or(self.scheduler.busy_until(io.cx.now))
+    }
+}
+
+impl Adapter for Pusher {
+    fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
+        match notification {
+            Notification::Messages(batch) => {
+                let lines = self.encoder.lines(&io.cx.env.memory, &batch.frames);
+                if !batch.is_repeated {
+                    self.encoder.clear();
+                }
+                self.queue_lines(io, key, lines);
+            }
+            Notification::Subscribed(channel) => self.on_subscribed(io, key, channel),
+            Notification::PresenceFull(name) => self.on_presence_full(io, key, &name),
+            Notification::UrlResponse(response) => self.webhooks.on_response(io, &response),
+            other => {
+                if let Some((handshake, admitted)) = self.handshakes.on_broker(io, key, other) {
+                    self.accept(io, handshake, admitted);
+                }
+            }
+        }
+    }
+
+    fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        self.handshakes.on_node(io, event);
+        match event {
+            NodeEvent::Draining => self.drain_fallback(io),
+            NodeEvent::Stopped => self.webhooks.stop(io),
+            NodeEvent::Evicted => {
+                self.end_all_sessions(io, Closure { code: CloseCode::RESTART, reason: LEFT_CLUSTER });
+                self.copies = EventCache::default();
+                self.cache_queries.clear();
+            }
+            NodeEvent::NodeEnded(node) => {
+                self.forget_stores_on(io, node);
+                self.forget_requests_on(io, node);
+                self.forget_shards_on(io, node);
+            }
+            NodeEvent::LastCall | NodeEvent::Unavailable => {}
+        }
+    }
+
+    fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {
+        match timer {
+            AdapterTimer::Handshake(key) => self.handshakes.on_timer(io, key),
+            AdapterTimer::Client(key) => self.on_session_timer(io, key),
+            AdapterTimer::Retry => self.webhooks.retry(io),
+            AdapterTimer::Step => {
+                self.step_timer = None;
+                self.scheduler.start_step(io.cx.now);
+                while let Some(job) = self.scheduler.pop(io.cx.now) {
+                    self.run(io, job);
+                }
+                io.set_timer(
+                    &mut self.step_timer,
+                    ID,
+                    AdapterTimer::Step,
+                    (self.scheduler.len() > 0).then(|| io.cx.now + STEP_INTERVAL),
+                );
+            }
+        }
+    }
+
+    /// Ends a fallback session that is closed.
+    fn on_task(&mut self, io: &mut Io, key: Key) -> usize {
+        self.end_session(io, key);
+        0
+    }
+
+    fn on_data(&mut self, io: &mut Io, conn: ConnId, bytes: &mut [u8]) -> usize {
+        self.read_websocket(io, conn, bytes)
+    }
+
+    fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
+        let Sender { conn, form, .. } = client.sender;
+        if form.is_stream() {
+            self.detach(io, Key::of(client.sender.client), true);
+            return streaming::end(io, conn, form, code);
+        }
+        self.release(io, client, Some(code));
+        io.conns().close_websocket(conn, code, reason, false);
+    }
+
+    fn on_disconnected(&mut self, io: &mut Io, client: ClientInfo) {
+        // The stream of a fallback session is not a client of the broker. Its session is.
+        match client.sender.form.is_stream() {
+            true => self.detach(io, Key::of(client.sender.client), true),
+            false => self.release(io, client, None),
+        }
+    }
+
+    fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
+        match self.queries.remove(&key) {
+            Some(query) => query.time_out(io),
+            None => self.end_poll(io, key),
+        }
+    }
+
+    fn on_request_cancelled(&mut self, io: &mut Io, key: Key) {
+        self.queries.remove(&key);
+        self.detach(io, key, true);
+    }
+}

@@ -1,0 +1,376 @@
+//! What all parts of the broker share: the router, the catalogue, timers, and the queues of events and deferred steps.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::{Bytes, BytesMut};
+
+use super::flow_control::Credit;
+use super::interface::{AdapterId, Batch, BrokerEvent, ControlRequest, Key, Notification, ShardAddr, Sink, Tag};
+use super::router::Router;
+use super::table::{Local, Receiver, SlotIndex};
+use crate::action::{Action, Actions};
+use crate::auth::tokens::PassId;
+use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::base::time::Time;
+use crate::base::timers::Timers;
+use crate::config::Config;
+use crate::context::{Cx, Env};
+use crate::hooks::HookId;
+use crate::model::catalogue::{Catalogue, Retention};
+use crate::model::pattern::envelope;
+use crate::model::refusal::Refusal;
+use crate::peer::{Mail, Order, Parcel, PeerId, PeerMessage, Ticket};
+use crate::telemetry::event::Event;
+use crate::telemetry::metrics::{AnyLimit, Counter};
+use crate::wire::encoding::{Form, Place};
+use crate::wire::frame;
+use crate::wire::frame::OpCode;
+
+/// The most events for which the queue keeps memory while it is empty.
+const IDLE_CAPACITY: usize = 64;
+/// Enough bytes for the error message of any refusal.
+const REFUSAL_BYTES: usize = 192;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Timer {
+    /// The idle timeout of a channel.
+    Channel(ChannelId),
+    Token(ChannelId, PassId),
+    /// Something in a history expires.
+    History(ChannelId),
+    Rebalance,
+    Replication,
+    Webhook(ChannelId, HookId),
+    PageRequests,
+    NamedChannels,
+    Occupancy,
+}
+
+/// Work that runs once all earlier events have been handled.
+#[derive(Debug)]
+pub(super) enum Deferred {
+    /// A `Mail::Deliver` that has admitted some of its recipients.
+    Deliver {
+        channel: ChannelId,
+        from: ClientId,
+        to: ShardAddr,
+        parcel: Box<Parcel>,
+    },
+    /// Respond to `Mail::AskHooks`.
+    WebhookStates {
+        channel: ChannelId,
+        to: ShardAddr,
+        ticket: Ticket,
+    },
+    /// Acknowledge the change with this number to shard 0.
+    Acknowledge(u64),
+    Report(Box<Event>),
+    UnfollowIfIdle(ChannelId),
+    /// This shard has started to serve a history that has webhooks.
+    HistoryOpened(ChannelId),
+    /// Messages were committed to such a history.
+    Committed(ChannelId),
+    /// A channel was last used at `active`, as far as the cluster knew at `asked`.
+    Expire {
+        channel: ChannelId,
+        asked: Time,
+        active: Time,
+    },
+    /// The clients are gone after the node's eviction with this number.
+    Reset(u64),
+}
+
+/// A client that the subscription table cannot deliver to: its sink is an adapter, or it only publishes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Recipient {
+    pub(super) adapter: AdapterId,
+    pub(super) sink: Sink,
+}
+
+/// The state behind a [`Bus`], apart from the router and the catalogue.
+#[derive(Debug, Default)]
+pub(super) struct Common {
+    timers: Timers<Timer>,
+    events: VecDeque<BrokerEvent>,
+    deferred: VecDeque<Deferred>,
+    last_client: u64,
+    last_ticket: u64,
+    /// Whether channels may exist that are not in the catalogue.
+    allows_named: bool,
+    pub(super) recipients: BTreeMap<Key, Recipient>,
+    /// On shard 0: the nodes that know all channels on which this node has subscribers.
+    pub(super) known_nodes: BTreeSet<Life>,
+    /// Whether the node has left its cluster for good.
+    pub(super) has_left: bool,
+}
+
+impl Common {
+    pub(super) fn new(allows_named: bool) -> Self {
+        Common { allows_named, ..Common::default() }
+    }
+
+    pub(super) fn allows_named(&self) -> bool {
+        self.allows_named
+    }
+
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.events.is_empty() && self.deferred.is_empty()
+    }
+
+    pub(super) fn next_event(&mut self) -> Option<BrokerEvent> {
+        if self.events.is_empty() && self.events.capacity() > IDLE_CAPACITY {
+            self.events = VecDeque::new();
+        }
+        self.events.pop_front()
+    }
+
+    pub(super) fn next_deferred(&mut self) -> Option<Deferred> {
+        self.deferred.pop_front()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.timers.first()
+    }
+
+    pub(super) fn next_timer(&mut self, now: Time) -> Option<Timer> {
+        self.timers.pop_due(now)
+    }
+
+    pub(super) fn set_timer(&mut self, slot: &mut Option<Time>, timer: Timer, at: Option<Time>) {
+        self.timers.set(slot, timer, at);
+    }
+}
+
+/// The context that the broker lends to its parts.
+pub(super) struct Bus<'a> {
+    pub(super) now: Time,
+    pub(super) config: &'a Config,
+    pub(super) env: &'a mut Env,
+    pub(super) out: &'a mut Actions,
+    pub(super) router: &'a mut Router,
+    pub(super) catalogue: &'a Catalogue,
+    pub(super) common: &'a mut Common,
+}
+
+impl Bus<'_> {
+    pub(super) fn emit(&mut self, event: BrokerEvent) {
+        self.common.events.push_back(event);
+    }
+
+    pub(super) fn notify(&mut self, tag: Tag, notification: Notification) {
+        self.emit(BrokerEvent::Notify(tag, notification));
+    }
+
+    pub(super) fn request_control(&mut self, request: ControlRequest) {
+        self.emit(BrokerEvent::Control(request));
+    }
+
+    pub(super) fn defer(&mut self, step: Deferred) {
+        self.common.deferred.push_back(step);
+    }
+
+    pub(super) fn set_timer(&mut self, slot: &mut Option<Time>, timer: Timer, at: Option<Time>) {
+        self.common.set_timer(slot, timer, at);
+    }
+
+    pub(super) fn report(&mut self, event: Event) {
+        self.out.push(Action::Report(event));
+    }
+
+    pub(super) fn limit_reached(&mut self, limit: impl Into<AnyLimit>) {
+        Cx { now: self.now, config: self.config, env: self.env, out: self.out }
+            .limit_reached(&mut self.router.metrics, limit);
+    }
+
+    pub(super) fn shard(&self) -> ShardId {
+        self.router.shard()
+    }
+
+    pub(super) fn shards(&self) -> u16 {
+        self.config.shards.max(1)
+    }
+
+    pub(super) fn addr(&self) -> ShardAddr {
+        (self.router.life, self.shard())
+    }
+
+    pub(super) fn epoch(&self) -> u64 {
+        self.router.members.epoch()
+    }
+
+    /// Whether owners accept requests of the current epoch.
+    pub(super) fn is_epoch_open(&self) -> bool {
+        self.router.opened > 0 && self.router.opened == self.epoch()
+    }
+
+    /// Whether a message about replicas is older than this shard's last report about them.
+    pub(super) fn is_stale(&self, epoch: u64) -> bool {
+        epoch < self.router.sealed
+    }
+
+    pub(super) fn client(&self, key: Key) -> ClientId {
+        ClientId { life: self.router.life, shard: self.shard(), serial: key.0 }
+    }
+
+    pub(super) fn next_client(&mut self) -> ClientId {
+        self.common.last_client += 1;
+        self.client(Key(self.common.last_client))
+    }
+
+    pub(super) fn next_ticket(&mut self) -> Ticket {
+        self.common.last_ticket += 1;
+        Ticket(self.common.last_ticket)
+    }
+
+    pub(super) fn retention(&self, channel: ChannelId) -> Option<Retention> {
+        self.catalogue.get(channel)?.channel.history
+    }
+
+    /// Whether a channel may be used although it is not in the catalogue.
+    pub(super) fn is_named(&self, channel: ChannelId) -> bool {
+        channel.is_named() && self.common.allows_named
+    }
+
+    /// The channel's slot in the subscription table, which is created if necessary. `None` if there is no such channel.
+    pub(super) fn slot(&mut self, channel: ChannelId) -> Option<SlotIndex> {
+        match self.catalogue.get(channel) {
+            Some(entry) => Some(self.router.roster.place(channel, &entry.channel, entry.since)),
+            None => self.is_named(channel).then(|| self.router.roster.place_named(channel)),
+        }
+    }
+
+    /// The channel's entry in the subscription table, which is created if necessary.
+    pub(super) fn local_or_insert(&mut self, channel: ChannelId) -> Option<&mut Local> {
+        let slot = self.slot(channel)?;
+        self.router.roster.at(slot)
+    }
+
+    pub(super) fn local(&mut self, channel: ChannelId) -> Option<&mut Local> {
+        let slot = self.router.roster.find(channel)?;
+        self.router.roster.at(slot)
+    }
+
+    pub(super) fn subscriber_count(&self, channel: ChannelId) -> usize {
+        self.router.roster.get(channel).map_or(0, |local| local.receivers.len())
+    }
+
+    /// Removes a named channel from the subscription table if nobody uses it.
+    pub(super) fn remove_if_idle(&mut self, channel: ChannelId) {
+        if self.is_named(channel)
+            && self.catalogue.get(channel).is_none()
+            && self.router.roster.get(channel).is_some_and(Local::is_idle)
+        {
+            self.router.roster.remove(channel);
+        }
+    }
+
+    pub(super) fn send_to(&mut self, peer: PeerId, mail: Mail) {
+        self.router.forward(peer, mail, None, self.out);
+    }
+
+    /// Sends a message that contains its own address.
+    pub(super) fn send(&mut self, mail: Mail) {
+        self.send_from(None, mail);
+    }
+
+    /// Like [`Bus::send`], and pauses the connection `source` while the peer's window is full.
+    pub(super) fn send_from(&mut self, source: Option<ConnId>, mail: Mail) {
+        let next = self.router.next_hop(&mail).unwrap_or(PeerId::Shard(self.shard()));
+        self.router.forward(next, mail, source, self.out);
+    }
+
+    /// Sends a message to a shard of this node, which may be this one.
+    pub(super) fn send_to_shard(&mut self, shard: ShardId, message: impl Into<PeerMessage>) {
+        match message.into() {
+            PeerMessage::Mail(mail) => self.send_to(PeerId::Shard(shard), mail),
+            PeerMessage::Order(order) => self.router.order(shard, order, self.out),
+        }
+    }
+
+    pub(super) fn send_to_siblings<M: Into<PeerMessage>>(&mut self, mut message: impl FnMut() -> M) {
+        for shard in self.router.others() {
+            self.send_to_shard(shard, message());
+        }
+    }
+
+    pub(super) fn send_to_all_shards<M: Into<PeerMessage>>(&mut self, mut message: impl FnMut() -> M) {
+        self.send_to_shard(self.shard(), message());
+        self.send_to_siblings(message);
+    }
+
+    pub(super) fn give_credit(&mut self, credits: impl IntoIterator<Item = Credit>) {
+        for (peer, bytes) in credits {
+            self.send_to(peer, Mail::Credit { bytes });
+        }
+    }
+
+    pub(super) fn unthrottle(&mut self, conns: impl IntoIterator<Item = ConnId>) {
+        self.common.events.extend(conns.into_iter().map(BrokerEvent::Unthrottled));
+    }
+
+    /// Sends the batch that the router is gathering, and reports refused messages.
+    pub(super) fn flush(&mut self) {
+        self.router.flush(self.out);
+        self.report_refusals();
+    }
+
+    /// Notifies the publishers of messages that have turned out to reach nobody.
+    #[inline]
+    pub(super) fn report_refusals(&mut self) {
+        if !self.router.refused.is_empty() {
+            let mut refused = std::mem::take(&mut self.router.refused);
+            for (publisher, refusal) in refused.drain(..) {
+                self.refuse(publisher, refusal);
+            }
+            self.router.refused = refused;
+        }
+    }
+
+    /// Reports the result of a publish. A publisher hears about its messages in the order in which it sent them.
+    #[cold]
+    pub(super) fn report_in_order(&mut self, publisher: ClientId, result: Result<(), Refusal>) {
+        self.report_refusals();
+        if let Err(refusal) = result {
+            self.flush();
+            self.refuse(publisher, refusal);
+        }
+    }
+
+    /// Tells a client of this shard that one of its messages reached nobody.
+    #[cold]
+    pub(super) fn refuse(&mut self, publisher: ClientId, refusal: Refusal) {
+        self.router.metrics.add(Counter::MessagesRefused, 1);
+        let key = Key::of(publisher);
+        let (conn, form) = match (self.common.recipients.get(&key).copied(), self.router.roster.receiver(key.0)) {
+            (Some(Recipient { adapter, sink: Sink::Adapter(_) }), _) => {
+                return self.notify(Tag { adapter, key }, Notification::Refused(refusal));
+            }
+            (Some(Recipient { sink: Sink::Direct { conn, form }, .. }), _)
+            | (None, Some(&Receiver { conn, form, .. })) => (conn, form),
+            (None, None) => return,
+        };
+        let (mut text, mut frames) = (BytesMut::with_capacity(REFUSAL_BYTES), BytesMut::with_capacity(REFUSAL_BYTES));
+        envelope::error_message(&mut text, refusal.code(), refusal.reason());
+        frame::encode(&mut frames, OpCode::Text, &text);
+        self.write(conn, form, frames.freeze());
+    }
+
+    /// Delivers messages to a [`Recipient`], if it is still connected.
+    pub(super) fn deliver(&mut self, key: Key, frames: Bytes) {
+        match self.common.recipients.get(&key).copied() {
+            Some(Recipient { sink: Sink::Direct { conn, form }, .. }) => self.write(conn, form, frames),
+            Some(Recipient { adapter, sink: Sink::Adapter(_) }) => {
+                // The router queues the recipients of a batch one after another.
+                let is_repeated = matches!(self.router.inbox.front(), Some(PeerMessage::Order(Order::Caught(_, next))) if std::ptr::eq(&next[..], &frames[..]));
+                self.notify(Tag { adapter, key }, Notification::Messages(Batch { frames, is_repeated }));
+            }
+            None => {}
+        }
+    }
+
+    pub(super) fn write(&mut self, conn: ConnId, form: Form, mut bytes: Bytes) {
+        self.router.scribe.write(&mut bytes, form, Place::Passing);
+        self.out.push(Action::Send { conn, bytes });
+    }
+}

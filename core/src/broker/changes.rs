@@ -1,0 +1,75 @@
+//! Derives catalogue changes from a snapshot, and reports applied ones.
+
+use std::collections::BTreeMap;
+
+use super::bus::{Bus, Deferred};
+use crate::auth::tokens::Pass;
+use crate::base::id::ChannelId;
+use crate::hooks::{Hook, HookChange, HookId};
+use crate::model::catalogue::{Catalogue, Channel, Command, Outcome, Removal};
+use crate::telemetry::event::Event;
+use crate::telemetry::metrics::{Counter, Gauge};
+
+/// The changes that turn the catalogue's channels into `wanted`.
+pub(super) fn channel_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, Channel)>) -> Vec<Command> {
+    let wanted: BTreeMap<_, _> = wanted.into_iter().collect();
+    let removed = catalogue.range(None).filter(|(id, entry)| wanted.get(id) != Some(&entry.channel));
+    let mut changes: Vec<_> = removed.map(|(id, _)| Command::Delete { id, why: Removal::Deleted }).collect();
+    let added =
+        wanted.into_iter().filter(|(id, channel)| catalogue.get(*id).is_none_or(|entry| entry.channel != *channel));
+    changes.extend(added.map(|(id, channel)| Command::Create { id, channel }));
+    changes
+}
+
+/// The same for webhooks, once their channels exist.
+pub(super) fn webhook_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, HookId, Hook)>) -> Vec<Command> {
+    let wanted: BTreeMap<_, _> = wanted.into_iter().map(|(channel, id, hook)| ((channel, id), hook)).collect();
+    let known = catalogue.hooks();
+    let removed = known.all().filter(|(channel, id, hook)| wanted.get(&(*channel, *id)) != Some(*hook));
+    let mut changes: Vec<_> =
+        removed.map(|(channel, id, _)| Command::Hook { channel, id, change: HookChange::Delete }).collect();
+    let added = wanted.into_iter().filter(|((channel, id), hook)| known.get(*channel, *id) != Some(hook));
+    changes.extend(added.map(|((channel, id), hook)| Command::Hook {
+        channel,
+        id,
+        change: HookChange::Create(Box::new(hook)),
+    }));
+    changes
+}
+
+/// The same for scoped tokens.
+pub(super) fn token_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, Pass)>) -> Vec<Command> {
+    let wanted: BTreeMap<_, _> = wanted.into_iter().map(|(channel, pass)| ((channel, pass.id), pass)).collect();
+    let known = catalogue.passes();
+    let removed = known.iter().filter(|(channel, pass)| wanted.get(&(*channel, pass.id)) != Some(pass));
+    let mut changes: Vec<_> = removed.map(|(channel, pass)| Command::Revoke { channel, pass: pass.id }).collect();
+    let added = wanted.into_iter().filter(|((channel, id), pass)| known.get(*channel, *id) != Some(pass));
+    changes.extend(added.map(|((channel, _), pass)| Command::Admit { channel, pass, at: 0 }));
+    changes
+}
+
+/// On shard 0: counts and logs a change. The catalogue had `before` channels.
+pub(super) fn report(bus: &mut Bus, command: &Command, outcome: Outcome, before: usize) {
+    let metrics = &mut bus.router.metrics;
+    metrics.set(Gauge::Channels, bus.catalogue.len() as u64);
+    let (counter, count, event) = match (command, outcome) {
+        (Command::Create { id, channel }, Outcome::Created) => {
+            (Counter::ChannelsCreated, 1, Event::ChannelCreated { channel: *id, pattern: channel.pattern })
+        }
+        (Command::Delete { id, why }, Outcome::Deleted) => {
+            let timed_out = *why == Removal::TimedOut;
+            let counter = if timed_out { Counter::ChannelsTimedOut } else { Counter::ChannelsDeleted };
+            (counter, 1, Event::ChannelDeleted { channel: *id, timed_out })
+        }
+        (Command::Reset, _) => {
+            (Counter::ChannelsDeleted, before as u64, Event::AllChannelsDeleted { channels: before as u64 })
+        }
+        _ => return,
+    };
+    metrics.add(counter, count);
+    match counter {
+        Counter::ChannelsCreated => bus.report(event),
+        // The log shows the clients leaving first.
+        _ => bus.defer(Deferred::Report(Box::new(event))),
+    }
+}

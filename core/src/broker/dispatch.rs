@@ -1,0 +1,429 @@
+//! Passes peer messages, timers and deferred steps to the parts of the broker. Every match here is exhaustive.
+
+use std::collections::VecDeque;
+
+use super::barrier::Position;
+use super::bus::{Bus, Deferred, Timer};
+use super::control::Proposer;
+use super::history::Notice;
+use super::interface::{BrokerEvent, ControlRequest, Key, Notification, ShardAddr};
+use super::publishes::Sent;
+use super::readers::Reader;
+use super::router::WayBill;
+use super::statistics::Purpose;
+use super::subscriptions::{CountRequest, Decision, Subscriptions};
+use super::{Broker, expiry, interest};
+use crate::base::id::{ChannelId, ClientId, GATE, Life, ShardId};
+use crate::base::time::Time;
+use crate::context::Cx;
+use crate::hooks::{CallId, UrlAnswer};
+use crate::model::catalogue::{Command, Outcome, Removal};
+use crate::model::refusal::Refusal;
+use crate::peer::{Address, Handed, Mail, MarkAt, Order, Parcel, PeerId, PeerMessage, Ticket};
+use crate::telemetry::metrics::Metrics;
+
+/// What became of a peer message.
+enum Handled {
+    Done,
+    /// It was passed on to a peer whose window is now full, so its credit is withheld.
+    Full(PeerId),
+    /// It waits until owners may decide, and so does its credit.
+    Postponed,
+}
+
+impl From<Option<PeerId>> for Handled {
+    fn from(full: Option<PeerId>) -> Self {
+        full.map_or(Handled::Done, Handled::Full)
+    }
+}
+
+impl Broker {
+    /// Whether no event, deferred step or message to this shard is pending.
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.shared.common.is_idle() && self.shared.router.inbox.is_empty()
+    }
+
+    /// The shard takes all events before it calls anything else in this file.
+    pub(crate) fn next_event(&mut self) -> Option<BrokerEvent> {
+        self.shared.common.next_event()
+    }
+
+    /// Runs one deferred step. Returns false if there is none.
+    pub(crate) fn run_deferred(&mut self, cx: &mut Cx) -> bool {
+        let Some(step) = self.shared.common.next_deferred() else { return false };
+        let bus = &mut self.shared.bus(cx);
+        match step {
+            Deferred::Deliver { channel, from, to, parcel } => deliver(bus, channel, from, to, *parcel),
+            Deferred::WebhookStates { channel, to, ticket } => {
+                bus.send(Mail::HookStates {
+                    to,
+                    ticket,
+                    states: self.webhooks.states(bus, &self.replication, channel),
+                });
+            }
+            Deferred::Acknowledge(number) => bus.send_to_shard(GATE, Order::Applied(number)),
+            Deferred::Report(event) => bus.report(*event),
+            Deferred::UnfollowIfIdle(channel) => self.readers.unfollow_if_idle(bus, channel),
+            Deferred::HistoryOpened(channel) => self.webhooks.on_history_opened(bus, &mut self.replication, channel),
+            Deferred::Committed(channel) => self.webhooks.on_committed(bus, &mut self.replication, channel),
+            // If the timeout had not passed when the peers were asked, the channel may have been used since.
+            Deferred::Expire { channel, asked, active } => {
+                if expiry::check(bus, channel, asked, active) {
+                    self.control.propose(
+                        bus,
+                        Proposer::Expiry(channel),
+                        Command::Delete { id: channel, why: Removal::TimedOut },
+                        None,
+                    );
+                }
+            }
+            Deferred::Reset(evictions) => self.reset(cx, evictions),
+        }
+        true
+    }
+
+    /// Handles one message that this shard has sent to itself. Returns false if there is none.
+    pub(crate) fn run_inbox(&mut self, cx: &mut Cx) -> bool {
+        let Some(message) = self.shared.router.inbox.pop_front() else { return false };
+        self.on_message(cx, self.shared.router.shard(), message);
+        true
+    }
+
+    #[inline]
+    pub(crate) fn has_outgoing_mail(&self) -> bool {
+        !self.shared.router.outbox.is_empty()
+    }
+
+    /// On shard 0: the messages for other nodes.
+    #[inline]
+    pub(crate) fn outbox(&mut self) -> &mut VecDeque<(Life, Mail)> {
+        &mut self.shared.router.outbox
+    }
+
+    pub(crate) fn send_order(&mut self, cx: &mut Cx, shard: ShardId, order: Order) {
+        self.shared.bus(cx).send_to_shard(shard, order);
+    }
+
+    pub(crate) fn send_order_to_siblings(&mut self, cx: &mut Cx, order: impl FnMut() -> Order) {
+        self.shared.bus(cx).send_to_siblings(order);
+    }
+
+    pub(crate) fn send_order_to_all(&mut self, cx: &mut Cx, order: impl FnMut() -> Order) {
+        self.shared.bus(cx).send_to_all_shards(order);
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.shared.common.deadline()
+    }
+
+    /// Runs the earliest timer if it is due at `at`.
+    pub(crate) fn run_timer(&mut self, cx: &mut Cx, at: Time) {
+        let Some(timer) = self.shared.common.next_timer(at) else { return };
+        let bus = &mut self.shared.bus(cx);
+        match timer {
+            Timer::Channel(channel) => {
+                if expiry::on_timer(bus, channel) {
+                    self.statistics.query(bus, &mut self.readers, Purpose::Expire(bus.now), vec![channel]);
+                }
+            }
+            Timer::Token(channel, token) => self.token_users.on_timer(bus, channel, token),
+            Timer::History(channel) => self.replication.expire(bus, channel),
+            Timer::Rebalance => {
+                if self.rebalance.on_timer(bus, &mut self.replication) {
+                    self.seal_if_ready(cx);
+                }
+            }
+            Timer::Replication => self.replication.on_timer(bus),
+            Timer::Webhook(channel, id) => {
+                self.webhooks.on_timer(bus, &mut self.replication, &mut self.control, (channel, id))
+            }
+            Timer::PageRequests => self.replication.serve_queued_pages(bus),
+            Timer::NamedChannels => self.named.on_timer(bus),
+            Timer::Occupancy => self.named.on_occupancy_timer(),
+        }
+    }
+
+    pub(crate) fn on_url_response(&mut self, cx: &mut Cx, call: CallId, response: Result<UrlAnswer, String>) {
+        self.webhooks.on_response(&mut self.shared.bus(cx), &mut self.replication, &mut self.control, call, response);
+    }
+
+    /// A shard or the host has reported metrics.
+    pub(crate) fn on_measured(&mut self, cx: &mut Cx, ticket: Ticket, metrics: &Metrics) {
+        self.control.on_measured(&mut self.shared.bus(cx), ticket, metrics);
+    }
+
+    /// Handles a message from a shard of this node.
+    pub(crate) fn on_message(&mut self, cx: &mut Cx, from: ShardId, message: PeerMessage) {
+        match message {
+            PeerMessage::Mail(mail) => self.on_mail(cx, PeerId::Shard(from), mail),
+            PeerMessage::Order(order) if order.is_of_a_life() && self.status.is_behind(PeerId::Shard(from)) => {}
+            PeerMessage::Order(order) => self.on_order(cx, from, order),
+        }
+    }
+
+    fn on_order(&mut self, cx: &mut Cx, from: ShardId, order: Order) {
+        let bus = &mut self.shared.bus(cx);
+        match order {
+            Order::Propose(ticket, command, address) => self.control.on_proposal(bus, from, ticket, command, address),
+            Order::Apply(number, command) => {
+                self.apply(cx, &command);
+                self.acknowledge(cx, number);
+            }
+            Order::Members(number, members) => {
+                self.set_members(cx, *members, false);
+                self.acknowledge(cx, number);
+            }
+            Order::Applied(number) => bus.request_control(ControlRequest::Applied(from, number)),
+            Order::Settled(ticket, outcome) => match (self.control.take_proposer(ticket), outcome) {
+                (Some(Proposer::Adapter(tag)), _) => bus.notify(tag, Notification::Changed(outcome)),
+                (Some(Proposer::Expiry(channel)), Outcome::NoLeader | Outcome::Unknown) => expiry::retry(bus, channel),
+                (Some(Proposer::Expiry(_)) | None, _) | (Some(Proposer::Webhook(..)), Outcome::Hooked) => {}
+                (Some(Proposer::Webhook(channel, id)), _) => self.webhooks.retry(bus, channel, id),
+            },
+            Order::Count { client, channel, from, pull, sits, epoch } => {
+                self.subscriptions.count(bus, CountRequest { client, channel, from, pull, is_subscriber: sits, epoch });
+            }
+            Order::Uncount(address) => self.subscriptions.uncount(address),
+            Order::Abroad(channel, is_interested) => interest::on_remote_interest(bus, channel, is_interested),
+            Order::AbroadNoted(channel) => interest::on_remote_interest_acknowledged(bus, channel),
+            Order::Lease(until) => self.on_lease(cx, until),
+            Order::Out(evictions) => self.on_evicted(cx, from, evictions),
+            Order::Life(life) => bus.router.life = life,
+            Order::Disk(trouble) => self.status.set_disk_trouble(trouble),
+            Order::Serves => _ = self.status.set_serving(from),
+            Order::Drained => bus.request_control(ControlRequest::SiblingDrained),
+            Order::Fail => bus.request_control(ControlRequest::Fail),
+            Order::Operate(ticket, operation) => {
+                bus.request_control(ControlRequest::Operate { from, ticket, operation })
+            }
+            Order::Operated(ticket, result) => self.control.on_operated(bus, ticket, result),
+            Order::HeldAbroad(step, node, epoch) => {
+                self.epochs.on_others_held(step, Position { node, epoch });
+                self.seal_if_ready(cx);
+            }
+            Order::Sealed(epoch, ledger) => self.epochs.on_sealed(bus, from, epoch, *ledger),
+            Order::Opened(epoch, ledger) => self.open_epoch(cx, epoch, *ledger),
+            Order::Caught(serial, frames) => bus.deliver(Key(serial), frames),
+            Order::Measure(ticket) => bus.request_control(ControlRequest::Measure { from, ticket }),
+            Order::Measured(ticket, metrics) => self.control.on_measured(bus, ticket, &metrics),
+            // A released variant that is never sent.
+            Order::Errand(_) => {}
+        }
+    }
+
+    /// Handles a message from any peer, and gives credit for its data.
+    pub(crate) fn on_mail(&mut self, cx: &mut Cx, peer: PeerId, mail: Mail) {
+        let data = mail.data().filter(|_| peer != PeerId::Shard(self.shared.router.shard()));
+        let is_stale = mail.is_of_a_life() && self.status.is_behind(peer);
+        match (if is_stale { Handled::Done } else { self.route(cx, peer, mail) }, data) {
+            (Handled::Postponed, _) | (_, None) => {}
+            (Handled::Full(next), Some(bytes)) => self.shared.router.windows.keep_back(next, peer, bytes),
+            (Handled::Done, Some(bytes)) => {
+                if let Some(credit) = self.shared.router.windows.dealt(peer, bytes) {
+                    self.shared.bus(cx).give_credit([credit]);
+                }
+            }
+        }
+    }
+
+    pub(super) fn retry_postponed(&mut self, cx: &mut Cx) {
+        for (peer, mail) in std::mem::take(&mut self.postponed) {
+            self.on_mail(cx, peer, mail);
+        }
+    }
+
+    /// Drops, postpones, relays or handles a message.
+    fn route(&mut self, cx: &mut Cx, peer: PeerId, mail: Mail) -> Handled {
+        let router = &mut self.shared.router;
+        let (epoch, next) = (router.members.epoch(), router.next_hop(&mail));
+        let must_wait = match (mail.asked_in(), &mail) {
+            // Its sender repeats it in the new epoch.
+            (Some(asked), _) if asked < epoch => return Handled::Done,
+            (Some(asked), _) => asked > epoch || next.is_none() && !router.may_decide(cx.now),
+            // It must not overtake the subscription that it ends.
+            (None, Mail::Leave { .. }) => next.is_none() && (router.opened != epoch || !self.postponed.is_empty()),
+            (None, _) => false,
+        };
+        if must_wait {
+            self.postponed.push_back((peer, mail));
+            return Handled::Postponed;
+        }
+        if matches!(mail, Mail::Piece { .. }) {
+            self.replication.record_transfer(cx.now);
+        }
+        let is_for_ended_node = || matches!(mail.address(), Some(Address::Shard(node, _)) if node != router.life);
+        match next {
+            Some(next) if router.is_gate() => {
+                router.forward(next, mail, None, cx.out);
+                router.windows.is_full(next).then_some(next).into()
+            }
+            Some(_) => Handled::Done,
+            None if is_for_ended_node() && !mutant!(AnswersForTheDead) => {
+                if let Mail::Deliver { from, to: (life, shard), parcel, .. } = mail {
+                    for Handed { serial, .. } in parcel.handed {
+                        let to = ClientId { life, shard, serial };
+                        router.miss(WayBill { slot: None, from, to, tell: parcel.epoch.is_none() }, cx.out);
+                    }
+                    self.shared.bus(cx).report_refusals();
+                }
+                Handled::Done
+            }
+            None => self.handle(cx, peer, mail),
+        }
+    }
+
+    /// Handles a message that is for this shard.
+    fn handle(&mut self, cx: &mut Cx, peer: PeerId, mail: Mail) -> Handled {
+        let Broker { subscriptions, readers, replication, webhooks, statistics, .. } = self;
+        let bus = &mut self.shared.bus(cx);
+        match mail {
+            // Subscriptions.
+            Mail::Seat { client, channel, pull, epoch } => Subscriptions::decide(bus, client, channel, pull, epoch),
+            Mail::Seated { client, verdict, epoch, stamp } => {
+                subscriptions.on_decision(bus, readers, Key::of(client), epoch, Decision { verdict, position: stamp });
+            }
+            Mail::Leave { client, channel } => {
+                bus.router.homes.get_mut(&channel).into_iter().for_each(|owner| owner.leave(client))
+            }
+            Mail::Interest { channel } => interest::on_interest(bus, peer, channel),
+            Mail::InterestNoted { channel } => match peer {
+                PeerId::Node(node) => interest::on_node_acknowledged(bus, node, channel),
+                PeerId::Shard(_) => {
+                    for key in bus.router.roster.noted(channel).into_iter().map(Key) {
+                        if !self.named.on_interest_known(bus, channel, key) {
+                            subscriptions.request_admission(bus, key);
+                        }
+                    }
+                }
+            },
+            Mail::Disinterest { channel, active } => interest::on_disinterest(bus, peer, channel, active),
+            Mail::Survey { ticket, channels } => statistics.on_query(bus, readers, peer, ticket, channels),
+            Mail::Surveyed { ticket, tallies } => statistics.on_response(bus, readers, peer, ticket, &tallies),
+
+            // Messages.
+            Mail::Publish { channel, from, back, frames } => {
+                return bus.router.land(channel, &frames, from, back, bus.out).into();
+            }
+            Mail::Ask { channel, from, wish, count, number, epoch } => {
+                bus.router.ask((channel, wish), from, count.0, (number, epoch), bus.out)
+            }
+            Mail::Turns { number, epoch, turns, .. } => {
+                bus.router.taken(number, epoch, &turns, bus.out);
+                bus.report_refusals();
+                let resumed = bus.router.asks.resumed();
+                bus.unthrottle(resumed);
+                let sent = self.publishes.take_assigned(bus);
+                self.send_receipts(cx, sent);
+            }
+            Mail::Deliver { channel, from, to, parcel } => {
+                if subscriptions.admit_recipients(bus, readers, &parcel) {
+                    // Their adapters activate them first.
+                    bus.defer(Deferred::Deliver { channel, from, to, parcel: Box::new(parcel) });
+                } else {
+                    deliver(bus, channel, from, to, parcel);
+                }
+            }
+            Mail::OriginGone { client } => bus.refuse(client, Refusal::OriginGone),
+            Mail::Trip { to, home, ticket } if to != home => bus.send(Mail::Trip { to: home, home, ticket }),
+            Mail::Trip { ticket, .. } => {
+                let sent = self.publishes.on_round_trip(ticket);
+                self.send_receipts(cx, sent);
+            }
+            Mail::Credit { bytes } => {
+                let (resumed, credits) = bus.router.windows.credited(peer, bytes);
+                bus.unthrottle(resumed);
+                bus.give_credit(credits);
+                replication.on_credit(bus);
+            }
+
+            // Epochs.
+            Mail::Held { step, life, epoch } => {
+                self.epochs.on_held(bus, peer, step, Position { node: life, epoch });
+                self.seal_if_ready(cx);
+            }
+            Mail::Reported { epoch, ledger, more } => self.epochs.on_report(bus, peer, epoch, *ledger, more),
+            Mail::Copies { epoch, copies } => self.epochs.on_logs_reported(bus, epoch, copies),
+
+            // Writing and reading histories.
+            Mail::Put { channel, epoch, put } => replication.append(bus, channel, epoch, put),
+            Mail::Kept { channel, number, end, .. } => {
+                let sent = self.publishes.on_stored(bus, channel, number, end);
+                self.send_receipts(cx, sent);
+            }
+            Mail::Read { channel, epoch, question } => replication.request_page(bus, channel, epoch, question),
+            Mail::Page { channel, epoch, page, .. } => match readers.on_page(bus, channel, epoch, page) {
+                Some((Reader::Pending(key), page)) => subscriptions.on_first_page(bus, key, page),
+                Some((Reader::Statistics(ticket), page)) => {
+                    statistics.on_history_end(bus, ticket, channel, Some(page.end))
+                }
+                Some((Reader::Group | Reader::Subscriber(_) | Reader::Read(_), _)) | None => {}
+            },
+            Mail::Live { channel, epoch, live } => return readers.on_live(bus, channel, epoch, &live).into(),
+            Mail::Unfollow { channel, from, ticket, .. } => replication.on_unfollow(channel, from, ticket),
+
+            // Replication. A command from before the last seal is void, and so is a response from another epoch.
+            Mail::Fetch { epoch, .. }
+            | Mail::Piece { epoch, .. }
+            | Mail::Copy { epoch, .. }
+            | Mail::Drop { epoch, .. }
+            | Mail::Marks { epoch, .. }
+            | Mail::Mark { epoch, .. }
+                if bus.is_stale(epoch) => {}
+            Mail::Copied { epoch, .. } | Mail::Dropped { epoch, .. } | Mail::Marked { epoch, .. }
+                if !replication.is_current(bus, epoch) => {}
+            Mail::Fetch { home, channel, .. } => replication.send_log(bus, home, channel),
+            Mail::Piece { from, channel, epoch, piece, .. } => replication.on_piece(bus, from, channel, epoch, &piece),
+            Mail::Copy { channel, epoch, run, .. } => replication.append_to_replica(bus, channel, epoch, &run),
+            Mail::Copied { channel, end, .. } => replication.on_replicated(bus, channel, end),
+            Mail::Drop { home, channel, epoch, .. } => replication.on_drop(bus, home, channel, epoch),
+            Mail::Dropped { from, channel, .. } => replication.on_dropped(bus, from, channel),
+
+            // Webhooks.
+            Mail::Marks { channel, marks, .. } => replication.replace_offsets(channel, marks),
+            Mail::Mark { home, channel, epoch, mark: MarkAt { hook, mark }, .. } => {
+                if bus.retention(channel).is_some() {
+                    replication.set_offset(channel, hook, mark);
+                }
+                bus.send(Mail::Marked { to: home, channel, epoch, hook });
+            }
+            Mail::Marked { channel, hook, .. } => webhooks.on_offset_stored(bus, replication, (channel, hook)),
+            Mail::AskHooks { channel, from, ticket, .. } => match replication.request_queue(bus, channel) {
+                Some(queue) => queue.push(mail),
+                // After the deliveries have started, if the history has just opened.
+                None => bus.defer(Deferred::WebhookStates { channel, to: from, ticket }),
+            },
+            Mail::HookStates { ticket, states, .. } => webhooks.on_states(bus, ticket, states),
+
+            // Notes.
+            Mail::Whisper { channel, from, note } => return self.named.on_broadcast(bus, channel, from, &note).into(),
+            Mail::Word { from, note, .. } => match Notice::decode(&note) {
+                Some(notice) => replication.on_notice(bus, from, notice),
+                None => self.named.on_unicast(bus, from, note),
+            },
+        }
+        Handled::Done
+    }
+
+    /// Counts the subscribers for the receipts of published batches.
+    pub(super) fn send_receipts(&mut self, cx: &mut Cx, sent: impl IntoIterator<Item = Sent>) {
+        for Sent { tag, channel, cursor } in sent {
+            self.statistics.query(
+                &mut self.shared.bus(cx),
+                &mut self.readers,
+                Purpose::Receipt(tag, cursor),
+                vec![channel],
+            );
+        }
+    }
+
+    /// Acknowledges a change once the adapters have handled its events.
+    fn acknowledge(&mut self, cx: &mut Cx, number: u64) {
+        self.shared.bus(cx).defer(Deferred::Acknowledge(number));
+    }
+}
+
+fn deliver(bus: &mut Bus, channel: ChannelId, from: ClientId, to: ShardAddr, parcel: Parcel) {
+    bus.router.deliver((channel, from), parcel.epoch, (to, parcel.handed), &parcel.frames, bus.out);
+    bus.report_refusals();
+}

@@ -1,0 +1,321 @@
+//! The types that adapters exchange with the broker.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::page::{StoredBatch, batches};
+use super::router::Sender;
+use super::table::{Receiver, SlotIndex};
+use crate::auth::grant::Grant;
+use crate::base::cursor::{Cursor, Resume, Since};
+use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::client_memory::Charge;
+use crate::hooks::UrlAnswer;
+use crate::model::catalogue::{Command, Outcome, Removal};
+use crate::model::operator::{Operation, Refused, Standing};
+use crate::model::refusal::Refusal;
+use crate::peer::note::{Whisper, Word};
+use crate::peer::{HookState, Page, Tally, Ticket};
+use crate::telemetry::metrics::Metrics;
+use crate::wire::encoding::Form;
+use crate::wire::frame;
+
+/// A shard of a node in one node session.
+pub(crate) type ShardAddr = (Life, ShardId);
+
+/// Identifies a protocol adapter. The broker only passes it back.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub(crate) struct AdapterId(pub(crate) u8);
+
+/// Identifies a client or a pending request within its shard.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Key(pub(crate) u64);
+
+impl Key {
+    pub(crate) fn of(client: ClientId) -> Self {
+        Key(client.serial)
+    }
+}
+
+/// The recipient of a [`Notification`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Tag {
+    pub(crate) adapter: AdapterId,
+    pub(crate) key: Key,
+}
+
+/// Stands in for a connection where the router's released types require one. No host allocates it.
+pub(super) const NO_CONNECTION: ConnId = ConnId { index: u32::MAX, generation: u32::MAX };
+
+/// Where the messages of a client go.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Sink {
+    /// The broker encodes them and writes them to the connection.
+    Direct { conn: ConnId, form: Form },
+    /// The adapter receives [`Notification::Messages`]. A connection that is given is paused when the client publishes too fast,
+    /// and closed with the channel.
+    Adapter(Option<ConnId>),
+}
+
+impl Sink {
+    pub(crate) fn conn(self) -> Option<ConnId> {
+        match self {
+            Sink::Direct { conn, .. } => Some(conn),
+            Sink::Adapter(conn) => conn,
+        }
+    }
+
+    /// An entry of the subscription table that delivers to this sink.
+    pub(super) fn receiver(self) -> Receiver {
+        let form = if let Sink::Direct { form, .. } = self { form } else { Form::Held };
+        Receiver { conn: self.conn().unwrap_or(NO_CONNECTION), echo: false, form, seated: false, stamp: None }
+    }
+
+    /// The handle of a client that is subscribed to no channel of the catalogue. `label` appears as its channel in the log.
+    pub(crate) fn detached(self, client: ClientId, label: ChannelId) -> Sender {
+        let Receiver { conn, form, .. } = self.receiver();
+        Sender { client, conn, channel: label, slot: SlotIndex::MAX, form }
+    }
+}
+
+/// A request for a subscription. A client whose grant only allows publishing is admitted without one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Subscribe {
+    pub(crate) grant: Grant,
+    /// The address that the client counts towards.
+    pub(crate) from: IpAddr,
+    /// Whether the client receives its own messages.
+    pub(crate) echo: bool,
+    /// Whether it takes part in round-robin delivery.
+    pub(crate) pull: bool,
+    /// Where it starts, if the channel has a history.
+    pub(crate) since: Since,
+    /// Whether it leaves the round-robin queue after one message.
+    pub(crate) once: bool,
+}
+
+/// A client that has passed all limits. Hand it to `Broker::activate` or `Broker::abandon` before the next event.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct Admitted {
+    pub(super) client: ClientId,
+    pub(super) request: Subscribe,
+    /// `None` for a client without a channel.
+    pub(super) slot: Option<SlotIndex>,
+    /// Its position in the round-robin queue.
+    pub(super) position: Option<u64>,
+    pub(super) page: Option<Box<Page>>,
+}
+
+impl Admitted {
+    pub(crate) fn client(&self) -> ClientId {
+        self.client
+    }
+
+    pub(crate) fn request(&self) -> &Subscribe {
+        &self.request
+    }
+
+    /// On a channel with a history: the cursor before its first message, and how that relates to the one it asked for.
+    pub(crate) fn start(&self) -> Option<(Cursor, Resume)> {
+        self.page.as_ref().map(|page| (page.before, page.resume))
+    }
+}
+
+/// The result of asking for a subscription.
+pub(crate) enum Subscribing {
+    Admitted(Admitted),
+    /// [`Notification::Admitted`] or [`Notification::Rejected`] follows.
+    Pending(Key),
+}
+
+/// Why a client was not admitted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Rejection {
+    NodeFull,
+    ChannelFull,
+    AddressFull,
+    NoChannel,
+    /// Its token expired or was revoked while it waited.
+    TokenEnded,
+    /// The cluster cannot decide now.
+    Unavailable,
+}
+
+/// Messages that were published together.
+#[derive(Clone, Debug)]
+pub(crate) struct Batch {
+    /// Unmasked WebSocket frames, which is how the broker stores and forwards messages.
+    pub(crate) frames: Bytes,
+    /// Whether the next event delivers the same batch to another client, so that an encoding is worth keeping.
+    pub(crate) is_repeated: bool,
+}
+
+impl Batch {
+    pub(crate) fn payloads(&self) -> impl Iterator<Item = &[u8]> {
+        frame::own(&self.frames).map(|(_, payload)| payload)
+    }
+}
+
+/// A page of the history for a subscriber that catches up.
+#[derive(Debug)]
+pub(crate) struct Replay {
+    pub(crate) client: ClientId,
+    pub(crate) channel: ChannelId,
+    pub(crate) subscriber: Receiver,
+    pub(crate) page: Box<Page>,
+    /// Whether live messages follow. Otherwise the next page is read after `Broker::subscriber_flushed`.
+    pub(crate) is_live: bool,
+}
+
+impl Replay {
+    fn is_wanted(&self, from: ClientId) -> bool {
+        self.subscriber.echo || from != self.client
+    }
+
+    /// The batches that the subscriber wants.
+    pub(crate) fn batches(&self) -> impl Iterator<Item = StoredBatch> {
+        batches(&self.page).filter(|batch| self.is_wanted(batch.from))
+    }
+
+    /// Whether the page has messages of its own that it does not want.
+    pub(crate) fn skips_any(&self) -> bool {
+        !self.page.runs.iter().all(|batch| self.is_wanted(batch.from))
+    }
+}
+
+/// The messages that a group of long polls has waited for.
+#[derive(Debug)]
+pub(crate) struct NewMessages {
+    pub(crate) before: Cursor,
+    pub(crate) end: Cursor,
+    /// The time and the frames of each batch.
+    pub(crate) batches: Vec<(u64, Bytes)>,
+    /// For the frames.
+    pub(super) _charge: Charge,
+}
+
+/// The result of `Broker::describe`.
+#[derive(Debug)]
+pub(crate) struct Description {
+    pub(crate) channels: Vec<ChannelId>,
+    /// The subscribers and the last activity of each channel.
+    pub(crate) counts: Vec<Tally>,
+    /// The end of each history.
+    pub(crate) ends: BTreeMap<ChannelId, Cursor>,
+}
+
+/// What the broker reports about one client or request.
+#[derive(Debug)]
+pub(crate) enum Notification {
+    Admitted(Admitted),
+    Rejected(Rejection),
+    /// The pending subscription is granted and now waits for the history.
+    CatchingUp,
+    Messages(Batch),
+    /// A message of this client reached nobody.
+    Refused(Refusal),
+    /// A batch is published. `cursor` follows its last message, if the channel has a history.
+    Published {
+        cursor: Option<Cursor>,
+        clients: u64,
+    },
+    Page(Box<Page>),
+    NewMessages(Arc<NewMessages>, Resume),
+    /// A proposed change is applied on every shard, or has failed.
+    Changed(Outcome),
+    Described(Description),
+    Operated(Result<Box<Standing>, Refused>),
+    Metrics(Box<Metrics>),
+    Webhooks(Vec<HookState>),
+    UrlResponse(Result<UrlAnswer, String>),
+    /// A subscription to a named channel is confirmed.
+    Subscribed(ChannelId),
+    /// The presence channel with this name has no room for the client.
+    PresenceFull(String),
+}
+
+/// A change of who uses a named channel. It is reported once in the cluster.
+#[derive(Debug)]
+pub(crate) enum OccupancyChange {
+    Occupied,
+    Vacated,
+    UserAdded(String),
+    UserRemoved(String),
+}
+
+/// An event about named channels that is not addressed to one client.
+#[derive(Debug)]
+pub(crate) enum NamedEvent {
+    /// This shard has no subscribers on the channel any more.
+    Released(ChannelId),
+    Occupancy {
+        namespace: Arc<str>,
+        name: String,
+        change: OccupancyChange,
+    },
+    /// An adapter's message to all shards with subscribers on the channel.
+    Broadcast(ChannelId, Whisper),
+    /// An adapter's message to this shard, and its sender.
+    Unicast(ShardAddr, Word),
+    /// The same in an encoding that only the adapter knows.
+    Opaque(Bytes),
+}
+
+/// What the broker or a sibling shard needs from the control plane.
+#[derive(Debug)]
+pub(crate) enum ControlRequest {
+    Propose {
+        from: ShardId,
+        ticket: Ticket,
+        command: Command,
+    },
+    /// A sibling has applied all changes up to this number.
+    Applied(ShardId, u64),
+    Operate {
+        from: ShardId,
+        ticket: Ticket,
+        operation: Operation,
+    },
+    Measure {
+        from: ShardId,
+        ticket: Ticket,
+    },
+    /// All histories have their copies in this epoch. 0 revokes that.
+    Replicated(u64),
+    /// Every shard has processed this many evictions of the node.
+    EvictionsHandled(u64),
+    SiblingDrained,
+    /// Nothing more is sent to a node that has left.
+    DropLink(Life),
+    /// The node cannot continue.
+    Fail,
+}
+
+/// What the broker reports to the layers above it.
+#[derive(Debug)]
+pub(crate) enum BrokerEvent {
+    Notify(Tag, Notification),
+    Replay(Replay),
+    /// A connection that was paused for publishing too fast may be read again.
+    Unthrottled(ConnId),
+    /// A subscriber has missed messages, and its encoding cannot say so.
+    Gap(ConnId),
+    /// The scoped token that a connection uses has expired or was revoked.
+    TokenEnded(ConnId),
+    /// A channel no longer exists. `conns` are the connections of its clients.
+    ChannelRemoved {
+        channel: ChannelId,
+        why: Removal,
+        conns: Vec<ConnId>,
+    },
+    /// The node was evicted. All clients and requests must end.
+    Evicted,
+    /// Another node has left the cluster.
+    NodeEnded(Life),
+    Named(NamedEvent),
+    Control(ControlRequest),
+}

@@ -1,0 +1,314 @@
+//! Coordinates the parts of the broker when the catalogue, the set of live nodes or this node's lease changes.
+
+use super::bus::{Bus, Deferred};
+use super::interface::{BrokerEvent, ControlRequest, Key, NO_CONNECTION};
+use super::readers::Reader;
+use super::router::Router;
+use super::{Broker, changes, epochs, expiry, interest};
+use crate::auth::admission::Verdict;
+use crate::auth::tokens::Pass;
+use crate::base::id::{ChannelId, GATE, Life, ShardId};
+use crate::base::time::Time;
+use crate::context::Cx;
+use crate::hooks::{Hook, HookId};
+use crate::model::catalogue::{Channel, Command, Outcome, Removal};
+use crate::model::members::Members;
+use crate::peer::{Ledger, Order, PeerId, Step};
+
+impl Broker {
+    /// Whether the node is in a cluster and has a lease.
+    pub(crate) fn is_serving(&self, now: Time) -> bool {
+        let router = &self.shared.router;
+        router.opened > 0 && !self.has_left() && (now < router.lease || mutant!(ServesWithoutLease))
+    }
+
+    /// On shard 0: whether all shards of the node serve.
+    pub(crate) fn are_all_serving(&self, cx: &Cx) -> bool {
+        self.is_serving(cx.now) && self.status.are_all_serving(cx.config.shards)
+    }
+
+    /// On shard 0: whether all histories have had their replicas at some time since this node became live.
+    pub(crate) fn was_replicated(&self) -> bool {
+        self.replication.was_complete()
+    }
+
+    pub(crate) fn evictions(&self) -> u64 {
+        self.status.evictions()
+    }
+
+    pub(crate) fn has_left(&self) -> bool {
+        self.shared.common.has_left
+    }
+
+    /// The node has left its cluster for good.
+    pub(crate) fn leave(&mut self) {
+        self.shared.common.has_left = true;
+    }
+
+    /// The node cannot continue. Other nodes may evict it without its knowledge, so it no longer waits for their responses.
+    pub(crate) fn fail(&mut self, cx: &mut Cx) {
+        self.leave();
+        self.statistics.forget_nodes(&mut self.shared.bus(cx), &mut self.readers, true);
+    }
+
+    /// Updates the gauges that are computed on demand.
+    pub(crate) fn update_gauges(&mut self) {
+        self.replication.update_gauges(&mut self.shared.router);
+    }
+
+    // The catalogue.
+
+    /// Applies a committed change.
+    pub(crate) fn apply(&mut self, cx: &mut Cx, command: &Command) -> Outcome {
+        let (before, mut removed) = (self.shared.catalogue.len(), Vec::new());
+        let outcome = self.shared.catalogue.apply(cx.now, command, |id, why| removed.push((id, why)));
+        let bus = &mut self.shared.bus(cx);
+        match (command, outcome) {
+            (Command::Create { id, .. }, Outcome::Created) if bus.router.is_home(*id) => {
+                bus.router.homes.insert(*id, Default::default());
+                expiry::start(bus, *id);
+            }
+            (Command::Hook { channel, id, .. }, Outcome::Hooked) => {
+                self.webhooks.on_changed(bus, &mut self.replication, *channel, *id)
+            }
+            (Command::Revoke { channel, pass }, Outcome::Noted) => self.token_users.end(bus, *channel, *pass),
+            (Command::Node(change), _) => {
+                let before: Vec<Life> = bus.router.members.lives().collect();
+                if bus.router.members.apply(change) {
+                    self.begin_epoch(cx, &before);
+                }
+                self.replication.check_cluster(&mut self.shared.bus(cx));
+            }
+            _ => {}
+        }
+        for (channel, why) in removed {
+            self.remove_channel(cx, channel, why);
+        }
+        if self.shared.router.is_gate() {
+            changes::report(&mut self.shared.bus(cx), command, outcome, before);
+        }
+        outcome
+    }
+
+    /// On shard 0: replaces the catalogue with a snapshot's, by applying the differences on every shard.
+    pub(crate) fn restore(
+        &mut self,
+        cx: &mut Cx,
+        channels: Vec<(ChannelId, Channel)>,
+        webhooks: Vec<(ChannelId, HookId, Hook)>,
+        tokens: Vec<(ChannelId, Pass)>,
+    ) {
+        self.apply_everywhere(cx, changes::channel_changes(self.catalogue(), channels));
+        self.apply_everywhere(cx, changes::webhook_changes(self.catalogue(), webhooks));
+        self.apply_everywhere(cx, changes::token_changes(self.catalogue(), tokens));
+    }
+
+    fn apply_everywhere(&mut self, cx: &mut Cx, commands: Vec<Command>) {
+        for command in commands {
+            self.apply(cx, &command);
+            self.send_order_to_siblings(cx, || Order::Apply(0, command.clone()));
+        }
+    }
+
+    fn remove_channel(&mut self, cx: &mut Cx, channel: ChannelId, why: Removal) {
+        let bus = &mut self.shared.bus(cx);
+        expiry::disown(bus, channel);
+        self.replication.remove_channel(bus, channel);
+        self.webhooks.remove_channel(bus, channel);
+        let local = bus.router.roster.remove(channel);
+        bus.router.outgoing.remove(channel);
+        self.drop_history_queries(cx, Some(channel));
+        let (Some(local), bus) = (local, &mut self.shared.bus(cx)) else { return };
+        // These wait for acknowledgements that no longer count.
+        for serial in local.waiting() {
+            self.subscriptions.settle(bus, &mut self.readers, Key(*serial), Verdict::Absent.into());
+        }
+        let publishers = local.guests.iter().flat_map(|keys| keys.iter());
+        let publishers = publishers.filter_map(|serial| bus.common.recipients.get(&Key(*serial))?.sink.conn());
+        let subscribers =
+            local.receivers.iter().map(|(_, subscriber)| subscriber.conn).filter(|conn| *conn != NO_CONNECTION);
+        let conns = publishers.chain(subscribers).collect();
+        bus.emit(BrokerEvent::ChannelRemoved { channel, why, conns });
+    }
+
+    /// No primary will respond to the queries about one channel, or about any.
+    fn drop_history_queries(&mut self, cx: &mut Cx, channel: Option<ChannelId>) {
+        let bus = &mut self.shared.bus(cx);
+        for (channel, reader) in self.readers.drop_queries(channel) {
+            match reader {
+                Reader::Statistics(ticket) => self.statistics.on_history_end(bus, ticket, channel, None),
+                Reader::Pending(key) => self.subscriptions.settle(bus, &mut self.readers, key, Verdict::Absent.into()),
+                // Their adapters end them.
+                Reader::Group | Reader::Subscriber(_) | Reader::Read(_) => {}
+            }
+        }
+    }
+
+    // Epochs.
+
+    /// Takes the members from a snapshot. If that is of another cluster, which this node has `switched` to, nobody has ended.
+    pub(crate) fn set_members(&mut self, cx: &mut Cx, members: Members, switched: bool) {
+        let previous = std::mem::replace(&mut self.shared.router.members, members);
+        // Another cluster's epochs have the same numbers.
+        if self.members().epoch() != previous.epoch() || !self.members().lives().eq(previous.lives()) {
+            self.begin_epoch(cx, &previous.lives().filter(|_| !switched).collect::<Vec<_>>());
+        }
+        self.replication.check_cluster(&mut self.shared.bus(cx));
+    }
+
+    /// The set of live nodes is no longer `before`, and this shard decides nothing more in the old epoch.
+    fn begin_epoch(&mut self, cx: &mut Cx, before: &[Life]) {
+        let bus = &mut self.shared.bus(cx);
+        let is_live = |router: &Router, node: Life| router.members.node_of(node).is_some();
+        let ended: Vec<Life> =
+            before.iter().copied().filter(|node| *node != bus.router.life && !is_live(bus.router, *node)).collect();
+        bus.router.outbox.retain(|(to, _)| !ended.contains(to));
+        ended.iter().for_each(|node| bus.emit(BrokerEvent::NodeEnded(*node)));
+        if bus.common.allows_named() {
+            self.named.on_membership_changed(bus, &ended);
+        }
+        if bus.epoch() <= bus.router.sealed {
+            // Another cluster counts its epochs from the start.
+            (bus.router.sealed, bus.router.spent) = (0, 0);
+        }
+        bus.router.asks.hold(true);
+        self.rebalance.start(bus, &mut self.replication);
+        self.webhooks.stop_all(bus);
+        self.retry_postponed(cx);
+        let bus = &mut self.shared.bus(cx);
+        remove_windows(bus, |router, node| !is_live(router, node));
+        if bus.router.is_gate() {
+            interest::remove_nodes(bus, &ended);
+        }
+        self.statistics.forget_nodes(bus, &mut self.readers, false);
+        epochs::announce(bus, Step::Decide);
+    }
+
+    pub(super) fn seal_if_ready(&mut self, cx: &mut Cx) {
+        let bus = &mut self.shared.bus(cx);
+        if self.epochs.pass_barriers(bus) && self.rebalance.is_done() {
+            epochs::seal(bus, self.replication.inventory(bus));
+        }
+    }
+
+    /// Owners start from what all nodes have reported, and pending requests are repeated.
+    pub(super) fn open_epoch(&mut self, cx: &mut Cx, epoch: u64, ledger: Ledger) {
+        let bus = &mut self.shared.bus(cx);
+        if epoch != bus.epoch() {
+            return;
+        }
+        epochs::restore_owners(bus, ledger.seats);
+        bus.router.opened = epoch;
+        self.replication.open_epoch(bus, ledger.copies);
+        self.subscriptions.request_again(bus, &mut self.readers);
+        self.retry_postponed(cx);
+        self.shared.router.ask_again(cx.out);
+        self.resume_histories(cx);
+        self.report_serving(cx);
+    }
+
+    /// Primaries may have missed this shard's messages, and this shard their responses.
+    fn resume_histories(&mut self, cx: &mut Cx) {
+        let bus = &mut self.shared.bus(cx);
+        bus.router.put_out_again(bus.out);
+        self.readers.resume(bus, |key| self.subscriptions.is_granted(key));
+        self.webhooks.resume(bus, &mut self.replication);
+    }
+
+    fn report_serving(&mut self, cx: &mut Cx) {
+        if self.is_serving(cx.now) && self.status.set_serving(self.shared.router.shard()) {
+            self.send_order(cx, GATE, Order::Serves);
+        }
+    }
+
+    // The lease.
+
+    pub(super) fn on_lease(&mut self, cx: &mut Cx, until: Time) {
+        self.shared.router.lease = until;
+        if cx.now < until && !mutant!(StaysClosed) {
+            // The lease can come back just after this shard has given up on it.
+            let suspended = self.replication.replace_suspended_epoch(0);
+            if suspended > 0 && suspended == self.members().epoch() {
+                self.shared.router.opened = suspended;
+                self.resume_histories(cx);
+            }
+        }
+        if self.shared.router.may_decide(cx.now) {
+            self.retry_postponed(cx);
+        }
+        self.report_serving(cx);
+    }
+
+    /// Returns whether the node has been without a lease for so long that it may have been evicted. Its clients must then
+    /// reconnect. The control plane reports an eviction too, but after a pause of the process client input can come first.
+    #[inline]
+    pub(crate) fn check_lease(&mut self, cx: &Cx) -> bool {
+        let router = &mut self.shared.router;
+        // An epoch may open before the first lease.
+        let is_lost = cx.now >= router.lease
+            && router.lease > Time::ZERO
+            && router.opened > 0
+            && cx.now >= router.lease + cx.config.out_after();
+        if is_lost {
+            self.replication.replace_suspended_epoch(std::mem::take(&mut router.opened));
+        }
+        is_lost
+    }
+
+    /// Shard 0, or a sibling that has heard of it sooner, reports the node's eviction with this number.
+    pub(super) fn on_evicted(&mut self, cx: &mut Cx, from: ShardId, evictions: u64) {
+        let bus = &mut self.shared.bus(cx);
+        if self.status.record_evictions(bus.shard(), from, evictions) {
+            self.subscriptions.reject_all(bus, &mut self.readers);
+            bus.emit(BrokerEvent::Evicted);
+            bus.defer(Deferred::Reset(evictions));
+        } else {
+            self.report_evictions(cx);
+        }
+    }
+
+    fn report_evictions(&mut self, cx: &mut Cx) {
+        if self.status.have_all_handled_evictions(cx.config.shards) {
+            self.shared.bus(cx).request_control(ControlRequest::EvictionsHandled(self.status.evictions()));
+        }
+    }
+
+    /// Drops everything of the node session that has ended.
+    pub(super) fn reset(&mut self, cx: &mut Cx, evictions: u64) {
+        let bus = &mut self.shared.bus(cx);
+        for (peer, mail) in std::mem::take(&mut self.postponed) {
+            if let Some(bytes) = mail.data().filter(|_| peer != PeerId::Shard(bus.shard())) {
+                let credit = bus.router.windows.dealt(peer, bytes);
+                bus.give_credit(credit);
+            }
+        }
+        let paused = bus.router.asks.clear().into_iter().chain(bus.router.outgoing.clear());
+        bus.unthrottle(paused);
+        self.webhooks.stop_all(bus);
+        self.replication.reset(bus);
+        remove_windows(bus, |_, _| true);
+        self.named.reset();
+        self.epochs.reset();
+        self.status.clear_serving();
+        bus.common.known_nodes.clear();
+        let router = &mut *bus.router;
+        router.outbox.clear();
+        (router.roster, router.lease) = (Default::default(), Time::ZERO);
+        (router.opened, router.sealed, router.spent) = (0, 0, 0);
+        self.rebalance.start(bus, &mut self.replication);
+        self.statistics.forget_nodes(bus, &mut self.readers, true);
+        // What this shard sends from now on belongs to the next node session.
+        bus.send_to_siblings(|| Order::Out(evictions));
+        self.drop_history_queries(cx, None);
+        self.report_evictions(cx);
+    }
+}
+
+/// Closes the flow control windows of some nodes, and resumes whatever waited for them.
+fn remove_windows(bus: &mut Bus, is_gone: impl Fn(&Router, Life) -> bool) {
+    for node in bus.router.windows.nodes().filter(|node| is_gone(bus.router, *node)).collect::<Vec<_>>() {
+        let (resumed, credits) = bus.router.windows.remove_node(node);
+        bus.unthrottle(resumed);
+        bus.give_credit(credits);
+    }
+}

@@ -1,0 +1,50 @@
+//! Peer messages about named channels.
+
+use bytes::Bytes;
+
+use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::broker::bus::Bus;
+use crate::broker::interface::ShardAddr;
+use crate::broker::owner::home_of;
+use crate::model::members::Members;
+use crate::peer::Mail;
+use crate::peer::note::Whisper;
+
+/// The first protocol version with these messages.
+const SINCE: u8 = 3;
+
+/// Every live node that supports named channels, and its number of shards.
+pub(crate) fn nodes(members: &Members) -> impl Iterator<Item = (Life, u16)> {
+    let members = members.iter().filter(|(_, member)| member.version >= SINCE);
+    members.filter_map(|(_, member)| Some((member.life?, member.shards.max(1))))
+}
+
+/// Every shard of those nodes.
+pub(crate) fn shards(members: &Members) -> impl Iterator<Item = ShardAddr> {
+    nodes(members).flat_map(|(node, shards)| (0..shards).map(move |shard| (node, ShardId(shard))))
+}
+
+pub(super) fn owner_of(members: &Members, channel: ChannelId) -> Option<ShardAddr> {
+    let owner = members.home(channel)?;
+    nodes(members).find(|(node, _)| *node == owner).map(|(node, shards)| (node, home_of(channel, shards)))
+}
+
+/// Sends a message to every other shard with subscribers on a channel. Pauses `source` while a peer's window is full.
+pub(in crate::broker) fn broadcast(
+    bus: &mut Bus,
+    source: Option<ConnId>,
+    channel: ChannelId,
+    from: ClientId,
+    message: &Whisper,
+) {
+    bus.flush();
+    if let Some(slot) = bus.router.roster.find(channel) {
+        let note = message.encode();
+        bus.router.send_out(slot, || Mail::Whisper { channel, from, note: note.clone() }, source, bus.out);
+    }
+}
+
+/// Sends a message to one shard, which may be this one. Pauses `source` while the peer's window is full.
+pub(in crate::broker) fn unicast(bus: &mut Bus, source: Option<ConnId>, to: ShardAddr, note: Bytes) {
+    bus.send_from(source, Mail::Word { to, from: bus.addr(), note });
+}

@@ -1,0 +1,33 @@
+//! Splits a page of a history into its batches.
+
+use bytes::Bytes;
+
+use crate::base::cursor::Cursor;
+use crate::base::id::ClientId;
+use crate::peer::Page;
+use crate::wire::frame;
+
+/// Messages of one publisher that were stored together.
+pub(crate) struct StoredBatch {
+    /// The cursor before its first message.
+    pub(crate) before: Cursor,
+    /// Milliseconds since 1970.
+    pub(crate) time: u64,
+    pub(crate) from: ClientId,
+    pub(crate) frames: Bytes,
+}
+
+/// The cursor after `frames`, which start at `before`.
+pub(crate) fn after(before: Cursor, frames: &Bytes) -> Cursor {
+    Cursor { offset: before.offset + frame::count(frames) as u64, ..before }
+}
+
+pub(crate) fn batches(page: &Page) -> impl Iterator<Item = StoredBatch> + '_ {
+    let (mut start, mut next) = (0, page.before);
+    page.runs.iter().map(move |run| {
+        let end = (start + run.bytes).min(page.frames.len());
+        let (frames, before) = (page.frames.slice(start.min(end)..end), next);
+        (start, next) = (end, after(before, &frames));
+        StoredBatch { before, time: run.time, from: run.from, frames }
+    })
+}

@@ -1,0 +1,180 @@
+//! Publishing without a subscription: batches with a receipt, and requests that wait for replies.
+//!
+//! Such a publisher does not count as a client. It has a client id, so that replies and refusals can reach it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::bus::{Bus, Recipient};
+use super::interest;
+use super::interface::{AdapterId, Key, Sink, Tag};
+use super::router::Sender;
+use super::table::Way;
+use crate::auth::admission::MessageRate;
+use crate::auth::grant::Grant;
+use crate::base::cursor::Cursor;
+use crate::base::id::{ChannelId, ClientId, ConnId};
+use crate::base::time::Time;
+use crate::model::pattern::envelope::Envelope;
+use crate::model::pattern::{To, envelope};
+use crate::peer::{Mail, Ticket};
+use crate::telemetry::metrics::Counter;
+use crate::wire::encoding::Form;
+use crate::wire::message::Kind;
+
+/// A publisher without a subscription.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Publisher {
+    /// Its key comes from `Broker::next_key` or `Broker::next_requester`.
+    pub(crate) tag: Tag,
+    pub(crate) grant: Grant,
+    /// The connection to pause while peers cannot keep up.
+    pub(crate) conn: ConnId,
+}
+
+/// What a receipt waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// The primary's confirmation.
+    Storage,
+    /// The owner's assignment of recipients.
+    Assignment,
+    /// Round trips to this many shards, after which every undeliverable reply has been reported.
+    RoundTrips(usize),
+}
+
+#[derive(Debug)]
+struct Pending {
+    adapter: AdapterId,
+    channel: ChannelId,
+    stage: Stage,
+}
+
+/// A batch that only needs the subscriber count for its receipt.
+pub(super) struct Sent {
+    pub(super) tag: Tag,
+    pub(super) channel: ChannelId,
+    pub(super) cursor: Option<Cursor>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Publishes {
+    pending: BTreeMap<Key, Pending>,
+    /// The message rate of each connection, if `WRS_MAX_MESSAGE_RATE` is set.
+    rates: BTreeMap<ConnId, MessageRate>,
+}
+
+fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, Way)> {
+    let Publisher { tag, grant, conn } = *publisher;
+    debug_assert!(grant.permissions().send, "the grant was not requested for publishing");
+    let channel = grant.channel();
+    interest::record_use(bus, channel);
+    let slot = bus.slot(channel)?;
+    let way = bus.router.roster.at(slot)?.way;
+    if !matches!(way, Way::Kept | Way::Plain(To::Everyone | To::Others)) {
+        bus.common.recipients.insert(tag.key, Recipient { adapter: tag.adapter, sink: Sink::Adapter(None) });
+    }
+    Some((Sender { client: bus.client(tag.key), conn, channel, slot, form: Form::Frames }, way))
+}
+
+/// Publishes a request. Its replies arrive as [`Notification::Messages`].
+pub(super) fn send_request(bus: &mut Bus, publisher: &Publisher, request: &[u8]) {
+    if let Some((sender, _)) = open(bus, publisher) {
+        bus.router.admit(sender.slot, sender.client.serial);
+        let result = bus.router.take_in(bus.now, &sender, Kind::Text, request, bus.out);
+        bus.report_in_order(sender.client, result);
+        bus.flush();
+    }
+}
+
+impl Publishes {
+    /// Counts messages towards a connection's rate limit. Returns when they may be published, if not now.
+    pub(super) fn delay(&mut self, bus: &mut Bus, conn: ConnId, messages: impl FnOnce() -> usize) -> Option<Time> {
+        let limit = bus.config.message_rate_max;
+        if limit == 0 {
+            return None;
+        }
+        let rate = self.rates.entry(conn).or_default();
+        let until = rate.wait(bus.now, limit);
+        (0..messages()).for_each(|_| rate.count(until.unwrap_or(bus.now), limit));
+        bus.router.metrics.add(Counter::RateLimited, u64::from(until.is_some()));
+        until
+    }
+
+    pub(super) fn forget_connection(&mut self, conn: ConnId) {
+        self.rates.remove(&conn);
+    }
+
+    pub(super) fn publish<'m>(
+        &mut self,
+        bus: &mut Bus,
+        publisher: &Publisher,
+        idempotency_key: Option<u128>,
+        messages: impl Iterator<Item = (Kind, &'m [u8])>,
+    ) -> Option<Sent> {
+        let (sender, way) = open(bus, publisher)?;
+        let mut origins = BTreeSet::new();
+        if let Way::Envelopes(_) = way {
+            for (kind, payload) in messages {
+                let result = bus.router.take_in(bus.now, &sender, kind, payload, bus.out);
+                bus.report_in_order(sender.client, result);
+                if let Ok(Envelope::Reply(reply)) = envelope::parse(payload) {
+                    origins.extend(ClientId::parse(reply.origin()).map(|origin| (origin.life, origin.shard)));
+                }
+            }
+            origins.remove(&bus.addr());
+        } else {
+            bus.router.post(bus.now, sender, way, idempotency_key, messages, bus.out);
+        }
+        bus.flush();
+        let (tag, channel) = (publisher.tag, sender.channel);
+        let stage = match way {
+            Way::Kept => Stage::Storage,
+            _ if bus.router.asks.has_of(sender.client) => Stage::Assignment,
+            _ if origins.is_empty() => return Some(Sent { tag, channel, cursor: None }),
+            _ => {
+                for to in &origins {
+                    bus.send(Mail::Trip { to: *to, home: bus.addr(), ticket: Ticket(tag.key.0) });
+                }
+                Stage::RoundTrips(origins.len())
+            }
+        };
+        self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage });
+        None
+    }
+
+    /// The adapter no longer waits for a receipt or for replies.
+    pub(super) fn end(&mut self, bus: &mut Bus, key: Key, channel: ChannelId) {
+        self.pending.remove(&key);
+        if bus.common.recipients.remove(&key).is_some() {
+            bus.router.dismiss(channel, key.0);
+        }
+    }
+
+    fn take(&mut self, key: Key, cursor: Option<Cursor>) -> Option<Sent> {
+        let Pending { adapter, channel, .. } = self.pending.remove(&key)?;
+        Some(Sent { tag: Tag { adapter, key }, channel, cursor })
+    }
+
+    /// Handles `Mail::Kept`.
+    pub(super) fn on_stored(&mut self, bus: &mut Bus, channel: ChannelId, number: u64, end: Cursor) -> Option<Sent> {
+        let publisher = bus.router.outgoing.confirm(channel, number);
+        let resumed = bus.router.outgoing.resumed(channel);
+        bus.unthrottle(resumed);
+        self.take(Key::of(publisher?), Some(end))
+    }
+
+    pub(super) fn on_round_trip(&mut self, ticket: Ticket) -> Option<Sent> {
+        let Stage::RoundTrips(missing) = &mut self.pending.get_mut(&Key(ticket.0))?.stage else { return None };
+        *missing = missing.saturating_sub(1);
+        if *missing == 0 { self.take(Key(ticket.0), None) } else { None }
+    }
+
+    /// Returns the batches whose messages all have their recipients now.
+    pub(super) fn take_assigned(&mut self, bus: &Bus) -> Vec<Sent> {
+        let is_done = |key: &Key, pending: &mut Pending| {
+            pending.stage == Stage::Assignment && !bus.router.asks.has_of(bus.client(*key))
+        };
+        let sent = |(key, Pending { adapter, channel, .. })| Sent { tag: Tag { adapter, key }, channel, cursor: None };
+        self.pending.extract_if(.., is_done).map(sent).collect()
+    }
+}

@@ -1,0 +1,427 @@
+//! The reading side of histories: subscribers that catch up, and single reads that may wait for a message.
+//!
+//! A reader asks the channel's primary for a page. Once it has reached the end it joins this shard's live group, to which the
+//! primary sends every new message. Each reader receives every message after its cursor once and in order, or is told of a gap.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::bus::{Bus, Deferred};
+use super::history::{Apart, Reading, Standing};
+use super::interface::{AdapterId, BrokerEvent, Key, NewMessages, Notification, Replay, Tag};
+use super::page::{after, batches};
+use super::router::Sender;
+use super::table::Receiver;
+use crate::action::Action;
+use crate::base::cursor::{Cursor, Resume, Since};
+use crate::base::id::ChannelId;
+use crate::peer::{Live, Mail, Page, PeerId, Question, Ticket, Wanted};
+use crate::telemetry::metrics::Counter;
+use crate::wire::events::Note;
+
+/// The most messages in a page for a subscriber that catches up.
+const CATCH_UP_MESSAGES: u64 = 1_024;
+/// Such a subscriber gets its next page when fewer bytes than this are unsent.
+const CATCH_UP_BELOW: usize = 64 << 10;
+
+/// Whom a page is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Reader {
+    /// This shard's live group.
+    Group,
+    /// A subscriber that catches up.
+    Subscriber(Key),
+    Read(Key),
+    /// A pending subscription.
+    Pending(Key),
+    /// A statistics query, which needs the end of the history.
+    Statistics(Ticket),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Query {
+    channel: ChannelId,
+    reader: Reader,
+    wanted: Wanted,
+}
+
+/// A single read by an adapter.
+#[derive(Debug)]
+struct Read {
+    adapter: AdapterId,
+    channel: ChannelId,
+    wanted: Wanted,
+    /// For a read that waits: how its cursor related to the history, and where it waits.
+    waits_at: Option<(Resume, Cursor)>,
+}
+
+impl Read {
+    /// A gap or a reset that the first page showed is reported with the final one.
+    fn resume(&self, latest: Resume) -> Resume {
+        match (self.waits_at, latest) {
+            (Some((first, _)), Resume::Exact) => first,
+            _ => latest,
+        }
+    }
+}
+
+/// The result of [`Readers::subscriber_flushed`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Backlog {
+    /// The subscriber is within its send buffer, or is catching up at its own pace.
+    Accepted,
+    /// It gets no live messages for now and continues from the history.
+    FellBehind,
+    /// It has exceeded its send buffer, and there is no history to fall back on.
+    TooSlow,
+}
+
+/// The readers of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Readers {
+    queries: BTreeMap<Ticket, Query>,
+    reads: BTreeMap<Key, Read>,
+}
+
+/// Asks for everything after `since`, including future messages.
+pub(super) fn following(since: Since) -> Wanted {
+    Wanted { since, before: None, limit: CATCH_UP_MESSAGES, newest: false, follow: true }
+}
+
+/// Asks only for the cursor that `since` stands for.
+pub(crate) fn position_of(since: Since) -> Wanted {
+    Wanted { since, before: None, limit: 0, newest: false, follow: false }
+}
+
+/// The read state of a channel with a history, and its number of subscribers.
+fn reading<'a>(bus: &'a mut Bus, channel: ChannelId) -> Option<(&'a mut Reading, usize)> {
+    let local = bus.local(channel)?;
+    Some((local.reading.as_deref_mut()?, local.receivers.len()))
+}
+
+impl Readers {
+    /// Asks the channel's primary for a page, as soon as an epoch is open.
+    pub(super) fn query(&mut self, bus: &mut Bus, channel: ChannelId, reader: Reader, wanted: Wanted) -> Ticket {
+        let ticket = bus.next_ticket();
+        self.queries.insert(ticket, Query { channel, reader, wanted });
+        if bus.is_epoch_open() {
+            let question = Box::new(Question { from: bus.addr(), ticket, wanted });
+            bus.send(Mail::Read { channel, epoch: bus.epoch(), question });
+        }
+        ticket
+    }
+
+    /// Drops the queries about one channel, or about all. Returns whom they were for.
+    pub(super) fn drop_queries(&mut self, channel: Option<ChannelId>) -> Vec<(ChannelId, Reader)> {
+        let queries = self.queries.extract_if(.., |_, query| channel.is_none_or(|channel| query.channel == channel));
+        queries.map(|(_, query)| (query.channel, query.reader)).collect()
+    }
+
+    pub(super) fn start_read(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId, wanted: Wanted) {
+        bus.slot(channel);
+        self.reads.insert(tag.key, Read { adapter: tag.adapter, channel, wanted, waits_at: None });
+        self.query(bus, channel, Reader::Read(tag.key), wanted);
+    }
+
+    /// Ends a read. Returns where it was waiting, if it was.
+    pub(super) fn end_read(&mut self, bus: &mut Bus, key: Key) -> Option<(Resume, Cursor)> {
+        let read = self.reads.remove(&key)?;
+        if reading(bus, read.channel).is_some_and(|(reading, _)| reading.polls.remove(&key.0)) {
+            self.unfollow_if_idle(bus, read.channel);
+        }
+        read.waits_at
+    }
+
+    /// Repeats all queries, because primaries may have changed. `is_granted` says whether a pending subscription still waits for
+    /// its page; otherwise it asks the new owner for admission first.
+    pub(super) fn resume(&mut self, bus: &mut Bus, is_granted: impl Fn(Key) -> bool) {
+        if mutant!(LeavesReadersWhereTheyAre) {
+            return;
+        }
+        for Query { channel, reader, wanted } in std::mem::take(&mut self.queries).into_values() {
+            let repeats = match reader {
+                Reader::Group => false,
+                Reader::Pending(key) => is_granted(key),
+                Reader::Subscriber(_) | Reader::Read(_) | Reader::Statistics(_) => true,
+            };
+            if repeats {
+                self.query(bus, channel, reader, wanted);
+            }
+        }
+        let mut groups = Vec::new();
+        for local in bus.router.roster.locals_mut() {
+            let Some(reading) = local.reading.as_deref_mut() else { continue };
+            (reading.follows, reading.followed) = (false, Ticket(0));
+            match reading.at {
+                Some(at) if !reading.is_idle(local.receivers.len()) => groups.push((local.id, at)),
+                _ => reading.at = None,
+            }
+        }
+        for (channel, at) in groups {
+            self.query_for_group(bus, channel, at);
+        }
+    }
+
+    fn query_for_group(&mut self, bus: &mut Bus, channel: ChannelId, at: Cursor) {
+        let ticket = self.query(bus, channel, Reader::Group, following(Since::Cursor(at)));
+        if let Some((reading, _)) = reading(bus, channel) {
+            reading.asked = Some(ticket);
+        }
+    }
+
+    fn query_for_subscriber(&mut self, bus: &mut Bus, channel: ChannelId, key: Key, at: Cursor) {
+        if let Some((reading, _)) = reading(bus, channel) {
+            reading.apart.insert(key.0, Apart { at, standing: Standing::Asked });
+            self.query(bus, channel, Reader::Subscriber(key), following(Since::Cursor(at)));
+        }
+    }
+
+    /// Handles `Mail::Page`. Returns the page if it is for a pending subscription or a statistics query.
+    pub(super) fn on_page(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        epoch: u64,
+        page: Box<Page>,
+    ) -> Option<(Reader, Box<Page>)> {
+        if epoch != bus.router.opened {
+            // The query is repeated in the new epoch.
+            return None;
+        }
+        if let Some((reading, _)) = reading(bus, channel).filter(|_| page.follows) {
+            reading.followed = reading.followed.max(page.ticket);
+        }
+        // A pending subscription joins the group only when its adapter activates it.
+        bus.defer(Deferred::UnfollowIfIdle(channel));
+        match self.queries.remove(&page.ticket)?.reader {
+            Reader::Group => self.continue_group(bus, channel, &page),
+            Reader::Subscriber(key) => self.continue_subscriber(bus, channel, key, page),
+            Reader::Read(key) => self.continue_read(bus, key, page),
+            reader @ (Reader::Pending(_) | Reader::Statistics(_)) => return Some((reader, page)),
+        }
+        None
+    }
+
+    /// Handles `Mail::Live`, which shard 0 passes on to its siblings. Returns a peer whose window is now full.
+    pub(super) fn on_live(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, live: &Live) -> Option<PeerId> {
+        let (here, mut full) = (bus.shard(), None);
+        for shard in live.shards.iter().copied().filter(|shard| *shard != here) {
+            let (peer, live) = (PeerId::Shard(shard), Box::new(Live { shards: vec![shard], ..live.clone() }));
+            bus.send_to(peer, Mail::Live { channel, epoch, live });
+            full = bus.router.windows.is_full(peer).then_some(peer).or(full);
+        }
+        if live.shards.contains(&here) && epoch == bus.router.opened {
+            self.deliver_live(bus, channel, live);
+        }
+        full
+    }
+
+    fn deliver_live(&mut self, bus: &mut Bus, channel: ChannelId, live: &Live) {
+        let Live { before, time, from, ref frames, .. } = *live;
+        let Some(slot) = bus.router.roster.find(channel) else { return };
+        let reading = bus.router.roster.at(slot).and_then(|local| local.reading.as_deref_mut());
+        // A group that is elsewhere has a query pending, and receives these messages with its page.
+        let Some(reading) = reading.filter(|reading| reading.follows && reading.at == Some(before)) else { return };
+        let end = after(before, frames);
+        reading.at = Some(end);
+        let reads = std::mem::take(&mut reading.polls);
+        bus.router.spread(slot, (before, time), from, frames, bus.out);
+        if !reads.is_empty() {
+            self.wake_reads(bus, reads, before, vec![(time, frames.clone())], Resume::Exact);
+            self.unfollow_if_idle(bus, channel);
+        }
+    }
+
+    fn wake_reads(
+        &self,
+        bus: &mut Bus,
+        keys: BTreeSet<u64>,
+        before: Cursor,
+        batches: Vec<(u64, Bytes)>,
+        resume: Resume,
+    ) {
+        let mut charge = bus.env.memory.empty_charge();
+        charge.resize(batches.iter().map(|(_, frames)| frames.len()).sum());
+        let end = batches.iter().fold(before, |at, (_, frames)| after(at, frames));
+        let messages = Arc::new(NewMessages { before, end, batches, _charge: charge });
+        for key in keys.into_iter().map(Key) {
+            if let Some(read) = self.reads.get(&key) {
+                let notification = Notification::NewMessages(messages.clone(), read.resume(resume));
+                bus.notify(Tag { adapter: read.adapter, key }, notification);
+            }
+        }
+    }
+
+    fn continue_group(&mut self, bus: &mut Bus, channel: ChannelId, page: &Page) {
+        let Some(slot) = bus.router.roster.find(channel) else { return };
+        let Some((reading, subscribers)) =
+            reading(bus, channel).filter(|(reading, _)| reading.asked == Some(page.ticket))
+        else {
+            return;
+        };
+        let (is_idle, end) = (reading.is_idle(subscribers), after(page.before, &page.frames));
+        (reading.at, reading.follows, reading.asked) = (Some(end), page.follows, None);
+        let has_news = page.resume != Resume::Exact || !page.frames.is_empty();
+        let reads = if has_news { std::mem::take(&mut reading.polls) } else { BTreeSet::new() };
+        if let (Resume::Gap(lost), Some(local)) = (page.resume, bus.router.roster.get(channel)) {
+            let is_live =
+                |serial: &u64| local.reading.as_ref().is_some_and(|reading| !reading.apart.contains_key(serial));
+            let group: Vec<_> = local
+                .receivers
+                .iter()
+                .filter(|(serial, _)| is_live(serial))
+                .map(|(serial, to)| (Key(*serial), *to))
+                .collect();
+            for (key, subscriber) in group {
+                report_gap(bus, channel, key, subscriber, page.before, lost);
+            }
+        }
+        for batch in batches(page) {
+            bus.router.spread(slot, (batch.before, batch.time), batch.from, &batch.frames, bus.out);
+        }
+        if !reads.is_empty() {
+            self.wake_reads(
+                bus,
+                reads,
+                page.before,
+                batches(page).map(|batch| (batch.time, batch.frames)).collect(),
+                page.resume,
+            );
+        }
+        match page.follows || is_idle {
+            true => self.unpark(bus, channel),
+            false => self.query_for_group(bus, channel, end),
+        }
+    }
+
+    fn continue_subscriber(&mut self, bus: &mut Bus, channel: ChannelId, key: Key, page: Box<Page>) {
+        let Some(subscriber) = bus.router.roster.receiver(key.0).copied() else { return };
+        if let Resume::Gap(lost) = page.resume
+            && !report_gap(bus, channel, key, subscriber, page.before, lost)
+        {
+            return;
+        }
+        let replay = self.replay(bus, channel, key, subscriber, page);
+        bus.emit(BrokerEvent::Replay(replay));
+    }
+
+    /// Moves a subscriber to the end of a page, and into the live group if it has caught up.
+    pub(super) fn replay(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        key: Key,
+        subscriber: Receiver,
+        page: Box<Page>,
+    ) -> Replay {
+        let (end, mut is_live) = (after(page.before, &page.frames), false);
+        if let Some((reading, subscribers)) = reading(bus, channel) {
+            reading.apart.remove(&key.0);
+            let others = reading.members(subscribers).saturating_sub(1);
+            let is_first = others == 0 && reading.polls.is_empty();
+            is_live = page.follows && reading.admits(end, others);
+            if !is_live {
+                let standing = if page.follows { Standing::Parked } else { Standing::Slow };
+                reading.apart.insert(key.0, Apart { at: end, standing });
+            } else if is_first {
+                self.unpark(bus, channel);
+            }
+        }
+        Replay { client: bus.client(key), channel, subscriber, page, is_live }
+    }
+
+    /// Completes a read, or lets it wait with the live group.
+    fn continue_read(&mut self, bus: &mut Bus, key: Key, mut page: Box<Page>) {
+        let Some(read) = self.reads.get_mut(&key) else { return };
+        let has_news = !page.frames.is_empty() || matches!(page.resume, Resume::Gap(_));
+        page.resume = read.resume(page.resume);
+        if has_news || !read.wanted.follow {
+            return bus.notify(Tag { adapter: read.adapter, key }, Notification::Page(page));
+        }
+        (read.waits_at, read.wanted.since) = (Some((page.resume, page.end)), Since::Cursor(page.end));
+        let channel = read.channel;
+        let Some((reading, subscribers)) = reading(bus, channel) else { return };
+        let is_first = reading.is_idle(subscribers);
+        if !reading.admits(page.end, reading.members(subscribers)) {
+            return reading.parked.push(key.0);
+        }
+        reading.polls.insert(key.0);
+        if is_first {
+            self.unpark(bus, channel);
+        }
+    }
+
+    /// Repeats the queries of readers that could not join the group while it was at another cursor.
+    fn unpark(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let Some((reading, _)) = reading(bus, channel) else { return };
+        let parked = reading.apart.iter().filter(|(_, apart)| apart.standing == Standing::Parked);
+        let subscribers: Vec<(Key, Cursor)> = parked.map(|(serial, apart)| (Key(*serial), apart.at)).collect();
+        let reads = std::mem::take(&mut reading.parked);
+        for (key, at) in subscribers {
+            self.query_for_subscriber(bus, channel, key, at);
+        }
+        for key in reads.into_iter().map(Key) {
+            if let Some(wanted) = self.reads.get(&key).map(|read| read.wanted) {
+                self.query(bus, channel, Reader::Read(key), wanted);
+            }
+        }
+    }
+
+    /// A client's connection has `unsent` bytes left after a write.
+    pub(super) fn subscriber_flushed(&mut self, bus: &mut Bus, sender: &Sender, unsent: usize) -> Backlog {
+        let (channel, key) = (sender.channel, Key::of(sender.client));
+        let is_behind = unsent > bus.config.send_buffer_bytes_max;
+        let local = bus.local(channel).filter(|local| local.receivers.contains_key(&key.0));
+        let Some(reading) = local.and_then(|local| local.reading.as_deref_mut()) else {
+            return if is_behind { Backlog::TooSlow } else { Backlog::Accepted };
+        };
+        match (reading.apart.get(&key.0).copied(), reading.at) {
+            (Some(Apart { at, standing: Standing::Slow }), _) if unsent < CATCH_UP_BELOW => {
+                self.query_for_subscriber(bus, channel, key, at);
+            }
+            (None, Some(at)) if is_behind => {
+                reading.apart.insert(key.0, Apart { at, standing: Standing::Slow });
+                bus.router.metrics.add(Counter::FellBehind, 1);
+                self.unfollow_if_idle(bus, channel);
+                return Backlog::FellBehind;
+            }
+            _ => {}
+        }
+        Backlog::Accepted
+    }
+
+    /// Tells the primary to stop sending live messages if the group is empty.
+    pub(super) fn unfollow_if_idle(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let Some((reading, subscribers)) = reading(bus, channel) else { return };
+        if reading.is_idle(subscribers) && reading.followed != Ticket(0) {
+            let ticket = std::mem::replace(&mut reading.followed, Ticket(0));
+            (reading.at, reading.follows, reading.asked) = (None, false, None);
+            bus.send(Mail::Unfollow { channel, from: bus.addr(), epoch: bus.router.opened, ticket });
+            self.unpark(bus, channel);
+        }
+    }
+}
+
+/// Tells a subscriber that messages before `at` are missing. Returns false if its encoding cannot say so: it then receives
+/// nothing more and must be closed.
+fn report_gap(
+    bus: &mut Bus,
+    channel: ChannelId,
+    key: Key,
+    subscriber: Receiver,
+    at: Cursor,
+    lost: Option<u64>,
+) -> bool {
+    bus.router.metrics.add(Counter::Gaps, 1);
+    if let Some(bytes) = subscriber.form.note(Note::Gap(Some(at), lost), None) {
+        bus.out.push(Action::Send { conn: subscriber.conn, bytes });
+        return true;
+    }
+    if let Some((reading, _)) = reading(bus, channel) {
+        reading.apart.insert(key.0, Apart { at, standing: Standing::Asked });
+    }
+    bus.emit(BrokerEvent::Gap(subscriber.conn));
+    false
+}

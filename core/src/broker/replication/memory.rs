@@ -1,0 +1,92 @@
+//! Keeps a shard's histories within their limits: expires what is old, and takes part in the node's memory budget.
+
+use std::time::Duration;
+
+use super::Replication;
+use crate::base::id::ChannelId;
+use crate::base::time::{Time, earlier};
+use crate::broker::bus::{Bus, Timer};
+use crate::broker::router::Router;
+use crate::telemetry::event::ExtraEvent;
+use crate::telemetry::metrics::{Counter, ExtraCounter, ExtraGauge, Gauge};
+
+/// The pause before a history is checked again whose expired messages still wait for the replica.
+const RETRY_EXPIRY_AFTER: Duration = Duration::from_millis(100);
+
+impl Replication {
+    /// Arms a history's timer for the next message, idempotency key or sender counter that expires.
+    pub(super) fn arm_expiry(&mut self, bus: &mut Bus, channel: ChannelId, not_before: Time) {
+        let ttl = bus.retention(channel).map(|limits| Duration::from_millis(limits.ttl_ms));
+        let Some(log) = self.histories.copies.get_mut(&channel) else { return };
+        let message = log.oldest().zip(ttl).map(|(born, ttl)| born + ttl).filter(|at| *at < Time::MAX);
+        if let Some(at) = earlier(message, log.next_collection()).map(|at| at.max(not_before))
+            && log.timer.is_none_or(|armed| at < armed)
+        {
+            bus.set_timer(&mut log.timer, Timer::History(channel), Some(at));
+        }
+    }
+
+    pub(in crate::broker) fn expire(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let now = bus.now;
+        let next_message =
+            self.histories.expire(channel, bus.retention(channel).map_or(0, |limits| limits.ttl_ms), now);
+        // Unconfirmed batches are sent again when an epoch opens, and wait until the primary serves.
+        let is_served =
+            self.histories.keepers.get(&channel).is_none_or(|primary| primary.is_open() && primary.open.is_empty());
+        let stable_since = if is_served && bus.router.may_decide(now) { self.shard.opened() } else { now };
+        self.histories.change(channel, |log| {
+            log.timer = None;
+            log.keep_senders(stable_since);
+            log.expire_senders(now);
+        });
+        let is_blocked = next_message.is_some_and(|at| at <= now);
+        self.arm_expiry(bus, channel, if is_blocked { now + RETRY_EXPIRY_AFTER } else { now });
+        self.record_usage(bus);
+    }
+
+    /// At the primary: applies the limits of the channel and of the node.
+    pub(super) fn trim(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let Some(limits) = bus.retention(channel) else { return };
+        let committed = self.histories.keepers.get(&channel).map_or(u64::MAX, |primary| primary.released);
+        self.histories.change(channel, |log| log.trim(limits, bus.now, committed));
+        self.evict(bus);
+    }
+
+    /// Evicts what exceeds this shard's limit.
+    pub(super) fn evict(&mut self, bus: &mut Bus) {
+        bus.router.metrics.add(Counter::HistoryEvicted, self.histories.make_room());
+        bus.router.metrics.add_extra(ExtraCounter::IdempotencyKeysEvicted, self.histories.take_evicted_keys());
+        self.record_usage(bus);
+    }
+
+    /// The histories have grown or shrunk. If shard 0 has to know, it gets a report at the end of this iteration.
+    pub(super) fn record_usage(&mut self, bus: &mut Bus) {
+        let bytes = self.histories.bytes();
+        bus.router.metrics.set(Gauge::History, bytes as u64);
+        if self.budget.is_report_due(bytes) {
+            self.schedule(bus, Time::ZERO);
+        }
+    }
+
+    pub(super) fn set_limit(&mut self, bus: &mut Bus, bytes: usize) {
+        self.histories.set_limit(bytes);
+        self.evict(bus);
+    }
+
+    /// On shard 0: warns when the failure of another node would evict messages here.
+    pub(super) fn check_headroom(&mut self, bus: &mut Bus) {
+        let nodes = bus.router.members.owners().count();
+        if self.budget.check_headroom(nodes) {
+            let (used, limit) = (self.budget.used() as u64, bus.config.history_bytes_max as u64);
+            bus.out.log(ExtraEvent::HistoryMemoryLow { used: used.min(limit), limit, nodes: nodes as u64 });
+        }
+    }
+
+    /// Updates the gauges that are computed on demand.
+    pub(in crate::broker) fn update_gauges(&self, router: &mut Router) {
+        let has_no_replica = router.members.owners().count() < 2 && router.members.iter().count() > 1;
+        let single = if has_no_replica { self.histories.keepers.len() } else { self.shard.single_copies() };
+        router.metrics.set_extra(ExtraGauge::HistoriesSingleCopy, single as u64);
+        router.metrics.set_extra(ExtraGauge::HistoryHeadroomLow, self.budget.is_headroom_low().into());
+    }
+}

@@ -1,0 +1,169 @@
+//! The histories for which this shard is the primary or the replica.
+//!
+//! Three rules keep acknowledged messages from being lost or duplicated:
+//! - A primary serves a history only when its replica has the same log and no other shard has one.
+//! - No reader or publisher learns of a message that the replica does not have.
+//! - A primary stops at once when the set of live nodes changes. The publishers' shards send uncommitted messages again.
+
+mod handover;
+mod memory;
+mod pages;
+mod primary;
+mod progress;
+
+use std::collections::BTreeMap;
+
+use super::bus::{Bus, Timer};
+use super::history::{Budget, ClusterReplication, Copy, Histories, Keeper, ShardReplication};
+use super::interface::ControlRequest;
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
+use crate::config::Config;
+use crate::hooks::{HookId, Mark};
+use crate::peer::{CopyAt, Mail, MarkAt};
+use pages::PageRequests;
+
+/// The logs of one shard, and the state of their replication.
+#[derive(Debug)]
+pub(super) struct Replication {
+    histories: Histories,
+    /// The offsets of consumers, which are stored and moved with each log.
+    offsets: BTreeMap<ChannelId, BTreeMap<HookId, Mark>>,
+    /// This shard's part in the node's memory budget.
+    budget: Budget,
+    pages: PageRequests,
+    /// How far this shard's histories have moved in the current epoch.
+    shard: ShardReplication,
+    /// On shard 0: the same for the cluster.
+    cluster: ClusterReplication,
+    /// The epoch that was open when the lease was lost, or 0. It continues if the lease comes back.
+    suspended_epoch: u64,
+    timer: Option<Time>,
+}
+
+impl Replication {
+    /// `is_alone`: the node serves from the start and has nobody to wait for.
+    pub(super) fn new(config: &Config, is_alone: bool) -> Self {
+        let budget = Budget::new(config.history_bytes_max, config.shards);
+        Replication {
+            histories: Histories::new(budget.limit()),
+            offsets: BTreeMap::new(),
+            budget,
+            pages: PageRequests::default(),
+            shard: ShardReplication::default(),
+            cluster: if is_alone { ClusterReplication::alone() } else { ClusterReplication::default() },
+            suspended_epoch: 0,
+            timer: None,
+        }
+    }
+
+    /// Sets the epoch that is suspended for lack of a lease, and returns the previous one.
+    pub(super) fn replace_suspended_epoch(&mut self, epoch: u64) -> u64 {
+        std::mem::replace(&mut self.suspended_epoch, epoch)
+    }
+
+    /// Whether primaries serve in this epoch, or will as soon as there is a lease again.
+    pub(super) fn is_current(&self, bus: &Bus, epoch: u64) -> bool {
+        epoch == bus.router.opened.max(self.suspended_epoch) && epoch == bus.epoch()
+    }
+
+    pub(super) fn log(&self, channel: ChannelId) -> Option<&Copy> {
+        self.histories.copy(channel)
+    }
+
+    /// The primary's state of a history that this shard serves.
+    pub(super) fn served(&self, channel: ChannelId) -> Option<&Keeper> {
+        self.histories.keepers.get(&channel).filter(|primary| primary.is_open())
+    }
+
+    /// The logs that this shard has, for their new primaries.
+    pub(super) fn inventory(&self, bus: &Bus) -> Vec<CopyAt> {
+        self.histories.copies().map(|(channel, log)| CopyAt { channel, place: bus.addr(), end: log.end() }).collect()
+    }
+
+    /// Starts a history if necessary. Returns the queue for its requests while it is not served yet.
+    ///
+    /// Queued requests are credited at once, because the log may have to come the other way. Their senders have their own limits.
+    pub(super) fn request_queue(&mut self, bus: &mut Bus, channel: ChannelId) -> Option<&mut Vec<Mail>> {
+        self.start(bus, channel);
+        let primary = self.histories.keepers.get_mut(&channel)?;
+        (!primary.is_open()).then_some(&mut primary.waiting)
+    }
+
+    pub(super) fn offset(&self, channel: ChannelId, consumer: HookId) -> Option<Mark> {
+        self.offsets.get(&channel)?.get(&consumer).copied()
+    }
+
+    pub(super) fn set_offset(&mut self, channel: ChannelId, consumer: HookId, offset: Mark) {
+        self.offsets.entry(channel).or_default().insert(consumer, offset);
+    }
+
+    pub(super) fn remove_offset(&mut self, channel: ChannelId, consumer: HookId) {
+        if let Some(offsets) = self.offsets.get_mut(&channel) {
+            offsets.remove(&consumer);
+        }
+    }
+
+    /// Handles `Mail::Marks`, which precedes a log.
+    pub(super) fn replace_offsets(&mut self, channel: ChannelId, offsets: Vec<MarkAt>) {
+        self.offsets.insert(channel, offsets.into_iter().map(|MarkAt { hook, mark }| (hook, mark)).collect());
+    }
+
+    fn insert_log(&mut self, bus: &mut Bus, channel: ChannelId, mut log: Copy) {
+        self.remove_log(bus, channel);
+        log.keep_senders(bus.now);
+        self.histories.insert(channel, log);
+        self.arm_expiry(bus, channel, Time::ZERO);
+    }
+
+    fn remove_log(&mut self, bus: &mut Bus, channel: ChannelId) {
+        if let Some(mut log) = self.histories.remove(channel) {
+            bus.set_timer(&mut log.timer, Timer::History(channel), None);
+            self.record_usage(bus);
+        }
+    }
+
+    pub(super) fn remove_channel(&mut self, bus: &mut Bus, channel: ChannelId) {
+        self.remove_log(bus, channel);
+        self.offsets.remove(&channel);
+        self.histories.keepers.remove(&channel);
+        self.histories.arriving.remove(&channel);
+        self.histories.stalled.remove(&channel);
+        self.finish_move(bus, channel);
+    }
+
+    /// The node was evicted: its logs and what it knew about replication are void.
+    pub(super) fn reset(&mut self, bus: &mut Bus) {
+        for channel in self.histories.copies().map(|(channel, _)| channel).collect::<Vec<_>>() {
+            self.remove_channel(bus, channel);
+        }
+        self.offsets.clear();
+        self.histories.hold();
+        self.budget = Budget::new(bus.config.history_bytes_max, bus.config.shards);
+        self.set_limit(bus, self.budget.limit());
+        (self.cluster, self.suspended_epoch) = (ClusterReplication::default(), 0);
+        bus.request_control(ControlRequest::Replicated(0));
+    }
+
+    /// A new epoch begins, and no history is served. Returns the primaries' state, for the caller to free in steps.
+    pub(super) fn hold(&mut self) -> BTreeMap<ChannelId, Keeper> {
+        let primaries = std::mem::take(&mut self.histories.keepers);
+        self.histories.hold();
+        self.shard = ShardReplication::default();
+        primaries
+    }
+
+    /// Drops a log's sequence numbers of publishers on nodes that have left.
+    pub(super) fn forget_ended_publishers(&mut self, bus: &Bus, channel: ChannelId) {
+        self.histories.change(channel, |log| log.forget_ended(|node| bus.router.members.node_of(node).is_some()));
+    }
+
+    /// A peer's window has room again.
+    pub(super) fn on_credit(&mut self, bus: &mut Bus) {
+        self.send_logs(bus);
+        for channel in std::mem::take(&mut self.histories.stalled) {
+            self.commit(bus, channel);
+        }
+        self.pages.schedule(bus);
+    }
+}

@@ -1,0 +1,77 @@
+//! Connections that use a scoped token, indexed for revocation and expiry.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::bus::{Bus, Common, Timer};
+use super::interface::BrokerEvent;
+use crate::auth::grant::Grant;
+use crate::auth::tokens::PassId;
+use crate::base::id::{ChannelId, ConnId};
+use crate::base::time::Time;
+
+#[derive(Debug, Default)]
+struct Users {
+    conns: BTreeSet<ConnId>,
+    expiry: Option<Time>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct TokenUsers {
+    by_token: BTreeMap<(ChannelId, PassId), Users>,
+    by_conn: BTreeMap<ConnId, (ChannelId, PassId)>,
+}
+
+impl TokenUsers {
+    /// Reports [`BrokerEvent::TokenEnded`] for the connection when the grant's token ends, or at once if it has.
+    #[inline]
+    pub(super) fn watch(&mut self, bus: &mut Bus, conn: ConnId, grant: &Grant) {
+        if let Some(token) = grant.token() {
+            self.by_conn.insert(conn, (grant.channel(), token));
+            self.by_token.entry((grant.channel(), token)).or_default().conns.insert(conn);
+            self.arm(bus, grant.channel(), token);
+        }
+    }
+
+    pub(super) fn unwatch(&mut self, common: &mut Common, conn: ConnId) {
+        if self.by_conn.is_empty() {
+            return;
+        }
+        if let Some((channel, token)) = self.by_conn.remove(&conn)
+            && let Some(users) = self.by_token.get_mut(&(channel, token))
+            && users.conns.remove(&conn)
+            && users.conns.is_empty()
+        {
+            common.set_timer(&mut users.expiry, Timer::Token(channel, token), None);
+            self.by_token.remove(&(channel, token));
+        }
+    }
+
+    fn arm(&mut self, bus: &mut Bus, channel: ChannelId, token: PassId) {
+        let (now, millis) = (bus.now, bus.router.scribe.millis());
+        let at = match bus.catalogue.passes().get(channel, token) {
+            Some(token) => token.until.map(|until| now + Duration::from_millis(until.saturating_sub(millis))),
+            None => Some(now),
+        };
+        if let Some(users) = self.by_token.get_mut(&(channel, token)) {
+            bus.set_timer(&mut users.expiry, Timer::Token(channel, token), at);
+        }
+    }
+
+    pub(super) fn on_timer(&mut self, bus: &mut Bus, channel: ChannelId, token: PassId) {
+        if let Some(users) = self.by_token.get_mut(&(channel, token)) {
+            users.expiry = None;
+        }
+        match bus.catalogue.passes().get(channel, token) {
+            // The wall clock has been set back.
+            Some(known) if !known.is_over(bus.router.scribe.millis()) => self.arm(bus, channel, token),
+            _ => self.end(bus, channel, token),
+        }
+    }
+
+    pub(super) fn end(&self, bus: &mut Bus, channel: ChannelId, token: PassId) {
+        for conn in self.by_token.get(&(channel, token)).into_iter().flat_map(|users| &users.conns) {
+            bus.emit(BrokerEvent::TokenEnded(*conn));
+        }
+    }
+}

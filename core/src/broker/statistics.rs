@@ -1,0 +1,207 @@
+//! Queries about channels that take several shards to answer: subscriber counts, last activity, and the end of a history.
+
+use std::collections::BTreeMap;
+
+use super::bus::{Bus, Deferred};
+use super::interface::{Description, Notification, Tag};
+use super::readers::{Reader, Readers, position_of};
+use crate::base::cursor::{Cursor, Since};
+use crate::base::id::{ChannelId, GATE};
+use crate::base::time::Time;
+use crate::peer::{Mail, PeerId, Tally, Ticket};
+
+/// Whom a query is for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Purpose {
+    /// One channel in detail.
+    Describe(Tag),
+    /// Many channels. Activity on shards without subscribers is left out, because a list may have a million entries.
+    List(Tag),
+    /// The subscriber count for a publish receipt.
+    Receipt(Tag, Option<Cursor>),
+    /// A channel's idle timeout seemed to have passed at this time.
+    Expire(Time),
+    /// A sibling asks shard 0 about other nodes, or another node asks about this one.
+    Peer { peer: PeerId, ticket: Ticket },
+}
+
+#[derive(Debug)]
+struct Query {
+    purpose: Purpose,
+    channels: Vec<ChannelId>,
+    counts: Vec<Tally>,
+    /// The indexes of the channels that each peer has yet to report.
+    missing: BTreeMap<PeerId, Vec<usize>>,
+}
+
+/// A description that waits for the ends of histories.
+#[derive(Debug)]
+struct Incomplete {
+    tag: Tag,
+    description: Description,
+    missing: usize,
+}
+
+/// The pending queries of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Statistics {
+    queries: BTreeMap<Ticket, Query>,
+    incomplete: BTreeMap<Ticket, Incomplete>,
+}
+
+/// What this shard knows about a channel.
+pub(super) fn local_count(bus: &Bus, channel: ChannelId) -> Tally {
+    match bus.router.roster.get(channel) {
+        Some(local) => Tally { clients: local.receivers.len() as u64, active: local.active },
+        None => Tally { clients: 0, active: bus.catalogue.get(channel).map_or(Time::ZERO, |entry| entry.since) },
+    }
+}
+
+/// The peers that know something about these channels.
+fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap<PeerId, Vec<usize>> {
+    let (siblings, nodes) = match purpose {
+        Purpose::Peer { peer: PeerId::Shard(_), .. } => (false, true),
+        Purpose::Peer { peer: PeerId::Node(_), .. } => (true, false),
+        Purpose::Expire(_) => (!mutant!(ExpiresByOwnClockAlone), !mutant!(ExpiresByOwnClockAlone)),
+        Purpose::Describe(_) | Purpose::List(_) | Purpose::Receipt(..) => (true, !mutant!(CountsOnlyHere)),
+    };
+    // Other nodes do not respond to a node that has left.
+    let nodes = nodes && !bus.common.has_left;
+    // Shard 0 records the activity of shards without subscribers.
+    let asks_gate = matches!(purpose, Purpose::Describe(_) | Purpose::Expire(_)) && siblings && !bus.router.is_gate();
+    let mut peers: BTreeMap<PeerId, Vec<usize>> = BTreeMap::new();
+    for (index, channel) in channels.iter().enumerate() {
+        let mut ask = |peer| peers.entry(peer).or_default().push(index);
+        let Some(local) = bus.router.roster.get(*channel) else {
+            if asks_gate {
+                ask(PeerId::Shard(GATE));
+            }
+            continue;
+        };
+        if siblings {
+            local.elsewhere.iter().for_each(|shard| ask(PeerId::Shard(*shard)));
+        }
+        let is_gate_asked = siblings && local.elsewhere.contains(&GATE);
+        match &local.nodes {
+            Some(known) if nodes => known.interested.iter().for_each(|node| ask(PeerId::Node(*node))),
+            None if !is_gate_asked && (asks_gate || nodes && local.abroad) => ask(PeerId::Shard(GATE)),
+            _ => {}
+        }
+    }
+    peers
+}
+
+impl Statistics {
+    pub(super) fn query(&mut self, bus: &mut Bus, readers: &mut Readers, purpose: Purpose, channels: Vec<ChannelId>) {
+        let counts = channels.iter().map(|channel| local_count(bus, *channel)).collect();
+        let query = Query { purpose, counts, missing: peers_to_ask(bus, purpose, &channels), channels };
+        if query.missing.is_empty() {
+            return self.complete(bus, readers, query);
+        }
+        let ticket = bus.next_ticket();
+        for (peer, indexes) in &query.missing {
+            let channels = indexes.iter().filter_map(|index| query.channels.get(*index).copied()).collect();
+            bus.send_to(*peer, Mail::Survey { ticket, channels });
+        }
+        self.queries.insert(ticket, query);
+    }
+
+    /// Handles `Mail::Survey`. Shard 0 includes other nodes for a sibling, and its siblings for another node.
+    pub(super) fn on_query(
+        &mut self,
+        bus: &mut Bus,
+        readers: &mut Readers,
+        peer: PeerId,
+        ticket: Ticket,
+        channels: Vec<ChannelId>,
+    ) {
+        if bus.router.is_gate() {
+            return self.query(bus, readers, Purpose::Peer { peer, ticket }, channels);
+        }
+        let tallies = channels.into_iter().map(|channel| local_count(bus, channel)).collect();
+        bus.send_to(peer, Mail::Surveyed { ticket, tallies });
+    }
+
+    /// Handles `Mail::Surveyed`.
+    pub(super) fn on_response(
+        &mut self,
+        bus: &mut Bus,
+        readers: &mut Readers,
+        peer: PeerId,
+        ticket: Ticket,
+        counts: &[Tally],
+    ) {
+        let Some(query) = self.queries.get_mut(&ticket) else { return };
+        for (index, count) in query.missing.remove(&peer).unwrap_or_default().into_iter().zip(counts) {
+            if let Some(sum) = query.counts.get_mut(index) {
+                (sum.clients, sum.active) = (sum.clients + count.clients, sum.active.max(count.active));
+            }
+        }
+        if query.missing.is_empty()
+            && let Some(query) = self.queries.remove(&ticket)
+        {
+            self.complete(bus, readers, query);
+        }
+    }
+
+    /// Stops waiting for nodes that have left, or for all other nodes.
+    pub(super) fn forget_nodes(&mut self, bus: &mut Bus, readers: &mut Readers, all: bool) {
+        let is_gone =
+            |peer: &PeerId| matches!(peer, PeerId::Node(node) if all || bus.router.members.node_of(*node).is_none());
+        let asked = self.queries.iter().flat_map(|(ticket, query)| query.missing.keys().map(|peer| (*ticket, *peer)));
+        for (ticket, peer) in asked.filter(|(_, peer)| is_gone(peer)).collect::<Vec<_>>() {
+            self.on_response(bus, readers, peer, ticket, &[]);
+        }
+    }
+
+    fn complete(&mut self, bus: &mut Bus, readers: &mut Readers, query: Query) {
+        let Query { purpose, channels, counts, .. } = query;
+        match purpose {
+            Purpose::Describe(tag) | Purpose::List(tag) => self.add_history_ends(bus, readers, tag, channels, counts),
+            Purpose::Receipt(tag, cursor) => {
+                let clients = counts.first().map_or(0, |count| count.clients);
+                bus.notify(tag, Notification::Published { cursor, clients });
+            }
+            Purpose::Peer { peer, ticket } => bus.send_to(peer, Mail::Surveyed { ticket, tallies: counts }),
+            Purpose::Expire(asked) => {
+                for (channel, count) in channels.into_iter().zip(counts) {
+                    bus.defer(Deferred::Expire { channel, asked, active: count.active });
+                }
+            }
+        }
+    }
+
+    /// Reports a description once the primaries of its histories have said where they end.
+    pub(super) fn add_history_ends(
+        &mut self,
+        bus: &mut Bus,
+        readers: &mut Readers,
+        tag: Tag,
+        channels: Vec<ChannelId>,
+        counts: Vec<Tally>,
+    ) {
+        let histories: Vec<ChannelId> =
+            channels.iter().copied().filter(|channel| bus.retention(*channel).is_some()).collect();
+        let description = Description { channels, counts, ends: BTreeMap::new() };
+        if histories.is_empty() {
+            return bus.notify(tag, Notification::Described(description));
+        }
+        let ticket = bus.next_ticket();
+        self.incomplete.insert(ticket, Incomplete { tag, description, missing: histories.len() });
+        for channel in histories {
+            readers.query(bus, channel, Reader::Statistics(ticket), position_of(Since::Now));
+        }
+    }
+
+    /// `end` is `None` if the primary will not respond.
+    pub(super) fn on_history_end(&mut self, bus: &mut Bus, ticket: Ticket, channel: ChannelId, end: Option<Cursor>) {
+        let Some(incomplete) = self.incomplete.get_mut(&ticket) else { return };
+        incomplete.description.ends.extend(end.map(|end| (channel, end)));
+        incomplete.missing -= 1;
+        if incomplete.missing == 0
+            && let Some(Incomplete { tag, description, .. }) = self.incomplete.remove(&ticket)
+        {
+            bus.notify(tag, Notification::Described(description));
+        }
+    }
+}

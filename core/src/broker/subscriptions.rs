@@ -1,0 +1,416 @@
+//! Admission of clients, from the request to the active subscription and its end.
+//!
+//! A pending subscription waits for up to four things in turn: all peers acknowledge this shard's interest, shard 0 counts the
+//! client against the node's limits, the channel's owner admits it if the channel has a limit or a queue, and the primary sends the
+//! first page if there is a history.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::bus::{Bus, Recipient};
+use super::interest;
+use super::interface::{AdapterId, Admitted, Key, Notification, Rejection, Replay, Sink, Subscribe, Subscribing, Tag};
+use super::owner::is_asked_for_seats;
+use super::readers::{Reader, Readers, following};
+use super::router::Sender;
+use super::table::{Entry, Receiver, SlotIndex, Way};
+use crate::auth::admission::{Headcount, SerialCipher, Verdict};
+use crate::auth::grant::Grant;
+use crate::auth::tokens::May;
+use crate::base::cursor::Since;
+use crate::base::id::{ChannelId, ClientId, GATE, ShardId};
+use crate::config::Config;
+use crate::peer::{Handed, Mail, Order, Page, Parcel};
+use crate::telemetry::event::Event;
+use crate::telemetry::metrics::Limit;
+
+/// The epoch of a verdict that no owner has given. It is valid in every epoch.
+const ANY_EPOCH: u64 = 0;
+
+#[derive(Debug)]
+struct Pending {
+    /// `None` once the adapter has cancelled the request. Whatever it is granted later is released.
+    adapter: Option<AdapterId>,
+    client: ClientId,
+    request: Subscribe,
+    slot: Option<SlotIndex>,
+    /// The epoch in which admission was last requested. From then on shard 0 counts the client.
+    asked: Option<u64>,
+    /// Whether it only waits for its first page.
+    is_granted: bool,
+}
+
+impl Pending {
+    fn is_subscriber(&self) -> bool {
+        self.slot.is_some() && self.request.grant.permissions().receive
+    }
+}
+
+/// The owner's or shard 0's response to a request for admission.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Decision {
+    pub(super) verdict: Verdict,
+    /// The client's position in the round-robin queue.
+    pub(super) position: Option<u64>,
+}
+
+impl From<Verdict> for Decision {
+    fn from(verdict: Verdict) -> Self {
+        Decision { verdict, position: None }
+    }
+}
+
+/// A sibling's request to count a client.
+pub(super) struct CountRequest {
+    pub(super) client: ClientId,
+    pub(super) channel: ChannelId,
+    pub(super) from: IpAddr,
+    pub(super) pull: bool,
+    pub(super) is_subscriber: bool,
+    pub(super) epoch: u64,
+}
+
+/// The pending subscriptions of one shard.
+#[derive(Debug)]
+pub(super) struct Subscriptions {
+    pending: BTreeMap<Key, Pending>,
+    /// On shard 0: the clients of the whole node.
+    count: Option<Headcount>,
+    /// Makes client ids unguessable. Its key is drawn at the first use.
+    cipher: Option<SerialCipher>,
+}
+
+fn is_decided_by_owner(bus: &Bus, channel: ChannelId, pull: bool) -> bool {
+    bus.catalogue.get(channel).is_some_and(|entry| is_asked_for_seats(&entry.channel, pull))
+}
+
+fn has_history(bus: &mut Bus, slot: SlotIndex) -> bool {
+    bus.router.roster.at(slot).is_some_and(|local| local.reading.is_some())
+}
+
+impl Subscriptions {
+    pub(super) fn new(shard: ShardId, config: &Config) -> Self {
+        let count = (shard == GATE).then(|| Headcount::new(config.clients_max, config.clients_per_address_max));
+        Subscriptions { pending: BTreeMap::new(), count, cipher: None }
+    }
+
+    /// The id for a new client of a channel. It is unguessable if replies can be addressed to it.
+    pub(super) fn next_client(&mut self, bus: &mut Bus, slot: SlotIndex) -> ClientId {
+        let mut client = bus.next_client();
+        if bus.router.roster.at(slot).is_some_and(|local| matches!(local.way, Way::Envelopes(_))) {
+            client.serial =
+                self.cipher.get_or_insert_with(|| SerialCipher::new(&mut bus.env.random)).encrypt(client.serial);
+        }
+        client
+    }
+
+    /// Returns `None` if the channel does not exist.
+    pub(super) fn subscribe(&mut self, bus: &mut Bus, adapter: AdapterId, request: Subscribe) -> Option<Subscribing> {
+        let channel = request.grant.channel();
+        let slot = bus.slot(channel)?;
+        let request = Subscribe { pull: request.pull && request.grant.permissions().receive, ..request };
+        let client = self.next_client(bus, slot);
+        let client = if request.once { client.once() } else { client };
+        let entry = bus.router.roster.enter(slot, client.serial, interest::acknowledgements_needed(bus));
+        let is_immediate = entry == Entry::Ready
+        // Messages that this shard has sent to itself must not be overtaken.
+        && bus.router.inbox.is_empty()
+        && !has_history(bus, slot)
+        && !is_decided_by_owner(bus, channel, request.pull)
+        && self.count.as_mut().is_some_and(|count| count.enter(request.from).is_ok());
+        if is_immediate {
+            return Some(Subscribing::Admitted(Admitted {
+                client,
+                request,
+                slot: Some(slot),
+                position: None,
+                page: None,
+            }));
+        }
+        let key = Key::of(client);
+        self.pending.insert(
+            key,
+            Pending { adapter: Some(adapter), client, request, slot: Some(slot), asked: None, is_granted: false },
+        );
+        match entry {
+            Entry::Ready => self.request_admission(bus, key),
+            Entry::Announce => interest::announce(bus, channel),
+            Entry::Wait => {}
+        }
+        Some(Subscribing::Pending(key))
+    }
+
+    /// Admits a client that will use named channels. `label` must be the id of one.
+    pub(super) fn connect(&mut self, bus: &mut Bus, adapter: AdapterId, label: ChannelId, from: IpAddr) -> Key {
+        let (client, grant) = (bus.next_client(), Grant::configured(label, May::ALL));
+        let request = Subscribe { grant, from, echo: false, pull: false, since: Since::Now, once: false };
+        let key = Key::of(client);
+        self.pending.insert(
+            key,
+            Pending { adapter: Some(adapter), client, request, slot: None, asked: None, is_granted: false },
+        );
+        self.request_admission(bus, key);
+        key
+    }
+
+    pub(super) fn cancel(&mut self, key: Key) {
+        if let Some(pending) = self.pending.get_mut(&key) {
+            pending.adapter = None;
+        }
+    }
+
+    pub(super) fn is_granted(&self, key: Key) -> bool {
+        self.pending.get(&key).is_some_and(|pending| pending.is_granted)
+    }
+
+    /// All peers know of this shard's interest.
+    pub(super) fn request_admission(&mut self, bus: &mut Bus, key: Key) {
+        if let Some(pending) = self.pending.get_mut(&key) {
+            let (epoch, Subscribe { grant, from, pull, .. }) = (bus.epoch(), pending.request);
+            pending.asked = Some(epoch);
+            let (client, channel, sits) = (pending.client, grant.channel(), pending.is_subscriber());
+            bus.send_to_shard(GATE, Order::Count { client, channel, from, pull, sits, epoch });
+        }
+    }
+
+    /// On shard 0: counts a client, and responds or passes the request on to the channel's owner.
+    pub(super) fn count(&mut self, bus: &mut Bus, request: CountRequest) {
+        let CountRequest { client, channel, from, pull, is_subscriber, epoch } = request;
+        debug_assert!(self.count.is_some(), "only shard 0 counts clients");
+        let counted = self.count.as_mut().map_or(Ok(()), |count| count.enter(from));
+        if client.life != bus.router.life && !mutant!(HearsEarlierLives) {
+            // Its shard rejects it when it handles the node's eviction.
+            return;
+        }
+        let verdict = match (counted, bus.catalogue.get(channel)) {
+            (Err(verdict), _) => verdict,
+            (Ok(()), None) if bus.is_named(channel) => Verdict::Seated,
+            (Ok(()), None) => Verdict::Absent,
+            (Ok(()), Some(entry)) if !(is_subscriber && is_asked_for_seats(&entry.channel, pull)) => Verdict::Seated,
+            // Its shard asks the owner itself when the new epoch opens.
+            (Ok(()), Some(_)) if epoch < bus.epoch() => return,
+            (Ok(()), Some(_)) => return bus.send(Mail::Seat { client, channel, pull, epoch }),
+        };
+        bus.send(Mail::Seated { client, verdict, epoch: ANY_EPOCH, stamp: None });
+    }
+
+    pub(super) fn uncount(&mut self, from: IpAddr) {
+        if let Some(count) = &mut self.count {
+            count.leave(from);
+        }
+    }
+
+    /// At the owner: decides on a subscription.
+    pub(super) fn decide(bus: &mut Bus, client: ClientId, channel: ChannelId, pull: bool, epoch: u64) {
+        // Clients of a node that has left may still be connected, and count towards the limit.
+        let is_uncertain = bus.router.members.lingering().next().is_some() && !mutant!(IgnoresLingering);
+        let (verdict, stamp) = match (bus.catalogue.get(channel), bus.router.homes.get_mut(&channel)) {
+            (Some(entry), Some(_)) if entry.channel.client_limit.is_some() && is_uncertain => {
+                (Verdict::Undecided, None)
+            }
+            (Some(entry), Some(owner)) => match owner.seat(&entry.channel, client, pull) {
+                Ok(position) => (Verdict::Seated, position),
+                Err(_) => (Verdict::ChannelFull, None),
+            },
+            _ => (Verdict::Absent, None),
+        };
+        bus.send(Mail::Seated { client, verdict, epoch, stamp });
+    }
+
+    /// Handles `Mail::Seated`.
+    pub(super) fn on_decision(
+        &mut self,
+        bus: &mut Bus,
+        readers: &mut Readers,
+        key: Key,
+        epoch: u64,
+        decision: Decision,
+    ) {
+        // After a stale decision the request is repeated.
+        if epoch == ANY_EPOCH || !bus.is_stale(epoch) {
+            self.settle(bus, readers, key, decision);
+        }
+    }
+
+    /// A message that was assigned to a pending subscriber can arrive before the owner's decision, and implies it. Returns
+    /// whether a recipient was pending.
+    pub(super) fn admit_recipients(&mut self, bus: &mut Bus, readers: &mut Readers, parcel: &Parcel) -> bool {
+        if self.pending.is_empty() || parcel.epoch.is_none_or(|epoch| bus.is_stale(epoch)) || mutant!(TurnsSeatNobody) {
+            return false;
+        }
+        let mut any = false;
+        for &Handed { serial, stamp, .. } in &parcel.handed {
+            if self.pending.get(&Key(serial)).is_some_and(|pending| pending.asked.is_some()) {
+                self.settle(bus, readers, Key(serial), Decision { verdict: Verdict::Seated, position: Some(stamp) });
+                any = true;
+            }
+        }
+        any
+    }
+
+    /// Applies a decision to a pending subscription.
+    pub(super) fn settle(&mut self, bus: &mut Bus, readers: &mut Readers, key: Key, decision: Decision) {
+        let Some(mut pending) = self.take(bus, key) else { return };
+        let channel = pending.request.grant.channel();
+        // The channel may have been removed here while its owner still had it.
+        let exists = pending.slot.is_none_or(|slot| bus.router.roster.find(channel) == Some(slot));
+        let rejection = match decision.verdict {
+            _ if !exists => Rejection::NoChannel,
+            Verdict::Absent => Rejection::NoChannel,
+            Verdict::NodeFull => Rejection::NodeFull,
+            Verdict::AddressFull => Rejection::AddressFull,
+            Verdict::ChannelFull => Rejection::ChannelFull,
+            Verdict::Undecided => Rejection::Unavailable,
+            Verdict::Seated => {
+                let needs_page = pending.is_subscriber() && pending.slot.is_some_and(|slot| has_history(bus, slot));
+                let Some(adapter) = pending.adapter.filter(|_| needs_page) else {
+                    return admit(bus, pending, decision.position, None);
+                };
+                pending.is_granted = true;
+                readers.query(bus, channel, Reader::Pending(key), following(pending.request.since));
+                self.pending.insert(key, pending);
+                return bus.notify(Tag { adapter, key }, Notification::CatchingUp);
+            }
+        };
+        if let Some(adapter) = pending.adapter {
+            match rejection {
+                Rejection::NodeFull => bus.limit_reached(Limit::Clients),
+                Rejection::AddressFull => bus.limit_reached(Limit::ClientsPerAddress),
+                Rejection::ChannelFull => bus.limit_reached(Limit::ChannelClients),
+                Rejection::NoChannel | Rejection::TokenEnded | Rejection::Unavailable => {}
+            }
+            bus.notify(Tag { adapter, key }, Notification::Rejected(rejection));
+        }
+        if decision.verdict == Verdict::Seated && is_decided_by_owner(bus, channel, pending.request.pull) {
+            bus.send(Mail::Leave { client: pending.client, channel });
+        }
+        if pending.asked.is_some() && !matches!(decision.verdict, Verdict::NodeFull | Verdict::AddressFull) {
+            bus.send_to_shard(GATE, Order::Uncount(pending.request.from));
+        }
+        if let Some(slot) = pending.slot.filter(|_| exists) {
+            interest::release(bus, channel, slot);
+        }
+    }
+
+    pub(super) fn on_first_page(&mut self, bus: &mut Bus, key: Key, page: Box<Page>) {
+        if let Some(pending) = self.take(bus, key) {
+            admit(bus, pending, None, Some(page));
+        }
+    }
+
+    /// Removes a pending subscription, and rejects it if its token has ended in the meantime.
+    fn take(&mut self, bus: &mut Bus, key: Key) -> Option<Pending> {
+        let mut pending = self.pending.remove(&key)?;
+        let (grant, millis) = (pending.request.grant, bus.router.scribe.millis());
+        if let Some(token) = grant.token()
+            && bus.catalogue.get(grant.channel()).is_some()
+            && bus.catalogue.passes().get(grant.channel(), token).is_none_or(|token| token.is_over(millis))
+            && let Some(adapter) = pending.adapter.take()
+        {
+            bus.notify(Tag { adapter, key }, Notification::Rejected(Rejection::TokenEnded));
+        }
+        Some(pending)
+    }
+
+    /// A new epoch is open: requests that an owner has to decide are repeated.
+    pub(super) fn request_again(&mut self, bus: &mut Bus, readers: &mut Readers) {
+        let (epoch, mut absent) = (bus.epoch(), Vec::new());
+        for (key, pending) in &mut self.pending {
+            if !pending.is_subscriber()
+                || !pending.asked.is_some_and(|asked| asked < epoch || mutant!(AsksForSeatsTwice))
+            {
+                continue;
+            }
+            pending.asked = Some(epoch);
+            let (client, channel, pull) = (pending.client, pending.request.grant.channel(), pending.request.pull);
+            if is_decided_by_owner(bus, channel, pull) {
+                pending.is_granted = false;
+                bus.send(Mail::Seat { client, channel, pull, epoch });
+            } else if bus.catalogue.get(channel).is_none() {
+                absent.push(*key);
+            }
+        }
+        for key in absent {
+            self.settle(bus, readers, key, Verdict::Absent.into());
+        }
+    }
+
+    /// The node was evicted.
+    pub(super) fn reject_all(&mut self, bus: &mut Bus, readers: &mut Readers) {
+        for key in self.pending.keys().copied().collect::<Vec<_>>() {
+            self.settle(bus, readers, key, Verdict::Undecided.into());
+        }
+    }
+}
+
+fn admit(bus: &mut Bus, pending: Pending, position: Option<u64>, page: Option<Box<Page>>) {
+    let Pending { adapter, client, request, slot, .. } = pending;
+    let admitted = Admitted { client, request, slot, position, page };
+    match adapter {
+        Some(adapter) => bus.notify(Tag { adapter, key: Key::of(client) }, Notification::Admitted(admitted)),
+        None => abandon(bus, admitted),
+    }
+}
+
+/// Releases everything that an admitted client holds.
+pub(super) fn abandon(bus: &mut Bus, admitted: Admitted) {
+    let Admitted { client, request, slot, .. } = admitted;
+    let channel = request.grant.channel();
+    if is_decided_by_owner(bus, channel, request.pull) {
+        bus.send(Mail::Leave { client, channel });
+    }
+    bus.send_to_shard(GATE, Order::Uncount(request.from));
+    if let Some(slot) = slot {
+        interest::release(bus, channel, slot);
+    }
+}
+
+/// Starts delivering to a client. Returns its handle for publishing, and the first page if there is a history.
+pub(super) fn activate(
+    bus: &mut Bus,
+    readers: &mut Readers,
+    adapter: AdapterId,
+    admitted: Admitted,
+    sink: Sink,
+) -> (Sender, Option<Replay>) {
+    let Admitted { client, request, slot, position, page } = admitted;
+    let (channel, key, is_subscriber) = (request.grant.channel(), Key::of(client), request.grant.permissions().receive);
+    bus.router.metrics.joined();
+    bus.report(Event::ClientJoined { channel, client });
+    if matches!(sink, Sink::Adapter(_)) || !is_subscriber {
+        bus.common.recipients.insert(key, Recipient { adapter, sink });
+    }
+    let Some(slot) = slot else { return (sink.detached(client, channel), None) };
+    let sender = Sender { slot, ..sink.detached(client, channel) };
+    if !is_subscriber {
+        interest::release(bus, channel, slot);
+        bus.router.admit(slot, key.0);
+        return (sender, None);
+    }
+    let seated = is_decided_by_owner(bus, channel, request.pull);
+    let subscriber = Receiver { echo: request.echo, seated, stamp: position, ..sink.receiver() };
+    bus.router.roster.seat(slot, key.0, subscriber);
+    (sender, page.map(|page| readers.replay(bus, channel, key, subscriber, page)))
+}
+
+/// Removes a client from its channel, here and at the owner, and from the node's count.
+pub(super) fn disconnect(bus: &mut Bus, readers: &mut Readers, sender: &Sender, from: IpAddr) {
+    let Sender { client, channel, slot, .. } = *sender;
+    bus.router.metrics.left();
+    if !bus.common.recipients.is_empty() && bus.common.recipients.remove(&Key::of(client)).is_some() {
+        bus.router.dismiss(channel, client.serial);
+    }
+    bus.send_to_shard(GATE, Order::Uncount(from));
+    if bus.router.roster.find(channel) != Some(slot) {
+        return;
+    }
+    if bus.router.roster.receiver(client.serial).is_some_and(|subscriber| subscriber.seated) {
+        bus.send(Mail::Leave { client, channel });
+    }
+    if bus.router.roster.leave(slot, client.serial) {
+        interest::withdraw(bus, channel);
+    }
+    if has_history(bus, slot) {
+        readers.unfollow_if_idle(bus, channel);
+    }
+}

@@ -1,0 +1,223 @@
+//! The broker on its own, driven through the interface that adapters use.
+
+use std::time::Duration;
+
+use super::interface::{Notification, Rejection};
+use super::*;
+use crate::action::{Action, Actions};
+use crate::auth::admission::TokenHash;
+use crate::auth::tokens::May;
+use crate::base::cursor::Since;
+use crate::base::id::{Life, NodeId, ShardId};
+use crate::base::random::Random;
+use crate::broker::interface::BrokerEvent;
+use crate::client_memory::ClientMemory;
+use crate::config::NodeAddress;
+use crate::context::Env;
+use crate::model::catalogue::{Channel, Removal, Retention};
+use crate::model::members::{Member, NodeChange};
+use crate::model::pattern::Pattern;
+use crate::wire::encoding::Form;
+use crate::wire::frame::text_frame;
+
+const ADAPTER: AdapterId = AdapterId(9);
+const FROM: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+const HISTORY: Option<Retention> = Some(Retention { size: 10, bytes: 1_000, ttl_ms: 1_000 });
+
+/// The only shard of the first of several nodes.
+pub(super) struct Rig {
+    broker: Broker,
+    config: Config,
+    env: Env,
+    out: Actions,
+    now: Time,
+}
+
+/// For the adapters' tests.
+impl Broker {
+    pub(crate) fn locals(&self) -> impl Iterator<Item = &Local> {
+        self.shared.router.roster.locals()
+    }
+
+    pub(crate) fn remove_members_of(&mut self, cx: &mut Cx, node: Life) {
+        self.named.on_membership_changed(&mut self.shared.bus(cx), &[node]);
+    }
+}
+
+fn conn(index: u32) -> ConnId {
+    ConnId { index, generation: 0 }
+}
+
+impl Rig {
+    pub(super) fn new(nodes: u64) -> Self {
+        let config = Config { shards: 1, ..Config::default() };
+        let mut router = Router::new(ShardId(0), Life(1), &config);
+        let member = Member {
+            incarnation: 1,
+            address: NodeAddress::parse("127.0.0.1:4000").unwrap(),
+            shards: 1,
+            version: 4,
+            life: None,
+        };
+        for n in 1..=nodes {
+            router.members.apply(&NodeChange::Join { node: NodeId(n), member: member.clone() });
+            router.members.apply(&NodeChange::Live { node: NodeId(n), life: Life(n) });
+        }
+        (router.opened, router.lease) = (router.members.epoch(), Time::MAX);
+        let env = Env::new(Random::stream([7; 32], 0), ClientMemory::new(1 << 20));
+        Rig {
+            broker: Broker::new(router, &config, Capabilities::default()),
+            config,
+            env,
+            out: Actions::new(),
+            now: Time::ZERO,
+        }
+    }
+
+    pub(super) fn call<T>(&mut self, call: impl FnOnce(&mut Broker, &mut Cx) -> T) -> T {
+        call(&mut self.broker, &mut Cx { now: self.now, config: &self.config, env: &mut self.env, out: &mut self.out })
+    }
+
+    /// Runs the broker until it reports an event, or has nothing left to do.
+    fn next_event(&mut self) -> Option<BrokerEvent> {
+        self.call(|broker, cx| {
+            loop {
+                let event = broker.next_event();
+                if event.is_some() || !broker.run_deferred(cx) && !broker.run_inbox(cx) {
+                    return event;
+                }
+            }
+        })
+    }
+
+    fn notifications(&mut self) -> Vec<Notification> {
+        let events = std::iter::from_fn(|| self.next_event());
+        events
+            .filter_map(
+                |event| if let BrokerEvent::Notify(_, notification) = event { Some(notification) } else { None },
+            )
+            .collect()
+    }
+
+    /// Creates a channel that this node owns.
+    fn create(&mut self, pattern: Pattern, client_limit: Option<u64>, history: Option<Retention>) -> Grant {
+        let id =
+            (1..).map(|bits| ChannelId::from_bits(bits, 4)).find(|id| self.broker.shared.router.is_home(*id)).unwrap();
+        let channel = Channel { pattern, client_limit, timeout_ms: None, token: TokenHash::of("secret"), history };
+        self.call(|broker, cx| broker.apply(cx, &Command::Create { id, channel }));
+        Grant::configured(id, May::ALL)
+    }
+
+    fn subscribe(&mut self, grant: Grant, sink: Sink) -> Result<(Sender, Option<Replay>), Rejection> {
+        let request = Subscribe { grant, from: FROM, echo: true, pull: true, since: Since::All, once: false };
+        let admitted = match self.call(|broker, cx| broker.subscribe(cx, ADAPTER, request)).unwrap() {
+            Subscribing::Admitted(admitted) => admitted,
+            Subscribing::Pending(_) => loop {
+                match self.next_event().unwrap() {
+                    BrokerEvent::Notify(_, Notification::Admitted(admitted)) => break admitted,
+                    BrokerEvent::Notify(_, Notification::Rejected(rejection)) => return Err(rejection),
+                    _ => {}
+                }
+            },
+        };
+        Ok(self.call(|broker, cx| broker.activate(cx, ADAPTER, admitted, sink)))
+    }
+
+    fn publish(&mut self, grant: Grant, text: &str) -> Vec<Notification> {
+        self.call(|broker, cx| {
+            let publisher =
+                Publisher { tag: Tag { adapter: ADAPTER, key: broker.next_key(cx) }, grant, conn: conn(99) };
+            broker.publish_batch(cx, &publisher, None, std::iter::once((Kind::Text, text.as_bytes())));
+        });
+        self.notifications()
+    }
+}
+
+fn messages(notifications: &[Notification]) -> Vec<&[u8]> {
+    let batches =
+        notifications.iter().filter_map(|one| if let Notification::Messages(batch) = one { Some(batch) } else { None });
+    batches.flat_map(|batch| batch.payloads()).collect()
+}
+
+#[test]
+fn a_message_reaches_direct_sinks_and_adapters_and_its_receipt_counts_both() {
+    let mut rig = Rig::new(1);
+    let grant = rig.create(Pattern::PubSub, None, None);
+    rig.subscribe(grant, Sink::Direct { conn: conn(1), form: Form::Frames }).unwrap();
+    rig.subscribe(grant, Sink::Adapter(Some(conn(2)))).unwrap();
+    let notifications = rig.publish(grant, "hi");
+    assert_eq!(messages(&notifications), [b"hi"]);
+    assert!(notifications.iter().any(|one| matches!(one, Notification::Published { cursor: None, clients: 2 })));
+    let sent = rig
+        .out
+        .drain()
+        .filter_map(|action| if let Action::Send { conn, bytes } = action { Some((conn, bytes)) } else { None });
+    assert_eq!(sent.collect::<Vec<_>>(), [(conn(1), text_frame(b"hi"))]);
+}
+
+#[test]
+fn an_adapter_gets_the_history_and_then_live_messages() {
+    let mut rig = Rig::new(1);
+    let grant = rig.create(Pattern::PubSub, None, HISTORY);
+    rig.publish(grant, "old");
+    let replay = rig.subscribe(grant, Sink::Adapter(Some(conn(1)))).unwrap().1.unwrap();
+    assert!(replay.is_live);
+    assert_eq!(replay.batches().map(|batch| batch.frames).collect::<Vec<_>>(), [text_frame(b"old")]);
+    assert_eq!(messages(&rig.publish(grant, "new")), [b"new"]);
+}
+
+#[test]
+fn an_adapter_gets_its_echo_and_a_client_that_may_only_receive_is_refused() {
+    let mut rig = Rig::new(1);
+    let grant = rig.create(Pattern::Echo, None, None);
+    let (sender, _) = rig.subscribe(grant, Sink::Adapter(Some(conn(1)))).unwrap();
+    let mut publish = |only| {
+        rig.call(|broker, cx| {
+            broker.publish(cx, &sender, only, Kind::Text, Payload::Borrowed(b"hi"));
+            broker.flush(cx);
+        });
+        rig.notifications()
+    };
+    assert_eq!(messages(&publish(None)), [b"hi"]);
+    assert!(matches!(publish(Some(Only::Receives))[..], [Notification::Refused(Refusal::MayNotSend)]));
+}
+
+#[test]
+fn a_client_that_disconnects_makes_room_under_the_limit() {
+    let mut rig = Rig::new(1);
+    let grant = rig.create(Pattern::PubSub, Some(1), None);
+    let (first, _) = rig.subscribe(grant, Sink::Adapter(None)).unwrap();
+    assert_eq!(rig.subscribe(grant, Sink::Adapter(None)).err(), Some(Rejection::ChannelFull));
+    rig.call(|broker, cx| broker.disconnect(cx, &first, FROM));
+    assert!(rig.subscribe(grant, Sink::Adapter(None)).is_ok());
+}
+
+#[test]
+fn a_removed_channel_reports_its_subscribers_and_its_publishers() {
+    let mut rig = Rig::new(1);
+    let grant = rig.create(Pattern::PubSub, None, None);
+    rig.subscribe(grant, Sink::Adapter(Some(conn(1)))).unwrap();
+    rig.subscribe(Grant::configured(grant.channel(), May { receive: false, send: true }), Sink::Adapter(Some(conn(2))))
+        .unwrap();
+    rig.call(|broker, cx| broker.apply(cx, &Command::Delete { id: grant.channel(), why: Removal::Deleted }));
+    assert!(matches!(rig.next_event(), Some(BrokerEvent::ChannelRemoved { conns, .. }) if conns == [conn(2), conn(1)]));
+}
+
+#[test]
+fn an_expired_message_that_waits_for_its_replica_does_not_spin_the_shard() {
+    let mut rig = Rig::new(2);
+    let grant = rig.create(Pattern::PubSub, None, HISTORY);
+    let channel = grant.channel();
+    rig.publish(grant, "hi");
+    // The replica confirms the empty log, and never the message.
+    let (to, epoch, end) =
+        (rig.broker.addr(), rig.broker.members().epoch(), rig.broker.replication.log(channel).unwrap().end());
+    rig.call(|broker, cx| broker.on_mail(cx, PeerId::Node(Life(2)), Mail::Copied { to, channel, epoch, end }));
+    rig.now = rig.now + Duration::from_secs(2);
+    for _ in 0..10 {
+        rig.call(|broker, cx| broker.run_timer(cx, cx.now));
+        assert!(rig.notifications().is_empty(), "the message is not confirmed");
+    }
+    assert_eq!(rig.broker.replication.log(channel).unwrap().last, 1);
+    assert!(rig.broker.deadline().is_some_and(|at| at > rig.now));
+}

@@ -1,0 +1,319 @@
+//! Delivers webhooks from the primary of their channel's history.
+//!
+//! [`Delivery`] decides what to send and when. Only a primary that serves the history and has a lease delivers, and it stores each
+//! offset at the replica before it sends the messages after it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::bus::{Bus, Timer};
+use super::calls::{Caller, Calls};
+use super::control::{ControlRequests, Proposer};
+use super::interface::{Notification, Tag};
+use super::page::{after, batches};
+use super::readers::position_of;
+use super::replication::Replication;
+use crate::action::Action;
+use crate::base::allowance::is_overdue;
+use crate::base::cursor::Since;
+use crate::base::id::ChannelId;
+use crate::hooks::{
+    Ahead, Answered, CALL_TIMEOUT, CallId, Contents, Delivery, Hook, HookChange, HookId, Parcel, Step, UrlAnswer,
+    UrlRequest, put_gap, put_messages, retry_after, signature,
+};
+use crate::model::catalogue::Command;
+use crate::peer::{HookState, Mail, MarkAt, Page, REASON_BYTES_MAX, Ticket, Wanted};
+use crate::telemetry::metrics::{Counter, Gauge};
+
+/// The pause before a webhook is checked again that found no free request or no lease, or that the cluster failed to end.
+pub(crate) const RECHECK_AFTER: Duration = Duration::from_secs(1);
+
+type WebhookId = (ChannelId, HookId);
+
+/// The webhooks that this shard delivers, and all of its outgoing requests.
+#[derive(Debug, Default)]
+pub(super) struct Webhooks {
+    deliveries: BTreeMap<WebhookId, Delivery>,
+    calls: Calls,
+    /// Adapters' queries for the state of a channel's webhooks.
+    queries: BTreeMap<Ticket, (Tag, ChannelId)>,
+}
+
+fn of_channel(channel: ChannelId) -> std::ops::RangeInclusive<WebhookId> {
+    (channel, HookId(0))..=(channel, HookId(u64::MAX))
+}
+
+fn send_query(bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
+    if bus.is_epoch_open() {
+        bus.send(Mail::AskHooks { channel, epoch: bus.epoch(), from: bus.addr(), ticket });
+    }
+}
+
+/// The signed request for some messages or a gap.
+fn build_request(hook: &Hook, name: String, parcel: &Parcel, page: &Page, millis: u64) -> UrlRequest {
+    let body = match parcel.what {
+        Contents::Messages => {
+            let batches: Vec<_> = batches(page).map(|batch| (batch.time, batch.frames)).collect();
+            put_messages(page.before, &batches, hook.batch.is_some())
+        }
+        Contents::Gap(lost) => put_gap(parcel.end, lost, millis),
+    };
+    let seconds = millis / 1_000;
+    let mut signed = signature(&hook.key.0, &name, seconds, &body);
+    if let Some((old, _)) = hook.old_key.as_ref().filter(|(_, until)| millis < *until) {
+        signed = format!("{signed} {}", signature(&old.0, &name, seconds, &body));
+    }
+    let headers = [("webhook-id", name), ("webhook-timestamp", seconds.to_string()), ("webhook-signature", signed)];
+    UrlRequest::post(&hook.url, &headers, body)
+}
+
+impl Webhooks {
+    pub(super) fn calls(&mut self) -> &mut Calls {
+        &mut self.calls
+    }
+
+    /// An epoch is open: histories with webhooks are started even if no client asks for them, and queries are repeated.
+    pub(super) fn resume(&mut self, bus: &mut Bus, replication: &mut Replication) {
+        let channels = bus.catalogue.hooks().all().map(|(channel, ..)| channel);
+        for channel in channels.filter(|channel| bus.router.is_home(*channel)).collect::<BTreeSet<_>>() {
+            replication.request_queue(bus, channel);
+        }
+        for (ticket, (_, channel)) in &self.queries {
+            send_query(bus, *channel, *ticket);
+        }
+    }
+
+    /// This shard now serves the channel's history, and its webhooks continue from their offsets.
+    pub(super) fn on_history_opened(&mut self, bus: &mut Bus, replication: &mut Replication, channel: ChannelId) {
+        if bus.config.hooks && replication.served(channel).is_some() {
+            for (id, hook) in bus.catalogue.hooks().of(channel) {
+                let delivery = Delivery::new(hook, replication.offset(channel, id));
+                self.start(bus, replication, (channel, id), delivery);
+            }
+        }
+    }
+
+    /// A webhook was created, replaced or deleted.
+    pub(super) fn on_changed(&mut self, bus: &mut Bus, replication: &mut Replication, channel: ChannelId, id: HookId) {
+        let Some(hook) = bus.catalogue.hooks().get(channel, id) else {
+            self.stop(bus, (channel, id));
+            return replication.remove_offset(channel, id);
+        };
+        // In the other cases it starts when its history opens.
+        if bus.config.hooks && bus.router.is_home(channel) && replication.is_current(bus, bus.epoch()) {
+            if replication.served(channel).is_none() {
+                replication.request_queue(bus, channel);
+                return;
+            }
+            let offset =
+                self.deliveries.get(&(channel, id)).map(|delivery| delivery.mark).or(replication.offset(channel, id));
+            self.start(bus, replication, (channel, id), Delivery::new(hook, offset));
+        }
+    }
+
+    fn start(&mut self, bus: &mut Bus, replication: &mut Replication, webhook: WebhookId, delivery: Delivery) {
+        self.stop(bus, webhook);
+        self.deliveries.insert(webhook, delivery);
+        bus.router.metrics.set(Gauge::Hooks, self.deliveries.len() as u64);
+        self.advance(bus, replication, webhook);
+    }
+
+    /// Cancels a request in progress. Whoever continues sends it again.
+    fn stop(&mut self, bus: &mut Bus, webhook: WebhookId) {
+        let Some(mut delivery) = self.deliveries.remove(&webhook) else { return };
+        bus.router.metrics.set(Gauge::Hooks, self.deliveries.len() as u64);
+        bus.set_timer(&mut delivery.timer, Timer::Webhook(webhook.0, webhook.1), None);
+        if let Some(call) = delivery.call {
+            self.calls.cancel(bus.out, call);
+        }
+    }
+
+    pub(super) fn stop_all(&mut self, bus: &mut Bus) {
+        while let Some(webhook) = self.deliveries.keys().next().copied() {
+            self.stop(bus, webhook);
+        }
+    }
+
+    pub(super) fn remove_channel(&mut self, bus: &mut Bus, channel: ChannelId) {
+        while let Some(webhook) = self.deliveries.range(of_channel(channel)).next().map(|(webhook, _)| *webhook) {
+            self.stop(bus, webhook);
+        }
+    }
+
+    pub(super) fn on_committed(&mut self, bus: &mut Bus, replication: &mut Replication, channel: ChannelId) {
+        let committed = replication.served(channel).map_or(0, |primary| primary.released);
+        let due =
+            self.deliveries.range(of_channel(channel)).filter(|(_, delivery)| delivery.is_curious(bus.now, committed));
+        for webhook in due.map(|(webhook, _)| *webhook).collect::<Vec<_>>() {
+            self.advance(bus, replication, webhook);
+        }
+    }
+
+    /// Does what comes next for a webhook, until it has to wait.
+    fn advance(&mut self, bus: &mut Bus, replication: &mut Replication, webhook: WebhookId) {
+        let ((channel, id), now) = (webhook, bus.now);
+        let Some(delivery) = self.deliveries.get_mut(&webhook).filter(|delivery| !delivery.is_calling()) else {
+            return;
+        };
+        let Some(hook) = bus.catalogue.hooks().get(channel, id) else { return };
+        let until = loop {
+            if !bus.router.may_decide(now) && !mutant!(CallsWithoutLease) {
+                // Another node may be the primary by now.
+                break Some(now + RECHECK_AFTER);
+            }
+            let (Some(primary), Some(log)) = (replication.served(channel), replication.log(channel)) else { return };
+            let wanted = Wanted { limit: delivery.reach(hook), ..position_of(Since::Cursor(delivery.mark.at)) };
+            let (page, replica) = (log.page(Ticket(0), &wanted, primary.released, now), primary.heir);
+            let ahead = Ahead {
+                resume: page.resume,
+                before: page.before,
+                end: after(page.before, &page.frames),
+                more: page.more,
+            };
+            match delivery.look(now, hook, &ahead) {
+                Step::Rest(until) => break until,
+                Step::Mark => {
+                    replication.set_offset(channel, id, delivery.mark);
+                    if let Some(to) = replica.filter(|_| !mutant!(CallsUnmarked)) {
+                        let mark = MarkAt { hook: id, mark: delivery.mark };
+                        return bus.send(Mail::Mark { to, home: bus.addr(), channel, epoch: bus.epoch(), mark });
+                    }
+                    delivery.marked();
+                }
+                Step::Call(_) if !self.calls.has_room(delivery.is_failing()) => {
+                    delivery.postpone(now + RECHECK_AFTER);
+                    break Some(now + RECHECK_AFTER);
+                }
+                Step::Call(parcel) => {
+                    let request = build_request(
+                        hook,
+                        delivery.mark.name(id, &parcel),
+                        &parcel,
+                        &page,
+                        bus.router.scribe.millis(),
+                    );
+                    delivery.call = Some(self.calls.start(bus.out, Caller::Webhook(channel, id), request));
+                    bus.router.metrics.add(Counter::HookCalls, 1);
+                    break Some(now + CALL_TIMEOUT + RECHECK_AFTER);
+                }
+                Step::Delete | Step::Disable => return,
+            }
+        };
+        bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), until);
+    }
+
+    /// Handles `Mail::Marked`: the replica has the webhook's offset.
+    pub(super) fn on_offset_stored(&mut self, bus: &mut Bus, replication: &mut Replication, webhook: WebhookId) {
+        if let Some(delivery) = self.deliveries.get_mut(&webhook) {
+            delivery.marked();
+            self.advance(bus, replication, webhook);
+        }
+    }
+
+    /// An outgoing request has ended.
+    pub(super) fn on_response(
+        &mut self,
+        bus: &mut Bus,
+        replication: &mut Replication,
+        control: &mut ControlRequests,
+        call: CallId,
+        response: Result<UrlAnswer, String>,
+    ) {
+        let (channel, id) = match self.calls.finish(call) {
+            Some(Caller::Webhook(channel, id)) => (channel, id),
+            Some(Caller::Adapter(tag)) => return bus.notify(tag, Notification::UrlResponse(response)),
+            None => return,
+        };
+        let (millis, jitter) = (bus.router.scribe.millis(), bus.env.random.bits());
+        let result = match response {
+            Ok(response) => {
+                Answered::Status(response.status, response.retry_after.and_then(|text| retry_after(&text, millis)))
+            }
+            Err(why) => Answered::Nothing(why),
+        };
+        let Some(delivery) = self.deliveries.get_mut(&(channel, id)) else { return };
+        delivery.call = None;
+        let step = delivery.answered(bus.now, millis, result, jitter);
+        bus.router.metrics.add(Counter::HookFailures, u64::from(delivery.last.error.is_some()));
+        let version = bus.catalogue.hooks().get(channel, id).map_or(0, |hook| hook.version);
+        let change = match step {
+            Step::Delete => HookChange::Gone(version),
+            Step::Disable => HookChange::Disable(version),
+            Step::Rest(_) | Step::Mark | Step::Call(_) => return self.advance(bus, replication, (channel, id)),
+        };
+        bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), None);
+        control.propose(bus, Proposer::Webhook(channel, id), Command::Hook { channel, id, change }, None);
+    }
+
+    /// The cluster has failed to delete or disable a webhook, so it continues.
+    pub(super) fn retry(&mut self, bus: &mut Bus, channel: ChannelId, id: HookId) {
+        if let Some(delivery) = self.deliveries.get_mut(&(channel, id)) {
+            delivery.goes_on(bus.now + RECHECK_AFTER);
+            bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), Some(bus.now + RECHECK_AFTER));
+        }
+    }
+
+    pub(super) fn on_timer(
+        &mut self,
+        bus: &mut Bus,
+        replication: &mut Replication,
+        control: &mut ControlRequests,
+        webhook: WebhookId,
+    ) {
+        let Some(delivery) = self.deliveries.get_mut(&webhook) else { return };
+        let has_stalled = delivery.timer.take().is_some_and(|due| is_overdue(bus.now, due));
+        match delivery.call {
+            None => self.advance(bus, replication, webhook),
+            // The response may be waiting to be read.
+            Some(_) if has_stalled => {
+                bus.set_timer(&mut delivery.timer, Timer::Webhook(webhook.0, webhook.1), Some(bus.now + RECHECK_AFTER));
+            }
+            Some(call) => {
+                bus.out.push(Action::HangUp { call });
+                self.on_response(
+                    bus,
+                    replication,
+                    control,
+                    call,
+                    Err(format!("no response within {} s", CALL_TIMEOUT.as_secs())),
+                );
+            }
+        }
+    }
+
+    pub(super) fn query(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId) {
+        let ticket = bus.next_ticket();
+        self.queries.insert(ticket, (tag, channel));
+        send_query(bus, channel, ticket);
+    }
+
+    pub(super) fn cancel_query(&mut self, tag: Tag) {
+        self.queries.retain(|_, (asker, _)| *asker != tag);
+    }
+
+    /// Handles `Mail::HookStates`.
+    pub(super) fn on_states(&mut self, bus: &mut Bus, ticket: Ticket, states: Vec<HookState>) {
+        if let Some((tag, _)) = self.queries.remove(&ticket) {
+            bus.notify(tag, Notification::Webhooks(states));
+        }
+    }
+
+    /// At the primary: the state of a channel's webhooks.
+    pub(super) fn states(&self, bus: &Bus, replication: &Replication, channel: ChannelId) -> Vec<HookState> {
+        let Some(log) = replication.log(channel) else { return Vec::new() };
+        let committed = replication.served(channel).map_or(0, |primary| primary.released);
+        let stored = (committed + 1).saturating_sub(log.first());
+        let state = |(id, hook): (HookId, &Hook)| {
+            let delivery = self.deliveries.get(&(channel, id));
+            let at = delivery.map_or(hook.start, |delivery| delivery.mark.at);
+            let lag = if at.edition == log.edition { committed.saturating_sub(at.offset).min(stored) } else { stored };
+            let last = delivery.map(|delivery| delivery.last.clone()).unwrap_or_default();
+            let mut reason = last.error.unwrap_or_default();
+            reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+            let next = delivery.and_then(Delivery::next_try);
+            let next_ms = next.map(|at| u64::try_from(at.since(bus.now).as_millis()).unwrap_or(u64::MAX));
+            HookState { hook: id, at, lag, status: last.status.map(u64::from), reason, next_ms }
+        };
+        bus.catalogue.hooks().of(channel).map(state).collect()
+    }
+}

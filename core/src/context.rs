@@ -1,0 +1,83 @@
+//! What every layer of a shard needs while it handles an input.
+
+use crate::action::{Action, Actions};
+use crate::base::random::Random;
+use crate::base::time::Time;
+use crate::client_memory::ClientMemory;
+use crate::config::Config;
+use crate::telemetry::event::{Event, LimitLog};
+use crate::telemetry::metrics::{AnyLimit, Limit, Metrics};
+
+/// How far a shard is in shutting down.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Phase {
+    Serving,
+    /// It still serves, but reports that it is not ready (`WRS_DRAIN_DELAY`).
+    Stopping,
+    /// It accepts nothing new.
+    Draining,
+}
+
+/// State of a shard that belongs to no single layer.
+pub(crate) struct Env {
+    pub(crate) random: Random,
+    /// The node's budget for memory that is held for clients.
+    pub(crate) memory: ClientMemory,
+    pub(crate) phase: Phase,
+    limit_log: LimitLog,
+}
+
+impl Env {
+    pub(crate) fn new(random: Random, memory: ClientMemory) -> Self {
+        Env { random, memory, phase: Phase::Serving, limit_log: LimitLog::default() }
+    }
+}
+
+/// The context of one input.
+pub(crate) struct Cx<'a> {
+    pub(crate) now: Time,
+    pub(crate) config: &'a Config,
+    pub(crate) env: &'a mut Env,
+    pub(crate) out: &'a mut Actions,
+}
+
+impl Cx<'_> {
+    #[inline]
+    pub(crate) fn reborrow(&mut self) -> Cx<'_> {
+        Cx { now: self.now, config: self.config, env: self.env, out: self.out }
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.env.phase == Phase::Draining
+    }
+
+    pub(crate) fn report(&mut self, event: Event) {
+        self.out.push(Action::Report(event));
+    }
+
+    /// Counts a refusal by a limit, and logs it at a limited rate.
+    pub(crate) fn limit_reached(&mut self, metrics: &mut Metrics, limit: impl Into<AnyLimit>) {
+        let limit = limit.into();
+        metrics.count_limit(limit);
+        match limit {
+            AnyLimit::Public(limit) => {
+                if let Some(event) = self.env.limit_log.hit(self.now, limit) {
+                    self.report(event);
+                }
+            }
+            AnyLimit::Extra(limit) => {
+                if let Some(event) = self.env.limit_log.hit_extra(self.now, limit) {
+                    self.out.log(event);
+                }
+            }
+        }
+    }
+
+    /// Like [`Cx::limit_reached`], but logs `event`.
+    pub(crate) fn limit_reached_as(&mut self, metrics: &mut Metrics, limit: Limit, event: Event) {
+        metrics.limited(limit);
+        if self.env.limit_log.hit(self.now, limit).is_some() {
+            self.report(event);
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The interface of a protocol adapter.
+
+use super::io::{AdapterTimer, Io};
+use crate::base::id::{ConnId, Life};
+use crate::broker::interface::{Key, Notification, Replay};
+use crate::transport::ClientInfo;
+use crate::wire::frame::CloseCode;
+
+/// A change of the node's state that concerns all adapters.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum NodeEvent {
+    /// The node accepts nothing new. Its connected clients are closed next.
+    Draining,
+    /// The drain is about to time out. Requests that wait for other nodes need a response now.
+    LastCall,
+    Stopped,
+    /// The node cannot serve, and pending subscriptions must be refused. Its connected clients are closed next.
+    Unavailable,
+    /// The cluster has evicted the node. Its clients are closed and its pending requests fail next.
+    Evicted,
+    /// Another node has left the cluster.
+    NodeEnded(Life),
+}
+
+/// One protocol. An adapter owns its clients' protocol state, its pending requests, its encoding and its error texts.
+pub(crate) trait Adapter {
+    fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification);
+
+    fn on_node(&mut self, io: &mut Io, event: NodeEvent);
+
+    /// A timer that was set with [`Io::set_timer`] has fired. Its slot must be cleared.
+    fn on_timer(&mut self, _io: &mut Io, _timer: AdapterTimer) {}
+
+    /// Runs a task that was queued with [`Io::spawn`]. Returns the number of bytes that it has encoded.
+    fn on_task(&mut self, _io: &mut Io, _key: Key) -> usize {
+        0
+    }
+
+    // For adapters with connected clients.
+
+    /// Handles a client's input. Returns the number of bytes that were used.
+    fn on_data(&mut self, _io: &mut Io, _conn: ConnId, bytes: &mut [u8]) -> usize {
+        bytes.len()
+    }
+
+    /// Sends a page of the history to a subscriber that catches up. An adapter that uses [`Sink::Adapter`] encodes it itself.
+    fn on_replay(&mut self, io: &mut Io, replay: &Replay) {
+        io.replay(replay);
+    }
+
+    /// Closes a client in an orderly way, and releases it with [`Io::release_client`].
+    fn close(&mut self, _io: &mut Io, client: ClientInfo, _code: CloseCode, _reason: &str) {
+        debug_assert!(false, "{client:?} belongs to an adapter without connected clients");
+    }
+
+    /// A client's connection is gone.
+    fn on_disconnected(&mut self, io: &mut Io, client: ClientInfo) {
+        io.release_client(client, None);
+    }
+
+    // For adapters that use `Io::defer`.
+
+    /// The deadline of a pending request has passed.
+    fn on_request_timeout(&mut self, _io: &mut Io, _key: Key) {}
+
+    /// A pending request has ended without the adapter, which drops its state.
+    fn on_request_cancelled(&mut self, _io: &mut Io, _key: Key) {}
+}

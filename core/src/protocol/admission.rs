@@ -1,0 +1,145 @@
+//! HTTP requests that wait for the broker to admit their client, and the responses for those that it does not.
+
+use std::collections::BTreeMap;
+
+use super::adapter::NodeEvent;
+use super::io::{AdapterTimer, Io};
+use super::streaming;
+use crate::base::allowance::is_overdue;
+use crate::base::time::Time;
+use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Rejection, Subscribing};
+use crate::rest::{Problem, RETRY_AFTER};
+use crate::transport::http1::StreamId;
+
+/// A request that starts a client. `T` is what its adapter needs for the response.
+#[derive(Debug)]
+pub(super) struct Handshake<T> {
+    pub(super) stream: StreamId,
+    /// Whether it is an `EventSource`, which gives up for good after any status but 200.
+    pub(super) is_event_source: bool,
+    pub(super) options: T,
+}
+
+#[derive(Debug)]
+struct Pending<T> {
+    handshake: Handshake<T>,
+    timer: Option<Time>,
+}
+
+/// The pending handshakes of one adapter.
+#[derive(Debug)]
+pub(super) struct Handshakes<T> {
+    adapter: AdapterId,
+    pending: BTreeMap<Key, Pending<T>>,
+}
+
+impl<T> Handshakes<T> {
+    pub(super) fn new(adapter: AdapterId) -> Self {
+        Handshakes { adapter, pending: BTreeMap::new() }
+    }
+
+    /// Returns the handshake if its client is admitted at once.
+    #[inline]
+    pub(super) fn begin(
+        &mut self,
+        io: &mut Io,
+        subscribing: Subscribing,
+        handshake: Handshake<T>,
+    ) -> Option<(Handshake<T>, Admitted)> {
+        match subscribing {
+            Subscribing::Admitted(admitted) => return Some((handshake, admitted)),
+            Subscribing::Pending(key) => {
+                self.pending.insert(key, Pending { handshake, timer: None });
+                self.restart_timer(io, key);
+            }
+        }
+        None
+    }
+
+    fn restart_timer(&mut self, io: &mut Io, key: Key) {
+        if let Some(pending) = self.pending.get_mut(&key) {
+            io.set_timer(
+                &mut pending.timer,
+                self.adapter,
+                AdapterTimer::Handshake(key),
+                Some(io.cx.now + io.cx.config.seat_timeout),
+            );
+        }
+    }
+
+    /// Removes a handshake, and returns it if its connection is still open.
+    fn take(&mut self, io: &mut Io, key: Key) -> Option<Handshake<T>> {
+        let mut pending = self.pending.remove(&key)?;
+        io.set_timer(&mut pending.timer, self.adapter, AdapterTimer::Handshake(key), None);
+        io.transport.contains(pending.handshake.stream.conn()).then_some(pending.handshake)
+    }
+
+    /// Handles the broker's notifications about admission. Returns the handshake if its client is admitted.
+    pub(super) fn on_broker(
+        &mut self,
+        io: &mut Io,
+        key: Key,
+        notification: Notification,
+    ) -> Option<(Handshake<T>, Admitted)> {
+        match notification {
+            Notification::Admitted(admitted) => match self.take(io, key) {
+                Some(handshake) => return Some((handshake, admitted)),
+                None => io.broker.abandon(&mut io.cx, admitted),
+            },
+            Notification::Rejected(rejection) => self.reject(io, key, rejection),
+            Notification::CatchingUp => self.restart_timer(io, key),
+            other => debug_assert!(false, "{other:?} is not about admission"),
+        }
+        None
+    }
+
+    /// The owner, or a node that must acknowledge the subscription, has not responded in time.
+    pub(super) fn on_timer(&mut self, io: &mut Io, key: Key) {
+        let Some(pending) = self.pending.get(&key) else { return };
+        // After a stall of this node, the response may be waiting to be read.
+        if pending.timer.is_some_and(|at| is_overdue(io.cx.now, at))
+            && io.transport.extend_after_stall(&io.cx, pending.handshake.stream.conn())
+        {
+            return self.restart_timer(io, key);
+        }
+        io.broker.cancel(key);
+        self.reject(io, key, Rejection::Unavailable);
+    }
+
+    pub(super) fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        if matches!(event, NodeEvent::Draining | NodeEvent::Unavailable) {
+            while let Some(key) = self.pending.keys().next().copied() {
+                io.broker.cancel(key);
+                self.reject(io, key, Rejection::Unavailable);
+            }
+        }
+    }
+
+    fn reject(&mut self, io: &mut Io, key: Key, rejection: Rejection) {
+        let Some(Handshake { stream, is_event_source, .. }) = self.take(io, key) else { return };
+        let problem = match rejection {
+            Rejection::TokenEnded => return io.respond(stream, Err(Problem::token_ended())),
+            Rejection::NoChannel => Problem::no_channel(),
+            Rejection::NodeFull => Problem::unavailable(
+                "The node has reached its client limit (WRS_MAX_CLIENTS). Retry later or on another node.",
+                RETRY_AFTER,
+            ),
+            Rejection::ChannelFull => {
+                Problem::too_many("The channel has reached its client limit (clientLimit). Retry later.", RETRY_AFTER)
+            }
+            Rejection::AddressFull => Problem::too_many(
+                "This address has reached its client limit (WRS_MAX_CLIENTS_PER_ADDRESS). Close another connection first.",
+                RETRY_AFTER,
+            ),
+            Rejection::Unavailable => {
+                Problem::unavailable("The channel is temporarily unavailable. Retry later.", RETRY_AFTER)
+            }
+        };
+        io.count_refusal(stream.conn(), problem.status);
+        if is_event_source && problem.is_temporary() {
+            streaming::retry_later(io, stream)
+        } else {
+            io.respond(stream, Err(problem))
+        }
+    }
+}

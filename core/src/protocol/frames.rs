@@ -1,0 +1,36 @@
+//! What the adapters on WebSockets do with everything that is not a message.
+
+use super::io::Io;
+use crate::base::id::ConnId;
+use crate::transport::ClientInfo;
+use crate::transport::websocket::{Incoming, Interrupt};
+use crate::wire::frame::CloseCode;
+
+/// Responds to a ping, after the messages that came before it.
+pub(super) fn answer_ping(io: &mut Io, conn: ConnId, payload: &[u8]) {
+    io.broker.flush(&mut io.cx);
+    io.conns().answer_ping(conn, payload);
+}
+
+/// Ends a read of `length` bytes, and returns the number that were used. `release` is called if the client is closed.
+#[inline]
+pub(super) fn end_read(
+    io: &mut Io,
+    conn: ConnId,
+    incoming: &Incoming,
+    interrupt: Interrupt,
+    release: impl FnOnce(&mut Io, ClientInfo, CloseCode),
+) -> usize {
+    io.broker.flush(&mut io.cx);
+    if let Interrupt::End = interrupt {
+        if !incoming.is_empty() {
+            io.conns().pause_for_rate(conn, incoming);
+        }
+        return incoming.used();
+    }
+    if let (Some((code, reason)), Some(client)) = (io.conns().close_cause(&interrupt), io.transport.client(conn)) {
+        release(io, client, code);
+        io.conns().close_websocket(conn, code, reason, matches!(interrupt, Interrupt::Close(_)));
+    }
+    incoming.length()
+}

@@ -1,0 +1,90 @@
+//! `/cluster` and `/readyz`.
+
+use ::http::StatusCode;
+
+use super::{Management, Pending};
+use crate::base::id::NodeId;
+use crate::context;
+use crate::model::operator::{Operation, Refused, Standing};
+use crate::protocol::io::Io;
+use crate::protocol::request::shutting_down;
+use crate::rest::{Answer, Problem, RETRY_AFTER};
+use crate::transport::http1::StreamId;
+
+/// What the control plane was asked for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ClusterQuery {
+    Status,
+    Readiness,
+    /// The reason why a change was refused.
+    Refusal,
+    Operation,
+}
+
+impl ClusterQuery {
+    pub(super) fn response(self, result: Result<Box<Standing>, Refused>) -> Result<Answer, Problem> {
+        let status = result.map_err(|refused| problem(&refused))?;
+        match (self, status.not_ready) {
+            (ClusterQuery::Status, _) => Ok(Answer::cluster(&status.view)),
+            (ClusterQuery::Operation, _) => Ok(Answer::message(&status.done)),
+            (ClusterQuery::Readiness, None) => Ok(Answer::message("Success: the node is ready.")),
+            (ClusterQuery::Readiness, Some(why)) => {
+                Err(Problem::unavailable(format!("The node is not ready: {why}."), RETRY_AFTER))
+            }
+            (ClusterQuery::Refusal, why) => {
+                let why = why.as_deref().unwrap_or("the cluster had no leader");
+                Err(Problem::unavailable(format!("Nothing was changed: {why}."), RETRY_AFTER))
+            }
+        }
+    }
+}
+
+fn problem(refused: &Refused) -> Problem {
+    let detail = format!("The operation failed: {refused}.");
+    let status = match refused {
+        Refused::WouldLoseChannels
+        | Refused::WouldLeaveCluster
+        | Refused::Busy
+        | Refused::HasLeader
+        | Refused::Alone => StatusCode::CONFLICT,
+        Refused::Unreachable(_) | Refused::NotAccepted(_) => StatusCode::BAD_GATEWAY,
+        Refused::TimedOut | Refused::NotServing => StatusCode::GATEWAY_TIMEOUT,
+        Refused::NoSuchNode => StatusCode::NOT_FOUND,
+        Refused::NoLeader => return Problem::unavailable(detail, RETRY_AFTER),
+    };
+    Problem::new(status, detail)
+}
+
+impl Management {
+    fn ask(&mut self, io: &mut Io, stream: StreamId, query: ClusterQuery, operation: Operation) {
+        io.broker.operate(&mut io.cx, self.wait(stream, Pending::Cluster(query)), operation);
+    }
+
+    pub(in crate::protocol) fn cluster_status(&mut self, io: &mut Io, stream: StreamId) {
+        self.ask(io, stream, ClusterQuery::Status, Operation::View);
+    }
+
+    pub(in crate::protocol) fn readiness(&mut self, io: &mut Io, stream: StreamId) -> Result<(), Problem> {
+        if io.cx.env.phase != context::Phase::Serving {
+            return Err(shutting_down());
+        }
+        self.ask(io, stream, ClusterQuery::Readiness, Operation::View);
+        Ok(())
+    }
+
+    pub(in crate::protocol) fn operate(&mut self, io: &mut Io, stream: StreamId, operation: Operation) {
+        self.ask(io, stream, ClusterQuery::Operation, operation);
+    }
+
+    pub(in crate::protocol) fn remove_node(&mut self, io: &mut Io, stream: StreamId, id: &str) -> Result<(), Problem> {
+        let node = u64::from_str_radix(id, 16)
+            .map_err(|_| Problem::not_found("Node not found. GET /cluster lists the node ids."))?;
+        self.operate(io, stream, Operation::Remove(NodeId(node)));
+        Ok(())
+    }
+
+    /// Refuses a change that was certainly not made, with the reason that the control plane knows.
+    pub(in crate::protocol) fn refuse_change(&mut self, io: &mut Io, stream: StreamId) {
+        self.ask(io, stream, ClusterQuery::Refusal, Operation::View);
+    }
+}

@@ -1,0 +1,159 @@
+//! The REST API for channels, scoped tokens, the cluster and metrics.
+//!
+//! A request whose connection closes gets no response, but what it asked for is still done.
+
+mod channels;
+mod cluster;
+mod tokens;
+
+use std::collections::BTreeMap;
+
+use ::http::StatusCode;
+
+use super::adapter::{Adapter, NodeEvent};
+use super::io::Io;
+use super::request::{change_unconfirmed, check_disk, shutting_down};
+use crate::auth::tokens::{Pass, PassId};
+use crate::base::id::ChannelId;
+use crate::broker::Broker;
+use crate::broker::interface::{AdapterId, Key, Notification, Tag};
+use crate::cluster::PASSES_SINCE;
+use crate::config::Config;
+use crate::model::catalogue::{Command, Outcome};
+use crate::rest::{Answer, Problem, RETRY_AFTER, Rendering};
+use crate::telemetry::metrics::CONTENT_TYPE;
+use crate::transport::http1::StreamId;
+use channels::NewChannel;
+use cluster::ClusterQuery;
+
+pub(super) const ID: AdapterId = AdapterId(4);
+
+/// What a request waits for.
+#[derive(Debug)]
+enum Pending {
+    Create(NewChannel),
+    /// The channel exists, and the end of its history is being looked up.
+    Created(NewChannel),
+    Get,
+    /// The next chunk of a list.
+    List,
+    Delete,
+    Reset,
+    CreateToken {
+        channel: ChannelId,
+        token: Pass,
+        secret: String,
+    },
+    RevokeToken(PassId),
+    Cluster(ClusterQuery),
+    Metrics,
+}
+
+#[derive(Debug)]
+pub(super) struct Management {
+    pending: BTreeMap<Key, (StreamId, Pending)>,
+    last_key: u64,
+    rendering: Rendering,
+    /// Whether the host reports the process's resource usage.
+    host_measures: bool,
+}
+
+impl Management {
+    pub(super) fn new(config: &Config, public_port: u16) -> Self {
+        let rendering = Rendering { id_length: config.id_length, port: public_port };
+        Management { pending: BTreeMap::new(), last_key: 0, rendering, host_measures: false }
+    }
+
+    pub(super) fn enable_host_metrics(&mut self) {
+        self.host_measures = true;
+    }
+
+    fn wait(&mut self, stream: StreamId, pending: Pending) -> Tag {
+        self.last_key += 1;
+        self.pending.insert(Key(self.last_key), (stream, pending));
+        Tag { adapter: ID, key: Key(self.last_key) }
+    }
+
+    fn propose(&mut self, io: &mut Io, stream: StreamId, pending: Pending, command: Command) -> Result<(), Problem> {
+        check_disk(io.broker)?;
+        io.broker.propose(&mut io.cx, self.wait(stream, pending), command, None);
+        Ok(())
+    }
+
+    pub(super) fn metrics(&mut self, io: &mut Io, stream: StreamId) {
+        io.broker.measure(&mut io.cx, self.wait(stream, Pending::Metrics), self.host_measures);
+    }
+
+    fn on_changed(&mut self, io: &mut Io, stream: StreamId, pending: Pending, outcome: Outcome) {
+        let response = match (pending, outcome) {
+            (_, Outcome::NoLeader) => return self.refuse_change(io, stream),
+            (_, Outcome::Unknown) => Err(change_unconfirmed()),
+            (Pending::Create(new), _) => return self.on_created(io, stream, new, outcome),
+            (Pending::Delete, Outcome::Deleted) => Ok(Answer::message("Success: the channel was deleted.")),
+            (Pending::Delete, _) => Err(Problem::no_channel()),
+            (Pending::Reset, _) => Ok(Answer::message("Success: every channel was deleted.")),
+            (Pending::CreateToken { .. } | Pending::RevokeToken(_), Outcome::TooNew) => {
+                Err(too_new(io.broker, PASSES_SINCE, "scoped tokens"))
+            }
+            (Pending::CreateToken { channel, token, secret }, _) => {
+                tokens::created(io, channel, &token, &secret, outcome)
+            }
+            (Pending::RevokeToken(id), _) => tokens::revoked(id, outcome),
+            (other, _) => return debug_assert!(false, "{other:?} has proposed nothing"),
+        };
+        io.respond(stream, response);
+    }
+}
+
+/// The error for something that a protocol version introduced, during a rolling upgrade to that version.
+fn too_new(broker: &Broker, since: u8, what: &str) -> Problem {
+    let older = broker.members().iter().filter(|(_, member)| member.version < since);
+    let who = match &older.map(|(node, _)| node.to_string()).collect::<Vec<_>>()[..] {
+        // This shard has not heard yet of a node that is just joining or leaving.
+        [] => "A node of the cluster runs an older version and does".to_owned(),
+        nodes => format!("Some nodes ({}) run an older version and do", nodes.join(", ")),
+    };
+    Problem::unavailable(format!("{who} not support {what}. Retry after all nodes have been upgraded."), RETRY_AFTER)
+}
+
+impl Adapter for Management {
+    fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
+        let Some((stream, pending)) = self.pending.remove(&key) else { return };
+        match (notification, pending) {
+            (Notification::Changed(outcome), pending) => self.on_changed(io, stream, pending, outcome),
+            (Notification::Described(description), pending) => self.on_described(io, stream, pending, &description),
+            (Notification::Operated(result), Pending::Cluster(query)) => io.respond(stream, query.response(result)),
+            (Notification::Metrics(metrics), _) => {
+                let mut text = String::new();
+                metrics.write(&mut text);
+                io.respond(stream, Ok(Answer::body(CONTENT_TYPE, text.into())));
+            }
+            (other, pending) => debug_assert!(false, "{other:?} is no response to {pending:?}"),
+        }
+    }
+
+    fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        // A list that has begun breaks off with its connection, because ending it would claim that it is complete (RFC 9112 section 8).
+        let is_due = |_: &Key, (_, pending): &mut (StreamId, Pending)| !matches!(pending, Pending::List);
+        if event != NodeEvent::LastCall {
+            return;
+        }
+        for (_, (stream, pending)) in self.pending.extract_if(.., is_due) {
+            let problem = match pending {
+                Pending::Create(_)
+                | Pending::Delete
+                | Pending::Reset
+                | Pending::CreateToken { .. }
+                | Pending::RevokeToken(_)
+                | Pending::Cluster(ClusterQuery::Operation) => Problem::new(
+                    StatusCode::GATEWAY_TIMEOUT,
+                    "The node is shutting down. Check whether the change was applied before you retry.",
+                ),
+                Pending::Created(_) | Pending::Get | Pending::List | Pending::Cluster(_) | Pending::Metrics => {
+                    shutting_down()
+                }
+            };
+            io.respond(stream, Err(problem));
+        }
+    }
+}

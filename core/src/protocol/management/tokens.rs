@@ -1,0 +1,103 @@
+//! `/channels/{id}/tokens`: scoped tokens.
+
+use ::http::StatusCode;
+
+use super::{Management, Pending};
+use crate::auth::admission::{Credentials, TokenHash};
+use crate::auth::grant::Intent;
+use crate::auth::tokens::{PASSES_MAX, Pass, PassId};
+use crate::base::id::ChannelId;
+use crate::model::catalogue::{Command, Outcome};
+use crate::protocol::io::Io;
+use crate::protocol::request::{HttpRequest, authorize, channel, check_disk};
+use crate::rest::{Answer, CreatePass, Problem, RETRY_AFTER};
+
+/// Managing tokens requires the channel's own token or the API token.
+fn authorize_manager(io: &Io, request: &HttpRequest, id: ChannelId) -> Result<(), Problem> {
+    channel(io.broker, id)?;
+    let mut credentials = Credentials::of(request.query(), &request.head.headers);
+    credentials.add_body(request.body);
+    match &io.cx.config.auth {
+        Some(auth) if credentials.open_api(&auth.token) => Ok(()),
+        _ => authorize(io.broker, request.head, id, Intent::Manage).map(drop),
+    }
+}
+
+impl Management {
+    pub(in crate::protocol) fn create_token(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        channel: ChannelId,
+    ) -> Result<(), Problem> {
+        authorize_manager(io, request, channel)?;
+        let CreatePass { may, ttl_ms } = CreatePass::read(&request.head.headers, request.body)?;
+        check_disk(io.broker)?;
+        let at = io.broker.millis();
+        if ttl_ms.is_some() && at == 0 {
+            let detail = "This node has no wall-clock time, so it cannot create tokens that expire. Omit \"ttl\".";
+            return Err(Problem::unavailable(detail, RETRY_AFTER));
+        }
+        let (secret, until) =
+            (io.cx.env.random.hex(io.cx.config.token_length), ttl_ms.map(|ttl| at.saturating_add(ttl)));
+        let token = Pass { id: PassId(io.cx.env.random.bits()), token: TokenHash::of(&secret), may, until };
+        self.propose(
+            io,
+            request.stream,
+            Pending::CreateToken { channel, token, secret },
+            Command::Admit { channel, pass: token, at },
+        )
+    }
+
+    pub(in crate::protocol) fn list_tokens(
+        io: &Io,
+        request: &HttpRequest,
+        channel: ChannelId,
+    ) -> Result<Answer, Problem> {
+        authorize_manager(io, request, channel)?;
+        Ok(Answer::passes(io.broker.catalogue().passes().of(channel), io.broker.millis()))
+    }
+
+    pub(in crate::protocol) fn revoke_token(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        channel: ChannelId,
+        id: PassId,
+    ) -> Result<(), Problem> {
+        authorize_manager(io, request, channel)?;
+        io.broker.catalogue().passes().get(channel, id).ok_or_else(|| Problem::no_pass(id))?;
+        self.propose(io, request.stream, Pending::RevokeToken(id), Command::Revoke { channel, pass: id })
+    }
+}
+
+pub(super) fn created(
+    io: &Io,
+    channel: ChannelId,
+    token: &Pass,
+    secret: &str,
+    outcome: Outcome,
+) -> Result<Answer, Problem> {
+    match outcome {
+        Outcome::Noted => {
+            let location = format!("/channels/{}/tokens/{}", channel.display(io.cx.config.id_length), token.id);
+            Ok(Answer::pass_created(token, secret, location, io.broker.millis()))
+        }
+        Outcome::Absent => Err(Problem::no_channel()),
+        _ => {
+            let limits = format!("{PASSES_MAX} per channel, and WRS_MAX_CHANNELS in total");
+            Err(Problem::unavailable(
+                format!("The limit for scoped tokens is reached: {limits}. Revoke unused tokens."),
+                RETRY_AFTER,
+            ))
+        }
+    }
+}
+
+pub(super) fn revoked(id: PassId, outcome: Outcome) -> Result<Answer, Problem> {
+    match outcome {
+        Outcome::Noted => Ok(Answer::message("Success: the token was revoked.")),
+        Outcome::Absent => Err(Problem::no_pass(id)),
+        _ => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "The token could not be revoked. Retry later.")),
+    }
+}

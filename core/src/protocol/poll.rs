@@ -1,0 +1,247 @@
+//! `GET /channels/{id}/messages`: a page of the history, a long poll for its next message, or one message from a queue.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::adapter::{Adapter, NodeEvent};
+use super::admission::{Handshake, Handshakes};
+use super::io::{AdapterTimer, Io};
+use super::page_cache::PageKey;
+use super::request::{HttpRequest, channel, owner_unreachable};
+use super::tasks::Task;
+use crate::auth::grant::Grant;
+use crate::base::cursor::{Cursor, Resume, Since};
+use crate::base::id::{ChannelId, ConnId};
+use crate::broker::Broker;
+use crate::broker::interface::{AdapterId, Admitted, Batch, Key, NewMessages, Notification, Sink, Subscribe, Tag};
+use crate::broker::page::{after, batches};
+use crate::peer::{Page, Wanted};
+use crate::rest::{Answer, Excerpt, Problem, ReadHistory};
+use crate::transport::ClientInfo;
+use crate::transport::http1::StreamId;
+
+pub(super) const ID: AdapterId = AdapterId(2);
+
+/// How long the primary may take to respond to a read that does not wait for messages.
+const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a message may be on its way to a request that has left the queue.
+const LAST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+enum Source {
+    History {
+        limit: u64,
+        newest: bool,
+        /// The messages that it has waited for, until its task runs.
+        arrived: Option<(Arc<NewMessages>, Resume)>,
+    },
+    /// The request is a subscriber until it gets one message.
+    Queue { client: ClientInfo, has_left: bool },
+}
+
+#[derive(Debug)]
+struct Poll {
+    conn: ConnId,
+    channel: ChannelId,
+    source: Source,
+}
+
+#[derive(Debug)]
+pub(super) struct Polls {
+    polls: BTreeMap<Key, Poll>,
+    /// With the time for which each will wait.
+    handshakes: Handshakes<Duration>,
+}
+
+fn no_messages() -> Answer {
+    Answer::passing(0, &Bytes::new())
+}
+
+impl Polls {
+    pub(super) fn new() -> Self {
+        Polls { polls: BTreeMap::new(), handshakes: Handshakes::new(ID) }
+    }
+
+    pub(super) fn poll(&mut self, io: &mut Io, request: &HttpRequest, grant: Grant) -> Result<Option<Answer>, Problem> {
+        let settings = channel(io.broker, grant.channel())?;
+        let (has_history, has_queue) = (settings.history.is_some(), settings.pattern.gives_single_messages());
+        let read = (has_history || has_queue)
+            .then(|| ReadHistory::read(request.query(), &request.head.headers))
+            .transpose()?;
+        match read {
+            Some(read) if has_history => self.read_history(io, request.stream, &grant, &read),
+            // The response has no body, so a message taken from the queue would be lost.
+            Some(read) if !read.wait.is_zero() && request.is_head() => return Ok(Some(no_messages())),
+            Some(read) if !read.wait.is_zero() => {
+                let subscription = Subscribe { once: true, ..request.subscription(io, grant, false)? };
+                let subscribing = io.broker.subscribe(&mut io.cx, ID, subscription).ok_or_else(Problem::no_channel)?;
+                let handshake = Handshake { stream: request.stream, is_event_source: false, options: read.wait };
+                if let Some((handshake, admitted)) = self.handshakes.begin(io, subscribing, handshake) {
+                    self.join_queue(io, handshake, admitted);
+                }
+            }
+            _ => {
+                let detail =
+                    "This channel has no history. Create it with \"history\", or subscribe to its /events or /stream.";
+                return Err(Problem::needs_history(detail));
+            }
+        }
+        Ok(None)
+    }
+
+    fn read_history(&mut self, io: &mut Io, stream: StreamId, grant: &Grant, read: &ReadHistory) {
+        let (tag, channel) = (Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) }, grant.channel());
+        // No new message can come before a cursor.
+        let follow = !read.wait.is_zero() && read.before.is_none() && !io.cx.is_draining();
+        let ReadHistory { before, limit, newest, .. } = *read;
+        self.polls.insert(
+            tag.key,
+            Poll { conn: stream.conn(), channel, source: Source::History { limit, newest, arrived: None } },
+        );
+        io.defer(stream, tag, channel, io.cx.now + if follow { read.wait } else { PRIMARY_TIMEOUT });
+        io.broker.read(
+            &mut io.cx,
+            tag,
+            grant,
+            Wanted { since: read.since.unwrap_or(Since::All), before, limit, newest, follow },
+        );
+        io.broker.watch_token(&mut io.cx, stream.conn(), grant);
+    }
+
+    fn join_queue(&mut self, io: &mut Io, handshake: Handshake<Duration>, admitted: Admitted) {
+        let (conn, key, Subscribe { grant, from, .. }) =
+            (handshake.stream.conn(), Key::of(admitted.client()), *admitted.request());
+        let (sender, _) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Adapter(None));
+        let source = Source::Queue { client: ClientInfo { adapter: ID, sender, from }, has_left: false };
+        self.polls.insert(key, Poll { conn, channel: grant.channel(), source });
+        io.defer(handshake.stream, Tag { adapter: ID, key }, grant.channel(), io.cx.now + handshake.options);
+        io.broker.watch_token(&mut io.cx, conn, &grant);
+    }
+
+    /// Removes a poll here and at the broker. Returns it, and the position at which it was waiting in the history.
+    fn remove(&mut self, io: &mut Io, key: Key) -> Option<(Poll, Option<(Resume, Cursor)>)> {
+        let poll = self.polls.remove(&key)?;
+        if let Source::Queue { client, .. } = &poll.source {
+            io.broker.disconnect(&mut io.cx, &client.sender, client.from);
+            return Some((poll, None));
+        }
+        Some((poll, io.broker.end_read(&mut io.cx, key)))
+    }
+
+    fn respond_with_page(&mut self, io: &mut Io, key: Key, page: &Page) {
+        let Some((Poll { conn, channel, source: Source::History { limit, newest, .. } }, _)) = self.remove(io, key)
+        else {
+            return;
+        };
+        let end = after(page.before, &page.frames);
+        // A client that reads newest first continues from the end.
+        let (next, limit) = (if newest { page.end } else { end }, limit.min(end.offset - page.before.offset));
+        let excerpt = Excerpt { before: page.before, next, resume: page.resume, limit, more: page.more, newest };
+        let batches: Vec<_> = batches(page).map(|batch| (batch.time, batch.frames)).collect();
+        respond_with_messages(io, conn, channel, excerpt, &batches);
+    }
+
+    /// Responds with what has arrived, or with nothing. Returns the number of bytes that were encoded.
+    fn finish(&mut self, io: &mut Io, key: Key) -> usize {
+        // A subscriber leaves the queue first, and takes a message that is already on its way.
+        if let Some(Poll { conn, source: Source::Queue { client, has_left: has_left @ false }, .. }) =
+            self.polls.get_mut(&key)
+        {
+            *has_left = true;
+            io.broker.leave_queue(&mut io.cx, &client.sender);
+            io.set_deadline(*conn, io.cx.now + LAST_MESSAGE_TIMEOUT);
+            return 0;
+        }
+        let Some((Poll { conn, channel, source }, position)) = self.remove(io, key) else { return 0 };
+        let response = match (source, position) {
+            (Source::History { limit, newest, arrived: Some((messages, resume)) }, _) => {
+                let NewMessages { before, end, ref batches, .. } = *messages;
+                // Limits that are not reached give equal responses.
+                let limit = limit.min(end.offset.saturating_sub(before.offset));
+                let last = Cursor { offset: before.offset + limit, ..end };
+                let excerpt =
+                    Excerpt { before, next: if newest { end } else { last }, resume, limit, more: last != end, newest };
+                return respond_with_messages(io, conn, channel, excerpt, batches);
+            }
+            (Source::History { .. }, Some((resume, at))) => Ok(Answer::messages(
+                &Excerpt { before: at, next: at, resume, limit: 0, more: false, newest: false },
+                std::iter::empty(),
+            )),
+            (Source::History { .. }, None) => Err(owner_unreachable()),
+            (Source::Queue { .. }, _) => Ok(no_messages()),
+        };
+        io.complete(conn, response);
+        0
+    }
+}
+
+/// Returns the number of bytes that were encoded.
+fn respond_with_messages(
+    io: &mut Io,
+    conn: ConnId,
+    channel: ChannelId,
+    excerpt: Excerpt,
+    batches: &[(u64, Bytes)],
+) -> usize {
+    let length = batches.iter().map(|(_, frames)| frames.len()).sum();
+    let encode = |_: &mut Broker| Answer::messages(&excerpt, batches.iter().map(|(time, frames)| (*time, &frames[..])));
+    let (response, encoded) = io.cached_page(channel, length, PageKey::Json(excerpt), encode);
+    io.complete(conn, Ok(response));
+    encoded
+}
+
+impl Adapter for Polls {
+    fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
+        match notification {
+            Notification::Page(page) => self.respond_with_page(io, key, &page),
+            Notification::NewMessages(messages, resume) => {
+                if let Some(Poll { source: Source::History { arrived, .. }, .. }) = self.polls.get_mut(&key) {
+                    *arrived = Some((messages, resume));
+                    io.spawn(Task::Adapter(Tag { adapter: ID, key }));
+                }
+            }
+            Notification::Messages(Batch { frames, .. }) => {
+                if let Some((poll, _)) = self.remove(io, key) {
+                    let time = io.broker.millis();
+                    let key = PageKey::Live(time, frames.clone());
+                    let (response, _) =
+                        io.cached_page(poll.channel, frames.len(), key, |_| Answer::passing(time, &frames));
+                    io.complete(poll.conn, Ok(response));
+                }
+            }
+            other => {
+                if let Some((handshake, admitted)) = self.handshakes.on_broker(io, key, other) {
+                    self.join_queue(io, handshake, admitted);
+                }
+            }
+        }
+    }
+
+    fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        self.handshakes.on_node(io, event);
+        if event == NodeEvent::Draining {
+            self.polls.keys().for_each(|key| io.spawn(Task::Adapter(Tag { adapter: ID, key: *key })));
+        }
+    }
+
+    fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {
+        if let AdapterTimer::Handshake(key) = timer {
+            self.handshakes.on_timer(io, key);
+        }
+    }
+
+    fn on_task(&mut self, io: &mut Io, key: Key) -> usize {
+        self.finish(io, key)
+    }
+
+    fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
+        self.finish(io, key);
+    }
+
+    fn on_request_cancelled(&mut self, io: &mut Io, key: Key) {
+        self.remove(io, key);
+    }
+}

@@ -1,0 +1,224 @@
+//! `POST /channels/{id}/messages` and `…/requests`: publishing with a receipt, and requests that wait for replies.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ::http::StatusCode;
+use bytes::Bytes;
+
+use super::adapter::{Adapter, NodeEvent};
+use super::io::Io;
+use super::request::{HttpRequest, authorize, channel};
+use crate::auth::grant::Intent;
+use crate::base::id::ChannelId;
+use crate::broker::interface::{AdapterId, Batch, Key, Notification, Tag};
+use crate::broker::publishes::Publisher;
+use crate::broker::table::Way;
+use crate::client_memory::Charge;
+use crate::model::pattern::To;
+use crate::rest::{Answer, AskWorker, Posted, Problem, RETRY_AFTER};
+
+pub(super) const ID: AdapterId = AdapterId(3);
+
+const RECEIPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A request ends with the replies so far once they exceed this many bytes.
+const REPLY_BYTES_MAX: usize = 4 << 20;
+
+/// The replies to a request.
+#[derive(Debug)]
+struct Replies {
+    wanted: u64,
+    /// How long they are awaited once the request is published.
+    wait: Duration,
+    received: Vec<Bytes>,
+    bytes: usize,
+}
+
+impl Replies {
+    fn response(&self) -> Result<Answer, Problem> {
+        match (&self.received[..], self.wanted) {
+            ([], _) => Err(Problem::no_reply()),
+            ([reply], 1) => Ok(Answer::reply(reply)),
+            (replies, _) => Ok(Answer::replies(replies)),
+        }
+    }
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// The rate limit delays the messages.
+    DelayedBatch(Posted),
+    DelayedRequest(Bytes, Replies),
+    Receipt,
+    Replies(Replies),
+}
+
+#[derive(Debug)]
+struct Pending {
+    publisher: Publisher,
+    stage: Stage,
+    /// For a delayed body, and for replies.
+    charge: Option<Charge>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Publishers {
+    pending: BTreeMap<Key, Pending>,
+}
+
+impl Publishers {
+    pub(super) fn publish(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        id: ChannelId,
+    ) -> Result<Option<Answer>, Problem> {
+        let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
+        let mut posted = Posted::read(&request.head.headers, request.body.clone())?;
+        match Way::of(channel(io.broker, id)?) {
+            Way::Plain(To::Sender) => {
+                io.broker.record_use(&mut io.cx, &grant);
+                return Ok(Some(Answer::echoed(&posted)));
+            }
+            Way::Envelopes(_) => posted.check_replies()?,
+            Way::Plain(_) | Way::Kept => {}
+        }
+        if let Some(token) = grant.token() {
+            posted.scope_key(token);
+        }
+        let publisher =
+            Publisher { tag: Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) }, grant, conn: request.conn() };
+        let delay = io.broker.delay_publish(&mut io.cx, request.conn(), || posted.messages().count());
+        let charge = delay
+            .map(|_| io.cx.env.memory.try_charge(posted.as_sent().1.len()))
+            .transpose()
+            .map_err(|_| io.memory_exhausted())?;
+        io.defer(request.stream, publisher.tag, id, delay.unwrap_or(io.cx.now + RECEIPT_TIMEOUT));
+        let stage = match delay {
+            Some(_) => {
+                io.broker.watch_token(&mut io.cx, request.conn(), &grant);
+                Stage::DelayedBatch(posted)
+            }
+            None => send_batch(io, &publisher, &posted),
+        };
+        self.pending.insert(publisher.tag.key, Pending { publisher, stage, charge });
+        Ok(None)
+    }
+
+    pub(super) fn request(&mut self, io: &mut Io, request: &HttpRequest, id: ChannelId) -> Result<(), Problem> {
+        let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
+        let AskWorker { question: body, replies: wanted, wait } = AskWorker::read(request.query(), request.body)?;
+        if !channel(io.broker, id)?.pattern.has_requests() {
+            return Err(Problem::no_requests());
+        }
+        let key = io.broker.next_requester(&mut io.cx, &grant).ok_or_else(Problem::no_channel)?;
+        let publisher = Publisher { tag: Tag { adapter: ID, key }, grant, conn: request.conn() };
+        let delay = io.broker.delay_publish(&mut io.cx, request.conn(), || 1);
+        let charge = io
+            .cx
+            .env
+            .memory
+            .try_charge(if delay.is_some() { body.len() } else { 0 })
+            .map_err(|_| io.memory_exhausted())?;
+        io.defer(request.stream, publisher.tag, id, delay.unwrap_or(io.cx.now + wait));
+        io.broker.watch_token(&mut io.cx, request.conn(), &grant);
+        let replies = Replies { wanted, wait, received: Vec::new(), bytes: 0 };
+        let stage = match delay {
+            Some(_) => Stage::DelayedRequest(body, replies),
+            None => send_request(io, &publisher, &body, replies),
+        };
+        self.pending.insert(key, Pending { publisher, stage, charge: Some(charge) });
+        Ok(())
+    }
+
+    fn remove(&mut self, io: &mut Io, key: Key) -> Option<Pending> {
+        let pending = self.pending.remove(&key)?;
+        io.broker.end_publish(&mut io.cx, &pending.publisher);
+        Some(pending)
+    }
+
+    fn complete(&mut self, io: &mut Io, key: Key, response: impl FnOnce(&Stage) -> Result<Answer, Problem>) {
+        if let Some(pending) = self.remove(io, key) {
+            io.complete(pending.publisher.conn, response(&pending.stage));
+        }
+    }
+
+    fn add_replies(&mut self, io: &mut Io, key: Key, batch: &Batch) {
+        let Some(Pending { stage: Stage::Replies(replies), charge: Some(charge), .. }) = self.pending.get_mut(&key)
+        else {
+            return;
+        };
+        for payload in batch.payloads() {
+            replies.bytes += payload.len();
+            replies.received.push(Bytes::copy_from_slice(payload));
+            let is_complete = replies.received.len() as u64 >= replies.wanted || replies.bytes > REPLY_BYTES_MAX;
+            // Without memory to keep a reply, the request ends early with the replies so far.
+            if is_complete || charge.try_grow(payload.len()).map_err(|_| io.memory_exhausted()).is_err() {
+                let response = replies.response();
+                return self.complete(io, key, |_| response);
+            }
+        }
+    }
+}
+
+fn send_batch(io: &mut Io, publisher: &Publisher, posted: &Posted) -> Stage {
+    io.broker.publish_batch(&mut io.cx, publisher, posted.key, posted.messages());
+    Stage::Receipt
+}
+
+fn send_request(io: &mut Io, publisher: &Publisher, body: &[u8], replies: Replies) -> Stage {
+    io.broker.send_request(&mut io.cx, publisher, body);
+    Stage::Replies(replies)
+}
+
+fn unconfirmed(why: &str) -> Problem {
+    Problem::new(StatusCode::GATEWAY_TIMEOUT, format!("{why} The messages may or may not have been published."))
+}
+
+impl Adapter for Publishers {
+    fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
+        match notification {
+            Notification::Published { cursor, clients } => {
+                self.complete(io, key, |_| Ok(Answer::receipt(cursor, clients)))
+            }
+            Notification::Refused(refusal) => self.complete(io, key, |_| Err(Problem::refused(refusal))),
+            Notification::Messages(batch) => self.add_replies(io, key, &batch),
+            other => debug_assert!(false, "{other:?} is not for a publisher"),
+        }
+    }
+
+    fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        while let Some(key) = self.pending.keys().next().copied().filter(|_| event == NodeEvent::LastCall) {
+            self.complete(io, key, |stage| match stage {
+                Stage::DelayedBatch(_) | Stage::DelayedRequest(..) => {
+                    Err(Problem::unavailable("The node is shutting down. Nothing was published; retry.", RETRY_AFTER))
+                }
+                Stage::Receipt => Err(unconfirmed("The node is shutting down.")),
+                Stage::Replies(replies) => replies.response(),
+            });
+        }
+    }
+
+    fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
+        let Some(pending) = self.pending.get_mut(&key) else { return };
+        let (publisher, now) = (pending.publisher, io.cx.now);
+        match std::mem::replace(&mut pending.stage, Stage::Receipt) {
+            Stage::DelayedBatch(posted) => {
+                // Once the messages are published, the receipt must say so even if the token ends.
+                io.broker.unwatch_token(publisher.conn);
+                io.set_deadline(publisher.conn, now + RECEIPT_TIMEOUT);
+                (pending.stage, pending.charge) = (send_batch(io, &publisher, &posted), None);
+            }
+            Stage::DelayedRequest(body, replies) => {
+                io.set_deadline(publisher.conn, now + replies.wait);
+                pending.stage = send_request(io, &publisher, &body, replies);
+            }
+            Stage::Receipt => self.complete(io, key, |_| Err(unconfirmed("The publish was not confirmed in time."))),
+            Stage::Replies(replies) => self.complete(io, key, |_| replies.response()),
+        }
+    }
+
+    fn on_request_cancelled(&mut self, io: &mut Io, key: Key) {
+        self.remove(io, key);
+    }
+}

@@ -1,0 +1,392 @@
+//! Pusher's signed HTTP API: triggering events, and queries about channels and users.
+//!
+//! A query goes to every shard, because each knows only its own clients.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::http::StatusCode;
+use bytes::Bytes;
+use serde_json::{Map, Value, json};
+
+use super::codec::{Signature, TerminateUser, channel_event, channel_id, read_batch, read_event, read_socket_id};
+use super::events::Publication;
+use super::users::user_key;
+use super::{ID, Job, Pusher, app_label, app_not_found, codec, send_word};
+use crate::base::id::{ChannelId, ClientId, ConnId, Life};
+use crate::base::text;
+use crate::broker::interface::{Key, ShardAddr, Tag};
+use crate::broker::named::NamedChannel;
+use crate::broker::{Broker, named};
+use crate::client_memory::Charge;
+use crate::config::{Config, PusherApp};
+use crate::model::presence::Member;
+use crate::peer::note::{RoomView, Rooms, Whisper, Word};
+use crate::protocol::io::Io;
+use crate::protocol::request::HttpRequest;
+use crate::rest::{Answer, Deed, Problem};
+use crate::transport::http1::StreamId;
+use crate::wire::http::RequestHead;
+
+/// How long the other shards may take to respond.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Approximate memory of a channel in a query's result, apart from its name, which is also copied into the response.
+const RESULT_BYTES: usize = 96;
+
+/// The response to a query.
+#[derive(Debug)]
+enum Shape {
+    /// All channels by name, and whether each shows its users.
+    List(bool),
+    /// One channel's name, and the attributes that are wanted.
+    One(String, String),
+    Users,
+    /// The channels of an event, and the attributes that are wanted.
+    Triggered(Vec<String>, String),
+    /// The same for each of several events.
+    Batch(Vec<(String, String)>),
+    /// An empty object. The responses only confirm that each shard has processed an earlier message.
+    Empty,
+}
+
+/// What all shards are asked for.
+enum Subject {
+    Channels(Rooms),
+    Users(ChannelId),
+}
+
+#[derive(Debug)]
+pub(super) struct Query {
+    conn: ConnId,
+    shape: Shape,
+    missing: BTreeSet<ShardAddr>,
+    /// The subscribers and users of each channel.
+    channels: BTreeMap<String, (u64, u64)>,
+    users: BTreeSet<String>,
+    /// For the result. `None` once the node has no memory for it.
+    charge: Option<Charge>,
+}
+
+/// A shard's progress in reporting its channels.
+#[derive(Debug)]
+pub(super) struct Listing {
+    to: ShardAddr,
+    ticket: u64,
+    app: String,
+    prefix: String,
+    after: Bound<ChannelId>,
+}
+
+/// Pusher's libraries expect 200 and JSON.
+fn ok(body: &Value) -> Answer {
+    Answer::body("application/json", Bytes::from(body.to_string()))
+}
+
+impl Query {
+    pub(super) fn add_channels(&mut self, channels: Vec<RoomView>) {
+        for RoomView { name, clients, users } in channels {
+            let bytes = if self.channels.contains_key(&name) { 0 } else { RESULT_BYTES + name.len() };
+            self.charge.take_if(|charge| charge.try_grow(bytes).is_err());
+            if self.charge.is_none() {
+                return;
+            }
+            let (all, most) = self.channels.entry(name).or_default();
+            // Each shard counts its own clients, but knows all users.
+            (*all, *most) = (*all + clients, users.max(*most));
+        }
+    }
+
+    pub(super) fn add_users(&mut self, members: &[(ClientId, Arc<Member>)]) {
+        self.users.extend(members.iter().map(|(_, member)| member.user.clone()));
+    }
+
+    pub(super) fn time_out(self, io: &mut Io) {
+        io.complete(
+            self.conn,
+            Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, "Timed out waiting for other nodes. Retry the request.")),
+        );
+    }
+
+    fn attributes(&self, name: &str, info: &str) -> Map<String, Value> {
+        let (clients, users) = self.channels.get(name).copied().unwrap_or_default();
+        let wants = |attribute| info.split(',').any(|word| word.trim() == attribute);
+        let mut attributes = Map::new();
+        if wants("user_count") && is_presence(name) {
+            attributes.insert("user_count".to_owned(), users.into());
+        }
+        if wants("subscription_count") {
+            attributes.insert("subscription_count".to_owned(), clients.into());
+        }
+        attributes
+    }
+
+    fn response(&self, io: &mut Io) -> Result<Answer, Problem> {
+        let body = match &self.shape {
+            Shape::List(_) if self.charge.is_none() => return Err(io.memory_exhausted()),
+            Shape::List(shows_users) => {
+                // Written directly, because a tree of JSON values is slow to build for many channels.
+                let mut body = String::from(r#"{"channels":{"#);
+                for (index, (name, (_, users))) in self.channels.iter().enumerate() {
+                    body.extend([if index == 0 { "" } else { "," }, &Value::from(name.as_str()).to_string(), ":{"]);
+                    if *shows_users {
+                        body.extend([r#""user_count":"#, &users.to_string()]);
+                    }
+                    body.push('}');
+                }
+                return Ok(Answer::body("application/json", Bytes::from(body + "}}")));
+            }
+            Shape::One(name, info) => {
+                let mut attributes = self.attributes(name, info);
+                attributes.insert("occupied".to_owned(), self.channels.contains_key(name).into());
+                attributes.into()
+            }
+            Shape::Empty => json!({}),
+            Shape::Users => json!({ "users": self.users.iter().map(|user| json!({ "id": user })).collect::<Vec<_>>() }),
+            Shape::Triggered(names, info) => {
+                let channels: Map<_, _> =
+                    names.iter().map(|name| (name.clone(), self.attributes(name, info).into())).collect();
+                json!({ "channels": channels })
+            }
+            Shape::Batch(events) => {
+                let batch: Vec<_> = events.iter().map(|(name, info)| self.attributes(name, info)).collect();
+                json!({ "batch": batch })
+            }
+        };
+        Ok(ok(&body))
+    }
+}
+
+fn is_presence(name: &str) -> bool {
+    codec::Kind::of(name) == Some(codec::Kind::Presence)
+}
+
+fn check_signature(app: &PusherApp, broker: &Broker, head: &RequestHead) -> Result<Signature, Problem> {
+    Signature::check(app, &head.method, &head.target, broker.millis() / 1_000).map_err(Problem::unauthorized)
+}
+
+/// Whether a request's head has a backend's signature, so that its body may be as long as a message.
+pub(in crate::protocol) fn is_signed_by_backend(config: &Config, broker: &Broker, head: &RequestHead) -> bool {
+    let id = head.target.path().strip_prefix("/apps/").and_then(|rest| rest.split('/').next());
+    config.pusher.iter().find(|app| Some(&*app.id) == id).is_some_and(|app| check_signature(app, broker, head).is_ok())
+}
+
+/// What this shard reports about a channel, if it has subscribers here.
+fn view(broker: &Broker, id: ChannelId, channel: &NamedChannel) -> Option<RoomView> {
+    let clients = broker.local(id)?.receivers.len() as u64;
+    (clients > 0).then(|| RoomView { name: channel.name().to_owned(), clients, users: channel.user_count() as u64 })
+}
+
+fn views_by_name(broker: &Broker, app: &PusherApp, names: &[String]) -> Vec<RoomView> {
+    let ids: BTreeSet<ChannelId> = names.iter().map(|name| channel_id(app, name)).collect();
+    ids.into_iter().filter_map(|id| view(broker, id, broker.named().get(id)?)).collect()
+}
+
+fn other_shards(broker: &Broker) -> BTreeSet<ShardAddr> {
+    named::shards(broker.members()).filter(|shard| *shard != broker.addr()).collect()
+}
+
+impl Pusher {
+    pub(super) fn serve_backend(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        index: usize,
+        call: Deed,
+    ) -> Result<Option<Answer>, Problem> {
+        let app = io.cx.config.pusher.get(index).ok_or_else(app_not_found)?;
+        if !check_signature(app, io.broker, request.head)?.covers(request.body) {
+            return Err(Problem::unauthorized("The parameter \"body_md5\" does not match the request body."));
+        }
+        let info = request.query().first("info").unwrap_or_default().into_owned();
+        let (subject, shape) = match call {
+            Deed::Trigger => {
+                let event = read_event(request.body).map_err(Problem::bad_request)?;
+                self.trigger(io, request.conn(), app, &event)?;
+                if event.info.is_empty() {
+                    return Ok(Some(ok(&json!({}))));
+                }
+                (Subject::Channels(Rooms::Named(event.channels.clone())), Shape::Triggered(event.channels, event.info))
+            }
+            Deed::TriggerAll => {
+                let events = read_batch(request.body).map_err(Problem::bad_request)?;
+                events.iter().try_for_each(|event| self.trigger(io, request.conn(), app, event))?;
+                if events.iter().all(|event| event.info.is_empty()) {
+                    return Ok(Some(ok(&json!({}))));
+                }
+                let events: Vec<_> = events
+                    .into_iter()
+                    .map(|event| (event.channels.into_iter().next().unwrap_or_default(), event.info))
+                    .collect();
+                (
+                    Subject::Channels(Rooms::Named(events.iter().map(|(name, _)| name.clone()).collect())),
+                    Shape::Batch(events),
+                )
+            }
+            Deed::List => {
+                let prefix = request.query().first("filter_by_prefix").unwrap_or_default().into_owned();
+                if info.contains("user_count") && !prefix.starts_with("presence-") {
+                    return Err(Problem::bad_request(
+                        "user_count is only available for presence channels. Add filter_by_prefix=presence-.",
+                    ));
+                }
+                (Subject::Channels(Rooms::From(prefix)), Shape::List(info.contains("user_count")))
+            }
+            Deed::Show(name) if info.contains("user_count") && !is_presence(&name) => {
+                return Err(Problem::bad_request("user_count is only available for presence channels."));
+            }
+            Deed::Show(name) => (Subject::Channels(Rooms::Named(vec![name.clone()])), Shape::One(name, info)),
+            Deed::ListUsers(name) if is_presence(&name) => (Subject::Users(channel_id(app, &name)), Shape::Users),
+            Deed::ListUsers(_) => return Err(Problem::bad_request("Users can only be listed for presence channels.")),
+            Deed::Terminate(user) => {
+                let user = user_key(app, &user);
+                self.terminate_everywhere(io, user);
+                // Nodes of every version answer this query, and each shard receives it after the order to terminate.
+                (Subject::Users(user), Shape::Empty)
+            }
+        };
+        self.query(io, request.stream, index, subject, shape)
+    }
+
+    fn terminate_everywhere(&mut self, io: &mut Io, user: ChannelId) {
+        // Older nodes understand only this message, which reaches the subscribers of the user's channel.
+        io.broker.broadcast(&mut io.cx, None, user, &Whisper::Terminate);
+        self.terminate_user(io, user);
+        let note = TerminateUser { user }.encode();
+        for shard in other_shards(io.broker) {
+            io.broker.unicast(&mut io.cx, None, shard, note.clone());
+        }
+    }
+
+    fn trigger(&mut self, io: &mut Io, conn: ConnId, app: &PusherApp, event: &codec::Event) -> Result<(), Problem> {
+        if let Some(name) = event.channels.iter().find(|name| codec::Kind::of(name).is_none()) {
+            return Err(Problem::bad_request(format!("Invalid channel name {:?}.", text::shorten(name))));
+        }
+        let limit = io.cx.config.message_bytes_max;
+        if event.data.len() > limit {
+            let detail = format!("The event data is too large. The limit is {limit} bytes (WRS_MAX_MESSAGE_SIZE).");
+            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
+        }
+        let except = match event.socket_id.as_deref().filter(|id| !id.is_empty()) {
+            Some(id) => {
+                read_socket_id(id).ok_or(Problem::bad_request("Invalid \"socket_id\". Expected the form 123.456."))?
+            }
+            None => io.broker.client(Key(0)),
+        };
+        for name in &event.channels {
+            let text = &channel_event(&event.name, name, &event.data, None);
+            self.publish(io, Publication { channel: channel_id(app, name), name, text, except, source: Some(conn) });
+        }
+        io.broker.flush(&mut io.cx);
+        Ok(())
+    }
+
+    /// Asks every shard. Returns the response if this one is the only one.
+    fn query(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        index: usize,
+        subject: Subject,
+        shape: Shape,
+    ) -> Result<Option<Answer>, Problem> {
+        let (config, here, key) = (io.cx.config, io.broker.addr(), io.broker.next_key(&mut io.cx));
+        let (app, charge) =
+            (config.pusher.get(index).ok_or_else(app_not_found)?, Some(io.cx.env.memory.empty_charge()));
+        let mut query = Query {
+            conn: stream.conn(),
+            shape,
+            missing: other_shards(io.broker),
+            channels: BTreeMap::new(),
+            users: BTreeSet::new(),
+            charge,
+        };
+        let word = match subject {
+            Subject::Channels(wanted) => {
+                match &wanted {
+                    Rooms::Named(names) => query.add_channels(views_by_name(io.broker, app, names)),
+                    // A list takes several steps, so this shard responds to itself like any other.
+                    Rooms::From(_) => _ = query.missing.insert(here),
+                }
+                Word::AskRooms(key.0, app.id.clone(), wanted)
+            }
+            Subject::Users(channel) => {
+                query.add_users(
+                    &io.broker.named().get(channel).map(|channel| channel.members_on(here)).unwrap_or_default(),
+                );
+                Word::AskWho(key.0, channel)
+            }
+        };
+        if query.missing.is_empty() {
+            return query.response(io).map(Some);
+        }
+        io.defer(stream, Tag { adapter: ID, key }, app_label(config, index)?, io.cx.now + QUERY_TIMEOUT);
+        query.missing.iter().for_each(|shard| send_word(io, *shard, &word));
+        self.queries.insert(key, query);
+        Ok(None)
+    }
+
+    /// Responds to another shard's query about channels.
+    pub(super) fn report_channels(&mut self, io: &mut Io, to: ShardAddr, ticket: u64, app: &str, wanted: Rooms) {
+        let views = match (wanted, io.cx.config.pusher.iter().find(|known| known.id == app)) {
+            (Rooms::From(prefix), Some(_)) => {
+                return self.schedule(
+                    io,
+                    Job::List(Box::new(Listing { to, ticket, app: app.to_owned(), prefix, after: Bound::Unbounded })),
+                );
+            }
+            (Rooms::Named(names), Some(app)) => views_by_name(io.broker, app, &names),
+            (_, None) => Vec::new(),
+        };
+        send_word(io, to, &Word::AreRooms(ticket, false, views));
+    }
+
+    /// Runs [`Job::List`]. Returns the work done.
+    pub(super) fn list_channels(&mut self, io: &mut Io, mut listing: Box<Listing>) -> usize {
+        let visited: Vec<_> = io.broker.named().range(listing.after).take(codec::LIST_MAX).collect();
+        let is_wanted = |channel: &NamedChannel| {
+            channel.namespace() == listing.app && channel.name().starts_with(&listing.prefix) && !channel.is_internal()
+        };
+        let views: Vec<_> = visited
+            .iter()
+            .filter(|(_, channel)| is_wanted(channel))
+            .filter_map(|(id, channel)| view(io.broker, *id, channel))
+            .collect();
+        let work = visited.len() + views.len() * usize::from(io.cx.config.shards);
+        let last = visited.get(codec::LIST_MAX - 1).map(|(id, _)| *id);
+        if last.is_none() || !views.is_empty() {
+            send_word(io, listing.to, &Word::AreRooms(listing.ticket, last.is_some(), views));
+        }
+        if let Some(last) = last {
+            listing.after = Bound::Excluded(last);
+            self.defer(io, Job::List(listing));
+        }
+        work
+    }
+
+    /// Adds a shard's response to a query. `more`: another part follows.
+    pub(super) fn on_query_response(
+        &mut self,
+        io: &mut Io,
+        key: Key,
+        from: ShardAddr,
+        more: bool,
+        add: impl FnOnce(&mut Query),
+    ) {
+        let Some(query) = self.queries.get_mut(&key) else { return };
+        add(query);
+        if !more && query.missing.remove(&from) && query.missing.is_empty() {
+            let response = query.response(io);
+            io.complete(query.conn, response);
+            self.queries.remove(&key);
+        }
+    }
+
+    pub(super) fn forget_shards_on(&mut self, io: &mut Io, node: Life) {
+        let asked = self.queries.iter().flat_map(|(key, query)| query.missing.iter().map(|shard| (*key, *shard)));
+        for (key, shard) in asked.filter(|(_, (of, _))| *of == node).collect::<Vec<_>>() {
+            self.on_query_response(io, key, shard, false, |_| {});
+        }
+    }
+}

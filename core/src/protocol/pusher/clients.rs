@@ -1,0 +1,330 @@
+//! Pusher's client protocol: connecting, signing in, subscribing and unsubscribing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use super::codec::{Said, Told, USER_PREFIX, channel_id, is_signed, socket_id};
+use super::events::is_cache_channel;
+use super::users::user_key;
+use super::{Closure, ID, Pusher, codec, outbound};
+use crate::base::id::{ChannelId, ClientId, ConnId};
+use crate::base::scheduler::TASK_WORK_MIN;
+use crate::broker::interface::{Admitted, Key, Sink};
+use crate::broker::named::{MEMBERS_MAX, NamedEncoding, SubscribeNamed};
+use crate::client_memory::{Charge, ClientMemory};
+use crate::config::PusherApp;
+use crate::model::presence::{Crowd, Member};
+use crate::protocol::adapter::Adapter;
+use crate::protocol::frames;
+use crate::protocol::io::Io;
+use crate::protocol::request::SHUTTING_DOWN;
+use crate::protocol::tasks::Task;
+use crate::transport::websocket::{Incoming, Interrupt};
+use crate::transport::{ClientInfo, ClientOptions};
+use crate::wire::encoding::Form;
+use crate::wire::frame::{CloseCode, Fault, text_frame};
+use crate::wire::{frame, handshake};
+
+/// The most subscriptions of one client.
+const SUBSCRIPTIONS_MAX: usize = 4_096;
+/// Approximate memory of a subscription, apart from the channel's name.
+const SUBSCRIPTION_BYTES: usize = 192;
+
+/// Clients do not reconnect after these.
+const UNKNOWN_APP: Closure = Closure { code: CloseCode(4001), reason: "unknown app key" };
+const TERMINATED: Closure = Closure { code: CloseCode(4009), reason: "connection terminated by the app" };
+
+#[derive(Debug)]
+pub(super) struct Subscription {
+    pub(super) channel: ChannelId,
+    /// The client's user, on a presence channel.
+    pub(super) member: Option<Arc<Member>>,
+}
+
+#[derive(Debug)]
+pub(super) struct PusherClient {
+    pub(super) id: ClientId,
+    /// The index of its app.
+    pub(super) app: usize,
+    /// `None` for a session of the HTTP fallback.
+    websocket: Option<ConnId>,
+    /// By channel name.
+    pub(super) subscriptions: BTreeMap<String, Subscription>,
+    /// The user that it has signed in as.
+    user: Option<String>,
+    /// The memory of `subscriptions`.
+    charge: Charge,
+}
+
+impl PusherClient {
+    pub(super) fn new(id: ClientId, app: usize, websocket: Option<ConnId>, memory: &ClientMemory) -> Self {
+        PusherClient { id, app, websocket, subscriptions: BTreeMap::new(), user: None, charge: memory.empty_charge() }
+    }
+
+    pub(super) fn sink(&self) -> Sink {
+        match self.websocket {
+            Some(conn) => Sink::Direct { conn, form: Form::Frames },
+            None => Sink::Adapter(None),
+        }
+    }
+
+    /// Checks a subscription's name and signature. Returns the client's user on a presence channel.
+    fn authorize(&self, app: &PusherApp, request: &codec::Subscribe) -> Result<Option<Arc<Member>>, SubscribeError> {
+        const INVALID_NAME: SubscribeError =
+            ("InvalidChannel", "Invalid channel name. Use 1 to 200 letters, digits or the characters _-=@,.;", 400);
+        const INVALID_AUTH: SubscribeError = ("AuthError", "The subscription signature is missing or invalid.", 401);
+        const NO_MEMBER: SubscribeError =
+            ("AuthError", "A presence subscription requires channel_data with a user_id.", 400);
+        const NOT_SIGNED_IN: SubscribeError =
+            ("AuthError", "Sign in as this user before subscribing to the channel.", 401);
+        const TOO_MANY: SubscribeError =
+            ("LimitReached", "Too many subscriptions. The limit is 4096 per connection.", 429);
+        let kind = codec::Kind::of(&request.channel).ok_or(INVALID_NAME)?;
+        if self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
+            return Err(TOO_MANY);
+        }
+        if kind == codec::Kind::User && request.channel.strip_prefix(USER_PREFIX) != self.user.as_deref() {
+            return Err(NOT_SIGNED_IN);
+        }
+        let (id, data) = (socket_id(self.id), request.channel_data.as_deref());
+        let signed = [&*id, ":", &request.channel, if data.is_some() { ":" } else { "" }, data.unwrap_or_default()];
+        if kind.is_signed_for() && !is_signed(app, request.auth.as_deref().unwrap_or_default(), &signed) {
+            return Err(INVALID_AUTH);
+        }
+        (kind == codec::Kind::Presence).then(|| data.and_then(Member::read).map(Arc::new).ok_or(NO_MEMBER)).transpose()
+    }
+}
+
+/// The type of the error, its message, and the HTTP status for it.
+type SubscribeError = (&'static str, &'static str, u16);
+
+/// The approximate memory of a subscription.
+fn subscription_bytes(name: &str, member: Option<&Member>) -> usize {
+    SUBSCRIPTION_BYTES + name.len() + member.map_or(0, |member| SUBSCRIPTION_BYTES + member.text_bytes())
+}
+
+#[derive(Debug)]
+struct Encoding;
+
+impl NamedEncoding for Encoding {
+    fn subscribed(&self, name: &str, members: Option<&Crowd>) -> Vec<u8> {
+        members.map_or(Told::Subscribed(name), |members| Told::Joined(name, members)).write()
+    }
+
+    fn user_added(&self, name: &str, user: &Member) -> Vec<u8> {
+        Told::Added(name, user).write()
+    }
+
+    fn user_removed(&self, name: &str, user: &Member) -> Vec<u8> {
+        Told::Removed(name, user).write()
+    }
+}
+
+impl Pusher {
+    pub(super) fn open_websocket(
+        &mut self,
+        io: &mut Io,
+        conn: ConnId,
+        accept: &[u8; 28],
+        app: Option<usize>,
+        admitted: Admitted,
+    ) {
+        let (id, from, mut head) = (admitted.client(), admitted.request().from, BytesMut::new());
+        handshake::encode_response(&mut head, accept, None, None, id);
+        io.transport.date().add_to_head(&mut head);
+        io.conns().send(conn, head.freeze());
+        let (sender, _) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form: Form::Frames });
+        let client = ClientInfo { adapter: ID, sender, from };
+        io.conns().start_client(conn, client, ClientOptions::default());
+        match app {
+            _ if io.is_too_late(conn) => self.close(io, client, CloseCode::GOING_AWAY, SHUTTING_DOWN),
+            None => self.close(io, client, UNKNOWN_APP.code, UNKNOWN_APP.reason),
+            Some(app) => {
+                self.clients.insert(Key::of(id), PusherClient::new(id, app, Some(conn), &io.cx.env.memory));
+                self.send(io, Key::of(id), Told::Established(&socket_id(id)));
+            }
+        }
+    }
+
+    pub(super) fn read_websocket(&mut self, io: &mut Io, conn: ConnId, bytes: &mut [u8]) -> usize {
+        let mut incoming = Incoming::new(bytes);
+        let interrupt = loop {
+            let Some(mut reader) = io.transport.reader(io.cx.config, conn) else { return incoming.length() };
+            match reader
+                .next(io.cx.now, &mut incoming, |message| (Key::of(message.sender.client), message.payload.to_vec()))
+            {
+                Ok((key, text)) => {
+                    if let Err(fault) = self.on_message(io, key, &text) {
+                        break Interrupt::Fault(fault);
+                    }
+                    if let Some(resume) = self.busy_until(io).filter(|_| !incoming.is_empty()) {
+                        io.transport
+                            .reader(io.cx.config, conn)
+                            .into_iter()
+                            .for_each(|mut reader| reader.wait_until(resume));
+                        break Interrupt::End;
+                    }
+                }
+                Err(Interrupt::Ping(payload)) => frames::answer_ping(io, conn, &payload),
+                Err(interrupt) => break interrupt,
+            }
+        };
+        frames::end_read(io, conn, &incoming, interrupt, |io, client, code| self.release(io, client, Some(code)))
+    }
+
+    /// Handles a client's message. After an error the client must be closed.
+    pub(super) fn on_message(&mut self, io: &mut Io, key: Key, text: &[u8]) -> Result<(), Fault> {
+        match Said::read(text) {
+            None => {
+                self.send(io, key, Told::Error(None, "Invalid message. Expected a JSON object in the Pusher protocol."))
+            }
+            Some(Said::Ping) => self.send(io, key, Told::Pong),
+            Some(Said::Subscribe(request)) => {
+                self.scheduler.spend(io.cx.now, TASK_WORK_MIN);
+                self.subscribe(io, key, request);
+            }
+            Some(Said::Unsubscribe(name)) => {
+                self.scheduler.spend(io.cx.now, TASK_WORK_MIN);
+                self.unsubscribe(io, key, &name);
+            }
+            Some(Said::Event { event, channel, data }) => self.publish_client_event(io, key, &channel, &event, data),
+            Some(Said::SignIn { auth, user_data, user }) => self.sign_in(io, key, &auth, &user_data, user)?,
+            Some(Said::Pong | Said::Other) => {}
+        }
+        Ok(())
+    }
+
+    fn sign_in(&mut self, io: &mut Io, key: Key, auth: &str, user_data: &str, user: String) -> Result<(), Fault> {
+        let Some(client) = self.clients.get_mut(&key) else { return Ok(()) };
+        let app = io
+            .cx
+            .config
+            .pusher
+            .get(client.app)
+            .filter(|app| is_signed(app, auth, &[&socket_id(client.id), "::user::", user_data]));
+        let app = app.ok_or(Fault { code: CloseCode(4009), reason: "invalid sign-in signature" })?;
+        let reply = match &client.user {
+            None => {
+                self.users.add(user_key(app, &user), key);
+                client.user = Some(user);
+                Told::SignedIn(user_data)
+            }
+            Some(current) if *current == user => Told::SignedIn(user_data),
+            Some(_) => Told::Error(Some(4009), "This connection is already signed in as another user."),
+        };
+        self.send(io, key, reply);
+        Ok(())
+    }
+
+    fn subscribe(&mut self, io: &mut Io, key: Key, request: codec::Subscribe) {
+        let (config, name) = (io.cx.config, request.channel.as_str());
+        let Some(client) = self.clients.get_mut(&key) else { return };
+        let (Some(app), Some(namespace)) = (config.pusher.get(client.app), self.namespaces.get(client.app)) else {
+            return;
+        };
+        if client.subscriptions.contains_key(name) {
+            return self.send(io, key, Told::Error(None, &format!("Existing subscription to channel {name}")));
+        }
+        let member = match client.authorize(app, &request) {
+            Ok(member) => member,
+            Err((error, why, status)) => return self.send(io, key, Told::Refused(name, error, why, status)),
+        };
+        let (channel, bytes) = (channel_id(app, name), subscription_bytes(name, member.as_deref()));
+        let (id, sink) = (client.id, client.sink());
+        let subscription = SubscribeNamed {
+            client: id,
+            adapter: ID,
+            sink,
+            channel,
+            namespace,
+            name,
+            member: member.clone(),
+            encoding: Some(&Encoding),
+            bytes,
+        };
+        if io.broker.subscribe_named(&mut io.cx, subscription).is_err() {
+            let problem = io.memory_exhausted();
+            return self.send(io, key, Told::Refused(name, "LimitReached", &problem.detail, problem.status.as_u16()));
+        }
+        if let Some(member) = &member {
+            self.users.add(user_key(app, &member.user), key);
+        }
+        client.charge.resize(client.charge.bytes() + bytes);
+        client.subscriptions.insert(request.channel, Subscription { channel, member });
+    }
+
+    pub(super) fn on_subscribed(&mut self, io: &mut Io, key: Key, channel: ChannelId) {
+        if self.inboxes.get(&channel) == Some(&key) {
+            self.greet_session(io, key);
+        } else if is_cache_channel(io.broker, channel) {
+            self.send_last_event(io, key, channel);
+        }
+    }
+
+    pub(super) fn on_presence_full(&mut self, io: &mut Io, key: Key, name: &str) {
+        if self.unsubscribe(io, key, name) {
+            let why = format!("The presence channel is full. The limit is {MEMBERS_MAX} connections.");
+            self.send(io, key, Told::Refused(name, "LimitReached", &why, 429));
+        }
+    }
+
+    /// Returns whether the client was subscribed.
+    fn unsubscribe(&mut self, io: &mut Io, key: Key, name: &str) -> bool {
+        let Some(client) = self.clients.get_mut(&key) else { return false };
+        let Some(Subscription { channel, member }) = client.subscriptions.remove(name) else { return false };
+        client.charge.shrink(subscription_bytes(name, member.as_deref()));
+        if let (Some(member), Some(app)) = (member, io.cx.config.pusher.get(client.app)) {
+            self.users.remove(user_key(app, &member.user), key);
+        }
+        io.broker.unsubscribe_named(&mut io.cx, client.id, channel);
+        true
+    }
+
+    pub(super) fn unsubscribe_all(&mut self, io: &mut Io, key: Key) {
+        while let Some(name) = self.clients.get(&key).and_then(|client| client.subscriptions.keys().next().cloned()) {
+            self.unsubscribe(io, key, &name);
+        }
+    }
+
+    /// Removes a client here and at the broker.
+    pub(super) fn release(&mut self, io: &mut Io, info: ClientInfo, code: Option<CloseCode>) {
+        let key = Key::of(info.sender.client);
+        self.unsubscribe_all(io, key);
+        if let Some(PusherClient { app, user: Some(user), .. }) = self.clients.remove(&key)
+            && let Some(app) = io.cx.config.pusher.get(app)
+        {
+            self.users.remove(user_key(app, &user), key);
+        }
+        io.release_client(info, code);
+    }
+
+    /// Closes all connections of a user on this shard.
+    pub(super) fn terminate_user(&mut self, io: &mut Io, user: ChannelId) {
+        for key in self.users.connections(user) {
+            match self.clients.get(&key).map(|client| client.websocket) {
+                Some(Some(conn)) => io.spawn(Task::Close(conn, TERMINATED.code, TERMINATED.reason)),
+                Some(None) => self.close_session(io, key, TERMINATED),
+                None => debug_assert!(false, "{key:?} is in the user index, but is no client"),
+            }
+        }
+    }
+
+    pub(super) fn send(&mut self, io: &mut Io, key: Key, message: Told<'_>) {
+        self.send_frames(io, key, &text_frame(&message.write()));
+    }
+
+    /// Sends WebSocket frames to one client, in the encoding of its transport and after everything that was published before.
+    pub(super) fn send_frames(&mut self, io: &mut Io, key: Key, frames: &Bytes) {
+        io.broker.flush(&mut io.cx);
+        match self.clients.get(&key).map(|client| client.websocket) {
+            Some(Some(conn)) => io.conns().send(conn, frames.clone()),
+            Some(None) => {
+                let lines = outbound::encode(&io.cx.env.memory, frame::own(frames).map(|(_, text)| text));
+                self.queue_lines(io, key, lines);
+            }
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Publishing events, and cache channels, which give each new subscriber their last event.
+//!
+//! On each node one shard stores a cache channel's last event, so that it outlives subscribers and nodes.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde_json::json;
+
+use super::cache::CacheLimit;
+use super::codec::{Told, channel_event, is_cached, socket_id};
+use super::{Pusher, codec, send_word};
+use crate::base::id::{ChannelId, ClientId, ConnId, Life};
+use crate::broker::interface::{Key, ShardAddr};
+use crate::broker::owner::home_of;
+use crate::broker::{Broker, named};
+use crate::peer::note::{Whisper, Word};
+use crate::protocol::io::Io;
+use crate::wire::frame::text_frame;
+
+/// Pusher's code for events that a client may not send.
+const EVENT_REJECTED: Option<u16> = Some(4301);
+
+/// A pending query for the last event of a cache channel. All new subscribers on a shard share it.
+#[derive(Debug)]
+pub(super) struct CacheQuery {
+    ticket: Key,
+    subscribers: BTreeSet<Key>,
+    /// The stores that have not responded yet.
+    missing: Vec<ShardAddr>,
+    /// The time and the frame of the latest event so far.
+    latest: Option<(u64, Bytes)>,
+}
+
+/// An event for one channel.
+pub(super) struct Publication<'a> {
+    pub(super) channel: ChannelId,
+    pub(super) name: &'a str,
+    pub(super) text: &'a [u8],
+    /// The client that does not receive it.
+    pub(super) except: ClientId,
+    /// The connection to pause while peers cannot keep up.
+    pub(super) source: Option<ConnId>,
+}
+
+pub(super) fn is_cache_channel(broker: &Broker, channel: ChannelId) -> bool {
+    broker.named().get(channel).is_some_and(|channel| is_cached(channel.name()))
+}
+
+fn stores(broker: &Broker, channel: ChannelId) -> Vec<ShardAddr> {
+    named::nodes(broker.members()).map(|(node, shards)| (node, home_of(channel, shards))).collect()
+}
+
+impl Pusher {
+    pub(super) fn publish_client_event(&mut self, io: &mut Io, key: Key, name: &str, event: &str, data: &str) {
+        let Some(client) = self.clients.get(&key) else { return };
+        let subscription = client
+            .subscriptions
+            .get(name)
+            .filter(|_| codec::Kind::of(name).is_some_and(codec::Kind::takes_client_events));
+        let Some(subscription) = subscription else {
+            let why = "Client events require a subscription to a private or presence channel.";
+            return self.send(io, key, Told::Error(EVENT_REJECTED, why));
+        };
+        let (id, user) = (client.id, subscription.member.as_ref().map(|member| &*member.user));
+        self.webhooks.report(io, client.app, || json!({ "name": "client_event", "channel": name, "event": event, "data": data, "socket_id": socket_id(id), "user_id": user }));
+        let text = &channel_event(event, name, data, user);
+        self.publish(
+            io,
+            Publication { channel: subscription.channel, name, text, except: id, source: client.sink().conn() },
+        );
+    }
+
+    pub(super) fn publish(&mut self, io: &mut Io, event: Publication) {
+        let Publication { channel, name, text, except, source } = event;
+        // Other nodes take the publisher's node for the origin of a message, so a remote client cannot stand as the publisher.
+        if !is_cached(name) && except.life == io.broker.addr().0 {
+            return io.broker.publish_named(&mut io.cx, source, channel, except, text);
+        }
+        let frames = text_frame(text);
+        if is_cached(name) {
+            let note = Word::Keep(channel, io.broker.millis(), frames.clone()).encode();
+            for store in stores(io.broker, channel) {
+                io.broker.unicast(&mut io.cx, source, store, note.clone());
+            }
+        }
+        self.deliver_event(io, channel, except, &frames);
+        io.broker.broadcast(&mut io.cx, source, channel, &Whisper::Event(except, frames));
+    }
+
+    /// Delivers an event to the subscribers on this shard, and caches it on a cache channel.
+    pub(super) fn deliver_event(&mut self, io: &mut Io, channel: ChannelId, except: ClientId, frames: &Bytes) {
+        io.broker.deliver_here(&mut io.cx, channel, except, frames);
+        if is_cache_channel(io.broker, channel) {
+            self.copies.insert(io.cx.now, channel, 0, frames, CacheLimit::copies(io.cx.config.shards));
+            // Subscribers that were waiting for the last event have just received it.
+            self.cache_queries.remove(&channel);
+        }
+    }
+
+    pub(super) fn send_last_event(&mut self, io: &mut Io, key: Key, channel: ChannelId) {
+        if let Some((_, last)) = self.copies.get(io.cx.now, channel) {
+            return self.send_frames(io, key, &last);
+        }
+        let query = self.cache_queries.entry(channel).or_insert_with(|| {
+            let (ticket, missing) = (io.broker.next_key(&mut io.cx), stores(io.broker, channel));
+            missing.iter().for_each(|store| send_word(io, *store, &Word::AskKept(ticket.0, channel)));
+            CacheQuery { ticket, subscribers: BTreeSet::new(), missing, latest: None }
+        });
+        query.subscribers.insert(key);
+    }
+
+    /// A store has responded. `frame` is empty if it has no event.
+    pub(super) fn on_stored_event(
+        &mut self,
+        io: &mut Io,
+        from: ShardAddr,
+        ticket: Key,
+        channel: ChannelId,
+        time: u64,
+        frame: Bytes,
+    ) {
+        let Some(query) = self.cache_queries.get_mut(&channel).filter(|query| query.ticket == ticket) else { return };
+        if !frame.is_empty() && query.latest.as_ref().is_none_or(|(latest, _)| time >= *latest) {
+            query.latest = Some((time, frame));
+        }
+        self.remove_stores(io, channel, |store| store == from);
+    }
+
+    pub(super) fn forget_stores_on(&mut self, io: &mut Io, node: Life) {
+        for channel in self.cache_queries.keys().copied().collect::<Vec<_>>() {
+            self.remove_stores(io, channel, |(of, _)| of == node);
+        }
+    }
+
+    /// Stops waiting for some stores, and completes the query if no other is missing.
+    fn remove_stores(&mut self, io: &mut Io, channel: ChannelId, is_done: impl Fn(ShardAddr) -> bool) {
+        let Some(query) = self.cache_queries.get_mut(&channel) else { return };
+        query.missing.retain(|store| !is_done(*store));
+        if !query.missing.is_empty() {
+            return;
+        }
+        let (Some(query), Some(named)) = (self.cache_queries.remove(&channel), io.broker.named().get(channel)) else {
+            return;
+        };
+        let name = named.name().to_owned();
+        if let Some((_, frame)) = &query.latest {
+            self.copies.insert(io.cx.now, channel, 0, frame, CacheLimit::copies(io.cx.config.shards));
+        }
+        for key in query.subscribers {
+            let is_subscribed = io.broker.local(channel).is_some_and(|local| local.receivers.contains_key(&key.0));
+            let Some(app) = self.clients.get(&key).filter(|_| is_subscribed).map(|client| client.app) else { continue };
+            match &query.latest {
+                Some((_, frame)) => self.send_frames(io, key, frame),
+                None => {
+                    self.webhooks.report(io, app, || json!({ "name": "cache_miss", "channel": name }));
+                    self.send(io, key, Told::CacheMiss(&name));
+                }
+            }
+        }
+    }
+}

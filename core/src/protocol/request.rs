@@ -1,0 +1,163 @@
+//! An HTTP request as adapters see it, the checks that they share, and common errors.
+
+use std::net::IpAddr;
+
+use ::http::StatusCode;
+use bytes::Bytes;
+
+use super::io::Io;
+use crate::auth::admission::Credentials;
+use crate::auth::grant::{Denied, Grant, Intent};
+use crate::base::cursor::Since;
+use crate::base::id::{ChannelId, ConnId};
+use crate::broker::Broker;
+use crate::broker::interface::Subscribe;
+use crate::config::Config;
+use crate::context::Cx;
+use crate::model::catalogue::Channel;
+use crate::rest;
+use crate::rest::{Problem, RETRY_AFTER};
+use crate::transport::http1::StreamId;
+use crate::wire::handshake;
+use crate::wire::handshake::Upgrade;
+use crate::wire::http::{FieldName, Fields, Query, RequestHead, ascii};
+
+/// The close reason for clients of a node that stops.
+pub(super) const SHUTTING_DOWN: &str = "the node is shutting down";
+/// The close reason for clients of a node that has lost its lease or was evicted.
+pub(super) const LEFT_CLUSTER: &str = "the node left its cluster; reconnect";
+
+/// A request that has passed the checks that apply to all routes.
+pub(super) struct HttpRequest<'r> {
+    pub(super) stream: StreamId,
+    pub(super) head: &'r RequestHead,
+    pub(super) body: &'r Bytes,
+    /// The client's address, as far as trusted proxies report it.
+    pub(super) from: IpAddr,
+}
+
+/// Checks the channel tokens of a request.
+pub(super) fn authorize(
+    broker: &Broker,
+    head: &RequestHead,
+    channel: ChannelId,
+    intent: Intent,
+) -> Result<Grant, Problem> {
+    broker.authorize(channel, &Credentials::of(head.target.query(), &head.headers), intent).map_err(|denied| {
+        match denied {
+            Denied::NoChannel => Problem::no_channel(),
+            Denied::MissingToken => Problem::unauthorized(
+                "A channel token is required. Pass it as \"Authorization: Bearer TOKEN\" or as ?token=TOKEN.",
+            ),
+            Denied::InvalidToken => {
+                Problem::unauthorized("The token is not valid for this channel. It may have expired or been revoked.")
+            }
+            Denied::CannotPublish => {
+                Problem::forbidden("This token cannot publish. Use a token with the \"send\" permission.")
+                    .coded("may-not-send")
+            }
+            Denied::CannotSubscribe => {
+                Problem::forbidden("This token cannot receive messages. Use a token with the \"receive\" permission.")
+                    .coded("may-not-receive")
+            }
+            Denied::CannotManage => {
+                Problem::forbidden("This operation requires the channel's own token, not a scoped token.")
+            }
+        }
+    })
+}
+
+impl<'r> HttpRequest<'r> {
+    pub(super) fn conn(&self) -> ConnId {
+        self.stream.conn()
+    }
+
+    pub(super) fn query(&self) -> Query<'r> {
+        self.head.target.query()
+    }
+
+    pub(super) fn is_head(&self) -> bool {
+        self.stream.terms().head_only
+    }
+
+    /// Whether a streaming response can be chunked.
+    pub(super) fn allows_chunks(&self) -> bool {
+        !self.stream.terms().http_1_0
+    }
+
+    /// Parses the WebSocket handshake.
+    pub(super) fn upgrade(&self, config: &Config) -> Result<Upgrade<'r>, Problem> {
+        match handshake::parse(&self.head.method, self.head.version, &self.head.headers, config.deflate) {
+            handshake::Outcome::Upgrade(upgrade) => Ok(upgrade),
+            handshake::Outcome::NotUpgrade => Err(Problem::upgrade_required(handshake::NO_UPGRADE)),
+            handshake::Outcome::OldHttp => Err(Problem::upgrade_required(handshake::OLD_HTTP)),
+            handshake::Outcome::BadVersion => Err(Problem::upgrade_required("Only WebSocket version 13 is supported.")),
+            handshake::Outcome::Bad(why) => Err(Problem::bad_request(format!("Invalid WebSocket handshake: {why}."))),
+        }
+    }
+
+    /// Enforces `WRS_ALLOWED_ORIGINS`.
+    pub(super) fn check_origin(&self, config: &Config) -> Result<(), Problem> {
+        match self.head.headers.first(FieldName::Origin) {
+            Some(origin)
+                if !ascii(origin).is_some_and(|origin| rest::is_let_in(origin, self.head, &config.allowed_origins)) =>
+            {
+                Err(Problem::forbidden("This origin is not allowed to connect. Add it to WRS_ALLOWED_ORIGINS."))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The checks for every request that starts a client.
+    pub(super) fn check_new_client(&self, cx: &Cx) -> Result<(), Problem> {
+        self.check_origin(cx.config)?;
+        if cx.is_draining() { Err(shutting_down()) } else { Ok(()) }
+    }
+
+    /// Checks a request for a subscription and reads its options. An invalid `since` is ignored on a channel without a history,
+    /// unless `is_strict` is set.
+    pub(super) fn subscription(&self, io: &Io, grant: Grant, is_strict: bool) -> Result<Subscribe, Problem> {
+        let (echo, pull) = (rest::switch(self.query(), "echo")?, rest::switch(self.query(), "pull")?);
+        self.check_new_client(&io.cx)?;
+        let has_history = channel(io.broker, grant.channel())?.history.is_some();
+        let since = if has_history || is_strict { rest::since(self.query(), &self.head.headers)? } else { None };
+        let (echo, pull, since) = (echo.unwrap_or(true), pull.unwrap_or(true), since.unwrap_or(Since::Now));
+        Ok(Subscribe { grant, from: self.from, echo, pull, since, once: false })
+    }
+}
+
+pub(super) fn channel(broker: &Broker, id: ChannelId) -> Result<&Channel, Problem> {
+    broker.catalogue().get(id).map(|entry| &entry.channel).ok_or_else(Problem::no_channel)
+}
+
+/// A change that cannot be stored is not made.
+pub(super) fn check_disk(broker: &Broker) -> Result<(), Problem> {
+    match broker.disk_trouble() {
+        Some(trouble) => Err(Problem::unavailable(
+            format!("This node's disk {trouble}, so nothing was changed. Retry on another node."),
+            RETRY_AFTER,
+        )),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn shutting_down() -> Problem {
+    Problem::unavailable("The node is shutting down. Retry on another node.", RETRY_AFTER)
+}
+
+pub(super) fn owner_unreachable() -> Problem {
+    Problem::unavailable("The node that owns this channel is unreachable. Retry later.", RETRY_AFTER)
+}
+
+pub(super) fn change_unconfirmed() -> Problem {
+    Problem::new(
+        StatusCode::GATEWAY_TIMEOUT,
+        "The cluster did not confirm the change in time. Check whether it was applied before you retry.",
+    )
+}
+
+pub(super) fn message_too_large(config: &Config) -> Problem {
+    let detail =
+        format!("The message is too large. The limit is {} bytes (WRS_MAX_MESSAGE_SIZE).", config.message_bytes_max);
+    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
+}

@@ -1,0 +1,258 @@
+//! The checks that apply to every HTTP request, and the adapter that each route belongs to.
+//!
+//! The checks have a fixed order: a request without the API token is refused before it can learn whether its body is valid or its
+//! channel exists.
+
+use ::http::StatusCode;
+use bytes::Bytes;
+
+use super::io::Io;
+use super::management::Management;
+use super::request::{HttpRequest, authorize, channel, message_too_large};
+use super::sse::Format;
+use super::{Adapters, pusher, streaming};
+use crate::auth::admission::{Credentials, client_address};
+use crate::auth::grant::Intent;
+use crate::base::id::{ChannelId, ConnId};
+use crate::broker::Broker;
+use crate::config::Config;
+use crate::model::operator::Operation;
+use crate::model::pattern::To;
+use crate::rest;
+use crate::rest::{Answer, Call, Cors, CreateChannel, Problem, RETRY_AFTER, Resources, StreamWishes};
+use crate::telemetry::event::Event;
+use crate::telemetry::metrics::{Counter, Limit};
+use crate::transport::http1::StreamId;
+use crate::transport::session::{Request, Step};
+use crate::wire::http;
+use crate::wire::http::{FieldName, Fields, HttpFault, RequestHead, Terms};
+
+/// The limit for the body of a request. A message may be longer than other bodies, for clients that may publish it.
+pub(super) fn body_max(config: &Config, broker: &Broker, resources: Resources, head: &RequestHead) -> usize {
+    let path = head.target.path();
+    let is_message = if path.starts_with("/apps/") {
+        pusher::is_signed_by_backend(config, broker, head)
+    } else {
+        (path.ends_with("/messages") || path.ends_with("/requests"))
+            && matches!(resources.call(&head.method, &head.target), Ok(Call::Post(id) | Call::Ask(id)) if authorize(broker, head, id, Intent::Publish).is_ok())
+    };
+    if is_message { config.message_bytes_max } else { config.body_bytes_max }
+}
+
+/// Enforces `WRS_AUTH_RESOURCES`.
+fn check_api_token(config: &Config, resources: Resources, head: &RequestHead, body: &[u8]) -> Result<(), Problem> {
+    let Some(auth) = config.auth.as_ref().filter(|_| !rest::is_preflight(head)) else { return Ok(()) };
+    if !rest::guarded_as(&head.method, head.target.path(), resources)
+        .iter()
+        .any(|(method, path)| auth.rules.guards(method, path))
+    {
+        return Ok(());
+    }
+    let mut credentials = Credentials::of(head.target.query(), &head.headers);
+    credentials.add_body(body);
+    match (credentials.open_api(&auth.token), credentials.offer_api()) {
+        (true, _) => Ok(()),
+        (false, true) => Err(Problem::unauthorized("The API token is invalid.")),
+        (false, false) => Err(Problem::unauthorized(
+            "This endpoint requires the API token. Pass it as \"Authorization: Bearer TOKEN\" or as ?auth=TOKEN.",
+        )),
+    }
+}
+
+/// An overflow connection may only ask for health and metrics.
+fn check_overflow(io: &mut Io, conn: ConnId, call: &Call) -> Result<(), Problem> {
+    if matches!(call, Call::Healthz | Call::Readyz | Call::Metrics) {
+        return Ok(());
+    }
+    io.conns().count_file_shortage();
+    if matches!(call, Call::Connect(_)) {
+        io.count_refusal(conn, StatusCode::SERVICE_UNAVAILABLE);
+    }
+    Err(Problem::unavailable(
+        "The node has reached its open file limit (ulimit -n). Retry later or on another node.",
+        RETRY_AFTER,
+    ))
+}
+
+fn not_serving(broker: &Broker) -> Problem {
+    let detail = match broker.disk_trouble() {
+        Some(trouble) => {
+            format!("This node's disk {trouble}, so the node cannot serve channels. Retry on another node.")
+        }
+        None => "This node cannot reach the cluster leader. Retry later or on another node.".to_owned(),
+    };
+    Problem::unavailable(detail, RETRY_AFTER)
+}
+
+fn count_fault(io: &mut Io, conn: ConnId, fault: HttpFault) {
+    match fault.status() {
+        StatusCode::PAYLOAD_TOO_LARGE => io.limit_reached(Limit::BodySize),
+        StatusCode::URI_TOO_LONG | StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => io.limit_reached(Limit::HeaderSize),
+        _ => {}
+    }
+    io.count(Counter::HttpFaults);
+    if let Some(from) = io.transport.peer_address(conn) {
+        io.cx.report(Event::HttpFault { from, status: fault.status().as_u16(), why: fault.detail() });
+    }
+}
+
+impl Adapters {
+    /// Handles what the HTTP parser has found.
+    pub(super) fn on_http(&mut self, io: &mut Io, conn: ConnId, step: Step<RequestHead>) {
+        match step {
+            Step::More => {}
+            Step::Continue => {
+                io.broker.metrics_mut().answered(100);
+                io.conns().send_part(conn, Bytes::from_static(http::CONTINUE));
+            }
+            Step::Request(request) => self.on_request(io, conn, &request),
+            Step::Refused(fault) => {
+                count_fault(io, conn, fault);
+                io.transport.set_cors(conn, Cors::Silent);
+                io.respond(
+                    StreamId::new(conn, Terms::UNREADABLE),
+                    Err(Problem::of_fault(fault, io.transport.http_limits())),
+                );
+            }
+        }
+    }
+
+    fn on_request(&mut self, io: &mut Io, conn: ConnId, request: &Request<RequestHead>) {
+        if let Err(fault) = request.body {
+            count_fault(io, conn, fault);
+        }
+        let is_last = request.body.is_err() || io.cx.is_draining() || io.transport.is_overflow(conn);
+        let terms = Terms::of(&request.head);
+        let stream = StreamId::new(conn, if is_last { terms.closing() } else { terms });
+        match self.check_and_route(io, stream, request) {
+            Ok(None) => {}
+            Ok(Some(response)) => io.conns().respond(stream, &response),
+            Err(problem) if problem.is_temporary() && rest::wants_events(&request.head) => {
+                io.count_refusal(conn, problem.status);
+                streaming::retry_later(io, stream);
+            }
+            Err(problem) => io.respond(stream, Err(problem)),
+        }
+    }
+
+    /// Returns `None` if an adapter responds.
+    fn check_and_route(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        request: &Request<RequestHead>,
+    ) -> Result<Option<Answer>, Problem> {
+        let (conn, head, config) = (stream.conn(), &request.head, io.cx.config);
+        let cors = rest::check_origin(head, &config.cors_origins, self.resources)
+            .inspect_err(|_| io.transport.set_cors(conn, Cors::Silent))?;
+        io.transport.set_cors(conn, cors);
+        check_api_token(config, self.resources, head, request.body.as_deref().unwrap_or_default())?;
+        let call = self.resources.call(rest::effective_method(head), &head.target)?;
+        let body = match (&request.body, &call) {
+            (Ok(body), _) => body,
+            (Err(fault), Call::Post(id) | Call::Ask(id)) => {
+                authorize(io.broker, head, *id, Intent::Publish)?;
+                let is_too_long = *fault == HttpFault::BodyTooLong;
+                return Err(if is_too_long {
+                    message_too_large(config)
+                } else {
+                    Problem::of_fault(*fault, io.transport.http_limits())
+                });
+            }
+            (Err(fault), _) => return Err(Problem::of_fault(*fault, io.transport.http_limits())),
+        };
+        if io.transport.is_overflow(conn) {
+            check_overflow(io, conn, &call)?;
+        }
+        if call.is_about_channels() && !io.broker.is_serving(io.cx.now) {
+            if !call.is_a_change() {
+                return Err(not_serving(io.broker));
+            }
+            self.management.refuse_change(io, stream);
+            return Ok(None);
+        }
+        if !io.transport.accepts_body(body.len()) {
+            return Err(io.memory_exhausted());
+        }
+        let Some(mut from) = io.transport.peer_address(conn) else { return Ok(None) };
+        if !config.trusted_proxies.is_empty() {
+            from = client_address(from, head.headers.all(FieldName::XForwardedFor), &config.trusted_proxies);
+        }
+        self.route(io, &HttpRequest { stream, head, body, from }, call)
+    }
+
+    fn route(&mut self, io: &mut Io, request: &HttpRequest, call: Call) -> Result<Option<Answer>, Problem> {
+        let (stream, headers, management) = (request.stream, &request.head.headers, &mut self.management);
+        match call {
+            Call::Connect(id) => self
+                .websockets
+                .connect(io, request, id)
+                .inspect_err(|problem| io.count_refusal(stream.conn(), problem.status))?,
+            Call::Events(id) => return self.read(io, request, id, Some(Format::Events)),
+            Call::Stream(id) => return self.read(io, request, id, Some(Format::Ndjson)),
+            Call::Read(id) => {
+                let formats = [("text/event-stream", Format::Events), ("application/x-ndjson", Format::Ndjson)];
+                let accepted = formats.into_iter().find(|(media_type, _)| rest::accepts(request.head, media_type));
+                return self.read(io, request, id, accepted.map(|(_, format)| format));
+            }
+            Call::Post(id) => return self.publishers.publish(io, request, id),
+            Call::Ask(id) => self.publishers.request(io, request, id)?,
+            Call::Hooks(id, call) => self.webhooks.serve(io, request, id, call)?,
+            Call::Pusher(call) => return self.pusher.serve(io, request, call),
+
+            // Link previews and crawlers send HEAD, which must change nothing.
+            Call::BrowserCreate | Call::BrowserDelete(_) if request.is_head() => {
+                return Err(Problem::new(StatusCode::METHOD_NOT_ALLOWED, "This URL makes a change. Use GET.")
+                    .with("Allow", "GET, OPTIONS"));
+            }
+            Call::CreateChannel => {
+                management.create(io, request, &CreateChannel::from_request(headers, request.body)?)?
+            }
+            Call::BrowserCreate => management.create(io, request, &CreateChannel::from_query(request.query())?)?,
+            Call::ListChannels { after, limit } => Management::list(io, stream, after, limit),
+            Call::GetChannel(id) => management.get(io, stream, id)?,
+            Call::DeleteChannel(id) | Call::BrowserDelete(id) => management.delete(io, stream, id)?,
+            Call::Reset => management.reset(io, stream)?,
+            Call::CreateToken(id) => management.create_token(io, request, id)?,
+            Call::ListTokens(id) => return Management::list_tokens(io, request, id).map(Some),
+            Call::RevokeToken(id, token) => management.revoke_token(io, request, id, token)?,
+            Call::Metrics => management.metrics(io, stream),
+            Call::Cluster => management.cluster_status(io, stream),
+            Call::Readyz => management.readiness(io, stream)?,
+            Call::Join { address, force } => management.operate(io, stream, Operation::Join { address, force }),
+            Call::RemoveNode(id) => management.remove_node(io, stream, &id)?,
+            Call::Recover => management.operate(io, stream, Operation::Recover),
+
+            Call::Page(page) => return Ok(Some(Answer::page(&self.pages, self.pages.get(page), headers))),
+            Call::DocsAsset(name) => {
+                let asset = self.pages.docs_asset(&name).ok_or(Problem::not_found("File not found."))?;
+                return Ok(Some(Answer::page(&self.pages, asset, headers)));
+            }
+            Call::Healthz => return Ok(Some(Answer::message("Success: the node is alive."))),
+            Call::Options(allow) => {
+                return Ok(Some(rest::options(allow, request.head, io.transport.cors(stream.conn()))));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Receiving over HTTP: as a stream in this format, or by polling.
+    fn read(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        id: ChannelId,
+        format: Option<Format>,
+    ) -> Result<Option<Answer>, Problem> {
+        let grant = authorize(io.broker, request.head, id, Intent::Subscribe)?;
+        if channel(io.broker, id)?.pattern.rules().messages.to() == To::Sender {
+            return Err(Problem::needs_history(
+                "An echo channel returns each message only to its publisher. Use a WebSocket or POST.",
+            ));
+        }
+        match format {
+            Some(format) => self.streams.subscribe(io, request, grant, format),
+            None => StreamWishes::read(request.query()).and_then(|_| self.polls.poll(io, request, grant)),
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! `GET /channels/{id}/events` and `…/stream`: messages as Server-Sent Events or as NDJSON.
+
+use bytes::Bytes;
+
+use super::adapter::{Adapter, NodeEvent};
+use super::admission::{Handshake, Handshakes};
+use super::io::{AdapterTimer, Io};
+use super::request::{HttpRequest, SHUTTING_DOWN};
+use super::streaming;
+use crate::auth::grant::Grant;
+use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Sink};
+use crate::rest::{Answer, Problem, StreamWishes};
+use crate::transport::{ClientInfo, ClientOptions};
+use crate::wire::encoding::Form;
+use crate::wire::frame::CloseCode;
+
+pub(super) const ID: AdapterId = AdapterId(1);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Format {
+    Events,
+    Ndjson,
+}
+
+#[derive(Debug)]
+struct Options {
+    form: Form,
+    heartbeat_events: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Streams {
+    handshakes: Handshakes<Options>,
+}
+
+impl Streams {
+    pub(super) fn new() -> Self {
+        Streams { handshakes: Handshakes::new(ID) }
+    }
+
+    pub(super) fn subscribe(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        grant: Grant,
+        format: Format,
+    ) -> Result<Option<Answer>, Problem> {
+        let (StreamWishes { json, beats }, in_chunks) = (StreamWishes::read(request.query())?, request.allows_chunks());
+        let (form, content_type) = match format {
+            Format::Events => (Form::Events { json, in_chunks }, "text/event-stream"),
+            Format::Ndjson => (Form::Lines { in_chunks }, "application/x-ndjson"),
+        };
+        if request.is_head() {
+            return Ok(Some(Answer::body(content_type, Bytes::new())));
+        }
+        let subscription = request.subscription(io, grant, true)?;
+        let subscribing = io.broker.subscribe(&mut io.cx, ID, subscription).ok_or_else(Problem::no_channel)?;
+        let options = Options { form, heartbeat_events: beats };
+        let handshake = Handshake { stream: request.stream, is_event_source: format == Format::Events, options };
+        if let Some((handshake, admitted)) = self.handshakes.begin(io, subscribing, handshake) {
+            self.accept(io, handshake, admitted);
+        }
+        Ok(None)
+    }
+
+    fn accept(&mut self, io: &mut Io, handshake: Handshake<Options>, admitted: Admitted) {
+        let (conn, from, Options { form, heartbeat_events }) =
+            (handshake.stream.conn(), admitted.request().from, handshake.options);
+        streaming::send_head(io, handshake.stream, form, admitted.client(), admitted.start());
+        streaming::send_open(io, conn, form, admitted.start());
+        let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form });
+        let client = ClientInfo { adapter: ID, sender, from };
+        io.conns().start_client(
+            conn,
+            client,
+            ClientOptions { is_stream: true, heartbeat_events, ..Default::default() },
+        );
+        if let Some(replay) = replay {
+            io.replay(&replay);
+        }
+        if io.is_too_late(conn) {
+            self.close(io, client, CloseCode::GOING_AWAY, SHUTTING_DOWN);
+        }
+    }
+}
+
+impl Adapter for Streams {
+    fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
+        if let Some((handshake, admitted)) = self.handshakes.on_broker(io, key, notification) {
+            self.accept(io, handshake, admitted);
+        }
+    }
+
+    fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        self.handshakes.on_node(io, event);
+    }
+
+    fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {
+        if let AdapterTimer::Handshake(key) = timer {
+            self.handshakes.on_timer(io, key);
+        }
+    }
+
+    fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, _reason: &str) {
+        io.release_client(client, Some(code));
+        streaming::end(io, client.sender.conn, client.sender.form, code);
+    }
+}

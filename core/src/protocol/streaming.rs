@@ -1,0 +1,79 @@
+//! The start and the end of a response that streams messages.
+
+use ::http::StatusCode;
+use bytes::{Bytes, BytesMut};
+
+use super::io::Io;
+use crate::base::cursor::{Cursor, Resume};
+use crate::base::id::{ClientId, ConnId};
+use crate::broker::interface::Key;
+use crate::transport::http1::StreamId;
+use crate::wire::encoding::Form;
+use crate::wire::events::Note;
+use crate::wire::frame::CloseCode;
+use crate::wire::http::{Dated, LAST_CHUNK, ResponseHead};
+
+/// The range of the reconnection delay of an event stream, in milliseconds. Each client gets its own, so that those of a node that
+/// has stopped do not all reconnect at once.
+const RETRY_MILLIS: (u64, u64) = (2_000, 10_000);
+
+/// Sends a control message, if the encoding has them.
+fn send_note(io: &mut Io, conn: ConnId, form: Form, note: Note) {
+    let retry = RETRY_MILLIS.0 + io.cx.env.random.bits() % (RETRY_MILLIS.1 - RETRY_MILLIS.0 + 1);
+    if let Some(bytes) = form.note(note, Some(retry)) {
+        io.conns().send(conn, bytes);
+    }
+}
+
+/// Tells a subscriber where its messages start.
+pub(super) fn send_open(io: &mut Io, conn: ConnId, form: Form, start: Option<(Cursor, Resume)>) {
+    send_note(
+        io,
+        conn,
+        form,
+        Note::Open(start.map(|(cursor, _)| cursor), start.map_or(Resume::New, |(_, resume)| resume)),
+    );
+}
+
+/// Sends the head of a response whose body ends with the connection.
+pub(super) fn send_head(io: &mut Io, stream: StreamId, form: Form, client: ClientId, start: Option<(Cursor, Resume)>) {
+    let content_type = match form {
+        Form::Lines { .. } => "application/x-ndjson; charset=utf-8",
+        Form::Quoted { .. } => "application/javascript; charset=utf-8",
+        _ => "text/event-stream; charset=utf-8",
+    };
+    let (mut bytes, date) = (BytesMut::new(), io.transport.date());
+    let mut head = ResponseHead::begin(&mut bytes, Dated { terms: stream.terms(), date: &date }, StatusCode::OK)
+        .header("Content-Type", content_type)
+        .header("Cache-Control", "no-store, no-transform")
+        // Turns off nginx's buffering.
+        .header("X-Accel-Buffering", "no")
+        .header("WRS-Client-Id", &client.to_string())
+        .header("WRS-Resume", start.map_or(Resume::New, |(_, resume)| resume).as_str());
+    if let Some((cursor, _)) = start {
+        head = head.header("WRS-Cursor", &cursor.to_string());
+    }
+    io.transport.cors(stream.conn()).put(head).endless(form.is_in_chunks());
+    io.conns().send_part(stream.conn(), bytes.freeze());
+}
+
+/// Sends the close code and ends the response.
+pub(super) fn end(io: &mut Io, conn: ConnId, form: Form, code: CloseCode) {
+    if code == CloseCode::TOO_SLOW {
+        // The code would come after everything that the client does not read.
+        return io.conns().abort_stream(conn);
+    }
+    send_note(io, conn, form, Note::Close(code.0));
+    if form.is_in_chunks() {
+        io.conns().send(conn, Bytes::from_static(LAST_CHUNK));
+    }
+    io.conns().finish(conn);
+}
+
+/// Makes an `EventSource` reconnect later. After any status but 200 it would give up for good.
+pub(super) fn retry_later(io: &mut Io, stream: StreamId) {
+    let form = Form::Events { json: false, in_chunks: !stream.terms().http_1_0 };
+    io.broker.metrics_mut().answered(200);
+    send_head(io, stream, form, io.broker.client(Key(0)), None);
+    end(io, stream.conn(), form, CloseCode::GOING_AWAY);
+}

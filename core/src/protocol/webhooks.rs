@@ -1,0 +1,325 @@
+//! `/channels/{id}/hooks`: the REST API for webhooks.
+//!
+//! A change takes up to four steps: a new URL answers a challenge, the primary resolves the start position, the cluster commits
+//! the webhook, and the primary reports its state.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ::http::StatusCode;
+
+use super::adapter::{Adapter, NodeEvent};
+use super::io::Io;
+use super::request::{HttpRequest, authorize, change_unconfirmed, channel, check_disk, owner_unreachable};
+use crate::auth::grant::{Grant, Intent};
+use crate::base::cursor::{Cursor, Edition, Since};
+use crate::base::id::{ChannelId, ConnId};
+use crate::broker::interface::{AdapterId, Key, Notification, Tag};
+use crate::broker::readers::position_of;
+use crate::hooks::{
+    CALL_TIMEOUT, CallId, HOOKS_PER_CHANNEL_MAX, Hook, HookChange, HookId, OLD_KEY_MS, UrlAnswer, UrlRequest,
+};
+use crate::model::catalogue::{Command, Outcome};
+use crate::peer::HookState;
+use crate::rest::{Answer, HookCall, Problem, Progress, RETRY_AFTER, WantedHook, show_hook};
+use crate::{hooks, rest};
+
+pub(super) const ID: AdapterId = AdapterId(5);
+
+/// How long the cluster and the primary may take for their steps.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
+const CHALLENGE_DIGITS: usize = 32;
+
+#[derive(Debug)]
+enum Stage {
+    /// The endpoint must respond with this text.
+    Challenge(CallId, String),
+    Position,
+    Commit,
+    State,
+}
+
+#[derive(Debug)]
+struct Pending {
+    tag: Tag,
+    conn: ConnId,
+    grant: Grant,
+    call: HookCall,
+    id: HookId,
+    /// The webhook as it is to be.
+    hook: Option<Box<Hook>>,
+    /// Its new start position.
+    since: Option<Since>,
+    /// Whether its secret is new, and therefore shown.
+    is_secret_new: bool,
+    stage: Stage,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct WebhookApi {
+    pending: BTreeMap<Key, Pending>,
+}
+
+fn not_found() -> Problem {
+    Problem::not_found("Webhook not found.")
+}
+
+/// Applies a request to a webhook, or creates one. The start position is set later.
+fn build(io: &mut Io, old: Option<Box<Hook>>, wanted: WantedHook) -> Result<Box<Hook>, Problem> {
+    let mut key = hooks::Key([0; hooks::KEY_BYTES]);
+    io.cx.env.random.fill(&mut key.0);
+    let Some(mut hook) = old else {
+        let url = wanted.url.ok_or(Problem::bad_request(
+            "The field \"url\" is missing; it must be the URL that receives the messages.",
+        ))?;
+        let (batch, start) = (wanted.batch.flatten(), Cursor { edition: Edition::of_bits(0), offset: 0 });
+        return Ok(Box::new(Hook { url, key, old_key: None, batch, start, version: 0, turn: 0, is_disabled: false }));
+    };
+    if wanted.rotates {
+        (hook.old_key, hook.key) = (Some((hook.key, io.broker.millis() + OLD_KEY_MS)), key);
+    }
+    hook.url = wanted.url.unwrap_or(hook.url);
+    hook.batch = wanted.batch.unwrap_or(hook.batch);
+    Ok(hook)
+}
+
+impl WebhookApi {
+    pub(super) fn serve(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        channel_id: ChannelId,
+        call: HookCall,
+    ) -> Result<(), Problem> {
+        let grant = authorize(io.broker, request.head, channel_id, Intent::Manage)?;
+        if channel(io.broker, channel_id)?.history.is_none() {
+            return Err(Problem::needs_history("Webhooks require a history. Create the channel with \"history\"."));
+        }
+        let (id, mut hook) = match call {
+            HookCall::Create => (HookId(io.cx.env.random.bits()), None),
+            HookCall::List => (HookId(0), None),
+            HookCall::Get(id) | HookCall::Replace(id) | HookCall::Delete(id) | HookCall::Replay(id) => {
+                (id, Some(Box::new(io.broker.catalogue().hooks().get(channel_id, id).ok_or_else(not_found)?.clone())))
+            }
+        };
+        if !matches!(call, HookCall::List | HookCall::Get(_)) {
+            check_disk(io.broker)?;
+        }
+        let (mut since, mut is_url_new, mut is_secret_new) = (None, false, false);
+        match call {
+            HookCall::Create | HookCall::Replace(_) => {
+                let wanted = WantedHook::read(&request.head.headers, request.body)?;
+                since = wanted.since.or((call == HookCall::Create).then_some(Since::Now));
+                (is_secret_new, is_url_new) = (hook.is_none() || wanted.rotates, wanted.url.is_some());
+                hook = Some(build(io, hook, wanted)?);
+            }
+            HookCall::Replay(_) => {
+                let missing = || {
+                    Problem::bad_request(format!("The parameter \"since\" is missing; it must be {}.", Since::ALLOWED))
+                };
+                since = Some(rest::since(request.query(), &request.head.headers)?.ok_or_else(missing)?);
+            }
+            HookCall::List | HookCall::Get(_) | HookCall::Delete(_) => {}
+        }
+        if is_url_new && !io.broker.can_call_url() {
+            return Err(Problem::unavailable("Too many webhook requests are in progress. Retry later.", RETRY_AFTER));
+        }
+        let tag = Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) };
+        let mut pending =
+            Pending { tag, conn: request.conn(), grant, call, id, hook, since, is_secret_new, stage: Stage::Position };
+        io.broker.watch_channel(&mut io.cx, channel_id);
+        io.defer(
+            request.stream,
+            tag,
+            channel_id,
+            io.cx.now + CLUSTER_TIMEOUT + if is_url_new { CALL_TIMEOUT } else { Duration::ZERO },
+        );
+        match call {
+            _ if is_url_new => pending.challenge(io),
+            HookCall::List | HookCall::Get(_) => pending.query_state(io),
+            HookCall::Delete(_) => pending.propose(io, HookChange::Delete),
+            HookCall::Create | HookCall::Replace(_) | HookCall::Replay(_) => pending.find_start(io),
+        }
+        self.pending.insert(tag.key, pending);
+        Ok(())
+    }
+
+    fn remove(&mut self, io: &mut Io, key: Key) -> Option<Pending> {
+        let pending = self.pending.remove(&key)?;
+        match pending.stage {
+            Stage::Challenge(call, _) => io.broker.cancel_call(&mut io.cx, call),
+            Stage::Position => _ = io.broker.end_read(&mut io.cx, key),
+            Stage::Commit => {}
+            Stage::State => io.broker.cancel_webhook_query(pending.tag),
+        }
+        Some(pending)
+    }
+}
+
+impl Pending {
+    fn challenge(&mut self, io: &mut Io) {
+        let text = io.cx.env.random.hex(CHALLENGE_DIGITS);
+        if let Some(hook) = &self.hook {
+            let call = io.broker.call_url(&mut io.cx, self.tag, UrlRequest::challenge(&hook.url, &text));
+            self.stage = Stage::Challenge(call, text);
+        }
+    }
+
+    fn find_start(&mut self, io: &mut Io) {
+        self.stage = Stage::Position;
+        match self.since {
+            None => self.commit(io, None),
+            Some(Since::Cursor(start)) => self.commit(io, Some(start)),
+            Some(since) => io.broker.read(&mut io.cx, self.tag, &self.grant, position_of(since)),
+        }
+    }
+
+    fn commit(&mut self, io: &mut Io, start: Option<Cursor>) {
+        let Some(hook) = &mut self.hook else { return };
+        hook.start = start.unwrap_or(hook.start);
+        let change = if self.call == HookCall::Create {
+            HookChange::Create(hook.clone())
+        } else {
+            (hook.version, hook.is_disabled) = (hook.version + 1, false);
+            if start.is_some() {
+                hook.turn = hook.version;
+            }
+            HookChange::Replace(hook.clone())
+        };
+        self.propose(io, change);
+    }
+
+    fn propose(&mut self, io: &mut Io, change: HookChange) {
+        self.stage = Stage::Commit;
+        io.broker.propose(
+            &mut io.cx,
+            self.tag,
+            Command::Hook { channel: self.grant.channel(), id: self.id, change },
+            None,
+        );
+    }
+
+    fn query_state(&mut self, io: &mut Io) {
+        self.stage = Stage::State;
+        io.broker.query_webhooks(&mut io.cx, self.tag, self.grant.channel());
+    }
+
+    /// Takes the next step. Returns the response once there is one.
+    fn advance(&mut self, io: &mut Io, notification: Notification) -> Option<Result<Answer, Problem>> {
+        match (notification, &self.stage) {
+            (Notification::UrlResponse(response), Stage::Challenge(_, text)) => match check_challenge(response, text) {
+                Ok(()) => self.find_start(io),
+                Err(why) => return Some(Err(Problem::not_confirmed(&why))),
+            },
+            (Notification::Page(page), Stage::Position) => {
+                io.broker.end_read(&mut io.cx, self.tag.key);
+                self.commit(io, Some(page.before));
+            }
+            (Notification::Changed(Outcome::Hooked), _) if matches!(self.call, HookCall::Delete(_)) => {
+                return Some(Ok(Answer::message("Success: the webhook was deleted.")));
+            }
+            (Notification::Changed(Outcome::Hooked), _) => self.query_state(io),
+            (Notification::Changed(outcome), _) => return Some(Err(failure(outcome))),
+            (Notification::Webhooks(states), _) => return Some(self.response(io, &states)),
+            (other, stage) => debug_assert!(false, "{other:?} is no response to {stage:?}"),
+        }
+        None
+    }
+
+    fn response(&self, io: &Io, states: &[HookState]) -> Result<Answer, Problem> {
+        let (channel, id, millis) = (self.grant.channel(), self.id, io.broker.millis());
+        let show = |id: HookId, hook: &Hook| {
+            let state = states.iter().find(|state| state.hook == id);
+            let progress = Progress {
+                at: state.map_or(hook.start, |state| state.at),
+                lag: state.map(|state| state.lag),
+                status: state.and_then(|state| state.status),
+                reason: state.map(|state| state.reason.clone()).unwrap_or_default(),
+                next: state.and_then(|state| state.next_ms).map(|next| millis.saturating_add(next)),
+            };
+            show_hook(id, hook, &progress)
+        };
+        let all = io.broker.catalogue().hooks();
+        if self.call == HookCall::List {
+            return Ok(Answer::data(
+                "Success: the webhooks.",
+                &all.of(channel).map(|(id, hook)| show(id, hook)).collect::<Vec<_>>(),
+            ));
+        }
+        let view = show(id, all.get(channel, id).or(self.hook.as_deref()).ok_or_else(not_found)?);
+        let secret = self.hook.as_ref().filter(|_| self.is_secret_new).map(|hook| hook.key.shown());
+        let changed = |status, text| Answer::hook(status, text, id, secret.as_deref(), &view);
+        Ok(match self.call {
+            HookCall::Get(_) => Answer::data("Success: the webhook.", &view),
+            HookCall::Create => {
+                let mut response = changed(StatusCode::CREATED, "Success: the webhook was created.");
+                response.fields.push((
+                    "Location",
+                    format!("/channels/{}/hooks/{id}", channel.display(io.cx.config.id_length)).into(),
+                ));
+                response
+            }
+            HookCall::Replay(_) => changed(StatusCode::OK, "Success: the webhook resumes from that position."),
+            _ => changed(StatusCode::OK, "Success: the webhook was updated."),
+        })
+    }
+}
+
+fn check_challenge(response: Result<UrlAnswer, String>, text: &str) -> Result<(), String> {
+    match response? {
+        UrlAnswer { status: 200..300, body, .. } if body.trim_ascii() == text.as_bytes() => Ok(()),
+        UrlAnswer { status: 200..300, .. } => Err("the response body is not the challenge".to_owned()),
+        UrlAnswer { status, .. } => Err(format!("the endpoint responded with {status}")),
+    }
+}
+
+fn failure(outcome: Outcome) -> Problem {
+    match outcome {
+        Outcome::Taken => Problem::new(
+            StatusCode::CONFLICT,
+            "Another request modified the webhook at the same time, so nothing was changed. Retry.",
+        ),
+        Outcome::Full => Problem::new(
+            StatusCode::CONFLICT,
+            format!("The channel has reached its limit of {HOOKS_PER_CHANNEL_MAX} webhooks. Delete one first."),
+        ),
+        Outcome::TooNew => Problem::unavailable(
+            "A node of the cluster runs an older version without webhooks. Retry after all nodes have been upgraded.",
+            RETRY_AFTER,
+        ),
+        Outcome::Unknown => change_unconfirmed(),
+        Outcome::Absent => not_found(),
+        _ => Problem::unavailable("The cluster has no leader, so nothing was changed. Retry later.", RETRY_AFTER),
+    }
+}
+
+impl Adapter for WebhookApi {
+    fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
+        if let Some(response) = self.pending.get_mut(&key).and_then(|pending| pending.advance(io, notification))
+            && let Some(pending) = self.remove(io, key)
+        {
+            io.complete(pending.conn, response);
+        }
+    }
+
+    fn on_node(&mut self, _io: &mut Io, _event: NodeEvent) {}
+
+    fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
+        let Some(pending) = self.remove(io, key) else { return };
+        let response = match pending.stage {
+            // The change is made, and its secret is shown only once.
+            Stage::State if !matches!(pending.call, HookCall::List | HookCall::Get(_)) => pending.response(io, &[]),
+            Stage::Challenge(..) => Err(Problem::not_confirmed("the endpoint did not respond")),
+            Stage::Commit => Err(change_unconfirmed()),
+            Stage::Position | Stage::State => Err(owner_unreachable()),
+        };
+        io.complete(pending.conn, response);
+    }
+
+    fn on_request_cancelled(&mut self, io: &mut Io, key: Key) {
+        self.remove(io, key);
+    }
+}

@@ -1,0 +1,154 @@
+//! `GET /channels/{id}/connect`: one WebSocket per channel, on which every message is one of the channel's.
+
+use bytes::BytesMut;
+
+use super::adapter::{Adapter, NodeEvent};
+use super::admission::{Handshake, Handshakes};
+use super::io::{AdapterTimer, Io};
+use super::request::{HttpRequest, SHUTTING_DOWN, authorize};
+use super::{frames, streaming};
+use crate::auth::grant::Intent;
+use crate::auth::tokens::May;
+use crate::base::id::{ChannelId, ConnId};
+use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Sink};
+use crate::rest::Problem;
+use crate::transport::websocket::{Incoming, Interrupt};
+use crate::transport::{ClientInfo, ClientOptions};
+use crate::wire::encoding::Form;
+use crate::wire::frame::CloseCode;
+use crate::wire::handshake;
+use crate::wire::handshake::DeflateTerms;
+
+pub(super) const ID: AdapterId = AdapterId(0);
+
+/// The subprotocol whose messages are prefixed with their cursors.
+const CURSOR_PROTOCOL: &str = "wrs.cursor";
+
+/// What was negotiated.
+#[derive(Debug)]
+struct Negotiated {
+    accept: [u8; 28],
+    protocol: Option<String>,
+    deflate: Option<DeflateTerms>,
+}
+
+#[derive(Debug)]
+pub(super) struct WebSockets {
+    handshakes: Handshakes<Negotiated>,
+}
+
+impl WebSockets {
+    pub(super) fn new() -> Self {
+        WebSockets { handshakes: Handshakes::new(ID) }
+    }
+
+    /// Checks the handshake in the documented order, and asks for a subscription.
+    pub(super) fn connect(&mut self, io: &mut Io, request: &HttpRequest, channel: ChannelId) -> Result<(), Problem> {
+        let grant = authorize(io.broker, request.head, channel, Intent::Connect)?;
+        let upgrade = request.upgrade(io.cx.config)?;
+        let protocol = handshake::choose_subprotocol(&upgrade.subprotocols).map(str::to_owned);
+        // Messages with cursors are not compressed, because subscribers could not share the result.
+        let deflate = upgrade.deflate.filter(|_| protocol.as_deref() != Some(CURSOR_PROTOCOL));
+        let subscription = request.subscription(io, grant, false)?;
+        let subscribing = io.broker.subscribe(&mut io.cx, ID, subscription).ok_or_else(Problem::no_channel)?;
+        let options = Negotiated { accept: upgrade.accept, protocol, deflate };
+        if let Some((handshake, admitted)) = self.handshakes.begin(
+            io,
+            subscribing,
+            Handshake { stream: request.stream, is_event_source: false, options },
+        ) {
+            self.accept(io, handshake, admitted);
+        }
+        Ok(())
+    }
+
+    fn accept(&mut self, io: &mut Io, handshake: Handshake<Negotiated>, admitted: Admitted) {
+        let (conn, Negotiated { accept, protocol, deflate }) = (handshake.stream.conn(), handshake.options);
+        let (from, permissions, start) =
+            (admitted.request().from, admitted.request().grant.permissions(), admitted.start());
+        let form = match protocol.as_deref() {
+            Some(CURSOR_PROTOCOL) => Form::Numbered,
+            _ => deflate.map_or(Form::Frames, |terms| Form::Deflated(terms.window)),
+        };
+        let mut head = BytesMut::new();
+        handshake::encode_response(&mut head, &accept, protocol.as_deref(), deflate, admitted.client());
+        io.transport.date().add_to_head(&mut head);
+        if permissions != May::ALL {
+            add_headers(&mut head, &format!("WRS-May: {}", permissions.words().join(", ")));
+        }
+        if let Some((cursor, resume)) = start {
+            add_headers(&mut head, &format!("WRS-Cursor: {cursor}\r\nWRS-Resume: {}", resume.as_str()));
+        }
+        io.conns().send(conn, head.freeze());
+        if form != Form::Frames {
+            streaming::send_open(io, conn, form, start);
+        }
+        let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form });
+        let client = ClientInfo { adapter: ID, sender, from };
+        io.conns().start_client(
+            conn,
+            client,
+            ClientOptions { inflates: deflate.is_some(), only: permissions.only(), ..Default::default() },
+        );
+        if let Some(replay) = replay {
+            io.replay(&replay);
+        }
+        if io.is_too_late(conn) {
+            self.close(io, client, CloseCode::GOING_AWAY, SHUTTING_DOWN);
+        }
+    }
+}
+
+/// Inserts header lines before the empty line that ends a head.
+fn add_headers(head: &mut BytesMut, lines: &str) {
+    head.truncate(head.len().saturating_sub(2));
+    head.extend_from_slice(lines.as_bytes());
+    head.extend_from_slice(b"\r\n\r\n");
+}
+
+impl Adapter for WebSockets {
+    fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
+        if let Some((handshake, admitted)) = self.handshakes.on_broker(io, key, notification) {
+            self.accept(io, handshake, admitted);
+        }
+    }
+
+    fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        self.handshakes.on_node(io, event);
+    }
+
+    fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {
+        if let AdapterTimer::Handshake(key) = timer {
+            self.handshakes.on_timer(io, key);
+        }
+    }
+
+    /// The hot path.
+    #[inline]
+    fn on_data(&mut self, io: &mut Io, conn: ConnId, bytes: &mut [u8]) -> usize {
+        let mut incoming = Incoming::new(bytes);
+        let interrupt = loop {
+            let Io { cx, broker, transport, .. } = io;
+            let Some(mut reader) = transport.reader(cx.config, conn) else { return incoming.length() };
+            let interrupt = loop {
+                match reader.next(cx.now, &mut incoming, |message| {
+                    broker.publish(cx, message.sender, message.only, message.kind, message.payload)
+                }) {
+                    Ok(true) if reader.is_unlimited() && !incoming.is_empty() => {
+                        broker.publish_more(cx, || reader.next_plain(&mut incoming))
+                    }
+                    Ok(_) => {}
+                    Err(interrupt) => break interrupt,
+                }
+            };
+            let Interrupt::Ping(payload) = interrupt else { break interrupt };
+            frames::answer_ping(io, conn, &payload);
+        };
+        frames::end_read(io, conn, &incoming, interrupt, |io, client, code| io.release_client(client, Some(code)))
+    }
+
+    fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
+        io.release_client(client, Some(code));
+        io.conns().close_websocket(client.sender.conn, code, reason, false);
+    }
+}

@@ -1,0 +1,222 @@
+//! Passes an input to its layer, and then each resulting event to its recipient until none is left.
+
+use super::control::Control;
+use super::drain::Drain;
+use super::operator;
+use crate::action::Action;
+use crate::base::time::{Time, earlier};
+use crate::broker::Broker;
+use crate::broker::interface::ControlRequest;
+use crate::input::Input;
+use crate::model::catalogue::Outcome;
+use crate::model::operator::Refused;
+use crate::peer::Order;
+use crate::protocol::Adapters;
+use crate::protocol::adapter::NodeEvent;
+use crate::protocol::io::{Io, Services};
+use crate::transport::Transport;
+
+/// Timers that one `Input::Timeout` handles. If more are due, the shard's deadline stays in the past.
+pub(super) const TIMERS_PER_ITERATION: usize = 2_048;
+
+/// The earliest timer apart from the control plane's.
+pub(super) fn first_timer(transport: &Transport, services: &Services, broker: &Broker, drain: Drain) -> Option<Time> {
+    earlier(earlier(transport.deadline(), services.deadline()), earlier(broker.deadline(), drain.deadline()))
+}
+
+/// A shard while it handles one input.
+pub(super) struct Dispatcher<'a> {
+    pub(super) io: Io<'a>,
+    pub(super) adapters: &'a mut Adapters,
+    pub(super) control: Option<&'a mut Control>,
+    pub(super) drain: &'a mut Drain,
+}
+
+impl Dispatcher<'_> {
+    #[inline(always)]
+    pub(super) fn handle(&mut self, input: Input<'_>) {
+        if self.control.as_ref().is_some_and(|control| control.has_work()) {
+            // The node has just started.
+            self.settle();
+        }
+        if let Some(control) = &mut self.control {
+            control
+                .set_batching(matches!(input, Input::Received { .. } | Input::Peer { .. } | Input::Persisted { .. }));
+        }
+        if self.io.broker.check_lease(&self.io.cx) {
+            self.adapters.on_node(&mut self.io, NodeEvent::Unavailable);
+            self.run_events();
+        }
+        match input {
+            Input::Received { conn, bytes } => {
+                if !self.adapters.on_received(&mut self.io, conn, bytes) {
+                    self.on_link(Input::Received { conn, bytes });
+                }
+            }
+            Input::Peer { peer, message } => self.io.broker.on_message(&mut self.io.cx, peer, message),
+            other => self.handle_other(other),
+        }
+        self.finish_input();
+    }
+
+    #[inline(never)]
+    fn handle_other(&mut self, input: Input<'_>) {
+        let io = &mut self.io;
+        let is_done = match input {
+            Input::Flushed { conn, unsent } => io.conns().flushed(conn, unsent),
+            Input::Ended { conn } => {
+                let is_polling = io.services.has_request(conn);
+                io.conns().ended(conn, is_polling)
+            }
+            Input::Closed { conn } => io.conns().closed(conn),
+            Input::Broken { conn, ref why } => io.conns().broken(conn, why),
+            _ => false,
+        };
+        match input {
+            _ if is_done => {}
+            Input::Opened { conn, from } => io.conns().opened(conn, from),
+            Input::OpenedLast { conn, from } => io.conns().opened_overflow(conn, from),
+            Input::Taken { conn, bytes } => io.transport.acknowledged(io.cx.now, conn, bytes),
+            Input::Backlog { shard, most, node } => io.conns().backlog(shard, node, shard >= most),
+            Input::AcceptPaused { why } => io.conns().accept_paused(why),
+            Input::AcceptResumed => io.conns().accept_resumed(),
+            Input::Measured { ticket, usage } => io.broker.on_measured(&mut io.cx, ticket, &usage.into()),
+            Input::UrlAnswered { call, answer } => io.broker.on_url_response(&mut io.cx, call, answer),
+            Input::Clock { since_epoch } => {
+                io.transport.set_clock(since_epoch);
+                io.broker.encoder().set_clock(since_epoch);
+            }
+            Input::Drain => self.start_drain(),
+            Input::Timeout => self.run_timers(),
+            Input::Peer { peer, message } => io.broker.on_message(&mut io.cx, peer, message),
+            Input::Received { .. }
+            | Input::Flushed { .. }
+            | Input::Ended { .. }
+            | Input::Closed { .. }
+            | Input::Broken { .. }
+            | Input::Linked { .. }
+            | Input::DialFailed { .. }
+            | Input::Resolved { .. }
+            | Input::Persisted { .. }
+            | Input::PersistFailed { .. }
+            | Input::StorePaused { .. }
+            | Input::Storing => self.on_link(input),
+        }
+    }
+
+    /// Handles an input that concerns no client.
+    fn on_link(&mut self, input: Input<'_>) {
+        match (&mut self.control, input) {
+            (Some(control), input) => control.handle(&mut self.io, input),
+            (None, Input::Linked { conn, .. }) => self.io.cx.out.push(Action::Close { conn }),
+            (None, _) => {}
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn finish_input(&mut self) {
+        self.io.broker.flush(&mut self.io.cx);
+        if self.has_events() || self.control.as_ref().is_some_and(|control| control.needs_settling(self.io.broker)) {
+            self.settle();
+        }
+        if self.io.transport.set_bytes_in_transit(self.io.broker.bytes_in_transit()) {
+            self.io.conns().resume_admitted();
+            self.run_events();
+        }
+        if matches!(self.drain, Drain::Until { .. }) {
+            self.stop_if_drained();
+        }
+    }
+
+    #[inline(always)]
+    fn has_events(&self) -> bool {
+        !(self.io.broker.is_idle() && self.io.transport.is_idle() && self.io.services.is_idle())
+    }
+
+    /// Handles events until there are none.
+    ///
+    /// The order matters. A step that the broker has deferred relies on the adapters having handled its earlier events and the
+    /// resulting tasks, and no new input is parsed before the broker has finished such a step.
+    pub(super) fn run_events(&mut self) {
+        loop {
+            if let Some(event) = self.io.broker.next_event() {
+                if let Some(request) = self.adapters.on_broker(&mut self.io, event) {
+                    self.on_control_request(request);
+                }
+            } else if !self.adapters.run_new_task(&mut self.io) && !self.io.broker.run_deferred(&mut self.io.cx) {
+                let Some(event) = self.io.transport.next_event() else { return };
+                self.adapters.on_transport(&mut self.io, event);
+            }
+        }
+    }
+
+    /// Handles events, the shard's messages to itself and the control plane's work until there is none, and writes to the links.
+    #[inline(never)]
+    pub(super) fn settle(&mut self) {
+        loop {
+            self.run_events();
+            let io = &mut self.io;
+            if io.broker.run_inbox(&mut io.cx) || self.control.as_mut().is_some_and(|control| control.step(io)) {
+                continue;
+            }
+            // The last batch may be for this shard.
+            io.broker.flush(&mut io.cx);
+            if io.broker.is_idle() && !self.control.as_mut().is_some_and(|control| control.answer_joins(io)) {
+                break;
+            }
+        }
+        if let Some(control) = &mut self.control {
+            control.send_mail(&mut self.io);
+        }
+    }
+
+    fn on_control_request(&mut self, request: ControlRequest) {
+        match (request, &mut self.control) {
+            (ControlRequest::Fail, _) => self.fail(),
+            (request, Some(control)) => control.on_request(&mut self.io, request),
+            (ControlRequest::Measure { from, ticket }, None) => operator::send_metrics(&mut self.io, from, ticket),
+            // Shard 0 has no control plane if the node could not start.
+            (ControlRequest::Propose { from, ticket, .. }, None) => {
+                self.io.broker.send_order(&mut self.io.cx, from, Order::Settled(ticket, Outcome::NoLeader));
+            }
+            (ControlRequest::Operate { from, ticket, .. }, None) => {
+                self.io.broker.send_order(&mut self.io.cx, from, Order::Operated(ticket, Err(Refused::NoLeader)));
+            }
+            (
+                ControlRequest::Applied(..)
+                | ControlRequest::Replicated(_)
+                | ControlRequest::EvictionsHandled(_)
+                | ControlRequest::SiblingDrained
+                | ControlRequest::DropLink(_),
+                None,
+            ) => {}
+        }
+    }
+
+    /// Runs the timers that are due, in the order of their deadlines.
+    fn run_timers(&mut self) {
+        if let Some(control) = &mut self.control {
+            control.on_timeout(&mut self.io);
+        }
+        for _ in 0..TIMERS_PER_ITERATION {
+            let io = &mut self.io;
+            let Some(at) = first_timer(io.transport, io.services, io.broker, *self.drain).filter(|at| *at <= io.cx.now)
+            else {
+                return;
+            };
+            if io.transport.deadline() == Some(at) {
+                match io.transport.review_input(&io.cx, at, |conn| io.broker.is_throttled(Some(conn))) {
+                    Some(overdue) => io.conns().refuse_overdue(overdue),
+                    None => io.conns().run_timer(at),
+                }
+            } else if io.broker.deadline() == Some(at) {
+                io.broker.run_timer(&mut io.cx, at);
+            } else if io.services.deadline() == Some(at) {
+                self.adapters.run_timer(io, at);
+            } else {
+                self.continue_drain();
+            }
+            self.run_events();
+        }
+    }
+}

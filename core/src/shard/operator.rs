@@ -1,0 +1,175 @@
+//! Operators' requests to the control plane, and the node's status as they see it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::base::id::ShardId;
+use crate::base::time::Time;
+use crate::cluster::{Cluster, NotReady, Part};
+use crate::context;
+use crate::gate::Gate;
+use crate::model::operator::{ClusterView, Done, LinkView, NodeView, Operation, Refused, Standing};
+use crate::peer::{Order, Ticket};
+use crate::protocol::io::Io;
+use crate::telemetry::metrics::{ExtraGauge, Gauge};
+
+/// How long a request to join waits until this node serves in its new cluster. A lease and an epoch normally take a few heartbeats.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The shard that has the operator's connection, and its ticket.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Requester {
+    pub(super) shard: ShardId,
+    pub(super) ticket: Ticket,
+}
+
+/// On shard 0: the operations in progress.
+#[derive(Debug, Default)]
+pub(super) struct Operators {
+    pending: BTreeMap<Ticket, Requester>,
+    last_ticket: u64,
+    /// Successful joins that wait until this node serves, with their deadlines.
+    joins: Vec<(Requester, Time)>,
+}
+
+impl Operators {
+    #[inline]
+    pub(super) fn has_joins(&self) -> bool {
+        !self.joins.is_empty()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.joins.first().map(|(_, deadline)| *deadline)
+    }
+
+    /// Returns whether the control plane has something to do for it.
+    pub(super) fn start(
+        &mut self,
+        io: &mut Io,
+        cluster: &mut Cluster,
+        gate: &Gate,
+        requester: Requester,
+        operation: Operation,
+    ) -> bool {
+        self.last_ticket += 1;
+        let (now, ticket) = (io.cx.now, Ticket(self.last_ticket));
+        match operation {
+            Operation::View => {
+                respond(io, cluster, gate, requester, Ok(String::new()));
+                return false;
+            }
+            Operation::Join { address, force } => cluster.join(now, ticket, address, force),
+            Operation::Remove(node) => cluster.remove(now, ticket, node),
+            Operation::Recover => cluster.recover(now, ticket),
+        }
+        self.pending.insert(ticket, requester);
+        true
+    }
+
+    pub(super) fn on_result(
+        &mut self,
+        io: &mut Io,
+        cluster: &Cluster,
+        gate: &Gate,
+        ticket: Ticket,
+        result: Result<Done, Refused>,
+    ) {
+        match (self.pending.remove(&ticket), result) {
+            (Some(requester), Ok(Done::Joined)) => self.joins.push((requester, io.cx.now + JOIN_TIMEOUT)),
+            (Some(requester), result) => respond(io, cluster, gate, requester, result.map(|done| done.to_string())),
+            (None, _) => {}
+        }
+    }
+
+    /// Returns whether any join has got its response.
+    pub(super) fn answer_joins(&mut self, io: &mut Io, cluster: &Cluster, gate: &Gate) -> bool {
+        let (now, is_serving, before) = (io.cx.now, io.broker.are_all_serving(&io.cx), self.joins.len());
+        let is_ready = is_serving && io.broker.was_replicated();
+        for (requester, _) in self.joins.extract_if(.., |(_, deadline)| is_ready || *deadline <= now) {
+            respond(
+                io,
+                cluster,
+                gate,
+                requester,
+                if is_serving { Ok(Done::Joined.to_string()) } else { Err(Refused::NotServing) },
+            );
+        }
+        self.joins.len() < before
+    }
+}
+
+fn respond(io: &mut Io, cluster: &Cluster, gate: &Gate, to: Requester, result: Result<String, Refused>) {
+    let not_ready = not_ready(io, cluster);
+    let result = result
+        .map(|done| Box::new(Standing { view: view(io.cx.now, cluster, gate, not_ready.clone()), not_ready, done }));
+    io.broker.send_order(&mut io.cx, to.shard, Order::Operated(to.ticket, result));
+}
+
+/// Why the node should get no traffic, apart from a drain.
+fn not_ready(io: &Io, cluster: &Cluster) -> Option<String> {
+    let why = cluster.not_ready().or_else(|| (!io.broker.are_all_serving(&io.cx)).then_some(NotReady::Opening));
+    why.map(|why| cluster.explain(why))
+        .or_else(|| (!io.broker.was_replicated()).then(|| "histories are still being replicated".to_owned()))
+}
+
+fn view(now: Time, cluster: &Cluster, gate: &Gate, not_ready: Option<String>) -> ClusterView {
+    // Without a leader, what this node remembers about the others may be outdated.
+    let has_leader = cluster.is_led();
+    let nodes = cluster.members().iter().map(|(node, member)| NodeView {
+        id: node.to_string(),
+        address: Some(member.address.to_string()),
+        role: cluster.role_of(node).as_str(),
+        live: has_leader && member.life.is_some(),
+        version: member.version,
+        applied: cluster.applied_of(node),
+    });
+    let links = gate.views().filter_map(|link| {
+        let up = link.up.as_ref();
+        Some(LinkView {
+            node: link.node?.to_string(),
+            address: up.map(|up| up.address.to_string()),
+            up: up.is_some(),
+            seconds: up.map(|up| now.since(up.since).as_secs()),
+            round_trip_us: up.and_then(|up| u64::try_from(up.round_trip?.as_micros()).ok()),
+            unacknowledged: link.unacknowledged as u64,
+        })
+    });
+    let (committed, applied) = cluster.indexes();
+    ClusterView {
+        id: cluster.node().to_string(),
+        cluster: cluster.cluster().map(|id| format!("{id:016x}")),
+        role: cluster.part().as_str(),
+        term: cluster.term(),
+        leader: cluster.leader().filter(|_| has_leader).map(|leader| leader.to_string()),
+        epoch: cluster.members().epoch(),
+        committed,
+        applied,
+        ready: not_ready.is_none(),
+        disk: cluster.disk_trouble().map(|(trouble, why)| format!("The disk {trouble}: {why}.")),
+        reason: not_ready,
+        version: cluster.version(),
+        apart: cluster.apart(),
+        nodes: nodes.collect(),
+        links: links.collect(),
+    }
+}
+
+/// On shard 0: updates the gauges about the whole node.
+pub(super) fn update_gauges(io: &mut Io, cluster: &Cluster) {
+    let is_ready = io.cx.env.phase == context::Phase::Serving && not_ready(io, cluster).is_none();
+    let (metrics, has_leader, members) = (io.broker.metrics_mut(), cluster.is_led(), cluster.members());
+    metrics.set(Gauge::Ready, is_ready.into());
+    metrics.set(Gauge::Led, has_leader.into());
+    metrics.set(Gauge::Leads, (cluster.part() == Part::Leader).into());
+    metrics.set(Gauge::Members, members.iter().count() as u64);
+    metrics.set(Gauge::LiveMembers, if has_leader { members.live_count() as u64 } else { 0 });
+    metrics.set(Gauge::Apart, cluster.apart().is_some().into());
+    metrics.set_extra(ExtraGauge::ClientMemoryBytes, io.cx.env.memory.used() as u64);
+}
+
+/// Sends this shard's metrics to the shard that has asked for them.
+pub(super) fn send_metrics(io: &mut Io, to: ShardId, ticket: Ticket) {
+    io.broker.update_gauges();
+    let metrics = Box::new(io.broker.metrics().clone());
+    io.broker.send_order(&mut io.cx, to, Order::Measured(ticket, metrics));
+}

@@ -1,0 +1,96 @@
+//! The steps of a drain.
+
+use super::dispatch::Dispatcher;
+use super::drain::Drain;
+use crate::action::Action;
+use crate::base::id::GATE;
+use crate::context;
+use crate::peer::Order;
+use crate::protocol::adapter::NodeEvent;
+use crate::telemetry::event::Event;
+use crate::telemetry::metrics::Gauge;
+
+impl Dispatcher<'_> {
+    /// Handles `Input::Drain`. A second one changes nothing.
+    pub(super) fn start_drain(&mut self) {
+        if *self.drain != Drain::No {
+            return;
+        }
+        let io = &mut self.io;
+        if io.broker.addr().1 == GATE {
+            io.cx.report(Event::Draining);
+            io.broker.metrics_mut().set(Gauge::Draining, 1);
+        }
+        if let Some(control) = &mut self.control {
+            control.begin_handover(io.cx.now);
+        }
+        (*self.drain, io.cx.env.phase) =
+            (Drain::Announced(io.cx.now + io.cx.config.drain_delay), context::Phase::Stopping);
+        if io.cx.config.drain_delay.is_zero() {
+            self.continue_drain();
+        }
+    }
+
+    /// The node cannot continue: its clients are sent to other nodes, and it stops.
+    pub(super) fn fail(&mut self) {
+        self.io.broker.fail(&mut self.io.cx);
+        self.adapters.on_node(&mut self.io, NodeEvent::Unavailable);
+        *self.drain = Drain::Announced(self.io.cx.now);
+        self.continue_drain();
+    }
+
+    /// The drain's timer is due.
+    pub(super) fn continue_drain(&mut self) {
+        let (now, config) = (self.io.cx.now, self.io.cx.config);
+        match &mut *self.drain {
+            Drain::Announced(_) => {
+                let until = now + config.drain_timeout;
+                let last_call = until - config.discard_timeout.min(config.drain_timeout / 4);
+                (*self.drain, self.io.cx.env.phase) =
+                    (Drain::Until { last_call, until, timer: Some(last_call) }, context::Phase::Draining);
+                self.io.cx.out.push(Action::StopListening);
+                self.adapters.on_node(&mut self.io, NodeEvent::Draining);
+            }
+            Drain::Until { until, timer, .. } if now < *until => {
+                *timer = Some(*until);
+                self.adapters.on_node(&mut self.io, NodeEvent::LastCall);
+            }
+            Drain::Until { timer, .. } => {
+                *timer = None;
+                if !self.io.transport.is_empty() {
+                    self.io.cx.report(Event::DrainTimedOut);
+                }
+                self.io.broker.leave();
+                self.io.transport.all().into_iter().for_each(|conn| self.io.conns().abort(conn));
+            }
+            Drain::No | Drain::Done => {}
+        }
+    }
+
+    /// Stops the shard once its last connection has closed. Shard 0 also waits until the node has left the cluster.
+    #[cold]
+    pub(super) fn stop_if_drained(&mut self) {
+        let Drain::Until { last_call, .. } = *self.drain else { return };
+        if !self.io.transport.is_empty() || self.io.services.has_deferred_tasks() {
+            return;
+        }
+        let is_up = self.io.broker.has_left() || self.io.cx.now >= last_call;
+        if let Some(control) = &mut self.control {
+            if control.leave_if_ready(&mut self.io, is_up) {
+                self.settle();
+            }
+            if !self.io.broker.has_left() {
+                return;
+            }
+        } else {
+            self.io.broker.send_order(&mut self.io.cx, GATE, Order::Drained);
+        }
+        *self.drain = Drain::Done;
+        self.adapters.on_node(&mut self.io, NodeEvent::Stopped);
+        self.io.transport.stop();
+        if self.io.broker.addr().1 == GATE {
+            self.io.cx.report(Event::Drained);
+        }
+        self.io.cx.out.push(Action::Stop);
+    }
+}

@@ -1,0 +1,139 @@
+//! Timeouts and heartbeats of connections.
+
+use ::http::StatusCode;
+use bytes::BytesMut;
+
+use super::session::{Phase, Session};
+use super::{Connections, Transport, TransportEvent};
+use crate::base::allowance::is_overdue;
+use crate::base::id::ConnId;
+use crate::base::time::{Time, earlier};
+use crate::config::Config;
+use crate::context::Cx;
+use crate::rest::Problem;
+use crate::telemetry::metrics::Limit;
+use crate::wire::encoding::Form;
+use crate::wire::events::Note;
+use crate::wire::frame;
+use crate::wire::frame::{CloseCode, OpCode};
+
+/// A heartbeat that an SSE client does not report: a comment. No empty line follows, because some libraries take that for an event.
+const SILENT_HEARTBEAT: &[u8] = b":\n";
+
+impl Transport {
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        earlier(self.deadlines.first(), self.overload.deadline())
+    }
+
+    /// Adds up to `limit` connections whose deadline has passed.
+    pub(crate) fn due(&self, now: Time, config: &Config, limit: usize, conns: &mut Vec<ConnId>) {
+        let is_due = |conn: &ConnId| {
+            self.sessions.get(*conn).and_then(|session| session.deadline(config)).is_some_and(|at| at <= now)
+        };
+        conns.extend(self.deadlines.due(now).take(limit).filter(is_due));
+    }
+
+    /// Extends a connection's deadline once, because the node has stalled. Returns false if it was already extended.
+    pub(crate) fn extend_after_stall(&mut self, cx: &Cx, conn: ConnId) -> bool {
+        self.sessions.get_mut(conn).is_some_and(|session| session.spare(cx.now, cx.config))
+    }
+}
+
+impl Connections<'_> {
+    /// Runs the earliest timer if it is due at `at`.
+    pub(crate) fn run_timer(&mut self, at: Time) {
+        let Some(conn) = self.state.deadlines.pop_due(at) else { return self.run_overload_timer(at) };
+        let Some(mut session) = self.state.sessions.take(conn) else { return };
+        session.timer = None;
+        if !self.check_deadline(&mut session) {
+            self.remove(&mut session, true);
+        } else if session.client().is_some() && !self.state.is_idle() {
+            // Handling the client's event sets its next deadline.
+            self.state.sessions.put(session);
+        } else {
+            self.put_back(session);
+        }
+    }
+
+    /// Returns whether the connection stays open.
+    fn check_deadline(&mut self, session: &mut Session) -> bool {
+        let (now, config) = (self.cx.now, self.cx.config);
+        let Some(at) = session.deadline(config).filter(|at| *at <= now) else { return true };
+        let has_stalled = is_overdue(now, at);
+        if has_stalled && session.client().is_none() && session.spare(now, config) {
+            return true;
+        }
+        if session.is_too_slow(now, config) {
+            self.cx.limit_reached(self.metrics, Limit::KeepaliveTimeout);
+            return false;
+        }
+        match &mut session.phase {
+            Phase::Head { idle: false, .. } | Phase::Body(_) => {
+                self.cx.limit_reached(self.metrics, Limit::HandshakeTimeout);
+                let detail = "The request was not received in time (WRS_HANDSHAKE_TIMEOUT).";
+                self.interrupt(session, Problem::new(StatusCode::REQUEST_TIMEOUT, detail));
+                // The response is never written if the TLS handshake is incomplete.
+                if let Phase::Discarding(until) = &mut session.phase {
+                    *until = Some(now + config.discard_timeout);
+                }
+            }
+            // A ping that is due too waits until the delayed input, which may contain a pong, has been read.
+            Phase::Client(client) if client.resume.is_some_and(|at| at <= now) => {
+                client.resume = None;
+                self.emit(TransportEvent::RateAllows(session.conn));
+            }
+            Phase::Client(_) => self.ping(session, has_stalled),
+            Phase::Stream(_) => self.heartbeat(session, has_stalled),
+            Phase::Asked => {}
+            Phase::Head { idle: true, .. } | Phase::Listing(..) | Phase::Discarding(_) | Phase::Closing(_) => {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Pings a client, or gives up on it if it has been silent since its last ping was written. After a stall of the node it gets
+    /// one more ping.
+    fn ping(&mut self, session: &mut Session, has_stalled: bool) {
+        let (now, interval, is_waiting) = (self.cx.now, self.cx.config.ping_interval, session.is_waiting());
+        let Phase::Client(client) = &mut session.phase else { return };
+        if is_waiting {
+            // Its pongs are not read while it is paused.
+            client.hear(now);
+        }
+        let (is_silent, silence, form) = (client.lost(interval).is_some(), now.since(client.heard), client.sender.form);
+        (client.pinged, client.silent) = (now, true);
+        if !is_silent {
+            session.spared = false;
+        } else if !has_stalled || std::mem::replace(&mut session.spared, true) {
+            // A ping behind unsent data means a slow client, which gets as long as the reader of a response.
+            if session.unsent == 0 {
+                self.emit(TransportEvent::Close(session.conn, CloseCode::POLICY, "ping timeout"));
+            } else if silence >= self.cx.config.keepalive_timeout {
+                self.emit(TransportEvent::TooSlow(session.conn));
+            }
+            return;
+        }
+        let mut bytes = BytesMut::new();
+        frame::encode(&mut bytes, OpCode::Ping, &[]);
+        // Scripts do not see pings, so an encoding that has control messages gets a heartbeat too.
+        bytes.extend_from_slice(&form.note(Note::Beat, None).unwrap_or_default());
+        self.send_on(session, bytes.freeze());
+    }
+
+    /// Sends a heartbeat on a streaming response, or gives up on it if the client has acknowledged nothing for too long.
+    fn heartbeat(&mut self, session: &mut Session, has_stalled: bool) {
+        let Phase::Stream(client) = &mut session.phase else { return };
+        // `taken` stays 0 if the system does not report acknowledgements.
+        let is_lost =
+            client.silent && client.taken > 0 && self.cx.now.since(client.heard) >= self.cx.config.keepalive_timeout;
+        (client.pinged, client.silent) = (self.cx.now, true);
+        if is_lost && !has_stalled {
+            return self.emit(TransportEvent::Close(session.conn, CloseCode::TOO_SLOW, ""));
+        }
+        let form = client.sender.form;
+        let is_visible = client.beats || matches!(form, Form::Lines { .. } | Form::Quoted { .. });
+        let silent = || form.piece(SILENT_HEARTBEAT.len(), |out| out.extend_from_slice(SILENT_HEARTBEAT));
+        self.send_on(session, is_visible.then(|| form.note(Note::Beat, None)).flatten().unwrap_or_else(silent));
+    }
+}

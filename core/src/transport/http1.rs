@@ -1,0 +1,123 @@
+//! Writes HTTP/1.1 responses.
+
+use bytes::Bytes;
+
+use super::session::{Listing, Phase, Session};
+use super::{Connections, Transport, TransportEvent};
+use crate::base::id::ConnId;
+use crate::rest::{Answer, Cors, Problem};
+use crate::wire::http::{Dated, Terms};
+
+/// A streamed list continues when fewer bytes than this are unsent.
+const LIST_LOW_WATER: usize = 64 << 10;
+
+/// One request, as long as its response is due.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StreamId {
+    conn: ConnId,
+    terms: Terms,
+}
+
+impl StreamId {
+    pub(crate) fn new(conn: ConnId, terms: Terms) -> Self {
+        StreamId { conn, terms }
+    }
+
+    pub(crate) fn conn(self) -> ConnId {
+        self.conn
+    }
+
+    /// How the response must be written.
+    pub(crate) fn terms(self) -> Terms {
+        self.terms
+    }
+}
+
+impl Transport {
+    /// The CORS headers for the response to a connection's current request.
+    pub(crate) fn cors(&self, conn: ConnId) -> &Cors {
+        self.sessions.get(conn).map_or(&Cors::Silent, |session| &session.cors)
+    }
+
+    pub(crate) fn set_cors(&mut self, conn: ConnId, cors: Cors) {
+        if let Some(session) = self.sessions.get_mut(conn) {
+            session.cors = cors;
+        }
+    }
+
+    /// The progress of a streamed list.
+    pub(crate) fn list(&self, conn: ConnId) -> Option<Listing> {
+        if let Phase::Listing(listing, _) = &self.sessions.get(conn)?.phase { Some(**listing) } else { None }
+    }
+
+    /// Returns the progress of a list if its next chunk is due. The caller must then send one, or end the list.
+    pub(crate) fn take_list_turn(&mut self, conn: ConnId) -> Option<Listing> {
+        let session = self.sessions.get_mut(conn).filter(|session| session.unsent < LIST_LOW_WATER)?;
+        let Phase::Listing(listing, is_taken) = &mut session.phase else { return None };
+        (!std::mem::replace(is_taken, true)).then_some(**listing)
+    }
+}
+
+impl Connections<'_> {
+    pub(crate) fn respond(&mut self, stream: StreamId, response: &Answer) {
+        self.with(stream.conn, |this, session| this.respond_on(session, stream.terms, response));
+    }
+
+    pub(super) fn respond_on(&mut self, session: &mut Session, terms: Terms, response: &Answer) {
+        self.metrics.answered(response.status.as_u16());
+        let terms = if self.cx.is_draining() { terms.closing() } else { terms };
+        let (bytes, shared_body) = response.encode_shared(Dated { terms, date: &self.state.date }, &session.cors);
+        session.owes_from(self.cx.now);
+        self.send_on(session, bytes);
+        if let Some(body) = shared_body {
+            self.send_on(session, body);
+        }
+        self.end_response(session, terms.keep_alive);
+    }
+
+    /// Responds to a request that has not been read completely.
+    pub(super) fn interrupt(&mut self, session: &mut Session, problem: Problem) {
+        session.cors = Cors::Silent;
+        self.respond_on(session, session.late_terms(), &problem.answer());
+    }
+
+    fn end_response(&mut self, session: &mut Session, keep_alive: bool) {
+        if keep_alive {
+            session.answered(self.cx.now);
+            self.continue_input(session);
+        } else {
+            self.finish_session(session);
+        }
+    }
+
+    /// Sends part of a response, which the client must read at the minimum rate.
+    pub(crate) fn send_part(&mut self, conn: ConnId, bytes: Bytes) {
+        self.with(conn, |this, session| {
+            session.owes_from(this.cx.now);
+            this.send_on(session, bytes);
+        });
+    }
+
+    /// Starts or continues a streamed list. [`TransportEvent::ListWritable`] follows.
+    pub(crate) fn send_list_part(&mut self, conn: ConnId, listing: Listing, bytes: Bytes) {
+        if let Some(session) = self.state.sessions.get_mut(conn) {
+            match &mut session.phase {
+                Phase::Listing(progress, is_taken) => (**progress, *is_taken) = (listing, false),
+                phase => *phase = Phase::Listing(Box::new(listing), false),
+            }
+            if bytes.is_empty() { self.emit(TransportEvent::ListWritable(conn)) } else { self.send_part(conn, bytes) }
+        }
+    }
+
+    pub(crate) fn end_list(&mut self, conn: ConnId, bytes: Bytes, keep_alive: bool) {
+        self.send_part(conn, bytes);
+        self.with(conn, |this, session| this.end_response(session, keep_alive));
+    }
+
+    /// Closes a streaming response at its next deadline, without sending what is queued.
+    pub(crate) fn abort_stream(&mut self, conn: ConnId) {
+        self.with(conn, |this, session| {
+            (session.phase, session.is_steady) = (Phase::Discarding(Some(this.cx.now)), false)
+        });
+    }
+}
