@@ -63,6 +63,7 @@ pub static SECTIONS: &[Section] = &[
             page!("websocket"),
             page!("publish"),
             page!("subscribe"),
+            page!("tcp", starts_server: true),
             page!("webhooks"),
             page!("errors"),
         ],

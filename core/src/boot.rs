@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::action::FileName;
 use crate::base::text::shorten;
 use crate::cluster::Founders;
-use crate::config::{Config, Rule, VERSION};
+use crate::config::{Config, Listener, Rule, VERSION};
 use crate::hooks::Url;
 use crate::pages::{PageContext, Pages};
 use crate::rest::Resources;
@@ -85,6 +85,13 @@ impl Boot {
     /// The log event that reports the node's client limit, for logs that do not get the [greeting](Self::greeting).
     pub fn client_limit_event(&self) -> LogEvent {
         LogEvent(ExtraEvent::ClientLimit { clients: self.config.clients_max })
+    }
+
+    /// The event to log once a listener is bound to `port`.
+    pub fn listener_event(&self, listener: &Listener, port: u16) -> LogEvent {
+        let address = SocketAddr::new(listener.address().ip(), port);
+        let channel = listener.channel.display(self.config.id_length);
+        LogEvent(ExtraEvent::ListenerStarted { url: format!("lines://{address}/{channel}") })
     }
 
     /// What an operator should know of the rules in `WRS_AUTH_RESOURCES`; one line each. The configuration's own warnings

@@ -13,6 +13,7 @@ use crate::input::Input;
 use crate::peer::{PeerMessage, Ticket};
 use crate::shard::Shard;
 use crate::telemetry::event::{Event, LogEvent};
+pub use crate::transport::raw::Accepted;
 
 /// What an adapter offers one shard. Calls about a socket that is gone are ignored.
 pub trait Host {
@@ -77,6 +78,17 @@ pub trait Machine {
     fn buffered(&mut self, now: Time, conn: ConnId, bytes: usize, out: &mut Actions) {
         let _ = (now, conn, bytes, out);
     }
+    /// Reports a connection on a port of `WRS_LISTEN`, in place of [`Input::Opened`]. All other inputs and actions apply to it as
+    /// usual. The default closes it.
+    fn accepted(&mut self, now: Time, accepted: Accepted, out: &mut Actions) {
+        let _ = now;
+        out.push(Action::Close { conn: accepted.conn });
+    }
+    /// Reports that the TLS handshake of a connection from [`Machine::accepted`] is complete, before any of its input. The client
+    /// joins its channel only then.
+    fn secured(&mut self, now: Time, conn: ConnId, out: &mut Actions) {
+        let _ = (now, conn, out);
+    }
 }
 
 impl Machine for Shard {
@@ -99,6 +111,14 @@ impl Machine for Shard {
 
     fn buffered(&mut self, now: Time, conn: ConnId, bytes: usize, out: &mut Actions) {
         self.host_buffered(now, conn, bytes, out);
+    }
+
+    fn accepted(&mut self, now: Time, accepted: Accepted, out: &mut Actions) {
+        self.call_adapters(now, out, |adapters, io| adapters.on_accepted(io, accepted));
+    }
+
+    fn secured(&mut self, now: Time, conn: ConnId, out: &mut Actions) {
+        self.call_adapters(now, out, |adapters, io| adapters.on_secured(io, conn));
     }
 }
 

@@ -58,6 +58,11 @@ impl Certificates {
         self.clients.clone().map_or_else(|| Ok(Line::plain()), Line::encrypted)
     }
 
+    /// The line of a connection on a port of `WRS_LISTEN`. `None` if TLS cannot be set up.
+    pub(crate) fn of_listener(&self, is_tls: bool) -> Option<Line> {
+        if is_tls { Line::encrypted_only(self.clients.clone()?).ok() } else { Some(Line::plain()) }
+    }
+
     /// The line of a link that another node has opened.
     ///
     /// # Errors

@@ -31,6 +31,8 @@ pub struct Conn<W> {
     /// Whether it waits for room to write.
     writes: bool,
     finished: bool,
+    /// Whether the shard must be told when the TLS handshake completes.
+    pub(crate) reports_handshake: bool,
     /// Its state in the queue of deferred writes.
     pub(crate) ticket: Ticket,
 }
@@ -39,7 +41,18 @@ impl<W: Watched> Conn<W> {
     /// A new socket, read from the start.
     pub fn new(watched: W, line: Line, is_link: bool) -> Self {
         let (waiting, ticket) = (Waiting::default(), Ticket::default());
-        Conn { watched, line, waiting, is_link, reads: true, open: true, writes: false, finished: false, ticket }
+        Conn {
+            watched,
+            line,
+            waiting,
+            is_link,
+            reads: true,
+            open: true,
+            writes: false,
+            finished: false,
+            reports_handshake: false,
+            ticket,
+        }
     }
 
     /// Whether it is read at present.

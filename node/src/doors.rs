@@ -14,6 +14,8 @@ use crate::watch::Watched;
 pub struct Doors<W> {
     clients: Option<Listener<W>>,
     links: Option<Listener<W>>,
+    /// The sockets of `WRS_LISTEN`.
+    extra: Vec<Listener<W>>,
 }
 
 #[derive(Debug)]
@@ -22,16 +24,31 @@ struct Listener<W> {
     paused_until: Option<Time>,
 }
 
+impl<W: Watched> Listener<W> {
+    fn accept(&mut self, now: Time) -> Accepted {
+        let accepted = accept(self.watched.socket());
+        let goes_on = accepted.exhausted.is_none();
+        self.paused_until = (!goes_on).then_some(now + PAUSE);
+        self.watched.want(goes_on, false);
+        accepted
+    }
+}
+
 impl<W: Watched> Doors<W> {
     /// The doors of a shard that has none.
     pub fn none() -> Self {
-        Doors { clients: None, links: None }
+        Doors { clients: None, links: None, extra: Vec::new() }
     }
 
     /// Both doors, open.
     pub fn new(clients: W, links: W) -> Self {
         let open = |watched| Some(Listener { watched, paused_until: None });
-        Doors { clients: open(clients), links: open(links) }
+        Doors { clients: open(clients), links: open(links), extra: Vec::new() }
+    }
+
+    /// Adds the next socket of `WRS_LISTEN`.
+    pub(crate) fn add(&mut self, watched: W) {
+        self.extra.push(Listener { watched, paused_until: None });
     }
 
     /// Accepts what waits at a door, within the turn's share; nothing more for a while if the system has no more to give.
@@ -42,27 +59,34 @@ impl<W: Watched> Doors<W> {
         };
         // A word of a door that has been closed since.
         let Some(listener) = listener else { return Accepted::default() };
-        let accepted = accept(listener.watched.socket());
-        let goes_on = accepted.exhausted.is_none();
-        listener.paused_until = (!goes_on).then_some(now + PAUSE);
-        listener.watched.want(goes_on, false);
-        accepted
+        listener.accept(now)
+    }
+
+    /// Does what [`Doors::accept`] does, on a socket of `WRS_LISTEN`.
+    pub(crate) fn accept_on(&mut self, now: Time, index: usize) -> Accepted {
+        self.extra.get_mut(index).map(|listener| listener.accept(now)).unwrap_or_default()
     }
 
     /// Lets no further client in.
     pub fn close_to_clients(&mut self) {
         self.clients = None;
+        self.extra.clear();
     }
 
     /// When accepting goes on after a pause.
     pub fn deadline(&self) -> Option<Time> {
-        [&self.clients, &self.links].into_iter().flatten().filter_map(|listener| listener.paused_until).min()
+        [&self.clients, &self.links]
+            .into_iter()
+            .flatten()
+            .chain(&self.extra)
+            .filter_map(|listener| listener.paused_until)
+            .min()
     }
 
     /// Goes on accepting where a pause is over: how often.
     pub fn resume(&mut self, now: Time) -> usize {
         let mut count = 0;
-        for listener in [&mut self.clients, &mut self.links].into_iter().flatten() {
+        for listener in [&mut self.clients, &mut self.links].into_iter().flatten().chain(&mut self.extra) {
             if listener.paused_until.take_if(|until| *until <= now).is_some() {
                 listener.watched.want(true, false);
                 count += 1;

@@ -8,7 +8,7 @@ use std::sync::mpsc::Receiver;
 
 use socket2::Socket;
 use wrs_core::action::Actions;
-use wrs_core::host::{Machine, perform};
+use wrs_core::host::{Accepted, Machine, perform};
 use wrs_core::id::ConnId;
 use wrs_core::input::Input;
 use wrs_core::time::{Time, earlier};
@@ -21,6 +21,7 @@ use crate::conn::Conn;
 use crate::doors::Doors;
 use crate::hands::Hands;
 use crate::listen::{Arrival, Door};
+use crate::listeners::{Handoff, Handoffs, enable_keepalive};
 use crate::memory;
 use crate::news::{Connected, News};
 use crate::parcel::Parcel;
@@ -56,6 +57,8 @@ pub struct Driver<M, W: Watcher> {
     /// Bytes that were read in this iteration.
     bytes_read: usize,
     writes: WriteQueue,
+    /// Present if `WRS_LISTEN` is set.
+    handoffs: Option<Handoffs>,
 }
 
 /// What a driver is made of.
@@ -95,7 +98,12 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             scratch: Vec::new(),
             bytes_read: 0,
             writes: WriteQueue::default(),
+            handoffs: None,
         }
+    }
+
+    pub(crate) fn with_handoffs(self, handoffs: Option<Handoffs>) -> Self {
+        Driver { handoffs, ..self }
     }
 
     /// Bytes that the shard takes at once.
@@ -128,6 +136,12 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         }
         self.bytes_read = 0;
         let (mut opened, mut bytes) = (0, 0);
+        while opened < PARCELS_PER_TURN
+            && let Some(handoff) = self.handoffs.as_ref().and_then(Handoffs::receive)
+        {
+            self.open_handoff(now, handoff);
+            opened += 1;
+        }
         while opened < PARCELS_PER_TURN
             && bytes < BYTES_PER_TURN
             && let Ok(parcel) = self.inbox.try_recv()
@@ -237,6 +251,43 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         }
     }
 
+    /// Accepts the connections that wait on a socket of `WRS_LISTEN`.
+    pub fn accept_on(&mut self, now: Time, listener: usize) {
+        let accepted = self.doors.accept_on(now, listener);
+        if let Some(error) = accepted.exhausted {
+            self.tell(now, Input::AcceptPaused { why: error.to_string() });
+        }
+        for arrival in accepted.connections {
+            let shard = self.hands.choose(self.next);
+            self.next = shard + 1;
+            match &self.handoffs {
+                Some(handoffs) if shard != 0 => {
+                    handoffs.send(shard, Handoff { arrival, listener });
+                    self.hands.wake_later(shard);
+                }
+                _ => self.open_handoff(now, Handoff { arrival, listener }),
+            }
+        }
+    }
+
+    fn open_handoff(&mut self, now: Time, Handoff { arrival, listener }: Handoff) {
+        let id = self.hands.conns.reserve();
+        let is_tls = self.handoffs.as_ref().is_some_and(|handoffs| handoffs.is_tls(listener));
+        let (Some(line), Ok(())) = (self.certificates.of_listener(is_tls), enable_keepalive(&arrival.socket)) else {
+            self.hands.conns.remove(id);
+            return;
+        };
+        if self.adopt(id, arrival.socket, Ok(line), false)
+            && let Some(conn) = self.hands.conns.get(id)
+        {
+            conn.reports_handshake = is_tls;
+            let mut accepted = Accepted::new(id, arrival.from.ip(), listener);
+            accepted.is_last = arrival.is_visitor;
+            self.machine.accepted(now, accepted, &mut self.actions);
+            perform(&mut self.actions, &mut self.hands);
+        }
+    }
+
     fn deal_out(&mut self, now: Time, socket: Socket, from: SocketAddr) {
         let shard = self.hands.choose(self.next);
         self.next = shard + 1;
@@ -299,7 +350,14 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         let buffered = conn.line.buffered_input();
         let incoming = conn.line.received(bytes, &mut self.plain);
         let has_changed = conn.line.buffered_input() != buffered;
+        let is_established =
+            conn.reports_handshake && !matches!(incoming, Incoming::Broken(_)) && !conn.line.is_handshaking();
+        conn.reports_handshake &= !is_established;
         self.hands.mark(id);
+        if is_established {
+            self.machine.secured(now, id, &mut self.actions);
+            perform(&mut self.actions, &mut self.hands);
+        }
         for bytes in self.plain.chunks_mut(self.read_buffer.max(1)) {
             self.machine.handle(now, Input::Received { conn: id, bytes }, &mut self.actions);
             perform(&mut self.actions, &mut self.hands);

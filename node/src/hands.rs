@@ -105,6 +105,13 @@ impl<W: Watched> Hands<W> {
         }
     }
 
+    /// Wakes another shard at the end of the iteration.
+    pub(crate) fn wake_later(&mut self, shard: usize) {
+        if let Some(mailed) = self.mailed.get_mut(shard) {
+            *mailed = true;
+        }
+    }
+
     /// The shard that the next connection goes to; `since` is the shard after the last one chosen.
     pub fn choose(&self, since: usize) -> usize {
         deal(self.mesh.ways().iter().map(Way::load), since)

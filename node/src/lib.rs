@@ -29,6 +29,7 @@ pub mod driver;
 pub mod failure;
 pub mod hands;
 pub mod listen;
+mod listeners;
 pub mod log;
 pub mod memory;
 pub mod mesh;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use socket2::Socket;
 use wrs_core::boot::{Boot, check_rules, check_urls};
 use wrs_core::config::Options;
-use wrs_core::config::{Command, Config, HostFacts, LogFormat, Parsed, VERSION, help_of};
+use wrs_core::config::{Command, Config, HostFacts, Listener, LogFormat, Parsed, VERSION, help_of};
 use wrs_core::event::{Event, LogEvent};
 use wrs_core::hooks::Callable;
 use wrs_core::pages::MARKDOWN_BYTES_MAX;
@@ -22,10 +22,10 @@ use crate::calls::{Calls, trust_warnings};
 use crate::certificates::Certificates;
 use crate::disk::Directory;
 use crate::failure::Failure;
-use crate::listen;
 use crate::log::Log;
 use crate::output;
 use crate::usage::{Meter, open_files_max, raise_open_files_max};
+use crate::{listen, listeners};
 
 /// The longest file behind `WRS_README_PATH`, in bytes.
 const GUIDE_BYTES_MAX: usize = 64 << 20;
@@ -98,6 +98,9 @@ pub struct Node {
     /// What calls the URLs of hooks, where there may be hooks.
     pub calls: Option<Calls>,
     port: u16,
+    pub(crate) listeners: Vec<Listener>,
+    /// One socket for each of `listeners`.
+    pub(crate) listener_sockets: Vec<Socket>,
 }
 
 /// What comes to a node from outside, and where it keeps its files.
@@ -158,7 +161,17 @@ impl Node {
         for why in warnings.iter().cloned().chain(boot.warnings()).chain(doubts) {
             log.write(&Event::ConfigDoubtful { why });
         }
-        Ok(Node { boot, control: Control { clients, links, directory }, certificates, log, meter, calls, port })
+        let (control, listeners, listener_sockets) = (Control { clients, links, directory }, Vec::new(), Vec::new());
+        Ok(Node { boot, control, certificates, log, meter, calls, port, listeners, listener_sockets })
+    }
+
+    /// Opens the ports of `WRS_LISTEN`. The shards must be created with the same options.
+    ///
+    /// # Errors
+    /// A port that cannot be opened.
+    pub fn with_listeners(self, options: &Options) -> Result<Self, Failure> {
+        let listener_sockets = listeners::bind(options.listeners())?;
+        Ok(Node { listeners: options.listeners().to_vec(), listener_sockets, ..self })
     }
 
     /// What the node says once it serves.
@@ -176,7 +189,10 @@ impl Node {
                 Words::ForPrograms(listening, self.boot.client_limit_event())
             }
         };
-        Greeting { log: self.log.clone(), words }
+        let started =
+            |(listener, socket): (&Listener, &Socket)| self.boot.listener_event(listener, listen::port(socket));
+        let listeners = self.listeners.iter().zip(&self.listener_sockets).map(started).collect();
+        Greeting { log: self.log.clone(), words, listeners }
     }
 }
 
@@ -185,6 +201,7 @@ impl Node {
 pub struct Greeting {
     log: Log,
     words: Words,
+    listeners: Vec<LogEvent>,
 }
 
 #[derive(Debug)]
@@ -203,6 +220,7 @@ impl Greeting {
                 self.log.write_extra(&client_limit);
             }
         }
+        self.listeners.iter().for_each(|event| self.log.write_extra(event));
     }
 }
 

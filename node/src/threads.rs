@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::Receiver;
 use std::thread::{self, JoinHandle};
 
+use socket2::Socket;
 use wrs_core::boot::Boot;
 use wrs_core::host::Machine;
 use wrs_core::id::ShardId;
@@ -17,6 +18,7 @@ use crate::driver::{Driver, Parts};
 use crate::failure::Failure;
 use crate::hands::Hands;
 use crate::listen::Door;
+use crate::listeners::Handoffs;
 use crate::log::Log;
 use crate::mesh::Mesh;
 use crate::outside::Outside;
@@ -38,12 +40,16 @@ pub struct Start {
     log: Log,
     meter: Meter,
     calls: Option<Calls>,
+    /// The sockets of `WRS_LISTEN`, on shard 0.
+    listener_sockets: Vec<Socket>,
+    handoffs: Option<Handoffs>,
 }
 
 impl Start {
     /// Deals a node out to its shards, each of which has an inbox.
-    pub fn of_all(node: Node, mesh: &Mesh, inboxes: Vec<Receiver<Parcel>>) -> Vec<Start> {
+    pub fn of_all(mut node: Node, mesh: &Mesh, inboxes: Vec<Receiver<Parcel>>) -> Vec<Start> {
         let for_sibling = node.boot.for_sibling();
+        let mut handoffs = Handoffs::connect(&node.listeners, inboxes.len());
         let mut for_first = Some((node.boot, node.control));
         let start = |(index, inbox)| {
             let (boot, control) = match for_first.take() {
@@ -60,6 +66,8 @@ impl Start {
                 log: node.log.clone(),
                 meter: node.meter.clone(),
                 calls: node.calls.clone(),
+                listener_sockets: std::mem::take(&mut node.listener_sockets),
+                handoffs: handoffs.next(),
             }
         };
         inboxes.into_iter().enumerate().map(start).collect()
@@ -105,8 +113,11 @@ impl Start {
             doors = Doors::new(watcher.listen(clients, Door::Clients)?, watcher.listen(links, Door::Links)?);
             outside = Some(Outside::new(&config, directory, self.mesh.news_for(self.here))?);
         }
+        for (index, socket) in self.listener_sockets.into_iter().enumerate() {
+            doors.add(watcher.listen_on(socket, index)?);
+        }
         begin();
-        Ok(Driver::new(Parts {
+        let driver = Driver::new(Parts {
             machine: make(self.here, self.boot),
             hands: Hands::new(self.here, self.mesh, (outside, self.calls), self.log, self.meter),
             watcher,
@@ -114,7 +125,8 @@ impl Start {
             doors,
             certificates: self.certificates,
             read_buffer: config.read_buffer_bytes,
-        }))
+        });
+        Ok(driver.with_handoffs(self.handoffs))
     }
 }
 

@@ -25,6 +25,16 @@ pub trait Watcher {
     /// # Errors
     /// As [`Watcher::watch`].
     fn listen(&self, socket: Socket, door: Door) -> io::Result<Self::Listener>;
+
+    /// Watches a socket of `WRS_LISTEN`. When a connection waits there, the loop calls
+    /// [`Driver::accept_on`](crate::driver::Driver::accept_on) with `index`.
+    ///
+    /// # Errors
+    /// As [`Watcher::watch`]. The default supports no such sockets.
+    fn listen_on(&self, socket: Socket, index: usize) -> io::Result<Self::Listener> {
+        let _ = (socket, index);
+        Err(io::Error::new(io::ErrorKind::Unsupported, "this runtime does not support WRS_LISTEN"))
+    }
 }
 
 /// A socket that is watched until it is dropped.

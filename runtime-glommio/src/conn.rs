@@ -7,7 +7,7 @@ use wrs_core::id::ConnId;
 use wrs_node::listen::Door;
 use wrs_node::watch::{self, Watcher};
 
-use crate::listen::Listening;
+use crate::listen::{Listening, Port};
 use crate::ring::{BUFFER, Ring, Watched, What};
 
 /// One socket.
@@ -46,7 +46,11 @@ impl Watcher for Ring {
     }
 
     fn listen(&self, socket: Socket, door: Door) -> io::Result<Listening> {
-        Listening::new(self.clone(), socket, door)
+        Listening::new(self.clone(), socket, Port::Door(door))
+    }
+
+    fn listen_on(&self, socket: Socket, index: usize) -> io::Result<Listening> {
+        Listening::new(self.clone(), socket, Port::Listener(index))
     }
 }
 

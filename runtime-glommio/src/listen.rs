@@ -12,14 +12,25 @@ use crate::ring::{Event, Ring, What};
 const CLIENTS: usize = 0;
 /// The key of the cluster port.
 const LINKS: usize = 1;
+/// The key of the first socket of `WRS_LISTEN`.
+const FIRST_LISTENER: usize = 2;
 
-/// The door at which somebody waits; `None` for what has happened on a connection.
-pub fn door(event: &Event) -> Option<Door> {
-    match event.what {
-        What::Connecting if event.key() == LINKS => Some(Door::Links),
-        What::Connecting => Some(Door::Clients),
-        _ => None,
-    }
+/// Which listening socket.
+#[derive(Clone, Copy)]
+pub enum Port {
+    /// The API port or the cluster port.
+    Door(Door),
+    /// A socket of `WRS_LISTEN`, by index.
+    Listener(usize),
+}
+
+/// The port on which a connection waits; `None` for an event of a connection.
+pub fn port(event: &Event) -> Option<Port> {
+    matches!(event.what, What::Connecting).then(|| match event.key() {
+        CLIENTS => Port::Door(Door::Clients),
+        LINKS => Port::Door(Door::Links),
+        key => Port::Listener(key - FIRST_LISTENER),
+    })
 }
 
 /// One listening socket.
@@ -31,8 +42,12 @@ pub struct Listening {
 
 impl Listening {
     /// Watches a listening socket for the first connection.
-    pub fn new(ring: Ring, socket: Socket, door: Door) -> io::Result<Self> {
-        let key = if door == Door::Links { LINKS } else { CLIENTS };
+    pub fn new(ring: Ring, socket: Socket, port: Port) -> io::Result<Self> {
+        let key = match port {
+            Port::Door(Door::Clients) => CLIENTS,
+            Port::Door(Door::Links) => LINKS,
+            Port::Listener(index) => FIRST_LISTENER + index,
+        };
         ring.await_connection(&socket, key)?;
         Ok(Listening { ring, socket, key })
     }

@@ -42,13 +42,15 @@ const TASK_TURN: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -> Result<(), Failure> {
     probe::check().map_err(Failure::bad_configuration)?;
     let memory = ClientMemory::new(options.client_memory(&config));
-    let node = Node::prepare(config, warnings, log)?;
+    let node = Node::prepare(config, warnings, log)?.with_listeners(options)?;
+    let options = options.clone();
     let signals = signals::take().map_err(Failure::cannot("cannot install signal handlers"))?;
     let shards = Shards::prepare(&node.boot.config).map_err(Failure::cannot("cannot wake shards"))?;
     let operator = Operator::new(node.boot.config.clone(), shards.mesh.clone(), node.log.clone());
     let greeting = node.greeting("glommio");
-    let running =
-        shards.start(node, move |here, boot| Shard::new(here, boot).with_usage().with_client_memory(memory.clone()))?;
+    let running = shards.start(node, move |here, boot| {
+        Shard::new(here, boot).with_usage().with_client_memory(memory.clone()).with_options(&options)
+    })?;
     signals::attend(signals, operator).map_err(Failure::cannot("cannot install signal handlers"))?;
     greeting.say();
     running.join()

@@ -12,7 +12,7 @@ use wrs_core::time::Time;
 use wrs_node::clock;
 
 use crate::conn::{self, Got};
-use crate::listen;
+use crate::listen::{self, Port};
 use crate::ring::{Buffers, Event, Ring};
 use crate::writes::{Driver, Writes};
 
@@ -61,8 +61,9 @@ impl<M: Machine> Turn<M> {
     fn hear(&mut self, now: Time, events: &mut Vec<Event>) {
         self.buffers.adapt(events.iter().filter(|event| event.lent.is_some()).count());
         for event in events.drain(..) {
-            match listen::door(&event) {
-                Some(door) => self.driver.accept(now, door),
+            match listen::port(&event) {
+                Some(Port::Door(door)) => self.driver.accept(now, door),
+                Some(Port::Listener(index)) => self.driver.accept_on(now, index),
                 None => self.heard(now, event),
             }
             self.writes.write_full(&mut self.driver, now);

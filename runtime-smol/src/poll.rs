@@ -12,6 +12,7 @@ mod system;
 use std::io;
 
 use socket2::Socket;
+use wrs_core::config::Listener;
 use wrs_core::id::ConnId;
 use wrs_node::listen::Door;
 use wrs_node::watch;
@@ -21,6 +22,13 @@ pub use system::{Events, Poll, Watched};
 /// The keys of the listening sockets; connections have theirs from 0.
 const CLIENTS: usize = usize::MAX - 1;
 const LINKS: usize = usize::MAX - 2;
+/// The key of the first socket of `WRS_LISTEN`. The highest keys are reserved for those above and for the poller.
+const FIRST_LISTENER: usize = usize::MAX - 4 - Listener::COUNT_MAX;
+
+/// The index in `WRS_LISTEN` that a key stands for, if any.
+pub fn listener(key: usize) -> Option<usize> {
+    key.checked_sub(FIRST_LISTENER).filter(|index| *index < Listener::COUNT_MAX)
+}
 
 /// The door that a key stands for; `None` for one of a connection.
 pub fn door(key: usize) -> Option<Door> {
@@ -54,5 +62,9 @@ impl watch::Watcher for Poll {
 
     fn listen(&self, socket: Socket, door: Door) -> io::Result<Watched> {
         self.add(socket, if door == Door::Clients { CLIENTS } else { LINKS })
+    }
+
+    fn listen_on(&self, socket: Socket, index: usize) -> io::Result<Watched> {
+        self.add(socket, FIRST_LISTENER + index)
     }
 }

@@ -30,13 +30,14 @@ use crate::turn::Turn;
 /// Runs a node until it has drained.
 pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -> Result<(), Failure> {
     let memory = ClientMemory::new(options.client_memory(&config));
-    let node = Node::prepare(config, warnings, log)?;
+    let node = Node::prepare(config, warnings, log)?.with_listeners(options)?;
+    let options = options.clone();
     let signals = signals::take().map_err(Failure::cannot("cannot install signal handlers"))?;
     let shards = Shards::prepare(&node.boot.config).map_err(Failure::cannot("cannot poll sockets"))?;
     let operator = Operator::new(node.boot.config.clone(), shards.mesh.clone(), node.log.clone());
     node.greeting("smol").say();
     shards.run(node, Some((signals, operator)), move |here, boot| {
-        Shard::new(here, boot).with_usage().with_client_memory(memory.clone())
+        Shard::new(here, boot).with_usage().with_client_memory(memory.clone()).with_options(&options)
     })
 }
 

@@ -70,7 +70,12 @@ impl<M: Machine> Turn<M> {
     }
 
     fn ready(&mut self, now: Time, event: Ready) {
-        let Some(id) = self.driver.hands.conns.at(event.key) else { return };
+        let Some(id) = self.driver.hands.conns.at(event.key) else {
+            if let Some(listener) = poll::listener(event.key) {
+                self.driver.accept_on(now, listener);
+            }
+            return;
+        };
         if event.writable {
             self.driver.hands.mark(id);
         }

@@ -70,6 +70,7 @@ impl Draft {
                 config.api_port
             )));
         }
+        super::listener::check(&self.options.listeners, &config).map_err(conflict)?;
         if config.is_open() {
             warnings.push(format!(
                 "listening on {} without WRS_AUTH: anyone who can reach this machine can create, list and delete channels",

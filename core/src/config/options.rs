@@ -1,6 +1,6 @@
 //! Settings beside [`Config`], whose fields are all public and therefore fixed.
 
-use super::{Config, MIB};
+use super::{Config, Listener, MIB};
 
 /// The default of `WRS_CLIENT_MEMORY` in bytes, unless the largest message needs more.
 const CLIENT_MEMORY_DEFAULT: usize = 256 * MIB;
@@ -11,12 +11,18 @@ pub(super) const MESSAGES_MIN: usize = 8;
 #[derive(Clone, Default, Debug)]
 pub struct Options {
     pub(crate) client_memory: Option<usize>,
+    pub(crate) listeners: Vec<Listener>,
 }
 
 impl Options {
     /// Returns `WRS_CLIENT_MEMORY` in bytes, or its default for this configuration.
     pub fn client_memory(&self, config: &Config) -> usize {
         self.client_memory.unwrap_or_else(|| Self::default_client_memory(config, 1))
+    }
+
+    /// Returns the listeners of `WRS_LISTEN`, in the order in which they were written.
+    pub fn listeners(&self) -> &[Listener] {
+        &self.listeners
     }
 
     /// One of `parts` equal parts of the default `WRS_CLIENT_MEMORY`, or more if the largest message needs it.

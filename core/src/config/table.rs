@@ -399,6 +399,15 @@ const WEB: &[Variable] = &[
         "URL that receives Pusher webhooks, such as channel_occupied and member_added.",
         |d, t| put(&mut d.config.pusher_hook, v::url(t).map(Some)),
     ),
+    value(
+        "WRS_LISTEN",
+        "URLS",
+        "none",
+        "Extra ports for plain TCP clients, up to 64. On lines://127.0.0.1:9001/CHANNEL?may=send, each line is a \
+         message of that channel.",
+        // WRS_ID_LENGTH comes earlier in the table, so it has been read.
+        |d, t| put(&mut d.options.listeners, super::listener::parse_list(t, d.config.id_length)),
+    ),
     switch("WRS_DEFLATE", "Enable WebSocket compression (permessage-deflate).", |d, t| {
         put(&mut d.config.deflate, v::switch(t))
     }),

@@ -16,6 +16,7 @@ mod streaming;
 mod tasks;
 
 // The adapters.
+mod lines;
 mod management;
 mod poll;
 mod publish;
@@ -33,7 +34,7 @@ use crate::broker::Capabilities;
 use crate::broker::interface::{AdapterId, BrokerEvent, ControlRequest};
 use crate::broker::readers::Backlog;
 use crate::broker::router::Sender;
-use crate::config::Config;
+use crate::config::{Config, Options};
 use crate::model::catalogue::Removal;
 use crate::pages::Pages;
 use crate::rest::{Problem, RETRY_AFTER, Resources};
@@ -41,10 +42,12 @@ use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 use crate::transport::http1::StreamId;
 use crate::transport::input::{Begin, Cause, Parsed};
+use crate::transport::raw::Accepted;
 use crate::transport::{ClientInfo, TransportEvent};
 use crate::wire::frame::CloseCode;
 use adapter::{Adapter, NodeEvent};
 use io::{Io, Timer};
+use lines::Lines;
 use management::Management;
 use poll::Polls;
 use publish::Publishers;
@@ -64,6 +67,7 @@ pub(crate) struct Adapters {
     management: Management,
     webhooks: WebhookApi,
     pusher: Pusher,
+    lines: Lines,
     resources: Resources,
     pages: Arc<Pages>,
 }
@@ -78,6 +82,7 @@ impl Adapters {
             management: Management::new(config, public_port),
             webhooks: WebhookApi::default(),
             pusher: Pusher::new(config),
+            lines: Lines::default(),
             resources: Resources::of(config),
             pages,
         }
@@ -92,6 +97,10 @@ impl Adapters {
         self.management.enable_host_metrics();
     }
 
+    pub(crate) fn configure(&mut self, options: &Options) {
+        self.lines = Lines::new(options.listeners());
+    }
+
     /// The adapter table. Ids are consecutive from 0.
     fn get(&mut self, id: AdapterId) -> Option<&mut dyn Adapter> {
         Some(match id {
@@ -102,6 +111,7 @@ impl Adapters {
             management::ID => &mut self.management,
             webhooks::ID => &mut self.webhooks,
             pusher::ID => &mut self.pusher,
+            lines::ID => &mut self.lines,
             _ => return None,
         })
     }
@@ -113,6 +123,16 @@ impl Adapters {
     }
 
     // Input.
+
+    /// Handles a new connection on a port of `WRS_LISTEN`.
+    pub(crate) fn on_accepted(&mut self, io: &mut Io, accepted: Accepted) {
+        self.lines.accepted(io, accepted);
+    }
+
+    /// Handles the end of such a connection's TLS handshake.
+    pub(crate) fn on_secured(&mut self, io: &mut Io, conn: ConnId) {
+        self.lines.secured(io, conn);
+    }
 
     /// Handles `Input::Received`. Returns false if the connection is not a client's.
     #[inline]

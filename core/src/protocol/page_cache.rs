@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
+use crate::broker::interface::AdapterId;
 use crate::client_memory::{Charge, ClientMemory};
 use crate::rest::{Answer, Excerpt};
 use crate::wire::encoding::Form;
@@ -26,6 +27,8 @@ pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) enum PageKey {
     /// The messages after a cursor, for a stream or a WebSocket.
     Stream(Cursor, Form),
+    /// The same in an adapter's own encoding.
+    Adapter(AdapterId, Cursor),
     /// A JSON response with messages of a history.
     Json(Excerpt),
     /// A JSON response with these frames of a channel without a history, received at this time.
@@ -79,7 +82,9 @@ impl PageCache {
         encode: impl FnOnce() -> Answer,
     ) -> (Answer, usize) {
         let offset = match &key {
-            PageKey::Stream(before, _) | PageKey::Json(Excerpt { before, .. }) => before.offset,
+            PageKey::Stream(before, _) | PageKey::Adapter(_, before) | PageKey::Json(Excerpt { before, .. }) => {
+                before.offset
+            }
             PageKey::Live(time, _) => *time,
         };
         let slot = (channel, offset, length);

@@ -35,18 +35,7 @@ pub(super) struct Dispatcher<'a> {
 impl Dispatcher<'_> {
     #[inline(always)]
     pub(super) fn handle(&mut self, input: Input<'_>) {
-        if self.control.as_ref().is_some_and(|control| control.has_work()) {
-            // The node has just started.
-            self.settle();
-        }
-        if let Some(control) = &mut self.control {
-            control
-                .set_batching(matches!(input, Input::Received { .. } | Input::Peer { .. } | Input::Persisted { .. }));
-        }
-        if self.io.broker.check_lease(&self.io.cx) {
-            self.adapters.on_node(&mut self.io, NodeEvent::Unavailable);
-            self.run_events();
-        }
+        self.begin_input(matches!(input, Input::Received { .. } | Input::Peer { .. } | Input::Persisted { .. }));
         match input {
             Input::Received { conn, bytes } => {
                 if !self.adapters.on_received(&mut self.io, conn, bytes) {
@@ -57,6 +46,22 @@ impl Dispatcher<'_> {
             other => self.handle_other(other),
         }
         self.finish_input();
+    }
+
+    /// `is_batching`: the control plane may delay its work for further inputs.
+    #[inline(always)]
+    pub(super) fn begin_input(&mut self, is_batching: bool) {
+        if self.control.as_ref().is_some_and(|control| control.has_work()) {
+            // The node has just started.
+            self.settle();
+        }
+        if let Some(control) = &mut self.control {
+            control.set_batching(is_batching);
+        }
+        if self.io.broker.check_lease(&self.io.cx) {
+            self.adapters.on_node(&mut self.io, NodeEvent::Unavailable);
+            self.run_events();
+        }
     }
 
     #[inline(never)]

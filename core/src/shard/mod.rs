@@ -23,7 +23,7 @@ use crate::broker::Broker;
 use crate::broker::router::Router;
 use crate::client_memory::ClientMemory;
 use crate::cluster::{Founders, VERSION, first_names};
-use crate::config::{Config, NodeAddress};
+use crate::config::{Config, NodeAddress, Options};
 use crate::context::{Cx, Env};
 use crate::input::Input;
 use crate::model::members;
@@ -95,6 +95,13 @@ impl Shard {
         self
     }
 
+    /// Serves the listeners in `options`, whose connections the host reports with
+    /// [`Machine::accepted`](crate::host::Machine::accepted). Call it before the first input.
+    pub fn with_options(mut self, options: &Options) -> Self {
+        self.adapters.configure(options);
+        self
+    }
+
     /// Handles one input and appends the resulting actions to `out`. `now` must not go backwards.
     #[inline]
     pub fn handle(&mut self, now: Time, input: Input<'_>, out: &mut Actions) {
@@ -148,6 +155,14 @@ impl Shard {
     /// See [`Machine::missing`](crate::host::Machine::missing).
     pub fn missing(&self, conn: ConnId) -> usize {
         self.transport.missing(&self.config, conn)
+    }
+
+    /// Handles a call of the host that is not an [`Input`].
+    pub(crate) fn call_adapters(&mut self, now: Time, out: &mut Actions, call: impl FnOnce(&mut Adapters, &mut Io)) {
+        let mut dispatcher = self.dispatcher(now, out);
+        dispatcher.begin_input(false);
+        call(dispatcher.adapters, &mut dispatcher.io);
+        dispatcher.finish_input();
     }
 
     /// See [`Machine::buffered`](crate::host::Machine::buffered).

@@ -161,6 +161,7 @@ impl Connections<'_> {
             if session.ended && matches!(session.phase, Phase::Head { .. } | Phase::Body(_)) {
                 this.finish_session(session);
             }
+            this.report_end_of_file(session);
         });
     }
 }

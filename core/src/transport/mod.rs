@@ -8,6 +8,7 @@ pub(crate) mod http1;
 pub(crate) mod input;
 mod intake;
 pub(crate) mod overload;
+pub(crate) mod raw;
 pub mod session;
 mod table;
 pub(crate) mod websocket;
@@ -253,6 +254,10 @@ impl<'a> Connections<'a> {
         let stays = match session.phase {
             Phase::Asked => !is_polling,
             Phase::Listing(..) => true,
+            Phase::Client(_) if session.is_raw => {
+                self.report_end_of_file(&session);
+                true
+            }
             Phase::Head { .. } | Phase::Body(_) if session.unsent > 0 => {
                 self.finish_session(&mut session);
                 true

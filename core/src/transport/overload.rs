@@ -50,7 +50,7 @@ impl Overload {
 pub(super) fn is_accepted_when_congested(session: &Session, bytes: usize) -> bool {
     let Phase::Client(client) = &session.phase else { return true };
     // An incomplete message is charged already.
-    client.reader.is_within() || bytes <= ALWAYS_ACCEPTED && !client.inflates
+    client.reader.is_within() || session.has_partial_raw_message() || bytes <= ALWAYS_ACCEPTED && !client.inflates
 }
 
 impl Transport {

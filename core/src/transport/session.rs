@@ -233,6 +233,8 @@ pub struct Session {
     pub(crate) input: InputState,
     /// The adapter of its client, if it has one.
     pub(crate) adapter: AdapterId,
+    /// Whether it is a byte stream without HTTP or WebSocket framing.
+    pub(crate) is_raw: bool,
 }
 
 impl Session {
@@ -254,6 +256,7 @@ impl Session {
             is_steady: false,
             input: InputState::Untracked,
             adapter: AdapterId::default(),
+            is_raw: false,
         }
     }
 
@@ -268,8 +271,17 @@ impl Session {
         is_within || !self.held.is_empty() || self.input != InputState::Untracked
     }
 
+    /// Returns whether this is a raw client whose held input is the start of one message.
+    pub(crate) fn has_partial_raw_message(&self) -> bool {
+        self.is_raw && self.client().is_some() && !self.held.is_empty() && !self.pauses.any()
+    }
+
     /// Measures the buffered input.
     pub(crate) fn buffered(&self, message_bytes_max: usize) -> Buffered {
+        if self.has_partial_raw_message() {
+            // Its length is not known in advance.
+            return Buffered { held: self.held.capacity(), arrived: self.held.len(), needed: Some(message_bytes_max) };
+        }
         let limits = message::Limits { message_bytes_max: message_bytes_max as u64 };
         let (head, progress) = match &self.phase {
             Phase::Body(arriving) => (arriving.head.size, Some(arriving.body.progress())),
@@ -287,6 +299,7 @@ impl Session {
     pub(crate) fn shrink_buffers(&mut self) {
         match &mut self.phase {
             Phase::Body(arriving) => arriving.body.shrink_to_fit(),
+            Phase::Client(_) if self.is_raw => self.held.shrink_to_fit(),
             Phase::Client(client) => client.reader.shrink_to_fit(),
             _ => {}
         }
@@ -488,6 +501,7 @@ impl Session {
             Phase::Asked => None,
             Phase::Discarding(Some(until)) => return Some(*until),
             Phase::Closing(closing) => return Some(if self.is_over() { Time::ZERO } else { closing.until }),
+            Phase::Client(client) if self.is_raw => return client.resume,
             Phase::Client(client) => return client.deadline(config.ping_interval),
             Phase::Stream(client) => return client.deadline(Some(config.beat_interval)),
         };

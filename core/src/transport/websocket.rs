@@ -192,7 +192,12 @@ impl Connections<'_> {
 
     /// Drops what is queued for a WebSocket after the frame that is being written.
     pub(crate) fn truncate(&mut self, conn: ConnId) {
-        if self.state.sessions.get(conn).is_some_and(|session| matches!(session.phase, Phase::Client(_))) {
+        if self
+            .state
+            .sessions
+            .get(conn)
+            .is_some_and(|session| matches!(session.phase, Phase::Client(_)) && !session.is_raw)
+        {
             self.cx.out.push(Action::Truncate { conn });
         }
     }

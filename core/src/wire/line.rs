@@ -98,6 +98,18 @@ impl Line {
         Ok(Line::over(Tls::server(config)?))
     }
 
+    /// Like [`Line::encrypted`], for a port that does not speak HTTP. Plaintext breaks the connection instead of being answered.
+    pub fn encrypted_only(config: Arc<ServerConfig>) -> Result<Self, TlsError> {
+        let mut tls = Tls::server(config)?;
+        tls.refuse_plain();
+        Ok(Line::over(tls))
+    }
+
+    /// Whether the line has TLS and its handshake is not complete.
+    pub fn is_handshaking(&self) -> bool {
+        self.encrypted.as_ref().is_some_and(|encrypted| encrypted.tls.is_handshaking())
+    }
+
     /// The client's end of a TLS line to `host`. It has something to write at once.
     pub fn encrypted_client(config: Arc<ClientConfig>, host: &str) -> Result<Self, TlsError> {
         Ok(Line::over(Tls::client(config, host)?))

@@ -382,6 +382,11 @@ impl Tls {
         std::mem::take(&mut self.may_be_plain) && first.first().is_some_and(u8::is_ascii_uppercase)
     }
 
+    /// Makes [`Tls::is_plain`] return false.
+    pub(super) fn refuse_plain(&mut self) {
+        self.may_be_plain = false;
+    }
+
     /// Takes ciphertext from the socket and adds the plaintext in it to `plain`. Returns true if the other end has said
     /// that it sends no more (close_notify).
     pub fn received(&mut self, mut cipher: &[u8], plain: &mut Vec<u8>) -> Result<bool, TlsFault> {

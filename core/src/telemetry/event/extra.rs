@@ -52,6 +52,10 @@ events! {
     Warn "history-memory-low" HistoryMemoryLow { used: u64, limit: u64, nodes: u64 }
     /// This node stops before it has handed over all of its histories.
     Warn "history-handover-incomplete" HistoryHandoverIncomplete {}
+    /// A port of `WRS_LISTEN` is open.
+    Info "listener-started" ListenerStarted { url: String }
+    /// A port of `WRS_LISTEN` has closed `times` connections for this reason, the last one from the address `from`.
+    Warn "listener-rejected" ListenerRejected { listener: String, reason: &'static str, from: String, times: u64 }
     /// This node did not run for `ms` milliseconds.
     Warn "node-stalled" NodeStalled { ms: u64 }
     /// Pusher webhook events were dropped without being delivered.

@@ -1,0 +1,260 @@
+//! The setting `WRS_LISTEN`: additional TCP ports, each described by a URL.
+
+use std::net::{IpAddr, SocketAddr};
+
+use super::value::{self, Read};
+use super::{AddressBlock, Config};
+use crate::base::cursor::Since;
+use crate::base::id::ChannelId;
+use crate::base::text::{is_same_name, shorten};
+
+const EXAMPLE: &str = "lines://127.0.0.1:9001/CHANNEL?may=send";
+
+/// The value of the parameter `may`.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct Permissions {
+    pub(crate) receive: bool,
+    pub(crate) send: bool,
+}
+
+/// A TCP port on which each connection is a client of one channel.
+///
+/// A host binds [`Listener::address`] and reports each connection with [`Machine::accepted`](crate::host::Machine::accepted).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Listener {
+    address: SocketAddr,
+    is_tls: bool,
+    /// The addresses that may connect. Empty only on a loopback address, where it allows all.
+    from: Vec<AddressBlock>,
+    pub(crate) channel: ChannelId,
+    pub(crate) may: Permissions,
+    pub(crate) echo: bool,
+    pub(crate) pull: bool,
+    pub(crate) since: Since,
+}
+
+impl Listener {
+    /// The maximum number of listeners of a node.
+    pub const COUNT_MAX: usize = 64;
+
+    /// The address to bind. Port 0 means any free port.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Whether connections use TLS, with the certificate of the API.
+    pub fn is_tls(&self) -> bool {
+        self.is_tls
+    }
+
+    /// Whether a client at this address may connect.
+    pub(crate) fn allows(&self, peer: IpAddr) -> bool {
+        self.from.is_empty() || self.from.iter().any(|block| block.contains(peer))
+    }
+
+    fn parse(url: &str, id_length: usize) -> Read<Self> {
+        let (scheme, rest) = url.split_once("://").ok_or_else(|| format!("expected a URL such as {EXAMPLE}"))?;
+        if !scheme.eq_ignore_ascii_case("lines") {
+            return Err(format!("{}:// is not supported; the only protocol is lines://", shorten(scheme)));
+        }
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (address, channel) = rest.split_once('/').unwrap_or((rest, ""));
+        let address = address.parse().map_err(|_| "expected an IP address and a port, such as 127.0.0.1:9001")?;
+        let channel = ChannelId::parse(channel, id_length).ok_or_else(|| {
+            format!(
+                "the path must be a channel id, such as /{}",
+                ChannelId::from_bits(u128::MAX / 7, id_length).display(id_length)
+            )
+        })?;
+        let may = Permissions::default();
+        let mut listener = Listener {
+            address,
+            is_tls: false,
+            from: Vec::new(),
+            channel,
+            may,
+            echo: false,
+            pull: true,
+            since: Since::Now,
+        };
+        let mut seen: Vec<&str> = Vec::new();
+        for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
+            let (name, text) = parameter.split_once('=').unwrap_or((parameter, ""));
+            if seen.iter().any(|earlier| is_same_name(earlier, name)) {
+                return Err(format!("{name} is given twice"));
+            }
+            listener.set(name, text).map_err(|allowed| format!("{} {allowed}", shorten(name)))?;
+            seen.push(name);
+        }
+        if listener.may == may {
+            return Err("may is required: add may=send, may=receive or may=send,receive".to_owned());
+        }
+        if listener.since != Since::Now && !listener.may.receive {
+            return Err("since requires may=receive".to_owned());
+        }
+        if listener.from.is_empty() && !listener.address.ip().to_canonical().is_loopback() {
+            return Err("its clients need no token, so an address other than loopback requires a list of allowed \
+                        clients, such as from=10.0.0.0/8"
+                .to_owned());
+        }
+        Ok(listener)
+    }
+
+    fn set(&mut self, name: &str, text: &str) -> Read<()> {
+        // As in the API's URLs, a name without a value means true.
+        let switch = || if text.is_empty() { Ok(true) } else { value::switch(text) };
+        match name.to_ascii_lowercase().as_str() {
+            "may" => self.may = permissions(text).ok_or("must be send, receive or send,receive")?,
+            "echo" => self.echo = switch()?,
+            "pull" => self.pull = switch()?,
+            "tls" => self.is_tls = switch()?,
+            "since" => self.since = Since::parse(text).ok_or_else(|| format!("must be {}", Since::ALLOWED))?,
+            "from" => self.from = value::blocks(text)?,
+            _ => return Err("is not a parameter; use may, echo, pull, since, from or tls".to_owned()),
+        }
+        Ok(())
+    }
+}
+
+fn permissions(text: &str) -> Option<Permissions> {
+    text.split(',').try_fold(Permissions::default(), |may, word| match word {
+        _ if is_same_name(word, "send") => Some(Permissions { send: true, ..may }),
+        _ if is_same_name(word, "receive") => Some(Permissions { receive: true, ..may }),
+        _ => None,
+    })
+}
+
+/// Parses the value of `WRS_LISTEN`.
+pub(super) fn parse_list(text: &str, id_length: usize) -> Read<Vec<Listener>> {
+    let urls = split_urls(text);
+    if urls.len() > Listener::COUNT_MAX {
+        return Err(format!("must have at most {} URLs", Listener::COUNT_MAX));
+    }
+    let parse =
+        |(url, number): (&String, usize)| Listener::parse(url, id_length).map_err(|why| format!("URL {number}: {why}"));
+    urls.iter().zip(1..).map(parse).collect()
+}
+
+/// Splits at whitespace, and at commas that a scheme follows. Other commas separate the values of a parameter.
+fn split_urls(text: &str) -> Vec<String> {
+    let mut urls: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        for (position, part) in word.split(',').filter(|part| !part.is_empty()).enumerate() {
+            match urls.last_mut().filter(|_| position > 0 && !part.contains("://")) {
+                Some(url) => url.extend([",", part]),
+                None => urls.push(part.to_owned()),
+            }
+        }
+    }
+    urls
+}
+
+/// Checks the listeners against each other and against the other settings.
+pub(super) fn check(listeners: &[Listener], config: &Config) -> Result<(), String> {
+    let mut taken = vec![
+        (SocketAddr::new(config.bind, config.api_port), "WRS_API_PORT"),
+        (SocketAddr::new(config.node_bind(), config.node_port), "WRS_NODE_PORT"),
+    ];
+    for &Listener { address, is_tls, .. } in listeners {
+        if is_tls && config.tls.is_none() {
+            return Err(format!(
+                "WRS_LISTEN: tls=true on {address} uses the API's certificate and requires WRS_SSL=true"
+            ));
+        }
+        if let Some((_, user)) = taken.iter().find(|(other, _)| *other == address && address.port() != 0) {
+            return Err(format!("WRS_LISTEN: {address} is already used by {user}"));
+        }
+        taken.push((address, "another listener"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{HostFacts, Options};
+
+    const BOTH: Permissions = Permissions { receive: true, send: true };
+
+    fn parse_with(urls: &str, more: &[(&str, &str)]) -> Result<Vec<Listener>, String> {
+        let env = [("WRS_LISTEN", urls)].into_iter().chain(more.iter().copied());
+        let env = env.map(|(name, value)| (name.into(), value.into()));
+        let (_, options) = Options::parse_os([], env, &HostFacts::default()).map_err(|error| error.to_string())?;
+        Ok(options.listeners().to_vec())
+    }
+
+    fn parse(urls: &str) -> Result<Vec<Listener>, String> {
+        parse_with(urls, &[])
+    }
+
+    #[test]
+    fn only_may_is_required() {
+        let expected = Listener {
+            address: ([127, 0, 0, 1], 9001).into(),
+            is_tls: false,
+            from: Vec::new(),
+            channel: ChannelId::from_bits(0xD679_05F5, 4),
+            may: Permissions { receive: false, send: true },
+            echo: false,
+            pull: true,
+            since: Since::Now,
+        };
+        assert_eq!(parse("lines://127.0.0.1:9001/D679-05F5?may=send"), Ok(vec![expected]));
+    }
+
+    #[test]
+    fn every_parameter_is_read() {
+        let url = "LINES://[::]:0/ab-cd?may=receive,send&echo&pull=no&since=-5&from=10.0.0.0/8,::1&tls=true";
+        let tls = [("WRS_SSL", "true"), ("WRS_SSL_CERT_PATH", "c"), ("WRS_SSL_KEY_PATH", "k"), ("WRS_ID_LENGTH", "2")];
+        let listener = parse_with(url, &tls).unwrap().remove(0);
+        assert_eq!((listener.channel.bits(), listener.may, listener.since), (0xABCD, BOTH, Since::Last(5)));
+        assert!(listener.echo && !listener.pull && listener.is_tls());
+        let allowed = ["10.1.2.3", "::ffff:10.1.2.3", "::1", "11.0.0.1", "127.0.0.1"];
+        assert_eq!(allowed.map(|peer| listener.allows(peer.parse().unwrap())), [true, true, true, false, false]);
+    }
+
+    #[test]
+    fn urls_are_separated_by_whitespace_or_commas() {
+        for separator in [" ", ",", ", ", "\n", " , "] {
+            let urls = [1, 2].map(|port| format!("lines://127.0.0.1:{port}/D679-05F5?may=send,receive"));
+            let listeners = parse(&urls.join(separator)).unwrap();
+            let found: Vec<_> = listeners.iter().map(|listener| (listener.address().port(), listener.may)).collect();
+            assert_eq!(found, [(1, BOTH), (2, BOTH)], "{separator:?}");
+        }
+        let many = |count| parse(&"lines://127.0.0.1:0/D679-05F5?may=send ".repeat(count));
+        assert_eq!(many(64).unwrap().len(), 64);
+        assert!(many(65).unwrap_err().contains("at most 64"));
+    }
+
+    #[test]
+    fn a_bad_url_is_refused_with_the_reason() {
+        let good = "lines://127.0.0.1:9001/D679-05F5?may=send";
+        for (urls, reason) in [
+            ("json://0.0.0.0:9000", "json:// is not supported"),
+            ("9001", "expected a URL"),
+            ("lines://localhost:9001/D679-05F5?may=send", "an IP address and a port"),
+            ("lines://127.0.0.1/D679-05F5?may=send", "an IP address and a port"),
+            ("lines://127.0.0.1:9001?may=send", "must be a channel id"),
+            ("lines://127.0.0.1:9001/sensors:hall?may=send", "must be a channel id"),
+            ("lines://127.0.0.1:9001/D679-05F5", "may is required"),
+            ("lines://127.0.0.1:9001/D679-05F5?may=", "may must be"),
+            ("lines://127.0.0.1:9001/D679-05F5?may=send,all", "may must be"),
+            ("lines://0.0.0.0:9001/D679-05F5?may=send", "from=10.0.0.0/8"),
+            ("lines://[::]:9001/D679-05F5?may=send&from=", "from=10.0.0.0/8"),
+            ("lines://127.0.0.1:8080/D679-05F5?may=send", "used by WRS_API_PORT"),
+            ("lines://127.0.0.1:4000/D679-05F5?may=send", "used by WRS_NODE_PORT"),
+            (&format!("{good} {good}"), "used by another listener"),
+            (&format!("{good} lines://"), "URL 2"),
+            (&format!("{good}&May=receive"), "May is given twice"),
+            (&format!("{good}&form=10.0.0.0/8"), "form is not a parameter"),
+            (&format!("{good}&from=10.0.0.0/33"), "from must be"),
+            (&format!("{good}&echo=maybe"), "echo must be true or false"),
+            (&format!("{good}&since=soon"), "since must be"),
+            (&format!("{good}&since=all"), "since requires may=receive"),
+            (&format!("{good}&tls=true"), "requires WRS_SSL=true"),
+        ] {
+            let error = parse(urls).unwrap_err();
+            assert!(error.contains("WRS_LISTEN") && error.contains(reason), "{urls}: {error}");
+        }
+    }
+}

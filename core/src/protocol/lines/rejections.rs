@@ -1,0 +1,66 @@
+//! Counts and logs rejected connections. The protocol cannot tell the client why, so the log is the only place that does.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use http::StatusCode;
+
+use crate::base::id::ConnId;
+use crate::base::time::Time;
+use crate::broker::interface::Rejection;
+use crate::config::Listener;
+use crate::protocol::io::Io;
+use crate::telemetry::event::{ExtraEvent, LIMIT_SILENCE};
+
+/// Why a connection was rejected.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Reason {
+    Address,
+    OpenFiles,
+    TlsTimeout,
+    WrongProtocol,
+    Broker(Rejection),
+}
+
+impl Reason {
+    /// The text for the log, and the status under which `wrs_clients_refused_total` counts it.
+    fn describe(self) -> (&'static str, StatusCode) {
+        match self {
+            Reason::Address => ("the address is not listed in from", StatusCode::FORBIDDEN),
+            Reason::OpenFiles => ("too many open files", StatusCode::SERVICE_UNAVAILABLE),
+            Reason::TlsTimeout => ("the TLS handshake timed out", StatusCode::BAD_REQUEST),
+            Reason::WrongProtocol => ("the client sent HTTP or TLS instead of lines", StatusCode::BAD_REQUEST),
+            Reason::Broker(Rejection::NoChannel) => ("the channel does not exist", StatusCode::NOT_FOUND),
+            Reason::Broker(Rejection::NodeFull) => ("WRS_MAX_CLIENTS is reached", StatusCode::SERVICE_UNAVAILABLE),
+            Reason::Broker(Rejection::ChannelFull) => ("clientLimit is reached", StatusCode::TOO_MANY_REQUESTS),
+            Reason::Broker(Rejection::AddressFull) => {
+                ("WRS_MAX_CLIENTS_PER_ADDRESS is reached", StatusCode::TOO_MANY_REQUESTS)
+            }
+            Reason::Broker(Rejection::Unavailable | Rejection::TokenEnded) => {
+                ("the node or the channel is unavailable", StatusCode::SERVICE_UNAVAILABLE)
+            }
+        }
+    }
+}
+
+/// Logs each reason at most once per [`LIMIT_SILENCE`] and listener.
+#[derive(Default, Debug)]
+pub(super) struct Rejections {
+    /// When the next event may be logged, and the rejections since the last one.
+    recent: BTreeMap<(SocketAddr, &'static str), (Time, u64)>,
+}
+
+impl Rejections {
+    pub(super) fn record(&mut self, io: &mut Io, conn: ConnId, listener: &Listener, reason: Reason) {
+        let Some(from) = io.transport.peer_address(conn) else { return };
+        let (reason, status) = reason.describe();
+        io.count_refusal(conn, status);
+        let (silent_until, count) = self.recent.entry((listener.address(), reason)).or_default();
+        *count += 1;
+        if *silent_until <= io.cx.now {
+            *silent_until = io.cx.now + LIMIT_SILENCE;
+            let (listener, from, times) = (listener.address().to_string(), from.to_string(), std::mem::take(count));
+            io.cx.out.log(ExtraEvent::ListenerRejected { listener, reason, from, times });
+        }
+    }
+}
