@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use wrs_core::action::{Action, Actions};
 use wrs_core::boot::Boot;
-use wrs_core::config::Config;
+use wrs_core::config::{Config, Options};
+use wrs_core::host::{Accepted, Machine};
 use wrs_core::id::{ConnId, ShardId};
 use wrs_core::input::Input;
 use wrs_core::peer::PeerMessage;
@@ -17,6 +18,8 @@ use wrs_core::time::Time;
 
 /// Inputs that one run may lead to; more is a loop.
 const INPUTS_MAX: u32 = 100_000;
+/// The size of the largest message.
+pub const MESSAGE_BYTES_MAX: usize = 300;
 
 /// Shards with queues between them.
 pub struct Node {
@@ -46,7 +49,7 @@ fn boot(shards: u16) -> Boot {
             .map(|shards| {
                 let config = Config {
                     shards,
-                    message_bytes_max: 300,
+                    message_bytes_max: MESSAGE_BYTES_MAX,
                     send_buffer_bytes_max: 1_200,
                     body_bytes_max: 200,
                     header_bytes_max: 500,
@@ -68,9 +71,14 @@ fn boot(shards: u16) -> Boot {
 impl Node {
     /// A node of 1 to 3 shards.
     pub fn new(shards: u16) -> Node {
+        Node::with_options(shards, &Options::default())
+    }
+
+    /// The same with listeners.
+    pub fn with_options(shards: u16, options: &Options) -> Node {
         let boot = boot(shards);
         Node {
-            shards: (0..shards).map(|here| Shard::new(ShardId(here), boot.clone())).collect(),
+            shards: (0..shards).map(|here| Shard::new(ShardId(here), boot.clone()).with_options(options)).collect(),
             parcels: VecDeque::new(),
             now: Time::from_millis(1),
             sent: BTreeMap::new(),
@@ -133,6 +141,16 @@ impl Node {
     pub fn open(&mut self, here: usize, conn: ConnId) {
         self.open.insert((here, conn));
         self.tell(here, Input::Opened { conn, from: IpAddr::from([127, 0, 0, 1]) });
+    }
+
+    /// A connection is accepted on a port of `WRS_LISTEN`.
+    pub fn accept(&mut self, here: usize, conn: ConnId, listener: usize) {
+        self.open.insert((here, conn));
+        let mut actions = Actions::new();
+        self.shards[here].accepted(self.now, Accepted::new(conn, IpAddr::from([127, 0, 0, 1]), listener), &mut actions);
+        for action in actions.drain() {
+            self.perform(here, action);
+        }
     }
 
     /// A client sends; what a paused socket does not take waits.

@@ -9,10 +9,11 @@ use std::path::Path;
 type Target = fn(&[u8]);
 
 /// Each target and its name.
-const TARGETS: [(&str, Target); 8] = [
+const TARGETS: [(&str, Target); 9] = [
     ("frame", wrs_fuzz::frame::run),
     ("http", wrs_fuzz::http::run),
     ("line", wrs_fuzz::line::run),
+    ("lines", wrs_fuzz::lines::run),
     ("link", wrs_fuzz::link::run),
     ("raft", wrs_fuzz::raft::run),
     ("reach", wrs_fuzz::reach::run),

@@ -24,6 +24,11 @@ pub fn check(guard: Guard, transport: Transport, sign: Sign) {
         Guard::Expiry => token_end(transport, sign, |world, _| world.wait(2 * SECOND)),
         Guard::AllowedOrigins => origins(transport, "WRS_ALLOWED_ORIGINS", sign),
         Guard::CorsOrigins => origins(transport, "WRS_CORS_ORIGINS", sign),
+        Guard::SourceAddress => {
+            let world = World::new(transport, &[]);
+            let outsider = Identity { from: [198, 51, 100, 1].into(), ..world.identity() };
+            admission(world, None, &[outsider], sign);
+        }
         // The owner is a client too, at another address.
         Guard::NodeClients => client_limit(World::new(transport, &["WRS_MAX_CLIENTS=2"]), sign),
         Guard::ChannelClients => client_limit(World::with_client_limit(transport, &[], 2), sign),
@@ -241,6 +246,13 @@ fn drain(transport: Transport, sign: Sign) {
 
 fn arrival_during_drain(transport: Transport, sign: Sign) {
     let mut world = World::new(transport, &[]);
+    if transport == Transport::Lines {
+        // There is no request: the client arrives with its connection.
+        world.node.drain();
+        let client = world.connect(&world.identity());
+        assert_sign(&world, client, sign);
+        return assert_drains(&mut world);
+    }
     let client = world.add(transport, world.identity());
     // The request's first byte arrives before the drain, so the connection is not idle.
     world.node.delay_after_first_byte(world.conn(client));

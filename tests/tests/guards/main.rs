@@ -21,6 +21,7 @@ macro_rules! enumerate {
 }
 
 mod checks;
+mod lines;
 mod node;
 mod regressions;
 mod transport;
@@ -46,6 +47,8 @@ enumerate! {
         AllowedOrigins,
         /// `WRS_CORS_ORIGINS`.
         CorsOrigins,
+        /// `from` in `WRS_LISTEN`.
+        SourceAddress,
         /// `WRS_MAX_CLIENTS`.
         NodeClients,
         /// `clientLimit`.
@@ -95,6 +98,9 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
     const NO_TOKENS: Cell = NotApplicable("Pusher has no scoped tokens; a backend terminates a user's connections");
     const NO_CATALOGUE: Cell = NotApplicable("Pusher channels are not created, configured or deleted");
     const REST: Cell = NotApplicable("it is a REST request, which CorsOrigins covers");
+    const LISTENER: Cell = NotApplicable("a listener has no tokens; SourceAddress decides who may connect");
+    const NO_BROWSERS: Cell = NotApplicable("a listener closes every connection that starts like a browser's");
+    const HAS_TOKENS: Cell = NotApplicable("clients of the API port are authorized by token or key");
     /// EventSource gives up on any status but 200, so it gets a stream that closes at once.
     const RECONNECT: Cell = Enforced(Code(1001));
     let code = |code| Enforced(Code(code));
@@ -104,17 +110,20 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => {
                 NotApplicable("Pusher's libraries cannot send the API token; apps have their own keys")
             }
+            Lines => LISTENER,
         },
         Token => match transport {
             WebSocket | Sse | Stream | HistoryPoll | QueuePoll | Post | Request | PusherBackend => code(401),
             PusherSocket => code(4001),
             PusherStreaming | PusherPolling => code(404),
+            Lines => LISTENER,
         },
         MayReceive => match transport {
             WebSocket => Enforced(Silent),
             Sse | Stream | HistoryPoll | QueuePoll => code(403),
             PusherSocket | PusherStreaming | PusherPolling => Enforced(Error("AuthError")),
             Post | Request | PusherBackend => PUBLISHES_ONLY,
+            Lines => Enforced(Silent),
         },
         MayPublish => match transport {
             WebSocket => Enforced(Error("may-not-send")),
@@ -122,62 +131,79 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             PusherSocket | PusherStreaming | PusherPolling => code(4301),
             PusherBackend => code(401),
             Sse | Stream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
+            Lines => Enforced(Error("may-not-send")),
         },
         Revocation | Expiry => match transport {
             WebSocket | Sse | Stream => code(4401),
             HistoryPoll | QueuePoll | Post | Request => code(401),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_TOKENS,
+            Lines => LISTENER,
         },
         AllowedOrigins => match transport {
             WebSocket | Sse | Stream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => code(403),
             HistoryPoll | Post | Request | PusherBackend => REST,
+            Lines => NO_BROWSERS,
         },
         CorsOrigins => match transport {
             Sse | Stream | HistoryPoll | QueuePoll => Enforced(Hidden),
             Post | Request | PusherStreaming | PusherPolling | PusherBackend => code(403),
             WebSocket | PusherSocket => NotApplicable("browsers do not apply CORS to WebSockets; AllowedOrigins does"),
+            Lines => NO_BROWSERS,
+        },
+        SourceAddress => match transport {
+            Lines => Enforced(Disconnected),
+            WebSocket | Sse | Stream | HistoryPoll | QueuePoll | Post | Request => HAS_TOKENS,
+            PusherSocket | PusherStreaming | PusherPolling | PusherBackend => HAS_TOKENS,
         },
         NodeClients => match transport {
             WebSocket | Stream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => code(503),
             Sse => RECONNECT,
             HistoryPoll | Post | Request | PusherBackend => NO_CLIENT,
+            Lines => Enforced(Disconnected),
         },
         ChannelClients => match transport {
             WebSocket | Stream | QueuePoll => code(429),
             Sse => RECONNECT,
             HistoryPoll | Post | Request => NO_CLIENT,
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_CATALOGUE,
+            Lines => Enforced(Disconnected),
         },
         AddressClients => match transport {
             WebSocket | Stream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => code(429),
             Sse => RECONNECT,
             HistoryPoll | Post | Request | PusherBackend => NO_CLIENT,
+            Lines => Enforced(Disconnected),
         },
         OpenFiles => match transport {
             WebSocket | Stream | HistoryPoll | QueuePoll | Post | Request => code(503),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => code(503),
             Sse => RECONNECT,
+            Lines => Enforced(Disconnected),
         },
         MessageRate => match transport {
             WebSocket | Post | Request | PusherSocket | PusherStreaming | PusherPolling => Enforced(Silent),
             PusherBackend => NotApplicable("a backend holds the app's secret and publishes for all of its users"),
             Sse | Stream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
+            Lines => Enforced(Silent),
         },
         MessageSize => match transport {
             WebSocket | PusherSocket => code(1009),
             Post | Request | PusherStreaming | PusherPolling | PusherBackend => code(413),
             Sse | Stream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
+            Lines => Enforced(Disconnected),
         },
         SendBuffer => match transport {
             WebSocket | PusherSocket | PusherPolling => code(1013),
             Sse | Stream | PusherStreaming => Enforced(Disconnected),
             HistoryPoll | QueuePoll => NotApplicable("nothing is queued for a client between two polls"),
             Post | Request | PusherBackend => PUBLISHES_ONLY,
+            Lines => Enforced(Disconnected),
         },
         ChannelDeletion => match transport {
             WebSocket | Sse | Stream => code(4404),
             HistoryPoll | QueuePoll | Post | Request => code(404),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_CATALOGUE,
+            Lines => Enforced(Disconnected),
         },
         Drain => match transport {
             WebSocket | Sse | Stream | PusherSocket => code(1001),
@@ -185,6 +211,7 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             // A delayed message has not been published. A request has been, and its outcome is unknown.
             Post => code(503),
             Request => code(504),
+            Lines => Enforced(Disconnected),
         },
         ArrivalDuringDrain => match transport {
             WebSocket | Stream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => code(503),
@@ -192,6 +219,7 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             // These are answered without waiting. The only worker has been disconnected.
             HistoryPoll | Post | PusherBackend => Enforced(Disconnected),
             Request => code(503),
+            Lines => Enforced(Disconnected),
         },
     }
 }

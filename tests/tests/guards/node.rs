@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use wrs_core::action::{Action, Actions};
 use wrs_core::boot::Boot;
-use wrs_core::config::{Config, HostFacts};
+use wrs_core::client_memory::ClientMemory;
+use wrs_core::config::{Config, HostFacts, Options};
+use wrs_core::host::{Accepted, Machine};
 use wrs_core::id::{ConnId, ShardId};
 use wrs_core::input::Input;
 use wrs_core::peer::PeerMessage;
@@ -62,10 +64,17 @@ impl Node {
     /// Starts a node with settings of the form `NAME=value`.
     pub fn start(settings: &[&str]) -> Node {
         let pairs = settings.iter().map(|setting| setting.split_once('=').unwrap());
-        let variables = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let config = Config::parse([], variables, &HostFacts::default()).unwrap().config;
-        let boot = Boot::new(Arc::new(Config { shards: SHARDS as u16, ..config }), [7; 32], 8080, None);
-        let shards = (0..SHARDS).map(|shard| Shard::new(ShardId(shard as u16), boot.clone())).collect();
+        let variables = pairs.map(|(name, value)| (name.into(), value.into()));
+        let (parsed, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
+        let boot = Boot::new(Arc::new(Config { shards: SHARDS as u16, ..parsed.config }), [7; 32], 8080, None);
+        let memory = ClientMemory::new(options.client_memory(&boot.config));
+        let shards = (0..SHARDS)
+            .map(|shard| {
+                Shard::new(ShardId(shard as u16), boot.clone())
+                    .with_client_memory(memory.clone())
+                    .with_options(&options)
+            })
+            .collect();
         let (sockets, mail, log) = Default::default();
         let mut node = Node { shards, sockets, mail, holds_mail: false, now: Time::ZERO, log };
         node.advance(Duration::ZERO);
@@ -91,6 +100,18 @@ impl Node {
         let id = conn.id();
         let input = if is_last { Input::OpenedLast { conn: id, from } } else { Input::Opened { conn: id, from } };
         self.handle(conn.shard(), input);
+        conn
+    }
+
+    /// Opens a connection to a listener.
+    pub fn accept(&mut self, listener: usize, from: IpAddr, is_last: bool) -> Conn {
+        let conn = Conn(self.sockets.len());
+        self.sockets.push(Socket::default());
+        let (mut accepted, mut actions) = (Accepted::new(conn.id(), from, listener), Actions::new());
+        accepted.is_last = is_last;
+        self.shards[conn.shard()].accepted(self.now, accepted, &mut actions);
+        self.perform(conn.shard(), actions);
+        self.settle();
         conn
     }
 
@@ -157,6 +178,10 @@ impl Node {
     fn handle(&mut self, shard: usize, input: Input<'_>) {
         let mut actions = Actions::new();
         self.shards[shard].handle(self.now, input, &mut actions);
+        self.perform(shard, actions);
+    }
+
+    fn perform(&mut self, shard: usize, mut actions: Actions) {
         for action in actions.drain() {
             match action {
                 Action::Send { conn, bytes } => {

@@ -24,6 +24,8 @@ enumerate! {
         PusherPolling,
         /// Events that a backend triggers.
         PusherBackend,
+        /// A `lines://` listener.
+        Lines,
     }
 }
 
@@ -33,13 +35,14 @@ impl Transport {
     pub fn receives(self) -> bool {
         match self {
             WebSocket | Sse | Stream | HistoryPoll | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => true,
+            Lines => true,
             Post | Request | PusherBackend => false,
         }
     }
 
     pub fn publishes(self) -> bool {
         match self {
-            WebSocket | Post | Request | PusherSocket | PusherStreaming | PusherPolling | PusherBackend => true,
+            WebSocket | Post | Request | PusherSocket | PusherStreaming | PusherPolling | PusherBackend | Lines => true,
             Sse | Stream | HistoryPoll | QueuePoll => false,
         }
     }
@@ -48,7 +51,7 @@ impl Transport {
         matches!(self, PusherSocket | PusherStreaming | PusherPolling | PusherBackend)
     }
 
-    /// Its route, unless it is one of Pusher's, which are in no table.
+    /// Its route. Listeners have none, and Pusher's are in no table.
     fn route(self) -> Option<&'static str> {
         match self {
             WebSocket => Some("GET /channels/{id}/connect"),
@@ -57,7 +60,7 @@ impl Transport {
             HistoryPoll | QueuePoll => Some("GET /channels/{id}/messages"),
             Post => Some("POST /channels/{id}/messages"),
             Request => Some("POST /channels/{id}/requests"),
-            PusherSocket | PusherStreaming | PusherPolling | PusherBackend => None,
+            PusherSocket | PusherStreaming | PusherPolling | PusherBackend | Lines => None,
         }
     }
 }

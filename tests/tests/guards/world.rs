@@ -17,6 +17,8 @@ const APP: &str = "3:key:secret";
 const ROOM: &str = "private-room";
 const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
                        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+/// The permissions of each listener.
+const LISTENERS: [&str; 3] = ["send,receive", "send", "receive"];
 const STEP: Duration = Duration::from_millis(100);
 
 /// What a client presents.
@@ -29,6 +31,8 @@ pub struct Identity {
     pub from: IpAddr,
     /// Whether its connections take the last file descriptors of the process.
     pub is_last: bool,
+    /// The index in [`LISTENERS`] of the port that it connects to.
+    pub listener: usize,
 }
 
 /// A client of a [`World`].
@@ -68,6 +72,15 @@ pub fn request(method: &str, target: &str, fields: &str, body: &str) -> Vec<u8> 
     format!("{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n{fields}\r\n{body}", body.len()).into()
 }
 
+/// `WRS_LISTEN` for the channel that a world with these settings creates. Its id is the same each time, because the node's key is.
+fn listeners(settings: &[&str], limit: i64) -> String {
+    let id = World::with_client_limit(WebSocket, settings, limit).channel.replace("/channels/", "");
+    format!(
+        "WRS_LISTEN={}",
+        LISTENERS.map(|may| format!("lines://0.0.0.0:0/{id}?may={may}&from=192.0.2.0/24")).join(" ")
+    )
+}
+
 impl World {
     pub fn new(transport: Transport, settings: &[&str]) -> World {
         World::with_client_limit(transport, settings, -1)
@@ -75,7 +88,8 @@ impl World {
 
     pub fn with_client_limit(transport: Transport, settings: &[&str], limit: i64) -> World {
         let app = format!("WRS_PUSHER_APP={APP}");
-        let node = Node::start(&[settings, &[&app]].concat());
+        let listen = if transport == Lines { listeners(settings, limit) } else { "WRS_LISTEN=".to_owned() };
+        let node = Node::start(&[settings, &[&app, &listen]].concat());
         let (channel, token, clients) = Default::default();
         let mut world = World { node, transport, channel, token, clients, owner_replies: true, messages: 0 };
         let pattern = match transport {
@@ -106,13 +120,15 @@ impl World {
     /// An identity that may do everything.
     pub fn identity(&self) -> Identity {
         let from = [192, 0, 2, 2].into();
-        Identity { token: self.token.clone(), api_token: API_TOKEN, origin: None, from, is_last: false }
+        Identity { token: self.token.clone(), api_token: API_TOKEN, origin: None, from, is_last: false, listener: 0 }
     }
 
-    /// An identity with a new scoped token, and the path at which that token is revoked.
+    /// An identity with a new scoped token, and the path at which that token is revoked. It uses the listener with
+    /// the same permissions.
     pub fn scoped(&mut self, wanted: &Value) -> (Identity, String) {
         let created = self.manage("POST", &format!("{}/tokens", self.channel), &wanted.to_string());
-        let identity = Identity { token: created.text("token").unwrap(), ..self.identity() };
+        let listener = LISTENERS.iter().position(|may| wanted["may"] == json!([may])).unwrap_or(0);
+        let identity = Identity { token: created.text("token").unwrap(), listener, ..self.identity() };
         (identity, created.field("Location").unwrap().to_owned())
     }
 
@@ -125,7 +141,10 @@ impl World {
 
     /// Opens the connection of a client without sending anything.
     pub fn add(&mut self, transport: Transport, identity: Identity) -> Client {
-        let conn = self.node.open(identity.from, identity.is_last);
+        let conn = match transport {
+            Lines => self.node.accept(identity.listener, identity.from, identity.is_last),
+            _ => self.node.open(identity.from, identity.is_last),
+        };
         let state = State { transport, identity, conn, senders: Vec::new(), polls: 0, replies: 0, is_stalled: false };
         self.clients.push(state);
         Client(self.clients.len() - 1)
@@ -148,7 +167,7 @@ impl World {
             }
             PusherStreaming => self.fallback(client, "xhr_streaming", ""),
             PusherPolling => self.fallback(client, "xhr", ""),
-            Post | Request | PusherBackend => return,
+            Post | Request | PusherBackend | Lines => return,
         };
         self.clients[client.0].polls += 1;
         self.node.write(self.conn(client), &bytes);
@@ -169,6 +188,7 @@ impl World {
         let conn = self.conn(client);
         let bytes = match self.clients[client.0].transport {
             WebSocket => return self.node.write_text(conn, text),
+            Lines => format!("{text}\n").into(),
             Post => self.native(client, "POST", "messages?", "", text),
             Request => self.native(client, "POST", "requests?wait=30s", "", text),
             PusherBackend => self.trigger(client, text),
@@ -278,6 +298,9 @@ impl World {
 
     /// The HTTP statuses and the close and error codes that a client was sent.
     pub fn codes(&self, client: Client) -> Vec<u16> {
+        if self.clients[client.0].transport == Lines {
+            return Vec::new();
+        }
         let told = self.told(client).replace('\\', "");
         let after = |prefix| told.split(prefix).skip(1);
         let number = |text: &str| text.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();

@@ -335,6 +335,21 @@ scenarios! {
         a_refusal_names_the_limit_or_the_cause
         a_guide_reads_the_same_however_it_was_saved
     }
+    lines {
+        lines_and_websocket_messages_are_exchanged
+        complete_lines_are_published_after_the_client_has_closed
+        jobs_go_round_robin_to_clients_that_pull
+        requests_replies_and_errors_are_lines
+        since_replays_the_history
+        a_stalled_reader_of_a_history_catches_up [long]
+        a_stalled_reader_is_disconnected_and_others_continue [long]
+        bad_input_closes_the_connection
+        only_listed_addresses_and_no_more_than_the_limit_connect
+        deleting_the_channel_closes_its_connections
+        #[cfg(unix)] a_drain_closes_connections_and_listeners
+        tls_is_per_listener_and_never_falls_back_to_plaintext [long]
+        a_listener_that_cannot_work_stops_the_start
+    }
     shards {
         connections_are_spread_evenly [long]
         a_channel_spans_all_shards
