@@ -92,7 +92,10 @@ test("a private channel is closed to who has no signature", async (t) => {
     channelAuthorization: { customHandler: (_, done) => done(null, { auth: `${key}:00` }) },
   });
   t.after(() => pusher.disconnect());
+  // The Java client reacts only to `pusher:error`.
+  const error = next(pusher.connection, "error");
   const refused = await next(pusher.subscribe("private-talk"), "pusher:subscription_error");
+  assert.equal((await error).data.code, 4009);
   assert.deepEqual([refused.type, refused.status], ["AuthError", 401]);
 });
 
@@ -148,6 +151,46 @@ test("a user who has signed in is reached, and sent away", async (t) => {
   const gone = next(anna.connection, "disconnected");
   await backend.terminateUserConnections("anna");
   await gone;
+});
+
+test("a signed-in user joins a presence channel without channel_data", async (t) => {
+  const pusher = new Pusher(key, {
+    ...options("dora"),
+    userAuthentication: {
+      customHandler: ({ socketId }, done) => done(null, backend.authenticateUser(socketId, { id: "dora", user_info: { age: 7 } })),
+    },
+    channelAuthorization: {
+      customHandler: ({ channelName, socketId }, done) => done(null, backend.authorizeChannel(socketId, channelName)),
+    },
+  });
+  t.after(() => pusher.disconnect());
+  pusher.signin();
+  await next(pusher.connection, "connected");
+  await pusher.user.signinDonePromise;
+  const members = await next(pusher.subscribe("presence-signed-in"), "pusher:subscription_succeeded");
+  assert.deepEqual(members.me, { id: "dora", info: { age: 7 } });
+});
+
+test("a batch with an invalid event sends nothing", async (t) => {
+  const channel = await subscribed(client(t, "anna"), "atomic");
+  const first = next(channel, "step");
+  const valid = { channel: "atomic", name: "step", data: "rejected" };
+  for (const invalid of [{ channel: "no spaces" }, { socket_id: "none" }]) {
+    await assert.rejects(backend.post({ path: "/batch_events", body: { batch: [valid, { ...valid, ...invalid }] } }), { status: 400 });
+  }
+  await backend.trigger("atomic", "step", "accepted");
+  assert.equal(await first, "accepted");
+});
+
+test("a client event does not replace the cached event", async (t) => {
+  const [annas, bens] = await Promise.all(["anna", "ben"].map((user) => subscribed(client(t, user), "private-cache-doc")));
+  const state = next(bens, "state");
+  await backend.trigger("private-cache-doc", "state", { version: 1 });
+  await state;
+  const typing = next(bens, "client-typing");
+  annas.trigger("client-typing", {});
+  await typing;
+  assert.deepEqual(await next(client(t, "carl").subscribe("private-cache-doc"), "state"), { version: 1 });
 });
 
 test("a user whose id needs percent-encoding can be terminated", async (t) => {

@@ -1,10 +1,12 @@
 """Clients and backends that were written for Pusher, with a node in its place."""
 
+import json
 import pathlib
 import subprocess
 
 import pusher
 import pytest
+from websockets.sync.client import connect
 
 HERE = pathlib.Path(__file__).resolve().parent
 APP = "3:278d425bdf160c739803:7ad3773142a6692b25b8"
@@ -40,3 +42,11 @@ def test_the_server_library_for_python_is_understood(start):
     stranger = pusher.Pusher(app_id=app, key=key, secret="wrong", host="127.0.0.1", port=node.port, ssl=False)
     with pytest.raises(pusher.errors.PusherBadAuth):
         stranger.trigger("news", "word", {})
+
+
+def test_an_unknown_key_gets_an_error_event_before_the_close(start):
+    """The Java client reports `pusher:error`, but no close code."""
+    node = start(WRS_PUSHER_APP=APP)
+    with connect(f"ws://127.0.0.1:{node.port}/app/unknown?protocol=7") as client:
+        message = json.loads(client.recv(timeout=PATIENCE))
+    assert (message["event"], message["data"]["code"]) == ("pusher:error", 4001)

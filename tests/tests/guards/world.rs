@@ -280,7 +280,8 @@ impl World {
             && polls > 0
             && self.node.pieces(conn).len() == polls
             && !self.node.has_ended(conn)
-            && self.codes(client).iter().all(|code| *code < 300)
+            // A rejected subscription is reported with error 4009, but only a close frame ends the session.
+            && self.codes(client).iter().all(|code| *code < 300 || (*code == 4009 && !self.told(client).contains("c[4009")))
     }
 
     pub fn wait(&mut self, time: Duration) {

@@ -203,7 +203,7 @@ impl Pusher {
         let (subject, shape) = match call {
             Deed::Trigger => {
                 let event = read_event(request.body).map_err(Problem::bad_request)?;
-                self.trigger(io, request.conn(), app, &event)?;
+                self.trigger(io, request.conn(), app, std::slice::from_ref(&event))?;
                 if event.info.is_empty() {
                     return Ok(Some(ok(&json!({}))));
                 }
@@ -211,7 +211,7 @@ impl Pusher {
             }
             Deed::TriggerAll => {
                 let events = read_batch(request.body).map_err(Problem::bad_request)?;
-                events.iter().try_for_each(|event| self.trigger(io, request.conn(), app, event))?;
+                self.trigger(io, request.conn(), app, &events)?;
                 if events.iter().all(|event| event.info.is_empty()) {
                     return Ok(Some(ok(&json!({}))));
                 }
@@ -259,7 +259,24 @@ impl Pusher {
         }
     }
 
-    fn trigger(&mut self, io: &mut Io, conn: ConnId, app: &PusherApp, event: &codec::Event) -> Result<(), Problem> {
+    /// Publishes all of the events, or none if one is invalid.
+    fn trigger(&mut self, io: &mut Io, conn: ConnId, app: &PusherApp, events: &[codec::Event]) -> Result<(), Problem> {
+        let excluded = events.iter().map(|event| Self::check_event(io, event)).collect::<Result<Vec<_>, _>>()?;
+        for (event, except) in events.iter().zip(excluded) {
+            for name in &event.channels {
+                let text = &channel_event(&event.name, name, &event.data, None);
+                self.publish(
+                    io,
+                    Publication { channel: channel_id(app, name), name, text, except, source: Some(conn) },
+                );
+            }
+            io.broker.flush(&mut io.cx);
+        }
+        Ok(())
+    }
+
+    /// Returns the client that does not receive the event.
+    fn check_event(io: &Io, event: &codec::Event) -> Result<ClientId, Problem> {
         if let Some(name) = event.channels.iter().find(|name| codec::Kind::of(name).is_none()) {
             return Err(Problem::bad_request(format!("Invalid channel name {:?}.", text::shorten(name))));
         }
@@ -268,18 +285,12 @@ impl Pusher {
             let detail = format!("The event data is too large. The limit is {limit} bytes (WRS_MAX_MESSAGE_SIZE).");
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
         }
-        let except = match event.socket_id.as_deref().filter(|id| !id.is_empty()) {
+        match event.socket_id.as_deref().filter(|id| !id.is_empty()) {
             Some(id) => {
-                read_socket_id(id).ok_or(Problem::bad_request("Invalid \"socket_id\". Expected the form 123.456."))?
+                read_socket_id(id).ok_or(Problem::bad_request("Invalid \"socket_id\". Expected the form 123.456."))
             }
-            None => io.broker.client(Key(0)),
-        };
-        for name in &event.channels {
-            let text = &channel_event(&event.name, name, &event.data, None);
-            self.publish(io, Publication { channel: channel_id(app, name), name, text, except, source: Some(conn) });
+            None => Ok(io.broker.client(Key(0))),
         }
-        io.broker.flush(&mut io.cx);
-        Ok(())
     }
 
     /// Asks every shard. Returns the response if this one is the only one.

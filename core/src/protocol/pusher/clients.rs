@@ -32,6 +32,9 @@ const SUBSCRIPTIONS_MAX: usize = 4_096;
 /// Approximate memory of a subscription, apart from the channel's name.
 const SUBSCRIPTION_BYTES: usize = 192;
 
+/// Pusher's error code for a missing authorization.
+const UNAUTHORIZED: u16 = 4009;
+
 /// Clients do not reconnect after these.
 const UNKNOWN_APP: Closure = Closure { code: CloseCode(4001), reason: "unknown app key" };
 const TERMINATED: Closure = Closure { code: CloseCode(4009), reason: "connection terminated by the app" };
@@ -54,13 +57,23 @@ pub(super) struct PusherClient {
     pub(super) subscriptions: BTreeMap<String, Subscription>,
     /// The user that it has signed in as.
     user: Option<String>,
-    /// The memory of `subscriptions`.
+    /// The `user_info` of its sign-in, as JSON.
+    user_info: Option<String>,
+    /// The memory of `subscriptions` and `user_info`.
     charge: Charge,
 }
 
 impl PusherClient {
     pub(super) fn new(id: ClientId, app: usize, websocket: Option<ConnId>, memory: &ClientMemory) -> Self {
-        PusherClient { id, app, websocket, subscriptions: BTreeMap::new(), user: None, charge: memory.empty_charge() }
+        PusherClient {
+            id,
+            app,
+            websocket,
+            subscriptions: BTreeMap::new(),
+            user: None,
+            user_info: None,
+            charge: memory.empty_charge(),
+        }
     }
 
     pub(super) fn sink(&self) -> Sink {
@@ -76,7 +89,7 @@ impl PusherClient {
             ("InvalidChannel", "Invalid channel name. Use 1 to 200 letters, digits or the characters _-=@,.;", 400);
         const INVALID_AUTH: SubscribeError = ("AuthError", "The subscription signature is missing or invalid.", 401);
         const NO_MEMBER: SubscribeError =
-            ("AuthError", "A presence subscription requires channel_data with a user_id.", 400);
+            ("AuthError", "A presence subscription requires a sign-in, or channel_data with a user_id.", 400);
         const NOT_SIGNED_IN: SubscribeError =
             ("AuthError", "Sign in as this user before subscribing to the channel.", 401);
         const TOO_MANY: SubscribeError =
@@ -93,7 +106,9 @@ impl PusherClient {
         if kind.is_signed_for() && !is_signed(app, request.auth.as_deref().unwrap_or_default(), &signed) {
             return Err(INVALID_AUTH);
         }
-        (kind == codec::Kind::Presence).then(|| data.and_then(Member::read).map(Arc::new).ok_or(NO_MEMBER)).transpose()
+        let signed_in = || Some(Member { user: self.user.clone()?, info: self.user_info.clone() });
+        let member = || data.map_or_else(signed_in, Member::read).map(Arc::new).ok_or(NO_MEMBER);
+        (kind == codec::Kind::Presence).then(member).transpose()
     }
 }
 
@@ -140,7 +155,12 @@ impl Pusher {
         io.conns().start_client(conn, client, ClientOptions::default());
         match app {
             _ if io.is_too_late(conn) => self.close(io, client, CloseCode::GOING_AWAY, SHUTTING_DOWN),
-            None => self.close(io, client, UNKNOWN_APP.code, UNKNOWN_APP.reason),
+            None => {
+                // The Java client reports `pusher:error`, but not a close code.
+                let error = Told::Error(Some(UNKNOWN_APP.code.0), UNKNOWN_APP.reason);
+                io.conns().send(conn, text_frame(&error.write()));
+                self.close(io, client, UNKNOWN_APP.code, UNKNOWN_APP.reason);
+            }
             Some(app) => {
                 self.clients.insert(Key::of(id), PusherClient::new(id, app, Some(conn), &io.cx.env.memory));
                 self.send(io, Key::of(id), Told::Established(&socket_id(id)));
@@ -208,7 +228,8 @@ impl Pusher {
         let reply = match &client.user {
             None => {
                 self.users.add(user_key(app, &user), key);
-                client.user = Some(user);
+                (client.user, client.user_info) = (Some(user), codec::read_user_info(user_data));
+                client.charge.resize(client.charge.bytes() + client.user_info.as_ref().map_or(0, String::len));
                 Told::SignedIn(user_data)
             }
             Some(current) if *current == user => Told::SignedIn(user_data),
@@ -229,7 +250,7 @@ impl Pusher {
         }
         let member = match client.authorize(app, &request) {
             Ok(member) => member,
-            Err((error, why, status)) => return self.send(io, key, Told::Refused(name, error, why, status)),
+            Err(error) => return self.reject_subscription(io, key, name, error),
         };
         let (channel, bytes) = (channel_id(app, name), subscription_bytes(name, member.as_deref()));
         let (id, sink) = (client.id, client.sink());
@@ -253,6 +274,15 @@ impl Pusher {
         }
         client.charge.resize(client.charge.bytes() + bytes);
         client.subscriptions.insert(request.channel, Subscription { channel, member });
+    }
+
+    fn reject_subscription(&mut self, io: &mut Io, key: Key, name: &str, error: SubscribeError) {
+        let (kind, why, status) = error;
+        self.send(io, key, Told::Refused(name, kind, why, status));
+        // The Java client ignores `pusher:subscription_error`.
+        if kind == "AuthError" {
+            self.send(io, key, Told::Error(Some(UNAUTHORIZED), why));
+        }
     }
 
     pub(super) fn on_subscribed(&mut self, io: &mut Io, key: Key, channel: ChannelId) {

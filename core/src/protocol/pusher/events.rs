@@ -32,7 +32,7 @@ pub(super) struct CacheQuery {
     latest: Option<(u64, Bytes)>,
 }
 
-/// An event for one channel.
+/// A backend's event for one channel.
 pub(super) struct Publication<'a> {
     pub(super) channel: ChannelId,
     pub(super) name: &'a str,
@@ -65,10 +65,8 @@ impl Pusher {
         let (id, user) = (client.id, subscription.member.as_ref().map(|member| &*member.user));
         self.webhooks.report(io, client.app, || json!({ "name": "client_event", "channel": name, "event": event, "data": data, "socket_id": socket_id(id), "user_id": user }));
         let text = &channel_event(event, name, data, user);
-        self.publish(
-            io,
-            Publication { channel: subscription.channel, name, text, except: id, source: client.sink().conn() },
-        );
+        // This bypasses the cache of a cache channel, which holds the backend's last event.
+        io.broker.publish_named(&mut io.cx, client.sink().conn(), subscription.channel, id, text);
     }
 
     pub(super) fn publish(&mut self, io: &mut Io, event: Publication) {

@@ -24,6 +24,16 @@ impl Member {
     }
 }
 
+/// Returns the `user_info` of a sign-in's `user_data`, as JSON.
+pub(crate) fn read_user_info(user_data: &str) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Data<'a> {
+        #[serde(borrow)]
+        user_info: Option<&'a RawValue>,
+    }
+    serde_json::from_str::<Data>(user_data).ok()?.user_info.map(|info| info.get().to_owned())
+}
+
 /// Parses a user id, which is a JSON string or number.
 pub(super) fn read_id(id: &RawValue) -> Option<String> {
     let text = id.get();

@@ -16,6 +16,7 @@ pub use crate::peer::note::{LIST_MAX, RoomView, Rooms, Whisper, Word};
 pub use app::{channel_id, is_signed, sign};
 pub use backend::{BATCH_MAX, CHANNELS_MAX, Event, Signature, read_batch, read_event};
 pub use inbound::{Said, Subscribe};
+pub(crate) use member::read_user_info;
 pub use name::{Kind, NAME_BYTES_MAX, USER_PREFIX, is_cached};
 pub use outbound::{Told, channel_event};
 pub(crate) use terminate::TerminateUser;
