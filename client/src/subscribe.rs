@@ -38,10 +38,10 @@ pub const GRAMMAR: Grammar = Grammar {
 /// [`Failure::Usage`] for what says no place.
 pub fn since(arguments: &Arguments) -> Result<Option<String>, Failure> {
     let Some(given) = arguments.text("--since") else { return Ok(None) };
-    match Since::parse(given) {
-        Some(_) => Ok(Some(text::value(given).split_whitespace().collect())),
-        None => Err(Failure::usage(format!("--since must be {}", Since::ALLOWED))),
-    }
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Since::parse_at(given, now).map_err(|allowed| Failure::usage(format!("--since must be {allowed}")))?;
+    // The server reads the plus sign of a time zone offset correctly without encoding.
+    Ok(Some(text::value(given).split_whitespace().collect()))
 }
 
 /// Prints messages.

@@ -406,6 +406,22 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
     return { id, token: (await (await fetch(`${node.origin}/channels/${id}/tokens`, request)).json()).token };
   }
 
+  test('a send-only token loses nothing in a broken connection', async () => {
+    const channel = await node.create('pub-sub', HISTORY);
+    const gate = await gateTo(node);
+    const { context, told, send } = await visit(addressOf(gate.origin, await scopedToken(channel, ['send'])));
+    const stored = async () => (await (await fetch(`${node.origin}/channels/${channel.id}/messages?token=${channel.token}`)).json()).data;
+    await eventually(told, ['open']);
+    gate.freeze();
+    gate.losesReceipts = 1;
+    await send('one', 'two');
+    await eventually(async () => (await stored()).length, 1);
+    gate.losesReceipts = 0;
+    gate.cut();
+    await eventually(async () => (await stored()).map(({ data }) => data), ['one', 'two']);
+    await context.close();
+  });
+
   test('opens where localStorage is missing, blocked or full', async () => {
     const channel = await node.create('pub-sub');
     for (const breakStorage of [

@@ -5,7 +5,7 @@
 //! no escaping in URLs, headers or events.
 
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use crate::base::text;
 
@@ -148,6 +148,27 @@ impl Since {
         }
     }
 
+    /// Like [`parse`](Self::parse), but also accepts an RFC 3339 time, which becomes an age. `now` is the time since the Unix epoch, or
+    /// zero if it is unknown.
+    ///
+    /// # Errors
+    /// What the value must be. A recent Unix timestamp is rejected, because a bare number means an age in milliseconds.
+    pub fn parse_at(text: &str, now: Duration) -> Result<Self, &'static str> {
+        const ALLOWED: &str = "a cursor, \"now\", \"all\", a count such as -5 for the last five messages, a duration such as \
+                               \"30s\", or a time such as 2026-01-31T12:00:00Z";
+        const NO_TIMESTAMP: &str =
+            "a time such as 2026-01-31T12:00:00Z or a duration such as \"30s\", not a Unix timestamp";
+        let text = text::value(text);
+        if now.is_zero() {
+            return Since::parse(text).ok_or(Since::ALLOWED);
+        }
+        if is_recent_timestamp(text, now) {
+            return Err(NO_TIMESTAMP);
+        }
+        let age = || u64::try_from(now.saturating_sub(parse_rfc_3339(text)?).as_millis()).ok();
+        Since::parse(text).or_else(|| age().map(Since::Age)).ok_or(ALLOWED)
+    }
+
     /// Parses `Last-Event-ID`. An invalid value is treated as a cursor of another log, because browsers send the header
     /// automatically and stop reconnecting after an error response.
     pub fn of_last_event_id(text: &str) -> Self {
@@ -157,6 +178,34 @@ impl Since {
     /// Returns whether the subscriber supplied a cursor, valid or not.
     pub fn is_a_place(self) -> bool {
         matches!(self, Since::Cursor(_) | Since::Nowhere)
+    }
+}
+
+/// Whether a text is a Unix time between a year ago and tomorrow, in seconds, milliseconds, microseconds or nanoseconds.
+fn is_recent_timestamp(text: &str, now: Duration) -> bool {
+    const DAY_SECS: u64 = 86_400;
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let number = text::whole(whole).filter(|_| fraction.bytes().all(|digit| digit.is_ascii_digit()));
+    let recent = now.as_secs().saturating_sub(365 * DAY_SECS)..=now.as_secs().saturating_add(DAY_SECS);
+    number.is_some_and(|number| [0, 3, 6, 9].iter().any(|digits| recent.contains(&(number / 10u64.pow(*digits)))))
+}
+
+/// Parses an RFC 3339 time into the time since the Unix epoch.
+fn parse_rfc_3339(text: &str) -> Option<Duration> {
+    // `humantime` reads only UTC, so the offset is applied here.
+    let utc = |time: &str| humantime::parse_rfc3339(&format!("{time}Z")).ok()?.duration_since(UNIX_EPOCH).ok();
+    let text = Some(text).filter(|text| text.is_ascii())?.to_ascii_uppercase();
+    if let Some(time) = text.strip_suffix('Z') {
+        return utc(time);
+    }
+    let (time, offset) = text.split_at_checked(text.len().checked_sub("+00:00".len())?)?;
+    let (sign, offset) = offset.split_at_checked(1)?;
+    let (time, offset) = (utc(time)?, utc(&format!("1970-01-01T{offset}:00"))?);
+    match sign {
+        // In a query, an unencoded plus sign arrives as a space.
+        "+" | " " => Some(time.saturating_sub(offset)),
+        "-" => Some(time + offset),
+        _ => None,
     }
 }
 
@@ -197,7 +246,38 @@ mod tests {
         assert_eq!(Since::of_last_event_id("now"), Since::Nowhere);
     }
 
+    #[test]
+    fn a_time_becomes_an_age_and_a_recent_timestamp_is_rejected() {
+        // 2026-01-31T12:00:00Z
+        let parse = |text| Since::parse_at(text, Duration::from_secs(1_769_860_800));
+        for (text, age) in [
+            ("2026-01-31T11:59:00Z", 60_000),
+            ("2026-01-31t11:59:59.750z", 250),
+            ("2026-01-31T13:29:00+01:30", 60_000),
+            ("2026-01-31T13:29:00 01:30", 60_000),
+            ("2026-01-31T06:59:00.000000-05:00", 60_000),
+            ("2030-01-01T00:00:00Z", 0),
+            ("2592000000", 2_592_000_000),
+            ("1769860000ms", 1_769_860_000),
+        ] {
+            assert_eq!(parse(text), Ok(Since::Age(age)), "{text}");
+        }
+        for timestamp in ["1769860000", "1769860000.25", "1769860000000", "1769860000000000", "1769860900000000000"] {
+            assert!(parse(timestamp).unwrap_err().contains("Unix timestamp"), "{timestamp}");
+        }
+        for invalid in ["2026-01-31", "2026-01-31T12:00:00", "2026-02-30T12:00:00Z", "2026-01-31T12:00:00+25:00", "é"]
+        {
+            assert!(parse(invalid).unwrap_err().starts_with("a cursor"), "{invalid}");
+        }
+        assert!(Since::parse_at("2026-01-31T11:59:00Z", Duration::ZERO).is_err(), "without a clock");
+    }
+
     proptest! {
+        #[test]
+        fn no_time_causes_a_panic(text in "[0-9]{4}-[01][0-9]-[0-3][0-9]T[0-2][0-9]:[0-6][0-9]:[0-6][0-9][.0-9Z:+ é-]{0,30}") {
+            prop_assert!(matches!(Since::parse_at(&text, Duration::from_secs(1)), Ok(Since::Age(_)) | Err(_)));
+        }
+
         #[test]
         fn cursor_round_trips(bits in any::<u64>(), offset in any::<u64>()) {
             let cursor = Cursor { edition: Edition::of_bits(bits), offset };

@@ -394,6 +394,11 @@ impl Broker {
         self.readers.start_read(&mut self.shared.bus(cx), tag, grant.channel(), wanted);
     }
 
+    /// Makes a read complete with its first page, even if that is empty. Returns false if it is already waiting for new messages.
+    pub(crate) fn stop_waiting(&mut self, key: Key) -> bool {
+        self.readers.stop_waiting(key)
+    }
+
     /// Returns where the read was waiting, if it had reached the end of the history.
     pub(crate) fn end_read(&mut self, cx: &mut Cx, key: Key) -> Option<(Resume, Cursor)> {
         self.readers.end_read(&mut self.shared.bus(cx), key)

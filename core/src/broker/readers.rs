@@ -125,6 +125,13 @@ impl Readers {
         self.query(bus, channel, Reader::Read(tag.key), wanted);
     }
 
+    /// Makes a read complete with its first page. Returns false if that page has already come.
+    pub(super) fn stop_waiting(&mut self, key: Key) -> bool {
+        let Some(read) = self.reads.get_mut(&key).filter(|read| read.waits_at.is_none()) else { return false };
+        read.wanted.follow = false;
+        true
+    }
+
     /// Ends a read. Returns where it was waiting, if it was.
     pub(super) fn end_read(&mut self, bus: &mut Bus, key: Key) -> Option<(Resume, Cursor)> {
         let read = self.reads.remove(&key)?;

@@ -195,6 +195,8 @@ class Channel extends EventTarget {
   readyState = 0;
   /** The cursor of the last message that was received. @type {string | null} */
   #cursor = null;
+  /** Whether the channel stores messages. A send-only client has no cursor to tell by. */
+  #hasHistory = false;
   /** Received events that are not delivered yet, oldest first. @type {Pending[]} */
   #pending = [];
   /** Whether the URL has `echo=false`. The server cannot apply that to messages published over HTTP, so the client does. */
@@ -404,7 +406,8 @@ class Channel extends EventTarget {
   }
 
   /** @param {Attempt} attempt @param {Note} note */
-  #opened(attempt, { cursor, resume, lost }) {
+  #opened(attempt, { cursor, resume, lost, history }) {
+    this.#hasHistory ||= Boolean(cursor || history);
     if (attempt !== this.#current) {
       this.#current = attempt;
       this.#tidy();
@@ -487,7 +490,7 @@ class Channel extends EventTarget {
     if (this.#isSending) return;
     this.#isSending = true;
     while (this.#current && this.#unsent.length) {
-      if (!this.#batch && this.#current.send && !(this.#cursor && this.#confirm)) this.#current.send(this.#sent(1)[0]);
+      if (!this.#batch && this.#current.send && !(this.#hasHistory && this.#confirm)) this.#current.send(this.#sent(1)[0]);
       else await this.#post(this.#places[this.#current.place]);
       this.#deliver();
     }
@@ -519,7 +522,7 @@ class Channel extends EventTarget {
   async #post(place) {
     const batch = this.#batch ??= this.#gather();
     const { count, body, size, type, key } = batch;
-    const [began, hasReceipt] = [Date.now(), Boolean(this.#cursor)];
+    const [began, hasReceipt] = [Date.now(), this.#hasHistory];
     if (began > batch.until) return this.#fire('error', { message: 'Timed out waiting for a publish receipt.', code: 0, data: this.#sent(count) });
     // A retry does without `keepalive`, because the page's other requests may have used up the quota.
     const reserved = batch.until === Infinity && keepaliveSize + size < KEEPALIVE_MAX ? size + 1 : 0;

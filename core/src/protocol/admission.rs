@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::adapter::NodeEvent;
 use super::io::{AdapterTimer, Io};
-use super::streaming;
+use super::streaming::{self, EventSource};
 use crate::base::allowance::is_overdue;
 use crate::base::time::Time;
 use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Rejection, Subscribing};
@@ -15,8 +15,8 @@ use crate::transport::http1::StreamId;
 #[derive(Debug)]
 pub(super) struct Handshake<T> {
     pub(super) stream: StreamId,
-    /// Whether it is an `EventSource`, which gives up for good after any status but 200.
-    pub(super) is_event_source: bool,
+    /// Set for an `EventSource`, which gives up for good after any status but 200.
+    pub(super) event_source: Option<EventSource>,
     pub(super) options: T,
 }
 
@@ -116,7 +116,7 @@ impl<T> Handshakes<T> {
     }
 
     fn reject(&mut self, io: &mut Io, key: Key, rejection: Rejection) {
-        let Some(Handshake { stream, is_event_source, .. }) = self.take(io, key) else { return };
+        let Some(Handshake { stream, event_source, .. }) = self.take(io, key) else { return };
         let problem = match rejection {
             Rejection::TokenEnded => return io.respond(stream, Err(Problem::token_ended())),
             Rejection::NoChannel => Problem::no_channel(),
@@ -136,8 +136,8 @@ impl<T> Handshakes<T> {
             }
         };
         io.count_refusal(stream.conn(), problem.status);
-        if is_event_source && problem.is_temporary() {
-            streaming::retry_later(io, stream)
+        if let Some(client) = event_source.filter(|_| problem.is_temporary()) {
+            streaming::retry_later(io, stream, client)
         } else {
             io.respond(stream, Err(problem))
         }

@@ -10,11 +10,12 @@ use super::adapter::{Adapter, NodeEvent};
 use super::admission::{Handshake, Handshakes};
 use super::io::{AdapterTimer, Io};
 use super::page_cache::PageKey;
-use super::request::{HttpRequest, channel, owner_unreachable};
+use super::request::{HttpRequest, channel, owner_unreachable, wall_clock};
 use super::tasks::Task;
 use crate::auth::grant::Grant;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ChannelId, ConnId};
+use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::interface::{AdapterId, Admitted, Batch, Key, NewMessages, Notification, Sink, Subscribe, Tag};
 use crate::broker::page::{after, batches};
@@ -25,7 +26,7 @@ use crate::transport::http1::StreamId;
 
 pub(super) const ID: AdapterId = AdapterId(2);
 
-/// How long the primary may take to respond to a read that does not wait for messages.
+/// How long the primary may take to respond to a read, however short its `wait` is.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a message may be on its way to a request that has left the queue.
 const LAST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -35,6 +36,10 @@ enum Source {
     History {
         limit: u64,
         newest: bool,
+        since: Since,
+        before: Option<Cursor>,
+        /// Until when the primary may take to respond.
+        primary_deadline: Time,
         /// The messages that it has waited for, until its task runs.
         arrived: Option<(Arc<NewMessages>, Resume)>,
     },
@@ -69,7 +74,7 @@ impl Polls {
         let settings = channel(io.broker, grant.channel())?;
         let (has_history, has_queue) = (settings.history.is_some(), settings.pattern.gives_single_messages());
         let read = (has_history || has_queue)
-            .then(|| ReadHistory::read(request.query(), &request.head.headers))
+            .then(|| ReadHistory::read_at(request.query(), &request.head.headers, wall_clock(io)))
             .transpose()?;
         match read {
             Some(read) if has_history => self.read_history(io, request.stream, &grant, &read),
@@ -78,7 +83,7 @@ impl Polls {
             Some(read) if !read.wait.is_zero() => {
                 let subscription = Subscribe { once: true, ..request.subscription(io, grant, false)? };
                 let subscribing = io.broker.subscribe(&mut io.cx, ID, subscription).ok_or_else(Problem::no_channel)?;
-                let handshake = Handshake { stream: request.stream, is_event_source: false, options: read.wait };
+                let handshake = Handshake { stream: request.stream, event_source: None, options: read.wait };
                 if let Some((handshake, admitted)) = self.handshakes.begin(io, subscribing, handshake) {
                     self.join_queue(io, handshake, admitted);
                 }
@@ -97,17 +102,11 @@ impl Polls {
         // No new message can come before a cursor.
         let follow = !read.wait.is_zero() && read.before.is_none() && !io.cx.is_draining();
         let ReadHistory { before, limit, newest, .. } = *read;
-        self.polls.insert(
-            tag.key,
-            Poll { conn: stream.conn(), channel, source: Source::History { limit, newest, arrived: None } },
-        );
-        io.defer(stream, tag, channel, io.cx.now + if follow { read.wait } else { PRIMARY_TIMEOUT });
-        io.broker.read(
-            &mut io.cx,
-            tag,
-            grant,
-            Wanted { since: read.since.unwrap_or(Since::All), before, limit, newest, follow },
-        );
+        let (since, primary_deadline) = (read.since.unwrap_or(Since::All), io.cx.now + PRIMARY_TIMEOUT);
+        let source = Source::History { limit, newest, since, before, primary_deadline, arrived: None };
+        self.polls.insert(tag.key, Poll { conn: stream.conn(), channel, source });
+        io.defer(stream, tag, channel, if follow { io.cx.now + read.wait } else { primary_deadline });
+        io.broker.read(&mut io.cx, tag, grant, Wanted { since, before, limit, newest, follow });
         io.broker.watch_token(&mut io.cx, stream.conn(), grant);
     }
 
@@ -132,7 +131,8 @@ impl Polls {
     }
 
     fn respond_with_page(&mut self, io: &mut Io, key: Key, page: &Page) {
-        let Some((Poll { conn, channel, source: Source::History { limit, newest, .. } }, _)) = self.remove(io, key)
+        let Some((Poll { conn, channel, source: Source::History { limit, newest, since, before, .. } }, _)) =
+            self.remove(io, key)
         else {
             return;
         };
@@ -141,7 +141,7 @@ impl Polls {
         let (next, limit) = (if newest { page.end } else { end }, limit.min(end.offset - page.before.offset));
         let excerpt = Excerpt { before: page.before, next, resume: page.resume, limit, more: page.more, newest };
         let batches: Vec<_> = batches(page).map(|batch| (batch.time, batch.frames)).collect();
-        respond_with_messages(io, conn, channel, excerpt, &batches);
+        respond_with_messages(io, conn, channel, excerpt, &batches, since, before);
     }
 
     /// Responds with what has arrived, or with nothing. Returns the number of bytes that were encoded.
@@ -157,14 +157,14 @@ impl Polls {
         }
         let Some((Poll { conn, channel, source }, position)) = self.remove(io, key) else { return 0 };
         let response = match (source, position) {
-            (Source::History { limit, newest, arrived: Some((messages, resume)) }, _) => {
+            (Source::History { limit, newest, arrived: Some((messages, resume)), .. }, _) => {
                 let NewMessages { before, end, ref batches, .. } = *messages;
                 // Limits that are not reached give equal responses.
                 let limit = limit.min(end.offset.saturating_sub(before.offset));
                 let last = Cursor { offset: before.offset + limit, ..end };
                 let excerpt =
                     Excerpt { before, next: if newest { end } else { last }, resume, limit, more: last != end, newest };
-                return respond_with_messages(io, conn, channel, excerpt, batches);
+                return respond_with_messages(io, conn, channel, excerpt, batches, Since::Cursor(before), None);
             }
             (Source::History { .. }, Some((resume, at))) => Ok(Answer::messages(
                 &Excerpt { before: at, next: at, resume, limit: 0, more: false, newest: false },
@@ -178,17 +178,20 @@ impl Polls {
     }
 }
 
-/// Returns the number of bytes that were encoded.
+/// `since` and `before` are the requested range. Returns the number of bytes that were encoded.
 fn respond_with_messages(
     io: &mut Io,
     conn: ConnId,
     channel: ChannelId,
     excerpt: Excerpt,
     batches: &[(u64, Bytes)],
+    since: Since,
+    before: Option<Cursor>,
 ) -> usize {
     let length = batches.iter().map(|(_, frames)| frames.len()).sum();
     let encode = |_: &mut Broker| Answer::messages(&excerpt, batches.iter().map(|(time, frames)| (*time, &frames[..])));
-    let (response, encoded) = io.cached_page(channel, length, PageKey::Json(excerpt), encode);
+    let (mut response, encoded) = io.cached_page(channel, length, PageKey::Json(excerpt), encode);
+    response.limit_next_link(&excerpt, since, before, wall_clock(io));
     io.complete(conn, Ok(response));
     encoded
 }
@@ -238,6 +241,13 @@ impl Adapter for Polls {
     }
 
     fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
+        // A short wait can end before the primary has responded.
+        if let Some(Poll { conn, source: Source::History { primary_deadline, .. }, .. }) = self.polls.get(&key)
+            && io.cx.now < *primary_deadline
+            && io.broker.stop_waiting(key)
+        {
+            return io.set_deadline(*conn, *primary_deadline);
+        }
         self.finish(io, key);
     }
 

@@ -1,6 +1,7 @@
 //! An HTTP request as adapters see it, the checks that they share, and common errors.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use ::http::StatusCode;
 use bytes::Bytes;
@@ -114,16 +115,26 @@ impl<'r> HttpRequest<'r> {
         if cx.is_draining() { Err(shutting_down()) } else { Ok(()) }
     }
 
+    /// The position in the `Last-Event-ID` header or the `since` parameter.
+    pub(super) fn since(&self, io: &Io) -> Result<Option<Since>, Problem> {
+        rest::since_at(self.query(), &self.head.headers, wall_clock(io))
+    }
+
     /// Checks a request for a subscription and reads its options. An invalid `since` is ignored on a channel without a history,
     /// unless `is_strict` is set.
     pub(super) fn subscription(&self, io: &Io, grant: Grant, is_strict: bool) -> Result<Subscribe, Problem> {
         let (echo, pull) = (rest::switch(self.query(), "echo")?, rest::switch(self.query(), "pull")?);
         self.check_new_client(&io.cx)?;
         let has_history = channel(io.broker, grant.channel())?.history.is_some();
-        let since = if has_history || is_strict { rest::since(self.query(), &self.head.headers)? } else { None };
+        let since = if has_history || is_strict { self.since(io)? } else { None };
         let (echo, pull, since) = (echo.unwrap_or(true), pull.unwrap_or(true), since.unwrap_or(Since::Now));
         Ok(Subscribe { grant, from: self.from, echo, pull, since, once: false })
     }
+}
+
+/// The time since the Unix epoch, or zero if the host has not reported it.
+pub(super) fn wall_clock(io: &Io) -> Duration {
+    Duration::from_millis(io.broker.millis())
 }
 
 pub(super) fn channel(broker: &Broker, id: ChannelId) -> Result<&Channel, Problem> {

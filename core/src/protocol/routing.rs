@@ -121,35 +121,51 @@ impl Adapters {
         if let Err(fault) = request.body {
             count_fault(io, conn, fault);
         }
-        let is_last = request.body.is_err() || io.cx.is_draining() || io.transport.is_overflow(conn);
+        let limit = || body_max(io.cx.config, io.broker, self.resources, &request.head);
+        let decoded = request.body.as_ref().ok().and_then(|body| rest::decode_body(&request.head, body, limit));
+        let is_last = request.body.is_err()
+            || decoded.as_ref().is_some_and(|decoded| decoded.must_close)
+            || io.cx.is_draining()
+            || io.transport.is_overflow(conn);
         let terms = Terms::of(&request.head);
         let stream = StreamId::new(conn, if is_last { terms.closing() } else { terms });
-        match self.check_and_route(io, stream, request) {
+        match self.check_and_route(io, stream, request, decoded.map(|decoded| decoded.body)) {
             Ok(None) => {}
             Ok(Some(response)) => io.conns().respond(stream, &response),
             Err(problem) if problem.is_temporary() && rest::wants_events(&request.head) => {
                 io.count_refusal(conn, problem.status);
-                streaming::retry_later(io, stream);
+                streaming::retry_later(io, stream, streaming::EventSource::of(&request.head));
             }
             Err(problem) => io.respond(stream, Err(problem)),
         }
     }
 
-    /// Returns `None` if an adapter responds.
+    /// `decoded` replaces the body if that is compressed. Returns `None` if an adapter responds.
     fn check_and_route(
         &mut self,
         io: &mut Io,
         stream: StreamId,
         request: &Request<RequestHead>,
+        decoded: Option<Result<Bytes, Problem>>,
     ) -> Result<Option<Answer>, Problem> {
         let (conn, head, config) = (stream.conn(), &request.head, io.cx.config);
         let cors = rest::check_origin(head, &config.cors_origins, self.resources)
             .inspect_err(|_| io.transport.set_cors(conn, Cors::Silent))?;
         io.transport.set_cors(conn, cors);
-        check_api_token(config, self.resources, head, request.body.as_deref().unwrap_or_default())?;
+        let plain = decoded.as_ref().map_or(request.body.as_deref().ok(), |decoded| decoded.as_deref().ok());
+        check_api_token(config, self.resources, head, plain.unwrap_or_default())?;
         let call = self.resources.call(rest::effective_method(head), &head.target)?;
+        let decoded = decoded.transpose().or_else(|problem| {
+            if let Call::Post(id) | Call::Ask(id) = call {
+                authorize(io.broker, head, id, Intent::Publish)?;
+            }
+            if problem.status == StatusCode::PAYLOAD_TOO_LARGE {
+                io.limit_reached(Limit::BodySize);
+            }
+            Err(problem)
+        })?;
         let body = match (&request.body, &call) {
-            (Ok(body), _) => body,
+            (Ok(body), _) => decoded.as_ref().unwrap_or(body),
             (Err(fault), Call::Post(id) | Call::Ask(id)) => {
                 authorize(io.broker, head, *id, Intent::Publish)?;
                 let is_too_long = *fault == HttpFault::BodyTooLong;

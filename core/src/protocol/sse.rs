@@ -6,7 +6,7 @@ use super::adapter::{Adapter, NodeEvent};
 use super::admission::{Handshake, Handshakes};
 use super::io::{AdapterTimer, Io};
 use super::request::{HttpRequest, SHUTTING_DOWN};
-use super::streaming;
+use super::streaming::{self, EventSource};
 use crate::auth::grant::Grant;
 use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Sink};
 use crate::rest::{Answer, Problem, StreamWishes};
@@ -56,7 +56,8 @@ impl Streams {
         let subscription = request.subscription(io, grant, true)?;
         let subscribing = io.broker.subscribe(&mut io.cx, ID, subscription).ok_or_else(Problem::no_channel)?;
         let options = Options { form, heartbeat_events: beats };
-        let handshake = Handshake { stream: request.stream, is_event_source: format == Format::Events, options };
+        let event_source = (format == Format::Events).then(|| EventSource::of(request.head));
+        let handshake = Handshake { stream: request.stream, event_source, options };
         if let Some((handshake, admitted)) = self.handshakes.begin(io, subscribing, handshake) {
             self.accept(io, handshake, admitted);
         }

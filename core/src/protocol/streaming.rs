@@ -4,14 +4,15 @@ use ::http::StatusCode;
 use bytes::{Bytes, BytesMut};
 
 use super::io::Io;
-use crate::base::cursor::{Cursor, Resume};
+use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ClientId, ConnId};
 use crate::broker::interface::Key;
+use crate::rest;
 use crate::transport::http1::StreamId;
 use crate::wire::encoding::Form;
 use crate::wire::events::Note;
 use crate::wire::frame::CloseCode;
-use crate::wire::http::{Dated, LAST_CHUNK, ResponseHead};
+use crate::wire::http::{Dated, LAST_CHUNK, RequestHead, ResponseHead};
 
 /// The range of the reconnection delay of an event stream, in milliseconds. Each client gets its own, so that those of a node that
 /// has stopped do not all reconnect at once.
@@ -70,10 +71,31 @@ pub(super) fn end(io: &mut Io, conn: ConnId, form: Form, code: CloseCode) {
     io.conns().finish(conn);
 }
 
+/// A client of Server-Sent Events that has not been admitted yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EventSource {
+    /// The cursor from which it resumes.
+    cursor: Option<Cursor>,
+}
+
+impl EventSource {
+    pub(super) fn of(head: &RequestHead) -> Self {
+        match rest::since(head.target.query(), &head.headers) {
+            Ok(Some(Since::Cursor(cursor))) => EventSource { cursor: Some(cursor) },
+            _ => EventSource { cursor: None },
+        }
+    }
+}
+
 /// Makes an `EventSource` reconnect later. After any status but 200 it would give up for good.
-pub(super) fn retry_later(io: &mut Io, stream: StreamId) {
+pub(super) fn retry_later(io: &mut Io, stream: StreamId, client: EventSource) {
     let form = Form::Events { json: false, in_chunks: !stream.terms().http_1_0 };
     io.broker.metrics_mut().answered(200);
     send_head(io, stream, form, io.broker.client(Key(0)), None);
+    // This line is part of the closing event. Some libraries resume from the id of the last event, even if it is empty.
+    if let Some(cursor) = client.cursor {
+        let id = format!("id: {cursor}\n");
+        io.conns().send(stream.conn(), form.piece(id.len(), |out| out.extend_from_slice(id.as_bytes())));
+    }
     end(io, stream.conn(), form, CloseCode::GOING_AWAY);
 }

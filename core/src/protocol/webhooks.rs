@@ -13,19 +13,19 @@ use ::http::StatusCode;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
-use super::request::{HttpRequest, authorize, change_unconfirmed, channel, check_disk, owner_unreachable};
+use super::request::{HttpRequest, authorize, change_unconfirmed, channel, check_disk, owner_unreachable, wall_clock};
 use crate::auth::grant::{Grant, Intent};
 use crate::base::cursor::{Cursor, Edition, Since};
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{AdapterId, Key, Notification, Tag};
 use crate::broker::readers::position_of;
+use crate::hooks;
 use crate::hooks::{
     CALL_TIMEOUT, CallId, HOOKS_PER_CHANNEL_MAX, Hook, HookChange, HookId, OLD_KEY_MS, UrlAnswer, UrlRequest,
 };
 use crate::model::catalogue::{Command, Outcome};
 use crate::peer::HookState;
 use crate::rest::{Answer, HookCall, Problem, Progress, RETRY_AFTER, WantedHook, show_hook};
-use crate::{hooks, rest};
 
 pub(super) const ID: AdapterId = AdapterId(5);
 
@@ -111,7 +111,7 @@ impl WebhookApi {
         let (mut since, mut is_url_new, mut is_secret_new) = (None, false, false);
         match call {
             HookCall::Create | HookCall::Replace(_) => {
-                let wanted = WantedHook::read(&request.head.headers, request.body)?;
+                let wanted = WantedHook::read_at(&request.head.headers, request.body, wall_clock(io))?;
                 since = wanted.since.or((call == HookCall::Create).then_some(Since::Now));
                 (is_secret_new, is_url_new) = (hook.is_none() || wanted.rotates, wanted.url.is_some());
                 hook = Some(build(io, hook, wanted)?);
@@ -120,7 +120,7 @@ impl WebhookApi {
                 let missing = || {
                     Problem::bad_request(format!("The parameter \"since\" is missing; it must be {}.", Since::ALLOWED))
                 };
-                since = Some(rest::since(request.query(), &request.head.headers)?.ok_or_else(missing)?);
+                since = Some(request.since(io)?.ok_or_else(missing)?);
             }
             HookCall::List | HookCall::Get(_) | HookCall::Delete(_) => {}
         }

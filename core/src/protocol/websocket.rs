@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use super::adapter::{Adapter, NodeEvent};
 use super::admission::{Handshake, Handshakes};
 use super::io::{AdapterTimer, Io};
-use super::request::{HttpRequest, SHUTTING_DOWN, authorize};
+use super::request::{HttpRequest, SHUTTING_DOWN, authorize, channel};
 use super::{frames, streaming};
 use crate::auth::grant::Intent;
 use crate::auth::tokens::May;
@@ -15,7 +15,7 @@ use crate::rest::Problem;
 use crate::transport::websocket::{Incoming, Interrupt};
 use crate::transport::{ClientInfo, ClientOptions};
 use crate::wire::encoding::Form;
-use crate::wire::frame::CloseCode;
+use crate::wire::frame::{CloseCode, text_frame};
 use crate::wire::handshake;
 use crate::wire::handshake::DeflateTerms;
 
@@ -23,6 +23,10 @@ pub(super) const ID: AdapterId = AdapterId(0);
 
 /// The subprotocol whose messages are prefixed with their cursors.
 const CURSOR_PROTOCOL: &str = "wrs.cursor";
+
+/// The first message for a send-only client on a channel with a history. It gets no cursor, but needs to know that publishes can be
+/// confirmed and retried.
+const OPEN_FOR_PUBLISHER: &[u8] = br#"!open {"cursor":null,"resume":"new","lost":0,"history":true}"#;
 
 /// What was negotiated.
 #[derive(Debug)]
@@ -52,11 +56,9 @@ impl WebSockets {
         let subscription = request.subscription(io, grant, false)?;
         let subscribing = io.broker.subscribe(&mut io.cx, ID, subscription).ok_or_else(Problem::no_channel)?;
         let options = Negotiated { accept: upgrade.accept, protocol, deflate };
-        if let Some((handshake, admitted)) = self.handshakes.begin(
-            io,
-            subscribing,
-            Handshake { stream: request.stream, is_event_source: false, options },
-        ) {
+        if let Some((handshake, admitted)) =
+            self.handshakes.begin(io, subscribing, Handshake { stream: request.stream, event_source: None, options })
+        {
             self.accept(io, handshake, admitted);
         }
         Ok(())
@@ -80,7 +82,11 @@ impl WebSockets {
             add_headers(&mut head, &format!("WRS-Cursor: {cursor}\r\nWRS-Resume: {}", resume.as_str()));
         }
         io.conns().send(conn, head.freeze());
-        if form != Form::Frames {
+        let has_history =
+            || channel(io.broker, admitted.request().grant.channel()).is_ok_and(|it| it.history.is_some());
+        if form == Form::Numbered && !permissions.receive && has_history() {
+            io.conns().send(conn, text_frame(OPEN_FOR_PUBLISHER));
+        } else if form != Form::Frames {
             streaming::send_open(io, conn, form, start);
         }
         let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form });

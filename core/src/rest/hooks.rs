@@ -1,5 +1,7 @@
 //! What a request says of a hook, and how a hook is shown.
 
+use std::time::Duration;
+
 use bytes::{BufMut, BytesMut};
 use http::StatusCode;
 use serde::Serialize;
@@ -46,6 +48,11 @@ pub struct WantedHook {
 impl WantedHook {
     /// Reads the body of `POST` and `PUT`.
     pub fn read(headers: &impl Fields, body: &[u8]) -> Result<Self, Problem> {
+        WantedHook::read_at(headers, body, Duration::ZERO)
+    }
+
+    /// Like [`read`](Self::read), with the time since the Unix epoch, so that `since` can be a time.
+    pub(crate) fn read_at(headers: &impl Fields, body: &[u8], now: Duration) -> Result<Self, Problem> {
         check_content_type(headers)?;
         // `auth` is the admission's to read.
         let [url, since, batch, rotate, _] = members::read(body, false, ["url", "since", "batch", "rotate", "auth"])?;
@@ -56,7 +63,7 @@ impl WantedHook {
             let why = |why| Problem::bad_request(format!("The field \"url\" is {:?}: it {why}.", shorten(&text)));
             Url::parse(text::value(&text)).map_err(why)
         });
-        let since = since.map(|text| Since::parse(&text).ok_or_else(|| wrong("since", &text, Since::ALLOWED)));
+        let since = since.map(|text| Since::parse_at(&text, now).map_err(|allowed| wrong("since", &text, allowed)));
         let rotates =
             rotate.map(|text| text::switch(text::value(&text)).ok_or_else(|| wrong("rotate", &text, "true or false")));
         Ok(WantedHook {

@@ -8,6 +8,7 @@
 mod allow;
 mod answer;
 mod call;
+mod content_encoding;
 mod cors;
 mod create;
 mod cross_origin;
@@ -25,6 +26,7 @@ mod routes;
 pub use allow::Allow;
 pub use answer::{Answer, ChannelView, Field, Rendering, begin_list, put_list_begin, put_list_channel, put_list_end};
 pub use call::{Call, NODE_ID_DIGITS_MAX};
+pub(crate) use content_encoding::decode_body;
 pub use cors::Cors;
 pub use create::{CreateChannel, MILLIS_OR_CLIENTS_MAX, TIMEOUT_MS_DEFAULT, check_content_type};
 pub use cross_origin::{check_origin, effective_method, is_let_in, is_preflight, options};
@@ -35,6 +37,7 @@ pub use passes::CreatePass;
 pub use post::{AskWorker, POSTED_MAX, Posted};
 pub use problem::{Problem, RETRY_AFTER};
 pub use pusher::{Deed, PusherCall};
+pub(crate) use read::since_at;
 pub use read::{Excerpt, ReadHistory, StreamWishes, accepts, since, wants_events};
 pub use routes::{ROUTES, Resources, Route};
 

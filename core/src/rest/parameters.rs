@@ -50,9 +50,12 @@ pub(super) fn read<T>(
 ) -> Result<Option<T>, Problem> {
     let Some(given) = query.first(name) else { return Ok(None) };
     let given = text::value(&given);
-    let wrong =
-        || Problem::bad_request(format!("The parameter \"{name}\" is {:?}; it must be {allowed}.", shorten(given)));
-    read(given).ok_or_else(wrong).map(Some)
+    read(given).ok_or_else(|| invalid(name, given, allowed)).map(Some)
+}
+
+/// The error for a parameter whose value is not what is `allowed`.
+pub(super) fn invalid(name: &str, given: &str, allowed: &str) -> Problem {
+    Problem::bad_request(format!("The parameter \"{name}\" is {:?}; it must be {allowed}.", shorten(given)))
 }
 
 #[cfg(test)]

@@ -6,9 +6,11 @@ use bytes::{BufMut, BytesMut};
 use http::StatusCode;
 
 use super::answer::{put_json_text, put_message};
-use super::parameters::{choice, read, span, switch, whole};
+use super::parameters::{choice, invalid, read, span, switch, whole};
 use super::{Answer, Problem};
 use crate::base::cursor::{Cursor, Resume, Since};
+use crate::base::text;
+use crate::base::time::rfc_3339;
 use crate::wire::events::Told;
 use crate::wire::frame;
 use crate::wire::http::{FieldName, Fields, Head, Query, ascii};
@@ -38,9 +40,14 @@ pub struct ReadHistory {
 impl ReadHistory {
     /// Reads them.
     pub fn read(query: Query<'_>, headers: &impl Fields) -> Result<Self, Problem> {
+        ReadHistory::read_at(query, headers, Duration::ZERO)
+    }
+
+    /// Like [`read`](Self::read), with the time since the Unix epoch, so that `since` can be a time.
+    pub(crate) fn read_at(query: Query<'_>, headers: &impl Fields, now: Duration) -> Result<Self, Problem> {
         let cursor = |text: &str| if text.is_empty() { Some(None) } else { Cursor::parse(text).map(Some) };
         Ok(ReadHistory {
-            since: since(query, headers)?,
+            since: since_at(query, headers, now)?,
             before: read(query, "before", "a cursor", cursor)?.flatten(),
             limit: whole(query, "limit")?.unwrap_or(LIMIT_DEFAULT).clamp(1, LIMIT_MAX),
             wait: span(query, "wait")?.unwrap_or_default().min(WAIT_MAX),
@@ -52,13 +59,19 @@ impl ReadHistory {
 /// From where a reader wants to go on. The header `Last-Event-ID` stands above the parameters: a browser that connects again repeats
 /// the old address, and says in the header where it is by now.
 pub fn since(query: Query<'_>, headers: &impl Fields) -> Result<Option<Since>, Problem> {
+    since_at(query, headers, Duration::ZERO)
+}
+
+/// Like [`since`], with the time since the Unix epoch, so that the position can be a time.
+pub(crate) fn since_at(query: Query<'_>, headers: &impl Fields, now: Duration) -> Result<Option<Since>, Problem> {
     if let Some(value) = headers.first(FieldName::LastEventId).filter(|value| !value.is_empty()) {
         return Ok(Some(ascii(value).map_or(Since::Nowhere, Since::of_last_event_id)));
     }
     for name in ["since", "lastEventId"] {
-        let given = |text: &str| if text.is_empty() { Some(None) } else { Since::parse(text).map(Some) };
-        if let Some(since) = read(query, name, Since::ALLOWED, given)?.flatten() {
-            return Ok(Some(since));
+        let given = query.first(name).unwrap_or_default();
+        let given = text::value(&given);
+        if !given.is_empty() {
+            return Since::parse_at(given, now).map(Some).map_err(|allowed| invalid(name, given, allowed));
         }
     }
     Ok(None)
@@ -155,10 +168,35 @@ impl Answer {
         body.put_slice(if more { b",\"more\":true}" } else { b",\"more\":false}" });
         let mut answer = Answer::json(StatusCode::OK, body);
         // Relative, so that it holds below a path of a proxy, too.
-        answer.fields.push(("Link", format!("<messages?since={cursor}>; rel=\"next\"").into()));
+        let next_page = match told.last().and_then(|oldest| oldest.cursor) {
+            _ if !newest => Some(format!("since={cursor}")),
+            oldest => oldest.filter(|_| more).map(|oldest| format!("order=newest&before={oldest}")),
+        };
+        answer.fields.extend(next_page.map(|query| ("Link", format!("<messages?{query}>; rel=\"next\"").into())));
         answer.fields.push(("WRS-Cursor", cursor.into()));
         answer.fields.push(("WRS-Resume", resume.as_str().into()));
         answer
+    }
+
+    /// Adds the far end of the requested range to the `next` link of [`Answer::messages`]: `before` when reading forwards, and `since`
+    /// when reading backwards. This is a separate step because requests for different ranges can share a page.
+    pub(crate) fn limit_next_link(&mut self, excerpt: &Excerpt, since: Since, before: Option<Cursor>, now: Duration) {
+        let bound = match since {
+            _ if !excerpt.newest => before.map(|before| format!("before={before}")),
+            Since::Cursor(cursor) => Some(format!("since={cursor}")),
+            // A relative position would move between the requests, so it is resolved.
+            Since::Last(count) => {
+                Some(format!("since={}", Cursor { offset: excerpt.next.offset.saturating_sub(count), ..excerpt.next }))
+            }
+            Since::Age(age) if now.is_zero() => Some(format!("since={age}ms")),
+            Since::Age(age) => Some(format!("since={}", rfc_3339(now.saturating_sub(Duration::from_millis(age))))),
+            Since::Nowhere | Since::Now | Since::All => None,
+        };
+        if let Some(bound) = bound
+            && let Some((_, link)) = self.fields.iter_mut().find(|(name, _)| *name == "Link")
+        {
+            *link = link.replacen('>', &format!("&{bound}>"), 1).into();
+        }
     }
 }
 
@@ -245,5 +283,23 @@ mod tests {
         }
         let answer = Answer::messages(&excerpt, runs());
         assert!(answer.fields.contains(&("Link", "<messages?since=q8Zt1LmC-7>; rel=\"next\"".into())));
+        let link = |excerpt: Excerpt, since, before| {
+            let mut answer = Answer::messages(&excerpt, runs());
+            answer.limit_next_link(&excerpt, since, before, Duration::from_secs(60));
+            let (_, link) = answer.fields.into_iter().find(|(name, _)| *name == "Link")?;
+            Some(link.strip_prefix("<messages?")?.strip_suffix(">; rel=\"next\"")?.to_owned())
+        };
+        let backwards = Excerpt { limit: 2, more: true, newest: true, ..excerpt };
+        for (since, bound) in [
+            (Since::All, ""),
+            (Since::Cursor(before), "&since=q8Zt1LmC-4"),
+            (Since::Last(5), "&since=q8Zt1LmC-2"),
+            (Since::Age(1_500), "&since=1970-01-01T00:00:58.500Z"),
+        ] {
+            assert_eq!(link(backwards, since, Some(next)), Some(format!("order=newest&before=q8Zt1LmC-6{bound}")));
+        }
+        assert_eq!(link(Excerpt { more: false, ..backwards }, Since::All, None), None);
+        let forwards = link(excerpt, Since::All, Cursor::parse("q8Zt1LmC-9"));
+        assert_eq!(forwards.as_deref(), Some("since=q8Zt1LmC-7&before=q8Zt1LmC-9"));
     }
 }

@@ -577,3 +577,45 @@ pub fn a_deleted_channel_answers_who_waits(runtime: &Runtime) {
     assert_eq!((objects.object(), objects.try_next()), (json!({"event": "close", "code": 4404}), None));
     server.get(&channel.below("events", "")).problem(404);
 }
+
+pub fn since_takes_a_time_and_rejects_a_unix_timestamp(runtime: &Runtime) {
+    let server = runtime.start(&[]);
+    let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
+    publish(&server, &channel, numbers(1..=2));
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap();
+    let minute = Duration::from_secs(60);
+    for way in WAYS {
+        assert_eq!(begin(&server, &channel, way, &wrs_core::time::rfc_3339(now - minute), "", 2).texts, numbers(1..=2));
+    }
+    let get = |path: &str, since: String| server.get(&channel.below(path, &format!("&since={since}")));
+    assert_eq!(get("messages", wrs_core::time::rfc_3339(now + minute)).json()["data"], json!([]));
+    for (path, timestamp) in [("messages", now.as_secs().to_string()), ("stream", now.as_millis().to_string())] {
+        assert!(get(path, timestamp).problem(400).contains("not a Unix timestamp"));
+    }
+}
+
+pub fn the_next_link_pages_backwards_within_the_range(runtime: &Runtime) {
+    let server = runtime.start(&[]);
+    let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
+    publish(&server, &channel, numbers(1..=9));
+    let (mut query, mut pages) = (Some("order=newest&since=-5".to_owned()), Vec::new());
+    while let Some(next) = query.filter(|_| pages.len() < 9) {
+        let response = server.get(&channel.below("messages", &format!("&limit=2&{next}")));
+        let body = response.json();
+        let texts = body["data"].as_array().unwrap().iter().map(|message| message["data"].as_str().unwrap());
+        pages.push(texts.collect::<Vec<_>>().join(" "));
+        query = response.header("Link").map(|link| link.split(['?', '>']).nth(1).unwrap().to_owned());
+    }
+    assert_eq!(pages, ["9 8", "7 6", "5"]);
+}
+
+pub fn a_wait_shorter_than_the_lookup_is_not_an_error(runtime: &Runtime) {
+    let server = runtime.start(&[]);
+    let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
+    thread::scope(|scope| {
+        for _ in 0..8 {
+            let (mut http, path) = (server.http(), channel.below("messages", "&wait=1"));
+            scope.spawn(move || (0..100).for_each(|_| assert_eq!(http.call("GET", &path, "").status, 200)));
+        }
+    });
+}

@@ -176,6 +176,9 @@ scenarios! {
         messages_leave_by_number_size_and_age
         a_history_is_read_in_pages_from_both_ends
         a_long_poll_waits_for_the_next_message
+        a_wait_shorter_than_the_lookup_is_not_an_error
+        the_next_link_pages_backwards_within_the_range
+        since_takes_a_time_and_rejects_a_unix_timestamp
         a_long_poll_keeps_to_its_limit_and_order
         requests_behind_a_poll_wait_for_it
         all_readers_see_one_order
@@ -195,11 +198,13 @@ scenarios! {
         a_request_takes_one_message_in_its_turn
         no_message_is_lost_between_two_requests
         a_browser_is_told_to_come_again_where_others_are_refused
+        the_retry_event_repeats_the_cursor
         #[cfg(unix)] streams_end_in_order_when_their_node_does
         #[cfg(unix)] a_browser_that_comes_while_a_node_drains_is_told_to_come_again
     }
     posting {
         a_message_is_answered_with_a_receipt
+        a_gzip_body_is_decoded_within_the_size_limit
         the_type_of_a_body_says_what_its_message_is
         posted_messages_keep_their_order
         a_message_for_nobody_is_refused_where_one_should_get_it

@@ -323,3 +323,30 @@ pub fn who_posts_too_fast_has_to_wait(runtime: &Runtime) {
     }
     assert!(start.elapsed() > Duration::from_millis(500), "35 messages at 20 a second took {:?}", start.elapsed());
 }
+
+pub fn a_gzip_body_is_decoded_within_the_size_limit(runtime: &Runtime) {
+    /// The lines `one` and `two`.
+    const LINES: &[u8] =
+        b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x02\x03\xcb\xcf\x4b\xe5\x2a\x29\xcf\xe7\x02\x00\xe6\x0b\xba\x12\x08\x00\x00\x00";
+    /// 2,000 times `a`.
+    const LONG: &[u8] =
+        b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x02\x03\x4b\x4c\x1c\x05\xa3\x60\x14\x8c\x82\x51\x30\x0a\x46\xc1\x50\x07\x00\x39\x3e\x13\xa8\xd0\x07\x00\x00";
+    let server = runtime.start(&["WRS_MAX_MESSAGE_SIZE=1999"]);
+    let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
+    let post = |coding: &str, body: &[u8]| {
+        let head = format!(
+            "POST {} HTTP/1.1\r\nHost: a\r\nContent-Type: application/x-ndjson\r\nContent-Encoding: {coding}\r\n\
+             Content-Length: {}\r\n\r\n",
+            channel.below("messages", ""),
+            body.len()
+        );
+        server.raw([head.as_bytes(), body].concat())
+    };
+    receipt(&post("gzip", LINES));
+    assert!(post("gzip", LONG).problem(413).contains("1999 bytes"));
+    assert!(post("gzip", b"three").problem(400).contains("gzip"));
+    assert!(post("br", b"four").problem(415).contains("Content-Encoding"));
+    let stored = server.get(&channel.below("messages", "")).json();
+    let stored: Vec<&Value> = stored["data"].as_array().unwrap().iter().map(|message| &message["data"]).collect();
+    assert_eq!(stored, ["one", "two"]);
+}

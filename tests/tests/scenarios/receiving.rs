@@ -413,3 +413,14 @@ pub fn a_browser_that_comes_while_a_node_drains_is_told_to_come_again(runtime: &
     drop(holding);
     assert_eq!(server.wait().code(), Some(0));
 }
+
+pub fn the_retry_event_repeats_the_cursor(runtime: &Runtime) {
+    let server = runtime.start(&[]);
+    let channel = server.create(r#"{"pattern":"pub-sub","history":true,"clientLimit":1}"#);
+    let cursor = server.publish(&channel, "x").json()["data"]["cursor"].as_str().unwrap().to_owned();
+    let _only_client = server.join(&channel);
+    for (query, headers) in [(String::new(), &[("Last-Event-ID", &*cursor)][..]), (format!("&since={cursor}"), &[])] {
+        let event = server.events(&channel, &query, headers).event();
+        assert_eq!((&*event.kind, &event.id), ("wrs.close", &cursor));
+    }
+}

@@ -191,11 +191,9 @@ impl Pusher {
         request.check_new_client(&io.cx)?;
         let label = app_label(io.cx.config, app)?;
         let subscribing = io.broker.connect(&mut io.cx, ID, label, request.from);
-        if let Some((handshake, admitted)) = self.handshakes.begin(
-            io,
-            subscribing,
-            Handshake { stream: request.stream, is_event_source: false, options },
-        ) {
+        if let Some((handshake, admitted)) =
+            self.handshakes.begin(io, subscribing, Handshake { stream: request.stream, event_source: None, options })
+        {
             self.accept(io, handshake, admitted);
         }
         Ok(())

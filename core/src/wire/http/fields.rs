@@ -65,7 +65,10 @@ field_names! {
     XForwardedFor = "x-forwarded-for",
 }
 
-const _: () = assert!(FieldName::ALL.len() <= u32::BITS as usize, "each name has a bit in `FieldBlock::present`");
+/// The bit of `Content-Encoding` in `FieldBlock::present`. [`FieldName`] is public and exhaustive, so it cannot get a variant for it.
+const CONTENT_ENCODING: u32 = 1 << (u32::BITS - 1);
+
+const _: () = assert!(FieldName::ALL.len() < u32::BITS as usize, "each name has a bit in `FieldBlock::present`");
 
 /// Compares without regard to case. Setting the bit of lower case turns no other byte of a token into a letter or a hyphen.
 #[inline(always)]
@@ -136,6 +139,8 @@ impl FieldBlock {
             if let Some(name) = FieldName::of(field.name.as_bytes()) {
                 let start = field.value.first().and_then(|first| block.element_offset(first)).unwrap_or(0);
                 parsed.note(name, start..start + field.value.len());
+            } else if is_spelling_of(field.name.as_bytes(), "content-encoding") {
+                parsed.present |= CONTENT_ENCODING;
             }
         }
         Ok(parsed)
@@ -144,6 +149,16 @@ impl FieldBlock {
     fn note(&mut self, name: FieldName, value: Range<usize>) {
         self.known.push((name, value));
         self.present |= 1 << name as u32;
+    }
+
+    /// All values of `Content-Encoding` as one list.
+    pub(crate) fn content_encoding(&self) -> Option<String> {
+        if self.present & CONTENT_ENCODING == 0 {
+            return None;
+        }
+        let map = self.to_map()?;
+        let values = map.get_all(http::header::CONTENT_ENCODING).iter();
+        Some(values.filter_map(|value| value.to_str().ok()).collect::<Vec<_>>().join(","))
     }
 
     /// Replaces whatever was sent as `Host`.
