@@ -292,8 +292,11 @@ impl Broker {
 
     /// A connection will publish nothing more.
     pub(crate) fn forget_connection(&mut self, conn: ConnId) {
-        self.shared.router.forget(conn);
-        self.publishes.forget_connection(conn);
+        // All clients without a connection share this one's pause.
+        if conn != NO_CONNECTION {
+            self.shared.router.forget(conn);
+            self.publishes.forget_connection(conn);
+        }
     }
 
     /// A client's connection has `unsent` bytes left after a write.
