@@ -171,7 +171,7 @@ impl Scribe {
 
     /// Prepares a batch for encoding for many subscribers.
     pub fn copies<'a>(&'a mut self, batch: &'a Bytes, place: Place) -> Copies<'a> {
-        Copies { encoder: self, batch, place, encoded: BTreeMap::new() }
+        Copies { encoder: self, batch, place, first: None, others: BTreeMap::new() }
     }
 }
 
@@ -180,16 +180,28 @@ pub struct Copies<'a> {
     encoder: &'a mut Scribe,
     batch: &'a Bytes,
     place: Place,
-    encoded: BTreeMap<Form, Bytes>,
+    /// Most channels have subscribers in one encoding only.
+    first: Option<(Form, Bytes)>,
+    others: BTreeMap<Form, Bytes>,
 }
 
 impl Copies<'_> {
     /// Returns the batch in an encoding. Subscribers with the same encoding share the bytes.
     #[inline]
     pub fn get(&mut self, form: Form) -> Bytes {
-        match form {
-            Form::Frames => self.batch.clone(),
-            _ => self.encoded.entry(form).or_insert_with(|| self.encoder.encode(self.batch, form, self.place)).clone(),
+        match &self.first {
+            _ if form == Form::Frames => self.batch.clone(),
+            Some((first, encoded)) if *first == form => encoded.clone(),
+            _ => self.get_other(form),
+        }
+    }
+
+    #[inline(never)]
+    fn get_other(&mut self, form: Form) -> Bytes {
+        let mut encode = || self.encoder.encode(self.batch, form, self.place);
+        match self.first {
+            None => self.first.insert((form, encode())).1.clone(),
+            Some(_) => self.others.entry(form).or_insert_with(encode).clone(),
         }
     }
 }
