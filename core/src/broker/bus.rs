@@ -119,10 +119,11 @@ impl Common {
     }
 
     pub(super) fn next_event(&mut self) -> Option<BrokerEvent> {
+        let event = self.events.pop_front();
         if self.events.is_empty() && self.events.capacity() > IDLE_CAPACITY {
             self.events = VecDeque::new();
         }
-        self.events.pop_front()
+        event
     }
 
     pub(super) fn next_deferred(&mut self) -> Option<Deferred> {

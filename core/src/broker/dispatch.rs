@@ -44,6 +44,12 @@ impl Broker {
         self.shared.common.is_idle() && self.shared.router.inbox.is_empty()
     }
 
+    /// Whether an event or a deferred step is pending.
+    #[inline]
+    pub(crate) fn has_events(&self) -> bool {
+        !self.shared.common.is_idle()
+    }
+
     /// The shard takes all events before it calls anything else in this file.
     pub(crate) fn next_event(&mut self) -> Option<BrokerEvent> {
         self.shared.common.next_event()

@@ -256,7 +256,7 @@ impl Broker {
         self.unwatch_token(sender.conn);
         let bus = &mut self.shared.bus(cx);
         bus.flush();
-        subscriptions::disconnect(bus, &mut self.readers, sender, from);
+        self.subscriptions.disconnect(bus, &mut self.readers, sender, from);
     }
 
     /// Takes a subscriber out of the round-robin queue. Messages that are already assigned to it still arrive.

@@ -335,6 +335,32 @@ impl Subscriptions {
         }
     }
 
+    /// Removes a client from its channel, here and at the owner, and from the node's count.
+    pub(super) fn disconnect(&mut self, bus: &mut Bus, readers: &mut Readers, sender: &Sender, from: IpAddr) {
+        let Sender { client, channel, slot, .. } = *sender;
+        bus.router.metrics.left();
+        if !bus.common.recipients.is_empty() && bus.common.recipients.remove(&Key::of(client)).is_some() {
+            bus.router.dismiss(channel, client.serial);
+        }
+        match &mut self.count {
+            // Messages that this shard has sent to itself must not be overtaken.
+            Some(count) if bus.router.inbox.is_empty() => count.leave(from),
+            _ => bus.send_to_shard(GATE, Order::Uncount(from)),
+        }
+        if bus.router.roster.find(channel) != Some(slot) {
+            return;
+        }
+        if bus.router.roster.receiver(client.serial).is_some_and(|subscriber| subscriber.seated) {
+            bus.send(Mail::Leave { client, channel });
+        }
+        if bus.router.roster.leave(slot, client.serial) {
+            interest::withdraw(bus, channel);
+        }
+        if has_history(bus, slot) {
+            readers.unfollow_if_idle(bus, channel);
+        }
+    }
+
     /// The node was evicted.
     pub(super) fn reject_all(&mut self, bus: &mut Bus, readers: &mut Readers) {
         for key in self.pending.keys().copied().collect::<Vec<_>>() {
@@ -391,26 +417,4 @@ pub(super) fn activate(
     let subscriber = Receiver { echo: request.echo, seated, stamp: position, ..sink.receiver() };
     bus.router.roster.seat(slot, key.0, subscriber);
     (sender, page.map(|page| readers.replay(bus, channel, key, subscriber, page)))
-}
-
-/// Removes a client from its channel, here and at the owner, and from the node's count.
-pub(super) fn disconnect(bus: &mut Bus, readers: &mut Readers, sender: &Sender, from: IpAddr) {
-    let Sender { client, channel, slot, .. } = *sender;
-    bus.router.metrics.left();
-    if !bus.common.recipients.is_empty() && bus.common.recipients.remove(&Key::of(client)).is_some() {
-        bus.router.dismiss(channel, client.serial);
-    }
-    bus.send_to_shard(GATE, Order::Uncount(from));
-    if bus.router.roster.find(channel) != Some(slot) {
-        return;
-    }
-    if bus.router.roster.receiver(client.serial).is_some_and(|subscriber| subscriber.seated) {
-        bus.send(Mail::Leave { client, channel });
-    }
-    if bus.router.roster.leave(slot, client.serial) {
-        interest::withdraw(bus, channel);
-    }
-    if has_history(bus, slot) {
-        readers.unfollow_if_idle(bus, channel);
-    }
 }

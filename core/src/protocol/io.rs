@@ -153,7 +153,10 @@ impl Io<'_> {
             self.cx.report(Event::ClientLeft { channel, client: id, code });
         }
         self.broker.disconnect(&mut self.cx, &client.sender, client.from);
-        self.broker.forget_connection(conn);
+        // A connection that is gone is forgotten with its last event.
+        if code.is_some() {
+            self.broker.forget_connection(conn);
+        }
     }
 
     /// Whether a client that has just been started must be closed again.

@@ -123,7 +123,7 @@ impl<'r> HttpRequest<'r> {
     /// Checks a request for a subscription and reads its options. An invalid `since` is ignored on a channel without a history,
     /// unless `is_strict` is set.
     pub(super) fn subscription(&self, io: &Io, grant: Grant, is_strict: bool) -> Result<Subscribe, Problem> {
-        let (echo, pull) = (rest::switch(self.query(), "echo")?, rest::switch(self.query(), "pull")?);
+        let [echo, pull] = rest::switches(self.query(), ["echo", "pull"])?;
         self.check_new_client(&io.cx)?;
         let has_history = channel(io.broker, grant.channel())?.history.is_some();
         let since = if has_history || is_strict { self.since(io)? } else { None };

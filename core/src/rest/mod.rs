@@ -32,6 +32,7 @@ pub use create::{CreateChannel, MILLIS_OR_CLIENTS_MAX, TIMEOUT_MS_DEFAULT, check
 pub use cross_origin::{check_origin, effective_method, is_let_in, is_preflight, options};
 pub use guarded::guarded_as;
 pub use hooks::{HookCall, HookView, Progress, WantedHook, show_hook};
+pub(crate) use parameters::switches;
 pub use parameters::{switch, whole};
 pub use passes::CreatePass;
 pub use post::{AskWorker, POSTED_MAX, Posted};

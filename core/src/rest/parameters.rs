@@ -11,6 +11,15 @@ pub fn switch(query: Query<'_>, name: &str) -> Result<Option<bool>, Problem> {
     read(query, name, "true or false", |text| if text.is_empty() { Some(true) } else { text::switch(text) })
 }
 
+/// Two switches. A query that has neither is searched only once.
+pub(crate) fn switches(query: Query<'_>, names: [&str; 2]) -> Result<[Option<bool>; 2], Problem> {
+    if !query.names().any(|given| names.iter().any(|name| is_same_name(&given, name))) {
+        return Ok([None; 2]);
+    }
+    let [first, second] = names.map(|name| switch(query, name));
+    Ok([first?, second?])
+}
+
 /// A whole number; `None` where the parameter is missing or empty.
 pub fn whole(query: Query<'_>, name: &str) -> Result<Option<u64>, Problem> {
     let number = |text: &str| match text {

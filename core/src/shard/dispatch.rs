@@ -143,7 +143,7 @@ impl Dispatcher<'_> {
     /// The order matters. A step that the broker has deferred relies on the adapters having handled its earlier events and the
     /// resulting tasks, and no new input is parsed before the broker has finished such a step.
     pub(super) fn run_events(&mut self) {
-        loop {
+        while self.io.broker.has_events() || !self.io.transport.is_idle() || !self.io.services.is_idle() {
             if let Some(event) = self.io.broker.next_event() {
                 if let Some(request) = self.adapters.on_broker(&mut self.io, event) {
                     self.on_control_request(request);

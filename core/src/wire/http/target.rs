@@ -182,6 +182,11 @@ impl<'a> Query<'a> {
         self.raw_pairs().map(|(name, value)| (decode_parameter(name), decode_parameter(value)))
     }
 
+    /// The names of all parameters.
+    pub(crate) fn names(self) -> impl Iterator<Item = Cow<'a, str>> {
+        self.raw_pairs().map(|(name, _)| decode_parameter(name))
+    }
+
     fn raw_pairs(self) -> impl Iterator<Item = (&'a str, &'a str)> {
         let pairs = split(self.0, b'&').filter(|pair| !pair.is_empty()).take(QUERY_PARAMETERS_MAX);
         pairs.map(|pair| split_once(pair, b'=').unwrap_or((pair, "")))
