@@ -336,7 +336,12 @@ impl Readers {
                 self.unpark(bus, channel);
             }
         }
-        Replay { client: bus.client(key), channel, subscriber, page, is_live }
+        let replay = Replay { client: bus.client(key), channel, subscriber, page, is_live };
+        // The next page is normally requested when this one has been written. A page of skipped messages writes nothing.
+        if !replay.page.follows && replay.skips_any() && replay.batches().next().is_none() {
+            self.query_for_subscriber(bus, channel, key, end);
+        }
+        replay
     }
 
     /// Completes a read, or lets it wait with the live group.

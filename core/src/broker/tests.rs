@@ -109,7 +109,13 @@ impl Rig {
     }
 
     fn subscribe(&mut self, grant: Grant, sink: Sink) -> Result<(Sender, Option<Replay>), Rejection> {
-        let request = Subscribe { grant, from: FROM, echo: true, pull: true, since: Since::All, once: false };
+        self.subscribe_with(
+            Subscribe { grant, from: FROM, echo: true, pull: true, since: Since::All, once: false },
+            sink,
+        )
+    }
+
+    fn subscribe_with(&mut self, request: Subscribe, sink: Sink) -> Result<(Sender, Option<Replay>), Rejection> {
         let admitted = match self.call(|broker, cx| broker.subscribe(cx, ADAPTER, request)).unwrap() {
             Subscribing::Admitted(admitted) => admitted,
             Subscribing::Pending(_) => loop {
@@ -164,6 +170,31 @@ fn an_adapter_gets_the_history_and_then_live_messages() {
     assert!(replay.is_live);
     assert_eq!(replay.batches().map(|batch| batch.frames).collect::<Vec<_>>(), [text_frame(b"old")]);
     assert_eq!(messages(&rig.publish(grant, "new")), [b"new"]);
+}
+
+#[test]
+fn a_subscriber_without_echo_catches_up_past_pages_of_its_own_messages() {
+    let mut rig = Rig::new(1);
+    let grant = rig.create(Pattern::PubSub, None, Some(Retention { size: 10, bytes: 1 << 20, ttl_ms: 1_000 }));
+    let request = Subscribe { grant, from: FROM, echo: false, pull: true, since: Since::All, once: false };
+    let (sender, _) = rig.subscribe_with(request, Sink::Direct { conn: conn(1), form: Form::Frames }).unwrap();
+    rig.call(|broker, cx| broker.subscriber_flushed(cx, &sender, usize::MAX));
+    for _ in 0..4 {
+        rig.call(|broker, cx| {
+            broker.publish(cx, &sender, None, Kind::Text, Payload::Borrowed(&[b'x'; 200_000]));
+            broker.flush(cx);
+        });
+        rig.notifications();
+    }
+    rig.publish(grant, "from another client");
+
+    // Pages that write nothing are followed by no further `Flushed`.
+    rig.call(|broker, cx| broker.subscriber_flushed(cx, &sender, 0));
+    let replays = std::iter::from_fn(|| rig.next_event())
+        .filter_map(|event| if let BrokerEvent::Replay(replay) = event { Some(replay) } else { None });
+    let received: Vec<_> =
+        replays.flat_map(|replay| replay.batches().map(|batch| batch.frames).collect::<Vec<_>>()).collect();
+    assert_eq!(received, [text_frame(b"from another client")]);
 }
 
 #[test]
