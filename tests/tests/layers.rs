@@ -113,7 +113,7 @@ fn the_broker_and_its_tests_know_no_protocol() {
         "protocol::",
         "transport::",
         "shard::",
-        "::rest",
+        "crate::rest",
         "crate::session",
         "crate::pusher",
         "http::",

@@ -80,7 +80,7 @@ impl Shard {
         }
     }
 
-    /// Makes `GET /metrics` include the process's resource usage. The host must perform [`Action::Measure`].
+    /// Makes `GET /metrics` include the process's resource usage. The host must perform [`Action::Measure`](crate::action::Action::Measure).
     pub fn with_usage(mut self) -> Self {
         self.adapters.enable_host_metrics();
         self
@@ -147,7 +147,7 @@ impl Shard {
         self.broker.metrics()
     }
 
-    /// See [`Machine::due`].
+    /// See [`Machine::due`](crate::host::Machine::due).
     pub fn due(&self, now: Time, sockets: &mut Vec<ConnId>) {
         self.transport.due(now, &self.config, dispatch::TIMERS_PER_ITERATION, sockets);
     }
