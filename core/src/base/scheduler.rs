@@ -116,7 +116,7 @@ mod tests {
         (0..1_000).for_each(|serial| scheduler.push(Task::Deliver(serial)));
         assert!(scheduler.may_run(now, &Task::Sweep) && !scheduler.may_run(now, &Task::Deliver(0)));
         scheduler.push(Task::Sweep);
-        assert!(matches!([scheduler.pop(now), scheduler.pop(now)], [Some(Task::Deliver(0)), Some(Task::Sweep)]));
+        assert!(matches!([scheduler.pop(now), scheduler.pop(now)], [Some(Task::Sweep), Some(Task::Deliver(0))]));
     }
 
     #[test]
