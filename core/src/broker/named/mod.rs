@@ -46,7 +46,7 @@ const CHANNEL_BYTES: usize = 768;
 const ROUTE_BYTES: usize = size_of::<Local>() + 96;
 
 /// How a protocol encodes what the broker sends to the subscribers of a named channel. Each method returns one text message.
-pub(crate) trait NamedEncoding: std::fmt::Debug + Sync {
+pub(crate) trait NamedEncoding: std::fmt::Debug + Sync + std::panic::RefUnwindSafe {
     /// The confirmation of a subscription. A presence channel has `members`.
     fn subscribed(&self, name: &str, members: Option<&Crowd>) -> Vec<u8>;
     fn user_added(&self, name: &str, user: &Member) -> Vec<u8>;
