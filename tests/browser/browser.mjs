@@ -24,7 +24,8 @@ export async function visit(browser, origin, path, { width = 1280, height = 900,
   const asked = [];
   page.on('pageerror', (error) => wrong.push(`script: ${error.message}`));
   page.on('console', (message) => {
-    if (['error', 'warning'].includes(message.type()) && !allowed.test(message.text())) wrong.push(`console: ${message.text()}`);
+    const text = `${message.text()} at ${message.location().url}`;
+    if (['error', 'warning'].includes(message.type()) && !allowed.test(text)) wrong.push(`console: ${text}`);
   });
   const watch = (url) => {
     asked.push(url);
