@@ -13,8 +13,6 @@ use crate::wire::http::RequestHead;
 /// shard decompress a thousand times as many bytes.
 const EXPANSION_MAX: usize = 32;
 const GZIP: [&str; 2] = ["gzip", "x-gzip"];
-/// Codings that are rejected. Other values are ignored, because many clients send a charset in this header.
-const UNSUPPORTED: [&str; 5] = ["br", "compress", "deflate", "snappy", "zstd"];
 
 /// The result of decoding a request body.
 #[derive(Debug)]
@@ -24,16 +22,15 @@ pub(crate) struct DecodedBody {
     pub(crate) must_close: bool,
 }
 
-/// Decompresses a body to at most `limit()` bytes. Returns `None` if it is not compressed.
+/// Decompresses a body to at most `limit()` bytes. Returns `None` unless gzip is its only coding: any other body is
+/// used as it was sent.
 pub(crate) fn decode_body(head: &RequestHead, body: &[u8], limit: impl FnOnce() -> usize) -> Option<DecodedBody> {
     let header = head.headers.content_encoding().filter(|_| !body.is_empty())?.to_ascii_lowercase();
-    let mut codings = header.split(',').map(str::trim).filter(|name| GZIP.contains(name) || UNSUPPORTED.contains(name));
-    let decoded = if GZIP.contains(&codings.next()?) && codings.next().is_none() {
-        gunzip(body, limit())
-    } else {
-        let detail = "This Content-Encoding is not supported. Use gzip, or send the body uncompressed.";
-        Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail).with("Accept-Encoding", "gzip"))
-    };
+    let mut codings = header.split(',').map(str::trim).filter(|name| *name != "identity");
+    if !GZIP.contains(&codings.next()?) || codings.next().is_some() {
+        return None;
+    }
+    let decoded = gunzip(body, limit());
     let is_cheap = decoded.as_ref().is_ok_and(|decoded| decoded.len() / EXPANSION_MAX <= head.size + body.len());
     Some(DecodedBody { body: decoded, must_close: !is_cheap })
 }
@@ -88,9 +85,9 @@ mod tests {
     }
 
     #[test]
-    fn other_codings_are_rejected_and_other_values_ignored() {
+    fn other_codings_leave_the_body_unchanged() {
         for coding in ["br", "gzip, gzip", "gzip\r\nContent-Encoding: zstd"] {
-            assert_eq!(decode(coding, b"x"), Some((Err(415), true)), "{coding}");
+            assert_eq!(decode(coding, b"x"), None, "{coding}");
         }
         assert_eq!((decode("identity", b"x"), decode("UTF-8", b"x"), decode("gzip", b"")), (None, None, None));
     }

@@ -345,8 +345,8 @@ pub fn a_gzip_body_is_decoded_within_the_size_limit(runtime: &Runtime) {
     receipt(&post("gzip", LINES));
     assert!(post("gzip", LONG).problem(413).contains("1999 bytes"));
     assert!(post("gzip", b"three").problem(400).contains("gzip"));
-    assert!(post("br", b"four").problem(415).contains("Content-Encoding"));
+    receipt(&post("br", b"four"));
     let stored = server.get(&channel.below("messages", "")).json();
     let stored: Vec<&Value> = stored["data"].as_array().unwrap().iter().map(|message| &message["data"]).collect();
-    assert_eq!(stored, ["one", "two"]);
+    assert_eq!(stored, ["one", "two", "four"]);
 }
