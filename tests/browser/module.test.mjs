@@ -29,6 +29,20 @@ async function post(node, { id, token }, body) {
   assert.equal(answer.status, 200, await answer.text());
 }
 
+test('a program may assign the cursor, as in 0.2.0', async () => {
+  const node = await startNode();
+  try {
+    const source = await (await fetch(`${node.origin}/wrs.js`)).text();
+    const { join } = await import(`data:text/javascript,${encodeURIComponent(source)}`);
+    const channel = join(addressOf(node.origin, await node.create('pub-sub', HISTORY)));
+    channel.close();
+    channel.cursor = 'abcdefgh-1';
+    assert.equal(channel.cursor, 'abcdefgh-1');
+  } finally {
+    await node.stop();
+  }
+});
+
 test('the package of the client is built, installed, and runs without a browser', async () => {
   const folder = mkdtempSync(path.join(tmpdir(), 'wrs-client-'));
   const node = await startNode();

@@ -259,6 +259,10 @@ class Channel extends EventTarget {
     return this.#pending.length ? this.#pending[0].before : this.#cursor;
   }
 
+  set cursor(cursor) {
+    this.#cursor = cursor;
+  }
+
   get bufferedAmount() {
     return this.#unsentSize + (this.#current?.unsent?.() ?? 0);
   }
