@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 pub mod cluster_sim;
+pub mod in_memory;
 pub mod patterns;
 pub mod raft_sim;
 pub mod real;

@@ -22,7 +22,6 @@ macro_rules! enumerate {
 
 mod checks;
 mod lines;
-mod node;
 mod regressions;
 mod transport;
 mod world;

@@ -9,8 +9,8 @@ use wrs_core::config::PusherApp;
 use wrs_core::pusher::sign;
 use wrs_tests::wire::{Piece, Response};
 
-use crate::node::{Conn, Node, START};
 use crate::transport::Transport::{self, *};
+use wrs_tests::in_memory::{Conn, Node, START};
 
 pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const APP: &str = "3:key:secret";

@@ -16,7 +16,8 @@ use wrs_core::peer::PeerMessage;
 use wrs_core::shard::Shard;
 use wrs_core::time::Time;
 use wrs_core::wire::deflate::Inflate;
-use wrs_tests::wire::{Piece, Response, Stream, frame};
+
+use crate::wire::{Piece, Response, Stream, frame};
 
 const SHARDS: usize = 2;
 /// The wall-clock time at which every node starts, in seconds since 1970.
@@ -47,8 +48,10 @@ struct Socket {
     /// The node has ended its side.
     is_finished: bool,
     is_closed: bool,
+    is_paused: bool,
 }
 
+/// The node, and the clients' ends of its connections.
 pub struct Node {
     shards: Vec<Shard>,
     sockets: Vec<Socket>,
@@ -81,6 +84,7 @@ impl Node {
         node
     }
 
+    /// Moves the clock forward and runs the timers that are due.
     pub fn advance(&mut self, by: Duration) {
         self.now = self.now + by;
         let since_epoch = Duration::from_secs(START) + self.now.since(Time::ZERO);
@@ -88,6 +92,12 @@ impl Node {
         self.settle();
     }
 
+    /// The wall-clock time in seconds since 1970.
+    pub fn seconds(&self) -> u64 {
+        START + self.now.since(Time::ZERO).as_secs()
+    }
+
+    /// Starts the shutdown.
     pub fn drain(&mut self) {
         (0..SHARDS).for_each(|shard| self.handle(shard, Input::Drain));
         self.settle();
@@ -115,6 +125,7 @@ impl Node {
         conn
     }
 
+    /// Sends bytes to the node.
     pub fn write(&mut self, conn: Conn, bytes: &[u8]) {
         let mut bytes = bytes;
         if let Some(delayed) = &mut self.sockets[conn.0].delayed {
@@ -133,6 +144,7 @@ impl Node {
         self.sockets[conn.0].delayed = Some(Vec::new());
     }
 
+    /// The delayed bytes arrive.
     pub fn release(&mut self, conn: Conn) {
         let delayed = self.sockets[conn.0].delayed.take().unwrap();
         self.write(conn, &delayed[1..]);
@@ -148,6 +160,25 @@ impl Node {
     /// The client stops reading.
     pub fn stall(&mut self, conn: Conn) {
         self.sockets[conn.0].unread = Some(0);
+    }
+
+    /// The client reads again.
+    pub fn resume_reading(&mut self, conn: Conn) {
+        (self.sockets[conn.0].unread, self.sockets[conn.0].needs_flush) = (None, true);
+        self.settle();
+    }
+
+    /// The connection breaks.
+    pub fn disconnect(&mut self, conn: Conn) {
+        if !std::mem::replace(&mut self.sockets[conn.0].is_closed, true) {
+            self.handle(conn.shard(), Input::Closed { conn: conn.id() });
+            self.settle();
+        }
+    }
+
+    /// Whether the node has asked its host to stop reading the connection.
+    pub fn is_paused(&self, conn: Conn) -> bool {
+        self.sockets[conn.0].is_paused
     }
 
     /// Whether the node has ended the connection.
@@ -195,6 +226,8 @@ impl Node {
                     (socket.is_finished, socket.needs_flush) = (true, true);
                 }
                 Action::Close { conn } => self.sockets[conn.index as usize].is_closed = true,
+                Action::Pause { conn } => self.sockets[conn.index as usize].is_paused = true,
+                Action::Resume { conn } => self.sockets[conn.index as usize].is_paused = false,
                 Action::Forward { peer, message } => {
                     self.mail.push_back((peer.0.into(), ShardId(shard as u16), message));
                 }

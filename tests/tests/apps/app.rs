@@ -1,0 +1,127 @@
+//! A node that is set up for an application, and its clients.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::hmac;
+use serde_json::{Value, json};
+use wrs_tests::in_memory::{Conn, Node};
+use wrs_tests::wire::{Piece, Response};
+
+pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
+pub const SECRET: &str = "a secret of at least thirty-two bytes";
+const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
+                       Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+const STEP: Duration = Duration::from_millis(100);
+
+pub struct App {
+    pub node: Node,
+}
+
+/// A WebSocket, and how many of its frames the test has taken.
+pub struct Socket {
+    pub conn: Conn,
+    taken: usize,
+}
+
+/// Signs claims with [`SECRET`].
+pub fn sign(claims: &Value) -> String {
+    let parts = [json!({"alg": "HS256", "typ": "JWT"}), claims.clone()];
+    let signed = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes()), signed.as_bytes());
+    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
+}
+
+pub fn body(response: &Response) -> Value {
+    serde_json::from_slice(&response.body).unwrap_or_else(|_| panic!("not JSON: {response:?}"))
+}
+
+impl App {
+    /// Starts a node with an API token, a JWT secret, these namespaces, and further settings of the form `NAME=value`.
+    pub fn start(namespaces: &Value, settings: &[&str]) -> App {
+        let own = [
+            "WRS_AUTH=true".to_owned(),
+            format!("WRS_AUTH_TOKEN={API_TOKEN}"),
+            "WRS_AUTH_RESOURCES=manage".to_owned(),
+            format!("WRS_JWT_SECRET={SECRET}"),
+            format!("WRS_NAMESPACES={namespaces}"),
+        ];
+        let all: Vec<&str> = own.iter().map(String::as_str).chain(settings.iter().copied()).collect();
+        App { node: Node::start(&all) }
+    }
+
+    /// A token that is valid for an hour. `claims` are added to its own, or replace them.
+    pub fn jwt(&self, user: &str, claims: &Value) -> String {
+        let mut all = json!({"sub": user, "iat": self.node.seconds(), "exp": self.node.seconds() + 3600});
+        all.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
+        sign(&all)
+    }
+
+    /// Sends a request on a new connection. `token` is sent as a bearer token unless it is empty.
+    pub fn send(&mut self, method: &str, target: &str, token: &str, headers: &str, body: &str) -> Conn {
+        let conn = self.node.open([192, 0, 2, 1].into(), false);
+        let token = if token.is_empty() { String::new() } else { format!("Authorization: Bearer {token}\r\n") };
+        let head = format!("{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n", body.len());
+        self.node.write(conn, format!("{head}{token}{headers}\r\n{body}").as_bytes());
+        conn
+    }
+
+    /// Sends a request, and lets up to 15 seconds pass until it has its response.
+    pub fn request(&mut self, method: &str, target: &str, token: &str, headers: &str, body: &str) -> Response {
+        let conn = self.send(method, target, token, headers, body);
+        for _ in 0..150 {
+            match self.node.response(conn) {
+                Some(response) => return response,
+                None => self.node.advance(STEP),
+            }
+        }
+        panic!("{method} {target} got no complete response: {}", self.node.text(conn))
+    }
+
+    /// A request with the API token that must succeed. Returns the response's `data`.
+    pub fn manage(&mut self, method: &str, target: &str, text: &str) -> Value {
+        let response = self.request(method, target, API_TOKEN, "", text);
+        assert!(response.status < 300, "{method} {target}: {}", body(&response));
+        body(&response)["data"].take()
+    }
+
+    /// Sends a WebSocket handshake. Its response is `self.node.response(socket.conn)`.
+    pub fn socket(&mut self, target: &str, token: &str) -> Socket {
+        Socket { conn: self.send("GET", target, token, UPGRADE, ""), taken: 0 }
+    }
+
+    /// The text messages that have arrived since the last call.
+    pub fn texts(&self, socket: &mut Socket) -> Vec<String> {
+        let pieces = self.node.pieces(socket.conn);
+        let new = pieces.iter().skip(std::mem::replace(&mut socket.taken, pieces.len()));
+        new.filter_map(|piece| match piece {
+            Piece::Frame(0x81, payload) => Some(String::from_utf8(payload.clone()).unwrap()),
+            _ => None,
+        })
+        .collect()
+    }
+
+    /// Like [`App::texts`], for messages that are JSON.
+    pub fn frames(&self, socket: &mut Socket) -> Vec<Value> {
+        self.texts(socket).iter().map(|text| serde_json::from_str(text).expect(text)).collect()
+    }
+
+    /// Sends an operation on `/connect`, and returns the frames that have arrived since they were last taken.
+    pub fn call(&mut self, socket: &mut Socket, operation: &Value) -> Vec<Value> {
+        self.node.write_text(socket.conn, &operation.to_string());
+        self.frames(socket)
+    }
+
+    pub fn close_code(&self, socket: &Socket) -> Option<u16> {
+        self.node.pieces(socket.conn).into_iter().find_map(|piece| match piece {
+            Piece::Frame(0x88, payload) => payload.first_chunk().copied().map(u16::from_be_bytes),
+            _ => None,
+        })
+    }
+
+    /// Lets time pass. Clients answer no pings, so turn those off with `WRS_PING_INTERVAL` for long waits.
+    pub fn wait(&mut self, time: Duration) {
+        (0..time.as_millis() / STEP.as_millis()).for_each(|_| self.node.advance(STEP));
+    }
+}
