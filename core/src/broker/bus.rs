@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::flow_control::Credit;
 use super::interface::{AdapterId, Batch, BrokerEvent, ControlRequest, Key, Notification, ShardAddr, Sink, Tag};
+use super::page::StoredBatch;
 use super::router::Router;
 use super::table::{Local, Receiver, SlotIndex};
 use crate::action::{Action, Actions};
@@ -25,6 +26,7 @@ use crate::telemetry::metrics::{AnyLimit, Counter};
 use crate::wire::encoding::{Form, Place};
 use crate::wire::frame;
 use crate::wire::frame::OpCode;
+use crate::wire::object::Label;
 
 /// The most events for which the queue keeps memory while it is empty.
 const IDLE_CAPACITY: usize = 64;
@@ -364,10 +366,32 @@ impl Bus<'_> {
             Some(Recipient { adapter, sink: Sink::Adapter(_) }) => {
                 // The router queues the recipients of a batch one after another.
                 let is_repeated = matches!(self.router.inbox.front(), Some(PeerMessage::Order(Order::Caught(_, next))) if std::ptr::eq(&next[..], &frames[..]));
-                self.notify(Tag { adapter, key }, Notification::Messages(Batch { frames, is_repeated }));
+                let batch = Batch { frames, before: None, time: self.router.scribe.millis(), is_repeated };
+                self.notify(Tag { adapter, key }, Notification::Messages(batch));
             }
             None => {}
         }
+    }
+
+    /// Delivers a committed batch to the subscribers that are not catching up.
+    pub(super) fn deliver_committed(&mut self, slot: SlotIndex, batch: &StoredBatch) {
+        let StoredBatch { before, time, from, ref frames } = *batch;
+        let held = self.router.deliver_committed(slot, (before, time), from, frames, self.out);
+        let mut keys = held.into_iter().map(Key).peekable();
+        while let Some(key) = keys.next() {
+            if let Some(&Recipient { adapter, .. }) = self.common.recipients.get(&key) {
+                let is_repeated = keys.peek().is_some();
+                let batch = Batch { frames: frames.clone(), before: Some(before), time, is_repeated };
+                self.notify(Tag { adapter, key }, Notification::Messages(batch));
+            }
+        }
+    }
+
+    /// Gives the encoder a channel's label: its name, or else its id.
+    #[cold]
+    pub(super) fn add_label(&mut self, channel: ChannelId) {
+        let id_length = self.config.id_length;
+        self.router.scribe.add_label(channel, || Label::new(&channel.display(id_length).to_string()));
     }
 
     pub(super) fn write(&mut self, conn: ConnId, form: Form, mut bytes: Bytes) {

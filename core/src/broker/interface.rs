@@ -22,6 +22,7 @@ use crate::peer::{HookState, Page, Tally, Ticket};
 use crate::telemetry::metrics::Metrics;
 use crate::wire::encoding::Form;
 use crate::wire::frame;
+use crate::wire::object::{self, Message};
 
 /// A shard of a node in one node session.
 pub(crate) type ShardAddr = (Life, ShardId);
@@ -148,13 +149,22 @@ pub(crate) enum Rejection {
 /// Messages that were published together.
 #[derive(Clone, Debug)]
 pub(crate) struct Batch {
-    /// Unmasked WebSocket frames, which is how the broker stores and forwards messages.
+    /// Unmasked WebSocket frames, which is how the broker stores and forwards messages. They may be annotated with metadata, so
+    /// they must not be written to a client as they are.
     pub(crate) frames: Bytes,
+    /// The cursor before its first message, if the channel has a history.
+    pub(crate) before: Option<Cursor>,
+    /// Milliseconds since 1970.
+    pub(crate) time: u64,
     /// Whether the next event delivers the same batch to another client, so that an encoding is worth keeping.
     pub(crate) is_repeated: bool,
 }
 
 impl Batch {
+    pub(crate) fn messages(&self) -> impl Iterator<Item = Message<'_>> {
+        object::messages(&self.frames, self.before, self.time)
+    }
+
     pub(crate) fn payloads(&self) -> impl Iterator<Item = &[u8]> {
         frame::own(&self.frames).map(|(_, payload)| payload)
     }

@@ -59,6 +59,7 @@ use crate::peer::{Mail, PeerId, Tally, Wanted};
 use crate::telemetry::metrics::Metrics;
 use crate::wire::encoding::Scribe;
 use crate::wire::message::Kind;
+use crate::wire::meta::MetaRef;
 use crate::wire::payload::Payload;
 use bus::{Bus, Common};
 use calls::Caller;
@@ -71,7 +72,7 @@ use readers::{Backlog, Readers};
 use rebalance::Rebalance;
 use replication::Replication;
 use revocation::TokenUsers;
-use router::{Router, Sender};
+use router::{NewMessage, Router, Sender};
 use statistics::{Purpose, Statistics};
 use status::Status;
 use subscriptions::Subscriptions;
@@ -328,6 +329,22 @@ impl Broker {
         result.is_ok()
     }
 
+    /// Like [`Broker::publish`], with metadata, which may be empty. The connection may alternate between several senders.
+    pub(crate) fn publish_message(
+        &mut self,
+        cx: &mut Cx,
+        sender: &Sender,
+        only: Option<Only>,
+        message: NewMessage,
+    ) -> bool {
+        let result = match only {
+            Some(Only::Receives) => Err(Refusal::MayNotSend),
+            _ => self.shared.router.publish_message(cx.now, sender, message, cx.out),
+        };
+        self.shared.bus(cx).report_in_order(sender.client, result);
+        result.is_ok()
+    }
+
     /// Adds further messages to one that was just accepted. It may stop before `next` has run out.
     #[inline]
     pub(crate) fn publish_more<'m>(&mut self, cx: &mut Cx, next: impl FnMut() -> Option<(Kind, &'m [u8])>) {
@@ -362,9 +379,10 @@ impl Broker {
         cx: &mut Cx,
         publisher: &Publisher,
         idempotency_key: Option<u128>,
+        meta: MetaRef<'m>,
         messages: impl Iterator<Item = (Kind, &'m [u8])>,
     ) {
-        let sent = self.publishes.publish(&mut self.shared.bus(cx), publisher, idempotency_key, messages);
+        let sent = self.publishes.publish(&mut self.shared.bus(cx), publisher, idempotency_key, meta, messages);
         self.send_receipts(cx, sent);
     }
 
@@ -376,8 +394,8 @@ impl Broker {
     }
 
     /// Replies arrive as [`Notification::Messages`] until [`Broker::end_publish`].
-    pub(crate) fn send_request(&mut self, cx: &mut Cx, publisher: &Publisher, request: &[u8]) {
-        publishes::send_request(&mut self.shared.bus(cx), publisher, request);
+    pub(crate) fn send_request(&mut self, cx: &mut Cx, publisher: &Publisher, meta: MetaRef, request: &[u8]) {
+        publishes::send_request(&mut self.shared.bus(cx), publisher, meta, request);
     }
 
     pub(crate) fn end_publish(&mut self, cx: &mut Cx, publisher: &Publisher) {

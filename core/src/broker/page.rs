@@ -6,6 +6,7 @@ use crate::base::cursor::Cursor;
 use crate::base::id::ClientId;
 use crate::peer::Page;
 use crate::wire::frame;
+use crate::wire::object::{self, Message};
 
 /// Messages of one publisher that were stored together.
 pub(crate) struct StoredBatch {
@@ -15,6 +16,12 @@ pub(crate) struct StoredBatch {
     pub(crate) time: u64,
     pub(crate) from: ClientId,
     pub(crate) frames: Bytes,
+}
+
+impl StoredBatch {
+    pub(crate) fn messages(&self) -> impl Iterator<Item = Message<'_>> {
+        object::messages(&self.frames, Some(self.before), self.time)
+    }
 }
 
 /// The cursor after `frames`, which start at `before`.

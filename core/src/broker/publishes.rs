@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::bus::{Bus, Recipient};
 use super::interest;
 use super::interface::{AdapterId, Key, Sink, Tag};
-use super::router::Sender;
+use super::router::{NewMessage, Sender};
 use super::table::Way;
 use crate::auth::admission::MessageRate;
 use crate::auth::grant::Grant;
@@ -20,6 +20,7 @@ use crate::peer::{Mail, Ticket};
 use crate::telemetry::metrics::Counter;
 use crate::wire::encoding::Form;
 use crate::wire::message::Kind;
+use crate::wire::meta::MetaRef;
 
 /// A publisher without a subscription.
 #[derive(Clone, Copy, Debug)]
@@ -77,10 +78,11 @@ fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, Way)> {
 }
 
 /// Publishes a request. Its replies arrive as [`Notification::Messages`].
-pub(super) fn send_request(bus: &mut Bus, publisher: &Publisher, request: &[u8]) {
+pub(super) fn send_request(bus: &mut Bus, publisher: &Publisher, meta: MetaRef, request: &[u8]) {
     if let Some((sender, _)) = open(bus, publisher) {
         bus.router.admit(sender.slot, sender.client.serial);
-        let result = bus.router.take_in(bus.now, &sender, Kind::Text, request, bus.out);
+        let message = NewMessage { kind: Kind::Text, payload: request, meta };
+        let result = bus.router.publish_message(bus.now, &sender, message, bus.out);
         bus.report_in_order(sender.client, result);
         bus.flush();
     }
@@ -109,21 +111,23 @@ impl Publishes {
         bus: &mut Bus,
         publisher: &Publisher,
         idempotency_key: Option<u128>,
+        meta: MetaRef<'m>,
         messages: impl Iterator<Item = (Kind, &'m [u8])>,
     ) -> Option<Sent> {
         let (sender, way) = open(bus, publisher)?;
+        let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta });
         let mut origins = BTreeSet::new();
         if let Way::Envelopes(_) = way {
-            for (kind, payload) in messages {
-                let result = bus.router.take_in(bus.now, &sender, kind, payload, bus.out);
+            for message in messages {
+                let result = bus.router.publish_message(bus.now, &sender, message, bus.out);
                 bus.report_in_order(sender.client, result);
-                if let Ok(Envelope::Reply(reply)) = envelope::parse(payload) {
+                if let Ok(Envelope::Reply(reply)) = envelope::parse(message.payload) {
                     origins.extend(ClientId::parse(reply.origin()).map(|origin| (origin.life, origin.shard)));
                 }
             }
             origins.remove(&bus.addr());
         } else {
-            bus.router.post(bus.now, sender, way, idempotency_key, messages, bus.out);
+            bus.router.post_messages(bus.now, sender, way, idempotency_key, messages, bus.out);
         }
         bus.flush();
         let (tag, channel) = (publisher.tag, sender.channel);

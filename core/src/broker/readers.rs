@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::bus::{Bus, Deferred};
 use super::history::{Apart, Reading, Standing};
 use super::interface::{AdapterId, BrokerEvent, Key, NewMessages, Notification, Replay, Tag};
-use super::page::{after, batches};
+use super::page::{StoredBatch, after, batches};
 use super::router::Sender;
 use super::table::Receiver;
 use crate::action::Action;
@@ -19,7 +19,6 @@ use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::ChannelId;
 use crate::peer::{Live, Mail, Page, PeerId, Question, Ticket, Wanted};
 use crate::telemetry::metrics::Counter;
-use crate::wire::events::Note;
 
 /// The most messages in a page for a subscriber that catches up.
 const CATCH_UP_MESSAGES: u64 = 1_024;
@@ -234,9 +233,10 @@ impl Readers {
         let end = after(before, frames);
         reading.at = Some(end);
         let reads = std::mem::take(&mut reading.polls);
-        bus.router.spread(slot, (before, time), from, frames, bus.out);
+        let batch = StoredBatch { before, time, from, frames: frames.clone() };
+        bus.deliver_committed(slot, &batch);
         if !reads.is_empty() {
-            self.wake_reads(bus, reads, before, vec![(time, frames.clone())], Resume::Exact);
+            self.wake_reads(bus, reads, before, vec![(time, batch.frames)], Resume::Exact);
             self.unfollow_if_idle(bus, channel);
         }
     }
@@ -286,7 +286,7 @@ impl Readers {
             }
         }
         for batch in batches(page) {
-            bus.router.spread(slot, (batch.before, batch.time), batch.from, &batch.frames, bus.out);
+            bus.deliver_committed(slot, &batch);
         }
         if !reads.is_empty() {
             self.wake_reads(
@@ -427,7 +427,7 @@ fn report_gap(
     lost: Option<u64>,
 ) -> bool {
     bus.router.metrics.add(Counter::Gaps, 1);
-    if let Some(bytes) = subscriber.form.note(Note::Gap(Some(at), lost), None) {
+    if let Some(bytes) = bus.router.scribe.gap(channel, subscriber.form, at, lost) {
         bus.out.push(Action::Send { conn: subscriber.conn, bytes });
         return true;
     }

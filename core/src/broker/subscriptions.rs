@@ -416,5 +416,8 @@ pub(super) fn activate(
     let seated = is_decided_by_owner(bus, channel, request.pull);
     let subscriber = Receiver { echo: request.echo, seated, stamp: position, ..sink.receiver() };
     bus.router.roster.seat(slot, key.0, subscriber);
+    if subscriber.form.is_tagged() {
+        bus.add_label(channel);
+    }
     (sender, page.map(|page| readers.replay(bus, channel, key, subscriber, page)))
 }

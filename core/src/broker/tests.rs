@@ -133,7 +133,13 @@ impl Rig {
         self.call(|broker, cx| {
             let publisher =
                 Publisher { tag: Tag { adapter: ADAPTER, key: broker.next_key(cx) }, grant, conn: conn(99) };
-            broker.publish_batch(cx, &publisher, None, std::iter::once((Kind::Text, text.as_bytes())));
+            broker.publish_batch(
+                cx,
+                &publisher,
+                None,
+                Default::default(),
+                std::iter::once((Kind::Text, text.as_bytes())),
+            );
         });
         self.notifications()
     }

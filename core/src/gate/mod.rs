@@ -52,9 +52,9 @@ pub use view::{LinkView, UpView};
 pub const NODES_MAX: usize = 4_096;
 /// The most ended lives that are remembered. The one that ended first is forgotten first. An ended life never comes back.
 const ENDED_MAX: usize = 4_096;
-/// How many bytes a frame may hold beside one message of the longest kind: what was read with the message, and the
-/// frame's own head.
-const FRAME_OVERHEAD: usize = 1 << 20;
+/// How many bytes a frame may hold beside one message of the longest kind: what was read with the message, the
+/// metadata of each message in a batch, and the frame's own head.
+const FRAME_OVERHEAD: usize = 2 << 20;
 /// Every node accepts frames up to this length, whatever `WRS_MAX_MESSAGE_SIZE` says, so that messages of the control
 /// plane always fit.
 const FRAME_BYTES_MIN: usize = 8 << 20;

@@ -6,8 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::cursor::Cursor;
 use crate::base::time::rfc_3339;
-use crate::wire::events::Told;
-use crate::wire::frame;
+use crate::wire::object;
 
 /// Writes messages, each as a poll shows it: those behind `before`, by run, each with the time at which it came, in milliseconds since
 /// 1970. `as_list`: as a list, also if there is one alone.
@@ -19,13 +18,12 @@ pub fn put_messages(before: Cursor, runs: &[(u64, Bytes)], as_list: bool) -> Byt
     if as_list {
         out.put_u8(b'[');
     }
-    let messages = runs.iter().flat_map(|(time, frames)| frame::own(frames).map(move |message| (*time, message)));
-    for ((time, (opcode, payload)), offset) in messages.zip(before.offset + 1..) {
-        if offset > before.offset + 1 {
+    let batches = runs.iter().map(|(time, frames)| (*time, &frames[..]));
+    for (index, message) in object::stored_messages(before, batches).enumerate() {
+        if index > 0 {
             out.put_u8(b',');
         }
-        let cursor = Some(Cursor { offset, ..before });
-        Told { cursor, time, opcode, payload }.put_object(&mut out);
+        message.put_object(&mut out);
     }
     if as_list {
         out.put_u8(b']');
@@ -53,7 +51,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::wire::frame::OpCode;
+    use crate::wire::frame::{self, OpCode};
 
     #[test]
     fn messages_are_those_of_a_poll() {

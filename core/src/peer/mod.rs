@@ -8,6 +8,7 @@
 //! ([`Mail::data`]). The others are bounded by the number of connections that await their responses.
 
 mod bytes;
+mod downgrade;
 mod hooked;
 mod kept;
 mod kept_bytes;
@@ -18,6 +19,7 @@ mod parts;
 
 use crate::base::id::{Life, ShardId};
 
+pub(crate) use downgrade::META_SINCE;
 pub use hooked::{HookState, MarkAt, REASON_BYTES_MAX};
 pub use kept::{CopyAt, CopyRun, Key, Live, Page, PageRun, Piece, Put, Question, SeenAt, Wanted};
 pub use mail::{Address, Mail, Payload};

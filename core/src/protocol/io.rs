@@ -25,6 +25,7 @@ use crate::transport::{ClientInfo, Connections, Transport};
 use crate::wire::encoding::{Form, Place};
 use crate::wire::frame;
 use crate::wire::frame::CloseCode;
+use crate::wire::meta;
 
 /// The close code for a connection that ended without a close frame (RFC 6455 section 7.1.5).
 const ABNORMAL_CLOSURE: u16 = 1006;
@@ -169,7 +170,8 @@ impl Io<'_> {
         let Replay { channel, subscriber: Receiver { conn, form, .. }, ref page, is_live, .. } = *replay;
         self.transport.set_steady(conn, is_live);
         let encode = |broker: &mut Broker, mut batch: StoredBatch| {
-            broker.encoder().write(&mut batch.frames, form, Place::Kept { before: batch.before, time: batch.time });
+            let place = Place::Kept { before: batch.before, time: batch.time };
+            broker.encoder().write_for(Some(&channel), &mut batch.frames, form, place);
             batch.frames
         };
         if page.frames.len() < SHARED_MIN || replay.skips_any() {
@@ -181,7 +183,7 @@ impl Io<'_> {
         }
         let (encoded, _) =
             self.cached_page(channel, page.frames.len(), PageKey::Stream(page.before, form), |broker| match form {
-                Form::Frames => Answer::body("", page.frames.clone()),
+                Form::Frames if !meta::any_in(&page.frames) => Answer::body("", page.frames.clone()),
                 _ => Answer::body(
                     "",
                     replay.batches().map(|batch| encode(broker, batch)).collect::<Vec<_>>().concat().into(),

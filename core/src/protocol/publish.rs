@@ -162,12 +162,12 @@ impl Publishers {
 }
 
 fn send_batch(io: &mut Io, publisher: &Publisher, posted: &Posted) -> Stage {
-    io.broker.publish_batch(&mut io.cx, publisher, posted.key, posted.messages());
+    io.broker.publish_batch(&mut io.cx, publisher, posted.key, Default::default(), posted.messages());
     Stage::Receipt
 }
 
 fn send_request(io: &mut Io, publisher: &Publisher, body: &[u8], replies: Replies) -> Stage {
-    io.broker.send_request(&mut io.cx, publisher, body);
+    io.broker.send_request(&mut io.cx, publisher, Default::default(), body);
     Stage::Replies(replies)
 }
 

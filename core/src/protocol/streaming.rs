@@ -38,7 +38,7 @@ pub(super) fn send_open(io: &mut Io, conn: ConnId, form: Form, start: Option<(Cu
 
 /// Sends the head of a response whose body ends with the connection.
 pub(super) fn send_head(io: &mut Io, stream: StreamId, form: Form, client: ClientId, start: Option<(Cursor, Resume)>) {
-    let content_type = match form {
+    let content_type = match form.base() {
         Form::Lines { .. } => "application/x-ndjson; charset=utf-8",
         Form::Quoted { .. } => "application/javascript; charset=utf-8",
         _ => "text/event-stream; charset=utf-8",

@@ -11,9 +11,8 @@ use super::{Answer, Problem};
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::text;
 use crate::base::time::rfc_3339;
-use crate::wire::events::Told;
-use crate::wire::frame;
 use crate::wire::http::{FieldName, Fields, Head, Query, ascii};
+use crate::wire::object;
 
 /// Messages in one answer, unless the request says how many.
 const LIMIT_DEFAULT: u64 = 100;
@@ -132,16 +131,7 @@ impl Answer {
     /// out.
     pub fn messages<'m>(excerpt: &Excerpt, runs: impl Iterator<Item = (u64, &'m [u8])>) -> Answer {
         let Excerpt { before, next, resume, limit, more, newest } = *excerpt;
-        let messages = runs.flat_map(|(time, frames)| frame::own(frames).map(move |message| (time, message)));
-        let mut told: Vec<Told<'_>> = messages
-            .zip(before.offset + 1..)
-            .map(|((time, (opcode, payload)), offset)| Told {
-                cursor: Some(Cursor { offset, ..before }),
-                time,
-                opcode,
-                payload,
-            })
-            .collect();
+        let mut told: Vec<_> = object::stored_messages(before, runs).collect();
         if newest {
             told.reverse();
         }
@@ -168,7 +158,7 @@ impl Answer {
         body.put_slice(if more { b",\"more\":true}" } else { b",\"more\":false}" });
         let mut answer = Answer::json(StatusCode::OK, body);
         // Relative, so that it holds below a path of a proxy, too.
-        let next_page = match told.last().and_then(|oldest| oldest.cursor) {
+        let next_page = match told.last().and_then(|oldest| oldest.body.cursor) {
             _ if !newest => Some(format!("since={cursor}")),
             oldest => oldest.filter(|_| more).map(|oldest| format!("order=newest&before={oldest}")),
         };
@@ -206,11 +196,11 @@ impl Answer {
         let mut body = BytesMut::with_capacity(128 + frames.len());
         put_message(&mut body, "Success: the messages.");
         body.put_slice(b",\"data\":[");
-        for (index, (opcode, payload)) in frame::own(frames).enumerate() {
+        for (index, message) in object::messages(frames, None, time).enumerate() {
             if index > 0 {
                 body.put_u8(b',');
             }
-            Told { cursor: None, time, opcode, payload }.put_object(&mut body);
+            message.put_object(&mut body);
         }
         body.put_slice(b"],\"cursor\":null,\"resume\":\"new\",\"lost\":0,\"more\":false}");
         Answer::json(StatusCode::OK, body)
@@ -222,7 +212,7 @@ mod tests {
     use http::HeaderMap;
 
     use super::*;
-    use crate::wire::frame::OpCode;
+    use crate::wire::frame::{self, OpCode};
 
     fn history(query: &str, last_event_id: &str) -> Result<ReadHistory, String> {
         let headers = HeaderMap::from_iter([("last-event-id".parse().unwrap(), last_event_id.parse().unwrap())]);

@@ -132,7 +132,7 @@ impl Connections<'_> {
             return self.emit(TransportEvent::Close(session.conn, CloseCode::TOO_SLOW, ""));
         }
         let form = client.sender.form;
-        let is_visible = client.beats || matches!(form, Form::Lines { .. } | Form::Quoted { .. });
+        let is_visible = client.beats || matches!(form.base(), Form::Lines { .. } | Form::Quoted { .. });
         let silent = || form.piece(SILENT_HEARTBEAT.len(), |out| out.extend_from_slice(SILENT_HEARTBEAT));
         self.send_on(session, is_visible.then(|| form.note(Note::Beat, None)).flatten().unwrap_or_else(silent));
     }

@@ -9,11 +9,14 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use crate::base::cursor::Cursor;
+use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::wire::deflate::{Deflate, Window};
-use crate::wire::events::{Note, Told, put_quoted};
-use crate::wire::frame;
+use crate::wire::events::{Note, put_quoted};
+use crate::wire::frame::{self, OpCode};
 use crate::wire::http::put_chunk;
+use crate::wire::meta;
+use crate::wire::object::{self, Label};
 
 /// A subscriber's encoding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -45,14 +48,63 @@ pub enum Form {
     Held,
 }
 
+/// The encodings that [`Form`] has no variant for. It is released, so it carries them as `Deflated` with a reserved window.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Extended {
+    Tagged,
+    TaggedLines { in_chunks: bool },
+    NamedEvents { in_chunks: bool },
+}
+
 impl Form {
+    /// WebSocket text frames, each with a JSON object that names its channel.
+    pub(crate) const TAGGED: Form = Form::Deflated(Window::reserved(0));
+
+    /// The objects of [`Form::TAGGED`] as newline-delimited JSON.
+    pub(crate) const fn tagged_lines(in_chunks: bool) -> Form {
+        Form::Deflated(Window::reserved(2 + in_chunks as u8))
+    }
+
+    /// Server-Sent Events whose type is the name of the message.
+    pub(crate) const fn named_events(in_chunks: bool) -> Form {
+        Form::Deflated(Window::reserved(4 + in_chunks as u8))
+    }
+
+    #[inline]
+    fn extended(self) -> Option<Extended> {
+        let Form::Deflated(window) = self else { return None };
+        match window.bits() {
+            0 => Some(Extended::Tagged),
+            code @ (2 | 3) => Some(Extended::TaggedLines { in_chunks: code == 3 }),
+            code @ (4 | 5) => Some(Extended::NamedEvents { in_chunks: code == 5 }),
+            _ => None,
+        }
+    }
+
+    /// Returns the variant that has the same framing and control messages. Match on this instead of on the form itself.
+    #[inline]
+    pub(crate) fn base(self) -> Form {
+        match self.extended() {
+            None => self,
+            Some(Extended::Tagged) => Form::Frames,
+            Some(Extended::TaggedLines { in_chunks }) => Form::Lines { in_chunks },
+            Some(Extended::NamedEvents { in_chunks }) => Form::Events { json: false, in_chunks },
+        }
+    }
+
+    /// Returns whether messages name their channel, so that the encoder needs its label.
+    #[inline]
+    pub(crate) fn is_tagged(self) -> bool {
+        matches!(self.extended(), Some(Extended::Tagged | Extended::TaggedLines { .. }))
+    }
+
     /// Encodes a control message. Returns `None` if this encoding cannot distinguish one from data.
     pub fn note(self, note: Note, retry: Option<u64>) -> Option<Bytes> {
-        if matches!(self, Form::Frames | Form::Deflated(_) | Form::Held) {
+        if matches!(self.base(), Form::Frames | Form::Deflated(_) | Form::Held) {
             return None;
         }
         let mut encoded = BytesMut::with_capacity(96);
-        match self {
+        match self.base() {
             Form::Events { .. } => note.put_event(&mut encoded, retry),
             Form::Lines { .. } => note.put_line(&mut encoded),
             Form::Quoted { .. } => note.put_quoted(&mut encoded),
@@ -63,14 +115,14 @@ impl Form {
 
     /// Returns whether messages are streamed in an HTTP response body.
     pub fn is_stream(self) -> bool {
-        matches!(self, Form::Events { .. } | Form::Lines { .. } | Form::Quoted { .. })
+        matches!(self.base(), Form::Events { .. } | Form::Lines { .. } | Form::Quoted { .. })
     }
 
     /// Returns whether chunked transfer coding (RFC 9112 §7.1) is used. Many HTTP libraries buffer an unchunked body,
     /// but yield each chunk immediately.
     pub fn is_in_chunks(self) -> bool {
         matches!(
-            self,
+            self.base(),
             Form::Events { in_chunks: true, .. } | Form::Lines { in_chunks: true } | Form::Quoted { in_chunks: true }
         )
     }
@@ -109,6 +161,8 @@ pub struct Scribe {
     /// A monotonic time and the Unix time it corresponds to.
     clock: (Time, Duration),
     deflate: Deflate,
+    /// The label of each channel that has had a subscriber with a tagged encoding on this shard.
+    labels: BTreeMap<ChannelId, Label>,
 }
 
 impl Scribe {
@@ -134,36 +188,74 @@ impl Scribe {
     /// Re-encodes a batch in place for one subscriber.
     #[inline]
     pub fn write(&mut self, batch: &mut Bytes, form: Form, place: Place) {
-        if form != Form::Frames {
-            *batch = self.encode(batch, form, place);
+        self.write_for(None, batch, form, place);
+    }
+
+    /// Like [`Scribe::write`]. Tagged encodings need the channel.
+    #[inline]
+    pub(crate) fn write_for(&mut self, channel: Option<&ChannelId>, batch: &mut Bytes, form: Form, place: Place) {
+        if form != Form::Frames || frame::is_annotated(batch) {
+            *batch = self.encode(channel, batch, form, place);
         }
     }
 
+    /// Stores a channel's label for tagged encodings, unless it is known already.
+    pub(crate) fn add_label(&mut self, channel: ChannelId, label: impl FnOnce() -> Label) {
+        self.labels.entry(channel).or_insert_with(label);
+    }
+
+    /// Drops the label of one channel, or of all.
+    pub(crate) fn remove_labels(&mut self, channel: Option<ChannelId>) {
+        match channel {
+            Some(channel) => _ = self.labels.remove(&channel),
+            None => self.labels.clear(),
+        }
+    }
+
+    /// Encodes the report that messages before `at` are missing. Returns `None` if the encoding has none.
+    pub(crate) fn gap(&self, channel: ChannelId, form: Form, at: Cursor, lost: Option<u64>) -> Option<Bytes> {
+        if !form.is_tagged() {
+            return form.note(Note::Gap(Some(at), lost), None);
+        }
+        let mut object = BytesMut::new();
+        self.labels.get(&channel)?.put_gap(&mut object, at, lost);
+        Some(form.piece(object.len() + frame::HEADER_BYTES_MAX, |out| match form {
+            Form::TAGGED => frame::encode(out, OpCode::Text, &object),
+            _ => out.extend([&object[..], b"\n"].concat()),
+        }))
+    }
+
     #[cold]
-    fn encode(&mut self, batch: &Bytes, form: Form, place: Place) -> Bytes {
-        if let Form::Deflated(window) = form {
+    fn encode(&mut self, channel: Option<&ChannelId>, batch: &Bytes, form: Form, place: Place) -> Bytes {
+        if form == Form::Frames {
+            return meta::strip(batch);
+        }
+        if let (Form::Deflated(window), None) = (form, form.extended()) {
             let mut out = BytesMut::with_capacity(batch.len());
             for (opcode, payload) in frame::own(batch) {
                 self.deflate.encode(&mut out, opcode, window, payload);
             }
             return out.freeze();
         }
-        let (mut cursor, time) = match place {
+        let (before, time) = match place {
             Place::Passing => (None, self.millis()),
             Place::Kept { before, time } => (Some(before), time),
         };
+        let messages = object::messages(batch, before, time);
+        if form.is_tagged() {
+            let label = channel.and_then(|channel| self.labels.get(channel));
+            return encode_tagged(form, label, batch, messages);
+        }
         form.piece(batch.len(), |out| {
-            for (opcode, payload) in frame::own(batch) {
-                if let Some(cursor) = &mut cursor {
-                    cursor.offset += 1;
-                }
-                let message = Told { cursor, time, opcode, payload };
+            for message in messages {
                 match form {
-                    Form::Numbered => message.put_frame(out),
+                    Form::Numbered => message.body.put_frame(out),
                     Form::Events { json, .. } => message.put_event(out, json),
-                    Form::Lines { .. } => message.put_line(out),
-                    Form::Quoted { .. } => put_quoted(out, payload),
-                    Form::Frames | Form::Deflated(_) | Form::Held => {}
+                    Form::Lines { .. } => message.put_line(out, None),
+                    Form::Quoted { .. } => put_quoted(out, message.body.payload),
+                    // The only extended encoding that is left.
+                    Form::Deflated(_) => message.put_named_event(out),
+                    Form::Frames | Form::Held => {}
                 }
             }
         })
@@ -171,13 +263,53 @@ impl Scribe {
 
     /// Prepares a batch for encoding for many subscribers.
     pub fn copies<'a>(&'a mut self, batch: &'a Bytes, place: Place) -> Copies<'a> {
-        Copies { encoder: self, batch, place, first: None, others: BTreeMap::new() }
+        self.copies_for(None, batch, place)
     }
+
+    /// Like [`Scribe::copies`]. Tagged encodings need the channel.
+    #[inline]
+    pub(crate) fn copies_for<'a>(
+        &'a mut self,
+        channel: Option<&'a ChannelId>,
+        batch: &'a Bytes,
+        place: Place,
+    ) -> Copies<'a> {
+        Copies { encoder: self, channel, batch, place, first: None, others: BTreeMap::new() }
+    }
+}
+
+/// Encodes messages as objects that name their channel. Without a label, they omit `channel`.
+#[inline(never)]
+fn encode_tagged<'m>(
+    form: Form,
+    label: Option<&Label>,
+    batch: &[u8],
+    messages: impl Iterator<Item = object::Message<'m>>,
+) -> Bytes {
+    /// The usual size of the members other than the label and the payload.
+    const MEMBERS_BYTES: usize = 112;
+    let overhead = MEMBERS_BYTES + label.map_or(0, |label| label.as_str().len());
+    form.piece(batch.len() + batch.len() / 8 + frame::count(batch) * overhead, |out| {
+        if form != Form::TAGGED {
+            return messages.for_each(|message| message.put_line(out, label));
+        }
+        // A frame's header depends on the length of the object.
+        let mut object = BytesMut::with_capacity(2 * overhead);
+        for message in messages {
+            object.clear();
+            match label {
+                Some(label) => message.put_tagged(&mut object, label),
+                None => message.put_object(&mut object),
+            }
+            frame::encode(out, OpCode::Text, &object);
+        }
+    })
 }
 
 /// A cache of one batch in each encoding requested so far.
 pub struct Copies<'a> {
     encoder: &'a mut Scribe,
+    channel: Option<&'a ChannelId>,
     batch: &'a Bytes,
     place: Place,
     /// Most channels have subscribers in one encoding only.
@@ -190,15 +322,15 @@ impl Copies<'_> {
     #[inline]
     pub fn get(&mut self, form: Form) -> Bytes {
         match &self.first {
-            _ if form == Form::Frames => self.batch.clone(),
             Some((first, encoded)) if *first == form => encoded.clone(),
+            _ if form == Form::Frames && !frame::is_annotated(self.batch) => self.batch.clone(),
             _ => self.get_other(form),
         }
     }
 
     #[inline(never)]
     fn get_other(&mut self, form: Form) -> Bytes {
-        let mut encode = || self.encoder.encode(self.batch, form, self.place);
+        let mut encode = || self.encoder.encode(self.channel, self.batch, form, self.place);
         match self.first {
             None => self.first.insert((form, encode())).1.clone(),
             Some(_) => self.others.entry(form).or_insert_with(encode).clone(),
@@ -209,7 +341,6 @@ impl Copies<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::frame::OpCode;
 
     #[test]
     fn subscribers_with_the_same_encoding_share_bytes() {

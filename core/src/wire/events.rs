@@ -128,9 +128,20 @@ impl Note {
 impl Told<'_> {
     /// The message as an event. `as_json`: as the object that a poll shows, whatever it is.
     pub fn put_event(&self, out: &mut BytesMut, as_json: bool) {
+        self.put_event_with(out, as_json, |out| self.put_line(out));
+    }
+
+    /// Returns whether an event stream would change the text.
+    pub(super) fn needs_json(&self) -> bool {
+        self.opcode != OpCode::Binary && self.payload.contains(&b'\r')
+    }
+
+    /// Like [`Told::put_event`]. `put_line` writes the object of a `wrs.json` event.
+    #[inline]
+    pub(super) fn put_event_with(&self, out: &mut BytesMut, as_json: bool, put_line: impl FnOnce(&mut BytesMut)) {
         let Told { payload, .. } = *self;
         let is_binary = self.opcode == OpCode::Binary;
-        let as_json = as_json || (!is_binary && payload.contains(&b'\r'));
+        let as_json = as_json || self.needs_json();
         out.reserve(payload.len() + payload.len() / 8 + 64);
         match (as_json, is_binary) {
             (true, _) => out.put_slice(b"event: wrs.json\n"),
@@ -143,7 +154,7 @@ impl Told<'_> {
         match (as_json, is_binary) {
             (true, _) => {
                 out.put_slice(b"data: ");
-                self.put_line(out);
+                put_line(out);
             }
             (false, true) => {
                 out.put_slice(b"data: ");
@@ -186,8 +197,15 @@ impl Told<'_> {
 
     /// `{"cursor","time","type","data"}`.
     pub fn put_object(&self, out: &mut BytesMut) {
-        out.reserve(self.payload.len() + self.payload.len() / 8 + 96);
-        out.put_slice(b"{\"cursor\":");
+        out.put_u8(b'{');
+        self.put_members(out);
+        out.put_u8(b'}');
+    }
+
+    /// The members of that object, without the braces.
+    pub(super) fn put_members(&self, out: &mut BytesMut) {
+        out.reserve(self.payload.len() + self.payload.len() / 8 + 95);
+        out.put_slice(b"\"cursor\":");
         put_cursor(out, self.cursor);
         put(out, format_args!(",\"time\":{}", self.time));
         match std::str::from_utf8(self.payload) {
@@ -202,7 +220,6 @@ impl Told<'_> {
                 out.put_u8(b'"');
             }
         }
-        out.put_u8(b'}');
     }
 }
 

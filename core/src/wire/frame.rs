@@ -30,6 +30,8 @@ const LENGTH_IN_8_BYTES: u8 = 127;
 pub(super) const WHOLE_TEXT: u8 = FIN | OpCode::Text.bits();
 /// The first byte of such a binary message.
 pub(super) const WHOLE_BINARY: u8 = FIN | OpCode::Binary.bits();
+/// The first byte of an annotated frame. RFC 6455 reserves its opcode, so no client can send one.
+const ANNOTATED: u8 = FIN | 0x3;
 
 /// The code in a close frame, which says why the connection ends (RFC 6455 section 7.4).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -316,12 +318,66 @@ pub fn boundary_after(bytes: &[u8], position: usize) -> usize {
 
 /// The opcodes and payloads of whole frames of ours that are not compressed, one after another.
 pub fn own(bytes: &[u8]) -> impl Iterator<Item = (OpCode, &[u8])> {
+    annotated(bytes).map(|(_, opcode, payload)| (opcode, payload))
+}
+
+/// Two values of at most 255 bytes each that accompany a message inside the relay. Both are empty for a plain frame.
+pub(crate) type Annotation<'a> = [&'a [u8]; 2];
+
+/// Appends an annotated frame. Its payload is each value after a length byte, and then the message as a plain frame.
+pub(crate) fn encode_annotated(out: &mut BytesMut, annotation: Annotation<'_>, opcode: OpCode, payload: &[u8]) {
+    let annotation = annotation.map(|value| value.get(..usize::from(u8::MAX)).unwrap_or(value));
+    let header = match payload.len() {
+        0..=CONTROL_BYTES_MAX => 2,
+        length if u16::try_from(length).is_ok() => 4,
+        _ => 10,
+    };
+    let length = annotation.iter().map(|value| 1 + value.len()).sum::<usize>() + header + payload.len();
+    out.reserve(2 * HEADER_BYTES_MAX + length);
+    let start = out.len();
+    encode_header(out, opcode, false, length);
+    if let Some(first) = out.get_mut(start) {
+        *first = ANNOTATED;
+    }
+    for value in annotation {
+        out.put_u8(value.len() as u8);
+        out.put_slice(value);
+    }
+    encode(out, opcode, payload);
+}
+
+/// Returns whether the first frame is annotated. Such a frame must never be written to a client.
+#[inline(always)]
+pub(crate) fn is_annotated(frames: &[u8]) -> bool {
+    frames.first() == Some(&ANNOTATED)
+}
+
+/// Splits an annotated frame into its annotation and the plain frame.
+#[cold]
+fn split_annotated(frame: &[u8]) -> Option<(Annotation<'_>, &[u8])> {
+    let (length, rest) = frame.get(own_header_bytes(frame)..)?.split_first()?;
+    let (first, rest) = rest.split_at_checked(usize::from(*length))?;
+    let (length, rest) = rest.split_first()?;
+    let (second, plain) = rest.split_at_checked(usize::from(*length))?;
+    Some(([first, second], plain))
+}
+
+/// Returns the plain frame within one frame that may be annotated.
+pub(crate) fn without_annotation(frame: &[u8]) -> &[u8] {
+    if is_annotated(frame) { split_annotated(frame).unwrap_or_default().1 } else { frame }
+}
+
+/// Like [`own`], with the annotation of each frame.
+#[inline]
+pub(crate) fn annotated(bytes: &[u8]) -> impl Iterator<Item = (Annotation<'_>, OpCode, &[u8])> {
     let mut rest = bytes;
     std::iter::from_fn(move || {
-        let opcode = OpCode::from_bits(rest.first()? & OPCODE)?;
         let (frame, behind) = rest.split_at_checked(own_frame_bytes(rest)?)?;
+        let (annotation, frame) =
+            if is_annotated(frame) { split_annotated(frame)? } else { (Annotation::default(), frame) };
+        let opcode = OpCode::from_bits(frame.first()? & OPCODE)?;
         rest = behind;
-        Some((opcode, frame.get(own_header_bytes(frame)..)?))
+        Some((annotation, opcode, frame.get(own_header_bytes(frame)..)?))
     })
 }
 

@@ -13,6 +13,8 @@ pub mod http;
 pub mod line;
 pub mod members;
 pub mod message;
+pub(crate) mod meta;
+pub(crate) mod object;
 pub(crate) mod payload;
 pub mod pem;
 pub mod tls;

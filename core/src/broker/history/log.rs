@@ -72,17 +72,24 @@ pub struct Run {
 }
 
 impl Run {
-    /// Drops the first message and returns its payload length.
+    /// Drops the first message and returns its size.
     fn drop_first(&mut self) -> u64 {
-        let payload = frame::own(&self.frames).next().map_or(0, |(_, payload)| payload.len());
+        let size = self.sizes().next().unwrap_or(0);
         let frame = frame::ranges(&self.frames).next().map_or(self.frames.len(), |range| range.end);
         self.frames.advance(frame);
         self.first += 1;
-        payload as u64
+        size
     }
 
     fn payload(&self) -> u64 {
-        frame::own(&self.frames).map(|(_, payload)| payload.len() as u64).sum()
+        self.sizes().sum()
+    }
+
+    /// Iterates over the bytes that each message counts towards the history's limit: its payload, user and name.
+    #[inline]
+    fn sizes(&self) -> impl Iterator<Item = u64> {
+        frame::annotated(&self.frames)
+            .map(|([user, name], _, payload)| (user.len() + name.len() + payload.len()) as u64)
     }
 }
 
@@ -103,7 +110,7 @@ pub struct Copy {
     /// The offset of the newest message, or 0 before the first.
     pub last: u64,
     batches: VecDeque<Run>,
-    /// The total size of the stored payloads.
+    /// The total size of the stored payloads and their metadata.
     payload: u64,
     /// The memory that backs the batches.
     allocated: usize,

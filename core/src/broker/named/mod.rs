@@ -210,7 +210,8 @@ fn send_frames(bus: &mut Bus, to: &Waiting, frames: &Bytes) {
             bus.write(conn, form, frames.clone());
         }
         Sink::Adapter(_) => {
-            let batch = Batch { frames: frames.clone(), is_repeated: false };
+            let batch =
+                Batch { frames: frames.clone(), before: None, time: bus.router.scribe.millis(), is_repeated: false };
             bus.notify(Tag { adapter: to.adapter, key: Key::of(to.client) }, Notification::Messages(batch));
         }
     }

@@ -11,7 +11,7 @@ use crate::broker::table::SlotIndex;
 use crate::peer::{Mail, Order, Put};
 use crate::telemetry::metrics::Counter;
 use crate::wire::encoding::{Form, Place};
-use crate::wire::frame;
+use crate::wire::{frame, meta};
 
 impl Router {
     /// Sends a batch to the channel's primary, and retains it until the primary confirms it.
@@ -53,15 +53,37 @@ impl Router {
     pub fn spread(
         &mut self,
         slot: SlotIndex,
-        (before, time): (Cursor, u64),
+        position: (Cursor, u64),
         from: ClientId,
         frames: &Bytes,
         out: &mut Actions,
     ) {
+        for serial in self.deliver_committed(slot, position, from, frames, out) {
+            self.inbox.push_back(Order::Caught(serial, frames.clone()).into());
+        }
+    }
+
+    /// Like [`Router::spread`], but returns the subscribers whose sink is an adapter, for the caller to deliver to.
+    pub(crate) fn deliver_committed(
+        &mut self,
+        slot: SlotIndex,
+        (before, time): (Cursor, u64),
+        from: ClientId,
+        frames: &Bytes,
+        out: &mut Actions,
+    ) -> Vec<u64> {
+        let mut held = Vec::new();
         let own = (from.life == self.life && from.shard == self.here).then_some(from.serial);
-        let Some(local) = self.roster.at(slot) else { return };
-        let Some(reading) = local.reading.as_deref() else { return };
-        let mut copies = self.scribe.copies(frames, Place::Kept { before, time });
+        let Some(local) = self.roster.at(slot) else { return held };
+        let Some(reading) = local.reading.as_deref() else { return held };
+        let stripped;
+        let plain = if frame::is_annotated(frames) {
+            stripped = meta::strip(frames);
+            &stripped
+        } else {
+            frames
+        };
+        let mut copies = self.scribe.copies_for(Some(&local.id), frames, Place::Kept { before, time });
         let mut receivers = 0;
         for (serial, receiver) in local.receivers.iter() {
             let is_unwanted = Some(*serial) == own && !receiver.echo;
@@ -70,15 +92,16 @@ impl Router {
             }
             receivers += 1;
             let bytes = match receiver.form {
-                Form::Frames => frames.clone(),
+                Form::Frames => plain.clone(),
                 Form::Held => {
-                    self.inbox.push_back(Order::Caught(*serial, frames.clone()).into());
+                    held.push(*serial);
                     continue;
                 }
                 form => copies.get(form),
             };
             out.push(Action::Send { conn: receiver.conn, bytes });
         }
-        self.metrics.messages_out((frame::count(frames) * receivers) as u64, frames.len() * receivers);
+        self.metrics.messages_out((frame::count(frames) * receivers) as u64, plain.len() * receivers);
+        held
     }
 }

@@ -11,6 +11,7 @@
 
 mod assign;
 mod history;
+mod meta;
 mod publishers;
 mod shares;
 
@@ -31,13 +32,15 @@ use crate::model::members::Members;
 use crate::model::pattern::To;
 use crate::model::pattern::envelope::{self, Envelope};
 use crate::model::refusal::Refusal;
-use crate::peer::{Address, Mail, Order, PeerId, PeerMessage, Taken, Wish};
+use crate::peer::{Address, META_SINCE, Mail, Order, PeerId, PeerMessage, Taken, Wish};
 use crate::telemetry::metrics::{Counter, Metrics};
 use crate::wire::encoding::{Form, Place, Scribe};
 use crate::wire::frame;
 use crate::wire::message::Kind;
+use crate::wire::meta::strip;
 use crate::wire::payload::{Gathered, Payload};
 
+pub(crate) use meta::NewMessage;
 use shares::Shares;
 
 /// Initial capacity of the batch buffer. A batch is flushed when it reaches this size.
@@ -261,11 +264,7 @@ impl Router {
         local.active = now;
         let (pattern, way) = (local.pattern, local.way);
         self.metrics.message_in(pattern, payload.len());
-        let route = match way {
-            Way::Plain(to) => Route::To(to),
-            Way::Envelopes(requests) => self.read_envelope(sender, requests, payload)?,
-            Way::Kept => Route::Primary,
-        };
+        let route = self.route_of(sender, way, payload)?;
         self.open_batch(now, sender, route, out);
         let is_request = matches!(way, Way::Envelopes(_)) && route != Route::Origins;
         let message = if is_request { &self.request[..] } else { payload };
@@ -275,6 +274,15 @@ impl Router {
             self.flush(out);
         }
         Ok(())
+    }
+
+    #[inline(always)]
+    fn route_of(&mut self, sender: &Sender, way: Way, payload: &[u8]) -> Result<Route, Refusal> {
+        Ok(match way {
+            Way::Plain(to) => Route::To(to),
+            Way::Envelopes(requests) => self.read_envelope(sender, requests, payload)?,
+            Way::Kept => Route::Primary,
+        })
     }
 
     /// Like [`Router::take_in`], but a reassembled message that fills a batch is sent without being copied.
@@ -405,9 +413,9 @@ impl Router {
             Route::To(To::Sender) => {
                 self.metrics.messages_out(messages as u64, frames.len());
                 match sender.form {
-                    Form::Frames => {}
+                    Form::Frames if !frame::is_annotated(&frames) => {}
                     Form::Held => return self.inbox.push_back(Order::Caught(sender.client.serial, frames).into()),
-                    form => self.scribe.write(&mut frames, form, Place::Passing),
+                    form => self.scribe.write_for(Some(&sender.channel), &mut frames, form, Place::Passing),
                 }
                 out.push(Action::Send { conn: sender.conn, bytes: frames });
             }
@@ -457,7 +465,14 @@ impl Router {
     ) {
         let own = (from.life == self.life && from.shard == self.here).then_some(from.serial);
         let Some(local) = self.roster.at(slot) else { return };
-        let mut copies = self.scribe.copies(frames, Place::Passing);
+        let stripped;
+        let plain = if frame::is_annotated(frames) {
+            stripped = strip(frames);
+            &stripped
+        } else {
+            frames
+        };
+        let mut copies = self.scribe.copies_for(Some(&local.id), frames, Place::Passing);
         let mut receivers = 0;
         for (serial, receiver) in local.receivers.iter() {
             if Some(*serial) == own && !(back && receiver.echo) {
@@ -465,7 +480,7 @@ impl Router {
             }
             receivers += 1;
             let bytes = match receiver.form {
-                Form::Frames => frames.clone(),
+                Form::Frames => plain.clone(),
                 Form::Held => {
                     self.inbox.push_back(Order::Caught(*serial, frames.clone()).into());
                     continue;
@@ -474,7 +489,7 @@ impl Router {
             };
             out.push(Action::Send { conn: receiver.conn, bytes });
         }
-        self.metrics.messages_out((messages * receivers) as u64, frames.len() * receivers);
+        self.metrics.messages_out((messages * receivers) as u64, plain.len() * receivers);
     }
 
     /// Forwards from the gate shard to every node with subscribers. Returns a peer whose window is now full, if any.
@@ -569,9 +584,12 @@ impl Router {
             Some(receiver) => {
                 self.metrics.messages_out(count as u64, frames.len());
                 match receiver.form {
-                    Form::Frames => {}
+                    Form::Frames if !frame::is_annotated(&frames) => {}
                     Form::Held => return self.inbox.push_back(Order::Caught(to.serial, frames).into()),
-                    form => self.scribe.write(&mut frames, form, Place::Passing),
+                    form => {
+                        let channel = slot.and_then(|slot| self.roster.at(slot)).map(|local| &local.id);
+                        self.scribe.write_for(channel, &mut frames, form, Place::Passing);
+                    }
                 }
                 out.push(Action::Send { conn: receiver.conn, bytes: frames });
             }
@@ -593,9 +611,15 @@ impl Router {
     }
 
     /// Sends a message to a peer, which may be this shard. Pauses `source` if the peer's window is full.
-    pub fn forward(&mut self, peer: PeerId, message: Mail, source: Option<ConnId>, out: &mut Actions) {
+    pub fn forward(&mut self, peer: PeerId, mut message: Mail, source: Option<ConnId>, out: &mut Actions) {
         if peer == PeerId::Shard(self.here) {
             return self.inbox.push_back(message.into());
+        }
+        if let PeerId::Node(life) = peer
+            && message.has_meta()
+            && !self.reads_meta(life)
+        {
+            message.strip_meta();
         }
         let data = message.data();
         let full = data.is_some_and(|bytes| self.windows.sent(peer, bytes));
@@ -611,6 +635,12 @@ impl Router {
             self.metrics.add(Counter::Paused, 1);
             out.push(Action::Pause { conn });
         }
+    }
+
+    /// Returns whether a node is known to support message metadata.
+    fn reads_meta(&self, life: Life) -> bool {
+        let member = self.members.node_of(life).and_then(|node| self.members.get(node));
+        member.is_some_and(|member| member.version >= META_SINCE)
     }
 
     /// Sends a command to a shard of this node, which may be this shard.

@@ -4,15 +4,15 @@
 
 use bytes::BytesMut;
 
-use super::{Router, Sender, WayBill};
+use super::{NewMessage, Router, Sender, WayBill};
 use crate::action::Actions;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::table::{SlotIndex, Way};
 use crate::model::pattern::To;
 use crate::peer::Wish;
-use crate::wire::frame;
 use crate::wire::message::Kind;
+use crate::wire::meta::MetaRef;
 
 impl Router {
     /// Registers a publish-only client that waits for replies.
@@ -52,14 +52,28 @@ impl Router {
         messages: impl Iterator<Item = (Kind, &'m [u8])>,
         out: &mut Actions,
     ) {
+        let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta: MetaRef::default() });
+        self.post_messages(now, sender, way, key, messages, out);
+    }
+
+    /// Like [`Router::post`]. Either all messages have metadata, or none has.
+    pub(crate) fn post_messages<'m>(
+        &mut self,
+        now: Time,
+        sender: Sender,
+        way: Way,
+        key: Option<u128>,
+        messages: impl Iterator<Item = NewMessage<'m>>,
+        out: &mut Actions,
+    ) {
         self.flush(out);
         let Some(local) = self.roster.at(sender.slot) else { return };
         local.active = now;
         let pattern = local.pattern;
         let (mut frames, mut count) = (BytesMut::new(), 0);
-        for (kind, payload) in messages {
+        for NewMessage { kind, payload, meta } in messages {
             self.metrics.message_in(pattern, payload.len());
-            frame::encode(&mut frames, kind.opcode(), payload);
+            meta.encode(&mut frames, kind.opcode(), payload);
             count += 1;
         }
         let frames = frames.freeze();

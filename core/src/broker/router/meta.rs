@@ -1,0 +1,50 @@
+//! Publishes messages that may have metadata.
+
+use super::{Route, Router, Sender};
+use crate::action::Actions;
+use crate::base::time::Time;
+use crate::broker::table::Way;
+use crate::model::refusal::Refusal;
+use crate::wire::frame;
+use crate::wire::message::Kind;
+use crate::wire::meta::MetaRef;
+
+/// A message that is about to be published.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NewMessage<'m> {
+    pub(crate) kind: Kind,
+    pub(crate) payload: &'m [u8],
+    pub(crate) meta: MetaRef<'m>,
+}
+
+impl Router {
+    /// Like [`Router::take_in`], with metadata, which may be empty. One connection may alternate between senders and channels.
+    /// Call [`Router::flush`] before that connection uses [`Router::take_in`].
+    pub(crate) fn publish_message(
+        &mut self,
+        now: Time,
+        sender: &Sender,
+        message: NewMessage<'_>,
+        out: &mut Actions,
+    ) -> Result<(), Refusal> {
+        let NewMessage { kind, payload, meta } = message;
+        let is_same_sender =
+            self.batch.is_some_and(|open| (open.sender.client, open.sender.slot) == (sender.client, sender.slot));
+        if !is_same_sender || frame::is_annotated(&self.buffer) == meta.is_empty() {
+            self.flush(out);
+        }
+        let Some(local) = self.roster.at(sender.slot) else { return Ok(()) };
+        local.active = now;
+        let (pattern, way) = (local.pattern, local.way);
+        self.metrics.message_in(pattern, payload.len());
+        let route = self.route_of(sender, way, payload)?;
+        self.open_batch(now, sender, route, out);
+        let is_request = matches!(way, Way::Envelopes(_)) && route != Route::Origins;
+        meta.encode(&mut self.buffer, kind.opcode(), if is_request { &self.request } else { payload });
+        self.messages += 1;
+        if self.is_batch_full() {
+            self.flush(out);
+        }
+        Ok(())
+    }
+}

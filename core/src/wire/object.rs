@@ -1,0 +1,115 @@
+//! A message with its metadata, and its encodings as a JSON object and as a Server-Sent Event.
+
+use std::fmt::Write;
+use std::sync::Arc;
+
+use bytes::{BufMut, BytesMut};
+
+use super::events::{Told, escape_line_separators};
+use super::frame::{self, OpCode};
+use super::meta::MetaRef;
+use crate::base::cursor::Cursor;
+
+/// How a message object refers to its channel: by name, or else by id. Neither has characters that JSON escapes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Label(Arc<str>);
+
+impl Label {
+    pub(crate) fn new(name_or_id: &str) -> Self {
+        debug_assert!(name_or_id.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\')));
+        Label(name_or_id.into())
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Appends the `gap` event of a multiplexed connection. `at` is the cursor after which reading continues.
+    pub(crate) fn put_gap(&self, out: &mut BytesMut, at: Cursor, lost: Option<u64>) {
+        let lost = lost.map_or_else(|| "null".to_owned(), |lost| lost.to_string());
+        let written = write!(out, r#"{{"event":"gap","channel":"{}","cursor":"{at}","lost":{lost}}}"#, self.0);
+        debug_assert!(written.is_ok());
+    }
+}
+
+/// A message as subscribers see it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Message<'m> {
+    /// Its cursor, time, type and payload.
+    pub(crate) body: Told<'m>,
+    pub(crate) meta: MetaRef<'m>,
+}
+
+/// Iterates over the messages of a batch. `before` is the cursor before the first, if the channel has a history.
+#[inline]
+pub(crate) fn messages(frames: &[u8], before: Option<Cursor>, time: u64) -> impl Iterator<Item = Message<'_>> {
+    let mut cursor = before;
+    frame::annotated(frames).map(move |(annotation, opcode, payload)| {
+        if let Some(cursor) = &mut cursor {
+            cursor.offset += 1;
+        }
+        Message { body: Told { cursor, time, opcode, payload }, meta: MetaRef::decode(annotation) }
+    })
+}
+
+/// Iterates over the messages of consecutive batches of a history, each given with its time.
+pub(crate) fn stored_messages<'m>(
+    before: Cursor,
+    batches: impl Iterator<Item = (u64, &'m [u8])>,
+) -> impl Iterator<Item = Message<'m>> {
+    let all = batches.flat_map(|(time, frames)| messages(frames, None, time));
+    all.zip(before.offset + 1..).map(move |(mut message, offset)| {
+        message.body.cursor = Some(Cursor { offset, ..before });
+        message
+    })
+}
+
+impl Message<'_> {
+    /// Appends `{"cursor","time","type","data","user","name"}`.
+    pub(crate) fn put_object(&self, out: &mut BytesMut) {
+        out.put_u8(b'{');
+        self.put_rest(out);
+    }
+
+    /// Appends the same object with `channel` as its first member.
+    pub(crate) fn put_tagged(&self, out: &mut BytesMut, channel: &Label) {
+        out.put_slice(b"{\"channel\":\"");
+        out.put_slice(channel.0.as_bytes());
+        out.put_slice(b"\",");
+        self.put_rest(out);
+    }
+
+    fn put_rest(&self, out: &mut BytesMut) {
+        self.body.put_members(out);
+        self.meta.put_members(out);
+        out.put_u8(b'}');
+    }
+
+    /// Appends the object as a line, which contains no Unicode line separator.
+    pub(crate) fn put_line(&self, out: &mut BytesMut, channel: Option<&Label>) {
+        let start = out.len();
+        match channel {
+            Some(channel) => self.put_tagged(out, channel),
+            None => self.put_object(out),
+        }
+        escape_line_separators(out, start);
+        out.put_u8(b'\n');
+    }
+
+    /// Appends an event. Only a `wrs.json` event, which `as_json` forces, shows the metadata.
+    #[inline]
+    pub(crate) fn put_event(&self, out: &mut BytesMut, as_json: bool) {
+        self.body.put_event_with(out, as_json, |out| self.put_line(out, None));
+    }
+
+    /// Appends an event whose type is the message's name, where [`Message::put_event`] would write an unnamed one.
+    pub(crate) fn put_named_event(&self, out: &mut BytesMut) {
+        let is_unnamed = || self.body.opcode != OpCode::Binary && !self.body.needs_json();
+        if let Some(name) = self.meta.name.filter(|_| is_unnamed()) {
+            out.put_slice(b"event: ");
+            out.put_slice(name.as_bytes());
+            out.put_u8(b'\n');
+        }
+        self.put_event(out, false);
+    }
+}
