@@ -17,6 +17,9 @@ impl ChannelId {
     /// The maximum number of digits per group. Two such groups fill 128 bits.
     pub const GROUP_DIGITS_MAX: usize = 16;
 
+    /// Stands for the channel of a client that has none. It has the prefix of named channels, and is the hash of no name.
+    pub(crate) const NONE: ChannelId = ChannelId(NAMED);
+
     /// Creates an id from the low `2 * group` hexadecimal digits of `bits`.
     pub fn from_bits(bits: u128, group: usize) -> Self {
         let digits = 2 * group.clamp(1, Self::GROUP_DIGITS_MAX) as u32;

@@ -82,11 +82,14 @@ pub(super) enum Deferred {
     Reset(u64),
 }
 
-/// A client that the subscription table cannot deliver to: its sink is an adapter, or it only publishes.
+/// A client that the subscription table cannot deliver to: its sink is an adapter, or it only publishes. Or one whose
+/// refusals go to its adapter.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Recipient {
     pub(super) adapter: AdapterId,
     pub(super) sink: Sink,
+    /// The channel, if this is one of many subscriptions of its client.
+    pub(super) added_to: Option<ChannelId>,
 }
 
 /// The state behind a [`Bus`], apart from the router and the catalogue.
@@ -346,7 +349,10 @@ impl Bus<'_> {
         self.router.metrics.add(Counter::MessagesRefused, 1);
         let key = Key::of(publisher);
         let (conn, form) = match (self.common.recipients.get(&key).copied(), self.router.roster.receiver(key.0)) {
-            (Some(Recipient { adapter, sink: Sink::Adapter(_) }), _) => {
+            (
+                Some(Recipient { adapter, sink: Sink::Adapter(_), .. } | Recipient { adapter, added_to: Some(_), .. }),
+                _,
+            ) => {
                 return self.notify(Tag { adapter, key }, Notification::Refused(refusal));
             }
             (Some(Recipient { sink: Sink::Direct { conn, form }, .. }), _)
@@ -356,14 +362,16 @@ impl Bus<'_> {
         let (mut text, mut frames) = (BytesMut::with_capacity(REFUSAL_BYTES), BytesMut::with_capacity(REFUSAL_BYTES));
         envelope::error_message(&mut text, refusal.code(), refusal.reason());
         frame::encode(&mut frames, OpCode::Text, &text);
-        self.write(conn, form, frames.freeze());
+        self.write(conn, None, form, frames.freeze());
     }
 
     /// Delivers messages to a [`Recipient`], if it is still connected.
     pub(super) fn deliver(&mut self, key: Key, frames: Bytes) {
         match self.common.recipients.get(&key).copied() {
-            Some(Recipient { sink: Sink::Direct { conn, form }, .. }) => self.write(conn, form, frames),
-            Some(Recipient { adapter, sink: Sink::Adapter(_) }) => {
+            Some(Recipient { sink: Sink::Direct { conn, form }, added_to, .. }) => {
+                self.write(conn, added_to, form, frames)
+            }
+            Some(Recipient { adapter, sink: Sink::Adapter(_), .. }) => {
                 // The router queues the recipients of a batch one after another.
                 let is_repeated = matches!(self.router.inbox.front(), Some(PeerMessage::Order(Order::Caught(_, next))) if std::ptr::eq(&next[..], &frames[..]));
                 let batch = Batch { frames, before: None, time: self.router.scribe.millis(), is_repeated };
@@ -394,8 +402,8 @@ impl Bus<'_> {
         self.router.scribe.add_label(channel, || Label::new(&channel.display(id_length).to_string()));
     }
 
-    pub(super) fn write(&mut self, conn: ConnId, form: Form, mut bytes: Bytes) {
-        self.router.scribe.write(&mut bytes, form, Place::Passing);
+    pub(super) fn write(&mut self, conn: ConnId, channel: Option<ChannelId>, form: Form, mut bytes: Bytes) {
+        self.router.scribe.write_for(channel.as_ref(), &mut bytes, form, Place::Passing);
         self.out.push(Action::Send { conn, bytes });
     }
 }

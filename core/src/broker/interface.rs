@@ -98,6 +98,15 @@ pub(crate) struct Subscribe {
     pub(crate) once: bool,
 }
 
+/// What a subscription is to the node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Role {
+    /// A client, which counts towards the node's limits.
+    Client,
+    /// One of the subscriptions of a client that was admitted on its own. It only counts towards its channel's limit.
+    Added,
+}
+
 /// A client that has passed all limits. Hand it to `Broker::activate` or `Broker::abandon` before the next event.
 #[derive(Debug)]
 #[must_use]
@@ -109,6 +118,7 @@ pub(crate) struct Admitted {
     /// Its position in the round-robin queue.
     pub(super) position: Option<u64>,
     pub(super) page: Option<Box<Page>>,
+    pub(super) role: Role,
 }
 
 impl Admitted {
@@ -226,6 +236,13 @@ pub(crate) enum Notification {
     /// The pending subscription is granted and now waits for the history.
     CatchingUp,
     Messages(Batch),
+    /// Messages of an added subscription are missing, `lost` if the number is known. Delivery continues after `cursor`.
+    Gap {
+        cursor: Option<Cursor>,
+        lost: Option<u64>,
+    },
+    /// The scoped token of an added subscription has expired or was revoked.
+    TokenEnded,
     /// A message of this client reached nobody.
     Refused(Refusal),
     /// A batch is published. `cursor` follows its last message, if the channel has a history.

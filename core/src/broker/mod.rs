@@ -65,7 +65,7 @@ use bus::{Bus, Common};
 use calls::Caller;
 use control::{ControlRequests, Proposer};
 use epochs::Epochs;
-use interface::{AdapterId, Admitted, Key, NO_CONNECTION, Replay, ShardAddr, Sink, Subscribe, Subscribing, Tag};
+use interface::{AdapterId, Admitted, Key, NO_CONNECTION, Replay, Role, ShardAddr, Sink, Subscribe, Subscribing, Tag};
 use named::{NamedChannels, SubscribeNamed};
 use publishes::{Publisher, Publishes};
 use readers::{Backlog, Readers};
@@ -220,10 +220,28 @@ impl Broker {
 
     /// Asks for a subscription. Returns `None` if the channel does not exist.
     pub(crate) fn subscribe(&mut self, cx: &mut Cx, adapter: AdapterId, request: Subscribe) -> Option<Subscribing> {
-        self.subscriptions.subscribe(&mut self.shared.bus(cx), adapter, request)
+        self.subscriptions.subscribe(&mut self.shared.bus(cx), adapter, request, Role::Client)
     }
 
-    /// Asks for the admission of a client of named channels. `label` is a named channel's id, which stands for it in the log.
+    /// Asks for one more subscription of a client that [`Broker::connect`] has admitted. [`Notification::Admitted`] or
+    /// [`Notification::Rejected`] follows. Returns `None` if the channel does not exist.
+    pub(crate) fn add_subscription(&mut self, cx: &mut Cx, adapter: AdapterId, request: Subscribe) -> Option<Key> {
+        match self.subscriptions.subscribe(&mut self.shared.bus(cx), adapter, request, Role::Added)? {
+            Subscribing::Pending(key) => Some(key),
+            Subscribing::Admitted(_) => None,
+        }
+    }
+
+    /// Ends an added subscription that was activated.
+    pub(crate) fn remove_subscription(&mut self, cx: &mut Cx, sender: &Sender) {
+        let bus = &mut self.shared.bus(cx);
+        bus.flush();
+        self.token_users.unwatch_subscription(bus, Key::of(sender.client));
+        Subscriptions::unsubscribe(bus, &mut self.readers, sender);
+    }
+
+    /// Asks for the admission of a client that subscribes later. `label` is [`ChannelId::NONE`] or a named channel's id, which stands
+    /// for it in the log.
     pub(crate) fn connect(&mut self, cx: &mut Cx, adapter: AdapterId, label: ChannelId, from: IpAddr) -> Subscribing {
         Subscribing::Pending(self.subscriptions.connect(&mut self.shared.bus(cx), adapter, label, from))
     }
@@ -242,7 +260,13 @@ impl Broker {
         sink: Sink,
     ) -> (Sender, Option<Replay>) {
         let bus = &mut self.shared.bus(cx);
-        if let Some(conn) = sink.conn() {
+        if admitted.role == Role::Added {
+            self.token_users.watch_subscription(
+                bus,
+                Tag { adapter, key: Key::of(admitted.client) },
+                &admitted.request.grant,
+            );
+        } else if let Some(conn) = sink.conn() {
             self.token_users.watch(bus, conn, &admitted.request.grant);
         }
         subscriptions::activate(bus, &mut self.readers, adapter, admitted, sink)
@@ -383,6 +407,20 @@ impl Broker {
         messages: impl Iterator<Item = (Kind, &'m [u8])>,
     ) {
         let sent = self.publishes.publish(&mut self.shared.bus(cx), publisher, idempotency_key, meta, messages);
+        self.send_receipts(cx, sent);
+    }
+
+    /// Publishes a message as a subscriber. [`Notification::Published`] follows for `tag`, unless the subscriber gets
+    /// [`Notification::Refused`] first. Call [`Broker::end_publish`] afterwards.
+    pub(crate) fn publish_as(
+        &mut self,
+        cx: &mut Cx,
+        tag: Tag,
+        sender: &Sender,
+        idempotency_key: Option<u128>,
+        message: NewMessage,
+    ) {
+        let sent = self.publishes.publish_as(&mut self.shared.bus(cx), tag, sender, idempotency_key, message);
         self.send_receipts(cx, sent);
     }
 

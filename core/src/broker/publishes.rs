@@ -37,8 +37,10 @@ pub(crate) struct Publisher {
 enum Stage {
     /// The primary's confirmation.
     Storage,
-    /// The owner's assignment of recipients.
-    Assignment,
+    /// The same for the batch with this number, which a subscriber has published.
+    SubscriberStorage(u64),
+    /// The owner's assignment of recipients to the messages of this client.
+    Assignment(Key),
     /// Round trips to this many shards, after which every undeliverable reply has been reported.
     RoundTrips(usize),
 }
@@ -60,6 +62,8 @@ pub(super) struct Sent {
 #[derive(Debug, Default)]
 pub(super) struct Publishes {
     pending: BTreeMap<Key, Pending>,
+    /// The receipts in [`Stage::SubscriberStorage`], by the number of their batch.
+    by_batch: BTreeMap<u64, Key>,
     /// The message rate of each connection, if `WRS_MAX_MESSAGE_RATE` is set.
     rates: BTreeMap<ConnId, MessageRate>,
 }
@@ -72,7 +76,9 @@ fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, Way)> {
     let slot = bus.slot(channel)?;
     let way = bus.router.roster.at(slot)?.way;
     if !matches!(way, Way::Kept | Way::Plain(To::Everyone | To::Others)) {
-        bus.common.recipients.insert(tag.key, Recipient { adapter: tag.adapter, sink: Sink::Adapter(None) });
+        bus.common
+            .recipients
+            .insert(tag.key, Recipient { adapter: tag.adapter, sink: Sink::Adapter(None), added_to: None });
     }
     Some((Sender { client: bus.client(tag.key), conn, channel, slot, form: Form::Frames }, way))
 }
@@ -116,12 +122,38 @@ impl Publishes {
     ) -> Option<Sent> {
         let (sender, way) = open(bus, publisher)?;
         let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta });
-        let mut origins = BTreeSet::new();
-        if let Way::Envelopes(_) = way {
+        self.send(bus, publisher.tag, sender, way, idempotency_key, messages)
+    }
+
+    /// Publishes a message as a subscriber, with a receipt for `tag`.
+    pub(super) fn publish_as(
+        &mut self,
+        bus: &mut Bus,
+        tag: Tag,
+        sender: &Sender,
+        idempotency_key: Option<u128>,
+        message: NewMessage,
+    ) -> Option<Sent> {
+        let way = bus.router.roster.at(sender.slot)?.way;
+        self.send(bus, tag, *sender, way, idempotency_key, std::iter::once(message))
+    }
+
+    fn send<'m>(
+        &mut self,
+        bus: &mut Bus,
+        tag: Tag,
+        sender: Sender,
+        way: Way,
+        idempotency_key: Option<u128>,
+        messages: impl Iterator<Item = NewMessage<'m>>,
+    ) -> Option<Sent> {
+        let (mut origins, is_subscriber) = (BTreeSet::new(), Key::of(sender.client) != tag.key);
+        let has_envelopes = matches!(way, Way::Envelopes(_));
+        if has_envelopes || is_subscriber && way != Way::Kept {
             for message in messages {
                 let result = bus.router.publish_message(bus.now, &sender, message, bus.out);
                 bus.report_in_order(sender.client, result);
-                if let Ok(Envelope::Reply(reply)) = envelope::parse(message.payload) {
+                if has_envelopes && let Ok(Envelope::Reply(reply)) = envelope::parse(message.payload) {
                     origins.extend(ClientId::parse(reply.origin()).map(|origin| (origin.life, origin.shard)));
                 }
             }
@@ -130,10 +162,15 @@ impl Publishes {
             bus.router.post_messages(bus.now, sender, way, idempotency_key, messages, bus.out);
         }
         bus.flush();
-        let (tag, channel) = (publisher.tag, sender.channel);
+        let channel = sender.channel;
         let stage = match way {
+            Way::Kept if is_subscriber => {
+                let number = bus.router.outgoing.last_number();
+                self.by_batch.insert(number, tag.key);
+                Stage::SubscriberStorage(number)
+            }
             Way::Kept => Stage::Storage,
-            _ if bus.router.asks.has_of(sender.client) => Stage::Assignment,
+            _ if bus.router.asks.has_of(sender.client) => Stage::Assignment(Key::of(sender.client)),
             _ if origins.is_empty() => return Some(Sent { tag, channel, cursor: None }),
             _ => {
                 for to in &origins {
@@ -148,7 +185,9 @@ impl Publishes {
 
     /// The adapter no longer waits for a receipt or for replies.
     pub(super) fn end(&mut self, bus: &mut Bus, key: Key, channel: ChannelId) {
-        self.pending.remove(&key);
+        if let Some(Pending { stage: Stage::SubscriberStorage(number), .. }) = self.pending.remove(&key) {
+            self.by_batch.remove(&number);
+        }
         if bus.common.recipients.remove(&key).is_some() {
             bus.router.dismiss(channel, key.0);
         }
@@ -164,7 +203,8 @@ impl Publishes {
         let publisher = bus.router.outgoing.confirm(channel, number);
         let resumed = bus.router.outgoing.resumed(channel);
         bus.unthrottle(resumed);
-        self.take(Key::of(publisher?), Some(end))
+        let key = self.by_batch.remove(&number).unwrap_or(Key::of(publisher?));
+        self.take(key, Some(end))
     }
 
     pub(super) fn on_round_trip(&mut self, ticket: Ticket) -> Option<Sent> {
@@ -175,9 +215,7 @@ impl Publishes {
 
     /// Returns the batches whose messages all have their recipients now.
     pub(super) fn take_assigned(&mut self, bus: &Bus) -> Vec<Sent> {
-        let is_done = |key: &Key, pending: &mut Pending| {
-            pending.stage == Stage::Assignment && !bus.router.asks.has_of(bus.client(*key))
-        };
+        let is_done = |_: &Key, pending: &mut Pending| matches!(pending.stage, Stage::Assignment(client) if !bus.router.asks.has_of(bus.client(client)));
         let sent = |(key, Pending { adapter, channel, .. })| Sent { tag: Tag { adapter, key }, channel, cursor: None };
         self.pending.extract_if(.., is_done).map(sent).collect()
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::bus::{Bus, Deferred};
+use super::bus::{Bus, Deferred, Recipient};
 use super::history::{Apart, Reading, Standing};
 use super::interface::{AdapterId, BrokerEvent, Key, NewMessages, Notification, Replay, Tag};
 use super::page::{StoredBatch, after, batches};
@@ -429,6 +429,10 @@ fn report_gap(
     bus.router.metrics.add(Counter::Gaps, 1);
     if let Some(bytes) = bus.router.scribe.gap(channel, subscriber.form, at, lost) {
         bus.out.push(Action::Send { conn: subscriber.conn, bytes });
+        return true;
+    }
+    if let Some(&Recipient { adapter, added_to: Some(_), .. }) = bus.common.recipients.get(&key) {
+        bus.notify(Tag { adapter, key }, Notification::Gap { cursor: Some(at), lost });
         return true;
     }
     if let Some((reading, _)) = reading(bus, channel) {

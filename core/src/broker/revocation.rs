@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::bus::{Bus, Common, Timer};
-use super::interface::BrokerEvent;
+use super::interface::{AdapterId, BrokerEvent, Key, Notification, Tag};
 use crate::auth::grant::Grant;
 use crate::auth::tokens::PassId;
 use crate::base::id::{ChannelId, ConnId};
@@ -13,6 +13,8 @@ use crate::base::time::Time;
 #[derive(Debug, Default)]
 struct Users {
     conns: BTreeSet<ConnId>,
+    /// Subscriptions that end with the token, while their connections stay open.
+    subscriptions: BTreeMap<Key, AdapterId>,
     expiry: Option<Time>,
 }
 
@@ -20,6 +22,7 @@ struct Users {
 pub(super) struct TokenUsers {
     by_token: BTreeMap<(ChannelId, PassId), Users>,
     by_conn: BTreeMap<ConnId, (ChannelId, PassId)>,
+    by_subscription: BTreeMap<Key, (ChannelId, PassId)>,
 }
 
 impl TokenUsers {
@@ -40,7 +43,33 @@ impl TokenUsers {
         if let Some((channel, token)) = self.by_conn.remove(&conn)
             && let Some(users) = self.by_token.get_mut(&(channel, token))
             && users.conns.remove(&conn)
+        {
+            self.remove_if_unused(common, channel, token);
+        }
+    }
+
+    /// Like [`TokenUsers::watch`], with [`Notification::TokenEnded`] for one subscription.
+    pub(super) fn watch_subscription(&mut self, bus: &mut Bus, tag: Tag, grant: &Grant) {
+        if let Some(token) = grant.token() {
+            self.by_subscription.insert(tag.key, (grant.channel(), token));
+            self.by_token.entry((grant.channel(), token)).or_default().subscriptions.insert(tag.key, tag.adapter);
+            self.arm(bus, grant.channel(), token);
+        }
+    }
+
+    pub(super) fn unwatch_subscription(&mut self, bus: &mut Bus, key: Key) {
+        if let Some((channel, token)) = self.by_subscription.remove(&key)
+            && let Some(users) = self.by_token.get_mut(&(channel, token))
+        {
+            users.subscriptions.remove(&key);
+            self.remove_if_unused(bus.common, channel, token);
+        }
+    }
+
+    fn remove_if_unused(&mut self, common: &mut Common, channel: ChannelId, token: PassId) {
+        if let Some(users) = self.by_token.get_mut(&(channel, token))
             && users.conns.is_empty()
+            && users.subscriptions.is_empty()
         {
             common.set_timer(&mut users.expiry, Timer::Token(channel, token), None);
             self.by_token.remove(&(channel, token));
@@ -70,8 +99,12 @@ impl TokenUsers {
     }
 
     pub(super) fn end(&self, bus: &mut Bus, channel: ChannelId, token: PassId) {
-        for conn in self.by_token.get(&(channel, token)).into_iter().flat_map(|users| &users.conns) {
+        let Some(users) = self.by_token.get(&(channel, token)) else { return };
+        for conn in &users.conns {
             bus.emit(BrokerEvent::TokenEnded(*conn));
+        }
+        for (&key, &adapter) in &users.subscriptions {
+            bus.notify(Tag { adapter, key }, Notification::TokenEnded);
         }
     }
 }

@@ -2,14 +2,16 @@
 //!
 //! A pending subscription waits for up to four things in turn: all peers acknowledge this shard's interest, shard 0 counts the
 //! client against the node's limits, the channel's owner admits it if the channel has a limit or a queue, and the primary sends the
-//! first page if there is a history.
+//! first page if there is a history. A client may add subscriptions to further channels, which skip the second step.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::bus::{Bus, Recipient};
 use super::interest;
-use super::interface::{AdapterId, Admitted, Key, Notification, Rejection, Replay, Sink, Subscribe, Subscribing, Tag};
+use super::interface::{
+    AdapterId, Admitted, Key, Notification, Rejection, Replay, Role, Sink, Subscribe, Subscribing, Tag,
+};
 use super::owner::is_asked_for_seats;
 use super::readers::{Reader, Readers, following};
 use super::router::Sender;
@@ -20,12 +22,15 @@ use crate::auth::tokens::May;
 use crate::base::cursor::Since;
 use crate::base::id::{ChannelId, ClientId, GATE, ShardId};
 use crate::config::Config;
-use crate::peer::{Handed, Mail, Order, Page, Parcel};
+use crate::model::pattern::Pattern;
+use crate::peer::{Handed, Mail, Order, Page, Parcel, Wanted};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Limit;
 
 /// The epoch of a verdict that no owner has given. It is valid in every epoch.
 const ANY_EPOCH: u64 = 0;
+/// The most messages in the first page of an added subscription. Its adapter paces the rest, because many may start at once.
+const ADDED_FIRST_PAGE: u64 = 16;
 
 #[derive(Debug)]
 struct Pending {
@@ -38,9 +43,19 @@ struct Pending {
     asked: Option<u64>,
     /// Whether it only waits for its first page.
     is_granted: bool,
+    role: Role,
 }
 
 impl Pending {
+    fn new(adapter: AdapterId, client: ClientId, request: Subscribe, slot: Option<SlotIndex>, role: Role) -> Self {
+        Pending { adapter: Some(adapter), client, request, slot, asked: None, is_granted: false, role }
+    }
+
+    fn first_page(&self) -> Wanted {
+        let wanted = following(self.request.since);
+        if self.role == Role::Added { Wanted { limit: ADDED_FIRST_PAGE, ..wanted } } else { wanted }
+    }
+
     fn is_subscriber(&self) -> bool {
         self.slot.is_some() && self.request.grant.permissions().receive
     }
@@ -105,7 +120,13 @@ impl Subscriptions {
     }
 
     /// Returns `None` if the channel does not exist.
-    pub(super) fn subscribe(&mut self, bus: &mut Bus, adapter: AdapterId, request: Subscribe) -> Option<Subscribing> {
+    pub(super) fn subscribe(
+        &mut self,
+        bus: &mut Bus,
+        adapter: AdapterId,
+        request: Subscribe,
+        role: Role,
+    ) -> Option<Subscribing> {
         let channel = request.grant.channel();
         let slot = bus.slot(channel)?;
         let request = Subscribe { pull: request.pull && request.grant.permissions().receive, ..request };
@@ -113,6 +134,7 @@ impl Subscriptions {
         let client = if request.once { client.once() } else { client };
         let entry = bus.router.roster.enter(slot, client.serial, interest::acknowledgements_needed(bus));
         let is_immediate = entry == Entry::Ready
+        && role == Role::Client
         // Messages that this shard has sent to itself must not be overtaken.
         && bus.router.inbox.is_empty()
         && !has_history(bus, slot)
@@ -125,13 +147,11 @@ impl Subscriptions {
                 slot: Some(slot),
                 position: None,
                 page: None,
+                role,
             }));
         }
         let key = Key::of(client);
-        self.pending.insert(
-            key,
-            Pending { adapter: Some(adapter), client, request, slot: Some(slot), asked: None, is_granted: false },
-        );
+        self.pending.insert(key, Pending::new(adapter, client, request, Some(slot), role));
         match entry {
             Entry::Ready => self.request_admission(bus, key),
             Entry::Announce => interest::announce(bus, channel),
@@ -140,15 +160,12 @@ impl Subscriptions {
         Some(Subscribing::Pending(key))
     }
 
-    /// Admits a client that will use named channels. `label` must be the id of one.
+    /// Admits a client that subscribes later. `label` must be the id of a named channel, or [`ChannelId::NONE`].
     pub(super) fn connect(&mut self, bus: &mut Bus, adapter: AdapterId, label: ChannelId, from: IpAddr) -> Key {
         let (client, grant) = (bus.next_client(), Grant::configured(label, May::ALL));
         let request = Subscribe { grant, from, echo: false, pull: false, since: Since::Now, once: false };
         let key = Key::of(client);
-        self.pending.insert(
-            key,
-            Pending { adapter: Some(adapter), client, request, slot: None, asked: None, is_granted: false },
-        );
+        self.pending.insert(key, Pending::new(adapter, client, request, None, Role::Client));
         self.request_admission(bus, key);
         key
     }
@@ -169,7 +186,15 @@ impl Subscriptions {
             let (epoch, Subscribe { grant, from, pull, .. }) = (bus.epoch(), pending.request);
             pending.asked = Some(epoch);
             let (client, channel, sits) = (pending.client, grant.channel(), pending.is_subscriber());
-            bus.send_to_shard(GATE, Order::Count { client, channel, from, pull, sits, epoch });
+            match pending.role {
+                Role::Client => bus.send_to_shard(GATE, Order::Count { client, channel, from, pull, sits, epoch }),
+                Role::Added if sits && is_decided_by_owner(bus, channel, pull) => {
+                    bus.send(Mail::Seat { client, channel, pull, epoch })
+                }
+                Role::Added => {
+                    bus.send(Mail::Seated { client, verdict: Verdict::Seated, epoch: ANY_EPOCH, stamp: None })
+                }
+            }
         }
     }
 
@@ -184,7 +209,7 @@ impl Subscriptions {
         }
         let verdict = match (counted, bus.catalogue.get(channel)) {
             (Err(verdict), _) => verdict,
-            (Ok(()), None) if bus.is_named(channel) => Verdict::Seated,
+            (Ok(()), None) if bus.is_named(channel) || channel == ChannelId::NONE => Verdict::Seated,
             (Ok(()), None) => Verdict::Absent,
             (Ok(()), Some(entry)) if !(is_subscriber && is_asked_for_seats(&entry.channel, pull)) => Verdict::Seated,
             // Its shard asks the owner itself when the new epoch opens.
@@ -267,7 +292,7 @@ impl Subscriptions {
                     return admit(bus, pending, decision.position, None);
                 };
                 pending.is_granted = true;
-                readers.query(bus, channel, Reader::Pending(key), following(pending.request.since));
+                readers.query(bus, channel, Reader::Pending(key), pending.first_page());
                 self.pending.insert(key, pending);
                 return bus.notify(Tag { adapter, key }, Notification::CatchingUp);
             }
@@ -284,7 +309,10 @@ impl Subscriptions {
         if decision.verdict == Verdict::Seated && is_decided_by_owner(bus, channel, pending.request.pull) {
             bus.send(Mail::Leave { client: pending.client, channel });
         }
-        if pending.asked.is_some() && !matches!(decision.verdict, Verdict::NodeFull | Verdict::AddressFull) {
+        if pending.role == Role::Client
+            && pending.asked.is_some()
+            && !matches!(decision.verdict, Verdict::NodeFull | Verdict::AddressFull)
+        {
             bus.send_to_shard(GATE, Order::Uncount(pending.request.from));
         }
         if let Some(slot) = pending.slot.filter(|_| exists) {
@@ -337,15 +365,21 @@ impl Subscriptions {
 
     /// Removes a client from its channel, here and at the owner, and from the node's count.
     pub(super) fn disconnect(&mut self, bus: &mut Bus, readers: &mut Readers, sender: &Sender, from: IpAddr) {
-        let Sender { client, channel, slot, .. } = *sender;
         bus.router.metrics.left();
-        if !bus.common.recipients.is_empty() && bus.common.recipients.remove(&Key::of(client)).is_some() {
-            bus.router.dismiss(channel, client.serial);
-        }
         match &mut self.count {
             // Messages that this shard has sent to itself must not be overtaken.
             Some(count) if bus.router.inbox.is_empty() => count.leave(from),
             _ => bus.send_to_shard(GATE, Order::Uncount(from)),
+        }
+        Self::unsubscribe(bus, readers, sender);
+    }
+
+    /// Removes a subscription from its channel, here and at the owner.
+    #[inline]
+    pub(super) fn unsubscribe(bus: &mut Bus, readers: &mut Readers, sender: &Sender) {
+        let Sender { client, channel, slot, .. } = *sender;
+        if !bus.common.recipients.is_empty() && bus.common.recipients.remove(&Key::of(client)).is_some() {
+            bus.router.dismiss(channel, client.serial);
         }
         if bus.router.roster.find(channel) != Some(slot) {
             return;
@@ -370,8 +404,8 @@ impl Subscriptions {
 }
 
 fn admit(bus: &mut Bus, pending: Pending, position: Option<u64>, page: Option<Box<Page>>) {
-    let Pending { adapter, client, request, slot, .. } = pending;
-    let admitted = Admitted { client, request, slot, position, page };
+    let Pending { adapter, client, request, slot, role, .. } = pending;
+    let admitted = Admitted { client, request, slot, position, page, role };
     match adapter {
         Some(adapter) => bus.notify(Tag { adapter, key: Key::of(client) }, Notification::Admitted(admitted)),
         None => abandon(bus, admitted),
@@ -380,12 +414,14 @@ fn admit(bus: &mut Bus, pending: Pending, position: Option<u64>, page: Option<Bo
 
 /// Releases everything that an admitted client holds.
 pub(super) fn abandon(bus: &mut Bus, admitted: Admitted) {
-    let Admitted { client, request, slot, .. } = admitted;
+    let Admitted { client, request, slot, role, .. } = admitted;
     let channel = request.grant.channel();
     if is_decided_by_owner(bus, channel, request.pull) {
         bus.send(Mail::Leave { client, channel });
     }
-    bus.send_to_shard(GATE, Order::Uncount(request.from));
+    if role == Role::Client {
+        bus.send_to_shard(GATE, Order::Uncount(request.from));
+    }
     if let Some(slot) = slot {
         interest::release(bus, channel, slot);
     }
@@ -399,15 +435,23 @@ pub(super) fn activate(
     admitted: Admitted,
     sink: Sink,
 ) -> (Sender, Option<Replay>) {
-    let Admitted { client, request, slot, position, page } = admitted;
+    let Admitted { client, request, slot, position, page, role } = admitted;
     let (channel, key, is_subscriber) = (request.grant.channel(), Key::of(client), request.grant.permissions().receive);
-    bus.router.metrics.joined();
+    if role == Role::Client {
+        bus.router.metrics.joined();
+    }
     bus.report(Event::ClientJoined { channel, client });
-    if matches!(sink, Sink::Adapter(_)) || !is_subscriber {
-        bus.common.recipients.insert(key, Recipient { adapter, sink });
+    // The adapter of an added subscription reports its refusals, which pub-sub does not have.
+    let may_be_refused = || bus.catalogue.get(channel).is_some_and(|entry| entry.channel.pattern != Pattern::PubSub);
+    if matches!(sink, Sink::Adapter(_)) || !is_subscriber || role == Role::Added && may_be_refused() {
+        let added_to = (role == Role::Added).then_some(channel);
+        bus.common.recipients.insert(key, Recipient { adapter, sink, added_to });
     }
     let Some(slot) = slot else { return (sink.detached(client, channel), None) };
     let sender = Sender { slot, ..sink.detached(client, channel) };
+    if sender.form.is_tagged() {
+        bus.add_label(channel);
+    }
     if !is_subscriber {
         interest::release(bus, channel, slot);
         bus.router.admit(slot, key.0);
@@ -416,8 +460,5 @@ pub(super) fn activate(
     let seated = is_decided_by_owner(bus, channel, request.pull);
     let subscriber = Receiver { echo: request.echo, seated, stamp: position, ..sink.receiver() };
     bus.router.roster.seat(slot, key.0, subscriber);
-    if subscriber.form.is_tagged() {
-        bus.add_label(channel);
-    }
     (sender, page.map(|page| readers.replay(bus, channel, key, subscriber, page)))
 }

@@ -38,6 +38,10 @@ impl<T> Handshakes<T> {
         Handshakes { adapter, pending: BTreeMap::new() }
     }
 
+    pub(super) fn contains(&self, key: Key) -> bool {
+        self.pending.contains_key(&key)
+    }
+
     /// Returns the handshake if its client is admitted at once.
     #[inline]
     pub(super) fn begin(
@@ -117,8 +121,23 @@ impl<T> Handshakes<T> {
 
     fn reject(&mut self, io: &mut Io, key: Key, rejection: Rejection) {
         let Some(Handshake { stream, event_source, .. }) = self.take(io, key) else { return };
-        let problem = match rejection {
-            Rejection::TokenEnded => return io.respond(stream, Err(Problem::token_ended())),
+        let problem = Problem::from(rejection);
+        if rejection == Rejection::TokenEnded {
+            return io.respond(stream, Err(problem));
+        }
+        io.count_refusal(stream.conn(), problem.status);
+        if let Some(client) = event_source.filter(|_| problem.is_temporary()) {
+            streaming::retry_later(io, stream, client)
+        } else {
+            io.respond(stream, Err(problem))
+        }
+    }
+}
+
+impl From<Rejection> for Problem {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::TokenEnded => Problem::token_ended(),
             Rejection::NoChannel => Problem::no_channel(),
             Rejection::NodeFull => Problem::unavailable(
                 "The node has reached its client limit (WRS_MAX_CLIENTS). Retry later or on another node.",
@@ -134,12 +153,6 @@ impl<T> Handshakes<T> {
             Rejection::Unavailable => {
                 Problem::unavailable("The channel is temporarily unavailable. Retry later.", RETRY_AFTER)
             }
-        };
-        io.count_refusal(stream.conn(), problem.status);
-        if let Some(client) = event_source.filter(|_| problem.is_temporary()) {
-            streaming::retry_later(io, stream, client)
-        } else {
-            io.respond(stream, Err(problem))
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The start and the end of a response that streams messages.
 
+use std::borrow::Cow;
+
 use ::http::StatusCode;
 use bytes::{Bytes, BytesMut};
 
@@ -12,16 +14,19 @@ use crate::transport::http1::StreamId;
 use crate::wire::encoding::Form;
 use crate::wire::events::Note;
 use crate::wire::frame::CloseCode;
-use crate::wire::http::{Dated, LAST_CHUNK, RequestHead, ResponseHead};
+use crate::wire::http::{Dated, FieldName, Fields, LAST_CHUNK, RequestHead, ResponseHead, ascii};
 
 /// The range of the reconnection delay of an event stream, in milliseconds. Each client gets its own, so that those of a node that
 /// has stopped do not all reconnect at once.
 const RETRY_MILLIS: (u64, u64) = (2_000, 10_000);
 
+pub(super) fn retry_millis(io: &mut Io) -> u64 {
+    RETRY_MILLIS.0 + io.cx.env.random.bits() % (RETRY_MILLIS.1 - RETRY_MILLIS.0 + 1)
+}
+
 /// Sends a control message, if the encoding has them.
 fn send_note(io: &mut Io, conn: ConnId, form: Form, note: Note) {
-    let retry = RETRY_MILLIS.0 + io.cx.env.random.bits() % (RETRY_MILLIS.1 - RETRY_MILLIS.0 + 1);
-    if let Some(bytes) = form.note(note, Some(retry)) {
+    if let Some(bytes) = form.note(note, Some(retry_millis(io))) {
         io.conns().send(conn, bytes);
     }
 }
@@ -72,19 +77,29 @@ pub(super) fn end(io: &mut Io, conn: ConnId, form: Form, code: CloseCode) {
 }
 
 /// A client of Server-Sent Events that has not been admitted yet.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct EventSource {
-    /// The cursor from which it resumes.
-    cursor: Option<Cursor>,
+    /// The cursors from which it resumes, as its last event's `id`.
+    id: Option<Box<str>>,
 }
 
 impl EventSource {
     pub(super) fn of(head: &RequestHead) -> Self {
         match rest::since(head.target.query(), &head.headers) {
-            Ok(Some(Since::Cursor(cursor))) => EventSource { cursor: Some(cursor) },
-            _ => EventSource { cursor: None },
+            Ok(Some(Since::Cursor(cursor))) => EventSource { id: Some(cursor.to_string().into()) },
+            _ => EventSource { id: cursor_list(head) },
         }
     }
+}
+
+/// The position of a stream of many channels, if it consists of cursors only.
+fn cursor_list(head: &RequestHead) -> Option<Box<str>> {
+    let header = head.headers.first(FieldName::LastEventId).and_then(ascii).filter(|id| !id.is_empty());
+    let list = header.map(Cow::Borrowed).or_else(|| head.target.query().first("since"))?;
+    let cursor =
+        |text: &str| if text.is_empty() { Some(String::new()) } else { Cursor::parse(text).map(|it| it.to_string()) };
+    let cursors = list.split(',').map(cursor).collect::<Option<Vec<_>>>()?;
+    (cursors.len() > 1).then(|| cursors.join(",").into())
 }
 
 /// Makes an `EventSource` reconnect later. After any status but 200 it would give up for good.
@@ -93,8 +108,8 @@ pub(super) fn retry_later(io: &mut Io, stream: StreamId, client: EventSource) {
     io.broker.metrics_mut().answered(200);
     send_head(io, stream, form, io.broker.client(Key(0)), None);
     // This line is part of the closing event. Some libraries resume from the id of the last event, even if it is empty.
-    if let Some(cursor) = client.cursor {
-        let id = format!("id: {cursor}\n");
+    if let Some(id) = client.id {
+        let id = format!("id: {id}\n");
         io.conns().send(stream.conn(), form.piece(id.len(), |out| out.extend_from_slice(id.as_bytes())));
     }
     end(io, stream.conn(), form, CloseCode::GOING_AWAY);

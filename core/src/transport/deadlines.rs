@@ -102,6 +102,7 @@ impl Connections<'_> {
             client.hear(now);
         }
         let (is_silent, silence, form) = (client.lost(interval).is_some(), now.since(client.heard), client.sender.form);
+        let has_tagged_beats = client.beats && form == Form::TAGGED;
         (client.pinged, client.silent) = (now, true);
         if !is_silent {
             session.spared = false;
@@ -118,6 +119,9 @@ impl Connections<'_> {
         frame::encode(&mut bytes, OpCode::Ping, &[]);
         // Scripts do not see pings, so an encoding that has control messages gets a heartbeat too.
         bytes.extend_from_slice(&form.note(Note::Beat, None).unwrap_or_default());
+        if has_tagged_beats {
+            frame::encode(&mut bytes, OpCode::Text, br#"{"event":"beat"}"#);
+        }
         self.send_on(session, bytes.freeze());
     }
 

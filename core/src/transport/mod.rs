@@ -355,6 +355,7 @@ impl<'a> Connections<'a> {
             let mut client = Box::new(Client::new(this.cx.now, info.sender, options.inflates));
             (client.only, client.beats) = (options.only, options.heartbeat_events);
             (session.adapter, session.from, session.is_steady) = (info.adapter, info.from, true);
+            session.sends_documents = options.sends_documents;
             this.metrics.answered(if options.is_stream { 200 } else { 101 });
             session.phase = if options.is_stream { Phase::Stream(client) } else { Phase::Client(client) };
             session.cors = Cors::Silent;
@@ -379,7 +380,9 @@ pub(crate) struct ClientOptions {
     pub(crate) is_stream: bool,
     /// Whether its messages may be compressed.
     pub(crate) inflates: bool,
-    /// Whether the heartbeats of an event stream are events instead of comments.
+    /// Whether it reads its input with [`MessageReader::for_documents`](websocket::MessageReader::for_documents).
+    pub(crate) sends_documents: bool,
+    /// Whether scripts can see its heartbeats: an event stream has events instead of comments, and a tagged WebSocket a message.
     pub(crate) heartbeat_events: bool,
     pub(crate) only: Option<Only>,
 }

@@ -235,6 +235,8 @@ pub struct Session {
     pub(crate) adapter: AdapterId,
     /// Whether it is a byte stream without HTTP or WebSocket framing.
     pub(crate) is_raw: bool,
+    /// Whether its client wraps messages in JSON documents, which have a higher size limit.
+    pub(crate) sends_documents: bool,
 }
 
 impl Session {
@@ -257,6 +259,7 @@ impl Session {
             input: InputState::Untracked,
             adapter: AdapterId::default(),
             is_raw: false,
+            sends_documents: false,
         }
     }
 
@@ -282,7 +285,9 @@ impl Session {
             // Its length is not known in advance.
             return Buffered { held: self.held.capacity(), arrived: self.held.len(), needed: Some(message_bytes_max) };
         }
-        let limits = message::Limits { message_bytes_max: message_bytes_max as u64 };
+        let limit =
+            if self.sends_documents { message::document_bytes_max(message_bytes_max) } else { message_bytes_max };
+        let limits = message::Limits { message_bytes_max: limit as u64 };
         let (head, progress) = match &self.phase {
             Phase::Body(arriving) => (arriving.head.size, Some(arriving.body.progress())),
             Phase::Client(client) => (0, client.reader.progress(&limits)),

@@ -85,6 +85,13 @@ fn limits(config: &Config) -> message::Limits {
 }
 
 impl MessageReader<'_> {
+    /// Raises the size limit to that of a JSON document with a message in it.
+    pub(crate) fn for_documents(mut self) -> Self {
+        let limit = usize::try_from(self.limits.message_bytes_max).unwrap_or(usize::MAX);
+        self.limits.message_bytes_max = message::document_bytes_max(limit) as u64;
+        self
+    }
+
     /// Passes the next message to `handle`.
     #[inline(always)]
     pub(crate) fn next<T>(

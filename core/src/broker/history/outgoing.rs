@@ -55,6 +55,11 @@ impl Outgoing {
         self.bytes
     }
 
+    /// Returns the sequence number of the batch that was added last.
+    pub(crate) fn last_number(&self) -> u64 {
+        self.last
+    }
+
     /// Adds a batch and returns its sequence number, which increases across the shard.
     pub fn add(&mut self, channel: ChannelId, batch: Batch) -> u64 {
         self.last += 1;

@@ -207,7 +207,7 @@ fn send_frames(bus: &mut Bus, to: &Waiting, frames: &Bytes) {
     match to.sink {
         Sink::Direct { conn, form } => {
             bus.router.metrics.add(Counter::BytesOut, frames.len() as u64);
-            bus.write(conn, form, frames.clone());
+            bus.write(conn, None, form, frames.clone());
         }
         Sink::Adapter(_) => {
             let batch =
