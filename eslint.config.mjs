@@ -1,6 +1,6 @@
 // The rules for all JavaScript of this repository: the client that nodes serve, and the tests in a browser.
 const EVERYWHERE = ['AbortController', 'AbortSignal', 'Blob', 'Event', 'EventTarget', 'Headers', 'MessageEvent', 'TextDecoder', 'TextDecoderStream',
-  'URL', 'URLSearchParams', 'WebSocket', 'atob', 'clearInterval', 'clearTimeout', 'console', 'crypto', 'fetch', 'setInterval', 'setTimeout'];
+  'URL', 'URLSearchParams', 'WebSocket', 'atob', 'btoa', 'clearInterval', 'clearTimeout', 'console', 'crypto', 'fetch', 'setInterval', 'setTimeout'];
 const IN_PAGES = ['EventSource', 'dispatchEvent', 'document', 'getComputedStyle', 'history', 'innerHeight', 'localStorage', 'location', 'navigator',
   'performance', 'sessionStorage', 'window'];
 const IN_NODE = ['Buffer', 'process'];
@@ -16,6 +16,6 @@ export default [
   // Pages are put together of their scripts, which none of these rules can see.
   { ignores: ['target/**', 'benches/**', 'tests/released/**', 'clients/js/wrs.js', 'core/src/pages/*.js', '!core/src/pages/wrs.js'] },
   { linterOptions: { reportUnusedDisableDirectives: 'error' }, rules },
-  { files: ['core/src/pages/wrs.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES) } },
+  { files: ['core/src/pages/wrs.js', 'examples/**/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES) } },
   { files: ['**/*.mjs', 'eslint.config.mjs'], languageOptions: { globals: globals(EVERYWHERE, IN_PAGES, IN_NODE) } },
 ];

@@ -87,3 +87,158 @@ export interface Channel extends EventTarget {
  * between nodes.
  */
 export function join(urls: string | URL | (string | URL)[], options?: Options): Channel;
+
+/** A token, or nothing for an anonymous client. */
+export type Token = string | null | undefined;
+
+export interface ConnectOptions {
+  /**
+   * The user's JWT, or a function that gets a new one. The function is called for every connection attempt and before the token expires.
+   * If it throws, the connection fires `error` and tries again. Defaults to the URL's `token` parameter.
+   */
+  token?: Token | (() => Token | Promise<Token>);
+}
+
+export interface SubscribeOptions {
+  /** Where to start: a cursor, `now` (the default), `all`, `-5` or `30s`. `null` and `''` mean `now`. */
+  since?: string | number | null;
+  /** A channel token or a scoped token, for a channel that the user's JWT does not cover. */
+  token?: string;
+}
+
+export interface PublishOptions {
+  /** The event name that subscribers see. */
+  name?: string;
+  /** An idempotency key. With it, a message whose outcome is unknown is retried. Pass one only if the channel has a history. */
+  key?: string;
+  /** A channel token or a scoped token. */
+  token?: string;
+}
+
+/** Strings are published as text, bytes as a binary message, and other values as their JSON text. */
+export type Payload = string | ArrayBuffer | ArrayBufferView<ArrayBuffer> | Blob | object | number | boolean | null;
+
+export interface Receipt {
+  /** The position of the message, or `null` on a channel without a history. */
+  readonly cursor: string | null;
+  /** The number of clients of the channel. */
+  readonly clients: number;
+}
+
+/** The error with which `publish` and `refresh` reject. */
+export interface RequestError extends Error {
+  /** The HTTP status, or 0 if there was no response. With 0 and 504, the message may have been published. */
+  readonly status: number;
+  /** The server's error code, such as `may-not-send`. */
+  readonly code?: string;
+}
+
+export interface MessageOfSubscription extends MessageOfChannel {
+  /** The publisher, as verified by the server. `undefined` if the publisher was not a user. */
+  readonly user: string | undefined;
+  /** The event name that the publisher chose. */
+  readonly name: string | undefined;
+  /** When the server received the message, in milliseconds since 1970. */
+  readonly time: number;
+}
+
+export interface JoinEvent<Info> extends Event {
+  readonly user: string;
+  readonly info: Info | null;
+}
+
+export interface LeaveEvent extends Event {
+  readonly user: string;
+}
+
+export interface RetryEvent extends Event {
+  /** What went wrong. */
+  readonly message: string;
+  /** An HTTP status or a close code. 0 or 1006 means that there was no response. */
+  readonly code: number;
+}
+
+export interface ClosedEvent extends Event {
+  /** 1000: `close()` was called. Otherwise the server's close code, or 4000 plus the HTTP status of a refusal. */
+  readonly code: number;
+  readonly reason: string;
+}
+
+export interface SubscriptionEvents<Info> {
+  /** The subscription has started or resumed. */
+  open: Event;
+  message: MessageOfSubscription;
+  /** Messages were missed. */
+  gap: GapEvent;
+  /** `users` has changed. */
+  presence: Event;
+  /** A user has come online, or the user's `info` has changed. */
+  join: JoinEvent<Info>;
+  leave: LeaveEvent;
+  /** The server cannot serve the subscription at the moment. The client retries. */
+  error: RetryEvent;
+  /** The subscription has ended permanently. */
+  close: ClosedEvent;
+}
+
+export interface ConnectionEvents {
+  /** The client has connected or reconnected. */
+  open: Event;
+  /** Connecting or refreshing the token has failed, or the connection was lost. The client retries. */
+  error: RetryEvent;
+  /** The connection has ended permanently. */
+  close: ClosedEvent;
+}
+
+/** One optional handler per event, such as `onopen`. */
+export type Handlers<Events> = { [K in keyof Events & string as `on${K}`]?: ((event: Events[K]) => void) | null };
+
+export interface EventsOf<Events> extends EventTarget {
+  /** 0: connecting or reconnecting. 1: open. 3: closed. */
+  readonly readyState: number;
+
+  addEventListener<K extends keyof Events>(type: K, listener: (event: Events[K]) => void, options?: boolean | AddEventListenerOptions): void;
+  addEventListener(type: string, listener: EventListenerOrEventListenerObject | null, options?: boolean | AddEventListenerOptions): void;
+  removeEventListener<K extends keyof Events>(type: K, listener: (event: Events[K]) => void, options?: boolean | EventListenerOptions): void;
+  removeEventListener(type: string, listener: EventListenerOrEventListenerObject | null, options?: boolean | EventListenerOptions): void;
+}
+
+/** `Info` is the type of the `info` claim in the users' tokens. */
+export interface Subscription<Info = unknown> extends EventsOf<SubscriptionEvents<Info>>, Handlers<SubscriptionEvents<Info>> {
+  /** The name or id that was passed to `subscribe`. */
+  readonly channel: string;
+  /** The cursor to resume from. `null` on a channel without a history, and before the first `open` unless `since` is a cursor. */
+  readonly cursor: string | null;
+  /** The users who are online, and their `info`. Empty on a channel without presence. */
+  readonly users: ReadonlyMap<string, Info | null>;
+
+  /** Publishes to this channel, like `Connection.publish`. */
+  publish(data: Payload, options?: PublishOptions): Promise<Receipt>;
+  /** Unsubscribes. No event follows the `close` event. */
+  close(): void;
+}
+
+export interface Connection extends EventsOf<ConnectionEvents>, Handlers<ConnectionEvents> {
+  /** The user that the server has verified. `null` for an anonymous client, and until the server has reported it. */
+  readonly user: string | null;
+  /** The active transport, or `null` while there is none. */
+  readonly transport: 'websocket' | 'sse' | null;
+
+  /** Subscribes to a channel by name or id. Throws if the connection is closed or is already subscribed to the channel. */
+  subscribe<Info = unknown>(channel: string, options?: SubscribeOptions): Subscription<Info>;
+  /**
+   * Publishes a message, after the earlier messages for the same channel. Waits for a connection, and retries while that is safe, for up
+   * to four minutes. Rejects with a `RequestError`, or with a `RangeError` if more than 16 MiB would be queued.
+   */
+  publish(channel: string, data: Payload, options?: PublishOptions): Promise<Receipt>;
+  /** Replaces the token now, for example after the user's rights have changed. Rejects with a `RequestError`. */
+  refresh(): Promise<void>;
+  /** Closes the connection and its subscriptions, and rejects the messages that are still queued. */
+  close(): void;
+}
+
+/**
+ * Opens one connection for any number of channels, and reconnects automatically after failures.
+ * @param urls The server's URL, such as `http://relay`. Pass several URLs to fail over between nodes.
+ */
+export function connect(urls: string | URL | (string | URL)[], options?: ConnectOptions): Connection;

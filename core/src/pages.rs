@@ -309,23 +309,10 @@ fn file(content_type: &'static str, which: SwaggerUiStaticFile) -> Asset {
     Asset::new(content_type, Bytes::from_static(body), CACHE_FILE, None)
 }
 
-/// The client in JavaScript. Its comments are for those who work on it, and stay here.
+/// The JavaScript client, as `clients/js/build.mjs` has minified it.
 fn module(context: &PageContext) -> Asset {
-    let script = without_comments(include_str!("pages/wrs.js"));
-    let script = format!("// wrs {}, MIT OR Apache-2.0\n{script}", context.version);
+    let script = format!("// wrs {}, MIT OR Apache-2.0\n{}", context.version, include_str!("pages/wrs.min.js"));
     Asset::new(SCRIPT, Bytes::from(script), CACHE_PAGE, None)
-}
-
-/// A script without the comments that have lines of their own, those between `/**` and `*/`, and indentation. Nothing else in it may
-/// look like one: no text over several lines, and no `/**` within a text.
-fn without_comments(script: &str) -> String {
-    let mut parts = script.split("/**");
-    let mut code = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        code.push_str(part.split_once("*/").map_or("", |(_, behind)| behind.strip_prefix(' ').unwrap_or(behind)));
-    }
-    let lines = code.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//"));
-    lines.flat_map(|line| [line, "\n"]).collect()
 }
 
 /// What a page may load.
@@ -613,8 +600,6 @@ mod tests {
 
     #[test]
     fn comments_of_the_module_are_not_served() {
-        let script = "// a\nlet a = 'http://b'; \n\n  /** @type {x} */\n/**\n * two\n */\n  const b = /** @type {y} */ (a); /** c */\n";
-        assert_eq!(without_comments(script), "let a = 'http://b';\nconst b = (a);\n");
         let pages = Pages::new(&context());
         let body = std::str::from_utf8(&pages.get(Page::Module).body).unwrap();
         assert!(body.starts_with("// wrs ") && body.matches("//").count() == 1 && !body.contains("/*"), "{body}");

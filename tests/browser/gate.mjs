@@ -18,6 +18,9 @@ const wayOf = ({ url, method, headers }) => {
 export async function openGate(node, blocked = {}) {
   const sockets = new Set();
   const seen = [];
+  // What the node sends on open WebSockets and event streams.
+  const incoming = new Set();
+  const track = (stream) => incoming.add(stream.on('close', () => incoming.delete(stream)));
   const gate = { node, blocked, seen, isDown: false, losesReceipts: 0, lateMs: 0 };
   const target = ({ url, method, headers }) => ({ ...new URL(gate.node.origin), host: undefined, hostname: '127.0.0.1',
     port: new URL(gate.node.origin).port, path: url, method, headers });
@@ -37,6 +40,7 @@ export async function openGate(node, blocked = {}) {
       }
       answer.writeHead(given.statusCode, given.headers);
       answer.flushHeaders();
+      if (way === 'events') track(given);
       // What has no body is over, and the browser uses its line again.
       if (block !== 'hold' || asked.method === 'OPTIONS') given.pipe(answer);
     });
@@ -64,6 +68,7 @@ export async function openGate(node, blocked = {}) {
       if (head.length) other.write(head);
       other.on('error', () => {});
       sockets.add(other);
+      track(other);
       other.on('close', () => { sockets.delete(other); socket.destroy(); });
       socket.on('close', () => other.destroy());
       socket.pipe(other).pipe(socket);
@@ -83,6 +88,8 @@ export async function openGate(node, blocked = {}) {
   gate.cut = () => { for (const socket of sockets) socket.destroy(); };
   // No WebSocket gets anything through any more, and neither end learns of it, as when a router forgets a line.
   gate.freeze = () => { for (const socket of sockets) { socket.unpipe(); socket.pause(); } };
+  // Open WebSockets and event streams deliver nothing more to the page, while the page's messages still reach the node.
+  gate.mute = () => { for (const stream of incoming) stream.unpipe(); };
   gate.close = async () => { gate.cut(); server.close(); await once(server, 'close'); };
   return gate;
 }

@@ -8,10 +8,10 @@ export const BINARY = process.env.WRS_BIN ?? fileURLToPath(new URL('../../target
 const START_MS_MAX = 15000;
 const STOP_MS_MAX = 5000;
 
-export async function startNode(settings = {}) {
+export async function startNode(settings = {}, binary = BINARY) {
   const inherited = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('WRS_')));
   const env = { ...inherited, WRS_API_PORT: '0', WRS_NODE_PORT: '0', WRS_DRAIN_TIMEOUT: '1000', ...settings };
-  const child = spawn(BINARY, [], { env, stdio: ['ignore', 'pipe', 'pipe'] });
+  const child = spawn(binary, [], { env, stdio: ['ignore', 'pipe', 'pipe'] });
   let said = '';
   const port = await new Promise((resolve, reject) => {
     const late = setTimeout(() => reject(new Error(`no port within ${START_MS_MAX} ms; the server said: ${said}`)), START_MS_MAX);
@@ -22,7 +22,7 @@ export async function startNode(settings = {}) {
     };
     child.stdout.on('data', listen);
     child.stderr.on('data', listen);
-    child.on('error', (error) => { clearTimeout(late); reject(new Error(`${BINARY}: ${error.message}; build it, or set WRS_BIN`)); });
+    child.on('error', (error) => { clearTimeout(late); reject(new Error(`${binary}: ${error.message}; build it, or set WRS_BIN`)); });
     child.on('exit', (code) => { clearTimeout(late); reject(new Error(`exit ${code}; the server said: ${said}`)); });
   });
   const origin = `http://127.0.0.1:${port}`;

@@ -1,21 +1,23 @@
-// The wrs JavaScript client. It has a WebSocket-like API, falls back to HTTP, and reconnects and resumes automatically.
+// The wrs JavaScript client. It falls back to HTTP, and reconnects and resumes automatically.
 //
-// There are three transports: WebSocket, Server-Sent Events and long polling. Each is a function (`Way`) that subscribes at a cursor,
-// reports the server's events (`open`, `message`, `gap`, `beat`, `close`) and returns a handle that stops it. `Channel` picks the
-// active transport. Invariant: on a channel with a history, every message is delivered once and in order, and every published
-// message is stored once and in order, across any connection failures.
+// `join` returns a `Channel`: one channel with a WebSocket-like API, over WebSocket, Server-Sent Events or long polling. `connect`
+// returns a `Connection`: many subscriptions over one WebSocket or event stream. Each transport is a function (`Way`) that reports the
+// server's events (`open`, `message`, `gap`, `beat`, `close`) and returns a handle that stops it. `Link` picks the active transport.
+// Invariant: on a channel with a history, every message is delivered once and in order, and every published message is stored once
+// and in order, across any connection failures.
 //
-// The server strips comments from this file line by line, so a `//` comment must be on its own line.
+// Servers embed `wrs.min.js`. After editing this file, run `npm run build` in `clients/js` to update it.
 
 /** @typedef {import('./wrs.d.ts').Options} Options */
-/** @typedef {{ url: URL, token: string | null, since: string }} Place The channel's endpoint on one node. */
+/** @typedef {{ url: URL, token: string | null, since: string }} Place The endpoint on one node. */
 /** @typedef {Record<string, any>} Note The payload of a server event. */
 /** @typedef {(name: string, note?: Note) => void} Tell */
 /** @typedef {{ stop: () => void, send?: (data: string | Blob) => void, unsent?: () => number }} Line A running transport. */
-/** @typedef {(place: Place, cursor: () => string | null, tell: Tell) => Line} Way */
+/** @template [T=() => string | null] @typedef {(place: Place, context: T, tell: Tell) => Line} Way */
 /** @typedef {Partial<Line> & { way: number, place: number, opened: number, beat: number, period: number }} Attempt */
 /** @typedef {{ count: number, body: string | Blob, size: number, type: string, key: string, until: number }} Batch `until`: retry deadline. */
 /** @typedef {{ event: Event, before: string | null, cursor?: string, batch?: Batch | null }} Pending An event that awaits delivery. */
+/** @typedef {Error & { status?: number, code?: string, isFinal?: boolean }} Failure */
 
 // If a transport has not opened after this time, the next one is started in parallel.
 const NEXT_WAY_MS = 2_500;
@@ -48,32 +50,49 @@ const SLOW_BYTES_PER_MS = 4;
 const KEEPALIVE_MAX = 15_000;
 // With `echo=false`, at most this many events wait for a receipt. Beyond that they are delivered, even if they may be this client's own.
 const PENDING_MAX = 10_000;
+// The server accepts this many channels on one event stream.
+const STREAM_CHANNELS_MAX = 32;
 // Statuses that a retry cannot fix. Others may be temporary or come from a proxy.
 const FINAL = [400, 401, 403, 404];
+// Error codes that concern the user's token, and not one channel.
+const TOKEN_ERRORS = ['token-invalid', 'token-expired', 'token-revoked'];
+const LOST = 'The connection was lost.';
+const CLOSED = 'The connection is closed.';
+const NO_RECEIPT = 'Timed out waiting for a publish receipt.';
 
-/** Builds the URL of one of the channel's endpoints. @param {Place} place @param {string} path @param {Record<string, string>} [query] */
+/** Builds the URL of an endpoint. @param {Place} place @param {string} path @param {Record<string, string>} [query] */
 function address({ url }, path, query = {}) {
   const part = new URL(url);
-  part.pathname = `${url.pathname}/${path}`;
+  part.pathname = `${url.pathname.replace(/\/$/, '')}/${path}`;
   for (const name in query) part.searchParams.set(name, query[name]);
   return part;
 }
 
-/** Sends an HTTP request. Throws with the server's reason if it fails. @param {Place} place @param {URL} url @param {RequestInit} options */
+/** @param {string} message @param {Note} [members] @returns {Failure} */
+const failure = (message, members) => Object.assign(new Error(message), members);
+
+/**
+ * Sends an HTTP request. Throws with the server's reason if it fails.
+ * @param {{ token?: string | null }} credentials @param {URL} url @param {RequestInit} options
+ */
 async function ask({ token }, url, options) {
   const headers = new Headers(options.headers);
   if (token) headers.set('Authorization', `Bearer ${token}`);
   const answer = await fetch(url, { cache: 'no-store', ...options, headers });
   if (answer.ok) return answer;
   const { detail, status, code } = await answer.json().catch(() => ({}));
-  throw Object.assign(new Error(detail ?? `HTTP status ${answer.status}`), { status: answer.status, code, isFinal: FINAL.includes(status) });
+  throw failure(detail ?? `HTTP status ${answer.status}`, { status: answer.status, code, isFinal: FINAL.includes(status) });
+}
+
+/** @param {URL} url @param {string | null | undefined} token @param {string[]} protocols */
+function openSocket(url, token, ...protocols) {
+  url.protocol = url.protocol.replace('http', 'ws');
+  return new WebSocket(url, token ? [...protocols, `wrs.token.${token}`] : protocols);
 }
 
 /** @type {Way} */
 function socket(place, cursor, tell) {
-  const url = address(place, 'connect', { since: cursor() ?? place.since });
-  url.protocol = url.protocol.replace('http', 'ws');
-  const ws = new WebSocket(url, place.token ? ['wrs.cursor', `wrs.token.${place.token}`] : ['wrs.cursor']);
+  const ws = openSocket(address(place, 'connect', { since: cursor() ?? place.since }), place.token, 'wrs.cursor');
   ws.binaryType = 'arraybuffer';
   ws.onmessage = ({ data }) => {
     if (typeof data !== 'string') {
@@ -117,8 +136,11 @@ const byHttp = (run) => (place, cursor, tell) => {
   return { stop: () => stop.abort() };
 };
 
-const events = byHttp(async (get, tell) => {
-  const { body } = await get('events', { format: 'json', beat: 'true' });
+/**
+ * Reads an event stream to its end. Each event's data must be one line of JSON, after its name and id.
+ * @param {Response} response @param {(name: string, note: Note, id: string) => void} onEvent Gets the name without `wrs.`.
+ */
+async function readEvents({ body }, onEvent) {
   const reader = /** @type {ReadableStream} */ (body).pipeThrough(new TextDecoderStream()).getReader();
   let [text, name, id] = ['', '', ''];
   for (;;) {
@@ -128,16 +150,20 @@ const events = byHttp(async (get, tell) => {
     if (!value.includes('\n')) continue;
     const lines = text.split('\n');
     text = lines.pop() ?? '';
-    // With format=json, each event's data is one line of JSON, after its name and cursor.
     for (const line of lines) {
       const data = line.slice(line.indexOf(' ') + 1);
-      if (line.startsWith('event:')) [name, id] = [data, ''];
+      if (!line) name = id = '';
+      else if (line.startsWith('event:')) name = data.slice(4);
       else if (line.startsWith('id:')) id = data;
-      else if (line.startsWith('data:') && name === 'wrs.json') tell('message', plain(JSON.parse(data)));
-      else if (line.startsWith('data:')) tell(name.slice(4), { cursor: id || null, ...JSON.parse(data) });
+      else if (line.startsWith('data:')) onEvent(name, JSON.parse(data), id);
     }
   }
-});
+}
+
+const events = byHttp(async (get, tell) => readEvents(await get('events', { format: 'json', beat: 'true' }), (name, note, id) => {
+  if (name === 'json') tell('message', plain(note));
+  else tell(name, { cursor: id || null, ...note });
+}));
 
 const polls = byHttp(async (get, tell) => {
   // The first poll returns immediately and confirms that this transport works.
@@ -156,6 +182,24 @@ const WAYS = [socket, events, polls];
 function split(cursor) {
   const [epoch, number] = (cursor ?? '').split('-');
   return [epoch, Number(number)];
+}
+
+/**
+ * Whether a message was delivered already. A new transport starts at a cursor that the previous one may have since passed.
+ * @param {string | null} cursor @param {string | null} lastCursor
+ */
+function isDuplicate(cursor, lastCursor) {
+  const [[epoch, number], [here, last]] = [split(cursor), split(lastCursor)];
+  return epoch && epoch === here && number <= last;
+}
+
+/**
+ * Applies an `open` event to the last cursor. Returns the new cursor and the number of missed messages, `null` if it is unknown.
+ * @param {string | null} before @param {Note} open @returns {[string | null, number | null]}
+ */
+function resumed(before, { cursor, resume, lost }) {
+  const missing = resume === 'gap' ? (lost === null ? null : Math.max(0, split(cursor)[1] - split(before)[1] || 0)) : 0;
+  return [missing !== 0 || !cursor || !before ? cursor : before, missing];
 }
 
 /** The last transport that worked, and when. This copy is used where `localStorage` is missing, blocked or full. */
@@ -191,29 +235,97 @@ const isLine = (message) => typeof message === 'string' && !/^$|^\ufeff|\n|\r$/.
 /** The size of a string, a `Blob` or an `ArrayBuffer`. @param {any} message @returns {number} */
 const sizeOf = (message) => message.length ?? message.size ?? message.byteLength;
 
-class Channel extends EventTarget {
+/** Binary data as a `Blob`, otherwise `null`. A `Blob` copies the data, so the caller can reuse its buffer. @param {any} data */
+const blobOf = (data) => (data instanceof Blob || data instanceof ArrayBuffer || ArrayBuffer.isView(data)
+  ? new Blob([/** @type {BlobPart} */ (data)])
+  : null);
+
+/** Whether repeating a request would get the same status. @param {number} status */
+const isRefusal = (status) => status >= 400 && status < 500 && status !== 408 && status !== 429;
+
+/**
+ * 429 and 503 mean not published. After any other failure the outcome is unknown, and only a history deduplicates retries.
+ * @param {number} status
+ */
+const isRetryLater = (status) => status === 429 || status === 503;
+
+/** @param {number} size The size of the request. */
+const receiptTimeout = (size) => AbortSignal.timeout(RECEIPT_MS + Math.ceil(size / SLOW_BYTES_PER_MS));
+
+/** @param {number} size The size of a send queue with a new message. */
+function checkQueue(size) {
+  if (size > UNSENT_MAX) throw new RangeError(`The send queue would exceed its limit of ${UNSENT_MAX} bytes.`);
+}
+
+/** A new idempotency key. */
+const newKey = () => Array.from(crypto.getRandomValues(new Uint32Array(4)), (part) => part.toString(36)).join('-');
+
+/** A random delay that grows with each failure. @param {number} failures */
+const backoff = (failures) => Math.random() * Math.min(WAIT_MS_MAX, WAIT_MS * 2 ** failures);
+
+/** @param {EventTarget} target @param {string} type @param {Note} [members] */
+const fire = (target, type, members) => target.dispatchEvent(Object.assign(new Event(type), members));
+
+/** Fires `open` if the target was connecting. @param {Emitter} target */
+function markOpen(target) {
+  if (target.readyState) return;
+  target.readyState = 1;
+  fire(target, 'open');
+}
+
+/** @param {string | URL | (string | URL)[]} urls @param {Options} options @returns {Place[]} */
+const placesOf = (urls, { token, since }) => [urls].flat().map((text) => {
+  const url = new URL(text, globalThis.location?.href);
+  url.protocol = url.protocol.replace('ws', 'http');
+  url.pathname = url.pathname.replace(/\/(connect\/?)?$/, '');
+  const place = { url, token: token ?? url.searchParams.get('token'), since: String(since || 'now') };
+  url.searchParams.delete('token');
+  return place;
+});
+
+/** `since` if it is a cursor. @param {Options['since']} since */
+const cursorOf = (since) => (/^\w+-\d+$/.test(String(since)) ? String(since) : null);
+
+/** An event target that also calls handlers such as `onopen`. */
+class Emitter extends EventTarget {
   readyState = 0;
-  /** The cursor of the last message that was received. @type {string | null} */
-  #cursor = null;
-  /** Whether the channel stores messages. A send-only client has no cursor to tell by. */
-  #hasHistory = false;
-  /** Received events that are not delivered yet, oldest first. @type {Pending[]} */
-  #pending = [];
-  /** Whether the URL has `echo=false`. The server cannot apply that to messages published over HTTP, so the client does. */
-  #skipsOwn;
-  /** The messages to skip: epoch, last sequence number and count of each confirmed batch. @type {[string, number, number][]} */
-  #own = [];
-  /** @type {Place[]} */
-  #places;
-  #confirm;
+
+  /** @param {string[]} types Event types besides `open`, `error` and `close`. */
+  constructor(...types) {
+    super();
+    for (const type of ['open', 'error', 'close', ...types]) {
+      this.addEventListener(type, (event) => /** @type {any} */ (this)[`on${type}`]?.(event));
+    }
+  }
+}
+
+/**
+ * @template T
+ * @typedef {object} LinkOwner
+ * @property {Emitter} target Gets the `error` and `close` events, and holds `readyState`.
+ * @property {Place[]} places
+ * @property {Way<T>[]} ways The transports in order of preference. The first is a WebSocket.
+ * @property {T} context Passed to each transport.
+ * @property {Tell} hear Gets the events of the active transport.
+ * @property {(code: number) => unknown} isFinal Whether a close code ends the link instead of causing a reconnect.
+ * @property {() => unknown} mayUpgrade Whether a WebSocket may replace a working fallback.
+ * @property {() => unknown} isIdle Whether everything has been sent.
+ */
+
+/** Keeps one transport open: picks the transport and the node, detects silence, and reconnects with backoff. @template T */
+class Link {
+  /** The active transport. @type {Attempt | null} */
+  current = null;
+  /** Consecutive failures, for the backoff. */
+  misses = 0;
+  /** The code and reason of the `close` event after a `close()`. */
+  farewell = { code: 1000, reason: '' };
+  #owner;
   /** Transports that are open or connecting. @type {Set<Attempt>} */
   #attempts = new Set();
-  /** The active transport. @type {Attempt | null} */
-  #current = null;
   /** Remaining attempts, as transport and endpoint indexes. @type {[number, number][]} */
   #plan = [];
   #place = 0;
-  #misses = 0;
   #isWaiting = false;
   #heard = 0;
   #slack = 1;
@@ -222,74 +334,57 @@ class Channel extends EventTarget {
   #timer;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #watch;
-  /** @type {(string | Blob)[]} */
-  #unsent = [];
-  #unsentSize = 0;
-  /** The batch that is in flight or awaiting a retry. @type {Batch | null} */
-  #batch = null;
-  #batchMax = BATCH_MAX;
-  #isSending = false;
-  #hurry = () => {};
+  /** Functions that end a `pause`. @type {Set<() => void>} */
+  #paused = new Set();
   /** Failure reasons from the current round of attempts. @type {Set<string>} */
   #reasons = new Set();
-  #farewell = { code: 1000, reason: '' };
 
-  /** @param {string | URL | (string | URL)[]} urls @param {Options} options */
-  constructor(urls, { token, since, confirm = true }) {
-    super();
-    this.#confirm = confirm;
-    this.#places = [urls].flat().map((text) => {
-      const url = new URL(text, globalThis.location?.href);
-      url.protocol = url.protocol.replace('ws', 'http');
-      url.pathname = url.pathname.replace(/\/(connect\/?)?$/, '');
-      const place = { url, token: token ?? url.searchParams.get('token'), since: String(since || 'now') };
-      url.searchParams.delete('token');
-      return place;
-    });
-    if (/^\w+-\d+$/.test(String(since))) this.#cursor = String(since);
-    this.#skipsOwn = this.#places.some(({ url }) => /[?&]echo=(false|no|off|0)(&|$)/i.test(url.search));
-    for (const type of ['open', 'message', 'gap', 'error', 'close']) {
-      this.addEventListener(type, (event) => /** @type {any} */ (this)[`on${type}`]?.(event));
-    }
+  /** @param {LinkOwner<T>} owner */
+  constructor(owner) {
+    this.#owner = owner;
     this.#listen('addEventListener');
-    this.#connect();
   }
 
-  get cursor() {
-    return this.#pending.length ? this.#pending[0].before : this.#cursor;
+  /** Tries the transports in order until one opens. An open transport keeps running meanwhile. */
+  connect(first = remembered()) {
+    this.#tidy();
+    this.#reasons.clear();
+    const [ways, count] = [this.#owner.ways.length, this.#owner.places.length];
+    this.#plan = Array.from({ length: ways * count }, (_, step) => (
+      [(first + Math.floor(step / count)) % ways, (this.#place + step) % count]));
+    this.#next();
   }
 
-  set cursor(cursor) {
-    this.#cursor = cursor;
+  /** Waits before a retry, at most until a transport opens or the link ends. @param {number} failures @returns {Promise<void>} */
+  pause(failures) {
+    return new Promise((resolve) => {
+      if (this.#owner.target.readyState === 3) return resolve();
+      const done = () => {
+        clearTimeout(timer);
+        this.#paused.delete(done);
+        resolve();
+      };
+      const timer = setTimeout(done, backoff(failures));
+      this.#paused.add(done);
+    });
   }
 
-  get bufferedAmount() {
-    return this.#unsentSize + (this.#current?.unsent?.() ?? 0);
+  /** Closes the link permanently. */
+  end({ code, reason } = this.farewell) {
+    const { target, isIdle, hear } = this.#owner;
+    if (target.readyState === 3) return;
+    target.readyState = 3;
+    this.current = null;
+    this.#tidy();
+    clearTimeout(this.#watch);
+    this.#listen('removeEventListener');
+    this.#hurry();
+    hear('close', { code, reason });
+    fire(target, 'close', { code, reason, wasClean: code < 4400 && isIdle() });
   }
 
-  /** @param {string | ArrayBuffer | ArrayBufferView<ArrayBuffer> | Blob} data */
-  send(data) {
-    if (this.readyState > 1) throw new Error('The channel is closed.');
-    const isBinary = data instanceof Blob || data instanceof ArrayBuffer || ArrayBuffer.isView(data);
-    // A Blob copies the data, so the caller can reuse its buffer.
-    const message = isBinary ? new Blob([data]) : String(data);
-    if (this.bufferedAmount + sizeOf(message) > UNSENT_MAX) throw new RangeError(`The send queue would exceed its limit of ${UNSENT_MAX} bytes.`);
-    this.#unsent.push(message);
-    this.#unsentSize += sizeOf(message);
-    this.#flush();
-  }
-
-  close(code = 1000, reason = '') {
-    if (this.readyState > 1) return;
-    this.#farewell = { code, reason };
-    if (!this.#unsent.length) return this.#end(this.#farewell);
-    // Queued messages are flushed before closing, provided that the next attempt succeeds.
-    this.readyState = 2;
-  }
-
-  /** @param {string} type @param {Note} [members] */
-  #fire(type, members) {
-    this.dispatchEvent(Object.assign(new Event(type), members));
+  #hurry() {
+    for (const done of this.#paused) done();
   }
 
   /** @param {'addEventListener' | 'removeEventListener'} verb */
@@ -303,30 +398,21 @@ class Channel extends EventTarget {
   #wake = (/** @type {Event} */ { type }) => {
     if (type === 'visibilitychange' && document.hidden) return;
     this.#hurry();
-    if (this.#isWaiting || (this.#current && Date.now() - this.#heard > SILENCE_MS)) this.#connect();
+    if (this.#isWaiting || (this.current && Date.now() - this.#heard > SILENCE_MS)) this.connect();
   };
-
-  /** Tries the transports in order until one opens. An open transport keeps running meanwhile. */
-  #connect() {
-    this.#tidy();
-    this.#reasons.clear();
-    const [first, count] = [remembered(), this.#places.length];
-    this.#plan = Array.from({ length: WAYS.length * count }, (_, step) => (
-      [(first + Math.floor(step / count)) % WAYS.length, (this.#place + step) % count]));
-    this.#next();
-  }
 
   #next() {
     const next = this.#plan.shift();
     clearTimeout(this.#timer);
     this.#timer = this.#plan.length
-      ? setTimeout(() => this.#next(), NEXT_WAY_MS / this.#places.length)
+      ? setTimeout(() => this.#next(), NEXT_WAY_MS / this.#owner.places.length)
       : setTimeout(() => this.#fail("The relay does not respond, or the browser's connection limit is reached.", 1006), GIVE_UP_MS);
     if (next) this.#start(...next);
   }
 
   /** @param {number} way @param {number} place */
   #start(way, place) {
+    const { ways, places, context } = this.#owner;
     /** @type {Attempt} */
     const attempt = { way, place, opened: 0, beat: 0, period: Infinity };
     this.#attempts.add(attempt);
@@ -335,7 +421,7 @@ class Channel extends EventTarget {
       if (this.#attempts.has(attempt)) this.#hear(attempt, name, note);
     };
     try {
-      Object.assign(attempt, WAYS[way](this.#places[place], () => this.#cursor, tell));
+      Object.assign(attempt, ways[way](places[place], context, tell));
     } catch {
       // WebSocket is unavailable, or blocked for this page.
       tell('close');
@@ -348,22 +434,10 @@ class Channel extends EventTarget {
     this.#isWaiting = false;
     this.#plan = [];
     for (const attempt of this.#attempts) {
-      if (attempt === this.#current) continue;
+      if (attempt === this.current) continue;
       this.#attempts.delete(attempt);
       attempt.stop?.();
     }
-  }
-
-  #delay() {
-    return Math.random() * Math.min(WAIT_MS_MAX, WAIT_MS * 2 ** this.#misses++);
-  }
-
-  /** Reconnects after a random delay, so that the clients of a failed node do not all return at once. */
-  #wait() {
-    if (this.readyState > 1) return this.#end(this.#farewell);
-    this.#tidy();
-    this.#isWaiting = true;
-    this.#timer = setTimeout(() => this.#connect(), this.#delay());
   }
 
   /** @param {Attempt} attempt @param {string} name @param {Note} note */
@@ -371,17 +445,166 @@ class Channel extends EventTarget {
     this.#heard = Date.now();
     if (name === 'open') this.#opened(attempt, note);
     else if (name === 'close') this.#closed(attempt, note);
-    else if (attempt !== this.#current) return;
+    else if (attempt !== this.current) return;
+    else if (name === 'beat') this.#isAlive(attempt);
+    else this.#owner.hear(name, note);
+  }
+
+  /** @param {Attempt} attempt @param {Note} note */
+  #opened(attempt, note) {
+    if (attempt !== this.current) {
+      this.current = attempt;
+      this.#tidy();
+      clearTimeout(this.#watch);
+      this.#place = attempt.place;
+      attempt.opened = attempt.beat = Date.now();
+      remember(attempt.way);
+    }
+    this.#hurry();
+    this.#owner.hear('open', note);
+    this.#trySocket(attempt);
+  }
+
+  /** Tries to upgrade to a WebSocket. @param {Attempt} attempt */
+  #trySocket({ way, place }) {
+    if (way === 0 || !this.current || !this.#owner.mayUpgrade() || Date.now() < this.#socketAgain) return;
+    this.#socketAgain = Date.now() + SOCKET_AGAIN_MS;
+    this.#start(0, place);
+  }
+
+  /** Handles a heartbeat. After the first one, reconnects if they stop. @param {Attempt} attempt */
+  #isAlive(attempt) {
+    attempt.period = Math.min(attempt.period, this.#heard - attempt.beat);
+    attempt.beat = this.#heard;
+    clearTimeout(this.#watch);
+    this.#watch = setTimeout(() => {
+      // A large message on a slow network also looks like silence, so allow more time next time.
+      this.#slack *= 2;
+      this.connect();
+    }, 2 * Math.max(SILENCE_MS, attempt.period) * this.#slack);
+    this.#trySocket(attempt);
+  }
+
+  /** @param {Attempt} attempt @param {Note} why */
+  #closed(attempt, { code = 1006, reason = '' }) {
+    this.#attempts.delete(attempt);
+    if (this.#owner.isFinal(code)) return this.end({ code, reason });
+    if (attempt === this.current) {
+      this.current = null;
+      clearTimeout(this.#watch);
+      if (Date.now() - attempt.opened > STEADY_MS) this.misses = 0;
+      return this.#fail(reason || LOST, code);
+    }
+    // A refused token would be refused by the other transports and nodes too.
+    if (code >= 4400 && !this.current) return this.#fail(reason, code);
+    if (reason) this.#reasons.add(reason);
+    if (this.#plan.length) this.#next();
+    else if (!this.#attempts.size) this.#fail([...this.#reasons].join(' ') || 'The relay cannot be reached.', code);
+  }
+
+  /**
+   * Reconnects after a random delay, so that the clients of a failed node do not all return at once.
+   * @param {string} message @param {number} code
+   */
+  #fail(message, code) {
+    const { target, hear } = this.#owner;
+    if (!this.current && target.readyState === 1) {
+      target.readyState = 0;
+      hear('lost');
+    }
+    fire(target, 'error', { message, code });
+    if (target.readyState > 1) return this.end();
+    this.#tidy();
+    this.#isWaiting = true;
+    this.#timer = setTimeout(() => this.connect(), backoff(this.misses++));
+  }
+}
+
+class Channel extends Emitter {
+  /** The cursor of the last message that was received. @type {string | null} */
+  #cursor = null;
+  /** Whether the channel stores messages. A send-only client has no cursor to tell by. */
+  #hasHistory = false;
+  /** Received events that are not delivered yet, oldest first. @type {Pending[]} */
+  #pending = [];
+  /** Whether the URL has `echo=false`. The server cannot apply that to messages published over HTTP, so the client does. */
+  #skipsOwn;
+  /** The messages to skip: epoch, last sequence number and count of each confirmed batch. @type {[string, number, number][]} */
+  #own = [];
+  /** @type {Place[]} */
+  #places;
+  #confirm;
+  #link;
+  /** @type {(string | Blob)[]} */
+  #unsent = [];
+  #unsentSize = 0;
+  /** The batch that is in flight or awaiting a retry. @type {Batch | null} */
+  #batch = null;
+  #batchMax = BATCH_MAX;
+  #isSending = false;
+
+  /** @param {string | URL | (string | URL)[]} urls @param {Options} options */
+  constructor(urls, { token, since, confirm = true }) {
+    super('message', 'gap');
+    this.#confirm = confirm;
+    this.#places = placesOf(urls, { token, since });
+    this.#cursor = cursorOf(since);
+    this.#skipsOwn = this.#places.some(({ url }) => /[?&]echo=(false|no|off|0)(&|$)/i.test(url.search));
+    this.#link = new Link({
+      target: this,
+      places: this.#places,
+      ways: WAYS,
+      context: () => this.#cursor,
+      hear: (name, note = {}) => this.#hear(name, note),
+      // The channel no longer exists, or this client is not authorized.
+      isFinal: (code) => code >= 4400,
+      // Without a history, switching could lose messages.
+      mayUpgrade: () => this.#cursor,
+      isIdle: () => !this.#unsent.length,
+    });
+    this.#link.connect();
+  }
+
+  get cursor() {
+    return this.#pending.length ? this.#pending[0].before : this.#cursor;
+  }
+
+  set cursor(cursor) {
+    this.#cursor = cursor;
+  }
+
+  get bufferedAmount() {
+    return this.#unsentSize + (this.#link.current?.unsent?.() ?? 0);
+  }
+
+  /** @param {string | ArrayBuffer | ArrayBufferView<ArrayBuffer> | Blob} data */
+  send(data) {
+    if (this.readyState > 1) throw new Error('The channel is closed.');
+    const message = blobOf(data) ?? String(data);
+    checkQueue(this.bufferedAmount + sizeOf(message));
+    this.#unsent.push(message);
+    this.#unsentSize += sizeOf(message);
+    this.#flush();
+  }
+
+  close(code = 1000, reason = '') {
+    if (this.readyState > 1) return;
+    this.#link.farewell = { code, reason };
+    if (!this.#unsent.length) return this.#link.end();
+    // Queued messages are flushed before closing, provided that the next attempt succeeds.
+    this.readyState = 2;
+  }
+
+  /** @param {string} name @param {Note} note */
+  #hear(name, note) {
+    if (name === 'open') this.#opened(note);
     else if (name === 'message') this.#take(note);
     else if (name === 'gap') this.#gap(note.lost, this.#cursor);
-    else if (name === 'beat') this.#isAlive(attempt);
   }
 
   /** @param {Note} message */
   #take({ cursor, data }) {
-    const [[epoch, number], [here, last]] = [split(cursor), split(this.#cursor)];
-    // Drop duplicates: a new transport starts at a cursor that the previous one may have since passed.
-    if (epoch && epoch === here && number <= last) return;
+    if (isDuplicate(cursor, this.#cursor)) return;
     const before = this.#cursor;
     // The server's error messages have no cursor, and leave the position unchanged.
     this.#cursor = cursor || before;
@@ -409,97 +632,28 @@ class Channel extends EventTarget {
     }
   }
 
-  /** @param {Attempt} attempt @param {Note} note */
-  #opened(attempt, { cursor, resume, lost, history }) {
-    this.#hasHistory ||= Boolean(cursor || history);
-    if (attempt !== this.#current) {
-      this.#current = attempt;
-      this.#tidy();
-      clearTimeout(this.#watch);
-      this.#place = attempt.place;
-      attempt.opened = attempt.beat = Date.now();
-      remember(attempt.way);
-    }
+  /** @param {Note} note */
+  #opened(note) {
+    this.#hasHistory ||= Boolean(note.cursor || note.history);
     const before = this.#cursor;
-    const missing = lost === null ? null : split(cursor)[1] - split(before)[1];
-    const isGap = resume === 'gap' && (missing === null || missing > 0);
-    if (isGap || !cursor || !before) this.#cursor = cursor;
-    if (this.readyState === 0) {
-      this.readyState = 1;
-      this.#fire('open');
-    }
-    if (isGap) this.#gap(missing, before);
-    this.#hurry();
+    const [cursor, lost] = resumed(before, note);
+    this.#cursor = cursor;
+    markOpen(this);
+    if (lost !== 0) this.#gap(lost, before);
     this.#flush();
-    this.#trySocket(attempt);
-  }
-
-  /** Tries to upgrade to a WebSocket. Skipped without a history, where switching could lose messages. @param {Attempt} attempt */
-  #trySocket({ way, place }) {
-    if (way === 0 || !this.#cursor || Date.now() < this.#socketAgain) return;
-    this.#socketAgain = Date.now() + SOCKET_AGAIN_MS;
-    this.#start(0, place);
-  }
-
-  /** Handles a heartbeat. After the first one, reconnects if they stop. @param {Attempt} attempt */
-  #isAlive(attempt) {
-    attempt.period = Math.min(attempt.period, this.#heard - attempt.beat);
-    attempt.beat = this.#heard;
-    clearTimeout(this.#watch);
-    this.#watch = setTimeout(() => {
-      // A large message on a slow network also looks like silence, so allow more time next time.
-      this.#slack *= 2;
-      this.#connect();
-    }, 2 * Math.max(SILENCE_MS, attempt.period) * this.#slack);
-    this.#trySocket(attempt);
-  }
-
-  /** @param {Attempt} attempt @param {Note} why */
-  #closed(attempt, { code = 1006, reason = '' }) {
-    this.#attempts.delete(attempt);
-    // The channel no longer exists, or this client is not authorized.
-    if (code >= 4400) return this.#end({ code, reason });
-    if (attempt === this.#current) {
-      this.#current = null;
-      clearTimeout(this.#watch);
-      if (Date.now() - attempt.opened > STEADY_MS) this.#misses = 0;
-      if (this.readyState === 1) this.readyState = 0;
-      return this.#fail(reason || 'The connection was lost.', code);
-    }
-    if (reason) this.#reasons.add(reason);
-    if (this.#plan.length) this.#next();
-    else if (!this.#attempts.size) this.#fail([...this.#reasons].join(' ') || 'The relay cannot be reached.', code);
-  }
-
-  /** @param {string} message @param {number} code */
-  #fail(message, code) {
-    this.#fire('error', { message, code });
-    this.#wait();
-  }
-
-  /** @param {{ code: number, reason: string }} why */
-  #end({ code, reason }) {
-    if (this.readyState === 3) return;
-    this.readyState = 3;
-    this.#current = null;
-    this.#tidy();
-    clearTimeout(this.#watch);
-    this.#listen('removeEventListener');
-    this.#hurry();
-    this.#fire('close', { code, reason, wasClean: code < 4400 && !this.#unsent.length });
   }
 
   /** Sends queued messages in order: over the WebSocket if no receipt is needed, otherwise as sequential HTTP requests. */
   async #flush() {
     if (this.#isSending) return;
     this.#isSending = true;
-    while (this.#current && this.#unsent.length) {
-      if (!this.#batch && this.#current.send && !(this.#hasHistory && this.#confirm)) this.#current.send(this.#sent(1)[0]);
-      else await this.#post(this.#places[this.#current.place]);
+    while (this.#link.current && this.#unsent.length) {
+      if (!this.#batch && this.#link.current.send && !(this.#hasHistory && this.#confirm)) this.#link.current.send(this.#sent(1)[0]);
+      else await this.#post(this.#places[this.#link.current.place]);
       this.#deliver();
     }
     this.#isSending = false;
-    if (this.readyState === 2) this.#end(this.#farewell);
+    if (this.readyState === 2) this.#link.end();
   }
 
   /** Removes messages from the send queue. @param {number} count */
@@ -518,8 +672,7 @@ class Channel extends EventTarget {
     }
     const [first] = this.#unsent;
     const type = count > 1 ? 'application/x-ndjson' : typeof first === 'string' ? 'text/plain' : 'application/octet-stream';
-    const key = Array.from(crypto.getRandomValues(new Uint32Array(4)), (part) => part.toString(36)).join('-');
-    return { count, size, type, key, body: count > 1 ? this.#unsent.slice(0, count).join('\n') : first, until: Infinity };
+    return { count, size, type, key: newKey(), body: count > 1 ? this.#unsent.slice(0, count).join('\n') : first, until: Infinity };
   }
 
   /** @param {Place} place */
@@ -527,7 +680,7 @@ class Channel extends EventTarget {
     const batch = this.#batch ??= this.#gather();
     const { count, body, size, type, key } = batch;
     const [began, hasReceipt] = [Date.now(), this.#hasHistory];
-    if (began > batch.until) return this.#fire('error', { message: 'Timed out waiting for a publish receipt.', code: 0, data: this.#sent(count) });
+    if (began > batch.until) return fire(this, 'error', { message: NO_RECEIPT, code: 0, data: this.#sent(count) });
     // A retry does without `keepalive`, because the page's other requests may have used up the quota.
     const reserved = batch.until === Infinity && keepaliveSize + size < KEEPALIVE_MAX ? size + 1 : 0;
     keepaliveSize += reserved;
@@ -538,32 +691,27 @@ class Channel extends EventTarget {
         body,
         headers: { 'Content-Type': type, 'Idempotency-Key': key },
         keepalive: reserved > 0,
-        signal: AbortSignal.timeout(RECEIPT_MS + Math.ceil(size / SLOW_BYTES_PER_MS)),
+        signal: receiptTimeout(size),
       }).then((answer) => answer.text()).finally(() => { keepaliveSize -= reserved; });
       if (this.#skipsOwn && this.#cursor) this.#own.push([...split(JSON.parse(receipt).data.cursor), count]);
       this.#sent(count);
-      this.#misses = 0;
+      this.#link.misses = 0;
       this.#batchMax = Math.min(BATCH_MAX, this.#batchMax * 2);
     } catch (error) {
-      const { status = 0, message, isFinal } = /** @type {{ status?: number, message: string, isFinal?: boolean }} */ (error);
-      const isRefused = status >= 400 && status < 500 && status !== 408 && status !== 429;
-      // 429 and 503 mean not published. After any other failure the outcome is unknown, and only a history deduplicates retries.
-      const mayBeThere = status !== 429 && status !== 503;
+      const { status = 0, message, isFinal } = /** @type {Failure} */ (error);
+      const [isRefused, mayBeThere] = [isRefusal(status), !isRetryLater(status)];
       if (mayBeThere) batch.until = Math.min(batch.until, began + REPEAT_MS_MAX);
       if (isFinal && (status === 401 || status === 404)) {
-        this.#end({ code: 4000 + status, reason: message });
+        this.#link.end({ code: 4000 + status, reason: message });
       } else if (isRefused && count > 1) {
         // One message is too large or invalid, so the whole batch was rejected. Halve the batch to find it.
         [this.#batch, this.#batchMax] = [null, count >> 1];
       } else if (isRefused || (mayBeThere && !hasReceipt)) {
-        this.#fire('error', { message, code: status, data: this.#sent(count) });
+        fire(this, 'error', { message, code: status, data: this.#sent(count) });
       } else if (this.readyState === 2) {
-        this.#end(this.#farewell);
+        this.#link.end();
       } else {
-        await new Promise((done) => {
-          this.#hurry = () => done(undefined);
-          setTimeout(done, this.#delay());
-        });
+        await this.#link.pause(this.#link.misses++);
       }
     }
   }
@@ -571,3 +719,405 @@ class Channel extends EventTarget {
 
 /** @type {typeof import('./wrs.d.ts').join} */
 export const join = (urls, options = {}) => new Channel(urls, options);
+
+/** @typedef {import('./wrs.d.ts').ConnectOptions} ConnectOptions */
+/** @typedef {import('./wrs.d.ts').SubscribeOptions} SubscribeOptions */
+/** @typedef {import('./wrs.d.ts').PublishOptions} PublishOptions */
+/**
+ * @typedef {object} Session What the transports need from a connection.
+ * @property {string | null} [token] The latest token.
+ * @property {() => Promise<string | null | undefined>} renew Gets a new token from the application.
+ * @property {Map<string, Subscription>} subscriptions By channel.
+ */
+/**
+ * @typedef {object} Multiplexer An open transport of a connection. It is the payload of the transport's `open` event.
+ * @property {(operation: Note, respond: (result: Note) => void) => void} send Over HTTP, only `publish` and `token` are available.
+ * @property {Set<Subscription>} requested The subscriptions that the server has been asked for.
+ * @property {Note[]} [channels] Only on an event stream: the result for each of `requested`.
+ * @property {string | null} [user]
+ */
+
+/** Encodes a message in the server's JSON format. @param {string | Blob} message */
+async function encode(message) {
+  if (typeof message === 'string') return { data: message };
+  const bytes = new Uint8Array(await message.arrayBuffer());
+  return { type: 'binary', data: btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join('')) };
+}
+
+/** Whether the result of an operation is an error. @param {Note} result */
+const isFailure = ({ code, message }) => code || message;
+
+/**
+ * Builds a transport of a connection, which starts with a new token. `run` resolves to the close code and reason.
+ * @param {(place: Place, session: Session, tell: Tell, signal: AbortSignal) => Promise<Note | void>} run @returns {Way<Session>}
+ */
+const withToken = (run) => (place, session, tell) => {
+  const stop = new AbortController();
+  session.renew().then(() => (stop.signal.aborted ? {} : run(place, session, tell, stop.signal))).then(
+    (why) => why && tell('close', why),
+    (error) => tell('close', { code: error?.isFinal ? 4000 + error.status : 1006, reason: error?.message }),
+  );
+  return { stop: () => stop.abort() };
+};
+
+const sharedSocket = withToken((place, { token }, tell, signal) => new Promise((resolve) => {
+  const ws = openSocket(address(place, 'connect', { beat: 'true' }), token);
+  /** The callbacks of pending operations, by id. @type {Map<number, (result: Note) => void>} */
+  const waiting = new Map();
+  let [lastId, largestId, largestSize, message] = [0, 0, 0, ''];
+  /** @type {Multiplexer['send']} */
+  const send = (operation, respond) => {
+    const text = JSON.stringify({ ...operation, id: ++lastId });
+    if (text.length > largestSize) [largestId, largestSize] = [lastId, text.length];
+    waiting.set(lastId, respond);
+    ws.send(text);
+  };
+  ws.onmessage = ({ data }) => {
+    const note = JSON.parse(data);
+    const { event = '', id } = note;
+    const respond = waiting.get(id);
+    if (waiting.delete(id)) respond?.(note);
+    else if (event === 'hello') tell('open', { ...note, send, requested: new Set() });
+    // The server explains a refused token before it closes the connection.
+    else if (event === 'error') message = note.message;
+    else tell(event, note);
+  };
+  ws.onclose = signal.onabort = (/** @type {Note} */ { code, reason }) => {
+    ws.close();
+    resolve({ code, reason: message || reason });
+    // A frame that is too large must not be retried, because it would close the next connection too.
+    for (const [id, respond] of waiting) respond({ message: reason || LOST, status: code === 1009 && id === largestId ? 413 : 0 });
+    waiting.clear();
+  };
+}));
+
+const sharedEvents = withToken(async (place, session, tell, signal) => {
+  const list = [...session.subscriptions.values()].slice(0, STREAM_CHANNELS_MAX);
+  /** Opens the transport. Without `client` there is no stream, and nothing to refresh. @param {Note} note */
+  const open = (note) => {
+    /** @type {Multiplexer['send']} */
+    const send = ({ op, channel, ...entry }, respond) => {
+      if (op === 'token' && !note.client) return respond({});
+      const body = JSON.stringify({ messages: [{ channels: [channel], ...entry }] });
+      const signal = receiptTimeout(body.length);
+      (op === 'token'
+        ? ask(entry, address(place, `connections/${note.client}/token`), { method: 'PUT', signal }).then(() => ({}))
+        : ask(session, address(place, 'messages'), { method: 'POST', body, signal }).then(async (answer) => {
+          const { message, data: [result] } = await answer.json();
+          return result.code ? { message, ...result } : result;
+        })
+      ).then(respond, respond);
+    };
+    tell('open', { ...note, send, requested: new Set(list) });
+  };
+  // A stream needs at least one channel.
+  if (!list.length) return ask({}, address(place, 'healthz'), { signal }).then(() => open({ channels: [] }));
+  const url = address(place, 'events', {
+    channels: list.map(({ channel }) => channel).join(),
+    since: list.map((subscription) => subscription.since()).join(),
+    beat: 'true',
+  });
+  for (const token of new Set(list.map(({ token }) => token))) if (token) url.searchParams.append('token', token);
+  let why = {};
+  try {
+    await readEvents(await ask(session, url, { signal }), (name, note) => {
+      if (name === 'open') open(note);
+      else if (name === 'close') why = note;
+      else tell(name, note);
+    });
+  } catch (error) {
+    const { isFinal, code } = /** @type {Failure} */ (error);
+    // Unless the user's token is at fault, the server has refused every channel.
+    if (!isFinal || TOKEN_ERRORS.includes(code ?? '')) throw error;
+    return open({ channels: list.map(() => error) });
+  }
+  return why;
+});
+
+/** One channel of a connection: its position, its users and its events. */
+class Subscription extends Emitter {
+  /** @type {Map<string, any>} */
+  users = new Map();
+  /** Consecutive refusals, for the backoff. */
+  failures = 0;
+  /** The part of the presence list that has arrived so far. @type {Map<string, any>} */
+  #incoming = new Map();
+  #since;
+  #connection;
+  #onClosed;
+
+  /** @param {Connection} connection @param {string} channel @param {SubscribeOptions} options @param {() => void} onClosed */
+  constructor(connection, channel, { since, token }, onClosed) {
+    super('message', 'gap', 'presence', 'join', 'leave');
+    this.channel = channel;
+    this.token = token;
+    this.cursor = cursorOf(since);
+    this.#since = String(since || 'now');
+    this.#connection = connection;
+    this.#onClosed = onClosed;
+  }
+
+  /** Where the next `subscribe` operation starts. */
+  since() {
+    return this.cursor ?? this.#since;
+  }
+
+  /** @param {unknown} data @param {PublishOptions} [options] */
+  publish(data, options) {
+    return this.#connection.publish(this.channel, data, { token: this.token, ...options });
+  }
+
+  close(code = 1000, reason = '') {
+    if (this.readyState > 1) return;
+    this.readyState = 3;
+    this.#onClosed();
+    fire(this, 'close', { code, reason });
+  }
+
+  /** Handles an event of the channel. Messages have no name. @param {string} name @param {Note} note */
+  hear(name, note) {
+    const { cursor, lost, user, info } = note;
+    if (!name) {
+      if (isDuplicate(cursor, this.cursor)) return;
+      this.cursor = cursor ?? this.cursor;
+      const event = new MessageEvent('message', { data: plain(note).data, lastEventId: this.cursor ?? '' });
+      this.dispatchEvent(Object.assign(event, { user, name: note.name, time: note.time }));
+    } else if (name === 'open') {
+      const [next, missing] = resumed(this.cursor, note);
+      this.cursor = next ?? null;
+      this.failures = 0;
+      this.#incoming = new Map();
+      markOpen(this);
+      if (missing !== 0) fire(this, 'gap', { lost: missing });
+    } else if (name === 'gap') {
+      this.cursor = cursor ?? this.cursor;
+      fire(this, 'gap', { lost });
+    } else if (name === 'presence') {
+      for (const { user, info } of note.users) this.#incoming.set(user, info);
+      if (note.more) return;
+      [this.users, this.#incoming] = [this.#incoming, new Map()];
+      fire(this, name);
+    } else if (name === 'join' || name === 'leave') {
+      if (name === 'join') this.users.set(user, info);
+      else this.users.delete(user);
+      fire(this, name, { user, info });
+      fire(this, 'presence');
+    }
+  }
+}
+
+/** Many subscriptions over one transport. The server keeps no session, so each new transport subscribes again at the last cursors. */
+class Connection extends Emitter {
+  /** @type {string | null} */
+  user = null;
+  #link;
+  /** @type {Session} */
+  #session;
+  /** Whether the application supplies new tokens. */
+  #canRenew;
+  /** @type {Multiplexer | null} */
+  #line = null;
+  /** The subscriptions that are open on the transport, by the server's name for their channel. @type {Map<string, Subscription>} */
+  #routes = new Map();
+  /** The last publish of each channel, until it has settled. The next one waits for it. @type {Map<string, Promise<unknown>>} */
+  #queues = new Map();
+  #unsentSize = 0;
+
+  /** @param {string | URL | (string | URL)[]} urls @param {ConnectOptions} options */
+  constructor(urls, { token }) {
+    super();
+    const places = placesOf(urls, {});
+    this.#canRenew = typeof token === 'function';
+    this.#session = {
+      subscriptions: new Map(),
+      renew: async () => (this.#session.token = typeof token === 'function' ? await token() : token ?? places[0].token),
+    };
+    this.#link = new Link({
+      target: this,
+      places,
+      ways: [sharedSocket, sharedEvents],
+      context: this.#session,
+      hear: (name, note = {}) => this.#hear(name, note),
+      // A new token may be accepted where the last one was not.
+      isFinal: (code) => code >= 4400 && !(code === 4401 && this.#canRenew),
+      mayUpgrade: () => true,
+      isIdle: () => !this.#queues.size,
+    });
+    // The token callback may use the connection, so it must not run before `connect` has returned.
+    Promise.resolve().then(() => this.readyState || this.#link.connect());
+  }
+
+  get transport() {
+    return this.#line && (this.#line.channels ? 'sse' : 'websocket');
+  }
+
+  /** @param {string} channel @param {SubscribeOptions} [options] */
+  subscribe(channel, options = {}) {
+    const { subscriptions } = this.#session;
+    if (this.readyState > 1) throw new Error(CLOSED);
+    if (subscriptions.has(channel) || channel.includes(',')) throw new Error(`The channel ${channel} is invalid or already subscribed.`);
+    const subscription = new Subscription(this, channel, options, () => {
+      subscriptions.delete(channel);
+      this.#update();
+    });
+    subscriptions.set(channel, subscription);
+    this.#update();
+    return subscription;
+  }
+
+  /** @param {string} channel @param {unknown} data @param {PublishOptions} [options] */
+  async publish(channel, data, { name, key, token } = {}) {
+    const message = blobOf(data) ?? (typeof data === 'string' ? data : JSON.stringify(data));
+    const [size, until] = [sizeOf(message), Date.now() + REPEAT_MS_MAX];
+    checkQueue(this.#unsentSize + size);
+    this.#unsentSize += size;
+    // A cursor shows that the channel has a history, which deduplicates retries.
+    const isIdempotent = () => key || this.#session.subscriptions.get(channel)?.cursor;
+    const request = async () => (
+      this.#request({ op: 'publish', channel, ...await encode(message), name, key: key ?? newKey(), token }, until, isIdempotent));
+    const receipt = (this.#queues.get(channel) ?? Promise.resolve()).then(request, request);
+    this.#queues.set(channel, receipt);
+    try {
+      const { cursor, clients } = await receipt;
+      return { cursor, clients };
+    } finally {
+      this.#unsentSize -= size;
+      if (this.#queues.get(channel) === receipt) this.#queues.delete(channel);
+    }
+  }
+
+  async refresh() {
+    await this.#request({ op: 'token' }, Date.now() + REPEAT_MS_MAX, () => true);
+  }
+
+  close() {
+    this.#link.end();
+  }
+
+  /**
+   * Runs an operation once a transport is open, and retries it while that is safe.
+   * @param {Note} operation @param {number} until @param {() => unknown} isIdempotent @returns {Promise<Note>}
+   */
+  async #request(operation, until, isIdempotent) {
+    const isRefresh = operation.op === 'token';
+    let needsToken = isRefresh;
+    for (let failures = 0; ; await this.#link.pause(failures++)) {
+      const hasToken = !needsToken || (this.#line && await this.#renew());
+      if (this.readyState > 1 || Date.now() > until) throw failure(this.readyState > 1 ? CLOSED : NO_RECEIPT, { status: 0 });
+      const line = this.#line;
+      if (!line || !hasToken) continue;
+      const result = await new Promise((respond) => line.send(isRefresh ? { ...operation, token: this.#session.token } : operation, respond));
+      if (!isFailure(result)) return result;
+      const { message, status = 0, code } = result;
+      const isStale = !isRefresh && this.#isStale(status, operation);
+      if (!isStale && (isRefusal(status) || !(isRetryLater(status) || isIdempotent()))) throw failure(message ?? code, { status, code });
+      needsToken = isRefresh || isStale;
+    }
+  }
+
+  /** Gets a new token. Returns whether that has worked. */
+  #renew() {
+    return this.#session.renew().then(() => true, (error) => {
+      if (this.readyState < 2) fire(this, 'error', { message: String(error?.message), code: 0 });
+      return false;
+    });
+  }
+
+  /** Whether a refusal is due to a token that the application can replace. @param {number} status @param {{ token?: unknown }} options */
+  #isStale(status, { token }) {
+    return status === 401 && this.#canRenew && !token;
+  }
+
+  /** @param {string} name @param {Note} note */
+  #hear(name, note) {
+    const subscription = this.#routes.get(note.channel);
+    if (name === 'open') {
+      this.#opened(/** @type {Multiplexer} */ (note));
+    } else if (name === 'lost' || name === 'close') {
+      this.#line = null;
+      for (const subscription of this.#session.subscriptions.values()) {
+        if (name === 'close') subscription.close(note.code, note.reason);
+        else subscription.readyState = 0;
+      }
+    } else if (name === 'expiring') {
+      if (this.#canRenew) this.refresh().catch(({ message, status }) => this.readyState > 1 || fire(this, 'error', { message, code: status }));
+    } else if (subscription?.readyState === 1) {
+      if (name === 'unsubscribed') this.#dropped(subscription, note.code, note.code >= 4400, note.reason);
+      else subscription.hear(name, note);
+    }
+  }
+
+  /** @param {Multiplexer} line */
+  #opened(line) {
+    const requested = [...line.requested];
+    this.#line = line;
+    this.#routes.clear();
+    this.user = line.user === undefined ? this.user : line.user;
+    this.#update();
+    markOpen(this);
+    line.channels?.forEach((result, index) => this.#subscribed(line, requested[index], result));
+  }
+
+  /** Makes the transport's subscriptions match the application's. */
+  #update() {
+    const line = this.#line;
+    if (!line) return;
+    const { requested, channels, send } = line;
+    const wanted = [...this.#session.subscriptions.values()];
+    const removed = [...requested].filter(({ readyState }) => readyState > 1);
+    const added = wanted.slice(0, channels ? STREAM_CHANNELS_MAX : Infinity).filter((subscription) => !requested.has(subscription));
+    if (!channels) {
+      for (const subscription of removed) {
+        requested.delete(subscription);
+        send({ op: 'unsubscribe', channel: subscription.channel }, () => {});
+      }
+      for (const subscription of added) {
+        const { channel, token } = subscription;
+        requested.add(subscription);
+        send({ op: 'subscribe', channel, since: subscription.since(), token }, (result) => this.#subscribed(line, subscription, result));
+      }
+    } else if (removed.length || added.length) {
+      // The channels of a stream are fixed. It is stopped first, so that channels without cursors get no duplicates.
+      this.#line = this.#link.current = null;
+      this.#link.connect(1);
+    } else {
+      for (const subscription of wanted.slice(STREAM_CHANNELS_MAX)) {
+        subscription.readyState = 0;
+        // `subscribe` may not have returned yet, so the application could not add its listeners.
+        setTimeout(fire, 0, subscription, 'error', { message: `An event stream has at most ${STREAM_CHANNELS_MAX} channels.`, code: 429 });
+      }
+    }
+  }
+
+  /** Handles the result of a `subscribe` operation. @param {Multiplexer} line @param {Subscription} subscription @param {Note} result */
+  #subscribed(line, subscription, result) {
+    const { channel, status, code, message = code } = result;
+    // Status 0 means that the transport has ended, and the next one subscribes again.
+    if (line !== this.#line || subscription.readyState > 1 || status === 0) return;
+    if (isFailure(result)) {
+      const isFinal = isRefusal(status) && !this.#isStale(status, subscription);
+      return this.#dropped(subscription, isFinal ? 4000 + status : status, isFinal, message);
+    }
+    this.#routes.set(channel, subscription);
+    subscription.hear('open', result);
+  }
+
+  /**
+   * The server has refused or ended a subscription. Closes it, or subscribes again after a delay.
+   * @param {Subscription} subscription @param {number} code @param {boolean} isFinal
+   */
+  async #dropped(subscription, code, isFinal, message = 'The server has ended the subscription.') {
+    const line = /** @type {Multiplexer} */ (this.#line);
+    if (isFinal) {
+      line.requested.delete(subscription);
+      return subscription.close(code, message);
+    }
+    subscription.readyState = 0;
+    fire(subscription, 'error', { message, code });
+    await this.#link.pause(subscription.failures++);
+    if (line === this.#line && line.requested.delete(subscription)) this.#update();
+  }
+}
+
+/** @type {typeof import('./wrs.d.ts').connect} */
+export const connect = (urls, options = {}) => new Connection(urls, options);
