@@ -9,6 +9,7 @@ use crate::auth::admission::Verdict;
 use crate::auth::tokens::Pass;
 use crate::base::id::{ChannelId, GATE, Life, ShardId};
 use crate::base::time::Time;
+use crate::cluster::APPS_SINCE;
 use crate::context::Cx;
 use crate::hooks::{Hook, HookId};
 use crate::model::catalogue::{Channel, Command, Outcome, Removal};
@@ -30,6 +31,11 @@ impl Broker {
     /// On shard 0: whether all histories have had their replicas at some time since this node became live.
     pub(crate) fn was_replicated(&self) -> bool {
         self.replication.was_complete()
+    }
+
+    /// Whether every member understands names, users and their peer messages. False while an older node is a member.
+    pub(crate) fn supports_apps(&self) -> bool {
+        self.members().iter().all(|(_, member)| member.version >= APPS_SINCE)
     }
 
     pub(crate) fn evictions(&self) -> u64 {

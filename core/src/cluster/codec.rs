@@ -31,6 +31,8 @@ const REVOKE: u8 = 17;
 
 /// The version that brought tokens beside a channel's own.
 pub const PASSES_SINCE: u8 = 2;
+/// The version that introduced channel names, extra settings and revocations.
+pub(crate) const APPS_SINCE: u8 = 5;
 
 /// Some member cannot read this change yet. It can be proposed once all members speak the newer version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -97,6 +97,7 @@ use transfer::Transfers;
 use trouble::Watch;
 use yielding::Yielding;
 
+pub(crate) use codec::APPS_SINCE;
 pub use codec::{PASSES_SINCE, Unspoken, VERSION, VERSION_MIN};
 pub use deed::{Deed, NotReady, Part, StartError, State};
 pub(crate) use handover::{HISTORIES_SINCE, SINCE as HANDOVER_SINCE};

@@ -7,14 +7,19 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry::Vacant;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Pass, PassId, Passes};
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::hooks::{HookChange, HookId, Hooks, Unchanged};
+use crate::model::aliases::{Aliases, Attributes};
+use crate::model::extras::ChannelExtras;
 use crate::model::members::NodeChange;
+use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
+use crate::model::revocations::{Revocation, Revocations};
 
 /// A change that is proposed, committed and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +67,28 @@ pub enum Command {
     },
     /// Changes cluster membership. The catalogue is unaffected.
     Node(NodeChange),
+}
+
+/// A change that the released [`Command`] cannot represent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum AppCommand {
+    /// Adds a channel with a name or extra settings. The outcome is [`Outcome::Taken`] if the id or the name is in use, and
+    /// [`Outcome::Full`] if the namespace already has `namespace_max` channels.
+    Create {
+        id: ChannelId,
+        channel: Channel,
+        attributes: Attributes,
+        namespace_max: u64,
+    },
+    /// Revokes a user's JWTs. `at` is the Unix time of the proposal in seconds.
+    RevokeUser {
+        user: Arc<str>,
+        revocation: Revocation,
+        at: u64,
+    },
+    LiftRevocation {
+        user: Arc<str>,
+    },
 }
 
 /// The settings with which a channel was created.
@@ -161,6 +188,8 @@ pub struct Catalogue {
     channels: BTreeMap<ChannelId, Entry>,
     hooks: Hooks,
     passes: Passes,
+    aliases: Aliases,
+    revocations: Revocations,
 }
 
 impl Catalogue {
@@ -181,6 +210,7 @@ impl Catalogue {
                 Some(_) => {
                     self.hooks.forget(*id);
                     self.passes.forget(*id);
+                    self.aliases.remove(*id);
                     removed(*id, *why);
                     Outcome::Deleted
                 }
@@ -189,6 +219,7 @@ impl Catalogue {
             Command::Reset => {
                 self.hooks.clear();
                 self.passes = Passes::default();
+                self.aliases.clear();
                 for id in std::mem::take(&mut self.channels).into_keys() {
                     removed(id, Removal::Deleted);
                 }
@@ -216,6 +247,81 @@ impl Catalogue {
             }
             Command::Node(_) => Outcome::Noted,
         }
+    }
+
+    /// Applies the change with this number.
+    pub(crate) fn apply_app(&mut self, now: Time, number: u64, command: &AppCommand) -> Outcome {
+        match command {
+            AppCommand::Create { id, channel, attributes, namespace_max } => {
+                let name = attributes.name.as_ref();
+                if self.channels.contains_key(id) || name.is_some_and(|name| self.find(name.as_str()).is_some()) {
+                    return Outcome::Taken;
+                }
+                if name.is_some_and(|name| self.namespace_len(name.namespace()) >= *namespace_max) {
+                    return Outcome::Full;
+                }
+                self.channels.insert(*id, Entry { channel: channel.clone(), since: now });
+                self.aliases.insert(*id, attributes.clone(), number);
+                Outcome::Created
+            }
+            AppCommand::RevokeUser { user, revocation, at } => {
+                if self.revocations.add(user, *revocation, *at) {
+                    Outcome::Noted
+                } else {
+                    Outcome::Full
+                }
+            }
+            AppCommand::LiftRevocation { user } => {
+                self.revocations.remove(user).map_or(Outcome::Absent, |_| Outcome::Noted)
+            }
+        }
+    }
+
+    /// Returns the channel with this name, which may be [unconfirmed](Catalogue::is_confirmed).
+    pub(crate) fn find(&self, name: &str) -> Option<ChannelId> {
+        self.aliases.find(name)
+    }
+
+    /// Returns false while some live node may not have applied a named channel's creation. Clients must wait until then.
+    pub(crate) fn is_confirmed(&self, id: ChannelId) -> bool {
+        self.unconfirmed(id).is_none()
+    }
+
+    /// Returns the number of the change that created a channel, unless it is confirmed.
+    pub(crate) fn unconfirmed(&self, id: ChannelId) -> Option<u64> {
+        self.aliases.unconfirmed(id)
+    }
+
+    /// Every live node has applied the changes up to this number.
+    pub(crate) fn confirm(&mut self, number: u64) {
+        self.aliases.confirm(number);
+    }
+
+    /// Returns `None` for a channel with neither a name nor extra settings.
+    pub(crate) fn attributes(&self, id: ChannelId) -> Option<&Attributes> {
+        self.aliases.attributes(id)
+    }
+
+    pub(crate) fn name_of(&self, id: ChannelId) -> Option<&ChannelName> {
+        self.attributes(id)?.name.as_ref()
+    }
+
+    pub(crate) fn extras(&self, id: ChannelId) -> ChannelExtras {
+        self.attributes(id).map(|attributes| attributes.extras).unwrap_or_default()
+    }
+
+    /// Returns the number of channels in a namespace.
+    pub(crate) fn namespace_len(&self, namespace: &str) -> u64 {
+        self.aliases.count(namespace)
+    }
+
+    /// Returns the Unix time in seconds before which a user's JWTs are revoked.
+    pub(crate) fn not_before(&self, user: &str) -> Option<u64> {
+        self.revocations.get(user).map(|revocation| revocation.not_before)
+    }
+
+    pub(crate) fn revocations(&self) -> &Revocations {
+        &self.revocations
     }
 
     /// Looks up a channel.

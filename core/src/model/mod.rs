@@ -1,8 +1,13 @@
 //! The data that all parts agree on: channels, messaging patterns, cluster membership and presence.
 
+pub(crate) mod aliases;
 pub mod catalogue;
+pub(crate) mod extras;
 pub mod members;
+pub(crate) mod name;
 pub mod operator;
 pub mod pattern;
 pub(crate) mod presence;
 pub mod refusal;
+pub(crate) mod revocations;
+pub(crate) mod settings;

@@ -3,12 +3,11 @@
 //! Members that are not known here are ignored, and one that is `null` or empty counts as absent. What is refused is named with its
 //! value and with what would be right.
 
-use std::time::Duration;
-
 use super::Problem;
-use crate::base::text::{self, shorten};
+use crate::base::text::shorten;
 use crate::model::catalogue::Retention;
 use crate::model::pattern::Pattern;
+use crate::model::settings::{self, ChannelSettings, PartialSettings};
 use crate::wire::http::{FieldName, Fields, Query};
 use crate::wire::members;
 
@@ -16,13 +15,17 @@ use crate::wire::members;
 const MEMBERS: [&str; 5] = ["pattern", "clientLimit", "timeout", "history", "auth"];
 /// The parameters of a query that mean something. Of several tokens given there one right one suffices.
 const PARAMETERS: [&str; 4] = ["pattern", "clientLimit", "timeout", "history"];
-/// The members of `history`.
-const LIMITS: [&str; 3] = ["size", "ttl", "bytes"];
+/// Like [`MEMBERS`], with the settings that [`CreateChannel`] cannot represent.
+const POST_FIELDS: [&str; 7] = ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer", "auth"];
+const QUERY_FIELDS: [&str; 6] = ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer"];
+/// Only a named channel has `presence`.
+const PUT_FIELDS: [&str; 8] =
+    ["pattern", "clientLimit", "timeout", "history", "presence", "slow", "sendBuffer", "auth"];
 
 /// The greatest timeout in milliseconds, and the greatest number of clients: what a JSON number carries exactly.
-pub const MILLIS_OR_CLIENTS_MAX: u64 = 1 << 53;
+pub const MILLIS_OR_CLIENTS_MAX: u64 = settings::NUMBER_MAX;
 /// The timeout of a channel whose creator gives none, in milliseconds: a day.
-pub const TIMEOUT_MS_DEFAULT: u64 = 86_400_000;
+pub const TIMEOUT_MS_DEFAULT: u64 = settings::TIMEOUT_MS_DEFAULT;
 
 /// A channel as its creator wants it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,9 +43,7 @@ pub struct CreateChannel {
 impl CreateChannel {
     /// Reads the body of `POST /channels`: JSON, or a form where its head says that it is one.
     pub fn from_request(headers: &impl Fields, body: &[u8]) -> Result<Self, Problem> {
-        check_content_type(headers)?;
-        let is_form = headers.all(FieldName::ContentType).any(|value| essence(value) == FORM);
-        CreateChannel::of_body(body, is_form)
+        CreateChannel::of_body(body, is_form(headers)?)
     }
 
     /// Reads a JSON body. An empty one is an object without members.
@@ -61,87 +62,46 @@ impl CreateChannel {
     }
 
     fn new([pattern, client_limit, timeout, history]: [Option<String>; 4]) -> Result<Self, Problem> {
-        let pattern = pattern.as_deref().map(text::value);
-        let pattern = pattern.and_then(Pattern::parse).ok_or_else(|| no_pattern(pattern))?;
-        Ok(CreateChannel {
-            pattern,
-            client_limit: client_limit
-                .map_or(Ok(None), |text| bound("clientLimit", &text, text::whole, "a whole number"))?,
-            timeout_ms: timeout.map_or(Ok(Some(TIMEOUT_MS_DEFAULT)), |text| {
-                bound("timeout", &text, millis, "milliseconds or a duration such as \"10m\"")
-            })?,
-            history: history.map_or(Ok(None), |text| retention(pattern, &text))?,
-        })
+        let ChannelSettings { pattern, client_limit, timeout_ms, history, .. } =
+            unnamed_settings([pattern, client_limit, timeout, history, None, None, None], usize::MAX)?;
+        Ok(CreateChannel { pattern, client_limit, timeout_ms, history })
     }
 }
 
-/// Reads the member `history`: `true`, `false`, or an object with limits.
-fn retention(pattern: Pattern, text: &str) -> Result<Option<Retention>, Problem> {
-    let given = match text::value(text) {
-        object if object.starts_with('{') => {
-            let [size, ttl, bytes] = members::read(object.as_bytes(), false, LIMITS)?;
-            let limit = |name, text: Option<String>, read: fn(&str) -> Option<u64>, default| {
-                let most = |number: &u64| (1..=MILLIS_OR_CLIENTS_MAX).contains(number);
-                let right = |text: &String| read(text).filter(most).ok_or_else(|| no_limit(name, text));
-                text.as_ref().map_or(Ok(default), right)
-            };
-            let usual = Retention::default();
-            Some(Retention {
-                size: limit("size", size, text::whole, usual.size)?,
-                ttl_ms: limit("ttl", ttl, millis, usual.ttl_ms)?,
-                bytes: limit("bytes", bytes, text::size, usual.bytes)?,
-            })
-        }
-        switch => text::switch(switch).ok_or_else(|| no_history(switch))?.then(Retention::default),
-    };
-    if given.is_some() && !pattern.keeps_history() {
-        let name = pattern.as_str();
-        let why = format!("The pattern {name} does not support \"history\". Use pub-sub, or remove the field.");
-        return Err(Problem::bad_request(why));
-    }
-    Ok(given)
+fn is_form(headers: &impl Fields) -> Result<bool, Problem> {
+    check_content_type(headers)?;
+    Ok(headers.all(FieldName::ContentType).any(|value| essence(value) == FORM))
 }
 
-fn no_limit(name: &str, given: &str) -> Problem {
-    let given = shorten(given);
-    let right = format!(
-        "it must be a whole number from 1 to {MILLIS_OR_CLIENTS_MAX}, optionally with a unit (\"5m\", \"1MiB\")"
-    );
-    Problem::bad_request(format!("The field \"{name}\" of \"history\" is {given:?}; {right}."))
+fn unnamed_settings(fields: [Option<String>; 7], send_buffer_max: usize) -> Result<ChannelSettings, Problem> {
+    PartialSettings::parse(fields, send_buffer_max).and_then(|given| given.complete(None)).map_err(Problem::bad_request)
 }
 
-fn no_history(given: &str) -> Problem {
-    let right = "it must be true, false, or an object such as {\"size\":100,\"ttl\":\"5m\",\"bytes\":\"1MiB\"}";
-    Problem::bad_request(format!("The field \"history\" is {:?}; {right}.", shorten(given)))
+/// Reads the body of `POST /channels`.
+pub(crate) fn post_settings(
+    headers: &impl Fields,
+    body: &[u8],
+    send_buffer_max: usize,
+) -> Result<ChannelSettings, Problem> {
+    let [pattern, client_limit, timeout, history, slow, send_buffer, _] =
+        members::read(body, is_form(headers)?, POST_FIELDS)?;
+    unnamed_settings([pattern, client_limit, timeout, history, None, slow, send_buffer], send_buffer_max)
 }
 
-fn no_pattern(given: Option<&str>) -> Problem {
-    let names = Pattern::ALL.map(|pattern| format!("\"{}\"", pattern.as_str())).join(", ");
-    Problem::bad_request(match given {
-        Some(text) => format!("The field \"pattern\" is {:?}; it must be one of {names}.", shorten(text)),
-        None => format!("The field \"pattern\" is missing; it must be one of {names}."),
-    })
+/// Reads the parameters of `GET /channels/create`.
+pub(crate) fn query_settings(query: Query<'_>, send_buffer_max: usize) -> Result<ChannelSettings, Problem> {
+    let [pattern, client_limit, timeout, history, slow, send_buffer] = members::of_fields(query, QUERY_FIELDS)?;
+    unnamed_settings([pattern, client_limit, timeout, history, None, slow, send_buffer], send_buffer_max)
 }
 
-/// Reads -1 (`None`), or a number from 0 to [`MILLIS_OR_CLIENTS_MAX`] that `read` understands.
-fn bound(name: &str, text: &str, read: fn(&str) -> Option<u64>, allowed: &str) -> Result<Option<u64>, Problem> {
-    let text = text::value(text);
-    let number = match text.strip_prefix('-') {
-        Some(negative) => match text::whole(negative) {
-            Some(1) => return Ok(None),
-            zero => zero.filter(|&number| number == 0),
-        },
-        None => read(text),
-    };
-    number.filter(|&number| number <= MILLIS_OR_CLIENTS_MAX).map(Some).ok_or_else(|| {
-        let (given, most) = (shorten(text), MILLIS_OR_CLIENTS_MAX);
-        let right = format!("it must be {allowed}, from 0 to {most}, or -1 for no limit");
-        Problem::bad_request(format!("The field \"{name}\" is {given:?}; {right}."))
-    })
-}
-
-pub(super) fn millis(text: &str) -> Option<u64> {
-    text::duration(text, Duration::from_millis(1)).and_then(|duration| u64::try_from(duration.as_millis()).ok())
+/// Reads the body of `PUT /channels/{name}`.
+pub(crate) fn put_settings(
+    headers: &impl Fields,
+    body: &[u8],
+    send_buffer_max: usize,
+) -> Result<PartialSettings, Problem> {
+    let [fields @ .., _] = members::read(body, is_form(headers)?, PUT_FIELDS)?;
+    PartialSettings::parse(fields, send_buffer_max).map_err(Problem::bad_request)
 }
 
 /// What curl says of every body, and browsers of forms.

@@ -7,11 +7,12 @@ use http::StatusCode;
 use serde::Serialize;
 
 use super::answer::{put_json_text, put_message};
-use super::create::{check_content_type, millis};
+use super::create::check_content_type;
 use super::{Answer, Problem};
 use crate::base::cursor::{Cursor, Since};
 use crate::base::text::{self, shorten};
 use crate::hooks::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookId, Url};
+use crate::model::settings::millis;
 use crate::wire::http::Fields;
 use crate::wire::members;
 

@@ -1,0 +1,79 @@
+//! The part of the catalogue that lists the users whose JWTs are revoked.
+//!
+//! All times are Unix seconds. Expired entries are removed when others are added, using the time in the command, so that every
+//! node keeps the same entries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// The maximum number of entries.
+pub(crate) const REVOCATIONS_MAX: usize = 100_000;
+/// The `notBefore` of a permanent ban: the last second of the year 9999.
+pub(crate) const FOREVER: u64 = 253_402_300_799;
+/// The maximum length of a user in bytes.
+pub(crate) const USER_BYTES_MAX: usize = 255;
+/// The most expired entries that one command removes.
+const PURGE_MAX: usize = 64;
+
+/// Returns whether a JWT can identify this user.
+pub(crate) fn is_user(text: &str) -> bool {
+    (1..=USER_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Revocation {
+    /// Tokens with an earlier `iat` are refused.
+    pub(crate) not_before: u64,
+    /// From this time on, all of those tokens have expired.
+    pub(crate) expires: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Revocations {
+    by_user: BTreeMap<Arc<str>, Revocation>,
+    by_expiry: BTreeSet<(u64, Arc<str>)>,
+}
+
+impl Revocations {
+    /// Returns a user's entry, which may have expired.
+    pub(crate) fn get(&self, user: &str) -> Option<Revocation> {
+        self.by_user.get(user).copied()
+    }
+
+    /// Iterates in order over the users after `after`, including expired entries.
+    pub(crate) fn range(&self, after: Option<&str>) -> impl Iterator<Item = (&Arc<str>, Revocation)> + use<'_> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.by_user.range::<str, _>((from, Bound::Unbounded)).map(|(user, revocation)| (user, *revocation))
+    }
+
+    /// Returns whether any entry has not expired at `now`.
+    pub(crate) fn any_active(&self, now: u64) -> bool {
+        self.by_expiry.last().is_some_and(|(expires, _)| *expires > now)
+    }
+
+    /// Adds an entry, or moves the times of an existing one ahead. Returns false if the list is full.
+    pub(super) fn add(&mut self, user: &Arc<str>, revocation: Revocation, now: u64) -> bool {
+        for _ in 0..PURGE_MAX {
+            let Some((_, expired)) = self.by_expiry.first().filter(|(expires, _)| *expires <= now).cloned() else {
+                break;
+            };
+            self.remove(&expired);
+        }
+        let known = self.remove(user).unwrap_or(revocation);
+        if self.by_user.len() >= REVOCATIONS_MAX {
+            return false;
+        }
+        let (not_before, expires) =
+            (known.not_before.max(revocation.not_before), known.expires.max(revocation.expires));
+        self.by_user.insert(Arc::clone(user), Revocation { not_before, expires });
+        self.by_expiry.insert((expires, Arc::clone(user)));
+        true
+    }
+
+    pub(super) fn remove(&mut self, user: &str) -> Option<Revocation> {
+        let (user, revocation) = self.by_user.remove_entry(user)?;
+        self.by_expiry.remove(&(revocation.expires, user));
+        Some(revocation)
+    }
+}
