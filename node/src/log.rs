@@ -3,17 +3,21 @@
 use std::io;
 use std::process;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use wrs_core::config::Config;
-use wrs_core::event::{Event, LogEvent};
+use wrs_core::event::{Event, Level, LogEvent};
 
 use crate::output::Output;
 
 /// The log, shared by all threads of a node. Nobody waits for whoever reads it.
 #[derive(Clone, Debug)]
 pub struct Log {
+    /// The node's settings with `debug` on, because `level` decides what is written.
     config: Arc<Config>,
+    /// The lowest [`Level`] that is written.
+    level: Arc<AtomicU8>,
     output: Output,
 }
 
@@ -23,15 +27,21 @@ impl Log {
     /// # Errors
     /// The system gives no thread to write it.
     pub fn new(config: Arc<Config>) -> io::Result<Self> {
+        let level = Arc::new(AtomicU8::new(if config.debug { Level::Debug } else { Level::Info } as u8));
+        let config = Arc::new(Config { debug: true, ..Arc::unwrap_or_clone(config) });
         let of_missing = config.clone();
         let missing = move |lines| line(&of_missing, &Event::LogLinesDropped { lines }).unwrap_or_default();
-        Ok(Log { config, output: Output::start("log", io::stdout(), missing)? })
+        Ok(Log { config, level, output: Output::start("log", io::stdout(), missing)? })
     }
 
-    /// Writes one line, unless the event is for a debug log that is off.
+    fn is_written(&self, level: Level) -> bool {
+        level as u8 >= self.level.load(Ordering::Relaxed)
+    }
+
+    /// Writes one line, unless the event is below the log level.
     pub fn write(&self, event: &Event) {
         // Every client brings two events, and most logs want neither: the clock is not read for them.
-        if event.is_logged(&self.config)
+        if self.is_written(event.level())
             && let Some(line) = line(&self.config, event)
         {
             self.say(line);
@@ -40,7 +50,12 @@ impl Log {
 
     /// Like [`write`](Self::write), for an event that is not an [`Event`].
     pub(crate) fn write_extra(&self, event: &LogEvent) {
-        if let Some(line) = event.line(&self.config, since_epoch()) {
+        if let Some(level) = event.new_level() {
+            self.level.store(level as u8, Ordering::Relaxed);
+        }
+        if self.is_written(event.level())
+            && let Some(line) = event.line(&self.config, since_epoch())
+        {
             self.say(line);
         }
     }

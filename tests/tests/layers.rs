@@ -8,14 +8,16 @@ use std::fs;
 use std::path::Path;
 
 /// The modules in `protocol` that adapters share. Every other one is an adapter.
-const SHARED: [&str; 11] = [
+const SHARED: [&str; 13] = [
     "adapter",
     "admission",
+    "clients",
     "frames",
     "io",
     "mod",
     "page_cache",
     "pending",
+    "refusals",
     "request",
     "routing",
     "streaming",

@@ -359,6 +359,7 @@ impl Bus<'_> {
             | (None, Some(&Receiver { conn, form, .. })) => (conn, form),
             (None, None) => return,
         };
+        self.emit(BrokerEvent::MessageRefused(conn, refusal));
         let (mut text, mut frames) = (BytesMut::with_capacity(REFUSAL_BYTES), BytesMut::with_capacity(REFUSAL_BYTES));
         envelope::error_message(&mut text, refusal.code(), refusal.reason());
         frame::encode(&mut frames, OpCode::Text, &text);

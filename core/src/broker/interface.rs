@@ -289,7 +289,7 @@ pub(crate) enum NamedEvent {
     /// An adapter's message to this shard, and its sender.
     Unicast(ShardAddr, Word),
     /// The same in an encoding that only the adapter knows.
-    Opaque(Bytes),
+    Opaque(ShardAddr, Bytes),
 }
 
 /// What the broker or a sibling shard needs from the control plane.
@@ -329,6 +329,8 @@ pub(crate) enum BrokerEvent {
     Replay(Replay),
     /// A connection that was paused for publishing too fast may be read again.
     Unthrottled(ConnId),
+    /// The broker has told the client on a connection that one of its messages reached nobody.
+    MessageRefused(ConnId, Refusal),
     /// A subscriber has missed messages, and its encoding cannot say so.
     Gap(ConnId),
     /// The scoped token that a connection uses has expired or was revoked.

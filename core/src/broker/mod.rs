@@ -246,6 +246,11 @@ impl Broker {
         Subscribing::Pending(self.subscriptions.connect(&mut self.shared.bus(cx), adapter, label, from))
     }
 
+    /// What a pending subscription has asked for.
+    pub(crate) fn pending_request(&self, key: Key) -> Option<&Subscribe> {
+        self.subscriptions.request(key)
+    }
+
     /// Gives up a pending subscription. No notification follows.
     pub(crate) fn cancel(&mut self, key: Key) {
         self.subscriptions.cancel(key);

@@ -176,6 +176,10 @@ impl Subscriptions {
         }
     }
 
+    pub(super) fn request(&self, key: Key) -> Option<&Subscribe> {
+        self.pending.get(&key).map(|pending| &pending.request)
+    }
+
     pub(super) fn is_granted(&self, key: Key) -> bool {
         self.pending.get(&key).is_some_and(|pending| pending.is_granted)
     }

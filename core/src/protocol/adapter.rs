@@ -1,5 +1,6 @@
 //! The interface of a protocol adapter.
 
+use super::clients::ClientDetails;
 use super::io::{AdapterTimer, Io};
 use crate::base::id::{ConnId, Life};
 use crate::broker::interface::{Key, Notification, Replay};
@@ -56,6 +57,23 @@ pub(crate) trait Adapter {
     /// A client's connection is gone.
     fn on_disconnected(&mut self, io: &mut Io, client: ClientInfo) {
         io.release_client(client, None);
+    }
+
+    // For the connection list.
+
+    /// Returns `None` for a connection that is not a client of its own.
+    fn details(&self, io: &Io, client: ClientInfo) -> Option<ClientDetails> {
+        io.client_details(client)
+    }
+
+    /// The names or ids of a client's channels.
+    fn channels_of(&self, io: &Io, client: ClientInfo) -> Vec<String> {
+        io.channel_label(client.sender.channel).into_iter().collect()
+    }
+
+    /// Of the clients that the transport does not know as such, the one with the next higher key. [`Adapter::close`] takes it too.
+    fn next_detached(&self, _io: &Io, _after: Key) -> Option<ClientInfo> {
+        None
     }
 
     // For adapters that use `Io::defer`.

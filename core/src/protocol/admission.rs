@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::adapter::NodeEvent;
 use super::io::{AdapterTimer, Io};
+use super::refusals::Caller;
 use super::streaming::{self, EventSource};
 use crate::base::allowance::is_overdue;
 use crate::base::time::Time;
@@ -24,6 +25,7 @@ pub(super) struct Handshake<T> {
 struct Pending<T> {
     handshake: Handshake<T>,
     timer: Option<Time>,
+    caller: Caller,
 }
 
 /// The pending handshakes of one adapter.
@@ -53,7 +55,8 @@ impl<T> Handshakes<T> {
         match subscribing {
             Subscribing::Admitted(admitted) => return Some((handshake, admitted)),
             Subscribing::Pending(key) => {
-                self.pending.insert(key, Pending { handshake, timer: None });
+                let caller = io.broker.pending_request(key).map(Caller::of).unwrap_or_default();
+                self.pending.insert(key, Pending { handshake, timer: None, caller });
                 self.restart_timer(io, key);
             }
         }
@@ -75,6 +78,7 @@ impl<T> Handshakes<T> {
     fn take(&mut self, io: &mut Io, key: Key) -> Option<Handshake<T>> {
         let mut pending = self.pending.remove(&key)?;
         io.set_timer(&mut pending.timer, self.adapter, AdapterTimer::Handshake(key), None);
+        io.services.refusals.set_caller(pending.handshake.stream.conn(), pending.caller);
         io.transport.contains(pending.handshake.stream.conn()).then_some(pending.handshake)
     }
 
@@ -127,6 +131,7 @@ impl<T> Handshakes<T> {
         }
         io.count_refusal(stream.conn(), problem.status);
         if let Some(client) = event_source.filter(|_| problem.is_temporary()) {
+            io.record_refusal(stream.conn(), None, &problem);
             streaming::retry_later(io, stream, client)
         } else {
             io.respond(stream, Err(problem))

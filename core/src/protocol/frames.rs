@@ -29,6 +29,9 @@ pub(super) fn end_read(
         return incoming.used();
     }
     if let (Some((code, reason)), Some(client)) = (io.conns().close_cause(&interrupt), io.transport.client(conn)) {
+        if let Interrupt::Fault(_) = interrupt {
+            io.record_close(client, code, reason);
+        }
         release(io, client, code);
         io.conns().close_websocket(conn, code, reason, matches!(interrupt, Interrupt::Close(_)));
     }

@@ -4,6 +4,7 @@ use ::http::StatusCode;
 
 use super::page_cache::{PageCache, PageKey, SHARED_MIN, SWEEP_INTERVAL};
 use super::pending::PendingRequests;
+use super::refusals::Refusals;
 use super::tasks::{Task, Tasks};
 use crate::action::Action;
 use crate::base::id::{ChannelId, ConnId};
@@ -28,7 +29,7 @@ use crate::wire::frame::CloseCode;
 use crate::wire::meta;
 
 /// The close code for a connection that ended without a close frame (RFC 6455 section 7.1.5).
-const ABNORMAL_CLOSURE: u16 = 1006;
+pub(super) const ABNORMAL_CLOSURE: u16 = 1006;
 
 /// A timer of an adapter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -48,6 +49,8 @@ pub(super) enum Timer {
     Request(ConnId),
     Tasks,
     PageCache,
+    Refusals,
+    Operations,
 }
 
 /// The state that adapters share.
@@ -55,6 +58,7 @@ pub(crate) struct Services {
     pub(super) timers: Timers<Timer>,
     pub(super) requests: PendingRequests,
     pub(super) tasks: Tasks,
+    pub(super) refusals: Refusals,
     pub(super) page_cache: PageCache,
     pub(super) page_cache_timer: Option<Time>,
     pub(super) tasks_timer: Option<Time>,
@@ -66,6 +70,7 @@ impl Services {
             timers: Timers::new(),
             requests: PendingRequests::default(),
             tasks: Tasks::default(),
+            refusals: Refusals::default(),
             page_cache: PageCache::new(memory, config.shards),
             page_cache_timer: None,
             tasks_timer: None,
@@ -215,13 +220,23 @@ impl Io<'_> {
 
     // Requests.
 
+    /// Responds to a request, and records an error as a refusal.
     pub(super) fn respond(&mut self, stream: StreamId, response: Result<Answer, Problem>) {
+        if let Err(problem) = &response {
+            self.record_refusal(stream.conn(), None, problem);
+        }
+        self.respond_unrecorded(stream, response);
+    }
+
+    /// For an error that is already recorded, or that is no refusal.
+    pub(super) fn respond_unrecorded(&mut self, stream: StreamId, response: Result<Answer, Problem>) {
         self.conns().respond(stream, &response.unwrap_or_else(|problem| problem.answer()));
     }
 
     /// Lets a request about a channel wait until `deadline`. It is cancelled if its client, its token or the channel goes away.
     pub(super) fn defer(&mut self, stream: StreamId, tag: Tag, channel: ChannelId, deadline: Time) {
-        self.services.requests.insert(stream, tag, channel);
+        let caller = self.services.refusals.caller(stream.conn()).cloned().unwrap_or_default();
+        self.services.requests.insert(stream, tag, channel, caller);
         self.set_deadline(stream.conn(), deadline);
     }
 
@@ -239,7 +254,8 @@ impl Io<'_> {
     }
 
     pub(super) fn remove_request(&mut self, conn: ConnId) -> Option<StreamId> {
-        let (stream, mut timer) = self.services.requests.remove(conn)?;
+        let (stream, mut timer, caller) = self.services.requests.remove(conn)?;
+        self.services.refusals.set_caller(conn, caller);
         self.services.timers.set(&mut timer, Timer::Request(conn), None);
         self.broker.unwatch_token(conn);
         Some(stream)

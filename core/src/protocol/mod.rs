@@ -6,10 +6,12 @@
 // What adapters share.
 pub(crate) mod adapter;
 mod admission;
+mod clients;
 mod frames;
 pub(crate) mod io;
 mod page_cache;
 mod pending;
+mod refusals;
 mod request;
 mod routing;
 mod streaming;
@@ -18,6 +20,7 @@ mod tasks;
 // The adapters.
 mod lines;
 mod management;
+mod operations;
 mod poll;
 mod publish;
 pub(crate) mod pusher;
@@ -31,7 +34,7 @@ use crate::base::allowance::{Allowance, next_iteration};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::Capabilities;
-use crate::broker::interface::{AdapterId, BrokerEvent, ControlRequest};
+use crate::broker::interface::{AdapterId, BrokerEvent, ControlRequest, Key, NamedEvent};
 use crate::broker::readers::Backlog;
 use crate::broker::router::Sender;
 use crate::config::{Config, Options};
@@ -40,18 +43,22 @@ use crate::pages::Pages;
 use crate::rest::{Problem, RETRY_AFTER, Resources};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
+use crate::telemetry::refusals::Subject;
 use crate::transport::http1::StreamId;
 use crate::transport::input::{Begin, Cause, Parsed};
 use crate::transport::raw::Accepted;
 use crate::transport::{ClientInfo, TransportEvent};
 use crate::wire::frame::CloseCode;
 use adapter::{Adapter, NodeEvent};
+use clients::{ClientDetails, Directory, ScanPosition};
 use io::{Io, Timer};
 use lines::Lines;
 use management::Management;
+use operations::Operations;
 use poll::Polls;
 use publish::Publishers;
 use pusher::Pusher;
+use refusals::MESSAGES_MISSED;
 use request::{LEFT_CLUSTER, SHUTTING_DOWN};
 use sse::Streams;
 use tasks::Task;
@@ -65,6 +72,8 @@ pub(crate) struct Adapters {
     polls: Polls,
     publishers: Publishers,
     management: Management,
+    /// It is not in the adapter table, because it reads the clients of the others.
+    operations: Operations,
     webhooks: WebhookApi,
     pusher: Pusher,
     lines: Lines,
@@ -80,6 +89,7 @@ impl Adapters {
             polls: Polls::new(),
             publishers: Publishers::default(),
             management: Management::new(config, public_port),
+            operations: Operations::default(),
             webhooks: WebhookApi::default(),
             pusher: Pusher::new(config),
             lines: Lines::default(),
@@ -120,6 +130,12 @@ impl Adapters {
         let adapter = self.get(id);
         debug_assert!(adapter.is_some(), "{id:?} is not in the adapter table");
         adapter.map(call).unwrap_or_default()
+    }
+
+    fn with_operations(&mut self, call: impl FnOnce(&mut Operations, &mut dyn Directory)) {
+        let mut operations = std::mem::take(&mut self.operations);
+        call(&mut operations, self);
+        self.operations = operations;
     }
 
     // Input.
@@ -212,6 +228,8 @@ impl Adapters {
             TransportEvent::ListWritable(conn) => self.management.continue_list(io, conn),
             TransportEvent::Close(conn, code, reason) => self.close(io, conn, code, reason),
             TransportEvent::TooSlow(conn) => self.close_slow(io, conn),
+            TransportEvent::Refused(conn, problem) => io.record_interrupted(conn, &problem),
+            TransportEvent::Dropped(from, reason, detail) => io.record_dropped(from, reason, &detail),
             TransportEvent::Closed(conn, client) => {
                 self.cancel_request(io, conn);
                 if let Some(client) = client {
@@ -233,7 +251,8 @@ impl Adapters {
                 self.with(client.adapter, |adapter| adapter.on_replay(io, &replay));
             }
             BrokerEvent::Unthrottled(conn) => resume(io, conn),
-            BrokerEvent::Gap(conn) => self.close(io, conn, CloseCode::TOO_SLOW, "messages were missed; reconnect"),
+            BrokerEvent::MessageRefused(conn, refusal) => io.record_refusal(conn, None, &Problem::refused(refusal)),
+            BrokerEvent::Gap(conn) => self.close(io, conn, CloseCode::TOO_SLOW, MESSAGES_MISSED),
             BrokerEvent::TokenEnded(conn) => match self.cancel_request(io, conn) {
                 Some(stream) => io.respond(stream, Err(Problem::token_ended())),
                 None => self.close(io, conn, CloseCode::TOKEN_OVER, "token revoked or expired"),
@@ -253,6 +272,9 @@ impl Adapters {
             BrokerEvent::NodeEnded(node) => {
                 self.on_node(io, NodeEvent::NodeEnded(node));
                 return Some(ControlRequest::DropLink(node));
+            }
+            BrokerEvent::Named(NamedEvent::Opaque(from, note)) if Operations::is_note(&note) => {
+                self.with_operations(|operations, clients| operations.on_note(io, clients, from, &note))
             }
             BrokerEvent::Named(event) => self.pusher.on_named(io, event),
             BrokerEvent::Control(request) => return Some(request),
@@ -285,7 +307,9 @@ impl Adapters {
                     )
                 });
             }
-            NodeEvent::LastCall | NodeEvent::Stopped | NodeEvent::NodeEnded(_) => {}
+            NodeEvent::LastCall => self.operations.on_last_call(io),
+            NodeEvent::Stopped => io.summarize_refusals(),
+            NodeEvent::NodeEnded(_) => {}
         }
     }
 
@@ -310,6 +334,8 @@ impl Adapters {
                 }
                 schedule_tasks(io);
             }
+            Some(Timer::Refusals) => io.summarize_refusals(),
+            Some(Timer::Operations) => self.with_operations(|operations, clients| operations.on_timer(io, clients)),
             Some(Timer::PageCache) => {
                 io.services.page_cache_timer = None;
                 io.services.page_cache.evict_unused();
@@ -340,7 +366,7 @@ impl Adapters {
                 if io.services.requests.tag(conn) == Some(tag)
                     && let Some(stream) = self.cancel_request(io, conn)
                 {
-                    io.conns().respond(stream, &Problem::clone(&problem).answer());
+                    io.respond(stream, Err(Problem::clone(&problem)));
                 }
             }
             Task::Close(conn, code, reason) => self.close(io, conn, code, reason),
@@ -356,7 +382,7 @@ impl Adapters {
     /// Closes a connection's client, if it has one.
     fn close(&mut self, io: &mut Io, conn: ConnId, code: CloseCode, reason: &str) {
         if let Some(client) = io.transport.client(conn) {
-            self.with(client.adapter, |adapter| adapter.close(io, client, code, reason));
+            self.disconnect(io, client, code, reason);
         }
     }
 
@@ -375,6 +401,44 @@ impl Adapters {
         let stream = io.remove_request(conn);
         self.with(tag.adapter, |adapter| adapter.on_request_cancelled(io, tag.key));
         stream
+    }
+}
+
+impl Directory for Adapters {
+    fn scan(&mut self, io: &Io, position: &mut ScanPosition) -> Option<ClientInfo> {
+        let (next, client) = match *position {
+            ScanPosition::Connection(index) => match io.transport.client_at(index) {
+                Some(client) => (ScanPosition::Connection(index + 1), client),
+                None => (ScanPosition::Detached(AdapterId(0), Key(0)), None),
+            },
+            ScanPosition::Detached(id, after) => match self.get(id).map(|adapter| adapter.next_detached(io, after)) {
+                Some(Some(client)) => (ScanPosition::Detached(id, Key::of(client.sender.client)), Some(client)),
+                Some(None) => (ScanPosition::Detached(AdapterId(id.0 + 1), Key(0)), None),
+                None => (ScanPosition::End, None),
+            },
+            ScanPosition::End => (ScanPosition::End, None),
+        };
+        *position = next;
+        client
+    }
+
+    fn details(&mut self, io: &Io, client: ClientInfo) -> Option<ClientDetails> {
+        self.with(client.adapter, |adapter| adapter.details(io, client))
+    }
+
+    fn channels_of(&mut self, io: &Io, client: ClientInfo) -> Vec<String> {
+        self.with(client.adapter, |adapter| adapter.channels_of(io, client))
+    }
+
+    fn disconnect(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
+        if code != CloseCode::NORMAL
+            && let Some(ClientDetails { address, user, .. }) = self.details(io, client)
+        {
+            // The close of a client with several channels concerns none of them in particular.
+            let channel = <[String; 1]>::try_from(self.channels_of(io, client)).ok().map(|[channel]| channel);
+            io.record_close_of(Subject { address, client: Some(client.sender.client), user, channel }, code, reason);
+        }
+        self.with(client.adapter, |adapter| adapter.close(io, client, code, reason));
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::refusals::Caller;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::interface::Tag;
@@ -13,6 +14,7 @@ struct Pending {
     tag: Tag,
     channel: ChannelId,
     timer: Option<Time>,
+    caller: Caller,
 }
 
 #[derive(Debug, Default)]
@@ -22,21 +24,26 @@ pub(super) struct PendingRequests {
 }
 
 impl PendingRequests {
-    pub(super) fn insert(&mut self, stream: StreamId, tag: Tag, channel: ChannelId) {
-        let previous = self.by_conn.insert(stream.conn(), Pending { stream, tag, channel, timer: None });
+    pub(super) fn insert(&mut self, stream: StreamId, tag: Tag, channel: ChannelId, caller: Caller) {
+        let caller = Caller { channel: Some(channel), ..caller };
+        let previous = self.by_conn.insert(stream.conn(), Pending { stream, tag, channel, timer: None, caller });
         debug_assert!(previous.is_none(), "a connection has two pending requests");
         self.by_channel.insert((channel, stream.conn()));
     }
 
-    /// Returns the request and its timer.
-    pub(super) fn remove(&mut self, conn: ConnId) -> Option<(StreamId, Option<Time>)> {
+    /// Returns the request, its timer and its caller.
+    pub(super) fn remove(&mut self, conn: ConnId) -> Option<(StreamId, Option<Time>, Caller)> {
         let pending = self.by_conn.remove(&conn)?;
         self.by_channel.remove(&(pending.channel, conn));
-        Some((pending.stream, pending.timer))
+        Some((pending.stream, pending.timer, pending.caller))
     }
 
     pub(super) fn tag(&self, conn: ConnId) -> Option<Tag> {
         self.by_conn.get(&conn).map(|pending| pending.tag)
+    }
+
+    pub(super) fn caller(&self, conn: ConnId) -> Option<&Caller> {
+        self.by_conn.get(&conn).map(|pending| &pending.caller)
     }
 
     pub(super) fn timer(&mut self, conn: ConnId) -> Option<&mut Option<Time>> {

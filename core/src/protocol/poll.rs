@@ -1,6 +1,7 @@
 //! `GET /channels/{id}/messages`: a page of the history, a long poll for its next message, or one message from a queue.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use bytes::Bytes;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::admission::{Handshake, Handshakes};
+use super::clients::ClientDetails;
 use super::io::{AdapterTimer, Io};
 use super::page_cache::PageKey;
 use super::request::{HttpRequest, channel, owner_unreachable, wall_clock};
@@ -20,9 +22,10 @@ use crate::broker::Broker;
 use crate::broker::interface::{AdapterId, Admitted, Batch, Key, NewMessages, Notification, Sink, Subscribe, Tag};
 use crate::broker::page::{after, batches};
 use crate::peer::{Page, Wanted};
-use crate::rest::{Answer, Excerpt, Problem, ReadHistory};
+use crate::rest::{Answer, Excerpt, Problem, RETRY_AFTER, ReadHistory};
 use crate::transport::ClientInfo;
 use crate::transport::http1::StreamId;
+use crate::wire::frame::CloseCode;
 
 pub(super) const ID: AdapterId = AdapterId(2);
 
@@ -238,6 +241,29 @@ impl Adapter for Polls {
 
     fn on_task(&mut self, io: &mut Io, key: Key) -> usize {
         self.finish(io, key)
+    }
+
+    fn details(&self, io: &Io, client: ClientInfo) -> Option<ClientDetails> {
+        Some(ClientDetails { transport: "poll", ..io.client_details(client)? })
+    }
+
+    fn next_detached(&self, io: &Io, after: Key) -> Option<ClientInfo> {
+        self.polls.range((Bound::Excluded(after), Bound::Unbounded)).find_map(|(key, poll)| {
+            let from = io.services.requests.caller(poll.conn)?.from.or_else(|| io.transport.peer_address(poll.conn))?;
+            let sender = Sink::Adapter(Some(poll.conn)).detached(io.broker.client(*key), poll.channel);
+            Some(ClientInfo { adapter: ID, sender, from })
+        })
+    }
+
+    /// Only an operator closes a poll.
+    fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, _reason: &str) {
+        let detail = "The request was ended by an operator.";
+        let may_retry = code == CloseCode::GOING_AWAY;
+        let problem = if may_retry { Problem::unavailable(detail, RETRY_AFTER) } else { Problem::forbidden(detail) };
+        self.remove(io, Key::of(client.sender.client));
+        if let Some(stream) = io.remove_request(client.sender.conn) {
+            io.respond_unrecorded(stream, Err(problem));
+        }
     }
 
     fn on_request_timeout(&mut self, io: &mut Io, key: Key) {

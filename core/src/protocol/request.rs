@@ -13,7 +13,7 @@ use crate::base::cursor::Since;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::Broker;
 use crate::broker::interface::Subscribe;
-use crate::config::Config;
+use crate::config::{Config, Secret};
 use crate::context::Cx;
 use crate::model::catalogue::Channel;
 use crate::rest;
@@ -129,6 +129,28 @@ impl<'r> HttpRequest<'r> {
         let since = if has_history || is_strict { self.since(io)? } else { None };
         let (echo, pull, since) = (echo.unwrap_or(true), pull.unwrap_or(true), since.unwrap_or(Since::Now));
         Ok(Subscribe { grant, from: self.from, echo, pull, since, once: false })
+    }
+}
+
+/// For routes that need the API token whatever `WRS_AUTH_RESOURCES` says.
+pub(super) fn require_api_token(config: &Config, request: &HttpRequest) -> Result<(), Problem> {
+    let Some(auth) = &config.auth else {
+        return Err(Problem::forbidden(
+            "This endpoint requires an API token, and the server has none. Set WRS_AUTH=true and WRS_AUTH_TOKEN.",
+        ));
+    };
+    verify_api_token(&auth.token, request.head, request.body)
+}
+
+pub(super) fn verify_api_token(token: &Secret, head: &RequestHead, body: &[u8]) -> Result<(), Problem> {
+    let mut credentials = Credentials::of(head.target.query(), &head.headers);
+    credentials.add_body(body);
+    match (credentials.open_api(token), credentials.offer_api()) {
+        (true, _) => Ok(()),
+        (false, true) => Err(Problem::unauthorized("The API token is invalid.")),
+        (false, false) => Err(Problem::unauthorized(
+            "This endpoint requires the API token. Pass it as \"Authorization: Bearer TOKEN\" or as ?auth=TOKEN.",
+        )),
     }
 }
 

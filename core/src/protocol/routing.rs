@@ -8,10 +8,11 @@ use bytes::Bytes;
 
 use super::io::Io;
 use super::management::Management;
-use super::request::{HttpRequest, authorize, channel, message_too_large};
+use super::refusals::Caller;
+use super::request::{HttpRequest, authorize, channel, message_too_large, verify_api_token};
 use super::sse::Format;
 use super::{Adapters, pusher, streaming};
-use crate::auth::admission::{Credentials, client_address};
+use crate::auth::admission::client_address;
 use crate::auth::grant::Intent;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::Broker;
@@ -19,6 +20,7 @@ use crate::config::Config;
 use crate::model::operator::Operation;
 use crate::model::pattern::To;
 use crate::rest;
+use crate::rest::operator::OperatorCall;
 use crate::rest::{Answer, Call, Cors, CreateChannel, Problem, RETRY_AFTER, Resources, StreamWishes};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Limit};
@@ -48,15 +50,7 @@ fn check_api_token(config: &Config, resources: Resources, head: &RequestHead, bo
     {
         return Ok(());
     }
-    let mut credentials = Credentials::of(head.target.query(), &head.headers);
-    credentials.add_body(body);
-    match (credentials.open_api(&auth.token), credentials.offer_api()) {
-        (true, _) => Ok(()),
-        (false, true) => Err(Problem::unauthorized("The API token is invalid.")),
-        (false, false) => Err(Problem::unauthorized(
-            "This endpoint requires the API token. Pass it as \"Authorization: Bearer TOKEN\" or as ?auth=TOKEN.",
-        )),
-    }
+    verify_api_token(&auth.token, head, body)
 }
 
 /// An overflow connection may only ask for health and metrics.
@@ -108,6 +102,7 @@ impl Adapters {
             Step::Request(request) => self.on_request(io, conn, &request),
             Step::Refused(fault) => {
                 count_fault(io, conn, fault);
+                io.services.refusals.set_caller(conn, Caller::default());
                 io.transport.set_cors(conn, Cors::Silent);
                 io.respond(
                     StreamId::new(conn, Terms::UNREADABLE),
@@ -118,6 +113,7 @@ impl Adapters {
     }
 
     fn on_request(&mut self, io: &mut Io, conn: ConnId, request: &Request<RequestHead>) {
+        io.services.refusals.set_caller(conn, Caller::default());
         if let Err(fault) = request.body {
             count_fault(io, conn, fault);
         }
@@ -129,14 +125,17 @@ impl Adapters {
             || io.transport.is_overflow(conn);
         let terms = Terms::of(&request.head);
         let stream = StreamId::new(conn, if is_last { terms.closing() } else { terms });
-        match self.check_and_route(io, stream, request, decoded.map(|decoded| decoded.body)) {
+        match self
+            .check_and_route(io, stream, request, decoded.map(|decoded| decoded.body))
+            .inspect_err(|problem| io.record_request(conn, &request.head, problem))
+        {
             Ok(None) => {}
             Ok(Some(response)) => io.conns().respond(stream, &response),
             Err(problem) if problem.is_temporary() && rest::wants_events(&request.head) => {
                 io.count_refusal(conn, problem.status);
                 streaming::retry_later(io, stream, streaming::EventSource::of(&request.head));
             }
-            Err(problem) => io.respond(stream, Err(problem)),
+            Err(problem) => io.respond_unrecorded(stream, Err(problem)),
         }
     }
 
@@ -154,7 +153,13 @@ impl Adapters {
         io.transport.set_cors(conn, cors);
         let plain = decoded.as_ref().map_or(request.body.as_deref().ok(), |decoded| decoded.as_deref().ok());
         check_api_token(config, self.resources, head, plain.unwrap_or_default())?;
-        let call = self.resources.call(rest::effective_method(head), &head.target)?;
+        let call = match self.resources.call(rest::effective_method(head), &head.target) {
+            Ok(call) => call,
+            Err(problem) => {
+                let call = OperatorCall::parse(&head.method, head.target.path()).ok_or(problem)?;
+                return self.route_operator(io, stream, request, decoded, call);
+            }
+        };
         let decoded = decoded.transpose().or_else(|problem| {
             if let Call::Post(id) | Call::Ask(id) = call {
                 authorize(io.broker, head, id, Intent::Publish)?;
@@ -193,6 +198,7 @@ impl Adapters {
         let Some(mut from) = io.transport.peer_address(conn) else { return Ok(None) };
         if !config.trusted_proxies.is_empty() {
             from = client_address(from, head.headers.all(FieldName::XForwardedFor), &config.trusted_proxies);
+            io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
         }
         self.route(io, &HttpRequest { stream, head, body, from }, call)
     }
@@ -250,6 +256,36 @@ impl Adapters {
             }
         }
         Ok(None)
+    }
+
+    /// `call` is the allowed methods if the request has another one.
+    #[cold]
+    fn route_operator(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        request: &Request<RequestHead>,
+        decoded: Option<Result<Bytes, Problem>>,
+        call: Result<OperatorCall, rest::Allow>,
+    ) -> Result<Option<Answer>, Problem> {
+        let (conn, head) = (stream.conn(), &request.head);
+        let call = match call {
+            Ok(call) => call,
+            Err(allow) if head.method == ::http::Method::OPTIONS => {
+                return Ok(Some(rest::options(allow, head, io.transport.cors(conn))));
+            }
+            Err(allow) => return Err(Problem::method_not_allowed(allow)),
+        };
+        let body = request.body.as_ref().map_err(|fault| Problem::of_fault(*fault, io.transport.http_limits()))?;
+        let decoded = decoded.transpose()?;
+        if io.transport.is_overflow(conn) {
+            check_overflow(io, conn, &Call::Cluster)?;
+        }
+        let Some(peer) = io.transport.peer_address(conn) else { return Ok(None) };
+        let from = client_address(peer, head.headers.all(FieldName::XForwardedFor), &io.cx.config.trusted_proxies);
+        io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
+        let request = HttpRequest { stream, head, body: decoded.as_ref().unwrap_or(body), from };
+        self.operations.serve(io, &request, call).map(|()| None)
     }
 
     /// Receiving over HTTP: as a stream in this format, or by polling.

@@ -83,6 +83,16 @@ impl Answer {
         Answer::json(StatusCode::OK, body)
     }
 
+    /// 200 with a JSON object that has further fields beside `message` and `data`.
+    pub(crate) fn document(document: &impl Serialize) -> Answer {
+        let mut writer = BytesMut::new().writer();
+        if serde_json::to_writer(&mut writer, document).is_err() {
+            let status = StatusCode::INTERNAL_SERVER_ERROR;
+            return Answer { status, ..Answer::message("The server could not encode the response.") };
+        }
+        Answer::json(StatusCode::OK, writer.into_inner())
+    }
+
     /// 200 for `GET /cluster`.
     pub fn cluster(cluster: &ClusterView) -> Answer {
         Answer::data("Success: the cluster.", cluster)

@@ -15,6 +15,7 @@ mod cross_origin;
 mod guarded;
 mod hooks;
 mod names;
+pub(crate) mod operator;
 mod page;
 mod parameters;
 mod passes;

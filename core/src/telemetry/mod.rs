@@ -2,3 +2,4 @@
 
 pub mod event;
 pub mod metrics;
+pub(crate) mod refusals;

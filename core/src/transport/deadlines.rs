@@ -65,6 +65,8 @@ impl Connections<'_> {
         }
         if session.is_too_slow(now, config) {
             self.cx.limit_reached(self.metrics, Limit::KeepaliveTimeout);
+            let detail = "a response was read too slowly (WRS_KEEPALIVE_TIMEOUT)";
+            self.emit(TransportEvent::Dropped(session.from, "slow-reader", detail.into()));
             return false;
         }
         match &mut session.phase {

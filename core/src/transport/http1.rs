@@ -78,6 +78,7 @@ impl Connections<'_> {
     /// Responds to a request that has not been read completely.
     pub(super) fn interrupt(&mut self, session: &mut Session, problem: Problem) {
         session.cors = Cors::Silent;
+        self.emit(TransportEvent::Refused(session.conn, Box::new(problem.clone())));
         self.respond_on(session, session.late_terms(), &problem.answer());
     }
 

@@ -13,6 +13,7 @@ pub mod session;
 mod table;
 pub(crate) mod websocket;
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -29,7 +30,7 @@ use crate::broker::router::Sender;
 use crate::client_memory::ClientMemory;
 use crate::config::Config;
 use crate::context::Cx;
-use crate::rest::Cors;
+use crate::rest::{Cors, Problem};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Gauge, Metrics};
 use crate::wire::deflate::Inflate;
@@ -66,8 +67,21 @@ pub(crate) enum TransportEvent {
     Close(ConnId, CloseCode, &'static str),
     /// The same for a client that reads too slowly.
     TooSlow(ConnId),
+    /// The transport has responded to an incomplete request with this error.
+    Refused(ConnId, Box<Problem>),
+    /// The transport has closed a connection from this address without a response: the reason, and a description.
+    Dropped(IpAddr, &'static str, Cow<'static, str>),
     /// The connection is gone, with its client if that was not closed before.
     Closed(ConnId, Option<ClientInfo>),
+}
+
+/// What an operator sees of a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ConnectionState {
+    pub(crate) is_stream: bool,
+    /// In seconds since 1970.
+    pub(crate) connected: u32,
+    pub(crate) unsent: usize,
 }
 
 /// The connections of one shard.
@@ -80,6 +94,8 @@ pub(crate) struct Transport {
     http_limits: http::Limits,
     /// The `Date` of responses.
     date: Date,
+    /// The same in seconds since 1970.
+    seconds: u32,
     /// The connection whose input is being handled. Its deadline is armed when that ends.
     reading: Option<ConnId>,
     events: VecDeque<TransportEvent>,
@@ -98,6 +114,7 @@ impl Transport {
                 body_bytes_max: config.body_bytes_max,
             },
             date: Date::UNKNOWN,
+            seconds: 0,
             reading: None,
             events: VecDeque::new(),
         }
@@ -114,6 +131,7 @@ impl Transport {
 
     pub(crate) fn set_clock(&mut self, since_epoch: Duration) {
         self.date = Date::at(since_epoch);
+        self.seconds = u32::try_from(since_epoch.as_secs()).unwrap_or(u32::MAX);
     }
 
     pub(crate) fn date(&self) -> Date {
@@ -138,6 +156,16 @@ impl Transport {
 
     pub(crate) fn client(&self, conn: ConnId) -> Option<ClientInfo> {
         client_of(self.sessions.get(conn)?)
+    }
+
+    /// The client at an index of the table of connections. Returns `None` after the end of the table.
+    pub(crate) fn client_at(&self, index: usize) -> Option<Option<ClientInfo>> {
+        self.sessions.at(index).map(|session| session.and_then(client_of))
+    }
+
+    pub(crate) fn connection_state(&self, conn: ConnId) -> Option<ConnectionState> {
+        let Session { ref phase, connected, unsent, .. } = *self.sessions.get(conn)?;
+        Some(ConnectionState { is_stream: matches!(phase, Phase::Stream(_)), connected, unsent })
     }
 
     /// The address of the other end.
@@ -217,7 +245,9 @@ impl<'a> Connections<'a> {
         if self.cx.is_draining() {
             return self.cx.out.push(Action::Close { conn });
         }
-        self.put_back(Box::new(Session::new(self.cx.now, conn, from)));
+        let mut session = Box::new(Session::new(self.cx.now, conn, from));
+        session.connected = self.state.seconds;
+        self.put_back(session);
         self.metrics.set(Gauge::Connections, self.state.sessions.len() as u64);
     }
 
@@ -282,6 +312,7 @@ impl<'a> Connections<'a> {
         if let Some(from) = self.state.peer_address(conn) {
             self.metrics.add(Counter::TlsFaults, 1);
             self.cx.report(Event::TlsFault { from, why: why.to_owned() });
+            self.emit(TransportEvent::Dropped(from, "tls-error", why.to_owned().into()));
         }
         self.closed(conn)
     }
@@ -291,6 +322,14 @@ impl<'a> Connections<'a> {
         if let Some(mut session) = self.state.sessions.take(conn) {
             self.remove(&mut session, true);
         }
+    }
+
+    /// Like [`Connections::abort`], and reports why.
+    fn drop_connection(&mut self, conn: ConnId, reason: &'static str, detail: &'static str) {
+        if let Some(from) = self.state.peer_address(conn) {
+            self.emit(TransportEvent::Dropped(from, reason, detail.into()));
+        }
+        self.abort(conn);
     }
 
     /// Closes a connection that is between two requests. Returns whether it was.
@@ -358,7 +397,7 @@ impl<'a> Connections<'a> {
             session.sends_documents = options.sends_documents;
             this.metrics.answered(if options.is_stream { 200 } else { 101 });
             session.phase = if options.is_stream { Phase::Stream(client) } else { Phase::Client(client) };
-            session.cors = Cors::Silent;
+            (session.cors, session.connected) = (Cors::Silent, this.state.seconds);
             this.continue_input(session);
         });
     }

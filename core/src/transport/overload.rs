@@ -140,7 +140,10 @@ impl Connections<'_> {
             Phase::Client(_) => self.emit(TransportEvent::Close(conn, CloseCode::TOO_SLOW, Exhausted::REASON)),
             // Their input is discarded as soon as the host delivers it.
             Phase::Closing(_) | Phase::Discarding(_) if session.unsent > 0 => {}
-            _ => return self.remove(&mut session, true),
+            _ => {
+                self.emit(TransportEvent::Dropped(session.from, "memory-limit", Exhausted::REASON.into()));
+                return self.remove(&mut session, true);
+            }
         }
         self.put_back(session);
     }
@@ -196,7 +199,11 @@ impl Connections<'_> {
         {
             wanted = wanted.saturating_sub(bytes);
             self.cx.limit_reached(self.metrics, Limit::Unsent);
-            if self.state.client(conn).is_some() { self.emit(TransportEvent::TooSlow(conn)) } else { self.abort(conn) }
+            if self.state.client(conn).is_some() {
+                self.emit(TransportEvent::TooSlow(conn))
+            } else {
+                self.drop_connection(conn, "slow-reader", "too many unsent bytes (WRS_MAX_UNSENT)")
+            }
         }
     }
 
@@ -214,6 +221,7 @@ impl Connections<'_> {
             if sessions.get(oldest).is_some_and(|session| matches!(session.phase, Phase::Head { .. } | Phase::Body(_)))
             {
                 self.count_file_shortage();
+                return self.drop_connection(oldest, "open-file-limit", "too many open files (ulimit -n)");
             }
             self.abort(oldest);
         }

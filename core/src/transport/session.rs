@@ -235,6 +235,8 @@ pub struct Session {
     pub(crate) adapter: AdapterId,
     /// Whether it is a byte stream without HTTP or WebSocket framing.
     pub(crate) is_raw: bool,
+    /// When it was opened, or when its client started, in seconds since 1970.
+    pub(crate) connected: u32,
     /// Whether its client wraps messages in JSON documents, which have a higher size limit.
     pub(crate) sends_documents: bool,
 }
@@ -259,6 +261,7 @@ impl Session {
             input: InputState::Untracked,
             adapter: AdapterId::default(),
             is_raw: false,
+            connected: 0,
             sends_documents: false,
         }
     }

@@ -21,6 +21,11 @@ impl Sessions {
         self.slots.get_mut(conn.index as usize)?.as_deref_mut().filter(|session| session.conn == conn)
     }
 
+    /// Returns `None` after the last slot.
+    pub(super) fn at(&self, index: usize) -> Option<Option<&Session>> {
+        self.slots.get(index).map(Option::as_deref)
+    }
+
     pub(super) fn take(&mut self, conn: ConnId) -> Option<Box<Session>> {
         let session = self.slots.get_mut(conn.index as usize)?.take_if(|session| session.conn == conn)?;
         self.count -= 1;

@@ -438,7 +438,7 @@ impl NamedChannels {
     /// Handles `Mail::Word`.
     pub(super) fn on_unicast(&mut self, bus: &mut Bus, from: ShardAddr, note: Bytes) {
         let Some(word) = Word::decode(note.clone()) else {
-            return bus.emit(BrokerEvent::Named(NamedEvent::Opaque(note)));
+            return bus.emit(BrokerEvent::Named(NamedEvent::Opaque(from, note)));
         };
         match word {
             Word::AskWho(ticket, channel) => self.send_members(bus, from, ticket, channel),

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::adapter::{Adapter, NodeEvent};
+use super::clients::ClientDetails;
 use super::io::{AdapterTimer, Io};
 use super::page_cache::{PageKey, SHARED_MIN};
 use crate::auth::grant::Grant;
@@ -20,7 +21,7 @@ use crate::broker::interface::{
 };
 use crate::config::Listener;
 use crate::model::pattern::envelope;
-use crate::rest::Answer;
+use crate::rest::{Answer, Problem};
 use crate::telemetry::metrics::Limit;
 use crate::transport::ClientInfo;
 use crate::transport::raw::Accepted;
@@ -213,6 +214,7 @@ impl Adapter for Lines {
             Notification::Messages(batch) => self.deliver(io, key, &batch),
             Notification::Refused(refusal) => {
                 if let Some(client) = self.clients.get(&key) {
+                    io.record_refusal(client.conn, None, &Problem::refused(refusal));
                     let mut line = BytesMut::new();
                     envelope::error_message(&mut line, refusal.code(), refusal.reason());
                     line.put_u8(b'\n');
@@ -258,7 +260,7 @@ impl Adapter for Lines {
     }
 
     fn on_data(&mut self, io: &mut Io, conn: ConnId, bytes: &mut [u8]) -> usize {
-        let Some(ClientInfo { sender, .. }) = io.transport.client(conn) else { return bytes.len() };
+        let Some(info @ ClientInfo { sender, .. }) = io.transport.client(conn) else { return bytes.len() };
         let key = Key::of(sender.client);
         let Some(client) = self.clients.get_mut(&key).filter(|client| client.closing.is_none()) else {
             return bytes.len();
@@ -283,6 +285,7 @@ impl Adapter for Lines {
             None => return bytes.len() - input.len(),
             Some(Violation::TooLong) => {
                 io.limit_reached(Limit::MessageSize);
+                io.record_close(info, CloseCode::TOO_BIG, "line too long");
                 self.close_later(io, key, CloseCode::TOO_BIG);
             }
             Some(Violation::WrongProtocol) => {
@@ -315,6 +318,10 @@ impl Adapter for Lines {
         } else {
             self.close_now(io, client, code);
         }
+    }
+
+    fn details(&self, io: &Io, client: ClientInfo) -> Option<ClientDetails> {
+        Some(ClientDetails { transport: "lines", ..io.client_details(client)? })
     }
 
     fn on_disconnected(&mut self, io: &mut Io, client: ClientInfo) {

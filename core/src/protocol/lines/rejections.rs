@@ -11,6 +11,7 @@ use crate::broker::interface::Rejection;
 use crate::config::Listener;
 use crate::protocol::io::Io;
 use crate::telemetry::event::{ExtraEvent, LIMIT_SILENCE};
+use crate::telemetry::refusals::Subject;
 
 /// Why a connection was rejected.
 #[derive(Clone, Copy, Debug)]
@@ -23,6 +24,19 @@ pub(super) enum Reason {
 }
 
 impl Reason {
+    /// The reason in the list of refusals.
+    fn code(self) -> &'static str {
+        match self {
+            Reason::Address => "address-not-allowed",
+            Reason::OpenFiles => "open-file-limit",
+            Reason::TlsTimeout => "tls-error",
+            Reason::WrongProtocol => "protocol-error",
+            Reason::Broker(Rejection::NoChannel) => "no-channel",
+            Reason::Broker(Rejection::NodeFull | Rejection::ChannelFull | Rejection::AddressFull) => "client-limit",
+            Reason::Broker(_) => "unavailable",
+        }
+    }
+
     /// The text for the log, and the status under which `wrs_clients_refused_total` counts it.
     fn describe(self) -> (&'static str, StatusCode) {
         match self {
@@ -53,7 +67,13 @@ pub(super) struct Rejections {
 impl Rejections {
     pub(super) fn record(&mut self, io: &mut Io, conn: ConnId, listener: &Listener, reason: Reason) {
         let Some(from) = io.transport.peer_address(conn) else { return };
-        let (reason, status) = reason.describe();
+        let (code, (reason, status)) = (reason.code(), reason.describe());
+        io.record_status(
+            Subject { channel: io.channel_label(listener.channel), ..Subject::at(from) },
+            code,
+            status,
+            reason,
+        );
         io.count_refusal(conn, status);
         let (silent_until, count) = self.recent.entry((listener.address(), reason)).or_default();
         *count += 1;

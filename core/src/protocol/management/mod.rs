@@ -122,6 +122,9 @@ impl Adapter for Management {
         match (notification, pending) {
             (Notification::Changed(outcome), pending) => self.on_changed(io, stream, pending, outcome),
             (Notification::Described(description), pending) => self.on_described(io, stream, pending, &description),
+            (Notification::Operated(result), Pending::Cluster(query @ ClusterQuery::Readiness)) => {
+                io.respond_unrecorded(stream, query.response(result))
+            }
             (Notification::Operated(result), Pending::Cluster(query)) => io.respond(stream, query.response(result)),
             (Notification::Metrics(metrics), _) => {
                 let mut text = String::new();

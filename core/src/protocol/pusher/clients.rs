@@ -19,6 +19,7 @@ use crate::model::presence::{Crowd, Member};
 use crate::protocol::adapter::Adapter;
 use crate::protocol::frames;
 use crate::protocol::io::Io;
+use crate::protocol::refusals::Caller;
 use crate::protocol::request::SHUTTING_DOWN;
 use crate::protocol::tasks::Task;
 use crate::transport::websocket::{Incoming, Interrupt};
@@ -56,7 +57,7 @@ pub(super) struct PusherClient {
     /// By channel name.
     pub(super) subscriptions: BTreeMap<String, Subscription>,
     /// The user that it has signed in as.
-    user: Option<String>,
+    pub(super) user: Option<String>,
     /// The `user_info` of its sign-in, as JSON.
     user_info: Option<String>,
     /// The memory of `subscriptions` and `user_info`.
@@ -159,6 +160,7 @@ impl Pusher {
                 // The Java client reports `pusher:error`, but not a close code.
                 let error = Told::Error(Some(UNKNOWN_APP.code.0), UNKNOWN_APP.reason);
                 io.conns().send(conn, text_frame(&error.write()));
+                io.record_close(client, UNKNOWN_APP.code, UNKNOWN_APP.reason);
                 self.close(io, client, UNKNOWN_APP.code, UNKNOWN_APP.reason);
             }
             Some(app) => {
@@ -191,6 +193,10 @@ impl Pusher {
                 Err(interrupt) => break interrupt,
             }
         };
+        if let (Interrupt::Fault(_), Some(client)) = (&interrupt, io.transport.client(conn)) {
+            let user = self.user_of(Key::of(client.sender.client));
+            io.services.refusals.set_caller(conn, Caller { user, ..Caller::default() });
+        }
         frames::end_read(io, conn, &incoming, interrupt, |io, client, code| self.release(io, client, Some(code)))
     }
 
@@ -281,7 +287,7 @@ impl Pusher {
         self.send(io, key, Told::Refused(name, kind, why, status));
         // The Java client ignores `pusher:subscription_error`.
         if kind == "AuthError" {
-            self.send(io, key, Told::Error(Some(UNAUTHORIZED), why));
+            self.send_frames(io, key, &text_frame(&Told::Error(Some(UNAUTHORIZED), why).write()));
         }
     }
 
@@ -342,6 +348,7 @@ impl Pusher {
     }
 
     pub(super) fn send(&mut self, io: &mut Io, key: Key, message: Told<'_>) {
+        self.record_error(io, key, None, &message);
         self.send_frames(io, key, &text_frame(&message.write()));
     }
 

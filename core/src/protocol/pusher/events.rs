@@ -60,7 +60,9 @@ impl Pusher {
             .filter(|_| codec::Kind::of(name).is_some_and(codec::Kind::takes_client_events));
         let Some(subscription) = subscription else {
             let why = "Client events require a subscription to a private or presence channel.";
-            return self.send(io, key, Told::Error(EVENT_REJECTED, why));
+            let error = Told::Error(EVENT_REJECTED, why);
+            self.record_error(io, key, Some(name), &error);
+            return self.send_frames(io, key, &text_frame(&error.write()));
         };
         let (id, user) = (client.id, subscription.member.as_ref().map(|member| &*member.user));
         self.webhooks.report(io, client.app, || json!({ "name": "client_event", "channel": name, "event": event, "data": data, "socket_id": socket_id(id), "user_id": user }));

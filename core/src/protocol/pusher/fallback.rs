@@ -25,6 +25,7 @@ use crate::broker::named::SubscribeNamed;
 use crate::client_memory::Exhausted;
 use crate::peer::note::{Whisper, Word};
 use crate::protocol::adapter::Adapter;
+use crate::protocol::clients::ClientDetails;
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::protocol::request::{HttpRequest, SHUTTING_DOWN, message_too_large};
 use crate::protocol::streaming;
@@ -81,6 +82,8 @@ pub(super) struct Attached {
 pub(super) struct FallbackSession {
     inbox: ChannelId,
     client: ClientInfo,
+    /// When it started, in seconds since 1970.
+    connected: u64,
     inbound: InboundQueue,
     /// When the next inbound message is processed.
     resume: Option<Time>,
@@ -99,6 +102,16 @@ pub(super) struct FallbackSession {
 }
 
 impl FallbackSession {
+    pub(super) fn client(&self) -> ClientInfo {
+        self.client
+    }
+
+    /// Its state, without its user.
+    pub(super) fn details(&self) -> ClientDetails {
+        let (address, connected, unsent) = (self.client.from, self.connected, self.outbound.bytes());
+        ClientDetails { transport: "pusher-http", address, user: None, connected, expires: None, unsent, skipped: 0 }
+    }
+
     fn can_send(&self) -> bool {
         self.reader.as_ref().is_some_and(|reader| reader.chars <= STREAM_CHARS)
     }
@@ -297,6 +310,7 @@ impl Pusher {
                 let session = Box::new(FallbackSession {
                     inbox,
                     client: ClientInfo { adapter: ID, sender, from },
+                    connected: io.broker.millis() / 1_000,
                     inbound: InboundQueue::new(memory),
                     resume: None,
                     outbound: OutboundQueue::new(memory),
@@ -451,6 +465,13 @@ impl Pusher {
     /// Closes a session. It leaves its channels now, and ends once a request has received the reason or none has come. A client
     /// between two requests would otherwise take the end for a lost connection and reconnect, although the code may forbid that.
     pub(super) fn close_session(&mut self, io: &mut Io, key: Key, closure: Closure) {
+        if self.unclosed_session(key).is_some() {
+            self.record_closure(io, key, closure);
+        }
+        self.close_unrecorded(io, key, closure);
+    }
+
+    pub(super) fn close_unrecorded(&mut self, io: &mut Io, key: Key, closure: Closure) {
         let Some(session) = self.unclosed_session(key) else { return };
         session.closed = Some(closure);
         session.inbound.clear();
@@ -460,6 +481,9 @@ impl Pusher {
 
     /// Ends all sessions in bounded steps, without waiting for requests.
     pub(super) fn end_all_sessions(&mut self, io: &mut Io, closure: Closure) {
+        for (&key, _) in self.sessions.iter().filter(|(_, session)| session.closed.is_none()) {
+            self.record_closure(io, key, closure);
+        }
         for (&key, session) in &mut self.sessions {
             session.closed = Some(closure);
             io.spawn(Task::Adapter(Tag { adapter: ID, key }));

@@ -11,6 +11,7 @@ pub mod codec;
 mod events;
 mod fallback;
 mod inbound;
+mod operator;
 mod outbound;
 #[cfg(test)]
 mod tests;
@@ -19,11 +20,14 @@ mod webhook_queue;
 mod webhooks;
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::admission::{Handshake, Handshakes};
+use super::clients::ClientDetails;
 use super::io::{AdapterTimer, Io};
+use super::refusals::CLOSED_BY_OPERATOR;
 use super::request::{HttpRequest, LEFT_CLUSTER};
 use super::streaming;
 use crate::base::id::{ChannelId, ConnId};
@@ -225,7 +229,7 @@ impl Pusher {
             NamedEvent::Broadcast(user, Whisper::Terminate) => self.terminate_user(io, user),
             NamedEvent::Broadcast(inbox, message) => self.on_session_message(io, inbox, message),
             NamedEvent::Unicast(from, word) => self.on_unicast(io, from, word),
-            NamedEvent::Opaque(note) => {
+            NamedEvent::Opaque(_, note) => {
                 if let Some(TerminateUser { user }) = TerminateUser::decode(note) {
                     self.terminate_user(io, user);
                 }
@@ -364,6 +368,14 @@ impl Adapter for Pusher {
 
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
         let Sender { conn, form, .. } = client.sender;
+        // Only an operator closes a fallback session in this way.
+        if self.sessions.contains_key(&Key::of(client.sender.client)) {
+            return self.close_unrecorded(
+                io,
+                Key::of(client.sender.client),
+                Closure { code, reason: CLOSED_BY_OPERATOR },
+            );
+        }
         if form.is_stream() {
             self.detach(io, Key::of(client.sender.client), true);
             return streaming::end(io, conn, form, code);
@@ -378,6 +390,19 @@ impl Adapter for Pusher {
             true => self.detach(io, Key::of(client.sender.client), true),
             false => self.release(io, client, None),
         }
+    }
+
+    fn details(&self, io: &Io, client: ClientInfo) -> Option<ClientDetails> {
+        self.client_details(io, client)
+    }
+
+    fn channels_of(&self, _io: &Io, client: ClientInfo) -> Vec<String> {
+        let client = self.clients.get(&Key::of(client.sender.client));
+        client.into_iter().flat_map(|client| client.subscriptions.keys().cloned()).collect()
+    }
+
+    fn next_detached(&self, _io: &Io, after: Key) -> Option<ClientInfo> {
+        self.sessions.range((Bound::Excluded(after), Bound::Unbounded)).next().map(|(_, session)| session.client())
     }
 
     fn on_request_timeout(&mut self, io: &mut Io, key: Key) {

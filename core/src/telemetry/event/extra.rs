@@ -34,7 +34,9 @@ macro_rules! events {
             fn fields(&self, each: &mut EachField<'_>) -> fmt::Result {
                 match self {
                     $(ExtraEvent::$variant { $($field),* } => {
-                        $(each(stringify!($field), $field.as_field())?;)*
+                        $(if let Some(field) = $field.as_field() {
+                            each(stringify!($field), field)?;
+                        })*
                     })*
                 }
                 Ok(())
@@ -56,6 +58,20 @@ events! {
     Info "listener-started" ListenerStarted { url: String }
     /// A port of `WRS_LISTEN` has closed `times` connections for this reason, the last one from the address `from`.
     Warn "listener-rejected" ListenerRejected { listener: String, reason: &'static str, from: String, times: u64 }
+    /// A request, or an operation on an open connection, was refused.
+    Info "refusal" Refusal {
+        reason: &'static str, status: u64, channel: Option<String>, user: Option<String>, address: String,
+        client: Option<String>, detail: String
+    }
+    /// The node has closed a connection.
+    Info "forced-close" ForcedClose {
+        reason: &'static str, code: u64, channel: Option<String>, user: Option<String>, address: String,
+        client: Option<String>, detail: String
+    }
+    /// This many refusals or forced closes got no line of their own.
+    Info "refusals-suppressed" RefusalsSuppressed { reason: &'static str, times: u64 }
+    /// `PUT /log-level` has set the node's level.
+    Warn "log-level-changed" LogLevelChanged { to: Level }
     /// This node did not run for `ms` milliseconds.
     Warn "node-stalled" NodeStalled { ms: u64 }
     /// Pusher webhook events were dropped without being delivered.
@@ -64,18 +80,31 @@ events! {
 
 /// A type that the field of an event can have.
 trait AsField {
-    fn as_field(&self) -> Field<'_>;
+    /// Returns `None` if the field is left out.
+    fn as_field(&self) -> Option<Field<'_>>;
 }
 
 impl AsField for u64 {
-    fn as_field(&self) -> Field<'_> {
-        Field::Number(*self)
+    fn as_field(&self) -> Option<Field<'_>> {
+        Some(Field::Number(*self))
     }
 }
 
 impl AsField for str {
-    fn as_field(&self) -> Field<'_> {
-        Field::Text(self)
+    fn as_field(&self) -> Option<Field<'_>> {
+        Some(Field::Text(self))
+    }
+}
+
+impl AsField for Option<String> {
+    fn as_field(&self) -> Option<Field<'_>> {
+        self.as_deref().map(Field::Text)
+    }
+}
+
+impl AsField for Level {
+    fn as_field(&self) -> Option<Field<'_>> {
+        Some(Field::Text(self.as_str()))
     }
 }
 
@@ -92,6 +121,11 @@ impl LogEvent {
     /// The event's stable name, such as `node-stalled`.
     pub fn name(&self) -> &'static str {
         self.0.name()
+    }
+
+    /// For `log-level-changed`: the lowest level that the host should log from now on, for all shards of the node.
+    pub fn new_level(&self) -> Option<Level> {
+        if let ExtraEvent::LogLevelChanged { to } = self.0 { Some(to) } else { None }
     }
 
     /// The event as text, without a timestamp or a newline. `id_length` is `WRS_ID_LENGTH`.

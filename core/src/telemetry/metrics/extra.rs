@@ -3,6 +3,8 @@
 //! [`Counter`](super::Counter), [`Gauge`](super::Gauge) and [`Limit`] are public exhaustive enums, so a new variant would
 //! break embedders. To add a metric or a limit, add one row to a table below.
 
+use std::collections::BTreeMap;
+
 use super::{Exposition, Limit, Metrics, bump};
 
 /// Defines an enum, and a constant array with one value per variant in the same order.
@@ -45,6 +47,20 @@ table! {
     }
 }
 
+const REFUSALS: &str = "wrs_refusals_total";
+/// The reasons whose series start at 0, so that `rate()` sees their first refusal. Any other series appears with its first one.
+const COMMON_REASONS: [&str; 9] = [
+    "client-limit",
+    "may-not-receive",
+    "may-not-send",
+    "no-channel",
+    "origin-not-allowed",
+    "slow-reader",
+    "token-expired",
+    "token-invalid",
+    "token-revoked",
+];
+
 impl ExtraLimit {
     pub(crate) const COUNT: usize = LIMITS.len();
 
@@ -79,6 +95,8 @@ pub(super) struct Values {
     counters: [u64; COUNTERS.len()],
     gauges: [u64; GAUGES.len()],
     limits: [u64; LIMITS.len()],
+    /// By reason.
+    refusals: BTreeMap<&'static str, u64>,
 }
 
 impl Values {
@@ -86,6 +104,9 @@ impl Values {
         let ours = self.counters.iter_mut().chain(&mut self.gauges).chain(&mut self.limits);
         for (ours, theirs) in ours.zip(other.counters.iter().chain(&other.gauges).chain(&other.limits)) {
             *ours = ours.wrapping_add(*theirs);
+        }
+        for (reason, count) in &other.refusals {
+            *self.refusals.entry(reason).or_default() += count;
         }
     }
 
@@ -96,6 +117,13 @@ impl Values {
                 text.family(name, kind, help);
                 text.sample(name, "", value);
             }
+        }
+        text.family(REFUSALS, "counter", "Refusals and forced closes, by reason.");
+        for reason in COMMON_REASONS.iter().filter(|reason| !self.refusals.contains_key(*reason)) {
+            text.sample(REFUSALS, &format!("reason=\"{reason}\""), 0);
+        }
+        for (reason, count) in &self.refusals {
+            text.sample(REFUSALS, &format!("reason=\"{reason}\""), count);
         }
     }
 
@@ -116,6 +144,11 @@ impl Metrics {
         if let Some(slot) = self.extra.gauges.get_mut(gauge as usize) {
             *slot = value;
         }
+    }
+
+    /// Counts a refusal or a forced close.
+    pub(crate) fn count_refusal(&mut self, reason: &'static str) {
+        *self.extra.refusals.entry(reason).or_default() += 1;
     }
 
     /// Counts one rejection by a limit.

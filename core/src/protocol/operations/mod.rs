@@ -1,0 +1,264 @@
+//! `/connections`, `/refusals` and `/log-level`: requests that concern other shards and nodes.
+//!
+//! The shard of a request asks every shard that may know something, and merges their responses (`queries`). A shard that is asked
+//! about its clients scans them in bounded steps (`scans`).
+
+mod notes;
+mod queries;
+mod rows;
+mod scans;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use serde::Serialize;
+use serde_json::json;
+
+use super::clients::Directory;
+use super::io::{Io, Timer};
+use super::request::{HttpRequest, require_api_token};
+use crate::base::id::{ClientId, NodeId, ShardId};
+use crate::base::time::{Time, earlier};
+use crate::broker::interface::ShardAddr;
+use crate::rest::Problem;
+use crate::rest::operator::{
+    self, ConnectionOrder, ListParameters, OperatorCall, ROWS_MAX, RowFilter, client_number, parse_level,
+};
+use crate::telemetry::event::{ExtraEvent, Level};
+use crate::telemetry::refusals::{Entry, Signal};
+use notes::{Note, Operation};
+use queries::{NewQuery, Paging, Queries, Reply};
+use rows::Rows;
+use scans::{Goal, Listing, Scans};
+
+#[derive(Debug, Default)]
+pub(super) struct Operations {
+    queries: Queries,
+    scans: Scans,
+    timer: Option<Time>,
+    /// On shard 0: the level that `PUT /log-level` has set.
+    log_level: Option<Level>,
+}
+
+fn client_not_found() -> Problem {
+    Problem::not_found("Connection not found. It may have been closed.")
+}
+
+/// Returns `None` while this node is not a live member of a cluster.
+fn own_node(io: &Io) -> Option<NodeId> {
+    io.broker.members().node_of(io.broker.addr().0)
+}
+
+/// A request for all nodes, or for one. At most `shards_max` shards of each are asked.
+fn ask_nodes(
+    io: &Io,
+    only: Option<u64>,
+    shards_max: u16,
+    operation: Operation,
+    rows: Rows,
+    paging: Paging,
+) -> NewQuery {
+    let (mut shards, mut missing) = (Vec::new(), BTreeSet::new());
+    let mut add = |life, count: u16, node| {
+        shards.extend((0..count.clamp(1, shards_max)).map(|shard| ((life, ShardId(shard)), node)));
+    };
+    for (node, member) in io.broker.members().iter().filter(|(node, _)| only.is_none_or(|only| only == node.0)) {
+        match member.life {
+            Some(life) => add(life, member.shards, Some(node)),
+            None => _ = missing.insert(node),
+        }
+    }
+    // A node that has lost its cluster still knows why it refuses clients.
+    if only.is_none() && own_node(io).is_none() {
+        add(io.broker.addr().0, io.cx.config.shards, None);
+    }
+    let message = match operation {
+        Operation::Connections { .. } => "Success: the connections.",
+        Operation::Refusals { .. } => "Success: the recent refusals.",
+        _ => "Success: the log level of each node.",
+    };
+    NewQuery { operation, shards, reply: Reply::List { rows, paging, missing }, message }
+}
+
+/// A request for the shard of one client.
+fn ask_client(io: &Io, client: ClientId, operation: Operation, message: &'static str) -> Result<NewQuery, Problem> {
+    let members = io.broker.members();
+    let node = members.node_of(client.life);
+    match node.and_then(|node| members.get(node)) {
+        Some(member) if client.shard.0 < member.shards => {
+            let shards = vec![((client.life, client.shard), node)];
+            Ok(NewQuery { operation, shards, reply: Reply::Confirmation, message })
+        }
+        _ => Err(client_not_found()),
+    }
+}
+
+fn list_parameters(io: &Io, request: &HttpRequest) -> Result<ListParameters, Problem> {
+    let mut parameters = ListParameters::read(request.query())?;
+    if let Some(channel) = &mut parameters.filter.channel
+        && let Some(label) = io.parse_channel_label(channel)
+    {
+        *channel = label;
+    }
+    Ok(parameters)
+}
+
+fn new_query(io: &Io, request: &HttpRequest, call: OperatorCall) -> Result<NewQuery, Problem> {
+    let log_level = |new| ask_nodes(io, None, 1, Operation::LogLevel { new }, Rows::new(usize::MAX), Paging::None);
+    match call {
+        OperatorCall::Connections => {
+            let ListParameters { filter, node, limit } = list_parameters(io, request)?;
+            let order = ConnectionOrder::read(request.query())?;
+            let paging = if order == ConnectionOrder::Unsent { Paging::Unstable } else { Paging::ById };
+            Ok(ask_nodes(io, node, u16::MAX, Operation::Connections { filter, order, limit }, Rows::new(limit), paging))
+        }
+        OperatorCall::Refusals => {
+            let ListParameters { filter, node, limit } = list_parameters(io, request)?;
+            let operation =
+                Operation::Refusals { filter, reason: operator::filter_text(request.query(), "reason")?, limit };
+            Ok(ask_nodes(io, node, u16::MAX, operation, Rows::new(limit), Paging::None))
+        }
+        OperatorCall::LogLevel => Ok(log_level(None)),
+        OperatorCall::SetLogLevel => Ok(log_level(Some(operator::read_level(request.body)?.as_str().to_owned()))),
+        OperatorCall::Disconnect(client) => {
+            let allows_reconnect = operator::allows_reconnect(request.query())?;
+            let operation = Operation::Disconnect { client: client_number(client), allows_reconnect };
+            ask_client(io, client, operation, "Success: the connection was closed.")
+        }
+        OperatorCall::Refresh(_) => Err(client_not_found()),
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RefusalRow<'a> {
+    time: u64,
+    node: Option<String>,
+    reason: &'a str,
+    detail: &'a str,
+    status: Option<u16>,
+    close_code: Option<u16>,
+    channel: Option<&'a str>,
+    user: Option<&'a str>,
+    address: IpAddr,
+    client: Option<String>,
+    times: u64,
+}
+
+/// This shard's recent refusals.
+fn refusal_rows(io: &Io, filter: &RowFilter, reason: Option<&str>, limit: usize) -> Rows {
+    let mut rows = Rows::new(limit.min(ROWS_MAX));
+    let ((life, shard), node) = (io.broker.addr(), own_node(io));
+    for Entry { incident, millis, sequence, times, .. } in io.services.refusals.log().entries() {
+        let subject = &incident.subject;
+        let (user, channel, address) =
+            (subject.user.as_deref(), subject.channel.as_deref(), subject.address.to_canonical());
+        // The number of a client id serves to make the rank unique. Both parts are inverted, so that the newest comes first.
+        let rank = (!millis, !client_number(ClientId { life, shard, serial: *sequence }));
+        let wanted =
+            [(filter.user.as_deref(), user), (filter.channel.as_deref(), channel), (reason, Some(incident.reason))];
+        if !rows.wants(rank)
+            || wanted.iter().any(|(wanted, actual)| wanted.is_some() && wanted != actual)
+            || filter.address.is_some_and(|wanted| wanted != address)
+        {
+            continue;
+        }
+        let (status, close_code) = match incident.signal {
+            Signal::Status(status) => (Some(status), None),
+            Signal::CloseCode(code) => (None, Some(code)),
+        };
+        let row = RefusalRow {
+            time: *millis,
+            node: node.map(|node| node.to_string()),
+            reason: incident.reason,
+            detail: &incident.detail,
+            status,
+            close_code,
+            channel,
+            user,
+            address,
+            client: subject.client.map(|client| client.to_string()),
+            times: *times,
+        };
+        rows.add(rank, &row);
+    }
+    rows
+}
+
+impl Operations {
+    pub(super) fn serve(&mut self, io: &mut Io, request: &HttpRequest, call: OperatorCall) -> Result<(), Problem> {
+        require_api_token(io.cx.config, request)?;
+        let query = new_query(io, request, call)?;
+        self.queries.start(io, request.stream, query)?;
+        self.schedule(io);
+        Ok(())
+    }
+
+    /// Whether a peer message is one for [`Operations::on_note`].
+    pub(super) fn is_note(bytes: &[u8]) -> bool {
+        Note::is_note(bytes)
+    }
+
+    pub(super) fn on_note(&mut self, io: &mut Io, _clients: &mut dyn Directory, from: ShardAddr, bytes: &[u8]) {
+        match Note::decode(bytes) {
+            Some(Note::Request(request, operation)) => self.perform(io, from, request, operation),
+            Some(response) => self.queries.on_note(io, from, response),
+            // A later version may know further operations. Its request then reports this node as missing.
+            None => {}
+        }
+        self.schedule(io);
+    }
+
+    fn perform(&mut self, io: &mut Io, requester: ShardAddr, request: u64, operation: Operation) {
+        let response = match operation {
+            Operation::Connections { filter, order, limit } => {
+                let listing = Box::new(Listing { filter, order, rows: Rows::new(limit.min(ROWS_MAX)) });
+                return self.scans.start(io, requester, request, Goal::List(listing));
+            }
+            Operation::Disconnect { client, allows_reconnect } => {
+                return self.scans.start(io, requester, request, Goal::Disconnect { client, allows_reconnect });
+            }
+            Operation::Refusals { filter, reason, limit } => {
+                Note::Rows(request, refusal_rows(io, &filter, reason.as_deref(), limit).into_part())
+            }
+            Operation::LogLevel { new } => {
+                Note::Rows(request, self.log_level(io, new.as_deref().and_then(parse_level)).into_part())
+            }
+            Operation::Refresh { .. } => Note::Failed(request, client_not_found().into()),
+        };
+        response.send(io, requester);
+    }
+
+    /// Sets the node's log level if there is a new one, and returns the node's row.
+    fn log_level(&mut self, io: &mut Io, new: Option<Level>) -> Rows {
+        if let Some(level) = new {
+            self.log_level = Some(level);
+            io.cx.out.log(ExtraEvent::LogLevelChanged { to: level });
+        }
+        let level = self.log_level.unwrap_or(if io.cx.config.debug { Level::Debug } else { Level::Info });
+        let (node, mut rows) = (own_node(io), Rows::new(1));
+        let row = json!({"node": node.map(|node| node.to_string()), "level": level.as_str()});
+        rows.add((node.map_or(0, |node| node.0), 0), &row);
+        rows
+    }
+
+    pub(super) fn on_timer(&mut self, io: &mut Io, clients: &mut dyn Directory) {
+        self.timer = None;
+        self.scans.step(io, clients);
+        self.queries.expire(io);
+        self.schedule(io);
+    }
+
+    /// The node is about to stop.
+    pub(super) fn on_last_call(&mut self, io: &mut Io) {
+        self.queries.fail_all(io);
+    }
+
+    fn schedule(&mut self, io: &mut Io) {
+        let at = earlier(self.scans.deadline(io.cx.now), self.queries.deadline());
+        // Moving a timer that is due would let a stream of messages postpone it.
+        if at.is_none() || self.timer.is_none_or(|armed| at < Some(armed)) {
+            io.services.timers.set(&mut self.timer, Timer::Operations, at);
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Operator requests that wait for the responses of shards.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ::http::StatusCode;
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use super::notes::{Note, Operation};
+use super::rows::Rows;
+use crate::base::allowance::is_overdue;
+use crate::base::id::NodeId;
+use crate::base::time::Time;
+use crate::broker::interface::ShardAddr;
+use crate::protocol::io::Io;
+use crate::protocol::refusals::Caller;
+use crate::protocol::request::shutting_down;
+use crate::rest::{Answer, Problem, RETRY_AFTER};
+use crate::transport::http1::StreamId;
+
+/// A shard that sends nothing for this long is given up.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// The longest wait, even for shards that report progress.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// The most lists that one shard is collecting.
+const LISTS_MAX: usize = 16;
+/// The most requests of all kinds that wait on one shard.
+const QUERIES_MAX: usize = 1_024;
+
+/// What a request responds with.
+#[derive(Debug)]
+pub(super) enum Reply {
+    List {
+        rows: Rows,
+        /// Whether the response says where the next page starts.
+        paging: Paging,
+        missing: BTreeSet<NodeId>,
+    },
+    /// The result of an operation on one client.
+    Confirmation,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Paging {
+    /// The response has no `next`.
+    None,
+    /// `next` is null, because the order changes between requests.
+    Unstable,
+    ById,
+}
+
+#[derive(Serialize)]
+struct ListBody<'a> {
+    message: &'a str,
+    data: Vec<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<Option<String>>,
+    missing: Vec<String>,
+}
+
+/// A request, before it is sent.
+pub(super) struct NewQuery {
+    pub(super) operation: Operation,
+    /// The shards to ask, and their nodes.
+    pub(super) shards: Vec<(ShardAddr, Option<NodeId>)>,
+    pub(super) reply: Reply,
+    /// The `message` of a successful response.
+    pub(super) message: &'static str,
+}
+
+#[derive(Debug)]
+struct Query {
+    stream: StreamId,
+    caller: Caller,
+    reply: Reply,
+    message: &'static str,
+    /// The shards that have not responded, their nodes, and when each is given up.
+    waiting: BTreeMap<ShardAddr, (Option<NodeId>, Time)>,
+    until: Time,
+    failure: Option<Problem>,
+}
+
+impl Query {
+    fn fail(&mut self, shard: ShardAddr, problem: Problem) {
+        match (self.waiting.remove(&shard), &mut self.reply) {
+            (Some((Some(node), _)), Reply::List { missing, .. }) => _ = missing.insert(node),
+            (Some(_), _) => self.failure = Some(problem),
+            (None, _) => {}
+        }
+    }
+
+    fn respond(self, io: &mut Io) {
+        let response = match (self.failure, self.reply) {
+            (Some(problem), _) => Err(problem),
+            (None, Reply::Confirmation) => Ok(Answer::message(self.message)),
+            (None, Reply::List { rows, paging, missing }) => {
+                let next = match paging {
+                    Paging::None => None,
+                    Paging::Unstable => Some(None),
+                    Paging::ById => Some(rows.continues_after().map(|(_, client)| format!("{client:032x}"))),
+                };
+                let missing = missing.iter().map(NodeId::to_string).collect();
+                Ok(Answer::document(&ListBody { message: self.message, data: rows.values(), next, missing }))
+            }
+        };
+        io.services.refusals.set_caller(self.stream.conn(), self.caller);
+        io.respond(self.stream, response);
+    }
+}
+
+fn no_response() -> Problem {
+    Problem::new(StatusCode::GATEWAY_TIMEOUT, "The node did not respond in time. The request may still take effect.")
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Queries {
+    pending: BTreeMap<u64, Query>,
+    last_request: u64,
+    lists: usize,
+    /// No shard is given up before this time.
+    deadline: Option<Time>,
+}
+
+impl Queries {
+    pub(super) fn start(&mut self, io: &mut Io, stream: StreamId, new: NewQuery) -> Result<(), Problem> {
+        let NewQuery { operation, shards, reply, message } = new;
+        let is_list = matches!(reply, Reply::List { .. });
+        if self.pending.len() >= QUERIES_MAX || is_list && self.lists >= LISTS_MAX {
+            return Err(Problem::unavailable("Too many operator requests are running. Retry later.", RETRY_AFTER));
+        }
+        self.last_request += 1;
+        let (note, silent_at) = (Note::Request(self.last_request, operation).encode(), io.cx.now + SILENCE_MAX);
+        for (shard, _) in &shards {
+            io.broker.unicast(&mut io.cx, None, *shard, note.clone());
+        }
+        let waiting = shards.into_iter().map(|(shard, node)| (shard, (node, silent_at))).collect();
+        let caller = io.services.refusals.caller(stream.conn()).cloned().unwrap_or_default();
+        let query = Query { stream, caller, reply, message, waiting, until: io.cx.now + WAIT_MAX, failure: None };
+        self.pending.insert(self.last_request, query);
+        self.lists += usize::from(is_list);
+        self.deadline.get_or_insert(silent_at);
+        self.complete_if_done(io, self.last_request);
+        Ok(())
+    }
+
+    /// Handles a shard's response.
+    pub(super) fn on_note(&mut self, io: &mut Io, from: ShardAddr, note: Note) {
+        let (Note::Request(request, _)
+        | Note::Progress(request)
+        | Note::Rows(request, _)
+        | Note::Done(request)
+        | Note::Failed(request, _)) = note;
+        // The request or the shard may have been given up.
+        let Some(query) = self.pending.get_mut(&request) else { return };
+        let Some((_, silent_at)) = query.waiting.get_mut(&from) else { return };
+        match (note, &mut query.reply) {
+            (Note::Progress(_), _) => *silent_at = query.until.min(io.cx.now + SILENCE_MAX),
+            (Note::Failed(_, failure), _) => query.fail(from, failure.into()),
+            (Note::Rows(_, part), Reply::List { rows, .. }) => {
+                rows.merge(part);
+                query.waiting.remove(&from);
+            }
+            (Note::Done(_), Reply::Confirmation) => _ = query.waiting.remove(&from),
+            (Note::Request(..) | Note::Rows(..) | Note::Done(_), _) => {}
+        }
+        self.complete_if_done(io, request);
+    }
+
+    fn complete_if_done(&mut self, io: &mut Io, request: u64) {
+        if self.pending.get(&request).is_some_and(|query| query.waiting.is_empty())
+            && let Some(query) = self.pending.remove(&request)
+        {
+            self.lists -= usize::from(matches!(query.reply, Reply::List { .. }));
+            self.deadline = self.deadline.filter(|_| !self.pending.is_empty());
+            query.respond(io);
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.deadline
+    }
+
+    /// Gives up the shards that have been silent for too long.
+    pub(super) fn expire(&mut self, io: &mut Io) {
+        let now = io.cx.now;
+        let Some(deadline) = self.deadline.filter(|at| *at <= now) else { return };
+        for request in self.pending.keys().copied().collect::<Vec<_>>() {
+            let Some(query) = self.pending.get_mut(&request) else { continue };
+            if is_overdue(now, deadline) && now < query.until {
+                // This node has stalled, so the responses may be waiting to be read.
+                query.waiting.values_mut().for_each(|(_, at)| *at = query.until.min(now + SILENCE_MAX));
+                continue;
+            }
+            let silent = query.waiting.iter().filter(|(_, (_, at))| *at <= now).map(|(shard, _)| *shard);
+            silent.collect::<Vec<_>>().into_iter().for_each(|shard| query.fail(shard, no_response()));
+            self.complete_if_done(io, request);
+        }
+        self.deadline = self.pending.values().flat_map(|query| query.waiting.values()).map(|(_, at)| *at).min();
+    }
+
+    /// Responds to all requests, because the node is about to stop.
+    pub(super) fn fail_all(&mut self, io: &mut Io) {
+        (self.lists, self.deadline) = (0, None);
+        for query in std::mem::take(&mut self.pending).into_values() {
+            let is_list = matches!(query.reply, Reply::List { .. });
+            Query { failure: Some(if is_list { shutting_down() } else { no_response() }), ..query }.respond(io);
+        }
+    }
+}

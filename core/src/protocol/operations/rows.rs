@@ -1,0 +1,84 @@
+//! The first rows of a sorted list that is spread over many shards.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+/// The most JSON in one list. It fits into one frame between nodes.
+const BYTES_MAX: usize = 512 << 10;
+
+/// Where a row sorts. It is unique in the cluster.
+pub(super) type Rank = (u64, u128);
+
+/// The rows that one shard contributes.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Part {
+    rows: Vec<(Rank, Box<RawValue>)>,
+    cutoff: Option<Rank>,
+}
+
+/// Keeps the rows with the lowest ranks, within a limit on their number and on their bytes.
+#[derive(Debug)]
+pub(super) struct Rows {
+    rows: BTreeMap<Rank, Box<RawValue>>,
+    limit: usize,
+    bytes: usize,
+    /// The lowest rank that was left out. All rows are below it, so the list has no holes.
+    cutoff: Option<Rank>,
+}
+
+impl Rows {
+    pub(super) fn new(limit: usize) -> Self {
+        Rows { rows: BTreeMap::new(), limit: limit.max(1), bytes: 0, cutoff: None }
+    }
+
+    /// Whether a row of this rank can still affect the list.
+    pub(super) fn wants(&self, rank: Rank) -> bool {
+        self.cutoff.is_none_or(|cutoff| rank < cutoff)
+    }
+
+    pub(super) fn add(&mut self, rank: Rank, row: &impl Serialize) {
+        match serde_json::value::to_raw_value(row) {
+            Ok(row) => self.insert(rank, row),
+            Err(error) => debug_assert!(false, "a row is not JSON: {error}"),
+        }
+    }
+
+    fn insert(&mut self, rank: Rank, row: Box<RawValue>) {
+        if !self.wants(rank) {
+            return;
+        }
+        self.bytes += row.get().len();
+        self.bytes -= self.rows.insert(rank, row).map_or(0, |replaced| replaced.get().len());
+        while self.rows.len() > self.limit || self.bytes > BYTES_MAX && self.rows.len() > 1 {
+            let Some((&last, _)) = self.rows.last_key_value() else { return };
+            self.cut(last);
+        }
+    }
+
+    fn cut(&mut self, cutoff: Rank) {
+        if self.wants(cutoff) {
+            self.cutoff = Some(cutoff);
+            self.bytes -= self.rows.split_off(&cutoff).values().map(|row| row.get().len()).sum::<usize>();
+        }
+    }
+
+    pub(super) fn merge(&mut self, part: Part) {
+        part.cutoff.into_iter().for_each(|cutoff| self.cut(cutoff));
+        part.rows.into_iter().for_each(|(rank, row)| self.insert(rank, row));
+    }
+
+    pub(super) fn into_part(self) -> Part {
+        Part { rows: self.rows.into_iter().collect(), cutoff: self.cutoff }
+    }
+
+    pub(super) fn values(&self) -> Vec<&RawValue> {
+        self.rows.values().map(|row| &**row).collect()
+    }
+
+    /// The rank of the last row, if further rows follow it.
+    pub(super) fn continues_after(&self) -> Option<Rank> {
+        self.cutoff.and(self.rows.keys().next_back().copied())
+    }
+}

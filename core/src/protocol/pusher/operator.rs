@@ -1,0 +1,73 @@
+//! What operators see of Pusher's clients: their rows in the connection list, and their refusals.
+
+use std::sync::Arc;
+
+use ::http::StatusCode;
+
+use super::codec::{Kind, Told};
+use super::{Closure, Pusher};
+use crate::broker::interface::Key;
+use crate::protocol::clients::ClientDetails;
+use crate::protocol::io::Io;
+use crate::telemetry::refusals::Subject;
+use crate::transport::ClientInfo;
+
+impl Pusher {
+    /// The user that a client has signed in as, or else that of its first presence subscription.
+    pub(super) fn user_of(&self, key: Key) -> Option<Arc<str>> {
+        let client = self.clients.get(&key)?;
+        let member = || client.subscriptions.values().find_map(|it| it.member.as_ref()).map(|member| &*member.user);
+        client.user.as_deref().or_else(member).map(Arc::from)
+    }
+
+    /// Returns `None` for the streaming response of a fallback session, because the session is the client.
+    pub(super) fn client_details(&self, io: &Io, client: ClientInfo) -> Option<ClientDetails> {
+        let key = Key::of(client.sender.client);
+        let details = match self.sessions.get(&key) {
+            Some(session) => session.details(),
+            None if client.sender.form.is_stream() => return None,
+            None => ClientDetails { transport: "pusher", ..io.client_details(client)? },
+        };
+        Some(ClientDetails { user: self.user_of(key), ..details })
+    }
+
+    fn subject(&self, io: &Io, key: Key, channel: Option<&str>) -> Option<Subject> {
+        let client = self.clients.get(&key)?;
+        let address = match client.sink().conn() {
+            Some(conn) => io.transport.client(conn)?.from,
+            None => self.sessions.get(&key)?.client().from,
+        };
+        let channel = channel.filter(|name| Kind::of(name).is_some()).map(str::to_owned);
+        Some(Subject { address, client: Some(client.id), user: self.user_of(key), channel })
+    }
+
+    /// Records a message to a client if it is an error. `channel` is for an error that does not name one.
+    pub(super) fn record_error(&self, io: &mut Io, key: Key, channel: Option<&str>, message: &Told<'_>) {
+        let (channel, reason, status, detail) = match *message {
+            Told::Refused(channel, kind, detail, status) => {
+                let reason = match (kind, status) {
+                    ("InvalidChannel", _) => "bad-name",
+                    ("AuthError", _) => "may-not-receive",
+                    (_, 503) => "memory-limit",
+                    _ if detail.contains("presence") => "presence-full",
+                    _ => "too-many-subscriptions",
+                };
+                (Some(channel), reason, StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_REQUEST), detail)
+            }
+            Told::Error(Some(4301), detail) => (channel, "may-not-send", StatusCode::FORBIDDEN, detail),
+            Told::Error(Some(_), detail) => (channel, "other-user", StatusCode::FORBIDDEN, detail),
+            Told::Error(None, detail) => (channel, "malformed", StatusCode::BAD_REQUEST, detail),
+            _ => return,
+        };
+        if let Some(subject) = self.subject(io, key, channel) {
+            io.record_status(subject, reason, status, detail.to_owned());
+        }
+    }
+
+    /// Records that a fallback session is closed.
+    pub(super) fn record_closure(&self, io: &mut Io, key: Key, closure: Closure) {
+        if let Some(subject) = self.subject(io, key, None) {
+            io.record_close_of(subject, closure.code, closure.reason);
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Counts and logs every refusal and forced close.
+//!
+//! [`Io::respond`] and the adapter table record theirs here. An adapter only has to record the errors that it sends in another
+//! way, and the clients that it closes by itself.
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ::http::StatusCode;
+
+use super::io::{ABNORMAL_CLOSURE, Io, Timer};
+use crate::auth::admission::client_address;
+use crate::base::id::{ChannelId, ConnId};
+use crate::base::time::Time;
+use crate::broker::interface::Subscribe;
+use crate::client_memory::Exhausted;
+use crate::rest::Problem;
+use crate::telemetry::event::LIMIT_SILENCE;
+use crate::telemetry::refusals::{Incident, RefusalLog, Signal, Subject};
+use crate::transport::ClientInfo;
+use crate::wire::frame::CloseCode;
+use crate::wire::http::{FieldName, Fields, RequestHead};
+
+/// Longer texts are cut to this many bytes.
+const TEXT_BYTES_MAX: usize = 256;
+
+/// The close reason for `DELETE /connections/{client}`.
+pub(super) const CLOSED_BY_OPERATOR: &str = "disconnected by an operator";
+/// The close reason for a subscriber whose encoding cannot report a gap.
+pub(super) const MESSAGES_MISSED: &str = "messages were missed; reconnect";
+
+/// Reasons for problems that have no `code` in the released API: the status, a part of the detail, and the reason.
+const UNCODED: [(u16, &str, &str); 17] = [
+    (401, "API token", "api-token"),
+    (403, "API token", "api-token"),
+    (401, "token is required", "token-missing"),
+    (401, "", "token-invalid"),
+    (403, "origin", "origin-not-allowed"),
+    (404, "Channel not found", "no-channel"),
+    (404, "channel was deleted", "channel-deleted"),
+    (413, "WRS_MAX_MESSAGE_SIZE", "message-too-large"),
+    (429, "client limit", "client-limit"),
+    (503, "client limit", "client-limit"),
+    (429, "", "rate-limit"),
+    (503, "WRS_MAX_CHANNELS", "too-many-channels"),
+    (503, "WRS_CLIENT_MEMORY", "memory-limit"),
+    (503, "open file limit", "open-file-limit"),
+    (503, "shutting down", "shutting-down"),
+    (503, "", "unavailable"),
+    (403, "", "forbidden"),
+];
+
+fn problem_reason(problem: &Problem) -> &'static str {
+    let status = problem.status.as_u16();
+    let known = || UNCODED.iter().find(|(known, part, _)| *known == status && problem.detail.contains(part));
+    problem.code.or_else(|| known().map(|(_, _, reason)| *reason)).unwrap_or(match status {
+        404 => "not-found",
+        408 => "request-timeout",
+        409 => "conflict",
+        413 | 414 | 431 => "request-too-large",
+        426 => "upgrade-required",
+        502 | 504 => "no-response",
+        _ => "bad-request",
+    })
+}
+
+fn close_reason(code: CloseCode, text: &str) -> &'static str {
+    match (code.0, text) {
+        (_, CLOSED_BY_OPERATOR) => "disconnected",
+        (_, MESSAGES_MISSED) => "messages-missed",
+        (_, Exhausted::REASON) => "memory-limit",
+        (1001, _) => "shutting-down",
+        (1002 | 1003 | 1007, _) => "protocol-error",
+        (1008, _) => "ping-timeout",
+        (1009, _) => "message-too-large",
+        (1012, _) => "unavailable",
+        (1013, _) => "slow-reader",
+        (4001, _) => "unknown-app",
+        (4009, _) if text.contains("terminated") => "disconnected",
+        (4009 | 4401, _) => "token-invalid",
+        (4100, _) => "rate-limit",
+        (4403, _) => "forbidden",
+        (4404, _) => "channel-deleted",
+        (4408, _) => "channel-timed-out",
+        _ => "closed",
+    }
+}
+
+fn cut(text: &str) -> &str {
+    text.get(..text.floor_char_boundary(TEXT_BYTES_MAX)).unwrap_or_default()
+}
+
+/// A detail that describes invalid input may quote it, and a misplaced token would be such input.
+fn safe_detail(problem: &Problem) -> Cow<'static, str> {
+    match (&problem.detail, problem.status.as_u16()) {
+        (Cow::Borrowed(text), _) => Cow::Borrowed(text),
+        (Cow::Owned(text), 401 | 403 | 413 | 414 | 429 | 431 | 503 | 504) => Cow::Owned(cut(text).to_owned()),
+        _ => Cow::Borrowed(problem.status.canonical_reason().unwrap_or_default()),
+    }
+}
+
+/// What is known about a request beyond its connection. It is kept while the request waits.
+#[derive(Clone, Default, Debug)]
+pub(super) struct Caller {
+    /// The client's address, if a trusted proxy has reported it.
+    pub(super) from: Option<IpAddr>,
+    pub(super) user: Option<Arc<str>>,
+    pub(super) channel: Option<ChannelId>,
+}
+
+impl Caller {
+    pub(super) fn of(request: &Subscribe) -> Self {
+        Caller { from: Some(request.from), user: None, channel: Some(request.grant.channel()) }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Refusals {
+    log: RefusalLog,
+    summary_timer: Option<Time>,
+    /// The request that is being handled.
+    current: Option<(ConnId, Caller)>,
+}
+
+impl Refusals {
+    pub(super) fn log(&self) -> &RefusalLog {
+        &self.log
+    }
+
+    /// Starts or resumes the handling of a connection's request.
+    #[inline]
+    pub(super) fn set_caller(&mut self, conn: ConnId, caller: Caller) {
+        self.current = Some((conn, caller));
+    }
+
+    #[inline]
+    pub(super) fn caller(&self, conn: ConnId) -> Option<&Caller> {
+        self.current.as_ref().filter(|(current, _)| *current == conn).map(|(_, caller)| caller)
+    }
+}
+
+impl Io<'_> {
+    /// Who is on a connection. Returns `None` if the connection is gone.
+    pub(super) fn subject(&self, conn: ConnId) -> Option<Subject> {
+        let caller = self.services.requests.caller(conn).or_else(|| self.services.refusals.caller(conn));
+        let (caller, client) = (caller.cloned().unwrap_or_default(), self.transport.client(conn));
+        let channel = client.map(|client| client.sender.channel).or(caller.channel);
+        Some(Subject {
+            address: client.map(|client| client.from).or(caller.from).or_else(|| self.transport.peer_address(conn))?,
+            client: client.map(|client| client.sender.client),
+            user: caller.user,
+            channel: channel.and_then(|channel| self.channel_label(channel)),
+        })
+    }
+
+    /// Records an error for a request, or for an operation of a client. `channel` must be a valid name or id.
+    #[cold]
+    pub(super) fn record_refusal(&mut self, conn: ConnId, channel: Option<&str>, problem: &Problem) {
+        if let Some(subject) = self.subject(conn) {
+            self.record_problem(
+                Subject { channel: channel.map(str::to_owned).or(subject.channel), ..subject },
+                problem,
+            );
+        }
+    }
+
+    /// Records an error for a request whose head is at hand.
+    #[cold]
+    pub(super) fn record_request(&mut self, conn: ConnId, head: &RequestHead, problem: &Problem) {
+        let (path, config) = (head.target.path(), self.cx.config);
+        // Browsers ask for the icon by themselves, and a load balancer asks for readiness all the time.
+        if matches!(path, "/favicon.ico" | "/readyz") {
+            return;
+        }
+        let (Some(subject), Some(peer)) = (self.subject(conn), self.transport.peer_address(conn)) else { return };
+        let address = client_address(peer, head.headers.all(FieldName::XForwardedFor), &config.trusted_proxies);
+        let segment = path.strip_prefix("/channels/").and_then(|rest| rest.split('/').next());
+        let channel = segment.and_then(|segment| self.parse_channel_label(segment));
+        self.record_problem(Subject { address, channel, ..subject }, problem);
+    }
+
+    pub(super) fn record_problem(&mut self, subject: Subject, problem: &Problem) {
+        self.record_status(subject, problem_reason(problem), problem.status, safe_detail(problem));
+    }
+
+    pub(super) fn record_status(
+        &mut self,
+        subject: Subject,
+        reason: &'static str,
+        status: StatusCode,
+        detail: impl Into<Cow<'static, str>>,
+    ) {
+        self.record(Incident { reason, detail: detail.into(), signal: Signal::Status(status.as_u16()), subject });
+    }
+
+    /// Records that an adapter closes one of its clients. Call it before the client is released.
+    #[cold]
+    pub(super) fn record_close(&mut self, client: ClientInfo, code: CloseCode, text: &str) {
+        if let Some(subject) = self.subject(client.sender.conn) {
+            self.record_close_of(subject, code, text);
+        }
+    }
+
+    pub(super) fn record_close_of(&mut self, subject: Subject, code: CloseCode, text: &str) {
+        let (reason, detail) = (close_reason(code, text), cut(text).to_owned().into());
+        self.record(Incident { reason, detail, signal: Signal::CloseCode(code.0), subject });
+    }
+
+    /// Records an error for a request that has not arrived completely.
+    pub(super) fn record_interrupted(&mut self, conn: ConnId, problem: &Problem) {
+        if let Some(address) = self.transport.peer_address(conn) {
+            self.record_problem(Subject::at(address), problem);
+        }
+    }
+
+    /// Records a connection that was closed without a response or a close frame.
+    pub(super) fn record_dropped(&mut self, address: IpAddr, reason: &'static str, text: &str) {
+        let (detail, signal) = (cut(text).to_owned().into(), Signal::CloseCode(ABNORMAL_CLOSURE));
+        self.record(Incident { reason, detail, signal, subject: Subject::at(address) });
+    }
+
+    fn record(&mut self, mut incident: Incident) {
+        // Pusher's user ids have no limit of their own.
+        if let Some(user) = incident.subject.user.as_mut().filter(|user| user.len() > TEXT_BYTES_MAX) {
+            *user = cut(user).into();
+        }
+        self.broker.metrics_mut().count_refusal(incident.reason);
+        let Refusals { log, summary_timer, .. } = &mut self.services.refusals;
+        match log.record(self.cx.now, self.broker.millis(), incident) {
+            Some(event) => self.cx.out.log(event),
+            None if summary_timer.is_some() => {}
+            None => self.services.timers.set(summary_timer, Timer::Refusals, Some(self.cx.now + LIMIT_SILENCE)),
+        }
+    }
+
+    /// Logs how many refusals have had no line of their own.
+    pub(super) fn summarize_refusals(&mut self) {
+        let Refusals { log, summary_timer, .. } = &mut self.services.refusals;
+        self.services.timers.set(summary_timer, Timer::Refusals, None);
+        log.summaries().for_each(|event| self.cx.out.log(event));
+    }
+}
