@@ -1,11 +1,11 @@
 //! The table of commands: what each is called and for, and what it takes. Parser, help, completions and manual page read it.
 
-use wrs_core::config::ClientCommand;
+use wrs_core::config::{ClientCommand, ExtraCommand};
 
 use crate::grammar::{Command, Grammar};
 use crate::{
-    bench, completions, connect, create, delete, echo, hook, list, manual, operate, publish, recall, reply, request,
-    subscribe, token,
+    bench, completions, connect, create, delete, echo, hook, jwt, list, manual, operate, publish, recall, reply,
+    request, subscribe, token,
 };
 
 /// What a command takes.
@@ -32,6 +32,14 @@ pub fn grammar(command: ClientCommand) -> Grammar {
     }
 }
 
+/// The same for a command that is not a [`ClientCommand`].
+pub fn extra_grammar(command: ExtraCommand) -> Grammar {
+    match command {
+        ExtraCommand::Jwt => jwt::GRAMMAR,
+        _ => Grammar::PLAIN,
+    }
+}
+
 /// Every command, in the order of `--help`.
 pub fn table() -> Vec<Command> {
     let row = |(command, name, meaning): (ClientCommand, _, _)| Command {
@@ -40,7 +48,8 @@ pub fn table() -> Vec<Command> {
         meaning,
         grammar: grammar(command),
     };
-    ClientCommand::ALL.into_iter().map(row).collect()
+    let extra = |&(command, name, meaning)| Command { name, alias: None, meaning, grammar: extra_grammar(command) };
+    ClientCommand::ALL.into_iter().map(row).chain(ExtraCommand::ALL.iter().map(extra)).collect()
 }
 
 #[cfg(test)]
@@ -50,11 +59,11 @@ mod tests {
 
     #[test]
     fn every_command_has_help_that_fits_a_small_terminal() {
-        for (command, name, _) in ClientCommand::ALL {
-            let grammar = grammar(command);
+        assert!(ClientCommand::ALL.iter().all(|(it, ..)| grammar(*it).needs_node == it.needs_node()));
+        for Command { name, grammar, .. } in table() {
             let text = help(&grammar, "wrs");
             assert!(text.starts_with(&format!("usage: wrs {name}")), "{text}");
-            assert_eq!(text.contains("--url") && text.contains("--auth"), command.needs_node(), "{text}");
+            assert_eq!(text.contains("--url") && text.contains("--auth"), grammar.needs_node, "{text}");
             assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
             assert!(text.lines().count() < 24, "with the next prompt it fits: {text}");
         }

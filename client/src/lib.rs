@@ -50,6 +50,7 @@ mod hook;
 mod http;
 mod incoming;
 mod interrupt;
+mod jwt;
 mod limits;
 mod list;
 mod manual;
@@ -75,10 +76,10 @@ mod trust;
 
 use std::process::ExitCode;
 
-use wrs_core::config::{ClientCommand, Config};
+use wrs_core::config::{ClientCommand, Config, ExtraCommand, Options};
 
 use crate::arguments::Read;
-use crate::commands::{grammar, table};
+use crate::commands::{extra_grammar, grammar, table};
 use crate::failure::Failure;
 use crate::interrupt::Interrupt;
 use crate::node::Node;
@@ -94,6 +95,30 @@ pub fn run(command: ClientCommand, arguments: &[String], config: &Config) -> Exi
     match smol::block_on(dispatch(command, arguments, config)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.tell(),
+    }
+}
+
+/// Like [`run`], for the command in [`Options::command`].
+pub fn run_extra(command: ExtraCommand, arguments: &[String], config: &Config, options: &Options) -> ExitCode {
+    match smol::block_on(dispatch_extra(command, arguments, config, options)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => failure.tell(),
+    }
+}
+
+async fn dispatch_extra(
+    command: ExtraCommand,
+    arguments: &[String],
+    _config: &Config,
+    options: &Options,
+) -> Result<(), Failure> {
+    let arguments = match extra_grammar(command).read(arguments)? {
+        Read::Help(text) => return Output::new().last(text.as_bytes()).await,
+        Read::Arguments(arguments) => arguments,
+    };
+    match command {
+        ExtraCommand::Jwt => jwt::run(arguments, options).await,
+        _ => Err(Failure::usage("this command requires a newer client")),
     }
 }
 

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 
+use crate::access::Reload;
 use crate::action::{Action, Actions, Over, Store};
 use crate::base::id::{ConnId, DialId, ShardId};
 use crate::base::time::Time;
@@ -12,7 +13,7 @@ use crate::hooks::{CallId, UrlRequest};
 use crate::input::Input;
 use crate::peer::{PeerMessage, Ticket};
 use crate::shard::Shard;
-use crate::telemetry::event::{Event, LogEvent};
+use crate::telemetry::event::{Event, ExtraEvent, LogEvent};
 pub use crate::transport::raw::Accepted;
 
 /// What an adapter offers one shard. Calls about a socket that is gone are ignored.
@@ -48,6 +49,10 @@ pub trait Host {
     fn call_url(&mut self, _call: CallId, _request: UrlRequest) {}
     /// Gives up such a request.
     fn hang_up(&mut self, _call: CallId) {}
+    /// Loads `WRS_JWT_KEYS` because a token names an unknown key, and passes the result to every shard as a
+    /// [`Reload::requested`]. A call during such a load, or within [`KEY_REQUEST_INTERVAL`](crate::access::KEY_REQUEST_INTERVAL)
+    /// of its end, needs no further load. The default does nothing, so the token is refused after a few seconds.
+    fn load_keys(&mut self) {}
     /// Accepts no further client.
     fn stop_listening(&mut self);
     /// This shard has drained.
@@ -89,6 +94,10 @@ pub trait Machine {
     fn secured(&mut self, now: Time, conn: ConnId, out: &mut Actions) {
         let _ = (now, conn, out);
     }
+    /// Replaces the key set or the namespaces. The default ignores it.
+    fn reload(&mut self, now: Time, reload: Reload, out: &mut Actions) {
+        let _ = (now, reload, out);
+    }
 }
 
 impl Machine for Shard {
@@ -120,6 +129,10 @@ impl Machine for Shard {
     fn secured(&mut self, now: Time, conn: ConnId, out: &mut Actions) {
         self.call_adapters(now, out, |adapters, io| adapters.on_secured(io, conn));
     }
+
+    fn reload(&mut self, now: Time, reload: Reload, out: &mut Actions) {
+        self.call_adapters(now, out, |_, io| io.broker.reload(&mut io.cx, reload));
+    }
 }
 
 /// Performs all actions in order and leaves the list empty.
@@ -133,7 +146,12 @@ pub fn perform(actions: &mut Actions, host: &mut impl Host) {
 
 #[cold]
 fn perform_log(actions: &mut Actions, host: &mut impl Host) {
-    actions.drain_log().for_each(|event| host.log(event));
+    for event in actions.drain_log() {
+        if matches!(event.0, ExtraEvent::KeysRequested {}) {
+            host.load_keys();
+        }
+        host.log(event);
+    }
 }
 
 fn perform_each(actions: &mut Actions, host: &mut impl Host) {

@@ -112,6 +112,7 @@
 #[macro_use]
 mod base;
 
+pub mod access;
 pub mod action;
 pub mod boot;
 pub mod client_memory;

@@ -24,7 +24,8 @@ use smol::io::{AsyncReadExt, AsyncWriteExt};
 use smol::lock::Semaphore;
 use smol::{Async, LocalExecutor, Task, Timer};
 use wrs_client::Stream;
-use wrs_core::hooks::{CALL_TIMEOUT, CallId, Callable, UrlAnswer, UrlRequest};
+use wrs_core::config::AddressBlock;
+use wrs_core::hooks::{ANSWER_BYTES_MAX, CALL_TIMEOUT, CallId, Callable, Url, UrlAnswer, UrlRequest};
 use wrs_core::id::ShardId;
 use wrs_core::input::Input;
 
@@ -73,14 +74,7 @@ impl Calls {
     fn with(callable: Callable, roots: impl FnOnce() -> RootCertStore + Send + 'static) -> io::Result<Self> {
         let (orders, given) = unbounded();
         let run = move || {
-            let caller = Caller {
-                callable,
-                tls: connector(roots()),
-                names: RefCell::default(),
-                lookups: Semaphore::new(LOOKUPS_MAX),
-                idle: RefCell::default(),
-                has_idle: bounded(1),
-            };
+            let caller = Caller::new(callable, roots(), ANSWER_BYTES_MAX);
             smol::block_on(serve(&given, &Rc::new(caller)));
         };
         thread::Builder::new().name("hooks".to_owned()).spawn(run)?;
@@ -96,6 +90,23 @@ impl Calls {
     /// Gives up a request.
     pub fn hang_up(&self, from: ShardId, call: CallId) {
         let _ = self.orders.try_send(Order::HangUp { from, call });
+    }
+}
+
+/// Downloads the first `body_max` bytes of a URL that the operator has configured, which may therefore be private. It blocks.
+pub(crate) fn download(url: &str, body_max: usize, timeout: Duration) -> Result<Vec<u8>, String> {
+    let request = UrlRequest::get(&Url::parse(url).map_err(|why| format!("the URL {why}"))?);
+    let allowed = ["0.0.0.0/0", "::/0"].into_iter().filter_map(AddressBlock::parse).collect();
+    let roots = if request.is_tls { trusted() } else { RootCertStore::empty() };
+    let caller = Caller::new(Callable { allowed, own_ports: Vec::new() }, roots, body_max);
+    let late = async {
+        Timer::after(timeout).await;
+        Err(format!("no response within {} s", timeout.as_secs()))
+    };
+    match smol::block_on(or(caller.call(&request), late))? {
+        UrlAnswer { status: 200, body, .. } => Ok(body),
+        UrlAnswer { status: status @ 300..400, .. } => Err(format!("HTTP status {status}; redirects are not followed")),
+        UrlAnswer { status, .. } => Err(format!("HTTP status {status}")),
     }
 }
 
@@ -133,6 +144,8 @@ async fn serve(orders: &Receiver<Order>, caller: &Rc<Caller>) {
 /// What all requests share.
 struct Caller {
     callable: Callable,
+    /// The most bytes of a body that are read.
+    body_max: usize,
     tls: Result<TlsConnector, String>,
     names: RefCell<BTreeMap<String, (Instant, Vec<IpAddr>)>>,
     lookups: Semaphore,
@@ -146,6 +159,18 @@ struct Caller {
 type Place = (bool, String, u16);
 
 impl Caller {
+    fn new(callable: Callable, roots: RootCertStore, body_max: usize) -> Self {
+        Caller {
+            callable,
+            body_max,
+            tls: connector(roots),
+            names: RefCell::default(),
+            lookups: Semaphore::new(LOOKUPS_MAX),
+            idle: RefCell::default(),
+            has_idle: bounded(1),
+        }
+    }
+
     async fn call(&self, request: &UrlRequest) -> Result<UrlAnswer, String> {
         // A connection that has waited may have ended at its other end, just when the request went out. Then it goes out again.
         while let Some(stream) = self.take_idle(request) {
@@ -168,7 +193,7 @@ impl Caller {
         if let Err(error) = send.await {
             return Ok(Err(broken(&error)));
         }
-        let mut response = Response::new()?;
+        let mut response = Response::new(self.body_max)?;
         if let Err(why) = receive(&mut stream, &mut response, Response::has_head).await {
             // An error in the body does not matter if only the status is needed.
             if request.wants_body || !response.has_head() {

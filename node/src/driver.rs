@@ -136,6 +136,10 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         }
         self.bytes_read = 0;
         let (mut opened, mut bytes) = (0, 0);
+        for reload in self.hands.take_reloads() {
+            self.machine.reload(now, reload, &mut self.actions);
+            perform(&mut self.actions, &mut self.hands);
+        }
         while opened < PARCELS_PER_TURN
             && let Some(handoff) = self.handoffs.as_ref().and_then(Handoffs::receive)
         {

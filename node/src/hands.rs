@@ -1,6 +1,7 @@
 //! The hands of a shard: they perform its actions on its sockets and on the queues to others.
 
 use bytes::Bytes;
+use wrs_core::access::Reload;
 use wrs_core::action::{Over, Store};
 use wrs_core::config::NodeAddress;
 use wrs_core::event::{Event, LogEvent};
@@ -112,6 +113,10 @@ impl<W: Watched> Hands<W> {
         }
     }
 
+    pub(crate) fn take_reloads(&self) -> Vec<Reload> {
+        self.mesh.way(self.here).map(Way::take_reloads).unwrap_or_default()
+    }
+
     /// The shard that the next connection goes to; `since` is the shard after the last one chosen.
     pub fn choose(&self, since: usize) -> usize {
         deal(self.mesh.ways().iter().map(Way::load), since)
@@ -211,6 +216,12 @@ impl<W: Watched> Host for Hands<W> {
     fn hang_up(&mut self, call: CallId) {
         if let Some(calls) = &self.calls {
             calls.hang_up(self.here, call);
+        }
+    }
+
+    fn load_keys(&mut self) {
+        if let Some(reloader) = self.mesh.reloader() {
+            reloader.request_keys();
         }
     }
 

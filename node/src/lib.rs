@@ -41,6 +41,7 @@ pub mod parcel;
 mod privilege;
 pub mod pulse;
 pub mod reach;
+mod reload;
 pub mod signals;
 pub mod start;
 pub mod tcp;

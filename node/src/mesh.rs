@@ -3,20 +3,33 @@
 //! A queue has no bound of its own: the core counts what is under way between two shards and pauses the sources
 //! (`Config::peer_window_bytes`); connections that are handed over are bounded by the limit on open files.
 
-use std::sync::Arc;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use wrs_core::access::Reload;
+use wrs_core::config::{Config, Options};
 use wrs_core::id::ShardId;
 use wrs_core::wire::backlog::Held;
 
 use crate::deal::Load;
+use crate::log::Log;
 use crate::news::Tell;
 use crate::parcel::Parcel;
+use crate::reload::Reloader;
 
 /// What wakes a shard that waits for its sockets.
 pub trait Bell: Send + Sync {
     /// Wakes the shard now, or when it is about to wait.
     fn ring(&self);
+}
+
+/// The reloads that a shard has not taken yet. [`Parcel`] is exhaustive, so they have a queue of their own.
+#[derive(Default)]
+struct Reloads {
+    is_waiting: AtomicBool,
+    queue: Mutex<Vec<Reload>>,
 }
 
 /// The way to one shard.
@@ -26,6 +39,7 @@ pub struct Way {
     load: Load,
     held: Held,
     bell: Arc<dyn Bell>,
+    reloads: Arc<Reloads>,
 }
 
 impl Way {
@@ -55,21 +69,51 @@ impl Way {
         self.push(parcel);
         self.wake();
     }
+
+    fn send_reload(&self, reload: Reload) {
+        self.reloads.queue.lock().unwrap_or_else(PoisonError::into_inner).push(reload);
+        self.reloads.is_waiting.store(true, Ordering::SeqCst);
+        self.wake();
+    }
+
+    pub(crate) fn take_reloads(&self) -> Vec<Reload> {
+        if !self.reloads.is_waiting.load(Ordering::SeqCst) {
+            return Vec::new();
+        }
+        self.reloads.is_waiting.store(false, Ordering::SeqCst);
+        std::mem::take(&mut self.reloads.queue.lock().unwrap_or_else(PoisonError::into_inner))
+    }
 }
 
 /// The ways to all shards of a node.
 #[derive(Clone)]
-pub struct Mesh(Arc<[Way]>);
+pub struct Mesh(Arc<[Way]>, Arc<OnceLock<Reloader>>);
 
 impl Mesh {
     /// Ways to as many shards as there are bells, in order, and the inboxes at their ends.
     pub fn new(bells: impl IntoIterator<Item = Arc<dyn Bell>>) -> (Self, Vec<Receiver<Parcel>>) {
         let way = |bell| {
             let (queue, inbox) = channel();
-            (Way { queue, load: Load::default(), held: Held::default(), bell }, inbox)
+            (Way { queue, load: Load::default(), held: Held::default(), bell, reloads: Arc::default() }, inbox)
         };
         let (ways, inboxes): (Vec<_>, _) = bells.into_iter().map(way).unzip();
-        (Mesh(ways.into()), inboxes)
+        (Mesh(ways.into(), Arc::default()), inboxes)
+    }
+
+    /// Keeps the shards' key set and namespaces current: see `WRS_JWT_KEYS` and `WRS_NAMESPACES`. Call it once.
+    ///
+    /// # Errors
+    /// The thread that loads keys cannot be started.
+    pub fn start_reloading(&self, config: Arc<Config>, options: &Options, log: Log) -> io::Result<()> {
+        let ways = self.0.clone();
+        let publish = move |reload: &Reload| ways.iter().for_each(|way| way.send_reload(reload.clone()));
+        let reloader = Reloader::start(config, options, log, Arc::new(publish))?;
+        self.1.get_or_init(|| reloader);
+        Ok(())
+    }
+
+    pub(crate) fn reloader(&self) -> Option<&Reloader> {
+        self.1.get()
     }
 
     /// All ways, in the order of the shards.

@@ -1,5 +1,5 @@
 //! What the operator's signals mean: SIGTERM and SIGINT drain, a second one ends the process at once, SIGHUP reads the
-//! certificates again. How a signal arrives is the runtime's.
+//! certificates, the namespaces and the JWT keys again. How a signal arrives is the runtime's.
 
 use std::sync::Arc;
 
@@ -32,9 +32,12 @@ impl Operator {
         self.mesh.tell_all(|| Parcel::Drain);
     }
 
-    /// SIGHUP: new connections get the certificates that the files hold now; files that cannot be used change nothing. It
-    /// waits for the disk.
+    /// SIGHUP: new connections get the certificates that the files hold now; files that cannot be used change nothing. The
+    /// same applies to `WRS_NAMESPACES` and `WRS_JWT_KEYS`. It waits for the disk.
     pub fn reload(&self) {
+        if let Some(reloader) = self.mesh.reloader() {
+            reloader.reload_all();
+        }
         if let Some(certificates) = Certificates::read_again(&self.config, &self.log) {
             self.mesh.tell_all(|| Parcel::Certificates(certificates.clone()));
         }

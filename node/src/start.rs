@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use socket2::Socket;
+use wrs_core::access;
 use wrs_core::boot::{Boot, check_rules, check_urls};
 use wrs_core::config::Options;
 use wrs_core::config::{Command, Config, HostFacts, Listener, LogFormat, Parsed, VERSION, help_of};
@@ -24,6 +25,7 @@ use crate::disk::Directory;
 use crate::failure::Failure;
 use crate::log::Log;
 use crate::output;
+use crate::reload::read_file;
 use crate::usage::{Meter, open_files_max, raise_open_files_max};
 use crate::{listen, listeners};
 
@@ -49,13 +51,20 @@ pub fn main_with_options(
     };
     let done = match Options::parse_os(std::env::args_os().skip(1), std::env::vars_os(), &host) {
         Err(error) => Err(Failure::bad_configuration(error.message(std::env::args_os().skip(1)))),
-        Ok((Parsed { command, config, warnings }, options)) => match command {
-            Command::Help => say(&help_of(program)),
+        Ok((Parsed { command, config, mut warnings }, mut options)) => match command {
+            Command::Help => match options.command() {
+                Some((command, arguments)) => return wrs_client::run_extra(command, arguments, &config, &options),
+                None => say(&help_of(program)),
+            },
             Command::Version => say(&format!("{program} {VERSION}")),
             Command::Client(command, arguments) => return wrs_client::run(command, &arguments, &config),
-            Command::Serve => {
-                serve_and_flush(config, &warnings, |config, warnings, log| serve(config, &options, warnings, log))
-            }
+            Command::Serve => match access::prepare(&mut options, &config, read_file) {
+                Ok(more) => {
+                    warnings.extend(more);
+                    serve_and_flush(config, &warnings, |config, warnings, log| serve(config, &options, warnings, log))
+                }
+                Err(why) => Err(Failure::bad_configuration(why)),
+            },
         },
     };
     match done {

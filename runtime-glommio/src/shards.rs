@@ -46,6 +46,8 @@ pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -
     let options = options.clone();
     let signals = signals::take().map_err(Failure::cannot("cannot install signal handlers"))?;
     let shards = Shards::prepare(&node.boot.config).map_err(Failure::cannot("cannot wake shards"))?;
+    let reloading = shards.mesh.start_reloading(node.boot.config.clone(), &options, node.log.clone());
+    reloading.map_err(Failure::cannot("cannot start the thread that loads JWT keys"))?;
     let operator = Operator::new(node.boot.config.clone(), shards.mesh.clone(), node.log.clone());
     let greeting = node.greeting("glommio");
     let running = shards.start(node, move |here, boot| {

@@ -1,6 +1,9 @@
 //! Authorization: credentials in, a [`Grant`] out. Publishing and subscribing on a channel of the catalogue require one.
 
+use std::sync::Arc;
+
 use super::admission::{Credentials, TokenHash};
+use super::identity::{Identity, TokenError};
 use super::tokens::{May, Pass, PassId, Passes};
 use crate::base::id::ChannelId;
 
@@ -16,14 +19,25 @@ pub(crate) enum Intent {
 }
 
 /// Why a client gets no [`Grant`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Denied {
     NoChannel,
     MissingToken,
     InvalidToken,
+    /// A scoped token of this channel has expired.
+    ExpiredToken,
     CannotPublish,
     CannotSubscribe,
     CannotManage,
+
+    // On named channels.
+    NoNamedChannel,
+    MissingForName,
+    InvalidForName,
+    Token(TokenError),
+    UserCannotPublish,
+    UserCannotSubscribe,
+    UserCannotManage,
 }
 
 /// The tokens that are valid for a channel.
@@ -36,43 +50,64 @@ pub(crate) struct ChannelTokens<'a> {
 }
 
 /// The permissions of a client on one channel.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Grant {
     channel: ChannelId,
     permissions: May,
     token: Option<PassId>,
+    identity: Option<Arc<Identity>>,
+    is_by_rights: bool,
 }
 
 impl Grant {
     /// Permissions that the operator has configured, and that need no token.
     pub(crate) fn configured(channel: ChannelId, permissions: May) -> Self {
-        Grant { channel, permissions, token: None }
+        Grant { channel, permissions, token: None, identity: None, is_by_rights: false }
+    }
+
+    /// Permissions that come from the claims of a JWT or the rules of a namespace.
+    pub(crate) fn by_rights(channel: ChannelId, permissions: May) -> Self {
+        Grant { is_by_rights: true, ..Grant::configured(channel, permissions) }
+    }
+
+    pub(crate) fn with_identity(self, identity: Option<Arc<Identity>>) -> Self {
+        Grant { identity, ..self }
     }
 
     /// Checks credentials. Of several valid scoped tokens, one that covers `intent` is preferred.
     pub(crate) fn authorize(tokens: ChannelTokens, credentials: &Credentials, intent: Intent) -> Result<Self, Denied> {
+        if credentials.open_channel(tokens.own) {
+            return Ok(Grant::configured(tokens.channel, May::ALL));
+        }
+        Grant::authorize_hashes(tokens, &credentials.channel_hashes().collect::<Vec<_>>(), intent)
+    }
+
+    /// Like [`Grant::authorize`], for the hashes of the tokens that a client has presented.
+    pub(crate) fn authorize_hashes(tokens: ChannelTokens, given: &[TokenHash], intent: Intent) -> Result<Self, Denied> {
         let ChannelTokens { channel, own, scoped, millis } = tokens;
-        if credentials.open_channel(own) {
+        // Every pair is compared, so that the time does not reveal which one matches.
+        let is_given = |token: &TokenHash| given.iter().fold(false, |is_given, hash| is_given | (hash == token));
+        if is_given(own) {
             return Ok(Grant::configured(channel, May::ALL));
         }
         let wanted = May { receive: intent != Intent::Publish, send: intent != Intent::Subscribe };
-        let mut valid = scoped.of(channel).filter(|token| !token.is_over(millis)).peekable();
-        let given: Vec<TokenHash> = valid.peek().map(|_| credentials.channel_hashes().collect()).unwrap_or_default();
+        let mut has_expired = false;
         let mut found: Option<&Pass> = None;
-        for token in valid {
-            // Every pair is compared, so that the time does not reveal which one matches.
-            let is_given = given.iter().fold(false, |is_given, hash| is_given | (*hash == token.token));
-            if is_given && found.is_none_or(|found| !found.may.includes(wanted)) {
+        for token in scoped.of(channel).filter(|token| is_given(&token.token)) {
+            if token.is_over(millis) {
+                has_expired = true;
+            } else if found.is_none_or(|found| !found.may.includes(wanted)) {
                 found = Some(token);
             }
         }
         match (found, intent) {
-            (None, _) if credentials.offer_channel() => Err(Denied::InvalidToken),
+            (None, _) if has_expired => Err(Denied::ExpiredToken),
+            (None, _) if !given.is_empty() => Err(Denied::InvalidToken),
             (None, _) => Err(Denied::MissingToken),
             (Some(_), Intent::Manage) => Err(Denied::CannotManage),
             (Some(token), Intent::Publish) if !token.may.send => Err(Denied::CannotPublish),
             (Some(token), Intent::Subscribe) if !token.may.receive => Err(Denied::CannotSubscribe),
-            (Some(token), _) => Ok(Grant { channel, permissions: token.may, token: Some(token.id) }),
+            (Some(token), _) => Ok(Grant { token: Some(token.id), ..Grant::configured(channel, token.may) }),
         }
     }
 
@@ -82,6 +117,16 @@ impl Grant {
 
     pub(crate) fn permissions(&self) -> May {
         self.permissions
+    }
+
+    /// The user of a named channel, if the client has presented a JWT.
+    pub(crate) fn identity(&self) -> Option<&Arc<Identity>> {
+        self.identity.as_ref()
+    }
+
+    /// Whether the permissions must be checked again when the user presents a new JWT.
+    pub(crate) fn is_by_rights(&self) -> bool {
+        self.is_by_rights
     }
 
     /// The scoped token behind the grant, which may expire or be revoked.

@@ -1,5 +1,7 @@
 //! Authentication and admission limits.
 
 pub mod admission;
+pub(crate) mod channel_pattern;
 pub(crate) mod grant;
+pub(crate) mod identity;
 pub mod tokens;

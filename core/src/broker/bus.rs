@@ -9,6 +9,7 @@ use super::interface::{AdapterId, Batch, BrokerEvent, ControlRequest, Key, Notif
 use super::page::StoredBatch;
 use super::router::Router;
 use super::table::{Local, Receiver, SlotIndex};
+use crate::access::authenticator::Current;
 use crate::action::{Action, Actions};
 use crate::auth::tokens::PassId;
 use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
@@ -40,6 +41,9 @@ pub(super) enum Timer {
     Token(ChannelId, PassId),
     /// Something in a history expires.
     History(ChannelId),
+    /// The JWT of a connection expires.
+    User(ConnId),
+    Keys,
     Rebalance,
     Replication,
     Webhook(ChannelId, HookId),
@@ -159,7 +163,11 @@ pub(super) struct Bus<'a> {
     pub(super) common: &'a mut Common,
 }
 
-impl Bus<'_> {
+impl<'a> Bus<'a> {
+    pub(super) fn current(&self) -> Current<'a> {
+        Current { now: self.now, millis: self.router.scribe.millis(), catalogue: self.catalogue }
+    }
+
     pub(super) fn emit(&mut self, event: BrokerEvent) {
         self.common.events.push_back(event);
     }

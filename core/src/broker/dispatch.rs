@@ -134,6 +134,8 @@ impl Broker {
                 }
             }
             Timer::Token(channel, token) => self.token_users.on_timer(bus, channel, token),
+            Timer::User(conn) => self.users.on_timer(bus, conn),
+            Timer::Keys => self.key_waiters.on_timer(bus),
             Timer::History(channel) => self.replication.expire(bus, channel),
             Timer::Rebalance => {
                 if self.rebalance.on_timer(bus, &mut self.replication) {

@@ -10,6 +10,7 @@ use super::page::{StoredBatch, batches};
 use super::router::Sender;
 use super::table::{Receiver, SlotIndex};
 use crate::auth::grant::Grant;
+use crate::auth::identity::TokenError;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
 use crate::client_memory::Charge;
@@ -83,7 +84,7 @@ impl Sink {
 }
 
 /// A request for a subscription. A client whose grant only allows publishing is admitted without one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Subscribe {
     pub(crate) grant: Grant,
     /// The address that the client counts towards.
@@ -152,6 +153,9 @@ pub(crate) enum Rejection {
     NoChannel,
     /// Its token expired or was revoked while it waited.
     TokenEnded,
+    /// The same for its JWT.
+    JwtExpired,
+    JwtRevoked,
     /// The cluster cannot decide now.
     Unavailable,
 }
@@ -259,6 +263,8 @@ pub(crate) enum Notification {
     Metrics(Box<Metrics>),
     Webhooks(Vec<HookState>),
     UrlResponse(Result<UrlAnswer, String>),
+    /// A load of the key set has ended or timed out. The token must be verified again.
+    KeysLoaded,
     /// A subscription to a named channel is confirmed.
     Subscribed(ChannelId),
     /// The presence channel with this name has no room for the client.
@@ -335,6 +341,8 @@ pub(crate) enum BrokerEvent {
     Gap(ConnId),
     /// The scoped token that a connection uses has expired or was revoked.
     TokenEnded(ConnId),
+    /// The same for its JWT.
+    IdentityEnded(ConnId, TokenError),
     /// A channel no longer exists. `conns` are the connections of its clients.
     ChannelRemoved {
         channel: ChannelId,

@@ -17,6 +17,7 @@ pub mod flow_control;
 pub mod history;
 mod interest;
 pub(crate) mod interface;
+mod key_waiters;
 mod lifecycle;
 pub(crate) mod named;
 pub mod owner;
@@ -33,25 +34,32 @@ mod subscriptions;
 pub mod table;
 #[cfg(test)]
 mod tests;
+mod users;
 pub(crate) mod webhooks;
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::access::authenticator::{Authenticator, Current};
+use crate::access::namespaces::Namespaces;
+use crate::access::{Access, Principal, Reload, authorization};
 use crate::auth::admission::Credentials;
 use crate::auth::grant::{ChannelTokens, Denied, Grant, Intent};
-use crate::auth::tokens::Only;
+use crate::auth::identity::{Identity, TokenError};
+use crate::auth::tokens::{May, Only};
 use crate::base::cursor::{Cursor, Resume};
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::time::Time;
 use crate::client_memory::Exhausted;
-use crate::config::Config;
+use crate::config::{Config, JwtSettings, Options};
 use crate::context::Cx;
 use crate::hooks::{CallId, UrlRequest};
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::members::Members;
+use crate::model::name::ChannelRef;
 use crate::model::operator::{DiskTrouble, Operation};
 use crate::model::refusal::Refusal;
 use crate::peer::note::Whisper;
@@ -66,6 +74,7 @@ use calls::Caller;
 use control::{ControlRequests, Proposer};
 use epochs::Epochs;
 use interface::{AdapterId, Admitted, Key, NO_CONNECTION, Replay, Role, ShardAddr, Sink, Subscribe, Subscribing, Tag};
+use key_waiters::KeyWaiters;
 use named::{NamedChannels, SubscribeNamed};
 use publishes::{Publisher, Publishes};
 use readers::{Backlog, Readers};
@@ -77,6 +86,7 @@ use statistics::{Purpose, Statistics};
 use status::Status;
 use subscriptions::Subscriptions;
 use table::Local;
+use users::UserConnections;
 use webhooks::Webhooks;
 
 /// The optional capabilities that the adapters of a node need.
@@ -106,7 +116,11 @@ impl Shared {
 pub(crate) struct Broker {
     shared: Shared,
     subscriptions: Subscriptions,
+    authenticator: Box<Authenticator>,
+    namespaces: Arc<Namespaces>,
+    key_waiters: KeyWaiters,
     token_users: TokenUsers,
+    users: UserConnections,
     publishes: Publishes,
     readers: Readers,
     replication: Replication,
@@ -128,7 +142,11 @@ impl Broker {
         Broker {
             subscriptions: Subscriptions::new(router.shard(), config),
             shared: Shared { router, catalogue: Catalogue::new(), common: Common::new(capabilities.named_channels) },
+            authenticator: Box::new(Authenticator::new(config, &JwtSettings::default())),
+            namespaces: Arc::default(),
+            key_waiters: KeyWaiters::default(),
             token_users: TokenUsers::default(),
+            users: UserConnections::default(),
             publishes: Publishes::default(),
             readers: Readers::default(),
             replication: Replication::new(config, is_alone),
@@ -140,6 +158,17 @@ impl Broker {
             rebalance: Rebalance::default(),
             status: Status::new(is_alone, config.shards),
             postponed: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn configure(&mut self, config: &Config, options: &Options) {
+        *self.authenticator = Authenticator::new(config, &options.jwt);
+        self.namespaces = Arc::new(Namespaces::of(options, config));
+    }
+
+    pub(crate) fn reload(&mut self, cx: &mut Cx, reload: Reload) {
+        if reload.apply(cx.now, &mut self.namespaces, &mut self.authenticator) {
+            self.key_waiters.on_loaded(&mut self.shared.bus(cx));
         }
     }
 
@@ -197,14 +226,86 @@ impl Broker {
         self.status.disk_trouble()
     }
 
+    // Users.
+
+    pub(crate) fn namespaces(&self) -> &Namespaces {
+        &self.namespaces
+    }
+
+    fn current(&self) -> Current<'_> {
+        Current { now: self.shared.router.scribe.now, millis: self.millis(), catalogue: self.catalogue() }
+    }
+
+    /// Verifies the credentials of a request.
+    pub(crate) fn authenticate(&mut self, credentials: &Credentials) -> Result<Principal, TokenError> {
+        let principal = self.authenticator.authenticate(credentials, self.current())?;
+        self.authenticator.remember(credentials, &principal, self.shared.router.scribe.now);
+        Ok(principal)
+    }
+
+    /// Returns the text of the JWT among the credentials, without verifying it.
+    pub(crate) fn find_jwt<'c>(&self, credentials: &'c Credentials) -> Result<Option<&'c str>, TokenError> {
+        self.authenticator.find_jwt(credentials)
+    }
+
+    pub(crate) fn verify_token(&self, token: &str) -> Result<Arc<Identity>, TokenError> {
+        self.authenticator.verify(token, self.current())
+    }
+
+    /// After [`TokenError::KeysPending`]. [`Notification::KeysLoaded`] follows within five seconds.
+    pub(crate) fn await_keys(&mut self, cx: &mut Cx, tag: Tag) {
+        let until = self.authenticator.wait_for_keys(cx.now, cx.out);
+        self.key_waiters.add(&mut self.shared.bus(cx), tag, until);
+    }
+
+    pub(crate) fn authorize_as(
+        &self,
+        principal: &Principal,
+        channel: &ChannelRef,
+        intent: Intent,
+    ) -> Result<Access, Denied> {
+        authorization::authorize(&self.namespaces, self.current(), principal, channel, intent)
+    }
+
+    /// What the client of a single channel may do with a new JWT. `None` if its access rests on another token.
+    pub(crate) fn refreshed_permissions(&self, sender: &Sender, identity: &Identity) -> Option<May> {
+        let name = self.catalogue().name_of(sender.channel).filter(|_| self.users.is_by_rights(sender.conn))?;
+        Some(authorization::permissions(&self.namespaces, Some(identity), name))
+    }
+
+    /// Reports [`BrokerEvent::IdentityEnded`] when the JWT expires or is revoked. It replaces the connection's earlier one, and
+    /// applies until [`Broker::unwatch_token`].
+    pub(crate) fn watch_user(&mut self, cx: &mut Cx, conn: ConnId, identity: &Arc<Identity>) {
+        let is_by_rights = self.users.is_by_rights(conn);
+        self.users.watch(&mut self.shared.bus(cx), conn, identity, is_by_rights);
+    }
+
+    #[inline]
+    pub(crate) fn identity_of(&self, conn: ConnId) -> Option<&Arc<Identity>> {
+        self.users.identity(conn)
+    }
+
+    /// The connections of a user on this shard, including those with a pending request.
+    pub(crate) fn connections_of(&self, user: &Arc<str>) -> Vec<ConnId> {
+        self.users.of(user).collect()
+    }
+
     // Clients.
 
+    /// Authorizes a request about an existing channel.
     pub(crate) fn authorize(
         &self,
         channel: ChannelId,
         credentials: &Credentials,
         intent: Intent,
     ) -> Result<Grant, Denied> {
+        if self.catalogue().name_of(channel).is_some() {
+            let principal = self.authenticator.authenticate(credentials, self.current()).map_err(Denied::Token)?;
+            return match self.authorize_as(&principal, &ChannelRef::Id(channel), intent)? {
+                Access::Granted(grant) => Ok(grant),
+                Access::Create(_) => Err(Denied::NoNamedChannel),
+            };
+        }
         let own = &self.catalogue().get(channel).ok_or(Denied::NoChannel)?.channel.token;
         Grant::authorize(
             ChannelTokens { channel, own, scoped: self.catalogue().passes(), millis: self.millis() },
@@ -273,6 +374,7 @@ impl Broker {
             );
         } else if let Some(conn) = sink.conn() {
             self.token_users.watch(bus, conn, &admitted.request.grant);
+            self.users.watch_grant(bus, conn, &admitted.request.grant);
         }
         subscriptions::activate(bus, &mut self.readers, adapter, admitted, sink)
     }
@@ -296,11 +398,14 @@ impl Broker {
 
     /// Reports [`BrokerEvent::TokenEnded`] for a pending request when its token ends.
     pub(crate) fn watch_token(&mut self, cx: &mut Cx, conn: ConnId, grant: &Grant) {
-        self.token_users.watch(&mut self.shared.bus(cx), conn, grant);
+        let bus = &mut self.shared.bus(cx);
+        self.token_users.watch(bus, conn, grant);
+        self.users.watch_grant(bus, conn, grant);
     }
 
     pub(crate) fn unwatch_token(&mut self, conn: ConnId) {
         self.token_users.unwatch(&mut self.shared.common, conn);
+        self.users.unwatch(&mut self.shared.common, conn);
     }
 
     // Flow control.

@@ -23,7 +23,7 @@ use crate::wire::message::Kind;
 use crate::wire::meta::MetaRef;
 
 /// A publisher without a subscription.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Publisher {
     /// Its key comes from `Broker::next_key` or `Broker::next_requester`.
     pub(crate) tag: Tag,
@@ -69,7 +69,7 @@ pub(super) struct Publishes {
 }
 
 fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, Way)> {
-    let Publisher { tag, grant, conn } = *publisher;
+    let Publisher { tag, ref grant, conn } = *publisher;
     debug_assert!(grant.permissions().send, "the grant was not requested for publishing");
     let channel = grant.channel();
     interest::record_use(bus, channel);

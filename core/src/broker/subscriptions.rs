@@ -18,6 +18,7 @@ use super::router::Sender;
 use super::table::{Entry, Receiver, SlotIndex, Way};
 use crate::auth::admission::{Headcount, SerialCipher, Verdict};
 use crate::auth::grant::Grant;
+use crate::auth::identity::TokenError;
 use crate::auth::tokens::May;
 use crate::base::cursor::Since;
 use crate::base::id::{ChannelId, ClientId, GATE, ShardId};
@@ -187,7 +188,7 @@ impl Subscriptions {
     /// All peers know of this shard's interest.
     pub(super) fn request_admission(&mut self, bus: &mut Bus, key: Key) {
         if let Some(pending) = self.pending.get_mut(&key) {
-            let (epoch, Subscribe { grant, from, pull, .. }) = (bus.epoch(), pending.request);
+            let (epoch, &Subscribe { ref grant, from, pull, .. }) = (bus.epoch(), &pending.request);
             pending.asked = Some(epoch);
             let (client, channel, sits) = (pending.client, grant.channel(), pending.is_subscriber());
             match pending.role {
@@ -306,7 +307,11 @@ impl Subscriptions {
                 Rejection::NodeFull => bus.limit_reached(Limit::Clients),
                 Rejection::AddressFull => bus.limit_reached(Limit::ClientsPerAddress),
                 Rejection::ChannelFull => bus.limit_reached(Limit::ChannelClients),
-                Rejection::NoChannel | Rejection::TokenEnded | Rejection::Unavailable => {}
+                Rejection::NoChannel
+                | Rejection::TokenEnded
+                | Rejection::JwtExpired
+                | Rejection::JwtRevoked
+                | Rejection::Unavailable => {}
             }
             bus.notify(Tag { adapter, key }, Notification::Rejected(rejection));
         }
@@ -333,13 +338,20 @@ impl Subscriptions {
     /// Removes a pending subscription, and rejects it if its token has ended in the meantime.
     fn take(&mut self, bus: &mut Bus, key: Key) -> Option<Pending> {
         let mut pending = self.pending.remove(&key)?;
-        let (grant, millis) = (pending.request.grant, bus.router.scribe.millis());
+        let (grant, millis) = (&pending.request.grant, bus.router.scribe.millis());
         if let Some(token) = grant.token()
             && bus.catalogue.get(grant.channel()).is_some()
             && bus.catalogue.passes().get(grant.channel(), token).is_none_or(|token| token.is_over(millis))
             && let Some(adapter) = pending.adapter.take()
         {
             bus.notify(Tag { adapter, key }, Notification::Rejected(Rejection::TokenEnded));
+        }
+        if let Some(Err(error)) = grant.identity().map(|identity| bus.current().check(identity))
+            && let Some(adapter) = pending.adapter.take()
+        {
+            let rejection =
+                if let TokenError::Revoked(_) = error { Rejection::JwtRevoked } else { Rejection::JwtExpired };
+            bus.notify(Tag { adapter, key }, Notification::Rejected(rejection));
         }
         Some(pending)
     }

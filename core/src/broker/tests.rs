@@ -155,9 +155,9 @@ fn messages(notifications: &[Notification]) -> Vec<&[u8]> {
 fn a_message_reaches_direct_sinks_and_adapters_and_its_receipt_counts_both() {
     let mut rig = Rig::new(1);
     let grant = rig.create(Pattern::PubSub, None, None);
-    rig.subscribe(grant, Sink::Direct { conn: conn(1), form: Form::Frames }).unwrap();
-    rig.subscribe(grant, Sink::Adapter(Some(conn(2)))).unwrap();
-    let notifications = rig.publish(grant, "hi");
+    rig.subscribe(grant.clone(), Sink::Direct { conn: conn(1), form: Form::Frames }).unwrap();
+    rig.subscribe(grant.clone(), Sink::Adapter(Some(conn(2)))).unwrap();
+    let notifications = rig.publish(grant.clone(), "hi");
     assert_eq!(messages(&notifications), [b"hi"]);
     assert!(notifications.iter().any(|one| matches!(one, Notification::Published { cursor: None, clients: 2 })));
     let sent = rig
@@ -171,18 +171,19 @@ fn a_message_reaches_direct_sinks_and_adapters_and_its_receipt_counts_both() {
 fn an_adapter_gets_the_history_and_then_live_messages() {
     let mut rig = Rig::new(1);
     let grant = rig.create(Pattern::PubSub, None, HISTORY);
-    rig.publish(grant, "old");
-    let replay = rig.subscribe(grant, Sink::Adapter(Some(conn(1)))).unwrap().1.unwrap();
+    rig.publish(grant.clone(), "old");
+    let replay = rig.subscribe(grant.clone(), Sink::Adapter(Some(conn(1)))).unwrap().1.unwrap();
     assert!(replay.is_live);
     assert_eq!(replay.batches().map(|batch| batch.frames).collect::<Vec<_>>(), [text_frame(b"old")]);
-    assert_eq!(messages(&rig.publish(grant, "new")), [b"new"]);
+    assert_eq!(messages(&rig.publish(grant.clone(), "new")), [b"new"]);
 }
 
 #[test]
 fn a_subscriber_without_echo_catches_up_past_pages_of_its_own_messages() {
     let mut rig = Rig::new(1);
     let grant = rig.create(Pattern::PubSub, None, Some(Retention { size: 10, bytes: 1 << 20, ttl_ms: 1_000 }));
-    let request = Subscribe { grant, from: FROM, echo: false, pull: true, since: Since::All, once: false };
+    let request =
+        Subscribe { grant: grant.clone(), from: FROM, echo: false, pull: true, since: Since::All, once: false };
     let (sender, _) = rig.subscribe_with(request, Sink::Direct { conn: conn(1), form: Form::Frames }).unwrap();
     rig.call(|broker, cx| broker.subscriber_flushed(cx, &sender, usize::MAX));
     for _ in 0..4 {
@@ -192,7 +193,7 @@ fn a_subscriber_without_echo_catches_up_past_pages_of_its_own_messages() {
         });
         rig.notifications();
     }
-    rig.publish(grant, "from another client");
+    rig.publish(grant.clone(), "from another client");
 
     // Pages that write nothing are followed by no further `Flushed`.
     rig.call(|broker, cx| broker.subscriber_flushed(cx, &sender, 0));
@@ -207,7 +208,7 @@ fn a_subscriber_without_echo_catches_up_past_pages_of_its_own_messages() {
 fn an_adapter_gets_its_echo_and_a_client_that_may_only_receive_is_refused() {
     let mut rig = Rig::new(1);
     let grant = rig.create(Pattern::Echo, None, None);
-    let (sender, _) = rig.subscribe(grant, Sink::Adapter(Some(conn(1)))).unwrap();
+    let (sender, _) = rig.subscribe(grant.clone(), Sink::Adapter(Some(conn(1)))).unwrap();
     let mut publish = |only| {
         rig.call(|broker, cx| {
             broker.publish(cx, &sender, only, Kind::Text, Payload::Borrowed(b"hi"));
@@ -223,17 +224,17 @@ fn an_adapter_gets_its_echo_and_a_client_that_may_only_receive_is_refused() {
 fn a_client_that_disconnects_makes_room_under_the_limit() {
     let mut rig = Rig::new(1);
     let grant = rig.create(Pattern::PubSub, Some(1), None);
-    let (first, _) = rig.subscribe(grant, Sink::Adapter(None)).unwrap();
-    assert_eq!(rig.subscribe(grant, Sink::Adapter(None)).err(), Some(Rejection::ChannelFull));
+    let (first, _) = rig.subscribe(grant.clone(), Sink::Adapter(None)).unwrap();
+    assert_eq!(rig.subscribe(grant.clone(), Sink::Adapter(None)).err(), Some(Rejection::ChannelFull));
     rig.call(|broker, cx| broker.disconnect(cx, &first, FROM));
-    assert!(rig.subscribe(grant, Sink::Adapter(None)).is_ok());
+    assert!(rig.subscribe(grant.clone(), Sink::Adapter(None)).is_ok());
 }
 
 #[test]
 fn a_removed_channel_reports_its_subscribers_and_its_publishers() {
     let mut rig = Rig::new(1);
     let grant = rig.create(Pattern::PubSub, None, None);
-    rig.subscribe(grant, Sink::Adapter(Some(conn(1)))).unwrap();
+    rig.subscribe(grant.clone(), Sink::Adapter(Some(conn(1)))).unwrap();
     rig.subscribe(Grant::configured(grant.channel(), May { receive: false, send: true }), Sink::Adapter(Some(conn(2))))
         .unwrap();
     rig.call(|broker, cx| broker.apply(cx, &Command::Delete { id: grant.channel(), why: Removal::Deleted }));
@@ -245,7 +246,7 @@ fn an_expired_message_that_waits_for_its_replica_does_not_spin_the_shard() {
     let mut rig = Rig::new(2);
     let grant = rig.create(Pattern::PubSub, None, HISTORY);
     let channel = grant.channel();
-    rig.publish(grant, "hi");
+    rig.publish(grant.clone(), "hi");
     // The replica confirms the empty log, and never the message.
     let (to, epoch, end) =
         (rig.broker.addr(), rig.broker.members().epoch(), rig.broker.replication.log(channel).unwrap().end());

@@ -88,3 +88,22 @@ impl ClientCommand {
         !matches!(self, ClientCommand::Completions | ClientCommand::Man)
     }
 }
+
+/// A command that is not a variant of [`ClientCommand`], which is exhaustive. See [`Options::command`](super::Options::command).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum ExtraCommand {
+    /// Sign a JWT.
+    Jwt,
+}
+
+impl ExtraCommand {
+    /// Each command with its name and description, as `--help` lists them.
+    pub const ALL: &[(ExtraCommand, &'static str, &'static str)] =
+        &[(ExtraCommand::Jwt, "jwt", "sign a user's token for development")];
+
+    /// The command with this name, ignoring case.
+    pub(super) fn named(name: &str) -> Option<Self> {
+        Self::ALL.iter().find(|(_, known, _)| is_same_name(known, name)).map(|(command, _, _)| *command)
+    }
+}

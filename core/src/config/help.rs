@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::commands::ClientCommand;
+use super::commands::{ClientCommand, ExtraCommand};
 use super::settings::{Setting, settings};
 
 /// The maximum width of the help.
@@ -32,6 +32,9 @@ pub fn help_of(program: &str) -> String {
     for (command, name, meaning) in ClientCommand::ALL {
         let names = command.alias().map_or_else(|| name.to_owned(), |alias| format!("{name}, {alias}"));
         line(&mut out, format_args!("  {names:<14}  {meaning}"));
+    }
+    for (_, name, meaning) in ExtraCommand::ALL {
+        line(&mut out, format_args!("  {name:<14}  {meaning}"));
     }
     out.push_str("\nexample, with a node running in another terminal:\n");
     for example in FIRST_MESSAGE {

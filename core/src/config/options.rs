@@ -1,6 +1,8 @@
 //! Settings beside [`Config`], whose fields are all public and therefore fixed.
 
-use super::{Config, Listener, MIB};
+use std::path::Path;
+
+use super::{Config, ExtraCommand, JwtSettings, KeySource, Listener, MIB, NamespaceSource};
 
 /// The default of `WRS_CLIENT_MEMORY` in bytes, unless the largest message needs more.
 const CLIENT_MEMORY_DEFAULT: usize = 256 * MIB;
@@ -12,6 +14,9 @@ pub(super) const MESSAGES_MIN: usize = 8;
 pub struct Options {
     pub(crate) client_memory: Option<usize>,
     pub(crate) listeners: Vec<Listener>,
+    pub(crate) command: Option<(ExtraCommand, Vec<String>)>,
+    pub(crate) jwt: JwtSettings,
+    pub(crate) namespaces: NamespaceSource,
 }
 
 impl Options {
@@ -23,6 +28,22 @@ impl Options {
     /// Returns the listeners of `WRS_LISTEN`, in the order in which they were written.
     pub fn listeners(&self) -> &[Listener] {
         &self.listeners
+    }
+
+    /// Returns the command and its arguments if the command line has an [`ExtraCommand`]. It replaces
+    /// [`Parsed::command`](super::Parsed::command), which is then `Help`.
+    pub fn command(&self) -> Option<(ExtraCommand, &[String])> {
+        self.command.as_ref().map(|(command, arguments)| (*command, arguments.as_slice()))
+    }
+
+    /// Returns `WRS_JWT_KEYS`.
+    pub fn jwt_keys(&self) -> Option<&KeySource> {
+        self.jwt.keys.as_ref()
+    }
+
+    /// Returns `WRS_NAMESPACES` if it names a file.
+    pub fn namespaces_path(&self) -> Option<&Path> {
+        self.namespaces.path.as_deref()
     }
 
     /// One of `parts` equal parts of the default `WRS_CLIENT_MEMORY`, or more if the largest message needs it.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fmt;
 
-use super::commands::ClientCommand;
+use super::commands::{ClientCommand, ExtraCommand};
 use super::draft::{Conflict, Draft};
 use super::options::Options;
 use super::table::{self, Variable};
@@ -37,12 +37,14 @@ impl Command {
     fn asks_for_text(&self) -> bool {
         match self {
             Command::Help | Command::Version => true,
-            Command::Client(command, arguments) => {
-                !command.needs_node() || matches!(&arguments[..], [only] if only == "--help" || only == "-h")
-            }
+            Command::Client(command, arguments) => !command.needs_node() || asks_for_help(arguments),
             Command::Serve => false,
         }
     }
+}
+
+fn asks_for_help(arguments: &[String]) -> bool {
+    matches!(arguments, [only] if only == "--help" || only == "-h")
 }
 
 /// What command line and environment say.
@@ -186,10 +188,12 @@ impl Options {
         host: &HostFacts,
     ) -> Result<(Parsed, Options), ConfigError> {
         let mut flags = Texts::new();
-        let command = read_args(texts_of(args)?, &mut flags)?;
+        let mut extra = None;
+        let command = read_args(texts_of(args)?, &mut flags, &mut extra)?;
         let mut warnings = Vec::new();
-        if command.asks_for_text() {
-            return Ok((Parsed { command, config: Config::default(), warnings }, Options::default()));
+        if extra.as_ref().map_or(command.asks_for_text(), |(_, arguments)| asks_for_help(arguments)) {
+            let options = Options { command: extra, ..Options::default() };
+            return Ok((Parsed { command, config: Config::default(), warnings }, options));
         }
         let mut texts = read_env(env, &mut warnings)?;
         texts.extend(flags);
@@ -203,7 +207,7 @@ impl Options {
                 allowed,
             })?;
         }
-        let options = draft.options.clone();
+        let options = Options { command: extra, ..draft.options.clone() };
         let config = draft.finish(host, &mut warnings)?;
         Ok((Parsed { command, config, warnings }, options))
     }
@@ -228,7 +232,11 @@ fn texts_of(args: impl IntoIterator<Item = OsString>) -> Result<Vec<String>, Con
 }
 
 /// Reads flags into `texts` up to a client command, whose arguments are its own.
-fn read_args(args: Vec<String>, texts: &mut Texts) -> Result<Command, ConfigError> {
+fn read_args(
+    args: Vec<String>,
+    texts: &mut Texts,
+    extra: &mut Option<(ExtraCommand, Vec<String>)>,
+) -> Result<Command, ConfigError> {
     let mut args = args.into_iter().zip(1..).peekable();
     let mut serve_seen = false;
     let mut flag_before: Option<&Variable> = None;
@@ -255,7 +263,13 @@ fn read_args(args: Vec<String>, texts: &mut Texts) -> Result<Command, ConfigErro
             }
             name if !serve_seen && is_same_name(name, "serve") => serve_seen = true,
             name if !serve_seen && is_same_name(name, "help") => {
-                return help_of(args.next().map(|(name, _)| name), position + 1);
+                let name = args.next().map(|(name, _)| name);
+                *extra = name.as_deref().and_then(ExtraCommand::named).map(|it| (it, vec!["--help".to_owned()]));
+                return help_of(name.filter(|_| extra.is_none()), position + 1);
+            }
+            name if !serve_seen && ExtraCommand::named(name).is_some() => {
+                *extra = ExtraCommand::named(name).map(|command| (command, args.map(|(arg, _)| arg).collect()));
+                return Ok(Command::Help);
             }
             name if !serve_seen && is_same_name(name, "version") => return Ok(Command::Version),
             name => match ClientCommand::named(name).filter(|_| !serve_seen) {
@@ -302,6 +316,7 @@ fn help_of(name: Option<String>, position: usize) -> Result<Command, ConfigError
 fn unknown_command(name: &str, position: usize) -> ConfigError {
     let known =
         ClientCommand::ALL.into_iter().flat_map(|(command, known, _)| command.alias().into_iter().chain([known]));
+    let known = known.chain(ExtraCommand::ALL.iter().map(|(_, known, _)| *known));
     let known = known.chain(["serve", "help", "version"]).map(str::to_owned);
     ConfigError::UnknownCommand { position, meant: nearest(name, known) }
 }

@@ -3,6 +3,7 @@
 //! Parser and `--help` both read this table, so that neither can know a variable which the other does not.
 
 use super::draft::Draft;
+use super::jwt;
 use super::rules::Rules;
 use super::value::{self as v, Read};
 use crate::base::text::{self, is_same_name};
@@ -114,6 +115,7 @@ const RATE_MAX: u64 = 1_000_000_000;
 pub(super) const TABLE: &[(&str, &[Variable])] = &[
     ("Service", SERVICE),
     ("Authentication", AUTHENTICATION),
+    ("Users and namespaces", USERS),
     ("TLS", TLS),
     ("Limits", LIMITS),
     ("Timeouts", TIMES),
@@ -200,6 +202,76 @@ const AUTHENTICATION: &[Variable] = &[
         |d, t| put(&mut d.auth_rules, Rules::parse(t).map(Some).map_err(|error| error.to_string())),
     )
     .aliases(&["WRS_AUTH_RESSOURCES"]),
+];
+
+const USERS: &[Variable] = &[
+    value(
+        "WRS_NAMESPACES",
+        "JSON|PATH",
+        "none",
+        "Settings and access rules for named channels, as JSON or the path of a JSON file. A file is reloaded on \
+         SIGHUP. Must be the same on all nodes. Requires WRS_AUTH.",
+        |d, t| put(&mut d.options.namespaces, jwt::namespaces(t)),
+    ),
+    value(
+        "WRS_JWT_SECRET",
+        "SECRET",
+        "none",
+        "Secret that verifies HS256 tokens, at least 32 bytes. Requires WRS_AUTH.",
+        |d, t| put(&mut d.options.jwt.secret, jwt::secret(t)),
+    )
+    .secret(),
+    value(
+        "WRS_JWT_SECRET_OLD",
+        "SECRET",
+        "none",
+        "Previous JWT secret, still accepted while you rotate the secret.",
+        |d, t| put(&mut d.options.jwt.old_secret, jwt::secret(t)),
+    )
+    .secret(),
+    value(
+        "WRS_JWT_KEYS",
+        "URL|PATH",
+        "none",
+        "JWK set that verifies RS256, ES256 and EdDSA tokens. Reloaded every 5 minutes and on SIGHUP. Requires \
+         WRS_AUTH. A URL also requires WRS_JWT_ISSUER and WRS_JWT_AUDIENCE.",
+        |d, t| put(&mut d.options.jwt.keys, jwt::key_source(t)),
+    )
+    .secret(),
+    value("WRS_JWT_ISSUER", "TEXT", "none", "Value that the claim iss of every token must equal.", |d, t| {
+        put(&mut d.options.jwt.issuer, Ok(Some(t.to_owned())))
+    }),
+    value(
+        "WRS_JWT_AUDIENCE",
+        "TEXT",
+        "none",
+        "Value that the claim aud of every token must equal or contain. If unset, tokens with aud are refused.",
+        |d, t| put(&mut d.options.jwt.audience, Ok(Some(t.to_owned()))),
+    ),
+    value("WRS_JWT_USER", "CLAIM", "sub", "Claim that identifies the user, as a name or a JSON pointer.", |d, t| {
+        put(&mut d.options.jwt.user_claim, Ok(t.to_owned()))
+    }),
+    value(
+        "WRS_JWT_INFO",
+        "CLAIMS",
+        "none",
+        "Claims that presence shows for a token without wrs.info. Separate them with spaces or commas.",
+        |d, t| put(&mut d.options.jwt.info_claims, jwt::claims(t)),
+    ),
+    value(
+        "WRS_JWT_MAX_TTL",
+        "DURATION",
+        "7d",
+        "Maximum lifetime of a token (exp minus iat). A bare number is in seconds.",
+        |d, t| put(&mut d.options.jwt.max_ttl, jwt::duration(t, 1, 3_650)),
+    ),
+    value(
+        "WRS_JWT_LEEWAY",
+        "DURATION",
+        "5s",
+        "Tolerance for clock differences when checking exp, nbf and iat. A bare number is in seconds.",
+        |d, t| put(&mut d.options.jwt.leeway, jwt::duration(t, 0, 1)),
+    ),
 ];
 
 const TLS: &[Variable] = &[

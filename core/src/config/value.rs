@@ -115,7 +115,7 @@ fn items(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// A list of at most [`LIST_MAX`].
-fn list<T>(text: &str, read: impl Fn(&str) -> Option<T>, allowed: &str) -> Read<Vec<T>> {
+pub(super) fn list<T>(text: &str, read: impl Fn(&str) -> Option<T>, allowed: &str) -> Read<Vec<T>> {
     let items: Option<Vec<T>> = items(text).take(LIST_MAX + 1).map(read).collect();
     items
         .filter(|items| items.len() <= LIST_MAX)

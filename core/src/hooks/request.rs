@@ -61,6 +61,11 @@ impl UrlRequest {
         UrlRequest::new(url, [head.into(), Bytes::new()], true)
     }
 
+    /// Downloads a document.
+    pub fn get(url: &Url) -> Self {
+        UrlRequest::new(url, [(head("GET", &url.target(), url) + "\r\n").into(), Bytes::new()], true)
+    }
+
     fn new(url: &Url, bytes: [Bytes; 2], wants_body: bool) -> Self {
         UrlRequest { is_tls: url.is_tls, host: url.host.clone(), port: url.port, bytes, wants_body }
     }

@@ -1,6 +1,10 @@
 //! The interface of a protocol adapter.
 
 use super::clients::ClientDetails;
+use crate::auth::identity::Identity;
+use crate::auth::tokens::{May, Only};
+use std::sync::Arc;
+
 use super::io::{AdapterTimer, Io};
 use crate::base::id::{ConnId, Life};
 use crate::broker::interface::{Key, Notification, Replay};
@@ -52,6 +56,18 @@ pub(crate) trait Adapter {
     /// Closes a client in an orderly way, and releases it with [`Io::release_client`].
     fn close(&mut self, _io: &mut Io, client: ClientInfo, _code: CloseCode, _reason: &str) {
         debug_assert!(false, "{client:?} belongs to an adapter without connected clients");
+    }
+
+    /// A client has a new JWT of the same user, which the broker already watches. Returns false if the client must be closed.
+    ///
+    /// The default is for a client of a single channel, and checks its rights again.
+    fn on_refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {
+        let conn = client.sender.conn;
+        let Some(may) = io.broker.refreshed_permissions(&client.sender, identity) else { return true };
+        // A client that has only been publishing is not subscribed by a refresh.
+        let receive = io.transport.restriction(conn) != Some(Only::Sends);
+        io.transport.restrict(conn, May { receive, send: may.send }.only());
+        if receive { may.receive } else { may.send }
     }
 
     /// A client's connection is gone.

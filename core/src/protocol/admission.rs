@@ -143,6 +143,8 @@ impl From<Rejection> for Problem {
     fn from(rejection: Rejection) -> Self {
         match rejection {
             Rejection::TokenEnded => Problem::token_ended(),
+            Rejection::JwtExpired => Problem::jwt_expired(),
+            Rejection::JwtRevoked => Problem::jwt_revoked(),
             Rejection::NoChannel => Problem::no_channel(),
             Rejection::NodeFull => Problem::unavailable(
                 "The node has reached its client limit (WRS_MAX_CLIENTS). Retry later or on another node.",

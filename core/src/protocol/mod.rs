@@ -30,6 +30,7 @@ mod websocket;
 
 use std::sync::Arc;
 
+use crate::auth::identity::{Identity, TokenError};
 use crate::base::allowance::{Allowance, next_iteration};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
@@ -257,6 +258,11 @@ impl Adapters {
                 Some(stream) => io.respond(stream, Err(Problem::token_ended())),
                 None => self.close(io, conn, CloseCode::TOKEN_OVER, "token revoked or expired"),
             },
+            BrokerEvent::IdentityEnded(conn, error) => io.spawn(match (io.services.requests.tag(conn), error) {
+                (Some(tag), error) => Task::FailRequest(conn, tag, Arc::new(error.into())),
+                (None, TokenError::Revoked(_)) => Task::Close(conn, CloseCode::TOKEN_OVER, "token revoked"),
+                (None, _) => Task::Close(conn, CloseCode::TOKEN_OVER, "token expired"),
+            }),
             BrokerEvent::ChannelRemoved { channel, why, conns } => {
                 fail_requests(io, Some(channel), || Problem::not_found("The channel was deleted or has expired."));
                 let (code, reason) = match why {
@@ -377,6 +383,21 @@ impl Adapters {
             }
         }
         0
+    }
+
+    /// Replaces the JWT of a client. Returns false, and changes nothing, if the client is closing or is not that user's.
+    pub(super) fn refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {
+        let conn = client.sender.conn;
+        if io.broker.identity_of(conn).is_none_or(|old| old.user() != identity.user())
+            || io.services.tasks.pending_close(conn).is_some()
+        {
+            return false;
+        }
+        io.broker.watch_user(&mut io.cx, conn, identity);
+        if !self.with(client.adapter, |adapter| adapter.on_refresh(io, client, identity)) {
+            self.close(io, conn, CloseCode::FORBIDDEN, "the new token does not allow this channel");
+        }
+        true
     }
 
     /// Closes a connection's client, if it has one.

@@ -115,7 +115,7 @@ impl Polls {
 
     fn join_queue(&mut self, io: &mut Io, handshake: Handshake<Duration>, admitted: Admitted) {
         let (conn, key, Subscribe { grant, from, .. }) =
-            (handshake.stream.conn(), Key::of(admitted.client()), *admitted.request());
+            (handshake.stream.conn(), Key::of(admitted.client()), admitted.request().clone());
         let (sender, _) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Adapter(None));
         let source = Source::Queue { client: ClientInfo { adapter: ID, sender, from }, has_left: false };
         self.polls.insert(key, Poll { conn, channel: grant.channel(), source });

@@ -96,7 +96,7 @@ impl Publishers {
         io.defer(request.stream, publisher.tag, id, delay.unwrap_or(io.cx.now + RECEIPT_TIMEOUT));
         let stage = match delay {
             Some(_) => {
-                io.broker.watch_token(&mut io.cx, request.conn(), &grant);
+                io.broker.watch_token(&mut io.cx, request.conn(), &publisher.grant);
                 Stage::DelayedBatch(posted)
             }
             None => send_batch(io, &publisher, &posted),
@@ -121,7 +121,7 @@ impl Publishers {
             .try_charge(if delay.is_some() { body.len() } else { 0 })
             .map_err(|_| io.memory_exhausted())?;
         io.defer(request.stream, publisher.tag, id, delay.unwrap_or(io.cx.now + wait));
-        io.broker.watch_token(&mut io.cx, request.conn(), &grant);
+        io.broker.watch_token(&mut io.cx, request.conn(), &publisher.grant);
         let replies = Replies { wanted, wait, received: Vec::new(), bytes: 0 };
         let stage = match delay {
             Some(_) => Stage::DelayedRequest(body, replies),
@@ -201,7 +201,7 @@ impl Adapter for Publishers {
 
     fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
         let Some(pending) = self.pending.get_mut(&key) else { return };
-        let (publisher, now) = (pending.publisher, io.cx.now);
+        let (publisher, now) = (pending.publisher.clone(), io.cx.now);
         match std::mem::replace(&mut pending.stage, Stage::Receipt) {
             Stage::DelayedBatch(posted) => {
                 // Once the messages are published, the receipt must say so even if the token ends.

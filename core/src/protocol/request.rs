@@ -7,8 +7,9 @@ use ::http::StatusCode;
 use bytes::Bytes;
 
 use super::io::Io;
+use crate::access::Principal;
 use crate::auth::admission::Credentials;
-use crate::auth::grant::{Denied, Grant, Intent};
+use crate::auth::grant::{Grant, Intent};
 use crate::base::cursor::Since;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::Broker;
@@ -37,35 +38,19 @@ pub(super) struct HttpRequest<'r> {
     pub(super) from: IpAddr,
 }
 
-/// Checks the channel tokens of a request.
+/// Checks the tokens of a request about an existing channel.
 pub(super) fn authorize(
     broker: &Broker,
     head: &RequestHead,
     channel: ChannelId,
     intent: Intent,
 ) -> Result<Grant, Problem> {
-    broker.authorize(channel, &Credentials::of(head.target.query(), &head.headers), intent).map_err(|denied| {
-        match denied {
-            Denied::NoChannel => Problem::no_channel(),
-            Denied::MissingToken => Problem::unauthorized(
-                "A channel token is required. Pass it as \"Authorization: Bearer TOKEN\" or as ?token=TOKEN.",
-            ),
-            Denied::InvalidToken => {
-                Problem::unauthorized("The token is not valid for this channel. It may have expired or been revoked.")
-            }
-            Denied::CannotPublish => {
-                Problem::forbidden("This token cannot publish. Use a token with the \"send\" permission.")
-                    .coded("may-not-send")
-            }
-            Denied::CannotSubscribe => {
-                Problem::forbidden("This token cannot receive messages. Use a token with the \"receive\" permission.")
-                    .coded("may-not-receive")
-            }
-            Denied::CannotManage => {
-                Problem::forbidden("This operation requires the channel's own token, not a scoped token.")
-            }
-        }
-    })
+    Ok(broker.authorize(channel, &Credentials::of(head.target.query(), &head.headers), intent)?)
+}
+
+/// Verifies the API token and the JWT of a request, and collects its channel tokens.
+pub(super) fn authenticate(io: &mut Io, head: &RequestHead) -> Result<Principal, Problem> {
+    Ok(io.broker.authenticate(&Credentials::of(head.target.query(), &head.headers))?)
 }
 
 impl<'r> HttpRequest<'r> {

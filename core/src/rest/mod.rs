@@ -12,6 +12,7 @@ mod content_encoding;
 mod cors;
 mod create;
 mod cross_origin;
+mod denied;
 mod guarded;
 mod hooks;
 mod names;

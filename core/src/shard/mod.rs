@@ -96,9 +96,11 @@ impl Shard {
     }
 
     /// Serves the listeners in `options`, whose connections the host reports with
-    /// [`Machine::accepted`](crate::host::Machine::accepted). Call it before the first input.
+    /// [`Machine::accepted`](crate::host::Machine::accepted). It also applies the settings for users and
+    /// namespaces: see [`access::prepare`](crate::access::prepare). Call it before the first input.
     pub fn with_options(mut self, options: &Options) -> Self {
         self.adapters.configure(options);
+        self.broker.configure(&self.config, options);
         self
     }
 

@@ -168,6 +168,17 @@ impl Transport {
         Some(ConnectionState { is_stream: matches!(phase, Phase::Stream(_)), connected, unsent })
     }
 
+    /// What a WebSocket client is limited to, if anything.
+    pub(crate) fn restriction(&self, conn: ConnId) -> Option<Only> {
+        self.sessions.get(conn)?.client()?.only
+    }
+
+    pub(crate) fn restrict(&mut self, conn: ConnId, only: Option<Only>) {
+        if let Some(Phase::Client(client)) = self.sessions.get_mut(conn).map(|session| &mut session.phase) {
+            client.only = only;
+        }
+    }
+
     /// The address of the other end.
     pub(crate) fn peer_address(&self, conn: ConnId) -> Option<IpAddr> {
         self.sessions.get(conn).map(|session| session.from)

@@ -58,6 +58,8 @@ impl CloseCode {
     pub const TOO_SLOW: CloseCode = CloseCode(1013);
     /// The token that let the client in was revoked, or its time is over.
     pub const TOKEN_OVER: CloseCode = CloseCode(4401);
+    /// The client is no longer allowed to use the channel, and should not reconnect.
+    pub const FORBIDDEN: CloseCode = CloseCode(4403);
     /// The channel was deleted.
     pub const CHANNEL_DELETED: CloseCode = CloseCode(4404);
     /// The channel timed out.

@@ -15,6 +15,7 @@ pub(super) struct Response {
     /// Received bytes that have not been decoded yet.
     input: Vec<u8>,
     received: usize,
+    body_max: usize,
     answer: UrlAnswer,
 }
 
@@ -28,15 +29,21 @@ enum State {
 }
 
 impl Response {
-    pub(super) fn new() -> Result<Self, String> {
+    pub(super) fn new(body_max: usize) -> Result<Self, String> {
         let call = call_awaiting_response().ok_or("cannot start the HTTP client")?;
-        Ok(Response { state: State::Head(call), input: Vec::new(), received: 0, answer: UrlAnswer::default() })
+        Ok(Response {
+            state: State::Head(call),
+            input: Vec::new(),
+            received: 0,
+            body_max,
+            answer: UrlAnswer::default(),
+        })
     }
 
     /// Decodes the next bytes of the connection.
     pub(super) fn push(&mut self, bytes: &[u8]) -> Result<(), String> {
         self.received += bytes.len();
-        if self.received > RECEIVED_BYTES_MAX {
+        if self.received > RECEIVED_BYTES_MAX + self.body_max.saturating_sub(ANSWER_BYTES_MAX) {
             return Err(format!("the response headers exceed {} KiB", RECEIVED_BYTES_MAX >> 10));
         }
         self.input.extend_from_slice(bytes);
@@ -72,11 +79,11 @@ impl Response {
 
     fn decode_body(&mut self, mut call: Call<RecvBody>) -> Result<(usize, State), Error> {
         let mut output = [0; ANSWER_BYTES_MAX];
-        let room = output.get_mut(self.answer.body.len()..).unwrap_or_default();
+        let room = output.get_mut(..ANSWER_BYTES_MAX.min(self.body_max - self.answer.body.len())).unwrap_or_default();
         let (used, written) = call.read(&self.input, room)?;
         self.answer.body.extend(room.iter().take(written));
         let has_ended = call.can_proceed() && call.body_mode() != BodyMode::CloseDelimited;
-        if !has_ended && self.answer.body.len() < ANSWER_BYTES_MAX {
+        if !has_ended && self.answer.body.len() < self.body_max {
             return Ok((used, State::Body(call)));
         }
         let must_close = match call.proceed() {
@@ -153,7 +160,7 @@ mod tests {
     use super::*;
 
     fn decode(text: &str, step: usize) -> Result<Response, String> {
-        let mut response = Response::new()?;
+        let mut response = Response::new(ANSWER_BYTES_MAX)?;
         text.as_bytes().chunks(step).try_for_each(|bytes| response.push(bytes))?;
         Ok(response)
     }

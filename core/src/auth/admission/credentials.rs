@@ -150,6 +150,11 @@ impl<'r> Credentials<'r> {
         self.in_scope(Scope::Channel).map(TokenHash::of)
     }
 
+    /// Iterates over the candidates for a channel token or a JWT.
+    pub(crate) fn channel_tokens(&self) -> impl Iterator<Item = &str> {
+        self.in_scope(Scope::Channel)
+    }
+
     /// Checks every candidate, so that timing does not reveal which one matched.
     fn any(&self, scope: Scope, matches: impl Fn(&str) -> bool) -> bool {
         self.in_scope(scope).fold(false, |open, token| open | matches(token))

@@ -50,9 +50,9 @@ impl Reason {
             Reason::Broker(Rejection::AddressFull) => {
                 ("WRS_MAX_CLIENTS_PER_ADDRESS is reached", StatusCode::TOO_MANY_REQUESTS)
             }
-            Reason::Broker(Rejection::Unavailable | Rejection::TokenEnded) => {
-                ("the node or the channel is unavailable", StatusCode::SERVICE_UNAVAILABLE)
-            }
+            Reason::Broker(
+                Rejection::Unavailable | Rejection::TokenEnded | Rejection::JwtExpired | Rejection::JwtRevoked,
+            ) => ("the node or the channel is unavailable", StatusCode::SERVICE_UNAVAILABLE),
         }
     }
 }

@@ -72,6 +72,16 @@ events! {
     Info "refusals-suppressed" RefusalsSuppressed { reason: &'static str, times: u64 }
     /// `PUT /log-level` has set the node's level.
     Warn "log-level-changed" LogLevelChanged { to: Level }
+    /// A token names a key that is not in the key set. The host is asked to load the set again.
+    Debug "jwt-keys-requested" KeysRequested {}
+    /// `WRS_JWT_KEYS` was loaded for the first time, has changed, or works again.
+    Info "jwt-keys-loaded" KeysLoaded { keys: u64 }
+    /// `WRS_JWT_KEYS` could not be loaded. The previous set stays in use.
+    Warn "jwt-keys-failed" KeysFailed { reason: String }
+    /// `WRS_NAMESPACES` was reloaded.
+    Info "namespaces-reloaded" NamespacesReloaded { namespaces: u64 }
+    /// `WRS_NAMESPACES` could not be reloaded. The previous namespaces stay in use.
+    Warn "namespaces-reload-failed" NamespacesReloadFailed { reason: String }
     /// This node did not run for `ms` milliseconds.
     Warn "node-stalled" NodeStalled { ms: u64 }
     /// Pusher webhook events were dropped without being delivered.

@@ -1,0 +1,120 @@
+//! Strict reading of a JSON configuration file: unknown and repeated fields are errors, and each error has a path.
+
+use std::fmt;
+
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use crate::base::text::{is_same_name, shorten};
+
+/// The fields of an object in their order, including repeated ones.
+struct Entries<'j>(Vec<(String, &'j RawValue)>);
+
+impl<'j> Deserialize<'j> for Entries<'j> {
+    fn deserialize<D: Deserializer<'j>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Entries(Vec::new()))
+    }
+}
+
+impl<'j> Visitor<'j> for Entries<'j> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'j>>(mut self, mut object: A) -> Result<Self, A::Error> {
+        while let Some(entry) = object.next_entry()? {
+            self.0.push(entry);
+        }
+        Ok(self)
+    }
+}
+
+/// A value and its path, such as `room.allow[0].may`.
+pub(super) struct Node<'j> {
+    json: &'j str,
+    path: String,
+}
+
+impl<'j> Node<'j> {
+    pub(super) fn root(json: &'j str) -> Result<Self, String> {
+        let root: &RawValue = serde_json::from_str(json).map_err(|error| format!("invalid JSON: {error}"))?;
+        Ok(Node { json: root.get(), path: String::new() })
+    }
+
+    pub(super) fn error(&self, what: impl fmt::Display) -> String {
+        if self.path.is_empty() { what.to_string() } else { format!("{}: {what}", self.path) }
+    }
+
+    pub(super) fn expected(&self, what: &str) -> String {
+        let found = self.json.split_whitespace().collect::<Vec<_>>().join(" ");
+        self.error(format_args!("expected {what}, but found {}", shorten(&found)))
+    }
+
+    pub(super) fn is_object(&self) -> bool {
+        self.json.starts_with('{')
+    }
+
+    /// A string, a number or a boolean.
+    pub(super) fn scalar(&self) -> Option<Value> {
+        serde_json::from_str(self.json).ok().filter(|it: &Value| it.is_string() || it.is_number() || it.is_boolean())
+    }
+
+    /// The content of a string, or any other value as it is written. `5` and `"5"` are thus the same.
+    pub(super) fn text(&self) -> String {
+        serde_json::from_str(self.json).unwrap_or_else(|_| self.json.to_owned())
+    }
+
+    /// Reads a scalar from its text.
+    pub(super) fn read<T>(&self, expected: &str, parse: impl FnOnce(&str) -> Option<T>) -> Result<T, String> {
+        self.scalar().and_then(|_| parse(&self.text())).ok_or_else(|| self.expected(expected))
+    }
+
+    /// The elements of an array. Any other value counts as an array of one.
+    pub(super) fn elements(&self) -> Vec<Node<'j>> {
+        let Ok(elements) = serde_json::from_str::<Vec<&RawValue>>(self.json) else {
+            return vec![Node { json: self.json, path: self.path.clone() }];
+        };
+        let node =
+            |(index, it): (usize, &'j RawValue)| Node { json: it.get(), path: format!("{}[{index}]", self.path) };
+        elements.into_iter().enumerate().map(node).collect()
+    }
+
+    /// The fields of an object with arbitrary names, sorted by name.
+    pub(super) fn entries(&self) -> Result<Vec<(String, Node<'j>)>, String> {
+        let Entries(mut entries) = serde_json::from_str(self.json).map_err(|_| self.expected("an object"))?;
+        entries.sort_by(|a, b| a.0.cmp(&b.0));
+        if let Some(((name, _), _)) = entries.iter().zip(entries.iter().skip(1)).find(|(a, b)| a.0 == b.0) {
+            return Err(self.repeated(name));
+        }
+        let separator = if self.path.is_empty() { "" } else { "." };
+        let path = |name: &str| format!("{}{separator}{}", self.path, shorten(name).escape_debug());
+        Ok(entries.into_iter().map(|(name, it)| (name.clone(), Node { json: it.get(), path: path(&name) })).collect())
+    }
+
+    /// The fields of an object that may only have these names. Case, `-` and `_` are ignored, as in request bodies.
+    pub(super) fn fields<const N: usize>(&self, names: [&str; N]) -> Result<[Option<Node<'j>>; N], String> {
+        let mut fields = [const { None }; N];
+        for (name, node) in self.entries()? {
+            let Some((_, slot)) = names.iter().zip(&mut fields).find(|(known, _)| is_same_name(known, &name)) else {
+                let (name, known) = (shorten(&name), names.join(", "));
+                return Err(self.error(format_args!("unknown field {name:?}; the fields are {known}")));
+            };
+            if slot.replace(node).is_some() {
+                return Err(self.repeated(&name));
+            }
+        }
+        Ok(fields)
+    }
+
+    /// `None` for `null`.
+    pub(super) fn non_null(self) -> Option<Self> {
+        (self.json != "null").then_some(self)
+    }
+
+    fn repeated(&self, name: &str) -> String {
+        self.error(format_args!("{:?} appears more than once", shorten(name)))
+    }
+}

@@ -1,0 +1,28 @@
+//! Users and their rights on named channels: JWTs, key sets and namespaces.
+//!
+//! A host calls [`prepare`] before it creates its shards. To support SIGHUP and a URL in `WRS_JWT_KEYS`, it also passes each
+//! [`Reload`] to them.
+
+pub(crate) mod authenticator;
+pub(crate) mod authorization;
+mod claims;
+mod crypto;
+mod json;
+mod key_cache;
+mod key_set;
+pub(crate) mod namespaces;
+mod principal;
+mod reload;
+mod rules;
+mod sign;
+mod startup;
+mod verifier;
+
+pub(crate) use authorization::Access;
+pub use key_cache::{KEY_RELOAD_INTERVAL, KEY_REQUEST_INTERVAL};
+pub use key_set::KEY_SET_BYTES_MAX;
+pub use namespaces::NAMESPACES_BYTES_MAX;
+pub(crate) use principal::Principal;
+pub use reload::Reload;
+pub use sign::sign;
+pub use startup::prepare;

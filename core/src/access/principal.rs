@@ -1,0 +1,42 @@
+//! Who makes a request: the credentials of a request after verification.
+
+use std::sync::Arc;
+
+use crate::auth::admission::TokenHash;
+use crate::auth::identity::Identity;
+
+/// A client's verified credentials. The default is an anonymous client.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct Principal {
+    pub(super) has_api_token: bool,
+    pub(super) identity: Option<Arc<Identity>>,
+    pub(super) channel_tokens: Vec<TokenHash>,
+    /// Whether a channel token may be meant for another channel of the same request.
+    pub(super) has_many_channels: bool,
+}
+
+impl Principal {
+    pub(crate) fn has_api_token(&self) -> bool {
+        self.has_api_token
+    }
+
+    pub(crate) fn identity(&self) -> Option<&Arc<Identity>> {
+        self.identity.as_ref()
+    }
+
+    /// For a request or connection with several channels: a token of one channel does not rule out anonymous access to another.
+    pub(crate) fn for_many_channels(self) -> Self {
+        Principal { has_many_channels: true, ..self }
+    }
+
+    /// The same client after it has presented a JWT.
+    pub(crate) fn with_identity(self, identity: Arc<Identity>) -> Self {
+        Principal { identity: Some(identity), ..self }
+    }
+
+    /// The same client with one more channel token, which is meant for the channel that is authorized next.
+    pub(crate) fn with_channel_token(mut self, token: &str) -> Self {
+        self.channel_tokens.push(TokenHash::of(token));
+        Principal { has_many_channels: false, ..self }
+    }
+}

@@ -1,0 +1,64 @@
+//! Keys and namespaces that a host has loaded while the node runs.
+
+use std::sync::Arc;
+
+use super::authenticator::Authenticator;
+use super::key_set::KeySet;
+use super::namespaces::Namespaces;
+use crate::base::time::Time;
+use crate::config::Config;
+use crate::telemetry::event::{ExtraEvent, LogEvent};
+
+#[derive(Clone, Debug)]
+enum Content {
+    Namespaces(Result<Arc<Namespaces>, String>),
+    Keys { set: Result<Arc<KeySet>, String>, was_requested: bool },
+}
+
+/// The result of loading a file or a URL. Pass a clone to [`Machine::reload`](crate::host::Machine::reload) of every shard,
+/// even if it has failed.
+#[derive(Clone, Debug)]
+pub struct Reload(Content);
+
+impl Reload {
+    /// Parses the file of `WRS_NAMESPACES`. `loaded` is its content, or why it could not be read.
+    pub fn namespaces(loaded: Result<&[u8], String>, config: &Config) -> Self {
+        Reload(Content::Namespaces(loaded.and_then(|bytes| Namespaces::parse(bytes, config)).map(Arc::new)))
+    }
+
+    /// Parses the JWK set of `WRS_JWT_KEYS`. `was_requested` marks the response to
+    /// [`Host::load_keys`](crate::host::Host::load_keys).
+    pub fn keys(loaded: Result<&[u8], String>, was_requested: bool) -> Self {
+        Reload(Content::Keys { set: loaded.and_then(KeySet::parse).map(Arc::new), was_requested })
+    }
+
+    /// The event to log, once per node.
+    pub fn event(&self) -> LogEvent {
+        LogEvent(match &self.0 {
+            Content::Namespaces(Ok(all)) => ExtraEvent::NamespacesReloaded { namespaces: all.iter().count() as u64 },
+            Content::Namespaces(Err(why)) => ExtraEvent::NamespacesReloadFailed { reason: why.clone() },
+            Content::Keys { set: Ok(set), .. } => ExtraEvent::KeysLoaded { keys: set.len() as u64 },
+            Content::Keys { set: Err(why), .. } => ExtraEvent::KeysFailed { reason: why.clone() },
+        })
+    }
+
+    /// Whether the source was read and is valid.
+    pub fn is_ok(&self) -> bool {
+        matches!(self.0, Content::Namespaces(Ok(_)) | Content::Keys { set: Ok(_), .. })
+    }
+
+    /// Returns whether tokens that wait for keys must be verified again.
+    pub(crate) fn apply(self, now: Time, namespaces: &mut Arc<Namespaces>, authenticator: &mut Authenticator) -> bool {
+        match self.0 {
+            Content::Namespaces(Ok(new)) => *namespaces = new,
+            Content::Namespaces(Err(_)) => {}
+            Content::Keys { set, was_requested } => {
+                if let Some(keys) = authenticator.keys() {
+                    keys.on_load(now, set.ok(), was_requested);
+                    return true;
+                }
+            }
+        }
+        false
+    }
+}

@@ -1,0 +1,122 @@
+//! The checks of `WRS_JWT_*` and `WRS_NAMESPACES` before a node starts.
+
+use std::path::Path;
+
+use super::key_set::{KEY_SET_BYTES_MAX, KeySet};
+use super::namespaces::{NAMESPACES_BYTES_MAX, Namespaces};
+use crate::base::text;
+use crate::config::{Config, JwtSettings, KeySource, Options, Rules};
+use crate::hooks::Url;
+
+/// Requests that the preset `manage` guards.
+const MANAGEMENT: [(&str, &str); 9] = [
+    ("POST", "/channels"),
+    ("GET", "/channels"),
+    ("DELETE", "/channels"),
+    ("DELETE", "/channels/AB12-CD34"),
+    ("DELETE", "/channels/room:42"),
+    ("DELETE", "/reset"),
+    ("GET", "/cluster"),
+    ("POST", "/cluster/recover"),
+    ("GET", "/metrics"),
+];
+
+/// Requests that users must be able to make with only a JWT.
+const CONNECTING: [(&str, &str); 4] = [
+    ("GET", "/connect"),
+    ("GET", "/events"),
+    ("GET", "/channels/room:42/connect"),
+    ("GET", "/channels/room:42/events"),
+];
+
+/// Checks the settings for users and namespaces, and loads the files that they name into `options`. Returns warnings for
+/// the log. Call it before [`Shard::with_options`](crate::shard::Shard::with_options).
+///
+/// `read` returns a file's content. It may stop one byte after the limit that it is given.
+///
+/// # Errors
+/// Why the node must not start, in one line.
+pub fn prepare(
+    options: &mut Options,
+    config: &Config,
+    read: impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
+) -> Result<Vec<String>, String> {
+    let mut warnings = check_jwt(&options.jwt)?;
+    let has_namespaces = options.namespaces.path.is_some() || options.namespaces.json.is_some();
+    let variable = match &options.jwt {
+        jwt if jwt.secret.is_some() => "WRS_JWT_SECRET",
+        jwt if jwt.keys.is_some() => "WRS_JWT_KEYS",
+        _ if has_namespaces => "WRS_NAMESPACES",
+        _ => return Ok(warnings),
+    };
+    warnings.extend(check_rules(variable, config)?);
+    let load = |path: &Path, limit| {
+        let bytes = read(path, limit)?;
+        if bytes.len() > limit {
+            return Err(format!("the file exceeds {} KiB", limit >> 10));
+        }
+        text::decode(&bytes).map(String::from).map_err(|why| why.to_string())
+    };
+    if let Some(KeySource::File(path)) = &options.jwt.keys {
+        let json = load(path, KEY_SET_BYTES_MAX).and_then(|json| match KeySet::parse(json.as_bytes())?.len() {
+            0 => Err("the set has no signing key for RS256 (2048 to 8192 bits), ES256 or EdDSA".to_owned()),
+            _ => Ok(json),
+        });
+        options.jwt.keys_json = Some(json.map_err(|why| format!("WRS_JWT_KEYS={path:?}: {why}"))?);
+    }
+    let source = &mut options.namespaces;
+    let label = source.path.as_ref().map_or("WRS_NAMESPACES".to_owned(), |path| format!("WRS_NAMESPACES={path:?}"));
+    if let Some(path) = &source.path {
+        source.json = Some(load(path, NAMESPACES_BYTES_MAX).map_err(|why| format!("{label}: {why}"))?);
+    }
+    if let Some(json) = &source.json {
+        let namespaces = Namespaces::parse(json.as_bytes(), config).map_err(|why| format!("{label}: {why}"))?;
+        if !options.jwt.is_enabled() && namespaces.iter().any(|(_, namespace)| namespace.rules.needs_users()) {
+            warnings
+                .push("WRS_NAMESPACES has rules for users, but neither WRS_JWT_SECRET nor WRS_JWT_KEYS is set".into());
+        }
+    }
+    Ok(warnings)
+}
+
+fn check_jwt(jwt: &JwtSettings) -> Result<Vec<String>, String> {
+    if jwt.old_secret.is_some() && jwt.secret.is_none() {
+        return Err("WRS_JWT_SECRET_OLD requires WRS_JWT_SECRET to be set to the new secret".to_owned());
+    }
+    if let Some(KeySource::Url(url)) = &jwt.keys {
+        Url::parse(url).map_err(|why| format!("WRS_JWT_KEYS {why}"))?;
+        if jwt.issuer.is_none() || jwt.audience.is_none() {
+            return Err("WRS_JWT_KEYS is a URL, which requires WRS_JWT_ISSUER and WRS_JWT_AUDIENCE: otherwise tokens \
+                        that the provider issued for other applications would be accepted"
+                .to_owned());
+        }
+    }
+    let unused = [("WRS_JWT_ISSUER", &jwt.issuer), ("WRS_JWT_AUDIENCE", &jwt.audience)];
+    let unused = unused.into_iter().filter(|(_, value)| value.is_some() && !jwt.is_enabled());
+    Ok(unused.map(|(name, _)| format!("{name} is ignored without WRS_JWT_SECRET or WRS_JWT_KEYS")).collect())
+}
+
+/// Without guarded management, anyone could create a user's channel first and keep its token.
+fn check_rules(variable: &str, config: &Config) -> Result<Option<String>, String> {
+    let Some(auth) = &config.auth else {
+        return Err(format!(
+            "{variable} requires WRS_AUTH=true, WRS_AUTH_TOKEN and WRS_AUTH_RESOURCES=manage: otherwise anyone could \
+             create a named channel first and keep its token"
+        ));
+    };
+    if let Some((method, path)) = MANAGEMENT.into_iter().find(|(method, path)| !guards(&auth.rules, method, path)) {
+        return Err(format!(
+            "{variable} requires WRS_AUTH_RESOURCES to include manage, but {method} {path} is not protected"
+        ));
+    }
+    Ok(CONNECTING.into_iter().find(|(method, path)| guards(&auth.rules, method, path)).map(|(method, path)| {
+        format!(
+            "WRS_AUTH_RESOURCES requires the API token for {method} {path}, so users cannot connect; set it to manage"
+        )
+    }))
+}
+
+/// A rule may use either spelling of a path.
+fn guards(rules: &Rules, method: &str, path: &str) -> bool {
+    rules.guards(method, path) || rules.guards(method, &path.replacen("/channels", "/channel", 1))
+}

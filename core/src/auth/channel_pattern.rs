@@ -1,0 +1,118 @@
+//! Patterns for channel names, as they appear in tokens and in the rules of a namespace.
+
+use serde_json::Value;
+
+/// The most segments of a channel name.
+const SEGMENTS_MAX: usize = 8;
+
+/// Returns whether `text` can be one segment of a channel name.
+fn is_segment(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-.@|=+~".contains(&b))
+}
+
+/// The name of a top-level claim, or a JSON pointer (RFC 6901) if it starts with a slash.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ClaimPath(Box<str>);
+
+impl ClaimPath {
+    pub(crate) fn new(text: &str) -> Self {
+        ClaimPath(text.into())
+    }
+
+    pub(crate) fn get<'c>(&self, claims: &'c Value) -> Option<&'c Value> {
+        if self.0.starts_with('/') { claims.pointer(&self.0) } else { claims.get(&*self.0) }
+    }
+
+    /// The names that lead to the claim, outermost first.
+    pub(crate) fn names(&self) -> Vec<String> {
+        match self.0.strip_prefix('/') {
+            Some(pointer) => pointer.split('/').map(|name| name.replace("~1", "/").replace("~0", "~")).collect(),
+            None => vec![self.0.to_string()],
+        }
+    }
+
+    /// Returns whether the claim, or one of its elements if it is an array, satisfies `test`.
+    pub(crate) fn any(&self, claims: &Value, test: impl Fn(&Value) -> bool) -> bool {
+        match self.get(claims) {
+            Some(Value::Array(elements)) => elements.iter().any(test),
+            claim => claim.is_some_and(test),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Segment {
+    Literal(Box<str>),
+    Wildcard,
+    Claim(ClaimPath),
+}
+
+impl Segment {
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        match text.strip_prefix('{').and_then(|text| text.strip_suffix('}')) {
+            Some(claim) if claim.is_empty() || claim.trim() != claim || claim.contains(['{', '}']) => {
+                Err("a placeholder must be the name of a claim in braces, such as {sub}")
+            }
+            Some(claim) => Ok(Segment::Claim(ClaimPath::new(claim))),
+            None if text == "*" => Ok(Segment::Wildcard),
+            None if is_segment(text) => Ok(Segment::Literal(text.into())),
+            None if text.is_empty() => Err("a segment is empty"),
+            None if text.contains(['*', '{', '}']) => Err("a wildcard or a placeholder must be a whole segment"),
+            None => Err("a segment may only contain A-Z a-z 0-9 _ - . @ | = + ~"),
+        }
+    }
+
+    /// `actual` is a valid segment, so a claim that contains `:` or `*` never equals it.
+    fn matches(&self, actual: &str, claims: &Value) -> bool {
+        match self {
+            Segment::Literal(text) => **text == *actual,
+            Segment::Wildcard => true,
+            Segment::Claim(path) => path.any(claims, |claim| match claim {
+                Value::String(text) => text == actual,
+                Value::Number(number) => !number.is_f64() && number.to_string().as_str() == actual,
+                _ => false,
+            }),
+        }
+    }
+}
+
+/// A pattern such as `room:{org_id}:*`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ChannelPattern(Box<[Segment]>);
+
+impl ChannelPattern {
+    /// Returns the pattern, or what is wrong with it.
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+        // The name of a claim may contain colons.
+        let mut is_in_braces = false;
+        let parts = text.split(|c| {
+            is_in_braces = c == '{' || (is_in_braces && c != '}');
+            c == ':' && !is_in_braces
+        });
+        let segments: Box<[Segment]> = parts.take(SEGMENTS_MAX + 1).map(Segment::parse).collect::<Result<_, _>>()?;
+        match &*segments {
+            [Segment::Wildcard | Segment::Claim(_), ..] => Err("it must start with the name of a namespace"),
+            all if !(2..=SEGMENTS_MAX).contains(&all.len()) => Err("it must have 2 to 8 segments separated by colons"),
+            _ => Ok(ChannelPattern(segments)),
+        }
+    }
+
+    pub(crate) fn is_in(&self, namespace: &str) -> bool {
+        matches!(self.0.first(), Some(Segment::Literal(own)) if **own == *namespace)
+    }
+
+    pub(crate) fn has_wildcard(&self) -> bool {
+        self.0.contains(&Segment::Wildcard)
+    }
+
+    pub(crate) fn has_placeholder(&self) -> bool {
+        self.0.iter().any(|segment| matches!(segment, Segment::Claim(_)))
+    }
+
+    /// Returns whether the pattern covers a valid channel name.
+    pub(crate) fn matches(&self, name: &str, claims: &Value) -> bool {
+        let mut actual = name.split(':');
+        self.0.iter().all(|segment| actual.next().is_some_and(|actual| segment.matches(actual, claims)))
+            && (actual.next().is_none() || self.0.last() == Some(&Segment::Wildcard))
+    }
+}

@@ -1,0 +1,113 @@
+//! A user, as a verified JWT describes it, and the reasons for refusing a JWT.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::channel_pattern::ChannelPattern;
+
+/// Why a JWT is refused.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum TokenError {
+    /// The check that failed, as a sentence.
+    Invalid(&'static str),
+    /// The same for a token that is correctly signed and names this user.
+    InvalidFor(Arc<str>, &'static str),
+    Expired(Arc<str>),
+    Revoked(Arc<str>),
+    /// The key may be in the next key set. Call `Broker::await_keys` and verify again.
+    KeysPending,
+    /// The node has no key set.
+    KeysUnavailable,
+}
+
+impl TokenError {
+    /// The token's user, if its signature is valid.
+    pub(crate) fn user(&self) -> Option<&Arc<str>> {
+        match self {
+            TokenError::InvalidFor(user, _) | TokenError::Expired(user) | TokenError::Revoked(user) => Some(user),
+            TokenError::Invalid(_) | TokenError::KeysPending | TokenError::KeysUnavailable => None,
+        }
+    }
+}
+
+/// Where the rights of a user come from.
+#[derive(Debug)]
+pub(crate) enum Rights {
+    /// The claims `wrs.receive` and `wrs.send`.
+    Listed { receive: Box<[ChannelPattern]>, send: Box<[ChannelPattern]> },
+    /// The rules of the namespaces, applied to these claims. They are kept because the rules can be reloaded.
+    Rules(Value),
+}
+
+/// When a token is valid.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Validity {
+    /// `iat`, in Unix seconds.
+    pub(crate) issued: u64,
+    /// `exp`, in Unix seconds.
+    pub(crate) expires: u64,
+    /// `exp` plus the leeway, in Unix milliseconds.
+    pub(crate) ends_at: u64,
+}
+
+/// The user of a verified JWT.
+pub(crate) struct Identity {
+    user: Arc<str>,
+    validity: Validity,
+    info: Arc<str>,
+    rights: Rights,
+}
+
+impl Identity {
+    pub(crate) fn new(user: Arc<str>, validity: Validity, info: Arc<str>, rights: Rights) -> Self {
+        Identity { user, validity, info, rights }
+    }
+
+    pub(crate) fn user(&self) -> &Arc<str> {
+        &self.user
+    }
+
+    /// `iat`, in Unix seconds.
+    pub(crate) fn issued(&self) -> u64 {
+        self.validity.issued
+    }
+
+    /// `exp`, in Unix seconds.
+    pub(crate) fn expires(&self) -> u64 {
+        self.validity.expires
+    }
+
+    /// The Unix time in milliseconds from which the token is refused.
+    pub(crate) fn ends_at(&self) -> u64 {
+        self.validity.ends_at
+    }
+
+    /// What presence shows about the user: compact JSON of at most 512 bytes, `null` if there is nothing.
+    pub(crate) fn info(&self) -> &Arc<str> {
+        &self.info
+    }
+
+    pub(crate) fn rights(&self) -> &Rights {
+        &self.rights
+    }
+
+    /// Checks expiry at the Unix time `millis`, and the user's revocation if there is one.
+    pub(crate) fn check(&self, millis: u64, not_before: Option<u64>) -> Result<(), TokenError> {
+        if millis >= self.ends_at() {
+            Err(TokenError::Expired(self.user.clone()))
+        } else if not_before.is_some_and(|not_before| self.issued() < not_before) {
+            Err(TokenError::Revoked(self.user.clone()))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Leaves out the claims, which may be personal data.
+impl fmt::Debug for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Identity").field("user", &self.user).field("validity", &self.validity).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,104 @@
+//! The settings for users and namespaces: `WRS_JWT_*` and `WRS_NAMESPACES`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::Secret;
+use super::value::{self, Read};
+use crate::base::text;
+
+/// The shortest HS256 secret in bytes (RFC 7518 section 3.2).
+const SECRET_BYTES_MIN: usize = 32;
+
+/// Where `WRS_JWT_KEYS` is loaded from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum KeySource {
+    /// An `http` or `https` URL.
+    Url(String),
+    /// A file.
+    File(PathBuf),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct JwtSettings {
+    pub(crate) secret: Option<Secret>,
+    pub(crate) old_secret: Option<Secret>,
+    pub(crate) keys: Option<KeySource>,
+    /// The content of a key file, once the host has read it.
+    pub(crate) keys_json: Option<String>,
+    pub(crate) issuer: Option<String>,
+    pub(crate) audience: Option<String>,
+    pub(crate) user_claim: String,
+    pub(crate) info_claims: Vec<String>,
+    pub(crate) max_ttl: Duration,
+    pub(crate) leeway: Duration,
+}
+
+impl Default for JwtSettings {
+    fn default() -> Self {
+        JwtSettings {
+            secret: None,
+            old_secret: None,
+            keys: None,
+            keys_json: None,
+            issuer: None,
+            audience: None,
+            user_claim: "sub".to_owned(),
+            info_claims: Vec::new(),
+            max_ttl: Duration::from_secs(7 * 86_400),
+            leeway: Duration::from_secs(5),
+        }
+    }
+}
+
+impl JwtSettings {
+    /// Whether the node has a way to verify tokens.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.secret.is_some() || self.keys.is_some()
+    }
+}
+
+/// `WRS_NAMESPACES`. If it is a path, `json` is filled in when the host reads the file.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct NamespaceSource {
+    pub(crate) path: Option<PathBuf>,
+    pub(crate) json: Option<String>,
+}
+
+pub(super) fn secret(text: &str) -> Read<Option<Secret>> {
+    if text.len() < SECRET_BYTES_MIN {
+        return Err(format!("must be at least {SECRET_BYTES_MIN} bytes; generate one with: openssl rand -hex 32"));
+    }
+    value::secret(text)
+}
+
+pub(super) fn key_source(text: &str) -> Read<Option<KeySource>> {
+    if text.starts_with(['{', '[']) || text.starts_with("-----") {
+        return Err("must be the URL or the path of a JWK set, not the keys themselves".to_owned());
+    }
+    if text.contains("://") {
+        let url = value::url(text).map_err(|_| "must be an http or https URL, or the path of a file")?;
+        return Ok(Some(KeySource::Url(url)));
+    }
+    Ok(value::path(text)?.map(KeySource::File))
+}
+
+pub(super) fn namespaces(text: &str) -> Read<NamespaceSource> {
+    if text.starts_with(['{', '[']) {
+        return Ok(NamespaceSource { path: None, json: Some(text.to_owned()) });
+    }
+    Ok(NamespaceSource { path: value::path(text)?, json: None })
+}
+
+pub(super) fn claims(text: &str) -> Read<Vec<String>> {
+    value::list(text, |claim| Some(claim.to_owned()), "names of claims")
+}
+
+/// A bare number is in seconds, like the times in a token.
+pub(super) fn duration(text: &str, min_secs: u64, max_days: u64) -> Read<Duration> {
+    let allowed = Duration::from_secs(min_secs)..=Duration::from_secs(max_days * 86_400);
+    text::duration(text, Duration::from_secs(1))
+        .filter(|duration| allowed.contains(duration))
+        .ok_or_else(|| format!("must be a duration from {min_secs}s to {max_days}d, such as 30s, 15m or 12h"))
+}

@@ -1,0 +1,93 @@
+//! The responses to requests that lack a valid token or a right.
+
+use super::{Problem, RETRY_AFTER};
+use crate::auth::grant::Denied;
+use crate::auth::identity::TokenError;
+
+const KEYS_UNAVAILABLE: &str = "keys-unavailable";
+const KEYS_PENDING: &str = "The node is loading the token's key from WRS_JWT_KEYS. Retry later.";
+
+impl Problem {
+    /// Whether the request should wait for `Broker::await_keys` and then be handled again.
+    pub(crate) fn awaits_keys(&self) -> bool {
+        self.code == Some(KEYS_UNAVAILABLE) && self.detail == KEYS_PENDING
+    }
+
+    pub(crate) fn jwt_expired() -> Self {
+        Problem::unauthorized("The token has expired: its claim \"exp\" is in the past. Request a new token.")
+            .coded("token-expired")
+    }
+
+    pub(crate) fn jwt_revoked() -> Self {
+        Problem::unauthorized("The token was revoked: its claim \"iat\" precedes the user's revocation.")
+            .coded("token-revoked")
+    }
+}
+
+impl From<TokenError> for Problem {
+    fn from(error: TokenError) -> Self {
+        match error {
+            TokenError::Invalid(check) | TokenError::InvalidFor(_, check) => {
+                Problem::unauthorized(check).coded("token-invalid")
+            }
+            TokenError::Expired(_) => Problem::jwt_expired(),
+            TokenError::Revoked(_) => Problem::jwt_revoked(),
+            TokenError::KeysPending => Problem::unavailable(KEYS_PENDING, RETRY_AFTER).coded(KEYS_UNAVAILABLE),
+            TokenError::KeysUnavailable => {
+                Problem::unavailable("The node could not load the keys in WRS_JWT_KEYS. Retry later.", RETRY_AFTER)
+                    .coded(KEYS_UNAVAILABLE)
+            }
+        }
+    }
+}
+
+impl From<Denied> for Problem {
+    fn from(denied: Denied) -> Self {
+        match denied {
+            Denied::NoChannel => Problem::no_channel(),
+            Denied::MissingToken => Problem::unauthorized(
+                "A channel token is required. Pass it as \"Authorization: Bearer TOKEN\" or as ?token=TOKEN.",
+            ),
+            Denied::InvalidToken => {
+                Problem::unauthorized("The token is not valid for this channel. It may have expired or been revoked.")
+            }
+            Denied::ExpiredToken => {
+                Problem::unauthorized("The token has expired. Request a new token.").coded("token-expired")
+            }
+            Denied::CannotPublish => {
+                Problem::forbidden("This token cannot publish. Use a token with the \"send\" permission.")
+                    .coded("may-not-send")
+            }
+            Denied::CannotSubscribe => {
+                Problem::forbidden("This token cannot receive messages. Use a token with the \"receive\" permission.")
+                    .coded("may-not-receive")
+            }
+            Denied::CannotManage => {
+                Problem::forbidden("This operation requires the channel's own token, not a scoped token.")
+            }
+            Denied::NoNamedChannel => Problem::no_channel().coded("no-channel"),
+            Denied::MissingForName => Problem::unauthorized(
+                "A token is required. Pass it as \"Authorization: Bearer TOKEN\" or as ?token=TOKEN.",
+            )
+            .coded("token-missing"),
+            Denied::InvalidForName => {
+                Problem::unauthorized("The token is not a JWT, the API token or a current token of this channel.")
+                    .coded("token-invalid")
+            }
+            Denied::Token(error) => error.into(),
+            Denied::UserCannotPublish => Problem::forbidden(
+                "This user may not publish to the channel. Check the token's claim \"wrs.send\", or the rules in \
+                 WRS_NAMESPACES if it has neither \"wrs.send\" nor \"wrs.receive\".",
+            )
+            .coded("may-not-send"),
+            Denied::UserCannotSubscribe => Problem::forbidden(
+                "This user may not receive from the channel. Check the token's claim \"wrs.receive\", or the rules in \
+                 WRS_NAMESPACES if it has neither \"wrs.send\" nor \"wrs.receive\".",
+            )
+            .coded("may-not-receive"),
+            Denied::UserCannotManage => {
+                Problem::forbidden("This operation requires the API token or the channel's own token, not a JWT.")
+            }
+        }
+    }
+}
