@@ -16,7 +16,8 @@ use crate::broker::publishes::Publisher;
 use crate::broker::table::Way;
 use crate::client_memory::Charge;
 use crate::model::pattern::To;
-use crate::rest::{Answer, AskWorker, Posted, Problem, RETRY_AFTER};
+use crate::rest::{Answer, AskWorker, Posted, Problem, RETRY_AFTER, scope_key};
+use crate::wire::meta::MessageMeta;
 
 pub(super) const ID: AdapterId = AdapterId(3);
 
@@ -56,6 +57,7 @@ enum Stage {
 #[derive(Debug)]
 struct Pending {
     publisher: Publisher,
+    meta: MessageMeta,
     stage: Stage,
     /// For a delayed body, and for replies.
     charge: Option<Charge>,
@@ -74,6 +76,7 @@ impl Publishers {
         id: ChannelId,
     ) -> Result<Option<Answer>, Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
+        let meta = request.message_meta(io, grant.identity())?;
         let mut posted = Posted::read(&request.head.headers, request.body.clone())?;
         match Way::of(channel(io.broker, id)?) {
             Way::Plain(To::Sender) => {
@@ -83,9 +86,7 @@ impl Publishers {
             Way::Envelopes(_) => posted.check_replies()?,
             Way::Plain(_) | Way::Kept => {}
         }
-        if let Some(token) = grant.token() {
-            posted.scope_key(token);
-        }
+        posted.key = posted.key.map(|key| scope_key(key, &grant));
         let publisher =
             Publisher { tag: Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) }, grant, conn: request.conn() };
         let delay = io.broker.delay_publish(&mut io.cx, request.conn(), || posted.messages().count());
@@ -99,14 +100,15 @@ impl Publishers {
                 io.broker.watch_token(&mut io.cx, request.conn(), &publisher.grant);
                 Stage::DelayedBatch(posted)
             }
-            None => send_batch(io, &publisher, &posted),
+            None => send_batch(io, &publisher, &meta, &posted),
         };
-        self.pending.insert(publisher.tag.key, Pending { publisher, stage, charge });
+        self.pending.insert(publisher.tag.key, Pending { publisher, meta, stage, charge });
         Ok(None)
     }
 
     pub(super) fn request(&mut self, io: &mut Io, request: &HttpRequest, id: ChannelId) -> Result<(), Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
+        let meta = request.message_meta(io, grant.identity())?;
         let AskWorker { question: body, replies: wanted, wait } = AskWorker::read(request.query(), request.body)?;
         if !channel(io.broker, id)?.pattern.has_requests() {
             return Err(Problem::no_requests());
@@ -125,9 +127,9 @@ impl Publishers {
         let replies = Replies { wanted, wait, received: Vec::new(), bytes: 0 };
         let stage = match delay {
             Some(_) => Stage::DelayedRequest(body, replies),
-            None => send_request(io, &publisher, &body, replies),
+            None => send_request(io, &publisher, &meta, &body, replies),
         };
-        self.pending.insert(key, Pending { publisher, stage, charge: Some(charge) });
+        self.pending.insert(key, Pending { publisher, meta, stage, charge: Some(charge) });
         Ok(())
     }
 
@@ -161,13 +163,13 @@ impl Publishers {
     }
 }
 
-fn send_batch(io: &mut Io, publisher: &Publisher, posted: &Posted) -> Stage {
-    io.broker.publish_batch(&mut io.cx, publisher, posted.key, Default::default(), posted.messages());
+fn send_batch(io: &mut Io, publisher: &Publisher, meta: &MessageMeta, posted: &Posted) -> Stage {
+    io.broker.publish_batch(&mut io.cx, publisher, posted.key, meta.borrowed(), posted.messages());
     Stage::Receipt
 }
 
-fn send_request(io: &mut Io, publisher: &Publisher, body: &[u8], replies: Replies) -> Stage {
-    io.broker.send_request(&mut io.cx, publisher, Default::default(), body);
+fn send_request(io: &mut Io, publisher: &Publisher, meta: &MessageMeta, body: &[u8], replies: Replies) -> Stage {
+    io.broker.send_request(&mut io.cx, publisher, meta.borrowed(), body);
     Stage::Replies(replies)
 }
 
@@ -207,11 +209,11 @@ impl Adapter for Publishers {
                 // Once the messages are published, the receipt must say so even if the token ends.
                 io.broker.unwatch_token(publisher.conn);
                 io.set_deadline(publisher.conn, now + RECEIPT_TIMEOUT);
-                (pending.stage, pending.charge) = (send_batch(io, &publisher, &posted), None);
+                (pending.stage, pending.charge) = (send_batch(io, &publisher, &pending.meta, &posted), None);
             }
             Stage::DelayedRequest(body, replies) => {
                 io.set_deadline(publisher.conn, now + replies.wait);
-                pending.stage = send_request(io, &publisher, &body, replies);
+                pending.stage = send_request(io, &publisher, &pending.meta, &body, replies);
             }
             Stage::Receipt => self.complete(io, key, |_| Err(unconfirmed("The publish was not confirmed in time."))),
             Stage::Replies(replies) => self.complete(io, key, |_| replies.response()),

@@ -1,6 +1,7 @@
 //! An HTTP request as adapters see it, the checks that they share, and common errors.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::StatusCode;
@@ -10,6 +11,7 @@ use super::io::Io;
 use crate::access::Principal;
 use crate::auth::admission::Credentials;
 use crate::auth::grant::{Grant, Intent};
+use crate::auth::identity::Identity;
 use crate::base::cursor::Since;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::Broker;
@@ -23,6 +25,7 @@ use crate::transport::http1::StreamId;
 use crate::wire::handshake;
 use crate::wire::handshake::Upgrade;
 use crate::wire::http::{FieldName, Fields, Query, RequestHead, ascii};
+use crate::wire::meta::MessageMeta;
 
 /// The close reason for clients of a node that stops.
 pub(super) const SHUTTING_DOWN: &str = "the node is shutting down";
@@ -53,7 +56,34 @@ pub(super) fn authenticate(io: &mut Io, head: &RequestHead) -> Result<Principal,
     Ok(io.broker.authenticate(&Credentials::of(head.target.query(), &head.headers))?)
 }
 
+/// Decides the metadata of a message. The user is the verified `identity`, unless a client with the API token requests another.
+pub(super) fn message_meta(
+    broker: &Broker,
+    mut requested: MessageMeta,
+    identity: Option<&Arc<Identity>>,
+    has_api_token: impl FnOnce() -> bool,
+) -> Result<MessageMeta, Problem> {
+    if requested.user.is_some() && !has_api_token() {
+        return Err(Problem::forbidden("Publishing on behalf of a user requires the API token.").coded("other-user"));
+    }
+    // A verified user needs no such check, because named channels exist only once all nodes support them.
+    if !requested.borrowed().is_empty() && !broker.supports_apps() {
+        let detail = "A node of the cluster runs an older version without users and event names. Retry after all nodes have \
+                      been upgraded.";
+        return Err(Problem::unavailable(detail, RETRY_AFTER));
+    }
+    requested.user = requested.user.or_else(|| Some(identity?.user().clone()));
+    Ok(requested)
+}
+
 impl<'r> HttpRequest<'r> {
+    /// The metadata of the messages that this request publishes. `identity` is that of its grant.
+    pub(super) fn message_meta(&self, io: &Io, identity: Option<&Arc<Identity>>) -> Result<MessageMeta, Problem> {
+        let credentials = || Credentials::of(self.query(), &self.head.headers);
+        let has_api_token = || io.cx.config.auth.as_ref().is_some_and(|auth| credentials().open_api(&auth.token));
+        message_meta(io.broker, rest::requested_meta(&self.head.headers)?, identity, has_api_token)
+    }
+
     pub(super) fn conn(&self) -> ConnId {
         self.stream.conn()
     }

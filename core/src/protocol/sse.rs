@@ -9,7 +9,7 @@ use super::request::{HttpRequest, SHUTTING_DOWN};
 use super::streaming::{self, EventSource};
 use crate::auth::grant::Grant;
 use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Sink};
-use crate::rest::{Answer, Problem, StreamWishes};
+use crate::rest::{Answer, EventFormat, Problem, StreamWishes};
 use crate::transport::{ClientInfo, ClientOptions};
 use crate::wire::encoding::Form;
 use crate::wire::frame::CloseCode;
@@ -47,6 +47,9 @@ impl Streams {
     ) -> Result<Option<Answer>, Problem> {
         let (StreamWishes { json, beats }, in_chunks) = (StreamWishes::read(request.query())?, request.allows_chunks());
         let (form, content_type) = match format {
+            Format::Events if EventFormat::read(request.query())? == EventFormat::Named => {
+                (Form::named_events(in_chunks), "text/event-stream")
+            }
             Format::Events => (Form::Events { json, in_chunks }, "text/event-stream"),
             Format::Ndjson => (Form::Lines { in_chunks }, "application/x-ndjson"),
         };

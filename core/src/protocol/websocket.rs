@@ -1,5 +1,7 @@
 //! `GET /channels/{id}/connect`: one WebSocket per channel, on which every message is one of the channel's.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
 
 use super::adapter::{Adapter, NodeEvent};
@@ -11,6 +13,7 @@ use crate::auth::grant::Intent;
 use crate::auth::tokens::May;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Sink};
+use crate::broker::router::NewMessage;
 use crate::rest::Problem;
 use crate::transport::websocket::{Incoming, Interrupt};
 use crate::transport::{ClientInfo, ClientOptions};
@@ -18,6 +21,7 @@ use crate::wire::encoding::Form;
 use crate::wire::frame::{CloseCode, text_frame};
 use crate::wire::handshake;
 use crate::wire::handshake::DeflateTerms;
+use crate::wire::meta::MetaRef;
 
 pub(super) const ID: AdapterId = AdapterId(0);
 
@@ -112,6 +116,26 @@ fn add_headers(head: &mut BytesMut, lines: &str) {
     head.extend_from_slice(b"\r\n\r\n");
 }
 
+/// Like [`WebSockets::on_data`], for a client with a JWT. Its messages carry its user.
+#[inline(never)]
+fn publish_as_user(io: &mut Io, conn: ConnId, user: Arc<str>, bytes: &mut [u8]) -> usize {
+    let (mut incoming, meta) = (Incoming::new(bytes), MetaRef { user: Some(&user), name: None });
+    let interrupt = loop {
+        let Io { cx, broker, transport, .. } = io;
+        let Some(mut reader) = transport.reader(cx.config, conn) else { return incoming.length() };
+        let result = reader.next(cx.now, &mut incoming, |message| {
+            let new = NewMessage { kind: message.kind, payload: &message.payload, meta };
+            broker.publish_message(cx, message.sender, message.only, new)
+        });
+        match result {
+            Ok(_) => {}
+            Err(Interrupt::Ping(payload)) => frames::answer_ping(io, conn, &payload),
+            Err(interrupt) => break interrupt,
+        }
+    };
+    frames::end_read(io, conn, &incoming, interrupt, |io, client, code| io.release_client(client, Some(code)))
+}
+
 impl Adapter for WebSockets {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         if let Some((handshake, admitted)) = self.handshakes.on_broker(io, key, notification) {
@@ -132,6 +156,9 @@ impl Adapter for WebSockets {
     /// The hot path.
     #[inline]
     fn on_data(&mut self, io: &mut Io, conn: ConnId, bytes: &mut [u8]) -> usize {
+        if let Some(identity) = io.broker.identity_of(conn) {
+            return publish_as_user(io, conn, identity.user().clone(), bytes);
+        }
         let mut incoming = Incoming::new(bytes);
         let interrupt = loop {
             let Io { cx, broker, transport, .. } = io;

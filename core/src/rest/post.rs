@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 use super::create::essence;
 use super::parameters::{span, whole};
 use super::{Answer, Problem};
-use crate::auth::tokens::PassId;
+use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
 use crate::base::text::unmarked;
 use crate::model::pattern::envelope::{self, Envelope, Malformed};
@@ -75,12 +75,6 @@ impl Posted {
         }
     }
 
-    /// Moves the idempotency key into the namespace of a scoped token. Keys sent with the channel's own token stay as they are.
-    pub(crate) fn scope_key(&mut self, token: PassId) {
-        // A key is ASCII, so the first byte keeps this input apart from every unscoped key.
-        self.key = self.key.map(|key| digest(&[&[0xFF], &token.0.to_le_bytes(), &key.to_le_bytes()]));
-    }
-
     /// Its messages, in order.
     pub fn messages(&self) -> impl Iterator<Item = (Kind, &[u8])> {
         let unmarked = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
@@ -106,32 +100,45 @@ impl Posted {
     /// On a channel of requests and replies, checks that these are replies. Requests have a resource of their own, where whoever
     /// asks can wait for the answer.
     pub fn check_replies(&self) -> Result<(), Problem> {
-        for (_, payload) in self.messages() {
-            match envelope::parse(payload) {
-                Ok(Envelope::Reply(_)) => {}
-                Ok(Envelope::Request(_)) => {
-                    let detail = "Send requests to /channels/{id}/requests, which responds with the reply.";
-                    return Err(Problem::bad_request(detail).coded("malformed"));
-                }
-                Err(Malformed::NoType | Malformed::UnknownType) => {
-                    let detail = "Only replies are accepted here ({\"type\":\"reply\",\"origin\":…}). Send requests to \
-                                  /channels/{id}/requests.";
-                    return Err(Problem::bad_request(detail).coded("malformed"));
-                }
-                Err(malformed) => return Err(Problem::refused(Refusal::Malformed(malformed))),
-            }
+        self.messages().try_for_each(|(_, payload)| check_reply(payload))
+    }
+}
+
+/// Checks that a message for a channel of requests and replies is a reply.
+pub(crate) fn check_reply(payload: &[u8]) -> Result<(), Problem> {
+    match envelope::parse(payload) {
+        Ok(Envelope::Reply(_)) => Ok(()),
+        Ok(Envelope::Request(_)) => {
+            let detail = "Send requests to /channels/{id}/requests, which responds with the reply.";
+            Err(Problem::bad_request(detail).coded("malformed"))
         }
-        Ok(())
+        Err(Malformed::NoType | Malformed::UnknownType) => {
+            let detail = "Only replies are accepted here ({\"type\":\"reply\",\"origin\":…}). Send requests to \
+                          /channels/{id}/requests.";
+            Err(Problem::bad_request(detail).coded("malformed"))
+        }
+        Err(malformed) => Err(Problem::refused(Refusal::Malformed(malformed))),
     }
 }
 
 /// Reads `Idempotency-Key`.
-fn key(headers: &impl Fields) -> Result<Option<u128>, Problem> {
+pub(super) fn key(headers: &impl Fields) -> Result<Option<u128>, Problem> {
     let Some(value) = headers.first(FieldName::IdempotencyKey) else { return Ok(None) };
     let key = ascii(value).filter(|key| !key.is_empty() && key.len() <= KEY_CHARS_MAX);
     let wrong =
         || Problem::bad_request(format!("The Idempotency-Key header must have 1 to {KEY_CHARS_MAX} ASCII characters."));
     Ok(Some(digest(&[key.ok_or_else(wrong)?.as_bytes()])))
+}
+
+/// Moves an idempotency key into the namespace of its user or scoped token. Keys sent with the channel's own token or the API
+/// token stay as they are.
+pub(crate) fn scope_key(key: u128, grant: &Grant) -> u128 {
+    // A key is ASCII, so the first byte keeps this input apart from every unscoped key.
+    match (grant.identity(), grant.token()) {
+        (Some(identity), _) => digest(&[&[0xFE], &key.to_le_bytes(), identity.user().as_bytes()]),
+        (None, Some(token)) => digest(&[&[0xFF], &token.0.to_le_bytes(), &key.to_le_bytes()]),
+        (None, None) => key,
+    }
 }
 
 /// The first 128 bits of the SHA-256 of the concatenated parts.

@@ -102,10 +102,26 @@ pub struct StreamWishes {
 impl StreamWishes {
     /// Reads them.
     pub fn read(query: Query<'_>) -> Result<Self, Problem> {
-        Ok(StreamWishes {
-            json: choice(query, "format", ["plain", "json"])? == Some(1),
-            beats: switch(query, "beat")?.unwrap_or(false),
-        })
+        let json = EventFormat::read(query)? == EventFormat::Json;
+        Ok(StreamWishes { json, beats: switch(query, "beat")?.unwrap_or(false) })
+    }
+}
+
+/// The parameter `format` of an event stream.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum EventFormat {
+    Plain,
+    /// Each event is the JSON object of a poll.
+    Json,
+    /// A message's name is the type of its event.
+    Named,
+}
+
+impl EventFormat {
+    pub(crate) fn read(query: Query<'_>) -> Result<Self, Problem> {
+        let words = [("", Self::Plain), ("plain", Self::Plain), ("json", Self::Json), ("named", Self::Named)];
+        let find = |text: &str| words.into_iter().find(|(word, _)| text::is_same_name(word, text));
+        Ok(read(query, "format", "plain, json or named", find)?.map_or(Self::Plain, |(_, format)| format))
     }
 }
 

@@ -57,20 +57,27 @@ pub fn read<const N: usize>(
 ) -> Result<[Option<String>; N], BodyFault> {
     let body = text::decode(body).map_err(BodyFault::NotText)?;
     let body = text::trim(&body);
-    if body.starts_with('{') {
-        let mut json = serde_json::Deserializer::from_str(body);
-        let members = json.deserialize_map(Members(names)).and_then(|members| json.end().map(|()| members));
-        return members.map_err(|error| match body.contains('"') {
-            true => BodyFault::Malformed(error.to_string()),
-            false => BodyFault::Unquoted,
-        });
-    }
     match body {
         "" => Ok([const { None }; N]),
-        _ if may_be_form && body.contains('=') => of_fields(Query::new(body), names),
-        _ if body.starts_with("'{") => Err(BodyFault::Unquoted),
-        _ => Err(BodyFault::NotObject),
+        _ if may_be_form && !body.starts_with('{') && body.contains('=') => of_fields(Query::new(body), names),
+        _ => Ok(raw(body, names)?.map(|value| text_of(value?.get()))),
     }
+}
+
+/// Returns these members of a JSON object as they are written, with `None` for each that is missing.
+pub(crate) fn raw<'j, const N: usize>(
+    object: &'j str,
+    names: [&'static str; N],
+) -> Result<[Option<&'j RawValue>; N], BodyFault> {
+    if !object.starts_with('{') {
+        return Err(if object.starts_with("'{") { BodyFault::Unquoted } else { BodyFault::NotObject });
+    }
+    let mut json = serde_json::Deserializer::from_str(object);
+    let members = json.deserialize_map(Members(names)).and_then(|members| json.end().map(|()| members));
+    members.map_err(|error| match object.contains('"') {
+        true => BodyFault::Malformed(error.to_string()),
+        false => BodyFault::Unquoted,
+    })
 }
 
 /// The same for the fields of a form, or the parameters of a query.
@@ -97,7 +104,7 @@ pub fn of_fields<const N: usize>(
 struct Members<const N: usize>([&'static str; N]);
 
 impl<'de, const N: usize> Visitor<'de> for Members<N> {
-    type Value = [Option<String>; N];
+    type Value = [Option<&'de RawValue>; N];
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
@@ -105,18 +112,16 @@ impl<'de, const N: usize> Visitor<'de> for Members<N> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
         let mut values = [const { None }; N];
-        let mut seen = [false; N];
         while let Some(index) = object.next_key_seed(Place(&self.0))? {
-            let place =
-                index.and_then(|index| Some((self.0.get(index)?, values.get_mut(index)?, seen.get_mut(index)?)));
-            let Some((name, value, seen)) = place else {
+            let place = index.and_then(|index| Some((self.0.get(index)?, values.get_mut(index)?)));
+            let Some((name, value)) = place else {
                 object.next_value::<IgnoredAny>()?;
                 continue;
             };
-            if std::mem::replace(seen, true) {
+            if value.is_some() {
                 return Err(A::Error::custom(format_args!("the field \"{name}\" appears more than once")));
             }
-            *value = text_of(object.next_value::<&'de RawValue>()?.get());
+            *value = Some(object.next_value()?);
         }
         Ok(values)
     }

@@ -48,3 +48,77 @@ impl Router {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::{Bytes, BytesMut};
+
+    use super::*;
+    use crate::base::cursor::{Cursor, Edition, Since};
+    use crate::base::id::{ChannelId, ClientId, GATE, Life, NodeId};
+    use crate::broker::history::{Copy, Origin};
+    use crate::config::{Config, NodeAddress};
+    use crate::model::members::{Member, NodeChange};
+    use crate::peer::{CopyRun, Handed, Live, META_SINCE, Mail, Parcel, PeerId, Put, Ticket, Wanted};
+    use crate::wire::frame::OpCode;
+
+    /// Every kind of peer message that carries client messages.
+    fn mail(meta: MetaRef) -> Vec<Mail> {
+        let (channel, to, epoch) = (ChannelId::from_bits(1, 4), (Life(2), GATE), 1);
+        let from = ClientId { life: Life(1), shard: GATE, serial: 1 };
+        let batch = |meta: MetaRef| -> Bytes {
+            let mut frames = BytesMut::new();
+            [1, 200, 3].into_iter().for_each(|size| meta.encode(&mut frames, OpCode::Text, &vec![b'x'; size]));
+            frames.freeze()
+        };
+        let (frames, mut log) = (batch(meta), Copy::new(Edition::of_bits(1)));
+        for (number, frames) in (1..).zip([batch(MetaRef::default()), frames.clone()]) {
+            log.append(&Origin { place: to, number, heard: 0, key: None }, from, &frames, Time::ZERO, 0);
+        }
+        let wanted = Wanted { since: Since::All, before: None, limit: 10, newest: false, follow: false };
+        let before = Cursor { offset: 0, ..log.end() };
+        let put = Put { from, number: 1, heard: 0, key: None, frames: frames.clone() };
+        let handed =
+            frame::ranges(&frames).step_by(2).map(|at| Handed { serial: 1, stamp: 1, start: at.start, end: at.end });
+        let parcel = Parcel { epoch: Some(1), handed: handed.collect(), frames: frames.clone() };
+        let live = Live { to: Life(2), shards: vec![GATE], before, time: 0, from, frames: frames.clone() };
+        let copy = CopyRun { home: to, before, first: 1, time: 0, born: Time::ZERO, put: put.clone() };
+        vec![
+            Mail::Publish { channel, from, back: true, frames: frames.clone() },
+            Mail::Deliver { channel, from, to, parcel },
+            Mail::Put { channel, epoch, put: Box::new(put) },
+            Mail::Live { channel, epoch, live: Box::new(live) },
+            Mail::Copy { to, channel, epoch, run: Box::new(copy) },
+            Mail::Page { to, channel, epoch, page: Box::new(log.page(Ticket(1), &wanted, log.last, Time::ZERO)) },
+            Mail::Piece { to, from: to, channel, epoch, piece: Box::new(log.piece(None)) },
+        ]
+    }
+
+    /// Returns the message as a node of this version decodes it.
+    fn send(mail: Mail, version: u8) -> Mail {
+        let (mut router, node, life) = (Router::new(GATE, Life(1), &Config::default()), NodeId(2), Life(2));
+        let address = NodeAddress::parse("127.0.0.1:4000").unwrap();
+        router.members.apply(&NodeChange::Join {
+            node,
+            member: Member { incarnation: 1, address, shards: 1, version, life: None },
+        });
+        router.members.apply(&NodeChange::Live { node, life });
+        router.forward(PeerId::Node(life), mail, None, &mut Actions::new());
+        let (sent, mut bytes) = (router.outbox.pop_front().unwrap().1, BytesMut::new());
+        let payload = sent.encode(Time::ZERO, version, &mut bytes).unwrap();
+        payload.pieces().for_each(|piece| bytes.extend_from_slice(piece));
+        let received = Mail::decode(bytes.freeze(), Time::ZERO, version).unwrap();
+        let charged = router.metrics.get(crate::telemetry::metrics::Counter::PeerBytes);
+        assert_eq!(received.data().map(|bytes| bytes as u64), Some(charged), "the credit must match the charge");
+        received
+    }
+
+    #[test]
+    fn older_nodes_receive_messages_without_metadata() {
+        let meta = MetaRef { user: Some("ada"), name: Some("chat") };
+        for (annotated, plain) in mail(meta).into_iter().zip(mail(MetaRef::default())) {
+            assert!(send(annotated.clone(), META_SINCE).has_meta(), "{annotated:?}");
+            assert_eq!(send(annotated, META_SINCE - 1), send(plain, META_SINCE - 1));
+        }
+    }
+}

@@ -67,8 +67,10 @@ field_names! {
 
 /// The bit of `Content-Encoding` in `FieldBlock::present`. [`FieldName`] is public and exhaustive, so it cannot get a variant for it.
 const CONTENT_ENCODING: u32 = 1 << (u32::BITS - 1);
+/// The bit that `WRS-User` and `WRS-Name` share.
+const MESSAGE_META: u32 = 1 << (u32::BITS - 2);
 
-const _: () = assert!(FieldName::ALL.len() < u32::BITS as usize, "each name has a bit in `FieldBlock::present`");
+const _: () = assert!(FieldName::ALL.len() < u32::BITS as usize - 1, "each name has a bit in `FieldBlock::present`");
 
 /// Compares without regard to case. Setting the bit of lower case turns no other byte of a token into a letter or a hyphen.
 #[inline(always)]
@@ -141,6 +143,10 @@ impl FieldBlock {
                 parsed.note(name, start..start + field.value.len());
             } else if is_spelling_of(field.name.as_bytes(), "content-encoding") {
                 parsed.present |= CONTENT_ENCODING;
+            } else if is_spelling_of(field.name.as_bytes(), "wrs-user")
+                || is_spelling_of(field.name.as_bytes(), "wrs-name")
+            {
+                parsed.present |= MESSAGE_META;
             }
         }
         Ok(parsed)
@@ -159,6 +165,18 @@ impl FieldBlock {
         let map = self.to_map()?;
         let values = map.get_all(http::header::CONTENT_ENCODING).iter();
         Some(values.filter_map(|value| value.to_str().ok()).collect::<Vec<_>>().join(","))
+    }
+
+    /// All values of `WRS-User` or of `WRS-Name`.
+    pub(crate) fn meta_values(&self, name: &str) -> Vec<&[u8]> {
+        if self.present & MESSAGE_META == 0 {
+            return Vec::new();
+        }
+        let mut room = [httparse::EMPTY_HEADER; HEADERS_MAX];
+        let Ok(httparse::Status::Complete((_, fields))) = httparse::parse_headers(&self.bytes, &mut room) else {
+            return Vec::new();
+        };
+        fields.iter().filter(|field| field.name.eq_ignore_ascii_case(name)).map(|field| field.value).collect()
     }
 
     /// Replaces whatever was sent as `Host`.
