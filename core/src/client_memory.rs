@@ -95,6 +95,12 @@ impl ClientMemory {
         self.0.retained.load(Ordering::Relaxed)
     }
 
+    /// Whether subscriptions may take `bytes` more. They last as long as their clients want, so they may fill only three quarters of
+    /// the pool for retained state.
+    pub(crate) fn has_room_for_subscriptions(&self, bytes: usize) -> bool {
+        self.retained() + bytes <= self.limit() / 8 * 3
+    }
+
     fn unreserved(&self) -> usize {
         self.0.retained.load(Ordering::Relaxed) + self.0.partial.load(Ordering::Relaxed)
     }

@@ -19,4 +19,11 @@ faults! {
         KeysNeverExpire, "an idle history keeps its idempotency keys and sender counters";
         SplitsMemoryEvenly, "each shard may use only an equal part of the history memory";
     }
+
+    /// Faults of presence on channels of the catalogue, with their descriptions.
+    OF_CATALOGUE_PRESENCE {
+        LeavesAtOnce, "a user leaves as soon as its last connection closes";
+        LingersForever, "a closed connection never leaves the list";
+        ShowsOldestInfo, "a user's info does not follow its newest token";
+    }
 }

@@ -50,6 +50,7 @@ pub(super) enum Timer {
     PageRequests,
     NamedChannels,
     Occupancy,
+    Presence,
 }
 
 /// Work that runs once all earlier events have been handled.

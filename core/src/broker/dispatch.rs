@@ -12,13 +12,14 @@ use super::readers::Reader;
 use super::router::WayBill;
 use super::statistics::Purpose;
 use super::subscriptions::{CountRequest, Decision, Subscriptions};
-use super::{Broker, expiry, interest};
+use super::{Broker, expiry, interest, named};
 use crate::base::id::{ChannelId, ClientId, GATE, Life, ShardId};
 use crate::base::time::Time;
 use crate::context::Cx;
 use crate::hooks::{CallId, UrlAnswer};
 use crate::model::catalogue::{Command, Outcome, Removal};
 use crate::model::refusal::Refusal;
+use crate::peer::presence::{PresenceBroadcast, PresenceUnicast};
 use crate::peer::{Address, Handed, Mail, MarkAt, Order, Parcel, PeerId, PeerMessage, Ticket};
 use crate::telemetry::metrics::Metrics;
 
@@ -148,6 +149,7 @@ impl Broker {
             }
             Timer::PageRequests => self.replication.serve_queued_pages(bus),
             Timer::NamedChannels => self.named.on_timer(bus),
+            Timer::Presence => self.presence.on_timer(bus),
             Timer::Occupancy => self.named.on_occupancy_timer(),
         }
     }
@@ -404,7 +406,19 @@ impl Broker {
             Mail::HookStates { ticket, states, .. } => webhooks.on_states(bus, ticket, states),
 
             // Notes.
-            Mail::Whisper { channel, from, note } => return self.named.on_broadcast(bus, channel, from, &note).into(),
+            Mail::Whisper { channel, from, note } => {
+                let Some(message) = PresenceBroadcast::decode(&note) else {
+                    return self.named.on_broadcast(bus, channel, from, &note).into();
+                };
+                let full = named::relay(bus, channel, from, &note);
+                self.presence.on_broadcast(bus, channel, from, message);
+                return full.into();
+            }
+            Mail::Word { from, note, .. } if PresenceUnicast::is_tag_of(&note) => {
+                if let Some(message) = PresenceUnicast::decode(&note) {
+                    self.presence.on_unicast(bus, from, message);
+                }
+            }
             Mail::Word { from, note, .. } => match Notice::decode(&note) {
                 Some(notice) => replication.on_notice(bus, from, notice),
                 None => self.named.on_unicast(bus, from, note),

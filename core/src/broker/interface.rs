@@ -17,6 +17,7 @@ use crate::client_memory::Charge;
 use crate::hooks::UrlAnswer;
 use crate::model::catalogue::{Command, Outcome, Removal};
 use crate::model::operator::{Operation, Refused, Standing};
+use crate::model::presence::{PresenceChange, PresencePage};
 use crate::model::refusal::Refusal;
 use crate::peer::note::{Whisper, Word};
 use crate::peer::{HookState, Page, Tally, Ticket};
@@ -150,6 +151,10 @@ pub(crate) enum Rejection {
     NodeFull,
     ChannelFull,
     AddressFull,
+    /// The channel's presence list has no room for another connection.
+    PresenceFull,
+    /// `WRS_CLIENT_MEMORY` has no room for its presence.
+    MemoryExhausted,
     NoChannel,
     /// Its token expired or was revoked while it waited.
     TokenEnded,
@@ -232,6 +237,15 @@ pub(crate) struct Description {
     pub(crate) ends: BTreeMap<ChannelId, Cursor>,
 }
 
+/// A batch of changes of a channel's users.
+#[derive(Debug)]
+pub(crate) struct PresenceUpdate {
+    pub(crate) channel: ChannelId,
+    pub(crate) changes: Vec<PresenceChange>,
+    /// The keys of the adapter's watchers that are up to date.
+    pub(crate) recipients: Vec<Key>,
+}
+
 /// What the broker reports about one client or request.
 #[derive(Debug)]
 pub(crate) enum Notification {
@@ -269,6 +283,11 @@ pub(crate) enum Notification {
     Subscribed(ChannelId),
     /// The presence channel with this name has no room for the client.
     PresenceFull(String),
+    /// A watcher may start to call `Broker::next_presence_part`.
+    PresenceReady,
+    /// For all watchers of one adapter. The key of its tag means nothing.
+    PresenceChanged(Box<PresenceUpdate>),
+    PresencePage(PresencePage),
 }
 
 /// A change of who uses a named channel. It is reported once in the cluster.

@@ -121,6 +121,7 @@ impl Broker {
         expiry::disown(bus, channel);
         self.replication.remove_channel(bus, channel);
         self.webhooks.remove_channel(bus, channel);
+        self.presence.remove_channel(channel);
         let local = bus.router.roster.remove(channel);
         bus.router.outgoing.remove(channel);
         self.drop_history_queries(cx, Some(channel));
@@ -170,6 +171,7 @@ impl Broker {
             before.iter().copied().filter(|node| *node != bus.router.life && !is_live(bus.router, *node)).collect();
         bus.router.outbox.retain(|(to, _)| !ended.contains(to));
         ended.iter().for_each(|node| bus.emit(BrokerEvent::NodeEnded(*node)));
+        self.presence.end_nodes(bus, &ended);
         if bus.common.allows_named() {
             self.named.on_membership_changed(bus, &ended);
         }
@@ -294,6 +296,7 @@ impl Broker {
         self.replication.reset(bus);
         remove_windows(bus, |_, _| true);
         self.named.reset();
+        self.presence.reset();
         self.epochs.reset();
         self.status.clear_serving();
         bus.common.known_nodes.clear();

@@ -19,15 +19,18 @@ mod interest;
 pub(crate) mod interface;
 mod key_waiters;
 mod lifecycle;
+mod member_list;
 pub(crate) mod named;
 pub mod owner;
 pub(crate) mod page;
+pub(crate) mod presence;
 pub(crate) mod publishes;
 pub(crate) mod readers;
 mod rebalance;
 mod replication;
 mod revocation;
 pub mod router;
+mod slow;
 mod statistics;
 mod status;
 mod subscriptions;
@@ -76,6 +79,7 @@ use epochs::Epochs;
 use interface::{AdapterId, Admitted, Key, NO_CONNECTION, Replay, Role, ShardAddr, Sink, Subscribe, Subscribing, Tag};
 use key_waiters::KeyWaiters;
 use named::{NamedChannels, SubscribeNamed};
+use presence::{Presence, PresencePart};
 use publishes::{Publisher, Publishes};
 use readers::{Backlog, Readers};
 use rebalance::Rebalance;
@@ -126,6 +130,7 @@ pub(crate) struct Broker {
     replication: Replication,
     webhooks: Webhooks,
     named: NamedChannels,
+    presence: Presence,
     statistics: Statistics,
     control: ControlRequests,
     epochs: Epochs,
@@ -152,6 +157,7 @@ impl Broker {
             replication: Replication::new(config, is_alone),
             webhooks: Webhooks::default(),
             named: NamedChannels::new(capabilities.occupancy),
+            presence: Presence::default(),
             statistics: Statistics::default(),
             control: ControlRequests::new(config),
             epochs: Epochs::default(),
@@ -321,13 +327,21 @@ impl Broker {
 
     /// Asks for a subscription. Returns `None` if the channel does not exist.
     pub(crate) fn subscribe(&mut self, cx: &mut Cx, adapter: AdapterId, request: Subscribe) -> Option<Subscribing> {
-        self.subscriptions.subscribe(&mut self.shared.bus(cx), adapter, request, Role::Client)
+        let bus = &mut self.shared.bus(cx);
+        match self.presence.reject_if_full(bus, adapter, &request) {
+            Some(key) => Some(Subscribing::Pending(key)),
+            None => self.subscriptions.subscribe(bus, adapter, request, Role::Client),
+        }
     }
 
     /// Asks for one more subscription of a client that [`Broker::connect`] has admitted. [`Notification::Admitted`] or
     /// [`Notification::Rejected`] follows. Returns `None` if the channel does not exist.
     pub(crate) fn add_subscription(&mut self, cx: &mut Cx, adapter: AdapterId, request: Subscribe) -> Option<Key> {
-        match self.subscriptions.subscribe(&mut self.shared.bus(cx), adapter, request, Role::Added)? {
+        let bus = &mut self.shared.bus(cx);
+        if let Some(key) = self.presence.reject_if_full(bus, adapter, &request) {
+            return Some(key);
+        }
+        match self.subscriptions.subscribe(bus, adapter, request, Role::Added)? {
             Subscribing::Pending(key) => Some(key),
             Subscribing::Admitted(_) => None,
         }
@@ -338,6 +352,7 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         bus.flush();
         self.token_users.unwatch_subscription(bus, Key::of(sender.client));
+        self.presence.unsubscribe(bus, sender);
         Subscriptions::unsubscribe(bus, &mut self.readers, sender);
     }
 
@@ -376,7 +391,12 @@ impl Broker {
             self.token_users.watch(bus, conn, &admitted.request.grant);
             self.users.watch_grant(bus, conn, &admitted.request.grant);
         }
-        subscriptions::activate(bus, &mut self.readers, adapter, admitted, sink)
+        let identity = presence::identity_of(&admitted.request).cloned();
+        let activated = subscriptions::activate(bus, &mut self.readers, adapter, admitted, sink);
+        if let Some(identity) = identity {
+            self.presence.join(bus, &activated.0, &identity);
+        }
+        activated
     }
 
     pub(crate) fn abandon(&mut self, cx: &mut Cx, admitted: Admitted) {
@@ -388,6 +408,7 @@ impl Broker {
         self.unwatch_token(sender.conn);
         let bus = &mut self.shared.bus(cx);
         bus.flush();
+        self.presence.unsubscribe(bus, sender);
         self.subscriptions.disconnect(bus, &mut self.readers, sender, from);
     }
 
@@ -436,7 +457,17 @@ impl Broker {
 
     /// A client's connection has `unsent` bytes left after a write.
     pub(crate) fn subscriber_flushed(&mut self, cx: &mut Cx, sender: &Sender, unsent: usize) -> Backlog {
-        self.readers.subscriber_flushed(&mut self.shared.bus(cx), sender, unsent)
+        slow::subscriber_flushed(&mut self.shared.bus(cx), &mut self.readers, sender, unsent)
+    }
+
+    /// The unsent bytes above which a subscriber of this channel is slow.
+    pub(crate) fn send_buffer(&self, cx: &Cx, channel: ChannelId) -> usize {
+        self.catalogue().extras(channel).send_buffer_bytes(cx.config.send_buffer_bytes_max)
+    }
+
+    /// The number of messages that channels with `"slow":"skip"` have skipped for a connection.
+    pub(crate) fn skipped(&self, conn: ConnId) -> u64 {
+        self.shared.router.skipping.total(conn)
     }
 
     // Publishing.
@@ -571,6 +602,38 @@ impl Broker {
     /// Returns where the read was waiting, if it had reached the end of the history.
     pub(crate) fn end_read(&mut self, cx: &mut Cx, key: Key) -> Option<(Resume, Cursor)> {
         self.readers.end_read(&mut self.shared.bus(cx), key)
+    }
+
+    // Presence on channels of the catalogue. A subscription with a user is a member from its activation to its end.
+
+    /// A subscriber has a new token, or its first.
+    pub(crate) fn refresh_presence(&mut self, cx: &mut Cx, sender: &Sender, identity: &Identity) {
+        self.presence.join(&mut self.shared.bus(cx), sender, identity);
+    }
+
+    /// [`Notification::PresenceReady`] follows if the subscriber's channel has presence.
+    pub(crate) fn watch_presence(&mut self, cx: &mut Cx, tag: Tag, sender: &Sender) {
+        self.presence.watch(&mut self.shared.bus(cx), tag, sender);
+    }
+
+    /// Call this until it returns `None`. From then on the watcher is a recipient of [`Notification::PresenceChanged`].
+    pub(crate) fn next_presence_part(&mut self, sender: &Sender) -> Option<PresencePart> {
+        self.presence.next_part(sender)
+    }
+
+    /// Stops the changes for a slow watcher. If this returns true, it continues with [`Broker::next_presence_part`].
+    pub(crate) fn pause_presence(&mut self, sender: &Sender) -> bool {
+        self.presence.pause(sender)
+    }
+
+    /// [`Notification::PresencePage`] follows with up to `limit` users after the given one. The key is from [`Broker::next_key`].
+    pub(crate) fn query_presence(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, after: Option<String>, limit: usize) {
+        debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
+        self.presence.query(&mut self.shared.bus(cx), tag, grant.channel(), after, limit);
+    }
+
+    pub(crate) fn cancel_presence_query(&mut self, key: Key) {
+        self.presence.cancel_query(key);
     }
 
     // Named channels.

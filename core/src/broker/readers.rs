@@ -17,13 +17,14 @@ use super::table::Receiver;
 use crate::action::Action;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::ChannelId;
+use crate::model::extras::Slow;
 use crate::peer::{Live, Mail, Page, PeerId, Question, Ticket, Wanted};
-use crate::telemetry::metrics::Counter;
+use crate::telemetry::metrics::{Counter, ExtraCounter};
 
 /// The most messages in a page for a subscriber that catches up.
 const CATCH_UP_MESSAGES: u64 = 1_024;
 /// Such a subscriber gets its next page when fewer bytes than this are unsent.
-const CATCH_UP_BELOW: usize = 64 << 10;
+pub(super) const CATCH_UP_BELOW: usize = 64 << 10;
 
 /// Whom a page is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,10 +72,19 @@ impl Read {
 pub(crate) enum Backlog {
     /// The subscriber is within its send buffer, or is catching up at its own pace.
     Accepted,
-    /// It gets no live messages for now and continues from the history.
+    /// It gets no live messages for now. It continues from the history, or with the newest message.
     FellBehind,
+    /// Messages were skipped for it, and it gets live messages again.
+    CaughtUp,
     /// It has exceeded its send buffer, and there is no history to fall back on.
     TooSlow,
+}
+
+/// The thresholds for a subscriber's unsent bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SendLimits {
+    pub(super) slow_above: usize,
+    pub(super) next_page_below: usize,
 }
 
 /// The readers of one shard.
@@ -382,15 +392,21 @@ impl Readers {
     }
 
     /// A client's connection has `unsent` bytes left after a write.
-    pub(super) fn subscriber_flushed(&mut self, bus: &mut Bus, sender: &Sender, unsent: usize) -> Backlog {
+    pub(super) fn subscriber_flushed(
+        &mut self,
+        bus: &mut Bus,
+        sender: &Sender,
+        unsent: usize,
+        limits: SendLimits,
+    ) -> Backlog {
         let (channel, key) = (sender.channel, Key::of(sender.client));
-        let is_behind = unsent > bus.config.send_buffer_bytes_max;
+        let is_behind = unsent > limits.slow_above;
         let local = bus.local(channel).filter(|local| local.receivers.contains_key(&key.0));
         let Some(reading) = local.and_then(|local| local.reading.as_deref_mut()) else {
             return if is_behind { Backlog::TooSlow } else { Backlog::Accepted };
         };
         match (reading.apart.get(&key.0).copied(), reading.at) {
-            (Some(Apart { at, standing: Standing::Slow }), _) if unsent < CATCH_UP_BELOW => {
+            (Some(Apart { at, standing: Standing::Slow }), _) if unsent < limits.next_page_below => {
                 self.query_for_subscriber(bus, channel, key, at);
             }
             (None, Some(at)) if is_behind => {
@@ -416,8 +432,28 @@ impl Readers {
     }
 }
 
-/// Tells a subscriber that messages before `at` are missing. Returns false if its encoding cannot say so: it then receives
-/// nothing more and must be closed.
+/// Tells a subscriber that messages before `at` are missing. Returns false if its encoding cannot say so.
+pub(super) fn send_gap(
+    bus: &mut Bus,
+    channel: ChannelId,
+    key: Key,
+    subscriber: Receiver,
+    at: Option<Cursor>,
+    lost: Option<u64>,
+) -> bool {
+    bus.router.metrics.add(Counter::Gaps, 1);
+    if let Some(bytes) = bus.router.scribe.gap(channel, subscriber.form, at, lost) {
+        bus.out.push(Action::Send { conn: subscriber.conn, bytes });
+    } else if let Some(&Recipient { adapter, added_to: Some(_), .. }) = bus.common.recipients.get(&key) {
+        bus.notify(Tag { adapter, key }, Notification::Gap { cursor: at, lost });
+    } else {
+        return false;
+    }
+    true
+}
+
+/// Handles a gap in the history. Returns false if the subscriber cannot be told and its channel does not skip messages: it then
+/// receives nothing more and must be closed.
 fn report_gap(
     bus: &mut Bus,
     channel: ChannelId,
@@ -426,13 +462,12 @@ fn report_gap(
     at: Cursor,
     lost: Option<u64>,
 ) -> bool {
-    bus.router.metrics.add(Counter::Gaps, 1);
-    if let Some(bytes) = bus.router.scribe.gap(channel, subscriber.form, at, lost) {
-        bus.out.push(Action::Send { conn: subscriber.conn, bytes });
-        return true;
+    let skips = bus.catalogue.extras(channel).slow == Slow::Skip;
+    if let Some(lost) = lost.filter(|_| skips) {
+        bus.router.skipping.add_to_total(subscriber.conn, lost);
+        bus.router.metrics.add_extra(ExtraCounter::MessagesSkipped, lost);
     }
-    if let Some(&Recipient { adapter, added_to: Some(_), .. }) = bus.common.recipients.get(&key) {
-        bus.notify(Tag { adapter, key }, Notification::Gap { cursor: Some(at), lost });
+    if send_gap(bus, channel, key, subscriber, Some(at), lost) || skips {
         return true;
     }
     if let Some((reading, _)) = reading(bus, channel) {

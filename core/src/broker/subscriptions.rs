@@ -311,7 +311,9 @@ impl Subscriptions {
                 | Rejection::TokenEnded
                 | Rejection::JwtExpired
                 | Rejection::JwtRevoked
-                | Rejection::Unavailable => {}
+                | Rejection::Unavailable
+                | Rejection::PresenceFull
+                | Rejection::MemoryExhausted => {}
             }
             bus.notify(Tag { adapter, key }, Notification::Rejected(rejection));
         }
@@ -396,6 +398,9 @@ impl Subscriptions {
         let Sender { client, channel, slot, .. } = *sender;
         if !bus.common.recipients.is_empty() && bus.common.recipients.remove(&Key::of(client)).is_some() {
             bus.router.dismiss(channel, client.serial);
+        }
+        if !bus.router.skipping.is_empty() {
+            bus.router.skipping.stop(channel, client.serial);
         }
         if bus.router.roster.find(channel) != Some(slot) {
             return;

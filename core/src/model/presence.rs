@@ -4,6 +4,7 @@
 //! added once and removed once, and client ids are never reused, so updates from different shards commute.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::base::id::{ClientId, Life};
@@ -24,11 +25,50 @@ impl Member {
     }
 }
 
+/// A client with a signed token, as a member of a channel of the catalogue.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Attendee {
+    pub(crate) member: Arc<Member>,
+    /// When its token was issued. The info from a user's newest token is shown.
+    pub(crate) issued: u64,
+}
+
+/// A change of a channel's users.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum PresenceChange {
+    /// The user has become present, or its info has changed.
+    Join(Arc<Member>),
+    Leave(Arc<Member>),
+}
+
+impl PresenceChange {
+    pub(crate) fn member(&self) -> &Member {
+        let (PresenceChange::Join(member) | PresenceChange::Leave(member)) = self;
+        member
+    }
+}
+
+/// What a subscriber reads before it receives live changes.
+#[derive(Debug)]
+pub(crate) enum PresencePart {
+    /// A part of the list of users, which replaces the subscriber's once `more` is false.
+    List { users: Vec<Arc<Member>>, more: bool },
+    /// Changes that it has missed.
+    Changes(Vec<PresenceChange>),
+}
+
+/// Users in the order of their ids, each with its number of connections.
+#[derive(Debug)]
+pub(crate) struct PresencePage {
+    pub(crate) users: Vec<(Arc<Member>, usize)>,
+    pub(crate) more: bool,
+}
+
 /// The presence set: all members of one channel in the cluster.
 #[derive(Debug, Default)]
 pub struct Crowd {
     clients: BTreeMap<ClientId, Arc<Member>>,
-    /// Each user's client count, and the member data of its first client.
+    /// Each user's client count, and the member data of its first client unless [`Crowd::show`] has replaced that.
     users: BTreeMap<String, (usize, Arc<Member>)>,
     /// The total length of the user id and the user info of all clients.
     text_bytes: usize,
@@ -74,6 +114,29 @@ impl Crowd {
     /// Iterates over the distinct users.
     pub fn users(&self) -> impl Iterator<Item = &Member> {
         self.users.values().map(|(_, member)| &**member)
+    }
+
+    /// Iterates over the users whose ids sort after this one, or over all.
+    pub(crate) fn users_after(&self, user: Option<&str>) -> impl Iterator<Item = &Arc<Member>> {
+        let start = user.map_or(Bound::Unbounded, Bound::Excluded);
+        self.users.range::<str, _>((start, Bound::Unbounded)).map(|(_, (_, member))| member)
+    }
+
+    /// Returns the data that is shown for a user.
+    pub(crate) fn user(&self, user: &str) -> Option<&Arc<Member>> {
+        self.users.get(user).map(|(_, member)| member)
+    }
+
+    /// Replaces the data that is shown for a user who is present.
+    pub(crate) fn show(&mut self, member: Arc<Member>) {
+        if let Some((_, shown)) = self.users.get_mut(&member.user) {
+            *shown = member;
+        }
+    }
+
+    /// Returns a client's own member data.
+    pub(crate) fn member_of(&self, client: ClientId) -> Option<&Arc<Member>> {
+        self.clients.get(&client)
     }
 
     /// Returns whether a user is present.

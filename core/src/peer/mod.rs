@@ -16,6 +16,7 @@ mod mail;
 pub(crate) mod note;
 mod order;
 mod parts;
+pub(crate) mod presence;
 
 use crate::base::id::{Life, ShardId};
 

@@ -82,27 +82,27 @@ pub enum Word {
     WentWithHome(ChannelId, String),
 }
 
-fn put_text(out: &mut BytesMut, text: &str) {
+pub(super) fn put_text(out: &mut BytesMut, text: &str) {
     put_number(out, text.len() as u64);
     out.put_slice(text.as_bytes());
 }
 
-fn read_text(reader: &mut Reader) -> Option<String> {
+pub(super) fn read_text(reader: &mut Reader) -> Option<String> {
     let count = reader.size()?;
     String::from_utf8(reader.bytes(count)?.to_vec()).ok()
 }
 
-fn put_member(out: &mut BytesMut, member: &Member) {
+pub(super) fn put_member(out: &mut BytesMut, member: &Member) {
     put_text(out, &member.user);
     put_text(out, member.info.as_deref().unwrap_or_default());
 }
 
-fn read_member(reader: &mut Reader) -> Option<Arc<Member>> {
+pub(super) fn read_member(reader: &mut Reader) -> Option<Arc<Member>> {
     let (user, info) = (read_text(reader)?, read_text(reader)?);
     Some(Arc::new(Member { user, info: Some(info).filter(|info| !info.is_empty()) }))
 }
 
-fn read_list<T>(
+pub(super) fn read_list<T>(
     reader: &mut Reader,
     bytes_min: usize,
     mut one: impl FnMut(&mut Reader) -> Option<T>,

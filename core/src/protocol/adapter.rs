@@ -67,6 +67,9 @@ pub(crate) trait Adapter {
         // A client that has only been publishing is not subscribed by a refresh.
         let receive = io.transport.restriction(conn) != Some(Only::Sends);
         io.transport.restrict(conn, May { receive, send: may.send }.only());
+        if may.receive {
+            io.broker.refresh_presence(&mut io.cx, &client.sender, identity);
+        }
         if receive { may.receive } else { may.send }
     }
 

@@ -9,6 +9,7 @@ use super::streaming::{self, EventSource};
 use crate::base::allowance::is_overdue;
 use crate::base::time::Time;
 use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Rejection, Subscribing};
+use crate::client_memory::Exhausted;
 use crate::rest::{Problem, RETRY_AFTER};
 use crate::transport::http1::StreamId;
 
@@ -150,6 +151,8 @@ impl From<Rejection> for Problem {
                 "The node has reached its client limit (WRS_MAX_CLIENTS). Retry later or on another node.",
                 RETRY_AFTER,
             ),
+            Rejection::PresenceFull => Problem::presence_full(),
+            Rejection::MemoryExhausted => Exhausted.into(),
             Rejection::ChannelFull => {
                 Problem::too_many("The channel has reached its client limit (clientLimit). Retry later.", RETRY_AFTER)
             }

@@ -223,6 +223,7 @@ impl Adapters {
                 match io.broker.subscriber_flushed(&mut io.cx, &sender, unsent) {
                     Backlog::Accepted => {}
                     Backlog::FellBehind => io.transport.set_steady(sender.conn, false),
+                    Backlog::CaughtUp => io.transport.set_steady(sender.conn, true),
                     Backlog::TooSlow => self.close_slow(io, sender.conn),
                 }
             }

@@ -110,6 +110,18 @@ impl Problem {
         Problem::new(StatusCode::CONFLICT, detail).coded("needs-history")
     }
 
+    /// 409: the channel was created without presence.
+    pub(crate) fn needs_presence() -> Self {
+        let detail = "This channel has no presence. Create it with \"presence\":true.";
+        Problem::new(StatusCode::CONFLICT, detail).coded("needs-presence")
+    }
+
+    /// 429: the channel's presence list has no room for another connection.
+    pub(crate) fn presence_full() -> Self {
+        let detail = "The channel has reached the limit of about 10,000 connections with presence. Retry later.";
+        Problem::too_many(detail, RETRY_AFTER).coded("presence-full")
+    }
+
     /// 409: questions are asked on channels whose messages are requests and replies.
     pub fn no_requests() -> Self {
         let detail = "This channel does not support requests. Use a req-repl or fan-in-out channel.";

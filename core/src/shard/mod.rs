@@ -108,8 +108,7 @@ impl Shard {
     #[inline]
     pub fn handle(&mut self, now: Time, input: Input<'_>, out: &mut Actions) {
         // This follows every delivery, and nothing results from a client that keeps up.
-        if !matches!(input, Input::Flushed { conn, unsent } if self.transport.flushed_steadily(conn, unsent, &self.config))
-        {
+        if !matches!(input, Input::Flushed { conn, unsent } if self.transport.flushed_steadily(conn, unsent)) {
             self.dispatch(now, input, out);
         }
     }

@@ -30,6 +30,7 @@ use crate::broker::router::Sender;
 use crate::client_memory::ClientMemory;
 use crate::config::Config;
 use crate::context::Cx;
+use crate::model::extras::SEND_BUFFER_MIN;
 use crate::rest::{Cors, Problem};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Gauge, Metrics};
@@ -59,7 +60,7 @@ pub(crate) enum TransportEvent {
     RateAllows(ConnId),
     /// The transport no longer needs the connection to be paused.
     Resumable(ConnId),
-    /// A write was tried for a client that is catching up or has too much unsent.
+    /// A write was tried for a client that is catching up, or that may have too much unsent.
     ClientFlushed { sender: Sender, unsent: usize },
     /// A streamed list has room for its next chunk.
     ListWritable(ConnId),
@@ -92,6 +93,8 @@ pub(crate) struct Transport {
     overload: Overload,
     inflate: Inflate,
     http_limits: http::Limits,
+    /// A client with at most this many unsent bytes is within the send buffer of every channel.
+    steady_unsent_max: usize,
     /// The `Date` of responses.
     date: Date,
     /// The same in seconds since 1970.
@@ -113,6 +116,7 @@ impl Transport {
                 header_bytes_max: config.header_bytes_max,
                 body_bytes_max: config.body_bytes_max,
             },
+            steady_unsent_max: config.send_buffer_bytes_max.min(SEND_BUFFER_MIN),
             date: Date::UNKNOWN,
             seconds: 0,
             reading: None,
@@ -198,9 +202,9 @@ impl Transport {
 
     /// The shortcut for `Input::Flushed`, which follows every delivery. Returns false if the general path must handle it.
     #[inline(always)]
-    pub(crate) fn flushed_steadily(&mut self, conn: ConnId, unsent: usize, config: &Config) -> bool {
+    pub(crate) fn flushed_steadily(&mut self, conn: ConnId, unsent: usize) -> bool {
         let session =
-            self.sessions.get_mut(conn).filter(|session| session.is_steady && unsent <= config.send_buffer_bytes_max);
+            self.sessions.get_mut(conn).filter(|session| session.is_steady && unsent <= self.steady_unsent_max);
         session.map(|session| session.unsent = unsent).is_some()
     }
 

@@ -199,6 +199,13 @@ impl Scribe {
         }
     }
 
+    /// Like [`Scribe::write_for`], for a batch without a cursor that was held since `millis`.
+    pub(crate) fn write_delayed(&mut self, channel: &ChannelId, batch: &mut Bytes, form: Form, millis: u64) {
+        let clock = std::mem::replace(&mut self.clock, (self.now, Duration::from_millis(millis)));
+        self.write_for(Some(channel), batch, form, Place::Passing);
+        self.clock = clock;
+    }
+
     /// Stores a channel's label for tagged encodings, unless it is known already.
     pub(crate) fn add_label(&mut self, channel: ChannelId, label: impl FnOnce() -> Label) {
         self.labels.entry(channel).or_insert_with(label);
@@ -213,9 +220,9 @@ impl Scribe {
     }
 
     /// Encodes the report that messages before `at` are missing. Returns `None` if the encoding has none.
-    pub(crate) fn gap(&self, channel: ChannelId, form: Form, at: Cursor, lost: Option<u64>) -> Option<Bytes> {
+    pub(crate) fn gap(&self, channel: ChannelId, form: Form, at: Option<Cursor>, lost: Option<u64>) -> Option<Bytes> {
         if !form.is_tagged() {
-            return form.note(Note::Gap(Some(at), lost), None);
+            return form.note(Note::Gap(at, lost), None);
         }
         let mut object = BytesMut::new();
         self.labels.get(&channel)?.put_gap(&mut object, at, lost);

@@ -25,9 +25,10 @@ impl Label {
     }
 
     /// Appends the `gap` event of a multiplexed connection. `at` is the cursor after which reading continues.
-    pub(crate) fn put_gap(&self, out: &mut BytesMut, at: Cursor, lost: Option<u64>) {
+    pub(crate) fn put_gap(&self, out: &mut BytesMut, at: impl Into<Option<Cursor>>, lost: Option<u64>) {
+        let at = at.into().map_or_else(|| "null".to_owned(), |at| format!("\"{at}\""));
         let lost = lost.map_or_else(|| "null".to_owned(), |lost| lost.to_string());
-        let written = write!(out, r#"{{"event":"gap","channel":"{}","cursor":"{at}","lost":{lost}}}"#, self.0);
+        let written = write!(out, r#"{{"event":"gap","channel":"{}","cursor":{at},"lost":{lost}}}"#, self.0);
         debug_assert!(written.is_ok());
     }
 }

@@ -8,8 +8,8 @@ use std::ops::Bound;
 
 use super::notes::unicast;
 use super::occupancy::{MembershipChanges, Occupancy};
-use super::{MemberSync, NamedChannels, Task, notes};
-use crate::base::id::{ChannelId, ClientId, Life};
+use super::{NamedChannels, Task, notes};
+use crate::base::id::{ChannelId, Life};
 use crate::broker::bus::Bus;
 use crate::peer::note::Word;
 
@@ -99,11 +99,8 @@ impl NamedChannels {
             return 0;
         };
         named.generation = *generation;
-        if let MemberSync::Waiting(missing) = &mut named.sync {
-            missing.retain(|(node, _)| !ended.contains(node));
-        }
-        let is_dead = |client: &ClientId| ended.contains(&client.life) && !mutant!(RemembersTheDead);
-        let (dead, alive): (Vec<_>, Vec<_>) = named.present().partition(|(client, _)| is_dead(client));
+        let dead = named.list.end_nodes(|node| ended.contains(&node));
+        let alive: Vec<_> = named.list.present().filter(|(client, _)| !ended.contains(&client.life)).collect();
         let work = dead.len() + alive.len();
         // If the owner has died too, its successor never knew the users who were lost. One shard tells it.
         let is_oldest = alive.first().is_some_and(|(client, _)| (client.life, client.shard) == bus.addr());
@@ -112,9 +109,8 @@ impl NamedChannels {
             lost.extend(dead.iter().map(|(_, member)| member.user.clone()));
             alive.iter().for_each(|(_, member)| _ = lost.remove(&member.user));
         }
-        let dead: Vec<ClientId> = dead.into_iter().map(|(client, _)| client).collect();
-        let starts_departing = named.departures.is_empty() && !dead.is_empty();
-        named.departures.extend(dead);
+        let starts_departing = named.list.departure_count() == 0 && !dead.is_empty();
+        dead.into_iter().for_each(|(client, _)| _ = named.list.depart(client));
         let (starts_admitting, is_reported) = (named.complete_sync(), named.owner.is_some());
         if starts_departing {
             self.defer(bus, Task::Depart(channel));

@@ -8,7 +8,7 @@ mod notes;
 mod occupancy;
 mod presence;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use super::interest;
 use super::interface::{
     AdapterId, Batch, BrokerEvent, Key, NO_CONNECTION, NamedEvent, Notification, ShardAddr, Sink, Tag,
 };
+use super::member_list::MemberList;
 use super::router::Sender;
 use super::table::{Entry, Local, SlotIndex};
 use crate::base::id::{ChannelId, ClientId, ConnId};
@@ -26,8 +27,8 @@ use crate::base::scheduler::{Queued, STEP_INTERVAL, Scheduler, TASK_WORK_MIN};
 use crate::base::time::Time;
 use crate::client_memory::{Charge, Exhausted};
 use crate::model::presence::{Crowd, Member};
+use crate::peer::PeerId;
 use crate::peer::note::{Whisper, Word};
-use crate::peer::{Mail, PeerId};
 use crate::telemetry::metrics::Counter;
 use crate::wire::encoding::Form;
 use crate::wire::frame;
@@ -36,9 +37,9 @@ use crate::wire::message::Kind;
 use membership::Sweep;
 use occupancy::Occupancy;
 
-pub(super) use notes::{broadcast, unicast};
+pub(crate) use super::member_list::MEMBERS_MAX;
+pub(super) use notes::{broadcast, broadcast_note, relay, unicast};
 pub(crate) use notes::{nodes, shards};
-pub(crate) use presence::MEMBERS_MAX;
 
 /// Approximate memory of a channel on a shard with subscribers, apart from its name and its members.
 const CHANNEL_BYTES: usize = 768;
@@ -79,15 +80,6 @@ struct Waiting {
     member: Option<Arc<Member>>,
 }
 
-/// How much a shard knows of the members of a presence channel.
-#[derive(Debug)]
-enum MemberSync {
-    NotStarted,
-    /// These shards have not sent their members yet.
-    Waiting(BTreeSet<ShardAddr>),
-    Complete,
-}
-
 /// A named channel with subscribers on this shard.
 #[derive(Debug)]
 pub(crate) struct NamedChannel {
@@ -101,10 +93,7 @@ pub(crate) struct NamedChannel {
     /// Whether a [`Task::Admit`] is pending.
     is_admitting: bool,
     /// The members in the whole cluster.
-    members: Crowd,
-    /// Members who have left, and of whom the subscribers have not been notified yet.
-    departures: BTreeSet<ClientId>,
-    sync: MemberSync,
+    list: MemberList,
     /// The last change of the cluster's membership that was applied to it.
     generation: u32,
     /// Its memory without the members.
@@ -129,31 +118,24 @@ impl NamedChannel {
 
     /// The number of users in the whole cluster.
     pub(crate) fn user_count(&self) -> usize {
-        self.members.user_count()
-    }
-
-    /// The members in the whole cluster who have not left.
-    fn present(&self) -> impl Iterator<Item = (ClientId, &Arc<Member>)> {
-        self.members.clients().filter(|(client, _)| !self.departures.contains(client))
+        self.list.members().user_count()
     }
 
     /// The members who are connected to one shard.
     pub(crate) fn members_on(&self, shard: ShardAddr) -> Vec<(ClientId, Arc<Member>)> {
-        let members = self.present().filter(|(client, _)| (client.life, client.shard) == shard);
+        let members = self.list.present().filter(|(client, _)| (client.life, client.shard) == shard);
         members.map(|(client, member)| (client, Arc::clone(member))).collect()
     }
 
     /// Charges the current members. Those of other shards cannot be refused.
     fn update_charge(&mut self) {
-        self.charge.resize(self.base_bytes + self.members.memory());
+        self.charge.resize(self.base_bytes + self.list.members().memory());
     }
 
     /// Ends the presence sync if all shards have replied. Returns whether to schedule a [`Task::Admit`].
     fn complete_sync(&mut self) -> bool {
-        let is_complete = matches!(&self.sync, MemberSync::Waiting(missing) if missing.is_empty());
-        if is_complete {
-            (self.sync, self.is_admitting) = (MemberSync::Complete, true);
-        }
+        let is_complete = self.list.complete_sync();
+        self.is_admitting |= is_complete;
         is_complete
     }
 }
@@ -261,8 +243,7 @@ impl NamedChannels {
         let routes = if bus.router.roster.find(channel).is_some() { 1 } else { usize::from(bus.shards()) };
         let base_bytes =
             if self.channels.contains_key(&channel) { 0 } else { CHANNEL_BYTES + name.len() + routes * ROUTE_BYTES };
-        // Subscriptions last as long as their clients want, so they may fill only three quarters of the pool for retained state.
-        if encoding.is_some() && bus.env.memory.retained() + bytes + base_bytes > bus.env.memory.limit() / 8 * 3 {
+        if encoding.is_some() && !bus.env.memory.has_room_for_subscriptions(bytes + base_bytes) {
             return Err(Exhausted);
         }
         debug_assert!(bus.is_named(channel), "named channels are disabled, or this is not the id of one");
@@ -275,9 +256,7 @@ impl NamedChannels {
             slot,
             waiting: BTreeMap::new(),
             is_admitting: false,
-            members: Crowd::default(),
-            departures: BTreeSet::new(),
-            sync: if member.is_some() { MemberSync::NotStarted } else { MemberSync::Complete },
+            list: MemberList::default(),
             generation: self.sweep.generation(),
             base_bytes,
             charge: bus.env.memory.empty_charge(),
@@ -305,14 +284,12 @@ impl NamedChannels {
         let Some(named) = self.channels.get_mut(&channel).filter(|named| named.waiting.contains_key(&key)) else {
             return false;
         };
-        match named.sync {
-            MemberSync::Complete if !named.has_presence => self.confirm(bus, channel, key),
-            MemberSync::Complete if !named.is_admitting => {
-                named.is_admitting = true;
-                self.schedule(bus, Task::Admit(channel));
-            }
-            MemberSync::NotStarted => self.start_sync(bus, channel),
-            MemberSync::Complete | MemberSync::Waiting(_) => {}
+        if !named.has_presence {
+            self.confirm(bus, channel, key);
+        } else if !named.list.is_sync_started() {
+            self.start_sync(bus, channel);
+        } else if named.list.is_complete() && !std::mem::replace(&mut named.is_admitting, true) {
+            self.schedule(bus, Task::Admit(channel));
         }
         true
     }
@@ -415,8 +392,8 @@ impl NamedChannels {
         from: ClientId,
         note: &Bytes,
     ) -> Option<PeerId> {
-        let slot = bus.router.roster.find(channel)?;
-        let full = bus.router.hand_on(slot, from.life, || Mail::Whisper { channel, from, note: note.clone() }, bus.out);
+        bus.router.roster.find(channel)?;
+        let full = relay(bus, channel, from, note);
         match Whisper::decode(note.clone()) {
             Some(Whisper::Joined(member)) => self.on_members_joined(bus, channel, [(from, member)]),
             Some(Whisper::Left) => self.on_member_left(bus, channel, from),

@@ -7,8 +7,8 @@ use crate::broker::bus::Bus;
 use crate::broker::interface::ShardAddr;
 use crate::broker::owner::home_of;
 use crate::model::members::Members;
-use crate::peer::Mail;
 use crate::peer::note::Whisper;
+use crate::peer::{Mail, PeerId};
 
 /// The first protocol version with these messages.
 const SINCE: u8 = 3;
@@ -37,11 +37,27 @@ pub(in crate::broker) fn broadcast(
     from: ClientId,
     message: &Whisper,
 ) {
+    broadcast_note(bus, source, channel, from, &message.encode());
+}
+
+/// Like [`broadcast`], for a message that is already encoded.
+pub(in crate::broker) fn broadcast_note(
+    bus: &mut Bus,
+    source: Option<ConnId>,
+    channel: ChannelId,
+    from: ClientId,
+    note: &Bytes,
+) {
     bus.flush();
     if let Some(slot) = bus.router.roster.find(channel) {
-        let note = message.encode();
         bus.router.send_out(slot, || Mail::Whisper { channel, from, note: note.clone() }, source, bus.out);
     }
+}
+
+/// On shard 0: passes a broadcast on to the other nodes or to the siblings. Returns a peer whose window is now full.
+pub(in crate::broker) fn relay(bus: &mut Bus, channel: ChannelId, from: ClientId, note: &Bytes) -> Option<PeerId> {
+    let slot = bus.router.roster.find(channel)?;
+    bus.router.hand_on(slot, from.life, || Mail::Whisper { channel, from, note: note.clone() }, bus.out)
 }
 
 /// Sends a message to one shard, which may be this one. Pauses `source` while the peer's window is full.

@@ -1,38 +1,26 @@
-//! The members of presence channels.
+//! Presence on named channels, whose protocols send the whole list with the confirmation of a subscription.
 //!
-//! Presence needs no coordinator. A shard's first subscriber makes it ask every other shard for its members, and each announces
-//! later changes on the same path. When a node dies, every shard removes its clients.
-//!
-//! Every change is sent to every subscriber, and every new subscriber receives the whole list, so a wave of changes costs the
-//! square of the channel's size. Members are therefore added and removed in batches, which share one buffer of notifications and
-//! one list. A member who has left stays in the list until the subscribers are notified, so the list always matches what they know.
+//! A wave of subscriptions therefore costs the square of the channel's size. Clients are admitted in batches, which share one buffer
+//! of notifications and one list. See [`MemberList`](crate::broker::member_list::MemberList) for how shards agree on the members.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::BytesMut;
 
 use super::notes::{broadcast, shards, unicast};
-use super::{MemberSync, NamedChannel, NamedChannels, Task, Waiting, broadcast_work, deliver_here, send_frames};
+use super::{NamedChannel, NamedChannels, Task, Waiting, broadcast_work, deliver_here, send_frames};
 use crate::base::id::{ChannelId, ClientId};
 use crate::broker::bus::Bus;
 use crate::broker::interface::{Key, Notification, ShardAddr, Tag};
+use crate::broker::member_list::{BATCH_BYTES_MAX, BYTES_PER_WORK, MEMBERS_MAX, batch_has_room, batch_work};
 use crate::model::presence::Member;
 use crate::peer::note;
 use crate::peer::note::{Whisper, Word};
 use crate::wire::frame;
 use crate::wire::frame::{OpCode, text_frame};
 
-/// The most connections on one presence channel. Every shard with subscribers stores all of them.
-pub(crate) const MEMBERS_MAX: usize = 10_000;
 /// The most clients that are added in one batch.
 const ADMIT_BATCH_MAX: usize = 32;
-/// The most members that are removed in one batch.
-const REMOVE_BATCH_MAX: usize = 256;
-/// A batch ends once it sends about this many bytes to all of its recipients together.
-const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Bytes that sockets take per unit of work.
-const BYTES_PER_WORK: usize = 2 << 10;
 /// The ticket of a presence sync. Queries of adapters have other ones.
 pub(super) const SYNC_TICKET: u64 = 0;
 
@@ -55,27 +43,26 @@ impl Changes {
 impl NamedChannel {
     fn add_member(&mut self, client: ClientId, member: Arc<Member>, has_subscribers: bool, changes: &mut Changes) {
         // A client that subscribes again before its departure was processed leaves first.
-        if self.departures.remove(&client) {
+        if self.list.has_departed(client) {
             self.remove_member(client, changes);
         }
-        let added = self.members.enter(client, member).filter(|_| has_subscribers);
+        let added = self.list.add(client, member).filter(|_| has_subscribers);
         changes.push(added.zip(self.encoding).map(|(user, encoding)| encoding.user_added(&self.name, &user)));
     }
 
     fn remove_member(&mut self, client: ClientId, changes: &mut Changes) {
-        let removed = self.members.leave(client);
+        let removed = self.list.remove(client);
         changes.push(removed.zip(self.encoding).map(|(user, encoding)| encoding.user_removed(&self.name, &user)));
     }
 
     /// Sends notifications to the subscribers on this shard. Returns the work done.
     fn notify(&mut self, bus: &mut Bus, channel: ChannelId, changes: Changes) -> usize {
         self.update_charge();
-        let (Changes { frames, count }, subscribers) = (changes, bus.subscriber_count(channel));
-        if count == 0 {
-            return 0;
+        let Changes { frames, count } = changes;
+        let work = batch_work(count, frames.len(), bus.subscriber_count(channel));
+        if count > 0 {
+            deliver_here(bus, channel, bus.client(Key(0)), &frames.freeze());
         }
-        let work = count + subscribers + subscribers * frames.len() / BYTES_PER_WORK;
-        deliver_here(bus, channel, bus.client(Key(0)), &frames.freeze());
         work
     }
 }
@@ -83,17 +70,14 @@ impl NamedChannel {
 impl NamedChannels {
     /// Asks all other shards for their members.
     pub(super) fn start_sync(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let others: BTreeSet<_> =
-            shards(&bus.router.members).filter(|shard| *shard != bus.addr() && !mutant!(CallsNoRoll)).collect();
+        let Some(named) = self.channels.get_mut(&channel) else { return };
+        let others = named.list.start_sync(shards(&bus.router.members), bus.addr());
         self.scheduler.spend(bus.now, others.len() * broadcast_work(bus));
-        for shard in &others {
-            unicast(bus, None, *shard, Word::AskWho(SYNC_TICKET, channel).encode());
+        for shard in others {
+            unicast(bus, None, shard, Word::AskWho(SYNC_TICKET, channel).encode());
         }
-        if let Some(named) = self.channels.get_mut(&channel) {
-            named.sync = MemberSync::Waiting(others);
-            if named.complete_sync() {
-                self.schedule(bus, Task::Admit(channel));
-            }
+        if named.complete_sync() {
+            self.schedule(bus, Task::Admit(channel));
         }
     }
 
@@ -117,10 +101,8 @@ impl NamedChannels {
         members: Vec<(ClientId, Arc<Member>)>,
     ) {
         self.on_members_joined(bus, channel, members);
-        if let Some(named) = self.channels.get_mut(&channel).filter(|_| !more)
-            && let MemberSync::Waiting(missing) = &mut named.sync
-        {
-            missing.remove(&from);
+        if let Some(named) = self.channels.get_mut(&channel).filter(|_| !more) {
+            named.list.mark_synced(from);
             if named.complete_sync() {
                 self.schedule(bus, Task::Admit(channel));
             }
@@ -145,7 +127,7 @@ impl NamedChannels {
     /// A client of any shard has unsubscribed.
     pub(super) fn on_member_left(&mut self, bus: &mut Bus, channel: ChannelId, client: ClientId) {
         let Some(named) = self.channels.get_mut(&channel) else { return };
-        if named.members.has_client(client) && named.departures.insert(client) && named.departures.len() == 1 {
+        if named.list.depart(client) && named.list.departure_count() == 1 {
             self.schedule(bus, Task::Depart(channel));
         }
     }
@@ -154,15 +136,14 @@ impl NamedChannels {
     pub(super) fn remove_members(&mut self, bus: &mut Bus, channel: ChannelId) -> Option<usize> {
         let (named, subscribers) = (self.channels.get_mut(&channel)?, bus.subscriber_count(channel));
         let (mut changes, mut removed) = (Changes::default(), 0);
-        while removed < REMOVE_BATCH_MAX
-            && changes.frames.len() * subscribers < BATCH_BYTES_MAX
-            && let Some(client) = named.departures.pop_first()
+        while batch_has_room(removed, changes.frames.len(), subscribers)
+            && let Some(client) = named.list.next_departure()
         {
             removed += 1;
             named.remove_member(client, &mut changes);
         }
         let work = removed + named.notify(bus, channel, changes);
-        if !named.departures.is_empty() {
+        if named.list.departure_count() > 0 {
             self.defer(bus, Task::Depart(channel));
         }
         Some(work)
@@ -171,9 +152,9 @@ impl NamedChannels {
     /// Runs [`Task::Admit`]. Returns the work done.
     pub(super) fn admit_members(&mut self, bus: &mut Bus, channel: ChannelId) -> Option<usize> {
         self.apply_membership(bus, channel);
-        let named = self.channels.get_mut(&channel).filter(|named| matches!(named.sync, MemberSync::Complete))?;
-        let free = MEMBERS_MAX.saturating_sub(named.members.client_count() - named.departures.len());
-        let size = (BATCH_BYTES_MAX / (named.members.text_bytes() + 1)).clamp(1, ADMIT_BATCH_MAX);
+        let named = self.channels.get_mut(&channel).filter(|named| named.list.is_complete())?;
+        let free = MEMBERS_MAX.saturating_sub(named.list.present_count());
+        let size = (BATCH_BYTES_MAX / (named.list.members().text_bytes() + 1)).clamp(1, ADMIT_BATCH_MAX);
         let (mut admitted, mut released) = (Vec::new(), 0);
         for (key, waiting) in std::iter::from_fn(|| named.waiting.pop_first()).take(size) {
             match waiting.and_then(|waiting| Some((waiting.member.clone()?, waiting))) {
@@ -208,7 +189,8 @@ impl NamedChannels {
             named.add_member(waiting.client, Arc::clone(member), has_subscribers, &mut changes);
         }
         let mut work = named.notify(bus, channel, changes) + named.user_count();
-        let list = named.encoding.map(|encoding| text_frame(&encoding.subscribed(&named.name, Some(&named.members))));
+        let list =
+            named.encoding.map(|encoding| text_frame(&encoding.subscribed(&named.name, Some(named.list.members()))));
         let slot = named.slot;
         for (member, waiting) in admitted {
             let client = waiting.client;

@@ -14,6 +14,7 @@ mod history;
 mod meta;
 mod publishers;
 mod shares;
+mod skipping;
 
 use std::collections::VecDeque;
 
@@ -42,6 +43,8 @@ use crate::wire::payload::{Gathered, Payload};
 
 pub(crate) use meta::NewMessage;
 use shares::Shares;
+pub(crate) use skipping::Missed;
+use skipping::Skipping;
 
 /// Initial capacity of the batch buffer. A batch is flushed when it reaches this size.
 const BUFFER: usize = 64 << 10;
@@ -133,6 +136,8 @@ pub struct Router {
     /// Local publishers of undeliverable messages. The caller drains this list. A call adds at most one entry per
     /// message in the batches it handles.
     pub refused: Vec<(ClientId, Refusal)>,
+    /// Subscribers for which messages are skipped.
+    pub(crate) skipping: Skipping,
     /// The batch being assembled. `messages` counts its messages and `buffer` holds their frames.
     batch: Option<OpenBatch>,
     messages: usize,
@@ -179,6 +184,7 @@ impl Router {
             metrics: Metrics::default(),
             scribe: Scribe::new(),
             refused: Vec::new(),
+            skipping: Skipping::default(),
             batch: None,
             messages: 0,
             buffer: BytesMut::with_capacity(BUFFER),
@@ -463,6 +469,24 @@ impl Router {
         back: bool,
         out: &mut Actions,
     ) {
+        if self.skipping.is_empty() {
+            self.fan_out_unless(slot, frames, messages, (from, back), out, |_, _| false);
+        } else {
+            self.fan_out_skipping(slot, frames, messages, from, back, out);
+        }
+    }
+
+    /// Like [`Router::fan_out`], without the subscribers for whose serial number and connection `holds_back` returns true.
+    #[inline(always)]
+    fn fan_out_unless(
+        &mut self,
+        slot: SlotIndex,
+        frames: &Bytes,
+        messages: usize,
+        (from, back): (ClientId, bool),
+        out: &mut Actions,
+        mut holds_back: impl FnMut(u64, ConnId) -> bool,
+    ) {
         let own = (from.life == self.life && from.shard == self.here).then_some(from.serial);
         let Some(local) = self.roster.at(slot) else { return };
         let stripped;
@@ -475,7 +499,7 @@ impl Router {
         let mut copies = self.scribe.copies_for(Some(&local.id), frames, Place::Passing);
         let mut receivers = 0;
         for (serial, receiver) in local.receivers.iter() {
-            if Some(*serial) == own && !(back && receiver.echo) {
+            if Some(*serial) == own && !(back && receiver.echo) || holds_back(*serial, receiver.conn) {
                 continue;
             }
             receivers += 1;
@@ -673,5 +697,6 @@ impl Router {
         self.windows.forget(conn);
         self.asks.forget(conn);
         self.outgoing.forget(conn);
+        self.skipping.forget(conn);
     }
 }

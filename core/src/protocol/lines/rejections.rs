@@ -47,6 +47,10 @@ impl Reason {
             Reason::Broker(Rejection::NoChannel) => ("the channel does not exist", StatusCode::NOT_FOUND),
             Reason::Broker(Rejection::NodeFull) => ("WRS_MAX_CLIENTS is reached", StatusCode::SERVICE_UNAVAILABLE),
             Reason::Broker(Rejection::ChannelFull) => ("clientLimit is reached", StatusCode::TOO_MANY_REQUESTS),
+            Reason::Broker(Rejection::PresenceFull) => ("the presence list is full", StatusCode::TOO_MANY_REQUESTS),
+            Reason::Broker(Rejection::MemoryExhausted) => {
+                ("WRS_CLIENT_MEMORY is reached", StatusCode::SERVICE_UNAVAILABLE)
+            }
             Reason::Broker(Rejection::AddressFull) => {
                 ("WRS_MAX_CLIENTS_PER_ADDRESS is reached", StatusCode::TOO_MANY_REQUESTS)
             }

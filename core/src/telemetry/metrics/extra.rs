@@ -26,6 +26,7 @@ table! {
     ExtraCounter, COUNTERS: Family {
         IdempotencyKeysEvicted => ("wrs_idempotency_keys_evicted_total", "Idempotency keys evicted before they expired."),
         ClientMemoryWaits => ("wrs_client_memory_waits_total", "Times that a sender was paused to wait for memory (WRS_CLIENT_MEMORY)."),
+        MessagesSkipped => ("wrs_messages_skipped_total", "Messages skipped for slow subscribers of channels whose slow setting is skip."),
         PusherWebhookEventsDropped => ("wrs_pusher_webhook_events_dropped_total", "Pusher webhook events dropped without being delivered."),
     }
 }

@@ -1,0 +1,299 @@
+//! Presence on channels of the catalogue.
+//!
+//! A subscription with a user is a *member* of its channel. A subscription whose protocol can show presence is a *watcher*. A shard
+//! with either keeps a copy of the channel's [`MemberList`](super::member_list::MemberList), as it does for a named channel.
+//!
+//! A join or a leave costs one broadcast and a few map operations. Notifying the watchers costs more with each of them, so that runs
+//! in batches through a [`Scheduler`].
+
+mod channel;
+mod own;
+mod queries;
+mod users;
+mod watchers;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::bus::{Bus, Timer};
+use super::interface::{AdapterId, Key, Notification, Rejection, ShardAddr, Subscribe, Tag};
+use super::named::{broadcast_note, shards, unicast};
+use super::router::Sender;
+use crate::auth::identity::Identity;
+use crate::base::id::{ChannelId, ClientId, Life};
+use crate::base::scheduler::{Queued, STEP_INTERVAL, STEP_WORK, Scheduler, TASK_WORK_MIN};
+use crate::base::time::{Time, earlier};
+use crate::cluster::APPS_SINCE;
+use crate::model::members::Members;
+use crate::model::presence::{Attendee, Member};
+use crate::peer::presence::{MembersRequest, MembersResponse, PresenceBroadcast, PresenceUnicast};
+use crate::telemetry::metrics::ExtraLimit;
+use channel::PresenceChannel;
+use queries::Queries;
+
+pub(crate) use super::interface::PresenceUpdate;
+pub(crate) use crate::model::presence::{PresenceChange, PresencePart};
+
+/// How long a closed connection still counts for the watchers, so that a page reload causes no notification.
+const LINGER: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+enum Task {
+    /// Apply a batch of changes to a channel's list.
+    Apply(ChannelId),
+    /// Remove the members on nodes that have left.
+    EndNodes(ChannelId),
+}
+
+impl Queued for Task {
+    fn queue(&self) -> usize {
+        match self {
+            Task::Apply(_) => 0,
+            Task::EndNodes(_) => 1,
+        }
+    }
+}
+
+/// The presence state of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Presence {
+    channels: BTreeMap<ChannelId, PresenceChannel>,
+    /// Closed connections, in the order of the times at which they stop lingering.
+    lingering: VecDeque<(Time, ChannelId, ClientId)>,
+    queries: Queries,
+    scheduler: Scheduler<Task>,
+    timer: Option<Time>,
+}
+
+fn has_presence(bus: &Bus, channel: ChannelId) -> bool {
+    bus.catalogue.extras(channel).presence
+}
+
+/// The user as which a subscription counts on a channel with presence. Polls and publishers do not count.
+#[inline]
+pub(super) fn identity_of(request: &Subscribe) -> Option<&Arc<Identity>> {
+    request.grant.identity().filter(|_| request.grant.permissions().receive && !request.once)
+}
+
+fn attendee(identity: &Identity) -> Attendee {
+    let info = Some(identity.info().to_string()).filter(|info| info != "null");
+    Attendee { member: Arc::new(Member { user: identity.user().to_string(), info }), issued: identity.issued() }
+}
+
+/// Whether another node's session is over.
+fn has_ended(members: &Members, here: Life, node: Life) -> bool {
+    node != here && members.node_of(node).is_none()
+}
+
+/// The shards that may have members.
+fn all_shards(bus: &Bus) -> Vec<ShardAddr> {
+    let members = &bus.router.members;
+    let version = |node: Life| Some(members.get(members.node_of(node)?)?.version);
+    shards(members).filter(|(node, _)| version(*node) >= Some(APPS_SINCE)).collect()
+}
+
+impl Presence {
+    /// Rejects a subscription for which its channel's presence has no room, and returns the key of that notification.
+    #[inline]
+    pub(super) fn reject_if_full(&self, bus: &mut Bus, adapter: AdapterId, request: &Subscribe) -> Option<Key> {
+        let channel = identity_of(request).map(|_| request.grant.channel()).filter(|id| has_presence(bus, *id))?;
+        let rejection = if self.channels.get(&channel).is_some_and(PresenceChannel::is_full) {
+            Rejection::PresenceFull
+        } else if bus.env.memory.has_room_for_subscriptions(0) {
+            return None;
+        } else {
+            bus.limit_reached(ExtraLimit::ClientMemory);
+            Rejection::MemoryExhausted
+        };
+        let key = Key::of(bus.next_client());
+        bus.notify(Tag { adapter, key }, Notification::Rejected(rejection));
+        Some(key)
+    }
+
+    /// The state of a channel with presence on which `sender` is subscribed. It is created if necessary.
+    fn open(&mut self, bus: &mut Bus, sender: &Sender) -> Option<&mut PresenceChannel> {
+        let id = sender.channel;
+        let is_subscribed =
+            || bus.router.roster.get(id).is_some_and(|it| it.receivers.contains_key(&sender.client.serial));
+        if !has_presence(bus, id) || !is_subscribed() {
+            return None;
+        }
+        Some(self.channels.entry(id).or_insert_with(|| PresenceChannel::open(bus, id, all_shards(bus))))
+    }
+
+    /// Makes a subscription a member, or replaces its data.
+    pub(super) fn join(&mut self, bus: &mut Bus, sender: &Sender, identity: &Identity) {
+        let Some(channel) = self.open(bus, sender) else { return };
+        let attendee = attendee(identity);
+        channel.join_here(sender.client, attendee.clone());
+        broadcast_note(bus, None, sender.channel, sender.client, &PresenceBroadcast::Joined(attendee).encode());
+        self.schedule(bus, sender.channel);
+    }
+
+    pub(super) fn watch(&mut self, bus: &mut Bus, tag: Tag, sender: &Sender) {
+        if let Some(channel) = self.open(bus, sender) {
+            channel.watch(bus, Key::of(sender.client), tag);
+        }
+    }
+
+    pub(super) fn next_part(&mut self, sender: &Sender) -> Option<PresencePart> {
+        self.channels.get_mut(&sender.channel)?.next_part(Key::of(sender.client))
+    }
+
+    pub(super) fn pause(&mut self, sender: &Sender) -> bool {
+        self.channels.get_mut(&sender.channel).is_some_and(|channel| channel.pause(Key::of(sender.client)))
+    }
+
+    /// A subscription ends. Call this before the shard withdraws its interest.
+    #[inline]
+    pub(super) fn unsubscribe(&mut self, bus: &mut Bus, sender: &Sender) {
+        if !self.channels.is_empty() {
+            self.remove_subscription(bus, sender);
+        }
+    }
+
+    fn remove_subscription(&mut self, bus: &mut Bus, sender: &Sender) {
+        let Some(channel) = self.channels.get_mut(&sender.channel) else { return };
+        let was_member = channel.unsubscribe(Key::of(sender.client));
+        if channel.is_unused() {
+            self.channels.remove(&sender.channel);
+        }
+        if was_member {
+            if !mutant!(LeavesInSilence) {
+                broadcast_note(bus, None, sender.channel, sender.client, &PresenceBroadcast::Left.encode());
+            }
+            self.on_broadcast(bus, sender.channel, sender.client, PresenceBroadcast::Left);
+        }
+    }
+
+    /// [`Notification::PresencePage`] follows.
+    pub(super) fn query(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId, after: Option<String>, limit: usize) {
+        self.queries.start(bus, tag, channel, after, limit, all_shards(bus));
+    }
+
+    pub(super) fn cancel_query(&mut self, key: Key) {
+        self.queries.cancel(key.0);
+    }
+
+    // Peer messages.
+
+    pub(super) fn on_broadcast(&mut self, bus: &mut Bus, id: ChannelId, client: ClientId, message: PresenceBroadcast) {
+        let Some(channel) = self.channels.get_mut(&id) else { return };
+        match message {
+            PresenceBroadcast::Joined(_) if has_ended(&bus.router.members, bus.router.life, client.life) => {}
+            PresenceBroadcast::Joined(attendee) => channel.on_joined(client, attendee),
+            PresenceBroadcast::Left => {
+                if channel.on_left(client) {
+                    self.lingering.push_back((bus.now + LINGER, id, client));
+                }
+            }
+        }
+        self.schedule(bus, id);
+    }
+
+    pub(super) fn on_unicast(&mut self, bus: &mut Bus, from: ShardAddr, message: PresenceUnicast) {
+        match message {
+            PresenceUnicast::Request(MembersRequest { id, channel, after, limit }) => {
+                let (members, more) =
+                    self.channels.get(&channel).map(|it| it.own_members(&after, limit)).unwrap_or_default();
+                let response = MembersResponse { id, channel, members, more };
+                unicast(bus, None, from, PresenceUnicast::Response(response).encode());
+            }
+            PresenceUnicast::Response(_) if has_ended(&bus.router.members, bus.router.life, from.0) => {}
+            PresenceUnicast::Response(response) => {
+                let id = response.channel;
+                match self.channels.get_mut(&id).filter(|channel| channel.sync_id() == response.id) {
+                    Some(channel) => {
+                        channel.on_sync_response(bus, from, response);
+                        self.schedule(bus, id);
+                    }
+                    None => self.queries.on_response(bus, from, response),
+                }
+            }
+        }
+    }
+
+    // Channels and nodes.
+
+    pub(super) fn remove_channel(&mut self, channel: ChannelId) {
+        self.channels.remove(&channel);
+    }
+
+    pub(super) fn end_nodes(&mut self, bus: &mut Bus, ended: &[Life]) {
+        if !ended.is_empty() {
+            self.queries.end_nodes(bus, ended);
+            self.channels.keys().for_each(|channel| self.scheduler.push(Task::EndNodes(*channel)));
+            self.set_timer(bus);
+        }
+    }
+
+    /// The node was evicted, and its clients are gone.
+    pub(super) fn reset(&mut self) {
+        *self = Presence { timer: self.timer, ..Presence::default() };
+    }
+
+    // Scheduling.
+
+    /// Applies a channel's pending changes now if the budget allows it, and otherwise in a later step.
+    fn schedule(&mut self, bus: &mut Bus, id: ChannelId) {
+        if self.channels.get_mut(&id).is_some_and(PresenceChannel::schedule) {
+            let task = Task::Apply(id);
+            if self.scheduler.may_run(bus.now, &task) { self.run(bus, task) } else { self.scheduler.push(task) }
+        }
+        self.set_timer(bus);
+    }
+
+    fn defer(&mut self, id: ChannelId) {
+        if self.channels.get_mut(&id).is_some_and(PresenceChannel::schedule) {
+            self.scheduler.push(Task::Apply(id));
+        }
+    }
+
+    /// Brings the timer forward if there is earlier work.
+    fn set_timer(&mut self, bus: &mut Bus) {
+        let next_step = bus.now + STEP_INTERVAL;
+        let lingering = self.lingering.front().map(|(until, ..)| next_step.max(*until));
+        let at = earlier(self.timer, if self.scheduler.len() > 0 { Some(next_step) } else { lingering });
+        if at != self.timer {
+            bus.set_timer(&mut self.timer, Timer::Presence, at);
+        }
+    }
+
+    pub(super) fn on_timer(&mut self, bus: &mut Bus) {
+        self.timer = None;
+        for _ in 0..STEP_WORK {
+            let Some((_, id, client)) = self.lingering.pop_front_if(|(until, ..)| *until <= bus.now) else { break };
+            self.channels.get_mut(&id).into_iter().for_each(|channel| channel.stop_lingering(client));
+            self.defer(id);
+        }
+        if self.lingering.is_empty() {
+            self.lingering = VecDeque::new();
+        }
+        self.scheduler.start_step(bus.now);
+        while let Some(task) = self.scheduler.pop(bus.now) {
+            self.run(bus, task);
+        }
+        self.set_timer(bus);
+    }
+
+    fn run(&mut self, bus: &mut Bus, task: Task) {
+        let (Task::Apply(id) | Task::EndNodes(id)) = task;
+        let work = match (self.channels.get_mut(&id), task) {
+            (None, _) => 0,
+            (Some(channel), Task::Apply(_)) => {
+                let (work, has_more) = channel.apply(bus);
+                if has_more {
+                    self.scheduler.push(Task::Apply(id));
+                }
+                work
+            }
+            (Some(channel), Task::EndNodes(_)) => {
+                let work = channel.end_nodes(|node| has_ended(&bus.router.members, bus.router.life, node));
+                self.defer(id);
+                work
+            }
+        };
+        self.scheduler.spend(bus.now, work + TASK_WORK_MIN);
+    }
+}
