@@ -408,8 +408,10 @@ impl<'a> Bus<'a> {
     /// Gives the encoder a channel's label: its name, or else its id.
     #[cold]
     pub(super) fn add_label(&mut self, channel: ChannelId) {
-        let id_length = self.config.id_length;
-        self.router.scribe.add_label(channel, || Label::new(&channel.display(id_length).to_string()));
+        self.router.scribe.add_label(channel, || match self.catalogue.name_of(channel) {
+            Some(name) => Label::new(name.as_str()),
+            None => Label::new(&channel.display(self.config.id_length).to_string()),
+        });
     }
 
     pub(super) fn write(&mut self, conn: ConnId, channel: Option<ChannelId>, form: Form, mut bytes: Bytes) {

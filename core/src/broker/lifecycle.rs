@@ -124,6 +124,7 @@ impl Broker {
         self.presence.remove_channel(channel);
         let local = bus.router.roster.remove(channel);
         bus.router.outgoing.remove(channel);
+        bus.router.scribe.remove_labels(Some(channel));
         self.drop_history_queries(cx, Some(channel));
         let (Some(local), bus) = (local, &mut self.shared.bus(cx)) else { return };
         // These wait for acknowledgements that no longer count.
@@ -303,6 +304,7 @@ impl Broker {
         let router = &mut *bus.router;
         router.outbox.clear();
         (router.roster, router.lease) = (Default::default(), Time::ZERO);
+        router.scribe.remove_labels(None);
         (router.opened, router.sealed, router.spent) = (0, 0, 0);
         self.rebalance.start(bus, &mut self.replication);
         self.statistics.forget_nodes(bus, &mut self.readers, true);

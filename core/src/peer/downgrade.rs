@@ -8,9 +8,6 @@ use bytes::{Bytes, BytesMut};
 use super::{Mail, PageRun, Parcel};
 use crate::wire::{frame, meta};
 
-/// The first protocol version with message metadata.
-pub(crate) const META_SINCE: u8 = 5;
-
 impl Mail {
     /// Returns whether any client message in it has metadata.
     #[inline]

@@ -20,7 +20,6 @@ pub(crate) mod presence;
 
 use crate::base::id::{Life, ShardId};
 
-pub(crate) use downgrade::META_SINCE;
 pub use hooked::{HookState, MarkAt, REASON_BYTES_MAX};
 pub use kept::{CopyAt, CopyRun, Key, Live, Page, PageRun, Piece, Put, Question, SeenAt, Wanted};
 pub use mail::{Address, Mail, Payload};

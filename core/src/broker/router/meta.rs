@@ -57,9 +57,10 @@ mod tests {
     use crate::base::cursor::{Cursor, Edition, Since};
     use crate::base::id::{ChannelId, ClientId, GATE, Life, NodeId};
     use crate::broker::history::{Copy, Origin};
+    use crate::cluster::APPS_SINCE;
     use crate::config::{Config, NodeAddress};
     use crate::model::members::{Member, NodeChange};
-    use crate::peer::{CopyRun, Handed, Live, META_SINCE, Mail, Parcel, PeerId, Put, Ticket, Wanted};
+    use crate::peer::{CopyRun, Handed, Live, Mail, Parcel, PeerId, Put, Ticket, Wanted};
     use crate::wire::frame::OpCode;
 
     /// Every kind of peer message that carries client messages.
@@ -117,8 +118,8 @@ mod tests {
     fn older_nodes_receive_messages_without_metadata() {
         let meta = MetaRef { user: Some("ada"), name: Some("chat") };
         for (annotated, plain) in mail(meta).into_iter().zip(mail(MetaRef::default())) {
-            assert!(send(annotated.clone(), META_SINCE).has_meta(), "{annotated:?}");
-            assert_eq!(send(annotated, META_SINCE - 1), send(plain, META_SINCE - 1));
+            assert!(send(annotated.clone(), APPS_SINCE).has_meta(), "{annotated:?}");
+            assert_eq!(send(annotated, APPS_SINCE - 1), send(plain, APPS_SINCE - 1));
         }
     }
 }

@@ -28,12 +28,13 @@ use crate::broker::flow_control::Windows;
 use crate::broker::history::Outgoing;
 use crate::broker::owner::{Homes, home_of};
 use crate::broker::table::{Local, Roster, SlotIndex, Way};
+use crate::cluster::APPS_SINCE;
 use crate::config::Config;
 use crate::model::members::Members;
 use crate::model::pattern::To;
 use crate::model::pattern::envelope::{self, Envelope};
 use crate::model::refusal::Refusal;
-use crate::peer::{Address, META_SINCE, Mail, Order, PeerId, PeerMessage, Taken, Wish};
+use crate::peer::{Address, Mail, Order, PeerId, PeerMessage, Taken, Wish};
 use crate::telemetry::metrics::{Counter, Metrics};
 use crate::wire::encoding::{Form, Place, Scribe};
 use crate::wire::frame;
@@ -664,7 +665,7 @@ impl Router {
     /// Returns whether a node is known to support message metadata.
     fn reads_meta(&self, life: Life) -> bool {
         let member = self.members.node_of(life).and_then(|node| self.members.get(node));
-        member.is_some_and(|member| member.version >= META_SINCE)
+        member.is_some_and(|member| member.version >= APPS_SINCE)
     }
 
     /// Sends a command to a shard of this node, which may be this shard.
