@@ -4,8 +4,8 @@ use wrs_core::config::{ClientCommand, ExtraCommand};
 
 use crate::grammar::{Command, Grammar};
 use crate::{
-    bench, completions, connect, create, delete, echo, hook, jwt, list, manual, operate, publish, recall, reply,
-    request, subscribe, token,
+    bench, completions, connect, connections, create, delete, echo, hook, jwt, list, manual, operate, publish, recall,
+    reply, request, subscribe, token,
 };
 
 /// What a command takes.
@@ -36,6 +36,7 @@ pub fn grammar(command: ClientCommand) -> Grammar {
 pub fn extra_grammar(command: ExtraCommand) -> Grammar {
     match command {
         ExtraCommand::Jwt => jwt::GRAMMAR,
+        ExtraCommand::Connections => connections::GRAMMAR,
         _ => Grammar::PLAIN,
     }
 }

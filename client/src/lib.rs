@@ -37,6 +37,7 @@ mod channel;
 mod commands;
 mod completions;
 mod connect;
+mod connections;
 mod create;
 mod delete;
 mod echo;
@@ -109,7 +110,7 @@ pub fn run_extra(command: ExtraCommand, arguments: &[String], config: &Config, o
 async fn dispatch_extra(
     command: ExtraCommand,
     arguments: &[String],
-    _config: &Config,
+    config: &Config,
     options: &Options,
 ) -> Result<(), Failure> {
     let arguments = match extra_grammar(command).read(arguments)? {
@@ -118,6 +119,10 @@ async fn dispatch_extra(
     };
     match command {
         ExtraCommand::Jwt => jwt::run(arguments, options).await,
+        ExtraCommand::Connections => {
+            let node = Node::of(&arguments, config)?;
+            Interrupt::attend().unless(connections::run(arguments, node)).await
+        }
         _ => Err(Failure::usage("this command requires a newer client")),
     }
 }

@@ -79,7 +79,7 @@ fn cells(channel: &Value) -> [String; 5] {
 }
 
 /// A time of so many ms in its two largest units.
-fn in_words(ms: u64) -> String {
+pub(crate) fn in_words(ms: u64) -> String {
     let seconds = ms / 1000;
     let units = [(86_400, "d"), (3_600, "h"), (60, "m"), (1, "s")];
     let first = units.iter().position(|(size, _)| seconds >= *size);

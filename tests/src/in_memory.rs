@@ -9,6 +9,7 @@ use wrs_core::action::{Action, Actions};
 use wrs_core::boot::Boot;
 use wrs_core::client_memory::ClientMemory;
 use wrs_core::config::{Config, HostFacts, Options};
+use wrs_core::event::Level;
 use wrs_core::host::{Accepted, Machine};
 use wrs_core::id::{ConnId, ShardId};
 use wrs_core::input::Input;
@@ -61,6 +62,8 @@ pub struct Node {
     now: Time,
     /// The names of all events that were logged.
     pub log: Vec<&'static str>,
+    /// The lines of the default log as text, without their times.
+    pub lines: Vec<String>,
 }
 
 impl Node {
@@ -79,7 +82,7 @@ impl Node {
             })
             .collect();
         let (sockets, mail, log) = Default::default();
-        let mut node = Node { shards, sockets, mail, holds_mail: false, now: Time::ZERO, log };
+        let mut node = Node { shards, sockets, mail, holds_mail: false, now: Time::ZERO, lines: Vec::new(), log };
         node.advance(Duration::ZERO);
         node
     }
@@ -213,6 +216,8 @@ impl Node {
     }
 
     fn perform(&mut self, shard: usize, mut actions: Actions) {
+        let logged = actions.drain_log().filter(|event| event.level() > Level::Debug);
+        self.lines.extend(logged.map(|event| event.text(4).to_string()));
         for action in actions.drain() {
             match action {
                 Action::Send { conn, bytes } => {
@@ -231,7 +236,10 @@ impl Node {
                 Action::Forward { peer, message } => {
                     self.mail.push_back((peer.0.into(), ShardId(shard as u16), message));
                 }
-                Action::Report(event) => self.log.push(event.name()),
+                Action::Report(event) => {
+                    self.log.push(event.name());
+                    self.lines.extend((event.level() > Level::Debug).then(|| event.text(4).to_string()));
+                }
                 _ => {}
             }
         }

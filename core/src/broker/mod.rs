@@ -424,6 +424,13 @@ impl Broker {
         self.users.watch_grant(bus, conn, grant);
     }
 
+    /// After [`BrokerEvent::TokenEnded`]: whether the token was revoked, and has not merely expired.
+    pub(crate) fn is_token_revoked(&self, conn: ConnId) -> bool {
+        self.token_users
+            .token_of(conn)
+            .is_some_and(|(channel, id)| self.catalogue().passes().get(channel, id).is_none())
+    }
+
     pub(crate) fn unwatch_token(&mut self, conn: ConnId) {
         self.token_users.unwatch(&mut self.shared.common, conn);
         self.users.unwatch(&mut self.shared.common, conn);

@@ -36,6 +36,11 @@ impl TokenUsers {
         }
     }
 
+    /// The token that a connection uses.
+    pub(super) fn token_of(&self, conn: ConnId) -> Option<(ChannelId, PassId)> {
+        self.by_conn.get(&conn).copied()
+    }
+
     pub(super) fn unwatch(&mut self, common: &mut Common, conn: ConnId) {
         if self.by_conn.is_empty() {
             return;

@@ -95,12 +95,16 @@ impl ClientCommand {
 pub enum ExtraCommand {
     /// Sign a JWT.
     Jwt,
+    /// List the connected clients.
+    Connections,
 }
 
 impl ExtraCommand {
     /// Each command with its name and description, as `--help` lists them.
-    pub const ALL: &[(ExtraCommand, &'static str, &'static str)] =
-        &[(ExtraCommand::Jwt, "jwt", "sign a user's token for development")];
+    pub const ALL: &[(ExtraCommand, &'static str, &'static str)] = &[
+        (ExtraCommand::Jwt, "jwt", "sign a user's token for development"),
+        (ExtraCommand::Connections, "connections", "list connected clients"),
+    ];
 
     /// The command with this name, ignoring case.
     pub(super) fn named(name: &str) -> Option<Self> {

@@ -4,8 +4,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::io::Io;
+use crate::auth::identity::Identity;
 use crate::base::id::ChannelId;
 use crate::broker::interface::{AdapterId, Key};
+use crate::model::name::ChannelRef;
 use crate::transport::ClientInfo;
 use crate::wire::encoding::Form;
 use crate::wire::frame::CloseCode;
@@ -45,6 +47,9 @@ pub(super) trait Directory {
     /// See `Adapter::channels_of`.
     fn channels_of(&mut self, io: &Io, client: ClientInfo) -> Vec<String>;
 
+    /// Replaces the JWT of a client. Returns false if the client is closing or is not that user's.
+    fn refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool;
+
     /// Closes a client, and records that.
     fn disconnect(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str);
 }
@@ -54,17 +59,18 @@ impl Io<'_> {
     pub(super) fn client_details(&self, client: ClientInfo) -> Option<ClientDetails> {
         let conn = client.sender.conn;
         let state = self.transport.connection_state(conn)?;
-        let transport = match client.sender.form {
+        let transport = match client.sender.form.base() {
             Form::Lines { .. } if state.is_stream => "ndjson",
             _ if state.is_stream => "sse",
             _ => "websocket",
         };
+        let identity = self.broker.identity_of(conn);
         Some(ClientDetails {
             transport,
             address: client.from,
-            user: None,
+            user: identity.map(|identity| identity.user().clone()),
             connected: state.connected.into(),
-            expires: None,
+            expires: identity.map(|identity| identity.expires()),
             unsent: state.unsent,
             skipped: 0,
         })
@@ -72,12 +78,18 @@ impl Io<'_> {
 
     /// A channel's name, or its id if it has none. Returns `None` for an id that only an adapter uses.
     pub(super) fn channel_label(&self, channel: ChannelId) -> Option<String> {
+        if let Some(name) = self.broker.catalogue().name_of(channel) {
+            return Some(name.as_str().to_owned());
+        }
         let is_internal = channel.is_named() && self.broker.catalogue().get(channel).is_none();
         (!is_internal).then(|| channel.display(self.cx.config.id_length).to_string())
     }
 
     /// Like [`Io::channel_label`], for a name or an id in any spelling. Returns `None` for other text.
     pub(super) fn parse_channel_label(&self, text: &str) -> Option<String> {
-        self.channel_label(ChannelId::parse(text, self.cx.config.id_length)?)
+        match ChannelRef::parse(text, self.cx.config.id_length).ok()? {
+            ChannelRef::Id(channel) => self.channel_label(channel),
+            ChannelRef::Name(name) => Some(name.as_str().to_owned()),
+        }
     }
 }

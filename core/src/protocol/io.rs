@@ -256,6 +256,7 @@ impl Io<'_> {
     pub(super) fn remove_request(&mut self, conn: ConnId) -> Option<StreamId> {
         let (stream, mut timer, caller) = self.services.requests.remove(conn)?;
         self.services.refusals.set_caller(conn, caller);
+        self.note_user(conn, self.broker.identity_of(conn).map(|identity| identity.user().clone()));
         self.services.timers.set(&mut timer, Timer::Request(conn), None);
         self.broker.unwatch_token(conn);
         Some(stream)

@@ -59,7 +59,7 @@ use operations::Operations;
 use poll::Polls;
 use publish::Publishers;
 use pusher::Pusher;
-use refusals::MESSAGES_MISSED;
+use refusals::{MESSAGES_MISSED, TOKEN_EXPIRED, TOKEN_REVOKED};
 use request::{LEFT_CLUSTER, SHUTTING_DOWN};
 use sse::Streams;
 use tasks::Task;
@@ -245,6 +245,9 @@ impl Adapters {
     /// Handles an event of the broker. Returns a request that is for the control plane.
     pub(crate) fn on_broker(&mut self, io: &mut Io, event: BrokerEvent) -> Option<ControlRequest> {
         match event {
+            BrokerEvent::Notify(tag, _) if tag.adapter == operations::ID => {
+                self.with_operations(|operations, clients| operations.on_keys_loaded(io, clients, tag.key))
+            }
             BrokerEvent::Notify(tag, notification) => {
                 self.with(tag.adapter, |adapter| adapter.on_broker(io, tag.key, notification))
             }
@@ -255,14 +258,11 @@ impl Adapters {
             BrokerEvent::Unthrottled(conn) => resume(io, conn),
             BrokerEvent::MessageRefused(conn, refusal) => io.record_refusal(conn, None, &Problem::refused(refusal)),
             BrokerEvent::Gap(conn) => self.close(io, conn, CloseCode::TOO_SLOW, MESSAGES_MISSED),
-            BrokerEvent::TokenEnded(conn) => match self.cancel_request(io, conn) {
-                Some(stream) => io.respond(stream, Err(Problem::token_ended())),
-                None => self.close(io, conn, CloseCode::TOKEN_OVER, "token revoked or expired"),
-            },
+            BrokerEvent::TokenEnded(conn) => self.on_token_ended(io, conn),
             BrokerEvent::IdentityEnded(conn, error) => io.spawn(match (io.services.requests.tag(conn), error) {
                 (Some(tag), error) => Task::FailRequest(conn, tag, Arc::new(error.into())),
-                (None, TokenError::Revoked(_)) => Task::Close(conn, CloseCode::TOKEN_OVER, "token revoked"),
-                (None, _) => Task::Close(conn, CloseCode::TOKEN_OVER, "token expired"),
+                (None, TokenError::Revoked(_)) => Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_REVOKED),
+                (None, _) => Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_EXPIRED),
             }),
             BrokerEvent::ChannelRemoved { channel, why, conns } => {
                 fail_requests(io, Some(channel), || Problem::not_found("The channel was deleted or has expired."));
@@ -408,6 +408,30 @@ impl Adapters {
         }
     }
 
+    fn record_close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
+        if code != CloseCode::NORMAL
+            && let Some(ClientDetails { address, user, .. }) = self.details(io, client)
+        {
+            // The close of a client with several channels concerns none of them in particular.
+            let channel = <[String; 1]>::try_from(self.channels_of(io, client)).ok().map(|[channel]| channel);
+            io.record_close_of(Subject { address, client: Some(client.sender.client), user, channel }, code, reason);
+        }
+    }
+
+    /// Ends the request or the client of a connection whose scoped token has ended. Only the log says in which way.
+    fn on_token_ended(&mut self, io: &mut Io, conn: ConnId) {
+        let is_revoked = io.broker.is_token_revoked(conn);
+        if let Some(stream) = self.cancel_request(io, conn) {
+            let code = if is_revoked { "token-revoked" } else { "token-expired" };
+            io.record_refusal(conn, None, &Problem::token_ended().coded(code));
+            io.respond_unrecorded(stream, Err(Problem::token_ended()));
+        } else if let Some(client) = io.transport.client(conn) {
+            let code = CloseCode::TOKEN_OVER;
+            self.record_close(io, client, code, if is_revoked { TOKEN_REVOKED } else { TOKEN_EXPIRED });
+            self.with(client.adapter, |adapter| adapter.close(io, client, code, "token revoked or expired"));
+        }
+    }
+
     /// Drops what is queued for a client that has exceeded its send buffer, and closes it.
     fn close_slow(&mut self, io: &mut Io, conn: ConnId) {
         let Some(ClientInfo { sender: Sender { channel, client, .. }, .. }) = io.transport.client(conn) else { return };
@@ -452,14 +476,12 @@ impl Directory for Adapters {
         self.with(client.adapter, |adapter| adapter.channels_of(io, client))
     }
 
+    fn refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {
+        Adapters::refresh(self, io, client, identity)
+    }
+
     fn disconnect(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
-        if code != CloseCode::NORMAL
-            && let Some(ClientDetails { address, user, .. }) = self.details(io, client)
-        {
-            // The close of a client with several channels concerns none of them in particular.
-            let channel = <[String; 1]>::try_from(self.channels_of(io, client)).ok().map(|[channel]| channel);
-            io.record_close_of(Subject { address, client: Some(client.sender.client), user, channel }, code, reason);
-        }
+        self.record_close(io, client, code, reason);
         self.with(client.adapter, |adapter| adapter.close(io, client, code, reason));
     }
 }

@@ -94,6 +94,7 @@ impl Publishers {
             .map(|_| io.cx.env.memory.try_charge(posted.as_sent().1.len()))
             .transpose()
             .map_err(|_| io.memory_exhausted())?;
+        io.note_user(request.conn(), publisher.grant.identity().map(|identity| identity.user().clone()));
         io.defer(request.stream, publisher.tag, id, delay.unwrap_or(io.cx.now + RECEIPT_TIMEOUT));
         let stage = match delay {
             Some(_) => {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ::http::StatusCode;
 
 use super::io::{ABNORMAL_CLOSURE, Io, Timer};
-use crate::auth::admission::client_address;
+use crate::auth::admission::{Credentials, client_address};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::interface::Subscribe;
@@ -27,6 +27,8 @@ const TEXT_BYTES_MAX: usize = 256;
 
 /// The close reason for `DELETE /connections/{client}`.
 pub(super) const CLOSED_BY_OPERATOR: &str = "disconnected by an operator";
+pub(super) const TOKEN_EXPIRED: &str = "token expired";
+pub(super) const TOKEN_REVOKED: &str = "token revoked";
 /// The close reason for a subscriber whose encoding cannot report a gap.
 pub(super) const MESSAGES_MISSED: &str = "messages were missed; reconnect";
 
@@ -70,6 +72,8 @@ fn close_reason(code: CloseCode, text: &str) -> &'static str {
         (_, CLOSED_BY_OPERATOR) => "disconnected",
         (_, MESSAGES_MISSED) => "messages-missed",
         (_, Exhausted::REASON) => "memory-limit",
+        (4401, TOKEN_EXPIRED) => "token-expired",
+        (4401, TOKEN_REVOKED) => "token-revoked",
         (1001, _) => "shutting-down",
         (1002 | 1003 | 1007, _) => "protocol-error",
         (1008, _) => "ping-timeout",
@@ -80,7 +84,7 @@ fn close_reason(code: CloseCode, text: &str) -> &'static str {
         (4009, _) if text.contains("terminated") => "disconnected",
         (4009 | 4401, _) => "token-invalid",
         (4100, _) => "rate-limit",
-        (4403, _) => "forbidden",
+        (4403, _) => "may-not-receive",
         (4404, _) => "channel-deleted",
         (4408, _) => "channel-timed-out",
         _ => "closed",
@@ -111,7 +115,8 @@ pub(super) struct Caller {
 
 impl Caller {
     pub(super) fn of(request: &Subscribe) -> Self {
-        Caller { from: Some(request.from), user: None, channel: Some(request.grant.channel()) }
+        let user = request.grant.identity().map(|identity| identity.user().clone());
+        Caller { from: Some(request.from), user, channel: Some(request.grant.channel()) }
     }
 }
 
@@ -149,9 +154,27 @@ impl Io<'_> {
         Some(Subject {
             address: client.map(|client| client.from).or(caller.from).or_else(|| self.transport.peer_address(conn))?,
             client: client.map(|client| client.sender.client),
-            user: caller.user,
+            user: self.broker.identity_of(conn).map(|identity| identity.user().clone()).or(caller.user),
             channel: channel.and_then(|channel| self.channel_label(channel)),
         })
+    }
+
+    /// The user of a request's JWT, if its signature is valid. The token may have failed another check.
+    pub(super) fn user_of(&self, head: &RequestHead) -> Option<Arc<str>> {
+        let credentials = Credentials::of(head.target.query(), &head.headers);
+        match self.broker.verify_token(self.broker.find_jwt(&credentials).ok()??) {
+            Ok(identity) => Some(identity.user().clone()),
+            Err(error) => error.user().cloned(),
+        }
+    }
+
+    /// Names the user for refusals of what is being handled on a connection, if the broker does not watch its JWT.
+    #[inline]
+    pub(super) fn note_user(&mut self, conn: ConnId, user: Option<Arc<str>>) {
+        if user.is_some() {
+            let caller = self.services.refusals.caller(conn).cloned().unwrap_or_default();
+            self.services.refusals.set_caller(conn, Caller { user, ..caller });
+        }
     }
 
     /// Records an error for a request, or for an operation of a client. `channel` must be a valid name or id.
@@ -173,11 +196,11 @@ impl Io<'_> {
         if matches!(path, "/favicon.ico" | "/readyz") {
             return;
         }
-        let (Some(subject), Some(peer)) = (self.subject(conn), self.transport.peer_address(conn)) else { return };
+        let Some(peer) = self.transport.peer_address(conn) else { return };
         let address = client_address(peer, head.headers.all(FieldName::XForwardedFor), &config.trusted_proxies);
         let segment = path.strip_prefix("/channels/").and_then(|rest| rest.split('/').next());
         let channel = segment.and_then(|segment| self.parse_channel_label(segment));
-        self.record_problem(Subject { address, channel, ..subject }, problem);
+        self.record_problem(Subject { address, channel, user: self.user_of(head), client: None }, problem);
     }
 
     pub(super) fn record_problem(&mut self, subject: Subject, problem: &Problem) {

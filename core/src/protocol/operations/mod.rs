@@ -5,6 +5,7 @@
 
 mod notes;
 mod queries;
+mod refreshes;
 mod rows;
 mod scans;
 
@@ -17,24 +18,30 @@ use serde_json::json;
 use super::clients::Directory;
 use super::io::{Io, Timer};
 use super::request::{HttpRequest, require_api_token};
+use crate::auth::admission::Credentials;
 use crate::base::id::{ClientId, NodeId, ShardId};
 use crate::base::time::{Time, earlier};
-use crate::broker::interface::ShardAddr;
-use crate::rest::Problem;
+use crate::broker::interface::{AdapterId, Key, ShardAddr};
 use crate::rest::operator::{
     self, ConnectionOrder, ListParameters, OperatorCall, ROWS_MAX, RowFilter, client_number, parse_level,
 };
+use crate::rest::{Problem, RETRY_AFTER};
 use crate::telemetry::event::{ExtraEvent, Level};
 use crate::telemetry::refusals::{Entry, Signal};
 use notes::{Note, Operation};
 use queries::{NewQuery, Paging, Queries, Reply};
+use refreshes::{Refresh, Refreshes};
 use rows::Rows;
 use scans::{Goal, Listing, Scans};
 
-#[derive(Debug, Default)]
+/// For notifications of the broker. It is outside the range of the adapter table.
+pub(super) const ID: AdapterId = AdapterId(0xF0);
+
+#[derive(Default)]
 pub(super) struct Operations {
     queries: Queries,
     scans: Scans,
+    refreshes: Refreshes,
     timer: Option<Time>,
     /// On shard 0: the level that `PUT /log-level` has set.
     log_level: Option<Level>,
@@ -103,6 +110,16 @@ fn list_parameters(io: &Io, request: &HttpRequest) -> Result<ListParameters, Pro
     Ok(parameters)
 }
 
+/// The JWT of a request. It is verified here too, so that only users can cause messages to other nodes.
+fn verified_jwt(io: &Io, request: &HttpRequest) -> Result<String, Problem> {
+    let credentials = Credentials::of(request.query(), &request.head.headers);
+    let missing =
+        || Problem::unauthorized("Pass the new JWT as \"Authorization: Bearer TOKEN\".").coded("token-missing");
+    let token = io.broker.find_jwt(&credentials)?.ok_or_else(missing)?;
+    io.broker.verify_token(token)?;
+    Ok(token.to_owned())
+}
+
 fn new_query(io: &Io, request: &HttpRequest, call: OperatorCall) -> Result<NewQuery, Problem> {
     let log_level = |new| ask_nodes(io, None, 1, Operation::LogLevel { new }, Rows::new(usize::MAX), Paging::None);
     match call {
@@ -125,7 +142,10 @@ fn new_query(io: &Io, request: &HttpRequest, call: OperatorCall) -> Result<NewQu
             let operation = Operation::Disconnect { client: client_number(client), allows_reconnect };
             ask_client(io, client, operation, "Success: the connection was closed.")
         }
-        OperatorCall::Refresh(_) => Err(client_not_found()),
+        OperatorCall::Refresh(client) => {
+            let operation = Operation::Refresh { client: client_number(client), token: verified_jwt(io, request)? };
+            ask_client(io, client, operation, "Success: the connection uses the new token.")
+        }
     }
 }
 
@@ -187,8 +207,17 @@ fn refusal_rows(io: &Io, filter: &RowFilter, reason: Option<&str>, limit: usize)
 
 impl Operations {
     pub(super) fn serve(&mut self, io: &mut Io, request: &HttpRequest, call: OperatorCall) -> Result<(), Problem> {
-        require_api_token(io.cx.config, request)?;
+        if !matches!(call, OperatorCall::Refresh(_)) {
+            require_api_token(io.cx.config, request)?;
+        }
         let query = new_query(io, request, call)?;
+        if !io.broker.supports_apps() {
+            let detail = "A node of the cluster runs an older version. Retry after all nodes have been upgraded.";
+            return Err(Problem::unavailable(detail, RETRY_AFTER));
+        }
+        if let Operation::Refresh { .. } = query.operation {
+            io.note_user(request.conn(), io.user_of(request.head));
+        }
         self.queries.start(io, request.stream, query)?;
         self.schedule(io);
         Ok(())
@@ -199,9 +228,9 @@ impl Operations {
         Note::is_note(bytes)
     }
 
-    pub(super) fn on_note(&mut self, io: &mut Io, _clients: &mut dyn Directory, from: ShardAddr, bytes: &[u8]) {
+    pub(super) fn on_note(&mut self, io: &mut Io, clients: &mut dyn Directory, from: ShardAddr, bytes: &[u8]) {
         match Note::decode(bytes) {
-            Some(Note::Request(request, operation)) => self.perform(io, from, request, operation),
+            Some(Note::Request(request, operation)) => self.perform(io, clients, from, request, operation),
             Some(response) => self.queries.on_note(io, from, response),
             // A later version may know further operations. Its request then reports this node as missing.
             None => {}
@@ -209,7 +238,14 @@ impl Operations {
         self.schedule(io);
     }
 
-    fn perform(&mut self, io: &mut Io, requester: ShardAddr, request: u64, operation: Operation) {
+    fn perform(
+        &mut self,
+        io: &mut Io,
+        clients: &mut dyn Directory,
+        requester: ShardAddr,
+        request: u64,
+        operation: Operation,
+    ) {
         let response = match operation {
             Operation::Connections { filter, order, limit } => {
                 let listing = Box::new(Listing { filter, order, rows: Rows::new(limit.min(ROWS_MAX)) });
@@ -224,7 +260,9 @@ impl Operations {
             Operation::LogLevel { new } => {
                 Note::Rows(request, self.log_level(io, new.as_deref().and_then(parse_level)).into_part())
             }
-            Operation::Refresh { .. } => Note::Failed(request, client_not_found().into()),
+            Operation::Refresh { client, token } => {
+                return self.refreshes.start(io, clients, Refresh { requester, request, client, token });
+            }
         };
         response.send(io, requester);
     }
@@ -247,6 +285,10 @@ impl Operations {
         self.scans.step(io, clients);
         self.queries.expire(io);
         self.schedule(io);
+    }
+
+    pub(super) fn on_keys_loaded(&mut self, io: &mut Io, clients: &mut dyn Directory, key: Key) {
+        self.refreshes.on_keys_loaded(io, clients, key);
     }
 
     /// The node is about to stop.

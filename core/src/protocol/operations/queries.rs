@@ -11,7 +11,7 @@ use super::notes::{Note, Operation};
 use super::rows::Rows;
 use crate::base::allowance::is_overdue;
 use crate::base::id::NodeId;
-use crate::base::time::Time;
+use crate::base::time::{Time, earlier};
 use crate::broker::interface::ShardAddr;
 use crate::protocol::io::Io;
 use crate::protocol::refusals::Caller;
@@ -21,12 +21,14 @@ use crate::transport::http1::StreamId;
 
 /// A shard that sends nothing for this long is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// The same for a refresh, which may wait five seconds for a key.
+const REFRESH_SILENCE_MAX: Duration = Duration::from_secs(7);
 /// The longest wait, even for shards that report progress.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The most lists that one shard is collecting.
 const LISTS_MAX: usize = 16;
-/// The most requests of all kinds that wait on one shard.
-const QUERIES_MAX: usize = 1_024;
+/// The most requests about single clients that wait on one shard.
+const CONFIRMATIONS_MAX: usize = 1_024;
 
 /// What a request responds with.
 #[derive(Debug)]
@@ -126,11 +128,14 @@ impl Queries {
     pub(super) fn start(&mut self, io: &mut Io, stream: StreamId, new: NewQuery) -> Result<(), Problem> {
         let NewQuery { operation, shards, reply, message } = new;
         let is_list = matches!(reply, Reply::List { .. });
-        if self.pending.len() >= QUERIES_MAX || is_list && self.lists >= LISTS_MAX {
-            return Err(Problem::unavailable("Too many operator requests are running. Retry later.", RETRY_AFTER));
+        let is_full =
+            if is_list { self.lists >= LISTS_MAX } else { self.pending.len() - self.lists >= CONFIRMATIONS_MAX };
+        if is_full {
+            return Err(Problem::unavailable("Too many such requests are running. Retry later.", RETRY_AFTER));
         }
         self.last_request += 1;
-        let (note, silent_at) = (Note::Request(self.last_request, operation).encode(), io.cx.now + SILENCE_MAX);
+        let silence = if matches!(operation, Operation::Refresh { .. }) { REFRESH_SILENCE_MAX } else { SILENCE_MAX };
+        let (note, silent_at) = (Note::Request(self.last_request, operation).encode(), io.cx.now + silence);
         for (shard, _) in &shards {
             io.broker.unicast(&mut io.cx, None, *shard, note.clone());
         }
@@ -139,7 +144,7 @@ impl Queries {
         let query = Query { stream, caller, reply, message, waiting, until: io.cx.now + WAIT_MAX, failure: None };
         self.pending.insert(self.last_request, query);
         self.lists += usize::from(is_list);
-        self.deadline.get_or_insert(silent_at);
+        self.deadline = earlier(self.deadline, Some(silent_at));
         self.complete_if_done(io, self.last_request);
         Ok(())
     }
@@ -189,7 +194,7 @@ impl Queries {
             let Some(query) = self.pending.get_mut(&request) else { continue };
             if is_overdue(now, deadline) && now < query.until {
                 // This node has stalled, so the responses may be waiting to be read.
-                query.waiting.values_mut().for_each(|(_, at)| *at = query.until.min(now + SILENCE_MAX));
+                query.waiting.values_mut().for_each(|(_, at)| *at = query.until.min(now + SILENCE_MAX).max(*at));
                 continue;
             }
             let silent = query.waiting.iter().filter(|(_, (_, at))| *at <= now).map(|(shard, _)| *shard);

@@ -32,8 +32,6 @@ const CHANNELS_MAX: usize = 256;
 const USER_BYTES_MAX: usize = 1_024;
 /// How often a requester hears that its scan is still running.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-/// The close code for a client that must not reconnect.
-const FORBIDDEN: CloseCode = CloseCode(4403);
 
 #[derive(Serialize)]
 struct Row<'a> {
@@ -131,7 +129,7 @@ impl Scan {
                 Goal::List(ref mut listing) => *work += listing.visit(io, clients, found),
                 Goal::Disconnect { client, allows_reconnect } => {
                     if client_number(found.sender.client) == client && clients.details(io, found).is_some() {
-                        let code = if allows_reconnect { CloseCode::GOING_AWAY } else { FORBIDDEN };
+                        let code = if allows_reconnect { CloseCode::GOING_AWAY } else { CloseCode::FORBIDDEN };
                         clients.disconnect(io, found, code, CLOSED_BY_OPERATOR);
                         Note::Done(self.request).send(io, self.requester);
                         return None;

@@ -19,7 +19,6 @@ use crate::model::presence::{Crowd, Member};
 use crate::protocol::adapter::Adapter;
 use crate::protocol::frames;
 use crate::protocol::io::Io;
-use crate::protocol::refusals::Caller;
 use crate::protocol::request::SHUTTING_DOWN;
 use crate::protocol::tasks::Task;
 use crate::transport::websocket::{Incoming, Interrupt};
@@ -194,8 +193,7 @@ impl Pusher {
             }
         };
         if let (Interrupt::Fault(_), Some(client)) = (&interrupt, io.transport.client(conn)) {
-            let user = self.user_of(Key::of(client.sender.client));
-            io.services.refusals.set_caller(conn, Caller { user, ..Caller::default() });
+            io.note_user(conn, self.user_of(Key::of(client.sender.client)));
         }
         frames::end_read(io, conn, &incoming, interrupt, |io, client, code| self.release(io, client, Some(code)))
     }
