@@ -22,11 +22,12 @@
 //! | `replay` | many seeds, as the tests run them |
 //! | `kept`, `hooked` | a run whose readers go on from where they were; hooks among them |
 //! | `retention` | many histories through pauses, restarts, scale-down and memory pressure, over slow links |
-//! | `present` | a run about who is on a presence channel |
+//! | `present`, `attendance` | runs about presence, on Pusher's channels and on those of the catalogue |
 //! | `straggler` | a run in which an older node and a newer channel race for the log |
 
 pub mod alone;
 pub mod answers;
+pub mod attendance;
 pub mod crossing;
 pub mod finish;
 pub mod flow;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use wrs_core::boot::Boot;
 use wrs_core::cluster::{Founders, VERSION};
-use wrs_core::config::{Config, NodeAddress, PROTOCOL_MIN, Secret};
+use wrs_core::config::{Config, NodeAddress, Options, PROTOCOL_MIN, Secret};
 use wrs_core::id::NodeId;
 use wrs_core::members::Member;
 use wrs_core::pages::{PageContext, Pages};
@@ -22,6 +22,9 @@ pub const DNS_NAME: &str = "wrs-headless";
 pub const DOMAIN: &str = "wrs.example";
 /// The port of the service.
 pub const API_PORT: u16 = 8080;
+
+/// The wall-clock time at which a run with [`Plan::options`] starts, in seconds since 1970.
+pub const UNIX_START: u64 = 1_700_000_000;
 
 /// How the nodes find each other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -112,6 +115,8 @@ pub struct Plan {
     pub shards: Vec<u16>,
     /// How they form a cluster.
     pub forming: Forming,
+    /// Settings beyond `config`, such as namespaces and JWT keys. With them, nodes also know the wall-clock time.
+    pub options: Option<Options>,
     /// Whether they keep everything in memory.
     pub memory: bool,
     /// Parts per million by which each node's clock is off.
@@ -233,6 +238,7 @@ impl Plan {
             if long { (pick(random, &[4_000, 8_000, 15_000]), 1) } else { (pick(random, &[300, 700, 1_500]), 4) };
         let nemesis = Nemesis { mean_ms: nemesis.mean_ms / hurry, ..nemesis };
         Plan {
+            options: None,
             seed,
             nodes,
             slots,

@@ -147,12 +147,17 @@ impl State {
     /// Whether a connection is that of one of these clients.
     pub(super) fn is_presents(&self, number: usize) -> bool {
         self.present.as_ref().is_some_and(|present| present.all.contains(&number))
+            || self.attendance.as_ref().is_some_and(|attendance| attendance.has(number))
     }
 
     /// Bytes have come to one of these clients.
     pub(super) fn present_reads(&mut self, number: usize, bytes: &[u8]) {
-        let Some(present) = &mut self.present else { return };
-        match present.read(number, bytes) {
+        let result = match (&mut self.present, &mut self.attendance) {
+            (Some(present), _) => present.read(number, bytes),
+            (None, Some(attendance)) => attendance.read(number, bytes),
+            (None, None) => return,
+        };
+        match result {
             Ok(Some(answer)) if answer.is_empty() => {}
             Ok(Some(answer)) => self.program_sends(number, answer),
             Ok(None) => self.present_ends(number),
@@ -162,8 +167,9 @@ impl State {
 
     /// The connection of one of these clients is over.
     pub(super) fn present_ends(&mut self, number: usize) {
-        let Some(present) = &mut self.present else { return };
-        if present.conns.remove(&number).is_some() && self.model.clients[number].lasts() {
+        let was_open = self.present.as_mut().is_some_and(|present| present.conns.remove(&number).is_some())
+            || self.attendance.as_mut().is_some_and(|attendance| attendance.remove(number));
+        if was_open && self.model.clients[number].lasts() {
             self.hang_up(number);
         }
     }
@@ -299,12 +305,8 @@ impl World {
     }
 }
 
-/// Runs one seed. Returns how often somebody was told something.
-///
-/// # Errors
-/// The first promise that was broken, and when.
-pub fn run(seed: u64) -> Result<u64, String> {
-    let root = Random::new(seed);
+/// A small cluster whose nodes crash, stop, pause and lose their links.
+pub(super) fn plan(seed: u64, root: &Random) -> Plan {
     let random = &mut root.branch(9);
     let lag_us = pick(random, &[0, 0, 4_000, 20_000]);
     let mut plan = Plan::of(seed, Aim { lag_us, ..Aim::default() }, &mut root.branch(1));
@@ -315,6 +317,16 @@ pub fn run(seed: u64) -> Result<u64, String> {
     (plan.forming, plan.memory, plan.nemesis.disk) = (Forming::Given, true, 0);
     plan.nemesis =
         Nemesis { mean_ms: 0, crash: 3, drain: 1, pause: 2, partition: 2, cut: 2, stall: 1, ..Nemesis::default() };
+    plan
+}
+
+/// Runs one seed. Returns how often somebody was told something.
+///
+/// # Errors
+/// The first promise that was broken, and when.
+pub fn run(seed: u64) -> Result<u64, String> {
+    let root = Random::new(seed);
+    let mut plan = plan(seed, &root);
     let Some(app) = PusherApp::parse("a:k:secret") else { return Err("no app".to_owned()) };
     plan.config.pusher = vec![app.clone()];
     let mut world = World::of(plan, &root);

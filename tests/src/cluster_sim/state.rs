@@ -17,6 +17,7 @@ use wrs_core::time::Time;
 use wrs_core::wire::backlog::{Backlog, Held};
 use wrs_core::wire::deflate::Inflate;
 
+use super::attendance::Attendance;
 use super::kept::Kept;
 use super::model::Model;
 use super::net::{Chunk, End, Sock, Wire};
@@ -334,6 +335,8 @@ pub struct State {
     pub kept: Option<Box<Kept>>,
     /// A presence channel whose clients come and go, in runs that are about that.
     pub present: Option<Box<Present>>,
+    /// The users of a run about presence on channels of the catalogue.
+    pub attendance: Option<Box<Attendance>>,
 }
 
 /// The IP of a place.

@@ -105,6 +105,7 @@ impl World {
                 bandwidth: None,
                 kept: None,
                 present: None,
+                attendance: None,
             },
         }
     }
@@ -142,6 +143,12 @@ impl World {
                 Err(why) => return self.state.model.break_off(format!("node {slot} cannot start: {why}")),
             }
             self.state.wake(slot, here);
+        }
+        if let Some(options) = self.state.plan.options.clone() {
+            let shards = std::mem::take(&mut self.processes[slot]);
+            self.processes[slot] = shards.into_iter().map(|shard| shard.with_options(&options)).collect();
+            let since_epoch = std::time::Duration::from_nanos(super::plan::UNIX_START * SECOND + now);
+            (0..count).for_each(|here| self.tell(slot, here, wrs_core::input::Input::Clock { since_epoch }));
         }
         let run = self.state.nodes[slot].run;
         self.state.agenda.after(700 * MILLI, Event::Look { slot, run });

@@ -54,6 +54,7 @@ impl Plan {
     /// The plan of a seed for a run of one node.
     pub fn of_one_node(seed: u64, random: &mut Random) -> Plan {
         Plan {
+            options: None,
             seed,
             nodes: 1,
             slots: 1,

@@ -1,0 +1,415 @@
+//! Presence on channels of the catalogue, through joins, token refreshes, reloads, node deaths and partitions.
+//!
+//! Users with signed tokens connect to any node, over `/connect` or over the WebSocket of one channel. Clients of `/connect` keep the
+//! lists that they receive, and every event must change its list. Once the cluster has healed, every list and the presence route
+//! show exactly the connected users, each with the info of its newest token. A reload causes no event, and a user leaves after 3 s.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::hmac;
+use serde_json::{Value, json};
+use wrs_core::config::{HostFacts, Options};
+use wrs_core::wire::deflate::Inflate;
+
+use super::flow::Reading;
+use super::plan::UNIX_START;
+use super::present;
+use super::program::WINDOW_PROMPT;
+use super::state::State;
+use super::world::World;
+use crate::sim::{MILLI, Random, SECOND};
+use crate::wire::{Piece, Stream, frame};
+
+const CHANNELS: [&str; 2] = ["room:a", "room:b"];
+const SECRET: &str = "a secret of at least thirty-two bytes";
+const USERS: u64 = 5;
+/// The most clients at a time.
+const CLIENTS_MAX: usize = 12;
+/// The actions of users before and after each fault.
+const ACTIONS: u64 = 30;
+const ROUNDS_MAX: u64 = 3;
+/// How long the lists may take to converge in a healed cluster.
+const CONVERGENCE: u64 = 30 * SECOND;
+
+/// The info of each user on a channel.
+type List = BTreeMap<String, Value>;
+
+/// What a client asks for.
+#[derive(Clone, Debug)]
+struct Login {
+    /// `None` for an anonymous client, which sees presence without appearing in it.
+    user: Option<String>,
+    /// The `iat` of its token. No two tokens have the same.
+    issued: u64,
+    info: Value,
+    channels: Vec<&'static str>,
+    is_multiplexed: bool,
+}
+
+impl Login {
+    fn token(&self) -> String {
+        let claims =
+            json!({"sub": self.user, "iat": self.issued, "exp": UNIX_START + 86_400, "wrs": {"info": self.info}});
+        let signed = [json!({"alg": "HS256"}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes()), signed.as_bytes());
+        format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
+    }
+
+    fn request(&self) -> String {
+        let (channels, token) =
+            (self.channels.join(","), self.user.as_ref().map(|_| format!("token={}", self.token())));
+        let path = match self.is_multiplexed {
+            true => format!("/connect?channels={channels}&"),
+            false => format!("/channels/{channels}/connect?"),
+        };
+        format!(
+            "GET {path}{} HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+             Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n",
+            token.unwrap_or_default()
+        )
+    }
+}
+
+#[derive(Debug)]
+struct Client {
+    login: Login,
+    /// The node at the other end, and which of its processes.
+    node: (usize, u64),
+    stream: Stream,
+    is_open: bool,
+    lists: BTreeMap<String, List>,
+    /// The number of joins and leaves that it has received.
+    changes: u64,
+}
+
+impl Client {
+    /// Returns what it responds with, or `None` if it gives up the connection.
+    fn read(&mut self, bytes: &[u8], inflate: &mut Inflate) -> Result<Option<Vec<u8>>, String> {
+        self.stream.feed(bytes);
+        let mut response = Vec::new();
+        while let Some(piece) = self.stream.next(inflate)? {
+            match piece {
+                Piece::Answer(answer) if answer.status == 101 => self.is_open = true,
+                Piece::Answer(answer) if matches!(answer.status, 503 | 504) => return Ok(None),
+                Piece::Answer(answer) => return Err(format!("a handshake got {answer:?}")),
+                Piece::Frame(0x88, _) => return Ok(None),
+                Piece::Frame(0x89, payload) => frame(&mut response, 0x8A, &payload, [1, 2, 3, 4]),
+                Piece::Frame(_, text) => {
+                    if !self.handle(&serde_json::from_slice(&text).map_err(|error| error.to_string())?)? {
+                        return Ok(None);
+                    }
+                }
+            }
+        }
+        Ok(Some(response))
+    }
+
+    /// Returns false if a subscription has failed.
+    fn handle(&mut self, event: &Value) -> Result<bool, String> {
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let (name, channel, user) = (text(&event["event"]), text(&event["channel"]), text(&event["user"]));
+        let fits = match (name.as_str(), self.lists.get_mut(&channel)) {
+            ("hello", _) | ("open", None) => true,
+            ("error", _) if matches!(event["status"].as_u64(), Some(503 | 504)) => return Ok(false),
+            ("presence", None) => {
+                let users = event["users"].as_array().into_iter().flatten();
+                let list: List = users.map(|entry| (text(&entry["user"]), entry["info"].clone())).collect();
+                let has_itself = self.login.user.as_ref().is_none_or(|user| list.contains_key(user));
+                self.lists.insert(channel, list);
+                has_itself && event["more"] == false
+            }
+            ("join", Some(list)) => list.insert(user, event["info"].clone()).as_ref() != Some(&event["info"]),
+            ("leave", Some(list)) => list.remove(&user).is_some() && self.login.user != Some(user),
+            _ => false,
+        };
+        self.changes += u64::from(matches!(name.as_str(), "join" | "leave"));
+        if fits { Ok(true) } else { Err(format!("{:?} with {:?} received {event}", self.login, self.lists)) }
+    }
+}
+
+/// The users of the channels.
+#[derive(Default)]
+pub struct Attendance {
+    /// All connections that there have been.
+    all: BTreeSet<usize>,
+    clients: BTreeMap<usize, Client>,
+    /// The responses to pending HTTP requests.
+    requests: BTreeMap<usize, Stream>,
+    inflate: Inflate,
+    tokens: u64,
+    /// The joins and leaves that clients have received.
+    changes: u64,
+}
+
+impl Attendance {
+    pub(super) fn has(&self, number: usize) -> bool {
+        self.all.contains(&number)
+    }
+
+    /// Returns whether the connection was a client's.
+    pub(super) fn remove(&mut self, number: usize) -> bool {
+        self.clients.remove(&number).inspect(|client| self.changes += client.changes).is_some()
+    }
+
+    /// Returns what the client responds with, or `None` if it gives up the connection.
+    pub(super) fn read(&mut self, number: usize, bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
+        self.requests.get_mut(&number).into_iter().for_each(|response| response.feed(bytes));
+        self.clients.get_mut(&number).map_or(Ok(Some(Vec::new())), |client| client.read(bytes, &mut self.inflate))
+    }
+
+    /// Each connected user's newest info and number of connections.
+    fn truth(&self, channel: &str) -> BTreeMap<String, (Value, u64)> {
+        let mut logins: Vec<_> = self.clients.values().map(|client| &client.login).collect();
+        logins.sort_by_key(|login| login.issued);
+        let mut users = BTreeMap::<String, (Value, u64)>::new();
+        for login in logins.into_iter().filter(|login| login.channels.contains(&channel)) {
+            if let Some(user) = &login.user {
+                let (info, connections) = users.entry(user.clone()).or_default();
+                (*info, *connections) = (login.info.clone(), *connections + 1);
+            }
+        }
+        users
+    }
+
+    /// Describes the first client whose list differs from the truth.
+    fn difference(&self) -> Option<String> {
+        for channel in CHANNELS {
+            let truth: List = self.truth(channel).into_iter().map(|(user, (info, _))| (user, info)).collect();
+            for (number, client) in self.clients.iter().filter(|(_, client)| client.login.channels.contains(&channel)) {
+                let list = client.lists.get(channel);
+                if !client.is_open || client.login.is_multiplexed && list != Some(&truth) {
+                    return Some(format!(
+                        "{channel} has {truth:?}, and conn {number} on {:?} knows {list:?}",
+                        client.node
+                    ));
+                }
+            }
+        }
+        None
+    }
+
+    fn changes_by_client(&self) -> BTreeMap<usize, u64> {
+        self.clients.iter().map(|(number, client)| (*number, client.changes)).collect()
+    }
+
+    /// The joins and leaves that the clients in `before` have received since.
+    fn changes_since(&self, before: &BTreeMap<usize, u64>) -> u64 {
+        before.iter().filter_map(|(number, count)| Some(self.clients.get(number)?.changes - count)).sum()
+    }
+}
+
+impl State {
+    fn attendance(&mut self) -> &mut Attendance {
+        self.attendance.get_or_insert_default()
+    }
+
+    /// The `iat` and the info of a new token.
+    fn next_token(&mut self) -> (u64, Value) {
+        let info = [Value::Null, json!({"name": "A"}), json!({"name": "B"})];
+        self.attendance().tokens += 1;
+        (UNIX_START - 10_000 + self.attendance().tokens, self.random.pick(&info).cloned().unwrap_or_default())
+    }
+
+    /// Clients eventually notice that their node has died.
+    fn drop_orphans(&mut self) {
+        let clients: Vec<_> = self.attendance().clients.iter().map(|(number, client)| (*number, client.node)).collect();
+        for (number, (slot, run)) in clients {
+            if !self.is_up(slot) || self.nodes[slot].run != run {
+                self.present_ends(number);
+            }
+        }
+    }
+}
+
+impl World {
+    /// Sends a request to any shard of any node that is not stopping. Returns the connection and the node.
+    fn send_anywhere(&mut self, request: String) -> Option<(usize, usize)> {
+        let up: Vec<usize> = self.state.up().into_iter().filter(|slot| !self.state.nodes[*slot].draining).collect();
+        let slot = *self.state.random.pick(&up)?;
+        let shard = self.state.random.below(self.state.nodes[slot].desks.len() as u64) as usize;
+        let number = self.connect_from([172, 17, 0, 1].into(), slot, shard, Reading::Prompt, WINDOW_PROMPT)?;
+        self.state.attendance().all.insert(number);
+        self.state.program_sends(number, request.into());
+        Some((number, slot))
+    }
+
+    fn log_in(&mut self, login: Login) {
+        let Some((number, slot)) = self.send_anywhere(login.request()) else { return };
+        let (node, (stream, lists)) = ((slot, self.state.nodes[slot].run), Default::default());
+        self.state
+            .attendance()
+            .clients
+            .insert(number, Client { login, node, stream, is_open: false, lists, changes: 0 });
+    }
+
+    fn log_in_anybody(&mut self) {
+        let ((issued, info), random) = (self.state.next_token(), &mut self.state.random);
+        let is_multiplexed = random.below(4) > 0;
+        let channels = match random.below(2 + 2 * u64::from(is_multiplexed)) as usize {
+            index @ 0..2 => vec![CHANNELS[index]],
+            _ => CHANNELS.to_vec(),
+        };
+        let user = (random.below(6) > 0).then(|| format!("u{}", random.below(USERS)));
+        self.log_in(Login { user, issued, info, channels, is_multiplexed });
+    }
+
+    fn refresh_token(&mut self, number: usize) {
+        let (issued, info) = self.state.next_token();
+        let client = self.state.attendance().clients.get_mut(&number);
+        let Some(Client { login: login @ Login { user: Some(_), is_multiplexed: true, .. }, is_open: true, .. }) =
+            client
+        else {
+            return;
+        };
+        (login.issued, login.info) = (issued, info);
+        let mut bytes = Vec::new();
+        frame(&mut bytes, 0x81, json!({"op": "token", "token": login.token()}).to_string().as_bytes(), [1, 2, 3, 4]);
+        self.state.program_sends(number, bytes);
+    }
+
+    fn attend(&mut self) {
+        for _ in 0..ACTIONS {
+            if self.is_broken() {
+                return;
+            }
+            self.state.drop_orphans();
+            let open: Vec<usize> = self.state.attendance().clients.keys().copied().collect();
+            match (self.state.random.below(10), self.state.random.pick(&open).copied()) {
+                (0, Some(number)) => self.refresh_token(number),
+                (chance, Some(number)) if chance < 4 || open.len() >= CLIENTS_MAX => self.state.present_ends(number),
+                _ => self.log_in_anybody(),
+            }
+            self.take_breath();
+        }
+    }
+
+    /// Waits until every list is right, and has stayed so for longer than closed connections linger.
+    fn converge(&mut self) -> Result<(), String> {
+        self.become_whole(self.patience()).map_err(|why| format!("the cluster does not heal: {why}"))?;
+        let (until, mut right_since) = (self.state.now() + CONVERGENCE, self.state.now());
+        while !self.is_broken() && self.state.now() < right_since + 4 * SECOND {
+            self.pass(100 * MILLI);
+            self.state.drop_orphans();
+            match self.state.attendance().difference() {
+                Some(difference) if self.state.now() > until => return Err(difference),
+                Some(_) => right_since = self.state.now(),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn get_json(&mut self, target: &str) -> Result<Value, String> {
+        let (number, _) =
+            self.send_anywhere(format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n")).ok_or("no node is up")?;
+        self.state.attendance().requests.insert(number, Stream::default());
+        for _ in 0..300 {
+            self.pass(50 * MILLI);
+            let Attendance { requests, inflate, .. } = self.state.attendance();
+            if let Some(Piece::Answer(answer)) = requests.entry(number).or_default().next(inflate)? {
+                self.state.hang_up(number);
+                return serde_json::from_slice(&answer.body).map_err(|error| error.to_string());
+            }
+        }
+        Err(format!("GET {target} got no response"))
+    }
+
+    /// Reads each channel's users in pages of two, from any node.
+    fn check_route(&mut self) -> Result<(), String> {
+        for channel in CHANNELS {
+            let (mut listed, mut after) = (Vec::new(), Some(String::new()));
+            while let Some(user) = after.filter(|_| listed.len() <= USERS as usize) {
+                let page = self.get_json(&format!("/channels/{channel}/presence?limit=2&after={user}"))?;
+                listed.extend(page["data"].as_array().ok_or(format!("{channel}: {page}"))?.clone());
+                after = page["next"].as_str().map(str::to_owned);
+            }
+            let entry = |(user, (info, connections))| json!({"user": user, "info": info, "connections": connections});
+            let truth: Vec<Value> = self.state.attendance().truth(channel).into_iter().map(entry).collect();
+            if listed != truth {
+                return Err(format!("{channel} has {truth:?}, and the route lists {listed:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes all connections of one user, and returns how they had logged in.
+    fn close_user(&mut self) -> Vec<Login> {
+        let user = Some(format!("u{}", self.state.random.below(USERS)));
+        let clients = self.state.attendance().clients.iter().filter(|(_, client)| client.login.user == user);
+        let (numbers, logins): (Vec<usize>, _) =
+            clients.map(|(number, client)| (*number, client.login.clone())).unzip();
+        numbers.into_iter().for_each(|number| self.state.present_ends(number));
+        logins
+    }
+
+    /// A user reloads all pages, which land on any node. Then a user leaves for good.
+    fn check_reload_and_leave(&mut self) -> Result<(), String> {
+        let before = self.state.attendance().changes_by_client();
+        let (logins, away) = (self.close_user(), self.state.random.below(1_500 * MILLI));
+        self.pass(away);
+        logins.into_iter().for_each(|login| self.log_in(login));
+        self.pass(5 * SECOND);
+        if self.state.attendance().changes_since(&before) > 0 {
+            return Err(format!("a reload after {} ms caused events", away / MILLI));
+        }
+        let before = self.state.attendance().changes_by_client();
+        self.close_user();
+        self.pass(2_900 * MILLI);
+        if self.state.attendance().changes_since(&before) > 0 {
+            return Err("a user left in less than 3 s".to_owned());
+        }
+        self.pass(SECOND);
+        self.state.attendance().difference().map_or(Ok(()), Err)
+    }
+
+    fn attend_through_faults(&mut self) -> Result<(), String> {
+        self.form();
+        let rounds = 1 + self.state.random.below(ROUNDS_MAX);
+        for round in 1..=rounds {
+            self.attend();
+            (0..1 + self.state.random.below(2)).for_each(|_| super::nemesis::fault(self));
+            self.attend();
+            if !self.is_broken() && (round == rounds || self.state.random.coin()) {
+                self.heal();
+                self.converge()?;
+                self.check_route()?;
+                self.check_reload_and_leave()?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn options(has_history: bool) -> Result<Options, String> {
+    let allow = CHANNELS.map(|channel| json!({"channels": channel, "may": ["receive"], "anonymous": true}));
+    let room = json!({"pattern": "pub-sub", "presence": true, "history": has_history, "timeout": -1, "allow": allow});
+    let variables = [
+        ("WRS_AUTH", "true"),
+        ("WRS_AUTH_TOKEN", SECRET),
+        ("WRS_AUTH_RESOURCES", "manage"),
+        ("WRS_JWT_SECRET", SECRET),
+        ("WRS_NAMESPACES", &json!({ "room": room }).to_string()),
+    ];
+    let parsed =
+        Options::parse_os([], variables.map(|(name, value)| (name.into(), value.into())), &HostFacts::default());
+    parsed.map(|(_, options)| options).map_err(|error| error.to_string())
+}
+
+/// Runs one seed. Returns the number of joins and leaves that clients have received.
+///
+/// # Errors
+/// The first promise that was broken, and when.
+pub fn run(seed: u64) -> Result<u64, String> {
+    let root = Random::new(seed);
+    let mut plan = present::plan(seed, &root);
+    plan.options = Some(options(root.branch(10).coin())?);
+    let mut world = World::of(plan, &root);
+    let result = world.attend_through_faults();
+    if let Some(broken) = world.state.model.broken.clone().or(result.err()) {
+        return Err(format!("seed {seed} at {:.6} s: {broken}", world.state.now() as f64 / 1e9));
+    }
+    let attendance = world.state.attendance();
+    Ok(attendance.changes + attendance.changes_by_client().values().sum::<u64>())
+}
