@@ -495,8 +495,8 @@ class Link {
       if (Date.now() - attempt.opened > STEADY_MS) this.misses = 0;
       return this.#fail(reason || LOST, code);
     }
-    // A refused token would be refused by the other transports and nodes too.
-    if (code >= 4400 && !this.current) return this.#fail(reason, code);
+    // Other transports and nodes cannot help if the token is refused, or if the application could not provide one (code 0).
+    if ((code >= 4400 || code === 0) && !this.current) return this.#fail(reason, code);
     if (reason) this.#reasons.add(reason);
     if (this.#plan.length) this.#next();
     else if (!this.#attempts.size) this.#fail([...this.#reasons].join(' ') || 'The relay cannot be reached.', code);
@@ -744,6 +744,9 @@ async function encode(message) {
   return { type: 'binary', data: btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join('')) };
 }
 
+/** The text of whatever a callback has thrown. @param {any} error */
+const messageOf = (error) => String(error?.message ?? error);
+
 /** Whether the result of an operation is an error. @param {Note} result */
 const isFailure = ({ code, message }) => code || message;
 
@@ -753,9 +756,10 @@ const isFailure = ({ code, message }) => code || message;
  */
 const withToken = (run) => (place, session, tell) => {
   const stop = new AbortController();
-  session.renew().then(() => (stop.signal.aborted ? {} : run(place, session, tell, stop.signal))).then(
+  const start = () => (stop.signal.aborted ? {} : run(place, session, tell, stop.signal));
+  session.renew().then(start, (error) => ({ code: 0, reason: messageOf(error) })).then(
     (why) => why && tell('close', why),
-    (error) => tell('close', { code: error?.isFinal ? 4000 + error.status : 1006, reason: error?.message }),
+    ({ message, status, isFinal }) => tell('close', { code: isFinal ? 4000 + status : 1006, reason: message }),
   );
   return { stop: () => stop.abort() };
 };
@@ -806,7 +810,11 @@ const sharedEvents = withToken(async (place, session, tell, signal) => {
           const { message, data: [result] } = await answer.json();
           return result.code ? { message, ...result } : result;
         })
-      ).then(respond, respond);
+      ).then(respond, (error) => {
+        // Without a stream, only a failed request shows that the node is gone.
+        if (!note.client && !isRefusal(error.status ?? 0)) tell('close', { reason: error.message });
+        respond(error);
+      });
     };
     tell('open', { ...note, send, requested: new Set(list) });
   };
@@ -1018,7 +1026,7 @@ class Connection extends Emitter {
   /** Gets a new token. Returns whether that has worked. */
   #renew() {
     return this.#session.renew().then(() => true, (error) => {
-      if (this.readyState < 2) fire(this, 'error', { message: String(error?.message), code: 0 });
+      if (this.readyState < 2) fire(this, 'error', { message: messageOf(error), code: 0 });
       return false;
     });
   }
