@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use wrs_core::config::{Auth, Rules, Secret};
 use wrs_core::wire::deflate::Inflate;
 
 use super::flow::Reading;
@@ -26,6 +27,8 @@ const ACTS: u64 = 60;
 const TROUBLES: u64 = 5;
 /// How long everything may take to come to rest: a hook that has failed waits for five minutes at most, and a fifth of that.
 const REST: u64 = 400 * SECOND;
+/// Lets a post name its user. No request requires it.
+const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 /// A place: which history, and how far.
 pub(super) type Place = (String, u64);
@@ -118,6 +121,10 @@ pub struct Kept {
     places: BTreeMap<(String, u64), u64>,
     /// Messages so far.
     sent: u64,
+    /// The user and the name of each message that was posted. Other messages have neither.
+    meta: BTreeMap<u64, [Option<String>; 2]>,
+    /// Messages that readers have got with a user or a name.
+    given_with_meta: u64,
     /// Posts that have no receipt.
     open: Vec<u64>,
     /// The newest place that a sender was told.
@@ -237,7 +244,14 @@ impl Kept {
             return self.hear(reader, event, said);
         }
         let at = said["cursor"].as_str().and_then(place).ok_or("a message without a cursor")?;
-        self.give(reader, at, said["data"].as_str().unwrap_or_default())
+        let text = said["data"].as_str().unwrap_or_default();
+        let published = number(text).and_then(|message| self.meta.get(&message)).cloned().unwrap_or_default();
+        let shown = ["user", "name"].map(|member| said.get(member).cloned());
+        if shown != published.clone().map(|value| value.map(Value::from)) {
+            return Err(format!("reader {reader} gets {said}, which was published with {published:?}"));
+        }
+        self.given_with_meta += u64::from(shown != [None, None]);
+        self.give(reader, at, text)
     }
 
     /// Bytes have come to a program. Returns whether its connection is of no use any more.
@@ -428,11 +442,17 @@ impl World {
 
     /// A message is posted, perhaps once more.
     fn post_kept(&mut self, message: u64) {
-        let Some(kept) = &self.state.kept else { return };
+        let Some(kept) = &mut self.state.kept else { return };
+        let user = (message & 1 != 0).then(|| format!("\"é{message}"));
+        let name = (message & 2 != 0).then(|| format!("event.{message}"));
+        let headers = [("WRS-User", &user), ("WRS-Name", &name)];
+        let headers = headers.map(|(header, value)| value.as_ref().map(|value| format!("{header}: {value}\r\n")));
+        let headers: String = headers.into_iter().flatten().collect();
+        kept.meta.insert(message, [user, name]);
         let (id, token, body) = (&kept.id, &kept.token, format!("#{message}#"));
         let request = format!(
             "POST /channels/{id}/messages?token={token} HTTP/1.1\r\nHost: a\r\nIdempotency-Key: k{message}\r\n\
-             Content-Length: {}\r\n\r\n{body}",
+             Authorization: Bearer {API_TOKEN}\r\n{headers}Content-Length: {}\r\n\r\n{body}",
             body.len()
         );
         self.kept_connects(Who::Post(message), request);
@@ -614,11 +634,12 @@ impl World {
     }
 }
 
-/// Runs one seed. Returns how many messages readers have got, and how often one was told of a gap.
+/// Runs one seed. Returns how many messages readers have got, how many of those had a user or a name, and how often a reader was
+/// told of a gap.
 ///
 /// # Errors
 /// The first promise that was broken, and when.
-pub fn run(seed: u64) -> Result<(u64, u64), String> {
+pub fn run(seed: u64) -> Result<[u64; 3], String> {
     let root = Random::new(seed);
     let (random, is_careful) = (&mut root.branch(7), seed.is_multiple_of(2));
     let lag_us = pick(random, &[0, 0, 4_000, 20_000]);
@@ -636,6 +657,8 @@ pub fn run(seed: u64) -> Result<(u64, u64), String> {
     let size = if small { 10_000 } else { pick(random, &[1, 2, 5, 50, 10_000, 10_000]) };
     let readers = 1 + random.below(5);
     plan.config.hooks = random.coin();
+    let rules = Rules::parse("DELETE:/reset").map_err(|error| error.to_string())?;
+    plan.config.auth = Some(Auth { token: Secret::new(API_TOKEN), rules });
     let mut world = World::of(plan, &root);
     world.form();
     if !world.is_broken() {
@@ -663,5 +686,5 @@ pub fn run(seed: u64) -> Result<(u64, u64), String> {
     if let Some(broken) = &world.state.model.broken {
         return Err(format!("seed {seed} at {:.6} s: {broken}", world.state.now() as f64 / 1e9));
     }
-    Ok(world.state.kept.map(|kept| (kept.given, kept.gaps)).unwrap_or_default())
+    Ok(world.state.kept.map(|kept| [kept.given, kept.given_with_meta, kept.gaps]).unwrap_or_default())
 }
