@@ -6,6 +6,7 @@ use super::{Config, ExtraCommand, JwtSettings, KeySource, Listener, MIB, Namespa
 
 /// The default of `WRS_CLIENT_MEMORY` in bytes, unless the largest message needs more.
 const CLIENT_MEMORY_DEFAULT: usize = 256 * MIB;
+const SUBSCRIPTIONS_DEFAULT: usize = 256;
 /// `WRS_CLIENT_MEMORY` must be at least this many times `WRS_MAX_MESSAGE_SIZE`.
 pub(super) const MESSAGES_MIN: usize = 8;
 
@@ -13,6 +14,7 @@ pub(super) const MESSAGES_MIN: usize = 8;
 #[derive(Clone, Default, Debug)]
 pub struct Options {
     pub(crate) client_memory: Option<usize>,
+    pub(crate) subscriptions_max: Option<usize>,
     pub(crate) listeners: Vec<Listener>,
     pub(crate) command: Option<(ExtraCommand, Vec<String>)>,
     pub(crate) jwt: JwtSettings,
@@ -23,6 +25,11 @@ impl Options {
     /// Returns `WRS_CLIENT_MEMORY` in bytes, or its default for this configuration.
     pub fn client_memory(&self, config: &Config) -> usize {
         self.client_memory.unwrap_or_else(|| Self::default_client_memory(config, 1))
+    }
+
+    /// Returns `WRS_MAX_SUBSCRIPTIONS`.
+    pub(crate) fn subscriptions_max(&self) -> usize {
+        self.subscriptions_max.unwrap_or(SUBSCRIPTIONS_DEFAULT)
     }
 
     /// Returns the listeners of `WRS_LISTEN`, in the order in which they were written.

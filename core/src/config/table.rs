@@ -326,6 +326,9 @@ const LIMITS: &[Variable] = &[
          least twice WRS_MAX_MESSAGE_SIZE.",
         |d, t| put(&mut d.unsent, v::size(t, 1, 1024 * GIB).map(Some)),
     ),
+    value("WRS_MAX_SUBSCRIPTIONS", "N", "256", "Maximum number of channels of one connection on /connect.", |d, t| {
+        put(&mut d.options.subscriptions_max, v::length(t, 1, 4_096).map(Some))
+    }),
     value(
         "WRS_CLIENT_MEMORY",
         "BYTES",

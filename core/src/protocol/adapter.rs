@@ -6,8 +6,10 @@ use crate::auth::tokens::{May, Only};
 use std::sync::Arc;
 
 use super::io::{AdapterTimer, Io};
-use crate::base::id::{ConnId, Life};
+use super::tasks::Task;
+use crate::base::id::{ChannelId, ConnId, Life};
 use crate::broker::interface::{Key, Notification, Replay};
+use crate::broker::readers::Backlog;
 use crate::transport::ClientInfo;
 use crate::wire::frame::CloseCode;
 
@@ -51,6 +53,29 @@ pub(crate) trait Adapter {
     /// Sends a page of the history to a subscriber that catches up. An adapter that uses [`Sink::Adapter`] encodes it itself.
     fn on_replay(&mut self, io: &mut Io, replay: &Replay) {
         io.replay(replay);
+    }
+
+    /// A client's connection has `unsent` bytes left after a write. Returns false if the client must be closed as too slow.
+    fn on_flushed(&mut self, io: &mut Io, client: ClientInfo, unsent: usize) -> bool {
+        match io.broker.subscriber_flushed(&mut io.cx, &client.sender, unsent) {
+            Backlog::Accepted => {}
+            Backlog::FellBehind => io.transport.set_steady(client.sender.conn, false),
+            Backlog::CaughtUp => io.transport.set_steady(client.sender.conn, true),
+            Backlog::TooSlow => return false,
+        }
+        true
+    }
+
+    /// A channel of the client on `conn` no longer exists.
+    fn on_channel_removed(
+        &mut self,
+        io: &mut Io,
+        conn: ConnId,
+        _channel: ChannelId,
+        code: CloseCode,
+        reason: &'static str,
+    ) {
+        io.spawn(Task::Close(conn, code, reason));
     }
 
     /// Closes a client in an orderly way, and releases it with [`Io::release_client`].

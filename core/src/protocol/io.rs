@@ -165,13 +165,21 @@ impl Io<'_> {
         }
     }
 
+    /// The adapter of a connection's client, or of its pending request.
+    pub(super) fn adapter_of(&self, conn: ConnId) -> Option<AdapterId> {
+        self.transport
+            .client(conn)
+            .map(|client| client.adapter)
+            .or_else(|| Some(self.services.requests.tag(conn)?.adapter))
+    }
+
     /// Whether a client that has just been started must be closed again.
     pub(super) fn is_too_late(&self, conn: ConnId) -> bool {
         self.cx.is_draining() || self.transport.has_ended(conn)
     }
 
-    /// Sends a page of the history to a subscriber with a direct sink.
-    pub(super) fn replay(&mut self, replay: &Replay) {
+    /// Sends a page of the history to a subscriber with a direct sink. Returns the number of bytes.
+    pub(super) fn replay(&mut self, replay: &Replay) -> usize {
         let Replay { channel, subscriber: Receiver { conn, form, .. }, ref page, is_live, .. } = *replay;
         self.transport.set_steady(conn, is_live);
         let encode = |broker: &mut Broker, mut batch: StoredBatch| {
@@ -180,11 +188,14 @@ impl Io<'_> {
             batch.frames
         };
         if page.frames.len() < SHARED_MIN || replay.skips_any() {
+            let mut sent = 0;
             for batch in replay.batches() {
                 self.broker.metrics_mut().messages_out(frame::count(&batch.frames) as u64, batch.frames.len());
-                self.cx.out.push(Action::Send { conn, bytes: encode(self.broker, batch) });
+                let bytes = encode(self.broker, batch);
+                sent += bytes.len();
+                self.cx.out.push(Action::Send { conn, bytes });
             }
-            return;
+            return sent;
         }
         let (encoded, _) =
             self.cached_page(channel, page.frames.len(), PageKey::Stream(page.before, form), |broker| match form {
@@ -195,7 +206,9 @@ impl Io<'_> {
                 ),
             });
         self.broker.metrics_mut().messages_out(frame::count(&page.frames) as u64, page.frames.len());
+        let sent = encoded.body.len();
         self.cx.out.push(Action::Send { conn, bytes: encoded.body });
+        sent
     }
 
     /// Returns a page of `length` bytes of frames in encoded form, and the number of bytes that had to be encoded for this call.

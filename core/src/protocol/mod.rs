@@ -36,7 +36,6 @@ use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::Capabilities;
 use crate::broker::interface::{AdapterId, BrokerEvent, ControlRequest, Key, NamedEvent};
-use crate::broker::readers::Backlog;
 use crate::broker::router::Sender;
 use crate::config::{Config, Options};
 use crate::model::catalogue::Removal;
@@ -220,11 +219,10 @@ impl Adapters {
             }
             TransportEvent::Resumable(conn) => resume(io, conn),
             TransportEvent::ClientFlushed { sender, unsent } => {
-                match io.broker.subscriber_flushed(&mut io.cx, &sender, unsent) {
-                    Backlog::Accepted => {}
-                    Backlog::FellBehind => io.transport.set_steady(sender.conn, false),
-                    Backlog::CaughtUp => io.transport.set_steady(sender.conn, true),
-                    Backlog::TooSlow => self.close_slow(io, sender.conn),
+                if let Some(client) = io.transport.client(sender.conn)
+                    && !self.with(client.adapter, |adapter| adapter.on_flushed(io, client, unsent))
+                {
+                    self.close_slow(io, sender.conn);
                 }
             }
             TransportEvent::ListWritable(conn) => self.management.continue_list(io, conn),
@@ -252,8 +250,7 @@ impl Adapters {
                 self.with(tag.adapter, |adapter| adapter.on_broker(io, tag.key, notification))
             }
             BrokerEvent::Replay(replay) => {
-                let client = io.transport.client(replay.subscriber.conn)?;
-                self.with(client.adapter, |adapter| adapter.on_replay(io, &replay));
+                self.with(io.adapter_of(replay.subscriber.conn)?, |adapter| adapter.on_replay(io, &replay));
             }
             BrokerEvent::Unthrottled(conn) => resume(io, conn),
             BrokerEvent::MessageRefused(conn, refusal) => io.record_refusal(conn, None, &Problem::refused(refusal)),
@@ -270,7 +267,11 @@ impl Adapters {
                     Removal::Deleted => (CloseCode::CHANNEL_DELETED, "channel deleted"),
                     Removal::TimedOut => (CloseCode::CHANNEL_TIMED_OUT, "channel timed out"),
                 };
-                conns.into_iter().for_each(|conn| io.spawn(Task::Close(conn, code, reason)));
+                for conn in conns {
+                    if let Some(id) = io.adapter_of(conn) {
+                        self.with(id, |adapter| adapter.on_channel_removed(io, conn, channel, code, reason));
+                    }
+                }
             }
             BrokerEvent::Evicted => {
                 self.on_node(io, NodeEvent::Unavailable);

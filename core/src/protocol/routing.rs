@@ -68,7 +68,7 @@ fn check_overflow(io: &mut Io, conn: ConnId, call: &Call) -> Result<(), Problem>
     ))
 }
 
-fn not_serving(broker: &Broker) -> Problem {
+pub(super) fn not_serving(broker: &Broker) -> Problem {
     let detail = match broker.disk_trouble() {
         Some(trouble) => {
             format!("This node's disk {trouble}, so the node cannot serve channels. Retry on another node.")

@@ -22,7 +22,7 @@ use crate::wire::message::Kind;
 /// The most messages in one request.
 pub const POSTED_MAX: usize = 4_096;
 /// The longest idempotency key, in characters.
-const KEY_CHARS_MAX: usize = 128;
+pub(super) const KEY_CHARS_MAX: usize = 128;
 /// How long a question waits for its reply, unless it says so.
 const WAIT_DEFAULT: Duration = Duration::from_secs(20);
 /// The longest that it may wait.
@@ -142,7 +142,7 @@ pub(crate) fn scope_key(key: u128, grant: &Grant) -> u128 {
 }
 
 /// The first 128 bits of the SHA-256 of the concatenated parts.
-fn digest(parts: &[&[u8]]) -> u128 {
+pub(super) fn digest(parts: &[&[u8]]) -> u128 {
     let digest = parts.iter().fold(Sha256::new(), Sha256::chain_update).finalize();
     u128::from_le_bytes(digest.first_chunk().copied().unwrap_or_default())
 }
