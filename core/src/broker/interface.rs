@@ -16,6 +16,7 @@ use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
 use crate::client_memory::Charge;
 use crate::hooks::UrlAnswer;
 use crate::model::catalogue::{Command, Outcome, Removal};
+use crate::model::name::ChannelName;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::presence::{PresenceChange, PresencePage};
 use crate::model::refusal::Refusal;
@@ -365,6 +366,7 @@ pub(crate) enum BrokerEvent {
     /// A channel no longer exists. `conns` are the connections of its clients.
     ChannelRemoved {
         channel: ChannelId,
+        name: Option<ChannelName>,
         why: Removal,
         conns: Vec<ConnId>,
     },

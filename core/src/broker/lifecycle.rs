@@ -1,5 +1,7 @@
 //! Coordinates the parts of the broker when the catalogue, the set of live nodes or this node's lease changes.
 
+use std::collections::BTreeMap;
+
 use super::bus::{Bus, Deferred};
 use super::interface::{BrokerEvent, ControlRequest, Key, NO_CONNECTION};
 use super::readers::Reader;
@@ -14,6 +16,7 @@ use crate::context::Cx;
 use crate::hooks::{Hook, HookId};
 use crate::model::catalogue::{Channel, Command, Outcome, Removal};
 use crate::model::members::Members;
+use crate::model::name::ChannelName;
 use crate::peer::{Ledger, Order, PeerId, Step};
 
 impl Broker {
@@ -67,6 +70,7 @@ impl Broker {
     /// Applies a committed change.
     pub(crate) fn apply(&mut self, cx: &mut Cx, command: &Command) -> Outcome {
         let (before, mut removed) = (self.shared.catalogue.len(), Vec::new());
+        let mut names = self.names_removed_by(command);
         let outcome = self.shared.catalogue.apply(cx.now, command, |id, why| removed.push((id, why)));
         let bus = &mut self.shared.bus(cx);
         match (command, outcome) {
@@ -88,7 +92,7 @@ impl Broker {
             _ => {}
         }
         for (channel, why) in removed {
-            self.remove_channel(cx, channel, why);
+            self.remove_channel(cx, channel, names.remove(&channel), why);
         }
         if self.shared.router.is_gate() {
             changes::report(&mut self.shared.bus(cx), command, outcome, before);
@@ -116,7 +120,17 @@ impl Broker {
         }
     }
 
-    fn remove_channel(&mut self, cx: &mut Cx, channel: ChannelId, why: Removal) {
+    /// The names of the channels in use on this shard that a command is about to remove.
+    fn names_removed_by(&self, command: &Command) -> BTreeMap<ChannelId, ChannelName> {
+        let named = |channel| Some((channel, self.catalogue().name_of(channel)?.clone()));
+        match command {
+            Command::Delete { id, .. } => self.local(*id).and_then(|_| named(*id)).into_iter().collect(),
+            Command::Reset => self.shared.router.roster.locals().filter_map(|local| named(local.id)).collect(),
+            _ => BTreeMap::new(),
+        }
+    }
+
+    fn remove_channel(&mut self, cx: &mut Cx, channel: ChannelId, name: Option<ChannelName>, why: Removal) {
         let bus = &mut self.shared.bus(cx);
         expiry::disown(bus, channel);
         self.replication.remove_channel(bus, channel);
@@ -136,7 +150,7 @@ impl Broker {
         let subscribers =
             local.receivers.iter().map(|(_, subscriber)| subscriber.conn).filter(|conn| *conn != NO_CONNECTION);
         let conns = publishers.chain(subscribers).collect();
-        bus.emit(BrokerEvent::ChannelRemoved { channel, why, conns });
+        bus.emit(BrokerEvent::ChannelRemoved { channel, name, why, conns });
     }
 
     /// No primary will respond to the queries about one channel, or about any.

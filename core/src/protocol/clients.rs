@@ -72,17 +72,28 @@ impl Io<'_> {
             connected: state.connected.into(),
             expires: identity.map(|identity| identity.expires()),
             unsent: state.unsent,
-            skipped: 0,
+            skipped: self.broker.skipped(conn),
         })
     }
 
     /// A channel's name, or its id if it has none. Returns `None` for an id that only an adapter uses.
     pub(super) fn channel_label(&self, channel: ChannelId) -> Option<String> {
-        if let Some(name) = self.broker.catalogue().name_of(channel) {
+        if let Some(name) =
+            self.broker.catalogue().name_of(channel).or_else(|| self.services.removed_names.get(&channel))
+        {
             return Some(name.as_str().to_owned());
         }
         let is_internal = channel.is_named() && self.broker.catalogue().get(channel).is_none();
         (!is_internal).then(|| channel.display(self.cx.config.id_length).to_string())
+    }
+
+    /// Drops the names of removed channels if no task can need them any more.
+    #[inline]
+    pub(super) fn forget_removed_names(&mut self) {
+        let services = &mut *self.services;
+        if !services.removed_names.is_empty() && services.is_idle() && !services.has_deferred_tasks() {
+            services.removed_names.clear();
+        }
     }
 
     /// Like [`Io::channel_label`], for a name or an id in any spelling. Returns `None` for other text.

@@ -1,5 +1,7 @@
 //! What adapters work with: the broker, the transport, and the services that they share.
 
+use std::collections::BTreeMap;
+
 use ::http::StatusCode;
 
 use super::page_cache::{PageCache, PageKey, SHARED_MIN, SWEEP_INTERVAL};
@@ -18,6 +20,7 @@ use crate::broker::table::Receiver;
 use crate::client_memory::{ClientMemory, Exhausted};
 use crate::config::Config;
 use crate::context::Cx;
+use crate::model::name::ChannelName;
 use crate::rest::{Answer, Problem};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{AnyLimit, Counter, ExtraLimit};
@@ -59,6 +62,8 @@ pub(crate) struct Services {
     pub(super) requests: PendingRequests,
     pub(super) tasks: Tasks,
     pub(super) refusals: Refusals,
+    /// The names of removed channels, while tasks are still closing their clients.
+    pub(super) removed_names: BTreeMap<ChannelId, ChannelName>,
     pub(super) page_cache: PageCache,
     pub(super) page_cache_timer: Option<Time>,
     pub(super) tasks_timer: Option<Time>,
@@ -71,6 +76,7 @@ impl Services {
             requests: PendingRequests::default(),
             tasks: Tasks::default(),
             refusals: Refusals::default(),
+            removed_names: BTreeMap::new(),
             page_cache: PageCache::new(memory, config.shards),
             page_cache_timer: None,
             tasks_timer: None,

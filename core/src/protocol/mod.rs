@@ -261,7 +261,8 @@ impl Adapters {
                 (None, TokenError::Revoked(_)) => Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_REVOKED),
                 (None, _) => Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_EXPIRED),
             }),
-            BrokerEvent::ChannelRemoved { channel, why, conns } => {
+            BrokerEvent::ChannelRemoved { channel, name, why, conns } => {
+                io.services.removed_names.extend(name.map(|name| (channel, name)));
                 fail_requests(io, Some(channel), || Problem::not_found("The channel was deleted or has expired."));
                 let (code, reason) = match why {
                     Removal::Deleted => (CloseCode::CHANNEL_DELETED, "channel deleted"),
@@ -272,6 +273,7 @@ impl Adapters {
                         self.with(id, |adapter| adapter.on_channel_removed(io, conn, channel, code, reason));
                     }
                 }
+                io.forget_removed_names();
             }
             BrokerEvent::Evicted => {
                 self.on_node(io, NodeEvent::Unavailable);
@@ -340,6 +342,7 @@ impl Adapters {
                 {
                     allowance.spend(io.cx.now, self.run_task(io, task));
                 }
+                io.forget_removed_names();
                 schedule_tasks(io);
             }
             Some(Timer::Refusals) => io.summarize_refusals(),
@@ -363,6 +366,7 @@ impl Adapters {
         };
         let bytes = self.run_task(io, task);
         io.services.tasks.spend(io.cx.now, bytes);
+        io.forget_removed_names();
         true
     }
 

@@ -58,6 +58,15 @@ fn assert_sign(world: &World, client: Client, sign: Sign) {
         Sign::Silent => codes.iter().all(|code| *code < 300),
     };
     assert!(is_shown, "expected {sign:?}, but the client got {codes:?}:\n{told}");
+    // A request that the drain ends with an ordinary response is not refused.
+    let is_served = matches!(sign, Sign::Disconnected) && codes.last() == Some(&200) && told.contains("Content-Length");
+    if !matches!(sign, Sign::Hidden | Sign::Silent) && !is_served {
+        assert!(
+            world.is_logged(client),
+            "the client got {sign:?}, which the log does not show: {:#?}",
+            world.node.lines
+        );
+    }
 }
 
 /// Connects a client and checks that messages get through in every direction.

@@ -22,6 +22,7 @@ macro_rules! enumerate {
 
 mod checks;
 mod lines;
+mod operator;
 mod regressions;
 mod transport;
 mod world;

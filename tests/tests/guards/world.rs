@@ -110,7 +110,8 @@ impl World {
     /// A request of the operator, who has all tokens.
     pub fn manage(&mut self, method: &str, path: &str, body: &str) -> Response {
         let conn = self.node.open([192, 0, 2, 1].into(), false);
-        let target = format!("{path}?auth={API_TOKEN}&token={}", self.token);
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let target = format!("{path}{separator}auth={API_TOKEN}&token={}", self.token);
         self.node.write(conn, &request(method, &target, "Connection: close\r\n", body));
         let response = self.node.response(conn).unwrap();
         assert!(response.status < 300, "{method} {path}: {}", self.node.text(conn));
@@ -148,6 +149,12 @@ impl World {
         let state = State { transport, identity, conn, senders: Vec::new(), polls: 0, replies: 0, is_stalled: false };
         self.clients.push(state);
         Client(self.clients.len() - 1)
+    }
+
+    /// Whether the default log has a refusal or a forced close for a client's address.
+    pub fn is_logged(&self, client: Client) -> bool {
+        let address = format!(" address=\"{}\"", self.clients[client.0].identity.from);
+        self.node.lines.iter().any(|line| line.contains(" reason=") && line.contains(&address))
     }
 
     pub fn conn(&self, client: Client) -> Conn {
