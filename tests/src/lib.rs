@@ -5,6 +5,7 @@
 
 pub mod cluster_sim;
 pub mod in_memory;
+pub mod jwt;
 pub mod patterns;
 pub mod raft_sim;
 pub mod real;

@@ -1,5 +1,7 @@
 //! The broker on its own, driven through the interface that adapters use.
 
+mod presence;
+
 use std::time::Duration;
 
 use super::interface::{Notification, Rejection};

@@ -6,9 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::hmac;
 use serde_json::{Value, json};
 use wrs_core::config::{HostFacts, Options};
 use wrs_core::wire::deflate::Inflate;
@@ -19,6 +16,7 @@ use super::present;
 use super::program::WINDOW_PROMPT;
 use super::state::State;
 use super::world::World;
+use crate::jwt;
 use crate::sim::{MILLI, Random, SECOND};
 use crate::wire::{Piece, Stream, frame};
 
@@ -52,9 +50,7 @@ impl Login {
     fn token(&self) -> String {
         let claims =
             json!({"sub": self.user, "iat": self.issued, "exp": UNIX_START + 86_400, "wrs": {"info": self.info}});
-        let signed = [json!({"alg": "HS256"}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-        let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes()), signed.as_bytes());
-        format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
+        jwt::sign(SECRET, &claims)
     }
 
     fn request(&self) -> String {

@@ -86,11 +86,15 @@ fn has_ended(members: &Members, here: Life, node: Life) -> bool {
     node != here && members.node_of(node).is_none()
 }
 
-/// The shards that may have members.
-fn all_shards(bus: &Bus) -> Vec<ShardAddr> {
-    let members = &bus.router.members;
+/// This shard, and the others that may have members. A shard's interest is known here before its first subscription is active.
+fn interested_shards(bus: &Bus, channel: ChannelId) -> Vec<ShardAddr> {
+    let (members, local) = (&bus.router.members, bus.router.roster.get(channel));
     let version = |node: Life| Some(members.get(members.node_of(node)?)?.version);
-    shards(members).filter(|(node, _)| version(*node) >= Some(APPS_SINCE)).collect()
+    let may_have_members = |&(node, shard): &ShardAddr| match node == bus.router.life {
+        true => local.is_some_and(|local| local.elsewhere.contains(&shard)),
+        false => local.is_some_and(|local| local.abroad) && version(node) >= Some(APPS_SINCE),
+    };
+    shards(members).filter(may_have_members).chain([bus.addr()]).collect()
 }
 
 impl Presence {
@@ -119,7 +123,7 @@ impl Presence {
         if !has_presence(bus, id) || !is_subscribed() {
             return None;
         }
-        Some(self.channels.entry(id).or_insert_with(|| PresenceChannel::open(bus, id, all_shards(bus))))
+        Some(self.channels.entry(id).or_insert_with(|| PresenceChannel::open(bus, id, interested_shards(bus, id))))
     }
 
     /// Makes a subscription a member, or replaces its data.
@@ -169,7 +173,7 @@ impl Presence {
 
     /// [`Notification::PresencePage`] follows.
     pub(super) fn query(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId, after: Option<String>, limit: usize) {
-        self.queries.start(bus, tag, channel, after, limit, all_shards(bus));
+        self.queries.start(bus, tag, channel, after, limit, interested_shards(bus, channel));
     }
 
     pub(super) fn cancel_query(&mut self, key: Key) {
