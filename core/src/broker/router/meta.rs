@@ -109,7 +109,7 @@ mod tests {
         let payload = sent.encode(Time::ZERO, version, &mut bytes).unwrap();
         payload.pieces().for_each(|piece| bytes.extend_from_slice(piece));
         let received = Mail::decode(bytes.freeze(), Time::ZERO, version).unwrap();
-        let charged = router.metrics.get(crate::telemetry::metrics::Counter::PeerBytes);
+        let charged = router.metrics.counter(crate::telemetry::metrics::Counter::PeerBytes);
         assert_eq!(received.data().map(|bytes| bytes as u64), Some(charged), "the credit must match the charge");
         received
     }
