@@ -258,6 +258,7 @@ impl<'a> Connections<'a> {
     pub(crate) fn opened(&mut self, conn: ConnId, from: IpAddr) {
         self.metrics.add(Counter::ConnectionsAccepted, 1);
         if self.cx.is_draining() {
+            self.emit(TransportEvent::Dropped(from, "shutting-down", "the node is shutting down".into()));
             return self.cx.out.push(Action::Close { conn });
         }
         let mut session = Box::new(Session::new(self.cx.now, conn, from));
