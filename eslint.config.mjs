@@ -3,6 +3,7 @@ const EVERYWHERE = ['AbortController', 'AbortSignal', 'Blob', 'Event', 'EventTar
   'URL', 'URLSearchParams', 'WebSocket', 'atob', 'btoa', 'clearInterval', 'clearTimeout', 'console', 'crypto', 'fetch', 'setInterval', 'setTimeout'];
 const IN_PAGES = ['EventSource', 'dispatchEvent', 'document', 'getComputedStyle', 'history', 'innerHeight', 'localStorage', 'location', 'navigator',
   'performance', 'sessionStorage', 'window'];
+const IN_CONSOLE = ['Element', 'HTMLElement', 'addEventListener', 'scrollTo'];
 const IN_NODE = ['Buffer', 'process'];
 
 const globals = (...lists) => Object.fromEntries(lists.flat().map((name) => [name, 'readonly']));
@@ -17,5 +18,6 @@ export default [
   { ignores: ['target/**', 'benches/**', 'tests/released/**', 'clients/js/wrs.js', 'core/src/pages/*.js', '!core/src/pages/wrs.js'] },
   { linterOptions: { reportUnusedDisableDirectives: 'error' }, rules },
   { files: ['core/src/pages/wrs.js', 'examples/**/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES) } },
+  { files: ['core/src/pages/console/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES, IN_CONSOLE) } },
   { files: ['**/*.mjs', 'eslint.config.mjs'], languageOptions: { globals: globals(EVERYWHERE, IN_PAGES, IN_NODE) } },
 ];

@@ -1,15 +1,23 @@
-// Minifies the client into the file that servers embed, so that building a server needs no JavaScript tools.
-// With --check, fails if that file is out of date instead.
+// Minifies the client and the console into the files that servers embed, so that building a server needs no JavaScript tools.
+// With --check, fails if one of those files is out of date instead.
 import { readFileSync, writeFileSync } from 'node:fs';
-import { transformSync } from 'esbuild';
+import { fileURLToPath } from 'node:url';
+import { buildSync, transformSync } from 'esbuild';
 
-const source = new URL('../../core/src/pages/wrs.js', import.meta.url);
-const output = new URL('wrs.min.js', source);
-const { code } = transformSync(readFileSync(source, 'utf8'), { minify: true, format: 'esm', target: 'es2022' });
+const pages = new URL('../../core/src/pages/', import.meta.url);
+const options = { minify: true, target: 'es2022' };
+const entryPoints = [fileURLToPath(new URL('console/main.js', pages))];
+const outputs = {
+  'wrs.min.js': transformSync(readFileSync(new URL('wrs.js', pages), 'utf8'), { ...options, format: 'esm' }).code,
+  // The page's content security policy allows a single script.
+  'console.min.js': buildSync({ ...options, entryPoints, bundle: true, format: 'iife', write: false }).outputFiles[0].text,
+};
 
-if (!process.argv.includes('--check')) {
-  writeFileSync(output, code);
-} else if (readFileSync(output, 'utf8') !== code) {
-  console.error('core/src/pages/wrs.min.js is out of date. Run `npm run build` in clients/js.');
-  process.exitCode = 1;
+for (const [name, code] of Object.entries(outputs)) {
+  if (!process.argv.includes('--check')) {
+    writeFileSync(new URL(name, pages), code);
+  } else if (readFileSync(new URL(name, pages), 'utf8') !== code) {
+    console.error(`core/src/pages/${name} is out of date. Run \`npm run build\` in clients/js.`);
+    process.exitCode = 1;
+  }
 }

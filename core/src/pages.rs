@@ -54,7 +54,7 @@ pub struct PageContext {
     pub domain: String,
     /// The port as seen outside (`WRS_PUBLIC_API_PORT`).
     pub public_port: u16,
-    /// The node asks for an API token (`WRS_AUTH`): the test client then shows a field for it.
+    /// The node asks for an API token (`WRS_AUTH`): the test client and the console then show a field for it.
     pub auth: bool,
     /// The node listens beyond loopback without `WRS_AUTH`: the landing page warns of it.
     pub exposed_without_auth: bool,
@@ -209,7 +209,14 @@ impl Pages {
 fn landing(context: &PageContext) -> Asset {
     let (http, ws) = context.bases();
     let browser_only = if context.browser_only { include_str!("pages/landing_browser_only.html") } else { "" };
+    let (sign_in, sign_out) = match context.auth {
+        true => (include_str!("pages/console/sign_in.html"), include_str!("pages/console/sign_out.html")),
+        false => ("", ""),
+    };
     let main = include_str!("pages/landing.html")
+        .replace("{{console}}", include_str!("pages/console/console.html"))
+        .replace("{{sign in}}", sign_in)
+        .replace("{{sign out}}", sign_out)
         .replace("{{browser_only}}", browser_only)
         .replace("{{pattern count}}", &patterns::count())
         .replace("{{pattern panels}}", &patterns::panels());
@@ -230,9 +237,9 @@ fn landing(context: &PageContext) -> Asset {
     Sheet {
         title: "wrs, a real-time message relay",
         class: "landing",
-        style: &[BASE_STYLE, include_str!("pages/landing.css")],
+        style: &[BASE_STYLE, include_str!("pages/landing.css"), include_str!("pages/console/console.css")],
         main: &main,
-        script: &[COPY_SCRIPT, include_str!("pages/landing.js")],
+        script: &[COPY_SCRIPT, include_str!("pages/landing.js"), include_str!("pages/console.min.js")],
         policy: Policy::Strict,
     }
     .assemble(context)

@@ -1,0 +1,101 @@
+// Requests to the public HTTP API. Paths are relative, because a proxy may serve the page below a path of its own.
+
+import { apiToken } from './session.js';
+
+const TIMEOUT_MS = 15000;
+
+/**
+ * @typedef {object} RequestOptions
+ * @property {string} [method]
+ * @property {Record<string, string | number | undefined>} [query] Empty values are omitted.
+ * @property {object} [body] Sent as JSON.
+ * @property {AbortSignal} [signal]
+ * @property {string | null} [token] Replaces the session's API token.
+ */
+
+/** A response with an error status. */
+export class ApiError extends Error {
+  /**
+   * @param {number} status
+   * @param {string} message
+   */
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
+/**
+ * @param {unknown} error
+ * @param {number[]} statuses
+ */
+export const hasStatus = (error, ...statuses) => error instanceof ApiError && statuses.includes(error.status);
+
+/** @param {unknown} error Whether the same request would fail again. */
+export const isPermanent = (error) => error instanceof ApiError && error.status < 500 && error.status !== 429;
+
+/** @param {unknown} error */
+export const describe = (error) => error instanceof ApiError ? error.message : 'The node is not responding.';
+
+/** @param {string[]} segments */
+export const path = (...segments) => segments.map(encodeURIComponent).join('/');
+
+/** @param {RequestOptions['query']} query */
+export function queryString(query = {}) {
+  const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== '');
+  return given.length ? `?${given.map(([name, value]) => `${name}=${encodeURIComponent(String(value))}`).join('&')}` : '';
+}
+
+/**
+ * @param {string} resource
+ * @param {RequestOptions} options
+ */
+async function send(resource, { method, query, body, signal, token = apiToken() }) {
+  const headers = new Headers(token ? { Authorization: `Bearer ${token}` } : {});
+  if (body) headers.set('Content-Type', 'application/json');
+  const response = await fetch(resource + queryString(query), { method, headers, body: body && JSON.stringify(body), cache: 'no-store', signal });
+  if (response.ok) return response;
+  const problem = await response.json().catch(() => null);
+  throw new ApiError(response.status, problem?.detail ?? `The request for /${resource} returned ${response.status}.`);
+}
+
+/**
+ * Returns the body of the response as text.
+ * @param {string} resource
+ * @param {RequestOptions} options
+ */
+export async function requestText(resource, options = {}) {
+  const timeout = AbortSignal.timeout(TIMEOUT_MS);
+  const signal = options.signal ? AbortSignal.any([options.signal, timeout]) : timeout;
+  return (await send(resource, { ...options, signal })).text();
+}
+
+/**
+ * Returns the body of the response, parsed as JSON.
+ * @template T
+ * @param {string} resource
+ * @param {RequestOptions} options
+ * @returns {Promise<{ data: T, missing?: string[] }>}
+ */
+export async function request(resource, options = {}) {
+  return JSON.parse(await requestText(resource, options));
+}
+
+/**
+ * Yields the objects of a JSON stream, all that arrive together in one list.
+ * @template T
+ * @param {string} resource
+ * @param {RequestOptions} options
+ * @returns {AsyncGenerator<T[]>}
+ */
+export async function* stream(resource, options) {
+  const reader = (await send(resource, options)).body?.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = '';
+  while (reader) {
+    const { done, value } = await reader.read();
+    if (done) return;
+    const lines = (rest + value).split('\n');
+    rest = lines.pop() ?? '';
+    yield lines.filter(Boolean).map((line) => JSON.parse(line));
+  }
+}

@@ -1,0 +1,87 @@
+// Bans users, lists the bans and lifts them.
+
+import { request } from './api.js';
+import { confirmChange } from './dialog.js';
+import { html } from './dom.js';
+import { date } from './format.js';
+import { liveList } from './list.js';
+import { Table } from './table.js';
+import { badge, code, field, heading, rowButton, select, userLink } from './widgets.js';
+
+/** @typedef {{ user: string, notBefore: number }} Revocation */
+
+const FOREVER = '-1';
+/** A ban that ends after this many seconds since the Unix epoch is permanent. */
+const PERMANENT_FROM = 2 ** 37;
+/** @type {[string, string][]} */
+const DURATIONS = [['1h', '1 hour'], ['1d', '1 day'], ['7d', '7 days'], [FOREVER, 'Forever'], ['', 'Only revoke the current tokens']];
+
+/**
+ * @param {string} user
+ * @param {() => void} onDone
+ */
+export function askToBan(user, onDone) {
+  const length = select(DURATIONS);
+  confirmChange({
+    title: 'Ban this user?',
+    content: [html('p', {}, 'All connections of ', code(user), ' are closed, and the user\'s signed tokens are refused.'), field('Duration', length)],
+    action: 'Ban',
+    async run() {
+      await request('revocations', { method: 'POST', body: { user, ban: length.value === FOREVER ? -1 : length.value || undefined } });
+      onDone();
+      return length.value ? 'The user is banned.' : 'The user\'s tokens are revoked.';
+    },
+  });
+}
+
+/**
+ * @param {string} user
+ * @param {() => void} onDone
+ */
+function askToLift(user, onDone) {
+  confirmChange({
+    title: 'Lift this ban?',
+    content: [html('p', {}, 'All unexpired tokens of ', code(user), ' are accepted again, including those that were revoked.')],
+    action: 'Lift',
+    async run() {
+      await request('revocations', { method: 'DELETE', query: { user } });
+      onDone();
+      return 'The ban is lifted.';
+    },
+  });
+}
+
+/** @param {Revocation} revocation */
+function effect({ notBefore }) {
+  if (notBefore < 0 || notBefore >= PERMANENT_FROM) return badge('banned forever', 'bad');
+  const time = notBefore * 1000;
+  return time > Date.now() ? badge(`banned until ${date(time)}`, 'bad') : badge(`tokens revoked on ${date(time)}`);
+}
+
+/** @type {import('./route.js').View} */
+export function showBans(root, _params, signal) {
+  /** @type {Table<Revocation>} */
+  const table = new Table('Bans', ({ user }) => user, [
+    { title: 'User', kind: 'wide', cell: ({ user }) => userLink(user) },
+    { title: 'Status', cell: effect },
+    { title: 'Actions', kind: 'actions', cell: ({ user }) => rowButton('Lift', `the ban of ${user}`, () => askToLift(user, list.refresh)) },
+  ]);
+  const list = liveList(table, signal, {
+    load: (page, signal) => request('revocations', { query: page, signal }),
+    after: ({ user }) => user,
+    empty: () => 'Nobody is banned.',
+  });
+  const user = html('input', { required: true, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
+  /** @param {Event} event */
+  const submit = (event) => {
+    event.preventDefault();
+    askToBan(user.value, () => {
+      user.value = '';
+      list.refresh();
+    });
+  };
+  root.append(
+    heading('Bans', 'Users whose signed tokens are refused. Bans do not apply to channel tokens or Pusher clients.'),
+    html('form', { class: 'inline', submit }, field('User', user), html('button', {}, 'Ban…')),
+    html('div', { class: 'panel card' }, list.element));
+}

@@ -1,0 +1,126 @@
+// One channel, with its messages, presence and webhooks.
+
+import { describe, hasStatus, path, request } from './api.js';
+import { clientCount, expiry } from './channels.js';
+import { html, update } from './dom.js';
+import { counted, duration } from './format.js';
+import { messageFeed } from './messages.js';
+import { poll } from './poll.js';
+import { presenceCard } from './presence.js';
+import { address } from './route.js';
+import { canRead, channelTokens, requiresToken } from './session.js';
+import { channelWebhooks } from './webhooks.js';
+import { card, code, field, heading, notice } from './widgets.js';
+
+/** @import { Channel } from './channels.js' */
+
+/** How many stored messages are shown at first. */
+const RECENT_MESSAGES = 50;
+
+/** @param {Channel} channel */
+function facts(channel) {
+  const { id, pattern, history } = channel;
+  const kept = history ? counted(history.size, 'message') + (history.ttl < 0 ? '' : `, ${duration(history.ttl)}`) : 'none';
+  const entries = { Id: code(id), Pattern: pattern, Clients: clientCount(channel), History: kept, 'Expires in': expiry(channel) };
+  return Object.entries(entries).map(([term, value]) => html('div', {}, html('dt', {}, term), html('dd', {}, value)));
+}
+
+/**
+ * @param {string} problem Why the last token was refused.
+ * @param {(token: string) => void} onToken
+ */
+function tokenForm(problem, onToken) {
+  const input = html('input', { type: 'password', required: true, autocomplete: 'off' });
+  const status = notice();
+  status.show(problem);
+  /** @param {Event} event */
+  const submit = (event) => {
+    event.preventDefault();
+    onToken(input.value.trim());
+  };
+  const why = requiresToken() ? 'The API token has no rights on a channel without a name.' : 'Only those who have a token of this channel can read it.';
+  return card('Channel token required',
+    html('p', { class: 'hint' }, `${why} Paste its token to see its messages and webhooks. The token is forgotten when you reload the page.`),
+    status.element, html('form', { class: 'inline', submit }, field('Channel token', input), html('button', { class: 'primary' }, 'Open')));
+}
+
+/**
+ * @param {Channel} channel
+ * @param {AbortSignal} signal
+ * @param {(error: unknown) => void} onRefused
+ */
+function contents(channel, signal, onRefused) {
+  const { id, name, history, presence, clientLimit } = channel;
+  const token = channelTokens.get(name ?? id);
+  // Subscribing by name would create the channel again after it is deleted.
+  const parts = [messageFeed(signal, {
+    resource: path('channels', id, 'stream'),
+    token,
+    since: history && `-${RECENT_MESSAGES}`,
+    isPaused: clientLimit >= 0,
+    hint: `While you watch, the console counts as one client of this channel${clientLimit >= 0 ? ', which has a client limit' : ''}.`,
+    onRefused,
+  })];
+  if (presence) parts.push(presenceCard(signal, path('channels', id, 'presence'), token));
+  if (history) parts.push(channelWebhooks(signal, channel));
+  return parts;
+}
+
+/** @param {string} pattern */
+function unwatchable(pattern) {
+  return card('Messages', html('p', { class: 'empty' }, `Only pub-sub channels can be watched. On this ${pattern} channel, the console would take part as a client.`));
+}
+
+/** @type {import('./route.js').View} */
+export function showChannel(root, params, signal) {
+  /** The channel's name, or its id if it has none. */
+  let label = params.get('id') ?? '';
+  const status = notice();
+  const [summary, body] = [html('dl', { class: 'panel facts', hidden: true }), html('div', { class: 'stack' })];
+  const links = html('div', { class: 'buttons' }, ...[['connections', 'Connections'], ['refusals', 'Refusals']].map(([view, text]) => (
+    html('a', { class: 'button small', href: address(view, { channel: label }) }, text))));
+  root.append(html('a', { class: 'back', href: address('channels') }, 'All channels'), heading(label, null, links), status.element, summary, body);
+
+  let shown = new AbortController();
+  /** The channel whose contents are shown. A name gets a new id when its channel is created again. */
+  let shownId = '';
+
+  /** @param {unknown} [error] Why a request was refused. */
+  function askForToken(error) {
+    const problem = channelTokens.delete(label) ? describe(error) : '';
+    shown.abort();
+    body.replaceChildren(tokenForm(problem, (token) => {
+      channelTokens.set(label, token);
+      shownId = '';
+      root.querySelector('h1')?.focus();
+      refresh();
+    }));
+    if (problem) body.querySelector('input')?.focus();
+  }
+
+  /** @param {Channel} channel */
+  function open(channel) {
+    shown.abort();
+    shown = new AbortController();
+    shownId = channel.id;
+    label = channel.name ?? channel.id;
+    if (channel.pattern !== 'pub-sub') body.replaceChildren(unwatchable(channel.pattern));
+    else if (!canRead(channel)) askForToken();
+    else body.replaceChildren(...contents(channel, AbortSignal.any([signal, shown.signal]), (error) => needsToken(error) && askForToken(error)));
+  }
+
+  /** @param {unknown} error */
+  const needsToken = (error) => hasStatus(error, 401, 403) && (channelTokens.has(label) || !requiresToken());
+
+  const refresh = poll(signal, async (signal) => {
+    /** @type {{ data: Channel }} */
+    const { data: channel } = await request(path('channels', label), { query: { token: channelTokens.get(label) }, signal });
+    update(summary, ...facts(channel));
+    summary.hidden = false;
+    if (channel.id !== shownId) open(channel);
+  }, (error) => {
+    status.report(needsToken(error) ? null : error);
+    summary.classList.toggle('outdated', Boolean(error));
+    if (needsToken(error)) askForToken(error);
+  });
+}

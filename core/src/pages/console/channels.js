@@ -1,0 +1,104 @@
+// Searches the channels, and those of each Pusher app.
+
+import { path, request } from './api.js';
+import { html } from './dom.js';
+import { NONE, duration, exact } from './format.js';
+import { filters, liveList, searchInput } from './list.js';
+import { poll } from './poll.js';
+import { address } from './route.js';
+import { requiresToken } from './session.js';
+import { Table } from './table.js';
+import { badge, card, channelLink, code, heading } from './widgets.js';
+
+/**
+ * @typedef {object} Channel
+ * @property {string} id
+ * @property {string | null} [name]
+ * @property {string} pattern
+ * @property {number} clients
+ * @property {number} clientLimit
+ * @property {number} countdown
+ * @property {{ size: number, ttl: number }} [history]
+ * @property {boolean} [presence]
+ */
+/** @typedef {{ name: string, clients: number, users: number | null }} PusherChannel */
+
+/** A search reads the whole catalogue, so it is repeated less often than other requests. */
+const REFRESH_MS = 5000;
+
+/** @param {Channel} channel */
+export const clientCount = ({ clients, clientLimit }) => exact(clients) + (clientLimit < 0 ? '' : ` of ${exact(clientLimit)}`);
+
+/** @param {Channel} channel */
+export const expiry = ({ countdown }) => countdown < 0 ? 'never' : duration(countdown);
+
+/** @param {Channel} channel */
+function features({ history, presence }) {
+  return history || presence ? html('span', { class: 'badges' }, history && badge('history'), presence && badge('presence')) : NONE;
+}
+
+/**
+ * @param {() => string} search
+ * @param {AbortSignal} signal
+ */
+function channelList(search, signal) {
+  /** @type {Table<Channel>} */
+  const table = new Table('Channels', ({ id }) => id, [
+    { title: 'Channel', kind: 'wide', cell: ({ id, name }) => channelLink(name ?? id) },
+    { title: 'Pattern', cell: ({ pattern }) => pattern },
+    { title: 'Features', cell: features },
+    { title: 'Clients', kind: 'number', cell: clientCount },
+    { title: 'Expires in', kind: 'number', cell: expiry },
+  ]);
+  return liveList(table, signal, {
+    size: 25,
+    interval: REFRESH_MS,
+    load: (page, signal) => request('channels', { query: { ...page, search: search() }, signal }),
+    after: ({ id }) => id,
+    empty: () => search() ? 'No channel matches this search.' : html('span', {}, 'There are no channels yet. Create one in the ', html('a', { href: 'client' }, 'test client'), '.'),
+  });
+}
+
+/**
+ * @param {string} app
+ * @param {() => string} search
+ * @param {AbortSignal} signal
+ */
+function pusherList(app, search, signal) {
+  /** @type {Table<PusherChannel>} */
+  const table = new Table(`Channels of Pusher app ${app}`, ({ name }) => name, [
+    { title: 'Channel', kind: 'wide', cell: ({ name }) => html('a', { href: address('pusher-channel', { app, name }) }, code(name)) },
+    { title: 'Clients', kind: 'number', cell: ({ clients }) => exact(clients) },
+    { title: 'Users', kind: 'number', cell: ({ users }) => users === null ? NONE : exact(users) },
+  ]);
+  return liveList(table, signal, {
+    size: 25,
+    interval: REFRESH_MS,
+    load: (page, signal) => request(path('pusher', 'apps', app, 'channels'), { query: { ...page, search: search() }, signal }),
+    after: ({ name }) => name,
+    empty: () => search() ? 'No channel matches this search.' : 'No channel has subscribers.',
+  });
+}
+
+/** @type {import('./route.js').View} */
+export function showChannels(root, params, signal) {
+  const search = () => params.get('search') ?? '';
+  const lists = [channelList(search, signal)];
+  const form = filters(params, signal, () => lists.forEach((list) => list.restart()), { Search: searchInput('search', 'Part of a name or id') });
+  root.append(heading('Channels', 'Open a channel to see its messages, users and webhooks.'), form, html('div', { class: 'panel card' }, lists[0].element));
+  if (!requiresToken()) return;
+
+  // The apps change only with a restart, so this is repeated only until it succeeds.
+  const loaded = new AbortController();
+  poll(AbortSignal.any([signal, loaded.signal]), async (attempt) => {
+    /** @type {{ data: { id: string }[] }} */
+    const { data: apps } = await request('pusher/apps', { signal: attempt });
+    for (const { id } of apps) {
+      const list = pusherList(id, search, signal);
+      lists.push(list);
+      root.append(card(`Pusher app ${id}`, list.element));
+    }
+  }, (error) => {
+    if (!error) loaded.abort();
+  });
+}

@@ -1,0 +1,42 @@
+// Formats numbers, sizes and times for display.
+
+const COMPACT = new Intl.NumberFormat('en', { maximumFractionDigits: 1, notation: 'compact' });
+const EXACT = new Intl.NumberFormat('en');
+const CLOCK = new Intl.DateTimeFormat('en', { timeStyle: 'medium', hourCycle: 'h23' });
+const DATE = new Intl.DateTimeFormat('en', { dateStyle: 'medium', timeStyle: 'short', hourCycle: 'h23' });
+const BYTE_UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
+/** @type {[string, number][]} */
+const TIME_UNITS = [['d', 86400000], ['h', 3600000], ['min', 60000]];
+
+/** Stands for a value that is unknown or does not apply. */
+export const NONE = '–';
+
+/** @param {number} value */
+export const compact = (value) => COMPACT.format(value);
+
+/** @param {number} value */
+export const exact = (value) => EXACT.format(value);
+
+/** @param {number} millis Since the Unix epoch. */
+export const clock = (millis) => CLOCK.format(millis);
+
+/** @param {number} millis Since the Unix epoch. */
+export const date = (millis) => DATE.format(millis);
+
+/**
+ * @param {number} count
+ * @param {string} noun
+ */
+export const counted = (count, noun) => `${exact(count)} ${noun}${count === 1 ? '' : 's'}`;
+
+/** @param {number} count */
+export function bytes(count) {
+  const power = Math.min(BYTE_UNITS.length - 1, Math.floor(Math.log2(Math.max(1, count)) / 10));
+  return `${exact(Number((count / 1024 ** power).toFixed(power ? 1 : 0)))} ${BYTE_UNITS[power]}`;
+}
+
+/** @param {number} millis */
+export function duration(millis) {
+  const [unit, size] = TIME_UNITS.find(([, size]) => millis >= size) ?? ['s', 1000];
+  return `${Math.max(0, Math.round(millis / size))} ${unit}`;
+}

@@ -1,0 +1,115 @@
+// Shows the messages of a channel as they arrive, newest first.
+
+import { describe, isPermanent, stream } from './api.js';
+import { html, update } from './dom.js';
+import { bytes, clock, counted } from './format.js';
+import { badge, card, code, notice } from './widgets.js';
+
+/** Older messages are removed from the page. */
+const MESSAGES_MAX = 200;
+/** Longer messages are truncated. */
+const CHARACTERS_MAX = 4000;
+/** The page is redrawn at most this often, however fast messages arrive. */
+const REDRAW_MS = 200;
+const RECONNECT_MS = 2000;
+
+/**
+ * A line of a JSON stream.
+ * @typedef {object} Line
+ * @property {string} [event] Absent from messages.
+ * @property {string | null} [cursor]
+ * @property {number} [time]
+ * @property {string} [type]
+ * @property {string} [data]
+ * @property {string} [user]
+ * @property {string} [name]
+ * @property {number | null} [lost]
+ */
+
+/** @param {Line} line */
+function render({ event, lost, time, type, data = '', user, name, cursor }) {
+  if (event) return html('li', { class: 'gap' }, lost ? `${counted(lost, 'message')} missed` : 'Messages may have been missed');
+  const size = type === 'binary' ? atob(data).length : new Blob([data]).size;
+  const isLong = data.length > CHARACTERS_MAX;
+  const details = html('div', {}, html('time', {}, clock(time ?? Date.now())), user && code(user), name && badge(name),
+    type === 'binary' && badge('binary, as Base64'), isLong && badge('truncated', 'warn'), html('span', { class: 'size' }, cursor && `${cursor} · `, bytes(size)));
+  return html('li', {}, details, html('pre', {}, isLong ? `${data.slice(0, CHARACTERS_MAX)}…` : data));
+}
+
+/**
+ * @param {AbortSignal} signal
+ * @param {object} source
+ * @param {string} source.resource The path of a JSON stream.
+ * @param {string} [source.token] The channel's token.
+ * @param {string} [source.since] Where to start, if the channel has a history.
+ * @param {boolean} [source.isPaused] Whether to wait for the operator before subscribing.
+ * @param {string} source.hint
+ * @param {(line: Line) => Line} [source.decode] Converts a message for display.
+ * @param {(error: unknown) => void} [source.onRefused] Called when the server refuses the stream for good.
+ */
+export function messageFeed(signal, { resource, token, since, isPaused = false, hint, decode = (line) => line, onRefused }) {
+  const list = html('ol', { class: 'messages', tabindex: '0', 'aria-label': 'Messages, newest first', hidden: true });
+  const empty = html('p', { class: 'empty' }, 'No messages yet.');
+  const [state, status] = [html('span', { role: 'status' }), notice()];
+  const toggle = html('button', { type: 'button', class: 'small', click: () => watching ? pause() : watch() });
+  /** @type {AbortController | null} */
+  let watching = null;
+  /** @type {Line[]} */
+  let pending = [];
+  let timer = 0;
+
+  function redraw() {
+    timer = 0;
+    list.prepend(...pending.splice(0).reverse().map((line) => render(line.event ? line : decode(line))));
+    while (list.children.length > MESSAGES_MAX) list.lastChild?.remove();
+    [list.hidden, empty.hidden] = [false, true];
+  }
+
+  /** @param {Line[]} lines */
+  function receive(lines) {
+    for (const line of lines) {
+      if (since !== undefined && line.cursor) since = line.cursor;
+      if (line.event === 'open') {
+        update(state, badge('live', 'good'));
+        status.show('');
+      }
+      if (!line.event || line.event === 'gap' || (line.event === 'open' && line.lost)) pending.push(line);
+    }
+    pending = pending.slice(-MESSAGES_MAX);
+    if (pending.length) timer ||= setTimeout(redraw, REDRAW_MS);
+  }
+
+  function pause() {
+    watching?.abort();
+    watching = null;
+    toggle.textContent = 'Watch';
+    update(state, badge('paused'));
+  }
+
+  async function watch() {
+    watching?.abort();
+    watching = new AbortController();
+    const own = AbortSignal.any([signal, watching.signal]);
+    toggle.textContent = 'Pause';
+    while (!own.aborted) {
+      update(state, badge('connecting', 'warn'));
+      try {
+        for await (const lines of stream(resource, { query: { since, token }, signal: own })) receive(lines);
+      } catch (error) {
+        if (own.aborted) return;
+        status.show(describe(error));
+        if (isPermanent(error)) {
+          pause();
+          onRefused?.(error);
+          return;
+        }
+      }
+      update(state, badge('reconnecting', 'warn'));
+      await new Promise((resolve) => setTimeout(resolve, RECONNECT_MS));
+    }
+  }
+
+  if (isPaused) pause();
+  else watch();
+  return card('Messages', html('div', { class: 'tools' }, state, toggle), html('p', { class: 'hint' }, hint), status.element, list, empty);
+}

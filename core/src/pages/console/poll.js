@@ -1,0 +1,35 @@
+// Repeats a request while the page is visible.
+
+import { isPermanent } from './api.js';
+
+export const POLL_MS = 2000;
+
+/**
+ * Runs `load` now, and again each time that `interval` has passed since it finished. Returns a function that runs it at once,
+ * which aborts a run in progress, so that an old response never replaces a newer one.
+ * @param {AbortSignal} signal Stops polling.
+ * @param {(signal: AbortSignal) => Promise<void>} load
+ * @param {(error: unknown) => void} report Receives the error of each run, or null.
+ */
+export function poll(signal, load, report, interval = POLL_MS) {
+  let run = new AbortController();
+  let timer = 0;
+  const stop = () => {
+    run.abort();
+    clearTimeout(timer);
+  };
+  const start = async () => {
+    stop();
+    if (signal.aborted || document.hidden) return;
+    const own = run = new AbortController();
+    const error = await load(own.signal).then(() => null, (error) => error);
+    if (own.signal.aborted) return;
+    // Each repetition of a refused request would appear among the refusals.
+    if (!isPermanent(error)) timer = setTimeout(start, interval);
+    report(error);
+  };
+  signal.addEventListener('abort', stop);
+  document.addEventListener('visibilitychange', start, { signal });
+  start();
+  return start;
+}

@@ -1,0 +1,49 @@
+// The tokens that the operator has entered.
+
+// Several services may share an origin below different paths.
+const STORAGE_KEY = `wrs.api-token:${location.pathname}`;
+
+/** Channel tokens by the channel's name, or its id if it has none. They are forgotten on reload. @type {Map<string, string>} */
+export const channelTokens = new Map();
+
+/** @type {(() => void)[]} */
+const listeners = [];
+
+/** Returns null if the browser blocks storage. */
+function storage() {
+  try {
+    return sessionStorage;
+  } catch {
+    return null;
+  }
+}
+
+// If the access rules protect this page, the token is in its address.
+let token = new URLSearchParams(location.search).get('auth') || storage()?.getItem(STORAGE_KEY) || null;
+
+export const apiToken = () => token;
+
+/** Whether the server has an API token. */
+export const requiresToken = () => document.getElementById('sign-in') !== null;
+
+export const isSignedOut = () => requiresToken() && token === null;
+
+/** @param {{ id: string, name?: string | null }} channel The API token has rights only on channels with a name. */
+export const canRead = ({ id, name }) => channelTokens.has(name ?? id) || (Boolean(name) && requiresToken());
+
+/** @param {string | null} next Kept until the tab is closed. Null signs out. */
+export function setApiToken(next) {
+  token = next;
+  if (next === null) {
+    storage()?.removeItem(STORAGE_KEY);
+    channelTokens.clear();
+  } else {
+    storage()?.setItem(STORAGE_KEY, next);
+  }
+  for (const listener of listeners) listener();
+}
+
+/** @param {() => void} listener */
+export function onSessionChange(listener) {
+  listeners.push(listener);
+}

@@ -1,0 +1,99 @@
+// Webhooks and the state of their deliveries.
+
+import { hasStatus, path, request } from './api.js';
+import { html } from './dom.js';
+import { NONE, clock, exact } from './format.js';
+import { liveList } from './list.js';
+import { canRead, channelTokens } from './session.js';
+import { Table } from './table.js';
+import { badge, card, channelLink, code, heading } from './widgets.js';
+
+/** @import { Channel } from './channels.js' */
+/**
+ * @typedef {object} Webhook
+ * @property {string} id
+ * @property {string} url
+ * @property {'active' | 'failing' | 'disabled'} state
+ * @property {number | null} lag
+ * @property {string | null} lastError
+ * @property {number | null} nextAttempt
+ */
+/** @typedef {{ channel: Channel, hook?: Webhook }} Row A channel that cannot be read has one row without a webhook. */
+
+/** Each channel costs one request per refresh. */
+const CHANNELS_PER_PAGE = 20;
+const REFRESH_MS = 5000;
+/** @type {Record<Webhook['state'], 'good' | 'warn' | 'bad'>} */
+const TONES = { active: 'good', failing: 'warn', disabled: 'bad' };
+
+/** @param {Row} row */
+function lastError({ hook }) {
+  if (!hook?.lastError) return NONE;
+  return html('span', {}, html('bdi', {}, hook.lastError), hook.nextAttempt !== null && html('small', {}, `Next attempt at ${clock(hook.nextAttempt)}`));
+}
+
+/** @type {import('./table.js').Column<Row>[]} */
+const COLUMNS = [
+  { title: 'Endpoint', kind: 'wide', cell: ({ hook }) => hook ? code(hook.url) : html('span', { class: 'hint' }, 'Open the channel and paste its token.') },
+  { title: 'State', cell: ({ hook }) => hook ? badge(hook.state, TONES[hook.state]) : NONE },
+  { title: 'Undelivered', kind: 'number', cell: ({ hook }) => typeof hook?.lag === 'number' ? exact(hook.lag) : NONE },
+  { title: 'Last error', kind: 'wide', cell: lastError },
+];
+
+/** @param {Row} row */
+const key = ({ channel, hook }) => `${channel.id} ${hook?.id}`;
+
+/**
+ * @param {Channel} channel
+ * @param {AbortSignal} signal
+ * @returns {Promise<Row[]>}
+ */
+async function rowsOf(channel, signal) {
+  /** @type {{ data: Webhook[] }} */
+  const { data } = await request(path('channels', channel.id, 'hooks'), { query: { token: channelTokens.get(channel.name ?? channel.id) }, signal });
+  return data.map((hook) => ({ channel, hook }));
+}
+
+/**
+ * @param {AbortSignal} signal
+ * @param {Channel} channel
+ */
+export function channelWebhooks(signal, channel) {
+  const list = liveList(new Table('Webhooks', key, COLUMNS), signal, {
+    size: Infinity,
+    interval: REFRESH_MS,
+    empty: () => 'This channel has no webhooks.',
+    async load(_page, signal) {
+      // The routes of webhooks exist only with WRS_HOOKS, and a request for a missing route would appear among the refusals.
+      /** @type {{ data: Channel[] }} */
+      const { data } = await request('channels', { query: { search: channel.id, hooks: 'true' }, signal });
+      return { data: data.some(({ id }) => id === channel.id) ? await rowsOf(channel, signal) : [] };
+    },
+  });
+  return card('Webhooks', list.element);
+}
+
+/** @type {import('./route.js').View} */
+export function showWebhooks(root, _params, signal) {
+  const table = new Table('Webhooks', key, [{ title: 'Channel', cell: ({ channel }) => channelLink(channel.name ?? channel.id) }, ...COLUMNS]);
+  // A page holds channels, and the table one row for each of their webhooks.
+  /** @type {Pick<Table<Row[]>, 'element' | 'show' | 'fail'>} */
+  const pages = { element: table.element, fail: () => table.fail(), show: (page, empty) => table.show(page.flat(), empty) };
+  const list = liveList(pages, signal, {
+    size: CHANNELS_PER_PAGE,
+    interval: REFRESH_MS,
+    after: (rows) => rows[0].channel.id,
+    empty: () => html('span', {}, 'No channel has a webhook. ', html('a', { href: 'readme#webhooks' }, 'Read how to create one'), '.'),
+    async load(page, signal) {
+      /** @type {{ data: Channel[] }} */
+      const { data: channels } = await request('channels', { query: { ...page, hooks: 'true' }, signal });
+      const data = await Promise.all(channels.map(async (channel) => {
+        // The channel may have been deleted since it was listed, and a pasted token may be a scoped one.
+        const rows = canRead(channel) ? await rowsOf(channel, signal).catch((error) => hasStatus(error, 401, 403, 404) ? [] : Promise.reject(error)) : [];
+        return rows.length ? rows : [{ channel }];
+      }));
+      return { data };
+    },
+  });
+  root.append(heading('Webhooks', 'The endpoints that receive the messages of a channel.'), html('div', { class: 'panel card' }, list.element));
+}
