@@ -4,6 +4,7 @@
 //! undoing the first.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use super::{HOOKS_PER_CHANNEL_MAX, Hook, HookId};
 use crate::base::id::ChannelId;
@@ -87,6 +88,15 @@ impl Hooks {
     pub fn of(&self, channel: ChannelId) -> impl Iterator<Item = (HookId, &Hook)> {
         let range = (channel, HookId(0))..=(channel, HookId(u64::MAX));
         self.0.range(range).map(|((_, id), hook)| (*id, hook))
+    }
+
+    /// The channels that have hooks, by id.
+    pub(crate) fn channels(&self, after: Option<ChannelId>) -> impl Iterator<Item = ChannelId> {
+        let next = |after: Option<ChannelId>| {
+            let start = after.map_or(Bound::Unbounded, |channel| Bound::Excluded((channel, HookId(u64::MAX))));
+            self.0.range((start, Bound::Unbounded)).next().map(|((channel, _), _)| *channel)
+        };
+        std::iter::successors(next(after), move |channel| next(Some(*channel)))
     }
 
     /// All hooks of all channels.

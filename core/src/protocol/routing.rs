@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::io::Io;
 use super::management::Management;
 use super::refusals::Caller;
-use super::request::{HttpRequest, authorize, channel, message_too_large, verify_api_token};
+use super::request::{HttpRequest, authorize, channel, message_too_large, require_api_token, verify_api_token};
 use super::sse::Format;
 use super::{Adapters, pusher, streaming};
 use crate::auth::admission::client_address;
@@ -20,7 +20,8 @@ use crate::config::Config;
 use crate::model::operator::Operation;
 use crate::model::pattern::To;
 use crate::rest;
-use crate::rest::operator::OperatorCall;
+use crate::rest::inspection::ChannelFilter;
+use crate::rest::operator::OperatorRoute;
 use crate::rest::{Answer, Call, Cors, CreateChannel, Problem, RETRY_AFTER, Resources, StreamWishes};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Limit};
@@ -156,7 +157,7 @@ impl Adapters {
         let call = match self.resources.call(rest::effective_method(head), &head.target) {
             Ok(call) => call,
             Err(problem) => {
-                let call = OperatorCall::parse(&head.method, head.target.path()).ok_or(problem)?;
+                let call = OperatorRoute::parse(&head.method, head.target.path()).ok_or(problem)?;
                 return self.route_operator(io, stream, request, decoded, call);
             }
         };
@@ -231,7 +232,10 @@ impl Adapters {
                 management.create(io, request, &CreateChannel::from_request(headers, request.body)?)?
             }
             Call::BrowserCreate => management.create(io, request, &CreateChannel::from_query(request.query())?)?,
-            Call::ListChannels { after, limit } => Management::list(io, stream, after, limit),
+            Call::ListChannels { after, limit } => match ChannelFilter::read(request.query())? {
+                Some(filter) => management.search(io, stream, filter, after),
+                None => Management::list(io, stream, after, limit),
+            },
             Call::GetChannel(id) => management.get(io, stream, id)?,
             Call::DeleteChannel(id) | Call::BrowserDelete(id) => management.delete(io, stream, id)?,
             Call::Reset => management.reset(io, stream)?,
@@ -266,7 +270,7 @@ impl Adapters {
         stream: StreamId,
         request: &Request<RequestHead>,
         decoded: Option<Result<Bytes, Problem>>,
-        call: Result<OperatorCall, rest::Allow>,
+        call: Result<OperatorRoute, rest::Allow>,
     ) -> Result<Option<Answer>, Problem> {
         let (conn, head) = (stream.conn(), &request.head);
         let call = match call {
@@ -285,7 +289,16 @@ impl Adapters {
         let from = client_address(peer, head.headers.all(FieldName::XForwardedFor), &io.cx.config.trusted_proxies);
         io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
         let request = HttpRequest { stream, head, body: decoded.as_ref().unwrap_or(body), from };
-        self.operations.serve(io, &request, call).map(|()| None)
+        match call {
+            OperatorRoute::Operation(call) => self.operations.serve(io, &request, call).map(|()| None),
+            OperatorRoute::Pusher(call) => {
+                require_api_token(io.cx.config, &request)?;
+                if !io.broker.is_serving(io.cx.now) {
+                    return Err(not_serving(io.broker));
+                }
+                self.pusher.inspect(io, &request, call)
+            }
+        }
     }
 
     /// Receiving over HTTP: as a stream in this format, or by polling.

@@ -128,7 +128,7 @@ impl Answer {
         Answer { fields: vec![NO_STORE], ..Answer::body(content_type, body) }
     }
 
-    pub(super) fn json(status: StatusCode, body: BytesMut) -> Answer {
+    pub(crate) fn json(status: StatusCode, body: BytesMut) -> Answer {
         Answer { status, content_type: Some(JSON), fields: vec![NO_STORE], body: body.freeze() }
     }
 

@@ -15,6 +15,7 @@ mod cross_origin;
 mod denied;
 mod guarded;
 mod hooks;
+pub(crate) mod inspection;
 pub(crate) mod json_message;
 mod meta;
 mod names;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use http::Method;
 use serde::{Deserialize, Serialize};
 
+use super::inspection::PusherInspection;
 use super::parameters::read;
 use super::{Allow, Problem, switch, whole};
 use crate::base::id::ClientId;
@@ -57,6 +58,24 @@ impl OperatorCall {
     }
 }
 
+/// A route for operators, by the adapter that serves it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum OperatorRoute<'p> {
+    Operation(OperatorCall),
+    Pusher(PusherInspection<'p>),
+}
+
+impl<'p> OperatorRoute<'p> {
+    /// See [`OperatorCall::parse`].
+    pub(crate) fn parse(method: &Method, path: &'p str) -> Option<Result<Self, Allow>> {
+        match PusherInspection::parse(path) {
+            Some(call) if matches!(*method, Method::GET | Method::HEAD) => Some(Ok(OperatorRoute::Pusher(call))),
+            Some(_) => Some(Err(Allow::default().with("GET"))),
+            None => Some(OperatorCall::parse(method, path)?.map(OperatorRoute::Operation)),
+        }
+    }
+}
+
 /// The conditions that a row of a list must meet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RowFilter {
@@ -93,6 +112,15 @@ pub(crate) fn filter_text(query: Query<'_>, name: &str) -> Result<Option<String>
     }
 }
 
+/// Reads the parameter `limit`.
+pub(crate) fn row_limit(query: Query<'_>) -> Result<usize, Problem> {
+    match whole(query, "limit")? {
+        None => Ok(LIMIT_DEFAULT),
+        Some(0) => Err(Problem::bad_request("The parameter \"limit\" must be at least 1.")),
+        Some(limit) => Ok(usize::try_from(limit).map_or(ROWS_MAX, |limit| limit.min(ROWS_MAX))),
+    }
+}
+
 impl ListParameters {
     pub(crate) fn read(query: Query<'_>) -> Result<Self, Problem> {
         let address = optional(query, "address", "an IP address", |text| text.parse::<IpAddr>().ok())?;
@@ -102,12 +130,7 @@ impl ListParameters {
             address: address.map(|address| address.to_canonical()),
         };
         let node = optional(query, "node", "a node id from GET /cluster", |text| u64::from_str_radix(text, 16).ok())?;
-        let limit = match whole(query, "limit")? {
-            None => LIMIT_DEFAULT,
-            Some(0) => return Err(Problem::bad_request("The parameter \"limit\" must be at least 1.")),
-            Some(limit) => usize::try_from(limit).map_or(ROWS_MAX, |limit| limit.min(ROWS_MAX)),
-        };
-        Ok(ListParameters { filter, node, limit })
+        Ok(ListParameters { filter, node, limit: row_limit(query)? })
     }
 }
 

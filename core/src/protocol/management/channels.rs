@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use ::http::StatusCode;
 use bytes::BytesMut;
 
 use super::{Management, Pending, too_new};
@@ -167,6 +168,15 @@ impl Management {
             Pending::Get => {
                 let response = views(io, description).next().map(|view| Answer::channel(&view, self.rendering));
                 io.respond(stream, response.ok_or_else(Problem::no_channel));
+            }
+            Pending::Found => {
+                let mut body = BytesMut::new();
+                rest::put_list_begin(&mut body);
+                for (index, view) in views(io, description).enumerate() {
+                    rest::put_list_channel(&mut body, index == 0, &view, self.rendering);
+                }
+                rest::put_list_end(&mut body);
+                io.respond(stream, Ok(Answer::json(StatusCode::OK, body)));
             }
             Pending::List => {
                 let Some(mut listing) = io.transport.list(stream.conn()) else { return };

@@ -4,6 +4,7 @@
 
 mod channels;
 mod cluster;
+mod search;
 mod tokens;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ use crate::telemetry::metrics::CONTENT_TYPE;
 use crate::transport::http1::StreamId;
 use channels::NewChannel;
 use cluster::ClusterQuery;
+use search::Search;
 
 pub(super) const ID: AdapterId = AdapterId(4);
 
@@ -37,6 +39,10 @@ enum Pending {
     Get,
     /// The next chunk of a list.
     List,
+    /// The next step of a search.
+    Search(Search),
+    /// The state of the channels that a search has found.
+    Found,
     Delete,
     Reset,
     CreateToken {
@@ -135,6 +141,10 @@ impl Adapter for Management {
         }
     }
 
+    fn on_task(&mut self, io: &mut Io, key: Key) -> usize {
+        self.continue_search(io, key)
+    }
+
     fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
         // A list that has begun breaks off with its connection, because ending it would claim that it is complete (RFC 9112 section 8).
         let is_due = |_: &Key, (_, pending): &mut (StreamId, Pending)| !matches!(pending, Pending::List);
@@ -155,6 +165,7 @@ impl Adapter for Management {
                 Pending::Created(_) | Pending::Get | Pending::List | Pending::Cluster(_) | Pending::Metrics => {
                     shutting_down()
                 }
+                Pending::Search(_) | Pending::Found => shutting_down(),
             };
             io.respond(stream, Err(problem));
         }

@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 
 use super::codec::{Signature, TerminateUser, channel_event, channel_id, read_batch, read_event, read_socket_id};
 use super::events::Publication;
+use super::inspection::{ChannelPage, PresencePage};
 use super::users::user_key;
 use super::{ID, Job, Pusher, app_label, app_not_found, codec, send_word};
 use crate::base::id::{ChannelId, ClientId, ConnId, Life};
@@ -37,7 +38,7 @@ const RESULT_BYTES: usize = 96;
 
 /// The response to a query.
 #[derive(Debug)]
-enum Shape {
+pub(super) enum Shape {
     /// All channels by name, and whether each shows its users.
     List(bool),
     /// One channel's name, and the attributes that are wanted.
@@ -49,10 +50,14 @@ enum Shape {
     Batch(Vec<(String, String)>),
     /// An empty object. The responses only confirm that each shard has processed an earlier message.
     Empty,
+    /// A page of channels for an operator.
+    Search(ChannelPage),
+    /// A page of users for an operator.
+    Presence(PresencePage),
 }
 
 /// What all shards are asked for.
-enum Subject {
+pub(super) enum Subject {
     Channels(Rooms),
     Users(ChannelId),
 }
@@ -86,6 +91,9 @@ fn ok(body: &Value) -> Answer {
 
 impl Query {
     pub(super) fn add_channels(&mut self, channels: Vec<RoomView>) {
+        if let Shape::Search(page) = &mut self.shape {
+            return page.add(&channels);
+        }
         for RoomView { name, clients, users } in channels {
             let bytes = if self.channels.contains_key(&name) { 0 } else { RESULT_BYTES + name.len() };
             self.charge.take_if(|charge| charge.try_grow(bytes).is_err());
@@ -99,6 +107,9 @@ impl Query {
     }
 
     pub(super) fn add_users(&mut self, members: &[(ClientId, Arc<Member>)]) {
+        if let Shape::Presence(page) = &mut self.shape {
+            return page.add(members);
+        }
         self.users.extend(members.iter().map(|(_, member)| member.user.clone()));
     }
 
@@ -142,6 +153,8 @@ impl Query {
                 attributes.insert("occupied".to_owned(), self.channels.contains_key(name).into());
                 attributes.into()
             }
+            Shape::Search(page) => return Ok(page.response()),
+            Shape::Presence(page) => return Ok(page.response()),
             Shape::Empty => json!({}),
             Shape::Users => json!({ "users": self.users.iter().map(|user| json!({ "id": user })).collect::<Vec<_>>() }),
             Shape::Triggered(names, info) => {
@@ -294,7 +307,7 @@ impl Pusher {
     }
 
     /// Asks every shard. Returns the response if this one is the only one.
-    fn query(
+    pub(super) fn query(
         &mut self,
         io: &mut Io,
         stream: StreamId,

@@ -294,6 +294,8 @@ impl Pusher {
             self.greet_session(io, key);
         } else if is_cache_channel(io.broker, channel) {
             self.send_last_event(io, key, channel);
+        } else {
+            self.watchers.on_subscribed(io, key);
         }
     }
 

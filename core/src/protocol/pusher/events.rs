@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::cache::CacheLimit;
 use super::codec::{Told, channel_event, is_cached, socket_id};
+use super::watchers::publish_to_tap;
 use super::{Pusher, codec, send_word};
 use crate::base::id::{ChannelId, ClientId, ConnId, Life};
 use crate::broker::interface::{Key, ShardAddr};
@@ -69,10 +70,12 @@ impl Pusher {
         let text = &channel_event(event, name, data, user);
         // This bypasses the cache of a cache channel, which holds the backend's last event.
         io.broker.publish_named(&mut io.cx, client.sink().conn(), subscription.channel, id, text);
+        publish_to_tap(io, client.sink().conn(), subscription.channel, text);
     }
 
     pub(super) fn publish(&mut self, io: &mut Io, event: Publication) {
         let Publication { channel, name, text, except, source } = event;
+        publish_to_tap(io, source, channel, text);
         // Other nodes take the publisher's node for the origin of a message, so a remote client cannot stand as the publisher.
         if !is_cached(name) && except.life == io.broker.addr().0 {
             return io.broker.publish_named(&mut io.cx, source, channel, except, text);

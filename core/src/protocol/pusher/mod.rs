@@ -2,7 +2,7 @@
 //!
 //! A Pusher channel is one of the broker's named channels, with an id that is derived from the app's secret and the channel's name.
 //! `clients` handles the WebSocket protocol, `fallback` its HTTP transport, `events` publishing and cache channels, `backend` the
-//! signed HTTP API, and `webhooks` the notifications for backends.
+//! signed HTTP API, and `webhooks` the notifications for backends. `inspection` and `watchers` serve the operator's routes.
 
 mod backend;
 mod cache;
@@ -11,11 +11,13 @@ pub mod codec;
 mod events;
 mod fallback;
 mod inbound;
+mod inspection;
 mod operator;
 mod outbound;
 #[cfg(test)]
 mod tests;
 mod users;
+mod watchers;
 mod webhook_queue;
 mod webhooks;
 
@@ -48,6 +50,7 @@ use events::CacheQuery;
 use fallback::{Attached, FallbackRequest, FallbackSession};
 use outbound::{BatchEncoder, SharedBodies};
 use users::UserIndex;
+use watchers::{WatchRequest, Watchers};
 use webhooks::Webhooks;
 
 pub(super) use backend::is_signed_by_backend;
@@ -70,6 +73,7 @@ enum Connect {
         app: Option<usize>,
     },
     Fallback(FallbackRequest),
+    Watcher(WatchRequest),
 }
 
 /// A bounded piece of work. A job that leaves something undone schedules itself again.
@@ -113,6 +117,7 @@ pub(super) struct Pusher {
     cache_queries: BTreeMap<ChannelId, CacheQuery>,
     /// Backend requests that wait for other shards.
     queries: BTreeMap<Key, Query>,
+    watchers: Watchers,
     webhooks: Webhooks,
     scheduler: Scheduler<Job>,
     step_timer: Option<Time>,
@@ -152,6 +157,7 @@ impl Pusher {
             copies: EventCache::default(),
             cache_queries: BTreeMap::new(),
             queries: BTreeMap::new(),
+            watchers: Watchers::default(),
             webhooks: Webhooks::default(),
             scheduler: Scheduler::default(),
             step_timer: None,
@@ -209,6 +215,7 @@ impl Pusher {
                 self.open_websocket(io, handshake.stream.conn(), &accept, app, admitted)
             }
             Connect::Fallback(request) => self.open_session(io, handshake.stream, request, admitted),
+            Connect::Watcher(request) => self.open_watcher(io, handshake.stream, request, admitted),
         }
     }
 
@@ -377,7 +384,9 @@ impl Adapter for Pusher {
             );
         }
         if form.is_stream() {
-            self.detach(io, Key::of(client.sender.client), true);
+            if !self.watchers.release(io, client, Some(code)) {
+                self.detach(io, Key::of(client.sender.client), true);
+            }
             return streaming::end(io, conn, form, code);
         }
         self.release(io, client, Some(code));
@@ -387,6 +396,7 @@ impl Adapter for Pusher {
     fn on_disconnected(&mut self, io: &mut Io, client: ClientInfo) {
         // The stream of a fallback session is not a client of the broker. Its session is.
         match client.sender.form.is_stream() {
+            true if self.watchers.release(io, client, None) => {}
             true => self.detach(io, Key::of(client.sender.client), true),
             false => self.release(io, client, None),
         }
@@ -397,8 +407,9 @@ impl Adapter for Pusher {
     }
 
     fn channels_of(&self, _io: &Io, client: ClientInfo) -> Vec<String> {
-        let client = self.clients.get(&Key::of(client.sender.client));
-        client.into_iter().flat_map(|client| client.subscriptions.keys().cloned()).collect()
+        let key = Key::of(client.sender.client);
+        let subscribed = self.clients.get(&key).into_iter().flat_map(|client| client.subscriptions.keys().cloned());
+        subscribed.chain(self.watchers.channel_of(key).map(str::to_owned)).collect()
     }
 
     fn next_detached(&self, _io: &Io, after: Key) -> Option<ClientInfo> {

@@ -25,6 +25,7 @@ impl Pusher {
         let key = Key::of(client.sender.client);
         let details = match self.sessions.get(&key) {
             Some(session) => session.details(),
+            None if self.watchers.channel_of(key).is_some() => io.client_details(client)?,
             None if client.sender.form.is_stream() => return None,
             None => ClientDetails { transport: "pusher", ..io.client_details(client)? },
         };

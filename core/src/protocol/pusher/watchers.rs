@@ -1,0 +1,121 @@
+//! Operators who watch the events of a channel as a JSON stream.
+//!
+//! A watcher subscribes to the channel's *tap*, an internal channel to which every event is published too. It therefore does not
+//! occupy the channel itself: it appears in no subscription count or presence list, and causes no webhook.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{Connect, ID, Pusher};
+use crate::base::id::{ChannelId, ConnId};
+use crate::broker::interface::{Admitted, Key, Sink};
+use crate::broker::named::SubscribeNamed;
+use crate::protocol::adapter::Adapter;
+use crate::protocol::io::Io;
+use crate::protocol::request::{HttpRequest, SHUTTING_DOWN};
+use crate::protocol::streaming;
+use crate::rest::{Answer, Problem};
+use crate::transport::http1::StreamId;
+use crate::transport::{ClientInfo, ClientOptions};
+use crate::wire::encoding::Form;
+use crate::wire::frame::CloseCode;
+
+/// A request for the stream of a channel.
+#[derive(Debug)]
+pub(super) struct WatchRequest {
+    app: usize,
+    tap: ChannelId,
+    name: String,
+    form: Form,
+}
+
+#[derive(Debug)]
+struct Watcher {
+    request: WatchRequest,
+    conn: ConnId,
+}
+
+/// The watchers on one shard.
+#[derive(Debug, Default)]
+pub(super) struct Watchers(BTreeMap<Key, Watcher>);
+
+impl Watchers {
+    /// The name of the channel that a client watches, if it is a watcher.
+    pub(super) fn channel_of(&self, key: Key) -> Option<&str> {
+        self.0.get(&key).map(|watcher| &*watcher.request.name)
+    }
+
+    /// Sends the `open` event once all shards know of a subscription, if it is a watcher's.
+    pub(super) fn on_subscribed(&self, io: &mut Io, key: Key) {
+        if let Some(watcher) = self.0.get(&key) {
+            streaming::send_open(io, watcher.conn, watcher.request.form, None);
+        }
+    }
+
+    /// Removes a client here and at the broker. Returns false if it is not a watcher.
+    pub(super) fn release(&mut self, io: &mut Io, client: ClientInfo, code: Option<CloseCode>) -> bool {
+        let Some(watcher) = self.0.remove(&Key::of(client.sender.client)) else { return false };
+        io.broker.unsubscribe_named(&mut io.cx, client.sender.client, watcher.request.tap);
+        io.release_client(client, code);
+        true
+    }
+}
+
+/// The id of a channel's tap. Ids are keyed hashes, so no client can find a name that has this one.
+fn tap_of(channel: ChannelId) -> ChannelId {
+    ChannelId::from_bits(channel.bits() ^ 1, ChannelId::GROUP_DIGITS_MAX)
+}
+
+/// Publishes an event to the watchers of a channel. Without any, this is a single lookup.
+pub(super) fn publish_to_tap(io: &mut Io, source: Option<ConnId>, channel: ChannelId, text: &[u8]) {
+    let nobody = io.broker.client(Key(0));
+    io.broker.publish_named(&mut io.cx, source, tap_of(channel), nobody, text);
+}
+
+impl Pusher {
+    /// `GET /pusher/apps/{app}/channels/{name}/stream`.
+    pub(super) fn watch(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        app: usize,
+        channel: ChannelId,
+        name: &str,
+    ) -> Result<Option<Answer>, Problem> {
+        if request.is_head() {
+            return Ok(Some(Answer::body("application/x-ndjson", Bytes::new())));
+        }
+        let form = Form::Lines { in_chunks: request.allows_chunks() };
+        let watch = WatchRequest { app, tap: tap_of(channel), name: name.to_owned(), form };
+        self.connect(io, request, app, Connect::Watcher(watch)).map(|()| None)
+    }
+
+    /// A watcher has been admitted.
+    pub(super) fn open_watcher(&mut self, io: &mut Io, stream: StreamId, request: WatchRequest, admitted: Admitted) {
+        let Some(namespace) = self.namespaces.get(request.app) else { return io.broker.abandon(&mut io.cx, admitted) };
+        let (id, from, conn) = (admitted.client(), admitted.request().from, stream.conn());
+        let sink = Sink::Direct { conn, form: request.form };
+        streaming::send_head(io, stream, request.form, id, None);
+        let (sender, _) = io.broker.activate(&mut io.cx, ID, admitted, sink);
+        let client = ClientInfo { adapter: ID, sender, from };
+        io.conns().start_client(conn, client, ClientOptions { is_stream: true, ..Default::default() });
+        let subscription = SubscribeNamed {
+            client: id,
+            adapter: ID,
+            sink,
+            channel: request.tap,
+            namespace,
+            name: "",
+            member: None,
+            encoding: None,
+            bytes: 0,
+        };
+        let result = io.broker.subscribe_named(&mut io.cx, subscription);
+        debug_assert!(result.is_ok(), "internal channels are not limited");
+        self.watchers.0.insert(Key::of(id), Watcher { request, conn });
+        if io.is_too_late(conn) {
+            self.close(io, client, CloseCode::GOING_AWAY, SHUTTING_DOWN);
+        }
+    }
+}
