@@ -8,14 +8,16 @@ use std::fs;
 use std::path::Path;
 
 /// The modules in `protocol` that adapters share. Every other one is an adapter.
-const SHARED: [&str; 13] = [
+const SHARED: [&str; 15] = [
     "adapter",
     "admission",
     "clients",
+    "first_use",
     "frames",
     "io",
     "mod",
     "page_cache",
+    "parked",
     "pending",
     "refusals",
     "request",

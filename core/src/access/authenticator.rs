@@ -50,6 +50,10 @@ impl Authenticator {
         }
     }
 
+    pub(crate) fn lifetime_max(&self) -> u64 {
+        self.claims.lifetime_max()
+    }
+
     pub(super) fn keys(&mut self) -> Option<&mut KeyCache> {
         self.last = None;
         self.verifier.keys()

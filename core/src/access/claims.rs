@@ -32,6 +32,11 @@ impl ClaimsReader {
         }
     }
 
+    /// For how many seconds after its `iat` a token can be valid.
+    pub(super) fn lifetime_max(&self) -> u64 {
+        (self.max_ttl + self.leeway + Duration::from_millis(999)).as_secs()
+    }
+
     /// Checks everything but expiry and revocation. `millis` is the Unix time.
     pub(super) fn read(&self, claims: Value, millis: u64) -> Result<Identity, TokenError> {
         let user = self.user(&claims)?;

@@ -38,6 +38,9 @@ const REFUSAL_BYTES: usize = 192;
 pub(super) enum Timer {
     /// The idle timeout of a channel.
     Channel(ChannelId),
+    /// Publish-only clients keep a named channel from expiring.
+    PublisherReport(ChannelId),
+    Creations,
     Token(ChannelId, PassId),
     /// Something in a history expires.
     History(ChannelId),

@@ -6,18 +6,52 @@ use super::bus::{Bus, Deferred};
 use crate::auth::tokens::Pass;
 use crate::base::id::ChannelId;
 use crate::hooks::{Hook, HookChange, HookId};
-use crate::model::catalogue::{Catalogue, Channel, Command, Outcome, Removal};
+use crate::model::catalogue::{AppCommand, AppState, Catalogue, Channel, Command, Outcome, Removal};
+use crate::model::revocations::Revocation;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Gauge};
 
-/// The changes that turn the catalogue's channels into `wanted`.
-pub(super) fn channel_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, Channel)>) -> Vec<Command> {
+/// The changes that turn the catalogue's channels into `wanted`. Apply the released commands first, because they free the names.
+pub(super) fn channel_changes(
+    catalogue: &Catalogue,
+    wanted: Vec<(ChannelId, Channel)>,
+    apps: &AppState,
+) -> (Vec<Command>, Vec<AppCommand>) {
     let wanted: BTreeMap<_, _> = wanted.into_iter().collect();
-    let removed = catalogue.range(None).filter(|(id, entry)| wanted.get(id) != Some(&entry.channel));
+    let is_unchanged = |id: ChannelId| {
+        catalogue.get(id).map(|entry| &entry.channel) == wanted.get(&id)
+            && catalogue.attributes(id) == apps.attributes.get(&id)
+    };
+    let removed = catalogue.range(None).filter(|(id, _)| !is_unchanged(*id));
     let mut changes: Vec<_> = removed.map(|(id, _)| Command::Delete { id, why: Removal::Deleted }).collect();
-    let added =
-        wanted.into_iter().filter(|(id, channel)| catalogue.get(*id).is_none_or(|entry| entry.channel != *channel));
-    changes.extend(added.map(|(id, channel)| Command::Create { id, channel }));
+    let mut app_changes = Vec::new();
+    for (id, channel) in wanted.iter().filter(|(id, _)| !is_unchanged(**id)) {
+        let (id, channel) = (*id, channel.clone());
+        match apps.attributes.get(&id).cloned() {
+            Some(attributes) => {
+                app_changes.push(AppCommand::Create { id, channel, attributes, namespace_max: u64::MAX })
+            }
+            None => changes.push(Command::Create { id, channel }),
+        }
+    }
+    (changes, app_changes)
+}
+
+/// The same for revocations.
+pub(super) fn revocation_changes(catalogue: &Catalogue, apps: &AppState) -> Vec<AppCommand> {
+    let (known, wanted) = (catalogue.revocations(), &apps.revocations);
+    // A revocation that has only moved ahead must not be lifted in between.
+    let is_kept = |user: &str, old: Revocation| {
+        wanted.get(user).is_some_and(|new| new.not_before >= old.not_before && new.expires >= old.expires)
+    };
+    let lifted = known.range(None).filter(|(user, revocation)| !is_kept(user, *revocation));
+    let mut changes: Vec<_> = lifted.map(|(user, _)| AppCommand::LiftRevocation { user: user.clone() }).collect();
+    let added = wanted.iter().filter(|(user, revocation)| known.get(user) != Some(**revocation));
+    changes.extend(added.map(|(user, revocation)| AppCommand::RevokeUser {
+        user: user.clone(),
+        revocation: *revocation,
+        at: 0,
+    }));
     changes
 }
 

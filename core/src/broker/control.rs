@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use super::app_orders::{self, AppOrder};
 use super::bus::Bus;
 use super::interface::{ControlRequest, Notification, Tag};
 use crate::action::Action;
@@ -10,19 +11,24 @@ use crate::auth::admission::CreateRates;
 use crate::base::id::{ChannelId, GATE, ShardId};
 use crate::config::Config;
 use crate::hooks::HookId;
-use crate::model::catalogue::{Command, Outcome};
+use crate::model::catalogue::{AppCommand, Command, Outcome};
+use crate::model::name::ChannelName;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::peer::{Order, Ticket};
 use crate::telemetry::metrics::{Limit, Metrics};
 
 /// Who has proposed a change.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) enum Proposer {
     Adapter(Tag),
     /// The channel was idle for too long.
     Expiry(ChannelId),
     /// The webhook is deleted or disabled because of its endpoint's responses.
     Webhook(ChannelId, HookId),
+    /// A client at this address has used an absent name.
+    FirstUse(ChannelName, IpAddr),
+    /// On shard 0: one proposal for all shards that create this name.
+    Shared(ChannelName),
 }
 
 #[derive(Debug)]
@@ -39,6 +45,8 @@ pub(super) struct ControlRequests {
     metrics: BTreeMap<Ticket, MetricsSum>,
     /// On shard 0: how fast each address creates channels.
     create_rates: CreateRates,
+    /// On shard 0: the proposals that wait for each [`Proposer::Shared`]. The first is the one that was passed on.
+    shared: BTreeMap<ChannelName, Vec<(ShardId, Ticket)>>,
 }
 
 impl ControlRequests {
@@ -49,6 +57,7 @@ impl ControlRequests {
             operations,
             metrics,
             create_rates: CreateRates::new(config.create_rate_max, config.addresses_max),
+            shared: BTreeMap::new(),
         }
     }
 
@@ -69,22 +78,76 @@ impl ControlRequests {
         command: Command,
         address: Option<IpAddr>,
     ) {
-        let is_full = |count: usize| count as u64 >= bus.config.channels_max;
         let refusal = match &command {
-            Command::Create { .. } if is_full(bus.catalogue.len()) => {
-                bus.limit_reached(Limit::Channels);
-                Outcome::Full
+            Command::Create { .. } => self.check_creation(bus, address),
+            Command::Admit { .. } if bus.catalogue.passes().count() as u64 >= bus.config.channels_max => {
+                Some(Outcome::Full)
             }
-            Command::Create { .. }
-                if address.is_some_and(|address| self.create_rates.take(bus.now, address).is_err()) =>
-            {
-                bus.limit_reached(Limit::CreateRate);
-                Outcome::TooOften
-            }
-            Command::Admit { .. } if is_full(bus.catalogue.passes().count()) => Outcome::Full,
-            _ => return bus.request_control(ControlRequest::Propose { from, ticket, command }),
+            _ => None,
         };
-        bus.send_to_shard(from, Order::Settled(ticket, refusal));
+        match refusal {
+            Some(refusal) => bus.send_to_shard(from, Order::Settled(ticket, refusal)),
+            None => bus.request_control(ControlRequest::Propose { from, ticket, command }),
+        }
+    }
+
+    /// Returns the refusal if a new channel exceeds a limit of the node.
+    fn check_creation(&mut self, bus: &mut Bus, address: Option<IpAddr>) -> Option<Outcome> {
+        if bus.catalogue.len() as u64 >= bus.config.channels_max {
+            bus.limit_reached(Limit::Channels);
+            return Some(Outcome::Full);
+        }
+        self.create_rates.take(bus.now, address?).err()?;
+        bus.limit_reached(Limit::CreateRate);
+        Some(Outcome::TooOften)
+    }
+
+    /// Like [`ControlRequests::propose`].
+    pub(super) fn propose_app(&mut self, bus: &mut Bus, proposer: Proposer, command: AppCommand, from: Option<IpAddr>) {
+        let ticket = bus.next_ticket();
+        self.proposals.insert(ticket, proposer);
+        bus.send_to_shard(GATE, app_orders::wrap(&AppOrder::Propose(ticket, command, from).encode()));
+    }
+
+    /// Like [`ControlRequests::on_proposal`]. Concurrent creations of one name share a log entry.
+    pub(super) fn on_app_proposal(
+        &mut self,
+        bus: &mut Bus,
+        mut from: ShardId,
+        mut ticket: Ticket,
+        command: AppCommand,
+        address: Option<IpAddr>,
+    ) {
+        if let AppCommand::Create { attributes, namespace_max, .. } = &command {
+            let name = attributes.name.as_ref();
+            if let Some(waiting) = name.and_then(|name| self.shared.get_mut(name)) {
+                return waiting.push((from, ticket));
+            }
+            let refusal = match name {
+                Some(name) if bus.catalogue.find(name.as_str()).is_some() => Some(Outcome::Taken),
+                Some(name) if bus.catalogue.namespace_len(name.namespace()) >= *namespace_max => Some(Outcome::Full),
+                _ => self.check_creation(bus, address),
+            };
+            if let Some(refusal) = refusal {
+                return bus.send_to_shard(from, Order::Settled(ticket, refusal));
+            }
+            if let Some(name) = name {
+                self.shared.insert(name.clone(), vec![(from, ticket)]);
+                (from, ticket) = (GATE, bus.next_ticket());
+                self.proposals.insert(ticket, Proposer::Shared(name.clone()));
+            }
+        }
+        bus.request_control(ControlRequest::ProposeApp { from, ticket, command: Box::new(command) });
+    }
+
+    /// Passes on the outcome of a [`Proposer::Shared`]. Only the first proposal has created the channel.
+    pub(super) fn on_shared_settled(&mut self, bus: &mut Bus, name: &ChannelName, mut outcome: Outcome) {
+        for (shard, ticket) in self.shared.remove(name).unwrap_or_default() {
+            bus.send_to_shard(shard, Order::Settled(ticket, outcome));
+            if outcome == Outcome::Created {
+                outcome = Outcome::Taken;
+            }
+        }
     }
 
     pub(super) fn take_proposer(&mut self, ticket: Ticket) -> Option<Proposer> {

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::app_orders::{self, AppOrder};
 use super::barrier::Position;
 use super::bus::{Bus, Deferred, Timer};
 use super::control::Proposer;
@@ -137,6 +138,11 @@ impl Broker {
             Timer::Token(channel, token) => self.token_users.on_timer(bus, channel, token),
             Timer::User(conn) => self.users.on_timer(bus, conn),
             Timer::Keys => self.key_waiters.on_timer(bus),
+            Timer::PublisherReport(channel) => self.publisher_reports.on_timer(bus, channel),
+            Timer::Creations => {
+                self.creations.on_timer(bus.now);
+                self.creations.advance(bus, &mut self.control, &self.namespaces);
+            }
             Timer::History(channel) => self.replication.expire(bus, channel),
             Timer::Rebalance => {
                 if self.rebalance.on_timer(bus, &mut self.replication) {
@@ -187,6 +193,11 @@ impl Broker {
             Order::Applied(number) => bus.request_control(ControlRequest::Applied(from, number)),
             Order::Settled(ticket, outcome) => match (self.control.take_proposer(ticket), outcome) {
                 (Some(Proposer::Adapter(tag)), _) => bus.notify(tag, Notification::Changed(outcome)),
+                (Some(Proposer::Shared(name)), _) => self.control.on_shared_settled(bus, &name, outcome),
+                (Some(Proposer::FirstUse(name, from)), _) => {
+                    self.creations.on_settled(bus, &name, from, outcome);
+                    self.creations.advance(bus, &mut self.control, &self.namespaces);
+                }
                 (Some(Proposer::Expiry(channel)), Outcome::NoLeader | Outcome::Unknown) => expiry::retry(bus, channel),
                 (Some(Proposer::Expiry(_)) | None, _) | (Some(Proposer::Webhook(..)), Outcome::Hooked) => {}
                 (Some(Proposer::Webhook(channel, id)), _) => self.webhooks.retry(bus, channel, id),
@@ -214,6 +225,18 @@ impl Broker {
             }
             Order::Sealed(epoch, ledger) => self.epochs.on_sealed(bus, from, epoch, *ledger),
             Order::Opened(epoch, ledger) => self.open_epoch(cx, epoch, *ledger),
+            Order::Caught(app_orders::SERIAL, encoded) => match AppOrder::decode(encoded) {
+                Some(AppOrder::Propose(ticket, command, address)) => {
+                    self.control.on_app_proposal(bus, from, ticket, command, address)
+                }
+                Some(AppOrder::Apply(number, command)) => {
+                    self.apply_app(cx, number, &command);
+                    self.acknowledge(cx, number);
+                }
+                Some(AppOrder::Restore(number, command)) => _ = self.apply_app(cx, number, &command),
+                Some(AppOrder::Confirmed(number)) => self.confirm(cx, number),
+                None => debug_assert!(false, "shard {from:?} has sent an invalid command"),
+            },
             Order::Caught(serial, frames) => bus.deliver(Key(serial), frames),
             Order::Measure(ticket) => bus.request_control(ControlRequest::Measure { from, ticket }),
             Order::Measured(ticket, metrics) => self.control.on_measured(bus, ticket, &metrics),

@@ -9,6 +9,8 @@ use crate::base::time::Time;
 
 /// The pause before an idle channel is checked again that the cluster has failed to delete.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// A named channel is checked once per timeout for as long as it has clients, so a shorter timeout counts as this one.
+const NAMED_TIMEOUT_MS_MIN: u64 = 250;
 
 pub(super) fn set_timer(bus: &mut Bus, channel: ChannelId, at: Option<Time>) {
     if let Some(owner) = bus.router.homes.get_mut(&channel) {
@@ -26,6 +28,7 @@ pub(super) fn start(bus: &mut Bus, channel: ChannelId) {
 /// Returns whether a channel that was last used at `active` had timed out at `at`. Otherwise its timer is armed again.
 pub(super) fn check(bus: &mut Bus, channel: ChannelId, at: Time, active: Time) -> bool {
     let Some(timeout) = bus.catalogue.get(channel).and_then(|entry| entry.channel.timeout_ms) else { return false };
+    let timeout = if bus.catalogue.name_of(channel).is_some() { timeout.max(NAMED_TIMEOUT_MS_MIN) } else { timeout };
     let deadline = active + Duration::from_millis(timeout);
     if deadline > at {
         set_timer(bus, channel, Some(deadline).filter(|deadline| *deadline < Time::MAX));

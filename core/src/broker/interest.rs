@@ -36,10 +36,18 @@ pub(super) fn announce(bus: &mut Bus, channel: ChannelId) {
 /// Announces that this shard has no subscribers on a channel any more.
 pub(super) fn withdraw(bus: &mut Bus, channel: ChannelId) {
     if let Some(active) = bus.router.roster.get(channel).map(|local| local.active) {
+        let active = restart_countdown(bus, channel).unwrap_or(active);
         bus.send_to_siblings(|| Mail::Disinterest { channel, active });
         withdraw_from_nodes(bus, channel);
         bus.remove_if_idle(channel);
     }
+}
+
+/// The countdown of a named channel starts when its subscribers are gone. Returns the time if the channel has a name.
+fn restart_countdown(bus: &mut Bus, channel: ChannelId) -> Option<Time> {
+    bus.catalogue.name_of(channel)?;
+    bus.local(channel)?.active = bus.now;
+    Some(bus.now)
 }
 
 /// Ends a pending subscription's entry in the subscription table.
@@ -138,6 +146,13 @@ pub(super) fn record_use(bus: &mut Bus, channel: ChannelId) {
     }
 }
 
+/// Like [`record_use`], for a use that only counts on a channel with a name.
+pub(super) fn record_named_use(bus: &mut Bus, channel: ChannelId) {
+    if bus.catalogue.name_of(channel).is_some() {
+        record_use(bus, channel);
+    }
+}
+
 fn report_use_to_nodes(bus: &mut Bus, channel: ChannelId) {
     let Some(local) = bus.local_or_insert(channel) else { return };
     let active = local.active;
@@ -223,6 +238,9 @@ pub(super) fn remove_nodes(bus: &mut Bus, ended: &[Life]) {
         bus.router.roster.locals().filter(|local| local.nodes.is_some()).map(|local| local.id).collect();
     for channel in channels {
         for node in ended {
+            if bus.local(channel).is_some_and(|local| local.nodes().interested.contains(node)) {
+                restart_countdown(bus, channel);
+            }
             on_node_acknowledged(bus, *node, channel);
             on_disinterest(bus, PeerId::Node(*node), channel, Time::ZERO);
         }

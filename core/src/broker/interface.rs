@@ -14,8 +14,9 @@ use crate::auth::identity::TokenError;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
 use crate::client_memory::Charge;
+use crate::config::Config;
 use crate::hooks::UrlAnswer;
-use crate::model::catalogue::{Command, Outcome, Removal};
+use crate::model::catalogue::{AppCommand, Catalogue, Command, Outcome, Removal};
 use crate::model::name::ChannelName;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::presence::{PresenceChange, PresencePage};
@@ -166,6 +167,33 @@ pub(crate) enum Rejection {
     Unavailable,
 }
 
+/// Why a named channel was not created.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CreateError {
+    /// Its namespace does not create channels on first use.
+    NoChannel,
+    NamespaceFull,
+    CatalogueFull,
+    /// The client's address has exceeded its creation rate.
+    TooOften,
+    NoFreeId,
+    /// A member runs an older version.
+    TooNew,
+    /// The cluster has not confirmed it in time. It may still be created.
+    Unavailable,
+}
+
+impl CreateError {
+    /// The limit behind [`Outcome::Full`].
+    pub(crate) fn full(catalogue: &Catalogue, config: &Config) -> Self {
+        if catalogue.len() as u64 >= config.channels_max {
+            CreateError::CatalogueFull
+        } else {
+            CreateError::NamespaceFull
+        }
+    }
+}
+
 /// Messages that were published together.
 #[derive(Clone, Debug)]
 pub(crate) struct Batch {
@@ -273,6 +301,8 @@ pub(crate) enum Notification {
     NewMessages(Arc<NewMessages>, Resume),
     /// A proposed change is applied on every shard, or has failed.
     Changed(Outcome),
+    /// A named channel can be used, or could not be created.
+    Created(Result<ChannelId, CreateError>),
     Described(Description),
     Operated(Result<Box<Standing>, Refused>),
     Metrics(Box<Metrics>),
@@ -325,6 +355,11 @@ pub(crate) enum ControlRequest {
         from: ShardId,
         ticket: Ticket,
         command: Command,
+    },
+    ProposeApp {
+        from: ShardId,
+        ticket: Ticket,
+        command: Box<AppCommand>,
     },
     /// A sibling has applied all changes up to this number.
     Applied(ShardId, u64),

@@ -2,19 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use super::app_orders::{self, AppOrder};
 use super::bus::{Bus, Deferred};
 use super::interface::{BrokerEvent, ControlRequest, Key, NO_CONNECTION};
 use super::readers::Reader;
 use super::router::Router;
 use super::{Broker, changes, epochs, expiry, interest};
 use crate::auth::admission::Verdict;
-use crate::auth::tokens::Pass;
 use crate::base::id::{ChannelId, GATE, Life, ShardId};
 use crate::base::time::Time;
-use crate::cluster::APPS_SINCE;
+use crate::cluster::{APPS_SINCE, State};
 use crate::context::Cx;
-use crate::hooks::{Hook, HookId};
-use crate::model::catalogue::{Channel, Command, Outcome, Removal};
+use crate::model::catalogue::{AppCommand, AppState, Command, Outcome, Removal};
 use crate::model::members::Members;
 use crate::model::name::ChannelName;
 use crate::peer::{Ledger, Order, PeerId, Step};
@@ -74,10 +73,7 @@ impl Broker {
         let outcome = self.shared.catalogue.apply(cx.now, command, |id, why| removed.push((id, why)));
         let bus = &mut self.shared.bus(cx);
         match (command, outcome) {
-            (Command::Create { id, .. }, Outcome::Created) if bus.router.is_home(*id) => {
-                bus.router.homes.insert(*id, Default::default());
-                expiry::start(bus, *id);
-            }
+            (Command::Create { id, .. }, Outcome::Created) => own_new_channel(bus, *id),
             (Command::Hook { channel, id, .. }, Outcome::Hooked) => {
                 self.webhooks.on_changed(bus, &mut self.replication, *channel, *id)
             }
@@ -100,17 +96,59 @@ impl Broker {
         outcome
     }
 
+    /// Applies the committed change with this number.
+    pub(super) fn apply_app(&mut self, cx: &mut Cx, number: u64, command: &AppCommand) -> Outcome {
+        let outcome = self.shared.catalogue.apply_app(cx.now, number, command);
+        let bus = &mut self.shared.bus(cx);
+        match (command, outcome) {
+            (AppCommand::Create { id, channel, .. }, Outcome::Created) => {
+                own_new_channel(bus, *id);
+                if bus.router.is_gate() {
+                    changes::report(bus, &Command::Create { id: *id, channel: channel.clone() }, outcome, 0);
+                }
+            }
+            (AppCommand::RevokeUser { user, .. }, Outcome::Noted) => self.users.on_revoked(bus, user),
+            _ => {}
+        }
+        outcome
+    }
+
+    /// On shard 0: applies a change here, and has the siblings apply and acknowledge it.
+    pub(crate) fn apply_app_everywhere(&mut self, cx: &mut Cx, number: u64, command: AppCommand) -> Outcome {
+        let outcome = self.apply_app(cx, number, &command);
+        self.send_app_order_to_siblings(cx, &AppOrder::Apply(number, command));
+        outcome
+    }
+
+    /// Every live node has applied the changes up to this number.
+    pub(super) fn confirm(&mut self, cx: &mut Cx, number: u64) {
+        self.shared.catalogue.confirm(number);
+        self.creations.on_confirmed(number);
+        self.creations.advance(&mut self.shared.bus(cx), &mut self.control, &self.namespaces);
+    }
+
+    /// On shard 0: like [`Broker::confirm`], for all shards.
+    pub(crate) fn confirm_everywhere(&mut self, cx: &mut Cx, number: u64) {
+        self.send_app_order_to_siblings(cx, &AppOrder::Confirmed(number));
+        self.confirm(cx, number);
+    }
+
+    fn send_app_order_to_siblings(&mut self, cx: &mut Cx, order: &AppOrder) {
+        let encoded = order.encode();
+        self.send_order_to_siblings(cx, || app_orders::wrap(&encoded));
+    }
+
     /// On shard 0: replaces the catalogue with a snapshot's, by applying the differences on every shard.
-    pub(crate) fn restore(
-        &mut self,
-        cx: &mut Cx,
-        channels: Vec<(ChannelId, Channel)>,
-        webhooks: Vec<(ChannelId, HookId, Hook)>,
-        tokens: Vec<(ChannelId, Pass)>,
-    ) {
-        self.apply_everywhere(cx, changes::channel_changes(self.catalogue(), channels));
-        self.apply_everywhere(cx, changes::webhook_changes(self.catalogue(), webhooks));
-        self.apply_everywhere(cx, changes::token_changes(self.catalogue(), tokens));
+    pub(crate) fn restore(&mut self, cx: &mut Cx, state: State, apps: AppState) {
+        let State { number, channels, hooks, passes, .. } = state;
+        let (commands, app_commands) = changes::channel_changes(self.catalogue(), channels, &apps);
+        self.apply_everywhere(cx, commands);
+        for command in app_commands.into_iter().chain(changes::revocation_changes(self.catalogue(), &apps)) {
+            self.apply_app(cx, number, &command);
+            self.send_app_order_to_siblings(cx, &AppOrder::Restore(number, command));
+        }
+        self.apply_everywhere(cx, changes::webhook_changes(self.catalogue(), hooks));
+        self.apply_everywhere(cx, changes::token_changes(self.catalogue(), passes));
     }
 
     fn apply_everywhere(&mut self, cx: &mut Cx, commands: Vec<Command>) {
@@ -133,6 +171,7 @@ impl Broker {
     fn remove_channel(&mut self, cx: &mut Cx, channel: ChannelId, name: Option<ChannelName>, why: Removal) {
         let bus = &mut self.shared.bus(cx);
         expiry::disown(bus, channel);
+        self.publisher_reports.remove_channel(bus, channel);
         self.replication.remove_channel(bus, channel);
         self.webhooks.remove_channel(bus, channel);
         self.presence.remove_channel(channel);
@@ -326,6 +365,14 @@ impl Broker {
         bus.send_to_siblings(|| Order::Out(evictions));
         self.drop_history_queries(cx, None);
         self.report_evictions(cx);
+    }
+}
+
+/// Starts the owner's state of a new channel, if this shard is its owner.
+fn own_new_channel(bus: &mut Bus, channel: ChannelId) {
+    if bus.router.is_home(channel) {
+        bus.router.homes.insert(channel, Default::default());
+        expiry::start(bus, channel);
     }
 }
 

@@ -4,12 +4,15 @@
 //! its state, and receives the parts that it uses as arguments. `dispatch` handles peer messages and timers, and `lifecycle`
 //! coordinates the parts when channels or nodes come and go.
 
+mod app_orders;
 pub mod assignments;
 mod barrier;
 mod bus;
 pub(crate) mod calls;
 mod changes;
 mod control;
+mod countdown;
+mod creations;
 mod dispatch;
 mod epochs;
 mod expiry;
@@ -60,9 +63,9 @@ use crate::client_memory::Exhausted;
 use crate::config::{Config, JwtSettings, Options};
 use crate::context::Cx;
 use crate::hooks::{CallId, UrlRequest};
-use crate::model::catalogue::{Catalogue, Command};
+use crate::model::catalogue::{AppCommand, Catalogue, Command};
 use crate::model::members::Members;
-use crate::model::name::ChannelRef;
+use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::operator::{DiskTrouble, Operation};
 use crate::model::refusal::Refusal;
 use crate::peer::note::Whisper;
@@ -75,6 +78,8 @@ use crate::wire::payload::Payload;
 use bus::{Bus, Common};
 use calls::Caller;
 use control::{ControlRequests, Proposer};
+use countdown::PublisherReports;
+use creations::Creations;
 use epochs::Epochs;
 use interface::{AdapterId, Admitted, Key, NO_CONNECTION, Replay, Role, ShardAddr, Sink, Subscribe, Subscribing, Tag};
 use key_waiters::KeyWaiters;
@@ -133,6 +138,8 @@ pub(crate) struct Broker {
     presence: Presence,
     statistics: Statistics,
     control: ControlRequests,
+    creations: Creations,
+    publisher_reports: PublisherReports,
     epochs: Epochs,
     rebalance: Rebalance,
     status: Status,
@@ -160,6 +167,8 @@ impl Broker {
             presence: Presence::default(),
             statistics: Statistics::default(),
             control: ControlRequests::new(config),
+            creations: Creations::default(),
+            publisher_reports: PublisherReports::default(),
             epochs: Epochs::default(),
             rebalance: Rebalance::default(),
             status: Status::new(is_alone, config.shards),
@@ -296,6 +305,37 @@ impl Broker {
         self.users.of(user).collect()
     }
 
+    /// For how many seconds after its `iat` a JWT can be valid.
+    pub(crate) fn token_lifetime_max(&self) -> u64 {
+        self.authenticator.lifetime_max()
+    }
+
+    // Names.
+
+    /// Checks credentials for a name, whether or not its channel exists.
+    pub(crate) fn check_name(
+        &self,
+        name: &ChannelName,
+        credentials: &Credentials,
+        intent: Intent,
+    ) -> Result<(), Denied> {
+        let principal = self.authenticator.authenticate(credentials, self.current()).map_err(Denied::Token)?;
+        self.authorize_as(&principal, &ChannelRef::Name(name.clone()), intent).map(drop)
+    }
+
+    /// After [`Access::Create`]: creates the channel if it is absent. [`Notification::Created`] follows once every node knows it.
+    /// `from` is the address that the creation counts towards.
+    pub(crate) fn create_on_use(&mut self, cx: &mut Cx, tag: Tag, name: &ChannelName, from: IpAddr) {
+        let bus = &mut self.shared.bus(cx);
+        self.creations.add(bus, tag, name, from);
+        self.creations.advance(bus, &mut self.control, &self.namespaces);
+    }
+
+    /// After [`Access::Create`]: whether a publish succeeds without creating the channel, because nobody could receive it.
+    pub(crate) fn is_publish_dropped(&self, name: &ChannelName) -> bool {
+        creations::is_publish_dropped(self.catalogue(), &self.namespaces, name) && self.supports_apps()
+    }
+
     // Clients.
 
     /// Authorizes a request about an existing channel.
@@ -381,6 +421,8 @@ impl Broker {
         sink: Sink,
     ) -> (Sender, Option<Replay>) {
         let bus = &mut self.shared.bus(cx);
+        let publishes_to =
+            Some(&admitted.request.grant).filter(|grant| !grant.permissions().receive).map(Grant::channel);
         if admitted.role == Role::Added {
             self.token_users.watch_subscription(
                 bus,
@@ -395,6 +437,9 @@ impl Broker {
         let activated = subscriptions::activate(bus, &mut self.readers, adapter, admitted, sink);
         if let Some(identity) = identity {
             self.presence.join(bus, &activated.0, &identity);
+        }
+        if let Some(channel) = publishes_to {
+            self.publisher_reports.report(bus, channel);
         }
         activated
     }
@@ -598,6 +643,7 @@ impl Broker {
     /// [`Notification::Page`] follows, or [`Notification::NewMessages`] if the read waits. Call [`Broker::end_read`] afterwards.
     pub(crate) fn read(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, wanted: Wanted) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
+        interest::record_named_use(&mut self.shared.bus(cx), grant.channel());
         self.readers.start_read(&mut self.shared.bus(cx), tag, grant.channel(), wanted);
     }
 
@@ -687,6 +733,11 @@ impl Broker {
     /// [`Notification::Changed`] follows. `from` is the address that a new channel counts towards.
     pub(crate) fn propose(&mut self, cx: &mut Cx, tag: Tag, command: Command, from: Option<IpAddr>) {
         self.control.propose(&mut self.shared.bus(cx), Proposer::Adapter(tag), command, from);
+    }
+
+    /// Like [`Broker::propose`].
+    pub(crate) fn propose_app(&mut self, cx: &mut Cx, tag: Tag, command: AppCommand, from: Option<IpAddr>) {
+        self.control.propose_app(&mut self.shared.bus(cx), Proposer::Adapter(tag), command, from);
     }
 
     /// [`Notification::Described`] follows.

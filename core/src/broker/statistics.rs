@@ -52,6 +52,10 @@ pub(super) struct Statistics {
 /// What this shard knows about a channel.
 pub(super) fn local_count(bus: &Bus, channel: ChannelId) -> Tally {
     match bus.router.roster.get(channel) {
+        // The countdown of a named channel stops while it has subscribers.
+        Some(local) if !local.receivers.is_empty() && bus.catalogue.name_of(channel).is_some() => {
+            Tally { clients: local.receivers.len() as u64, active: bus.now }
+        }
         Some(local) => Tally { clients: local.receivers.len() as u64, active: local.active },
         None => Tally { clients: 0, active: bus.catalogue.get(channel).map_or(Time::ZERO, |entry| entry.since) },
     }
@@ -150,7 +154,15 @@ impl Statistics {
             |peer: &PeerId| matches!(peer, PeerId::Node(node) if all || bus.router.members.node_of(*node).is_none());
         let asked = self.queries.iter().flat_map(|(ticket, query)| query.missing.keys().map(|peer| (*ticket, *peer)));
         for (ticket, peer) in asked.filter(|(_, peer)| is_gone(peer)).collect::<Vec<_>>() {
-            self.on_response(bus, readers, peer, ticket, &[]);
+            // The node had subscribers, which need time to reconnect before a named channel expires.
+            let count = |channel: &ChannelId| Tally {
+                clients: 0,
+                active: bus.catalogue.name_of(*channel).map_or(Time::ZERO, |_| bus.now),
+            };
+            let Some(query) = self.queries.get(&ticket) else { continue };
+            let indexes = query.missing.get(&peer).into_iter().flatten();
+            let counts: Vec<_> = indexes.filter_map(|index| query.channels.get(*index)).map(count).collect();
+            self.on_response(bus, readers, peer, ticket, &counts);
         }
     }
 

@@ -398,6 +398,7 @@ impl Subscriptions {
         let Sender { client, channel, slot, .. } = *sender;
         if !bus.common.recipients.is_empty() && bus.common.recipients.remove(&Key::of(client)).is_some() {
             bus.router.dismiss(channel, client.serial);
+            interest::record_named_use(bus, channel);
         }
         if !bus.router.skipping.is_empty() {
             bus.router.skipping.stop(channel, client.serial);

@@ -53,6 +53,8 @@ pub(super) struct Changes {
     decided: VecDeque<Decided>,
     /// The last number that was applied of each live life. All nodes agree on it.
     seen: BTreeMap<Life, u64>,
+    /// Every live node has applied all changes up to this number.
+    everywhere: u64,
     told: Vec<Told>,
 }
 
@@ -159,11 +161,16 @@ impl Changes {
 
     /// Every live node has applied all changes up to this number.
     pub(super) fn everywhere(&mut self, number: u64) {
+        self.everywhere = self.everywhere.max(number);
         while let Some(Decided { asker, outcome: Some(outcome), .. }) = self.decided.pop_front_if(|decided| {
             (decided.number <= number || mutant!(AnswersBeforeEverywhere)) && decided.outcome.is_some()
         }) {
             self.told.push((asker.0, asker.1, outcome));
         }
+    }
+
+    pub(super) fn applied_everywhere(&self) -> u64 {
+        self.everywhere
     }
 
     /// A life has ended: nothing of it counts any more.

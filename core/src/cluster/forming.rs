@@ -261,7 +261,7 @@ impl Cluster {
         if strange {
             let nodes = u32::try_from(self.members.iter().count()).unwrap_or(u32::MAX);
             let cluster = self.me.cluster.unwrap_or(0);
-            self.post(life, &ControlMessage::Greeting(Greeting { cluster, nodes, channels: self.channels }));
+            self.post(life, &ControlMessage::Greeting(Greeting { cluster, nodes, channels: self.data_count() }));
         }
     }
 
@@ -283,7 +283,7 @@ impl Cluster {
             return self.begin_joining(address, None, false);
         };
         self.tell_reborn(life, greeting.cluster);
-        let small = self.channels == 0 && self.members.iter().all(|(node, _)| node == self.me.node);
+        let small = self.data_count() == 0 && self.members.iter().all(|(node, _)| node == self.me.node);
         let theirs_small = greeting.channels == 0 && greeting.nodes <= 1;
         if small && (!theirs_small || own > greeting.cluster) {
             if self.now >= self.next_try {
@@ -293,7 +293,7 @@ impl Cluster {
             self.begin_yielding(address);
         } else if !small
             && !theirs_small
-            && (self.channels > 0 && greeting.channels > 0 || !self.config.seeds.is_empty())
+            && (self.data_count() > 0 && greeting.channels > 0 || !self.config.seeds.is_empty())
         {
             let apart = Some((greeting.cluster, address.clone(), self.now));
             let known = std::mem::replace(&mut self.forming.apart, apart);
@@ -315,7 +315,7 @@ impl Cluster {
             && self.now >= at
             && self.joining.is_none()
         {
-            let seeks = self.channels == 0 || self.members.iter().count() <= 1;
+            let seeks = self.data_count() == 0 || self.members.iter().count() <= 1;
             let every = if seeks { PROBE_EVERY } else { PROBE_EVERY_OF_SEVERAL };
             let delay = self.forming.startup_delay.take().filter(|delay| !delay.is_zero());
             // The pause varies. If all nodes asked in step, a load balancer that takes turns would show each the same

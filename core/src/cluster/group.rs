@@ -7,7 +7,7 @@ use wrs_raft::{
 
 use super::names::{raft_id, raft_time};
 use super::wire::{ControlMessage, Refusal};
-use super::{Cluster, Deed, Founders, Leading, StartError, Transfers, codec, draw, handover};
+use super::{Cluster, Deed, Founders, Leading, StartError, Transfers, app_codec, codec, draw, handover};
 use crate::base::id::{Life, NodeId};
 use crate::config::NodeAddress;
 use crate::model::catalogue::Command;
@@ -213,6 +213,9 @@ impl Cluster {
         if let Some(life) = handover::decode(payload) {
             return self.apply_stopping(index, life);
         }
+        if let Some((origin, command)) = app_codec::decode_entry(payload) {
+            return self.apply_app_entry(index, origin, command);
+        }
         let number = self.base + index;
         let logged = codec::decode(payload);
         if !self.reads_log(logged.as_ref().map_or(u8::MAX, codec::Logged::since)) {
@@ -312,6 +315,9 @@ impl Cluster {
         }
         // Only changes that name this life and number as their proposer are taken.
         let since = |(seq, bytes): &(u64, Bytes)| {
+            if let Some((origin, _)) = app_codec::decode_entry(bytes) {
+                return (origin == (from, *seq)).then_some(codec::APPS_SINCE);
+            }
             let logged = codec::decode(bytes)?;
             (logged.from == Some((from, *seq)) && logged.is_of_a_shard()).then(|| logged.since())
         };

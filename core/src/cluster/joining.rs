@@ -68,7 +68,7 @@ impl Cluster {
         let refused = if self.joining.as_ref().is_some_and(|joining| joining.ticket.is_some()) || self.leaving.is_some()
         {
             Some(Refused::Busy)
-        } else if !force && self.channels > 0 {
+        } else if !force && self.data_count() > 0 {
             Some(Refused::WouldLoseChannels)
         } else if !force && others {
             Some(Refused::WouldLeaveCluster)
@@ -147,11 +147,12 @@ impl Cluster {
     }
 
     fn ask_to_join(&mut self, through: Life) {
+        let has_data = self.data_count() > 0;
         let Some(joining) = &mut self.joining else { return };
         if self.now < joining.next_ask {
             return;
         }
-        if !joining.force && self.channels > 0 {
+        if !joining.force && has_data {
             return self.end_joining(Err(Refused::WouldLoseChannels));
         }
         joining.asked = true;
@@ -206,7 +207,7 @@ impl Cluster {
         }
         let Some(joining) = &self.joining else { return };
         let incarnation = joining.incarnation;
-        if !joining.force && self.channels > 0 {
+        if !joining.force && self.data_count() > 0 {
             // A channel was created while this node asked. The other cluster never sees the node and removes it again.
             return self.end_joining(Err(Refused::WouldLoseChannels));
         }
@@ -263,6 +264,7 @@ impl Cluster {
         self.forming.forget();
         if had_group {
             self.channels = 0;
+            self.set_has_revocations(false);
         }
         self.begin_life();
         // This comes after the end of the old life, so that clients are told of that and not that their channels were deleted.
@@ -297,7 +299,8 @@ impl Cluster {
             handover::decode(payload).is_none() && codec::decode(payload).is_none_or(|logged| logged.is_of_a_shard())
         };
         let changes = |entry: &wrs_raft::Entry| entry.kind == EntryKind::Normal && !entry.payload.is_empty();
-        let empty = self.channels == 0 && !under_way.iter().any(|entry| changes(entry) && of_channels(&entry.payload));
+        let empty =
+            self.data_count() == 0 && !under_way.iter().any(|entry| changes(entry) && of_channels(&entry.payload));
         let moved = || group.raft.conf().all_voters().all(|node| self.is_elsewhere(NodeId(node.0)));
         if log.last_index() == 0 || empty && moved() {
             self.seen_others = None;

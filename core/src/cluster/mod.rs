@@ -15,6 +15,8 @@
 //! `None`. At [`Cluster::deadline`] call [`Cluster::timeout`]. What several calls lead to before the deeds are taken
 //! costs one message and one write.
 
+pub(crate) mod app_codec;
+mod apps;
 mod changes;
 pub mod codec;
 mod contact;
@@ -42,6 +44,7 @@ mod transfer;
 mod trouble;
 mod versions;
 pub mod wire;
+mod work;
 mod yielding;
 
 #[cfg(test)]
@@ -81,6 +84,7 @@ use crate::model::members::{Member, Members, NodeChange};
 use crate::peer::Ticket;
 use crate::telemetry::event::Event;
 
+use apps::Apps;
 use changes::Changes;
 use codec::Logged;
 use disk::Disk;
@@ -95,6 +99,7 @@ use recovery::Recovery;
 use snapshot::Snapshots;
 use transfer::Transfers;
 use trouble::Watch;
+use work::WorkQueue;
 use yielding::Yielding;
 
 pub(crate) use codec::APPS_SINCE;
@@ -103,6 +108,7 @@ pub use deed::{Deed, NotReady, Part, StartError, State};
 pub(crate) use handover::{HISTORIES_SINCE, SINCE as HANDOVER_SINCE};
 pub use membership::VOTERS_MAX;
 pub use wire::{ControlMessage, Greeting, JoinRequest, Refusal};
+pub(crate) use work::Work;
 
 #[doc(hidden)]
 pub use crate::released::cluster::{Done, JoinRefusal, Refused};
@@ -177,7 +183,8 @@ pub struct Cluster {
     expected: Vec<(Life, NodeAddress)>,
     /// Live nodes that this node has no link to.
     unlinked: Since<Life>,
-    deeds: VecDeque<Deed>,
+    deeds: WorkQueue,
+    apps: Apps,
     forming: Forming,
     joining: Option<Joining>,
     removing: Vec<Removing>,
@@ -272,7 +279,8 @@ impl Cluster {
             meetings: Meetings::default(),
             expected: Vec::new(),
             unlinked: Since::default(),
-            deeds: VecDeque::new(),
+            deeds: WorkQueue::default(),
+            apps: Apps::default(),
             forming: Forming::default(),
             joining: None,
             removing: Vec::new(),
@@ -328,18 +336,25 @@ impl Cluster {
 
     /// A shard proposes this change. [`Deed::Settle`] says what became of it, once.
     pub fn propose(&mut self, now: Time, from: ShardId, ticket: Ticket, command: Command) {
-        self.advance(now);
         let asker = (from, ticket);
-        let stays = !self.is_about_to_join() && self.leaving.is_none() && self.watch.trouble().is_none();
-        let may = self.leader.is_some() && self.lease.holds(now) && self.failed.is_none() && stays;
-        let Some(seq) = may.then(|| self.changes.number()).flatten() else {
-            return self.changes.refuse(asker);
-        };
+        let Some(seq) = self.number_proposal(now, asker) else { return };
         let logged = Logged { from: Some((self.me.life, seq)), command };
         match codec::encode(&logged, self.version()) {
             Ok(bytes) => self.changes.add(now, seq, asker, bytes),
             Err(Unspoken { .. }) => self.changes.tell(asker, Outcome::TooNew),
         }
+    }
+
+    /// Returns the number of a new proposal, or refuses it if this node accepts none now.
+    fn number_proposal(&mut self, now: Time, asker: (ShardId, Ticket)) -> Option<u64> {
+        self.advance(now);
+        let stays = !self.is_about_to_join() && self.leaving.is_none() && self.watch.trouble().is_none();
+        let may = self.leader.is_some() && self.lease.holds(now) && self.failed.is_none() && stays;
+        let seq = may.then(|| self.changes.number()).flatten();
+        if seq.is_none() {
+            self.changes.refuse(asker);
+        }
+        seq
     }
 
     /// Notes what applying a change did to the catalogue. Call it right after each [`Deed::Apply`].
@@ -467,15 +482,33 @@ impl Cluster {
     // What is to be done.
 
     /// Returns the next thing to do, in order, or `None` if there is nothing for now.
+    ///
+    /// A [`Deed`] cannot represent channel names and revocations, so a log that has them ends with [`Deed::Fail`]. A
+    /// [`Shard`](crate::shard::Shard) supports them.
     pub fn next_deed(&mut self) -> Option<Deed> {
+        loop {
+            match self.next_work()? {
+                Work::Deed(deed) => return Some(deed),
+                Work::Confirmed(_) => {}
+                Work::Apply { .. } | Work::Restore(..) => {
+                    self.fail("the log contains channel names or revocations, which need a whole shard".to_owned())
+                }
+            }
+        }
+    }
+
+    /// Like [`Cluster::next_deed`], for all changes.
+    pub(crate) fn next_work(&mut self) -> Option<Work> {
         if self.deeds.is_empty() {
             self.settle();
         }
-        let deed = self.deeds.pop_front();
-        if let Some(Deed::Apply { command, .. }) = &deed {
-            self.snapshots.note(command);
+        let work = self.deeds.pop_front();
+        match &work {
+            Some(Work::Deed(Deed::Apply { command, .. })) => self.snapshots.note(command),
+            Some(Work::Apply { command, .. }) => self.snapshots.note_app(command),
+            _ => {}
         }
-        deed
+        work
     }
 
     /// When [`Cluster::timeout`] is due, once there are no deeds left.
@@ -525,6 +558,7 @@ impl Cluster {
                 break;
             }
         }
+        self.report_confirmed();
         for (shard, ticket, outcome) in self.changes.take_told() {
             self.deeds.push_back(Deed::Settle { shard, ticket, outcome });
         }
@@ -730,7 +764,7 @@ impl Cluster {
 
     /// What this node says of itself has changed.
     fn introduce(&mut self) {
-        self.me.channels = self.channels > 0;
+        self.me.channels = self.data_count() > 0;
         self.deeds.push_back(Deed::Introduce(self.me.clone()));
     }
 

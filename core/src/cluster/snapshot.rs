@@ -8,7 +8,7 @@
 //! Layout: first a u8, the version of the protocol that a node must speak to read the log up to here. Then items, each
 //! with its kind in front: 1 a channel is (again) as follows; 2 a channel is gone; 3 as 1, but the channel needs a
 //! later version than 1, which stands before it; 4 a token that the channel has beside its own; 5 a hook of the channel
-//! before it; 0 the rest: epoch, members, lives whose clients may still be
+//! before it; 6 the name and extra settings of the channel before it; 7 a revocation; 0 the rest: epoch, members, lives whose clients may still be
 //! connected, and the last change of each life.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,13 +17,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use wrs_raft::{Input, SnapshotMeta};
 
 use super::HANDOVER_SINCE;
-use super::codec::{PASSES_SINCE, VERSION, put_channel, put_pass, read_channel, read_pass};
+use super::app_codec::{put_attributes, put_revocation, read_attributes, read_revocation};
+use super::codec::{APPS_SINCE, PASSES_SINCE, VERSION, put_channel, put_pass, read_channel, read_pass};
 use super::fields::{Reader, put_count, put_member};
 use super::{Cluster, Deed, State, hooks};
 use crate::auth::tokens::Pass;
 use crate::base::id::{ChannelId, Life};
 use crate::hooks::{Hook, HookId};
-use crate::model::catalogue::{Catalogue, Channel, Command};
+use crate::model::catalogue::{AppCommand, AppState, Catalogue, Channel, Command};
 use crate::model::members::Members;
 
 /// The version that introduced this layout, and that can read channels without newer settings.
@@ -34,6 +35,8 @@ const NO_CHANNEL: u8 = 2;
 const NEWER_CHANNEL: u8 = 3;
 const PASS: u8 = 4;
 const HOOK: u8 = 5;
+const ATTRIBUTES: u8 = 6;
+const REVOCATION: u8 = 7;
 /// Channels in one slice, and what belongs to them.
 const SLICE_CHANNELS: usize = 512;
 
@@ -76,13 +79,23 @@ impl Making {
             | Command::Delete { id, .. }
             | Command::Hook { channel: id, .. }
             | Command::Admit { channel: id, .. }
-            | Command::Revoke { channel: id, .. } => {
-                if self.through || self.pen.is_some_and(|pen| *id <= pen) {
-                    self.dirty.insert(*id);
-                }
-            }
+            | Command::Revoke { channel: id, .. } => self.note_channel(*id),
             Command::Reset => *self = Making::new(),
             Command::Node(_) => {}
+        }
+    }
+
+    fn note_channel(&mut self, id: ChannelId) {
+        if self.through || self.pen.is_some_and(|pen| id <= pen) {
+            self.dirty.insert(id);
+        }
+    }
+
+    /// Writes all revocations at once, after the last slice. Their number is limited.
+    fn add_revocations(&mut self, catalogue: &Catalogue) {
+        for (user, revocation) in catalogue.revocations().range(None) {
+            self.out.put_u8(REVOCATION);
+            put_revocation(&mut self.out, user, revocation);
         }
     }
 
@@ -93,6 +106,7 @@ impl Making {
             let mut channels = catalogue.range(self.pen);
             while let Some((id, entry)) = if room > 0 { channels.next() } else { None } {
                 put_item(&mut self.out, id, Some(&entry.channel));
+                put_attributes_item(&mut self.out, id, catalogue);
                 room = room.saturating_sub(
                     1 + put_passes(&mut self.out, id, catalogue) + put_hooks(&mut self.out, id, catalogue),
                 );
@@ -102,6 +116,7 @@ impl Making {
         }
         while let Some(id) = if room > 0 { self.dirty.pop_first() } else { None } {
             put_item(&mut self.out, id, catalogue.get(id).map(|entry| &entry.channel));
+            put_attributes_item(&mut self.out, id, catalogue);
             room = room
                 .saturating_sub(1 + put_passes(&mut self.out, id, catalogue) + put_hooks(&mut self.out, id, catalogue));
         }
@@ -122,6 +137,14 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
             out.put_u8(NO_CHANNEL);
             out.put_u128_le(id.bits());
         }
+    }
+}
+
+/// Writes the name and extra settings of the channel that was written just before, if it has any.
+fn put_attributes_item(out: &mut BytesMut, id: ChannelId, catalogue: &Catalogue) {
+    if let Some(attributes) = catalogue.attributes(id) {
+        out.put_u8(ATTRIBUTES);
+        put_attributes(out, attributes);
     }
 }
 
@@ -174,6 +197,7 @@ pub(super) struct Whole {
     pub(super) hooks: Vec<(ChannelId, HookId, Hook)>,
     /// What tokens channels have beside their own.
     pub(super) passes: Vec<(ChannelId, Pass)>,
+    pub(super) apps: AppState,
     pub(super) members: Members,
     pub(super) seen: BTreeMap<Life, u64>,
 }
@@ -184,6 +208,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Whole> {
     let log_needs = reader.u8().filter(|version| (FIRST..=VERSION).contains(version))?;
     let (mut channels, mut hooked) = (BTreeMap::new(), BTreeMap::new());
     let mut last = None;
+    let mut apps = AppState::default();
     let mut passes: BTreeMap<ChannelId, Vec<Pass>> = BTreeMap::new();
     loop {
         match reader.u8()? {
@@ -194,6 +219,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Whole> {
                     return None;
                 }
                 channels.insert(id, channel);
+                apps.attributes.remove(&id);
                 hooked.remove(&id);
                 last = Some(id);
                 passes.remove(&id);
@@ -201,6 +227,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Whole> {
             NO_CHANNEL => {
                 let id = ChannelId::from_bits(reader.u128()?, ChannelId::GROUP_DIGITS_MAX);
                 channels.remove(&id);
+                apps.attributes.remove(&id);
                 hooked.remove(&id);
                 passes.remove(&id);
                 last = None;
@@ -216,6 +243,8 @@ pub(super) fn read(bytes: &Bytes) -> Option<Whole> {
                 }
                 passes.entry(id).or_default().push(pass);
             }
+            ATTRIBUTES if log_needs >= APPS_SINCE => _ = apps.attributes.insert(last?, read_attributes(&mut reader)?),
+            REVOCATION if log_needs >= APPS_SINCE => apps.revocations.extend([read_revocation(&mut reader)?]),
             REST => break,
             _ => return None,
         }
@@ -233,7 +262,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Whole> {
     };
     let hooks = hooked.into_iter().flat_map(of).collect();
     let passes = passes.into_iter().flat_map(|(id, passes)| passes.into_iter().map(move |pass| (id, pass))).collect();
-    reader.end(Whole { log_needs, channels, hooks, passes, members, seen: seen.into_iter().collect() })
+    reader.end(Whole { log_needs, channels, hooks, passes, apps, members, seen: seen.into_iter().collect() })
 }
 
 /// The newest snapshot, and the next.
@@ -273,18 +302,25 @@ impl Snapshots {
             making.note(command);
         }
     }
+
+    pub(super) fn note_app(&mut self, command: &AppCommand) {
+        if let (Some(making), AppCommand::Create { id, .. }) = (&mut self.making, command) {
+            making.note_channel(*id);
+        }
+    }
 }
 
 impl Cluster {
     /// The answer to a [`Deed::Slice`]: the catalogue as it is now.
     pub fn slice(&mut self, catalogue: &Catalogue) {
         // Changes that were handed out and are not applied yet would be missing.
-        let whole = !self.deeds.iter().any(|deed| matches!(deed, Deed::Apply { .. } | Deed::Restore(_)));
+        let whole = !self.deeds.has_changes();
         let Some(making) = &mut self.snapshots.making else { return };
         if !making.slice(catalogue) || !whole {
             return;
         }
-        let Some(done) = self.snapshots.making.take() else { return };
+        let Some(mut done) = self.snapshots.making.take() else { return };
+        done.add_revocations(catalogue);
         let bytes = done.finish(self.log_needs, &self.members, self.changes.seen());
         self.snapshot_made(Some(bytes));
     }
@@ -345,7 +381,7 @@ impl Cluster {
 
     /// Replaces this node's state with a snapshot's.
     pub(super) fn restore(&mut self, index: u64, whole: Whole) {
-        let Whole { log_needs, channels, hooks, passes, members, seen } = whole;
+        let Whole { log_needs, channels, hooks, passes, apps, members, seen } = whole;
         if !self.reads_log(log_needs) {
             return;
         }
@@ -355,7 +391,11 @@ impl Cluster {
         self.channels = channels.len() as u64;
         self.handed = index;
         let number = self.base + index;
-        self.deeds.push_back(Deed::Restore(Box::new(State { number, channels, hooks, passes, left: false })));
+        let state = Box::new(State { number, channels, hooks, passes, left: false });
+        match apps == AppState::default() {
+            true => self.deeds.push_back(Deed::Restore(state)),
+            false => self.restore_with_apps(state, apps),
+        }
         if was_live && !self.is_live() {
             self.changes.life_lost();
             self.begin_life();

@@ -43,7 +43,7 @@ impl Cluster {
         let Some(own) = self.me.cluster else { return false };
         let nodes = u32::try_from(self.members.iter().count()).unwrap_or(u32::MAX);
         let (own, theirs) = ((nodes, Reverse(own)), (greeting.nodes, Reverse(greeting.cluster)));
-        self.channels == 0 && (greeting.channels > 0 || theirs > own)
+        self.data_count() == 0 && (greeting.channels > 0 || theirs > own)
     }
 
     /// Leaves a stall of this node out of the time that members have been out of reach.
@@ -69,8 +69,9 @@ impl Cluster {
     /// Members that are out of reach are removed first, so that a majority of the rest remains.
     pub(super) fn look_at_yielding(&mut self) {
         let alone = self.is_alone();
+        let has_data = self.data_count() > 0;
         let Some(yielding) = &mut self.yielding else { return };
-        let over = self.now.since(yielding.since) >= YIELD_TIMEOUT || self.channels > 0;
+        let over = self.now.since(yielding.since) >= YIELD_TIMEOUT || has_data;
         if over || self.group.is_none() || self.joining.is_some() || self.leaving.is_some() {
             return self.stop_yielding();
         }

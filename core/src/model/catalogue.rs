@@ -91,6 +91,13 @@ pub(crate) enum AppCommand {
     },
 }
 
+/// The part of a snapshot that [`AppCommand`]s have made.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct AppState {
+    pub(crate) attributes: BTreeMap<ChannelId, Attributes>,
+    pub(crate) revocations: BTreeMap<Arc<str>, Revocation>,
+}
+
 /// The settings with which a channel was created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Channel {

@@ -7,9 +7,11 @@
 pub(crate) mod adapter;
 mod admission;
 mod clients;
+mod first_use;
 mod frames;
 pub(crate) mod io;
 mod page_cache;
+mod parked;
 mod pending;
 mod refusals;
 mod request;
@@ -35,7 +37,7 @@ use crate::base::allowance::{Allowance, next_iteration};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::Capabilities;
-use crate::broker::interface::{AdapterId, BrokerEvent, ControlRequest, Key, NamedEvent};
+use crate::broker::interface::{AdapterId, BrokerEvent, ControlRequest, Key, NamedEvent, Notification};
 use crate::broker::router::Sender;
 use crate::config::{Config, Options};
 use crate::model::catalogue::Removal;
@@ -55,6 +57,7 @@ use io::{Io, Timer};
 use lines::Lines;
 use management::Management;
 use operations::Operations;
+use parked::ParkedRequests;
 use poll::Polls;
 use publish::Publishers;
 use pusher::Pusher;
@@ -77,6 +80,7 @@ pub(crate) struct Adapters {
     webhooks: WebhookApi,
     pusher: Pusher,
     lines: Lines,
+    parked: ParkedRequests,
     resources: Resources,
     pages: Arc<Pages>,
 }
@@ -93,6 +97,7 @@ impl Adapters {
             webhooks: WebhookApi::default(),
             pusher: Pusher::new(config),
             lines: Lines::default(),
+            parked: ParkedRequests::default(),
             resources: Resources::of(config),
             pages,
         }
@@ -231,6 +236,7 @@ impl Adapters {
             TransportEvent::Refused(conn, problem) => io.record_interrupted(conn, &problem),
             TransportEvent::Dropped(from, reason, detail) => io.record_dropped(from, reason, &detail),
             TransportEvent::Closed(conn, client) => {
+                self.parked.forget(conn);
                 self.cancel_request(io, conn);
                 if let Some(client) = client {
                     self.with(client.adapter, |adapter| adapter.on_disconnected(io, client));
@@ -245,6 +251,12 @@ impl Adapters {
         match event {
             BrokerEvent::Notify(tag, _) if tag.adapter == operations::ID => {
                 self.with_operations(|operations, clients| operations.on_keys_loaded(io, clients, tag.key))
+            }
+            BrokerEvent::Notify(tag, notification) if tag.adapter == parked::ID => {
+                if let Notification::Created(Err(error)) = notification {
+                    self.parked.fail(tag.key, error.into());
+                }
+                io.spawn(Task::Adapter(tag));
             }
             BrokerEvent::Notify(tag, notification) => {
                 self.with(tag.adapter, |adapter| adapter.on_broker(io, tag.key, notification))
@@ -317,7 +329,13 @@ impl Adapters {
                     )
                 });
             }
-            NodeEvent::LastCall => self.operations.on_last_call(io),
+            NodeEvent::LastCall => {
+                self.operations.on_last_call(io);
+                while let Some(key) = self.parked.first() {
+                    self.parked.fail(key, request::shutting_down());
+                    self.route_parked(io, key);
+                }
+            }
             NodeEvent::Stopped => io.summarize_refusals(),
             NodeEvent::NodeEnded(_) => {}
         }
@@ -373,6 +391,7 @@ impl Adapters {
     /// Returns the number of bytes that were encoded.
     fn run_task(&mut self, io: &mut Io, task: Task) -> usize {
         match task {
+            Task::Adapter(tag) if tag.adapter == parked::ID => self.route_parked(io, tag.key),
             Task::Adapter(tag) => return self.with(tag.adapter, |adapter| adapter.on_task(io, tag.key)),
             Task::FailRequest(conn, tag, problem) => {
                 if io.services.requests.tag(conn) == Some(tag)

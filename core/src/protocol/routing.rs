@@ -6,23 +6,25 @@
 use ::http::StatusCode;
 use bytes::Bytes;
 
+use super::first_use::{self, check_publisher};
 use super::io::Io;
 use super::management::Management;
 use super::refusals::Caller;
 use super::request::{HttpRequest, authorize, channel, message_too_large, require_api_token, verify_api_token};
 use super::sse::Format;
-use super::{Adapters, pusher, streaming};
+use super::{Adapters, parked, pusher, streaming};
 use crate::auth::admission::client_address;
 use crate::auth::grant::Intent;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::Broker;
+use crate::broker::interface::{Key, Tag};
 use crate::config::Config;
 use crate::model::operator::Operation;
 use crate::model::pattern::To;
 use crate::rest;
 use crate::rest::inspection::ChannelFilter;
 use crate::rest::operator::OperatorRoute;
-use crate::rest::{Answer, Call, Cors, CreateChannel, Problem, RETRY_AFTER, Resources, StreamWishes};
+use crate::rest::{Answer, Call, Cors, NamedCall, Problem, RETRY_AFTER, Resources, StreamWishes};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Limit};
 use crate::transport::http1::StreamId;
@@ -37,18 +39,20 @@ pub(super) fn body_max(config: &Config, broker: &Broker, resources: Resources, h
         pusher::is_signed_by_backend(config, broker, head)
     } else {
         (path.ends_with("/messages") || path.ends_with("/requests"))
-            && matches!(resources.call(&head.method, &head.target), Ok(Call::Post(id) | Call::Ask(id)) if authorize(broker, head, id, Intent::Publish).is_ok())
+            && match resources.named_call(broker.catalogue(), &head.method, &head.target) {
+                Ok(NamedCall { call: Call::Post(id) | Call::Ask(id), unresolved }) => {
+                    check_publisher(broker, head, id, unresolved.as_ref()).is_ok()
+                }
+                _ => false,
+            }
     };
     if is_message { config.message_bytes_max } else { config.body_bytes_max }
 }
 
 /// Enforces `WRS_AUTH_RESOURCES`.
-fn check_api_token(config: &Config, resources: Resources, head: &RequestHead, body: &[u8]) -> Result<(), Problem> {
+fn check_api_token(config: &Config, broker: &Broker, head: &RequestHead, body: &[u8]) -> Result<(), Problem> {
     let Some(auth) = config.auth.as_ref().filter(|_| !rest::is_preflight(head)) else { return Ok(()) };
-    if !rest::guarded_as(&head.method, head.target.path(), resources)
-        .iter()
-        .any(|(method, path)| auth.rules.guards(method, path))
-    {
+    if !rest::is_request_guarded(config, broker.catalogue(), &head.method, head.target.path()) {
         return Ok(());
     }
     verify_api_token(&auth.token, head, body)
@@ -77,6 +81,12 @@ pub(super) fn not_serving(broker: &Broker) -> Problem {
         None => "This node cannot reach the cluster leader. Retry later or on another node.".to_owned(),
     };
     Problem::unavailable(detail, RETRY_AFTER)
+}
+
+/// The checks for an operator's request about channels or users.
+fn check_operator(io: &Io, request: &HttpRequest) -> Result<(), Problem> {
+    require_api_token(io.cx.config, request)?;
+    if io.broker.is_serving(io.cx.now) { Ok(()) } else { Err(not_serving(io.broker)) }
 }
 
 fn count_fault(io: &mut Io, conn: ConnId, fault: HttpFault) {
@@ -126,15 +136,57 @@ impl Adapters {
             || io.transport.is_overflow(conn);
         let terms = Terms::of(&request.head);
         let stream = StreamId::new(conn, if is_last { terms.closing() } else { terms });
-        match self
-            .check_and_route(io, stream, request, decoded.map(|decoded| decoded.body))
-            .inspect_err(|problem| io.record_request(conn, &request.head, problem))
-        {
+        let decoded = decoded.map(|decoded| decoded.body);
+        match self.check_and_route(io, stream, request, decoded.clone()) {
+            Err(problem) if problem.awaits_keys() => {
+                let result = self.await_keys(io, stream, request, decoded, problem);
+                Self::finish_request(io, stream, &request.head, result)
+            }
+            result => Self::finish_request(io, stream, &request.head, result),
+        }
+    }
+
+    /// Parks a request until the node has loaded the key of its JWT.
+    #[cold]
+    fn await_keys(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        request: &Request<RequestHead>,
+        decoded: Option<Result<Bytes, Problem>>,
+        problem: Problem,
+    ) -> Result<Option<Answer>, Problem> {
+        let tag = match (&decoded, &request.body) {
+            (Some(Ok(body)), _) | (None, Ok(body)) => self.parked.park(io, stream, &request.head, body),
+            _ => Err(problem),
+        };
+        // A body that was refused is gone, but the client's next attempt needs the key too.
+        let unused = Tag { adapter: parked::ID, key: Key(0) };
+        io.broker.await_keys(&mut io.cx, tag.as_ref().copied().unwrap_or(unused));
+        tag.map(|_| None)
+    }
+
+    /// Routes a parked request again, unless its connection is gone.
+    pub(super) fn route_parked(&mut self, io: &mut Io, key: Key) {
+        let Some(parked) = self.parked.resume(key) else { return };
+        let (stream, request) = (parked.stream, &parked.request);
+        let result = match parked.failure {
+            Some(problem) => Err(problem),
+            None => self.check_and_route(io, stream, request, None),
+        };
+        self.parked.end_resume();
+        Self::finish_request(io, stream, &request.head, result);
+    }
+
+    #[inline]
+    fn finish_request(io: &mut Io, stream: StreamId, head: &RequestHead, result: Result<Option<Answer>, Problem>) {
+        let conn = stream.conn();
+        match result.inspect_err(|problem| io.record_request(conn, head, problem)) {
             Ok(None) => {}
             Ok(Some(response)) => io.conns().respond(stream, &response),
-            Err(problem) if problem.is_temporary() && rest::wants_events(&request.head) => {
+            Err(problem) if problem.is_temporary() && rest::wants_events(head) => {
                 io.count_refusal(conn, problem.status);
-                streaming::retry_later(io, stream, streaming::EventSource::of(&request.head));
+                streaming::retry_later(io, stream, streaming::EventSource::of(head));
             }
             Err(problem) => io.respond_unrecorded(stream, Err(problem)),
         }
@@ -153,8 +205,9 @@ impl Adapters {
             .inspect_err(|_| io.transport.set_cors(conn, Cors::Silent))?;
         io.transport.set_cors(conn, cors);
         let plain = decoded.as_ref().map_or(request.body.as_deref().ok(), |decoded| decoded.as_deref().ok());
-        check_api_token(config, self.resources, head, plain.unwrap_or_default())?;
-        let call = match self.resources.call(rest::effective_method(head), &head.target) {
+        check_api_token(config, io.broker, head, plain.unwrap_or_default())?;
+        let routed = self.resources.named_call(io.broker.catalogue(), rest::effective_method(head), &head.target);
+        let NamedCall { call, unresolved } = match routed {
             Ok(call) => call,
             Err(problem) => {
                 let call = OperatorRoute::parse(&head.method, head.target.path()).ok_or(problem)?;
@@ -163,7 +216,7 @@ impl Adapters {
         };
         let decoded = decoded.transpose().or_else(|problem| {
             if let Call::Post(id) | Call::Ask(id) = call {
-                authorize(io.broker, head, id, Intent::Publish)?;
+                check_publisher(io.broker, head, id, unresolved.as_ref())?;
             }
             if problem.status == StatusCode::PAYLOAD_TOO_LARGE {
                 io.limit_reached(Limit::BodySize);
@@ -173,7 +226,7 @@ impl Adapters {
         let body = match (&request.body, &call) {
             (Ok(body), _) => decoded.as_ref().unwrap_or(body),
             (Err(fault), Call::Post(id) | Call::Ask(id)) => {
-                authorize(io.broker, head, *id, Intent::Publish)?;
+                check_publisher(io.broker, head, *id, unresolved.as_ref())?;
                 let is_too_long = *fault == HttpFault::BodyTooLong;
                 return Err(if is_too_long {
                     message_too_large(config)
@@ -201,7 +254,16 @@ impl Adapters {
             from = client_address(from, head.headers.all(FieldName::XForwardedFor), &config.trusted_proxies);
             io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
         }
-        self.route(io, &HttpRequest { stream, head, body, from }, call)
+        let request = &HttpRequest { stream, head, body, from };
+        match (call, unresolved) {
+            (call, None) => self.route(io, request, call),
+            (Call::CreateChannel, Some(name)) => self.management.put(io, request, name).map(|()| None),
+            (call, Some(name)) => first_use::serve(io, &mut self.parked, request, &call, name).inspect_err(|problem| {
+                if matches!(call, Call::Connect(_)) {
+                    io.count_refusal(conn, problem.status);
+                }
+            }),
+        }
     }
 
     fn route(&mut self, io: &mut Io, request: &HttpRequest, call: Call) -> Result<Option<Answer>, Problem> {
@@ -229,14 +291,24 @@ impl Adapters {
                     .with("Allow", "GET, OPTIONS"));
             }
             Call::CreateChannel => {
-                management.create(io, request, &CreateChannel::from_request(headers, request.body)?)?
+                let settings = rest::post_settings(headers, request.body, io.cx.config.send_buffer_bytes_max)?;
+                management.create(io, request, settings, None)?
             }
-            Call::BrowserCreate => management.create(io, request, &CreateChannel::from_query(request.query())?)?,
+            Call::BrowserCreate => {
+                let settings = rest::query_settings(request.query(), io.cx.config.send_buffer_bytes_max)?;
+                management.create(io, request, settings, None)?
+            }
             Call::ListChannels { after, limit } => match ChannelFilter::read(request.query())? {
                 Some(filter) => management.search(io, stream, filter, after),
                 None => Management::list(io, stream, after, limit),
             },
-            Call::GetChannel(id) => management.get(io, stream, id)?,
+            Call::GetChannel(id) => {
+                // Names can be guessed, so any right on the channel is required.
+                if io.broker.catalogue().name_of(id).is_some() {
+                    authorize(io.broker, request.head, id, Intent::Connect)?;
+                }
+                management.get(io, stream, id)?
+            }
             Call::DeleteChannel(id) | Call::BrowserDelete(id) => management.delete(io, stream, id)?,
             Call::Reset => management.reset(io, stream)?,
             Call::CreateToken(id) => management.create_token(io, request, id)?,
@@ -292,11 +364,10 @@ impl Adapters {
         match call {
             OperatorRoute::Operation(call) => self.operations.serve(io, &request, call).map(|()| None),
             OperatorRoute::Pusher(call) => {
-                require_api_token(io.cx.config, &request)?;
-                if !io.broker.is_serving(io.cx.now) {
-                    return Err(not_serving(io.broker));
-                }
-                self.pusher.inspect(io, &request, call)
+                check_operator(io, &request).and_then(|()| self.pusher.inspect(io, &request, call))
+            }
+            OperatorRoute::Revocations(call) => {
+                check_operator(io, &request).and_then(|()| self.management.revocations(io, &request, call))
             }
         }
     }

@@ -20,7 +20,7 @@ const JSON: &str = "application/json; charset=utf-8";
 /// Answers show a state that passes, and one of them a token: no cache keeps them.
 const NO_STORE: Field = ("Cache-Control", Cow::Borrowed("no-store"));
 /// What a channel takes in JSON, in bytes, with room to spare.
-const CHANNEL_BYTES: usize = 224;
+pub(super) const CHANNEL_BYTES: usize = 224;
 /// What the head of an answer takes, likewise.
 const HEAD_BYTES: usize = 400;
 /// A smaller body is cheaper to copy than to write with a second system call.
@@ -230,6 +230,12 @@ pub fn put_list_end(out: &mut BytesMut) {
 /// `{"id","port","pattern","timeout","countdown","clientLimit","clients"}`, in this order, and `"history","cursor"` where there is
 /// a history. By hand: a list of a million of them is made on the thread that relays messages.
 fn put_channel(out: &mut BytesMut, channel: &ChannelView, rendering: Rendering) {
+    put_channel_fields(out, channel, rendering);
+    out.put_u8(b'}');
+}
+
+/// The same without the closing brace.
+pub(super) fn put_channel_fields(out: &mut BytesMut, channel: &ChannelView, rendering: Rendering) {
     out.put_slice(b"{\"id\":\"");
     put_id(out, channel.id, rendering.id_length);
     out.put_slice(b"\",\"port\":");
@@ -247,7 +253,6 @@ fn put_channel(out: &mut BytesMut, channel: &ChannelView, rendering: Rendering) 
     if let Some((retention, cursor)) = channel.history {
         put_history(out, retention, cursor);
     }
-    out.put_u8(b'}');
 }
 
 fn put_history(out: &mut BytesMut, Retention { size, ttl_ms, bytes }: Retention, cursor: Option<Cursor>) {

@@ -27,6 +27,7 @@ mod post;
 mod problem;
 mod pusher;
 mod read;
+pub(crate) mod revocations;
 mod routes;
 
 pub use allow::Allow;
@@ -40,6 +41,7 @@ pub use cross_origin::{check_origin, effective_method, is_let_in, is_preflight, 
 pub use guarded::guarded_as;
 pub use hooks::{HookCall, HookView, Progress, WantedHook, show_hook};
 pub(crate) use meta::{check_name, requested_meta};
+pub(crate) use names::{ChannelObject, NamedCall, is_guarded, is_request_guarded};
 pub(crate) use parameters::switches;
 pub use parameters::{switch, whole};
 pub use passes::CreatePass;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::inspection::PusherInspection;
 use super::parameters::read;
+use super::revocations::RevocationCall;
 use super::{Allow, Problem, switch, whole};
 use crate::base::id::ClientId;
 use crate::base::text::is_same_name;
@@ -63,6 +64,7 @@ impl OperatorCall {
 pub(crate) enum OperatorRoute<'p> {
     Operation(OperatorCall),
     Pusher(PusherInspection<'p>),
+    Revocations(RevocationCall),
 }
 
 impl<'p> OperatorRoute<'p> {
@@ -71,6 +73,7 @@ impl<'p> OperatorRoute<'p> {
         match PusherInspection::parse(path) {
             Some(call) if matches!(*method, Method::GET | Method::HEAD) => Some(Ok(OperatorRoute::Pusher(call))),
             Some(_) => Some(Err(Allow::default().with("GET"))),
+            None if path == "/revocations" => Some(RevocationCall::of(method).map(OperatorRoute::Revocations)),
             None => Some(OperatorCall::parse(method, path)?.map(OperatorRoute::Operation)),
         }
     }

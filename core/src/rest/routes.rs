@@ -119,11 +119,13 @@ struct Given<'r> {
     second: &'r str,
     query: Query<'r>,
     id_length: usize,
+    /// The id that `segment` stands for, if that is a name.
+    named: Option<ChannelId>,
 }
 
 impl Given<'_> {
     fn channel(&self) -> Result<ChannelId, Problem> {
-        ChannelId::parse(self.segment, self.id_length).ok_or_else(no_resource)
+        self.named.or_else(|| ChannelId::parse(self.segment, self.id_length)).ok_or_else(no_resource)
     }
 
     /// What is asked about the hooks of a channel, given which hook the path names.
@@ -194,6 +196,11 @@ impl Resources {
     /// What a request asks for. Whatever is no resource is 404, a channel id of another shape too; a method that the
     /// resource does not have is 405 with `Allow`; a parameter that cannot be read is 400 and named.
     pub fn call(self, method: &Method, target: &Target) -> Result<Call, Problem> {
+        self.call_for(method, target, None)
+    }
+
+    /// `named` is the id of the channel whose name is in the path.
+    pub(super) fn call_for(self, method: &Method, target: &Target, named: Option<ChannelId>) -> Result<Call, Problem> {
         let path = target.path();
         if path == Target::ASTERISK {
             return Self::server_call(method);
@@ -211,7 +218,7 @@ impl Resources {
         let wanted = if method == Method::HEAD { Method::GET.as_str() } else { method.as_str() };
         let read = |route: &Route| {
             let (segment, second) = route.capture(path)?;
-            let call = (route.read)(Given { segment, second, query: target.query(), id_length: self.id_length });
+            let call = (route.read)(Given { segment, second, query: target.query(), id_length: self.id_length, named });
             Some(call).filter(|call| !matches!(call, Err(problem) if problem.status == StatusCode::NOT_FOUND))
         };
         if let Some(call) = self.routes().filter(|route| route.method == wanted).find_map(read) {

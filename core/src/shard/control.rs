@@ -13,10 +13,11 @@ use crate::broker::Broker;
 use crate::broker::interface::ControlRequest;
 use crate::cluster;
 use crate::cluster::probe::Probe;
-use crate::cluster::{Cluster, Start, State};
+use crate::cluster::{Cluster, Start, State, Work};
 use crate::config::NodeAddress;
 use crate::gate::{Gate, Heard};
 use crate::input::Input;
+use crate::model::catalogue::AppState;
 use crate::peer::{Order, PeerId};
 use crate::protocol::io::Io;
 use crate::telemetry::event::{Event, ExtraEvent};
@@ -194,6 +195,9 @@ impl Control {
         let now = io.cx.now;
         match request {
             ControlRequest::Propose { from, ticket, command } => self.cluster.propose(now, from, ticket, command),
+            ControlRequest::ProposeApp { from, ticket, command } => {
+                self.cluster.propose_app(now, from, ticket, &command)
+            }
             ControlRequest::Applied(shard, number) => {
                 if let Some(applied) =
                     usize::from(shard.0).checked_sub(1).and_then(|sibling| self.applied.get_mut(sibling))
@@ -240,8 +244,8 @@ impl Control {
             return true;
         }
         self.has_batch = self.is_batching;
-        if let Some(command) = (!self.is_batching).then(|| self.cluster.next_deed()).flatten() {
-            self.perform(io, command);
+        if let Some(work) = (!self.is_batching).then(|| self.cluster.next_work()).flatten() {
+            self.perform_work(io, work);
             return true;
         }
         self.has_work = false;
@@ -295,6 +299,35 @@ impl Control {
         }
     }
 
+    fn perform_work(&mut self, io: &mut Io, work: Work) {
+        match work {
+            Work::Deed(command) => self.perform(io, command),
+            Work::Apply { number, command } => {
+                let outcome = io.broker.apply_app_everywhere(&mut io.cx, number, command);
+                self.cluster.outcome(number, outcome);
+                self.on_applied(io, number);
+            }
+            Work::Restore(state, apps) => self.restore(io, *state, apps),
+            Work::Confirmed(number) => io.broker.confirm_everywhere(&mut io.cx, number),
+        }
+    }
+
+    fn restore(&mut self, io: &mut Io, state: State, apps: AppState) {
+        let (number, left, Io { cx, broker, .. }) = (state.number, state.left, &mut *io);
+        broker.restore(cx, state, apps);
+        // This comes last and has the snapshot's number, so that its acknowledgement covers everything.
+        let members = self.cluster.members().clone();
+        broker.send_order_to_siblings(cx, || Order::Members(number, Box::new(members.clone())));
+        broker.set_members(cx, members, left);
+        self.on_applied(io, number);
+    }
+
+    fn on_applied(&mut self, io: &Io, number: u64) {
+        self.cluster.set_has_revocations(io.broker.catalogue().revocations().any_active(io.broker.millis() / 1_000));
+        self.applied_here = number;
+        self.report_applied(io.cx.now);
+    }
+
     fn perform(&mut self, io: &mut Io, command: cluster::Deed) {
         use cluster::Deed;
         let (now, Io { cx, broker, .. }) = (io.cx.now, &mut *io);
@@ -303,19 +336,9 @@ impl Control {
                 let outcome = broker.apply(cx, &command);
                 broker.send_order_to_siblings(cx, || Order::Apply(number, command.clone()));
                 self.cluster.outcome(number, outcome);
-                self.applied_here = number;
-                self.report_applied(now);
+                self.on_applied(io, number);
             }
-            Deed::Restore(state) => {
-                let State { number, channels, hooks, passes, left } = *state;
-                broker.restore(cx, channels, hooks, passes);
-                // This comes last and has the snapshot's number, so that its acknowledgement covers everything.
-                let members = self.cluster.members().clone();
-                broker.send_order_to_siblings(cx, || Order::Members(number, Box::new(members.clone())));
-                broker.set_members(cx, members, left);
-                self.applied_here = number;
-                self.report_applied(now);
-            }
+            Deed::Restore(state) => self.restore(io, *state, AppState::default()),
             Deed::Settle { shard, ticket, outcome } => broker.send_order(cx, shard, Order::Settled(ticket, outcome)),
             Deed::Post { life, bytes } => {
                 if !self.gate.post(life, &bytes) {

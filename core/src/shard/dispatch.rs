@@ -181,7 +181,7 @@ impl Dispatcher<'_> {
             (request, Some(control)) => control.on_request(&mut self.io, request),
             (ControlRequest::Measure { from, ticket }, None) => operator::send_metrics(&mut self.io, from, ticket),
             // Shard 0 has no control plane if the node could not start.
-            (ControlRequest::Propose { from, ticket, .. }, None) => {
+            (ControlRequest::Propose { from, ticket, .. } | ControlRequest::ProposeApp { from, ticket, .. }, None) => {
                 self.io.broker.send_order(&mut self.io.cx, from, Order::Settled(ticket, Outcome::NoLeader));
             }
             (ControlRequest::Operate { from, ticket, .. }, None) => {

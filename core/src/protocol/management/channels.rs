@@ -9,14 +9,18 @@ use bytes::BytesMut;
 use super::{Management, Pending, too_new};
 use crate::auth::admission::TokenHash;
 use crate::base::id::{ChannelId, ConnId};
-use crate::base::time::Time;
-use crate::broker::interface::Description;
-use crate::model::catalogue::{Channel, Command, Outcome, Removal};
+use crate::broker::interface::{CreateError, Description};
+use crate::cluster::APPS_SINCE;
+use crate::model::aliases::Attributes;
+use crate::model::catalogue::{AppCommand, Channel, Command, Outcome, Removal};
+use crate::model::extras::ChannelExtras;
+use crate::model::name::ChannelName;
+use crate::model::settings::ChannelSettings;
 use crate::peer::Tally;
 use crate::protocol::io::Io;
 use crate::protocol::request::{HttpRequest, channel, check_disk, shutting_down};
 use crate::rest;
-use crate::rest::{Answer, ChannelView, CreateChannel, Problem, RETRY_AFTER};
+use crate::rest::{Answer, ChannelObject, ChannelView, Problem, RETRY_AFTER};
 use crate::transport::http1::StreamId;
 use crate::transport::session::Listing;
 use crate::wire::http::{Dated, Terms};
@@ -28,13 +32,33 @@ const ID_ATTEMPTS: u32 = 16;
 pub(super) struct NewChannel {
     id: ChannelId,
     settings: Channel,
+    attributes: Attributes,
+    /// The limit of channels in its namespace.
+    namespace_max: u64,
     token: String,
+    from: IpAddr,
     attempts: u32,
 }
 
-fn view(now: Time, id: ChannelId, settings: &Channel, count: Tally, description: &Description) -> ChannelView {
-    let idle = u64::try_from(now.since(count.active).as_millis()).unwrap_or(u64::MAX);
-    ChannelView {
+impl NewChannel {
+    /// `None` for a channel that older nodes can represent.
+    fn attributes(&self) -> Option<&Attributes> {
+        Some(&self.attributes).filter(|attributes| **attributes != Attributes::default())
+    }
+}
+
+fn object<'a>(
+    io: &Io,
+    id: ChannelId,
+    settings: &Channel,
+    attributes: Option<&'a Attributes>,
+    count: Tally,
+    description: &Description,
+) -> ChannelObject<'a> {
+    let is_stopped = count.clients > 0 && attributes.is_some_and(|attributes| attributes.name.is_some());
+    let idle =
+        if is_stopped { 0 } else { u64::try_from(io.cx.now.since(count.active).as_millis()).unwrap_or(u64::MAX) };
+    let view = ChannelView {
         id,
         pattern: settings.pattern,
         timeout_ms: settings.timeout_ms,
@@ -42,17 +66,32 @@ fn view(now: Time, id: ChannelId, settings: &Channel, count: Tally, description:
         client_limit: settings.client_limit,
         clients: count.clients,
         history: settings.history.map(|retention| (retention, description.ends.get(&id).copied())),
-    }
+    };
+    ChannelObject { view, attributes, send_buffer_max: io.cx.config.send_buffer_bytes_max }
 }
 
 /// The described channels that still exist.
-fn views<'a>(io: &'a Io, description: &'a Description) -> impl Iterator<Item = ChannelView> + 'a {
-    let (now, catalogue) = (io.cx.now, io.broker.catalogue());
-    description
-        .channels
-        .iter()
-        .zip(&description.counts)
-        .filter_map(move |(id, count)| Some(view(now, *id, &catalogue.get(*id)?.channel, *count, description)))
+fn objects<'a>(io: &'a Io, description: &'a Description) -> impl Iterator<Item = ChannelObject<'a>> + 'a {
+    let catalogue = io.broker.catalogue();
+    description.channels.iter().zip(&description.counts).filter_map(move |(id, count)| {
+        Some(object(io, *id, &catalogue.get(*id)?.channel, catalogue.attributes(*id), *count, description))
+    })
+}
+
+/// Checks that the channel with this id has the settings of `new`.
+fn check_same_settings(io: &Io, id: ChannelId, new: &NewChannel) -> Result<(), Problem> {
+    let settings = |channel: &Channel, mut extras: ChannelExtras| {
+        extras.send_buffer = Some(extras.send_buffer_bytes(io.cx.config.send_buffer_bytes_max));
+        ChannelSettings::of(channel, extras)
+    };
+    let existing = settings(channel(io.broker, id)?, io.broker.catalogue().extras(id));
+    match existing.differences(&settings(&new.settings, new.attributes.extras)).join(", ") {
+        fields if fields.is_empty() => Ok(()),
+        fields => {
+            let detail = format!("The channel exists with other settings: {fields}. Delete it first to change them.");
+            Err(Problem::new(StatusCode::CONFLICT, detail).coded("settings-differ"))
+        }
+    }
 }
 
 /// Frames part of a list for its response.
@@ -65,27 +104,80 @@ fn chunk(listing: &Listing, into: &mut BytesMut, write: impl FnOnce(&mut BytesMu
 }
 
 impl Management {
+    /// `PUT /channels/{name}`.
+    pub(in crate::protocol) fn put(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        name: ChannelName,
+    ) -> Result<(), Problem> {
+        let given = rest::put_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
+        let namespace = io.broker.namespaces().get(name.namespace());
+        let settings = given.complete(namespace.map(|namespace| &namespace.settings)).map_err(Problem::bad_request)?;
+        self.create(io, request, settings, Some(name))
+    }
+
     pub(in crate::protocol) fn create(
         &mut self,
         io: &mut Io,
         request: &HttpRequest,
-        wanted: &CreateChannel,
+        wanted: ChannelSettings,
+        name: Option<ChannelName>,
     ) -> Result<(), Problem> {
         if io.cx.is_draining() {
             return Err(shutting_down());
         }
         check_disk(io.broker)?;
         let token = io.cx.env.random.hex(io.cx.config.token_length);
-        let CreateChannel { pattern, client_limit, timeout_ms, history, .. } = *wanted;
-        let settings = Channel { pattern, client_limit, timeout_ms, token: TokenHash::of(&token), history };
-        let new = NewChannel { id: random_id(io), settings, token, attempts: 1 };
-        self.propose_channel(io, request.stream, new, Some(request.from));
+        let namespace = name.as_ref().and_then(|name| io.broker.namespaces().get(name.namespace()));
+        let new = NewChannel {
+            namespace_max: namespace.map_or(u64::MAX, |namespace| namespace.max_channels),
+            id: random_id(io),
+            settings: wanted.channel(TokenHash::of(&token)),
+            attributes: Attributes { name, extras: wanted.extras },
+            token,
+            from: request.from,
+            attempts: 1,
+        };
+        self.propose_channel(io, request.stream, new);
         Ok(())
     }
 
-    fn propose_channel(&mut self, io: &mut Io, stream: StreamId, new: NewChannel, from: Option<IpAddr>) {
-        let command = Command::Create { id: new.id, channel: new.settings.clone() };
-        io.broker.propose(&mut io.cx, self.wait(stream, Pending::Create(new)), command, from);
+    /// Proposes a channel, unless its name is in use.
+    fn propose_channel(&mut self, io: &mut Io, stream: StreamId, new: NewChannel) {
+        let catalogue = io.broker.catalogue();
+        if let Some(name) = new.attributes.name.clone()
+            && let Some(id) = catalogue.find(name.as_str())
+        {
+            let from = new.from;
+            return match check_same_settings(io, id, &new) {
+                _ if !catalogue.is_confirmed(id) => {
+                    io.broker.create_on_use(&mut io.cx, self.wait(stream, Pending::Existing(new)), &name, from)
+                }
+                Ok(()) => io.broker.describe(&mut io.cx, self.wait(stream, Pending::Get), id),
+                Err(problem) => io.respond(stream, Err(problem)),
+            };
+        }
+        if new.attempts > ID_ATTEMPTS {
+            return io.respond(stream, Err(CreateError::NoFreeId.into()));
+        }
+        let (id, channel, namespace_max) = (new.id, new.settings.clone(), new.namespace_max);
+        let (attributes, from) = (new.attributes().cloned(), Some(new.from).filter(|_| new.attempts == 1));
+        let tag = self.wait(stream, Pending::Create(new));
+        match attributes {
+            Some(attributes) => io.broker.propose_app(
+                &mut io.cx,
+                tag,
+                AppCommand::Create { id, channel, attributes, namespace_max },
+                from,
+            ),
+            None => io.broker.propose(&mut io.cx, tag, Command::Create { id, channel }, from),
+        }
+    }
+
+    pub(super) fn retry_channel(&mut self, io: &mut Io, stream: StreamId, new: NewChannel) {
+        let new = NewChannel { id: random_id(io), attempts: new.attempts + 1, ..new };
+        self.propose_channel(io, stream, new);
     }
 
     pub(super) fn on_created(&mut self, io: &mut Io, stream: StreamId, new: NewChannel, outcome: Outcome) {
@@ -98,18 +190,14 @@ impl Management {
                 let id = new.id;
                 return io.broker.describe_new(&mut io.cx, self.wait(stream, Pending::Created(new)), id);
             }
-            Outcome::Taken if new.attempts < ID_ATTEMPTS => {
-                let new = NewChannel { id: random_id(io), attempts: new.attempts + 1, ..new };
-                return self.propose_channel(io, stream, new, None);
-            }
-            Outcome::Taken => {
-                Problem::unavailable("Almost all channel ids are in use. Increase WRS_ID_LENGTH.", RETRY_AFTER)
-            }
-            Outcome::TooOften => Problem::too_many(
-                "This address is creating channels too fast (WRS_MAX_CREATE_RATE). Retry later.",
-                RETRY_AFTER,
+            Outcome::Taken => return self.retry_channel(io, stream, new),
+            Outcome::TooOften => CreateError::TooOften.into(),
+            Outcome::TooNew => too_new(
+                io.broker,
+                new.attributes().map_or(new.settings.since(), |_| APPS_SINCE),
+                "this kind of channel",
             ),
-            Outcome::TooNew => too_new(io.broker, new.settings.since(), "this kind of channel"),
+            _ if new.attributes.name.is_some() => CreateError::full(io.broker.catalogue(), io.cx.config).into(),
             _ => Problem::unavailable("Too many channels (WRS_MAX_CHANNELS). Delete unused ones.", RETRY_AFTER),
         };
         io.respond(stream, Err(problem));
@@ -162,18 +250,19 @@ impl Management {
     pub(super) fn on_described(&mut self, io: &mut Io, stream: StreamId, pending: Pending, description: &Description) {
         match pending {
             Pending::Created(new) => {
-                let view = view(io.cx.now, new.id, &new.settings, Tally { clients: 0, active: io.cx.now }, description);
-                io.respond(stream, Ok(Answer::created(&view, &new.token, self.rendering)));
+                let count = Tally { clients: 0, active: io.cx.now };
+                let object = object(io, new.id, &new.settings, new.attributes(), count, description);
+                io.respond(stream, Ok(object.response(Some(&new.token), self.rendering)));
             }
             Pending::Get => {
-                let response = views(io, description).next().map(|view| Answer::channel(&view, self.rendering));
+                let response = objects(io, description).next().map(|object| object.response(None, self.rendering));
                 io.respond(stream, response.ok_or_else(Problem::no_channel));
             }
             Pending::Found => {
                 let mut body = BytesMut::new();
                 rest::put_list_begin(&mut body);
-                for (index, view) in views(io, description).enumerate() {
-                    rest::put_list_channel(&mut body, index == 0, &view, self.rendering);
+                for (index, object) in objects(io, description).enumerate() {
+                    object.put_list_item(&mut body, index == 0, self.rendering);
                 }
                 rest::put_list_end(&mut body);
                 io.respond(stream, Ok(Answer::json(StatusCode::OK, body)));
@@ -182,9 +271,9 @@ impl Management {
                 let Some(mut listing) = io.transport.list(stream.conn()) else { return };
                 let (mut bytes, mut first) = (BytesMut::new(), listing.first);
                 chunk(&listing, &mut bytes, |part| {
-                    views(io, description).for_each(|view| {
-                        rest::put_list_channel(part, std::mem::take(&mut first), &view, self.rendering)
-                    });
+                    for object in objects(io, description) {
+                        object.put_list_item(part, std::mem::take(&mut first), self.rendering);
+                    }
                 });
                 listing.left = listing.left.saturating_sub(description.channels.len() as u64);
                 (listing.first, listing.after) = (first, description.channels.last().copied().or(listing.after));

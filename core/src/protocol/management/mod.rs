@@ -4,6 +4,7 @@
 
 mod channels;
 mod cluster;
+mod revocations;
 mod search;
 mod tokens;
 
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use ::http::StatusCode;
 
 use super::adapter::{Adapter, NodeEvent};
-use super::io::Io;
+use super::io::{AdapterTimer, Io};
 use super::request::{change_unconfirmed, check_disk, shutting_down};
 use crate::auth::tokens::{Pass, PassId};
 use crate::base::id::ChannelId;
@@ -26,6 +27,7 @@ use crate::telemetry::metrics::CONTENT_TYPE;
 use crate::transport::http1::StreamId;
 use channels::NewChannel;
 use cluster::ClusterQuery;
+use revocations::Revoking;
 use search::Search;
 
 pub(super) const ID: AdapterId = AdapterId(4);
@@ -36,6 +38,8 @@ enum Pending {
     Create(NewChannel),
     /// The channel exists, and the end of its history is being looked up.
     Created(NewChannel),
+    /// Another request has created the name, and its confirmation is awaited.
+    Existing(NewChannel),
     Get,
     /// The next chunk of a list.
     List,
@@ -51,6 +55,10 @@ enum Pending {
         secret: String,
     },
     RevokeToken(PassId),
+    Revoke(Revoking),
+    /// The revocation is applied, and its second has not started yet.
+    Revoked(Revoking),
+    LiftRevocation,
     Cluster(ClusterQuery),
     Metrics,
 }
@@ -95,6 +103,8 @@ impl Management {
             (_, Outcome::NoLeader) => return self.refuse_change(io, stream),
             (_, Outcome::Unknown) => Err(change_unconfirmed()),
             (Pending::Create(new), _) => return self.on_created(io, stream, new, outcome),
+            (Pending::Revoke(revoking), _) => return self.on_revoked(io, stream, revoking, outcome),
+            (Pending::LiftRevocation, _) => revocations::lifted(io, outcome),
             (Pending::Delete, Outcome::Deleted) => Ok(Answer::message("Success: the channel was deleted.")),
             (Pending::Delete, _) => Err(Problem::no_channel()),
             (Pending::Reset, _) => Ok(Answer::message("Success: every channel was deleted.")),
@@ -127,6 +137,8 @@ impl Adapter for Management {
         let Some((stream, pending)) = self.pending.remove(&key) else { return };
         match (notification, pending) {
             (Notification::Changed(outcome), pending) => self.on_changed(io, stream, pending, outcome),
+            (Notification::Created(Ok(_)), Pending::Existing(new)) => self.retry_channel(io, stream, new),
+            (Notification::Created(Err(error)), _) => io.respond(stream, Err(error.into())),
             (Notification::Described(description), pending) => self.on_described(io, stream, pending, &description),
             (Notification::Operated(result), Pending::Cluster(query @ ClusterQuery::Readiness)) => {
                 io.respond_unrecorded(stream, query.response(result))
@@ -145,6 +157,14 @@ impl Adapter for Management {
         self.continue_search(io, key)
     }
 
+    fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {
+        if let AdapterTimer::Client(key) = timer
+            && let Some((stream, Pending::Revoked(revoking))) = self.pending.remove(&key)
+        {
+            io.respond(stream, Ok(revoking.response()));
+        }
+    }
+
     fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
         // A list that has begun breaks off with its connection, because ending it would claim that it is complete (RFC 9112 section 8).
         let is_due = |_: &Key, (_, pending): &mut (StreamId, Pending)| !matches!(pending, Pending::List);
@@ -153,18 +173,27 @@ impl Adapter for Management {
         }
         for (_, (stream, pending)) in self.pending.extract_if(.., is_due) {
             let problem = match pending {
+                Pending::Revoked(revoking) => {
+                    io.respond(stream, Ok(revoking.response()));
+                    continue;
+                }
                 Pending::Create(_)
                 | Pending::Delete
                 | Pending::Reset
                 | Pending::CreateToken { .. }
                 | Pending::RevokeToken(_)
+                | Pending::Revoke(_)
+                | Pending::LiftRevocation
                 | Pending::Cluster(ClusterQuery::Operation) => Problem::new(
                     StatusCode::GATEWAY_TIMEOUT,
                     "The node is shutting down. Check whether the change was applied before you retry.",
                 ),
-                Pending::Created(_) | Pending::Get | Pending::List | Pending::Cluster(_) | Pending::Metrics => {
-                    shutting_down()
-                }
+                Pending::Created(_)
+                | Pending::Existing(_)
+                | Pending::Get
+                | Pending::List
+                | Pending::Cluster(_)
+                | Pending::Metrics => shutting_down(),
                 Pending::Search(_) | Pending::Found => shutting_down(),
             };
             io.respond(stream, Err(problem));

@@ -1,0 +1,70 @@
+//! Proposes and applies [`AppCommand`]s, and reports when every live node has applied a named channel's creation.
+
+use super::app_codec::{self, Origin};
+use super::codec::APPS_SINCE;
+use super::work::Work;
+use super::{Cluster, State};
+use crate::base::id::ShardId;
+use crate::base::time::Time;
+use crate::model::catalogue::{AppCommand, AppState, Outcome};
+use crate::peer::Ticket;
+
+/// What the control plane knows about names and revocations.
+#[derive(Debug, Default)]
+pub(super) struct Apps {
+    /// The number of the last change that may have added a name.
+    last_creation: u64,
+    /// The number in the last [`Work::Confirmed`].
+    confirmed: u64,
+    has_revocations: bool,
+}
+
+impl Cluster {
+    /// Like [`Cluster::propose`].
+    pub(crate) fn propose_app(&mut self, now: Time, from: ShardId, ticket: Ticket, command: &AppCommand) {
+        let asker = (from, ticket);
+        let Some(seq) = self.number_proposal(now, asker) else { return };
+        match self.version() >= APPS_SINCE {
+            true => self.changes.add(now, seq, asker, app_codec::encode_entry((self.me.life, seq), command)),
+            false => self.changes.tell(asker, Outcome::TooNew),
+        }
+    }
+
+    /// Applies the log entry at `index`, unless it is a repetition or its proposer is no longer live.
+    pub(super) fn apply_app_entry(&mut self, index: u64, (life, seq): Origin, command: AppCommand) {
+        if !self.reads_log(APPS_SINCE) || self.members.node_of(life).is_none() || !self.changes.is_new(life, seq) {
+            return;
+        }
+        if life == self.me.life {
+            self.changes.applied(self.now, seq, index);
+        }
+        self.handed = index;
+        let number = self.base + index;
+        if matches!(command, AppCommand::Create { .. }) {
+            self.apps.last_creation = number;
+        }
+        self.deeds.push(Work::Apply { number, command });
+    }
+
+    pub(super) fn restore_with_apps(&mut self, state: Box<State>, apps: AppState) {
+        self.apps.last_creation = state.number;
+        self.deeds.push(Work::Restore(state, apps));
+    }
+
+    pub(super) fn report_confirmed(&mut self) {
+        let confirmed = self.base + self.changes.applied_everywhere().min(self.handed);
+        if self.apps.confirmed < self.apps.last_creation.min(confirmed) {
+            self.apps.confirmed = confirmed;
+            self.deeds.push(Work::Confirmed(confirmed));
+        }
+    }
+
+    pub(crate) fn set_has_revocations(&mut self, has_revocations: bool) {
+        self.apps.has_revocations = has_revocations;
+    }
+
+    /// What this node would lose by joining another cluster: its channels, and its revocations counted as one.
+    pub(super) fn data_count(&self) -> u64 {
+        self.channels + u64::from(self.apps.has_revocations)
+    }
+}

@@ -1,0 +1,113 @@
+//! Requests to a channel name that is absent or unconfirmed. Their rights are checked first, and they may create the channel.
+
+use super::io::Io;
+use super::parked::ParkedRequests;
+use super::request::{HttpRequest, authenticate, authorize, require_api_token, shutting_down};
+use crate::access::Access;
+use crate::auth::admission::Credentials;
+use crate::auth::grant::{Denied, Intent};
+use crate::base::id::ChannelId;
+use crate::broker::Broker;
+use crate::broker::interface::CreateError;
+use crate::model::name::{ChannelName, ChannelRef};
+use crate::rest::{Answer, Call, Posted, Problem, RETRY_AFTER};
+use crate::wire::http::RequestHead;
+
+impl From<CreateError> for Problem {
+    fn from(error: CreateError) -> Self {
+        let unavailable = |detail: &'static str| Problem::unavailable(detail, RETRY_AFTER);
+        match error {
+            CreateError::NoChannel => Denied::NoNamedChannel.into(),
+            CreateError::NamespaceFull => {
+                unavailable("The namespace has too many channels (\"maxChannels\" in WRS_NAMESPACES).")
+                    .coded("too-many-channels")
+            }
+            CreateError::CatalogueFull => {
+                unavailable("Too many channels (WRS_MAX_CHANNELS). Delete unused ones.").coded("too-many-channels")
+            }
+            CreateError::TooOften => Problem::too_many(
+                "This address is creating channels too fast (WRS_MAX_CREATE_RATE). Retry later.",
+                RETRY_AFTER,
+            ),
+            CreateError::NoFreeId => unavailable("Almost all channel ids are in use. Increase WRS_ID_LENGTH."),
+            CreateError::TooNew => unavailable(
+                "A node of the cluster runs an older version and does not support named channels. Retry after all nodes \
+                 have been upgraded.",
+            ),
+            CreateError::Unavailable => unavailable("The cluster did not confirm the channel's creation. Retry later."),
+        }
+    }
+}
+
+/// Checks that a request may publish to the channel with this id, or to the one with an `unresolved` name.
+pub(super) fn check_publisher(
+    broker: &Broker,
+    head: &RequestHead,
+    id: ChannelId,
+    unresolved: Option<&ChannelName>,
+) -> Result<(), Problem> {
+    match unresolved {
+        Some(name) => {
+            Ok(broker.check_name(name, &Credentials::of(head.target.query(), &head.headers), Intent::Publish)?)
+        }
+        None => authorize(broker, head, id, Intent::Publish).map(drop),
+    }
+}
+
+/// Returns `None` if the request is parked until the channel can be used.
+pub(super) fn serve(
+    io: &mut Io,
+    parked: &mut ParkedRequests,
+    request: &HttpRequest,
+    call: &Call,
+    name: ChannelName,
+) -> Result<Option<Answer>, Problem> {
+    let (intent, creates) = match call {
+        Call::Connect(_) => (Some(Intent::Connect), true),
+        Call::Read(_) | Call::Events(_) | Call::Stream(_) => (Some(Intent::Subscribe), true),
+        Call::Post(_) | Call::Ask(_) => (Some(Intent::Publish), true),
+        Call::GetChannel(_) => (Some(Intent::Connect), false),
+        // Only `WRS_AUTH_RESOURCES` guards a deletion.
+        Call::DeleteChannel(_) | Call::BrowserDelete(_) => (None, false),
+        // Management also accepts the API token in the body.
+        _ if require_api_token(io.cx.config, request).is_ok() => (None, false),
+        _ => (Some(Intent::Manage), false),
+    };
+    if let Some(intent) = intent {
+        let principal = authenticate(io, request.head)?;
+        let access = io.broker.authorize_as(&principal, &ChannelRef::Name(name.clone()), intent)?;
+        debug_assert!(matches!(access, Access::Create(_)), "{name} is neither absent nor unconfirmed");
+    }
+    // A request that would be refused anyway creates nothing.
+    match call {
+        Call::Connect(_) => request.upgrade(io.cx.config).and_then(|_| request.check_new_client(&io.cx))?,
+        Call::Events(_) | Call::Stream(_) => request.check_new_client(&io.cx)?,
+        Call::Post(_) => {
+            request.message_meta(io, None)?;
+            Posted::read(&request.head.headers, request.body.clone())?;
+            if io.broker.is_publish_dropped(&name) {
+                return Ok(Some(Answer::receipt(None, 0)));
+            }
+        }
+        _ => {}
+    }
+    wait(io, parked, request, &name, creates && !request.is_head()).map(|()| None)
+}
+
+/// Parks an authorized request until the channel is confirmed. An absent channel is created only if `creates` is set.
+pub(super) fn wait(
+    io: &mut Io,
+    parked: &mut ParkedRequests,
+    request: &HttpRequest,
+    name: &ChannelName,
+    creates: bool,
+) -> Result<(), Problem> {
+    match io.broker.catalogue().find(name.as_str()) {
+        None if !creates => return Err(Denied::NoNamedChannel.into()),
+        None if io.cx.is_draining() => return Err(shutting_down()),
+        _ => {}
+    }
+    let tag = parked.park(io, request.stream, request.head, request.body)?;
+    io.broker.create_on_use(&mut io.cx, tag, name, request.from);
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! `/revocations`: the users whose JWTs are refused.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{ID, Management, Pending, too_new};
+use crate::base::time::Time;
+use crate::cluster::APPS_SINCE;
+use crate::model::catalogue::{AppCommand, Outcome};
+use crate::model::revocations::{FOREVER, REVOCATIONS_MAX, Revocation};
+use crate::protocol::io::{AdapterTimer, Io};
+use crate::protocol::request::{HttpRequest, check_disk};
+use crate::rest::operator::row_limit;
+use crate::rest::revocations::{RevocationCall, RevocationList, RevocationRow, RevokeUser, lifted_user};
+use crate::rest::{Answer, Problem, RETRY_AFTER, check_content_type};
+use crate::transport::http1::StreamId;
+
+/// A revocation that awaits its response.
+#[derive(Debug)]
+pub(super) struct Revoking {
+    user: Arc<str>,
+    not_before: u64,
+    /// When the next whole second starts. A token that is issued after the response is then valid.
+    respond_at: Time,
+}
+
+impl Revoking {
+    pub(super) fn response(&self) -> Answer {
+        let row = RevocationRow { user: &self.user, not_before: self.not_before };
+        Answer::data("Success: the user's tokens were revoked.", &row)
+    }
+}
+
+fn not_revoked() -> Problem {
+    Problem::not_found("This user has no revocation.")
+}
+
+fn list(io: &Io, request: &HttpRequest) -> Result<Answer, Problem> {
+    let (limit, after) = (row_limit(request.query())?, request.query().first("after"));
+    let now = io.broker.millis() / 1_000;
+    let mut rows = io
+        .broker
+        .catalogue()
+        .revocations()
+        .range(after.as_deref())
+        .filter(|(_, revocation)| revocation.expires > now)
+        .map(|(user, revocation)| RevocationRow { user, not_before: revocation.not_before });
+    let data: Vec<_> = rows.by_ref().take(limit).collect();
+    let next = rows.next().and(data.last()).map(|row| row.user);
+    Ok(Answer::document(&RevocationList { message: "Success: the revocations.", data, next }))
+}
+
+impl Management {
+    /// The caller has checked the API token, and that the node serves.
+    pub(in crate::protocol) fn revocations(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        call: RevocationCall,
+    ) -> Result<Option<Answer>, Problem> {
+        let (pending, command) = match call {
+            RevocationCall::List => return list(io, request).map(Some),
+            RevocationCall::Revoke => revoke(io, request)?,
+            RevocationCall::Lift => {
+                (Pending::LiftRevocation, AppCommand::LiftRevocation { user: lifted_user(request.query())? })
+            }
+        };
+        check_disk(io.broker)?;
+        io.broker.propose_app(&mut io.cx, self.wait(request.stream, pending), command, None);
+        Ok(None)
+    }
+
+    pub(super) fn on_revoked(&mut self, io: &mut Io, stream: StreamId, mut revoking: Revoking, outcome: Outcome) {
+        let problem = match outcome {
+            Outcome::Noted => {
+                let stored = io.broker.catalogue().not_before(&revoking.user);
+                revoking.not_before = stored.unwrap_or(0).max(revoking.not_before);
+                let at = revoking.respond_at.max(io.cx.now);
+                let key = self.wait(stream, Pending::Revoked(revoking)).key;
+                return io.set_timer(&mut None, ID, AdapterTimer::Client(key), Some(at));
+            }
+            Outcome::TooNew => too_new(io.broker, APPS_SINCE, "revocations"),
+            _ => Problem::unavailable(
+                format!("The limit of {REVOCATIONS_MAX} revocations is reached. Lift some, or wait until they expire."),
+                RETRY_AFTER,
+            )
+            .coded("too-many-revocations"),
+        };
+        io.respond(stream, Err(problem));
+    }
+}
+
+fn revoke(io: &Io, request: &HttpRequest) -> Result<(Pending, AppCommand), Problem> {
+    check_content_type(&request.head.headers)?;
+    let RevokeUser { user, ban } = RevokeUser::read(request.body)?;
+    let millis = io.broker.millis();
+    if millis == 0 {
+        return Err(Problem::unavailable("This node has no wall-clock time, so it cannot revoke tokens.", RETRY_AFTER));
+    }
+    let at = millis / 1_000;
+    let not_before = (at + 1).saturating_add(ban).min(FOREVER);
+    let revocation = Revocation { not_before, expires: not_before.saturating_add(io.broker.token_lifetime_max()) };
+    let respond_at = io.cx.now + Duration::from_millis(1_000 - millis % 1_000);
+    let revoking = Revoking { user: Arc::clone(&user), not_before, respond_at };
+    Ok((Pending::Revoke(revoking), AppCommand::RevokeUser { user, revocation, at }))
+}
+
+pub(super) fn lifted(io: &Io, outcome: Outcome) -> Result<Answer, Problem> {
+    match outcome {
+        Outcome::Noted => Ok(Answer::message("Success: the revocation was lifted.")),
+        Outcome::TooNew => Err(too_new(io.broker, APPS_SINCE, "revocations")),
+        _ => Err(not_revoked()),
+    }
+}

@@ -1,0 +1,99 @@
+//! HTTP requests that wait for the broker and are then routed again from the start.
+//!
+//! A connection has at most one. Whatever a request waits for must end with a notification within a limited time.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::io::Io;
+use crate::base::id::ConnId;
+use crate::broker::interface::{AdapterId, Key, Tag};
+use crate::client_memory::Charge;
+use crate::rest::{Problem, RETRY_AFTER};
+use crate::transport::http1::StreamId;
+use crate::transport::session::Request;
+use crate::wire::http::RequestHead;
+
+/// Marks the notifications for parked requests. It is not in the adapter table.
+pub(super) const ID: AdapterId = AdapterId(u8::MAX);
+
+/// How often one request may wait: for keys, for its channel, and again if that expires at once.
+const WAITS_MAX: u32 = 4;
+
+pub(super) struct ParkedRequest {
+    pub(super) stream: StreamId,
+    /// With its body decoded.
+    pub(super) request: Request<RequestHead>,
+    /// Why it must fail instead of being routed.
+    pub(super) failure: Option<Problem>,
+    waits: u32,
+    _charge: Charge,
+}
+
+#[derive(Default)]
+pub(super) struct ParkedRequests {
+    requests: BTreeMap<Key, ParkedRequest>,
+    by_conn: BTreeMap<ConnId, Key>,
+    last_key: u64,
+    /// The request that is being routed again, and how often it has waited.
+    resumed: Option<(ConnId, u32)>,
+}
+
+impl ParkedRequests {
+    /// Returns the tag for the notification that ends the wait.
+    pub(super) fn park(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        head: &RequestHead,
+        body: &Bytes,
+    ) -> Result<Tag, Problem> {
+        let waits = self.resumed.filter(|(conn, _)| *conn == stream.conn()).map_or(0, |(_, waits)| waits);
+        if waits >= WAITS_MAX {
+            let detail = "The channel was deleted again before it could be used. Retry, or increase its timeout.";
+            return Err(Problem::unavailable(detail, RETRY_AFTER));
+        }
+        let bytes = size_of::<ParkedRequest>() + head.size + body.len();
+        let charge = io.cx.env.memory.try_charge(bytes).map_err(|_| io.memory_exhausted())?;
+        let request = Request { head: head.clone(), body: Ok(body.clone()) };
+        self.last_key += 1;
+        let key = Key(self.last_key);
+        self.requests.insert(key, ParkedRequest { stream, request, failure: None, waits: waits + 1, _charge: charge });
+        let previous = self.by_conn.insert(stream.conn(), key);
+        debug_assert!(previous.is_none(), "a connection has two parked requests");
+        Ok(Tag { adapter: ID, key })
+    }
+
+    pub(super) fn fail(&mut self, key: Key, problem: Problem) {
+        if let Some(parked) = self.requests.get_mut(&key) {
+            parked.failure = Some(problem);
+        }
+    }
+
+    pub(super) fn first(&self) -> Option<Key> {
+        self.requests.keys().next().copied()
+    }
+
+    /// Takes a request to route it again. Call [`ParkedRequests::end_resume`] afterwards.
+    pub(super) fn resume(&mut self, key: Key) -> Option<ParkedRequest> {
+        let parked = self.requests.remove(&key)?;
+        self.by_conn.remove(&parked.stream.conn());
+        self.resumed = Some((parked.stream.conn(), parked.waits));
+        Some(parked)
+    }
+
+    pub(super) fn end_resume(&mut self) {
+        self.resumed = None;
+    }
+
+    /// Drops the request of a connection that is gone.
+    #[inline]
+    pub(super) fn forget(&mut self, conn: ConnId) {
+        if !self.by_conn.is_empty()
+            && let Some(key) = self.by_conn.remove(&conn)
+        {
+            self.requests.remove(&key);
+        }
+    }
+}
