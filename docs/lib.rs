@@ -78,6 +78,7 @@ pub static SECTIONS: &[Section] = &[
             page!("cluster", starts_server: true),
             page!("cluster-operations"),
             page!("monitoring"),
+            page!("console"),
             page!("proxies", starts_server: true),
             page!("service", starts_server: true),
             page!("container", starts_server: true),
