@@ -22,6 +22,7 @@ mod tasks;
 // The adapters.
 mod lines;
 mod management;
+mod multiplex;
 mod operations;
 mod poll;
 mod publish;
@@ -56,6 +57,7 @@ use clients::{ClientDetails, Directory, ScanPosition};
 use io::{Io, Timer};
 use lines::Lines;
 use management::Management;
+use multiplex::Multiplex;
 use operations::Operations;
 use parked::ParkedRequests;
 use poll::Polls;
@@ -80,6 +82,7 @@ pub(crate) struct Adapters {
     webhooks: WebhookApi,
     pusher: Pusher,
     lines: Lines,
+    multiplex: Multiplex,
     parked: ParkedRequests,
     resources: Resources,
     pages: Arc<Pages>,
@@ -97,6 +100,7 @@ impl Adapters {
             webhooks: WebhookApi::default(),
             pusher: Pusher::new(config),
             lines: Lines::default(),
+            multiplex: Multiplex::new(),
             parked: ParkedRequests::default(),
             resources: Resources::of(config),
             pages,
@@ -114,6 +118,7 @@ impl Adapters {
 
     pub(crate) fn configure(&mut self, options: &Options) {
         self.lines = Lines::new(options.listeners());
+        self.multiplex.configure(options);
     }
 
     /// The adapter table. Ids are consecutive from 0.
@@ -127,6 +132,7 @@ impl Adapters {
             webhooks::ID => &mut self.webhooks,
             pusher::ID => &mut self.pusher,
             lines::ID => &mut self.lines,
+            multiplex::ID => &mut self.multiplex,
             _ => return None,
         })
     }

@@ -366,6 +366,8 @@ impl Adapters {
             OperatorRoute::Pusher(call) => {
                 check_operator(io, &request).and_then(|()| self.pusher.inspect(io, &request, call))
             }
+            OperatorRoute::Multiplexed(_) if !io.broker.is_serving(io.cx.now) => Err(not_serving(io.broker)),
+            OperatorRoute::Multiplexed(format) => self.multiplex.connect(io, &request, format),
             OperatorRoute::Revocations(call) => {
                 check_operator(io, &request).and_then(|()| self.management.revocations(io, &request, call))
             }

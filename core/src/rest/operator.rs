@@ -65,13 +65,31 @@ pub(crate) enum OperatorRoute<'p> {
     Operation(OperatorCall),
     Pusher(PusherInspection<'p>),
     Revocations(RevocationCall),
+    Multiplexed(Multiplexed),
+}
+
+/// The routes for many channels on one connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Multiplexed {
+    /// `GET /connect`.
+    WebSocket,
+    /// `GET /events`.
+    Events,
+    /// `GET /stream`.
+    Ndjson,
 }
 
 impl<'p> OperatorRoute<'p> {
     /// See [`OperatorCall::parse`].
     pub(crate) fn parse(method: &Method, path: &'p str) -> Option<Result<Self, Allow>> {
-        match PusherInspection::parse(path) {
-            Some(call) if matches!(*method, Method::GET | Method::HEAD) => Some(Ok(OperatorRoute::Pusher(call))),
+        let read_only = match path {
+            "/connect" => Some(OperatorRoute::Multiplexed(Multiplexed::WebSocket)),
+            "/events" => Some(OperatorRoute::Multiplexed(Multiplexed::Events)),
+            "/stream" => Some(OperatorRoute::Multiplexed(Multiplexed::Ndjson)),
+            _ => PusherInspection::parse(path).map(OperatorRoute::Pusher),
+        };
+        match read_only {
+            Some(route) if matches!(*method, Method::GET | Method::HEAD) => Some(Ok(route)),
             Some(_) => Some(Err(Allow::default().with("GET"))),
             None if path == "/revocations" => Some(RevocationCall::of(method).map(OperatorRoute::Revocations)),
             None => Some(OperatorCall::parse(method, path)?.map(OperatorRoute::Operation)),

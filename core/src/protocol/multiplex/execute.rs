@@ -1,0 +1,198 @@
+//! Starts the operations of a connection in their order, and completes them when the broker responds.
+
+use std::time::Duration;
+
+use ::http::{Method, StatusCode};
+
+use super::operation::{ChannelAction, ChannelOperation, Operation, Reply};
+use super::session::{Session, Stage};
+use crate::access::Access;
+use crate::auth::grant::{Denied, Intent};
+use crate::base::allowance::is_overdue;
+use crate::base::id::ChannelId;
+use crate::broker::interface::{Key, Notification, Rejection};
+use crate::model::name::{ChannelName, ChannelRef};
+use crate::protocol::request::shutting_down;
+use crate::protocol::routing::not_serving;
+use crate::rest::json_message::malformed;
+use crate::rest::{self, Problem};
+
+/// How long a publish, the creation of a channel or the loading of keys may take.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What has become of an operation that did not fail.
+pub(super) enum Started {
+    Done,
+    /// Its channel must be created first.
+    Absent(ChannelName),
+}
+
+impl Session<'_, '_> {
+    pub(super) fn submit(&mut self, operation: Operation) {
+        match operation {
+            Operation::Channel(operation) => self.submit_on_channel(operation),
+            Operation::Token(id, token) => self.set_token(id, token, true),
+            Operation::Ping(id) => self.send_ok(&id),
+        }
+    }
+
+    pub(super) fn submit_on_channel(&mut self, mut operation: ChannelOperation) {
+        // Operations by name and by id must keep their order.
+        if let ChannelRef::Id(id) = operation.channel
+            && let Some(name) = self.io.broker.catalogue().name_of(id)
+        {
+            operation.channel = ChannelRef::Name(name.clone());
+        }
+        if self.client.queue.as_ref().and_then(|queue| queue.blocker(&operation.channel)).is_none() {
+            return self.start(operation, true);
+        }
+        match self.charge(&operation) {
+            Ok(()) => self.queue().push(operation),
+            Err(problem) => self.fail_on(&operation.reply, &operation.channel, problem),
+        }
+    }
+
+    fn charge(&mut self, operation: &ChannelOperation) -> Result<(), Problem> {
+        self.queue().charge(operation).map_err(|_| self.io.memory_exhausted())
+    }
+
+    fn start(&mut self, mut operation: ChannelOperation, may_create: bool) {
+        let started = match &operation.action {
+            ChannelAction::Subscribe(options) => {
+                let options = *options;
+                self.subscribe(&mut operation, options)
+            }
+            ChannelAction::Unsubscribe => Ok(self.unsubscribe(&operation)),
+            ChannelAction::Publish(_) => self.publish(&mut operation),
+        };
+        let problem = match started {
+            Ok(Started::Done) => return,
+            Ok(Started::Absent(name)) if may_create => match self.charge(&operation) {
+                Ok(()) => {
+                    let tag = self.new_tag();
+                    self.io.broker.create_on_use(&mut self.io.cx, tag, &name, self.client.info.from);
+                    return self.begin_request(tag.key, Stage::Creating(operation), true, REQUEST_TIMEOUT);
+                }
+                Err(problem) => problem,
+            },
+            Ok(Started::Absent(_)) => Problem::no_channel(),
+            Err(problem) => problem,
+        };
+        self.fail_on(&operation.reply, &operation.channel, problem);
+    }
+
+    /// Applies the checks of the single-channel request `{method} /channels/{channel}{resource}` that do not depend on tokens.
+    pub(super) fn check(&mut self, channel: &ChannelRef, method: &Method, resource: &str) -> Result<(), Problem> {
+        if !self.client.principal.has_api_token()
+            && rest::is_guarded(self.io.cx.config, self.io.broker.catalogue(), method, channel, resource)
+        {
+            return Err(Problem::unauthorized("This channel requires the API token (WRS_AUTH_RESOURCES)."));
+        }
+        if self.io.cx.is_draining() {
+            return Err(shutting_down());
+        }
+        if self.io.broker.is_serving(self.io.cx.now) { Ok(()) } else { Err(not_serving(self.io.broker)) }
+    }
+
+    /// Checks an operation's own channel token, or else the credentials of the connection.
+    pub(super) fn authorize(&self, operation: &ChannelOperation, intent: Intent) -> Result<Access, Denied> {
+        let (broker, principal) = (&*self.io.broker, &self.client.principal);
+        match &operation.token {
+            Some(token) => {
+                broker.authorize_as(&principal.clone().with_channel_token(token), &operation.channel, intent)
+            }
+            None => broker.authorize_as(principal, &operation.channel, intent),
+        }
+    }
+
+    /// A JWT in the place of a channel token would be ignored without a word.
+    pub(super) fn check_token(operation: &ChannelOperation) -> Result<(), Problem> {
+        match &operation.token {
+            Some(token) if token.contains('.') => {
+                Err(malformed("The field \"token\" takes a channel token. Send a JWT with the operation \"token\"."))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Handles the broker's response to a request.
+    pub(super) fn on_response(&mut self, key: Key, notification: Notification) {
+        if let Notification::CatchingUp = notification {
+            return self.set_timeout(key, self.io.cx.config.seat_timeout);
+        }
+        let Some(stage) = self.take_request(key) else { return };
+        let lane = stage.channel().cloned();
+        match (stage, notification) {
+            (Stage::Creating(operation), Notification::Created(Ok(_))) => self.start(operation, false),
+            (Stage::Creating(operation), Notification::Created(Err(error))) => {
+                self.fail_on(&operation.reply, &operation.channel, error.into());
+            }
+            (Stage::Subscribing { reply, channel, has_token }, Notification::Admitted(admitted)) => {
+                self.activate(reply, &channel, has_token, admitted);
+            }
+            (Stage::Subscribing { reply, channel, .. }, Notification::Rejected(rejection)) => {
+                self.fail_on(&reply, &channel, rejection.into());
+            }
+            (Stage::Publishing { reply, .. }, Notification::Published { cursor, clients }) => {
+                self.send_receipt(&reply, cursor, clients);
+            }
+            (Stage::Publishing { reply, channel, .. }, Notification::Refused(refusal)) => {
+                self.fail_on(&reply, &channel, Problem::refused(refusal));
+            }
+            (Stage::Keys(id, token), Notification::KeysLoaded) => self.set_token(id, token, false),
+            (stage, notification) => debug_assert!(false, "{notification:?} is no response to {stage:?}"),
+        }
+        self.start_waiting(lane);
+    }
+
+    pub(super) fn on_timeout(&mut self, key: Key) {
+        // After a stall of this node, the response may be waiting to be read.
+        if self.deadline(key).is_some_and(|at| is_overdue(self.io.cx.now, at))
+            && self.io.transport.extend_after_stall(&self.io.cx, self.client.conn())
+        {
+            return self.set_timeout(key, self.io.cx.config.seat_timeout);
+        }
+        let Some(stage) = self.take_request(key) else { return };
+        let lane = stage.channel().cloned();
+        match stage {
+            Stage::Creating(ChannelOperation { reply, channel, .. }) | Stage::Subscribing { reply, channel, .. } => {
+                self.fail_on(&reply, &channel, Rejection::Unavailable.into());
+            }
+            Stage::Publishing { reply, channel, .. } => {
+                let detail = "The publish was not confirmed in time. The message may or may not have been published.";
+                self.fail_on(&reply, &channel, Problem::new(StatusCode::GATEWAY_TIMEOUT, detail));
+            }
+            Stage::Keys(id, token) => self.set_token(id, token, false),
+        }
+        self.start_waiting(lane);
+    }
+
+    /// Fails the publishes to a channel that no longer exists. No receipt will come for them.
+    pub(super) fn fail_publishes(&mut self, removed: ChannelId) {
+        let requests = self.client.queue.as_ref().map(|queue| queue.requests().to_vec()).unwrap_or_default();
+        for key in requests {
+            if matches!(self.index.stage(key), Some(Stage::Publishing { publisher, .. }) if publisher.grant.channel() == removed)
+                && let Some(Stage::Publishing { reply, channel, .. }) = self.take_request(key)
+            {
+                self.fail_on(&reply, &channel, Problem::no_channel());
+                self.start_waiting(Some(channel));
+            }
+        }
+    }
+
+    /// Starts the operations that have waited for a request on this channel.
+    fn start_waiting(&mut self, lane: Option<ChannelRef>) {
+        while self.ending.is_none()
+            && let Some(operation) = lane.as_ref().and_then(|channel| self.queue().next(channel))
+        {
+            self.start(operation, true);
+        }
+        self.io.broker.flush(&mut self.io.cx);
+        self.client.queue.take_if(|queue| queue.is_empty());
+    }
+
+    /// Takes the reply out of an operation that is passed on to the broker.
+    pub(super) fn take_reply(operation: &mut ChannelOperation) -> Reply {
+        std::mem::replace(&mut operation.reply, Reply::Frame(None))
+    }
+}

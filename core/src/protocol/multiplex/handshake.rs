@@ -1,0 +1,151 @@
+//! The request that starts a multiplexed connection, up to its first operations.
+
+use bytes::{Bytes, BytesMut};
+
+use super::event::{Event, Format};
+use super::operation::{ChannelAction, ChannelOperation, Reply};
+use super::query::{self, Listed};
+use super::session::{Client, Ending, Session};
+use super::{ID, Multiplex};
+use crate::access::Principal;
+use crate::base::id::ChannelId;
+use crate::broker::interface::{Admitted, Key, Sink};
+use crate::protocol::admission::Handshake;
+use crate::protocol::io::Io;
+use crate::protocol::request::{HttpRequest, SHUTTING_DOWN, authenticate, wall_clock};
+use crate::protocol::streaming::EventSource;
+use crate::rest::json_message::malformed;
+use crate::rest::{self, Answer, Problem};
+use crate::transport::{ClientInfo, ClientOptions};
+use crate::wire::encoding::Form;
+use crate::wire::frame::CloseCode;
+use crate::wire::handshake;
+
+/// The most channels of a streaming response. Every message of an event stream repeats a cursor for each.
+const STREAM_CHANNELS_MAX: usize = 32;
+
+/// What a request has asked for.
+#[derive(Debug)]
+pub(super) struct Requested {
+    format: Format,
+    /// The accept key and the subprotocol of a WebSocket.
+    upgrade: Option<([u8; 28], Option<String>)>,
+    /// Browsers cannot see the status of a WebSocket handshake, so an invalid token is reported after it.
+    principal: Result<Principal, Problem>,
+    channels: Vec<Listed>,
+    heartbeat_events: bool,
+}
+
+impl Multiplex {
+    /// Checks a request, and asks for the admission of its client.
+    pub(in crate::protocol) fn connect(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        format: Format,
+    ) -> Result<Option<Answer>, Problem> {
+        let (config, principal) = (io.cx.config, authenticate(io, request.head));
+        let (upgrade, limit) = match (format, &principal) {
+            (_, Err(problem)) if format != Format::WebSocket || problem.is_temporary() || problem.awaits_keys() => {
+                return Err(problem.clone());
+            }
+            (Format::WebSocket, _) => {
+                let upgrade = request.upgrade(config)?;
+                let protocol = handshake::choose_subprotocol(&upgrade.subprotocols).map(str::to_owned);
+                (Some((upgrade.accept, protocol)), self.subscriptions_max)
+            }
+            (Format::Events | Format::Ndjson, _) => (None, STREAM_CHANNELS_MAX.min(self.subscriptions_max)),
+        };
+        let heartbeat_events = rest::switch(request.query(), "beat")?.unwrap_or(false);
+        let channels = query::read(request.head, config, limit, wall_clock(io))?;
+        if channels.is_empty() && upgrade.is_none() {
+            return Err(malformed("The parameter \"channels\" is required, such as channels=room:42,user:ada."));
+        }
+        if request.is_head() {
+            let content_type = if format == Format::Events { "text/event-stream" } else { "application/x-ndjson" };
+            return Ok(Some(Answer::body(content_type, Bytes::new())));
+        }
+        request.check_new_client(&io.cx)?;
+        if let Err(problem) = &principal {
+            io.record_request(request.conn(), request.head, problem);
+        }
+        let event_source = (format == Format::Events).then(|| EventSource::of(request.head));
+        let options = Requested { format, upgrade, principal, channels, heartbeat_events };
+        let subscribing = io.broker.connect(&mut io.cx, ID, ChannelId::NONE, request.from);
+        if let Some((handshake, admitted)) =
+            self.handshakes.begin(io, subscribing, Handshake { stream: request.stream, event_source, options })
+        {
+            self.accept(io, handshake, admitted);
+        }
+        Ok(None)
+    }
+
+    pub(super) fn accept(&mut self, io: &mut Io, handshake: Handshake<Requested>, admitted: Admitted) {
+        let Handshake { stream, event_source, options } = handshake;
+        let Requested { format, upgrade, principal, channels, heartbeat_events } = options;
+        let (conn, from, in_chunks) = (stream.conn(), admitted.request().from, !stream.terms().http_1_0);
+        let form = match format {
+            Format::WebSocket => Form::TAGGED,
+            Format::Events => Form::Events { json: false, in_chunks },
+            Format::Ndjson => Form::Lines { in_chunks },
+        };
+        let (sender, _) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form });
+        let info = ClientInfo { adapter: ID, sender, from };
+        let (principal, rejection) =
+            principal.map_or_else(|problem| (Principal::default(), Some(problem)), |it| (it.for_many_channels(), None));
+        self.index.insert(Key::of(sender.client), conn);
+        self.clients.insert(conn, Box::new(Client::new(info, format, principal)));
+        self.with(io, conn, |session| {
+            session.watch_user();
+            match upgrade {
+                Some((accept, protocol)) => {
+                    session.open_websocket(&accept, protocol.as_deref(), heartbeat_events, rejection)
+                }
+                None => session.begin_stream(stream, event_source, heartbeat_events, &channels),
+            }
+            session.subscribe_listed(channels);
+        });
+    }
+}
+
+impl Session<'_, '_> {
+    fn open_websocket(
+        &mut self,
+        accept: &[u8; 28],
+        protocol: Option<&str>,
+        heartbeat_events: bool,
+        rejection: Option<Problem>,
+    ) {
+        let (conn, mut head) = (self.client.conn(), BytesMut::new());
+        // Nothing is compressed, because subscribers could not share the result.
+        handshake::encode_response(&mut head, accept, protocol, None, self.client.info.sender.client);
+        self.io.transport.date().add_to_head(&mut head);
+        self.io.conns().send(conn, head.freeze());
+        let options = ClientOptions { heartbeat_events, sends_documents: true, ..Default::default() };
+        self.io.conns().start_client(conn, self.client.info, options);
+        if let Some(problem) = rejection {
+            return self.reject(&problem);
+        }
+        let hello = Event::Hello(self.client.hello()).encode(Format::WebSocket);
+        self.send_encoded(hello);
+        self.arm_timer();
+        if self.io.is_too_late(conn) {
+            self.io.record_close(self.client.info, CloseCode::GOING_AWAY, SHUTTING_DOWN);
+            self.end(Ending::Close(CloseCode::GOING_AWAY, SHUTTING_DOWN));
+        }
+    }
+
+    fn subscribe_listed(&mut self, channels: Vec<Listed>) {
+        for (position, Listed { text, subscription, .. }) in channels.into_iter().enumerate() {
+            let reply = if self.client.stream.is_some() { Reply::Position(position) } else { Reply::Frame(None) };
+            match subscription {
+                _ if self.ending.is_some() => return,
+                Ok((channel, options)) => {
+                    let action = ChannelAction::Subscribe(options);
+                    self.submit_on_channel(ChannelOperation { reply, channel, token: None, action });
+                }
+                Err(problem) => self.fail(&reply, Some(&text), problem),
+            }
+        }
+    }
+}

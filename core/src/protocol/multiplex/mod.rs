@@ -1,0 +1,346 @@
+//! Many channels on one connection: `GET /connect`, `GET /events` and `GET /stream`.
+//!
+//! The connection is one client of the node, and each of its subscriptions is one client of a channel. This file passes events to
+//! the connection that they are for. A [`Session`] then does the work, in one file per operation.
+
+mod event;
+mod execute;
+mod handshake;
+mod operation;
+mod pacing;
+mod publish;
+mod query;
+mod queue;
+mod session;
+mod stream;
+mod subscribe;
+mod subscriptions;
+mod token;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+
+use super::adapter::{Adapter, NodeEvent};
+use super::admission::Handshakes;
+use super::io::{AdapterTimer, Io};
+use super::request::{shutting_down, wall_clock};
+use super::{frames, streaming};
+use crate::auth::identity::Identity;
+use crate::base::allowance::{Allowance, next_iteration};
+use crate::base::id::{ChannelId, ConnId};
+use crate::broker::interface::{AdapterId, Batch, Key, Notification, Replay};
+use crate::broker::presence::PresenceUpdate;
+use crate::config::{Config, Options};
+use crate::model::name::ChannelRef;
+use crate::rest::Problem;
+use crate::rest::json_message::malformed;
+use crate::transport::ClientInfo;
+use crate::transport::websocket::{Incoming, Interrupt};
+use crate::wire::frame::CloseCode;
+use crate::wire::message::Kind;
+use event::Format;
+use handshake::Requested;
+use operation::{Invalid, Operation, Reply};
+use session::{Client, Ending, Index, Session};
+
+pub(super) const ID: AdapterId = AdapterId(8);
+
+/// How often a connection that is not read checks whether it may continue.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(10);
+/// The work of one delivery, in the unit of an [`Allowance`].
+const DELIVERY_COST: usize = 64;
+
+/// How events refer to a channel.
+fn label(channel: &ChannelRef, config: &Config) -> String {
+    match channel {
+        ChannelRef::Name(name) => name.as_str().to_owned(),
+        ChannelRef::Id(id) => id.display(config.id_length).to_string(),
+    }
+}
+
+fn parse_channel(text: &str, config: &Config) -> Result<ChannelRef, Problem> {
+    Ok(ChannelRef::parse(text, config.id_length)?)
+}
+
+/// A batch in one format. It holds the frames, so that their address identifies them.
+#[derive(Debug)]
+struct Encoded {
+    frames: Bytes,
+    channel: ChannelId,
+    format: Format,
+    pieces: Vec<stream::Piece>,
+}
+
+#[derive(Debug)]
+pub(super) struct Multiplex {
+    handshakes: Handshakes<Requested>,
+    clients: BTreeMap<ConnId, Box<Client>>,
+    index: Index,
+    /// The batch that is being delivered to streaming responses, in each of their formats.
+    encoded: Vec<Encoded>,
+    subscriptions_max: usize,
+}
+
+impl Multiplex {
+    pub(super) fn new() -> Self {
+        let (clients, index, encoded) = Default::default();
+        let subscriptions_max = Options::default().subscriptions_max();
+        Multiplex { handshakes: Handshakes::new(ID), clients, index, encoded, subscriptions_max }
+    }
+
+    pub(super) fn configure(&mut self, options: &Options) {
+        self.subscriptions_max = options.subscriptions_max();
+    }
+
+    /// Runs one step of a connection, and ends the connection if the step asks for that.
+    fn with(&mut self, io: &mut Io, conn: ConnId, step: impl FnOnce(&mut Session)) {
+        let Some(client) = self.clients.get_mut(&conn) else { return };
+        let mut session =
+            Session { client, index: &mut self.index, io, subscriptions_max: self.subscriptions_max, ending: None };
+        step(&mut session);
+        session.open_if_settled();
+        if let Some(ending) = session.ending {
+            self.finish(io, conn, ending);
+        }
+    }
+
+    fn with_key(&mut self, io: &mut Io, key: Key, step: impl FnOnce(&mut Session)) {
+        if let Some(conn) = self.index.conn(key) {
+            self.with(io, conn, step);
+        }
+    }
+
+    /// Forgets a connection, and releases what it holds. `code` is `None` if it is gone or was never open.
+    fn release(&mut self, io: &mut Io, conn: ConnId, code: Option<CloseCode>) -> Option<Box<Client>> {
+        let mut client = self.clients.remove(&conn)?;
+        Session { client: &mut client, index: &mut self.index, io, subscriptions_max: 0, ending: None }.release();
+        io.release_client(client.info, code);
+        Some(client)
+    }
+
+    fn finish(&mut self, io: &mut Io, conn: ConnId, ending: Ending) {
+        let (code, reason) = match ending {
+            Ending::Close(code, reason) => (code, reason),
+            Ending::Refuse(_) => (CloseCode::GOING_AWAY, ""),
+        };
+        let Some(mut client) = self.release(io, conn, Some(code)) else { return };
+        let Some((stream, event_source)) = client.stream.as_mut().and_then(|stream| stream.take_request()) else {
+            return close_connection(io, &client, code, reason);
+        };
+        let problem = if let Ending::Refuse(problem) = ending { problem } else { shutting_down() };
+        io.remove_request(conn);
+        io.count_refusal(conn, problem.status);
+        match event_source.filter(|_| problem.is_temporary()) {
+            Some(event_source) => streaming::retry_later(io, stream, event_source),
+            None => io.respond_unrecorded(stream, Err(problem)),
+        }
+    }
+
+    fn on_messages(&mut self, io: &mut Io, key: Key, batch: &Batch) {
+        let mut encoded = std::mem::take(&mut self.encoded);
+        encoded.retain(|known| std::ptr::eq(&known.frames[..], &batch.frames[..]));
+        self.with_key(io, key, |session| {
+            let format = session.client.format;
+            let Some(subscription) = session.client.subscriptions.by_key(key) else { return };
+            let channel = subscription.channel;
+            let is_wanted = |known: &Encoded| (known.channel, known.format) == (channel, format);
+            if !encoded.iter().any(is_wanted) {
+                let pieces = stream::encode(format, &subscription.label(session.io.cx.config), batch.messages());
+                encoded.push(Encoded { frames: batch.frames.clone(), channel, format, pieces });
+            }
+            if let Some(known) = encoded.iter().find(|known| is_wanted(known)) {
+                session.write_pieces(Some(key), &known.pieces);
+            }
+        });
+        if batch.is_repeated {
+            self.encoded = encoded;
+        }
+    }
+
+    fn on_presence(&mut self, io: &mut Io, update: &PresenceUpdate) {
+        let Some(channel) = io.channel_label(update.channel) else {
+            return;
+        };
+        let mut encoded: [Option<Bytes>; 3] = Default::default();
+        for key in &update.recipients {
+            self.with_key(io, *key, |session| {
+                let format = session.client.format;
+                let Some(bytes) = encoded.get_mut(format as usize) else { return };
+                let bytes = bytes.get_or_insert_with(|| {
+                    let mut out = BytesMut::new();
+                    update
+                        .changes
+                        .iter()
+                        .for_each(|change| pacing::presence_event(&channel, change).put(&mut out, format));
+                    out.freeze()
+                });
+                session.send_encoded(bytes.clone());
+            });
+        }
+    }
+
+    /// Reads the next operation, unless the connection has to wait.
+    fn read(
+        &mut self,
+        io: &mut Io,
+        conn: ConnId,
+        incoming: &mut Incoming,
+        allowance: &Allowance,
+    ) -> Result<Result<Operation, Box<Invalid>>, Interrupt> {
+        let (now, config, clock) = (io.cx.now, io.cx.config, wall_clock(io));
+        let client = self.clients.get(&conn).ok_or(Interrupt::End)?;
+        let mut reader = io.transport.reader(config, conn).ok_or(Interrupt::End)?.for_documents();
+        let is_blocked = client.waits_for_keys
+            || client.queue.as_ref().is_some_and(|queue| queue.is_full())
+            // Responses must not pile up for a client that does not read them.
+            || client.pacing.backlog() > config.send_buffer_bytes_max;
+        if !incoming.is_empty() && (is_blocked || !allowance.is_left(now)) {
+            reader.wait_until(if is_blocked { now + PAUSE_INTERVAL } else { next_iteration(now) });
+            return Err(Interrupt::End);
+        }
+        reader.next(now, incoming, |message| match message.kind {
+            Kind::Text => operation::parse(&message.payload, config, clock),
+            Kind::Binary => {
+                Err(malformed("Send operations as text frames. Binary data takes \"type\":\"binary\" and Base64.")
+                    .into())
+            }
+        })
+    }
+}
+
+fn close_connection(io: &mut Io, client: &Client, code: CloseCode, reason: &str) {
+    match client.format {
+        Format::WebSocket => io.conns().close_websocket(client.conn(), code, reason, false),
+        Format::Events | Format::Ndjson => streaming::end(io, client.conn(), client.info.sender.form, code),
+    }
+}
+
+impl Adapter for Multiplex {
+    fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
+        if self.handshakes.contains(key) {
+            if let Some((handshake, admitted)) = self.handshakes.on_broker(io, key, notification) {
+                self.accept(io, handshake, admitted);
+            }
+            return;
+        }
+        let is_request = self.index.stage(key).is_some();
+        match notification {
+            Notification::Messages(batch) => self.on_messages(io, key, &batch),
+            Notification::PresenceChanged(update) => self.on_presence(io, &update),
+            notification if is_request => self.with_key(io, key, |session| session.on_response(key, notification)),
+            Notification::Gap { cursor, lost } => {
+                self.with_key(io, key, |session| session.stream_gap(key, cursor, lost))
+            }
+            Notification::Refused(refusal) => self.with_key(io, key, |session| session.on_refused(key, refusal)),
+            Notification::PresenceReady => self.with_key(io, key, |session| session.on_presence_ready(key)),
+            Notification::TokenEnded => self.with_key(io, key, |session| {
+                if let Some(channel) = session.client.subscriptions.by_key(key).map(|subscription| subscription.channel)
+                {
+                    session.end_subscription(channel, CloseCode::TOKEN_OVER, "token revoked or expired");
+                }
+            }),
+            // Its connection has ended after the broker's decision.
+            Notification::Admitted(admitted) => io.broker.abandon(&mut io.cx, admitted),
+            // A late response to a request that has failed or timed out.
+            _ => {}
+        }
+    }
+
+    fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        self.handshakes.on_node(io, event);
+        if matches!(event, NodeEvent::Draining | NodeEvent::Unavailable) {
+            let opening = self.clients.iter().filter(|(conn, _)| io.services.has_request(**conn));
+            for conn in opening.map(|(conn, _)| *conn).collect::<Vec<_>>() {
+                io.record_refusal(conn, None, &shutting_down());
+                self.finish(io, conn, Ending::Refuse(shutting_down()));
+            }
+        }
+    }
+
+    fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {
+        match timer {
+            AdapterTimer::Handshake(key) if self.handshakes.contains(key) => self.handshakes.on_timer(io, key),
+            AdapterTimer::Handshake(key) => self.with_key(io, key, |session| session.on_timeout(key)),
+            AdapterTimer::Client(key) => self.with_key(io, key, |session| session.on_client_timer()),
+            AdapterTimer::Step | AdapterTimer::Retry => debug_assert!(false, "{timer:?} is never set"),
+        }
+    }
+
+    fn on_data(&mut self, io: &mut Io, conn: ConnId, bytes: &mut [u8]) -> usize {
+        let (mut incoming, mut allowance) = (Incoming::new(bytes), Allowance::default());
+        let interrupt = loop {
+            let actions = io.cx.out.len();
+            match self.read(io, conn, &mut incoming, &allowance) {
+                Ok(Ok(operation)) => self.with(io, conn, |session| session.submit(operation)),
+                Ok(Err(invalid)) => self.with(io, conn, |session| {
+                    let Invalid { id, channel, problem } = *invalid;
+                    session.fail(&Reply::Frame(id), channel.as_deref(), problem);
+                }),
+                Err(Interrupt::Ping(payload)) => frames::answer_ping(io, conn, &payload),
+                Err(interrupt) => break interrupt,
+            }
+            if !self.clients.contains_key(&conn) {
+                return incoming.length();
+            }
+            allowance.spend(io.cx.now, io.cx.out.len().saturating_sub(actions) * DELIVERY_COST);
+        };
+        frames::end_read(io, conn, &incoming, interrupt, |io, _, code| _ = self.release(io, conn, Some(code)))
+    }
+
+    fn on_replay(&mut self, io: &mut Io, replay: &Replay) {
+        self.with(io, replay.subscriber.conn, |session| session.replay(replay));
+    }
+
+    fn on_flushed(&mut self, io: &mut Io, client: ClientInfo, unsent: usize) -> bool {
+        let mut keeps_up = true;
+        self.with(io, client.sender.conn, |session| keeps_up = session.on_flushed(unsent));
+        keeps_up
+    }
+
+    fn on_channel_removed(
+        &mut self,
+        io: &mut Io,
+        conn: ConnId,
+        channel: ChannelId,
+        code: CloseCode,
+        reason: &'static str,
+    ) {
+        self.with(io, conn, |session| {
+            session.end_subscription(channel, code, reason);
+            session.fail_publishes(channel);
+        });
+    }
+
+    fn on_refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {
+        self.with(io, client.sender.conn, |session| session.refresh(identity));
+        true
+    }
+
+    fn channels_of(&self, io: &Io, client: ClientInfo) -> Vec<String> {
+        let subscriptions = self.clients.get(&client.sender.conn).into_iter().flat_map(|it| it.subscriptions.iter());
+        subscriptions.map(|subscription| subscription.label(io.cx.config)).collect()
+    }
+
+    fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
+        if let Some(client) = self.release(io, client.sender.conn, Some(code)) {
+            close_connection(io, &client, code, reason);
+        }
+    }
+
+    fn on_disconnected(&mut self, io: &mut Io, client: ClientInfo) {
+        self.release(io, client.sender.conn, None);
+    }
+
+    fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
+        self.with_key(io, key, |session| session.end(Ending::Refuse(stream::took_too_long())));
+    }
+
+    fn on_request_cancelled(&mut self, io: &mut Io, key: Key) {
+        if let Some(conn) = self.index.conn(key) {
+            self.release(io, conn, None);
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The operation `publish`.
+//!
+//! A message is published in one of three ways. Without a receipt, on a subscribed pub-sub channel, it joins a batch like a message
+//! of a raw WebSocket. If it matters who sent it, as for echoes, replies and round-robin, it is published as the subscription, and
+//! later operations on the channel wait for its outcome. Any other is published like a POST.
+
+use ::http::Method;
+
+use super::event::Event;
+use super::execute::{REQUEST_TIMEOUT, Started};
+use super::operation::{ChannelAction, ChannelOperation, Reply};
+use super::session::{Session, Stage};
+use crate::access::Access;
+use crate::auth::grant::Intent;
+use crate::base::cursor::Cursor;
+use crate::broker::interface::{Key, Notification};
+use crate::broker::publishes::Publisher;
+use crate::broker::router::NewMessage;
+use crate::model::pattern::Pattern;
+use crate::model::refusal::Refusal;
+use crate::protocol::request::message_meta;
+use crate::rest::{Problem, scope_key};
+use crate::wire::meta::MessageMeta;
+
+impl Session<'_, '_> {
+    pub(super) fn publish(&mut self, operation: &mut ChannelOperation) -> Result<Started, Problem> {
+        Self::check_token(operation)?;
+        self.check(&operation.channel, &Method::POST, "/messages")?;
+        let ChannelAction::Publish(message) = &operation.action else { return Ok(Started::Done) };
+        let access = self.authorize_publish(operation)?;
+        let is_pub_sub = self.pattern(&access) == Some(Pattern::PubSub);
+        self.client.is_accepted = true;
+        let grant = match access {
+            Access::Granted(grant) => grant,
+            Access::Create(name) if self.io.broker.is_publish_dropped(&name) => {
+                self.send_receipt(&operation.reply, None, 0);
+                return Ok(Started::Done);
+            }
+            Access::Create(name) => return Ok(Started::Absent(name)),
+        };
+        let requested = MessageMeta { user: None, name: message.name.clone() };
+        let meta = message_meta(self.io.broker, requested, grant.identity(), || false)?;
+        let meta = meta.borrowed();
+        let (kind, payload) = (message.kind, &message.payload[..]);
+        let key = message.key.map(|key| scope_key(key, &grant));
+        let subscription = self.client.subscriptions.get(grant.channel());
+        let sender = subscription.map(|subscription| subscription.sender(&self.client.info.sender));
+        if let (Some(sender), Reply::Frame(None), None, true) = (&sender, &operation.reply, key, is_pub_sub) {
+            self.io.broker.publish_message(&mut self.io.cx, sender, None, NewMessage { kind, payload, meta });
+            return Ok(Started::Done);
+        }
+        let sender = sender.filter(|_| !is_pub_sub || subscription.is_some_and(|subscription| !subscription.echo));
+        let publisher = Publisher { tag: self.new_tag(), grant: grant.clone(), conn: self.client.conn() };
+        match &sender {
+            Some(sender) => self.io.broker.publish_as(
+                &mut self.io.cx,
+                publisher.tag,
+                sender,
+                key,
+                NewMessage { kind, payload, meta },
+            ),
+            None => self.io.broker.publish_batch(&mut self.io.cx, &publisher, key, meta, [(kind, payload)].into_iter()),
+        }
+        let (key, channel) = (publisher.tag.key, operation.channel.clone());
+        let stage = Stage::Publishing { reply: Self::take_reply(operation), channel, publisher };
+        self.begin_request(key, stage, sender.is_some(), REQUEST_TIMEOUT);
+        Ok(Started::Done)
+    }
+
+    /// The channel token of a subscription also counts for the messages on its channel.
+    fn authorize_publish(&self, operation: &ChannelOperation) -> Result<Access, Problem> {
+        let subscription = self.find(&operation.channel).and_then(|channel| self.client.subscriptions.get(channel));
+        let grant = subscription.and_then(|subscription| subscription.token_grant.as_deref());
+        match grant.filter(|_| operation.token.is_none()) {
+            Some(grant) if grant.permissions().send => Ok(Access::Granted(grant.clone())),
+            Some(_) => self.authorize(operation, Intent::Publish).map_err(|_| Problem::refused(Refusal::MayNotSend)),
+            None => Ok(self.authorize(operation, Intent::Publish)?),
+        }
+    }
+
+    pub(super) fn send_receipt(&mut self, reply: &Reply, cursor: Option<Cursor>, clients: u64) {
+        if let Reply::Frame(Some(id)) = reply {
+            self.send(&Event::Receipt { id, cursor: cursor.map(|cursor| cursor.to_string()), clients });
+        }
+    }
+
+    /// A message that was published as this subscription has reached nobody.
+    pub(super) fn on_refused(&mut self, key: Key, refusal: Refusal) {
+        let Some(channel) = self.client.subscriptions.by_key(key).map(|subscription| subscription.reference()) else {
+            return;
+        };
+        let request = self.client.queue.as_ref().and_then(|queue| queue.blocker(&channel));
+        match request.filter(|request| matches!(self.index.stage(*request), Some(Stage::Publishing { .. }))) {
+            Some(request) => self.on_response(request, Notification::Refused(refusal)),
+            None => self.fail_on(&Reply::Frame(None), &channel, Problem::refused(refusal)),
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! The state of a multiplexed connection, and the context in which its operations run.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::event::{Event, Failure, Format, Hello};
+use super::operation::{ChannelOperation, OperationId, Reply};
+use super::pacing::Pacing;
+use super::queue::Queue;
+use super::stream::Stream;
+use super::subscriptions::Subscriptions;
+use super::{ID, label};
+use crate::access::Principal;
+use crate::base::dense::DenseMap;
+use crate::base::id::ConnId;
+use crate::base::time::Time;
+use crate::broker::interface::{Key, Tag};
+use crate::broker::publishes::Publisher;
+use crate::model::name::ChannelRef;
+use crate::protocol::io::{AdapterTimer, Io};
+use crate::rest::Problem;
+use crate::transport::ClientInfo;
+use crate::wire::frame::CloseCode;
+
+/// One connection.
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) info: ClientInfo,
+    pub(super) format: Format,
+    pub(super) principal: Principal,
+    /// Whether a token or a channel has been accepted.
+    pub(super) is_accepted: bool,
+    /// Whether its time for that has been extended once.
+    pub(super) was_extended: bool,
+    pub(super) waits_for_keys: bool,
+    pub(super) subscriptions: Subscriptions,
+    /// `None` while no operation is in progress.
+    pub(super) queue: Option<Box<Queue>>,
+    /// `None` for a WebSocket.
+    pub(super) stream: Option<Box<Stream>>,
+    pub(super) pacing: Pacing,
+    /// For `expiring`, or until a token or a channel is accepted.
+    pub(super) timer: Option<Time>,
+}
+
+impl Client {
+    pub(super) fn new(info: ClientInfo, format: Format, principal: Principal) -> Self {
+        Client {
+            info,
+            format,
+            is_accepted: principal.has_api_token() || principal.identity().is_some(),
+            principal,
+            was_extended: false,
+            waits_for_keys: false,
+            subscriptions: Subscriptions::default(),
+            queue: None,
+            stream: None,
+            pacing: Pacing::default(),
+            timer: None,
+        }
+    }
+
+    pub(super) fn conn(&self) -> ConnId {
+        self.info.sender.conn
+    }
+
+    pub(super) fn key(&self) -> Key {
+        Key::of(self.info.sender.client)
+    }
+
+    pub(super) fn hello(&self) -> Hello<'_> {
+        let identity = self.principal.identity();
+        Hello {
+            client: self.info.sender.client.to_string(),
+            user: identity.map(|identity| &**identity.user()),
+            expires: identity.map(|identity| identity.expires()),
+        }
+    }
+}
+
+/// What an operation waits for.
+#[derive(Debug)]
+pub(super) enum Stage {
+    /// The creation of its channel, after which it starts again.
+    Creating(ChannelOperation),
+    Subscribing {
+        reply: Reply,
+        channel: ChannelRef,
+        has_token: bool,
+    },
+    Publishing {
+        reply: Reply,
+        channel: ChannelRef,
+        publisher: Publisher,
+    },
+    /// The key set, after which this token is verified again.
+    Keys(OperationId, String),
+}
+
+impl Stage {
+    pub(super) fn channel(&self) -> Option<&ChannelRef> {
+        match self {
+            Stage::Creating(ChannelOperation { channel, .. })
+            | Stage::Subscribing { channel, .. }
+            | Stage::Publishing { channel, .. } => Some(channel),
+            Stage::Keys(..) => None,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Request {
+    conn: ConnId,
+    stage: Stage,
+    timer: Option<Time>,
+}
+
+/// Finds the connection that a broker key belongs to.
+#[derive(Debug, Default)]
+pub(super) struct Index {
+    /// The keys of connections and of active subscriptions.
+    active: DenseMap<Key, ConnId>,
+    requests: BTreeMap<Key, Request>,
+}
+
+impl Index {
+    pub(super) fn conn(&self, key: Key) -> Option<ConnId> {
+        self.active.get(&key).copied().or_else(|| Some(self.requests.get(&key)?.conn))
+    }
+
+    pub(super) fn insert(&mut self, key: Key, conn: ConnId) {
+        self.active.insert(key, conn);
+    }
+
+    pub(super) fn remove(&mut self, key: Key) {
+        self.active.remove(&key);
+    }
+
+    pub(super) fn stage(&self, key: Key) -> Option<&Stage> {
+        self.requests.get(&key).map(|request| &request.stage)
+    }
+}
+
+/// How a connection ends.
+#[derive(Debug)]
+pub(super) enum Ending {
+    Close(CloseCode, &'static str),
+    /// A streaming response that has not started gets this error instead.
+    Refuse(Problem),
+}
+
+/// A connection, with everything that its operations use.
+pub(super) struct Session<'s, 'a> {
+    pub(super) client: &'s mut Client,
+    pub(super) index: &'s mut Index,
+    pub(super) io: &'s mut Io<'a>,
+    /// `WRS_MAX_SUBSCRIPTIONS`.
+    pub(super) subscriptions_max: usize,
+    /// The adapter ends the connection when the current step returns.
+    pub(super) ending: Option<Ending>,
+}
+
+impl Session<'_, '_> {
+    pub(super) fn new_tag(&mut self) -> Tag {
+        Tag { adapter: ID, key: self.io.broker.next_key(&mut self.io.cx) }
+    }
+
+    pub(super) fn end(&mut self, ending: Ending) {
+        self.ending.get_or_insert(ending);
+    }
+
+    pub(super) fn queue(&mut self) -> &mut Queue {
+        self.client.queue.get_or_insert_with(|| Box::new(Queue::new(&self.io.cx.env.memory)))
+    }
+
+    /// Records an operation that waits for the broker. With `blocks`, later operations on its channel wait for it.
+    pub(super) fn begin_request(&mut self, key: Key, stage: Stage, blocks: bool, timeout: Duration) {
+        self.queue().begin(key, stage.channel().filter(|_| blocks));
+        self.index.requests.insert(key, Request { conn: self.client.conn(), stage, timer: None });
+        self.set_timeout(key, timeout);
+    }
+
+    pub(super) fn set_timeout(&mut self, key: Key, timeout: Duration) {
+        if let Some(request) = self.index.requests.get_mut(&key) {
+            self.io.set_timer(&mut request.timer, ID, AdapterTimer::Handshake(key), Some(self.io.cx.now + timeout));
+        }
+    }
+
+    /// When a request times out.
+    pub(super) fn deadline(&self, key: Key) -> Option<Time> {
+        self.index.requests.get(&key)?.timer
+    }
+
+    /// Forgets a request, here and at the broker.
+    pub(super) fn take_request(&mut self, key: Key) -> Option<Stage> {
+        let mut request = self.index.requests.remove(&key)?;
+        self.io.set_timer(&mut request.timer, ID, AdapterTimer::Handshake(key), None);
+        self.queue().end(key, request.stage.channel());
+        match &request.stage {
+            Stage::Creating(operation) => self.queue().release(operation),
+            Stage::Subscribing { .. } => self.io.broker.cancel(key),
+            Stage::Publishing { publisher, .. } => self.io.broker.end_publish(&mut self.io.cx, publisher),
+            Stage::Keys(..) => self.client.waits_for_keys = false,
+        }
+        Some(request.stage)
+    }
+
+    pub(super) fn send(&mut self, event: &Event) {
+        let bytes = event.encode(self.client.format);
+        self.send_encoded(bytes);
+    }
+
+    pub(super) fn send_ok(&mut self, id: &OperationId) {
+        if let Some(id) = id {
+            self.send(&Event::Ok { id });
+        }
+    }
+
+    /// Reports an error to the client and to the operator.
+    pub(super) fn fail(&mut self, reply: &Reply, channel: Option<&str>, problem: Problem) {
+        // An invalid name may be a misplaced token, which must not reach the log.
+        let valid = channel.filter(|channel| super::parse_channel(channel, self.io.cx.config).is_ok());
+        self.io.record_refusal(self.client.conn(), valid, &problem);
+        match reply {
+            Reply::Frame(id) => {
+                self.send(&Event::Error { id: id.as_deref(), channel, failure: Failure::new(&problem) })
+            }
+            Reply::Position(position) => self.refuse_position(*position, problem),
+        }
+    }
+
+    pub(super) fn fail_on(&mut self, reply: &Reply, channel: &ChannelRef, problem: Problem) {
+        self.fail(reply, Some(&label(channel, self.io.cx.config)), problem);
+    }
+
+    /// Releases everything that the connection holds at the broker, apart from its own client.
+    pub(super) fn release(&mut self) {
+        for key in self.queue().requests().to_vec() {
+            self.take_request(key);
+        }
+        for subscription in self.client.subscriptions.take_all() {
+            self.release_subscription(&subscription);
+        }
+        let key = self.client.key();
+        self.index.remove(key);
+        self.io.set_timer(&mut self.client.timer, ID, AdapterTimer::Client(key), None);
+    }
+}

@@ -1,0 +1,176 @@
+//! The operations `subscribe` and `unsubscribe`, and subscriptions that the server ends.
+
+use std::sync::Arc;
+
+use ::http::{Method, StatusCode};
+
+use super::ID;
+use super::event::{Event, Format, Start};
+use super::execute::Started;
+use super::operation::{ChannelOperation, Options, Reply};
+use super::session::{Ending, Session, Stage};
+use super::subscriptions::{Progress, Subscription};
+use crate::access::Access;
+use crate::auth::grant::{Denied, Intent};
+use crate::auth::identity::Identity;
+use crate::base::id::ChannelId;
+use crate::broker::interface::{Admitted, Key, Sink, Subscribe, Tag};
+use crate::model::name::ChannelRef;
+use crate::model::pattern::{Pattern, To};
+use crate::rest::{Problem, RETRY_AFTER};
+use crate::telemetry::refusals::Subject;
+use crate::wire::frame::CloseCode;
+
+/// Whether a client that may only publish still receives something: echoes or replies.
+fn responds(pattern: Pattern) -> bool {
+    pattern.has_requests() || pattern.rules().messages.to() == To::Sender
+}
+
+impl Session<'_, '_> {
+    pub(super) fn subscribe(&mut self, operation: &mut ChannelOperation, options: Options) -> Result<Started, Problem> {
+        let resource = match self.client.format {
+            Format::WebSocket => "/connect",
+            Format::Events => "/events",
+            Format::Ndjson => "/stream",
+        };
+        Self::check_token(operation)?;
+        self.check(&operation.channel, &Method::GET, resource)?;
+        let access = self.authorize_subscription(operation)?;
+        if matches!(&access, Access::Granted(grant) if self.client.subscriptions.get(grant.channel()).is_some()) {
+            let detail = "This connection is already subscribed to the channel.";
+            return Err(Problem::new(StatusCode::CONFLICT, detail).coded("already-subscribed"));
+        }
+        if self.client.subscriptions.len() + self.pending_subscriptions() >= self.subscriptions_max {
+            let detail = "The connection has reached its limit of subscriptions (WRS_MAX_SUBSCRIPTIONS).";
+            return Err(Problem::too_many(detail, RETRY_AFTER).coded("too-many-subscriptions"));
+        }
+        let is_echo = self.pattern(&access).is_some_and(|pattern| pattern.rules().messages.to() == To::Sender);
+        if is_echo && self.client.format != Format::WebSocket {
+            let detail = "An echo channel returns each message only to its publisher. Use a WebSocket or POST.";
+            return Err(Problem::needs_history(detail));
+        }
+        let grant = match access {
+            Access::Granted(grant) => grant,
+            Access::Create(name) => return Ok(Started::Absent(name)),
+        };
+        let Options { since, echo, pull } = options;
+        let has_token = operation.token.is_some() || grant.token().is_some();
+        let request = Subscribe { grant, from: self.client.info.from, echo, pull, since, once: false };
+        let key = self.io.broker.add_subscription(&mut self.io.cx, ID, request).ok_or_else(Problem::no_channel)?;
+        let stage =
+            Stage::Subscribing { reply: Self::take_reply(operation), channel: operation.channel.clone(), has_token };
+        self.begin_request(key, stage, true, self.io.cx.config.seat_timeout);
+        Ok(Started::Done)
+    }
+
+    fn authorize_subscription(&self, operation: &ChannelOperation) -> Result<Access, Denied> {
+        self.authorize(operation, Intent::Subscribe).or_else(|denied| {
+            let sends =
+                self.authorize(operation, Intent::Publish).ok().filter(|_| self.client.format == Format::WebSocket);
+            sends.filter(|access| self.pattern(access).is_some_and(responds)).ok_or(denied)
+        })
+    }
+
+    /// The pattern that a channel has, or will have once it is created.
+    pub(super) fn pattern(&self, access: &Access) -> Option<Pattern> {
+        match access {
+            Access::Granted(grant) => Some(self.io.broker.catalogue().get(grant.channel())?.channel.pattern),
+            Access::Create(name) => self.io.broker.namespaces().get(name.namespace())?.settings.pattern,
+        }
+    }
+
+    fn pending_subscriptions(&self) -> usize {
+        let requests = self.client.queue.iter().flat_map(|queue| queue.requests());
+        requests.filter(|key| matches!(self.index.stage(**key), Some(Stage::Subscribing { .. }))).count()
+    }
+
+    pub(super) fn activate(&mut self, reply: Reply, channel: &ChannelRef, has_token: bool, admitted: Admitted) {
+        let (grant, echo, start) = (admitted.request().grant.clone(), admitted.request().echo, admitted.start());
+        let mut permissions = grant.permissions();
+        // The JWT may have been replaced while the subscription was pending.
+        if !has_token {
+            match self.still_allowed(channel, permissions) {
+                Ok(allowed) => permissions = allowed,
+                Err(denied) => {
+                    self.io.broker.abandon(&mut self.io.cx, admitted);
+                    return self.fail_on(&reply, channel, denied.into());
+                }
+            }
+        }
+        let (conn, key) = (self.client.conn(), Key::of(admitted.client()));
+        let sink = match self.client.format {
+            Format::WebSocket => Sink::Direct { conn, form: self.client.info.sender.form },
+            Format::Events | Format::Ndjson => Sink::Adapter(Some(conn)),
+        };
+        let (sender, replay) = self.io.broker.activate(&mut self.io.cx, ID, admitted, sink);
+        let subscription = Subscription {
+            channel: sender.channel,
+            name: self.io.broker.catalogue().name_of(sender.channel).cloned(),
+            key,
+            slot: sender.slot,
+            token_grant: has_token.then(|| Box::new(grant.clone())),
+            permissions,
+            echo,
+            progress: Progress::Live,
+            has_presence_parts: false,
+        };
+        let label = subscription.label(self.io.cx.config);
+        self.client.subscriptions.insert(subscription);
+        self.client.is_accepted = true;
+        self.index.insert(key, conn);
+        if permissions.receive {
+            let is_newer = |current: &&Arc<Identity>| grant.identity().is_none_or(|used| !Arc::ptr_eq(current, used));
+            if let Some(identity) = self.client.principal.identity().filter(|_| !has_token).filter(is_newer) {
+                self.io.broker.refresh_presence(&mut self.io.cx, &sender, identity);
+            }
+            self.io.broker.watch_presence(&mut self.io.cx, Tag { adapter: ID, key }, &sender);
+        }
+        match reply {
+            Reply::Frame(id) => {
+                self.send(&Event::Open { id: id.as_deref(), channel: &label, start: Start::new(start) })
+            }
+            Reply::Position(position) => self.subscribe_position(position, key, label, start),
+        }
+        if let Some(replay) = replay {
+            self.replay(&replay);
+        }
+    }
+
+    pub(super) fn unsubscribe(&mut self, operation: &ChannelOperation) -> Started {
+        if let Some(subscription) = self.find(&operation.channel).and_then(|id| self.client.subscriptions.remove(id)) {
+            self.release_subscription(&subscription);
+            self.pace();
+        }
+        if let Reply::Frame(id) = &operation.reply {
+            self.send_ok(id);
+        }
+        Started::Done
+    }
+
+    pub(super) fn find(&self, channel: &ChannelRef) -> Option<ChannelId> {
+        match channel {
+            ChannelRef::Id(id) => Some(*id),
+            ChannelRef::Name(name) => self.io.broker.catalogue().find(name.as_str()),
+        }
+    }
+
+    /// Ends a subscription and tells the client why. A streaming response ends with its last one.
+    pub(super) fn end_subscription(&mut self, channel: ChannelId, code: CloseCode, reason: &'static str) {
+        let Some(subscription) = self.client.subscriptions.remove(channel) else { return };
+        self.release_subscription(&subscription);
+        let label = subscription.label(self.io.cx.config);
+        if let Some(subject) = self.io.subject(self.client.conn()) {
+            self.io.record_close_of(Subject { channel: Some(label.clone()), ..subject }, code, reason);
+        }
+        self.send(&Event::Unsubscribed { channel: &label, code: code.0 });
+        if self.client.stream.is_some() && self.client.subscriptions.len() == 0 && !self.is_opening() {
+            self.end(Ending::Close(code, reason));
+        }
+        self.pace();
+    }
+
+    pub(super) fn release_subscription(&mut self, subscription: &Subscription) {
+        self.index.remove(subscription.key);
+        self.io.broker.remove_subscription(&mut self.io.cx, &subscription.sender(&self.client.info.sender));
+    }
+}

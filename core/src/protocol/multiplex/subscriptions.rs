@@ -1,0 +1,111 @@
+//! The active subscriptions of one connection.
+
+use crate::auth::grant::Grant;
+use crate::auth::tokens::May;
+use crate::base::id::{ChannelId, ClientId};
+use crate::broker::interface::Key;
+use crate::broker::router::Sender;
+use crate::broker::table::SlotIndex;
+use crate::config::Config;
+use crate::model::name::{ChannelName, ChannelRef};
+
+/// How many entries the list grows by. Doubling would leave much of it unused.
+const GROWTH: usize = 4;
+
+/// Whether a subscriber receives messages as they are published.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Progress {
+    Live,
+    /// It waits for its turn to catch up.
+    Behind,
+    /// It has its turn, which ends with the next page.
+    Reading,
+    /// It has reached the end of the history, and the broker sends another page before it is live.
+    Joining,
+}
+
+#[derive(Debug)]
+pub(super) struct Subscription {
+    pub(super) channel: ChannelId,
+    /// Kept here, because the catalogue no longer has it when the channel's deletion is reported.
+    pub(super) name: Option<ChannelName>,
+    pub(super) key: Key,
+    pub(super) slot: SlotIndex,
+    /// Set if it was authorized by a channel token, which a refresh of the connection's JWT does not affect.
+    pub(super) token_grant: Option<Box<Grant>>,
+    pub(super) permissions: May,
+    pub(super) echo: bool,
+    pub(super) progress: Progress,
+    /// Whether the broker has parts of the presence list for it.
+    pub(super) has_presence_parts: bool,
+}
+
+impl Subscription {
+    /// Its handle at the broker, given that of its connection.
+    pub(super) fn sender(&self, connection: &Sender) -> Sender {
+        let client = ClientId { serial: self.key.0, ..connection.client };
+        Sender { client, channel: self.channel, slot: self.slot, ..*connection }
+    }
+
+    pub(super) fn reference(&self) -> ChannelRef {
+        self.name.clone().map_or(ChannelRef::Id(self.channel), ChannelRef::Name)
+    }
+
+    pub(super) fn label(&self, config: &Config) -> String {
+        super::label(&self.reference(), config)
+    }
+}
+
+/// Sorted by channel. `WRS_MAX_SUBSCRIPTIONS` limits the cost of a linear search.
+#[derive(Debug, Default)]
+pub(super) struct Subscriptions(Vec<Subscription>);
+
+impl Subscriptions {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    fn position(&self, channel: ChannelId) -> Result<usize, usize> {
+        self.0.binary_search_by_key(&channel, |subscription| subscription.channel)
+    }
+
+    pub(super) fn get(&self, channel: ChannelId) -> Option<&Subscription> {
+        self.0.get(self.position(channel).ok()?)
+    }
+
+    pub(super) fn by_key(&mut self, key: Key) -> Option<&mut Subscription> {
+        self.0.iter_mut().find(|subscription| subscription.key == key)
+    }
+
+    pub(super) fn insert(&mut self, subscription: Subscription) {
+        let position = self.position(subscription.channel);
+        debug_assert!(position.is_err(), "the channel is already subscribed");
+        if self.0.len() == self.0.capacity() {
+            self.0.reserve_exact(GROWTH.max(self.0.len() / 8));
+        }
+        self.0.insert(position.unwrap_or_else(|free| free), subscription);
+    }
+
+    pub(super) fn remove(&mut self, channel: ChannelId) -> Option<Subscription> {
+        let subscription = self.0.remove(self.position(channel).ok()?);
+        if self.0.len() < self.0.capacity() / 2 {
+            self.0.shrink_to_fit();
+        }
+        Some(subscription)
+    }
+
+    pub(super) fn take_all(&mut self) -> Vec<Subscription> {
+        std::mem::take(&mut self.0)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Subscription> {
+        self.0.iter()
+    }
+
+    /// Iterates over all, starting at the first channel after `last`.
+    pub(super) fn rotation(&mut self, last: Option<ChannelId>) -> impl Iterator<Item = &mut Subscription> {
+        let start = self.0.partition_point(|subscription| Some(subscription.channel) <= last);
+        let (before, after) = self.0.split_at_mut(start);
+        after.iter_mut().chain(before)
+    }
+}

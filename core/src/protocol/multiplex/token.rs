@@ -1,0 +1,120 @@
+//! The JWT of a connection: the operation `token`, the check of subscriptions after a refresh, and `expiring`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::ID;
+use super::event::{Event, Failure};
+use super::execute::REQUEST_TIMEOUT;
+use super::operation::{OperationId, Reply};
+use super::session::{Ending, Session, Stage};
+use crate::access::Access;
+use crate::auth::grant::{Denied, Intent};
+use crate::auth::identity::{Identity, TokenError};
+use crate::auth::tokens::May;
+use crate::model::name::ChannelRef;
+use crate::protocol::io::AdapterTimer;
+use crate::protocol::request::wall_clock;
+use crate::rest::Problem;
+use crate::wire::frame::CloseCode;
+
+/// How long before its token expires a client is told, unless the token has less than twice this time left.
+const EXPIRING_BEFORE: Duration = Duration::from_secs(60);
+
+impl Session<'_, '_> {
+    /// Handles the operation `token`. With `may_wait`, an unknown key is looked for first.
+    pub(super) fn set_token(&mut self, id: OperationId, token: String, may_wait: bool) {
+        let user = self.client.principal.identity().map(|identity| identity.user().clone());
+        let problem = match self.io.broker.verify_token(&token) {
+            Err(TokenError::KeysPending) if may_wait => {
+                let tag = self.new_tag();
+                self.io.broker.await_keys(&mut self.io.cx, tag);
+                self.client.waits_for_keys = true;
+                return self.begin_request(tag.key, Stage::Keys(id, token), false, REQUEST_TIMEOUT);
+            }
+            Err(error) => {
+                self.io.note_user(self.client.conn(), error.user().cloned());
+                error.into()
+            }
+            Ok(identity) if user.is_some_and(|user| user != *identity.user()) => {
+                Problem::forbidden("The token is for another user. Open a new connection.").coded("other-user")
+            }
+            Ok(identity) => {
+                self.refresh(&identity);
+                self.watch_user();
+                return self.send_ok(&id);
+            }
+        };
+        self.fail(&Reply::Frame(id), None, problem);
+    }
+
+    /// Continues with a new token of the same user, and ends the subscriptions that it does not allow.
+    pub(super) fn refresh(&mut self, identity: &Arc<Identity>) {
+        self.client.principal = std::mem::take(&mut self.client.principal).with_identity(identity.clone());
+        self.client.is_accepted = true;
+        self.arm_timer();
+        let by_jwt = self.client.subscriptions.iter().filter(|subscription| subscription.token_grant.is_none());
+        let by_jwt: Vec<_> = by_jwt.map(|it| (it.key, it.channel, it.reference(), it.permissions)).collect();
+        for (key, id, channel, permissions) in by_jwt {
+            match (self.still_allowed(&channel, permissions), self.client.subscriptions.by_key(key)) {
+                (Ok(allowed), Some(subscription)) => {
+                    subscription.permissions = allowed;
+                    let sender = subscription.sender(&self.client.info.sender);
+                    if allowed.receive {
+                        self.io.broker.refresh_presence(&mut self.io.cx, &sender, identity);
+                    }
+                }
+                _ => self.end_subscription(id, CloseCode::FORBIDDEN, "the new token does not allow the channel"),
+            }
+        }
+    }
+
+    /// Makes the broker end the connection when its JWT expires or is revoked.
+    pub(super) fn watch_user(&mut self) {
+        if let Some(identity) = self.client.principal.identity() {
+            self.io.broker.watch_user(&mut self.io.cx, self.client.conn(), identity);
+        }
+    }
+
+    /// Checks whether the connection's credentials allow a subscription that had these permissions.
+    pub(super) fn still_allowed(&self, channel: &ChannelRef, had: May) -> Result<May, Denied> {
+        let intent = if had.receive { Intent::Subscribe } else { Intent::Publish };
+        match self.io.broker.authorize_as(&self.client.principal, channel, intent)? {
+            Access::Granted(grant) => Ok(May { receive: had.receive, send: grant.permissions().send }),
+            Access::Create(_) => Err(Denied::NoChannel),
+        }
+    }
+
+    pub(super) fn arm_timer(&mut self) {
+        let after = match self.client.principal.identity() {
+            Some(identity) => {
+                let left = Duration::from_secs(identity.expires()).saturating_sub(wall_clock(self.io));
+                Some(left.saturating_sub(EXPIRING_BEFORE).max(left / 2))
+            }
+            None => (!self.client.is_accepted).then_some(self.io.cx.config.handshake_timeout),
+        };
+        let (timer, at) = (AdapterTimer::Client(self.client.key()), after.map(|after| self.io.cx.now + after));
+        self.io.set_timer(&mut self.client.timer, ID, timer, at);
+    }
+
+    pub(super) fn on_client_timer(&mut self) {
+        self.client.timer = None;
+        if let Some(identity) = self.client.principal.identity() {
+            self.send(&Event::Expiring { expires: identity.expires() });
+        } else if self.client.queue.is_some() && !std::mem::replace(&mut self.client.was_extended, true) {
+            // An operation in progress may still be accepted.
+            self.arm_timer();
+        } else if !self.client.is_accepted {
+            let detail = "No token or channel was accepted in time (WRS_HANDSHAKE_TIMEOUT).";
+            let problem = Problem::unauthorized(detail).coded("token-missing");
+            self.io.record_refusal(self.client.conn(), None, &problem);
+            self.reject(&problem);
+        }
+    }
+
+    /// Closes a WebSocket whose client could not see the status of a refused handshake.
+    pub(super) fn reject(&mut self, problem: &Problem) {
+        self.send(&Event::Error { id: None, channel: None, failure: Failure::new(problem) });
+        self.end(Ending::Close(CloseCode::TOKEN_OVER, "no valid token"));
+    }
+}
