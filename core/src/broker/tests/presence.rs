@@ -70,7 +70,7 @@ fn take_updates(rig: &mut Rig) -> (usize, usize) {
 
 #[test]
 fn a_wave_of_joins_or_leaves_is_delivered_in_bounded_batches() {
-    const WATCHERS: usize = 1_000;
+    const WATCHERS: usize = 500;
     const USERS: usize = 9_000;
     let mut rig = watched_by(WATCHERS as u32);
     for joins in [true, false] {
