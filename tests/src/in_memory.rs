@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use wrs_core::access::Reload;
 use wrs_core::action::{Action, Actions};
 use wrs_core::boot::Boot;
 use wrs_core::client_memory::ClientMemory;
@@ -64,6 +65,8 @@ pub struct Node {
     pub log: Vec<&'static str>,
     /// The lines of the default log as text, without their times.
     pub lines: Vec<String>,
+    /// How often a shard has asked for `WRS_JWT_KEYS` to be loaded.
+    pub key_requests: usize,
 }
 
 impl Node {
@@ -82,7 +85,8 @@ impl Node {
             })
             .collect();
         let (sockets, mail, log) = Default::default();
-        let mut node = Node { shards, sockets, mail, holds_mail: false, now: Time::ZERO, lines: Vec::new(), log };
+        let mut node =
+            Node { shards, sockets, mail, holds_mail: false, now: Time::ZERO, lines: Vec::new(), key_requests: 0, log };
         node.advance(Duration::ZERO);
         node
     }
@@ -98,6 +102,16 @@ impl Node {
     /// The wall-clock time in seconds since 1970.
     pub fn seconds(&self) -> u64 {
         START + self.now.since(Time::ZERO).as_secs()
+    }
+
+    /// Passes new keys or namespaces to every shard.
+    pub fn reload(&mut self, reload: &Reload) {
+        for shard in 0..SHARDS {
+            let mut actions = Actions::new();
+            self.shards[shard].reload(self.now, reload.clone(), &mut actions);
+            self.perform(shard, actions);
+        }
+        self.settle();
     }
 
     /// Starts the shutdown.
@@ -216,7 +230,10 @@ impl Node {
     }
 
     fn perform(&mut self, shard: usize, mut actions: Actions) {
-        let logged = actions.drain_log().filter(|event| event.level() > Level::Debug);
+        let logged = actions
+            .drain_log()
+            .inspect(|it| self.key_requests += usize::from(it.name() == "jwt-keys-requested"))
+            .filter(|event| event.level() > Level::Debug);
         self.lines.extend(logged.map(|event| event.text(4).to_string()));
         for action in actions.drain() {
             match action {

@@ -70,6 +70,7 @@ impl Broker {
                     states: self.webhooks.states(bus, &self.replication, channel),
                 });
             }
+            Deferred::Acknowledge(number) if self.acknowledgements.hold(number) => {}
             Deferred::Acknowledge(number) => bus.send_to_shard(GATE, Order::Applied(number)),
             Deferred::Report(event) => bus.report(*event),
             Deferred::UnfollowIfIdle(channel) => self.readers.unfollow_if_idle(bus, channel),

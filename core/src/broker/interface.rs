@@ -361,7 +361,7 @@ pub(crate) enum ControlRequest {
         ticket: Ticket,
         command: Box<AppCommand>,
     },
-    /// A sibling has applied all changes up to this number.
+    /// A shard has applied all changes up to this number.
     Applied(ShardId, u64),
     Operate {
         from: ShardId,
@@ -398,6 +398,8 @@ pub(crate) enum BrokerEvent {
     TokenEnded(ConnId),
     /// The same for its JWT.
     IdentityEnded(ConnId, TokenError),
+    /// All connections that a revocation ends have been reported. Call `Broker::end_revocation` once they are closed.
+    RevocationReported,
     /// A channel no longer exists. `conns` are the connections of its clients.
     ChannelRemoved {
         channel: ChannelId,

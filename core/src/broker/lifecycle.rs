@@ -107,10 +107,25 @@ impl Broker {
                     changes::report(bus, &Command::Create { id: *id, channel: channel.clone() }, outcome, 0);
                 }
             }
-            (AppCommand::RevokeUser { user, .. }, Outcome::Noted) => self.users.on_revoked(bus, user),
+            (AppCommand::RevokeUser { user, .. }, Outcome::Noted) if self.users.on_revoked(bus, user) => {
+                self.acknowledgements.begin_revocation();
+                bus.emit(BrokerEvent::RevocationReported);
+            }
             _ => {}
         }
         outcome
+    }
+
+    /// The adapters have closed the connections before a [`BrokerEvent::RevocationReported`].
+    pub(crate) fn end_revocation(&mut self, cx: &mut Cx) {
+        if let Some(number) = self.acknowledgements.end_revocation() {
+            self.send_order(cx, GATE, Order::Applied(number));
+        }
+    }
+
+    /// On shard 0: returns true if this shard will acknowledge the change later, as its siblings do.
+    pub(crate) fn hold_acknowledgement(&mut self, number: u64) -> bool {
+        self.acknowledgements.hold(number)
     }
 
     /// On shard 0: applies a change here, and has the siblings apply and acknowledge it.

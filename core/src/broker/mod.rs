@@ -4,6 +4,7 @@
 //! its state, and receives the parts that it uses as arguments. `dispatch` handles peer messages and timers, and `lifecycle`
 //! coordinates the parts when channels or nodes come and go.
 
+mod acknowledgements;
 mod app_orders;
 pub mod assignments;
 mod barrier;
@@ -75,6 +76,7 @@ use crate::wire::encoding::Scribe;
 use crate::wire::message::Kind;
 use crate::wire::meta::MetaRef;
 use crate::wire::payload::Payload;
+use acknowledgements::Acknowledgements;
 use bus::{Bus, Common};
 use calls::Caller;
 use control::{ControlRequests, Proposer};
@@ -130,6 +132,7 @@ pub(crate) struct Broker {
     key_waiters: KeyWaiters,
     token_users: TokenUsers,
     users: UserConnections,
+    acknowledgements: Acknowledgements,
     publishes: Publishes,
     readers: Readers,
     replication: Replication,
@@ -159,6 +162,7 @@ impl Broker {
             key_waiters: KeyWaiters::default(),
             token_users: TokenUsers::default(),
             users: UserConnections::default(),
+            acknowledgements: Acknowledgements::default(),
             publishes: Publishes::default(),
             readers: Readers::default(),
             replication: Replication::new(config, is_alone),

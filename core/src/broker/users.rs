@@ -77,10 +77,11 @@ impl UserConnections {
         }
     }
 
-    pub(super) fn on_revoked(&mut self, bus: &mut Bus, user: &Arc<str>) {
-        for conn in self.of(user).collect::<Vec<_>>() {
-            self.check(bus, conn);
-        }
+    /// Returns whether the user has connections here.
+    pub(super) fn on_revoked(&mut self, bus: &mut Bus, user: &Arc<str>) -> bool {
+        let conns: Vec<ConnId> = self.of(user).collect();
+        conns.iter().for_each(|conn| self.check(bus, *conn));
+        !conns.is_empty()
     }
 
     /// Ends a connection whose token is no longer valid, and otherwise sets its timer.

@@ -279,6 +279,7 @@ impl Adapters {
                 (None, TokenError::Revoked(_)) => Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_REVOKED),
                 (None, _) => Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_EXPIRED),
             }),
+            BrokerEvent::RevocationReported => io.spawn(Task::EndRevocation),
             BrokerEvent::ChannelRemoved { channel, name, why, conns } => {
                 io.services.removed_names.extend(name.map(|name| (channel, name)));
                 fail_requests(io, Some(channel), || Problem::not_found("The channel was deleted or has expired."));
@@ -407,6 +408,7 @@ impl Adapters {
                 }
             }
             Task::Close(conn, code, reason) => self.close(io, conn, code, reason),
+            Task::EndRevocation => io.broker.end_revocation(&mut io.cx),
             Task::Drain(conn) => {
                 if !io.conns().close_if_idle(conn) {
                     self.close(io, conn, CloseCode::GOING_AWAY, SHUTTING_DOWN);

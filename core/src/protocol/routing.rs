@@ -172,7 +172,11 @@ impl Adapters {
         let (stream, request) = (parked.stream, &parked.request);
         let result = match parked.failure {
             Some(problem) => Err(problem),
-            None => self.check_and_route(io, stream, request, None),
+            None => match self.check_and_route(io, stream, request, None) {
+                // The load that has ended was not the one that this request had asked for.
+                Err(problem) if problem.awaits_keys() => self.await_keys(io, stream, request, None, problem),
+                result => result,
+            },
         };
         self.parked.end_resume();
         Self::finish_request(io, stream, &request.head, result);

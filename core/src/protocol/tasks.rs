@@ -24,6 +24,8 @@ pub(super) enum Task {
     Close(ConnId, CloseCode, &'static str),
     /// Close a connection that is idle or has a client, because the node is draining.
     Drain(ConnId),
+    /// Follows the tasks that close a revoked user's connections.
+    EndRevocation,
 }
 
 #[derive(Debug, Default)]

@@ -198,6 +198,10 @@ impl Control {
             ControlRequest::ProposeApp { from, ticket, command } => {
                 self.cluster.propose_app(now, from, ticket, &command)
             }
+            ControlRequest::Applied(GATE, number) => {
+                self.applied_here = number.max(self.applied_here);
+                self.report_applied(now);
+            }
             ControlRequest::Applied(shard, number) => {
                 if let Some(applied) =
                     usize::from(shard.0).checked_sub(1).and_then(|sibling| self.applied.get_mut(sibling))
@@ -322,10 +326,12 @@ impl Control {
         self.on_applied(io, number);
     }
 
-    fn on_applied(&mut self, io: &Io, number: u64) {
+    fn on_applied(&mut self, io: &mut Io, number: u64) {
         self.cluster.set_has_revocations(io.broker.catalogue().revocations().any_active(io.broker.millis() / 1_000));
-        self.applied_here = number;
-        self.report_applied(io.cx.now);
+        if !io.broker.hold_acknowledgement(number) {
+            self.applied_here = number;
+            self.report_applied(io.cx.now);
+        }
     }
 
     fn perform(&mut self, io: &mut Io, command: cluster::Deed) {
