@@ -20,6 +20,7 @@ mod streaming;
 mod tasks;
 
 // The adapters.
+mod batch;
 mod lines;
 mod management;
 mod multiplex;
@@ -53,6 +54,7 @@ use crate::transport::raw::Accepted;
 use crate::transport::{ClientInfo, TransportEvent};
 use crate::wire::frame::CloseCode;
 use adapter::{Adapter, NodeEvent};
+use batch::Batches;
 use clients::{ClientDetails, Directory, ScanPosition};
 use io::{Io, Timer};
 use lines::Lines;
@@ -83,6 +85,7 @@ pub(crate) struct Adapters {
     pusher: Pusher,
     lines: Lines,
     multiplex: Multiplex,
+    batches: Batches,
     parked: ParkedRequests,
     resources: Resources,
     pages: Arc<Pages>,
@@ -101,6 +104,7 @@ impl Adapters {
             pusher: Pusher::new(config),
             lines: Lines::default(),
             multiplex: Multiplex::new(),
+            batches: Batches::default(),
             parked: ParkedRequests::default(),
             resources: Resources::of(config),
             pages,
@@ -133,6 +137,7 @@ impl Adapters {
             pusher::ID => &mut self.pusher,
             lines::ID => &mut self.lines,
             multiplex::ID => &mut self.multiplex,
+            batch::ID => &mut self.batches,
             _ => return None,
         })
     }

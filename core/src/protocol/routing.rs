@@ -22,6 +22,7 @@ use crate::config::Config;
 use crate::model::operator::Operation;
 use crate::model::pattern::To;
 use crate::rest;
+use crate::rest::batch::{BATCH_PATH, body_too_large};
 use crate::rest::inspection::ChannelFilter;
 use crate::rest::operator::OperatorRoute;
 use crate::rest::{Answer, Call, Cors, NamedCall, Problem, RETRY_AFTER, Resources, StreamWishes};
@@ -31,10 +32,15 @@ use crate::transport::http1::StreamId;
 use crate::transport::session::{Request, Step};
 use crate::wire::http;
 use crate::wire::http::{FieldName, Fields, HttpFault, RequestHead, Terms};
+use crate::wire::message::document_bytes_max;
 
 /// The limit for the body of a request. A message may be longer than other bodies, for clients that may publish it.
 pub(super) fn body_max(config: &Config, broker: &Broker, resources: Resources, head: &RequestHead) -> usize {
     let path = head.target.path();
+    if path == BATCH_PATH {
+        // Its tokens can be in the body.
+        return document_bytes_max(config.message_bytes_max);
+    }
     let is_message = if path.starts_with("/apps/") {
         pusher::is_signed_by_backend(config, broker, head)
     } else {
@@ -356,7 +362,10 @@ impl Adapters {
             }
             Err(allow) => return Err(Problem::method_not_allowed(allow)),
         };
-        let body = request.body.as_ref().map_err(|fault| Problem::of_fault(*fault, io.transport.http_limits()))?;
+        let body = request.body.as_ref().map_err(|fault| match (fault, &call) {
+            (HttpFault::BodyTooLong, OperatorRoute::Batch) => body_too_large(io.cx.config),
+            _ => Problem::of_fault(*fault, io.transport.http_limits()),
+        })?;
         let decoded = decoded.transpose()?;
         if io.transport.is_overflow(conn) {
             check_overflow(io, conn, &Call::Cluster)?;
@@ -370,8 +379,11 @@ impl Adapters {
             OperatorRoute::Pusher(call) => {
                 check_operator(io, &request).and_then(|()| self.pusher.inspect(io, &request, call))
             }
-            OperatorRoute::Multiplexed(_) if !io.broker.is_serving(io.cx.now) => Err(not_serving(io.broker)),
+            OperatorRoute::Multiplexed(_) | OperatorRoute::Batch if !io.broker.is_serving(io.cx.now) => {
+                Err(not_serving(io.broker))
+            }
             OperatorRoute::Multiplexed(format) => self.multiplex.connect(io, &request, format),
+            OperatorRoute::Batch => self.batches.publish(io, &request).map(|()| None),
             OperatorRoute::Revocations(call) => {
                 check_operator(io, &request).and_then(|()| self.management.revocations(io, &request, call))
             }

@@ -7,6 +7,7 @@
 
 mod allow;
 mod answer;
+pub(crate) mod batch;
 mod call;
 mod content_encoding;
 mod cors;

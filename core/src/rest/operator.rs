@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use http::Method;
 use serde::{Deserialize, Serialize};
 
+use super::batch::BATCH_PATH;
 use super::inspection::PusherInspection;
 use super::parameters::read;
 use super::revocations::RevocationCall;
@@ -66,6 +67,8 @@ pub(crate) enum OperatorRoute<'p> {
     Pusher(PusherInspection<'p>),
     Revocations(RevocationCall),
     Multiplexed(Multiplexed),
+    /// `POST /messages`.
+    Batch,
 }
 
 /// The routes for many channels on one connection.
@@ -91,6 +94,8 @@ impl<'p> OperatorRoute<'p> {
         match read_only {
             Some(route) if matches!(*method, Method::GET | Method::HEAD) => Some(Ok(route)),
             Some(_) => Some(Err(Allow::default().with("GET"))),
+            None if path == BATCH_PATH && method == Method::POST => Some(Ok(OperatorRoute::Batch)),
+            None if path == BATCH_PATH => Some(Err(Allow::default().with("POST"))),
             None if path == "/revocations" => Some(RevocationCall::of(method).map(OperatorRoute::Revocations)),
             None => Some(OperatorCall::parse(method, path)?.map(OperatorRoute::Operation)),
         }

@@ -1,0 +1,346 @@
+//! `POST /messages`: publishes messages to many channels, with one result for each pair of a message and a channel.
+//!
+//! Each pair is published like a single POST, in a task of its own, so that a large batch does not stall other clients. The pairs of
+//! a channel that is being created wait, and keep their order.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ::http::{Method, StatusCode};
+
+use super::adapter::{Adapter, NodeEvent};
+use super::io::Io;
+use super::refusals::Caller;
+use super::request::{HttpRequest, authenticate, channel, message_meta};
+use super::routing::not_serving;
+use super::tasks::Task;
+use crate::access::{Access, Principal};
+use crate::auth::grant::Intent;
+use crate::base::id::{ChannelId, ConnId};
+use crate::broker::interface::{AdapterId, Key, Notification, Tag};
+use crate::broker::publishes::Publisher;
+use crate::broker::table::Way;
+use crate::client_memory::Charge;
+use crate::model::name::{ChannelName, ChannelRef};
+use crate::model::pattern::To;
+use crate::rest::batch::{BatchEntry, BatchPair, Receipt, read_batch};
+use crate::rest::{Answer, Problem, RETRY_AFTER, check_reply, is_guarded, scope_key};
+
+pub(super) const ID: AdapterId = AdapterId(9);
+
+/// How long a batch may take once the rate limit lets it start.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The memory that is charged for each pair, beside the request's body.
+const PAIR_BYTES: usize = 512;
+/// The work of a delivery to one subscriber, in bytes copied.
+const DELIVERY_WORK: usize = 512;
+
+const NOBODY: Receipt = Receipt { cursor: None, clients: 0 };
+
+#[derive(Debug)]
+enum State {
+    Unsent,
+    /// It waits for its receipt.
+    Sent(Publisher),
+    Done(Result<Receipt, Problem>),
+}
+
+/// What a request to the broker is for.
+#[derive(Debug)]
+enum Purpose {
+    /// The pair with this index.
+    Receipt(usize),
+    Creation(ChannelName),
+}
+
+/// What became of a pair that did not fail.
+enum Started {
+    Sent(Publisher),
+    Done(Receipt),
+    /// Its channel does not exist yet.
+    Absent(ChannelName),
+}
+
+/// Who has sent a batch.
+#[derive(Debug)]
+struct Client {
+    conn: ConnId,
+    from: IpAddr,
+    principal: Principal,
+}
+
+impl Client {
+    fn record_refusal(&self, io: &mut Io, channel: &str, problem: &Problem) {
+        let user = self.principal.identity().map(|identity| identity.user().clone());
+        io.services.refusals.set_caller(self.conn, Caller { from: Some(self.from), user, channel: None });
+        io.record_refusal(self.conn, Some(channel), problem);
+    }
+}
+
+/// One request.
+#[derive(Debug)]
+struct Batch {
+    client: Client,
+    pairs: Vec<(BatchPair, State)>,
+    /// The indices of the pairs to start next, in order.
+    queue: VecDeque<usize>,
+    /// The pairs that wait for each channel that is being created, or the failure to create it.
+    absent: BTreeMap<ChannelName, Result<Vec<usize>, Problem>>,
+    /// The number of pairs without a result.
+    open: usize,
+    /// Whether the rate limit delays it.
+    is_delayed: bool,
+    _charge: Charge,
+}
+
+impl Batch {
+    /// Records the result of a pair.
+    fn settle(&mut self, io: &mut Io, index: usize, result: Result<Receipt, Problem>) {
+        let Some((pair, state)) = self.pairs.get_mut(index) else { return };
+        if let Err(problem) = &result {
+            self.client.record_refusal(io, &pair.channel, problem);
+        }
+        match std::mem::replace(state, State::Done(result)) {
+            State::Sent(publisher) => io.broker.end_publish(&mut io.cx, &publisher),
+            State::Unsent => {}
+            State::Done(_) => debug_assert!(false, "pair {index} has two results"),
+        }
+        self.open -= 1;
+    }
+
+    /// Checks a pair like a single POST, and publishes it.
+    fn start(&self, io: &mut Io, pair: &BatchPair) -> Result<Started, Problem> {
+        let (Client { conn, principal, .. }, catalogue) = (&self.client, io.broker.catalogue());
+        // Pairs by name and by id must keep their order.
+        let target = match ChannelRef::parse(&pair.channel, io.cx.config.id_length)? {
+            ChannelRef::Id(id) => catalogue.name_of(id).cloned().map_or(ChannelRef::Id(id), ChannelRef::Name),
+            name @ ChannelRef::Name(_) => name,
+        };
+        if !principal.has_api_token() && is_guarded(io.cx.config, catalogue, &Method::POST, &target, "/messages") {
+            return Err(Problem::unauthorized(
+                "Publishing to this channel requires the API token (WRS_AUTH_RESOURCES).",
+            ));
+        }
+        if !io.broker.is_serving(io.cx.now) {
+            return Err(not_serving(io.broker));
+        }
+        let own = pair.entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
+        let access = io.broker.authorize_as(own.as_ref().unwrap_or(principal), &target, Intent::Publish)?;
+        let identity = if let Access::Granted(grant) = &access { grant.identity() } else { None };
+        let meta = message_meta(io.broker, pair.entry.meta.clone(), identity, || principal.has_api_token())?;
+        let grant = match (access, target) {
+            // The channel can appear before its creation is confirmed. Earlier pairs must not be overtaken.
+            (_, ChannelRef::Name(name)) if self.absent.contains_key(&name) => return Ok(Started::Absent(name)),
+            (Access::Create(name), _) if io.broker.is_publish_dropped(&name) => return Ok(Started::Done(NOBODY)),
+            (Access::Create(name), _) => return Ok(Started::Absent(name)),
+            (Access::Granted(grant), _) => grant,
+        };
+        let BatchEntry { kind, ref payload, key, .. } = *pair.entry;
+        match Way::of(channel(io.broker, grant.channel())?) {
+            Way::Plain(To::Sender) => {
+                io.broker.record_use(&mut io.cx, &grant);
+                return Ok(Started::Done(NOBODY));
+            }
+            Way::Envelopes(_) => check_reply(payload)?,
+            Way::Plain(_) | Way::Kept => {}
+        }
+        let key = key.map(|key| scope_key(key, &grant));
+        let publisher = Publisher { tag: new_tag(io), grant, conn: *conn };
+        io.broker.publish_batch(&mut io.cx, &publisher, key, meta.borrowed(), std::iter::once((kind, &payload[..])));
+        Ok(Started::Sent(publisher))
+    }
+}
+
+fn new_tag(io: &mut Io) -> Tag {
+    Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) }
+}
+
+fn spawn(io: &mut Io, key: Key) {
+    io.spawn(Task::Adapter(Tag { adapter: ID, key }));
+}
+
+/// The pending batches of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Batches {
+    batches: BTreeMap<Key, Batch>,
+    /// The batch and the purpose of each pending request to the broker.
+    requests: BTreeMap<Key, (Key, Purpose)>,
+}
+
+impl Batches {
+    pub(super) fn publish(&mut self, io: &mut Io, request: &HttpRequest) -> Result<(), Problem> {
+        let principal = authenticate(io, request.head)?.for_many_channels();
+        let pairs = read_batch(&request.head.headers, request.body, io.cx.config)?;
+        let bytes = request.body.len() + pairs.len() * PAIR_BYTES;
+        let charge = io.cx.env.memory.try_charge(bytes).map_err(|_| io.memory_exhausted())?;
+        let (tag, conn) = (new_tag(io), request.conn());
+        let delay = io.broker.delay_publish(&mut io.cx, conn, || pairs.len());
+        io.defer(request.stream, tag, ChannelId::named([0; 12]), delay.unwrap_or(io.cx.now + BATCH_TIMEOUT));
+        let batch = Batch {
+            client: Client { conn, from: request.from, principal },
+            queue: (0..pairs.len()).collect(),
+            absent: BTreeMap::new(),
+            open: pairs.len(),
+            pairs: pairs.into_iter().map(|pair| (pair, State::Unsent)).collect(),
+            is_delayed: delay.is_some(),
+            _charge: charge,
+        };
+        self.batches.insert(tag.key, batch);
+        if delay.is_none() {
+            spawn(io, tag.key);
+        }
+        Ok(())
+    }
+
+    /// Starts the next pair of a batch. Returns the work that this took.
+    fn start_next(&mut self, io: &mut Io, key: Key) -> Option<usize> {
+        let batch = self.batches.get_mut(&key)?;
+        let index = batch.queue.pop_front()?;
+        if !batch.queue.is_empty() {
+            spawn(io, key);
+        }
+        let started = batch.start(io, &batch.pairs.get(index)?.0);
+        let (pair, state) = batch.pairs.get_mut(index)?;
+        let mut work = pair.entry.payload.len();
+        match started {
+            Ok(Started::Sent(publisher)) => {
+                work +=
+                    DELIVERY_WORK * io.broker.local(publisher.grant.channel()).map_or(0, |local| local.receivers.len());
+                self.requests.insert(publisher.tag.key, (key, Purpose::Receipt(index)));
+                *state = State::Sent(publisher);
+            }
+            Ok(Started::Absent(name)) => match batch.absent.get_mut(&name) {
+                Some(Ok(waiting)) => waiting.push(index),
+                Some(Err(problem)) => {
+                    let problem = problem.clone();
+                    batch.settle(io, index, Err(problem));
+                }
+                None => {
+                    let tag = new_tag(io);
+                    io.broker.create_on_use(&mut io.cx, tag, &name, batch.client.from);
+                    batch.absent.insert(name.clone(), Ok(vec![index]));
+                    self.requests.insert(tag.key, (key, Purpose::Creation(name)));
+                }
+            },
+            Ok(Started::Done(receipt)) => batch.settle(io, index, Ok(receipt)),
+            Err(problem) => batch.settle(io, index, Err(problem)),
+        }
+        Some(work)
+    }
+
+    /// Puts the pairs that waited for a channel at the front of the queue. They fail there if it was not created.
+    fn on_created(&mut self, io: &mut Io, key: Key, name: ChannelName, result: Result<(), Problem>) {
+        let Some(batch) = self.batches.get_mut(&key) else { return };
+        let Some(Ok(waiting)) = batch.absent.remove(&name) else { return };
+        if batch.queue.is_empty() {
+            spawn(io, key);
+        }
+        waiting.into_iter().rev().for_each(|index| batch.queue.push_front(index));
+        let exists = || io.broker.catalogue().find(name.as_str()).map(|_| ()).ok_or_else(Problem::no_channel);
+        if let Err(problem) = result.and_then(|()| exists()) {
+            batch.absent.insert(name, Err(problem));
+        }
+    }
+
+    fn remove(&mut self, io: &mut Io, key: Key) -> Option<Batch> {
+        let batch = self.batches.remove(&key)?;
+        if batch.open > 0 {
+            self.requests.retain(|_, (of, _)| *of != key);
+        }
+        for (_, state) in &batch.pairs {
+            if let State::Sent(publisher) = state {
+                io.broker.end_publish(&mut io.cx, publisher);
+            }
+        }
+        Some(batch)
+    }
+
+    /// Responds once every pair has its result.
+    fn respond_if_done(&mut self, io: &mut Io, key: Key) {
+        if self.batches.get(&key).is_some_and(|batch| batch.open == 0) {
+            self.respond(io, key, "");
+        }
+    }
+
+    /// Responds now. `why` says why some pairs have no result.
+    fn respond(&mut self, io: &mut Io, key: Key, why: &str) {
+        let Some(Batch { client, pairs, .. }) = self.remove(io, key) else { return };
+        let mut results = Vec::with_capacity(pairs.len());
+        for (BatchPair { channel, .. }, state) in pairs {
+            let problem = match state {
+                State::Done(result) => {
+                    results.push((channel, result));
+                    continue;
+                }
+                State::Unsent => {
+                    Problem::unavailable(format!("{why} The message was not published; retry."), RETRY_AFTER)
+                }
+                State::Sent(publisher) if io.broker.catalogue().get(publisher.grant.channel()).is_none() => {
+                    Problem::no_channel()
+                }
+                State::Sent(_) => Problem::new(
+                    StatusCode::GATEWAY_TIMEOUT,
+                    format!("{why} The message may or may not have been published."),
+                ),
+            };
+            client.record_refusal(io, &channel, &problem);
+            results.push((channel, Err(problem)));
+        }
+        io.complete(client.conn, Ok(Answer::batch_results(&results)));
+    }
+}
+
+impl Adapter for Batches {
+    fn on_broker(&mut self, io: &mut Io, request: Key, notification: Notification) {
+        let Some((key, purpose)) = self.requests.remove(&request) else { return };
+        let (index, result) = match (purpose, notification) {
+            (Purpose::Receipt(index), Notification::Published { cursor, clients }) => {
+                (index, Ok(Receipt { cursor, clients }))
+            }
+            (Purpose::Receipt(index), Notification::Refused(refusal)) => (index, Err(Problem::refused(refusal))),
+            (Purpose::Creation(name), Notification::Created(result)) => {
+                return self.on_created(io, key, name, result.map(|_| ()).map_err(Problem::from));
+            }
+            // A job returns to a publisher only if it is in the queue, and a batch sends no requests that could get replies.
+            (purpose, other) => return debug_assert!(false, "{other:?} is no response to {purpose:?}"),
+        };
+        if let Some(batch) = self.batches.get_mut(&key) {
+            batch.settle(io, index, result);
+        }
+        self.respond_if_done(io, key);
+    }
+
+    fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        // A plain 503 would claim that nothing was published.
+        let why = match event {
+            NodeEvent::LastCall => "The node is shutting down.",
+            NodeEvent::Evicted => "This node is no longer part of its cluster.",
+            NodeEvent::Draining | NodeEvent::Stopped | NodeEvent::Unavailable | NodeEvent::NodeEnded(_) => return,
+        };
+        while let Some(key) = self.batches.keys().next().copied() {
+            self.respond(io, key, why);
+        }
+    }
+
+    fn on_task(&mut self, io: &mut Io, key: Key) -> usize {
+        let work = self.start_next(io, key);
+        self.respond_if_done(io, key);
+        work.unwrap_or(0)
+    }
+
+    fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
+        match self.batches.get_mut(&key) {
+            Some(batch) if batch.is_delayed => {
+                batch.is_delayed = false;
+                io.set_deadline(batch.client.conn, io.cx.now + BATCH_TIMEOUT);
+                spawn(io, key);
+            }
+            _ => self.respond(io, key, "The batch was not completed in time."),
+        }
+    }
+
+    fn on_request_cancelled(&mut self, io: &mut Io, key: Key) {
+        self.remove(io, key);
+    }
+}
