@@ -131,7 +131,9 @@ mod tests {
                 || route.contains("/create")
                 || route.contains("/delete");
             if changes && !route.ends_with("/recover") {
-                for status in ["401", "503", "504"] {
+                // A batch reports a timeout in the result of each message.
+                for status in ["401", "503", "504"].into_iter().filter(|it| (&*route, *it) != ("post /messages", "504"))
+                {
                     assert!(operation["responses"].get(status).is_some(), "{route} {status}");
                 }
             }

@@ -466,6 +466,13 @@ mod tests {
                 item.as_object().unwrap().keys().filter(|key| matches!(&***key, "get" | "post" | "put" | "delete"));
             described.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
         }
+        // The released table cannot grow, so newer routes are parsed separately.
+        described.retain(|route| {
+            let (method, path) = route.split_once(' ').unwrap();
+            let path = path.replace("{client}", &"0".repeat(32));
+            let parsed = crate::rest::operator::OperatorRoute::parse(&method.parse().unwrap(), &path);
+            !matches!(parsed, Some(Ok(_)))
+        });
         // What the OpenAPI page loads is no part of the API.
         let routes = ROUTES.iter().filter(|route| route.path != "/docs/{file}");
         let mut routes: Vec<_> = routes.map(|route| format!("{} {}", route.method, route.path)).collect();
