@@ -5,4 +5,5 @@
 
 mod app;
 mod connect;
+mod console;
 mod events;
