@@ -74,6 +74,7 @@
 //! | `tls-…`, `deflate-…` | Fan-out and echo with TLS, or with compression by the server. |
 //! | `scale-…` | Ten times the subscribers, channels or bytes from one cell to the next. The note compares them. |
 //! | `readers-N-single-KIND`, `-burst-KIND` | Fan-out of 64 B to N subscribers of one kind. The note compares it with `plain`. |
+//! | `readers-objects-…-connect` | The same over `/connect`. The note compares it with raw WebSockets that get frames of equal size. |
 //! | `resume-10` | Connect with a cursor, receive ten missed messages, close. |
 //! | `handshake-clean`, `-abrupt` | Connect, upgrade and disconnect, with or without a Close frame. |
 //! | `latency-NxRATE` | A fixed message rate. Latency is measured from the scheduled send time. |

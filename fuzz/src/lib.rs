@@ -11,6 +11,7 @@ pub mod http;
 pub mod line;
 pub mod lines;
 pub mod link;
+pub mod multiplex;
 mod node;
 pub mod raft;
 pub mod reach;

@@ -270,8 +270,13 @@ impl Node {
 
 /// A request for a seat.
 pub fn handshake(id: &str, token: &str, fields: &str) -> Vec<u8> {
+    upgrade(&format!("/channels/{id}/connect?token={token}"), fields)
+}
+
+/// A WebSocket handshake with further header lines.
+pub fn upgrade(target: &str, fields: &str) -> Vec<u8> {
     format!(
-        "GET /channels/{id}/connect?token={token} HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+        "GET {target} HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n{fields}\r\n"
     )
     .into_bytes()

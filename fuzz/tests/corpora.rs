@@ -9,12 +9,13 @@ use std::path::Path;
 type Target = fn(&[u8]);
 
 /// Each target and its name.
-const TARGETS: [(&str, Target); 9] = [
+const TARGETS: [(&str, Target); 10] = [
     ("frame", wrs_fuzz::frame::run),
     ("http", wrs_fuzz::http::run),
     ("line", wrs_fuzz::line::run),
     ("lines", wrs_fuzz::lines::run),
     ("link", wrs_fuzz::link::run),
+    ("multiplex", wrs_fuzz::multiplex::run),
     ("raft", wrs_fuzz::raft::run),
     ("reach", wrs_fuzz::reach::run),
     ("session", wrs_fuzz::session::run),

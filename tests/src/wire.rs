@@ -34,6 +34,11 @@ pub fn handshake(channel: &str, query: &str, deflate: bool, token_as: u64, token
     if deflate {
         fields.push_str("Sec-WebSocket-Extensions: permessage-deflate; client_max_window_bits\r\n");
     }
+    upgrade(&path, &fields)
+}
+
+/// A WebSocket handshake with further header lines.
+pub fn upgrade(path: &str, fields: &str) -> String {
     format!(
         "GET {path} HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n{fields}\r\n"

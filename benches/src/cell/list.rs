@@ -30,6 +30,7 @@ pub fn cells() -> Vec<(String, Work)> {
     let resume = handshake::Handshake { clients: 32, abrupt: false, missed: 10 };
     cells.push(("resume-10".into(), Work::Handshake(resume)));
     cells.extend(readers());
+    cells.extend(multiplexed());
     for (name, depth) in [("", 1), ("-pipelined", 16)] {
         for present in [1, 100_000] {
             for (verb, call) in [("get", rest::Call::Get), ("post", rest::Call::Create)] {
@@ -85,6 +86,18 @@ fn scales() -> impl Iterator<Item = (String, Work)> {
 }
 
 /// The ways to read, each right behind the one that it is compared with.
+fn multiplexed() -> impl Iterator<Item = (String, Work)> {
+    // A message of 64 B is this long as an object on `/connect`, so both kinds receive frames of the same size.
+    const OBJECT_BYTES: usize = 150;
+    let kinds = [("plain", readers::By::Socket, OBJECT_BYTES), ("connect", readers::By::Multiplexed, 64)];
+    WRITES.into_iter().flat_map(move |(writes, window)| {
+        kinds.map(|(name, by, size)| {
+            let work = Work::Readers(readers::Readers { by, readers: 1_000, size, window, history: false });
+            (format!("readers-objects-{writes}-{name}"), work)
+        })
+    })
+}
+
 fn readers() -> impl Iterator<Item = (String, Work)> {
     let transports = [
         ("plain", readers::By::Socket, false),

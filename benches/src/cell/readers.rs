@@ -25,6 +25,8 @@ const SETTLE: Duration = Duration::from_millis(400);
 pub enum By {
     /// A WebSocket.
     Socket,
+    /// A WebSocket on `/connect`.
+    Multiplexed,
     /// A WebSocket that speaks Pusher's protocol, as the sender does then.
     Pusher,
     /// Server-Sent Events.
@@ -130,11 +132,14 @@ impl Readers {
             Service::Relay(_) => {
                 let (id, token) = Service::make(&mut TcpStream::connect(address)?, address, "pub-sub", self.history)?;
                 let way = match self.by {
-                    By::Socket | By::Pusher => "connect",
+                    By::Socket | By::Multiplexed | By::Pusher => "connect",
                     By::Events => "events",
                     By::Polls => "messages",
                 };
-                let reader = format!("/channels/{id}/{way}?token={token}");
+                let reader = match self.by {
+                    By::Multiplexed => format!("/connect?channels={id}&token={token}"),
+                    _ => format!("/channels/{id}/{way}?token={token}"),
+                };
                 Ok(Paths {
                     sender: room(format!("/channels/{id}/connect?token={token}&echo=false&pull=false")),
                     since: format!("{reader}&wait=30s&since="),
@@ -163,7 +168,7 @@ impl Readers {
     }
 
     fn open(&self, paths: &Paths, key: usize, poll: &Poll, buffer: &mut [u8]) -> io::Result<Reader> {
-        if matches!(self.by, By::Socket | By::Pusher) {
+        if matches!(self.by, By::Socket | By::Multiplexed | By::Pusher) {
             return self.connect(&paths.reader, key, poll, buffer).map(Reader::Socket);
         }
         let Room { address, path, .. } = &paths.reader;

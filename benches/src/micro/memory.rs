@@ -2,7 +2,7 @@
 
 use wrs_core::wire::message::Kind;
 
-use super::node::{Failure, Node, masked};
+use super::node::{Channel, Failure, Node, masked};
 use crate::counting::Tally;
 
 /// Connections that are averaged.
@@ -22,6 +22,7 @@ pub struct Holding {
 /// All of them.
 pub const HOLDINGS: &[Holding] = &[
     Holding { name: "an idle client of a channel", bytes_max: 512, measure: client },
+    Holding { name: "a further subscription to an active channel", bytes_max: 256, measure: subscription },
     Holding { name: "an idle connection between two requests", bytes_max: 256, measure: connection },
     Holding { name: "a channel that nobody has joined", bytes_max: 576, measure: channel },
     Holding { name: "a message of 64 B in a history", bytes_max: 512, measure: || message(1) },
@@ -41,6 +42,24 @@ fn client() -> Result<i64, Failure> {
     let mut node = Node::new(1, false);
     let (room, _) = node.room("pub-sub", 0, [""], "")?;
     each(|| node.join(0, &room, "", "").map(|_| ()))
+}
+
+/// One of 20 subscriptions that each multiplexed connection adds to its first.
+fn subscription() -> Result<i64, Failure> {
+    const FURTHER: usize = 20;
+    const CONNECTIONS: usize = CLIENTS / 8;
+    let mut node = Node::new(1, false);
+    let channels: Vec<_> =
+        (0..=FURTHER).map(|_| Ok(node.room("pub-sub", 0, [""], "")?.0)).collect::<Result<_, Failure>>()?;
+    let conns: Vec<_> = (0..CONNECTIONS).map(|_| node.multiplex(0, &channels)).collect::<Result<_, _>>()?;
+    let mut subscribe = |channels: &[Channel]| {
+        conns.iter().try_for_each(|conn| channels.iter().try_for_each(|channel| node.subscribe(*conn, channel)))
+    };
+    let (first, further) = channels.split_at(1);
+    subscribe(first)?;
+    let before = Tally::so_far();
+    subscribe(further)?;
+    Ok(Tally::so_far().since(before).live / (CONNECTIONS * FURTHER) as i64)
 }
 
 fn connection() -> Result<i64, Failure> {

@@ -335,6 +335,21 @@ impl Node {
         }
     }
 
+    /// Opens a connection on `/connect`, with the tokens of these channels.
+    pub fn multiplex(&mut self, shard: usize, channels: &[Channel]) -> Result<Conn, Failure> {
+        let tokens: Vec<String> = channels.iter().map(|channel| format!("token={}", channel.token)).collect();
+        let conn = self.open(shard);
+        let answer = self.ask(conn, &upgrade_request(&format!("/connect?{}", tokens.join("&")), ""));
+        if answer.starts_with("HTTP/1.1 101 ") { Ok(conn) } else { Err(format!("did not connect: {answer}")) }
+    }
+
+    /// Adds a subscription to such a connection.
+    pub fn subscribe(&mut self, conn: Conn, channel: &Channel) -> Result<(), Failure> {
+        let operation = format!(r#"{{"op":"subscribe","channel":"{}"}}"#, channel.id);
+        let answer = self.ask(conn, &masked(Kind::Text, operation.as_bytes()));
+        if answer.contains(r#""event":"open""#) { Ok(()) } else { Err(format!("did not subscribe: {answer}")) }
+    }
+
     /// Reads a channel as an event stream, with a connection of its own on a shard.
     pub fn listen(&mut self, shard: usize, channel: &Channel) -> Result<Conn, Failure> {
         let (conn, Channel { id, token }) = (self.open(shard), channel);
@@ -373,8 +388,12 @@ fn post(body: &str) -> Vec<u8> {
 /// The handshake as a client library sends it.
 pub fn connect_request(channel: &Channel, query: &str, fields: &str) -> Vec<u8> {
     let Channel { id, token } = channel;
+    upgrade_request(&format!("/channels/{id}/connect?token={token}{query}"), fields)
+}
+
+fn upgrade_request(target: &str, fields: &str) -> Vec<u8> {
     format!(
-        "GET /channels/{id}/connect?token={token}{query} HTTP/1.1\r\nHost: 127.0.0.1:8080\r\nUpgrade: websocket\r\n\
+        "GET {target} HTTP/1.1\r\nHost: 127.0.0.1:8080\r\nUpgrade: websocket\r\n\
          Connection: Upgrade\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n{fields}\r\n"
     )
     .into_bytes()

@@ -11,6 +11,7 @@ use serde_json::Value;
 use wrs_core::config::{Auth, Rules, Secret};
 use wrs_core::wire::deflate::Inflate;
 
+use super::event_reader::EventReader;
 use super::flow::Reading;
 use super::hooked::Receiver;
 use super::model::Want;
@@ -42,6 +43,10 @@ enum Way {
     Lines,
     /// One request after another.
     Polls,
+    /// A subscription on `/connect`.
+    Multiplexed,
+    /// `/events`, with the channel at the second position.
+    MultiplexedEvents,
 }
 
 /// Somebody who wants every message.
@@ -83,6 +88,8 @@ enum Who {
     Post(u64),
     /// Sends messages over a WebSocket.
     Sender,
+    /// Publishes on `/connect` as a subscriber, and checks the receipts.
+    Publisher,
 }
 
 #[derive(Debug)]
@@ -91,6 +98,7 @@ struct Conn {
     stream: Stream,
     /// What has come of a body without end.
     text: Vec<u8>,
+    events: EventReader,
     /// Whether the head of its answer has come.
     is_open: bool,
     /// The newest receipt when it was asked.
@@ -257,7 +265,7 @@ impl Kept {
     /// Bytes have come to a program. Returns whether its connection is of no use any more.
     fn read(&mut self, conn: usize, bytes: &[u8]) -> Result<bool, String> {
         let Some(it) = self.conns.get_mut(&conn) else { return Ok(false) };
-        if let Who::Reader(reader, Way::Lines) = it.who {
+        if let Who::Reader(reader, Way::Lines | Way::MultiplexedEvents) = it.who {
             it.text.extend_from_slice(bytes);
             return self.read_lines(conn, reader);
         }
@@ -267,7 +275,10 @@ impl Kept {
             let who = it.who;
             match (it.stream.next(&mut self.inflate)?, who) {
                 (None, _) => return Ok(false),
-                (Some(Piece::Answer(answer)), Who::Reader(_, Way::Numbered) | Who::Sender) => {
+                (
+                    Some(Piece::Answer(answer)),
+                    Who::Reader(_, Way::Numbered | Way::Multiplexed) | Who::Sender | Who::Publisher,
+                ) => {
                     it.is_open = answer.status == 101;
                     if answer.status != 101 {
                         return if answer.status == 503 {
@@ -295,6 +306,11 @@ impl Kept {
                     }
                     return Ok(true);
                 }
+                (Some(Piece::Frame(0x81, payload)), Who::Reader(_, Way::Multiplexed) | Who::Publisher) => {
+                    if !self.read_multiplexed(who, &payload)? {
+                        return Ok(true);
+                    }
+                }
                 (Some(Piece::Frame(first, payload)), Who::Reader(reader, _)) => {
                     if first & 0x0F == 8 {
                         return Ok(true);
@@ -315,6 +331,24 @@ impl Kept {
         }
     }
 
+    /// Handles a frame of `/connect`. Returns whether the connection is still useful.
+    fn read_multiplexed(&mut self, who: Who, frame: &[u8]) -> Result<bool, String> {
+        let frame: Value = serde_json::from_slice(frame).map_err(|error| error.to_string())?;
+        match (frame["event"].as_str(), who) {
+            (Some("error"), _) if matches!(frame["status"].as_u64(), Some(503 | 504)) => return Ok(false),
+            (Some("error" | "unsubscribed"), _) => return Err(format!("{who:?} got {frame}")),
+            (Some("ok"), _) => {
+                let at = frame["cursor"].as_str().and_then(place).ok_or("a receipt without a cursor")?;
+                self.note(&at, frame["id"].as_u64().ok_or("a receipt without an id")?)?;
+            }
+            (Some("hello"), _) => {}
+            (_, Who::Reader(reader, _)) if frame["channel"] == *self.id => self.object(reader, &frame)?,
+            (_, Who::Reader(..)) => return Err(format!("{who:?} got {frame}")),
+            _ => {}
+        }
+        Ok(true)
+    }
+
     fn read_lines(&mut self, conn: usize, reader: usize) -> Result<bool, String> {
         while let Some(it) = self.conns.get_mut(&conn) {
             let end = if it.is_open { &b"\n"[..] } else { b"\r\n\r\n" };
@@ -327,6 +361,12 @@ impl Kept {
                     } else {
                         Err(line.escape_ascii().to_string())
                     };
+                }
+                continue;
+            }
+            if it.who == Who::Reader(reader, Way::MultiplexedEvents) {
+                if let Some(event) = it.events.line(&String::from_utf8_lossy(&line))? {
+                    self.object(reader, &event)?;
                 }
                 continue;
             }
@@ -403,7 +443,7 @@ impl World {
         let Some(slot) = self.state.random.pick(&up).copied() else { return };
         let shard = self.state.random.below(self.state.nodes[slot].desks.len() as u64) as usize;
         let from = std::net::IpAddr::from([172, 17, 0, 1]);
-        let slow = matches!(who, Who::Reader(_, Way::Numbered | Way::Lines)) && self.state.random.below(4) == 0;
+        let slow = matches!(who, Who::Reader(_, way) if way != Way::Polls) && self.state.random.below(4) == 0;
         let (reading, window) = if slow { (Reading::Slow, 2_000) } else { (Reading::Prompt, WINDOW_PROMPT) };
         let Some(number) = self.connect_from(from, slot, shard, reading, window) else { return };
         let Some(kept) = &mut self.state.kept else { return };
@@ -413,13 +453,19 @@ impl World {
         let must = kept.receipt.clone();
         let (stream, text, node) = (Stream::default(), Vec::new(), (slot, self.state.nodes[slot].run));
         kept.all.insert(number);
-        kept.conns.insert(number, Conn { who, stream, text, is_open: false, must, sent: Vec::new(), node });
+        kept.conns.insert(
+            number,
+            Conn { who, stream, text, events: EventReader::default(), is_open: false, must, sent: Vec::new(), node },
+        );
         self.state.program_sends(number, request.into_bytes());
     }
 
     /// A reader that is away comes back, somewhere.
     fn reader_comes(&mut self, reader: usize) {
-        let way = pick(&mut self.state.random, &[Way::Numbered, Way::Lines, Way::Polls]);
+        let way = pick(
+            &mut self.state.random,
+            &[Way::Numbered, Way::Lines, Way::Polls, Way::Multiplexed, Way::MultiplexedEvents],
+        );
         let limit = 1 + self.state.random.below(20);
         let Some(kept) = &self.state.kept else { return };
         let since =
@@ -433,6 +479,12 @@ impl World {
             ),
             // To HTTP/1.0 lines go as they are, without chunks around them.
             Way::Lines => format!("GET /channels/{id}/stream?since={since}&token={token} HTTP/1.0\r\nHost: a\r\n\r\n"),
+            Way::Multiplexed => {
+                crate::wire::upgrade(&format!("/connect?channels={id}&since={since}&token={token}"), "")
+            }
+            Way::MultiplexedEvents => {
+                format!("GET /events?channels=none,{id}&since=,{since}&token={token} HTTP/1.0\r\nHost: a\r\n\r\n")
+            }
             Way::Polls => format!(
                 "GET /channels/{id}/messages?since={since}&wait=20s&limit={limit}&token={token} HTTP/1.1\r\nHost: a\r\n\r\n"
             ),
@@ -465,11 +517,15 @@ impl World {
         let senders: Vec<usize> = kept
             .conns
             .iter()
-            .filter(|(_, conn)| conn.who == Who::Sender && conn.is_open)
+            .filter(|(_, conn)| matches!(conn.who, Who::Sender | Who::Publisher) && conn.is_open)
             .map(|(number, _)| *number)
             .collect();
         let Some(number) = self.state.random.pick(&senders).copied() else {
             let (id, token) = (&kept.id, &kept.token);
+            if self.state.random.coin() {
+                let request = crate::wire::upgrade(&format!("/connect?channels={id}&echo=false&token={token}"), "");
+                return self.kept_connects(Who::Publisher, request);
+            }
             let request = crate::wire::handshake(id, "&echo=false", false, 0, token);
             return self.kept_connects(Who::Sender, request);
         };
@@ -477,7 +533,13 @@ impl World {
         for _ in 0..count {
             kept.sent += 1;
             let message = kept.sent;
-            frame(&mut out, 0x81, format!("#{message}#").as_bytes(), [1, 2, 3, 4]);
+            let mut text = format!("#{message}#");
+            if kept.conns[&number].who == Who::Publisher {
+                // A receipt must not be confused with the confirmation of an earlier message that wants none.
+                let id = Some(message).filter(|message| message % 2 == 0);
+                text = serde_json::json!({"op": "publish", "id": id, "channel": kept.id, "data": text}).to_string();
+            }
+            frame(&mut out, 0x81, text.as_bytes(), [1, 2, 3, 4]);
             kept.conns.entry(number).and_modify(|conn| conn.sent.push(message));
         }
         self.state.program_sends(number, out);
@@ -627,7 +689,11 @@ impl World {
         if !kept.is_careful || kept.gaps > 0 {
             return;
         }
-        let living = kept.conns.values().filter(|conn| conn.who == Who::Sender).flat_map(|conn| conn.sent.iter());
+        let living = kept
+            .conns
+            .values()
+            .filter(|conn| matches!(conn.who, Who::Sender | Who::Publisher))
+            .flat_map(|conn| conn.sent.iter());
         if let Some(lost) = living.copied().find(|message| !kept.places.contains_key(&(edition.clone(), *message))) {
             self.state.model.break_off(format!("message {lost} of a sender that lives is nowhere"));
         }

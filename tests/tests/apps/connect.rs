@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::app::{API_TOKEN, App, Socket};
+use crate::app::{API_TOKEN, App, Socket, body};
 
 pub fn namespaces() -> Value {
     let open = |name: &str| json!([{"channels": format!("{name}:*"), "may": ["receive", "send"]}]);
@@ -259,9 +259,9 @@ fn a_subscription_that_is_pending_during_a_refresh_needs_the_new_rights() {
 #[test]
 fn deletion_and_revocation_end_only_their_subscription() {
     let mut app = start(&[]);
-    let created = app.manage("POST", "/channels", r#"{"pattern":"pub-sub"}"#);
-    let (id, own) = (created["id"].as_str().unwrap(), created["token"].as_str().unwrap());
-    let scoped = app.manage("POST", &format!("/channels/{id}/tokens?token={own}"), r#"{"may":["receive","send"]}"#);
+    let created = body(&app.request("POST", "/channels", API_TOKEN, "", r#"{"pattern":"pub-sub"}"#));
+    let (id, own) = (created["data"]["id"].as_str().unwrap(), created["token"].as_str().unwrap());
+    let scoped = body(&app.request("POST", &format!("/channels/{id}/tokens?token={own}"), "", "", r#"{"may":["receive","send"]}"#));
     let mut ada = joined(&mut app, "ada", "live:stays", json!({}));
     subscribe(&mut app, &mut ada, "live:goes", json!({}));
     assert_eq!(error(&subscribe(&mut app, &mut ada, id, json!({}))).0, 401, "a JWT is for named channels only");
@@ -269,7 +269,7 @@ fn deletion_and_revocation_end_only_their_subscription() {
     let frames = app.call(&mut ada, &publish(id, json!("by its token")));
     assert_eq!((data(&frames), frames[0].get("user")), (vec!["by its token"], None));
 
-    app.manage("DELETE", &format!("/channels/{id}/tokens/{}?token={own}", scoped["id"].as_str().unwrap()), "");
+    app.manage("DELETE", &format!("/channels/{id}/tokens/{}?token={own}", scoped["data"]["id"].as_str().unwrap()), "");
     app.manage("DELETE", "/channels/live:goes", "");
     let ended = |channel: &str, code: u16| json!({"event": "unsubscribed", "channel": channel, "code": code});
     assert_eq!(app.frames(&mut ada), [ended(id, 4401), ended("live:goes", 4404)]);
@@ -405,13 +405,13 @@ fn replay_takes_turns_and_does_not_count_as_slow() {
 
 #[test]
 fn a_slow_reader_catches_up_from_histories_or_is_closed() {
-    let mut app = start(&["WRS_MAX_MESSAGE_SIZE=16KiB", "WRS_SEND_BUFFER=32KiB"]);
+    let mut app = start(&["WRS_MAX_MESSAGE_SIZE=32KiB", "WRS_SEND_BUFFER=96KiB"]);
     app.manage("PUT", "/channels/room:short", r#"{"history":{"size":2}}"#);
     let [mut ada, mut bob] = ["ada", "bob"].map(|user| joined(&mut app, user, "room:1", json!({})));
     subscribe(&mut app, &mut ada, "room:short", json!({}));
     subscribe(&mut app, &mut bob, "live:1", json!({}));
     [&ada, &bob].into_iter().for_each(|socket| app.node.stall(socket.conn));
-    (0..10).for_each(|_| _ = post(&mut app, "room:1", &"x".repeat(10_000)));
+    (0..10).for_each(|_| _ = post(&mut app, "room:1", &"x".repeat(30_000)));
     (0..5).for_each(|n| _ = post(&mut app, "room:short", &n.to_string()));
     assert_eq!((app.close_code(&ada), app.close_code(&bob)), (None, Some(1013)));
     assert_eq!(app.frames(&mut ada).len(), 4);

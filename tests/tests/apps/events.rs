@@ -171,11 +171,11 @@ fn messages_wait_until_every_channel_is_open() {
 
 #[test]
 fn a_gap_moves_the_cursor() {
-    let mut app = start(&["WRS_MAX_MESSAGE_SIZE=16KiB", "WRS_SEND_BUFFER=32KiB"]);
+    let mut app = start(&["WRS_MAX_MESSAGE_SIZE=32KiB", "WRS_SEND_BUFFER=96KiB"]);
     app.manage("PUT", "/channels/room:1", r#"{"history":{"size":1}}"#);
     let conn = open(&mut app, "/events?channels=room:1", "");
     app.node.stall(conn);
-    let receipts: Vec<Value> = (0..8).map(|_| post(&mut app, "room:1", &"x".repeat(10_000))).collect();
+    let receipts: Vec<Value> = (0..8).map(|_| post(&mut app, "room:1", &"x".repeat(30_000))).collect();
     app.node.resume_reading(conn);
     let [.., gap, last] = &events(&app, conn)[..] else { panic!() };
     assert_eq!((&*gap.name, gap.id.as_deref()), ("wrs.gap", Some(cursor(&receipts[6]))));

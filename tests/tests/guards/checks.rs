@@ -219,7 +219,9 @@ fn send_buffer(transport: Transport, sign: Sign) {
 
 fn channel_deletion(transport: Transport, sign: Sign) {
     let mut world = World::new(transport, &[SLOW_RATE]);
-    let (scoped, _) = world.scoped(&json!({"may": [if transport.publishes() { "send" } else { "receive" }]}));
+    // A client of `/connect` that has not subscribed has nothing that could end.
+    let right = if transport.publishes() && transport != Transport::Connect { "send" } else { "receive" };
+    let (scoped, _) = world.scoped(&json!({"may": [right]}));
     let clients = [world.identity(), scoped].map(|identity| world.connect(&identity));
     for client in clients {
         leave_waiting(&mut world, client);

@@ -106,107 +106,121 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
     let code = |code| Enforced(Code(code));
     match guard {
         ApiToken => match transport {
-            WebSocket | Sse | Stream | HistoryPoll | QueuePoll | Post | Request => code(401),
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Request => {
+                code(401)
+            }
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => {
                 NotApplicable("Pusher's libraries cannot send the API token; apps have their own keys")
             }
             Lines => LISTENER,
         },
         Token => match transport {
-            WebSocket | Sse | Stream | HistoryPoll | QueuePoll | Post | Request | PusherBackend => code(401),
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Request
+            | PusherBackend => code(401),
             PusherSocket => code(4001),
             PusherStreaming | PusherPolling => code(404),
             Lines => LISTENER,
         },
         MayReceive => match transport {
             WebSocket => Enforced(Silent),
-            Sse | Stream | HistoryPoll | QueuePoll => code(403),
+            Connect => code(403),
+            Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => code(403),
             PusherSocket | PusherStreaming | PusherPolling => Enforced(Error("AuthError")),
             Post | Request | PusherBackend => PUBLISHES_ONLY,
             Lines => Enforced(Silent),
         },
         MayPublish => match transport {
-            WebSocket => Enforced(Error("may-not-send")),
+            WebSocket | Connect => Enforced(Error("may-not-send")),
             Post | Request => code(403),
             PusherSocket | PusherStreaming | PusherPolling => code(4301),
             PusherBackend => code(401),
-            Sse | Stream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
+            Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
             Lines => Enforced(Error("may-not-send")),
         },
         Revocation | Expiry => match transport {
-            WebSocket | Sse | Stream => code(4401),
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream => code(4401),
             HistoryPoll | QueuePoll | Post | Request => code(401),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_TOKENS,
             Lines => LISTENER,
         },
         AllowedOrigins => match transport {
-            WebSocket | Sse | Stream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => code(403),
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | QueuePoll | PusherSocket | PusherStreaming
+            | PusherPolling => code(403),
             HistoryPoll | Post | Request | PusherBackend => REST,
             Lines => NO_BROWSERS,
         },
         CorsOrigins => match transport {
-            Sse | Stream | HistoryPoll | QueuePoll => Enforced(Hidden),
+            Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => Enforced(Hidden),
             Post | Request | PusherStreaming | PusherPolling | PusherBackend => code(403),
-            WebSocket | PusherSocket => NotApplicable("browsers do not apply CORS to WebSockets; AllowedOrigins does"),
+            WebSocket | Connect | PusherSocket => {
+                NotApplicable("browsers do not apply CORS to WebSockets; AllowedOrigins does")
+            }
             Lines => NO_BROWSERS,
         },
         SourceAddress => match transport {
             Lines => Enforced(Disconnected),
-            WebSocket | Sse | Stream | HistoryPoll | QueuePoll | Post | Request => HAS_TOKENS,
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Request => {
+                HAS_TOKENS
+            }
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => HAS_TOKENS,
         },
         NodeClients => match transport {
-            WebSocket | Stream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => code(503),
-            Sse => RECONNECT,
+            WebSocket | Connect | Stream | ManyStream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => {
+                code(503)
+            }
+            Sse | ManySse => RECONNECT,
             HistoryPoll | Post | Request | PusherBackend => NO_CLIENT,
             Lines => Enforced(Disconnected),
         },
         ChannelClients => match transport {
-            WebSocket | Stream | QueuePoll => code(429),
-            Sse => RECONNECT,
+            WebSocket | Connect | Stream | ManyStream | QueuePoll => code(429),
+            Sse | ManySse => RECONNECT,
             HistoryPoll | Post | Request => NO_CLIENT,
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_CATALOGUE,
             Lines => Enforced(Disconnected),
         },
         AddressClients => match transport {
-            WebSocket | Stream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => code(429),
-            Sse => RECONNECT,
+            WebSocket | Connect | Stream | ManyStream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => {
+                code(429)
+            }
+            Sse | ManySse => RECONNECT,
             HistoryPoll | Post | Request | PusherBackend => NO_CLIENT,
             Lines => Enforced(Disconnected),
         },
         OpenFiles => match transport {
-            WebSocket | Stream | HistoryPoll | QueuePoll | Post | Request => code(503),
+            WebSocket | Connect | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Request => code(503),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => code(503),
-            Sse => RECONNECT,
+            Sse | ManySse => RECONNECT,
             Lines => Enforced(Disconnected),
         },
         MessageRate => match transport {
-            WebSocket | Post | Request | PusherSocket | PusherStreaming | PusherPolling => Enforced(Silent),
+            WebSocket | Connect | Post | Request | PusherSocket | PusherStreaming | PusherPolling => Enforced(Silent),
             PusherBackend => NotApplicable("a backend holds the app's secret and publishes for all of its users"),
-            Sse | Stream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
+            Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
             Lines => Enforced(Silent),
         },
         MessageSize => match transport {
             WebSocket | PusherSocket => code(1009),
+            Connect => code(413),
             Post | Request | PusherStreaming | PusherPolling | PusherBackend => code(413),
-            Sse | Stream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
+            Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
             Lines => Enforced(Disconnected),
         },
         SendBuffer => match transport {
-            WebSocket | PusherSocket | PusherPolling => code(1013),
-            Sse | Stream | PusherStreaming => Enforced(Disconnected),
+            WebSocket | Connect | PusherSocket | PusherPolling => code(1013),
+            Sse | ManySse | Stream | ManyStream | PusherStreaming => Enforced(Disconnected),
             HistoryPoll | QueuePoll => NotApplicable("nothing is queued for a client between two polls"),
             Post | Request | PusherBackend => PUBLISHES_ONLY,
             Lines => Enforced(Disconnected),
         },
         ChannelDeletion => match transport {
-            WebSocket | Sse | Stream => code(4404),
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream => code(4404),
             HistoryPoll | QueuePoll | Post | Request => code(404),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_CATALOGUE,
             Lines => Enforced(Disconnected),
         },
         Drain => match transport {
-            WebSocket | Sse | Stream | PusherSocket => code(1001),
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | PusherSocket => code(1001),
             HistoryPoll | QueuePoll | PusherStreaming | PusherPolling | PusherBackend => Enforced(Disconnected),
             // A delayed message has not been published. A request has been, and its outcome is unknown.
             Post => code(503),
@@ -214,8 +228,10 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             Lines => Enforced(Disconnected),
         },
         ArrivalDuringDrain => match transport {
-            WebSocket | Stream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => code(503),
-            Sse => RECONNECT,
+            WebSocket | Connect | Stream | ManyStream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => {
+                code(503)
+            }
+            Sse | ManySse => RECONNECT,
             // These are answered without waiting. The only worker has been disconnected.
             HistoryPoll | Post | PusherBackend => Enforced(Disconnected),
             Request => code(503),

@@ -10,6 +10,12 @@ enumerate! {
         WebSocket,
         Sse,
         Stream,
+        /// `/connect`.
+        Connect,
+        /// `/events`.
+        ManySse,
+        /// `/stream`.
+        ManyStream,
         /// A long poll on a channel with a history.
         HistoryPoll,
         /// A long poll that takes one job from a queue.
@@ -35,7 +41,7 @@ impl Transport {
     pub fn receives(self) -> bool {
         match self {
             WebSocket | Sse | Stream | HistoryPoll | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => true,
-            Lines => true,
+            Lines | Connect | ManySse | ManyStream => true,
             Post | Request | PusherBackend => false,
         }
     }
@@ -43,7 +49,8 @@ impl Transport {
     pub fn publishes(self) -> bool {
         match self {
             WebSocket | Post | Request | PusherSocket | PusherStreaming | PusherPolling | PusherBackend | Lines => true,
-            Sse | Stream | HistoryPoll | QueuePoll => false,
+            Connect => true,
+            Sse | Stream | ManySse | ManyStream | HistoryPoll | QueuePoll => false,
         }
     }
 
@@ -55,6 +62,9 @@ impl Transport {
     fn route(self) -> Option<&'static str> {
         match self {
             WebSocket => Some("GET /channels/{id}/connect"),
+            Connect => Some("GET /connect"),
+            ManySse => Some("GET /events"),
+            ManyStream => Some("GET /stream"),
             Sse => Some("GET /channels/{id}/events"),
             Stream => Some("GET /channels/{id}/stream"),
             HistoryPoll | QueuePoll => Some("GET /channels/{id}/messages"),

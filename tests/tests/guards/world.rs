@@ -167,6 +167,10 @@ impl World {
             WebSocket if client.0 == OWNER.0 => self.native(client, "GET", "connect?pull=false", UPGRADE, ""),
             WebSocket => self.native(client, "GET", "connect?echo=false", UPGRADE, ""),
             Sse => self.native(client, "GET", "events?", "Accept: text/event-stream\r\n", ""),
+            Connect if self.may_only_send(client) => self.many(client, "/connect?", UPGRADE),
+            Connect => self.many(client, &format!("/connect?echo=false&channels={}", self.id()), UPGRADE),
+            ManySse => self.many(client, &format!("/events?channels={}", self.id()), ""),
+            ManyStream => self.many(client, &format!("/stream?channels={}", self.id()), ""),
             Stream => self.native(client, "GET", "stream?", "", ""),
             HistoryPoll | QueuePoll => self.native(client, "GET", "messages?since=now&wait=30s", "", ""),
             PusherSocket => {
@@ -195,6 +199,10 @@ impl World {
         let conn = self.conn(client);
         let bytes = match self.clients[client.0].transport {
             WebSocket => return self.node.write_text(conn, text),
+            Connect => {
+                let operation = json!({"op": "publish", "channel": self.id(), "data": text});
+                return self.node.write_text(conn, &operation.to_string());
+            }
             Lines => format!("{text}\n").into(),
             Post => self.native(client, "POST", "messages?", "", text),
             Request => self.native(client, "POST", "requests?wait=30s", "", text),
@@ -202,7 +210,7 @@ impl World {
             PusherSocket | PusherStreaming | PusherPolling => {
                 return self.command(client, &json!({"event": "client-e", "channel": ROOM, "data": text}));
             }
-            Sse | Stream | HistoryPoll | QueuePoll => panic!("this transport cannot publish"),
+            Sse | Stream | ManySse | ManyStream | HistoryPoll | QueuePoll => panic!("this transport cannot publish"),
         };
         self.node.write(conn, &bytes);
         self.react();
@@ -235,6 +243,20 @@ impl World {
     pub fn native(&self, client: Client, method: &str, resource: &str, fields: &str, body: &str) -> Vec<u8> {
         let Identity { token, api_token, .. } = &self.clients[client.0].identity;
         self.build(client, method, &format!("{}/{resource}&token={token}&auth={api_token}", self.channel), fields, body)
+    }
+
+    /// A request for many channels. `target` contains a `?`.
+    fn many(&self, client: Client, target: &str, fields: &str) -> Vec<u8> {
+        let Identity { token, api_token, .. } = &self.clients[client.0].identity;
+        self.build(client, "GET", &format!("{target}&token={token}&auth={api_token}"), fields, "")
+    }
+
+    fn id(&self) -> &str {
+        self.channel.trim_start_matches("/channels/")
+    }
+
+    fn may_only_send(&self, client: Client) -> bool {
+        LISTENERS[self.clients[client.0].identity.listener] == "send"
     }
 
     fn fallback(&self, client: Client, resource: &str, body: &str) -> Vec<u8> {
@@ -316,7 +338,13 @@ impl World {
             Piece::Frame(0x88, payload) => payload.first_chunk().copied().map(u16::from_be_bytes),
             _ => None,
         });
-        after("HTTP/1.1 ").chain(after("\"code\":")).chain(after("c[")).filter_map(number).chain(closes).collect()
+        after("HTTP/1.1 ")
+            .chain(after("\"code\":"))
+            .chain(after("\"status\":"))
+            .chain(after("c["))
+            .filter_map(number)
+            .chain(closes)
+            .collect()
     }
 
     /// A message text that has not been used before.
@@ -327,6 +355,9 @@ impl World {
 
     /// Whether a message that `from` publishes now reaches `to`.
     pub fn delivers(&mut self, from: Client, to: Client) -> bool {
+        if self.clients[to.0].transport == Connect && self.may_only_send(to) {
+            self.node.write_text(self.conn(to), &json!({"op": "subscribe", "channel": self.id()}).to_string());
+        }
         let text = self.fresh();
         self.publish(from, &text);
         self.wait(STEP);

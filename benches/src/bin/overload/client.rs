@@ -38,6 +38,13 @@ pub fn frame(text: &str) -> Vec<u8> {
 pub struct Channel(String, String);
 
 impl Channel {
+    /// Reads the response to `POST /channels`.
+    pub fn parse(body: &[u8]) -> io::Result<Self> {
+        let created: Value = serde_json::from_slice(body)?;
+        let text = |pointer| created.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
+        Ok(Channel(text("/data/id"), text("/token")))
+    }
+
     pub fn path(&self, resource: &str, query: &str) -> String {
         format!("/channels/{}/{resource}?token={}{query}", self.0, self.1)
     }
@@ -101,12 +108,10 @@ impl Client {
     }
 
     pub fn create_all(&mut self, settings: &str, count: usize) -> io::Result<Vec<Channel>> {
-        let parse = |body: Vec<u8>| {
-            let created: Value = serde_json::from_slice(&body)?;
-            let text = |pointer| created.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
-            Ok(Channel(text("/data/id"), text("/token")))
-        };
-        self.call_all(&vec![request("POST", "/channels", settings.as_bytes()); count])?.into_iter().map(parse).collect()
+        self.call_all(&vec![request("POST", "/channels", settings.as_bytes()); count])?
+            .iter()
+            .map(|body| Channel::parse(body))
+            .collect()
     }
 
     pub fn create(&mut self, settings: &str) -> io::Result<Channel> {

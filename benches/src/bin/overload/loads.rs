@@ -10,7 +10,7 @@ use wrs_benches::load::server::Server;
 
 use crate::client::{Channel, Client, connect_narrow, discard, request, upgrade};
 use crate::probe::{Measurement, measure};
-use crate::pusher;
+use crate::{pusher, users};
 
 /// The measurement, and what the clients of the load saw.
 pub type Outcome = io::Result<(Measurement, String)>;
@@ -28,6 +28,8 @@ pub const ALL: &[(&str, Load)] = &[
     ("pusher-subscriptions", pusher::subscriptions),
     ("pusher-webhook", pusher::webhook),
     ("membership", membership),
+    ("users-reconnect", users::reconnect),
+    ("users-ban", users::ban),
 ];
 
 pub const SECOND: Duration = Duration::from_secs(1);

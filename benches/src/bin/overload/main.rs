@@ -16,6 +16,8 @@ mod loads;
 mod probe;
 #[cfg(target_os = "linux")]
 mod pusher;
+#[cfg(target_os = "linux")]
+mod users;
 
 use std::process::ExitCode;
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use wrs_benches::load::server::Server;
 
-use crate::client::{Client, frame};
+use crate::client::{Channel, Client, frame};
 
 /// The pause between two round trips of an echo client.
 const INTERVAL: Duration = Duration::from_millis(5);
@@ -25,7 +25,19 @@ pub fn measure<T>(
     shards: usize,
     load: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<(Measurement, T)> {
-    let path = Client::connect(server.address)?.create(r#"{"pattern":"echo"}"#)?.path("connect", "");
+    measure_with_token(server, shards, "", load)
+}
+
+/// Like [`measure`], on a server that requires this API token.
+pub fn measure_with_token<T>(
+    server: &Server,
+    shards: usize,
+    api_token: &str,
+    load: impl FnOnce() -> io::Result<T>,
+) -> io::Result<(Measurement, T)> {
+    let target = format!("/channels?auth={api_token}");
+    let created = Client::connect(server.address)?.call("POST", &target, br#"{"pattern":"echo"}"#)?;
+    let path = Channel::parse(&created)?.path("connect", "");
     let clients: Vec<Client> =
         (0..2 * shards).map(|_| Client::websocket(server.address, &path)).collect::<io::Result<_>>()?;
     let is_over = &AtomicBool::new(false);
