@@ -61,6 +61,7 @@ pub static SECTIONS: &[Section] = &[
         pages: &[
             page!("api"),
             page!("websocket"),
+            page!("connect"),
             page!("publish"),
             page!("subscribe"),
             page!("tcp", starts_server: true),

@@ -261,7 +261,13 @@ fn deletion_and_revocation_end_only_their_subscription() {
     let mut app = start(&[]);
     let created = body(&app.request("POST", "/channels", API_TOKEN, "", r#"{"pattern":"pub-sub"}"#));
     let (id, own) = (created["data"]["id"].as_str().unwrap(), created["token"].as_str().unwrap());
-    let scoped = body(&app.request("POST", &format!("/channels/{id}/tokens?token={own}"), "", "", r#"{"may":["receive","send"]}"#));
+    let scoped = body(&app.request(
+        "POST",
+        &format!("/channels/{id}/tokens?token={own}"),
+        "",
+        "",
+        r#"{"may":["receive","send"]}"#,
+    ));
     let mut ada = joined(&mut app, "ada", "live:stays", json!({}));
     subscribe(&mut app, &mut ada, "live:goes", json!({}));
     assert_eq!(error(&subscribe(&mut app, &mut ada, id, json!({}))).0, 401, "a JWT is for named channels only");

@@ -31,12 +31,10 @@ pub(super) fn read(head: &RequestHead, config: &Config, limit: usize, now: Durat
     }
     let positions = positions(head, channels.len(), now)?;
     let listed = channels.into_iter().zip(positions).map(|(text, since)| {
-        // A query's "+" is decoded as a space.
-        let text = text.replace(' ', "+");
         let cursor = if let Ok(Since::Cursor(cursor)) = since { Some(cursor) } else { None };
-        let channel = super::parse_channel(&text, config);
+        let channel = ChannelRef::from_query(text, config.id_length).map_err(Problem::from);
         let subscription = channel.and_then(|channel| Ok((channel, Options { since: since?, echo, pull })));
-        Listed { text: echo_channel(&text), cursor, subscription }
+        Listed { text: echo_channel(text), cursor, subscription }
     });
     Ok(listed.collect())
 }
