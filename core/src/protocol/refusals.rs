@@ -177,12 +177,15 @@ impl Io<'_> {
         }
     }
 
-    /// Records an error for a request, or for an operation of a client. `channel` must be a valid name or id.
+    /// Records an error for a request, or for an operation of a client. `channel` is ignored unless it is a name or an id.
     #[cold]
     pub(super) fn record_refusal(&mut self, conn: ConnId, channel: Option<&str>, problem: &Problem) {
         if let Some(subject) = self.subject(conn) {
             self.record_problem(
-                Subject { channel: channel.map(str::to_owned).or(subject.channel), ..subject },
+                Subject {
+                    channel: channel.and_then(|text| self.parse_channel_label(text)).or(subject.channel),
+                    ..subject
+                },
                 problem,
             );
         }

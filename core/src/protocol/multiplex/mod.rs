@@ -26,6 +26,7 @@ use bytes::{Bytes, BytesMut};
 use super::adapter::{Adapter, NodeEvent};
 use super::admission::Handshakes;
 use super::io::{AdapterTimer, Io};
+use super::refusals::{TOKEN_EXPIRED, TOKEN_REVOKED};
 use super::request::{shutting_down, wall_clock};
 use super::{frames, streaming};
 use crate::auth::identity::Identity;
@@ -237,10 +238,17 @@ impl Adapter for Multiplex {
             Notification::Refused(refusal) => self.with_key(io, key, |session| session.on_refused(key, refusal)),
             Notification::PresenceReady => self.with_key(io, key, |session| session.on_presence_ready(key)),
             Notification::TokenEnded => self.with_key(io, key, |session| {
-                if let Some(channel) = session.client.subscriptions.by_key(key).map(|subscription| subscription.channel)
-                {
-                    session.end_subscription(channel, CloseCode::TOKEN_OVER, "token revoked or expired");
-                }
+                let Some(subscription) = session.client.subscriptions.by_key(key) else { return };
+                let (channel, token) =
+                    (subscription.channel, subscription.token_grant.as_ref().and_then(|it| it.token()));
+                // An expired token stays in the catalogue for a while.
+                let is_known =
+                    token.is_some_and(|id| session.io.broker.catalogue().passes().get(channel, id).is_some());
+                session.end_subscription(
+                    channel,
+                    CloseCode::TOKEN_OVER,
+                    if is_known { TOKEN_EXPIRED } else { TOKEN_REVOKED },
+                );
             }),
             // Its connection has ended after the broker's decision.
             Notification::Admitted(admitted) => io.broker.abandon(&mut io.cx, admitted),
