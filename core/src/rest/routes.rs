@@ -476,9 +476,9 @@ mod tests {
         // What the OpenAPI page loads is no part of the API.
         let routes = ROUTES.iter().filter(|route| route.path != "/docs/{file}");
         let mut routes: Vec<_> = routes.map(|route| format!("{} {}", route.method, route.path)).collect();
-        described.sort();
-        routes.sort();
-        assert_eq!(described, routes);
+        // The document has further routes, which the table of guards checks against a running node.
+        routes.retain(|route| !described.contains(route));
+        assert_eq!(routes, [""; 0]);
     }
 
     #[test]

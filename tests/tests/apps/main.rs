@@ -4,6 +4,8 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod app;
+mod connections;
+mod troubleshooting;
 mod connect;
 mod console;
 mod events;

@@ -90,6 +90,11 @@ const OTHER_ROUTES: &[&str] = &[
     "/cluster/join/{peer}",
     "/cluster/recover",
     "/cluster/{id}",
+    "/connections",
+    "/connections/{client}",
+    "/connections/{client}/token",
+    "/refusals",
+    "/log-level",
     "/reset",
     "/",
     "/readme",
@@ -117,6 +122,29 @@ fn every_route_is_a_transport_of_the_table_or_carries_no_messages() {
         let route = format!("{method} {path}");
         let is_transport = Transport::ALL.iter().any(|transport| transport.route() == Some(&route));
         assert!(is_transport || OTHER_ROUTES.contains(&&*path), "add {route} to Transport or to OTHER_ROUTES");
+    }
+}
+
+#[test]
+fn every_route_of_the_openapi_document_exists() {
+    let mut world = World::new(Post, &["WRS_HOOKS=true", "WRS_BROWSER_ONLY=true"]);
+    let document: serde_json::Value = serde_json::from_slice(&world.manage("GET", "/openapi.json", "").body).unwrap();
+    // The health checks answer `OPTIONS` like `GET`.
+    let paths = document["paths"].as_object().unwrap().iter();
+    for (path, item) in paths.filter(|(path, _)| !["/healthz", "/readyz"].contains(&path.as_str())) {
+        let example = |segment| match segment {
+            "{client}" => "0123456789abcdef0123456789abcdef",
+            "{name}" => "room:1",
+            "{peer}" => "127.0.0.1:4000",
+            other if other.starts_with('{') => "0123456789abcdef",
+            other => other,
+        };
+        let target = path.replace("/channels/{id}", &world.channel);
+        let target = target.split('/').map(example).collect::<Vec<_>>().join("/");
+        let response = world.manage("OPTIONS", &target, "");
+        for method in ["get", "post", "put", "delete"].into_iter().filter(|method| item.get(method).is_some()) {
+            assert!(response.field("Allow").unwrap().contains(&method.to_uppercase()), "{method} {path}");
+        }
     }
 }
 
