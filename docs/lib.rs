@@ -79,6 +79,7 @@ pub static SECTIONS: &[Section] = &[
             page!("cluster", starts_server: true),
             page!("cluster-operations"),
             page!("monitoring"),
+            page!("troubleshooting"),
             page!("console"),
             page!("proxies", starts_server: true),
             page!("service", starts_server: true),
