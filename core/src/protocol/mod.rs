@@ -26,6 +26,7 @@ mod management;
 mod multiplex;
 mod operations;
 mod poll;
+mod presence;
 mod publish;
 pub(crate) mod pusher;
 mod sse;
@@ -63,6 +64,7 @@ use multiplex::Multiplex;
 use operations::Operations;
 use parked::ParkedRequests;
 use poll::Polls;
+use presence::PresenceApi;
 use publish::Publishers;
 use pusher::Pusher;
 use refusals::{MESSAGES_MISSED, TOKEN_EXPIRED, TOKEN_REVOKED};
@@ -86,6 +88,7 @@ pub(crate) struct Adapters {
     lines: Lines,
     multiplex: Multiplex,
     batches: Batches,
+    presence: PresenceApi,
     parked: ParkedRequests,
     resources: Resources,
     pages: Arc<Pages>,
@@ -105,6 +108,7 @@ impl Adapters {
             lines: Lines::default(),
             multiplex: Multiplex::new(),
             batches: Batches::default(),
+            presence: PresenceApi::default(),
             parked: ParkedRequests::default(),
             resources: Resources::of(config),
             pages,
@@ -138,6 +142,7 @@ impl Adapters {
             lines::ID => &mut self.lines,
             multiplex::ID => &mut self.multiplex,
             batch::ID => &mut self.batches,
+            presence::ID => &mut self.presence,
             _ => return None,
         })
     }

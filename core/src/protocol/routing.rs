@@ -384,6 +384,10 @@ impl Adapters {
             }
             OperatorRoute::Multiplexed(format) => self.multiplex.connect(io, &request, format),
             OperatorRoute::Batch => self.batches.publish(io, &request).map(|()| None),
+            OperatorRoute::Presence(_) if !io.broker.is_serving(io.cx.now) => Err(not_serving(io.broker)),
+            OperatorRoute::Presence(channel) => {
+                self.presence.list(io, &mut self.parked, &request, channel).map(|()| None)
+            }
             OperatorRoute::Revocations(call) => {
                 check_operator(io, &request).and_then(|()| self.management.revocations(io, &request, call))
             }

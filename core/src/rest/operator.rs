@@ -67,6 +67,8 @@ pub(crate) enum OperatorRoute<'p> {
     Pusher(PusherInspection<'p>),
     Revocations(RevocationCall),
     Multiplexed(Multiplexed),
+    /// `GET /channels/{id}/presence`, with the id or the name as it was sent.
+    Presence(&'p str),
     /// `POST /messages`.
     Batch,
 }
@@ -82,6 +84,10 @@ pub(crate) enum Multiplexed {
     Ndjson,
 }
 
+fn presence_channel(path: &str) -> Option<&str> {
+    path.strip_prefix("/channels/")?.strip_suffix("/presence").filter(|channel| !channel.contains('/'))
+}
+
 impl<'p> OperatorRoute<'p> {
     /// See [`OperatorCall::parse`].
     pub(crate) fn parse(method: &Method, path: &'p str) -> Option<Result<Self, Allow>> {
@@ -89,7 +95,9 @@ impl<'p> OperatorRoute<'p> {
             "/connect" => Some(OperatorRoute::Multiplexed(Multiplexed::WebSocket)),
             "/events" => Some(OperatorRoute::Multiplexed(Multiplexed::Events)),
             "/stream" => Some(OperatorRoute::Multiplexed(Multiplexed::Ndjson)),
-            _ => PusherInspection::parse(path).map(OperatorRoute::Pusher),
+            _ => presence_channel(path)
+                .map(OperatorRoute::Presence)
+                .or_else(|| PusherInspection::parse(path).map(OperatorRoute::Pusher)),
         };
         match read_only {
             Some(route) if matches!(*method, Method::GET | Method::HEAD) => Some(Ok(route)),

@@ -1,0 +1,123 @@
+//! `GET /channels/{id}/presence`: one page of a channel's users.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use super::adapter::{Adapter, NodeEvent};
+use super::first_use;
+use super::io::Io;
+use super::parked::ParkedRequests;
+use super::request::{HttpRequest, authenticate, shutting_down};
+use crate::access::Access;
+use crate::auth::grant::Intent;
+use crate::base::id::ConnId;
+use crate::broker::interface::{AdapterId, Key, Notification, Tag};
+use crate::model::name::ChannelRef;
+use crate::model::presence::PresencePage;
+use crate::rest::operator::row_limit;
+use crate::rest::{Answer, Problem, RETRY_AFTER};
+
+pub(super) const ID: AdapterId = AdapterId(10);
+
+/// How long the other shards and nodes may take to respond.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The requests that wait for their page.
+#[derive(Debug, Default)]
+pub(super) struct PresenceApi {
+    pending: BTreeMap<Key, ConnId>,
+}
+
+impl PresenceApi {
+    /// `channel` is an id or a name.
+    pub(super) fn list(
+        &mut self,
+        io: &mut Io,
+        parked: &mut ParkedRequests,
+        request: &HttpRequest,
+        channel: &str,
+    ) -> Result<(), Problem> {
+        let channel = match ChannelRef::parse(channel, io.cx.config.id_length) {
+            Err(_) if !channel.contains(':') => return Err(Problem::no_channel()),
+            parsed => parsed?,
+        };
+        let principal = authenticate(io, request.head)?;
+        let access = io.broker.authorize_as(&principal, &channel, Intent::Subscribe)?;
+        let limit = row_limit(request.query())?;
+        let grant = match access {
+            Access::Granted(grant) => grant,
+            Access::Create(name) => return first_use::wait(io, parked, request, &name, !request.is_head()),
+        };
+        let channel = grant.channel();
+        if !io.broker.catalogue().extras(channel).presence {
+            return Err(Problem::needs_presence());
+        }
+        let after = request.query().first("after").map(|user| user.into_owned());
+        let tag = Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) };
+        self.pending.insert(tag.key, request.conn());
+        io.defer(request.stream, tag, channel, io.cx.now + TIMEOUT);
+        io.broker.watch_token(&mut io.cx, request.conn(), &grant);
+        io.broker.query_presence(&mut io.cx, tag, &grant, after, limit);
+        Ok(())
+    }
+
+    fn finish(&mut self, io: &mut Io, key: Key, response: Result<Answer, Problem>) {
+        io.broker.cancel_presence_query(key);
+        if let Some(conn) = self.pending.remove(&key) {
+            io.complete(conn, response);
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct User<'a> {
+    user: &'a str,
+    info: Option<&'a RawValue>,
+    connections: usize,
+}
+
+#[derive(Serialize)]
+struct Page<'a> {
+    message: &'a str,
+    data: Vec<User<'a>>,
+    next: Option<&'a str>,
+}
+
+fn response(page: &PresencePage) -> Answer {
+    let data = page.users.iter().map(|(member, connections)| {
+        let info = member.info.as_deref().and_then(|info| serde_json::from_str(info).ok());
+        User { user: &member.user, info, connections: *connections }
+    });
+    let next = page.users.last().filter(|_| page.more).map(|(member, _)| member.user.as_str());
+    Answer::document(&Page { message: "Success: the channel's users.", data: data.collect(), next })
+}
+
+impl Adapter for PresenceApi {
+    fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
+        match notification {
+            Notification::PresencePage(page) => self.finish(io, key, Ok(response(&page))),
+            other => debug_assert!(false, "{other:?} is not a page of users"),
+        }
+    }
+
+    fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        while event == NodeEvent::LastCall
+            && let Some(key) = self.pending.keys().next().copied()
+        {
+            self.finish(io, key, Err(shutting_down()));
+        }
+    }
+
+    fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
+        let problem = Problem::unavailable("A node has not reported its users in time. Retry later.", RETRY_AFTER);
+        self.finish(io, key, Err(problem));
+    }
+
+    fn on_request_cancelled(&mut self, io: &mut Io, key: Key) {
+        io.broker.cancel_presence_query(key);
+        self.pending.remove(&key);
+    }
+}
