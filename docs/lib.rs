@@ -51,6 +51,7 @@ pub static SECTIONS: &[Section] = &[
             page!("channels"),
             page!("patterns"),
             page!("history"),
+            page!("presence"),
             page!("reconnect"),
             page!("guarantees"),
             page!("access"),

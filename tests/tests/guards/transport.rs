@@ -81,6 +81,7 @@ const OTHER_ROUTES: &[&str] = &[
     "/channels/create",
     "/channels/{id}",
     "/channels/{id}/delete",
+    "/channels/{id}/presence",
     "/channels/{id}/tokens",
     "/channels/{id}/tokens/{token}",
     "/channels/{id}/hooks",
