@@ -9,6 +9,7 @@
 mod balance;
 #[cfg(target_os = "linux")]
 mod before;
+mod closed_port;
 #[cfg(unix)]
 mod cluster;
 #[cfg(target_os = "linux")]
@@ -32,6 +33,7 @@ use std::time::{Duration, Instant};
 pub use balance::Balancer;
 #[cfg(target_os = "linux")]
 pub use before::{BrokenDisk, LateRing};
+pub use closed_port::ClosedPort;
 #[cfg(unix)]
 pub use cluster::{Answer, Cluster, ELECTION_MAX, ELECTION_MIN, attempt, view};
 #[cfg(target_os = "linux")]
@@ -42,7 +44,7 @@ pub use links::Links;
 pub use reader::{Event, Events, Objects};
 pub use receiver::{Call, Receiver};
 pub use runtime::{Kind, Runtime};
-pub use scratch::Scratch;
+pub use scratch::{Scratch, data_directory};
 pub use server::{Channel, Server, exit_of, exit_unread};
 pub use stream::Stream;
 pub use tls::Certificate;

@@ -3,6 +3,20 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+/// Creates a directory for a node's data, in memory if the system has such a file system.
+///
+/// Next to a compiler, `fsync` on a real disk can take longer than the timeouts of the tests, and a node then rightly reports that
+/// its disk is not responding. Programs and libraries may not be executable in this directory.
+pub fn data_directory(name: &str) -> PathBuf {
+    let in_memory = Path::new("/dev/shm").join(name);
+    if in_memory.is_dir() || std::fs::create_dir(&in_memory).is_ok() {
+        return in_memory;
+    }
+    let path = std::env::temp_dir().join(name);
+    std::fs::create_dir_all(&path).unwrap();
+    path
+}
+
 /// A directory of its own.
 #[derive(Debug)]
 pub struct Scratch(PathBuf);
@@ -12,9 +26,7 @@ impl Scratch {
     pub fn new() -> Scratch {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let path = std::env::temp_dir().join(format!("wrs-scratch-{}-{number}", std::process::id()));
-        std::fs::create_dir_all(&path).unwrap();
-        Scratch(path)
+        Scratch(data_directory(&format!("wrs-scratch-{}-{number}", std::process::id())))
     }
 
     /// One with a copy of every file of another directory, which has no directories in it.

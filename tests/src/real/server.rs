@@ -64,9 +64,10 @@ impl Lines {
         self.0.1.notify_all();
     }
 
+    /// Waits until the output has been read to its end, unless reading is paused.
     fn wait_for_end(&self) {
         let mut state = self.0.0.lock().unwrap();
-        while !state.ended {
+        while !state.ended && !state.left {
             state = self.0.1.wait(state).unwrap();
         }
     }
@@ -334,7 +335,7 @@ impl Server {
         found.unwrap_or_else(|| panic!("no {text:?} in {:?}", self.out.all()))
     }
 
-    /// All that was logged so far.
+    /// The log as far as it has been read, which can lag behind the server's responses. To expect a line, use [`Server::logged`].
     pub fn log(&self) -> Vec<String> {
         self.out.all()
     }
@@ -379,9 +380,12 @@ impl Server {
         self.child.id()
     }
 
-    /// Waits until the process ends by itself.
+    /// Waits until the process ends by itself. Afterwards [`Server::log`] and [`Server::said`] are complete.
     pub fn wait(&mut self) -> ExitStatus {
-        super::until("the server ends", || self.child.try_wait().unwrap())
+        let status = super::until("the server ends", || self.child.try_wait().unwrap());
+        self.out.wait_for_end();
+        self.err.wait_for_end();
+        status
     }
 
     /// Whether the process still runs.

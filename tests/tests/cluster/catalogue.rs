@@ -1,13 +1,10 @@
 //! The catalogue: what a change promises, and what outlives whom.
 
 use serde_json::json;
-use wrs_tests::real::{Channel, Cluster, Http, Runtime, Server, until, view};
+use wrs_tests::real::{Channel, Cluster, Http, Runtime, Server, data_directory, until, view};
 
 pub fn dir(runtime: &Runtime, name: &str, index: usize) -> std::path::PathBuf {
-    let name = format!("wrs-{name}-{:?}-{}-{index}", runtime.kind, std::process::id());
-    let path = std::env::temp_dir().join(name);
-    std::fs::create_dir_all(&path).unwrap();
-    path
+    data_directory(&format!("wrs-{name}-{:?}-{}-{index}", runtime.kind, std::process::id()))
 }
 
 /// Directories that go with the scenario.

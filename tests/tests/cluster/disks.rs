@@ -1,6 +1,8 @@
 //! Disks that hang, are full or break: that concerns their own node.
 #![cfg(target_os = "linux")]
 
+use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use wrs_tests::real::{BrokenDisk, Cluster, Runtime, Server, attempt, until, view};
@@ -56,8 +58,8 @@ fn disk_pauses(place: (Dirs, Cluster), leads: bool, harm: impl Fn(&Server, usize
     let known = ids(node);
     assert!(known.contains(&later.id) && known.contains(&channel.id));
     assert!(created.ids.is_subset(&known), "lost: {:?}", created.ids.difference(&known));
-    let log = node.log().join("\n");
-    assert!(log.contains("warn disk-paused") && log.contains("info disk-resumed"), "{log}");
+    node.logged("warn disk-paused");
+    node.logged("info disk-resumed");
 }
 
 fn full_disk(runtime: &Runtime, name: &str, leads: bool) {
@@ -76,7 +78,8 @@ pub fn a_full_disk_costs_a_follower_its_place_until_it_has_room(runtime: &Runtim
 
 /// What one call of the system does from a moment on, in all three nodes of a cluster.
 fn with_broken_disks(runtime: &Runtime, name: &str, run: impl FnOnce((Dirs, Cluster), &BrokenDisk)) {
-    let disk = BrokenDisk::new(&dir(runtime, name, 3)).expect("this test needs a C compiler");
+    let library = std::env::temp_dir().join(format!("wrs-{name}-{:?}-{}", runtime.kind, std::process::id()));
+    let disk = BrokenDisk::new(&library).expect("this test needs a C compiler");
     let [heartbeat, min, max] = DEFAULT_TIMES;
     // Whole files, and names, are made durable at each snapshot.
     let (dirs, mut cluster) = Dirs::places(runtime, name, &[heartbeat, min, max, "WRS_NODE_SNAPSHOT_LENGTH=50"]);
@@ -198,4 +201,44 @@ pub fn a_node_alone_relays_while_its_disk_is_full(runtime: &Runtime) {
     assert!(created.text.contains("token") && view(&node)["disk"].is_null());
     clients[0].send("still there");
     assert!(clients.iter_mut().all(|client| client.text() == "still there"));
+}
+
+/// A shard learns of a full disk after the control plane does, and forwards changes until then.
+pub fn changes_that_race_with_a_full_disk_are_refused_with_that_reason(runtime: &Runtime) {
+    const ROUNDS: usize = 6;
+    const WRITERS: usize = 8;
+    let dirs = Dirs(vec![dir(runtime, "full-race", 0)]);
+    let data = format!("WRS_DATA_DIR={}", dirs.0[0].display());
+    let node = runtime.start(&[&data, "sh:trap '' XFSZ"]);
+    let await_change = || until("it takes changes", || (node.post("/channels", CREATE).status == 201).then_some(()));
+    await_change();
+    let refusals: Vec<String> = thread::scope(|scope| {
+        let disk = scope.spawn(|| {
+            for _ in 0..ROUNDS {
+                node.fill_disk();
+                until("the disk is reported as full", || (node.metric("wrs_disk_paused") == 1).then_some(()));
+                until("it refuses changes", || (node.post("/channels", CREATE).status == 503).then_some(()));
+                node.empty_disk();
+                await_change();
+            }
+        });
+        let disk = Arc::new(disk);
+        let writers = [(); WRITERS].map(|()| {
+            let (disk, mut http) = (disk.clone(), node.http());
+            scope.spawn(move || {
+                let mut refusals = Vec::new();
+                while !disk.is_finished() {
+                    let response = http.call("POST", "/channels", CREATE);
+                    if response.status == 503 {
+                        refusals.push(response.text());
+                        thread::sleep(Duration::from_millis(5));
+                    }
+                }
+                refusals
+            })
+        });
+        writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
+    });
+    assert!(!refusals.is_empty());
+    assert_eq!(refusals.iter().find(|text| !text.contains("This node's disk is full, so nothing was changed.")), None);
 }

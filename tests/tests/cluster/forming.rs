@@ -193,8 +193,8 @@ pub fn what_must_agree_is_refused_and_nothing_is_harmed(runtime: &Runtime) {
     assert!(start.elapsed() < AT_ONCE, "what cannot change is told at once, not after {:?}", start.elapsed());
     // Both ends say why, each in its own log.
     for (index, why) in [(0, "WRS_CLUSTER_SECRET"), (0, "WRS_ID_LENGTH"), (1, "WRS_CLUSTER_SECRET"), (2, "WRS_ID_LENGTH")] {
-        let said = cluster.node(index).log();
-        assert!(said.iter().any(|line| line.contains("link-refused") && line.contains(why)), "{why}: {said:?}");
+        let is_reason = |line: &String| line.contains("link-refused") && line.contains(why);
+        until(&format!("node {index} logs {why}"), || cluster.node(index).log().into_iter().find(is_reason));
     }
     for server in cluster.running() {
         assert_eq!(view(server)["nodes"].as_array().unwrap().len(), 1);

@@ -80,6 +80,7 @@ scenarios! {
         #[cfg(target_os = "linux")] a_log_that_is_not_made_durable_ends_a_follower_and_the_others_go_on [needs_cc]
         #[cfg(target_os = "linux")] a_snapshot_that_is_not_made_durable_ends_its_node_and_the_others_go_on [needs_cc]
         #[cfg(target_os = "linux")] a_node_alone_relays_while_its_disk_is_full
+        #[cfg(target_os = "linux")] changes_that_race_with_a_full_disk_are_refused_with_that_reason
     }
     data {
         pub_sub_gives_each_client_each_message_once_and_in_order [quick]

@@ -373,7 +373,8 @@ pub fn without_files_health_is_told_and_others_are_turned_away(runtime: &Runtime
     thread::sleep(Duration::from_millis(300));
     let spent = cpu_ticks(server.pid()) - before;
     assert!(spent <= 15, "it spins: {spent} ticks of 10 ms in 300 ms");
-    let told = server.log().iter().filter(|line| line.contains("limit-reached") || line.contains("accept-")).count();
+    let is_warning = |line: &&String| line.contains("limit-reached") || line.contains("accept-");
+    let told = until("the limit is logged", || Some(server.log().iter().filter(is_warning).count()).filter(|told| *told > 0));
     assert!((1..=1 + start.elapsed().as_secs() / 10).contains(&(told as u64)), "{:?}", server.log());
     drop((others, silent));
     until("there is room again", || (ask().status == 101).then_some(()));

@@ -7,7 +7,7 @@ use crate::base::id::NodeId;
 use crate::context;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::protocol::io::Io;
-use crate::protocol::request::shutting_down;
+use crate::protocol::request::{check_disk, shutting_down};
 use crate::rest::{Answer, Problem, RETRY_AFTER};
 use crate::transport::http1::StreamId;
 
@@ -85,6 +85,10 @@ impl Management {
 
     /// Refuses a change that was certainly not made, with the reason that the control plane knows.
     pub(in crate::protocol) fn refuse_change(&mut self, io: &mut Io, stream: StreamId) {
-        self.ask(io, stream, ClusterQuery::Refusal, Operation::View);
+        // A node stays ready for a while after its disk fails, so its readiness would not give this reason.
+        match check_disk(io.broker) {
+            Ok(()) => self.ask(io, stream, ClusterQuery::Refusal, Operation::View),
+            Err(problem) => io.respond(stream, Err(problem)),
+        }
     }
 }
