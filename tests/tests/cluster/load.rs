@@ -16,6 +16,11 @@ pub const DEFAULT_TIMES: [&str; 3] =
     ["WRS_NODE_HEARTBEAT=300", "WRS_NODE_MIN_ELECTION_TIMEOUT=2000", "WRS_NODE_MAX_ELECTION_TIMEOUT=3000"];
 /// Between two messages of a sender.
 const PACE: Duration = Duration::from_millis(2);
+/// How many requests a client sends ahead of its latest answer. Without a limit, a busy machine builds up a backlog that starves the
+/// nodes' heartbeats, and never recovers.
+const REQUESTS_AHEAD_MAX: u64 = 16;
+/// Between two requests beyond that limit. Requests can be lost with a node, so a client never stops completely.
+const SLOW_PACE: Duration = Duration::from_millis(50);
 /// After how long without an answer none is waited for any more.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(4);
 /// After how long without a message no more is expected.
@@ -79,6 +84,8 @@ pub struct Asked {
 /// Senders and receivers at work.
 #[derive(Default)]
 pub struct Load {
+    /// The time between two messages of a client, if it is not [`PACE`].
+    pace: Option<Duration>,
     stop: Arc<AtomicBool>,
     senders: Vec<(String, JoinHandle<Sent>)>,
     askers: Vec<(String, JoinHandle<Asked>)>,
@@ -88,9 +95,14 @@ pub struct Load {
 }
 
 impl Load {
+    /// A load whose clients each send one message per `pace`.
+    pub fn with_pace(pace: Duration) -> Load {
+        Load { pace: Some(pace), ..Load::default() }
+    }
+
     /// Lets a client send until the load stops. It must not be one that gets messages.
     pub fn sender(&mut self, name: &str, mut ws: Ws) {
-        let (stop, own) = (self.stop.clone(), name.to_owned());
+        let (stop, own, pace) = (self.stop.clone(), name.to_owned(), self.pace.unwrap_or(PACE));
         let work = move || {
             let mut count = 0;
             while !stop.load(Ordering::Relaxed) {
@@ -98,7 +110,7 @@ impl Load {
                     return Sent { count, closed: Some(last_word(&mut ws)) };
                 }
                 count += 1;
-                thread::sleep(PACE);
+                thread::sleep(pace);
             }
             // What it was told shows whether what it sent counts; an answer to its close comes behind all that it sent.
             let frame = tungstenite::protocol::CloseFrame { code: 1000.into(), reason: "".into() };
@@ -165,7 +177,7 @@ impl Load {
 
     /// Lets a client ask until the load stops, and hear the answers.
     pub fn asker(&mut self, name: &str, mut ws: Ws) {
-        let (stop, own) = (self.stop.clone(), name.to_owned());
+        let (stop, own, pace) = (self.stop.clone(), name.to_owned(), self.pace.unwrap_or(PACE));
         let work = move || {
             let mut asked = Asked { count: 0, answered: Vec::new(), told: Vec::new(), closed: None };
             ws.socket.get_ref().socket().set_read_timeout(Some(PACE)).unwrap();
@@ -175,7 +187,12 @@ impl Load {
                     break;
                 }
                 asked.count += 1;
-                asked.hear(&mut ws, PACE, 1);
+                let ahead = asked.count - asked.answered.last().map_or(0, |number| number + 1);
+                asked.hear(
+                    &mut ws,
+                    if ahead < REQUESTS_AHEAD_MAX { pace } else { SLOW_PACE },
+                    REQUESTS_AHEAD_MAX as usize,
+                );
             }
             let missing = (asked.count as usize).saturating_sub(asked.answered.len());
             asked.hear(&mut ws, ANSWERS_WITHIN, missing);

@@ -2,7 +2,6 @@
 //! stays is closed for it, nothing is given twice, and nothing is lost but what a dead node's clients had.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -17,6 +16,8 @@ const WHILE: Duration = Duration::from_millis(700);
 const WHILE_AFTER_DEATH: Duration = Duration::from_secs(3);
 /// More channels than nodes and shards, so that every node is home to some.
 const CHANNELS: usize = 9;
+/// Between two messages of each of the 18 or more senders. Unoptimized nodes on two cores must keep up with several scenes at once.
+const PACE: Duration = Duration::from_millis(12);
 
 /// Messages of each sender that are written at the end of a scene, long after the change: none of them is lost.
 const SURE: u64 = 20;
@@ -29,9 +30,6 @@ const PATIENT_TIMES: [&str; 3] =
 /// Times for scenes in which somebody dies: longer than by default, for the same reason.
 const STEADY_TIMES: [&str; 3] =
     ["WRS_NODE_HEARTBEAT=300", "WRS_NODE_MIN_ELECTION_TIMEOUT=4000", "WRS_NODE_MAX_ELECTION_TIMEOUT=5000"];
-
-/// The clients of one scene keep two cores busy. Several scenes at once would starve the nodes for longer than their timeouts.
-static MACHINE: Mutex<()> = Mutex::new(());
 
 /// What happens to the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -127,12 +125,10 @@ struct Scene {
     stays: Vec<usize>,
     channels: Vec<Channel>,
     loads: Vec<Load>,
-    _machine: MutexGuard<'static, ()>,
 }
 
 impl Scene {
     fn new(runtime: &Runtime, pattern: &str, change: Change) -> Scene {
-        let machine = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
         let cluster = Cluster::of(runtime, 3, &change.times());
         let goes = match change {
             Change::Leaves | Change::Dies | Change::DiesWithClients => Some(cluster.follower()),
@@ -142,8 +138,8 @@ impl Scene {
         let stays = (0..3).filter(|index| Some(*index) != goes).collect();
         let channels: Vec<Channel> =
             (0..CHANNELS).map(|number| channel(cluster.node(number % 3), pattern)).collect();
-        let loads = channels.iter().map(|_| Load::default()).collect();
-        Scene { cluster, change, goes, stays, channels, loads, _machine: machine }
+        let loads = channels.iter().map(|_| Load::with_pace(PACE)).collect();
+        Scene { cluster, change, goes, stays, channels, loads }
     }
 
     /// Nodes that have clients which work; those of the nodes that stay come first.
