@@ -561,7 +561,11 @@ fn an_operator_asks_a_node_without_a_shell() {
     let leader = json["data"]["leader"].as_str().unwrap();
     assert!(text.lines().any(|line| line.split_whitespace().eq(["leader", leader])), "{text}");
     assert!(node.run(&["cluster", "remove", "ff"]).failed(1).contains("404"));
-    assert!(node.run(&["cluster", "join", "127.0.0.1:9"]).failed(1).contains("502"));
+    // A port that is bound but not listening refuses connections.
+    let closed = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    closed.bind(&std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+    let address = closed.local_addr().unwrap().as_socket().unwrap().to_string();
+    assert!(node.run(&["cluster", "join", &address]).failed(1).contains("502"));
     assert!(node.run(&["cluster", "dance"]).failed(2).contains("join HOST:PORT"));
 
     node.create("echo");

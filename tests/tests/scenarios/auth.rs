@@ -1,6 +1,6 @@
 //! The API token: where it may stand, what it guards, and that it is never shown.
 
-use wrs_tests::real::{Response, Runtime, Server};
+use wrs_tests::real::{ClosedPort, Response, Runtime, Server};
 
 const AUTH: &str = "WRS_AUTH=true";
 const TOKEN: &str = "WRS_AUTH_TOKEN=s3cret-api";
@@ -38,6 +38,8 @@ pub fn the_api_token_may_stand_in_any_of_its_places(runtime: &Runtime) {
 
 pub fn a_wrong_api_token_is_401_before_anything_else(runtime: &Runtime) {
     let server = runtime.start(&[AUTH, TOKEN]);
+    let closed = ClosedPort::reserve();
+    let join = format!("/cluster/join/{}", closed.address());
     for (method, path, body) in [
         ("POST", "/channels", "{ not json"),
         ("POST", "/channels", r#"{"pattern":"nope"}"#),
@@ -48,7 +50,7 @@ pub fn a_wrong_api_token_is_401_before_anything_else(runtime: &Runtime) {
         ("PUT", "/channels", ""),
         ("DELETE", "/reset", ""),
         ("GET", "/cluster", ""),
-        ("POST", "/cluster/join/127.0.0.1:1", ""),
+        ("POST", &join, ""),
         ("GET", "/", ""),
         ("GET", "/metrics", ""),
     ] {

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use wrs_tests::real::{Runtime, Server};
+use wrs_tests::real::{ClosedPort, Runtime, Server};
 
 const DAY_MS: u64 = 86_400_000;
 const MOST: u64 = 1 << 53;
@@ -233,7 +233,8 @@ pub fn one_node_is_a_cluster_of_its_own(runtime: &Runtime) {
     assert_eq!(data["leader"], data["id"]);
     let nodes = data["nodes"].as_array().unwrap();
     assert_eq!((nodes.len(), &nodes[0]["id"]), (1, &data["id"]));
-    let nobody = server.post("/cluster/join/127.0.0.1:1", "");
+    let closed = ClosedPort::reserve();
+    let nobody = server.post(&format!("/cluster/join/{}", closed.address()), "");
     assert!(matches!(nobody.status, 502 | 504), "{}", nobody.status);
     server.post("/cluster/join/not%20an%20address:x", "").problem(400);
     server.delete("/cluster/0123456789ABCDEF").problem(404);
@@ -430,7 +431,9 @@ pub fn the_operators_resources_answer_no_foreign_page(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let kept = server.channel("echo");
     let foreign = ("Origin", "https://app.example");
-    for (method, path) in [("DELETE", "/reset"), ("GET", "/cluster"), ("POST", "/cluster/join/127.0.0.1:1")] {
+    let closed = ClosedPort::reserve();
+    let join = format!("/cluster/join/{}", closed.address());
+    for (method, path) in [("DELETE", "/reset"), ("GET", "/cluster"), ("POST", &join)] {
         let refused = server.send(method, path, &[foreign], "");
         refused.problem(403);
         assert_eq!(refused.header("Access-Control-Allow-Origin"), None);
