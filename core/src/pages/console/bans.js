@@ -11,8 +11,8 @@ import { badge, code, field, heading, rowButton, select, userLink } from './widg
 /** @typedef {{ user: string, notBefore: number }} Revocation */
 
 const FOREVER = '-1';
-/** A ban that ends after this many seconds since the Unix epoch is permanent. */
-const PERMANENT_FROM = 2 ** 37;
+/** The `notBefore` of a permanent ban: the end of the year 9999. */
+const PERMANENT = 253402300799;
 /** @type {[string, string][]} */
 const DURATIONS = [['1h', '1 hour'], ['1d', '1 day'], ['7d', '7 days'], [FOREVER, 'Forever'], ['', 'Only revoke the current tokens']];
 
@@ -53,7 +53,7 @@ function askToLift(user, onDone) {
 
 /** @param {Revocation} revocation */
 function effect({ notBefore }) {
-  if (notBefore < 0 || notBefore >= PERMANENT_FROM) return badge('banned forever', 'bad');
+  if (notBefore >= PERMANENT) return badge('banned forever', 'bad');
   const time = notBefore * 1000;
   return time > Date.now() ? badge(`banned until ${date(time)}`, 'bad') : badge(`tokens revoked on ${date(time)}`);
 }
@@ -62,8 +62,8 @@ function effect({ notBefore }) {
 export function showBans(root, _params, signal) {
   /** @type {Table<Revocation>} */
   const table = new Table('Bans', ({ user }) => user, [
-    { title: 'User', kind: 'wide', cell: ({ user }) => userLink(user) },
-    { title: 'Status', cell: effect },
+    { title: 'User', cell: ({ user }) => userLink(user) },
+    { title: 'Status', kind: 'wide', cell: effect },
     { title: 'Actions', kind: 'actions', cell: ({ user }) => rowButton('Lift', `the ban of ${user}`, () => askToLift(user, list.refresh)) },
   ]);
   const list = liveList(table, signal, {

@@ -25,12 +25,20 @@ import { badge, card, channelLink, code, heading } from './widgets.js';
 
 /** A search reads the whole catalogue, so it is repeated less often than other requests. */
 const REFRESH_MS = 5000;
+const PAGE_SIZE = 25;
 
 /** @param {Channel} channel */
 export const clientCount = ({ clients, clientLimit }) => exact(clients) + (clientLimit < 0 ? '' : ` of ${exact(clientLimit)}`);
 
 /** @param {Channel} channel */
 export const expiry = ({ countdown }) => countdown < 0 ? 'never' : duration(countdown);
+
+/**
+ * Named channels come first.
+ * @param {Channel} a
+ * @param {Channel} b
+ */
+const byName = (a, b) => Number(!a.name) - Number(!b.name) || (a.name ?? a.id).localeCompare(b.name ?? b.id);
 
 /** @param {Channel} channel */
 function features({ history, presence }) {
@@ -51,10 +59,12 @@ function channelList(search, signal) {
     { title: 'Expires in', kind: 'number', cell: expiry },
   ]);
   return liveList(table, signal, {
-    size: 25,
+    size: PAGE_SIZE,
     interval: REFRESH_MS,
     load: (page, signal) => request('channels', { query: { ...page, search: search() }, signal }),
     after: ({ id }) => id,
+    // Pages follow the order of ids, so sorting a full page would suggest an order that the next one breaks.
+    arrange: (rows) => rows.length < PAGE_SIZE ? rows.sort(byName) : rows,
     empty: () => search() ? 'No channel matches this search.' : html('span', {}, 'There are no channels yet. Create one in the ', html('a', { href: 'client' }, 'test client'), '.'),
   });
 }
@@ -72,7 +82,7 @@ function pusherList(app, search, signal) {
     { title: 'Users', kind: 'number', cell: ({ users }) => users === null ? NONE : exact(users) },
   ]);
   return liveList(table, signal, {
-    size: 25,
+    size: PAGE_SIZE,
     interval: REFRESH_MS,
     load: (page, signal) => request(path('pusher', 'apps', app, 'channels'), { query: { ...page, search: search() }, signal }),
     after: ({ name }) => name,

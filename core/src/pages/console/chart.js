@@ -55,7 +55,7 @@ export function chart({ title, isBytes = false, lines }) {
     const end = times.at(-1) ?? Date.now();
     span = Math.min(WINDOW_MS, Math.max(1, Math.ceil((end - (times[0] ?? end)) / MINUTE_MS)) * MINUTE_MS);
     start = end - span;
-    const maximum = axisMaximum(Math.max(0, ...data.flat().map(({ value }) => value ?? 0)), isBytes ? 1024 : 1000);
+    const maximum = axisMaximum(Math.max(isBytes ? 1024 : 0, ...data.flat().map(({ value }) => value ?? 0)), isBytes ? 1024 : 1000);
     const x = (/** @type {number} */ time) => ((time - start) / span * WIDTH).toFixed(1);
     const y = (/** @type {number} */ value) => (HEIGHT - value / maximum * HEIGHT).toFixed(1);
     const shapes = data.flatMap((points, index) => runs(points).flatMap((run) => {

@@ -5,7 +5,7 @@ import { askToBan } from './bans.js';
 import { confirmChange } from './dialog.js';
 import { html, update } from './dom.js';
 import { NONE, bytes, duration, exact } from './format.js';
-import { filters, liveList, searchInput } from './list.js';
+import { addressInput, filters, liveList, searchInput } from './list.js';
 import { address } from './route.js';
 import { Table } from './table.js';
 import { badge, channelLink, code, heading, rowButton, select, userLink } from './widgets.js';
@@ -96,7 +96,7 @@ export function showConnections(root, params, signal) {
   /** @type {Table<Connection>} */
   const table = new Table('Connections', ({ client }) => client, [
     { title: 'User', cell: ({ user }) => userLink(user) },
-    { title: 'From', cell: ({ address, transport, node }) => html('span', {}, code(address), html('small', {}, `${transport} on ${node.slice(0, 8)}`)) },
+    { title: 'From', cell: ({ address, transport, node }) => html('span', {}, code(address), html('small', { class: 'nowrap' }, `${transport} on ${node.slice(0, 8)}`)) },
     { title: 'Channels', kind: 'wide', cell: channelsOf },
     { title: 'Connected', kind: 'number', cell: age },
     { title: 'Backlog', kind: 'number', cell: backlog },
@@ -119,8 +119,8 @@ export function showConnections(root, params, signal) {
   const form = filters(params, signal, () => { list.restart(); showRelated(); }, {
     User: searchInput('user', 'Exact user'),
     Channel: searchInput('channel', 'Name or id'),
-    Address: searchInput('address', 'IP address'),
-    Node: searchInput('node', 'Node id'),
+    Address: addressInput(),
+    Node: searchInput('node', 'Node id', '[0-9a-fA-F]{16}'),
     Order: select([['', 'By user'], ['unsent', 'Largest backlog first']], { name: 'sort' }),
   });
   showRelated();

@@ -37,6 +37,7 @@ export function bytes(count) {
 
 /** @param {number} millis */
 export function duration(millis) {
-  const [unit, size] = TIME_UNITS.find(([, size]) => millis >= size) ?? ['s', 1000];
+  // Almost a day is shown as 1 d, not as 24 h.
+  const [unit, size] = TIME_UNITS.find(([, size]) => millis >= size * 0.98) ?? ['s', 1000];
   return `${Math.max(0, Math.round(millis / size))} ${unit}`;
 }

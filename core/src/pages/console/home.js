@@ -6,6 +6,7 @@ import { byId, html, update } from './dom.js';
 import { NONE, clock, compact } from './format.js';
 import { lastSampleTime, latest, onSample } from './metrics.js';
 import { poll } from './poll.js';
+import { isSignedOut } from './session.js';
 
 /** The metric that each element shows, by its id. */
 const STATISTICS = {
@@ -18,7 +19,7 @@ const STATISTICS = {
 /** @param {unknown} error */
 function showStatistics(error) {
   const time = lastSampleTime();
-  byId('statistics').hidden = hasStatus(error, 401);
+  byId('statistics').hidden = hasStatus(error, 401) || (isSignedOut() && !error && !time);
   for (const [id, metric] of Object.entries(STATISTICS)) {
     const value = latest(metric);
     update(byId(id), value === undefined ? NONE : compact(value));

@@ -85,7 +85,8 @@ export function filters(params, signal, onChange, controls) {
   };
   const input = () => {
     clearTimeout(timer);
-    timer = setTimeout(apply, TYPING_MS);
+    // The server would refuse a value that is still incomplete.
+    if (Object.values(controls).every((control) => control.validity.valid)) timer = setTimeout(apply, TYPING_MS);
   };
   for (const control of Object.values(controls)) control.value = params.get(control.name) ?? '';
   const fields = Object.entries(controls).map(([label, control]) => field(label, control));
@@ -95,5 +96,10 @@ export function filters(params, signal, onChange, controls) {
 /**
  * @param {string} name
  * @param {string} placeholder
+ * @param {string} [pattern] What a complete value looks like.
  */
-export const searchInput = (name, placeholder) => html('input', { type: 'search', name, placeholder, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
+export function searchInput(name, placeholder, pattern) {
+  return html('input', { type: 'search', name, placeholder, pattern, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
+}
+
+export const addressInput = () => searchInput('address', 'IP address', '(\\d+\\.){3}\\d+|.*:.*:.*');

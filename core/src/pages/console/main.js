@@ -43,10 +43,7 @@ function tokenNotSet(title) {
 
 /** @param {string} name */
 function markTab(name) {
-  for (const link of byId('tabs').querySelectorAll('a')) {
-    link.ariaCurrent = link.hash === address(name) ? 'true' : null;
-    if (link.ariaCurrent) link.scrollIntoView({ block: 'nearest', inline: 'center' });
-  }
+  for (const link of byId('tabs').querySelectorAll('a')) link.ariaCurrent = link.hash === address(name) ? 'true' : null;
 }
 
 /** @param {boolean} movesFocus */

@@ -57,6 +57,7 @@ export function messageFeed(signal, { resource, token, since, isPaused = false, 
   /** @type {Line[]} */
   let pending = [];
   let timer = 0;
+  let hasOpened = false;
 
   function redraw() {
     timer = 0;
@@ -72,6 +73,9 @@ export function messageFeed(signal, { resource, token, since, isPaused = false, 
       if (line.event === 'open') {
         update(state, badge('live', 'good'));
         status.show('');
+        // Without a history, nothing tells what was published since the previous stream ended.
+        if (hasOpened && since === undefined) pending.push({ event: 'gap' });
+        hasOpened = true;
       }
       if (!line.event || line.event === 'gap' || (line.event === 'open' && line.lost)) pending.push(line);
     }

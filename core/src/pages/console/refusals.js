@@ -4,7 +4,7 @@ import { describe, request } from './api.js';
 import { toast } from './dialog.js';
 import { html } from './dom.js';
 import { clock, date, exact } from './format.js';
-import { filters, liveList, searchInput } from './list.js';
+import { addressInput, filters, liveList, searchInput } from './list.js';
 import { address } from './route.js';
 import { Table } from './table.js';
 import { badge, code, field, heading, select, userLink } from './widgets.js';
@@ -61,11 +61,11 @@ export function showRefusals(root, params, signal) {
   /** @type {Table<Refusal>} */
   const table = new Table('Refusals', (_row, index) => String(index), [
     { title: 'Time', cell: ({ time }) => html('time', { title: date(time) }, clock(time)) },
-    { title: 'Reason', kind: 'wide', cell: reason },
+    { title: 'Reason', kind: 'prose', cell: reason },
     { title: 'User', cell: ({ user }) => userLink(user) },
     // The channel may not exist or may be Pusher's, and a search handles both.
     { title: 'Channel', cell: ({ channel }) => channel ? html('a', { href: address('channels', { search: channel }) }, code(channel)) : code(null) },
-    { title: 'From', cell: ({ address, node }) => html('span', {}, code(address), html('small', {}, `on ${node.slice(0, 8)}`)) },
+    { title: 'From', cell: ({ address, node }) => html('span', {}, code(address), html('small', { class: 'nowrap' }, `on ${node.slice(0, 8)}`)) },
     { title: 'Count', kind: 'number', cell: ({ times }) => exact(times) },
   ]);
   const wanted = () => Object.fromEntries(['user', 'channel', 'address', 'reason'].map((name) => [name, params.get(name) ?? '']));
@@ -77,8 +77,8 @@ export function showRefusals(root, params, signal) {
   const form = filters(params, signal, list.restart, {
     User: searchInput('user', 'Exact user'),
     Channel: searchInput('channel', 'Name or id'),
-    Address: searchInput('address', 'IP address'),
-    Reason: searchInput('reason', 'Such as token-expired'),
+    Address: addressInput(),
+    Reason: searchInput('reason', 'Exact reason'),
   });
   root.append(heading('Refusals', 'Requests that were refused and clients that were closed, newest first.', logLevel(signal)), form, html('div', { class: 'panel card' }, list.element));
 }

@@ -7,7 +7,7 @@ import { html, update } from './dom.js';
  * @typedef {object} Column
  * @property {string} title
  * @property {(row: T) => import('./dom.js').Child} cell
- * @property {'number' | 'actions' | 'wide'} [kind]
+ * @property {'number' | 'actions' | 'wide' | 'prose'} [kind]
  */
 
 /** @template T */
@@ -30,7 +30,7 @@ export class Table {
     this.#columns = columns;
     const titles = columns.map(({ title, kind }) => html('th', { scope: 'col', class: kind }, html('span', { class: kind === 'actions' && 'sr' }, title)));
     this.#table = html('table', { 'aria-label': label, hidden: true }, html('thead', {}, html('tr', {}, ...titles)), this.#body);
-    this.element = html('div', { class: 'table' }, this.#table, this.#empty);
+    this.element = html('div', { class: 'table', tabindex: '-1' }, this.#table, this.#empty);
   }
 
   /**
@@ -51,8 +51,8 @@ export class Table {
     for (const [index, element] of [...this.#rows.values()].entries()) {
       if (this.#body.children[index] !== element) this.#body.insertBefore(element, this.#body.children[index] ?? null);
     }
-    // Moving a row takes the focus from it.
-    if (focused instanceof HTMLElement && focused !== document.activeElement && focused.isConnected) focused.focus({ preventScroll: true });
+    // Moving or removing a row takes the focus from it.
+    if (focused instanceof HTMLElement && focused !== document.activeElement) (focused.isConnected ? focused : this.element).focus({ preventScroll: true });
     this.#table.hidden = rows.length === 0;
     this.#empty.hidden = rows.length > 0;
     update(this.#empty, whenEmpty);
