@@ -55,6 +55,7 @@ pub static SECTIONS: &[Section] = &[
             page!("reconnect"),
             page!("guarantees"),
             page!("access"),
+            page!("users", starts_server: true),
         ],
     },
     Section {
