@@ -6,6 +6,7 @@
 // A target reports what it finds by a panic.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
+pub mod access;
 pub mod frame;
 pub mod http;
 pub mod line;

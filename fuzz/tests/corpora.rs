@@ -9,7 +9,8 @@ use std::path::Path;
 type Target = fn(&[u8]);
 
 /// Each target and its name.
-const TARGETS: [(&str, Target); 10] = [
+const TARGETS: [(&str, Target); 11] = [
+    ("access", wrs_fuzz::access::run),
     ("frame", wrs_fuzz::frame::run),
     ("http", wrs_fuzz::http::run),
     ("line", wrs_fuzz::line::run),
