@@ -96,6 +96,11 @@ const OTHER_ROUTES: &[&str] = &[
     "/connections/{client}/token",
     "/refusals",
     "/log-level",
+    "/pusher/apps",
+    "/pusher/apps/{app}/channels",
+    "/pusher/apps/{app}/channels/{name}/presence",
+    // Only for the API token. `apps::console` tests its limits.
+    "/pusher/apps/{app}/channels/{name}/stream",
     "/reset",
     "/",
     "/readme",
