@@ -32,6 +32,21 @@ impl<'j> Visitor<'j> for Entries<'j> {
     }
 }
 
+/// Adds the cause of common mistakes, or else the text at the error.
+fn describe_syntax(json: &str, error: &serde_json::Error) -> String {
+    let line_start: usize = json.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
+    let (before, rest) = json.split_at_checked(line_start + error.column().saturating_sub(1)).unwrap_or((json, ""));
+    let cause = match rest.chars().next() {
+        _ if json.trim().is_empty() => return "the file is empty; write {} for no entries".to_owned(),
+        _ if error.is_eof() => "a closing bracket or quote is missing".to_owned(),
+        Some('/' | '#') => "comments are not allowed".to_owned(),
+        Some('`') => "remove the Markdown fence".to_owned(),
+        Some('}' | ']') if before.trim_end().ends_with(',') => "remove the comma before this bracket".to_owned(),
+        _ => format!("found {:?}", shorten(rest.lines().next().unwrap_or_default())),
+    };
+    format!("invalid JSON: {error}; {cause}")
+}
+
 /// A value and its path, such as `room.allow[0].may`.
 pub(super) struct Node<'j> {
     json: &'j str,
@@ -40,7 +55,7 @@ pub(super) struct Node<'j> {
 
 impl<'j> Node<'j> {
     pub(super) fn root(json: &'j str) -> Result<Self, String> {
-        let root: &RawValue = serde_json::from_str(json).map_err(|error| format!("invalid JSON: {error}"))?;
+        let root: &RawValue = serde_json::from_str(json).map_err(|error| describe_syntax(json, &error))?;
         Ok(Node { json: root.get(), path: String::new() })
     }
 

@@ -61,8 +61,7 @@ impl Rule {
         let channels: Vec<_> = channels.iter().map(|it| pattern(namespace, it)).collect::<Result<_, _>>()?;
         let words = may.map_or_else(Vec::new, |may| may.elements());
         let may = words.iter().try_fold(NOTHING, |may, word| permission(word).map(|more| union(may, more)))?;
-        let conditions = conditions.map_or(Ok(Vec::new()), |conditions| conditions.entries())?;
-        let conditions: Vec<_> = conditions.iter().map(|(claim, it)| condition(claim, it)).collect::<Result<_, _>>()?;
+        let conditions = conditions.map_or(Ok(Vec::new()), |node| parse_conditions(&node))?;
         let is_anonymous = anonymous.map_or(Ok(false), |anonymous| anonymous.read("true or false", text::switch))?;
         if channels.is_empty() {
             Err(missing("channels"))
@@ -99,7 +98,20 @@ fn permission(word: &Node) -> Result<May, String> {
     })
 }
 
+fn parse_conditions(node: &Node) -> Result<Vec<(ClaimPath, Value)>, String> {
+    let entries = node.entries()?;
+    if entries.is_empty() {
+        return Err(node.error("it names no claim, so every user would match; add a claim or remove the field"));
+    }
+    entries.iter().map(|(claim, wanted)| condition(claim, wanted)).collect()
+}
+
 fn condition(claim: &str, wanted: &Node) -> Result<(ClaimPath, Value), String> {
     let value = wanted.scalar().ok_or_else(|| wanted.expected("a string, a number or a boolean"))?;
+    let is_blank_or_padded = |text: &str| text.is_empty() || text::trim(text) != text;
+    if is_blank_or_padded(claim) || value.as_str().is_some_and(is_blank_or_padded) {
+        return Err(wanted
+            .error("claims are compared exactly, so neither name nor value may be empty or have spaces around it"));
+    }
     Ok((ClaimPath::new(claim), value))
 }
