@@ -4,8 +4,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod app;
-mod connections;
-mod troubleshooting;
+mod auth;
 mod connect;
+mod connections;
 mod console;
 mod events;
+mod troubleshooting;
