@@ -52,7 +52,6 @@ pub enum Form {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Extended {
     Tagged,
-    TaggedLines { in_chunks: bool },
     NamedEvents { in_chunks: bool },
 }
 
@@ -60,14 +59,9 @@ impl Form {
     /// WebSocket text frames, each with a JSON object that names its channel.
     pub(crate) const TAGGED: Form = Form::Deflated(Window::reserved(0));
 
-    /// The objects of [`Form::TAGGED`] as newline-delimited JSON.
-    pub(crate) const fn tagged_lines(in_chunks: bool) -> Form {
-        Form::Deflated(Window::reserved(2 + in_chunks as u8))
-    }
-
     /// Server-Sent Events whose type is the name of the message.
     pub(crate) const fn named_events(in_chunks: bool) -> Form {
-        Form::Deflated(Window::reserved(4 + in_chunks as u8))
+        Form::Deflated(Window::reserved(1 + in_chunks as u8))
     }
 
     #[inline]
@@ -75,8 +69,7 @@ impl Form {
         let Form::Deflated(window) = self else { return None };
         match window.bits() {
             0 => Some(Extended::Tagged),
-            code @ (2 | 3) => Some(Extended::TaggedLines { in_chunks: code == 3 }),
-            code @ (4 | 5) => Some(Extended::NamedEvents { in_chunks: code == 5 }),
+            code @ (1 | 2) => Some(Extended::NamedEvents { in_chunks: code == 2 }),
             _ => None,
         }
     }
@@ -87,7 +80,6 @@ impl Form {
         match self.extended() {
             None => self,
             Some(Extended::Tagged) => Form::Frames,
-            Some(Extended::TaggedLines { in_chunks }) => Form::Lines { in_chunks },
             Some(Extended::NamedEvents { in_chunks }) => Form::Events { json: false, in_chunks },
         }
     }
@@ -95,7 +87,7 @@ impl Form {
     /// Returns whether messages name their channel, so that the encoder needs its label.
     #[inline]
     pub(crate) fn is_tagged(self) -> bool {
-        matches!(self.extended(), Some(Extended::Tagged | Extended::TaggedLines { .. }))
+        self == Form::TAGGED
     }
 
     /// Encodes a control message. Returns `None` if this encoding cannot distinguish one from data.
@@ -161,7 +153,7 @@ pub struct Scribe {
     /// A monotonic time and the Unix time it corresponds to.
     clock: (Time, Duration),
     deflate: Deflate,
-    /// The label of each channel that has had a subscriber with a tagged encoding on this shard.
+    /// The label of each channel that has had a subscriber with the tagged encoding on this shard.
     labels: BTreeMap<ChannelId, Label>,
 }
 
@@ -191,7 +183,7 @@ impl Scribe {
         self.write_for(None, batch, form, place);
     }
 
-    /// Like [`Scribe::write`]. Tagged encodings need the channel.
+    /// Like [`Scribe::write`]. The tagged encoding needs the channel.
     #[inline]
     pub(crate) fn write_for(&mut self, channel: Option<&ChannelId>, batch: &mut Bytes, form: Form, place: Place) {
         if form != Form::Frames || frame::is_annotated(batch) {
@@ -206,7 +198,7 @@ impl Scribe {
         self.clock = clock;
     }
 
-    /// Stores a channel's label for tagged encodings, unless it is known already.
+    /// Stores a channel's label for the tagged encoding, unless it is known already.
     pub(crate) fn add_label(&mut self, channel: ChannelId, label: impl FnOnce() -> Label) {
         self.labels.entry(channel).or_insert_with(label);
     }
@@ -226,10 +218,7 @@ impl Scribe {
         }
         let mut object = BytesMut::new();
         self.labels.get(&channel)?.put_gap(&mut object, at, lost);
-        Some(form.piece(object.len() + frame::HEADER_BYTES_MAX, |out| match form {
-            Form::TAGGED => frame::encode(out, OpCode::Text, &object),
-            _ => out.extend([&object[..], b"\n"].concat()),
-        }))
+        Some(frame::text_frame(&object))
     }
 
     #[cold]
@@ -251,7 +240,7 @@ impl Scribe {
         let messages = object::messages(batch, before, time);
         if form.is_tagged() {
             let label = channel.and_then(|channel| self.labels.get(channel));
-            return encode_tagged(form, label, batch, messages);
+            return encode_tagged(label, batch, messages);
         }
         form.piece(batch.len(), |out| {
             for message in messages {
@@ -273,7 +262,7 @@ impl Scribe {
         self.copies_for(None, batch, place)
     }
 
-    /// Like [`Scribe::copies`]. Tagged encodings need the channel.
+    /// Like [`Scribe::copies`]. The tagged encoding needs the channel.
     #[inline]
     pub(crate) fn copies_for<'a>(
         &'a mut self,
@@ -288,7 +277,6 @@ impl Scribe {
 /// Encodes messages as objects that name their channel. Without a label, they omit `channel`.
 #[inline(never)]
 fn encode_tagged<'m>(
-    form: Form,
     label: Option<&Label>,
     batch: &[u8],
     messages: impl Iterator<Item = object::Message<'m>>,
@@ -296,21 +284,18 @@ fn encode_tagged<'m>(
     /// The usual size of the members other than the label and the payload.
     const MEMBERS_BYTES: usize = 112;
     let overhead = MEMBERS_BYTES + label.map_or(0, |label| label.as_str().len());
-    form.piece(batch.len() + batch.len() / 8 + frame::count(batch) * overhead, |out| {
-        if form != Form::TAGGED {
-            return messages.for_each(|message| message.put_line(out, label));
+    let mut out = BytesMut::with_capacity(batch.len() + batch.len() / 8 + frame::count(batch) * overhead);
+    // A frame's header depends on the length of the object.
+    let mut object = BytesMut::with_capacity(2 * overhead);
+    for message in messages {
+        object.clear();
+        match label {
+            Some(label) => message.put_tagged(&mut object, label),
+            None => message.put_object(&mut object),
         }
-        // A frame's header depends on the length of the object.
-        let mut object = BytesMut::with_capacity(2 * overhead);
-        for message in messages {
-            object.clear();
-            match label {
-                Some(label) => message.put_tagged(&mut object, label),
-                None => message.put_object(&mut object),
-            }
-            frame::encode(out, OpCode::Text, &object);
-        }
-    })
+        frame::encode(&mut out, OpCode::Text, &object);
+    }
+    out.freeze()
 }
 
 /// A cache of one batch in each encoding requested so far.

@@ -5,8 +5,10 @@
 
 mod app;
 mod auth;
+mod batch;
 mod connect;
 mod connections;
 mod console;
 mod events;
+mod meta;
 mod troubleshooting;
