@@ -11,7 +11,7 @@ use crate::cluster::Founders;
 use crate::config::{Config, Listener, Rule, VERSION};
 use crate::hooks::Url;
 use crate::pages::{PageContext, Pages};
-use crate::rest::Resources;
+use crate::rest::{Resources, extra_routes};
 use crate::telemetry::event::{ExtraEvent, LogEvent};
 
 /// What all shards of a node have in common when they start.
@@ -118,7 +118,8 @@ pub fn check_rules(config: &Config) -> Result<Vec<String>, String> {
     let Some(auth) = &config.auth else { return Ok(Vec::new()) };
     let resources = Resources::of(config);
     let examples = resources.examples();
-    let routes: Vec<(&str, &str)> = examples.iter().map(|(method, path)| (*method, path.as_str())).collect();
+    let routes: Vec<(&str, &str)> =
+        examples.iter().map(|(method, path)| (*method, path.as_str())).chain(extra_routes::EXAMPLES).collect();
     let idle: Vec<&str> = auth.rules.idle(&routes).map(Rule::text).collect();
     if idle.len() == auth.rules.count() {
         let written = shorten(&idle.join(" "));

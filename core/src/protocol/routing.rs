@@ -23,8 +23,8 @@ use crate::model::operator::Operation;
 use crate::model::pattern::To;
 use crate::rest;
 use crate::rest::batch::{BATCH_PATH, body_too_large};
+use crate::rest::extra_routes::ExtraRoute;
 use crate::rest::inspection::ChannelFilter;
-use crate::rest::operator::OperatorRoute;
 use crate::rest::{Answer, Call, Cors, NamedCall, Problem, RETRY_AFTER, Resources, StreamWishes};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Limit};
@@ -220,8 +220,8 @@ impl Adapters {
         let NamedCall { call, unresolved } = match routed {
             Ok(call) => call,
             Err(problem) => {
-                let call = OperatorRoute::parse(&head.method, head.target.path()).ok_or(problem)?;
-                return self.route_operator(io, stream, request, decoded, call);
+                let call = ExtraRoute::parse(&head.method, head.target.path()).ok_or(problem)?;
+                return self.route_extra(io, stream, request, decoded, call);
             }
         };
         let decoded = decoded.transpose().or_else(|problem| {
@@ -346,13 +346,13 @@ impl Adapters {
 
     /// `call` is the allowed methods if the request has another one.
     #[cold]
-    fn route_operator(
+    fn route_extra(
         &mut self,
         io: &mut Io,
         stream: StreamId,
         request: &Request<RequestHead>,
         decoded: Option<Result<Bytes, Problem>>,
-        call: Result<OperatorRoute, rest::Allow>,
+        call: Result<ExtraRoute, rest::Allow>,
     ) -> Result<Option<Answer>, Problem> {
         let (conn, head) = (stream.conn(), &request.head);
         let call = match call {
@@ -363,7 +363,7 @@ impl Adapters {
             Err(allow) => return Err(Problem::method_not_allowed(allow)),
         };
         let body = request.body.as_ref().map_err(|fault| match (fault, &call) {
-            (HttpFault::BodyTooLong, OperatorRoute::Batch) => body_too_large(io.cx.config),
+            (HttpFault::BodyTooLong, ExtraRoute::Batch) => body_too_large(io.cx.config),
             _ => Problem::of_fault(*fault, io.transport.http_limits()),
         })?;
         let decoded = decoded.transpose()?;
@@ -375,20 +375,18 @@ impl Adapters {
         io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
         let request = HttpRequest { stream, head, body: decoded.as_ref().unwrap_or(body), from };
         match call {
-            OperatorRoute::Operation(call) => self.operations.serve(io, &request, call).map(|()| None),
-            OperatorRoute::Pusher(call) => {
+            ExtraRoute::Operation(call) => self.operations.serve(io, &request, call).map(|()| None),
+            ExtraRoute::Pusher(call) => {
                 check_operator(io, &request).and_then(|()| self.pusher.inspect(io, &request, call))
             }
-            OperatorRoute::Multiplexed(_) | OperatorRoute::Batch if !io.broker.is_serving(io.cx.now) => {
+            ExtraRoute::Multiplexed(_) | ExtraRoute::Batch if !io.broker.is_serving(io.cx.now) => {
                 Err(not_serving(io.broker))
             }
-            OperatorRoute::Multiplexed(format) => self.multiplex.connect(io, &request, format),
-            OperatorRoute::Batch => self.batches.publish(io, &request).map(|()| None),
-            OperatorRoute::Presence(_) if !io.broker.is_serving(io.cx.now) => Err(not_serving(io.broker)),
-            OperatorRoute::Presence(channel) => {
-                self.presence.list(io, &mut self.parked, &request, channel).map(|()| None)
-            }
-            OperatorRoute::Revocations(call) => {
+            ExtraRoute::Multiplexed(format) => self.multiplex.connect(io, &request, format),
+            ExtraRoute::Batch => self.batches.publish(io, &request).map(|()| None),
+            ExtraRoute::Presence(_) if !io.broker.is_serving(io.cx.now) => Err(not_serving(io.broker)),
+            ExtraRoute::Presence(channel) => self.presence.list(io, &mut self.parked, &request, channel).map(|()| None),
+            ExtraRoute::Revocations(call) => {
                 check_operator(io, &request).and_then(|()| self.management.revocations(io, &request, call))
             }
         }

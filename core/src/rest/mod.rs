@@ -14,6 +14,7 @@ mod cors;
 mod create;
 mod cross_origin;
 mod denied;
+pub(crate) mod extra_routes;
 mod guarded;
 mod hooks;
 pub(crate) mod inspection;

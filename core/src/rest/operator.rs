@@ -5,10 +5,7 @@ use std::net::IpAddr;
 use http::Method;
 use serde::{Deserialize, Serialize};
 
-use super::batch::BATCH_PATH;
-use super::inspection::PusherInspection;
 use super::parameters::read;
-use super::revocations::RevocationCall;
 use super::{Allow, Problem, switch, whole};
 use crate::base::id::ClientId;
 use crate::base::text::is_same_name;
@@ -57,56 +54,6 @@ impl OperatorCall {
         let method = if method == Method::HEAD { "GET" } else { method.as_str() };
         let call = routes.iter().find(|(known, _)| *known == method).map(|(_, call)| *call);
         Some(call.ok_or_else(|| routes.iter().fold(Allow::default(), |allow, (method, _)| allow.with(method))))
-    }
-}
-
-/// A route for operators, by the adapter that serves it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum OperatorRoute<'p> {
-    Operation(OperatorCall),
-    Pusher(PusherInspection<'p>),
-    Revocations(RevocationCall),
-    Multiplexed(Multiplexed),
-    /// `GET /channels/{id}/presence`, with the id or the name as it was sent.
-    Presence(&'p str),
-    /// `POST /messages`.
-    Batch,
-}
-
-/// The routes for many channels on one connection.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Multiplexed {
-    /// `GET /connect`.
-    WebSocket,
-    /// `GET /events`.
-    Events,
-    /// `GET /stream`.
-    Ndjson,
-}
-
-fn presence_channel(path: &str) -> Option<&str> {
-    path.strip_prefix("/channels/")?.strip_suffix("/presence").filter(|channel| !channel.contains('/'))
-}
-
-impl<'p> OperatorRoute<'p> {
-    /// See [`OperatorCall::parse`].
-    pub(crate) fn parse(method: &Method, path: &'p str) -> Option<Result<Self, Allow>> {
-        let read_only = match path {
-            "/connect" => Some(OperatorRoute::Multiplexed(Multiplexed::WebSocket)),
-            "/events" => Some(OperatorRoute::Multiplexed(Multiplexed::Events)),
-            "/stream" => Some(OperatorRoute::Multiplexed(Multiplexed::Ndjson)),
-            _ => presence_channel(path)
-                .map(OperatorRoute::Presence)
-                .or_else(|| PusherInspection::parse(path).map(OperatorRoute::Pusher)),
-        };
-        match read_only {
-            Some(route) if matches!(*method, Method::GET | Method::HEAD) => Some(Ok(route)),
-            Some(_) => Some(Err(Allow::default().with("GET"))),
-            None if path == BATCH_PATH && method == Method::POST => Some(Ok(OperatorRoute::Batch)),
-            None if path == BATCH_PATH => Some(Err(Allow::default().with("POST"))),
-            None if path == "/revocations" => Some(RevocationCall::of(method).map(OperatorRoute::Revocations)),
-            None => Some(OperatorCall::parse(method, path)?.map(OperatorRoute::Operation)),
-        }
     }
 }
 

@@ -470,7 +470,7 @@ mod tests {
         described.retain(|route| {
             let (method, path) = route.split_once(' ').unwrap();
             let path = path.replace("{client}", &"0".repeat(32));
-            let parsed = crate::rest::operator::OperatorRoute::parse(&method.parse().unwrap(), &path);
+            let parsed = crate::rest::extra_routes::ExtraRoute::parse(&method.parse().unwrap(), &path);
             !matches!(parsed, Some(Ok(_)))
         });
         // What the OpenAPI page loads is no part of the API.

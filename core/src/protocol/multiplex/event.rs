@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use crate::base::cursor::{Cursor, Resume};
 use crate::model::presence::Member;
 use crate::rest::Problem;
-pub(super) use crate::rest::operator::Multiplexed as Format;
+pub(super) use crate::rest::extra_routes::Multiplexed as Format;
 use crate::wire::events::escape_line_separators;
 use crate::wire::frame::{self, OpCode};
 
