@@ -142,11 +142,22 @@ fn leave_waiting(world: &mut World, client: Client) -> Option<String> {
             world.native(client, "POST", "messages?", "Content-Type: application/x-ndjson\r\n", &"x\n".repeat(62));
         world.node.write(world.conn(client), &batch);
     }
-    if matches!(world.transport, Transport::Post | Transport::Request) {
+    if world.transport == Transport::Batch {
+        let batch = world.batch(client, "x", 62);
+        world.node.write(world.conn(client), &batch);
+    }
+    if matches!(world.transport, Transport::Post | Transport::Batch | Transport::Request) {
         world.publish(client, &text);
     }
     assert_sign(world, client, Sign::Silent);
-    (world.transport == Transport::Post).then_some(text)
+    matches!(world.transport, Transport::Post | Transport::Batch).then_some(text)
+}
+
+/// A batch checks each message when it is its turn, so it fails only once its delay has passed.
+fn await_batch(world: &mut World) {
+    if world.transport == Transport::Batch {
+        world.wait(32 * SECOND);
+    }
 }
 
 /// `end` revokes the token at a path, or waits until it expires.
@@ -156,6 +167,7 @@ fn token_end(transport: Transport, sign: Sign, end: impl Fn(&mut World, &str)) {
     let client = admitted(&mut world, &identity);
     let delayed = leave_waiting(&mut world, client);
     end(&mut world, &path);
+    await_batch(&mut world);
     assert_sign(&world, client, sign);
     assert_blocked(&mut world, client);
     let returning = world.connect(&identity);
@@ -177,7 +189,12 @@ fn client_limit(mut world: World, sign: Sign) {
     let identity = world.identity();
     admitted(&mut world, &identity);
     let excess = world.connect(&identity);
-    assert_blocked(&mut world, excess);
+    if world.transport == Transport::Connect && world.told(excess).contains("\"event\":\"hello\"") {
+        // Only its subscription was refused. It may still publish, like a POST.
+        assert!(!world.delivers(OWNER, excess), "a message got past the guard:\n{}", world.told(excess));
+    } else {
+        assert_blocked(&mut world, excess);
+    }
     assert_sign(&world, excess, sign);
 }
 
@@ -227,6 +244,7 @@ fn channel_deletion(transport: Transport, sign: Sign) {
         leave_waiting(&mut world, client);
     }
     world.manage("DELETE", &world.channel.clone(), "");
+    await_batch(&mut world);
     clients.iter().for_each(|client| assert_sign(&world, *client, sign));
 }
 

@@ -106,17 +106,16 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
     let code = |code| Enforced(Code(code));
     match guard {
         ApiToken => match transport {
-            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Request => {
-                code(401)
-            }
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Batch
+            | Request => code(401),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => {
                 NotApplicable("Pusher's libraries cannot send the API token; apps have their own keys")
             }
             Lines => LISTENER,
         },
         Token => match transport {
-            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Request
-            | PusherBackend => code(401),
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Batch
+            | Request | PusherBackend => code(401),
             PusherSocket => code(4001),
             PusherStreaming | PusherPolling => code(404),
             Lines => LISTENER,
@@ -126,12 +125,12 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             Connect => code(403),
             Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => code(403),
             PusherSocket | PusherStreaming | PusherPolling => Enforced(Error("AuthError")),
-            Post | Request | PusherBackend => PUBLISHES_ONLY,
+            Post | Batch | Request | PusherBackend => PUBLISHES_ONLY,
             Lines => Enforced(Silent),
         },
         MayPublish => match transport {
             WebSocket | Connect => Enforced(Error("may-not-send")),
-            Post | Request => code(403),
+            Post | Batch | Request => code(403),
             PusherSocket | PusherStreaming | PusherPolling => code(4301),
             PusherBackend => code(401),
             Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
@@ -139,19 +138,19 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
         },
         Revocation | Expiry => match transport {
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream => code(4401),
-            HistoryPoll | QueuePoll | Post | Request => code(401),
+            HistoryPoll | QueuePoll | Post | Batch | Request => code(401),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_TOKENS,
             Lines => LISTENER,
         },
         AllowedOrigins => match transport {
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream | QueuePoll | PusherSocket | PusherStreaming
             | PusherPolling => code(403),
-            HistoryPoll | Post | Request | PusherBackend => REST,
+            HistoryPoll | Post | Batch | Request | PusherBackend => REST,
             Lines => NO_BROWSERS,
         },
         CorsOrigins => match transport {
             Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => Enforced(Hidden),
-            Post | Request | PusherStreaming | PusherPolling | PusherBackend => code(403),
+            Post | Batch | Request | PusherStreaming | PusherPolling | PusherBackend => code(403),
             WebSocket | Connect | PusherSocket => {
                 NotApplicable("browsers do not apply CORS to WebSockets; AllowedOrigins does")
             }
@@ -159,9 +158,8 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
         },
         SourceAddress => match transport {
             Lines => Enforced(Disconnected),
-            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Request => {
-                HAS_TOKENS
-            }
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Batch
+            | Request => HAS_TOKENS,
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => HAS_TOKENS,
         },
         NodeClients => match transport {
@@ -169,13 +167,13 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
                 code(503)
             }
             Sse | ManySse => RECONNECT,
-            HistoryPoll | Post | Request | PusherBackend => NO_CLIENT,
+            HistoryPoll | Post | Batch | Request | PusherBackend => NO_CLIENT,
             Lines => Enforced(Disconnected),
         },
         ChannelClients => match transport {
             WebSocket | Connect | Stream | ManyStream | QueuePoll => code(429),
             Sse | ManySse => RECONNECT,
-            HistoryPoll | Post | Request => NO_CLIENT,
+            HistoryPoll | Post | Batch | Request => NO_CLIENT,
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_CATALOGUE,
             Lines => Enforced(Disconnected),
         },
@@ -184,17 +182,19 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
                 code(429)
             }
             Sse | ManySse => RECONNECT,
-            HistoryPoll | Post | Request | PusherBackend => NO_CLIENT,
+            HistoryPoll | Post | Batch | Request | PusherBackend => NO_CLIENT,
             Lines => Enforced(Disconnected),
         },
         OpenFiles => match transport {
-            WebSocket | Connect | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Request => code(503),
+            WebSocket | Connect | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Batch | Request => code(503),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => code(503),
             Sse | ManySse => RECONNECT,
             Lines => Enforced(Disconnected),
         },
         MessageRate => match transport {
-            WebSocket | Connect | Post | Request | PusherSocket | PusherStreaming | PusherPolling => Enforced(Silent),
+            WebSocket | Connect | Post | Batch | Request | PusherSocket | PusherStreaming | PusherPolling => {
+                Enforced(Silent)
+            }
             PusherBackend => NotApplicable("a backend holds the app's secret and publishes for all of its users"),
             Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
             Lines => Enforced(Silent),
@@ -202,7 +202,7 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
         MessageSize => match transport {
             WebSocket | PusherSocket => code(1009),
             Connect => code(413),
-            Post | Request | PusherStreaming | PusherPolling | PusherBackend => code(413),
+            Post | Batch | Request | PusherStreaming | PusherPolling | PusherBackend => code(413),
             Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
             Lines => Enforced(Disconnected),
         },
@@ -210,12 +210,12 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             WebSocket | Connect | PusherSocket | PusherPolling => code(1013),
             Sse | ManySse | Stream | ManyStream | PusherStreaming => Enforced(Disconnected),
             HistoryPoll | QueuePoll => NotApplicable("nothing is queued for a client between two polls"),
-            Post | Request | PusherBackend => PUBLISHES_ONLY,
+            Post | Batch | Request | PusherBackend => PUBLISHES_ONLY,
             Lines => Enforced(Disconnected),
         },
         ChannelDeletion => match transport {
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream => code(4404),
-            HistoryPoll | QueuePoll | Post | Request => code(404),
+            HistoryPoll | QueuePoll | Post | Batch | Request => code(404),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_CATALOGUE,
             Lines => Enforced(Disconnected),
         },
@@ -223,7 +223,7 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream | PusherSocket => code(1001),
             HistoryPoll | QueuePoll | PusherStreaming | PusherPolling | PusherBackend => Enforced(Disconnected),
             // A delayed message has not been published. A request has been, and its outcome is unknown.
-            Post => code(503),
+            Post | Batch => code(503),
             Request => code(504),
             Lines => Enforced(Disconnected),
         },
@@ -233,7 +233,7 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             }
             Sse | ManySse => RECONNECT,
             // These are answered without waiting. The only worker has been disconnected.
-            HistoryPoll | Post | PusherBackend => Enforced(Disconnected),
+            HistoryPoll | Post | Batch | PusherBackend => Enforced(Disconnected),
             Request => code(503),
             Lines => Enforced(Disconnected),
         },

@@ -21,6 +21,8 @@ enumerate! {
         /// A long poll that takes one job from a queue.
         QueuePoll,
         Post,
+        /// `POST /messages`.
+        Batch,
         /// A POST that waits for a worker's reply.
         Request,
         PusherSocket,
@@ -42,14 +44,14 @@ impl Transport {
         match self {
             WebSocket | Sse | Stream | HistoryPoll | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => true,
             Lines | Connect | ManySse | ManyStream => true,
-            Post | Request | PusherBackend => false,
+            Post | Batch | Request | PusherBackend => false,
         }
     }
 
     pub fn publishes(self) -> bool {
         match self {
             WebSocket | Post | Request | PusherSocket | PusherStreaming | PusherPolling | PusherBackend | Lines => true,
-            Connect => true,
+            Connect | Batch => true,
             Sse | Stream | ManySse | ManyStream | HistoryPoll | QueuePoll => false,
         }
     }
@@ -69,6 +71,7 @@ impl Transport {
             Stream => Some("GET /channels/{id}/stream"),
             HistoryPoll | QueuePoll => Some("GET /channels/{id}/messages"),
             Post => Some("POST /channels/{id}/messages"),
+            Batch => Some("POST /messages"),
             Request => Some("POST /channels/{id}/requests"),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend | Lines => None,
         }

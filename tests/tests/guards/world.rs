@@ -178,7 +178,7 @@ impl World {
             }
             PusherStreaming => self.fallback(client, "xhr_streaming", ""),
             PusherPolling => self.fallback(client, "xhr", ""),
-            Post | Request | PusherBackend | Lines => return,
+            Post | Batch | Request | PusherBackend | Lines => return,
         };
         self.clients[client.0].polls += 1;
         self.node.write(self.conn(client), &bytes);
@@ -205,6 +205,7 @@ impl World {
             }
             Lines => format!("{text}\n").into(),
             Post => self.native(client, "POST", "messages?", "", text),
+            Batch => self.batch(client, text, 1),
             Request => self.native(client, "POST", "requests?wait=30s", "", text),
             PusherBackend => self.trigger(client, text),
             PusherSocket | PusherStreaming | PusherPolling => {
@@ -249,6 +250,13 @@ impl World {
     fn many(&self, client: Client, target: &str, fields: &str) -> Vec<u8> {
         let Identity { token, api_token, .. } = &self.clients[client.0].identity;
         self.build(client, "GET", &format!("{target}&token={token}&auth={api_token}"), fields, "")
+    }
+
+    /// A request that publishes a message `count` times.
+    pub fn batch(&self, client: Client, text: &str, count: usize) -> Vec<u8> {
+        let Identity { token, api_token, .. } = &self.clients[client.0].identity;
+        let body = json!({"messages": [{"channels": vec![self.id(); count], "data": text}]});
+        self.build(client, "POST", &format!("/messages?token={token}&auth={api_token}"), "", &body.to_string())
     }
 
     fn id(&self) -> &str {
@@ -338,9 +346,11 @@ impl World {
             Piece::Frame(0x88, payload) => payload.first_chunk().copied().map(u16::from_be_bytes),
             _ => None,
         });
+        // These report errors inside a successful response. An HTTP problem's status would count twice.
+        let has_inner_status = matches!(self.clients[client.0].transport, Connect | Batch);
         after("HTTP/1.1 ")
             .chain(after("\"code\":"))
-            .chain(after("\"status\":"))
+            .chain(after("\"status\":").filter(|_| has_inner_status))
             .chain(after("c["))
             .filter_map(number)
             .chain(closes)
