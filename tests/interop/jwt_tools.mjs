@@ -9,7 +9,7 @@ async function sign(issuer, audience, secret) {
   const keys = [];
   const tokens = {};
   for (const alg of ["HS256", "RS256", "ES256", "EdDSA"]) {
-    let key = new TextEncoder().encode(secret);
+    let key = Buffer.from(secret);
     if (alg !== "HS256") {
       const pair = await generateKeyPair(alg);
       keys.push({ ...(await exportJWK(pair.publicKey)), kid: alg });
