@@ -116,6 +116,9 @@ scenarios! {
         a_hook_skips_nothing_while_homes_die
         a_hundred_thousand_messages_and_ten_deaths [load]
     }
+    operator {
+        any_node_reaches_all_clients_and_reports_a_silent_node [quick]
+    }
     presence {
         everybody_and_the_backend_know_who_is_there_when_a_node_dies
         a_thousand_members_and_a_death [load]
