@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 /// The modules in `protocol` that adapters share. Every other one is an adapter.
-const SHARED: [&str; 15] = [
+const SHARED: [&str; 16] = [
     "adapter",
     "admission",
     "clients",
@@ -19,6 +19,7 @@ const SHARED: [&str; 15] = [
     "page_cache",
     "parked",
     "pending",
+    "refusal_state",
     "refusals",
     "request",
     "routing",

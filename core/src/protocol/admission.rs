@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::adapter::NodeEvent;
 use super::io::{AdapterTimer, Io};
-use super::refusals::Caller;
+use super::refusal_state::Caller;
 use super::streaming::{self, EventSource};
 use crate::base::allowance::is_overdue;
 use crate::base::time::Time;

@@ -11,7 +11,7 @@ use ::http::{Method, StatusCode};
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
-use super::refusals::Caller;
+use super::refusal_state::Caller;
 use super::request::{HttpRequest, authenticate, channel, message_meta};
 use super::routing::not_serving;
 use super::tasks::Task;

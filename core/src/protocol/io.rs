@@ -6,7 +6,7 @@ use ::http::StatusCode;
 
 use super::page_cache::{PageCache, PageKey, SHARED_MIN, SWEEP_INTERVAL};
 use super::pending::PendingRequests;
-use super::refusals::Refusals;
+use super::refusal_state::Refusals;
 use super::tasks::{Task, Tasks};
 use crate::action::Action;
 use crate::base::id::{ChannelId, ConnId};

@@ -13,6 +13,7 @@ pub(crate) mod io;
 mod page_cache;
 mod parked;
 mod pending;
+mod refusal_state;
 mod refusals;
 mod request;
 mod routing;

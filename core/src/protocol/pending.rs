@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::refusals::Caller;
+use super::refusal_state::Caller;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::interface::Tag;

@@ -10,14 +10,13 @@ use std::sync::Arc;
 use ::http::StatusCode;
 
 use super::io::{ABNORMAL_CLOSURE, Io, Timer};
+use super::refusal_state::Caller;
 use crate::auth::admission::{Credentials, client_address};
-use crate::base::id::{ChannelId, ConnId};
-use crate::base::time::Time;
-use crate::broker::interface::Subscribe;
+use crate::base::id::ConnId;
 use crate::client_memory::Exhausted;
 use crate::rest::Problem;
 use crate::telemetry::event::LIMIT_SILENCE;
-use crate::telemetry::refusals::{Incident, RefusalLog, Signal, Subject};
+use crate::telemetry::refusals::{Incident, Signal, Subject};
 use crate::transport::ClientInfo;
 use crate::wire::frame::CloseCode;
 use crate::wire::http::{FieldName, Fields, RequestHead};
@@ -101,47 +100,6 @@ fn safe_detail(problem: &Problem) -> Cow<'static, str> {
         (Cow::Borrowed(text), _) => Cow::Borrowed(text),
         (Cow::Owned(text), 401 | 403 | 413 | 414 | 429 | 431 | 503 | 504) => Cow::Owned(cut(text).to_owned()),
         _ => Cow::Borrowed(problem.status.canonical_reason().unwrap_or_default()),
-    }
-}
-
-/// What is known about a request beyond its connection. It is kept while the request waits.
-#[derive(Clone, Default, Debug)]
-pub(super) struct Caller {
-    /// The client's address, if a trusted proxy has reported it.
-    pub(super) from: Option<IpAddr>,
-    pub(super) user: Option<Arc<str>>,
-    pub(super) channel: Option<ChannelId>,
-}
-
-impl Caller {
-    pub(super) fn of(request: &Subscribe) -> Self {
-        let user = request.grant.identity().map(|identity| identity.user().clone());
-        Caller { from: Some(request.from), user, channel: Some(request.grant.channel()) }
-    }
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Refusals {
-    log: RefusalLog,
-    summary_timer: Option<Time>,
-    /// The request that is being handled.
-    current: Option<(ConnId, Caller)>,
-}
-
-impl Refusals {
-    pub(super) fn log(&self) -> &RefusalLog {
-        &self.log
-    }
-
-    /// Starts or resumes the handling of a connection's request.
-    #[inline]
-    pub(super) fn set_caller(&mut self, conn: ConnId, caller: Caller) {
-        self.current = Some((conn, caller));
-    }
-
-    #[inline]
-    pub(super) fn caller(&self, conn: ConnId) -> Option<&Caller> {
-        self.current.as_ref().filter(|(current, _)| *current == conn).map(|(_, caller)| caller)
     }
 }
 
@@ -252,7 +210,7 @@ impl Io<'_> {
             *user = cut(user).into();
         }
         self.broker.metrics_mut().count_refusal(incident.reason);
-        let Refusals { log, summary_timer, .. } = &mut self.services.refusals;
+        let (log, summary_timer) = self.services.refusals.log_mut();
         match log.record(self.cx.now, self.broker.millis(), incident) {
             Some(event) => self.cx.out.log(event),
             None if summary_timer.is_some() => {}
@@ -262,7 +220,7 @@ impl Io<'_> {
 
     /// Logs how many refusals have had no line of their own.
     pub(super) fn summarize_refusals(&mut self) {
-        let Refusals { log, summary_timer, .. } = &mut self.services.refusals;
+        let (log, summary_timer) = self.services.refusals.log_mut();
         self.services.timers.set(summary_timer, Timer::Refusals, None);
         log.summaries().for_each(|event| self.cx.out.log(event));
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::first_use::{self, check_publisher};
 use super::io::Io;
 use super::management::Management;
-use super::refusals::Caller;
+use super::refusal_state::Caller;
 use super::request::{HttpRequest, authorize, channel, message_too_large, require_api_token, verify_api_token};
 use super::sse::Format;
 use super::{Adapters, parked, pusher, streaming};

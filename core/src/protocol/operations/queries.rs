@@ -14,7 +14,7 @@ use crate::base::id::NodeId;
 use crate::base::time::{Time, earlier};
 use crate::broker::interface::ShardAddr;
 use crate::protocol::io::Io;
-use crate::protocol::refusals::Caller;
+use crate::protocol::refusal_state::Caller;
 use crate::protocol::request::shutting_down;
 use crate::rest::{Answer, Problem, RETRY_AFTER};
 use crate::transport::http1::StreamId;
