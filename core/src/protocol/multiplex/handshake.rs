@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::event::{Event, Format};
+use super::opening::StreamRequest;
 use super::operation::{ChannelAction, ChannelOperation, Reply};
 use super::query::{self, Listed};
 use super::session::{Client, Ending, Session};
@@ -101,7 +102,7 @@ impl Multiplex {
                 Some((accept, protocol)) => {
                     session.open_websocket(&accept, protocol.as_deref(), heartbeat_events, rejection)
                 }
-                None => session.begin_stream(stream, event_source, heartbeat_events, &channels),
+                None => session.begin_stream(StreamRequest { stream, event_source, heartbeat_events }, &channels),
             }
             session.subscribe_listed(channels);
         });
@@ -137,7 +138,7 @@ impl Session<'_, '_> {
 
     fn subscribe_listed(&mut self, channels: Vec<Listed>) {
         for (position, Listed { text, subscription, .. }) in channels.into_iter().enumerate() {
-            let reply = if self.client.stream.is_some() { Reply::Position(position) } else { Reply::Frame(None) };
+            let reply = if self.client.positions.is_some() { Reply::Position(position) } else { Reply::Frame(None) };
             match subscription {
                 _ if self.ending.is_some() => return,
                 Ok((channel, options)) => {

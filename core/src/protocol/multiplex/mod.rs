@@ -6,7 +6,9 @@
 mod event;
 mod execute;
 mod handshake;
+mod opening;
 mod operation;
+mod output;
 mod pacing;
 mod publish;
 mod query;
@@ -16,6 +18,7 @@ mod stream;
 mod subscribe;
 mod subscriptions;
 mod token;
+mod unsent;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,6 +47,7 @@ use crate::wire::frame::CloseCode;
 use crate::wire::message::Kind;
 use event::Format;
 use handshake::Requested;
+use opening::StreamRequest;
 use operation::{Invalid, Operation, Reply};
 use session::{Client, Ending, Index, Session};
 
@@ -72,7 +76,7 @@ struct Encoded {
     frames: Bytes,
     channel: ChannelId,
     format: Format,
-    pieces: Vec<stream::Piece>,
+    pieces: Vec<output::Piece>,
 }
 
 #[derive(Debug)]
@@ -127,16 +131,17 @@ impl Multiplex {
             Ending::Close(code, reason) => (code, reason),
             Ending::Refuse(_) => (CloseCode::GOING_AWAY, ""),
         };
-        let Some(mut client) = self.release(io, conn, Some(code)) else { return };
-        let Some((stream, event_source)) = client.stream.as_mut().and_then(|stream| stream.take_request()) else {
+        let Some(client) = self.release(io, conn, Some(code)) else { return };
+        let Some(StreamRequest { stream, event_source, .. }) = client.opening.as_ref().map(|opening| opening.request())
+        else {
             return close_connection(io, &client, code, reason);
         };
         let problem = if let Ending::Refuse(problem) = ending { problem } else { shutting_down() };
         io.remove_request(conn);
         io.count_refusal(conn, problem.status);
-        match event_source.filter(|_| problem.is_temporary()) {
-            Some(event_source) => streaming::retry_later(io, stream, event_source),
-            None => io.respond_unrecorded(stream, Err(problem)),
+        match event_source.clone().filter(|_| problem.is_temporary()) {
+            Some(event_source) => streaming::retry_later(io, *stream, event_source),
+            None => io.respond_unrecorded(*stream, Err(problem)),
         }
     }
 
@@ -149,7 +154,7 @@ impl Multiplex {
             let channel = subscription.channel;
             let is_wanted = |known: &Encoded| (known.channel, known.format) == (channel, format);
             if !encoded.iter().any(is_wanted) {
-                let pieces = stream::encode(format, &subscription.label(session.io.cx.config), batch.messages());
+                let pieces = output::encode(format, &subscription.label(session.io.cx.config), batch.messages());
                 encoded.push(Encoded { frames: batch.frames.clone(), channel, format, pieces });
             }
             if let Some(known) = encoded.iter().find(|known| is_wanted(known)) {
@@ -197,7 +202,7 @@ impl Multiplex {
         let is_blocked = client.waits_for_keys
             || client.queue.as_ref().is_some_and(|queue| queue.is_full())
             // Responses must not pile up for a client that does not read them.
-            || client.pacing.backlog() > config.send_buffer_bytes_max;
+            || client.unsent.backlog() > config.send_buffer_bytes_max;
         if !incoming.is_empty() && (is_blocked || !allowance.is_left(now)) {
             reader.wait_until(if is_blocked { now + PAUSE_INTERVAL } else { next_iteration(now) });
             return Err(Interrupt::End);

@@ -1,12 +1,10 @@
 //! Shares one connection between its channels: slow readers, history replay and presence lists.
 //!
-//! Channels that are behind take turns, and a page is only requested when the connection has drained. Replayed bytes do not count
-//! towards the send buffer, because the server has chosen when to send them.
+//! Channels that are behind take turns, and a page is only requested when the connection has drained.
 
 use super::event::{Event, User};
 use super::session::Session;
 use super::subscriptions::Progress;
-use crate::base::id::ChannelId;
 use crate::broker::interface::{Key, Replay};
 use crate::broker::presence::{PresenceChange, PresencePart};
 use crate::broker::readers::Backlog;
@@ -16,28 +14,6 @@ use crate::protocol::request::channel;
 const TURNS: usize = 2;
 /// Parts of presence lists are sent while fewer bytes than this are unsent.
 const PRESENCE_BELOW: usize = 64 << 10;
-
-#[derive(Debug, Default)]
-pub(super) struct Pacing {
-    /// The unsent bytes after the last write, plus what was replayed since. 0 while writes need no attention.
-    unsent: usize,
-    /// How many of them were replayed, at most.
-    replayed: usize,
-    /// The channel that had the last turn.
-    last: Option<ChannelId>,
-}
-
-impl Pacing {
-    /// The unsent bytes that count towards the send buffer.
-    pub(super) fn backlog(&self) -> usize {
-        self.unsent - self.replayed
-    }
-
-    fn add_replayed(&mut self, bytes: usize) {
-        self.unsent += bytes;
-        self.replayed += bytes;
-    }
-}
 
 /// The event for a change of presence.
 pub(super) fn presence_event<'a>(channel: &'a str, change: &'a PresenceChange) -> Event<'a> {
@@ -51,8 +27,8 @@ impl Session<'_, '_> {
     /// The connection has `unsent` bytes left after a write. Returns false if it is too slow for one of its channels.
     pub(super) fn on_flushed(&mut self, unsent: usize) -> bool {
         let (client, io) = (&mut *self.client, &mut *self.io);
-        (client.pacing.unsent, client.pacing.replayed) = (unsent, client.pacing.replayed.min(unsent));
-        let (backlog, mut is_too_slow) = (client.pacing.backlog(), false);
+        client.unsent.set(unsent);
+        let (backlog, mut is_too_slow) = (client.unsent.backlog(), false);
         for subscription in client.subscriptions.rotation(None).filter(|_| backlog > 0) {
             let sender = subscription.sender(&client.info.sender);
             if subscription.progress == Progress::Live && backlog > io.broker.send_buffer(&io.cx, sender.channel) {
@@ -79,11 +55,11 @@ impl Session<'_, '_> {
             (false, true) => Progress::Joining,
             (false, false) => Progress::Behind,
         };
-        let bytes = match self.client.stream {
+        let bytes = match self.client.positions {
             Some(_) => replay.batches().map(|batch| self.stream_stored(key, &batch)).sum(),
             None => self.io.replay(replay),
         };
-        self.client.pacing.add_replayed(bytes);
+        self.client.unsent.add_replayed(bytes);
         self.pace();
     }
 
@@ -103,10 +79,11 @@ impl Session<'_, '_> {
         self.take_turns();
         let client = &mut *self.client;
         let is_busy = client.subscriptions.iter().any(|it| it.progress != Progress::Live || it.has_presence_parts);
-        let is_steady =
-            !is_busy && client.pacing.replayed == 0 && client.pacing.unsent <= self.io.cx.config.send_buffer_bytes_max;
+        let is_steady = !is_busy
+            && !client.unsent.has_replayed()
+            && client.unsent.total() <= self.io.cx.config.send_buffer_bytes_max;
         if is_steady {
-            client.pacing.unsent = 0;
+            client.unsent.set(0);
         }
         self.io.transport.set_steady(client.conn(), is_steady);
     }
@@ -114,19 +91,19 @@ impl Session<'_, '_> {
     fn take_turns(&mut self) {
         let (client, io) = (&mut *self.client, &mut *self.io);
         let mut turns = client.subscriptions.iter().filter(|it| it.progress == Progress::Reading).count();
-        for subscription in client.subscriptions.rotation(client.pacing.last) {
+        for subscription in client.subscriptions.rotation(client.last_turn) {
             if subscription.progress == Progress::Behind
                 && channel(io.broker, subscription.channel).is_ok_and(|it| it.history.is_some())
             {
                 if turns >= TURNS {
                     continue;
                 }
-                (subscription.progress, client.pacing.last) = (Progress::Reading, Some(subscription.channel));
+                (subscription.progress, client.last_turn) = (Progress::Reading, Some(subscription.channel));
                 turns += 1;
             }
             if matches!(subscription.progress, Progress::Behind | Progress::Reading) {
                 let sender = subscription.sender(&client.info.sender);
-                if io.broker.subscriber_flushed(&mut io.cx, &sender, client.pacing.unsent) == Backlog::CaughtUp {
+                if io.broker.subscriber_flushed(&mut io.cx, &sender, client.unsent.total()) == Backlog::CaughtUp {
                     subscription.progress = Progress::Live;
                 }
             }
@@ -134,7 +111,7 @@ impl Session<'_, '_> {
     }
 
     fn send_presence_parts(&mut self) {
-        while self.client.pacing.unsent < PRESENCE_BELOW {
+        while self.client.unsent.total() < PRESENCE_BELOW {
             let Some(subscription) = self.client.subscriptions.rotation(None).find(|it| it.has_presence_parts) else {
                 return;
             };
@@ -153,7 +130,7 @@ impl Session<'_, '_> {
                     changes.iter().for_each(|change| presence_event(&channel, change).put(&mut bytes, format));
                 }
             }
-            self.client.pacing.add_replayed(bytes.len());
+            self.client.unsent.add_replayed(bytes.len());
             self.send_encoded(bytes.freeze());
         }
     }

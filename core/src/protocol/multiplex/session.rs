@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::event::{Event, Failure, Format, Hello};
+use super::opening::Opening;
 use super::operation::{ChannelOperation, OperationId, Reply};
-use super::pacing::Pacing;
+use super::output::Positions;
 use super::queue::Queue;
-use super::stream::Stream;
 use super::subscriptions::Subscriptions;
+use super::unsent::Unsent;
 use super::{ID, label};
 use crate::access::Principal;
 use crate::base::dense::DenseMap;
-use crate::base::id::ConnId;
+use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::interface::{Key, Tag};
 use crate::broker::publishes::Publisher;
@@ -37,8 +38,12 @@ pub(super) struct Client {
     /// `None` while no operation is in progress.
     pub(super) queue: Option<Box<Queue>>,
     /// `None` for a WebSocket.
-    pub(super) stream: Option<Box<Stream>>,
-    pub(super) pacing: Pacing,
+    pub(super) positions: Option<Positions>,
+    /// Set until a streaming response starts.
+    pub(super) opening: Option<Box<Opening>>,
+    pub(super) unsent: Unsent,
+    /// The channel that was the last to get a turn for catching up.
+    pub(super) last_turn: Option<ChannelId>,
     /// For `expiring`, or until a token or a channel is accepted.
     pub(super) timer: Option<Time>,
 }
@@ -54,8 +59,10 @@ impl Client {
             waits_for_keys: false,
             subscriptions: Subscriptions::default(),
             queue: None,
-            stream: None,
-            pacing: Pacing::default(),
+            positions: None,
+            opening: None,
+            unsent: Unsent::default(),
+            last_turn: None,
             timer: None,
         }
     }

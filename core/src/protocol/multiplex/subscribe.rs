@@ -163,7 +163,7 @@ impl Session<'_, '_> {
             self.io.record_close_of(Subject { channel: Some(label.clone()), ..subject }, code, reason);
         }
         self.send(&Event::Unsubscribed { channel: &label, code: code.0 });
-        if self.client.stream.is_some() && self.client.subscriptions.len() == 0 && !self.is_opening() {
+        if self.client.positions.is_some() && self.client.subscriptions.len() == 0 && !self.is_opening() {
             self.end(Ending::Close(code, reason));
         }
         self.pace();

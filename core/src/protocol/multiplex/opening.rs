@@ -1,0 +1,74 @@
+//! A streaming response that waits until every channel is subscribed or refused.
+
+use super::output::Piece;
+use crate::base::cursor::{Cursor, Resume};
+use crate::broker::interface::Key;
+use crate::client_memory::{Charge, ClientMemory, Exhausted};
+use crate::protocol::streaming::EventSource;
+use crate::rest::Problem;
+use crate::transport::http1::StreamId;
+
+/// Whether a channel was subscribed, and where it starts.
+pub(super) type Outcome = Result<Option<(Cursor, Resume)>, Problem>;
+
+/// The request that waits.
+#[derive(Debug)]
+pub(super) struct StreamRequest {
+    pub(super) stream: StreamId,
+    pub(super) event_source: Option<EventSource>,
+    pub(super) heartbeat_events: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Opening {
+    request: StreamRequest,
+    /// The label and the outcome of each channel, in the order of the URL.
+    outcomes: Vec<(String, Option<Outcome>)>,
+    /// The output so far, with the subscription of each message and gap.
+    held: Vec<(Option<Key>, Piece)>,
+    charge: Charge,
+}
+
+impl Opening {
+    pub(super) fn new(request: StreamRequest, labels: impl Iterator<Item = String>, memory: &ClientMemory) -> Self {
+        let outcomes = labels.map(|label| (label, None)).collect();
+        Opening { request, outcomes, held: Vec::new(), charge: memory.empty_charge() }
+    }
+
+    pub(super) fn request(&self) -> &StreamRequest {
+        &self.request
+    }
+
+    /// Records a channel's outcome, and its label if that differs from what the client wrote.
+    pub(super) fn settle(&mut self, index: usize, label: Option<String>, outcome: Outcome) {
+        if let Some((known, slot)) = self.outcomes.get_mut(index) {
+            *slot = Some(outcome);
+            *known = label.unwrap_or_else(|| std::mem::take(known));
+        }
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.outcomes.iter().all(|(_, outcome)| outcome.is_some())
+    }
+
+    pub(super) fn outcomes(&self) -> impl Iterator<Item = (&str, &Outcome)> {
+        self.outcomes.iter().filter_map(|(label, outcome)| Some((label.as_str(), outcome.as_ref()?)))
+    }
+
+    /// The first channel's problem, if no channel was subscribed.
+    pub(super) fn refusal(&self) -> Option<&Problem> {
+        let first = self.outcomes().next()?.1.as_ref().err();
+        first.filter(|_| self.outcomes().all(|(_, outcome)| outcome.is_err()))
+    }
+
+    /// Keeps output until the response starts. Returns false if it exceeds one send buffer per channel.
+    pub(super) fn hold(&mut self, key: Option<Key>, pieces: &[Piece], send_buffer: usize) -> Result<bool, Exhausted> {
+        self.charge.try_grow(pieces.iter().map(|piece| piece.bytes.len() + size_of::<(Option<Key>, Piece)>()).sum())?;
+        self.held.extend(pieces.iter().map(|piece| (key, piece.clone())));
+        Ok(self.charge.bytes() <= send_buffer.saturating_mul(self.outcomes.len()))
+    }
+
+    pub(super) fn held(&self) -> &[(Option<Key>, Piece)] {
+        &self.held
+    }
+}

@@ -1,0 +1,107 @@
+//! Encodes the body of a streaming response.
+//!
+//! An event stream has an `id` with one cursor per channel on every message and gap. It is the only part that is written per reader.
+
+use std::fmt::Write;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::event::Format;
+use crate::base::cursor::Cursor;
+use crate::broker::interface::Key;
+use crate::wire::encoding::Form;
+use crate::wire::object::{Label, Message};
+
+/// Output of at least this size is shared between readers. Anything shorter is cheaper to copy.
+const SHARED_MIN: usize = 1 << 10;
+/// The room for the size line and the end of a chunk.
+const CHUNK_OVERHEAD: usize = 16;
+
+/// An encoded message or event, without its `id` and without chunk framing.
+#[derive(Clone, Debug)]
+pub(super) struct Piece {
+    pub(super) bytes: Bytes,
+    /// The position in its channel after it.
+    pub(super) cursor: Option<Cursor>,
+}
+
+/// Encodes the messages of a batch into one buffer.
+pub(super) fn encode<'m>(format: Format, channel: &str, messages: impl Iterator<Item = Message<'m>>) -> Vec<Piece> {
+    let (label, mut out, mut ends) = (Label::new(channel), BytesMut::new(), Vec::new());
+    for message in messages {
+        out.put_slice(if format == Format::Events { b"data: " } else { b"" });
+        message.put_line(&mut out, Some(&label));
+        out.put_slice(if format == Format::Events { b"\n" } else { b"" });
+        ends.push((out.len(), message.body.cursor));
+    }
+    let (out, mut start) = (out.freeze(), 0);
+    ends.into_iter()
+        .map(|(end, cursor)| Piece { bytes: out.slice(std::mem::replace(&mut start, end)..end), cursor })
+        .collect()
+}
+
+/// One entry of the URL's `channels`.
+#[derive(Debug)]
+struct Position {
+    subscription: Option<Key>,
+    cursor: Option<Cursor>,
+}
+
+/// Where a reader is in each of its channels.
+#[derive(Debug)]
+pub(super) struct Positions(Vec<Position>);
+
+impl Positions {
+    pub(super) fn new(cursors: impl Iterator<Item = Option<Cursor>>) -> Self {
+        Positions(cursors.map(|cursor| Position { subscription: None, cursor }).collect())
+    }
+
+    pub(super) fn subscribe(&mut self, index: usize, key: Key, cursor: Option<Cursor>) {
+        if let Some(position) = self.0.get_mut(index) {
+            *position = Position { subscription: Some(key), cursor };
+        }
+    }
+
+    pub(super) fn put_id(&self, out: &mut BytesMut) {
+        out.put_slice(b"id: ");
+        for (index, position) in self.0.iter().enumerate() {
+            out.put_slice(if index > 0 { b"," } else { b"" });
+            if let Some(cursor) = position.cursor {
+                let written = write!(out, "{cursor}");
+                debug_assert!(written.is_ok());
+            }
+        }
+        out.put_u8(b'\n');
+    }
+
+    /// Returns what to send for messages or gaps of the subscription `key`, or for other events, and moves its cursor.
+    pub(super) fn write(&mut self, form: Form, key: Option<Key>, pieces: &[Piece]) -> Vec<Bytes> {
+        let index = self.0.iter().position(|position| key.is_some() && position.subscription == key);
+        let (mut parts, mut copied) = (Vec::new(), BytesMut::new());
+        for piece in pieces {
+            if let Some(position) = index.and_then(|index| self.0.get_mut(index)) {
+                position.cursor = piece.cursor.or(position.cursor);
+            }
+            if key.is_some() && matches!(form, Form::Events { .. }) {
+                self.put_id(&mut copied);
+            }
+            if piece.bytes.len() < SHARED_MIN {
+                copied.put_slice(&piece.bytes);
+            } else {
+                parts.extend([copied.split().freeze(), piece.bytes.clone()]);
+            }
+        }
+        let length = copied.len() + parts.iter().map(Bytes::len).sum::<usize>();
+        if parts.is_empty() {
+            parts.push(form.piece(length + CHUNK_OVERHEAD, |out| out.put_slice(&copied)));
+        } else if form.is_in_chunks() {
+            copied.put_slice(b"\r\n");
+            parts.insert(0, format!("{length:x}\r\n").into());
+            parts.push(copied.freeze());
+        } else {
+            parts.push(copied.freeze());
+        }
+        parts.retain(|bytes| !bytes.is_empty());
+        parts
+    }
+}
