@@ -90,6 +90,20 @@ fn close_reason(code: CloseCode, text: &str) -> &'static str {
     }
 }
 
+/// Whether an error is the expected response to a request that no client of the application has sent.
+fn is_routine(head: &RequestHead, problem: &Problem) -> bool {
+    match head.target.path() {
+        // Browsers ask for the icon by themselves, and a load balancer asks for readiness all the time.
+        "/favicon.ico" | "/readyz" => true,
+        // Each node asks this at `WRS_DOMAIN`, without a token, to discover other nodes.
+        "/cluster" => {
+            problem.status == StatusCode::UNAUTHORIZED
+                && !Credentials::of(head.target.query(), &head.headers).offer_api()
+        }
+        _ => false,
+    }
+}
+
 fn cut(text: &str) -> &str {
     text.get(..text.floor_char_boundary(TEXT_BYTES_MAX)).unwrap_or_default()
 }
@@ -153,8 +167,7 @@ impl Io<'_> {
     #[cold]
     pub(super) fn record_request(&mut self, conn: ConnId, head: &RequestHead, problem: &Problem) {
         let (path, config) = (head.target.path(), self.cx.config);
-        // Browsers ask for the icon by themselves, and a load balancer asks for readiness all the time.
-        if matches!(path, "/favicon.ico" | "/readyz") {
+        if is_routine(head, problem) {
             return;
         }
         let Some(peer) = self.transport.peer_address(conn) else { return };

@@ -315,3 +315,12 @@ fn a_normal_close_and_a_failed_readiness_check_are_no_refusals() {
     assert_eq!(app.request("GET", "/readyz", "", "", "").status, 503);
     assert_eq!(app.manage("GET", "/refusals", ""), json!([]));
 }
+
+#[test]
+fn the_discovery_of_other_nodes_is_no_refusal_but_a_wrong_api_token_is() {
+    let mut app = start(&[]);
+    assert_eq!(app.request("GET", "/cluster", "", "", "").status, 401);
+    assert_eq!(app.manage("GET", "/refusals", ""), json!([]));
+    assert_eq!(app.request("GET", "/cluster", "wrong", "", "").status, 401);
+    assert_eq!(app.manage("GET", "/refusals", "")[0]["reason"], "api-token");
+}
