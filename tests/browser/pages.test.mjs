@@ -37,6 +37,15 @@ describe('pages', { skip: withoutChromium }, () => {
     const cells = await page.locator('#cluster-nodes td').allTextContents();
     assert.deepEqual([cells[0], cells[2], cells[4]], [data.id, 'leader', 'this node']);
     assert.match(cells[3], /^live/);
+
+    // Without an API token there is no sign-in, and the console says which views need one.
+    assert.equal(await page.locator('#sign-in, #sign-out').count(), 0);
+    await page.locator('#tabs').getByRole('link', { name: 'Nodes' }).click();
+    await page.locator('#view').getByText(data.id).waitFor();
+    await page.locator('#view').getByRole('link', { name: 'Connections' }).click();
+    await page.getByText('it needs an API token').waitFor();
+    await page.locator('#tabs').getByRole('link', { name: 'Get started' }).click();
+    await page.locator('#s-create').waitFor();
     await leave();
   });
 
@@ -199,6 +208,8 @@ describe('pages', { skip: withoutChromium }, () => {
       assert.equal((await fetch(`${guarded.origin}/`)).status, 401);
       const landing = await visit(browser, guarded.origin, `/${auth}`);
       await eventually(() => landing.page.textContent('#count-channels'), '0');
+      await landing.page.locator('#tabs').getByRole('link', { name: 'Connections' }).click();
+      await landing.page.getByText('No client is connected.').waitFor();
       await landing.leave();
       const docs = await visit(browser, guarded.origin, `/docs${auth}`);
       await docs.page.waitForSelector('.opblock');
