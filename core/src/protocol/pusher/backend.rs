@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use super::codec::{Signature, TerminateUser, channel_event, channel_id, read_batch, read_event, read_socket_id};
 use super::events::Publication;
-use super::inspection::{ChannelPage, PresencePage};
+use super::pages::{ChannelPage, PresencePage};
 use super::users::user_key;
 use super::{ID, Job, Pusher, app_label, app_not_found, codec, send_word};
 use crate::base::id::{ChannelId, ClientId, ConnId, Life};

@@ -14,6 +14,7 @@ mod inbound;
 mod inspection;
 mod operator;
 mod outbound;
+mod pages;
 #[cfg(test)]
 mod tests;
 mod users;
