@@ -804,8 +804,9 @@ const sharedEvents = withToken(async (place, session, tell, signal) => {
       if (op === 'token' && !note.client) return respond({});
       const body = JSON.stringify({ messages: [{ channels: [channel], ...entry }] });
       const signal = receiptTimeout(body.length);
+      // A refresh must not wait behind publishes for one of the browser's six connections.
       (op === 'token'
-        ? ask(entry, address(place, `connections/${note.client}/token`), { method: 'PUT', signal }).then(() => ({}))
+        ? ask(entry, address(place, `connections/${note.client}/token`), { method: 'PUT', priority: 'high', signal }).then(() => ({}))
         : ask(session, address(place, 'messages'), { method: 'POST', body, signal }).then(async (answer) => {
           const { message, data: [result] } = await answer.json();
           return result.code ? { message, ...result } : result;
@@ -946,8 +947,8 @@ class Connection extends Emitter {
       ways: [sharedSocket, sharedEvents],
       context: this.#session,
       hear: (name, note = {}) => this.#hear(name, note),
-      // A new token may be accepted where the last one was not.
-      isFinal: (code) => code >= 4400 && !(code === 4401 && this.#canRenew),
+      // A new token may be accepted where the last one was not. Without a token, 4401 only means that there were no subscriptions.
+      isFinal: (code) => code >= 4400 && (code !== 4401 || (!this.#canRenew && this.#session.token)),
       mayUpgrade: () => true,
       isIdle: () => !this.#queues.size,
     });
