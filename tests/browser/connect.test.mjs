@@ -1,0 +1,260 @@
+// `connect()` of the JavaScript client, over a WebSocket and over an event stream.
+
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { after, before, describe, test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { build } from 'esbuild';
+import { eventually, startBrowser, withoutChromium } from './browser.mjs';
+import { openGate } from './gate.mjs';
+import { startNode } from './node_of_wrs.mjs';
+import { CLIENT, PATIENCE_MS, SETTINGS, manage, openClient, openHost, sign, startSite } from './users.mjs';
+
+const MESSAGE_SIZE_MAX = 10000;
+const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
+const read = (path) => readFileSync(new URL(`../../${path}`, import.meta.url), 'utf8');
+
+describe('connect()', { skip: withoutChromium, concurrency: 8 }, () => {
+  let node;
+  let browser;
+  let host;
+  before(async () => {
+    node = await startNode({ ...SETTINGS, WRS_MAX_MESSAGE_SIZE: String(MESSAGE_SIZE_MAX) });
+    browser = await startBrowser();
+    host = await openHost(browser);
+  });
+  after(async () => {
+    await Promise.all([host?.close().finally(() => browser.close()), node?.stop()]);
+  });
+
+  const post = (channel, body) => manage(node, 'POST', `/channels/${channel}/messages`, body);
+  let names = 0;
+  // Tests run concurrently, so each has its own users and channels.
+  const unique = (...prefixes) => prefixes.map((prefix) => `${prefix}${names++}`);
+
+  test('the server serves the minified client', async () => {
+    assert.ok((await (await fetch(`${node.origin}/wrs.js`)).text()).endsWith(CLIENT));
+  });
+
+  for (const [transport, blocked] of [['websocket', {}], ['sse', { socket: 'refuse' }]]) {
+    // A page that is subscribed to `channels`.
+    async function open(t, token, ...channels) {
+      const gate = await openGate(node, { ...blocked });
+      const tab = await openClient(t, host, gate.origin, token);
+      t.after(gate.close);
+      await tab.subscribe(channels);
+      if (channels.length) await soon(tab.state, [channels.length, transport]);
+      return { ...tab, gate };
+    }
+
+    test(`${transport}: publishes text, JSON and bytes in order, and shows the sender`, async (t) => {
+      const [user, room, live] = unique('ada', 'room:', 'live:');
+      const tab = await open(t, () => sign(user), room, live);
+      for (const channel of [room, live]) {
+        const receipts = await tab.page.evaluate((channel) => {
+          const subscription = globalThis.subscriptions[channel];
+          const bytes = new Uint8Array([9, 0, 255]);
+          const all = [new Blob([bytes]), bytes.subarray(1), 'two\r\nlines ü', '', { a: 1 }].map((data) => subscription.publish(data));
+          bytes.fill(1);
+          return Promise.all([...all, subscription.publish('named', { name: 'chat' })]);
+        }, channel);
+        const plain = [[9, 0, 255], [0, 255], 'two\r\nlines ü', '', '{"a":1}'].map((data) => ({ type: 'message', data, user }));
+        await soon(() => tab.log(channel, 'message'), [...plain, { type: 'message', data: 'named', user, name: 'chat' }]);
+        const cursor = await tab.page.evaluate((channel) => globalThis.subscriptions[channel].cursor, channel);
+        assert.deepEqual([receipts.at(-1), cursor === null], [{ cursor, clients: 1 }, channel === live]);
+      }
+      assert.equal(await tab.page.evaluate(() => globalThis.relay.user), user);
+    });
+
+    test(`${transport}: channels are added and removed while the others continue, with presence`, async (t) => {
+      const [ada, bob, first, second] = unique('ada', 'bob', 'room:', 'room:');
+      const tab = await open(t, () => sign(ada), first);
+      for (const text of ['a', 'b', 'c']) await post(second, text);
+      await post(first, '1');
+      await tab.subscribe(second, { since: -2 });
+      await post(first, '2');
+      await soon(() => tab.messages(second), ['b', 'c']);
+      await assert.rejects(tab.subscribe(second), /already subscribed/);
+
+      const other = await open(t, sign(bob, { wrs: { info: { name: 'Bob' } } }), second);
+      await soon(() => Promise.all([tab.users(second), other.users(second)]), Array(2).fill({ [ada]: null, [bob]: { name: 'Bob' } }));
+      await tab.page.evaluate((channel) => globalThis.subscriptions[channel].close(), second);
+      await post(second, 'd');
+      await post(first, '3');
+      await soon(() => other.log(second, 'leave'), [{ type: 'leave', user: ada }]);
+      assert.deepEqual(await other.users(second), { [bob]: { name: 'Bob' } });
+      assert.deepEqual((await tab.log(second)).slice(-2), [{ type: 'join', user: bob, info: { name: 'Bob' } }, { type: 'close', code: 1000 }]);
+      await soon(() => tab.messages(first), ['1', '2', '3']);
+      assert.deepEqual([await tab.log('relay'), await tab.log(first, 'open')], [[{ type: 'open' }], [{ type: 'open' }]]);
+    });
+
+    test(`${transport}: a refused or deleted channel ends only its own subscription`, async (t) => {
+      const [user, room, deleted] = unique('ada', 'room:', 'room:');
+      const tab = await open(t, () => sign(user));
+      const closed = (channel, code) => soon(() => tab.log(channel, 'close'), [{ type: 'close', code }]);
+      await tab.subscribe('user:another');
+      await closed('user:another', 4403);
+      await tab.subscribe(['room::', room, 'user:other', deleted]);
+      await Promise.all([closed('room::', 4400), closed('user:other', 4403), soon(tab.state, [2, transport])]);
+      await manage(node, 'DELETE', `/channels/${deleted}`);
+      await closed(deleted, 4404);
+      assert.deepEqual(await tab.publish('user:other', 'x'), { status: 403, code: 'may-not-send' });
+      for (const size of [MESSAGE_SIZE_MAX + 1, MESSAGE_SIZE_MAX * 10]) assert.equal((await tab.publish(room, 'x'.repeat(size))).status, 413);
+      await tab.publish(room, 'still here');
+      await soon(() => tab.messages(room), ['still here']);
+    });
+
+    test(`${transport}: reports a gap, and retries a publish only where a history deduplicates it`, async (t) => {
+      const [user, room, last, live] = unique('ada', 'room:', 'last:', 'live:');
+      let tokens = 0;
+      const tab = await open(t, () => sign(user, { jti: String(tokens++) }), room, last, live);
+      const watcher = await open(t, sign(user), live);
+      // The server gets both messages, and its receipts are lost.
+      tab.gate.losesReceipts = 1;
+      tab.gate.mute();
+      const receipts = Promise.all([tab.publish(room, 'once'), tab.publish(live, 'unknown')]);
+      await soon(async () => [(await manage(node, 'GET', `/channels/${room}/messages`)).length, (await watcher.messages(live))[0]], [1, 'unknown']);
+      for (const text of ['a', 'b', 'c']) await post(last, text);
+      tab.gate.cut();
+      await soon(() => tab.log(last, 'gap', 'message'), [{ type: 'gap', lost: 2 }, { type: 'message', data: 'c' }]);
+      tab.gate.losesReceipts = 0;
+      const [confirmed, unknown] = await receipts;
+      assert.match(confirmed.cursor, /-1$/);
+      assert.equal(unknown.status, 0);
+      await tab.publish(room, 'last');
+      await soon(() => tab.messages(room), ['once', 'last']);
+    });
+
+    test(`${transport}: a refresh applies new rights, and a failing token callback is retried`, async (t) => {
+      const [user, kept, lost, gained] = unique('ada', 'room:', 'room:', 'room:');
+      let [receive, failures] = [[kept, lost], 1];
+      const tab = await open(t, () => {
+        if (failures-- > 0) throw new Error('The backend is down.');
+        return sign(user, { wrs: { receive } });
+      }, kept, lost);
+      [receive, failures] = [[kept, gained], 0];
+      await tab.page.evaluate(() => globalThis.relay.refresh());
+      await soon(() => tab.log(lost, 'close'), [{ type: 'close', code: 4403 }]);
+      await tab.subscribe(gained);
+      await soon(tab.state, [2, transport]);
+      failures = 1;
+      await tab.page.evaluate(() => globalThis.relay.refresh());
+      assert.deepEqual((await tab.log('relay')).at(-1), { type: 'error', code: 0 });
+      assert.equal((await tab.log('relay', 'open')).length, 1);
+    });
+
+    test(`${transport}: a revocation ends a fixed token, a callback recovers, and an operator can end both`, async (t) => {
+      const [user, room] = unique('ada', 'room:');
+      const [fixed, renewing] = await Promise.all([open(t, sign(user), room), open(t, () => sign(user), room)]);
+      await manage(node, 'POST', '/revocations', JSON.stringify({ user }));
+      await post(room, 'after');
+      await soon(() => Promise.all([fixed.log('relay', 'close'), fixed.log(room, 'message', 'close')]), Array(2).fill([{ type: 'close', code: 4401 }]));
+      assert.equal((await fixed.publish(room, 'x')).status, 0);
+      await soon(() => renewing.messages(room), ['after']);
+      const [{ client }] = await manage(node, 'GET', `/connections?user=${user}`);
+      await manage(node, 'DELETE', `/connections/${client}?reconnect=false`);
+      await soon(() => renewing.log('relay', 'close'), [{ type: 'close', code: 4403 }]);
+
+      const invalid = await open(t, `${sign(user).slice(0, -8)}AAAAAAAA`);
+      await invalid.page.evaluate((room) => globalThis.relay.readyState < 2 && globalThis.subscribe(room), room);
+      await soon(() => invalid.log('relay', 'close'), [{ type: 'close', code: 4401 }]);
+    });
+
+    test(`${transport}: works anonymously, with channel tokens, and without subscriptions`, async (t) => {
+      const tab = await open(t, undefined, 'news:top');
+      const { id, token } = await node.create('pub-sub', { history: true }, { Authorization: `Bearer ${SETTINGS.WRS_AUTH_TOKEN}` });
+      await tab.subscribe(id, { token });
+      await tab.page.evaluate((id) => globalThis.subscriptions[id].publish('hello'), id);
+      await soon(() => tab.log(id, 'message'), [{ type: 'message', data: 'hello' }]);
+
+      const [user, room] = unique('ada', 'room:');
+      const publisher = await open(t, () => sign(user));
+      assert.match((await publisher.publish(room, 'hello')).cursor, /-1$/);
+    });
+  }
+
+  test('an anonymous client can subscribe after the server has closed its idle connection', async (t) => {
+    const strict = await startNode({ ...SETTINGS, WRS_HANDSHAKE_TIMEOUT: '1000' });
+    const tab = await openClient(t, host, strict.origin);
+    t.after(() => strict.stop());
+    await soon(async () => (await tab.log('relay', 'error')).some(({ code }) => code === 4401), true);
+    await tab.subscribe('news:top');
+    await soon(tab.state, [1, 'websocket']);
+  });
+
+  test('a client that only publishes over HTTP fails over to the next URL', async (t) => {
+    const [user, room] = unique('ada', 'room:');
+    const gates = await Promise.all([0, 1].map(() => openGate(node, { socket: 'refuse' })));
+    const tab = await openClient(t, host, gates.map(({ origin }) => origin), () => sign(user));
+    t.after(() => Promise.all(gates.map((gate) => gate.close())));
+    assert.match((await tab.publish(room, 'first')).cursor, /-1$/);
+    const used = gates.find(({ seen }) => seen.includes('posts'));
+    used.isDown = true;
+    used.cut();
+    assert.match((await tab.publish(room, 'second', { key: 'second' })).cursor, /-2$/);
+  });
+
+  test('an event stream serves 32 channels, and the rest start when a WebSocket gets through', async (t) => {
+    const [user, ...rooms] = unique('ada', ...Array(33).fill('last:'));
+    const gate = await openGate(node, { socket: 'refuse' });
+    const tab = await openClient(t, host, gate.origin, () => sign(user));
+    t.after(gate.close);
+    await tab.subscribe(rooms, { since: 'all' });
+    await soon(async () => [await tab.state(), (await tab.log(rooms[32]))[0]], [[32, 'sse'], { type: 'error', code: 429 }]);
+    for (const room of [rooms[0], rooms[32]]) await post(room, 'hello');
+    gate.blocked = { events: 'refuse' };
+    gate.cut();
+    await soon(tab.state, [33, 'websocket']);
+    await soon(() => Promise.all([tab.messages(rooms[0]), tab.messages(rooms[32])]), [['hello'], ['hello']]);
+  });
+
+  test('replaces an event stream with a WebSocket without losing a message', async (t) => {
+    const [user, room] = unique('ada', 'room:');
+    const gate = await openGate(node, { socket: 'refuse' });
+    const tab = await openClient(t, host, gate.origin, () => sign(user));
+    t.after(gate.close);
+    await tab.subscribe(room);
+    await soon(tab.state, [1, 'sse']);
+    // The next attempt to upgrade is due after five minutes.
+    await tab.page.evaluate(() => { Date.now = ((now) => () => now() + 6 * 60000)(Date.now); });
+    gate.blocked = {};
+    gate.cut();
+    const sent = [];
+    await soon(async () => {
+      await post(room, sent[sent.push(String(sent.length)) - 1]);
+      return tab.state();
+    }, [1, 'websocket']);
+    await post(room, 'last');
+    await soon(() => tab.messages(room), [...sent, 'last']);
+  });
+
+  test('the React example of the manual shows messages and users, and follows its channel', async (t) => {
+    const example = read('clients/js/Room.tsx');
+    assert.ok(read('docs/javascript.md').includes(`\`\`\`tsx\n${example}\`\`\``), 'docs/javascript.md differs from clients/js/Room.tsx');
+    const contents = `${example.replace('http://127.0.0.1:8080', node.origin).replace("'wrs-client'", "'/wrs.js'")}
+      import { StrictMode } from 'react';
+      import { createRoot } from 'react-dom/client';
+      const root = createRoot(document.body);
+      globalThis.show = (channel) => root.render(<StrictMode><Room channel={channel} /></StrictMode>);`;
+    const stdin = { contents, loader: 'tsx', resolveDir: fileURLToPath(new URL('.', import.meta.url)) };
+    const { outputFiles: [app] } = await build({ stdin, bundle: true, format: 'esm', jsx: 'automatic', external: ['/wrs.js'], write: false });
+    const [user, first, second] = unique('ada', 'room:', 'room:');
+    const own = await startSite({ '/app.js': () => ['text/javascript', app.text], '/token': () => ['text/plain', sign(user)] });
+    const page = await browser.newPage();
+    t.after(() => page.close().then(own.close));
+    await page.goto(own.origin);
+    const show = (channel) => page.evaluate((channel) => import('/app.js').then(() => globalThis.show(channel)), channel);
+    const shown = () => page.locator('p, li').allTextContents();
+    const send = (text) => page.getByLabel('Message').fill(text).then(() => page.keyboard.press('Enter'));
+
+    await show(first);
+    await send('hello');
+    await soon(shown, [`Online: ${user}`, `${user}: hello`, '']);
+    await show(second);
+    await soon(shown, [`Online: ${user}`, '']);
+    await show(first);
+    await soon(shown, [`Online: ${user}`, `${user}: hello`, '']);
+    await send('x'.repeat(MESSAGE_SIZE_MAX + 1));
+    await soon(async () => await page.getByRole('alert').textContent() !== '', true);
+  });
+});
