@@ -42,6 +42,7 @@ pub static SECTIONS: &[Section] = &[
             page!("quickstart"),
             page!("install", starts_server: true),
             page!("examples", starts_server: true),
+            page!("chat", starts_server: true),
             page!("backend", starts_server: true),
         ],
     },

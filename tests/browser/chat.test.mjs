@@ -1,0 +1,121 @@
+// Runs examples/chat as its guide says, and the quick start's recipe for users.
+
+import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join, resolve } from 'node:path';
+import { after, before, describe, test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { eventually, noSidewaysScroll, startBrowser, withoutChromium } from './browser.mjs';
+import { BINARY } from './node_of_wrs.mjs';
+import { PATIENCE_MS } from './users.mjs';
+
+const root = fileURLToPath(new URL('../../', import.meta.url));
+// Three ports of its own for each process that runs this, below those that systems give to connections.
+const PORT = 10000 + process.pid % 1000 * 3;
+const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
+const read = (path) => readFileSync(join(root, path), 'utf8');
+const blocks = (markdown) => [...markdown.matchAll(/^```(\w+)\n([^]*?)^```/gm)].map(([, language, text]) => ({ language, text }));
+
+// Runs commands with `wrs` installed, and stops everything they have started when the test ends. Returns a function for their output.
+function shell(t, commands, env) {
+  const folder = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
+  symlinkSync(resolve(BINARY), join(folder, 'wrs'));
+  const inherited = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('WRS_')));
+  const installed = { PATH: `${folder}:${process.env.PATH}`, WRS_BIN: join(folder, 'wrs') };
+  const child = spawn('bash', ['--norc', '-euc', commands], { cwd: root, env: { ...inherited, ...installed, ...env }, detached: true });
+  let output = '';
+  for (const stream of [child.stdout, child.stderr]) stream.on('data', (chunk) => { output += chunk; });
+  const closed = once(child, 'close');
+  t.after(async () => {
+    try { process.kill(-child.pid, 'SIGTERM'); } catch { /* All have ended. */ }
+    await closed;
+    rmSync(folder, { recursive: true });
+  });
+  return async (pattern) => {
+    await soon(() => pattern.test(output) || output, true);
+    return pattern.exec(output);
+  };
+}
+
+describe('applications with users', { skip: withoutChromium, concurrency: true }, () => {
+  let browser;
+  before(async () => { browser = await startBrowser(); });
+  after(async () => { await browser?.close(); });
+
+  test('the code in the chat guide is that of the example', () => {
+    const source = ['start', 'namespaces.json', 'backend.py', 'app.js'].map((file) => read(`examples/chat/${file}`)).join('\n');
+    const excerpts = blocks(read('docs/chat.md')).slice(1);
+    assert.ok(excerpts.length > 3);
+    for (const line of excerpts.flatMap(({ text }) => text.split('\n'))) assert.ok(source.includes(line.trim()), line);
+  });
+
+  test('the chat has login, rooms, history, presence, a personal feed and bans', async (t) => {
+    const printed = shell(t, blocks(read('docs/chat.md'))[0].text, { CHAT_PORT: String(PORT) });
+    const [, address] = await printed(/Open the chat at (\S+)/);
+    const uncaught = [];
+    async function logIn(name, { withoutWebSocket = false, ...options } = {}) {
+      const page = await browser.newPage(options);
+      page.setDefaultTimeout(PATIENCE_MS);
+      page.on('pageerror', (error) => uncaught.push(error.stack));
+      if (withoutWebSocket) await page.addInitScript(() => { delete globalThis.WebSocket; });
+      await page.goto(address);
+      const type = (label, text) => page.getByLabel(label, { exact: true }).fill(text).then(() => page.keyboard.press('Enter'));
+      await type('Name', name);
+      return { page, type, shows: (id, wanted) => soon(() => page.locator(`#${id} li > span`).allTextContents(), wanted) };
+    }
+
+    const [admin, bob] = await Promise.all([logIn('admin'), logIn('bob', { withoutWebSocket: true, viewport: { width: 360, height: 700 } })]);
+    await Promise.all([admin, bob].map(({ shows }) => shows('online', ['admin (moderator)', 'bob'])));
+    await admin.type('Message', 'hello');
+    await bob.shows('messages', ['admin: hello']);
+    await bob.type('Message', '<b>text stays text</b>');
+    const general = ['admin: hello', 'bob: <b>text stays text</b>'];
+    await admin.shows('messages', general);
+    assert.ok(await noSidewaysScroll(bob.page));
+
+    await bob.type('Message', '@admin psst');
+    await admin.shows('feed', ['Welcome, admin.', 'bob: psst']);
+    await bob.shows('feed', ['Welcome, bob.', 'bob: to admin: psst']);
+
+    await bob.type('Join a room', 'rust');
+    await bob.shows('online', ['bob']);
+    await bob.type('Message', 'anyone here?');
+    await bob.shows('messages', ['bob: anyone here?']);
+    await admin.type('Join a room', 'rust');
+    await admin.shows('messages', ['bob: anyone here?']);
+    await admin.page.reload();
+    await admin.shows('messages', general);
+    assert.deepEqual(await admin.page.locator('#rooms button').allTextContents(), ['# general', '# random', '# rust']);
+
+    const { session } = await bob.page.evaluate(() => JSON.parse(sessionStorage.getItem('account')));
+    const asBob = (path, body) => fetch(address + path, { method: 'POST', headers: { Session: session }, body });
+    const { token } = await (await asBob('token')).json();
+    const readFeed = async (user) => (await fetch(`http://127.0.0.1:${PORT + 1}/channels/user:${user}/messages?token=${token}`)).status;
+    assert.deepEqual([await readFeed('bob'), await readFeed('admin'), (await asBob('ban', 'eve')).status], [200, 403, 403]);
+
+    await admin.page.getByLabel('Ban bob').click();
+    await soon(() => bob.page.getByRole('alert').allTextContents(), ['You are banned.']);
+    await admin.shows('feed', ['Welcome, admin.', 'bob: psst', 'You have banned bob for an hour.']);
+    assert.deepEqual([await readFeed('bob'), (await asBob('login', 'bob')).status], [401, 403]);
+    await admin.shows('online', ['admin (moderator)']);
+    assert.deepEqual(uncaught, []);
+  });
+
+  test('the quick start leads from nothing to a user in a named room', async (t) => {
+    const section = read('docs/quickstart.md').split(/^## /m).find((part) => part.startsWith('Add users and named channels\n'));
+    const steps = blocks(section.replaceAll('127.0.0.1:8080', `127.0.0.1:${PORT + 2}`));
+    const of = (wanted) => steps.filter(({ language }) => language === wanted).map(({ text }) => text).join('');
+    const printed = shell(t, `${of('sh')}wait`, { WRS_API_PORT: String(PORT + 2), WRS_NODE_PORT: '0' });
+    await printed(/the message was sent/);
+    const [token] = await printed(/^eyJ\S+$/m);
+    const page = await browser.newPage();
+    const logged = [];
+    page.on('console', (message) => logged.push(message.text()));
+    await page.goto(`http://127.0.0.1:${PORT + 2}/wrs.js`);
+    await page.addScriptTag({ type: 'module', content: of('js').replace('JWT', token) });
+    await soon(() => logged.filter((line) => line.includes('ada')).sort(), ['ada: hello', 'ada: hello from the browser', 'online: ada']);
+  });
+});
