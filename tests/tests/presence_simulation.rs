@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use wrs_tests::cluster_sim::{present, replay};
+use wrs_tests::cluster_sim::{attendance, present, replay};
 
 /// The seeds of `cargo test`.
 const QUICK: Range<u64> = 0..16;
@@ -20,4 +20,12 @@ fn everybody_knows_who_is_there() {
     let told: u64 = runs.iter().sum();
     println!("{} seeds: clients were told {told} things", runs.len());
     assert!(told > 50 * runs.len() as u64, "clients were told only {told} things");
+}
+
+#[test]
+fn lists_of_catalogue_channels_converge_on_every_node() {
+    let runs = replay::side_by_side(&replay::seeds(0..4, LONG), attendance::run);
+    let changes: u64 = runs.iter().sum();
+    println!("{} seeds: clients received {changes} joins and leaves", runs.len());
+    assert!(changes > 10 * runs.len() as u64, "clients received only {changes} joins and leaves");
 }

@@ -383,7 +383,7 @@ fn options(has_history: bool) -> Result<Options, String> {
     let room = json!({"pattern": "pub-sub", "presence": true, "history": has_history, "timeout": -1, "allow": allow});
     let variables = [
         ("WRS_AUTH", "true"),
-        ("WRS_AUTH_TOKEN", SECRET),
+        ("WRS_AUTH_TOKEN", "0123456789abcdef0123456789abcdef"),
         ("WRS_AUTH_RESOURCES", "manage"),
         ("WRS_JWT_SECRET", SECRET),
         ("WRS_NAMESPACES", &json!({ "room": room }).to_string()),

@@ -246,9 +246,12 @@ impl Drop for Cluster {
     }
 }
 
+/// The `WRS_AUTH_TOKEN` to use in a cluster whose rules guard `GET /cluster`.
+pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
+
 /// What `GET /cluster` says on a node.
 pub fn view(server: &Server) -> Value {
-    let response = server.get("/cluster");
+    let response = server.get(&format!("/cluster?auth={API_TOKEN}"));
     assert_eq!(response.status, 200, "{}", response.text());
     response.json()["data"].clone()
 }

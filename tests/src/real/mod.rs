@@ -35,7 +35,7 @@ pub use balance::Balancer;
 pub use before::{BrokenDisk, LateRing};
 pub use closed_port::ClosedPort;
 #[cfg(unix)]
-pub use cluster::{Answer, Cluster, ELECTION_MAX, ELECTION_MIN, attempt, view};
+pub use cluster::{API_TOKEN, Answer, Cluster, ELECTION_MAX, ELECTION_MIN, attempt, view};
 #[cfg(target_os = "linux")]
 pub use hosts::Hosts;
 pub use http::{Http, Response, upgrade_request};

@@ -11,4 +11,6 @@ mod connections;
 mod console;
 mod events;
 mod meta;
+mod presence;
+mod slow;
 mod troubleshooting;

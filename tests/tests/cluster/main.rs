@@ -119,6 +119,9 @@ scenarios! {
     operator {
         any_node_reaches_all_clients_and_reports_a_silent_node [quick]
     }
+    attendance {
+        users_stay_through_a_reload_on_another_node_and_leave_with_their_node
+    }
     presence {
         everybody_and_the_backend_know_who_is_there_when_a_node_dies
         a_thousand_members_and_a_death [load]
