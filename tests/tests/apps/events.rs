@@ -142,6 +142,9 @@ fn a_temporary_failure_makes_the_browser_retry_from_where_it_was() {
     let closing = Event { name: "wrs.close".into(), id: Some("q8Zt1LmC-183,".into()), data: json!({"code": 1001}) };
     assert_eq!(events(&app, conn), [closing]);
     assert_eq!(app.manage("GET", "/channels/room:1", "")["clients"], 0, "its other subscriptions have ended");
+    let partial = open(&mut app, "/events?channels=room:1,live:full&partial=true", "");
+    let full = &events(&app, partial)[0].data["channels"][1];
+    assert_eq!((&full["status"], &full["retryAfter"]), (&json!(429), &json!(1)));
     let lines = open(&mut app, "/stream?channels=room:1,live:full", "");
     assert_eq!(app.node.response(lines).unwrap().status, 429);
 }

@@ -35,6 +35,7 @@ pub(super) struct Requested {
     principal: Result<Principal, Problem>,
     channels: Vec<Listed>,
     heartbeat_events: bool,
+    is_partial: bool,
 }
 
 impl Multiplex {
@@ -57,7 +58,8 @@ impl Multiplex {
             }
             (Format::Events | Format::Ndjson, _) => (None, STREAM_CHANNELS_MAX.min(self.subscriptions_max)),
         };
-        let heartbeat_events = rest::switch(request.query(), "beat")?.unwrap_or(false);
+        let [heartbeat_events, is_partial] =
+            rest::switches(request.query(), ["beat", "partial"])?.map(|on| on == Some(true));
         let channels = query::read(request.head, config, limit, wall_clock(io))?;
         if channels.is_empty() && upgrade.is_none() {
             return Err(malformed("The parameter \"channels\" is required, such as channels=room:42,user:ada."));
@@ -71,7 +73,7 @@ impl Multiplex {
             io.record_request(request.conn(), request.head, problem);
         }
         let event_source = (format == Format::Events).then(|| EventSource::of(request.head));
-        let options = Requested { format, upgrade, principal, channels, heartbeat_events };
+        let options = Requested { format, upgrade, principal, channels, heartbeat_events, is_partial };
         let subscribing = io.broker.connect(&mut io.cx, ID, ChannelId::NONE, request.from);
         if let Some((handshake, admitted)) =
             self.handshakes.begin(io, subscribing, Handshake { stream: request.stream, event_source, options })
@@ -83,7 +85,7 @@ impl Multiplex {
 
     pub(super) fn accept(&mut self, io: &mut Io, handshake: Handshake<Requested>, admitted: Admitted) {
         let Handshake { stream, event_source, options } = handshake;
-        let Requested { format, upgrade, principal, channels, heartbeat_events } = options;
+        let Requested { format, upgrade, principal, channels, heartbeat_events, is_partial } = options;
         let (conn, from, in_chunks) = (stream.conn(), admitted.request().from, !stream.terms().http_1_0);
         let form = match format {
             Format::WebSocket => Form::TAGGED,
@@ -102,7 +104,8 @@ impl Multiplex {
                 Some((accept, protocol)) => {
                     session.open_websocket(&accept, protocol.as_deref(), heartbeat_events, rejection)
                 }
-                None => session.begin_stream(StreamRequest { stream, event_source, heartbeat_events }, &channels),
+                None => session
+                    .begin_stream(StreamRequest { stream, event_source, heartbeat_events, is_partial }, &channels),
             }
             session.subscribe_listed(channels);
         });

@@ -17,6 +17,8 @@ pub(super) struct StreamRequest {
     pub(super) stream: StreamId,
     pub(super) event_source: Option<EventSource>,
     pub(super) heartbeat_events: bool,
+    /// Whether the client retries single channels, so that the stream may start without one that has failed temporarily.
+    pub(super) is_partial: bool,
 }
 
 #[derive(Debug)]

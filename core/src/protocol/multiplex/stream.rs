@@ -53,10 +53,12 @@ impl Session<'_, '_> {
         }
     }
 
-    /// A temporary failure of one channel makes the client retry all, because it could not retry that one alone.
+    /// A temporary failure of one channel makes the client retry all, unless it can retry that one alone.
     pub(super) fn refuse_position(&mut self, index: usize, problem: Problem) {
         match &mut self.client.opening {
-            Some(opening) if !problem.is_temporary() => opening.settle(index, None, Err(problem)),
+            Some(opening) if !problem.is_temporary() || opening.request().is_partial => {
+                opening.settle(index, None, Err(problem))
+            }
             _ => self.end(Ending::Refuse(problem)),
         }
     }
