@@ -123,7 +123,9 @@ fn pushers_channels_and_presence_are_added_up_over_shards_and_paged() {
     for (channel, user) in [("news", None), ("news", None), ("presence-News", Some("bob")), ("sports", None)] {
         subscriber(&mut app, channel, user);
     }
-    (0..2).for_each(|_| drop(subscriber(&mut app, "presence-News", Some("ada"))));
+    for _ in 0..2 {
+        subscriber(&mut app, "presence-News", Some("ada"));
+    }
     let mut get = |target: &str| body(&app.request("GET", target, API_TOKEN, "", ""));
 
     assert_eq!(get("/pusher/apps")["data"], json!([{"id": "3"}, {"id": "4"}]));
