@@ -243,6 +243,14 @@ fn a_refresh_extends_the_connection_and_checks_its_subscriptions_again() {
 }
 
 #[test]
+fn a_wrong_channel_token_does_not_protect_a_subscription_from_a_refresh() {
+    let mut app = start(&[]);
+    let mut ada = joined(&mut app, "ada", "live:1", json!({"token": "wrong"}));
+    let token = app.jwt("ada", &json!({"wrs": {"receive": []}}));
+    assert_eq!(app.call(&mut ada, &json!({"op": "token", "token": token}))[0]["code"], 4403);
+}
+
+#[test]
 fn a_subscription_that_is_pending_during_a_refresh_needs_the_new_rights() {
     let mut app = start(&[]);
     app.manage("PUT", "/channels/live:1", "{}");

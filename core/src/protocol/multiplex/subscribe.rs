@@ -54,7 +54,8 @@ impl Session<'_, '_> {
             Access::Create(name) => return Ok(Started::Absent(name)),
         };
         let Options { since, echo, pull } = options;
-        let has_token = operation.token.is_some() || grant.token().is_some();
+        // A wrong channel token is ignored if the JWT allows the channel, and must not exempt it from later checks.
+        let has_token = !grant.is_by_rights() && (operation.token.is_some() || grant.token().is_some());
         let request = Subscribe { grant, from: self.client.info.from, echo, pull, since, once: false };
         let key = self.io.broker.add_subscription(&mut self.io.cx, ID, request).ok_or_else(Problem::no_channel)?;
         let stage =
