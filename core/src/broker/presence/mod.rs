@@ -81,7 +81,7 @@ fn attendee(identity: &Identity) -> Attendee {
     Attendee { member: Arc::new(Member { user: identity.user().to_string(), info }), issued: identity.issued() }
 }
 
-/// Whether another node's session is over.
+/// Whether another node's session has ended.
 fn has_ended(members: &Members, here: Life, node: Life) -> bool {
     node != here && members.node_of(node).is_none()
 }

@@ -179,7 +179,7 @@ mod tests {
 
     const KEY: Key = Key(1);
 
-    /// A list, and one client that checks everything it is told.
+    /// A list, and one client that checks everything it receives.
     #[derive(Default)]
     struct Channel {
         users: Crowd,
