@@ -121,6 +121,11 @@ impl Arguments {
         self.positionals.next()
     }
 
+    /// The argument that [`Arguments::next`] would take.
+    pub fn peek(&self) -> Option<&str> {
+        self.positionals.as_slice().first().map(String::as_str)
+    }
+
     /// Whether the next argument means standard input: a dash alone, unless two dashes stand before it.
     pub fn next_is_input(&self) -> bool {
         self.remaining() > self.literal && self.positionals.as_slice().first().is_some_and(|next| next == "-")

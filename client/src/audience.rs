@@ -13,12 +13,10 @@ use crate::node::Node;
 /// Messages reach those who are connected, and in a script `wrs sub … &` takes a moment to be one of them. A channel that keeps a
 /// history needs nobody.
 pub async fn gathers(node: &Node, channel: &Channel, own: u64) -> bool {
-    let path = format!("/channels/{}", channel.id);
     let came = async {
         loop {
-            let shown = node.ask("GET", &path, None).await.and_then(|answer| answer.success());
             // Who may not look cannot tell.
-            let Ok(shown) = shown else { return true };
+            let Some(shown) = node.shown(channel).await else { return true };
             if is_heard(&shown, own) {
                 return true;
             }

@@ -25,9 +25,9 @@ const FORGOTTEN_AFTER_MS: u32 = 600_000;
 /// A channel and what opens it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Channel {
-    /// Letters, digits and dashes.
+    /// Its id or its name.
     pub id: String,
-    /// What a header field can carry.
+    /// What a header field can carry. It may be empty for a name.
     pub token: String,
     /// How to connect, as its URL said it: `echo=false`.
     pub options: Vec<String>,
@@ -71,6 +71,10 @@ impl Channel {
         let id = text::value(id);
         check_id(id)?;
         match token.map(text::value) {
+            // The API token or an anonymous rule may allow it.
+            None | Some("") if is_name(id) => {
+                Ok(Channel { id: id.to_owned(), token: String::new(), options: Vec::new() })
+            }
             Some(token) if !token.is_empty() && is_field_value(token) => {
                 Ok(Channel { id: id.to_owned(), token: token.to_owned(), options: Vec::new() })
             }
@@ -83,7 +87,8 @@ impl Channel {
 
     /// What an answer to `POST /channels` says.
     pub fn created(answer: &Value) -> Result<Channel, Failure> {
-        let id = answer.pointer("/data/id").and_then(Value::as_str).unwrap_or_default();
+        let id = answer.pointer("/data/name").or_else(|| answer.pointer("/data/id"));
+        let id = id.and_then(Value::as_str).unwrap_or_default();
         let channel = Channel::new(id, answer.get("token").and_then(Value::as_str));
         channel.map_err(|_| Failure::refused("the response contains no channel: is this a wrs node?"))
     }
@@ -106,7 +111,7 @@ impl Given {
             Some(path) => in_file(path)?,
             None => Named::read(&first).map_err(|why| Failure::usage(format!("invalid CHANNEL: {why}")))?,
         };
-        if named.token.is_none() {
+        if named.token.is_none() && (!is_name(&named.id) || arguments.peek().is_some_and(looks_like_token)) {
             named.token = match arguments.next() {
                 Some(token) => Some(token_in(token)?),
                 None => None,
@@ -150,10 +155,25 @@ fn token_in(argument: String) -> Result<String, Failure> {
     Ok(named.token.unwrap_or(named.id))
 }
 
+/// Whether a text has the characters of a channel name. The node checks the rest.
+pub fn is_name(text: &str) -> bool {
+    text.contains(':') && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":_-.@|=+~".contains(&byte))
+}
+
+/// Whether the argument after a name is its optional TOKEN, and not a message. In doubt it is, so that no secret is published.
+fn looks_like_token(argument: &str) -> bool {
+    let text = text::value(argument);
+    let is_channel_token = text.len() >= 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_other_token =
+        text.len() >= 16 && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._~+/=-".contains(&byte));
+    text.is_empty() || is_channel_token || is_other_token || file::path_in(argument).is_some()
+}
+
 fn check_id(id: &str) -> Result<(), Failure> {
-    match !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
+    match is_name(id) || !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    {
         true => Ok(()),
-        false => Err(Failure::usage("CHANNEL must be a channel id such as D679-05F5")),
+        false => Err(Failure::usage("CHANNEL must be a channel id such as D679-05F5, or a name such as room:42")),
     }
 }
 
@@ -166,10 +186,6 @@ impl Node {
     /// Whether a channel keeps a history, as far as can be seen.
     pub async fn keeps_history(&self, channel: &Channel) -> bool {
         self.shown(channel).await.is_some_and(|shown| shown.pointer("/data/history").is_some_and(Value::is_object))
-    }
-
-    async fn shown(&self, channel: &Channel) -> Option<Value> {
-        self.ask("GET", &format!("/channels/{}", channel.id), None).await.and_then(|answer| answer.success()).ok()
     }
 
     /// Makes a channel, lets `work` use it, and deletes it however that ends.

@@ -5,7 +5,7 @@ use wrs_core::pattern::Pattern;
 use wrs_core::text;
 
 use crate::arguments::Arguments;
-use crate::channel::Channel;
+use crate::channel::{Channel, is_name};
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
 use crate::node::Node;
@@ -13,18 +13,23 @@ use crate::stdio::Output;
 
 /// The grammar of `create`.
 pub const GRAMMAR: Grammar = Grammar {
-    usage: "create PATTERN [--history] [--client-limit N] [--timeout MS] [--json]",
+    usage: "create PATTERN [--name NAME] [--history] [--client-limit N] [--timeout MS] [--json]",
     about: "Creates a channel and prints ID TOKEN, which the other commands accept. PATTERN is {{patterns: or}}. \
             Durations accept units (10m, 2h). With --timeout -1 the channel never expires. With --history or any \
             --history-* flag, a {{patterns with history: or}} channel stores recent messages for clients that join \
-            late or reconnect.",
+            late or reconnect. With --name it prints NAME TOKEN, or only NAME if the channel already exists with these \
+            settings.",
     flags: &[
+        flag("--name", "NAME", "a name such as room:42, which works like the id"),
         flag("--client-limit", "N", "maximum connected clients; -1 is unlimited (default: -1)"),
         flag("--timeout", "MS", "expire after this long without a message (default: 1d)"),
         flag("--history", "", "store up to 100 messages, for 5 minutes, at most 1M"),
         flag("--history-size", "N", "maximum number of stored messages"),
         flag("--history-ttl", "MS", "maximum age of stored messages"),
         flag("--history-bytes", "N", "maximum total size of stored messages, such as 64K"),
+        flag("--presence", "", "track which users are connected; requires --name"),
+        flag("--slow", "POLICY", "what happens to slow readers: close or skip (default: close)"),
+        flag("--send-buffer", "N", "unsent bytes at which a reader is slow, such as 64K"),
         flag("--json", "", "print the full JSON response"),
     ],
     positionals: 1..=1,
@@ -67,10 +72,22 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
     };
     wanted.extend(timeout.map(|timeout| ("timeout".to_owned(), timeout)));
     wanted.extend(history(&arguments)?.map(|history| ("history".to_owned(), history)));
-    let answer = node.ask("POST", "/channels", Some(&Value::Object(wanted).to_string())).await?.success()?;
+    wanted.extend(arguments.text("--slow").map(|slow| ("slow".to_owned(), slow.into())));
+    wanted.extend(
+        arguments.size("--send-buffer", 1..=LARGEST as usize)?.map(|size| ("sendBuffer".to_owned(), size.into())),
+    );
+    wanted.extend(arguments.has("--presence").then(|| ("presence".to_owned(), true.into())));
+    let (method, path) = match arguments.text("--name") {
+        Some(name) if is_name(name) => ("PUT", format!("/channels/{name}")),
+        Some(_) => return Err(arguments.wrong("--name", "a channel name such as room:42")),
+        None if arguments.has("--presence") => return Err(Failure::usage("--presence requires --name")),
+        None => ("POST", "/channels".to_owned()),
+    };
+    let answer = node.ask(method, &path, Some(&Value::Object(wanted).to_string())).await?.success()?;
     let channel = Channel::created(&answer)?;
     let line = match arguments.has("--json") {
         true => answer.to_string(),
+        false if channel.token.is_empty() => channel.id,
         false => format!("{} {}", channel.id, channel.token),
     };
     Output::new().last(line.as_bytes()).await

@@ -14,7 +14,8 @@ const MEANING_COLUMN: usize = 21;
 
 /// What CHANNEL stands for in every usage that names it.
 const CHANNEL: &str = "CHANNEL is ID TOKEN as printed by create, the channel's URL or JSON, @FILE containing one of \
-                     these, or - to read it from standard input.";
+                     these, or - to read it from standard input. A name such as room:42 can replace ID. Its TOKEN \
+                     may be a JWT, or omitted.";
 
 /// The help of a command of this program.
 pub fn help(grammar: &Grammar, program: &str) -> String {

@@ -98,6 +98,13 @@ pub struct Opened {
 }
 
 impl Node {
+    /// The response to `GET /channels/{id}`, if it succeeds. A named channel requires its token for that.
+    pub async fn shown(&self, channel: &Channel) -> Option<Value> {
+        let path = format!("/channels/{}", channel.id);
+        let call = self.call(Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None });
+        within(ANSWER_TIMEOUT, "the request", call).await.and_then(|answer| answer.success()).ok()
+    }
+
     /// Sends a request, with a JSON body if there is one, and waits [`ANSWER_TIMEOUT`] for the answer.
     pub async fn ask(&self, method: &str, path: &str, body: Option<&str>) -> Result<Answer, Failure> {
         within(ANSWER_TIMEOUT, &format!("the request to {self}"), self.exchange(method, path, body)).await
@@ -145,7 +152,7 @@ impl Node {
         let mut head = format!("{method} {base}{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n");
         let mut token = |field: &str, token: &str| head.push_str(&format!("{field}: Bearer {token}\r\n"));
         // Two tokens for two doors: the relay reads the API's from a field of its own as well.
-        match (call.channel, self.auth()) {
+        match (call.channel.filter(|channel| !channel.token.is_empty()), self.auth()) {
             (Some(channel), Some(auth)) => {
                 token("Authorization", &channel.token);
                 token("Authentification", auth);

@@ -51,7 +51,7 @@ pub async fn run(arguments: Arguments, node: Node) -> Result<(), Failure> {
     }
 }
 
-/// How wide the columns are. Later pages fit the first: the ids of a cluster have one length.
+/// How wide the columns are. They are set by the first page, so a longer name on a later page shifts its row.
 struct Columns {
     id: usize,
     pattern: usize,
@@ -59,7 +59,7 @@ struct Columns {
 
 impl Columns {
     fn fitting(channels: &[Value]) -> Columns {
-        let id = channels.iter().map(|channel| word(channel, "id").chars().count()).max();
+        let id = channels.iter().map(|channel| label(channel).chars().count()).max();
         let pattern = Pattern::ALL.iter().map(|pattern| pattern.as_str().len()).max();
         Columns { id: id.unwrap_or_default().max("channel".len()), pattern: pattern.unwrap_or_default() }
     }
@@ -70,8 +70,13 @@ impl Columns {
     }
 }
 
+/// The name of a channel, or its id if it has none.
+fn label(channel: &Value) -> String {
+    word(channel, if channel.get("name").is_some() { "name" } else { "id" })
+}
+
 fn cells(channel: &Value) -> [String; 5] {
-    let [id, pattern, clients] = ["id", "pattern", "clients"].map(|member| word(channel, member));
+    let [id, pattern, clients] = [label(channel), word(channel, "pattern"), word(channel, "clients")];
     let has_limit = channel.get("clientLimit") != Some(&Value::from(-1));
     let limit = if has_limit { word(channel, "clientLimit") } else { "-".to_owned() };
     let left = channel.get("countdown").and_then(Value::as_u64).map_or_else(|| "no end".to_owned(), in_words);

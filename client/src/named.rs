@@ -101,7 +101,8 @@ impl Named {
         };
         let options = query.split('&').filter(of_connection).map(str::to_owned).collect();
         let token = parameter(query, "token");
-        Ok(Named { id: (*id).to_owned(), token, place: Some(place.below(&base)), auth, options })
+        let id = parameter(&format!("id={id}"), "id").unwrap_or_default();
+        Ok(Named { id, token, place: Some(place.below(&base)), auth, options })
     }
 }
 

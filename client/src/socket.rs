@@ -139,7 +139,9 @@ impl Node {
             Ok(value)
         };
         // Two tokens for two doors: the relay reads the API's from a field of its own as well.
-        request.headers_mut().insert("Authorization", bearer(&channel.token)?);
+        if !channel.token.is_empty() {
+            request.headers_mut().insert("Authorization", bearer(&channel.token)?);
+        }
         if let Some(token) = self.auth() {
             request.headers_mut().insert("Authentification", bearer(token)?);
         }

@@ -7,6 +7,7 @@ mod channels;
 mod connect;
 mod history;
 mod hooks;
+mod names;
 mod shell;
 
 use std::io::{BufRead, BufReader, Read, Write};
