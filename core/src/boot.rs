@@ -90,7 +90,7 @@ impl Boot {
     /// The event to log once a listener is bound to `port`.
     pub fn listener_event(&self, listener: &Listener, port: u16) -> LogEvent {
         let address = SocketAddr::new(listener.address().ip(), port);
-        let channel = listener.channel.display(self.config.id_length);
+        let channel = listener.channel.label(self.config.id_length);
         LogEvent(ExtraEvent::ListenerStarted { url: format!("lines://{address}/{channel}") })
     }
 
@@ -117,10 +117,11 @@ pub fn check_urls(config: &Config) -> Result<(), String> {
 pub fn check_rules(config: &Config) -> Result<Vec<String>, String> {
     let Some(auth) = &config.auth else { return Ok(Vec::new()) };
     let resources = Resources::of(config);
-    let examples = resources.examples();
+    let mut examples = resources.examples();
+    examples.push(("PUT", "/channels/room:42".to_owned()));
     let routes: Vec<(&str, &str)> =
         examples.iter().map(|(method, path)| (*method, path.as_str())).chain(extra_routes::EXAMPLES).collect();
-    let idle: Vec<&str> = auth.rules.idle(&routes).map(Rule::text).collect();
+    let idle: Vec<&str> = auth.rules.idle(&routes).map(Rule::text).filter(|rule| !mentions_name(rule)).collect();
     if idle.len() == auth.rules.count() {
         let written = shorten(&idle.join(" "));
         let right = "valid examples are DELETE:/channels and manage";
@@ -129,4 +130,10 @@ pub fn check_rules(config: &Config) -> Result<Vec<String>, String> {
         ));
     }
     Ok(idle.iter().map(|rule| format!("WRS_AUTH_RESOURCES: the rule {rule} matches no route")).collect())
+}
+
+/// Whether a rule is about particular channel names, which no example can stand for.
+fn mentions_name(rule: &str) -> bool {
+    let namespace = rule.split_once("/channels/").and_then(|(_, rest)| rest.split_once(':'));
+    namespace.is_some_and(|(namespace, _)| !namespace.is_empty() && !namespace.ends_with(['/', '?']))
 }

@@ -11,6 +11,7 @@ pub(crate) mod allowance;
 pub mod cursor;
 pub mod dense;
 pub mod id;
+pub(crate) mod name;
 pub mod random;
 pub(crate) mod scheduler;
 pub mod text;

@@ -26,4 +26,12 @@ faults! {
         LingersForever, "a closed connection never leaves the list";
         ShowsOldestInfo, "a user's info does not follow its newest token";
     }
+
+    /// Faults of channel names and revocations, with their descriptions.
+    OF_NAMES {
+        UsesUnconfirmedName, "clients use a name before every node has applied its creation";
+        SharesCreation, "all concurrent proposals of a name on one node count as its creation";
+        SnapshotLacksNames, "a snapshot has no names";
+        SnapshotLacksRevocations, "a snapshot has no revocations";
+    }
 }

@@ -144,7 +144,7 @@ impl ControlRequests {
     pub(super) fn on_shared_settled(&mut self, bus: &mut Bus, name: &ChannelName, mut outcome: Outcome) {
         for (shard, ticket) in self.shared.remove(name).unwrap_or_default() {
             bus.send_to_shard(shard, Order::Settled(ticket, outcome));
-            if outcome == Outcome::Created {
+            if outcome == Outcome::Created && !mutation!(SharesCreation) {
                 outcome = Outcome::Taken;
             }
         }

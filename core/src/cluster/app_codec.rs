@@ -111,3 +111,29 @@ pub(super) fn read_revocation(reader: &mut Reader) -> Option<(Arc<str>, Revocati
 fn read_user(reader: &mut Reader) -> Option<Arc<str>> {
     std::str::from_utf8(&reader.blob()?).ok().filter(|user| is_user(user)).map(Arc::from)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::codec::{self, tests::newest};
+    use super::*;
+    use crate::base::id::ChannelId;
+
+    #[test]
+    fn a_damaged_entry_is_refused_or_is_the_only_encoding_of_another() {
+        let extras = ChannelExtras { presence: true, slow: Slow::Skip, send_buffer: Some(8_192) };
+        let attributes = Attributes { name: ChannelName::parse("room:42").ok(), extras };
+        for command in [
+            AppCommand::Create { id: ChannelId::from_bits(7, 16), channel: newest(), attributes, namespace_max: 9 },
+            AppCommand::RevokeUser { user: "ada".into(), revocation: Revocation { not_before: 5, expires: 8 }, at: 4 },
+            AppCommand::LiftRevocation { user: "ada".into() },
+        ] {
+            let entry = encode_entry((Life(3), 1), &command);
+            assert_eq!((decode_entry(&entry), codec::decode(&entry)), (Some(((Life(3), 1), command)), None));
+            for (index, byte) in (0..entry.len()).flat_map(|index| [0, 1, 2, 0xFF].map(|byte| (index, byte))) {
+                assert_eq!(decode_entry(&entry.slice(..index)), None);
+                let damaged = Bytes::from([&entry[..index], &[byte], &entry[index + 1..]].concat());
+                assert!(decode_entry(&damaged).is_none_or(|(origin, other)| encode_entry(origin, &other) == damaged));
+            }
+        }
+    }
+}

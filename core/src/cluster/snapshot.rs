@@ -93,7 +93,7 @@ impl Making {
 
     /// Writes all revocations at once, after the last slice. Their number is limited.
     fn add_revocations(&mut self, catalogue: &Catalogue) {
-        for (user, revocation) in catalogue.revocations().range(None) {
+        for (user, revocation) in catalogue.revocations().range(None).filter(|_| !mutation!(SnapshotLacksRevocations)) {
             self.out.put_u8(REVOCATION);
             put_revocation(&mut self.out, user, revocation);
         }
@@ -142,7 +142,7 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
 
 /// Writes the name and extra settings of the channel that was written just before, if it has any.
 fn put_attributes_item(out: &mut BytesMut, id: ChannelId, catalogue: &Catalogue) {
-    if let Some(attributes) = catalogue.attributes(id) {
+    if let Some(attributes) = catalogue.attributes(id).filter(|_| !mutation!(SnapshotLacksNames)) {
         out.put_u8(ATTRIBUTES);
         put_attributes(out, attributes);
     }

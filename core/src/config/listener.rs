@@ -6,6 +6,7 @@ use super::value::{self, Read};
 use super::{AddressBlock, Config};
 use crate::base::cursor::Since;
 use crate::base::id::ChannelId;
+use crate::base::name::ChannelRef;
 use crate::base::text::{is_same_name, shorten};
 
 const EXAMPLE: &str = "lines://127.0.0.1:9001/CHANNEL?may=send";
@@ -26,7 +27,7 @@ pub struct Listener {
     is_tls: bool,
     /// The addresses that may connect. Empty only on a loopback address, where it allows all.
     from: Vec<AddressBlock>,
-    pub(crate) channel: ChannelId,
+    pub(crate) channel: ChannelRef,
     pub(crate) may: Permissions,
     pub(crate) echo: bool,
     pub(crate) pull: bool,
@@ -60,9 +61,9 @@ impl Listener {
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (address, channel) = rest.split_once('/').unwrap_or((rest, ""));
         let address = address.parse().map_err(|_| "expected an IP address and a port, such as 127.0.0.1:9001")?;
-        let channel = ChannelId::parse(channel, id_length).ok_or_else(|| {
+        let channel = ChannelRef::parse(channel, id_length).map_err(|_| {
             format!(
-                "the path must be a channel id, such as /{}",
+                "the path must be a channel id or name, such as /{} or /room:42",
                 ChannelId::from_bits(u128::MAX / 7, id_length).display(id_length)
             )
         })?;
@@ -193,7 +194,7 @@ mod tests {
             address: ([127, 0, 0, 1], 9001).into(),
             is_tls: false,
             from: Vec::new(),
-            channel: ChannelId::from_bits(0xD679_05F5, 4),
+            channel: ChannelRef::Id(ChannelId::from_bits(0xD679_05F5, 4)),
             may: Permissions { receive: false, send: true },
             echo: false,
             pull: true,
@@ -207,7 +208,7 @@ mod tests {
         let url = "LINES://[::]:0/ab-cd?may=receive,send&echo&pull=no&since=-5&from=10.0.0.0/8,::1&tls=true";
         let tls = [("WRS_SSL", "true"), ("WRS_SSL_CERT_PATH", "c"), ("WRS_SSL_KEY_PATH", "k"), ("WRS_ID_LENGTH", "2")];
         let listener = parse_with(url, &tls).unwrap().remove(0);
-        assert_eq!((listener.channel.bits(), listener.may, listener.since), (0xABCD, BOTH, Since::Last(5)));
+        assert_eq!((&*listener.channel.label(2), listener.may, listener.since), ("AB-CD", BOTH, Since::Last(5)));
         assert!(listener.echo && !listener.pull && listener.is_tls());
         let allowed = ["10.1.2.3", "::ffff:10.1.2.3", "::1", "11.0.0.1", "127.0.0.1"];
         assert_eq!(allowed.map(|peer| listener.allows(peer.parse().unwrap())), [true, true, true, false, false]);
@@ -235,7 +236,7 @@ mod tests {
             ("lines://localhost:9001/D679-05F5?may=send", "an IP address and a port"),
             ("lines://127.0.0.1/D679-05F5?may=send", "an IP address and a port"),
             ("lines://127.0.0.1:9001?may=send", "must be a channel id"),
-            ("lines://127.0.0.1:9001/sensors:hall?may=send", "must be a channel id"),
+            ("lines://127.0.0.1:9001/sensors:?may=send", "must be a channel id"),
             ("lines://127.0.0.1:9001/D679-05F5", "may is required"),
             ("lines://127.0.0.1:9001/D679-05F5?may=", "may must be"),
             ("lines://127.0.0.1:9001/D679-05F5?may=send,all", "may must be"),

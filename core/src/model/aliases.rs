@@ -49,7 +49,10 @@ impl Aliases {
 
     /// The number of the change that created a channel, unless it is confirmed.
     pub(super) fn unconfirmed(&self, id: ChannelId) -> Option<u64> {
-        self.records.get(&id).map(|record| record.created).filter(|created| *created > self.confirmed)
+        self.records
+            .get(&id)
+            .map(|record| record.created)
+            .filter(|created| *created > self.confirmed && !mutation!(UsesUnconfirmedName))
     }
 
     pub(super) fn confirm(&mut self, number: u64) {

@@ -4,10 +4,12 @@ pub(crate) mod aliases;
 pub mod catalogue;
 pub(crate) mod extras;
 pub mod members;
-pub(crate) mod name;
 pub mod operator;
 pub mod pattern;
 pub(crate) mod presence;
 pub mod refusal;
 pub(crate) mod revocations;
 pub(crate) mod settings;
+
+// It is defined below the configuration, which names the channels of listeners.
+pub(crate) use crate::base::name;

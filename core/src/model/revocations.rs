@@ -77,3 +77,20 @@ impl Revocations {
         Some(revocation)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_list_accepts_repeats_and_makes_room_as_entries_expire() {
+        let (mut list, until) = (Revocations::default(), |expires| Revocation { not_before: 1, expires });
+        for number in 0..REVOCATIONS_MAX {
+            assert!(list.add(&number.to_string().into(), until(10), 0));
+        }
+        assert!(!list.add(&"ada".into(), until(30), 9) && list.add(&"0".into(), until(20), 9));
+        assert!(list.add(&"ada".into(), until(30), 10));
+        assert_eq!((list.get("0"), list.get("1")), (Some(until(20)), None));
+        assert_eq!([list.by_user.len(), list.by_expiry.len()], [REVOCATIONS_MAX - PURGE_MAX + 1; 2]);
+    }
+}

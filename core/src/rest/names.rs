@@ -120,10 +120,7 @@ pub(crate) fn is_guarded(
     channel: &ChannelRef,
     suffix: &str,
 ) -> bool {
-    let path = || match channel {
-        ChannelRef::Id(id) => format!("/channels/{}{suffix}", id.display(config.id_length)),
-        ChannelRef::Name(name) => format!("/channels/{name}{suffix}"),
-    };
+    let path = || format!("/channels/{}{suffix}", channel.label(config.id_length));
     config.auth.is_some() && is_request_guarded(config, catalogue, method, &path())
 }
 

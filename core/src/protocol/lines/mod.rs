@@ -14,12 +14,13 @@ use super::page_cache::{PageKey, SHARED_MIN};
 use crate::auth::grant::Grant;
 use crate::auth::tokens::{May, Only};
 use crate::base::allowance::is_overdue;
-use crate::base::id::ConnId;
+use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::interface::{
-    AdapterId, Admitted, Batch, Key, Notification, Rejection, Replay, Sink, Subscribe, Subscribing,
+    AdapterId, Admitted, Batch, CreateError, Key, Notification, Rejection, Replay, Sink, Subscribe, Subscribing, Tag,
 };
 use crate::config::Listener;
+use crate::model::name::ChannelRef;
 use crate::model::pattern::envelope;
 use crate::rest::{Answer, Problem};
 use crate::telemetry::metrics::Limit;
@@ -103,7 +104,30 @@ impl Lines {
         if !io.broker.is_serving(io.cx.now) {
             return self.reject(io, conn, listener, Reason::Broker(Rejection::Unavailable));
         }
-        let Listener { channel, may, echo, pull, since, .. } = *settings;
+        match settings.channel.clone() {
+            ChannelRef::Id(channel) => self.subscribe_to(io, conn, listener, channel),
+            ChannelRef::Name(name) => {
+                let key = io.broker.next_key(&mut io.cx);
+                self.wait(io, key, Pending { conn, listener, timer: None });
+                io.broker.create_on_use(&mut io.cx, Tag { adapter: ID, key }, &name, from);
+            }
+        }
+    }
+
+    fn on_created(&mut self, io: &mut Io, key: Key, result: Result<ChannelId, CreateError>) {
+        let Some(Pending { conn, listener, .. }) = self.take_pending(io, key) else { return };
+        match result {
+            Ok(channel) => self.subscribe_to(io, conn, listener, channel),
+            Err(CreateError::NoChannel) => self.reject(io, conn, listener, Reason::Broker(Rejection::NoChannel)),
+            Err(_) => self.reject(io, conn, listener, Reason::NotCreated),
+        }
+    }
+
+    fn subscribe_to(&mut self, io: &mut Io, conn: ConnId, listener: usize, channel: ChannelId) {
+        let (Some(settings), Some(from)) = (self.listeners.get(listener), io.transport.peer_address(conn)) else {
+            return;
+        };
+        let Listener { may, echo, pull, since, .. } = *settings;
         let grant = Grant::configured(channel, May { receive: may.receive, send: may.send });
         let request = Subscribe { grant, from, echo, pull, since, once: false };
         match io.broker.subscribe(&mut io.cx, ID, request) {
@@ -211,6 +235,7 @@ impl Lines {
 impl Adapter for Lines {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match notification {
+            Notification::Created(result) => self.on_created(io, key, result),
             Notification::Messages(batch) => self.deliver(io, key, &batch),
             Notification::Refused(refusal) => {
                 if let Some(client) = self.clients.get(&key) {

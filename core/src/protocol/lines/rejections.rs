@@ -20,6 +20,7 @@ pub(super) enum Reason {
     OpenFiles,
     TlsTimeout,
     WrongProtocol,
+    NotCreated,
     Broker(Rejection),
 }
 
@@ -33,7 +34,7 @@ impl Reason {
             Reason::WrongProtocol => "protocol-error",
             Reason::Broker(Rejection::NoChannel) => "no-channel",
             Reason::Broker(Rejection::NodeFull | Rejection::ChannelFull | Rejection::AddressFull) => "client-limit",
-            Reason::Broker(_) => "unavailable",
+            Reason::NotCreated | Reason::Broker(_) => "unavailable",
         }
     }
 
@@ -44,6 +45,9 @@ impl Reason {
             Reason::OpenFiles => ("too many open files", StatusCode::SERVICE_UNAVAILABLE),
             Reason::TlsTimeout => ("the TLS handshake timed out", StatusCode::BAD_REQUEST),
             Reason::WrongProtocol => ("the client sent HTTP or TLS instead of lines", StatusCode::BAD_REQUEST),
+            Reason::NotCreated => {
+                ("a channel limit is reached, or the cluster cannot create channels", StatusCode::SERVICE_UNAVAILABLE)
+            }
             Reason::Broker(Rejection::NoChannel) => ("the channel does not exist", StatusCode::NOT_FOUND),
             Reason::Broker(Rejection::NodeFull) => ("WRS_MAX_CLIENTS is reached", StatusCode::SERVICE_UNAVAILABLE),
             Reason::Broker(Rejection::ChannelFull) => ("clientLimit is reached", StatusCode::TOO_MANY_REQUESTS),
@@ -73,7 +77,7 @@ impl Rejections {
         let Some(from) = io.transport.peer_address(conn) else { return };
         let (code, (reason, status)) = (reason.code(), reason.describe());
         io.record_status(
-            Subject { channel: io.channel_label(listener.channel), ..Subject::at(from) },
+            Subject { channel: Some(listener.channel.label(io.cx.config.id_length)), ..Subject::at(from) },
             code,
             status,
             reason,

@@ -104,6 +104,14 @@ impl ChannelRef {
         }
     }
 
+    /// The name, or the id with `id_length` digits per group.
+    pub(crate) fn label(&self, id_length: usize) -> String {
+        match self {
+            ChannelRef::Id(id) => id.display(id_length).to_string(),
+            ChannelRef::Name(name) => name.to_string(),
+        }
+    }
+
     /// Parses a decoded query parameter, in which an unescaped `+` has become a space.
     pub(crate) fn from_query(text: &str, id_length: usize) -> Result<Self, BadName> {
         ChannelRef::parse(&text.replace(' ', "+"), id_length)
