@@ -22,6 +22,7 @@
 //! | `replay` | many seeds, as the tests run them |
 //! | `kept`, `hooked` | a run whose readers go on from where they were; hooks among them |
 //! | `retention` | many histories through pauses, restarts, scale-down and memory pressure, over slow links |
+//! | `names` | a run about channel names and revocations |
 //! | `present`, `attendance` | runs about presence, on Pusher's channels and on those of the catalogue |
 //! | `straggler` | a run in which an older node and a newer channel race for the log |
 
@@ -37,6 +38,7 @@ mod hooked;
 pub mod judge;
 pub mod kept;
 pub mod model;
+pub mod names;
 pub mod nemesis;
 pub mod net;
 pub mod plan;

@@ -11,6 +11,8 @@ mod connections;
 mod console;
 mod events;
 mod meta;
+mod names;
 mod presence;
+mod revocations;
 mod slow;
 mod troubleshooting;

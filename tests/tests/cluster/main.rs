@@ -126,6 +126,9 @@ scenarios! {
         everybody_and_the_backend_know_who_is_there_when_a_node_dies
         a_thousand_members_and_a_death [load]
     }
+    names {
+        names_and_revocations_are_agreed_and_come_back_from_disk
+    }
     upgrade {
         released_nodes_in_memory_are_replaced_one_by_one [needs_released]
         released_nodes_with_data_directories_are_replaced_one_by_one [needs_released]

@@ -37,6 +37,18 @@ fn newer_is_refused(cluster: &Cluster, index: usize) {
     }
 }
 
+/// While the second of three nodes is replaced, the first is of the newer version and the last is not.
+#[track_caller]
+fn names_are_refused(cluster: &Cluster, index: usize) {
+    if index == 1 {
+        let (server, older) = (cluster.node(0), view(cluster.node(2))["id"].as_str().unwrap().to_owned());
+        for (method, path) in [("PUT", "/channels/room:1"), ("POST", "/channels")] {
+            let why = server.send(method, path, &[], r#"{"pattern":"pub-sub","slow":"skip"}"#).problem(503);
+            assert!(why.contains(&older), "{why}");
+        }
+    }
+}
+
 /// All nodes are of the newer version.
 #[track_caller]
 fn newer_is_created(cluster: &Cluster) {
@@ -65,6 +77,7 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
     let has_histories = supports_histories(cluster.node(0));
     each_is_replaced(&mut cluster, |cluster, index| {
         if has_histories { history_crosses_versions(cluster) } else { newer_is_refused(cluster, index) }
+        names_are_refused(cluster, index);
         cluster.run_as(index, *runtime);
     });
     newer_is_created(&cluster);

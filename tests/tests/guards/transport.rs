@@ -99,6 +99,7 @@ const OTHER_ROUTES: &[&str] = &[
     "/connections/{client}/token",
     "/refusals",
     "/log-level",
+    "/revocations",
     "/pusher/apps",
     "/pusher/apps/{app}/channels",
     "/pusher/apps/{app}/channels/{name}/presence",
@@ -148,7 +149,9 @@ fn every_route_of_the_openapi_document_exists() {
             other if other.starts_with('{') => "0123456789abcdef",
             other => other,
         };
-        let target = path.replace("/channels/{id}", &world.channel);
+        // Only a name allows `PUT`.
+        let target =
+            path.replace("/channels/{id}", if path == "/channels/{id}" { "/channels/room:1" } else { &world.channel });
         let target = target.split('/').map(example).collect::<Vec<_>>().join("/");
         let response = world.manage("OPTIONS", &target, "");
         for method in ["get", "post", "put", "delete"].into_iter().filter(|method| item.get(method).is_some()) {

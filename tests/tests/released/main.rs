@@ -15,6 +15,7 @@
 )]
 
 mod data_81942de;
+mod data_names;
 #[path = "../../released/81942de/embed.rs"]
 #[rustfmt::skip]
 mod embed_81942de;
@@ -54,7 +55,7 @@ fn every_folder_opens(kind: Kind) {
     let mut stores = 0;
     for folder in std::fs::read_dir(released()).unwrap() {
         let folder = folder.unwrap().path();
-        if !folder.ends_with(data_81942de::FOLDER) {
+        if !folder.ends_with(data_81942de::FOLDER) && !folder.ends_with(data_names::FOLDER) {
             stores += folder_opens(kind, &folder, &SETTINGS, holds);
         }
     }
