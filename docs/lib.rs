@@ -50,6 +50,7 @@ pub static SECTIONS: &[Section] = &[
         title: "Concepts",
         pages: &[
             page!("channels"),
+            page!("namespaces"),
             page!("patterns"),
             page!("history"),
             page!("presence"),
