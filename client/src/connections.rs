@@ -17,11 +17,11 @@ use crate::stdio::Output;
 
 /// The grammar of `connections`.
 pub(crate) const GRAMMAR: Grammar = Grammar {
-    usage: "connections [--user USER] [--channel CHANNEL] [--slowest] [--json]",
+    usage: "connections [--user USER] [--channel NAME] [--slowest] [--json]",
     about: "Lists the cluster's clients, sorted by id. Requires the API token. Exits with 1 if a node did not respond.",
     flags: &[
         flag("--user", "USER", "only the connections of this user"),
-        flag("--channel", "CHANNEL", "only the clients of this channel name or id"),
+        flag("--channel", "NAME", "only the clients of this channel name or id"),
         flag("--address", "IP", "only the clients with this address"),
         flag("--node", "ID", "only the clients of this node"),
         flag("--slowest", "", "list the 100 clients with the most unsent bytes"),
