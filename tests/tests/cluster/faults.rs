@@ -11,6 +11,8 @@ use crate::load::{Creator, Load, ids};
 
 /// How long a load runs before and after what happens to it.
 const WHILE: Duration = Duration::from_millis(700);
+/// Between two messages of each of the 12 or more senders. Unoptimized nodes on two cores must keep up with several tests at once.
+const PACE: Duration = Duration::from_millis(8);
 
 /// How long a member that hears nothing waits before it takes itself for dropped.
 fn out_after() -> Duration {
@@ -25,7 +27,7 @@ fn killed_under_load(runtime: &Runtime, leads: bool) {
     let stays: Vec<usize> = (0..3).filter(|index| *index != victim).collect();
     // As many channels as to have some homed on each node.
     let channels: Vec<Channel> = (0..6).map(|number| cluster.node(number % 3).channel("pub-sub")).collect();
-    let mut loads: Vec<Load> = channels.iter().map(|_| Load::default()).collect();
+    let mut loads: Vec<Load> = channels.iter().map(|_| Load::with_pace(PACE)).collect();
     for (load, channel) in loads.iter_mut().zip(&channels) {
         stays.iter().for_each(|index| load.receiver(cluster.node(*index).join(channel)));
         for index in &stays {
@@ -91,7 +93,7 @@ pub fn work_is_done_once_or_its_sender_is_told_when_a_home_dies(runtime: &Runtim
     let victim = cluster.follower();
     let stays: Vec<usize> = (0..3).filter(|index| *index != victim).collect();
     let channels: Vec<Channel> = (0..6).map(|number| cluster.node(number % 3).channel("push-pull")).collect();
-    let mut loads: Vec<Load> = channels.iter().map(|_| Load::default()).collect();
+    let mut loads: Vec<Load> = channels.iter().map(|_| Load::with_pace(PACE)).collect();
     for (load, channel) in loads.iter_mut().zip(&channels) {
         stays.iter().for_each(|index| load.receiver(cluster.node(*index).join(channel)));
         for index in &stays {
@@ -211,7 +213,7 @@ pub fn links_that_flap_lose_and_double_nothing(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &[]);
     let shared: Vec<Channel> = (0..3).map(|number| cluster.node(number).channel("pub-sub")).collect();
     let pulled: Vec<Channel> = (0..3).map(|number| cluster.node(number).channel("push-pull")).collect();
-    let mut loads: Vec<Load> = (0..6).map(|_| Load::default()).collect();
+    let mut loads: Vec<Load> = (0..6).map(|_| Load::with_pace(PACE)).collect();
     for (load, channel) in loads.iter_mut().zip(shared.iter().chain(&pulled)) {
         cluster.running().for_each(|server| load.receiver(server.join(channel)));
         for server in cluster.running() {
@@ -328,7 +330,7 @@ fn joined_under_load(runtime: &Runtime, pattern: &str) {
     let mut cluster = Cluster::of(runtime, 3, &[]);
     let channels: Vec<Channel> = (0..6).map(|number| cluster.node(number % 3).channel(pattern)).collect();
     let to_all = pattern == "pub-sub";
-    let mut loads: Vec<Load> = channels.iter().map(|_| Load::default()).collect();
+    let mut loads: Vec<Load> = channels.iter().map(|_| Load::with_pace(PACE)).collect();
     for (load, channel) in loads.iter_mut().zip(&channels) {
         cluster.running().for_each(|server| load.receiver(server.join(channel)));
         for server in cluster.running() {
