@@ -104,6 +104,19 @@ describe('connect()', { skip: withoutChromium, concurrency: 8 }, () => {
       await soon(() => tab.messages(room), ['still here']);
     });
 
+    test(`${transport}: a full channel is retried while the others work`, async (t) => {
+      const [user, room, full] = unique('ada', 'room:', 'room:');
+      await manage(node, 'PUT', `/channels/${full}`, JSON.stringify({ clientLimit: 1 }));
+      const occupant = await open(t, sign(user), full);
+      const tab = await open(t, () => sign(user));
+      await tab.subscribe([full, room]);
+      await soon(async () => [(await tab.log(full))[0], await tab.log(room, 'open', 'error')], [{ type: 'error', code: 429 }, [{ type: 'open' }]]);
+      await post(room, 'hello');
+      await soon(() => tab.messages(room), ['hello']);
+      await occupant.page.evaluate(() => globalThis.relay.close());
+      await soon(tab.state, [2, transport]);
+    });
+
     test(`${transport}: reports a gap, and retries a publish only where a history deduplicates it`, async (t) => {
       const [user, room, last, live] = unique('ada', 'room:', 'last:', 'live:');
       let tokens = 0;

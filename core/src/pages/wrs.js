@@ -825,6 +825,8 @@ const sharedEvents = withToken(async (place, session, tell, signal) => {
     channels: list.map(({ channel }) => channel).join(),
     since: list.map((subscription) => subscription.since()).join(),
     beat: 'true',
+    // One channel that is full or unavailable must not keep the others from opening.
+    partial: 'true',
   });
   for (const token of new Set(list.map(({ token }) => token))) if (token) url.searchParams.append('token', token);
   let why = {};
