@@ -38,7 +38,7 @@ pub(crate) trait Adapter {
     /// A timer that was set with [`Io::set_timer`] has fired. Its slot must be cleared.
     fn on_timer(&mut self, _io: &mut Io, _timer: AdapterTimer) {}
 
-    /// Runs a task that was queued with [`Io::spawn`]. Returns the number of bytes that it has encoded.
+    /// Runs a task that was queued with [`Io::spawn`]. Returns its work, such as the bytes that it has encoded.
     fn on_task(&mut self, _io: &mut Io, _key: Key) -> usize {
         0
     }
@@ -76,6 +76,11 @@ pub(crate) trait Adapter {
         reason: &'static str,
     ) {
         io.spawn(Task::Close(conn, code, reason));
+    }
+
+    /// The work of closing the client on `conn` beyond that for any client, in the unit of an `Allowance`.
+    fn close_cost(&self, _conn: ConnId) -> usize {
+        0
     }
 
     /// Closes a client in an orderly way, and releases it with [`Io::release_client`].

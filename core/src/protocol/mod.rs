@@ -406,8 +406,14 @@ impl Adapters {
         true
     }
 
-    /// Returns the number of bytes that were encoded.
+    /// Returns the work that it took, in the unit of an [`Allowance`].
     fn run_task(&mut self, io: &mut Io, task: Task) -> usize {
+        let cost = match task {
+            Task::Close(conn, ..) | Task::Drain(conn) => {
+                io.adapter_of(conn).map_or(0, |id| self.with(id, |adapter| adapter.close_cost(conn)))
+            }
+            _ => 0,
+        };
         match task {
             Task::Adapter(tag) if tag.adapter == parked::ID => self.route_parked(io, tag.key),
             Task::Adapter(tag) => return self.with(tag.adapter, |adapter| adapter.on_task(io, tag.key)),
@@ -426,7 +432,7 @@ impl Adapters {
                 }
             }
         }
-        0
+        cost
     }
 
     /// Replaces the JWT of a client. Returns false, and changes nothing, if the client is closing or is not that user's.

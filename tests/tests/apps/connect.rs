@@ -150,6 +150,27 @@ fn reading_pauses_at_256_pending_operations_and_none_is_lost() {
 }
 
 #[test]
+fn mass_subscriptions_and_disconnects_are_spread_over_iterations() {
+    let mut app = start(&[]);
+    let channels: Vec<String> = (0..200).map(|n| format!("live:{n}")).collect();
+    let target = format!("/connect?channels={}", channels.join(","));
+    let mut sockets = [(); 20].map(|()| app.socket(&target, API_TOKEN));
+    let opened = sockets.iter_mut().map(|socket| app.texts(socket).len() - 1).sum::<usize>();
+    assert!(opened <= 1_000, "{opened} subscriptions were started in one iteration");
+    let mut late = login(&mut app, "ada");
+    assert_eq!(subscribe(&mut app, &mut late, "room:1", json!({})), [] as [Value; 0]);
+    assert_eq!(app.call(&mut late, &json!({"op": "ping", "id": 1})).len(), 1, "other operations do not wait");
+    app.wait(Duration::from_secs(1));
+    assert_eq!(app.frames(&mut late)[0]["event"], "open");
+    let clients = |app: &mut App| app.manage("GET", "/channels/live:7", "")["clients"].as_u64().unwrap();
+    assert_eq!(clients(&mut app), 20);
+    sockets.iter().for_each(|socket| app.node.disconnect(socket.conn));
+    assert!(clients(&mut app) > 0);
+    app.wait(Duration::from_secs(1));
+    assert_eq!(clients(&mut app), 0);
+}
+
+#[test]
 fn errors_name_the_operation_and_leave_the_connection_open() {
     let mut app = start(&["WRS_MAX_SUBSCRIPTIONS=2", "WRS_MAX_MESSAGE_SIZE=1KiB"]);
     let mut ada = joined(&mut app, "ada", "live:1", json!({}));

@@ -14,11 +14,14 @@ use crate::broker::interface::{Key, Notification, Rejection};
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::protocol::request::shutting_down;
 use crate::protocol::routing::not_serving;
+use crate::protocol::tasks::Task;
 use crate::rest::json_message::malformed;
 use crate::rest::{self, Problem};
 
 /// How long a publish, the creation of a channel or the loading of keys may take.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a subscription may wait for its turn.
+const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What has become of an operation that did not fail.
 pub(super) enum Started {
@@ -27,16 +30,25 @@ pub(super) enum Started {
     Absent(ChannelName),
 }
 
+/// How far an operation has come before it is started.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Attempt {
+    First,
+    /// It has waited for its turn.
+    InTurn,
+    AfterCreation,
+}
+
 impl Session<'_, '_> {
     pub(super) fn submit(&mut self, operation: Operation) {
         match operation {
-            Operation::Channel(operation) => self.submit_on_channel(operation),
+            Operation::Channel(operation) => self.submit_on_channel(operation, Attempt::First),
             Operation::Token(id, token) => self.set_token(id, token, true),
             Operation::Ping(id) => self.send_ok(&id),
         }
     }
 
-    pub(super) fn submit_on_channel(&mut self, mut operation: ChannelOperation) {
+    pub(super) fn submit_on_channel(&mut self, mut operation: ChannelOperation, attempt: Attempt) {
         // Operations by name and by id must keep their order.
         if let ChannelRef::Id(id) = operation.channel
             && let Some(name) = self.io.broker.catalogue().name_of(id)
@@ -44,7 +56,7 @@ impl Session<'_, '_> {
             operation.channel = ChannelRef::Name(name.clone());
         }
         if self.client.queue.as_ref().and_then(|queue| queue.blocker(&operation.channel)).is_none() {
-            return self.start(operation, true);
+            return self.start(operation, attempt);
         }
         match self.charge(&operation) {
             Ok(()) => self.queue().push(operation),
@@ -56,7 +68,16 @@ impl Session<'_, '_> {
         self.queue().charge(operation).map_err(|_| self.io.memory_exhausted())
     }
 
-    fn start(&mut self, mut operation: ChannelOperation, may_create: bool) {
+    fn start(&mut self, mut operation: ChannelOperation, attempt: Attempt) {
+        // Thousands of clients may subscribe at once, as after the failure of a node.
+        if attempt == Attempt::First && matches!(operation.action, ChannelAction::Subscribe(_)) {
+            if let Err(problem) = self.charge(&operation) {
+                return self.fail_on(&operation.reply, &operation.channel, problem);
+            }
+            let tag = self.new_tag();
+            self.io.spawn(Task::Adapter(tag));
+            return self.begin_request(tag.key, Stage::Queued(operation), true, TURN_TIMEOUT);
+        }
         let started = match &operation.action {
             ChannelAction::Subscribe(options) => {
                 let options = *options;
@@ -67,7 +88,7 @@ impl Session<'_, '_> {
         };
         let problem = match started {
             Ok(Started::Done) => return,
-            Ok(Started::Absent(name)) if may_create => match self.charge(&operation) {
+            Ok(Started::Absent(name)) if attempt != Attempt::AfterCreation => match self.charge(&operation) {
                 Ok(()) => {
                     let tag = self.new_tag();
                     self.io.broker.create_on_use(&mut self.io.cx, tag, &name, self.client.info.from);
@@ -123,7 +144,7 @@ impl Session<'_, '_> {
         let Some(stage) = self.take_request(key) else { return };
         let lane = stage.channel().cloned();
         match (stage, notification) {
-            (Stage::Creating(operation), Notification::Created(Ok(_))) => self.start(operation, false),
+            (Stage::Creating(operation), Notification::Created(Ok(_))) => self.start(operation, Attempt::AfterCreation),
             (Stage::Creating(operation), Notification::Created(Err(error))) => {
                 self.fail_on(&operation.reply, &operation.channel, error.into());
             }
@@ -145,6 +166,15 @@ impl Session<'_, '_> {
         self.start_waiting(lane);
     }
 
+    /// A subscription has its turn.
+    pub(super) fn on_turn(&mut self, key: Key) {
+        if let Some(Stage::Queued(operation)) = self.take_request(key) {
+            let lane = operation.channel.clone();
+            self.start(operation, Attempt::InTurn);
+            self.start_waiting(Some(lane));
+        }
+    }
+
     pub(super) fn on_timeout(&mut self, key: Key) {
         // After a stall of this node, the response may be waiting to be read.
         if self.deadline(key).is_some_and(|at| is_overdue(self.io.cx.now, at))
@@ -155,7 +185,9 @@ impl Session<'_, '_> {
         let Some(stage) = self.take_request(key) else { return };
         let lane = stage.channel().cloned();
         match stage {
-            Stage::Creating(ChannelOperation { reply, channel, .. }) | Stage::Subscribing { reply, channel, .. } => {
+            Stage::Queued(ChannelOperation { reply, channel, .. })
+            | Stage::Creating(ChannelOperation { reply, channel, .. })
+            | Stage::Subscribing { reply, channel, .. } => {
                 self.fail_on(&reply, &channel, Rejection::Unavailable.into());
             }
             Stage::Publishing { reply, channel, .. } => {
@@ -185,7 +217,7 @@ impl Session<'_, '_> {
         while self.ending.is_none()
             && let Some(operation) = lane.as_ref().and_then(|channel| self.queue().next(channel))
         {
-            self.start(operation, true);
+            self.start(operation, Attempt::First);
         }
         self.io.broker.flush(&mut self.io.cx);
         self.client.queue.take_if(|queue| queue.is_empty());

@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::event::{Event, Format};
+use super::execute::Attempt;
 use super::opening::StreamRequest;
 use super::operation::{ChannelAction, ChannelOperation, Reply};
 use super::query::{self, Listed};
@@ -10,11 +11,12 @@ use super::session::{Client, Ending, Session};
 use super::{ID, Multiplex};
 use crate::access::Principal;
 use crate::base::id::ChannelId;
-use crate::broker::interface::{Admitted, Key, Sink};
+use crate::broker::interface::{Admitted, Key, Sink, Tag};
 use crate::protocol::admission::Handshake;
 use crate::protocol::io::Io;
 use crate::protocol::request::{HttpRequest, SHUTTING_DOWN, authenticate, wall_clock};
 use crate::protocol::streaming::EventSource;
+use crate::protocol::tasks::Task;
 use crate::rest::json_message::malformed;
 use crate::rest::{self, Answer, Problem};
 use crate::transport::{ClientInfo, ClientOptions};
@@ -107,7 +109,10 @@ impl Multiplex {
                 None => session
                     .begin_stream(StreamRequest { stream, event_source, heartbeat_events, is_partial }, &channels),
             }
-            session.subscribe_listed(channels);
+            if !channels.is_empty() {
+                session.io.spawn(Task::Adapter(Tag { adapter: ID, key: session.client.key() }));
+                session.client.listed = channels;
+            }
         });
     }
 }
@@ -139,14 +144,15 @@ impl Session<'_, '_> {
         }
     }
 
-    fn subscribe_listed(&mut self, channels: Vec<Listed>) {
+    pub(super) fn subscribe_listed(&mut self) {
+        let channels = std::mem::take(&mut self.client.listed);
         for (position, Listed { text, subscription, .. }) in channels.into_iter().enumerate() {
             let reply = if self.client.positions.is_some() { Reply::Position(position) } else { Reply::Frame(None) };
             match subscription {
                 _ if self.ending.is_some() => return,
                 Ok((channel, options)) => {
                     let action = ChannelAction::Subscribe(options);
-                    self.submit_on_channel(ChannelOperation { reply, channel, token: None, action });
+                    self.submit_on_channel(ChannelOperation { reply, channel, token: None, action }, Attempt::InTurn);
                 }
                 Err(problem) => self.fail(&reply, Some(&text), problem),
             }

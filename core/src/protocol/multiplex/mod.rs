@@ -31,12 +31,14 @@ use super::admission::Handshakes;
 use super::io::{AdapterTimer, Io};
 use super::refusals::{TOKEN_EXPIRED, TOKEN_REVOKED};
 use super::request::{shutting_down, wall_clock};
+use super::tasks::Task;
 use super::{frames, streaming};
 use crate::auth::identity::Identity;
 use crate::base::allowance::{Allowance, next_iteration};
 use crate::base::id::{ChannelId, ConnId};
-use crate::broker::interface::{AdapterId, Batch, Key, Notification, Replay};
+use crate::broker::interface::{AdapterId, Batch, Key, Notification, Replay, Tag};
 use crate::broker::presence::PresenceUpdate;
+use crate::broker::router::Sender;
 use crate::config::{Config, Options};
 use crate::model::name::ChannelRef;
 use crate::rest::Problem;
@@ -57,6 +59,9 @@ pub(super) const ID: AdapterId = AdapterId(8);
 const PAUSE_INTERVAL: Duration = Duration::from_millis(10);
 /// The work of one delivery, in the unit of an [`Allowance`].
 const DELIVERY_COST: usize = 64;
+/// The same for starting a subscription, with its first page and its presence list, and for ending one.
+const SUBSCRIBE_COST: usize = 32 << 10;
+const UNSUBSCRIBE_COST: usize = 8 << 10;
 
 /// How events refer to a channel.
 fn label(channel: &ChannelRef, config: &Config) -> String {
@@ -84,6 +89,8 @@ pub(super) struct Multiplex {
     handshakes: Handshakes<Requested>,
     clients: BTreeMap<ConnId, Box<Client>>,
     index: Index,
+    /// The subscriptions of connections that are gone, until it is their turn to end.
+    departed: BTreeMap<Key, Vec<Sender>>,
     /// The batch that is being delivered to streaming responses, in each of their formats.
     encoded: Vec<Encoded>,
     subscriptions_max: usize,
@@ -91,9 +98,9 @@ pub(super) struct Multiplex {
 
 impl Multiplex {
     pub(super) fn new() -> Self {
-        let (clients, index, encoded) = Default::default();
+        let (clients, index, departed, encoded) = Default::default();
         let subscriptions_max = Options::default().subscriptions_max();
-        Multiplex { handshakes: Handshakes::new(ID), clients, index, encoded, subscriptions_max }
+        Multiplex { handshakes: Handshakes::new(ID), clients, index, departed, encoded, subscriptions_max }
     }
 
     pub(super) fn configure(&mut self, options: &Options) {
@@ -118,10 +125,19 @@ impl Multiplex {
         }
     }
 
-    /// Forgets a connection, and releases what it holds. `code` is `None` if it is gone or was never open.
+    /// Forgets a connection, and releases what it holds. `code` is `None` if it is gone or was never open, so that
+    /// the broker writes nothing to it.
     fn release(&mut self, io: &mut Io, conn: ConnId, code: Option<CloseCode>) -> Option<Box<Client>> {
         let mut client = self.clients.remove(&conn)?;
-        Session { client: &mut client, index: &mut self.index, io, subscriptions_max: 0, ending: None }.release();
+        let senders =
+            Session { client: &mut client, index: &mut self.index, io, subscriptions_max: 0, ending: None }.release();
+        if code.is_some() {
+            // No message may follow the close frame.
+            senders.iter().for_each(|sender| io.broker.remove_subscription(&mut io.cx, sender));
+        } else if !senders.is_empty() {
+            self.departed.insert(client.key(), senders);
+            io.spawn(Task::Adapter(Tag { adapter: ID, key: client.key() }));
+        }
         io.release_client(client.info, code);
         Some(client)
     }
@@ -200,6 +216,7 @@ impl Multiplex {
         let client = self.clients.get(&conn).ok_or(Interrupt::End)?;
         let mut reader = io.transport.reader(config, conn).ok_or(Interrupt::End)?.for_documents();
         let is_blocked = client.waits_for_keys
+            || !client.listed.is_empty()
             || client.queue.as_ref().is_some_and(|queue| queue.is_full())
             // Responses must not pile up for a client that does not read them.
             || client.unsent.backlog() > config.send_buffer_bytes_max;
@@ -280,6 +297,29 @@ impl Adapter for Multiplex {
             AdapterTimer::Client(key) => self.with_key(io, key, |session| session.on_client_timer()),
             AdapterTimer::Step | AdapterTimer::Retry => debug_assert!(false, "{timer:?} is never set"),
         }
+    }
+
+    fn on_task(&mut self, io: &mut Io, key: Key) -> usize {
+        if let Some(senders) = self.departed.remove(&key) {
+            senders.iter().for_each(|sender| io.broker.remove_subscription(&mut io.cx, sender));
+            return senders.len() * UNSUBSCRIBE_COST;
+        }
+        let mut started = 0;
+        self.with_key(io, key, |session| match session.client.key() == key {
+            true => {
+                started = session.client.listed.len();
+                session.subscribe_listed();
+            }
+            false => {
+                started = 1;
+                session.on_turn(key);
+            }
+        });
+        started * SUBSCRIBE_COST
+    }
+
+    fn close_cost(&self, conn: ConnId) -> usize {
+        self.clients.get(&conn).map_or(0, |client| client.subscriptions.len() * UNSUBSCRIBE_COST)
     }
 
     fn on_data(&mut self, io: &mut Io, conn: ConnId, bytes: &mut [u8]) -> usize {

@@ -7,6 +7,7 @@ use super::event::{Event, Failure, Format, Hello};
 use super::opening::Opening;
 use super::operation::{ChannelOperation, OperationId, Reply};
 use super::output::Positions;
+use super::query::Listed;
 use super::queue::Queue;
 use super::subscriptions::Subscriptions;
 use super::unsent::Unsent;
@@ -17,6 +18,7 @@ use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::interface::{Key, Tag};
 use crate::broker::publishes::Publisher;
+use crate::broker::router::Sender;
 use crate::model::name::ChannelRef;
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::rest::Problem;
@@ -34,6 +36,8 @@ pub(super) struct Client {
     /// Whether its time for that has been extended once.
     pub(super) was_extended: bool,
     pub(super) waits_for_keys: bool,
+    /// The channels of the URL, until it is their turn. No operation is read before.
+    pub(super) listed: Vec<Listed>,
     pub(super) subscriptions: Subscriptions,
     /// `None` while no operation is in progress.
     pub(super) queue: Option<Box<Queue>>,
@@ -57,6 +61,7 @@ impl Client {
             principal,
             was_extended: false,
             waits_for_keys: false,
+            listed: Vec::new(),
             subscriptions: Subscriptions::default(),
             queue: None,
             positions: None,
@@ -88,6 +93,8 @@ impl Client {
 /// What an operation waits for.
 #[derive(Debug)]
 pub(super) enum Stage {
+    /// Its turn among the subscriptions that are starting on this shard.
+    Queued(ChannelOperation),
     /// The creation of its channel, after which it starts again.
     Creating(ChannelOperation),
     Subscribing {
@@ -107,7 +114,8 @@ pub(super) enum Stage {
 impl Stage {
     pub(super) fn channel(&self) -> Option<&ChannelRef> {
         match self {
-            Stage::Creating(ChannelOperation { channel, .. })
+            Stage::Queued(ChannelOperation { channel, .. })
+            | Stage::Creating(ChannelOperation { channel, .. })
             | Stage::Subscribing { channel, .. }
             | Stage::Publishing { channel, .. } => Some(channel),
             Stage::Keys(..) => None,
@@ -204,7 +212,7 @@ impl Session<'_, '_> {
         self.io.set_timer(&mut request.timer, ID, AdapterTimer::Handshake(key), None);
         self.queue().end(key, request.stage.channel());
         match &request.stage {
-            Stage::Creating(operation) => self.queue().release(operation),
+            Stage::Queued(operation) | Stage::Creating(operation) => self.queue().release(operation),
             Stage::Subscribing { .. } => self.io.broker.cancel(key),
             Stage::Publishing { publisher, .. } => self.io.broker.end_publish(&mut self.io.cx, publisher),
             Stage::Keys(..) => self.client.waits_for_keys = false,
@@ -240,16 +248,16 @@ impl Session<'_, '_> {
         self.fail(reply, Some(&label(channel, self.io.cx.config)), problem);
     }
 
-    /// Releases everything that the connection holds at the broker, apart from its own client.
-    pub(super) fn release(&mut self) {
+    /// Cancels the connection's requests and timers. Returns its subscriptions, which the broker still has.
+    pub(super) fn release(&mut self) -> Vec<Sender> {
         for key in self.queue().requests().to_vec() {
             self.take_request(key);
         }
-        for subscription in self.client.subscriptions.take_all() {
-            self.release_subscription(&subscription);
-        }
+        let subscriptions = self.client.subscriptions.take_all();
+        subscriptions.iter().for_each(|subscription| self.index.remove(subscription.key));
         let key = self.client.key();
         self.index.remove(key);
         self.io.set_timer(&mut self.client.timer, ID, AdapterTimer::Client(key), None);
+        subscriptions.iter().map(|subscription| subscription.sender(&self.client.info.sender)).collect()
     }
 }

@@ -170,7 +170,7 @@ impl Session<'_, '_> {
         self.pace();
     }
 
-    pub(super) fn release_subscription(&mut self, subscription: &Subscription) {
+    fn release_subscription(&mut self, subscription: &Subscription) {
         self.index.remove(subscription.key);
         self.io.broker.remove_subscription(&mut self.io.cx, &subscription.sender(&self.client.info.sender));
     }

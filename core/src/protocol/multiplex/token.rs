@@ -101,7 +101,9 @@ impl Session<'_, '_> {
         self.client.timer = None;
         if let Some(identity) = self.client.principal.identity() {
             self.send(&Event::Expiring { expires: identity.expires() });
-        } else if self.client.queue.is_some() && !std::mem::replace(&mut self.client.was_extended, true) {
+        } else if (self.client.queue.is_some() || !self.client.listed.is_empty())
+            && !std::mem::replace(&mut self.client.was_extended, true)
+        {
             // An operation in progress may still be accepted.
             self.arm_timer();
         } else if !self.client.is_accepted {
