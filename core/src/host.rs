@@ -50,7 +50,7 @@ pub trait Host {
     /// Gives up such a request.
     fn hang_up(&mut self, _call: CallId) {}
     /// Loads `WRS_JWT_KEYS` because a token names an unknown key, and passes the result to every shard as a
-    /// [`Reload::requested`]. A call during such a load, or within [`KEY_REQUEST_INTERVAL`](crate::access::KEY_REQUEST_INTERVAL)
+    /// [`Reload::keys`] with `was_requested`. A call during such a load, or within [`KEY_REQUEST_INTERVAL`](crate::access::KEY_REQUEST_INTERVAL)
     /// of its end, needs no further load. The default does nothing, so the token is refused after a few seconds.
     fn load_keys(&mut self) {}
     /// Accepts no further client.
