@@ -13,22 +13,20 @@ use crate::stdio::Output;
 
 /// The grammar of `create`.
 pub const GRAMMAR: Grammar = Grammar {
-    usage: "create PATTERN [--name NAME] [--history] [--client-limit N] [--timeout MS] [--json]",
+    usage: "create PATTERN [--name NAME] [--history] [--timeout MS] [--json]",
     about: "Creates a channel and prints ID TOKEN, which the other commands accept. PATTERN is {{patterns: or}}. \
-            Durations accept units (10m, 2h). With --timeout -1 the channel never expires. With --history or any \
-            --history-* flag, a {{patterns with history: or}} channel stores recent messages for clients that join \
-            late or reconnect. With --name it prints NAME TOKEN, or only NAME if the channel already exists with these \
-            settings.",
+            With any --history flag, a {{patterns with history: or}} channel stores recent messages. With --name it \
+            prints NAME TOKEN, or only NAME if the channel exists with these settings.",
     flags: &[
         flag("--name", "NAME", "a name such as room:42, which works like the id"),
         flag("--client-limit", "N", "maximum connected clients; -1 is unlimited (default: -1)"),
-        flag("--timeout", "MS", "expire after this long without a message (default: 1d)"),
+        flag("--timeout", "MS", "expire when idle, such as 10m; -1 is never (default: 1d)"),
         flag("--history", "", "store up to 100 messages, for 5 minutes, at most 1M"),
         flag("--history-size", "N", "maximum number of stored messages"),
         flag("--history-ttl", "MS", "maximum age of stored messages"),
         flag("--history-bytes", "N", "maximum total size of stored messages, such as 64K"),
         flag("--presence", "", "track which users are connected; requires --name"),
-        flag("--slow", "POLICY", "what happens to slow readers: close or skip (default: close)"),
+        flag("--slow", "POLICY", "close (the default) or skip, for slow readers"),
         flag("--send-buffer", "N", "unsent bytes at which a reader is slow, such as 64K"),
         flag("--json", "", "print the full JSON response"),
     ],

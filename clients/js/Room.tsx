@@ -4,7 +4,7 @@ import { connect, type MessageOfSubscription } from 'wrs-client';
 // One connection for the whole page.
 const relay = connect('http://127.0.0.1:8080', {
   async token() {
-    const response = await fetch('/token');
+    const response = await fetch('token');
     if (!response.ok) throw new Error('Cannot get a token.');
     return response.text();
   },

@@ -18,7 +18,7 @@ channel.send({});
 channel.readyState = 1;
 if (channel.cursor !== null && channel.readyState < 2 && channel.bufferedAmount === 0) channel.close(1000, 'done');
 
-const relay: Connection = connect(['http://a', new URL('http://b')], { token: async () => (await fetch('/token')).text() });
+const relay: Connection = connect(['http://a', new URL('http://b')], { token: async () => (await fetch('token')).text() });
 connect('http://a', { token: 'T' }).onopen = () => console.log(relay.user?.length, relay.transport === 'sse', relay.readyState === 1);
 connect('http://a').addEventListener('error', ({ message, code }) => console.log(message.length, code + 1));
 relay.onclose = ({ code, reason }) => console.log(code + 1, reason.length);

@@ -6,15 +6,24 @@ use super::{Config, ExtraCommand, JwtSettings, KeySource, Listener, MIB, Namespa
 
 /// The default of `WRS_CLIENT_MEMORY` in bytes, unless the largest message needs more.
 const CLIENT_MEMORY_DEFAULT: usize = 256 * MIB;
-const SUBSCRIPTIONS_DEFAULT: usize = 256;
 /// `WRS_CLIENT_MEMORY` must be at least this many times `WRS_MAX_MESSAGE_SIZE`.
 pub(super) const MESSAGES_MIN: usize = 8;
+
+/// `WRS_MAX_SUBSCRIPTIONS`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SubscriptionsMax(pub(super) usize);
+
+impl Default for SubscriptionsMax {
+    fn default() -> Self {
+        SubscriptionsMax(256)
+    }
+}
 
 /// The settings of a node that are not fields of [`Config`]. The default leaves each of them unset.
 #[derive(Clone, Default, Debug)]
 pub struct Options {
     pub(crate) client_memory: Option<usize>,
-    pub(crate) subscriptions_max: Option<usize>,
+    pub(crate) subscriptions_max: SubscriptionsMax,
     pub(crate) listeners: Vec<Listener>,
     pub(crate) command: Option<(ExtraCommand, Vec<String>)>,
     pub(crate) jwt: JwtSettings,
@@ -29,7 +38,7 @@ impl Options {
 
     /// Returns `WRS_MAX_SUBSCRIPTIONS`.
     pub(crate) fn subscriptions_max(&self) -> usize {
-        self.subscriptions_max.unwrap_or(SUBSCRIPTIONS_DEFAULT)
+        self.subscriptions_max.0
     }
 
     /// Returns the listeners of `WRS_LISTEN`, in the order in which they were written.

@@ -327,7 +327,7 @@ const LIMITS: &[Variable] = &[
         |d, t| put(&mut d.unsent, v::size(t, 1, 1024 * GIB).map(Some)),
     ),
     value("WRS_MAX_SUBSCRIPTIONS", "N", "256", "Maximum number of channels of one connection on /connect.", |d, t| {
-        put(&mut d.options.subscriptions_max, v::length(t, 1, 4_096).map(Some))
+        put(&mut d.options.subscriptions_max.0, v::length(t, 1, 4_096))
     }),
     value(
         "WRS_CLIENT_MEMORY",
