@@ -53,7 +53,7 @@ impl Resources {
             Some((name, rest)) if position(name.as_bytes(), b':').is_some() => {
                 self.call_by_name(catalogue, method, target, name, rest)
             }
-            Some((name, "")) if method == Method::PUT => match self.call(method, target) {
+            Some((name, "")) if method == Method::PUT && name != "create" => match self.call(method, target) {
                 Err(problem) if problem.status == StatusCode::NOT_FOUND => {
                     self.call_by_name(catalogue, method, target, name, "")
                 }
