@@ -55,8 +55,12 @@ impl PresenceChannel {
         self.own.is_empty() && self.watchers.is_empty()
     }
 
+    pub(super) fn connection_count(&self) -> usize {
+        self.users.connection_count()
+    }
+
     pub(super) fn is_full(&self) -> bool {
-        self.users.connection_count() >= MEMBERS_MAX
+        self.connection_count() >= MEMBERS_MAX
     }
 
     // The presence sync. It is pulled page by page, so that the shard serves its sockets in between.

@@ -44,6 +44,8 @@ enum Task {
     Apply(ChannelId),
     /// Remove the members on nodes that have left.
     EndNodes(ChannelId),
+    /// Free the list of a channel that has no subscribers here any more.
+    Free(Box<PresenceChannel>),
 }
 
 impl Queued for Task {
@@ -51,6 +53,7 @@ impl Queued for Task {
         match self {
             Task::Apply(_) => 0,
             Task::EndNodes(_) => 1,
+            Task::Free(_) => 2,
         }
     }
 }
@@ -160,8 +163,17 @@ impl Presence {
     fn remove_subscription(&mut self, bus: &mut Bus, sender: &Sender) {
         let Some(channel) = self.channels.get_mut(&sender.channel) else { return };
         let was_member = channel.unsubscribe(Key::of(sender.client));
-        if channel.is_unused() {
-            self.channels.remove(&sender.channel);
+        if channel.is_unused()
+            && let Some(channel) = self.channels.remove(&sender.channel)
+        {
+            // After a mass disconnect, thousands of lists become unused at once.
+            let task = Task::Free(Box::new(channel));
+            if self.scheduler.may_run(bus.now, &task) {
+                self.run(bus, task)
+            } else {
+                self.scheduler.push(task)
+            }
+            self.set_timer(bus);
         }
         if was_member {
             if !mutant!(LeavesInSilence) {
@@ -282,9 +294,12 @@ impl Presence {
     }
 
     fn run(&mut self, bus: &mut Bus, task: Task) {
-        let (Task::Apply(id) | Task::EndNodes(id)) = task;
+        let id = match task {
+            Task::Apply(id) | Task::EndNodes(id) => id,
+            Task::Free(channel) => return self.scheduler.spend(bus.now, channel.connection_count() + TASK_WORK_MIN),
+        };
         let work = match (self.channels.get_mut(&id), task) {
-            (None, _) => 0,
+            (None, _) | (_, Task::Free(_)) => 0,
             (Some(channel), Task::Apply(_)) => {
                 let (work, has_more) = channel.apply(bus);
                 if has_more {

@@ -61,7 +61,7 @@ const PAUSE_INTERVAL: Duration = Duration::from_millis(10);
 const DELIVERY_COST: usize = 64;
 /// The same for starting a subscription, with its first page and its presence list, and for ending one.
 const SUBSCRIBE_COST: usize = 32 << 10;
-const UNSUBSCRIBE_COST: usize = 8 << 10;
+const UNSUBSCRIBE_COST: usize = 16 << 10;
 
 /// How events refer to a channel.
 fn label(channel: &ChannelRef, config: &Config) -> String {
