@@ -121,7 +121,7 @@ fn a_client_limit() {
     app.manage("PUT", "/channels/room:small", r#"{"clientLimit":1}"#);
     let bob = app.jwt("bob", &json!({}));
     connected(&mut app, "/channels/room:small/connect", &bob);
-    // An EventSource is told to retry with status 200, so its user sees no error at all.
+    // An EventSource gets status 200 and a retry delay, so its user sees no error at all.
     app.send("GET", "/channels/room:small/events", &ada(&app), "", "");
     assert_explained(&mut app, "refusal reason=\"client-limit\" status=429", "room:small");
 }

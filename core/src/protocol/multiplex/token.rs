@@ -18,7 +18,7 @@ use crate::protocol::request::wall_clock;
 use crate::rest::Problem;
 use crate::wire::frame::CloseCode;
 
-/// How long before its token expires a client is told, unless the token has less than twice this time left.
+/// How long before expiry `expiring` is sent, unless the token has less than twice this time left.
 const EXPIRING_BEFORE: Duration = Duration::from_secs(60);
 
 impl Session<'_, '_> {
