@@ -1,0 +1,10 @@
+//! The replicated store behind durable histories and work queues.
+//!
+//! This crate is internal to wrs, and has no stable API.
+//!
+//! All durable channels live in one Raft group, the *partition*. Each node runs its part of it on one thread, and exchanges
+//! `protocol` messages with its shards.
+#![forbid(unsafe_code)]
+
+#[doc(hidden)]
+pub mod protocol;

@@ -1,0 +1,97 @@
+//! The messages between shards and the partition.
+//!
+//! They are encoded with postcard, on a node and between nodes. Postcard identifies variants and fields by their position, and
+//! [`Operation`] is also stored in the log, so new variants go at the end and existing ones never change.
+
+mod blob;
+mod node;
+mod request;
+mod response;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+pub use blob::Blob;
+pub use node::{Founding, Health, Input, Member, Output, Replica, Status, View};
+pub use request::{Append, Message, Operation, Request, Start, Wanted, Write};
+pub use response::{
+    Batch, DeadLetter, DeadReason, Description, Page, QueueCounts, Refusal, Response, Resume, Task, Written,
+};
+
+/// A shard in one node session.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
+pub struct ShardAddr {
+    pub session: u64,
+    pub shard: u16,
+}
+
+/// A client of a shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Publisher {
+    pub shard: ShardAddr,
+    pub serial: u64,
+}
+
+/// Identifies a channel's data. It is drawn at random when the channel is created, because channel ids are reused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct ChannelKey(pub u64);
+
+/// The exclusive upper bound of [`Cursor::log`]: eight base-62 digits.
+pub const LOG_IDS: u64 = 62u64.pow(8);
+
+/// The position after a message, and the id of a task. Offsets start at 1.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Cursor {
+    /// Differs between channels, and changes when the partition is recovered.
+    pub log: u64,
+    pub offset: u64,
+}
+
+/// One attempt at a task.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Lease {
+    pub task: Cursor,
+    /// Counts the task's leases. Unlike its attempts, it is never reset.
+    pub serial: u64,
+}
+
+/// The settings of a channel. They never change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Settings {
+    /// The most messages or tasks.
+    pub size: u64,
+    /// The most bytes, as the sum of [`Message::size`].
+    pub bytes: u64,
+    pub kind: Kind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Kind {
+    History { ttl_ms: u64 },
+    Queue { lease_ms: u64, attempts: Option<u32>, backoff_ms: u64 },
+}
+
+/// A leader in one term and one node session. Requests and responses are void under any other, so a shard repeats its pending
+/// requests whenever this changes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Leadership {
+    /// See [`Founding::generation`].
+    pub generation: u64,
+    pub term: u64,
+    pub session: u64,
+}
+
+pub fn encode(message: &impl Serialize) -> Bytes {
+    let encoded = postcard::to_extend(message, Vec::with_capacity(512));
+    debug_assert!(encoded.is_ok(), "{encoded:?}");
+    encoded.unwrap_or_default().into()
+}
+
+/// Returns `None` if the bytes are invalid or from a later version.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    match postcard::take_from_bytes(bytes) {
+        Ok((message, [])) => Some(message),
+        _ => None,
+    }
+}

@@ -1,0 +1,119 @@
+//! What a node's shards exchange with its own part of the partition. Shard 0 carries messages to and from other nodes.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Blob, Leadership, QueueCounts, Request, Response, ShardAddr};
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Input {
+    /// The first input, and repeated whenever it changes.
+    View(View),
+    /// It is dropped unless this node has that leadership.
+    Request { from: ShardAddr, leadership: Leadership, request: Request },
+    /// Another node's [`Output::Peer`]. These arrive in order, and are lost when either session ends.
+    Peer { session: u64, message: Blob },
+    /// The operator wants to continue from what this node can read. [`Output::Recovered`] follows.
+    Recover { ticket: u64 },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Output {
+    Response {
+        to: ShardAddr,
+        leadership: Leadership,
+        response: Response,
+    },
+    /// For the partition on the node with this session.
+    Peer {
+        session: u64,
+        message: Blob,
+    },
+    /// Files for this group exist. Shard 0 proposes it to the control log until [`View::founding`] has this or a later generation.
+    Founded(Founding),
+    /// Sent when the leadership or the health changes, and at most once a second for other changes.
+    Status(Status),
+    /// Why the recovery failed, if it did.
+    Recovered {
+        ticket: u64,
+        result: Result<(), String>,
+    },
+    /// For the operator's log.
+    Log {
+        is_warning: bool,
+        message: String,
+    },
+    /// A sync has failed. The process must end.
+    Fatal(String),
+}
+
+/// The start of a Raft group, as recorded in the control log. The first of each generation wins.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Founding {
+    /// From 1. Each recovery adds one.
+    pub generation: u64,
+    /// Random.
+    pub group: u64,
+    pub node: u64,
+    /// That of the founder's files.
+    pub incarnation: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Member {
+    pub node: u64,
+    /// `None` while it is not live.
+    pub session: Option<u64>,
+    /// Whether it is shutting down.
+    pub is_stopping: bool,
+}
+
+/// What the control plane knows.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct View {
+    pub node: u64,
+    pub session: u64,
+    /// Whether this node has a lease and is not shutting down. Otherwise a leader hands over, if it can.
+    pub is_serving: bool,
+    pub members: Vec<Member>,
+    pub founding: Option<Founding>,
+    /// `WRS_MAX_STORAGE` in bytes.
+    pub bytes_max: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub enum Health {
+    /// The node has no replica.
+    #[default]
+    Absent,
+    /// Its files are being checked, or are being copied from the leader.
+    Opening,
+    Ready,
+    OutOfSpace,
+    Damaged,
+}
+
+/// A member of the Raft group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Replica {
+    pub node: u64,
+    pub is_voter: bool,
+    /// How many log entries it lacks. Only the leader knows.
+    pub lag: u64,
+}
+
+/// The state of one node's part of the partition.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Status {
+    pub health: Health,
+    /// Present while this node is the leader and accepts requests. Once it has ended, the same value never returns.
+    pub leadership: Option<Leadership>,
+    pub replicas: Vec<Replica>,
+    /// The stored keys and values, which `WRS_MAX_STORAGE` limits.
+    pub bytes: u64,
+    /// The tasks of all queues.
+    pub tasks: QueueCounts,
+    /// Since the process started.
+    pub syncs: u64,
+    /// How many channels have data.
+    pub channels: u64,
+}

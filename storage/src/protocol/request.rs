@@ -1,0 +1,122 @@
+//! What a shard asks of the leader.
+//!
+//! The requests of one shard arrive in order, and so do the responses to it. A `ticket` is unique on its shard.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Blob, ChannelKey, Cursor, Lease, Settings};
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// `Response::Written` follows after the commit.
+    Write(Write),
+    /// `Response::Page` follows.
+    Read { ticket: u64, channel: ChannelKey, wanted: Wanted },
+    /// Stops `Response::Live`, unless a read with a later ticket has started it again.
+    Unfollow { ticket: u64, channel: ChannelKey },
+    /// Leases up to `limit` tasks. Exactly one `Response::Tasks` follows. It is empty only if the request does not wait or was
+    /// cancelled. The waiting requests of a channel are served in order.
+    Take { ticket: u64, channel: ChannelKey, limit: u32, lease_ms: Option<u64>, waits: bool },
+    /// Makes a [`Request::Take`] stop waiting.
+    CancelTake { ticket: u64, channel: ChannelKey },
+    /// `Response::DeadLetters` follows, in the order of their cursors.
+    ListDead { ticket: u64, channel: ChannelKey, after: Option<Cursor>, limit: u32 },
+    /// `Response::Described` follows.
+    Describe { ticket: u64, channel: ChannelKey },
+    /// `Response::Offsets` follows.
+    ListOffsets { ticket: u64, channel: ChannelKey },
+    /// The shard has processed responses with this sum of `Response::cost`. It is sent once the sum reaches
+    /// `Response::CREDIT_STEP`.
+    Credit { bytes: u64 },
+}
+
+/// A change. It takes effect once, however often it is sent, and every repetition gets the first result.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Write {
+    /// A shard numbers its writes from 1 without gaps, across all channels. It repeats the unconfirmed ones in order.
+    pub number: u64,
+    /// The shard has the results of all writes up to this number.
+    pub confirmed: u64,
+    pub channel: ChannelKey,
+    pub operation: Operation,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Operation {
+    Append(Append),
+    Ack(Lease),
+    Nack {
+        lease: Lease,
+        delay_ms: Option<u64>,
+        is_dead: bool,
+    },
+    Extend {
+        lease: Lease,
+        lease_ms: Option<u64>,
+    },
+    /// The worker has disconnected. Those of the leases that are still valid fail.
+    Release(Vec<Lease>),
+    /// Makes a dead letter ready again. `None` stands for all.
+    Retry(Option<Cursor>),
+    /// Deletes a dead letter. `None` stands for all.
+    Discard(Option<Cursor>),
+    /// Stores a webhook's position, or removes it.
+    SetOffset {
+        consumer: u64,
+        offset: Option<Blob>,
+    },
+    /// Deletes the channel's data. Later writes to it are refused.
+    Delete,
+}
+
+/// Adds messages or tasks: all of them, or none.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Append {
+    /// The first write creates the channel with these.
+    pub settings: Settings,
+    /// The publisher's serial number on the sending shard.
+    pub publisher: u64,
+    /// The digest of the idempotency key.
+    pub key: Option<u128>,
+    /// Milliseconds since 1970. It is only shown to clients.
+    pub time: u64,
+    /// How long tasks wait before they are ready.
+    pub delay_ms: u64,
+    /// Whether the last message is the end of the stream. It has an offset, and retention never removes it. On a stream that has
+    /// ended, an end without other messages gets the first one's result.
+    pub closes: bool,
+    pub messages: Vec<Message>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Message {
+    /// What it counts towards [`Settings::bytes`].
+    pub size: u32,
+    pub frame: Blob,
+}
+
+/// Where a read starts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Start {
+    After(Cursor),
+    /// After a cursor that matches no log.
+    Invalid,
+    Now,
+    Oldest,
+    /// With this many of the newest messages.
+    Last(u64),
+    /// With the messages that are at most this many milliseconds old.
+    Age(u64),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Wanted {
+    pub start: Start,
+    /// Only messages before this one.
+    pub before: Option<Cursor>,
+    pub limit: u64,
+    /// Whether to return the newest of them rather than the oldest, if there are more.
+    pub newest: bool,
+    /// Whether the shard gets `Response::Live` from then on, if the page reaches the end.
+    pub follow: bool,
+}

@@ -1,0 +1,172 @@
+//! What the leader sends to a shard. Nothing is sent before it is committed.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Blob, ChannelKey, Cursor, Lease, Publisher};
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Response {
+    Written {
+        number: u64,
+        result: Result<Written, Refusal>,
+    },
+    Page {
+        ticket: u64,
+        page: Page,
+    },
+    /// New messages of a channel that the shard follows. They precede the `Written` of their append.
+    Live {
+        channel: ChannelKey,
+        before: Cursor,
+        batch: Batch,
+    },
+    /// The shard is too slow and no longer follows the channel. It reads again from its cursor.
+    Behind {
+        channel: ChannelKey,
+    },
+    Tasks {
+        ticket: u64,
+        tasks: Vec<Task>,
+    },
+    DeadLetters {
+        ticket: u64,
+        letters: Vec<DeadLetter>,
+        more: bool,
+    },
+    Described {
+        ticket: u64,
+        description: Description,
+    },
+    /// The position of each webhook.
+    Offsets {
+        ticket: u64,
+        offsets: Vec<(u64, Blob)>,
+    },
+}
+
+impl Response {
+    /// See `Request::Credit`.
+    pub const CREDIT_STEP: u64 = 256 << 10;
+
+    /// What this counts towards the flow control window from the leader to a shard.
+    pub fn cost(&self) -> u64 {
+        const OVERHEAD: usize = 128;
+        let frames: usize = match self {
+            Response::Page { page, .. } => page.batches.iter().map(|batch| batch.frames.0.len()).sum(),
+            Response::Live { batch, .. } => batch.frames.0.len(),
+            Response::Tasks { tasks, .. } => tasks.iter().map(|task| task.frame.0.len()).sum(),
+            Response::DeadLetters { letters, .. } => letters.iter().map(|letter| letter.frame.0.len()).sum(),
+            Response::Written { .. }
+            | Response::Behind { .. }
+            | Response::Described { .. }
+            | Response::Offsets { .. } => 0,
+        };
+        (OVERHEAD + frames) as u64
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Written {
+    /// The cursor after the last message.
+    Appended(Cursor),
+    /// How many dead letters were retried or discarded.
+    Count(u64),
+    Done,
+}
+
+/// Why a write changed nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Refusal {
+    Closed,
+    QueueFull,
+    StorageFull,
+    /// A task is larger than its queue's `bytes`.
+    TooLarge,
+    LeaseLost,
+    /// The lease or cursor belongs to another channel, or was never issued.
+    Foreign,
+    /// The task is not a dead letter.
+    NotDead,
+    Deleted,
+}
+
+/// Consecutive messages that were published together.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Batch {
+    pub publisher: Publisher,
+    /// Milliseconds since 1970.
+    pub time: u64,
+    /// Their frames, concatenated.
+    pub frames: Blob,
+}
+
+/// How a page continues from the reader's cursor.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Resume {
+    /// The reader has no cursor.
+    New,
+    Exact,
+    /// This many messages are no longer stored. `None` if the cursor is from another log.
+    Gap(Option<u64>),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Page {
+    pub resume: Resume,
+    /// The cursor before the first message.
+    pub before: Cursor,
+    /// The cursor after the newest message of the history.
+    pub end: Cursor,
+    /// The offset of the oldest stored message, or the next offset if there is none.
+    pub first: u64,
+    /// Whether the message before `end` is the end of the stream.
+    pub is_closed: bool,
+    /// Whether there is more than fits.
+    pub more: bool,
+    /// Whether [`Response::Live`] follows.
+    pub follows: bool,
+    pub batches: Vec<Batch>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Task {
+    pub lease: Lease,
+    /// From 1.
+    pub attempt: u32,
+    /// Milliseconds since 1970.
+    pub time: u64,
+    pub frame: Blob,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum DeadReason {
+    Nack,
+    Expired,
+    Disconnected,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DeadLetter {
+    pub cursor: Cursor,
+    pub attempts: u32,
+    pub reason: DeadReason,
+    /// Milliseconds since 1970.
+    pub time: u64,
+    pub frame: Blob,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct QueueCounts {
+    pub ready: u64,
+    pub delayed: u64,
+    pub leased: u64,
+    pub dead: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Description {
+    /// The cursor after the newest message or task.
+    pub end: Cursor,
+    pub is_closed: bool,
+    pub counts: QueueCounts,
+}
