@@ -8,7 +8,7 @@ use crate::base::text::{self, shorten};
 use crate::config::{Config, Options};
 use crate::model::name::{NAME_BYTES_MAX, is_segment};
 use crate::model::pattern::Pattern;
-use crate::model::settings::{HISTORY_FIELDS, PartialSettings};
+use crate::model::settings::{HISTORY_FIELDS, PartialSettings, QUEUE_FIELDS};
 
 /// The size limit of `WRS_NAMESPACES`.
 pub const NAMESPACES_BYTES_MAX: usize = 1 << 20;
@@ -25,8 +25,8 @@ pub(crate) struct Namespace {
 
 impl Namespace {
     fn parse(name: &str, node: &Node, config: &Config) -> Result<Self, String> {
-        let [a, b, c, d, e, f, g] = PartialSettings::FIELDS;
-        let fields = node.fields([a, b, c, d, e, f, g, "maxChannels", "allow"])?;
+        let [a, b, c, d, e, f, g, h, i, j] = PartialSettings::FIELDS;
+        let fields = node.fields([a, b, c, d, e, f, g, h, i, j, "maxChannels", "allow"])?;
         let [settings @ .., max_channels, allow] = fields.map(|field| field.and_then(Node::non_null));
         // A request may have unknown fields in `history`, but a misspelled limit in a file must not go unnoticed.
         if let [_, _, _, Some(history), ..] = &settings
@@ -34,11 +34,17 @@ impl Namespace {
         {
             history.fields(HISTORY_FIELDS)?;
         }
+        if let [.., Some(queue)] = &settings
+            && queue.is_object()
+        {
+            queue.fields(QUEUE_FIELDS)?;
+        }
         let texts = settings.map(|field| field.map(|field| field.text()));
         let settings = PartialSettings::parse(texts, config.send_buffer_bytes_max).map_err(|why| node.error(why))?;
         // Without a pattern, the other settings can only be checked against the pattern of each channel.
         let pattern = settings.pattern.or(Some(Pattern::PubSub));
-        PartialSettings { pattern, ..settings }.complete(None).map_err(|why| node.error(why))?;
+        let is_work_queue = settings.is_work_queue || (settings.pattern.is_none() && settings.queue.is_some());
+        PartialSettings { pattern, is_work_queue, ..settings }.complete(None).map_err(|why| node.error(why))?;
         let count = |node: Node| node.read("a whole number of at least 1", |it| text::whole(it).filter(|n| *n > 0));
         Ok(Namespace {
             settings,

@@ -163,6 +163,9 @@ impl Creations {
         let Some((settings, namespace_max)) = settings_on_use(namespaces, &name) else {
             return self.finish(&name, Err(CreateError::NoChannel));
         };
+        if settings.extras.storage.is_some() && bus.config.data_dir.is_none() {
+            return self.finish(&name, Err(CreateError::NeedsDataDir));
+        }
         let Some(pending) = self.pending.get_mut(&name) else { return };
         let Some(&(_, from)) = pending.waiters.first() else { return debug_assert!(false, "nobody waits for {name}") };
         (pending.stage, pending.attempts) = (Stage::Proposed, pending.attempts + 1);
@@ -171,7 +174,10 @@ impl Creations {
             id: ChannelId::from_bits(bus.env.random.bits128(), bus.config.id_length),
             // No token has this hash.
             channel: settings.channel(TokenHash::from_bytes([0; 32])),
-            attributes: Attributes { name: Some(name.clone()), extras: settings.extras },
+            attributes: Attributes {
+                name: Some(name.clone()),
+                extras: settings.extras.with_storage_key(&mut bus.env.random),
+            },
             namespace_max,
         };
         control.propose_app(bus, Proposer::FirstUse(name, from), command, Some(from));

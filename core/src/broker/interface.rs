@@ -179,6 +179,8 @@ pub(crate) enum CreateError {
     NoFreeId,
     /// A member runs an older version.
     TooNew,
+    /// The channel is durable, and a member has no data directory.
+    NeedsDataDir,
     /// The cluster has not confirmed it in time. It may still be created.
     Unavailable,
 }

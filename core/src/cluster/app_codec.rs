@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::codec::{APPS_SINCE, put_channel, read_channel};
+use super::codec::{APPS_SINCE, STORAGE_SINCE, put_channel, read_channel};
 use super::fields::{Reader, put_blob, put_option};
 use crate::base::id::Life;
 use crate::model::aliases::Attributes;
 use crate::model::catalogue::AppCommand;
-use crate::model::extras::{ChannelExtras, Slow};
+use crate::model::extras::{ChannelExtras, QueueSettings, Slow, Storage};
 use crate::model::name::ChannelName;
 use crate::model::revocations::{Revocation, is_user};
 
@@ -17,13 +17,23 @@ use crate::model::revocations::{Revocation, is_user};
 const CREATE: u8 = 19;
 const REVOKE_USER: u8 = 20;
 const LIFT_REVOCATION: u8 = 21;
+/// Like [`CREATE`], followed by the storage settings.
+const CREATE_WITH_STORAGE: u8 = 22;
 
 /// The node session that proposed an entry, and the number that it gave the proposal.
 pub(super) type Origin = (Life, u64);
 
+/// The version of the protocol that a node must speak to read a command. It is the first byte of the entry.
+pub(super) fn since(command: &AppCommand) -> u8 {
+    match command {
+        AppCommand::Create { attributes, .. } if attributes.extras.has_storage_settings() => STORAGE_SINCE,
+        AppCommand::Create { .. } | AppCommand::RevokeUser { .. } | AppCommand::LiftRevocation { .. } => APPS_SINCE,
+    }
+}
+
 pub(super) fn encode_entry((life, seq): Origin, command: &AppCommand) -> Bytes {
     let mut out = BytesMut::with_capacity(192);
-    out.put_u8(APPS_SINCE);
+    out.put_u8(since(command));
     out.put_u64_le(life.0);
     out.put_u64_le(seq);
     put_command(&mut out, command);
@@ -32,10 +42,10 @@ pub(super) fn encode_entry((life, seq): Origin, command: &AppCommand) -> Bytes {
 
 /// Returns `None` for any other entry.
 pub(super) fn decode_entry(entry: &Bytes) -> Option<(Origin, AppCommand)> {
-    entry.first().filter(|version| **version == APPS_SINCE)?;
+    let version = *entry.first().filter(|version| **version >= APPS_SINCE)?;
     let mut reader = Reader::new(entry.slice(1..));
     let origin = (reader.life()?, reader.u64().filter(|seq| *seq != 0)?);
-    let command = read_command(&mut reader)?;
+    let command = read_command(&mut reader).filter(|command| since(command) == version)?;
     reader.end((origin, command))
 }
 
@@ -49,10 +59,14 @@ pub(crate) fn decode_command(bytes: Bytes) -> Option<AppCommand> {
 pub(crate) fn put_command(out: &mut BytesMut, command: &AppCommand) {
     match command {
         AppCommand::Create { id, channel, attributes, namespace_max } => {
-            out.put_slice(&[CREATE, channel.since()]);
+            let has_storage = attributes.extras.has_storage_settings();
+            out.put_slice(&[if has_storage { CREATE_WITH_STORAGE } else { CREATE }, channel.since()]);
             put_channel(out, *id, channel);
             put_attributes(out, attributes);
             out.put_u64_le(*namespace_max);
+            if has_storage {
+                put_storage_settings(out, &attributes.extras);
+            }
         }
         AppCommand::RevokeUser { user, revocation, at } => {
             out.put_u8(REVOKE_USER);
@@ -68,10 +82,14 @@ pub(crate) fn put_command(out: &mut BytesMut, command: &AppCommand) {
 
 fn read_command(reader: &mut Reader) -> Option<AppCommand> {
     Some(match reader.u8()? {
-        CREATE => {
+        kind @ (CREATE | CREATE_WITH_STORAGE) => {
             let since = reader.u8()?;
             let (id, channel) = read_channel(reader, since).filter(|(_, channel)| channel.since() == since)?;
-            AppCommand::Create { id, channel, attributes: read_attributes(reader)?, namespace_max: reader.u64()? }
+            let (mut attributes, namespace_max) = (read_attributes(reader)?, reader.u64()?);
+            if kind == CREATE_WITH_STORAGE {
+                read_storage_settings(reader, &mut attributes.extras)?;
+            }
+            AppCommand::Create { id, channel, attributes, namespace_max }
         }
         REVOKE_USER => {
             let (user, revocation) = read_revocation(reader)?;
@@ -95,7 +113,37 @@ pub(super) fn read_attributes(reader: &mut Reader) -> Option<Attributes> {
     };
     let (presence, slow) = (reader.flag()?, if reader.flag()? { Slow::Skip } else { Slow::Close });
     let send_buffer = reader.option()?.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-    Some(Attributes { name, extras: ChannelExtras { presence, slow, send_buffer } })
+    Some(Attributes { name, extras: ChannelExtras { presence, slow, send_buffer, ..ChannelExtras::default() } })
+}
+
+/// Writes the settings that [`put_attributes`] omits.
+pub(super) fn put_storage_settings(out: &mut BytesMut, extras: &ChannelExtras) {
+    out.put_slice(&[u8::from(extras.closable), u8::from(extras.storage.is_some())]);
+    let Some(Storage { key, partition, queue }) = extras.storage else { return };
+    debug_assert_ne!(key, 0, "the storage key has not been drawn");
+    out.put_u64_le(key);
+    out.put_u16_le(partition);
+    out.put_u8(u8::from(queue.is_some()));
+    if let Some(QueueSettings { lease_ms, attempts, backoff_ms }) = queue {
+        out.put_u64_le(lease_ms);
+        out.put_u32_le(attempts.unwrap_or(0));
+        out.put_u64_le(backoff_ms);
+    }
+}
+
+pub(super) fn read_storage_settings(reader: &mut Reader, extras: &mut ChannelExtras) -> Option<()> {
+    extras.closable = reader.flag()?;
+    if reader.flag()? {
+        let (key, partition) = (reader.u64().filter(|key| *key != 0)?, u16::from_le_bytes(reader.array()?));
+        let queue = if reader.flag()? { Some(read_queue(reader)?) } else { None };
+        extras.storage = Some(Storage { key, partition, queue });
+    }
+    extras.has_storage_settings().then_some(())
+}
+
+fn read_queue(reader: &mut Reader) -> Option<QueueSettings> {
+    let (lease_ms, attempts) = (reader.u64()?, u32::from_le_bytes(reader.array()?));
+    Some(QueueSettings { lease_ms, attempts: (attempts > 0).then_some(attempts), backoff_ms: reader.u64()? })
 }
 
 pub(super) fn put_revocation(out: &mut BytesMut, user: &str, Revocation { not_before, expires }: Revocation) {
@@ -120,9 +168,17 @@ mod tests {
 
     #[test]
     fn a_damaged_entry_is_refused_or_is_the_only_encoding_of_another() {
-        let extras = ChannelExtras { presence: true, slow: Slow::Skip, send_buffer: Some(8_192) };
+        let extras = ChannelExtras { presence: true, slow: Slow::Skip, send_buffer: Some(8_192), ..Default::default() };
         let attributes = Attributes { name: ChannelName::parse("room:42").ok(), extras };
+        let queue = Some(QueueSettings { lease_ms: 30_000, attempts: Some(5), backoff_ms: 0 });
+        let create = |closable, storage| {
+            let attributes = Attributes { name: None, extras: ChannelExtras { closable, storage, ..extras } };
+            AppCommand::Create { id: ChannelId::from_bits(7, 16), channel: newest(), attributes, namespace_max: 9 }
+        };
         for command in [
+            create(true, None),
+            create(true, Some(Storage { key: 1, partition: 0, queue: None })),
+            create(false, Some(Storage { key: u64::MAX, partition: 2, queue })),
             AppCommand::Create { id: ChannelId::from_bits(7, 16), channel: newest(), attributes, namespace_max: 9 },
             AppCommand::RevokeUser { user: "ada".into(), revocation: Revocation { not_before: 5, expires: 8 }, at: 4 },
             AppCommand::LiftRevocation { user: "ada".into() },

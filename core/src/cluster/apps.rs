@@ -1,7 +1,6 @@
 //! Proposes and applies [`AppCommand`]s, and reports when every live node has applied a named channel's creation.
 
 use super::app_codec::{self, Origin};
-use super::codec::APPS_SINCE;
 use super::work::Work;
 use super::{Cluster, State};
 use crate::base::id::ShardId;
@@ -24,7 +23,7 @@ impl Cluster {
     pub(crate) fn propose_app(&mut self, now: Time, from: ShardId, ticket: Ticket, command: &AppCommand) {
         let asker = (from, ticket);
         let Some(seq) = self.number_proposal(now, asker) else { return };
-        match self.version() >= APPS_SINCE {
+        match self.version() >= app_codec::since(command) {
             true => self.changes.add(now, seq, asker, app_codec::encode_entry((self.me.life, seq), command)),
             false => self.changes.tell(asker, Outcome::TooNew),
         }
@@ -32,7 +31,10 @@ impl Cluster {
 
     /// Applies the log entry at `index`, unless it is a repetition or its proposer is no longer live.
     pub(super) fn apply_app_entry(&mut self, index: u64, (life, seq): Origin, command: AppCommand) {
-        if !self.reads_log(APPS_SINCE) || self.members.node_of(life).is_none() || !self.changes.is_new(life, seq) {
+        if !self.reads_log(app_codec::since(&command))
+            || self.members.node_of(life).is_none()
+            || !self.changes.is_new(life, seq)
+        {
             return;
         }
         if life == self.me.life {

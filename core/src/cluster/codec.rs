@@ -33,6 +33,8 @@ const REVOKE: u8 = 17;
 pub const PASSES_SINCE: u8 = 2;
 /// The version that introduced channel names, extra settings and revocations.
 pub(crate) const APPS_SINCE: u8 = 5;
+/// The version that introduced closable and durable channels.
+pub(crate) const STORAGE_SINCE: u8 = 6;
 
 /// Some member cannot read this change yet. It can be proposed once all members speak the newer version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -315,8 +315,8 @@ impl Cluster {
         }
         // Only changes that name this life and number as their proposer are taken.
         let since = |(seq, bytes): &(u64, Bytes)| {
-            if let Some((origin, _)) = app_codec::decode_entry(bytes) {
-                return (origin == (from, *seq)).then_some(codec::APPS_SINCE);
+            if let Some((origin, command)) = app_codec::decode_entry(bytes) {
+                return (origin == (from, *seq)).then(|| app_codec::since(&command));
             }
             let logged = codec::decode(bytes)?;
             (logged.from == Some((from, *seq)) && logged.is_of_a_shard()).then(|| logged.since())

@@ -8,8 +8,8 @@
 //! Layout: first a u8, the version of the protocol that a node must speak to read the log up to here. Then items, each
 //! with its kind in front: 1 a channel is (again) as follows; 2 a channel is gone; 3 as 1, but the channel needs a
 //! later version than 1, which stands before it; 4 a token that the channel has beside its own; 5 a hook of the channel
-//! before it; 6 the name and extra settings of the channel before it; 7 a revocation; 0 the rest: epoch, members, lives whose clients may still be
-//! connected, and the last change of each life.
+//! before it; 6 the name and extra settings of the channel before it; 7 a revocation; 8 the storage settings of the channel
+//! before it; 0 the rest: epoch, members, lives whose clients may still be connected, and the last change of each life.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +17,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use wrs_raft::{Input, SnapshotMeta};
 
 use super::HANDOVER_SINCE;
-use super::app_codec::{put_attributes, put_revocation, read_attributes, read_revocation};
-use super::codec::{APPS_SINCE, PASSES_SINCE, VERSION, put_channel, put_pass, read_channel, read_pass};
+use super::app_codec::{
+    put_attributes, put_revocation, put_storage_settings, read_attributes, read_revocation, read_storage_settings,
+};
+use super::codec::{APPS_SINCE, PASSES_SINCE, STORAGE_SINCE, VERSION, put_channel, put_pass, read_channel, read_pass};
 use super::fields::{Reader, put_count, put_member};
 use super::{Cluster, Deed, State, hooks};
 use crate::auth::tokens::Pass;
@@ -37,6 +39,7 @@ const PASS: u8 = 4;
 const HOOK: u8 = 5;
 const ATTRIBUTES: u8 = 6;
 const REVOCATION: u8 = 7;
+const STORAGE_SETTINGS: u8 = 8;
 /// Channels in one slice, and what belongs to them.
 const SLICE_CHANNELS: usize = 512;
 
@@ -145,6 +148,10 @@ fn put_attributes_item(out: &mut BytesMut, id: ChannelId, catalogue: &Catalogue)
     if let Some(attributes) = catalogue.attributes(id).filter(|_| !mutation!(SnapshotLacksNames)) {
         out.put_u8(ATTRIBUTES);
         put_attributes(out, attributes);
+        if attributes.extras.has_storage_settings() {
+            out.put_u8(STORAGE_SETTINGS);
+            put_storage_settings(out, &attributes.extras);
+        }
     }
 }
 
@@ -245,6 +252,9 @@ pub(super) fn read(bytes: &Bytes) -> Option<Whole> {
             }
             ATTRIBUTES if log_needs >= APPS_SINCE => _ = apps.attributes.insert(last?, read_attributes(&mut reader)?),
             REVOCATION if log_needs >= APPS_SINCE => apps.revocations.extend([read_revocation(&mut reader)?]),
+            STORAGE_SETTINGS if log_needs >= STORAGE_SINCE => {
+                read_storage_settings(&mut reader, &mut apps.attributes.get_mut(&last?)?.extras)?;
+            }
             REST => break,
             _ => return None,
         }

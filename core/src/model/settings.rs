@@ -2,13 +2,14 @@
 //!
 //! Errors are sentences for the client. They name the field, its value and the allowed values.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::catalogue::{Channel, Retention};
-use super::extras::{ChannelExtras, SEND_BUFFER_MIN, Slow};
+use super::extras::{ChannelExtras, QueueSettings, SEND_BUFFER_MIN, Slow, Storage, WORK_QUEUE};
 use super::pattern::Pattern;
 use crate::auth::admission::TokenHash;
-use crate::base::text::{self, shorten};
+use crate::base::text::{self, is_same_name, shorten};
 use crate::wire::members;
 
 /// The largest timeout, client limit or history limit. A JSON number represents it exactly.
@@ -19,17 +20,65 @@ pub(crate) const TIMEOUT_MS_DEFAULT: u64 = 86_400_000;
 const NAMESPACE_TIMEOUT_MS_DEFAULT: u64 = 600_000;
 /// The fields of `history`.
 pub(crate) const HISTORY_FIELDS: [&str; 3] = ["size", "ttl", "bytes"];
+/// The fields of `queue`.
+pub(crate) const QUEUE_FIELDS: [&str; 5] = ["lease", "attempts", "backoff", "size", "bytes"];
+/// The shortest and the longest lease of a task, in milliseconds.
+pub(crate) const LEASE_MS: RangeInclusive<u64> = 1_000..=12 * 3_600_000;
+/// The longest wait after a failed attempt, in milliseconds.
+pub(crate) const BACKOFF_MS_MAX: u64 = 15 * 60_000;
+/// The default limits of a durable history.
+const DURABLE_RETENTION: Retention = Retention { size: 1_000_000, ttl_ms: 7 * 86_400_000, bytes: 256 << 20 };
+
+/// The limits of a history, whose defaults depend on whether it is durable.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct PartialRetention {
+    size: Option<u64>,
+    ttl_ms: Option<u64>,
+    bytes: Option<u64>,
+}
+
+impl PartialRetention {
+    fn or(self, default: Retention) -> Retention {
+        Retention {
+            size: self.size.unwrap_or(default.size),
+            ttl_ms: self.ttl_ms.unwrap_or(default.ttl_ms),
+            bytes: self.bytes.unwrap_or(default.bytes),
+        }
+    }
+}
+
+/// The field `queue`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Queue {
+    settings: QueueSettings,
+    /// Tasks never expire, so the age limit is the largest possible.
+    limits: Retention,
+}
+
+impl Default for Queue {
+    fn default() -> Self {
+        Queue {
+            settings: QueueSettings { lease_ms: 30_000, attempts: Some(5), backoff_ms: 1_000 },
+            limits: Retention { ttl_ms: NUMBER_MAX, ..DURABLE_RETENTION },
+        }
+    }
+}
 
 /// Settings of which any may be omitted. An inner `None` stands for no limit, no timeout or no history.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct PartialSettings {
     pub(crate) pattern: Option<Pattern>,
+    /// Whether the pattern was given as `work-queue`. `pattern` is then pub-sub.
+    pub(crate) is_work_queue: bool,
     pub(crate) client_limit: Option<Option<u64>>,
     pub(crate) timeout_ms: Option<Option<u64>>,
-    pub(crate) history: Option<Option<Retention>>,
+    pub(crate) history: Option<Option<PartialRetention>>,
     pub(crate) presence: Option<bool>,
     pub(crate) slow: Option<Slow>,
     pub(crate) send_buffer: Option<usize>,
+    pub(crate) closable: Option<bool>,
+    pub(crate) durable: Option<bool>,
+    pub(crate) queue: Option<Queue>,
 }
 
 /// The complete and consistent settings of a channel.
@@ -44,28 +93,45 @@ pub(crate) struct ChannelSettings {
 
 impl PartialSettings {
     /// The field names, in the order that [`PartialSettings::parse`] expects.
-    pub(crate) const FIELDS: [&'static str; 7] =
-        ["pattern", "clientLimit", "timeout", "history", "presence", "slow", "sendBuffer"];
+    pub(crate) const FIELDS: [&'static str; 10] = [
+        "pattern",
+        "clientLimit",
+        "timeout",
+        "history",
+        "presence",
+        "slow",
+        "sendBuffer",
+        "closable",
+        "durable",
+        "queue",
+    ];
 
     /// Parses the text of each field, as [`members::read`] returns it. `send_buffer_max` is `WRS_SEND_BUFFER`.
-    pub(crate) fn parse(fields: [Option<String>; 7], send_buffer_max: usize) -> Result<Self, String> {
-        let [pattern, client_limit, timeout, history, presence, slow, send_buffer] =
+    pub(crate) fn parse(fields: [Option<String>; 10], send_buffer_max: usize) -> Result<Self, String> {
+        let [pattern, client_limit, timeout, history, presence, slow, send_buffer, closable, durable, queue] =
             fields.each_ref().map(|field| field.as_deref().map(text::value));
         let duration = "milliseconds or a duration such as \"10m\"";
+        let switch = |field, given: Option<&str>| {
+            given.map(|text| text::switch(text).ok_or_else(|| invalid(field, text, "true or false"))).transpose()
+        };
+        let is_work_queue = pattern.is_some_and(|text| is_same_name(WORK_QUEUE, text));
+        let stored_pattern = |text| if is_work_queue { Some(Pattern::PubSub) } else { Pattern::parse(text) };
         Ok(PartialSettings {
-            pattern: pattern.map(|text| Pattern::parse(text).ok_or_else(|| invalid_pattern(Some(text)))).transpose()?,
+            pattern: pattern.map(|text| stored_pattern(text).ok_or_else(|| invalid_pattern(Some(text)))).transpose()?,
+            is_work_queue,
             client_limit: client_limit
                 .map(|text| limit("clientLimit", text, text::whole, "a whole number"))
                 .transpose()?,
             timeout_ms: timeout.map(|text| limit("timeout", text, millis, duration)).transpose()?,
             history: history.map(retention).transpose()?,
-            presence: presence
-                .map(|text| text::switch(text).ok_or_else(|| invalid("presence", text, "true or false")))
-                .transpose()?,
+            presence: switch("presence", presence)?,
             slow: slow
                 .map(|text| Slow::parse(text).ok_or_else(|| invalid("slow", text, "\"close\" or \"skip\"")))
                 .transpose()?,
             send_buffer: send_buffer.map(|text| buffer_size(text, send_buffer_max)).transpose()?,
+            closable: switch("closable", closable)?,
+            durable: switch("durable", durable)?,
+            queue: queue.map(parse_queue).transpose()?,
         })
     }
 
@@ -73,31 +139,72 @@ impl PartialSettings {
     pub(crate) fn complete(self, namespace: Option<&PartialSettings>) -> Result<ChannelSettings, String> {
         let inherited = namespace.copied().unwrap_or_default();
         let pattern = self.pattern.or(inherited.pattern).ok_or_else(|| invalid_pattern(None))?;
-        let history = self.history.or(inherited.history).flatten();
+        let is_work_queue = if self.pattern.is_some() { self.is_work_queue } else { inherited.is_work_queue };
+        let queue = is_work_queue.then(|| self.queue.or(inherited.queue).unwrap_or_default());
+        let is_durable = self.durable.or(inherited.durable).unwrap_or(is_work_queue);
+        let storage = Storage { queue: queue.map(|queue| queue.settings), ..Storage::default() };
         let extras = ChannelExtras {
             presence: self.presence.or(inherited.presence).unwrap_or_default(),
             slow: self.slow.or(inherited.slow).unwrap_or_default(),
             send_buffer: self.send_buffer.or(inherited.send_buffer),
+            closable: self.closable.or(inherited.closable).unwrap_or_default(),
+            storage: (is_durable || is_work_queue).then_some(storage),
         };
-        let unsupported = |what: &str, value: &str, is_inherited: bool| {
-            let remedy =
-                if is_inherited { format!("override the namespace with {value}") } else { "remove the field".into() };
-            Err(format!("The pattern {} does not support {what}. Use pub-sub, or {remedy}.", pattern.as_str()))
+        let given_history = self.history.or(inherited.history);
+        let remedy = |value: &str, is_inherited: bool| match is_inherited {
+            true => format!("override the namespace with {value}"),
+            false => "remove the field".into(),
         };
-        if history.is_some() && !pattern.keeps_history() {
-            return unsupported("\"history\"", "\"history\":false", self.history.is_none());
+        let is_pub_sub = pattern == Pattern::PubSub && !is_work_queue;
+        let keeps_history = pattern.keeps_history() && !is_work_queue;
+        for (is_unsupported, what, value, is_inherited) in [
+            (
+                given_history.flatten().is_some() && !keeps_history,
+                "\"history\"",
+                "\"history\":false",
+                self.history.is_none(),
+            ),
+            (extras.slow == Slow::Skip && !is_pub_sub, "\"slow\":\"skip\"", "\"slow\":\"close\"", self.slow.is_none()),
+            (is_durable && !pattern.keeps_history(), "\"durable\"", "\"durable\":false", self.durable.is_none()),
+            (!is_durable && is_work_queue, "\"durable\":false", "\"durable\":true", self.durable.is_none()),
+            (extras.closable && !keeps_history, "\"closable\"", "\"closable\":false", self.closable.is_none()),
+            (extras.presence && is_work_queue, "\"presence\"", "\"presence\":false", self.presence.is_none()),
+        ] {
+            if is_unsupported {
+                let (name, remedy) = (extras.pattern_name(pattern), remedy(value, is_inherited));
+                return Err(format!("The pattern {name} does not support {what}. Use pub-sub, or {remedy}."));
+            }
         }
-        if extras.slow == Slow::Skip && pattern != Pattern::PubSub {
-            return unsupported("\"slow\":\"skip\"", "\"slow\":\"close\"", self.slow.is_none());
+        if self.queue.is_some() && !is_work_queue {
+            let name = pattern.as_str();
+            return Err(format!("The pattern {name} does not support \"queue\". Use work-queue, or remove the field."));
+        }
+        let history = match (queue, given_history) {
+            (Some(queue), _) => Some(queue.limits),
+            (None, Some(None)) if is_durable => {
+                let remedy = remedy("\"history\":true", self.history.is_none());
+                return Err(format!(
+                    "A durable channel cannot have \"history\":false. Set \"durable\":false, or {remedy}."
+                ));
+            }
+            (None, limits) if is_durable => Some(limits.flatten().unwrap_or_default().or(DURABLE_RETENTION)),
+            (None, limits) => limits.flatten().map(|limits| limits.or(Retention::default())),
+        };
+        if extras.closable && history.is_none() {
+            let remedy = remedy("\"closable\":false", self.closable.is_none());
+            return Err(format!(
+                "The field \"closable\" needs a history. Set \"history\" or \"durable\", or {remedy}."
+            ));
         }
         let default_timeout = match namespace {
-            Some(_) => NAMESPACE_TIMEOUT_MS_DEFAULT.max(history.map_or(0, |history| history.ttl_ms)),
-            None => TIMEOUT_MS_DEFAULT,
+            _ if is_durable => None,
+            Some(_) => Some(NAMESPACE_TIMEOUT_MS_DEFAULT.max(history.map_or(0, |history| history.ttl_ms))),
+            None => Some(TIMEOUT_MS_DEFAULT),
         };
         Ok(ChannelSettings {
             pattern,
             client_limit: self.client_limit.or(inherited.client_limit).flatten(),
-            timeout_ms: self.timeout_ms.or(inherited.timeout_ms).unwrap_or(Some(default_timeout)),
+            timeout_ms: self.timeout_ms.or(inherited.timeout_ms).unwrap_or(default_timeout),
             history,
             extras,
         })
@@ -118,14 +225,19 @@ impl ChannelSettings {
 
     /// The names of the fields in which two settings differ.
     pub(crate) fn differences(&self, other: &ChannelSettings) -> Vec<&'static str> {
+        let history = |settings: &Self| settings.history.filter(|_| settings.extras.queue().is_none());
+        let queue = |settings: &Self| settings.extras.queue().zip(settings.history);
         let differs = [
-            self.pattern != other.pattern,
+            self.extras.pattern_name(self.pattern) != other.extras.pattern_name(other.pattern),
             self.client_limit != other.client_limit,
             self.timeout_ms != other.timeout_ms,
-            self.history != other.history,
+            history(self) != history(other),
             self.extras.presence != other.extras.presence,
             self.extras.slow != other.extras.slow,
             self.extras.send_buffer != other.extras.send_buffer,
+            self.extras.closable != other.extras.closable,
+            self.extras.storage.is_some() != other.extras.storage.is_some(),
+            queue(self) != queue(other),
         ];
         PartialSettings::FIELDS
             .into_iter()
@@ -141,6 +253,7 @@ fn invalid(field: &str, given: &str, allowed: &str) -> String {
 
 fn invalid_pattern(given: Option<&str>) -> String {
     let names = Pattern::ALL.map(|pattern| format!("\"{}\"", pattern.as_str())).join(", ");
+    let names = format!("{names}, \"{WORK_QUEUE}\"");
     match given {
         Some(text) => invalid("pattern", text, &format!("one of {names}")),
         None => format!("The field \"pattern\" is missing; it must be one of {names}."),
@@ -148,29 +261,74 @@ fn invalid_pattern(given: Option<&str>) -> String {
 }
 
 /// Parses `history`: `true`, `false`, or an object with limits.
-fn retention(text: &str) -> Result<Option<Retention>, String> {
+fn retention(text: &str) -> Result<Option<PartialRetention>, String> {
     if !text.starts_with('{') {
         let allowed = "true, false, or an object such as {\"size\":100,\"ttl\":\"5m\",\"bytes\":\"1MiB\"}";
-        return Ok(text::switch(text).ok_or_else(|| invalid("history", text, allowed))?.then(Retention::default));
+        return Ok(text::switch(text)
+            .ok_or_else(|| invalid("history", text, allowed))?
+            .then(PartialRetention::default));
     }
-    let [size, ttl, bytes] =
-        members::read(text.as_bytes(), false, HISTORY_FIELDS).map_err(|fault| fault.to_string())?;
-    let limit = |field, text: Option<String>, parse: fn(&str) -> Option<u64>, default| {
-        let Some(text) = text else { return Ok(default) };
-        parse(&text).filter(|number| (1..=NUMBER_MAX).contains(number)).ok_or_else(|| {
-            format!(
-                "The field \"{field}\" of \"history\" is {:?}; it must be a whole number from 1 to {NUMBER_MAX}, \
-                 optionally with a unit (\"5m\", \"1MiB\").",
-                shorten(&text)
-            )
-        })
-    };
-    let default = Retention::default();
-    Ok(Some(Retention {
-        size: limit("size", size, text::whole, default.size)?,
-        ttl_ms: limit("ttl", ttl, millis, default.ttl_ms)?,
-        bytes: limit("bytes", bytes, text::size, default.bytes)?,
+    let [size, ttl, bytes] = HISTORY_FIELDS;
+    let [size, ttl, bytes, durable] =
+        members::read(text.as_bytes(), false, [size, ttl, bytes, "durable"]).map_err(|fault| fault.to_string())?;
+    if durable.is_some() {
+        return Err("The field \"durable\" must be next to \"history\", not inside it.".to_owned());
+    }
+    Ok(Some(PartialRetention {
+        size: storage_limit("history", "size", size, text::whole)?,
+        ttl_ms: storage_limit("history", "ttl", ttl, millis)?,
+        bytes: storage_limit("history", "bytes", bytes, text::size)?,
     }))
+}
+
+fn parse_queue(text: &str) -> Result<Queue, String> {
+    if !text.starts_with('{') {
+        return Err(invalid("queue", text, "an object such as {\"lease\":\"30s\",\"attempts\":5}"));
+    }
+    let [lease, attempts, backoff, size, bytes] =
+        members::read(text.as_bytes(), false, QUEUE_FIELDS).map_err(|fault| fault.to_string())?;
+    let duration = |field, given: Option<String>, range: RangeInclusive<u64>, allowed| {
+        nested("queue", field, given, allowed, |text| millis(text).filter(|ms| range.contains(ms)))
+    };
+    let parse_attempts = |text: &str| match text.strip_prefix('-') {
+        Some(negative) => (text::whole(negative) == Some(1)).then_some(None),
+        None => u32::try_from(text::whole(text)?).ok().filter(|count| *count > 0).map(Some),
+    };
+    let counts = format!("a whole number from 1 to {}, or -1 for no limit", u32::MAX);
+    let Queue { settings, limits } = Queue::default();
+    let settings = QueueSettings {
+        lease_ms: duration("lease", lease, LEASE_MS, "a duration from \"1s\" to \"12h\"")?.unwrap_or(settings.lease_ms),
+        attempts: nested("queue", "attempts", attempts, &counts, parse_attempts)?.unwrap_or(settings.attempts),
+        backoff_ms: duration("backoff", backoff, 0..=BACKOFF_MS_MAX, "a duration from 0 to \"15m\"")?
+            .unwrap_or(settings.backoff_ms),
+    };
+    let size = storage_limit("queue", "size", size, text::whole)?;
+    let bytes = storage_limit("queue", "bytes", bytes, text::size)?;
+    Ok(Queue { settings, limits: PartialRetention { size, ttl_ms: None, bytes }.or(limits) })
+}
+
+/// Parses a limit of `history` or `queue`.
+fn storage_limit(
+    object: &str,
+    field: &str,
+    given: Option<String>,
+    parse: fn(&str) -> Option<u64>,
+) -> Result<Option<u64>, String> {
+    let allowed = format!("a whole number from 1 to {NUMBER_MAX}, optionally with a unit (\"5m\", \"1MiB\")");
+    nested(object, field, given, &allowed, |text| parse(text).filter(|number| (1..=NUMBER_MAX).contains(number)))
+}
+
+/// Parses a field inside `object`, unless it is omitted.
+fn nested<T>(
+    object: &str,
+    field: &str,
+    given: Option<String>,
+    allowed: &str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, String> {
+    let error =
+        |text: &str| format!("The field \"{field}\" of \"{object}\" is {:?}; it must be {allowed}.", shorten(text));
+    given.map(|text| parse(&text).ok_or_else(|| error(&text))).transpose()
 }
 
 /// Parses -1 as `None`, or a number from 0 to [`NUMBER_MAX`].

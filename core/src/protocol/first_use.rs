@@ -31,9 +31,13 @@ impl From<CreateError> for Problem {
             ),
             CreateError::NoFreeId => unavailable("Almost all channel ids are in use. Increase WRS_ID_LENGTH."),
             CreateError::TooNew => unavailable(
-                "A node of the cluster runs an older version and does not support named channels. Retry after all nodes \
-                 have been upgraded.",
+                "A node of the cluster runs an older version and does not support this named channel. Retry after all \
+                 nodes have been upgraded.",
             ),
+            CreateError::NeedsDataDir => {
+                let detail = "Durable channels and work queues need a data directory. Set WRS_DATA_DIR on every node.";
+                Problem::new(::http::StatusCode::CONFLICT, detail).coded("needs-data-dir")
+            }
             CreateError::Unavailable => unavailable("The cluster did not confirm the channel's creation. Retry later."),
         }
     }

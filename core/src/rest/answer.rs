@@ -230,18 +230,18 @@ pub fn put_list_end(out: &mut BytesMut) {
 /// `{"id","port","pattern","timeout","countdown","clientLimit","clients"}`, in this order, and `"history","cursor"` where there is
 /// a history. By hand: a list of a million of them is made on the thread that relays messages.
 fn put_channel(out: &mut BytesMut, channel: &ChannelView, rendering: Rendering) {
-    put_channel_fields(out, channel, rendering);
+    put_channel_fields(out, channel, channel.pattern.as_str(), rendering);
     out.put_u8(b'}');
 }
 
-/// The same without the closing brace.
-pub(super) fn put_channel_fields(out: &mut BytesMut, channel: &ChannelView, rendering: Rendering) {
+/// The same without the closing brace, and with this name for the pattern.
+pub(super) fn put_channel_fields(out: &mut BytesMut, channel: &ChannelView, pattern: &str, rendering: Rendering) {
     out.put_slice(b"{\"id\":\"");
     put_id(out, channel.id, rendering.id_length);
     out.put_slice(b"\",\"port\":");
     put_decimal(out, u64::from(rendering.port));
     out.put_slice(b",\"pattern\":\"");
-    out.put_slice(channel.pattern.as_str().as_bytes());
+    out.put_slice(pattern.as_bytes());
     out.put_slice(b"\",\"timeout\":");
     put_bound(out, channel.timeout_ms);
     out.put_slice(b",\"countdown\":");
@@ -268,7 +268,7 @@ fn put_history(out: &mut BytesMut, Retention { size, ttl_ms, bytes }: Retention,
 }
 
 /// A number, or -1 for none.
-fn put_bound(out: &mut BytesMut, bound: Option<u64>) {
+pub(super) fn put_bound(out: &mut BytesMut, bound: Option<u64>) {
     match bound {
         Some(number) => put_decimal(out, number),
         None => out.put_slice(b"-1"),

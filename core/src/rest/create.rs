@@ -16,11 +16,24 @@ const MEMBERS: [&str; 5] = ["pattern", "clientLimit", "timeout", "history", "aut
 /// The parameters of a query that mean something. Of several tokens given there one right one suffices.
 const PARAMETERS: [&str; 4] = ["pattern", "clientLimit", "timeout", "history"];
 /// Like [`MEMBERS`], with the settings that [`CreateChannel`] cannot represent.
-const POST_FIELDS: [&str; 7] = ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer", "auth"];
-const QUERY_FIELDS: [&str; 6] = ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer"];
+const POST_FIELDS: [&str; 10] =
+    ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer", "closable", "durable", "queue", "auth"];
+const QUERY_FIELDS: [&str; 9] =
+    ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer", "closable", "durable", "queue"];
 /// Only a named channel has `presence`.
-const PUT_FIELDS: [&str; 8] =
-    ["pattern", "clientLimit", "timeout", "history", "presence", "slow", "sendBuffer", "auth"];
+const PUT_FIELDS: [&str; 11] = [
+    "pattern",
+    "clientLimit",
+    "timeout",
+    "history",
+    "presence",
+    "slow",
+    "sendBuffer",
+    "closable",
+    "durable",
+    "queue",
+    "auth",
+];
 
 /// The greatest timeout in milliseconds, and the greatest number of clients: what a JSON number carries exactly.
 pub const MILLIS_OR_CLIENTS_MAX: u64 = settings::NUMBER_MAX;
@@ -62,8 +75,11 @@ impl CreateChannel {
     }
 
     fn new([pattern, client_limit, timeout, history]: [Option<String>; 4]) -> Result<Self, Problem> {
-        let ChannelSettings { pattern, client_limit, timeout_ms, history, .. } =
-            unnamed_settings([pattern, client_limit, timeout, history, None, None, None], usize::MAX)?;
+        let ChannelSettings { pattern, client_limit, timeout_ms, history, extras } =
+            unnamed_settings([pattern, client_limit, timeout, history, None, None, None, None, None], usize::MAX)?;
+        if extras.queue().is_some() {
+            return Err(Problem::bad_request("The pattern work-queue is not supported here."));
+        }
         Ok(CreateChannel { pattern, client_limit, timeout_ms, history })
     }
 }
@@ -73,7 +89,10 @@ fn is_form(headers: &impl Fields) -> Result<bool, Problem> {
     Ok(headers.all(FieldName::ContentType).any(|value| essence(value) == FORM))
 }
 
-fn unnamed_settings(fields: [Option<String>; 7], send_buffer_max: usize) -> Result<ChannelSettings, Problem> {
+/// Parses the texts of [`QUERY_FIELDS`].
+fn unnamed_settings(fields: [Option<String>; 9], send_buffer_max: usize) -> Result<ChannelSettings, Problem> {
+    let [pattern, client_limit, timeout, history, slow, send_buffer, closable, durable, queue] = fields;
+    let fields = [pattern, client_limit, timeout, history, None, slow, send_buffer, closable, durable, queue];
     PartialSettings::parse(fields, send_buffer_max).and_then(|given| given.complete(None)).map_err(Problem::bad_request)
 }
 
@@ -83,15 +102,13 @@ pub(crate) fn post_settings(
     body: &[u8],
     send_buffer_max: usize,
 ) -> Result<ChannelSettings, Problem> {
-    let [pattern, client_limit, timeout, history, slow, send_buffer, _] =
-        members::read(body, is_form(headers)?, POST_FIELDS)?;
-    unnamed_settings([pattern, client_limit, timeout, history, None, slow, send_buffer], send_buffer_max)
+    let [fields @ .., _] = members::read(body, is_form(headers)?, POST_FIELDS)?;
+    unnamed_settings(fields, send_buffer_max)
 }
 
 /// Reads the parameters of `GET /channels/create`.
 pub(crate) fn query_settings(query: Query<'_>, send_buffer_max: usize) -> Result<ChannelSettings, Problem> {
-    let [pattern, client_limit, timeout, history, slow, send_buffer] = members::of_fields(query, QUERY_FIELDS)?;
-    unnamed_settings([pattern, client_limit, timeout, history, None, slow, send_buffer], send_buffer_max)
+    unnamed_settings(members::of_fields(query, QUERY_FIELDS)?, send_buffer_max)
 }
 
 /// Reads the body of `PUT /channels/{name}`.

@@ -3,13 +3,14 @@
 use bytes::{BufMut, BytesMut};
 use http::{Method, StatusCode};
 
-use super::answer::{CHANNEL_BYTES, put_channel_fields, put_json_text, put_message};
+use super::answer::{CHANNEL_BYTES, put_bound, put_channel_fields, put_json_text, put_message};
 use super::{Allow, Answer, Call, ChannelView, Problem, Rendering, Resources, guarded_as};
 use crate::base::id::ChannelId;
 use crate::base::text::{position, split};
 use crate::config::Config;
 use crate::model::aliases::Attributes;
-use crate::model::catalogue::Catalogue;
+use crate::model::catalogue::{Catalogue, Retention};
+use crate::model::extras::QueueSettings;
 use crate::model::name::{BadName, ChannelName, ChannelRef};
 use crate::wire::http::{Target, put_decimal};
 
@@ -133,6 +134,20 @@ pub(crate) struct ChannelObject<'a> {
     pub(crate) send_buffer_max: usize,
 }
 
+fn put_queue(out: &mut BytesMut, queue: QueueSettings, limits: Retention) {
+    for (name, value) in [
+        (",\"queue\":{\"lease\":", Some(queue.lease_ms)),
+        (",\"attempts\":", queue.attempts.map(u64::from)),
+        (",\"backoff\":", Some(queue.backoff_ms)),
+        (",\"size\":", Some(limits.size)),
+        (",\"bytes\":", Some(limits.bytes)),
+    ] {
+        out.put_slice(name.as_bytes());
+        put_bound(out, value);
+    }
+    out.put_u8(b'}');
+}
+
 impl ChannelObject<'_> {
     pub(crate) fn put_list_item(&self, out: &mut BytesMut, is_first: bool, rendering: Rendering) {
         if !is_first {
@@ -142,7 +157,10 @@ impl ChannelObject<'_> {
     }
 
     fn put(&self, out: &mut BytesMut, rendering: Rendering) {
-        put_channel_fields(out, &self.view, rendering);
+        let extras = self.attributes.map(|attributes| attributes.extras).unwrap_or_default();
+        // A work queue's limits are stored as those of a history, and are shown in `queue`.
+        let view = ChannelView { history: self.view.history.filter(|_| extras.queue().is_none()), ..self.view };
+        put_channel_fields(out, &view, extras.pattern_name(view.pattern), rendering);
         if let Some(Attributes { name, extras }) = self.attributes {
             if let Some(name) = name {
                 out.put_slice(b",\"name\":");
@@ -153,6 +171,15 @@ impl ChannelObject<'_> {
             put_json_text(out, extras.slow.as_str());
             out.put_slice(b",\"sendBuffer\":");
             put_decimal(out, extras.send_buffer_bytes(self.send_buffer_max) as u64);
+        }
+        if extras.closable {
+            out.put_slice(b",\"closable\":true");
+        }
+        if extras.storage.is_some() {
+            out.put_slice(b",\"durable\":true");
+        }
+        if let (Some(queue), Some((limits, _))) = (extras.queue(), self.view.history) {
+            put_queue(out, queue, limits);
         }
         out.put_u8(b'}');
     }

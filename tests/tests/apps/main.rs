@@ -15,4 +15,5 @@ mod names;
 mod presence;
 mod revocations;
 mod slow;
+mod storage_settings;
 mod troubleshooting;

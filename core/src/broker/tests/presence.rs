@@ -102,7 +102,7 @@ fn a_full_channel_refuses_further_members_until_one_leaves() {
 
 #[test]
 fn skipping_starts_above_the_buffer_and_ends_at_half_of_it() {
-    let mut rig = rig_with(ChannelExtras { slow: Slow::Skip, send_buffer: Some(8_000), presence: false });
+    let mut rig = rig_with(ChannelExtras { slow: Slow::Skip, send_buffer: Some(8_000), ..ChannelExtras::default() });
     let (sender, _) = rig.subscribe(anonymous(), Sink::Adapter(Some(conn(1)))).unwrap();
     let flushed = |rig: &mut Rig, unsent| rig.call(|broker, cx| broker.subscriber_flushed(cx, &sender, unsent));
     assert_eq!(flushed(&mut rig, 8_000), Backlog::Accepted);

@@ -10,7 +10,7 @@ use super::{Management, Pending, too_new};
 use crate::auth::admission::TokenHash;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{CreateError, Description};
-use crate::cluster::APPS_SINCE;
+use crate::cluster::{APPS_SINCE, STORAGE_SINCE};
 use crate::model::aliases::Attributes;
 use crate::model::catalogue::{AppCommand, Channel, Command, Outcome, Removal};
 use crate::model::extras::ChannelExtras;
@@ -128,13 +128,16 @@ impl Management {
             return Err(shutting_down());
         }
         check_disk(io.broker)?;
+        if wanted.extras.storage.is_some() && io.cx.config.data_dir.is_none() {
+            return Err(CreateError::NeedsDataDir.into());
+        }
         let token = io.cx.env.random.hex(io.cx.config.token_length);
         let namespace = name.as_ref().and_then(|name| io.broker.namespaces().get(name.namespace()));
         let new = NewChannel {
             namespace_max: namespace.map_or(u64::MAX, |namespace| namespace.max_channels),
             id: random_id(io),
             settings: wanted.channel(TokenHash::of(&token)),
-            attributes: Attributes { name, extras: wanted.extras },
+            attributes: Attributes { name, extras: wanted.extras.with_storage_key(&mut io.cx.env.random) },
             token,
             from: request.from,
             attempts: 1,
@@ -192,6 +195,9 @@ impl Management {
             }
             Outcome::Taken => return self.retry_channel(io, stream, new),
             Outcome::TooOften => CreateError::TooOften.into(),
+            Outcome::TooNew if new.attributes.extras.has_storage_settings() => {
+                too_new(io.broker, STORAGE_SINCE, "closable or durable channels")
+            }
             Outcome::TooNew => too_new(
                 io.broker,
                 new.attributes().map_or(new.settings.since(), |_| APPS_SINCE),
