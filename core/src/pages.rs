@@ -1,18 +1,19 @@
 //! The pages a node shows to people: landing page, test client, API guide, OpenAPI page, and the OpenAPI document; and the client
 //! that other pages import, `wrs.js`.
 //!
-//! All of them are assembled once, at start-up; serving one clones a [`Bytes`]. A page never asks for anything beyond
+//! Each is assembled once, on its first request; serving it again clones a [`Bytes`]. A page never asks for anything beyond
 //! its own node: styles and scripts stand in the page and are allowed by their hash alone (`Content-Security-Policy`),
 //! so that text which slips into a page cannot run. Nothing here knows a token, and no page can show one. Every address in a
 //! page is relative, because a proxy may show the service below a path of its own.
 
 mod guide;
 mod gzip;
+mod lazy;
 mod manual;
 pub(crate) mod openapi;
 mod patterns;
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 pub use guide::MARKDOWN_BYTES_MAX;
 
@@ -23,6 +24,7 @@ use sha2::{Digest as _, Sha256};
 use swagger_ui_redist::{SwaggerUi, SwaggerUiStaticFile};
 
 use crate::wire::http::FieldBlock;
+use lazy::LazyAsset;
 
 const SHELL: &str = include_str!("pages/shell.html");
 const BASE_STYLE: &str = include_str!("pages/base.css");
@@ -147,60 +149,59 @@ impl Asset {
 
 /// All pages of a node. A clone shares every body, so that each shard may hold its own.
 #[derive(Clone, Debug)]
-pub struct Pages {
-    landing: Asset,
-    client: Asset,
-    readme: Asset,
-    docs: Asset,
-    openapi: Asset,
-    module: Asset,
-    docs_style: Asset,
-    docs_script: Asset,
-    /// The gzip variants, by the `ETag` of the uncompressed asset.
-    gzip: BTreeMap<String, Asset>,
+pub struct Pages(Arc<Assets>);
+
+#[derive(Debug)]
+struct Assets {
+    context: PageContext,
+    /// In the order of [`Page::ALL`].
+    pages: [LazyAsset; Page::ALL.len()],
+    docs_style: LazyAsset,
+    docs_script: LazyAsset,
 }
 
 impl Pages {
-    /// Assembles every page. Called once, at start-up.
+    /// Prepares the pages. Called once, at start-up.
     pub fn new(context: &PageContext) -> Self {
-        let pages = Pages {
-            landing: landing(context),
-            client: client(context),
-            readme: readme(context),
-            docs: docs(context),
-            openapi: Asset::new(JSON, crate::pages::openapi::document(context.version), CACHE_PAGE, None),
-            module: module(context),
-            docs_style: file("text/css; charset=utf-8", SwaggerUiStaticFile::Css),
-            docs_script: file(SCRIPT, SwaggerUiStaticFile::Js),
-            gzip: BTreeMap::new(),
-        };
-        let assets = Page::ALL.map(|page| pages.get(page)).into_iter().chain([&pages.docs_style, &pages.docs_script]);
-        let gzip = assets.filter_map(|asset| Some((asset.etag.clone(), gzip::compress(asset)?))).collect();
-        Pages { gzip, ..pages }
+        let (pages, docs_style, docs_script) = Default::default();
+        let pages = Pages(Arc::new(Assets { context: context.clone(), pages, docs_style, docs_script }));
+        // The cost of an operator's own guide depends on its text, so no shard may have to pay it.
+        if context.readme_markdown.is_some() {
+            pages.gzip_of(pages.get(Page::Readme));
+        }
+        pages
     }
 
     /// The gzip variant of one of these pages or files, if it has one and a request with these headers accepts it.
     pub(crate) fn gzip_variant(&self, asset: &Asset, headers: &FieldBlock) -> Option<&Asset> {
-        self.gzip.get(&asset.etag).filter(|_| gzip::is_accepted(headers))
+        gzip::is_accepted(headers).then(|| self.gzip_of(asset))?
+    }
+
+    fn gzip_of(&self, asset: &Asset) -> Option<&Asset> {
+        let Assets { pages, docs_style, docs_script, .. } = &*self.0;
+        pages.iter().chain([docs_style, docs_script]).find_map(|known| known.gzip_of(asset))
     }
 
     /// The page that `page` names.
     pub fn get(&self, page: Page) -> &Asset {
+        let Assets { context, pages: [at_root, at_client, at_readme, at_docs, at_openapi, at_module], .. } = &*self.0;
         match page {
-            Page::Landing => &self.landing,
-            Page::Client => &self.client,
-            Page::Readme => &self.readme,
-            Page::Docs => &self.docs,
-            Page::OpenApi => &self.openapi,
-            Page::Module => &self.module,
+            Page::Landing => at_root.get(|| landing(context)),
+            Page::Client => at_client.get(|| client(context)),
+            Page::Readme => at_readme.get(|| readme(context)),
+            Page::Docs => at_docs.get(|| docs(context)),
+            Page::OpenApi => at_openapi.get(|| Asset::new(JSON, openapi::document(context.version), CACHE_PAGE, None)),
+            Page::Module => at_module.get(|| module(context)),
         }
     }
 
     /// The file behind `/docs/{name}`, or `None` when the OpenAPI page has no such file.
     pub fn docs_asset(&self, name: &str) -> Option<&Asset> {
         match name {
-            "swagger-ui.css" => Some(&self.docs_style),
-            "swagger-ui-bundle.js" => Some(&self.docs_script),
+            "swagger-ui.css" => {
+                Some(self.0.docs_style.get(|| file("text/css; charset=utf-8", SwaggerUiStaticFile::Css)))
+            }
+            "swagger-ui-bundle.js" => Some(self.0.docs_script.get(|| file(SCRIPT, SwaggerUiStaticFile::Js))),
             _ => None,
         }
     }
@@ -610,6 +611,17 @@ mod tests {
         let pages = Pages::new(&context());
         let body = std::str::from_utf8(&pages.get(Page::Module).body).unwrap();
         assert!(body.starts_with("// wrs ") && body.matches("//").count() == 1 && !body.contains("/*"), "{body}");
+    }
+
+    #[test]
+    fn a_page_is_built_on_its_first_request_unless_it_is_the_operators() {
+        let built = |pages: &Pages| pages.0.pages.each_ref().map(LazyAsset::is_built);
+        let pages = Pages::new(&context());
+        assert_eq!(built(&pages), [false; 6]);
+        pages.get(Page::Module);
+        assert_eq!(built(&pages), Page::ALL.map(|page| page == Page::Module));
+        let own = Pages::new(&PageContext { readme_markdown: Some("# Ours".to_owned()), ..context() });
+        assert_eq!(built(&own), Page::ALL.map(|page| page == Page::Readme));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use flate2::write::GzEncoder;
 use super::Asset;
 use crate::wire::http::{FieldBlock, ascii};
 
-/// Larger bodies are only served uncompressed. Compressing happens at start-up, and this keeps it to a few milliseconds per page.
+/// Larger bodies are only served uncompressed. A shard compresses a page on its first request, and this bounds that step.
 const GZIP_BYTES_MAX: usize = 512 << 10;
 
 /// The same asset with a gzip body and an `ETag` of its own. `None` if the body is too large or does not shrink.

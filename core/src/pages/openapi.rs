@@ -9,7 +9,7 @@ use crate::model::pattern::{Pattern, words};
 
 const DOCUMENT: &str = include_str!("openapi.json");
 
-/// The document (JSON, UTF-8) of a program of this version. Called once, at start-up.
+/// The document (JSON, UTF-8) of a program of this version.
 pub fn document(version: &str) -> Bytes {
     // A version that is not plain text would break the document, so it is written as JSON writes a string.
     let version = serde_json::Value::from(version).to_string();
