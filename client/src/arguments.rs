@@ -191,7 +191,22 @@ impl Arguments {
         self.duration(flag, Duration::from_millis(1), "ms", allowed)
     }
 
-    /// The same for a time of so many seconds.
+    /// Like [`Arguments::millis`], as the value of a JSON field. The node warns about an odd number of milliseconds without a
+    /// unit, so such a value keeps a unit if the user gave one.
+    pub(crate) fn millis_field(
+        &self,
+        flag: &str,
+        allowed: RangeInclusive<u64>,
+    ) -> Result<Option<serde_json::Value>, Failure> {
+        let has_unit = self.text(flag).is_some_and(|given| text::whole(given).is_none());
+        let field = |millis: u64| match has_unit && !millis.is_multiple_of(1_000) {
+            true => format!("{millis}ms").into(),
+            false => millis.into(),
+        };
+        Ok(self.millis(flag, allowed)?.map(|duration| field(duration.as_millis() as u64)))
+    }
+
+    /// Like [`Arguments::millis`], for a time of so many seconds.
     ///
     /// # Errors
     /// [`Failure::Usage`] for anything else.

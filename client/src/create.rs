@@ -40,14 +40,14 @@ const LARGEST: i64 = 1 << 53;
 
 /// What the channel is to keep, if anything. Limits that are not given are the node's to choose.
 fn history(arguments: &Arguments) -> Result<Option<Value>, Failure> {
-    let millis = arguments.millis("--history-ttl", 1..=LARGEST as u64)?.map(|ttl| ttl.as_millis() as u64);
+    let millis = arguments.millis_field("--history-ttl", 1..=LARGEST as u64)?;
     let limits = [
-        ("size", arguments.number("--history-size", 1..=LARGEST as u64)?),
+        ("size", arguments.number("--history-size", 1..=LARGEST as u64)?.map(Value::from)),
         ("ttl", millis),
-        ("bytes", arguments.size("--history-bytes", 1..=LARGEST as usize)?.map(|size| size as u64)),
+        ("bytes", arguments.size("--history-bytes", 1..=LARGEST as usize)?.map(Value::from)),
     ];
     let given: Map<String, Value> =
-        limits.into_iter().filter_map(|(name, limit)| Some((name.to_owned(), limit?.into()))).collect();
+        limits.into_iter().filter_map(|(name, limit)| Some((name.to_owned(), limit?))).collect();
     Ok((arguments.has("--history") || !given.is_empty()).then_some(Value::Object(given)))
 }
 
@@ -64,9 +64,8 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
     let timeout = match arguments.text("--timeout") {
         Some("-1") => Some(Value::from(-1)),
         _ => arguments
-            .millis("--timeout", 0..=LARGEST as u64)
-            .map_err(|_| arguments.wrong("--timeout", "a duration such as 500ms, 10s or 5m, or -1 for no expiry"))?
-            .map(|timeout| Value::from(timeout.as_millis() as u64)),
+            .millis_field("--timeout", 0..=LARGEST as u64)
+            .map_err(|_| arguments.wrong("--timeout", "a duration such as 500ms, 10s or 5m, or -1 for no expiry"))?,
     };
     wanted.extend(timeout.map(|timeout| ("timeout".to_owned(), timeout)));
     wanted.extend(history(&arguments)?.map(|history| ("history".to_owned(), history)));

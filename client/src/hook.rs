@@ -39,7 +39,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let deed = arguments.next().unwrap_or_default().to_ascii_lowercase();
     let since = since(&arguments)?;
     let size = arguments.number("--batch", 1..=BATCH_MAX)?;
-    let delay = arguments.millis("--batch-delay", 0..=DELAY_MS_MAX)?;
+    let delay = arguments.millis_field("--batch-delay", 0..=DELAY_MS_MAX)?;
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     let what = arguments.next();
     arguments.done()?;
@@ -50,7 +50,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
             wanted.extend(since.map(|since| ("since".to_owned(), Value::from(since))));
             if size.is_some() || delay.is_some() {
                 let size = size.map(|size| ("size".to_owned(), Value::from(size)));
-                let delay = delay.map(|delay| ("delay".to_owned(), Value::from(delay.as_millis() as u64)));
+                let delay = delay.map(|delay| ("delay".to_owned(), delay));
                 wanted.insert("batch".to_owned(), size.into_iter().chain(delay).collect::<Map<_, _>>().into());
             }
             ("POST", hooks, Some(Value::Object(wanted).to_string()))

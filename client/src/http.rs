@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::framing::{Body, take_head};
 use crate::limits::{ANSWER_TIMEOUT, BODY_BYTES_MAX, TOLD_BYTES_MAX};
 use crate::node::{Node, within};
-use crate::note::printable;
+use crate::note::{printable, remark};
 use crate::stream::Stream;
 
 /// Bytes that one read takes at most.
@@ -27,7 +27,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The body as JSON if the status is one of success.
+    /// The body as JSON if the status is one of success. Its `warnings` are printed on standard error.
     ///
     /// # Errors
     /// What the node says against it, or that it does not speak JSON.
@@ -35,8 +35,12 @@ impl Answer {
         if !(200..300).contains(&self.status) {
             return Err(self.refusal());
         }
-        serde_json::from_slice(&self.body)
-            .map_err(|_| Failure::refused("the response is not JSON: is this a wrs node?"))
+        let body: Value = serde_json::from_slice(&self.body)
+            .map_err(|_| Failure::refused("the response is not JSON: is this a wrs node?"))?;
+        for warning in body.get("warnings").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str) {
+            remark(&format!("warning: {warning}"));
+        }
+        Ok(body)
     }
 
     /// Whether a refusal is the node's own: it gives its reasons as RFC 9457 has them.

@@ -13,14 +13,15 @@ use crate::http::Call;
 use crate::incoming::{self, Form, Told};
 use crate::limits::{ANSWER_TIMEOUT, MESSAGES_PER_PAGE};
 use crate::node::{Node, within};
+use crate::note::remark;
 use crate::stdio::{Input, Output};
 use crate::subscribe::{SINCE, since};
 
 /// The grammar of `history`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "history CHANNEL [--since WHERE] [--limit N] [--binary hex|base64|raw] [--json]",
-    about: "Prints the messages in a channel's history, oldest first. If messages after the given cursor are no \
-            longer stored, reports how many on standard error. --json includes each message's cursor and timestamp.",
+    about: "Prints the messages in a channel's history, oldest first. If messages after the given cursor, or \
+            with --since all, are no longer stored, reports how many on standard error. --json includes each message's cursor and timestamp.",
     flags: &[SINCE, flag("--limit", "N", "print only the newest N messages"), incoming::BINARY, incoming::JSON],
     positionals: 1..=2,
     ..Grammar::PLAIN
@@ -34,6 +35,7 @@ struct Page<'a> {
     resume: String,
     lost: Option<u64>,
     more: bool,
+    evicted: Option<u64>,
 }
 
 /// Prints a history. It is read from its end, so that what comes meanwhile changes nothing; a node keeps as much of it as fits its
@@ -53,6 +55,9 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         let page: Page<'_> = serde_json::from_slice(&answer).map_err(|_| no_messages())?;
         if before.is_empty() && page.resume == "gap" {
             tell_gap(page.lost);
+        }
+        if let Some(evicted) = page.evicted.filter(|_| arguments.has("--since")) {
+            remark(&format!("older messages that were already evicted: {evicted}"));
         }
         newest_first.extend(page.data.iter().map(|message| message.get().to_owned()));
         let oldest = page.data.last().and_then(|message| serde_json::from_str::<Line<'_>>(message.get()).ok()?.cursor);

@@ -175,6 +175,11 @@ impl Since {
         Cursor::parse(text.trim()).map_or(Since::Nowhere, Since::Cursor)
     }
 
+    /// Returns how many messages a reader of the whole history no longer gets if it begins at `start`. Zero for other positions.
+    pub(crate) fn evicted_before(self, start: Cursor) -> u64 {
+        if self == Since::All { start.offset } else { 0 }
+    }
+
     /// Returns whether the subscriber supplied a cursor, valid or not.
     pub fn is_a_place(self) -> bool {
         matches!(self, Since::Cursor(_) | Since::Nowhere)
@@ -191,7 +196,7 @@ fn is_recent_timestamp(text: &str, now: Duration) -> bool {
 }
 
 /// Parses an RFC 3339 time into the time since the Unix epoch.
-fn parse_rfc_3339(text: &str) -> Option<Duration> {
+pub(crate) fn parse_rfc_3339(text: &str) -> Option<Duration> {
     // `humantime` reads only UTC, so the offset is applied here.
     let utc = |time: &str| humantime::parse_rfc3339(&format!("{time}Z")).ok()?.duration_since(UNIX_EPOCH).ok();
     let text = Some(text).filter(|text| text.is_ascii())?.to_ascii_uppercase();

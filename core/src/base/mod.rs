@@ -14,6 +14,7 @@ pub mod id;
 pub(crate) mod name;
 pub mod random;
 pub(crate) mod scheduler;
+pub(crate) mod spelling;
 pub mod text;
 pub mod time;
 pub mod timers;

@@ -1,13 +1,14 @@
 //! The setting `WRS_LISTEN`: additional TCP ports, each described by a URL.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use super::value::{self, Read};
 use super::{AddressBlock, Config};
-use crate::base::cursor::Since;
+use crate::base::cursor::{Since, parse_rfc_3339};
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelRef;
-use crate::base::text::{is_same_name, shorten};
+use crate::base::text::{self, is_same_name, shorten};
 
 const EXAMPLE: &str = "lines://127.0.0.1:9001/CHANNEL?may=send";
 
@@ -16,6 +17,40 @@ const EXAMPLE: &str = "lines://127.0.0.1:9001/CHANNEL?may=send";
 pub(crate) struct Permissions {
     pub(crate) receive: bool,
     pub(crate) send: bool,
+}
+
+/// The value of the parameter `since`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum StartPosition {
+    Since(Since),
+    /// A time since the Unix epoch, whose age differs for each connection.
+    Time(Duration),
+}
+
+impl StartPosition {
+    fn parse(given: &str) -> Read<Self> {
+        /// From 2020 to 2049. Settings are read without a clock.
+        const TIMESTAMPS: std::ops::Range<u64> = 1_577_836_800..2_500_000_000;
+        const TIME: &str = "a time such as 2026-01-31T12:00:00Z";
+        let is_timestamp =
+            |number| [0, 3, 6, 9].iter().any(|digits| TIMESTAMPS.contains(&(number / 10u64.pow(*digits))));
+        if text::whole(given).is_some_and(is_timestamp) {
+            return Err(format!("must be {TIME} or a duration such as \"30s\", not a Unix timestamp"));
+        }
+        let time = || parse_rfc_3339(&percent_encoding::percent_decode_str(given).decode_utf8_lossy());
+        let position = Since::parse(given).map(StartPosition::Since).or_else(|| time().map(StartPosition::Time));
+        position.ok_or_else(|| format!("must be {}, or {TIME}", Since::ALLOWED))
+    }
+
+    /// `now` is the time since the Unix epoch.
+    pub(crate) fn at(self, now: Duration) -> Since {
+        match self {
+            StartPosition::Since(since) => since,
+            StartPosition::Time(time) => {
+                Since::Age(now.saturating_sub(time).as_millis().try_into().unwrap_or(u64::MAX))
+            }
+        }
+    }
 }
 
 /// A TCP port on which each connection is a client of one channel.
@@ -31,7 +66,7 @@ pub struct Listener {
     pub(crate) may: Permissions,
     pub(crate) echo: bool,
     pub(crate) pull: bool,
-    pub(crate) since: Since,
+    pub(crate) since: StartPosition,
 }
 
 impl Listener {
@@ -76,7 +111,7 @@ impl Listener {
             may,
             echo: false,
             pull: true,
-            since: Since::Now,
+            since: StartPosition::Since(Since::Now),
         };
         let mut seen: Vec<&str> = Vec::new();
         for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
@@ -90,7 +125,7 @@ impl Listener {
         if listener.may == may {
             return Err("may is required: add may=send, may=receive or may=send,receive".to_owned());
         }
-        if listener.since != Since::Now && !listener.may.receive {
+        if listener.since != StartPosition::Since(Since::Now) && !listener.may.receive {
             return Err("since requires may=receive".to_owned());
         }
         if listener.from.is_empty() && !listener.address.ip().to_canonical().is_loopback() {
@@ -109,7 +144,7 @@ impl Listener {
             "echo" => self.echo = switch()?,
             "pull" => self.pull = switch()?,
             "tls" => self.is_tls = switch()?,
-            "since" => self.since = Since::parse(text).ok_or_else(|| format!("must be {}", Since::ALLOWED))?,
+            "since" => self.since = StartPosition::parse(text)?,
             "from" => self.from = value::blocks(text)?,
             _ => return Err("is not a parameter; use may, echo, pull, since, from or tls".to_owned()),
         }
@@ -198,7 +233,7 @@ mod tests {
             may: Permissions { receive: false, send: true },
             echo: false,
             pull: true,
-            since: Since::Now,
+            since: StartPosition::Since(Since::Now),
         };
         assert_eq!(parse("lines://127.0.0.1:9001/D679-05F5?may=send"), Ok(vec![expected]));
     }
@@ -208,7 +243,10 @@ mod tests {
         let url = "LINES://[::]:0/ab-cd?may=receive,send&echo&pull=no&since=-5&from=10.0.0.0/8,::1&tls=true";
         let tls = [("WRS_SSL", "true"), ("WRS_SSL_CERT_PATH", "c"), ("WRS_SSL_KEY_PATH", "k"), ("WRS_ID_LENGTH", "2")];
         let listener = parse_with(url, &tls).unwrap().remove(0);
-        assert_eq!((&*listener.channel.label(2), listener.may, listener.since), ("AB-CD", BOTH, Since::Last(5)));
+        assert_eq!(
+            (&*listener.channel.label(2), listener.may, listener.since.at(Duration::ZERO)),
+            ("AB-CD", BOTH, Since::Last(5))
+        );
         assert!(listener.echo && !listener.pull && listener.is_tls());
         let allowed = ["10.1.2.3", "::ffff:10.1.2.3", "::1", "11.0.0.1", "127.0.0.1"];
         assert_eq!(allowed.map(|peer| listener.allows(peer.parse().unwrap())), [true, true, true, false, false]);
@@ -251,6 +289,8 @@ mod tests {
             (&format!("{good}&from=10.0.0.0/33"), "from must be"),
             (&format!("{good}&echo=maybe"), "echo must be true or false"),
             (&format!("{good}&since=soon"), "since must be"),
+            (&format!("{good}&since=1798000000"), "not a Unix timestamp"),
+            (&format!("{good}&since=1798000000000"), "not a Unix timestamp"),
             (&format!("{good}&since=all"), "since requires may=receive"),
             (&format!("{good}&tls=true"), "requires WRS_SSL=true"),
         ] {

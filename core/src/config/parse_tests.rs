@@ -1,4 +1,5 @@
 use super::*;
+use crate::base::spelling::distance;
 use crate::config::{AddressBlock, LogFormat, NodeAddress, Origins, Secret};
 use proptest::prelude::*;
 use std::net::IpAddr;

@@ -171,7 +171,9 @@ pub(super) struct Batches {
 impl Batches {
     pub(super) fn publish(&mut self, io: &mut Io, request: &HttpRequest) -> Result<(), Problem> {
         let principal = authenticate(io, request.head)?.for_many_channels();
-        let pairs = read_batch(&request.head.headers, request.body, io.cx.config)?;
+        let mut warnings = crate::rest::Warnings::default();
+        let pairs = read_batch(&request.head.headers, request.body, io.cx.config, &mut warnings)?;
+        io.transport.response_options().set_warnings(request.conn(), warnings);
         let bytes = request.body.len() + pairs.len() * PAIR_BYTES;
         let charge = io.cx.env.memory.try_charge(bytes).map_err(|_| io.memory_exhausted())?;
         let (tag, conn) = (new_tag(io), request.conn());

@@ -29,8 +29,8 @@ pub(super) enum PageKey {
     Stream(Cursor, Form),
     /// The same in an adapter's own encoding.
     Adapter(AdapterId, Cursor),
-    /// A JSON response with messages of a history.
-    Json(Excerpt),
+    /// A JSON response with messages of a history, and its field `evicted`.
+    Json(Excerpt, u64),
     /// A JSON response with these frames of a channel without a history, received at this time.
     Live(u64, Bytes),
 }
@@ -82,7 +82,7 @@ impl PageCache {
         encode: impl FnOnce() -> Answer,
     ) -> (Answer, usize) {
         let offset = match &key {
-            PageKey::Stream(before, _) | PageKey::Adapter(_, before) | PageKey::Json(Excerpt { before, .. }) => {
+            PageKey::Stream(before, _) | PageKey::Adapter(_, before) | PageKey::Json(Excerpt { before, .. }, _) => {
                 before.offset
             }
             PageKey::Live(time, _) => *time,

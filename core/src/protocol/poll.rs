@@ -144,7 +144,9 @@ impl Polls {
         let (next, limit) = (if newest { page.end } else { end }, limit.min(end.offset - page.before.offset));
         let excerpt = Excerpt { before: page.before, next, resume: page.resume, limit, more: page.more, newest };
         let batches: Vec<_> = batches(page).map(|batch| (batch.time, batch.frames)).collect();
-        respond_with_messages(io, conn, channel, excerpt, &batches, since, before);
+        // Only the last page of those that are read newest first starts with the oldest message.
+        let evicted = if newest && page.more { 0 } else { since.evicted_before(page.before) };
+        respond_with_messages(io, conn, channel, excerpt, &batches, (since, before), evicted);
     }
 
     /// Responds with what has arrived, or with nothing. Returns the number of bytes that were encoded.
@@ -160,19 +162,21 @@ impl Polls {
         }
         let Some((Poll { conn, channel, source }, position)) = self.remove(io, key) else { return 0 };
         let response = match (source, position) {
-            (Source::History { limit, newest, arrived: Some((messages, resume)), .. }, _) => {
+            (Source::History { limit, newest, since, arrived: Some((messages, resume)), .. }, _) => {
                 let NewMessages { before, end, ref batches, .. } = *messages;
                 // Limits that are not reached give equal responses.
                 let limit = limit.min(end.offset.saturating_sub(before.offset));
                 let last = Cursor { offset: before.offset + limit, ..end };
                 let excerpt =
                     Excerpt { before, next: if newest { end } else { last }, resume, limit, more: last != end, newest };
-                return respond_with_messages(io, conn, channel, excerpt, batches, Since::Cursor(before), None);
+                let (range, evicted) = ((Since::Cursor(before), None), since.evicted_before(before));
+                return respond_with_messages(io, conn, channel, excerpt, batches, range, evicted);
             }
-            (Source::History { .. }, Some((resume, at))) => Ok(Answer::messages(
+            (Source::History { since, .. }, Some((resume, at))) => Ok(Answer::messages(
                 &Excerpt { before: at, next: at, resume, limit: 0, more: false, newest: false },
                 std::iter::empty(),
-            )),
+            )
+            .with_evicted(since.evicted_before(at))),
             (Source::History { .. }, None) => Err(owner_unreachable()),
             (Source::Queue { .. }, _) => Ok(no_messages()),
         };
@@ -188,12 +192,14 @@ fn respond_with_messages(
     channel: ChannelId,
     excerpt: Excerpt,
     batches: &[(u64, Bytes)],
-    since: Since,
-    before: Option<Cursor>,
+    (since, before): (Since, Option<Cursor>),
+    evicted: u64,
 ) -> usize {
     let length = batches.iter().map(|(_, frames)| frames.len()).sum();
-    let encode = |_: &mut Broker| Answer::messages(&excerpt, batches.iter().map(|(time, frames)| (*time, &frames[..])));
-    let (mut response, encoded) = io.cached_page(channel, length, PageKey::Json(excerpt), encode);
+    let encode = |_: &mut Broker| {
+        Answer::messages(&excerpt, batches.iter().map(|(time, frames)| (*time, &frames[..]))).with_evicted(evicted)
+    };
+    let (mut response, encoded) = io.cached_page(channel, length, PageKey::Json(excerpt, evicted), encode);
     response.limit_next_link(&excerpt, since, before, wall_clock(io));
     io.complete(conn, Ok(response));
     encoded

@@ -25,7 +25,9 @@ use crate::rest;
 use crate::rest::batch::{BATCH_PATH, body_too_large};
 use crate::rest::extra_routes::ExtraRoute;
 use crate::rest::inspection::ChannelFilter;
-use crate::rest::{Answer, Call, Cors, NamedCall, Problem, RETRY_AFTER, Resources, StreamWishes};
+use crate::rest::{
+    Answer, Call, Cors, NamedCall, Problem, RETRY_AFTER, Resources, StreamTiming, StreamWishes, Warnings,
+};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Limit};
 use crate::transport::http1::StreamId;
@@ -196,6 +198,8 @@ impl Adapters {
             Ok(Some(response)) => io.conns().respond(stream, &response),
             Err(problem) if problem.is_temporary() && rest::wants_events(head) => {
                 io.count_refusal(conn, problem.status);
+                let timing = StreamTiming::read(head.target.query()).unwrap_or_default();
+                io.transport.response_options().set_timing(conn, timing);
                 streaming::retry_later(io, stream, streaming::EventSource::of(head));
             }
             Err(problem) => io.respond_unrecorded(stream, Err(problem)),
@@ -265,6 +269,10 @@ impl Adapters {
             io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
         }
         let request = &HttpRequest { stream, head, body, from };
+        if !matches!(call, Call::Connect(_) | Call::Post(_)) {
+            let warnings = Warnings::of_call(&call, unresolved.is_some(), request.query(), body);
+            io.transport.response_options().set_warnings(conn, warnings);
+        }
         match (call, unresolved) {
             (call, None) => self.route(io, request, call),
             (Call::CreateChannel, Some(name)) => self.management.put(io, request, name).map(|()| None),
@@ -374,6 +382,8 @@ impl Adapters {
         let from = client_address(peer, head.headers.all(FieldName::XForwardedFor), &io.cx.config.trusted_proxies);
         io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
         let request = HttpRequest { stream, head, body: decoded.as_ref().unwrap_or(body), from };
+        let warnings = Warnings::of_extra_route(&call, request.query(), request.body);
+        io.transport.response_options().set_warnings(conn, warnings);
         match call {
             ExtraRoute::Operation(call) => self.operations.serve(io, &request, call).map(|()| None),
             ExtraRoute::Pusher(call) => {
@@ -406,6 +416,8 @@ impl Adapters {
                 "An echo channel returns each message only to its publisher. Use a WebSocket or POST.",
             ));
         }
+        let check = if format.is_some() { Warnings::of_stream } else { Warnings::of_poll };
+        io.transport.response_options().set_warnings(request.conn(), check(request.query()));
         match format {
             Some(format) => self.streams.subscribe(io, request, grant, format),
             None => StreamWishes::read(request.query()).and_then(|_| self.polls.poll(io, request, grant)),

@@ -47,12 +47,18 @@ impl Streams {
     ) -> Result<Option<Answer>, Problem> {
         let (StreamWishes { json, beats }, in_chunks) = (StreamWishes::read(request.query())?, request.allows_chunks());
         let (form, content_type) = match format {
-            Format::Events if EventFormat::read(request.query())? == EventFormat::Named => {
-                (Form::named_events(in_chunks), "text/event-stream")
+            Format::Events => {
+                let form = match EventFormat::read(request.query())? {
+                    EventFormat::Plain | EventFormat::Json => Form::Events { json, in_chunks },
+                    EventFormat::Named => Form::named_events(in_chunks),
+                    EventFormat::Text => Form::text_events(false, in_chunks),
+                    EventFormat::NamedText => Form::text_events(true, in_chunks),
+                };
+                (form, "text/event-stream")
             }
-            Format::Events => (Form::Events { json, in_chunks }, "text/event-stream"),
             Format::Ndjson => (Form::Lines { in_chunks }, "application/x-ndjson"),
         };
+        streaming::read_timing(io, request)?;
         if request.is_head() {
             return Ok(Some(Answer::body(content_type, Bytes::new())));
         }
@@ -71,7 +77,7 @@ impl Streams {
         let (conn, from, Options { form, heartbeat_events }) =
             (handshake.stream.conn(), admitted.request().from, handshake.options);
         streaming::send_head(io, handshake.stream, form, admitted.client(), admitted.start());
-        streaming::send_open(io, conn, form, admitted.start());
+        streaming::send_open(io, conn, form, admitted.request().since, admitted.start());
         let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form });
         let client = ClientInfo { adapter: ID, sender, from };
         io.conns().start_client(

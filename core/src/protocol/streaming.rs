@@ -6,10 +6,11 @@ use ::http::StatusCode;
 use bytes::{Bytes, BytesMut};
 
 use super::io::Io;
+use super::request::HttpRequest;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ClientId, ConnId};
 use crate::broker::interface::Key;
-use crate::rest;
+use crate::rest::{self, Problem, StreamTiming, WARNING_HEADER};
 use crate::transport::http1::StreamId;
 use crate::wire::encoding::Form;
 use crate::wire::events::Note;
@@ -20,25 +21,33 @@ use crate::wire::http::{Dated, FieldName, Fields, LAST_CHUNK, RequestHead, Respo
 /// has stopped do not all reconnect at once.
 const RETRY_MILLIS: (u64, u64) = (2_000, 10_000);
 
-pub(super) fn retry_millis(io: &mut Io) -> u64 {
-    RETRY_MILLIS.0 + io.cx.env.random.bits() % (RETRY_MILLIS.1 - RETRY_MILLIS.0 + 1)
+/// Reads `heartbeat` and `retry`, which apply once the response starts.
+pub(super) fn read_timing(io: &mut Io, request: &HttpRequest) -> Result<(), Problem> {
+    io.transport.response_options().set_timing(request.conn(), StreamTiming::read(request.query())?);
+    Ok(())
+}
+
+/// The delay that the client has chosen, or else a random one.
+pub(super) fn retry_millis(io: &mut Io, conn: ConnId) -> u64 {
+    let chosen = io.transport.response_options().timing(conn).retry_millis;
+    chosen.unwrap_or_else(|| RETRY_MILLIS.0 + io.cx.env.random.bits() % (RETRY_MILLIS.1 - RETRY_MILLIS.0 + 1))
 }
 
 /// Sends a control message, if the encoding has them.
 fn send_note(io: &mut Io, conn: ConnId, form: Form, note: Note) {
-    if let Some(bytes) = form.note(note, Some(retry_millis(io))) {
+    if let Some(bytes) = form.note(note, Some(retry_millis(io, conn))) {
         io.conns().send(conn, bytes);
     }
 }
 
-/// Tells a subscriber where its messages start.
-pub(super) fn send_open(io: &mut Io, conn: ConnId, form: Form, start: Option<(Cursor, Resume)>) {
-    send_note(
-        io,
-        conn,
-        form,
-        Note::Open(start.map(|(cursor, _)| cursor), start.map_or(Resume::New, |(_, resume)| resume)),
-    );
+/// Tells a subscriber that has asked for `since` where its messages start.
+pub(super) fn send_open(io: &mut Io, conn: ConnId, form: Form, since: Since, start: Option<(Cursor, Resume)>) {
+    let (cursor, resume) = start.unzip();
+    let evicted = cursor.map_or(0, |cursor| since.evicted_before(cursor));
+    let note = Note::Open(cursor, resume.unwrap_or(Resume::New));
+    if let Some(bytes) = form.note_with_evicted(note, Some(retry_millis(io, conn)), evicted) {
+        io.conns().send(conn, bytes);
+    }
 }
 
 /// Sends the head of a response whose body ends with the connection.
@@ -58,6 +67,9 @@ pub(super) fn send_head(io: &mut Io, stream: StreamId, form: Form, client: Clien
         .header("WRS-Resume", start.map_or(Resume::New, |(_, resume)| resume).as_str());
     if let Some((cursor, _)) = start {
         head = head.header("WRS-Cursor", &cursor.to_string());
+    }
+    for warning in io.transport.response_options().take_warnings(stream.conn()).headers() {
+        head = head.header(WARNING_HEADER, &warning);
     }
     io.transport.cors(stream.conn()).put(head).endless(form.is_in_chunks());
     io.conns().send_part(stream.conn(), bytes.freeze());

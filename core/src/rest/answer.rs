@@ -151,12 +151,26 @@ impl Answer {
         (out.freeze(), Some(self.body.clone()))
     }
 
-    fn put(&self, terms: Dated<'_>, cors: &Cors, out: &mut BytesMut) {
+    /// Encodes a response whose body is a JSON object, with `end` in place of the closing brace. The body is not copied, so that
+    /// equal responses still share it. Returns `None` for any other response.
+    pub(crate) fn encode_extended(&self, dated: Dated<'_>, cors: &Cors, end: Bytes) -> Option<Vec<Bytes>> {
+        let fields = self.body.slice_ref(self.body.strip_suffix(b"}").filter(|_| self.content_type == Some(JSON))?);
+        let mut head = BytesMut::with_capacity(HEAD_BYTES);
+        self.head(dated, cors, &mut head).header("Content-Type", JSON).sized(fields.len() + end.len());
+        Some(if dated.terms.head_only { vec![head.freeze()] } else { vec![head.freeze(), fields, end] })
+    }
+
+    #[inline]
+    fn head<'o>(&self, terms: Dated<'_>, cors: &Cors, out: &'o mut BytesMut) -> ResponseHead<'o> {
         let mut head = ResponseHead::begin(out, terms, self.status);
         for (name, value) in &self.fields {
             head = head.header(name, value);
         }
-        head = cors.put(head);
+        cors.put(head)
+    }
+
+    fn put(&self, terms: Dated<'_>, cors: &Cors, out: &mut BytesMut) {
+        let head = self.head(terms, cors, out);
         match self.content_type {
             Some(content_type) => head.header("Content-Type", content_type).body(&self.body),
             None => head.empty(),

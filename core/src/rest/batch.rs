@@ -10,6 +10,7 @@ use super::answer::{put_json_text, put_message};
 use super::json_message::{JsonMessage, MessageFields, malformed, string_field};
 use super::meta::{check_user, requested_meta};
 use super::post::{digest, key};
+use super::warnings::{Hint, Schema, Warnings};
 use super::{Answer, Problem};
 use crate::base::cursor::Cursor;
 use crate::base::text;
@@ -26,6 +27,12 @@ const PAIRS_MAX: usize = 1_000;
 const PAYLOAD_FACTOR: usize = 16;
 /// The longest text that is accepted as a channel. Its result repeats it.
 const CHANNEL_BYTES_MAX: usize = 1_024;
+
+const ENTRY_FIELDS: [&str; 7] = ["channels", "data", "type", "name", "key", "token", "user"];
+const ENTRY: Schema = Schema {
+    hints: &[("event", Hint::Use("name")), ("id idempotencyKey", Hint::Use("key")), ("sender from", Hint::Use("user"))],
+    ..Schema::of(&ENTRY_FIELDS)
+};
 
 /// A message of a batch.
 #[derive(Debug)]
@@ -56,15 +63,24 @@ pub(crate) struct Receipt {
 }
 
 /// Reads a request. Its `WRS-User`, `WRS-Name` and `Idempotency-Key` headers apply to the entries that lack those fields.
-pub(crate) fn read_batch(headers: &FieldBlock, body: &[u8], config: &Config) -> Result<Vec<BatchPair>, Problem> {
+pub(crate) fn read_batch(
+    headers: &FieldBlock,
+    body: &[u8],
+    config: &Config,
+    warnings: &mut Warnings,
+) -> Result<Vec<BatchPair>, Problem> {
     let (meta, key) = (requested_meta(headers)?, key(headers)?);
     let body = text::decode(body).map_err(|why| malformed(BodyFault::NotText(why).to_string()))?;
-    let [messages] = members::raw(text::trim(&body), ["messages"]).map_err(|fault| malformed(fault.to_string()))?;
+    let ([messages], has_unknown) =
+        members::raw_and_unknown(text::trim(&body), ["messages"]).map_err(|fault| malformed(fault.to_string()))?;
+    if has_unknown {
+        warnings.check_object("", text::trim(&body), &Schema::of(&["messages", "auth"]));
+    }
     let (mut pairs, mut bytes) = (Vec::new(), 0_usize);
     for (index, entry) in list("messages", messages)?.into_iter().enumerate() {
         let locate =
             |problem: Problem| Problem { detail: format!("messages[{index}]: {}", problem.detail).into(), ..problem };
-        let (channels, mut entry) = read_entry(entry, config).map_err(locate)?;
+        let (channels, mut entry) = read_entry(entry, config, warnings).map_err(locate)?;
         entry.meta.user = entry.meta.user.or_else(|| meta.user.clone());
         entry.meta.name = entry.meta.name.or_else(|| meta.name.clone());
         // A key is ASCII, so the first byte keeps this input apart from every key of a single message.
@@ -114,12 +130,19 @@ fn list<'b>(name: &str, value: Option<&'b RawValue>) -> Result<Vec<&'b RawValue>
     }
 }
 
-fn read_entry(entry: &RawValue, config: &Config) -> Result<(Vec<String>, BatchEntry), Problem> {
-    let names = ["channels", "data", "type", "name", "key", "token", "user"];
-    let [channels, data, optional @ ..] = members::raw(entry.get(), names).map_err(|fault| match fault {
-        BodyFault::Malformed(why) => malformed(format!("The message is malformed: {why}.")),
-        _ => malformed("The message is not a JSON object."),
-    })?;
+fn read_entry(
+    entry: &RawValue,
+    config: &Config,
+    warnings: &mut Warnings,
+) -> Result<(Vec<String>, BatchEntry), Problem> {
+    let ([channels, data, optional @ ..], has_unknown) =
+        members::raw_and_unknown(entry.get(), ENTRY_FIELDS).map_err(|fault| match fault {
+            BodyFault::Malformed(why) => malformed(format!("The message is malformed: {why}.")),
+            _ => malformed("The message is not a JSON object."),
+        })?;
+    if has_unknown {
+        warnings.check_object("messages[]", entry.get(), &ENTRY);
+    }
     let [kind, name, key, token, user] = optional.map(|value| value.filter(|value| value.get() != "null"));
     let channel = |value: &RawValue| {
         let text = serde_json::from_str::<String>(value.get()).ok().filter(|text| text.len() <= CHANNEL_BYTES_MAX);

@@ -16,12 +16,12 @@ const MEMBERS: [&str; 5] = ["pattern", "clientLimit", "timeout", "history", "aut
 /// The parameters of a query that mean something. Of several tokens given there one right one suffices.
 const PARAMETERS: [&str; 4] = ["pattern", "clientLimit", "timeout", "history"];
 /// Like [`MEMBERS`], with the settings that [`CreateChannel`] cannot represent.
-const POST_FIELDS: [&str; 10] =
+pub(super) const POST_FIELDS: [&str; 10] =
     ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer", "closable", "durable", "queue", "auth"];
-const QUERY_FIELDS: [&str; 9] =
+pub(super) const QUERY_FIELDS: [&str; 9] =
     ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer", "closable", "durable", "queue"];
 /// Only a named channel has `presence`.
-const PUT_FIELDS: [&str; 11] = [
+pub(super) const PUT_FIELDS: [&str; 11] = [
     "pattern",
     "clientLimit",
     "timeout",

@@ -16,6 +16,11 @@ use crate::model::settings::millis;
 use crate::wire::http::Fields;
 use crate::wire::members;
 
+/// The fields of `POST` and `PUT`.
+pub(super) const FIELDS: [&str; 5] = ["url", "since", "batch", "rotate", "auth"];
+/// The fields of `batch`.
+pub(super) const BATCH_FIELDS: [&str; 2] = ["size", "delay"];
+
 /// What is asked about the hooks of a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HookCall {
@@ -56,7 +61,7 @@ impl WantedHook {
     pub(crate) fn read_at(headers: &impl Fields, body: &[u8], now: Duration) -> Result<Self, Problem> {
         check_content_type(headers)?;
         // `auth` is the admission's to read.
-        let [url, since, batch, rotate, _] = members::read(body, false, ["url", "since", "batch", "rotate", "auth"])?;
+        let [url, since, batch, rotate, _] = members::read(body, false, FIELDS)?;
         let wrong = |name: &str, text: &str, right: &str| {
             Problem::bad_request(format!("The field \"{name}\" is {:?}; it must be {right}.", shorten(text)))
         };
@@ -92,7 +97,7 @@ fn read_batch(text: &str) -> Result<Option<Batch>, Problem> {
     if !text.starts_with('{') {
         return Err(wrong());
     }
-    let [size, delay] = members::read(text.as_bytes(), false, ["size", "delay"])?;
+    let [size, delay] = members::read(text.as_bytes(), false, BATCH_FIELDS)?;
     let size = size.map_or(Some(100), |text| text::whole(text::value(&text)));
     let delay_ms = delay.map_or(Some(0), |text| millis(text::value(&text)));
     let size = size.filter(|size| (1..=BATCH_SIZE_MAX).contains(size)).ok_or_else(wrong)?;

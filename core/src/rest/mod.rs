@@ -29,8 +29,11 @@ mod post;
 mod problem;
 mod pusher;
 mod read;
+mod request_warnings;
 pub(crate) mod revocations;
 mod routes;
+mod stream_timing;
+mod warnings;
 
 pub use allow::Allow;
 pub use answer::{Answer, ChannelView, Field, Rendering, begin_list, put_list_begin, put_list_channel, put_list_end};
@@ -54,6 +57,8 @@ pub use pusher::{Deed, PusherCall};
 pub(crate) use read::{EventFormat, since_at};
 pub use read::{Excerpt, ReadHistory, StreamWishes, accepts, since, wants_events};
 pub use routes::{ROUTES, Resources, Route};
+pub(crate) use stream_timing::StreamTiming;
+pub(crate) use warnings::{WARNING_HEADER, Warnings};
 
 #[doc(hidden)]
 pub use crate::released::rest::{ClusterView, LinkView, NodeView};

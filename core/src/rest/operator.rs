@@ -152,9 +152,11 @@ pub(crate) fn parse_level(text: &str) -> Option<Level> {
     [Level::Debug, Level::Info, Level::Warn].into_iter().find(|level| is_same_name(level.as_str(), text))
 }
 
+pub(super) const LEVEL_FIELDS: [&str; 2] = ["level", "auth"];
+
 /// Reads the body of `PUT /log-level`.
 pub(crate) fn read_level(body: &[u8]) -> Result<Level, Problem> {
-    let [level] = members::read(body, true, ["level"])?;
+    let [level, _] = members::read(body, true, LEVEL_FIELDS)?;
     let invalid = || Problem::bad_request("The field \"level\" must be \"debug\", \"info\" or \"warn\".");
     level.as_deref().and_then(parse_level).ok_or_else(invalid)
 }

@@ -14,7 +14,7 @@ use crate::wire::http::Fields;
 use crate::wire::members;
 
 /// The members of a body that mean something. `auth` is the admission's to read; here it must only not be there twice.
-const MEMBERS: [&str; 3] = ["may", "ttl", "auth"];
+pub(super) const MEMBERS: [&str; 3] = ["may", "ttl", "auth"];
 
 /// A token as whoever creates it wants it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -26,9 +26,9 @@ pub(super) const KEY_CHARS_MAX: usize = 128;
 /// How long a question waits for its reply, unless it says so.
 const WAIT_DEFAULT: Duration = Duration::from_secs(20);
 /// The longest that it may wait.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The most replies that a question may wait for.
-const REPLIES_MAX: u64 = 1_000;
+pub(super) const REPLIES_MAX: u64 = 1_000;
 
 /// How the messages of a request stand in its body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

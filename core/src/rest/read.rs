@@ -17,9 +17,9 @@ use crate::wire::object;
 /// Messages in one answer, unless the request says how many.
 const LIMIT_DEFAULT: u64 = 100;
 /// The most messages in one answer; who wants more gets so many.
-const LIMIT_MAX: u64 = 1_000;
+pub(super) const LIMIT_MAX: u64 = 1_000;
 /// The longest that a request may wait for the next message.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The parameters of `GET /channels/{id}/messages`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -115,13 +115,25 @@ pub(crate) enum EventFormat {
     Json,
     /// A message's name is the type of its event.
     Named,
+    /// Like `Plain`, with line ends normalized so that no text needs a `wrs.json` event.
+    Text,
+    /// `Named` and `Text` together.
+    NamedText,
 }
 
 impl EventFormat {
     pub(crate) fn read(query: Query<'_>) -> Result<Self, Problem> {
-        let words = [("", Self::Plain), ("plain", Self::Plain), ("json", Self::Json), ("named", Self::Named)];
+        let words = [
+            ("", Self::Plain),
+            ("plain", Self::Plain),
+            ("json", Self::Json),
+            ("named", Self::Named),
+            ("text", Self::Text),
+            ("named-text", Self::NamedText),
+        ];
         let find = |text: &str| words.into_iter().find(|(word, _)| text::is_same_name(word, text));
-        Ok(read(query, "format", "plain, json or named", find)?.map_or(Self::Plain, |(_, format)| format))
+        Ok(read(query, "format", "plain, text, json, named or named-text", find)?
+            .map_or(Self::Plain, |(_, format)| format))
     }
 }
 
@@ -182,6 +194,14 @@ impl Answer {
         answer.fields.push(("WRS-Cursor", cursor.into()));
         answer.fields.push(("WRS-Resume", resume.as_str().into()));
         answer
+    }
+
+    /// Adds the field `evicted` to [`Answer::messages`], unless it is zero.
+    pub(crate) fn with_evicted(mut self, evicted: u64) -> Answer {
+        if let Some(fields) = self.body.strip_suffix(b"}").filter(|_| evicted > 0) {
+            self.body = [fields, format!(",\"evicted\":{evicted}}}").as_bytes()].concat().into();
+        }
+        self
     }
 
     /// Adds the far end of the requested range to the `next` link of [`Answer::messages`]: `before` when reading forwards, and `since`

@@ -12,6 +12,9 @@ use crate::model::settings::millis;
 use crate::wire::http::Query;
 use crate::wire::members;
 
+/// The fields of `POST /revocations`.
+pub(super) const FIELDS: [&str; 3] = ["user", "ban", "auth"];
+
 /// A method of `/revocations`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RevocationCall {
@@ -66,7 +69,7 @@ fn user(place: &str, given: Option<&str>) -> Result<Arc<str>, Problem> {
 
 impl RevokeUser {
     pub(crate) fn read(body: &[u8]) -> Result<Self, Problem> {
-        let [given, ban, _] = members::read(body, true, ["user", "ban", "auth"])?;
+        let [given, ban, _] = members::read(body, true, FIELDS)?;
         let user = user("field", given.as_deref())?;
         let ban = match ban.as_deref().map(text::value) {
             None => 0,

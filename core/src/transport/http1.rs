@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::session::{Listing, Phase, Session};
 use super::{Connections, Transport, TransportEvent};
 use crate::base::id::ConnId;
-use crate::rest::{Answer, Cors, Problem};
+use crate::rest::{Answer, Cors, Problem, WARNING_HEADER, Warnings};
 use crate::wire::http::{Dated, Terms};
 
 /// A streamed list continues when fewer bytes than this are unsent.
@@ -66,13 +66,37 @@ impl Connections<'_> {
     pub(super) fn respond_on(&mut self, session: &mut Session, terms: Terms, response: &Answer) {
         self.metrics.answered(response.status.as_u16());
         let terms = if self.cx.is_draining() { terms.closing() } else { terms };
-        let (bytes, shared_body) = response.encode_shared(Dated { terms, date: &self.state.date }, &session.cors);
         session.owes_from(self.cx.now);
+        match self.state.response_options.remove(session.conn) {
+            None => self.send_response(session, terms, response),
+            Some(warnings) => self.send_with_warnings(session, terms, response, &warnings),
+        }
+        self.end_response(session, terms.keep_alive);
+    }
+
+    #[inline]
+    fn send_response(&mut self, session: &mut Session, terms: Terms, response: &Answer) {
+        let (bytes, shared_body) = response.encode_shared(Dated { terms, date: &self.state.date }, &session.cors);
         self.send_on(session, bytes);
         if let Some(body) = shared_body {
             self.send_on(session, body);
         }
-        self.end_response(session, terms.keep_alive);
+    }
+
+    /// The body of an error gets no warnings.
+    #[cold]
+    fn send_with_warnings(&mut self, session: &mut Session, terms: Terms, response: &Answer, warnings: &Warnings) {
+        if warnings.needs_headers() {
+            let mut response = response.clone();
+            response.fields.extend(warnings.headers().map(|warning| (WARNING_HEADER, warning.into())));
+            return self.send_response(session, terms, &response);
+        }
+        let dated = Dated { terms, date: &self.state.date };
+        let extend = || response.encode_extended(dated, &session.cors, warnings.object_end());
+        match response.status.is_success().then(extend).flatten() {
+            Some(parts) => parts.into_iter().for_each(|part| self.send_on(session, part)),
+            None => self.send_response(session, terms, response),
+        }
     }
 
     /// Responds to a request that has not been read completely.

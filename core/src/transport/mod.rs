@@ -9,6 +9,7 @@ pub(crate) mod input;
 mod intake;
 pub(crate) mod overload;
 pub(crate) mod raw;
+mod response_options;
 pub mod session;
 mod table;
 pub(crate) mod websocket;
@@ -40,6 +41,7 @@ use crate::wire::http;
 use crate::wire::http::Date;
 use intake::Intake;
 use overload::Overload;
+use response_options::ResponseOptions;
 use session::{Client, InputState, Phase, Session};
 use table::Sessions;
 
@@ -91,6 +93,7 @@ pub(crate) struct Transport {
     deadlines: Timers<ConnId>,
     intake: Intake,
     overload: Overload,
+    response_options: ResponseOptions,
     inflate: Inflate,
     http_limits: http::Limits,
     /// A client with at most this many unsent bytes is within the send buffer of every channel.
@@ -111,6 +114,7 @@ impl Transport {
             deadlines: Timers::new(),
             intake: Intake::new(memory.clone(), config.message_bytes_max),
             overload: Overload::default(),
+            response_options: ResponseOptions::default(),
             inflate: Inflate::new(),
             http_limits: http::Limits {
                 header_bytes_max: config.header_bytes_max,
@@ -140,6 +144,10 @@ impl Transport {
 
     pub(crate) fn date(&self) -> Date {
         self.date
+    }
+
+    pub(crate) fn response_options(&mut self) -> &mut ResponseOptions {
+        &mut self.response_options
     }
 
     pub(crate) fn http_limits(&self) -> &http::Limits {
@@ -360,6 +368,7 @@ impl<'a> Connections<'a> {
             self.state.intake.remove(conn);
         }
         self.state.deadlines.set(&mut session.timer, conn, None);
+        self.state.response_options.remove(conn);
         self.metrics.set(Gauge::Connections, self.state.sessions.len() as u64);
         self.emit(TransportEvent::Closed(conn, client_of(session)));
         if close {
@@ -411,6 +420,9 @@ impl<'a> Connections<'a> {
             (client.only, client.beats) = (options.only, options.heartbeat_events);
             (session.adapter, session.from, session.is_steady) = (info.adapter, info.from, true);
             session.sends_documents = options.sends_documents;
+            if options.is_stream {
+                session.heartbeat_seconds = this.state.response_options.timing(conn).heartbeat_seconds;
+            }
             this.metrics.answered(if options.is_stream { 200 } else { 101 });
             session.phase = if options.is_stream { Phase::Stream(client) } else { Phase::Client(client) };
             (session.cors, session.connected) = (Cors::Silent, this.state.seconds);

@@ -5,6 +5,7 @@
 //! Deferred input is bounded by one read plus one request head.
 
 use std::net::IpAddr;
+use std::num::NonZeroU8;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -239,6 +240,8 @@ pub struct Session {
     pub(crate) connected: u32,
     /// Whether its client wraps messages in JSON documents, which have a higher size limit.
     pub(crate) sends_documents: bool,
+    /// The interval between the heartbeats of a stream, if its client has chosen one.
+    pub(crate) heartbeat_seconds: Option<NonZeroU8>,
 }
 
 impl Session {
@@ -263,6 +266,7 @@ impl Session {
             is_raw: false,
             connected: 0,
             sends_documents: false,
+            heartbeat_seconds: None,
         }
     }
 
@@ -511,7 +515,10 @@ impl Session {
             Phase::Closing(closing) => return Some(if self.is_over() { Time::ZERO } else { closing.until }),
             Phase::Client(client) if self.is_raw => return client.resume,
             Phase::Client(client) => return client.deadline(config.ping_interval),
-            Phase::Stream(client) => return client.deadline(Some(config.beat_interval)),
+            Phase::Stream(client) => {
+                let chosen = self.heartbeat_seconds.map(|seconds| Duration::from_secs(seconds.get().into()));
+                return client.deadline(Some(chosen.unwrap_or(config.beat_interval)));
+            }
         };
         earlier(phase, self.read_deadline(config))
     }

@@ -53,6 +53,7 @@ pub enum Form {
 enum Extended {
     Tagged,
     NamedEvents { in_chunks: bool },
+    TextEvents { is_named: bool, in_chunks: bool },
 }
 
 impl Form {
@@ -64,12 +65,18 @@ impl Form {
         Form::Deflated(Window::reserved(1 + in_chunks as u8))
     }
 
+    /// Server-Sent Events with normalized line ends, optionally with the name of the message as their type.
+    pub(crate) const fn text_events(is_named: bool, in_chunks: bool) -> Form {
+        Form::Deflated(Window::reserved(3 + 2 * is_named as u8 + in_chunks as u8))
+    }
+
     #[inline]
     fn extended(self) -> Option<Extended> {
         let Form::Deflated(window) = self else { return None };
         match window.bits() {
             0 => Some(Extended::Tagged),
             code @ (1 | 2) => Some(Extended::NamedEvents { in_chunks: code == 2 }),
+            code @ 3..=6 => Some(Extended::TextEvents { is_named: code >= 5, in_chunks: matches!(code, 4 | 6) }),
             _ => None,
         }
     }
@@ -80,7 +87,9 @@ impl Form {
         match self.extended() {
             None => self,
             Some(Extended::Tagged) => Form::Frames,
-            Some(Extended::NamedEvents { in_chunks }) => Form::Events { json: false, in_chunks },
+            Some(Extended::NamedEvents { in_chunks } | Extended::TextEvents { in_chunks, .. }) => {
+                Form::Events { json: false, in_chunks }
+            }
         }
     }
 
@@ -92,15 +101,20 @@ impl Form {
 
     /// Encodes a control message. Returns `None` if this encoding cannot distinguish one from data.
     pub fn note(self, note: Note, retry: Option<u64>) -> Option<Bytes> {
+        self.note_with_evicted(note, retry, 0)
+    }
+
+    /// Like [`Form::note`]. An `open` note also reports `evicted`, unless that is zero.
+    pub(crate) fn note_with_evicted(self, note: Note, retry: Option<u64>, evicted: u64) -> Option<Bytes> {
         if matches!(self.base(), Form::Frames | Form::Deflated(_) | Form::Held) {
             return None;
         }
         let mut encoded = BytesMut::with_capacity(96);
         match self.base() {
-            Form::Events { .. } => note.put_event(&mut encoded, retry),
-            Form::Lines { .. } => note.put_line(&mut encoded),
+            Form::Events { .. } => note.put_event_with(&mut encoded, retry, evicted),
+            Form::Lines { .. } => note.put_line_with(&mut encoded, evicted),
             Form::Quoted { .. } => note.put_quoted(&mut encoded),
-            _ => note.put_frame(&mut encoded),
+            _ => note.put_frame_with(&mut encoded, evicted),
         }
         (!encoded.is_empty()).then(|| self.piece(encoded.len(), |out| out.extend_from_slice(&encoded)))
     }
@@ -249,8 +263,11 @@ impl Scribe {
                     Form::Events { json, .. } => message.put_event(out, json),
                     Form::Lines { .. } => message.put_line(out, None),
                     Form::Quoted { .. } => put_quoted(out, message.body.payload),
-                    // The only extended encoding that is left.
-                    Form::Deflated(_) => message.put_named_event(out),
+                    Form::Deflated(_) => match form.extended() {
+                        Some(Extended::TextEvents { is_named, .. }) => message.put_text_event(out, is_named),
+                        // The only extended encoding that is left.
+                        _ => message.put_named_event(out),
+                    },
                     Form::Frames | Form::Held => {}
                 }
             }

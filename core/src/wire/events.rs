@@ -59,7 +59,7 @@ impl Note {
     }
 
     /// What it says, as members of a JSON object, each with a comma before it. The cursor is left out where it stands elsewhere.
-    fn put_members(self, out: &mut BytesMut, with_cursor: bool) {
+    fn put_members(self, out: &mut BytesMut, with_cursor: bool, evicted: u64) {
         if let (Note::Open(cursor, _), true) = (self, with_cursor) {
             out.put_slice(b",\"cursor\":");
             put_cursor(out, cursor);
@@ -68,6 +68,9 @@ impl Note {
             Note::Open(_, resume) => {
                 put(out, format_args!(",\"resume\":\"{}\"", resume.as_str()));
                 put_lost(out, resume.lost());
+                if evicted > 0 {
+                    put(out, format_args!(",\"evicted\":{evicted}"));
+                }
             }
             Note::Gap(_, lost) => put_lost(out, lost),
             Note::Beat => {}
@@ -77,6 +80,11 @@ impl Note {
 
     /// The note as an event. Browsers wait for `retry` milliseconds, if given, before they connect again.
     pub fn put_event(self, out: &mut BytesMut, retry: Option<u64>) {
+        self.put_event_with(out, retry, 0);
+    }
+
+    /// Like [`Note::put_event`]. An `open` note also reports `evicted`, unless that is zero.
+    pub(super) fn put_event_with(self, out: &mut BytesMut, retry: Option<u64>, evicted: u64) {
         if let Some(retry) = retry {
             put(out, format_args!("retry: {retry}\n"));
         }
@@ -85,14 +93,18 @@ impl Note {
             put(out, format_args!("id: {cursor}\n"));
         }
         out.put_slice(b"data: ");
-        self.put_object(out, false);
+        self.put_object(out, false, evicted);
         out.put_slice(b"\n\n");
     }
 
     /// The note as a line: `{"event":"gap","lost":3}`.
     pub fn put_line(self, out: &mut BytesMut) {
+        self.put_line_with(out, 0);
+    }
+
+    pub(super) fn put_line_with(self, out: &mut BytesMut, evicted: u64) {
         put(out, format_args!("{{\"event\":\"{}\"", self.name()));
-        self.put_members(out, true);
+        self.put_members(out, true, evicted);
         out.put_slice(b"}\n");
     }
 
@@ -108,15 +120,19 @@ impl Note {
 
     /// The note as a text message of a WebSocket whose messages begin with their cursors: `!gap {"lost":3}`.
     pub fn put_frame(self, out: &mut BytesMut) {
+        self.put_frame_with(out, 0);
+    }
+
+    pub(super) fn put_frame_with(self, out: &mut BytesMut, evicted: u64) {
         let mut text = BytesMut::with_capacity(96);
         put(&mut text, format_args!("!{} ", self.name()));
-        self.put_object(&mut text, true);
+        self.put_object(&mut text, true, evicted);
         frame::encode(out, OpCode::Text, &text);
     }
 
-    fn put_object(self, out: &mut BytesMut, with_cursor: bool) {
+    fn put_object(self, out: &mut BytesMut, with_cursor: bool, evicted: u64) {
         let start = out.len();
-        self.put_members(out, with_cursor);
+        self.put_members(out, with_cursor, evicted);
         match out.get_mut(start) {
             Some(comma) => *comma = b'{',
             None => out.put_u8(b'{'),

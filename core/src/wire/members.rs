@@ -69,6 +69,14 @@ pub(crate) fn raw<'j, const N: usize>(
     object: &'j str,
     names: [&'static str; N],
 ) -> Result<[Option<&'j RawValue>; N], BodyFault> {
+    raw_and_unknown(object, names).map(|(values, _)| values)
+}
+
+/// Like [`raw`], and also returns whether the object has other members.
+pub(crate) fn raw_and_unknown<'j, const N: usize>(
+    object: &'j str,
+    names: [&'static str; N],
+) -> Result<([Option<&'j RawValue>; N], bool), BodyFault> {
     if !object.starts_with('{') {
         return Err(if object.starts_with("'{") { BodyFault::Unquoted } else { BodyFault::NotObject });
     }
@@ -80,7 +88,35 @@ pub(crate) fn raw<'j, const N: usize>(
     })
 }
 
-/// The same for the fields of a form, or the parameters of a query.
+/// Calls `visit` with the name and the JSON text of each member of an object, up to its first syntax error.
+pub(crate) fn for_each(object: &str, visit: impl FnMut(&str, &str)) {
+    if object.starts_with('{') {
+        _ = serde_json::Deserializer::from_str(object).deserialize_map(EachMember(visit));
+    }
+}
+
+struct EachMember<F>(F);
+
+impl<'de, F: FnMut(&str, &str)> Visitor<'de> for EachMember<F> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<(), A::Error> {
+        /// Allocates only for a name with escapes.
+        #[derive(serde::Deserialize)]
+        struct Name<'j>(#[serde(borrow)] std::borrow::Cow<'j, str>);
+
+        while let Some((Name(name), value)) = object.next_entry::<Name<'de>, &RawValue>()? {
+            self.0(&name, value.get());
+        }
+        Ok(())
+    }
+}
+
+/// Like [`read`], for the fields of a form, or the parameters of a query.
 pub fn of_fields<const N: usize>(
     fields: Query<'_>,
     names: [&'static str; N],
@@ -104,18 +140,19 @@ pub fn of_fields<const N: usize>(
 struct Members<const N: usize>([&'static str; N]);
 
 impl<'de, const N: usize> Visitor<'de> for Members<N> {
-    type Value = [Option<&'de RawValue>; N];
+    type Value = ([Option<&'de RawValue>; N], bool);
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
-        let mut values = [const { None }; N];
+        let (mut values, mut has_unknown) = ([const { None }; N], false);
         while let Some(index) = object.next_key_seed(Place(&self.0))? {
             let place = index.and_then(|index| Some((self.0.get(index)?, values.get_mut(index)?)));
             let Some((name, value)) = place else {
                 object.next_value::<IgnoredAny>()?;
+                has_unknown = true;
                 continue;
             };
             if value.is_some() {
@@ -123,7 +160,7 @@ impl<'de, const N: usize> Visitor<'de> for Members<N> {
             }
             *value = Some(object.next_value()?);
         }
-        Ok(values)
+        Ok((values, has_unknown))
     }
 }
 

@@ -113,4 +113,23 @@ impl Message<'_> {
         }
         self.put_event(out, false);
     }
+
+    /// Appends an event in which each CRLF and CR of a text has become LF, so that it never needs the type `wrs.json`.
+    pub(crate) fn put_text_event(&self, out: &mut BytesMut, is_named: bool) {
+        let normalized = self.body.needs_json().then(|| normalize_line_ends(self.body.payload));
+        let payload = normalized.as_deref().unwrap_or(self.body.payload);
+        let message = Message { body: Told { payload, ..self.body }, meta: self.meta };
+        if is_named { message.put_named_event(out) } else { message.put_event(out, false) }
+    }
+}
+
+fn normalize_line_ends(text: &[u8]) -> Vec<u8> {
+    let mut parts = text.split(|byte| *byte == b'\r');
+    let mut normalized = Vec::with_capacity(text.len());
+    normalized.extend_from_slice(parts.next().unwrap_or_default());
+    for part in parts {
+        normalized.push(b'\n');
+        normalized.extend_from_slice(part.strip_prefix(b"\n").unwrap_or(part));
+    }
+    normalized
 }

@@ -129,7 +129,8 @@ impl Lines {
         };
         let Listener { may, echo, pull, since, .. } = *settings;
         let grant = Grant::configured(channel, May { receive: may.receive, send: may.send });
-        let request = Subscribe { grant, from, echo, pull, since, once: false };
+        let request =
+            Subscribe { grant, from, echo, pull, since: since.at(super::request::wall_clock(io)), once: false };
         match io.broker.subscribe(&mut io.cx, ID, request) {
             Some(Subscribing::Admitted(admitted)) => self.start(io, conn, listener, admitted),
             Some(Subscribing::Pending(key)) => self.wait(io, key, Pending { conn, listener, timer: None }),

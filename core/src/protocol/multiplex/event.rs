@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::base::cursor::{Cursor, Resume};
+use crate::base::cursor::{Cursor, Resume, Since};
 use crate::model::presence::Member;
 use crate::rest::Problem;
 pub(super) use crate::rest::extra_routes::Multiplexed as Format;
@@ -20,17 +20,25 @@ pub(super) struct Hello<'a> {
 }
 
 /// Where a subscription starts.
-#[derive(Serialize, Debug)]
+#[derive(Clone, Serialize, Debug)]
 pub(super) struct Start {
     cursor: Option<String>,
     resume: &'static str,
     lost: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    evicted: Option<u64>,
 }
 
 impl Start {
-    pub(super) fn new(start: Option<(Cursor, Resume)>) -> Self {
+    pub(super) fn new(since: Since, start: Option<(Cursor, Resume)>) -> Self {
         let resume = start.map_or(Resume::New, |(_, resume)| resume);
-        Start { cursor: start.map(|(cursor, _)| cursor.to_string()), resume: resume.as_str(), lost: resume.lost() }
+        let evicted = start.map(|(cursor, _)| since.evicted_before(cursor)).filter(|evicted| *evicted > 0);
+        Start {
+            cursor: start.map(|(cursor, _)| cursor.to_string()),
+            resume: resume.as_str(),
+            lost: resume.lost(),
+            evicted,
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use crate::broker::interface::{Admitted, Key, Sink, Tag};
 use crate::protocol::admission::Handshake;
 use crate::protocol::io::Io;
 use crate::protocol::request::{HttpRequest, SHUTTING_DOWN, authenticate, wall_clock};
-use crate::protocol::streaming::EventSource;
+use crate::protocol::streaming::{self, EventSource};
 use crate::protocol::tasks::Task;
 use crate::rest::json_message::malformed;
 use crate::rest::{self, Answer, Problem};
@@ -65,6 +65,9 @@ impl Multiplex {
         let channels = query::read(request.head, config, limit, wall_clock(io))?;
         if channels.is_empty() && upgrade.is_none() {
             return Err(malformed("The parameter \"channels\" is required, such as channels=room:42,user:ada."));
+        }
+        if upgrade.is_none() {
+            streaming::read_timing(io, request)?;
         }
         if request.is_head() {
             let content_type = if format == Format::Events { "text/event-stream" } else { "application/x-ndjson" };

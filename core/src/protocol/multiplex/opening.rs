@@ -1,7 +1,7 @@
 //! A streaming response that waits until every channel is subscribed or refused.
 
+use super::event::Start;
 use super::output::Piece;
-use crate::base::cursor::{Cursor, Resume};
 use crate::broker::interface::Key;
 use crate::client_memory::{Charge, ClientMemory, Exhausted};
 use crate::protocol::streaming::EventSource;
@@ -9,7 +9,7 @@ use crate::rest::Problem;
 use crate::transport::http1::StreamId;
 
 /// Whether a channel was subscribed, and where it starts.
-pub(super) type Outcome = Result<Option<(Cursor, Resume)>, Problem>;
+pub(super) type Outcome = Result<Start, Problem>;
 
 /// The request that waits.
 #[derive(Debug)]

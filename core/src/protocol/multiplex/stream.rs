@@ -11,7 +11,7 @@ use super::output::{Piece, Positions, encode};
 use super::query::Listed;
 use super::session::{Ending, Session};
 use crate::action::Action;
-use crate::base::cursor::{Cursor, Resume};
+use crate::base::cursor::Cursor;
 use crate::broker::interface::{Key, Tag};
 use crate::broker::page::StoredBatch;
 use crate::protocol::streaming;
@@ -45,10 +45,11 @@ impl Session<'_, '_> {
         index: usize,
         key: Key,
         label: String,
-        start: Option<(Cursor, Resume)>,
+        cursor: Option<Cursor>,
+        start: Start,
     ) {
         if let (Some(positions), Some(opening)) = (&mut self.client.positions, &mut self.client.opening) {
-            positions.subscribe(index, key, start.map(|(cursor, _)| cursor));
+            positions.subscribe(index, key, cursor);
             opening.settle(index, Some(label), Ok(start));
         }
     }
@@ -94,11 +95,11 @@ impl Session<'_, '_> {
         let results = opening.outcomes();
         let (mut out, format) = (BytesMut::new(), self.client.format);
         if let (Format::Events, Some(positions)) = (format, &self.client.positions) {
-            out.put_slice(format!("retry: {}\n", streaming::retry_millis(self.io)).as_bytes());
+            out.put_slice(format!("retry: {}\n", streaming::retry_millis(self.io, self.client.conn())).as_bytes());
             positions.put_id(&mut out);
             let channels = results.map(|(channel, outcome)| ChannelResult {
                 channel,
-                start: outcome.as_ref().ok().map(|start| Start::new(*start)),
+                start: outcome.as_ref().ok().cloned(),
                 failure: outcome.as_ref().err().map(Failure::new),
             });
             Event::OpenAll { hello: self.client.hello(), channels: channels.collect() }.put(&mut out, format);
@@ -106,7 +107,7 @@ impl Session<'_, '_> {
             Event::Hello(self.client.hello()).put(&mut out, format);
             for (channel, outcome) in results {
                 let event = match outcome {
-                    Ok(start) => Event::Open { id: None, channel, start: Start::new(*start) },
+                    Ok(start) => Event::Open { id: None, channel, start: start.clone() },
                     Err(problem) => Event::Error { id: None, channel: Some(channel), failure: Failure::new(problem) },
                 };
                 event.put(&mut out, format);

@@ -87,6 +87,7 @@ impl Session<'_, '_> {
 
     pub(super) fn activate(&mut self, reply: Reply, channel: &ChannelRef, has_token: bool, admitted: Admitted) {
         let (grant, echo, start) = (admitted.request().grant.clone(), admitted.request().echo, admitted.start());
+        let (cursor, start) = (start.map(|(cursor, _)| cursor), Start::new(admitted.request().since, start));
         let mut permissions = grant.permissions();
         // The JWT may have been replaced while the subscription was pending.
         if !has_token {
@@ -127,10 +128,8 @@ impl Session<'_, '_> {
             self.io.broker.watch_presence(&mut self.io.cx, Tag { adapter: ID, key }, &sender);
         }
         match reply {
-            Reply::Frame(id) => {
-                self.send(&Event::Open { id: id.as_deref(), channel: &label, start: Start::new(start) })
-            }
-            Reply::Position(position) => self.subscribe_position(position, key, label, start),
+            Reply::Frame(id) => self.send(&Event::Open { id: id.as_deref(), channel: &label, start }),
+            Reply::Position(position) => self.subscribe_position(position, key, label, cursor, start),
         }
         if let Some(replay) = replay {
             self.replay(&replay);

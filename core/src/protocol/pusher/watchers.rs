@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Connect, ID, Pusher};
+use crate::base::cursor::Since;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{Admitted, Key, Sink};
 use crate::broker::named::SubscribeNamed;
@@ -49,7 +50,7 @@ impl Watchers {
     /// Sends the `open` event once all shards know of a subscription, if it is a watcher's.
     pub(super) fn on_subscribed(&self, io: &mut Io, key: Key) {
         if let Some(watcher) = self.0.get(&key) {
-            streaming::send_open(io, watcher.conn, watcher.request.form, None);
+            streaming::send_open(io, watcher.conn, watcher.request.form, Since::Now, None);
         }
     }
 

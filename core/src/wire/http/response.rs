@@ -82,6 +82,12 @@ impl<'a> ResponseHead<'a> {
         }
     }
 
+    /// Ends the head of a response whose body of `length` bytes the caller sends.
+    pub(crate) fn sized(self, length: usize) {
+        let keep_alive = self.terms.keep_alive;
+        self.header("Content-Length", &length.to_string()).end(keep_alive);
+    }
+
     /// Ends the head of a response that has no body by its status (1xx, 204, 304); any other gets a length of 0.
     pub fn empty(self) {
         if !self.bodiless() {

@@ -1,0 +1,51 @@
+//! What a request adds to its response: warnings, and the timing of a stream.
+//!
+//! Few requests have any, so they are kept beside the sessions. An entry ends with its response or its connection.
+
+use std::collections::BTreeMap;
+
+use crate::base::id::ConnId;
+use crate::rest::{StreamTiming, Warnings};
+
+#[derive(Debug, Default)]
+struct Entry {
+    warnings: Warnings,
+    timing: StreamTiming,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ResponseOptions {
+    entries: BTreeMap<ConnId, Entry>,
+}
+
+impl ResponseOptions {
+    #[inline]
+    pub(crate) fn set_warnings(&mut self, conn: ConnId, warnings: Warnings) {
+        if !warnings.is_empty() {
+            self.entries.entry(conn).or_default().warnings = warnings;
+        }
+    }
+
+    pub(crate) fn take_warnings(&mut self, conn: ConnId) -> Warnings {
+        self.entries.get_mut(&conn).map(|entry| std::mem::take(&mut entry.warnings)).unwrap_or_default()
+    }
+
+    pub(crate) fn set_timing(&mut self, conn: ConnId, timing: StreamTiming) {
+        if timing != StreamTiming::default() {
+            self.entries.entry(conn).or_default().timing = timing;
+        }
+    }
+
+    pub(crate) fn timing(&self, conn: ConnId) -> StreamTiming {
+        self.entries.get(&conn).map(|entry| entry.timing).unwrap_or_default()
+    }
+
+    /// Ends a connection's entry. Returns its warnings, if it has any.
+    #[inline]
+    pub(super) fn remove(&mut self, conn: ConnId) -> Option<Warnings> {
+        if self.entries.is_empty() {
+            return None;
+        }
+        self.entries.remove(&conn).map(|entry| entry.warnings).filter(|warnings| !warnings.is_empty())
+    }
+}
