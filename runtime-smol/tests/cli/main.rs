@@ -9,6 +9,7 @@ mod history;
 mod hooks;
 mod names;
 mod shell;
+mod warnings;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -16,4 +16,6 @@ mod presence;
 mod revocations;
 mod slow;
 mod storage_settings;
+mod streams;
 mod troubleshooting;
+mod warnings;
