@@ -103,6 +103,40 @@ def test_httpx_reads_events(full, form):
         assert [payload(next(events)) for _ in TEXTS + BYTES] == TEXTS + BYTES
 
 
+def test_httpx_reads_all_text_as_messages(full):
+    with httpx.Client(timeout=SOON) as client, httpx_sse.connect_sse(client, "GET", full.url("events", "&since=all&format=text")) as source:
+        events = source.iter_sse()
+        assert next(events).event == "wrs.open"
+        received = [next(events) for _ in TEXTS]
+    assert {event.event for event in received} == {"message"}
+    assert [event.data for event in received] == [text.replace("\r\n", "\n").replace("\r", "\n") for text in TEXTS]
+
+
+def test_httpx_splits_a_stream_only_between_messages(full):
+    with httpx.stream("GET", full.url("stream", "&since=all"), timeout=SOON) as response:
+        objects = map(json.loads, response.iter_lines())
+        assert next(objects)["event"] == "open"
+        assert [value(next(objects)) for _ in TEXTS] == TEXTS
+
+
+def test_httpx_gets_the_heartbeat_and_the_retry_that_it_asks_for(server):
+    url = Channel(server.http).url("events", "&heartbeat=1s&beat=true&retry=250ms")
+    # The read times out before the default heartbeat is due.
+    with httpx.Client(timeout=SOON) as client, httpx_sse.connect_sse(client, "GET", url) as source:
+        events = source.iter_sse()
+        assert (next(events).retry, next(events).event) == (250, "wrs.beat")
+
+
+def test_httpx_keeps_its_cursor_when_it_is_told_to_retry_later(server):
+    channel = Channel(server.http, history=True, clientLimit=1)
+    cursor = channel.post("seen")
+    url, headers = channel.url("events", "&retry=2s"), {"Last-Event-ID": cursor}
+    with httpx.Client(timeout=SOON) as client, httpx_sse.connect_sse(client, "GET", url) as admitted:
+        assert admitted.response.status_code == 200
+        with httpx_sse.connect_sse(client, "GET", url, headers=headers) as refused:
+            assert [(event.event, event.id, event.retry) for event in refused.iter_sse()] == [("wrs.close", cursor, 2000)]
+
+
 def test_npm_eventsource_reads_events_and_resumes(full):
     if not (HERE / "node_modules" / "eventsource").is_dir():
         subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=HERE, check=True)
