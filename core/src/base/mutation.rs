@@ -27,6 +27,13 @@ faults! {
         ShowsOldestInfo, "a user's info does not follow its newest token";
     }
 
+    /// Faults of closing a stream, with their descriptions.
+    OF_CLOSING {
+        AppendsAfterEnd, "a primary appends messages after the end";
+        RefusesBeforeEndIsCommitted, "a primary answers publishes and closes before its replica has the end";
+        RemovesEnd, "retention removes the end";
+    }
+
     /// Faults of channel names and revocations, with their descriptions.
     OF_NAMES {
         UsesUnconfirmedName, "clients use a name before every node has applied its creation";

@@ -20,7 +20,7 @@ use crate::context::{Cx, Env};
 use crate::hooks::HookId;
 use crate::model::catalogue::{Catalogue, Retention};
 use crate::model::pattern::envelope;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{PublishError, Refusal};
 use crate::peer::{Mail, Order, Parcel, PeerId, PeerMessage, Ticket};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{AnyLimit, Counter};
@@ -357,7 +357,8 @@ impl<'a> Bus<'a> {
 
     /// Tells a client of this shard that one of its messages reached nobody.
     #[cold]
-    pub(super) fn refuse(&mut self, publisher: ClientId, refusal: Refusal) {
+    pub(super) fn refuse(&mut self, publisher: ClientId, refusal: impl Into<PublishError>) {
+        let refusal = refusal.into();
         self.router.metrics.add(Counter::MessagesRefused, 1);
         let key = Key::of(publisher);
         let (conn, form) = match (self.common.recipients.get(&key).copied(), self.router.roster.receiver(key.0)) {

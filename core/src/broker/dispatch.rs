@@ -389,7 +389,7 @@ impl Broker {
             Mail::Page { channel, epoch, page, .. } => match readers.on_page(bus, channel, epoch, page) {
                 Some((Reader::Pending(key), page)) => subscriptions.on_first_page(bus, key, page),
                 Some((Reader::Statistics(ticket), page)) => {
-                    statistics.on_history_end(bus, ticket, channel, Some(page.end))
+                    statistics.on_history_end(bus, ticket, channel, Some(&page))
                 }
                 Some((Reader::Group | Reader::Subscriber(_) | Reader::Read(_), _)) | None => {}
             },

@@ -1,6 +1,6 @@
 //! The types that adapters exchange with the broker.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::page::{StoredBatch, batches};
 use super::router::Sender;
+use super::stream_end::resumes_at_end;
 use super::table::{Receiver, SlotIndex};
 use crate::auth::grant::Grant;
 use crate::auth::identity::TokenError;
@@ -20,7 +21,7 @@ use crate::model::catalogue::{AppCommand, Catalogue, Command, Outcome, Removal};
 use crate::model::name::ChannelName;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::presence::{PresenceChange, PresencePage};
-use crate::model::refusal::Refusal;
+use crate::model::refusal::PublishError;
 use crate::peer::note::{Whisper, Word};
 use crate::peer::{HookState, Page, Tally, Ticket};
 use crate::telemetry::metrics::Metrics;
@@ -136,7 +137,12 @@ impl Admitted {
 
     /// On a channel with a history: the cursor before its first message, and how that relates to the one it asked for.
     pub(crate) fn start(&self) -> Option<(Cursor, Resume)> {
-        self.page.as_ref().map(|page| (page.before, page.resume))
+        self.page.as_ref().map(|page| (if self.resumes_at_end() { page.end } else { page.before }, page.resume))
+    }
+
+    /// Whether it has asked for what follows the end of a closed stream.
+    pub(crate) fn resumes_at_end(&self) -> bool {
+        self.page.as_ref().is_some_and(|page| resumes_at_end(self.request.since, page))
     }
 }
 
@@ -254,18 +260,22 @@ pub(crate) struct NewMessages {
     pub(crate) end: Cursor,
     /// The time and the frames of each batch.
     pub(crate) batches: Vec<(u64, Bytes)>,
+    /// The cursor of the stream's end, if that follows the messages.
+    pub(crate) closed: Option<Cursor>,
     /// For the frames.
     pub(super) _charge: Charge,
 }
 
 /// The result of `Broker::describe`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Description {
     pub(crate) channels: Vec<ChannelId>,
     /// The subscribers and the last activity of each channel.
     pub(crate) counts: Vec<Tally>,
     /// The end of each history.
     pub(crate) ends: BTreeMap<ChannelId, Cursor>,
+    /// The channels whose stream is closed.
+    pub(crate) closed: BTreeSet<ChannelId>,
 }
 
 /// A batch of changes of a channel's users.
@@ -293,12 +303,13 @@ pub(crate) enum Notification {
     /// The scoped token of an added subscription has expired or was revoked.
     TokenEnded,
     /// A message of this client reached nobody.
-    Refused(Refusal),
+    Refused(PublishError),
     /// A batch is published. `cursor` follows its last message, if the channel has a history.
     Published {
         cursor: Option<Cursor>,
         clients: u64,
     },
+    /// It may contain the end of a closed stream. See `stream_end::take_end`.
     Page(Box<Page>),
     NewMessages(Arc<NewMessages>, Resume),
     /// A proposed change is applied on every shard, or has failed.
@@ -393,9 +404,15 @@ pub(crate) enum BrokerEvent {
     /// A connection that was paused for publishing too fast may be read again.
     Unthrottled(ConnId),
     /// The broker has told the client on a connection that one of its messages reached nobody.
-    MessageRefused(ConnId, Refusal),
+    MessageRefused(ConnId, PublishError),
     /// A subscriber has missed messages, and its encoding cannot say so.
     Gap(ConnId),
+    /// A subscriber has been given every message of a closed stream, and receives nothing more. `end` is the end's cursor.
+    StreamEnded {
+        conn: ConnId,
+        subscriber: Key,
+        end: Cursor,
+    },
     /// The scoped token that a connection uses has expired or was revoked.
     TokenEnded(ConnId),
     /// The same for its JWT.

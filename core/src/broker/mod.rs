@@ -37,6 +37,7 @@ pub mod router;
 mod slow;
 mod statistics;
 mod status;
+pub(crate) mod stream_end;
 mod subscriptions;
 pub mod table;
 #[cfg(test)]
@@ -605,6 +606,18 @@ impl Broker {
     ) {
         let sent = self.publishes.publish(&mut self.shared.bus(cx), publisher, idempotency_key, meta, messages);
         self.send_receipts(cx, sent);
+    }
+
+    /// Like [`Broker::publish_batch`] on a closable channel, and ends its stream after the messages. There may be none.
+    pub(crate) fn close_stream<'m>(
+        &mut self,
+        cx: &mut Cx,
+        publisher: &Publisher,
+        idempotency_key: Option<u128>,
+        meta: MetaRef<'m>,
+        messages: impl Iterator<Item = (Kind, &'m [u8])>,
+    ) {
+        self.publishes.close_stream(&mut self.shared.bus(cx), publisher, idempotency_key, meta, messages);
     }
 
     /// Publishes a message as a subscriber. [`Notification::Published`] follows for `tag`, unless the subscriber gets

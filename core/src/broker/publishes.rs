@@ -4,10 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::BytesMut;
+
 use super::bus::{Bus, Recipient};
 use super::interest;
-use super::interface::{AdapterId, Key, Sink, Tag};
+use super::interface::{AdapterId, Key, Notification, Sink, Tag};
 use super::router::{NewMessage, Sender};
+use super::stream_end::REFUSED_OFFSET;
 use super::table::Way;
 use crate::auth::admission::MessageRate;
 use crate::auth::grant::Grant;
@@ -16,9 +19,12 @@ use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::time::Time;
 use crate::model::pattern::envelope::Envelope;
 use crate::model::pattern::{To, envelope};
+use crate::model::refusal::PublishError;
 use crate::peer::{Mail, Ticket};
 use crate::telemetry::metrics::Counter;
 use crate::wire::encoding::Form;
+use crate::wire::end::END_FRAME;
+use crate::wire::frame;
 use crate::wire::message::Kind;
 use crate::wire::meta::MetaRef;
 
@@ -125,6 +131,30 @@ impl Publishes {
         self.send(bus, publisher.tag, sender, way, idempotency_key, messages)
     }
 
+    /// Appends the last messages of a closable channel and its end in one batch.
+    pub(super) fn close_stream<'m>(
+        &mut self,
+        bus: &mut Bus,
+        publisher: &Publisher,
+        idempotency_key: Option<u128>,
+        meta: MetaRef<'m>,
+        messages: impl Iterator<Item = (Kind, &'m [u8])>,
+    ) {
+        let Some((sender, way)) = open(bus, publisher) else { return };
+        debug_assert!(way == Way::Kept && bus.catalogue.extras(sender.channel).closable, "the channel is not closable");
+        bus.flush();
+        let Some(pattern) = bus.router.roster.at(sender.slot).map(|local| local.pattern) else { return };
+        let mut frames = BytesMut::new();
+        for (kind, payload) in messages {
+            bus.router.metrics.message_in(pattern, payload.len());
+            meta.encode(&mut frames, kind.opcode(), payload);
+        }
+        frames.extend_from_slice(END_FRAME);
+        bus.router.keep(sender, idempotency_key, frames.freeze(), bus.out);
+        let Tag { adapter, key } = publisher.tag;
+        self.pending.insert(key, Pending { adapter, channel: sender.channel, stage: Stage::Storage });
+    }
+
     /// Publishes a message as a subscriber, with a receipt for `tag`.
     pub(super) fn publish_as(
         &mut self,
@@ -200,11 +230,36 @@ impl Publishes {
 
     /// Handles `Mail::Kept`.
     pub(super) fn on_stored(&mut self, bus: &mut Bus, channel: ChannelId, number: u64, end: Cursor) -> Option<Sent> {
+        if end.offset == REFUSED_OFFSET {
+            self.on_refused(bus, channel, number, PublishError::Closed);
+            return None;
+        }
+        let (_, key) = self.confirm(bus, channel, number)?;
+        self.take(key, Some(end))
+    }
+
+    /// The primary has refused a batch. A publisher without a receipt gets one error per message.
+    #[cold]
+    pub(super) fn on_refused(&mut self, bus: &mut Bus, channel: ChannelId, number: u64, error: PublishError) {
+        let messages = bus.router.outgoing.get(channel, number).map_or(0, |(batch, _)| frame::count(&batch.frames));
+        let Some((publisher, key)) = self.confirm(bus, channel, number) else { return };
+        match self.take(key, None) {
+            Some(Sent { tag, .. }) => {
+                bus.router.metrics.add(Counter::MessagesRefused, 1);
+                bus.notify(tag, Notification::Refused(error));
+            }
+            None => (0..messages).for_each(|_| bus.refuse(publisher, error)),
+        }
+    }
+
+    /// Stops resending a batch. Returns its publisher, and the key that its receipt would have.
+    #[inline]
+    fn confirm(&mut self, bus: &mut Bus, channel: ChannelId, number: u64) -> Option<(ClientId, Key)> {
         let publisher = bus.router.outgoing.confirm(channel, number);
         let resumed = bus.router.outgoing.resumed(channel);
         bus.unthrottle(resumed);
-        let key = self.by_batch.remove(&number).unwrap_or(Key::of(publisher?));
-        self.take(key, Some(end))
+        let key = self.by_batch.remove(&number);
+        publisher.map(|publisher| (publisher, key.unwrap_or(Key::of(publisher))))
     }
 
     pub(super) fn on_round_trip(&mut self, ticket: Ticket) -> Option<Sent> {

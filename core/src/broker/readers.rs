@@ -13,6 +13,7 @@ use super::history::{Apart, Reading, Standing};
 use super::interface::{AdapterId, BrokerEvent, Key, NewMessages, Notification, Replay, Tag};
 use super::page::{StoredBatch, after, batches};
 use super::router::Sender;
+use super::stream_end::{take_end, take_end_of_batch};
 use super::table::Receiver;
 use crate::action::Action;
 use crate::base::cursor::{Cursor, Resume, Since};
@@ -212,7 +213,7 @@ impl Readers {
         // A pending subscription joins the group only when its adapter activates it.
         bus.defer(Deferred::UnfollowIfIdle(channel));
         match self.queries.remove(&page.ticket)?.reader {
-            Reader::Group => self.continue_group(bus, channel, &page),
+            Reader::Group => self.continue_group(bus, channel, page),
             Reader::Subscriber(key) => self.continue_subscriber(bus, channel, key, page),
             Reader::Read(key) => self.continue_read(bus, key, page),
             reader @ (Reader::Pending(_) | Reader::Statistics(_)) => return Some((reader, page)),
@@ -243,12 +244,27 @@ impl Readers {
         let end = after(before, frames);
         reading.at = Some(end);
         let reads = std::mem::take(&mut reading.polls);
-        let batch = StoredBatch { before, time, from, frames: frames.clone() };
-        bus.deliver_committed(slot, &batch);
+        let mut batch = StoredBatch { before, time, from, frames: frames.clone() };
+        let closed = take_end_of_batch(&mut batch.frames).then_some(end);
+        if !batch.frames.is_empty() {
+            bus.deliver_committed(slot, &batch);
+        }
         if !reads.is_empty() {
-            self.wake_reads(bus, reads, before, vec![(time, batch.frames)], Resume::Exact);
+            self.wake_reads(bus, reads, before, vec![(time, batch.frames)], Resume::Exact, closed);
             self.unfollow_if_idle(bus, channel);
         }
+        if let Some(end) = closed {
+            self.end_group(bus, channel, end);
+        }
+    }
+
+    /// The live group has reached the end of a closed stream, and is dissolved.
+    #[cold]
+    fn end_group(&mut self, bus: &mut Bus, channel: ChannelId, end: Cursor) {
+        for (key, subscriber) in live_group(bus, channel) {
+            end_subscriber(bus, channel, key, subscriber, end);
+        }
+        self.unfollow_if_idle(bus, channel);
     }
 
     fn wake_reads(
@@ -258,11 +274,12 @@ impl Readers {
         before: Cursor,
         batches: Vec<(u64, Bytes)>,
         resume: Resume,
+        closed: Option<Cursor>,
     ) {
         let mut charge = bus.env.memory.empty_charge();
         charge.resize(batches.iter().map(|(_, frames)| frames.len()).sum());
         let end = batches.iter().fold(before, |at, (_, frames)| after(at, frames));
-        let messages = Arc::new(NewMessages { before, end, batches, _charge: charge });
+        let messages = Arc::new(NewMessages { before, end, batches, closed, _charge: charge });
         for key in keys.into_iter().map(Key) {
             if let Some(read) = self.reads.get(&key) {
                 let notification = Notification::NewMessages(messages.clone(), read.resume(resume));
@@ -271,7 +288,7 @@ impl Readers {
         }
     }
 
-    fn continue_group(&mut self, bus: &mut Bus, channel: ChannelId, page: &Page) {
+    fn continue_group(&mut self, bus: &mut Bus, channel: ChannelId, mut page: Box<Page>) {
         let Some(slot) = bus.router.roster.find(channel) else { return };
         let Some((reading, subscribers)) =
             reading(bus, channel).filter(|(reading, _)| reading.asked == Some(page.ticket))
@@ -282,30 +299,21 @@ impl Readers {
         (reading.at, reading.follows, reading.asked) = (Some(end), page.follows, None);
         let has_news = page.resume != Resume::Exact || !page.frames.is_empty();
         let reads = if has_news { std::mem::take(&mut reading.polls) } else { BTreeSet::new() };
-        if let (Resume::Gap(lost), Some(local)) = (page.resume, bus.router.roster.get(channel)) {
-            let is_live =
-                |serial: &u64| local.reading.as_ref().is_some_and(|reading| !reading.apart.contains_key(serial));
-            let group: Vec<_> = local
-                .receivers
-                .iter()
-                .filter(|(serial, _)| is_live(serial))
-                .map(|(serial, to)| (Key(*serial), *to))
-                .collect();
-            for (key, subscriber) in group {
+        if let Resume::Gap(lost) = page.resume {
+            for (key, subscriber) in live_group(bus, channel) {
                 report_gap(bus, channel, key, subscriber, page.before, lost);
             }
         }
-        for batch in batches(page) {
+        let closed = take_end(&mut page);
+        for batch in batches(&page) {
             bus.deliver_committed(slot, &batch);
         }
         if !reads.is_empty() {
-            self.wake_reads(
-                bus,
-                reads,
-                page.before,
-                batches(page).map(|batch| (batch.time, batch.frames)).collect(),
-                page.resume,
-            );
+            let batches = batches(&page).map(|batch| (batch.time, batch.frames)).collect();
+            self.wake_reads(bus, reads, page.before, batches, page.resume, closed);
+        }
+        if let Some(end) = closed {
+            self.end_group(bus, channel, end);
         }
         match page.follows || is_idle {
             true => self.unpark(bus, channel),
@@ -331,8 +339,12 @@ impl Readers {
         channel: ChannelId,
         key: Key,
         subscriber: Receiver,
-        page: Box<Page>,
+        mut page: Box<Page>,
     ) -> Replay {
+        if let Some(end) = take_end(&mut page) {
+            end_subscriber(bus, channel, key, subscriber, end);
+            return Replay { client: bus.client(key), channel, subscriber, page, is_live: false };
+        }
         let (end, mut is_live) = (after(page.before, &page.frames), false);
         if let Some((reading, subscribers)) = reading(bus, channel) {
             reading.apart.remove(&key.0);
@@ -430,6 +442,22 @@ impl Readers {
             self.unpark(bus, channel);
         }
     }
+}
+
+/// The subscribers that are not catching up.
+fn live_group(bus: &Bus, channel: ChannelId) -> Vec<(Key, Receiver)> {
+    let Some(local) = bus.router.roster.get(channel) else { return Vec::new() };
+    let is_live = |serial: &u64| local.reading.as_ref().is_some_and(|reading| !reading.apart.contains_key(serial));
+    local.receivers.iter().filter(|(serial, _)| is_live(serial)).map(|(serial, to)| (Key(*serial), *to)).collect()
+}
+
+/// Stops all deliveries to a subscriber that has reached the end of a closed stream. Its adapter closes it in a task, and
+/// therefore after the pending events with its last messages.
+fn end_subscriber(bus: &mut Bus, channel: ChannelId, key: Key, subscriber: Receiver, end: Cursor) {
+    if let Some((reading, _)) = reading(bus, channel) {
+        reading.apart.insert(key.0, Apart { at: end, standing: Standing::Asked });
+    }
+    bus.emit(BrokerEvent::StreamEnded { conn: subscriber.conn, subscriber: key, end });
 }
 
 /// Tells a subscriber that messages before `at` are missing. Returns false if its encoding cannot say so.

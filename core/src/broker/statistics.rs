@@ -8,7 +8,8 @@ use super::readers::{Reader, Readers, position_of};
 use crate::base::cursor::{Cursor, Since};
 use crate::base::id::{ChannelId, GATE};
 use crate::base::time::Time;
-use crate::peer::{Mail, PeerId, Tally, Ticket};
+use crate::peer::{Mail, Page, PeerId, Tally, Ticket};
+use crate::wire::end::has_end;
 
 /// Whom a query is for.
 #[derive(Clone, Copy, Debug)]
@@ -194,7 +195,7 @@ impl Statistics {
     ) {
         let histories: Vec<ChannelId> =
             channels.iter().copied().filter(|channel| bus.retention(*channel).is_some()).collect();
-        let description = Description { channels, counts, ends: BTreeMap::new() };
+        let description = Description { channels, counts, ..Description::default() };
         if histories.is_empty() {
             return bus.notify(tag, Notification::Described(description));
         }
@@ -205,10 +206,13 @@ impl Statistics {
         }
     }
 
-    /// `end` is `None` if the primary will not respond.
-    pub(super) fn on_history_end(&mut self, bus: &mut Bus, ticket: Ticket, channel: ChannelId, end: Option<Cursor>) {
+    /// `page` is `None` if the primary will not respond.
+    pub(super) fn on_history_end(&mut self, bus: &mut Bus, ticket: Ticket, channel: ChannelId, page: Option<&Page>) {
         let Some(incomplete) = self.incomplete.get_mut(&ticket) else { return };
-        incomplete.description.ends.extend(end.map(|end| (channel, end)));
+        incomplete.description.ends.extend(page.map(|page| (channel, page.end)));
+        if page.is_some_and(|page| has_end(&page.frames)) {
+            incomplete.description.closed.insert(channel);
+        }
         incomplete.missing -= 1;
         if incomplete.missing == 0
             && let Some(Incomplete { tag, description, .. }) = self.incomplete.remove(&ticket)

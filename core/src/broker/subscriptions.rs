@@ -463,8 +463,11 @@ pub(super) fn activate(
         bus.router.metrics.joined();
     }
     bus.report(Event::ClientJoined { channel, client });
-    // The adapter of an added subscription reports its refusals, which pub-sub does not have.
-    let may_be_refused = || bus.catalogue.get(channel).is_some_and(|entry| entry.channel.pattern != Pattern::PubSub);
+    // The adapter of an added subscription reports its refusals, which plain pub-sub does not have.
+    let may_be_refused = || {
+        bus.catalogue.get(channel).is_some_and(|entry| entry.channel.pattern != Pattern::PubSub)
+            || bus.catalogue.extras(channel).has_storage_settings()
+    };
     if matches!(sink, Sink::Adapter(_)) || !is_subscriber || role == Role::Added && may_be_refused() {
         let added_to = (role == Role::Added).then_some(channel);
         bus.common.recipients.insert(key, Recipient { adapter, sink, added_to });

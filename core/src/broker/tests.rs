@@ -219,7 +219,9 @@ fn an_adapter_gets_its_echo_and_a_client_that_may_only_receive_is_refused() {
         rig.notifications()
     };
     assert_eq!(messages(&publish(None)), [b"hi"]);
-    assert!(matches!(publish(Some(Only::Receives))[..], [Notification::Refused(Refusal::MayNotSend)]));
+    assert!(
+        matches!(publish(Some(Only::Receives))[..], [Notification::Refused(error)] if error == Refusal::MayNotSend.into())
+    );
 }
 
 #[test]

@@ -13,17 +13,19 @@ use super::interface::{Notification, Tag};
 use super::page::{after, batches};
 use super::readers::position_of;
 use super::replication::Replication;
+use super::stream_end::isolate_end;
 use crate::action::Action;
 use crate::base::allowance::is_overdue;
 use crate::base::cursor::Since;
 use crate::base::id::ChannelId;
 use crate::hooks::{
     Ahead, Answered, CALL_TIMEOUT, CallId, Contents, Delivery, Hook, HookChange, HookId, Parcel, Step, UrlAnswer,
-    UrlRequest, put_gap, put_messages, retry_after, signature,
+    UrlRequest, put_closed, put_gap, put_messages, retry_after, signature,
 };
 use crate::model::catalogue::Command;
 use crate::peer::{HookState, Mail, MarkAt, Page, REASON_BYTES_MAX, Ticket, Wanted};
 use crate::telemetry::metrics::{Counter, Gauge};
+use crate::wire::end::is_end;
 
 /// The pause before a webhook is checked again that found no free request or no lease, or that the cluster failed to end.
 pub(crate) const RECHECK_AFTER: Duration = Duration::from_secs(1);
@@ -52,6 +54,9 @@ fn send_query(bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
 /// The signed request for some messages or a gap.
 fn build_request(hook: &Hook, name: String, parcel: &Parcel, page: &Page, millis: u64) -> UrlRequest {
     let body = match parcel.what {
+        Contents::Messages if is_end(&page.frames) => {
+            put_closed(parcel.end, page.runs.first().map_or(0, |end| end.time))
+        }
         Contents::Messages => {
             let batches: Vec<_> = batches(page).map(|batch| (batch.time, batch.frames)).collect();
             put_messages(page.before, &batches, hook.batch.is_some())
@@ -163,7 +168,8 @@ impl Webhooks {
             }
             let (Some(primary), Some(log)) = (replication.served(channel), replication.log(channel)) else { return };
             let wanted = Wanted { limit: delivery.reach(hook), ..position_of(Since::Cursor(delivery.mark.at)) };
-            let (page, replica) = (log.page(Ticket(0), &wanted, primary.released, now), primary.heir);
+            let (mut page, replica) = (log.page(Ticket(0), &wanted, primary.released, now), primary.heir);
+            isolate_end(&mut page);
             let ahead = Ahead {
                 resume: page.resume,
                 before: page.before,

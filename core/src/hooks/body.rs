@@ -41,6 +41,14 @@ pub fn put_gap(end: Cursor, lost: Option<u64>, time: u64) -> BytesMut {
     out
 }
 
+/// Writes that the stream has ended at the cursor `end`. `time` is when it was closed, in milliseconds since 1970.
+pub(crate) fn put_closed(end: Cursor, time: u64) -> BytesMut {
+    let mut out = BytesMut::with_capacity(96);
+    put_head(&mut out, "closed", time);
+    out.put_slice(format!("{{\"cursor\":\"{end}\"}}}}").as_bytes());
+    out
+}
+
 fn put_head(out: &mut BytesMut, kind: &str, time: u64) {
     let time = rfc_3339(Duration::from_millis(time));
     out.put_slice(format!("{{\"type\":\"{kind}\",\"timestamp\":\"{time}\",\"data\":").as_bytes());

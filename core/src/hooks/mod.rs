@@ -44,6 +44,7 @@ use crate::base::cursor::Cursor;
 
 pub use address::is_public;
 pub use agreed::{HookChange, Hooks, Unchanged};
+pub(crate) use body::put_closed;
 pub use body::{put_gap, put_messages};
 pub use delivery::{Ahead, Answered, Delivery, LastTry, Step};
 pub use request::{ANSWER_BYTES_MAX, CALL_TIMEOUT, CallId, Callable, UrlAnswer, UrlRequest};

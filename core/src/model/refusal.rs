@@ -41,3 +41,35 @@ impl Refusal {
         }
     }
 }
+
+/// Why a message was not published. It extends the released [`Refusal`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PublishError {
+    Undeliverable(Refusal),
+    /// The stream is closed.
+    Closed,
+}
+
+impl From<Refusal> for PublishError {
+    fn from(refusal: Refusal) -> Self {
+        PublishError::Undeliverable(refusal)
+    }
+}
+
+impl PublishError {
+    /// Returns the machine-readable error code.
+    pub(crate) fn code(self) -> &'static str {
+        match self {
+            PublishError::Undeliverable(refusal) => refusal.code(),
+            PublishError::Closed => "closed",
+        }
+    }
+
+    /// Returns the human-readable error message.
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            PublishError::Undeliverable(refusal) => refusal.reason(),
+            PublishError::Closed => "the message was not published because the stream is closed",
+        }
+    }
+}

@@ -7,11 +7,15 @@ use std::sync::Arc;
 
 use super::io::{AdapterTimer, Io};
 use super::tasks::Task;
+use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ConnId, Life};
 use crate::broker::interface::{Key, Notification, Replay};
 use crate::broker::readers::Backlog;
 use crate::transport::ClientInfo;
 use crate::wire::frame::CloseCode;
+
+/// The reason that goes with [`CloseCode::STREAM_CLOSED`].
+pub(super) const STREAM_CLOSED: &str = "stream closed";
 
 /// A change of the node's state that concerns all adapters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,6 +80,13 @@ pub(crate) trait Adapter {
         reason: &'static str,
     ) {
         io.spawn(Task::Close(conn, code, reason));
+    }
+
+    /// A subscriber on `conn` has been given every message of a closed stream. `end` is the end's cursor.
+    fn on_stream_end(&mut self, io: &mut Io, conn: ConnId, _subscriber: Key, _end: Cursor) {
+        if let Some(client) = io.transport.client(conn) {
+            self.close(io, client, CloseCode::STREAM_CLOSED, STREAM_CLOSED);
+        }
     }
 
     /// The work of closing the client on `conn` beyond that for any client, in the unit of an `Allowance`.

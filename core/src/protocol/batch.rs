@@ -300,7 +300,7 @@ impl Adapter for Batches {
             (Purpose::Receipt(index), Notification::Published { cursor, clients }) => {
                 (index, Ok(Receipt { cursor, clients }))
             }
-            (Purpose::Receipt(index), Notification::Refused(refusal)) => (index, Err(Problem::refused(refusal))),
+            (Purpose::Receipt(index), Notification::Refused(refusal)) => (index, Err(refusal.into())),
             (Purpose::Creation(name), Notification::Created(result)) => {
                 return self.on_created(io, key, name, result.map(|_| ()).map_err(Problem::from));
             }

@@ -10,6 +10,7 @@ use crate::base::id::ChannelId;
 use crate::broker::Broker;
 use crate::broker::interface::CreateError;
 use crate::model::name::{ChannelName, ChannelRef};
+use crate::rest::close::is_close;
 use crate::rest::{Answer, Call, Posted, Problem, RETRY_AFTER};
 use crate::wire::http::RequestHead;
 
@@ -88,7 +89,13 @@ pub(super) fn serve(
         Call::Events(_) | Call::Stream(_) => request.check_new_client(&io.cx)?,
         Call::Post(_) => {
             request.message_meta(io, None)?;
-            Posted::read(&request.head.headers, request.body.clone())?;
+            let closes = is_close(request.head.target.path());
+            Posted::read_for(closes, &request.head.headers, request.body.clone())?;
+            let is_absent = io.broker.catalogue().find(name.as_str()).is_none();
+            let settings = io.broker.namespaces().get(name.namespace()).map(|namespace| &namespace.settings);
+            if closes && is_absent && settings.is_some_and(|it| it.pattern.is_some() && it.closable != Some(true)) {
+                return Err(Problem::not_closable());
+            }
             if io.broker.is_publish_dropped(&name) {
                 return Ok(Some(Answer::receipt(None, 0)));
             }

@@ -282,8 +282,9 @@ impl Adapters {
                 self.with(io.adapter_of(replay.subscriber.conn)?, |adapter| adapter.on_replay(io, &replay));
             }
             BrokerEvent::Unthrottled(conn) => resume(io, conn),
-            BrokerEvent::MessageRefused(conn, refusal) => io.record_refusal(conn, None, &Problem::refused(refusal)),
+            BrokerEvent::MessageRefused(conn, refusal) => io.record_refusal(conn, None, &refusal.into()),
             BrokerEvent::Gap(conn) => self.close(io, conn, CloseCode::TOO_SLOW, MESSAGES_MISSED),
+            BrokerEvent::StreamEnded { conn, subscriber, end } => io.spawn(Task::EndStream(conn, subscriber, end)),
             BrokerEvent::TokenEnded(conn) => self.on_token_ended(io, conn),
             BrokerEvent::IdentityEnded(conn, error) => io.spawn(match (io.services.requests.tag(conn), error) {
                 (Some(tag), error) => Task::FailRequest(conn, tag, Arc::new(error.into())),
@@ -425,6 +426,11 @@ impl Adapters {
                 }
             }
             Task::Close(conn, code, reason) => self.close(io, conn, code, reason),
+            Task::EndStream(conn, subscriber, end) => {
+                if let Some(id) = io.adapter_of(conn) {
+                    self.with(id, |adapter| adapter.on_stream_end(io, conn, subscriber, end));
+                }
+            }
             Task::EndRevocation => io.broker.end_revocation(&mut io.cx),
             Task::Drain(conn) => {
                 if !io.conns().close_if_idle(conn) {

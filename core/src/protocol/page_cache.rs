@@ -31,6 +31,8 @@ pub(super) enum PageKey {
     Adapter(AdapterId, Cursor),
     /// A JSON response with messages of a history, and its field `evicted`.
     Json(Excerpt, u64),
+    /// The same with the end of a closed stream.
+    ClosedJson(Excerpt, u64),
     /// A JSON response with these frames of a channel without a history, received at this time.
     Live(u64, Bytes),
 }
@@ -82,9 +84,10 @@ impl PageCache {
         encode: impl FnOnce() -> Answer,
     ) -> (Answer, usize) {
         let offset = match &key {
-            PageKey::Stream(before, _) | PageKey::Adapter(_, before) | PageKey::Json(Excerpt { before, .. }, _) => {
-                before.offset
-            }
+            PageKey::Stream(before, _)
+            | PageKey::Adapter(_, before)
+            | PageKey::Json(Excerpt { before, .. }, _)
+            | PageKey::ClosedJson(Excerpt { before, .. }, _) => before.offset,
             PageKey::Live(time, _) => *time,
         };
         let slot = (channel, offset, length);

@@ -21,6 +21,7 @@ use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::interface::{AdapterId, Admitted, Batch, Key, NewMessages, Notification, Sink, Subscribe, Tag};
 use crate::broker::page::{after, batches};
+use crate::broker::stream_end::{resumes_at_end, take_end};
 use crate::peer::{Page, Wanted};
 use crate::rest::{Answer, Excerpt, Problem, RETRY_AFTER, ReadHistory};
 use crate::transport::ClientInfo;
@@ -133,20 +134,31 @@ impl Polls {
         Some((poll, io.broker.end_read(&mut io.cx, key)))
     }
 
-    fn respond_with_page(&mut self, io: &mut Io, key: Key, page: &Page) {
+    fn respond_with_page(&mut self, io: &mut Io, key: Key, mut page: Box<Page>) {
         let Some((Poll { conn, channel, source: Source::History { limit, newest, since, before, .. } }, _)) =
             self.remove(io, key)
         else {
             return;
         };
+        if resumes_at_end(since, &page) {
+            return io.complete(conn, Err(Problem::end_already_read()));
+        }
+        let closed = take_end(&mut page);
         let end = after(page.before, &page.frames);
         // A client that reads newest first continues from the end.
-        let (next, limit) = (if newest { page.end } else { end }, limit.min(end.offset - page.before.offset));
+        let (next, limit) =
+            (if newest { page.end } else { closed.unwrap_or(end) }, limit.min(end.offset - page.before.offset));
         let excerpt = Excerpt { before: page.before, next, resume: page.resume, limit, more: page.more, newest };
-        let batches: Vec<_> = batches(page).map(|batch| (batch.time, batch.frames)).collect();
+        let batches: Vec<_> = batches(&page).map(|batch| (batch.time, batch.frames)).collect();
         // Only the last page of those that are read newest first starts with the oldest message.
         let evicted = if newest && page.more { 0 } else { since.evicted_before(page.before) };
-        respond_with_messages(io, conn, channel, excerpt, &batches, (since, before), evicted);
+        // The link to the next page counts back from a cursor that includes the end.
+        let since = match since {
+            Since::Last(count) if closed.is_some() => Since::Last(count.saturating_add(1)),
+            since => since,
+        };
+        let range = Range { since, before, evicted, has_end: closed.is_some() };
+        respond_with_messages(io, conn, channel, excerpt, &batches, range);
     }
 
     /// Responds with what has arrived, or with nothing. Returns the number of bytes that were encoded.
@@ -163,14 +175,16 @@ impl Polls {
         let Some((Poll { conn, channel, source }, position)) = self.remove(io, key) else { return 0 };
         let response = match (source, position) {
             (Source::History { limit, newest, since, arrived: Some((messages, resume)), .. }, _) => {
-                let NewMessages { before, end, ref batches, .. } = *messages;
+                let NewMessages { before, end, ref batches, closed, .. } = *messages;
                 // Limits that are not reached give equal responses.
                 let limit = limit.min(end.offset.saturating_sub(before.offset));
                 let last = Cursor { offset: before.offset + limit, ..end };
-                let excerpt =
-                    Excerpt { before, next: if newest { end } else { last }, resume, limit, more: last != end, newest };
-                let (range, evicted) = ((Since::Cursor(before), None), since.evicted_before(before));
-                return respond_with_messages(io, conn, channel, excerpt, batches, range, evicted);
+                let closed = closed.filter(|_| newest || last == end);
+                let next = closed.unwrap_or(if newest { end } else { last });
+                let excerpt = Excerpt { before, next, resume, limit, more: last != end, newest };
+                let evicted = since.evicted_before(before);
+                let range = Range { since: Since::Cursor(before), before: None, evicted, has_end: closed.is_some() };
+                return respond_with_messages(io, conn, channel, excerpt, batches, range);
             }
             (Source::History { since, .. }, Some((resume, at))) => Ok(Answer::messages(
                 &Excerpt { before: at, next: at, resume, limit: 0, more: false, newest: false },
@@ -185,21 +199,34 @@ impl Polls {
     }
 }
 
-/// `since` and `before` are the requested range. Returns the number of bytes that were encoded.
+/// The part of a history that was requested.
+#[derive(Clone, Copy, Debug)]
+struct Range {
+    since: Since,
+    before: Option<Cursor>,
+    /// How many of its messages are no longer stored.
+    evicted: u64,
+    /// Whether the response reaches the end of a closed stream.
+    has_end: bool,
+}
+
+/// Returns the number of bytes that were encoded.
 fn respond_with_messages(
     io: &mut Io,
     conn: ConnId,
     channel: ChannelId,
     excerpt: Excerpt,
     batches: &[(u64, Bytes)],
-    (since, before): (Since, Option<Cursor>),
-    evicted: u64,
+    Range { since, before, evicted, has_end }: Range,
 ) -> usize {
     let length = batches.iter().map(|(_, frames)| frames.len()).sum();
     let encode = |_: &mut Broker| {
-        Answer::messages(&excerpt, batches.iter().map(|(time, frames)| (*time, &frames[..]))).with_evicted(evicted)
+        let batches = batches.iter().map(|(time, frames)| (*time, &frames[..]));
+        let response = Answer::messages(&excerpt, batches).with_evicted(evicted);
+        if has_end { response.closed(&excerpt) } else { response }
     };
-    let (mut response, encoded) = io.cached_page(channel, length, PageKey::Json(excerpt, evicted), encode);
+    let key = if has_end { PageKey::ClosedJson(excerpt, evicted) } else { PageKey::Json(excerpt, evicted) };
+    let (mut response, encoded) = io.cached_page(channel, length, key, encode);
     response.limit_next_link(&excerpt, since, before, wall_clock(io));
     io.complete(conn, Ok(response));
     encoded
@@ -208,7 +235,7 @@ fn respond_with_messages(
 impl Adapter for Polls {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match notification {
-            Notification::Page(page) => self.respond_with_page(io, key, &page),
+            Notification::Page(page) => self.respond_with_page(io, key, page),
             Notification::NewMessages(messages, resume) => {
                 if let Some(Poll { source: Source::History { arrived, .. }, .. }) = self.polls.get_mut(&key) {
                     *arrived = Some((messages, resume));

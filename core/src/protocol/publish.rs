@@ -1,4 +1,4 @@
-//! `POST /channels/{id}/messages` and `…/requests`: publishing with a receipt, and requests that wait for replies.
+//! `POST /channels/{id}/messages`, `…/close` and `…/requests`: publishing with a receipt, and requests that wait for replies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use crate::broker::publishes::Publisher;
 use crate::broker::table::Way;
 use crate::client_memory::Charge;
 use crate::model::pattern::To;
+use crate::rest::close::{close_key, is_close};
 use crate::rest::{Answer, AskWorker, Posted, Problem, RETRY_AFTER, scope_key};
 use crate::wire::meta::MessageMeta;
 
@@ -77,7 +78,11 @@ impl Publishers {
     ) -> Result<Option<Answer>, Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
         let meta = request.message_meta(io, grant.identity())?;
-        let mut posted = Posted::read(&request.head.headers, request.body.clone())?;
+        let closes = is_close(request.head.target.path());
+        if closes && !io.broker.catalogue().extras(id).closable {
+            return Err(Problem::not_closable());
+        }
+        let mut posted = Posted::read_for(closes, &request.head.headers, request.body.clone())?;
         match Way::of(channel(io.broker, id)?) {
             Way::Plain(To::Sender) => {
                 io.broker.record_use(&mut io.cx, &grant);
@@ -86,10 +91,10 @@ impl Publishers {
             Way::Envelopes(_) => posted.check_replies()?,
             Way::Plain(_) | Way::Kept => {}
         }
-        posted.key = posted.key.map(|key| scope_key(key, &grant));
+        posted.key = posted.key.map(|key| scope_key(if closes { close_key(key) } else { key }, &grant));
         let publisher =
             Publisher { tag: Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) }, grant, conn: request.conn() };
-        let delay = io.broker.delay_publish(&mut io.cx, request.conn(), || posted.messages().count());
+        let delay = io.broker.delay_publish(&mut io.cx, request.conn(), || posted.messages().count().max(1));
         let charge = delay
             .map(|_| io.cx.env.memory.try_charge(posted.as_sent().1.len()))
             .transpose()
@@ -165,7 +170,10 @@ impl Publishers {
 }
 
 fn send_batch(io: &mut Io, publisher: &Publisher, meta: &MessageMeta, posted: &Posted) -> Stage {
-    io.broker.publish_batch(&mut io.cx, publisher, posted.key, meta.borrowed(), posted.messages());
+    match posted.closes() {
+        true => io.broker.close_stream(&mut io.cx, publisher, posted.key, meta.borrowed(), posted.messages()),
+        false => io.broker.publish_batch(&mut io.cx, publisher, posted.key, meta.borrowed(), posted.messages()),
+    }
     Stage::Receipt
 }
 
@@ -184,7 +192,7 @@ impl Adapter for Publishers {
             Notification::Published { cursor, clients } => {
                 self.complete(io, key, |_| Ok(Answer::receipt(cursor, clients)))
             }
-            Notification::Refused(refusal) => self.complete(io, key, |_| Err(Problem::refused(refusal))),
+            Notification::Refused(refusal) => self.complete(io, key, |_| Err(refusal.into())),
             Notification::Messages(batch) => self.add_replies(io, key, &batch),
             other => debug_assert!(false, "{other:?} is not for a publisher"),
         }

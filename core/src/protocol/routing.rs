@@ -46,7 +46,7 @@ pub(super) fn body_max(config: &Config, broker: &Broker, resources: Resources, h
     let is_message = if path.starts_with("/apps/") {
         pusher::is_signed_by_backend(config, broker, head)
     } else {
-        (path.ends_with("/messages") || path.ends_with("/requests"))
+        (path.ends_with("/messages") || path.ends_with("/requests") || rest::close::is_close(path))
             && match resources.named_call(broker.catalogue(), &head.method, &head.target) {
                 Ok(NamedCall { call: Call::Post(id) | Call::Ask(id), unresolved }) => {
                     check_publisher(broker, head, id, unresolved.as_ref()).is_ok()

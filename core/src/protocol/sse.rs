@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 
-use super::adapter::{Adapter, NodeEvent};
+use super::adapter::{Adapter, NodeEvent, STREAM_CLOSED};
 use super::admission::{Handshake, Handshakes};
 use super::io::{AdapterTimer, Io};
 use super::request::{HttpRequest, SHUTTING_DOWN};
 use super::streaming::{self, EventSource};
 use crate::auth::grant::Grant;
+use crate::base::cursor::Cursor;
+use crate::base::id::ConnId;
 use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Sink};
 use crate::rest::{Answer, EventFormat, Problem, StreamWishes};
 use crate::transport::{ClientInfo, ClientOptions};
@@ -74,6 +76,10 @@ impl Streams {
     }
 
     fn accept(&mut self, io: &mut Io, handshake: Handshake<Options>, admitted: Admitted) {
+        if handshake.event_source.is_some() && admitted.resumes_at_end() {
+            io.broker.abandon(&mut io.cx, admitted);
+            return io.respond(handshake.stream, Ok(Answer::end_already_read()));
+        }
         let (conn, from, Options { form, heartbeat_events }) =
             (handshake.stream.conn(), admitted.request().from, handshake.options);
         streaming::send_head(io, handshake.stream, form, admitted.client(), admitted.start());
@@ -109,6 +115,14 @@ impl Adapter for Streams {
         if let AdapterTimer::Handshake(key) = timer {
             self.handshakes.on_timer(io, key);
         }
+    }
+
+    fn on_stream_end(&mut self, io: &mut Io, conn: ConnId, _subscriber: Key, end: Cursor) {
+        let Some(client) = io.transport.client(conn) else { return };
+        if matches!(client.sender.form.base(), Form::Events { .. }) {
+            streaming::send_id(io, conn, client.sender.form, end);
+        }
+        self.close(io, client, CloseCode::STREAM_CLOSED, STREAM_CLOSED);
     }
 
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, _reason: &str) {

@@ -75,6 +75,12 @@ pub(super) fn send_head(io: &mut Io, stream: StreamId, form: Form, client: Clien
     io.conns().send_part(stream.conn(), bytes.freeze());
 }
 
+/// Sends the id of the event that [`end`] sends next.
+pub(super) fn send_id(io: &mut Io, conn: ConnId, form: Form, id: impl std::fmt::Display) {
+    let id = format!("id: {id}\n");
+    io.conns().send(conn, form.piece(id.len(), |out| out.extend_from_slice(id.as_bytes())));
+}
+
 /// Sends the close code and ends the response.
 pub(super) fn end(io: &mut Io, conn: ConnId, form: Form, code: CloseCode) {
     if code == CloseCode::TOO_SLOW {
@@ -119,10 +125,9 @@ pub(super) fn retry_later(io: &mut Io, stream: StreamId, client: EventSource) {
     let form = Form::Events { json: false, in_chunks: !stream.terms().http_1_0 };
     io.broker.metrics_mut().answered(200);
     send_head(io, stream, form, io.broker.client(Key(0)), None);
-    // This line is part of the closing event. Some libraries resume from the id of the last event, even if it is empty.
+    // Some libraries resume from the id of the last event, even if it is empty.
     if let Some(id) = client.id {
-        let id = format!("id: {id}\n");
-        io.conns().send(stream.conn(), form.piece(id.len(), |out| out.extend_from_slice(id.as_bytes())));
+        send_id(io, stream.conn(), form, id);
     }
     end(io, stream.conn(), form, CloseCode::GOING_AWAY);
 }

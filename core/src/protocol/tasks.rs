@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::base::allowance::Allowance;
+use crate::base::cursor::Cursor;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
-use crate::broker::interface::Tag;
+use crate::broker::interface::{Key, Tag};
 use crate::rest::Problem;
 use crate::wire::frame::CloseCode;
 
@@ -22,6 +23,8 @@ pub(super) enum Task {
     FailRequest(ConnId, Tag, Arc<Problem>),
     /// Close a client, which must not publish any more until then.
     Close(ConnId, CloseCode, &'static str),
+    /// See `Adapter::on_stream_end`.
+    EndStream(ConnId, Key, Cursor),
     /// Close a connection that is idle or has a client, because the node is draining.
     Drain(ConnId),
     /// Follows the tasks that close a revoked user's connections.

@@ -9,6 +9,7 @@ mod allow;
 mod answer;
 pub(crate) mod batch;
 mod call;
+pub(crate) mod close;
 mod content_encoding;
 mod cors;
 mod create;

@@ -4,7 +4,7 @@ use bytes::{BufMut, BytesMut};
 use http::{Method, StatusCode};
 
 use super::answer::{CHANNEL_BYTES, put_bound, put_channel_fields, put_json_text, put_message};
-use super::{Allow, Answer, Call, ChannelView, Problem, Rendering, Resources, guarded_as};
+use super::{Allow, Answer, Call, ChannelView, Problem, Rendering, Resources, close, guarded_as};
 use crate::base::id::ChannelId;
 use crate::base::text::{position, split};
 use crate::config::Config;
@@ -42,7 +42,7 @@ pub(crate) struct NamedCall {
 }
 
 impl Resources {
-    /// Like [`Resources::call`], and also accepts names.
+    /// Like [`Resources::call`], and also accepts names. A request that closes a stream is a [`Call::Post`].
     #[inline]
     pub(crate) fn named_call(
         self,
@@ -50,6 +50,33 @@ impl Resources {
         method: &Method,
         target: &Target,
     ) -> Result<NamedCall, Problem> {
+        match self.released_call(catalogue, method, target) {
+            Err(problem) => self.close_call(catalogue, method, target.path()).unwrap_or(Err(problem)),
+            call => call,
+        }
+    }
+
+    /// Returns `None` for the path of any other route.
+    #[cold]
+    fn close_call(self, catalogue: &Catalogue, method: &Method, path: &str) -> Option<Result<NamedCall, Problem>> {
+        let channel = close::channel_of(path)?;
+        let id = match channel.contains(':') {
+            true => catalogue.find(channel).filter(|id| catalogue.is_confirmed(*id)),
+            false => Some(ChannelId::parse(channel, self.id_length)?),
+        };
+        let allow = Allow::default().with("POST");
+        Some(match (method, id) {
+            (&Method::POST, Some(id)) => Ok(NamedCall { call: Call::Post(id), unresolved: None }),
+            (&Method::POST, None) => ChannelName::parse(channel)
+                .map(|name| NamedCall { call: Call::Post(placeholder(self.id_length)), unresolved: Some(name) })
+                .map_err(Problem::from),
+            (&Method::OPTIONS, _) => Ok(NamedCall { call: Call::Options(allow), unresolved: None }),
+            _ => Err(Problem::method_not_allowed(allow)),
+        })
+    }
+
+    #[inline]
+    fn released_call(self, catalogue: &Catalogue, method: &Method, target: &Target) -> Result<NamedCall, Problem> {
         match split_channel(target.path()) {
             Some((name, rest)) if position(name.as_bytes(), b':').is_some() => {
                 self.call_by_name(catalogue, method, target, name, rest)
@@ -95,7 +122,8 @@ pub(crate) fn is_request_guarded(config: &Config, catalogue: &Catalogue, method:
     let is_guarded = |method: &Method, path: &str| {
         guarded_as(method, path, resources).iter().any(|(method, path)| auth.rules.guards(method, path))
     };
-    if is_guarded(method, path) {
+    let is_publish_guarded = |publish: String| is_request_guarded(config, catalogue, method, &publish);
+    if is_guarded(method, path) || close::as_publish(method, path).is_some_and(is_publish_guarded) {
         return true;
     }
     let Some((channel, rest)) = split_channel(path) else { return false };
@@ -130,6 +158,8 @@ pub(crate) fn is_guarded(
 pub(crate) struct ChannelObject<'a> {
     pub(crate) view: ChannelView,
     pub(crate) attributes: Option<&'a Attributes>,
+    /// Whether its stream has ended.
+    pub(crate) is_closed: bool,
     /// `WRS_SEND_BUFFER`.
     pub(crate) send_buffer_max: usize,
 }
@@ -174,6 +204,9 @@ impl ChannelObject<'_> {
         }
         if extras.closable {
             out.put_slice(b",\"closable\":true");
+        }
+        if self.is_closed {
+            out.put_slice(b",\"closed\":true");
         }
         if extras.storage.is_some() {
             out.put_slice(b",\"durable\":true");

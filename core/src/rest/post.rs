@@ -47,6 +47,8 @@ enum Layout {
 pub struct Posted {
     body: Bytes,
     layout: Layout,
+    /// Whether the stream ends after the messages.
+    closes: bool,
     /// What stands for the idempotency key.
     pub key: Option<u128>,
 }
@@ -55,8 +57,14 @@ impl Posted {
     /// Reads the body of `POST /channels/{id}/messages`. Its type says what it is: `application/octet-stream` a binary message,
     /// `application/x-ndjson` one text a line, anything else a text.
     pub fn read(headers: &impl Fields, body: Bytes) -> Result<Posted, Problem> {
+        Posted::read_for(false, headers, body)
+    }
+
+    /// Like [`Posted::read`]. If the request `closes` the stream, an empty body has no messages.
+    pub(crate) fn read_for(closes: bool, headers: &impl Fields, body: Bytes) -> Result<Posted, Problem> {
         let content_type = headers.first(FieldName::ContentType).map(essence).unwrap_or_default();
         let layout = match &content_type[..] {
+            _ if closes && body.is_empty() => Layout::Lines,
             b"application/octet-stream" => Layout::Binary,
             b"application/x-ndjson" | b"application/ndjson" | b"application/jsonl" => Layout::Lines,
             _ => Layout::Text,
@@ -65,14 +73,20 @@ impl Posted {
             let right = "send binary messages with Content-Type: application/octet-stream";
             return Err(Problem::bad_request(format!("The message is not valid UTF-8; {right}.")));
         }
-        let posted = Posted { body, layout, key: key(headers)? };
+        let posted = Posted { body, layout, closes, key: key(headers)? };
         match posted.messages().take(POSTED_MAX + 1).count() {
-            0 => Err(Problem::bad_request("The body contains no messages. Send at least one non-empty line.")),
+            0 if !closes => {
+                Err(Problem::bad_request("The body contains no messages. Send at least one non-empty line."))
+            }
             count if count > POSTED_MAX => Err(Problem::bad_request(format!(
                 "The body has more than {POSTED_MAX} messages. Split it into several requests."
             ))),
             _ => Ok(posted),
         }
+    }
+
+    pub(crate) fn closes(&self) -> bool {
+        self.closes
     }
 
     /// Its messages, in order.

@@ -8,7 +8,7 @@ use http::StatusCode;
 use super::answer::put_json_text;
 use super::{Allow, Answer, Field};
 use crate::client_memory::Exhausted;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{PublishError, Refusal};
 use crate::wire::http::{HttpFault, Limits};
 use crate::wire::members::BodyFault;
 
@@ -145,10 +145,14 @@ impl Problem {
             Refusal::OriginGone => StatusCode::GONE,
             Refusal::MayNotSend => StatusCode::FORBIDDEN,
         };
-        let reason = refusal.reason();
-        let (first, rest) = reason.split_at(reason.chars().next().map_or(0, char::len_utf8));
-        let problem = Problem::new(status, format!("{}{rest}.", first.to_uppercase())).coded(refusal.code());
+        let problem = Problem::not_published(status, refusal.into());
         if refusal == Refusal::NoRecipient { problem.with("Retry-After", RETRY_AFTER.to_string()) } else { problem }
+    }
+
+    fn not_published(status: StatusCode, error: PublishError) -> Self {
+        let reason = error.reason();
+        let (first, rest) = reason.split_at(reason.chars().next().map_or(0, char::len_utf8));
+        Problem::new(status, format!("{}{rest}.", first.to_uppercase())).coded(error.code())
     }
 
     /// The answer to a request that cannot be read; a limit that it breaks is named.
@@ -184,6 +188,15 @@ impl Problem {
 impl From<HttpFault> for Problem {
     fn from(fault: HttpFault) -> Self {
         Problem::new(fault.status(), fault.detail())
+    }
+}
+
+impl From<PublishError> for Problem {
+    fn from(error: PublishError) -> Self {
+        match error {
+            PublishError::Undeliverable(refusal) => Problem::refused(refusal),
+            PublishError::Closed => Problem::not_published(StatusCode::CONFLICT, error),
+        }
     }
 }
 

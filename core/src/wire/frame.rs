@@ -64,6 +64,8 @@ impl CloseCode {
     pub const CHANNEL_DELETED: CloseCode = CloseCode(4404);
     /// The channel timed out.
     pub const CHANNEL_TIMED_OUT: CloseCode = CloseCode(4408);
+    /// The stream was closed, and the client has received all of its messages.
+    pub(crate) const STREAM_CLOSED: CloseCode = CloseCode(4410);
 
     /// Whether a peer may send this code: those that RFC 6455 section 7.4.1 and its registry define for the wire, and
     /// the ranges for libraries and applications (section 7.4.2). 1004 to 1006 and 1015 never stand in a frame.

@@ -6,6 +6,7 @@ mod chunks;
 pub mod compact;
 pub mod deflate;
 pub(crate) mod encoding;
+pub(crate) mod end;
 pub mod events;
 pub mod frame;
 pub mod handshake;

@@ -29,6 +29,7 @@
 pub mod alone;
 pub mod answers;
 pub mod attendance;
+pub mod closing;
 pub mod crossing;
 pub mod event_reader;
 mod finish;

@@ -337,6 +337,8 @@ pub struct State {
     pub present: Option<Box<Present>>,
     /// The users of a run about presence on channels of the catalogue.
     pub attendance: Option<Box<Attendance>>,
+    /// The bytes that have arrived on each connection that a scenario reads by itself.
+    pub recorded: std::collections::BTreeMap<usize, Vec<u8>>,
 }
 
 /// The IP of a place.

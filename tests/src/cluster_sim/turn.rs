@@ -290,7 +290,8 @@ impl World {
 impl State {
     /// A node has queued bytes for a client. The model judges each answer and frame in them.
     pub(super) fn queued(&mut self, number: usize, bytes: &[u8]) {
-        if self.model.clients[number].program.is_opaque() || self.is_kepts(number) || self.is_presents(number) {
+        let is_opaque = self.model.clients[number].program.is_opaque() || self.recorded.contains_key(&number);
+        if is_opaque || self.is_kepts(number) || self.is_presents(number) {
             return;
         }
         self.model.clients[number].stream.feed(bytes);

@@ -106,6 +106,7 @@ impl World {
                 kept: None,
                 present: None,
                 attendance: None,
+                recorded: Default::default(),
             },
         }
     }
@@ -301,6 +302,8 @@ impl World {
                 let number = *number;
                 if state.model.exact.is_some() {
                     state.program_reads(number, &bytes);
+                } else if let Some(recorded) = state.recorded.get_mut(&number) {
+                    recorded.extend_from_slice(&bytes);
                 } else if state.is_kepts(number) {
                     state.kept_reads(number, &bytes);
                 } else if state.is_presents(number) {

@@ -83,6 +83,8 @@ const OTHER_ROUTES: &[&str] = &[
     "/channels",
     "/channels/create",
     "/channels/{id}",
+    // Served as `POST /channels/{id}/messages`. `apps::closing` tests its guards.
+    "/channels/{id}/close",
     "/channels/{id}/delete",
     "/channels/{id}/presence",
     "/channels/{id}/tokens",

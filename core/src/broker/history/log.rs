@@ -16,6 +16,7 @@ use crate::base::id::{ClientId, Life};
 use crate::base::time::{Time, earlier};
 use crate::model::catalogue::Retention;
 use crate::peer::{Key, Page, PageRun, Piece, SeenAt, Ticket, Wanted};
+use crate::wire::end::{END_BYTES, END_FRAME, has_end, is_end};
 use crate::wire::frame;
 
 /// How long an idempotency key is remembered.
@@ -158,7 +159,13 @@ impl Copy {
 
     /// Returns when the oldest stored message was published.
     pub fn oldest(&self) -> Option<Time> {
-        self.batches.front().map(|batch| batch.born)
+        self.batches.front().filter(|batch| !is_end(&batch.frames)).map(|batch| batch.born)
+    }
+
+    /// Returns when the stream was closed, if the log contains its end. The end may not be committed yet.
+    #[inline]
+    pub(crate) fn closed_at(&self) -> Option<Time> {
+        self.batches.back().filter(|batch| has_end(&batch.frames)).map(|batch| batch.born)
     }
 
     /// Returns the estimated memory usage in bytes.
@@ -281,7 +288,12 @@ impl Copy {
     /// Removes the oldest messages until `limits` are met. Messages after `committed` remain, as subscribers need them.
     pub fn trim(&mut self, limits: Retention, now: Time, committed: u64) {
         self.expire(limits.ttl_ms, now, committed);
-        while (self.last + 1 - self.first() > limits.size || self.payload > limits.bytes) && self.pop(committed) {}
+        // The end of a stream counts towards no limit.
+        let (size, bytes) = match self.closed_at() {
+            Some(_) => (limits.size.saturating_add(1), limits.bytes.saturating_add(END_BYTES)),
+            None => (limits.size, limits.bytes),
+        };
+        while (self.last + 1 - self.first() > size || self.payload > bytes) && self.pop(committed) {}
     }
 
     /// Removes expired messages up to `committed`, and expired idempotency keys.
@@ -304,15 +316,23 @@ impl Copy {
         self.first() - before
     }
 
-    /// Drops the oldest message. Returns `false` if there is none or it is not committed.
+    /// Drops the oldest message. Returns `false` if there is none or it is not committed. The end of a stream is never dropped.
     fn pop(&mut self, committed: u64) -> bool {
         let is_committed = |first: u64| first <= committed || mutant!(TrimsUnreleased);
         let Some(batch) = self.batches.front_mut().filter(|batch| is_committed(batch.first)) else { return false };
+        if is_end(&batch.frames) && !mutation!(RemovesEnd) {
+            return false;
+        }
         self.payload = self.payload.saturating_sub(batch.drop_first());
         if batch.first > batch.last {
             self.allocated = self.allocated.saturating_sub(batch.allocated);
             self.batches.pop_front();
             self.shrink();
+        } else if is_end(&batch.frames) {
+            // Free the messages that were stored together with the end.
+            let before = std::mem::replace(&mut batch.allocated, BATCH_OVERHEAD + END_FRAME.len());
+            self.allocated = self.allocated.saturating_sub(before - batch.allocated);
+            batch.frames = Bytes::from_static(END_FRAME);
         }
         true
     }
@@ -367,7 +387,9 @@ impl Copy {
             .collect();
         let mut bytes: usize = frames.iter().map(|(_, (range, _))| size(range)).sum();
         let mut skipped = 0;
-        while bytes > PAGE_BYTES && frames.len() - skipped > 1 {
+        // The end of a stream must not displace the newest message.
+        let is_end_first = newest && end == self.last && self.closed_at().is_some();
+        while bytes > PAGE_BYTES && frames.len() - skipped > 1 + usize::from(is_end_first) {
             let gone = if newest { frames.get(skipped) } else { frames.last() };
             bytes -= gone.map_or(0, |(_, (range, _))| size(range));
             if newest { skipped += 1 } else { frames.truncate(frames.len() - 1) }

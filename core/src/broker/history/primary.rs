@@ -56,7 +56,8 @@ pub struct Keeper {
     pub repeats: Vec<Repeat>,
     /// The shards that receive each committed message, with the latest request by which each subscribed.
     pub followers: BTreeMap<Place, Ticket>,
-    /// Peer messages that arrived before the primary began serving.
+    /// Peer messages that arrived before the primary began serving, and batches that wait until the end of the
+    /// stream is committed.
     pub waiting: Vec<Mail>,
 }
 

@@ -14,6 +14,7 @@ use crate::base::id::ChannelId;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::interface::ShardAddr;
+use crate::broker::stream_end::wanted_when_closed;
 use crate::peer::{Mail, Question, Ticket};
 
 /// How often blocked requests are checked when no credit arrives. The lease may be back, or their reader's node may have left.
@@ -109,6 +110,10 @@ impl Replication {
             (self.histories.keepers.get_mut(&channel), self.histories.copies.get(&channel))
         else {
             return 0;
+        };
+        let wanted = match log.closed_at().filter(|_| primary.released == log.last) {
+            Some(closed) => wanted_when_closed(wanted, log.end(), bus.now.since(closed)),
+            None => wanted,
         };
         let page = Box::new(log.page(ticket, &wanted, primary.released, bus.now));
         if page.follows {

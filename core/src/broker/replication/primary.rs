@@ -7,8 +7,9 @@ use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, Life, ShardId};
 use crate::base::time::Time;
 use crate::broker::bus::{Bus, Deferred};
-use crate::broker::history::{Copy, Histories, Keeper, Numbered, Origin, Stage};
+use crate::broker::history::{Copy, Histories, Numbered, Origin, Stage};
 use crate::broker::interface::ShardAddr;
+use crate::broker::stream_end::confirmation_after_end;
 use crate::peer::{CopyRun, Live, Mail, Put, Ticket};
 
 /// Confirms a stored batch to its publisher's shard.
@@ -29,8 +30,9 @@ impl Replication {
             return queue.push(Mail::Put { channel, epoch, put });
         }
         let origin = origin_of(&put);
-        let found = self.log(channel).map(|log| (log.find(&origin), log.last));
-        let (Some((duplicate, before)), Some(primary)) = (found, self.histories.keepers.get_mut(&channel)) else {
+        let found = self.log(channel).map(|log| (log.find(&origin), log.end(), log.closed_at().is_some()));
+        let (Some((duplicate, before, is_closed)), Some(primary)) = (found, self.histories.keepers.get_mut(&channel))
+        else {
             return;
         };
         let numbered = |last| Numbered { last, place: origin.place, number: origin.number };
@@ -40,14 +42,20 @@ impl Replication {
                 return confirm(bus, &self.histories, channel, numbered(last));
             }
             Some(last) => return primary.repeats.push(numbered(last)),
-            None => {}
+            None if !is_closed || mutation!(AppendsAfterEnd) => {}
+            // The end can still be lost in a failover, and the stream is then open.
+            None if primary.released < before.offset && !mutation!(RefusesBeforeEndIsCommitted) => {
+                return primary.waiting.push(Mail::Put { channel, epoch, put });
+            }
+            None => {
+                let end = confirmation_after_end(&put.frames, before);
+                return bus.send(Mail::Kept { to: origin.place, channel, number: origin.number, end });
+            }
         }
         let (born, time) = (bus.now, bus.router.scribe.millis());
-        let append = |log: &mut Copy| {
-            Some((log.append(&origin, put.from, &put.frames, born, time)?.last, log.at(before), log.first()))
-        };
+        let append = |log: &mut Copy| Some((log.append(&origin, put.from, &put.frames, born, time)?.last, log.first()));
         let appended = self.histories.change(channel, append).flatten();
-        let (Some((last, before, first)), Some(primary)) = (appended, self.histories.keepers.get_mut(&channel)) else {
+        let (Some((last, first)), Some(primary)) = (appended, self.histories.keepers.get_mut(&channel)) else {
             return;
         };
         primary.open.push_back(numbered(last));
@@ -122,8 +130,18 @@ impl Replication {
                 confirm(bus, &self.histories, channel, batch);
             }
         }
-        for duplicate in self.histories.keepers.get_mut(&channel).map(Keeper::released_repeats).unwrap_or_default() {
-            confirm(bus, &self.histories, channel, duplicate);
+        if let Some(primary) = self.histories.keepers.get_mut(&channel) {
+            let is_settled = !primary.waiting.is_empty() && primary.is_open() && primary.open.is_empty();
+            let after_end = if is_settled { std::mem::take(&mut primary.waiting) } else { Vec::new() };
+            for duplicate in primary.released_repeats() {
+                confirm(bus, &self.histories, channel, duplicate);
+            }
+            for mail in after_end {
+                match mail {
+                    Mail::Put { epoch, put, .. } => self.append(bus, channel, epoch, put),
+                    other => debug_assert!(false, "{other:?} does not wait for the end of a stream"),
+                }
+            }
         }
         self.trim(bus, channel);
         if !bus.catalogue.hooks().is_empty() {

@@ -240,7 +240,7 @@ impl Adapter for Lines {
             Notification::Messages(batch) => self.deliver(io, key, &batch),
             Notification::Refused(refusal) => {
                 if let Some(client) = self.clients.get(&key) {
-                    io.record_refusal(client.conn, None, &Problem::refused(refusal));
+                    io.record_refusal(client.conn, None, &Problem::from(refusal));
                     let mut line = BytesMut::new();
                     envelope::error_message(&mut line, refusal.code(), refusal.reason());
                     line.put_u8(b'\n');

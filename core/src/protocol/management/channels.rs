@@ -1,6 +1,5 @@
 //! Creating, showing, listing and deleting channels.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ::http::StatusCode;
@@ -67,7 +66,12 @@ fn object<'a>(
         clients: count.clients,
         history: settings.history.map(|retention| (retention, description.ends.get(&id).copied())),
     };
-    ChannelObject { view, attributes, send_buffer_max: io.cx.config.send_buffer_bytes_max }
+    ChannelObject {
+        view,
+        attributes,
+        is_closed: description.closed.contains(&id),
+        send_buffer_max: io.cx.config.send_buffer_bytes_max,
+    }
 }
 
 /// The described channels that still exist.
@@ -186,8 +190,7 @@ impl Management {
     pub(super) fn on_created(&mut self, io: &mut Io, stream: StreamId, new: NewChannel, outcome: Outcome) {
         let problem = match outcome {
             Outcome::Created if new.settings.history.is_none() => {
-                let description = Description { channels: Vec::new(), counts: Vec::new(), ends: BTreeMap::new() };
-                return self.on_described(io, stream, Pending::Created(new), &description);
+                return self.on_described(io, stream, Pending::Created(new), &Description::default());
             }
             Outcome::Created => {
                 let id = new.id;

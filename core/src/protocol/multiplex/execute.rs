@@ -158,7 +158,7 @@ impl Session<'_, '_> {
                 self.send_receipt(&reply, cursor, clients);
             }
             (Stage::Publishing { reply, channel, .. }, Notification::Refused(refusal)) => {
-                self.fail_on(&reply, &channel, Problem::refused(refusal));
+                self.fail_on(&reply, &channel, refusal.into());
             }
             (Stage::Keys(id, token), Notification::KeysLoaded) => self.set_token(id, token, false),
             (stage, notification) => debug_assert!(false, "{notification:?} is no response to {stage:?}"),

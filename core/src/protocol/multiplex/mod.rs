@@ -35,14 +35,15 @@ use super::tasks::Task;
 use super::{frames, streaming};
 use crate::auth::identity::Identity;
 use crate::base::allowance::{Allowance, next_iteration};
+use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{AdapterId, Batch, Key, Notification, Replay, Tag};
 use crate::broker::presence::PresenceUpdate;
 use crate::broker::router::Sender;
 use crate::config::{Config, Options};
 use crate::model::name::ChannelRef;
-use crate::rest::Problem;
 use crate::rest::json_message::malformed;
+use crate::rest::{Answer, Problem};
 use crate::transport::ClientInfo;
 use crate::transport::websocket::{Incoming, Interrupt};
 use crate::wire::frame::CloseCode;
@@ -146,14 +147,19 @@ impl Multiplex {
         let (code, reason) = match ending {
             Ending::Close(code, reason) => (code, reason),
             Ending::Refuse(_) => (CloseCode::GOING_AWAY, ""),
+            Ending::NoContent => (CloseCode::STREAM_CLOSED, ""),
         };
         let Some(client) = self.release(io, conn, Some(code)) else { return };
         let Some(StreamRequest { stream, event_source, .. }) = client.opening.as_ref().map(|opening| opening.request())
         else {
             return close_connection(io, &client, code, reason);
         };
-        let problem = if let Ending::Refuse(problem) = ending { problem } else { shutting_down() };
         io.remove_request(conn);
+        let problem = match ending {
+            Ending::Refuse(problem) => problem,
+            Ending::NoContent => return io.respond(*stream, Ok(Answer::end_already_read())),
+            Ending::Close(..) => shutting_down(),
+        };
         io.count_refusal(conn, problem.status);
         match event_source.clone().filter(|_| problem.is_temporary()) {
             Some(event_source) => streaming::retry_later(io, *stream, event_source),
@@ -365,6 +371,10 @@ impl Adapter for Multiplex {
             session.end_subscription(channel, code, reason);
             session.fail_publishes(channel);
         });
+    }
+
+    fn on_stream_end(&mut self, io: &mut Io, conn: ConnId, subscriber: Key, end: Cursor) {
+        self.with(io, conn, |session| session.on_stream_end(subscriber, end));
     }
 
     fn on_refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {

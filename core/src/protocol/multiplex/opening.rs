@@ -28,13 +28,16 @@ pub(super) struct Opening {
     outcomes: Vec<(String, Option<Outcome>)>,
     /// The output so far, with the subscription of each message and gap.
     held: Vec<(Option<Key>, Piece)>,
+    /// How many channels resume from the end of a closed stream, and how many have reached one.
+    resumed_at_end: usize,
+    ended: usize,
     charge: Charge,
 }
 
 impl Opening {
     pub(super) fn new(request: StreamRequest, labels: impl Iterator<Item = String>, memory: &ClientMemory) -> Self {
         let outcomes = labels.map(|label| (label, None)).collect();
-        Opening { request, outcomes, held: Vec::new(), charge: memory.empty_charge() }
+        Opening { request, outcomes, held: Vec::new(), resumed_at_end: 0, ended: 0, charge: memory.empty_charge() }
     }
 
     pub(super) fn request(&self) -> &StreamRequest {
@@ -61,6 +64,26 @@ impl Opening {
     pub(super) fn refusal(&self) -> Option<&Problem> {
         let first = self.outcomes().next()?.1.as_ref().err();
         first.filter(|_| self.outcomes().all(|(_, outcome)| outcome.is_err()))
+    }
+
+    pub(super) fn count_resumed_at_end(&mut self) {
+        self.resumed_at_end += 1;
+    }
+
+    pub(super) fn count_ended(&mut self) {
+        self.ended += 1;
+    }
+
+    /// Whether a subscription has reached the end of a closed stream.
+    pub(super) fn has_ended(&self) -> bool {
+        self.ended > 0
+    }
+
+    /// Whether every channel resumes from the end of a closed stream, or is refused for good. A client that retries single
+    /// channels needs the outcome of each.
+    pub(super) fn has_nothing_to_send(&self) -> bool {
+        let open = self.outcomes().filter(|(_, outcome)| outcome.as_ref().err().is_none_or(Problem::is_temporary));
+        !self.request.is_partial && self.resumed_at_end > 0 && self.resumed_at_end == open.count()
     }
 
     /// Keeps output until the response starts. Returns false if it exceeds one send buffer per channel.

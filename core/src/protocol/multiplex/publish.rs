@@ -17,7 +17,7 @@ use crate::broker::interface::{Key, Notification};
 use crate::broker::publishes::Publisher;
 use crate::broker::router::NewMessage;
 use crate::model::pattern::Pattern;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{PublishError, Refusal};
 use crate::protocol::request::message_meta;
 use crate::rest::{Problem, scope_key};
 use crate::wire::meta::MessageMeta;
@@ -85,14 +85,14 @@ impl Session<'_, '_> {
     }
 
     /// A message that was published as this subscription has reached nobody.
-    pub(super) fn on_refused(&mut self, key: Key, refusal: Refusal) {
+    pub(super) fn on_refused(&mut self, key: Key, refusal: PublishError) {
         let Some(channel) = self.client.subscriptions.by_key(key).map(|subscription| subscription.reference()) else {
             return;
         };
         let request = self.client.queue.as_ref().and_then(|queue| queue.blocker(&channel));
         match request.filter(|request| matches!(self.index.stage(*request), Some(Stage::Publishing { .. }))) {
             Some(request) => self.on_response(request, Notification::Refused(refusal)),
-            None => self.fail_on(&Reply::Frame(None), &channel, Problem::refused(refusal)),
+            None => self.fail_on(&Reply::Frame(None), &channel, refusal.into()),
         }
     }
 }

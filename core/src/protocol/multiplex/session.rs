@@ -162,6 +162,8 @@ pub(super) enum Ending {
     Close(CloseCode, &'static str),
     /// A streaming response that has not started gets this error instead.
     Refuse(Problem),
+    /// An event stream that has not started gets 204, because it has already seen the end of all its channels.
+    NoContent,
 }
 
 /// A connection, with everything that its operations use.

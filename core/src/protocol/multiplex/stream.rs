@@ -14,6 +14,7 @@ use crate::action::Action;
 use crate::base::cursor::Cursor;
 use crate::broker::interface::{Key, Tag};
 use crate::broker::page::StoredBatch;
+use crate::protocol::adapter::STREAM_CLOSED;
 use crate::protocol::streaming;
 use crate::rest::{Problem, RETRY_AFTER};
 use crate::transport::ClientOptions;
@@ -71,6 +72,9 @@ impl Session<'_, '_> {
         if let Some(problem) = refusal {
             return self.end(Ending::Refuse(problem));
         }
+        if self.client.format == Format::Events && settled.is_some_and(|opening| opening.has_nothing_to_send()) {
+            return self.end(Ending::NoContent);
+        }
         let Some(opening) = self.client.opening.take() else { return };
         let (info, conn) = (self.client.info, self.client.conn());
         let StreamRequest { stream, heartbeat_events, .. } = *opening.request();
@@ -84,7 +88,9 @@ impl Session<'_, '_> {
         for (key, piece) in opening.held() {
             self.write_pieces(*key, std::slice::from_ref(piece));
         }
-        if self.client.subscriptions.len() == 0 || self.io.is_too_late(conn) {
+        if self.client.subscriptions.len() == 0 && opening.has_ended() {
+            self.end(Ending::Close(CloseCode::STREAM_CLOSED, STREAM_CLOSED));
+        } else if self.client.subscriptions.len() == 0 || self.io.is_too_late(conn) {
             self.end(Ending::Close(CloseCode::GOING_AWAY, ""));
         }
         self.arm_timer();

@@ -8,15 +8,18 @@ use super::ID;
 use super::event::{Event, Format, Start};
 use super::execute::Started;
 use super::operation::{ChannelOperation, Options, Reply};
+use super::output::Piece;
 use super::session::{Ending, Session, Stage};
 use super::subscriptions::{Progress, Subscription};
 use crate::access::Access;
 use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
+use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::broker::interface::{Admitted, Key, Sink, Subscribe, Tag};
 use crate::model::name::ChannelRef;
 use crate::model::pattern::{Pattern, To};
+use crate::protocol::adapter::STREAM_CLOSED;
 use crate::rest::{Problem, RETRY_AFTER};
 use crate::telemetry::refusals::Subject;
 use crate::wire::frame::CloseCode;
@@ -99,6 +102,9 @@ impl Session<'_, '_> {
                 }
             }
         }
+        if let Some(opening) = self.client.opening.as_mut().filter(|_| admitted.resumes_at_end()) {
+            opening.count_resumed_at_end();
+        }
         let (conn, key) = (self.client.conn(), Key::of(admitted.client()));
         let sink = match self.client.format {
             Format::WebSocket => Sink::Direct { conn, form: self.client.info.sender.form },
@@ -163,6 +169,28 @@ impl Session<'_, '_> {
             self.io.record_close_of(Subject { channel: Some(label.clone()), ..subject }, code, reason);
         }
         self.send(&Event::Unsubscribed { channel: &label, code: code.0 });
+        self.after_subscription_ended(code, reason);
+    }
+
+    /// Ends a subscription that has reached the end of a closed stream. An event stream gets the end's cursor in its `id`.
+    pub(super) fn on_stream_end(&mut self, key: Key, end: Cursor) {
+        let channel = self.client.subscriptions.by_key(key).map(|subscription| subscription.channel);
+        let Some(subscription) = channel.and_then(|channel| self.client.subscriptions.remove(channel)) else { return };
+        self.release_subscription(&subscription);
+        let (label, code) = (subscription.label(self.io.cx.config), CloseCode::STREAM_CLOSED);
+        let event = Event::Unsubscribed { channel: &label, code: code.0 };
+        if self.client.positions.is_some() {
+            self.write_pieces(Some(key), &[Piece { bytes: event.encode(self.client.format), cursor: Some(end) }]);
+        } else {
+            self.send(&event);
+        }
+        if let Some(opening) = &mut self.client.opening {
+            opening.count_ended();
+        }
+        self.after_subscription_ended(code, STREAM_CLOSED);
+    }
+
+    fn after_subscription_ended(&mut self, code: CloseCode, reason: &'static str) {
         if self.client.positions.is_some() && self.client.subscriptions.len() == 0 && !self.is_opening() {
             self.end(Ending::Close(code, reason));
         }

@@ -1,0 +1,60 @@
+//! `POST /channels/{id}/close`. It is routed as a publish, because it has the same body, permission and limits.
+
+use http::{Method, StatusCode};
+
+use super::{Answer, Excerpt, Problem};
+
+/// A request to this route, like those of [`super::extra_routes::EXAMPLES`].
+pub(crate) const EXAMPLE: (&str, &str) = ("POST", "/channels/room:42/close");
+const SUFFIX: &str = "/close";
+/// Separates the idempotency keys of closes from those of publishes.
+const KEY_MASK: u128 = u128::from_le_bytes(*b"wrs close stream");
+
+/// Returns whether a request that was routed as a publish closes the stream.
+#[inline]
+pub(crate) fn is_close(path: &str) -> bool {
+    path.ends_with(SUFFIX)
+}
+
+/// The channel id or name in the path of this route.
+pub(super) fn channel_of(path: &str) -> Option<&str> {
+    path.strip_prefix("/channels/")?.strip_suffix(SUFFIX).filter(|it| !it.is_empty() && !it.contains('/'))
+}
+
+/// The publish that a request to this route includes. A rule of `WRS_AUTH_RESOURCES` that covers it also covers the close.
+pub(super) fn as_publish(method: &Method, path: &str) -> Option<String> {
+    channel_of(path).filter(|_| method == Method::POST).map(|channel| format!("/channels/{channel}/messages"))
+}
+
+/// A close must not count as the retry of a publish with the same key, or the stream would stay open.
+pub(crate) fn close_key(key: u128) -> u128 {
+    key ^ KEY_MASK
+}
+
+impl Problem {
+    pub(crate) fn not_closable() -> Self {
+        let detail = "This channel cannot be closed. Create it with \"closable\":true.";
+        Problem::new(StatusCode::CONFLICT, detail).coded("not-closable")
+    }
+
+    /// 410 for a poll that resumes from the end's cursor.
+    pub(crate) fn end_already_read() -> Self {
+        Problem::new(StatusCode::GONE, "The stream is closed, and no messages follow this cursor.").coded("closed")
+    }
+}
+
+impl Answer {
+    /// 204 for an event stream that resumes from the end's cursor. An `EventSource` does not reconnect after it.
+    pub(crate) fn end_already_read() -> Self {
+        Answer { status: StatusCode::NO_CONTENT, content_type: None, ..Answer::uncached("", Default::default()) }
+    }
+
+    /// Adds `"closed":true` to a response of [`Answer::messages`] that reaches the end.
+    #[must_use]
+    pub(crate) fn closed(mut self, excerpt: &Excerpt) -> Self {
+        let fields = self.body.strip_suffix(b"}").unwrap_or(&self.body);
+        self.body = [fields, b",\"closed\":true}"].concat().into();
+        self.fields.retain(|(name, _)| excerpt.newest || *name != "Link");
+        self
+    }
+}
