@@ -188,6 +188,14 @@ impl Node {
         self.shown(channel).await.is_some_and(|shown| shown.pointer("/data/history").is_some_and(Value::is_object))
     }
 
+    /// Whether a channel is closable or durable, as far as can be seen. Such a channel can refuse a message after it has arrived.
+    pub async fn needs_receipts(&self, channel: &Channel) -> bool {
+        let is_set = |shown: &Value, pointer| shown.pointer(pointer) == Some(&Value::Bool(true));
+        self.shown(channel)
+            .await
+            .is_some_and(|shown| is_set(&shown, "/data/closable") || is_set(&shown, "/data/durable"))
+    }
+
     /// Makes a channel, lets `work` use it, and deletes it however that ends.
     pub async fn with_channel<T, F>(&self, pattern: &str, work: impl FnOnce(Channel) -> F) -> Result<T, Failure>
     where

@@ -35,6 +35,7 @@ pub fn grammar(command: ClientCommand) -> Grammar {
 /// The same for a command that is not a [`ClientCommand`].
 pub fn extra_grammar(command: ExtraCommand) -> Grammar {
     match command {
+        ExtraCommand::Close => crate::close::GRAMMAR,
         ExtraCommand::Jwt => jwt::GRAMMAR,
         ExtraCommand::Connections => connections::GRAMMAR,
         _ => Grammar::PLAIN,

@@ -107,5 +107,5 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
             within(CONNECT_TIMEOUT, "closing", closing).await?
         }
     };
-    if end.is_normal() { Ok(()) } else { Err(end.into()) }
+    if end.is_complete() { Ok(()) } else { Err(end.into()) }
 }

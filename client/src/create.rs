@@ -14,9 +14,8 @@ use crate::stdio::Output;
 /// The grammar of `create`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "create PATTERN [--name NAME] [--history] [--timeout MS] [--json]",
-    about: "Creates a channel and prints ID TOKEN, which the other commands accept. PATTERN is {{patterns: or}}. \
-            With any --history flag, a {{patterns with history: or}} channel stores recent messages. With --name it \
-            prints NAME TOKEN, or only NAME if the channel exists with these settings.",
+    about: "Creates a channel and prints ID TOKEN (or NAME TOKEN) for the other commands. PATTERN is \
+            {{patterns: ,}} or work-queue.",
     flags: &[
         flag("--name", "NAME", "a name such as room:42, which works like the id"),
         flag("--client-limit", "N", "maximum connected clients; -1 is unlimited (default: -1)"),
@@ -25,13 +24,16 @@ pub const GRAMMAR: Grammar = Grammar {
         flag("--history-size", "N", "maximum number of stored messages"),
         flag("--history-ttl", "MS", "maximum age of stored messages"),
         flag("--history-bytes", "N", "maximum total size of stored messages, such as 64K"),
+        flag("--durable", "", "store the history on disk (default: 1M messages, 7 days)"),
+        flag("--closable", "", "allow the history to be ended with the command close"),
+        flag("--queue", "SETTINGS", "for work-queue, such as lease=1m,attempts=3,backoff=5s"),
         flag("--presence", "", "track which users are connected; requires --name"),
         flag("--slow", "POLICY", "close (the default) or skip, for slow readers"),
         flag("--send-buffer", "N", "unsent bytes at which a reader is slow, such as 64K"),
-        flag("--json", "", "print the full JSON response"),
+        flag("--json", "", "print the full JSON response").unlisted(),
     ],
     positionals: 1..=1,
-    choices: "{{patterns: |}}",
+    choices: "{{patterns: |}}|work-queue",
     ..Grammar::PLAIN
 };
 
@@ -49,6 +51,36 @@ fn history(arguments: &Arguments) -> Result<Option<Value>, Failure> {
     let given: Map<String, Value> =
         limits.into_iter().filter_map(|(name, limit)| Some((name.to_owned(), limit?))).collect();
     Ok((arguments.has("--history") || !given.is_empty()).then_some(Value::Object(given)))
+}
+
+/// The fields of `queue`.
+const QUEUE_FIELDS: [&str; 5] = ["lease", "attempts", "backoff", "size", "bytes"];
+/// The settings that an older server ignores, and their flags.
+const CONFIRMED_SETTINGS: [(&str, &str); 2] = [("closable", "--closable"), ("durable", "--durable")];
+
+/// Reads `--queue`. The node checks the values.
+fn queue(arguments: &Arguments) -> Result<Option<Value>, Failure> {
+    let Some(text) = arguments.text("--queue") else { return Ok(None) };
+    let field = |pair: &str| {
+        let (name, value) = pair.split_once('=')?;
+        let name = QUEUE_FIELDS.into_iter().find(|known| text::is_same_name(known, name.trim()))?;
+        Some((name.to_owned(), Value::from(value.trim())))
+    };
+    let allowed = "a list such as lease=1m,attempts=3, with the names lease, attempts, backoff, size and bytes";
+    let fields: Option<Map<String, Value>> = text.split(',').map(field).collect();
+    fields.map(|fields| Some(Value::Object(fields))).ok_or_else(|| arguments.wrong("--queue", allowed))
+}
+
+/// Fails if the node has ignored a setting, and deletes the channel if this command has created it.
+async fn check_settings(arguments: &Arguments, node: &Node, answer: &Value, channel: &Channel) -> Result<(), Failure> {
+    let is_set = |field| answer.get("data").and_then(|data| data.get(field)) == Some(&Value::Bool(true));
+    let ignored = CONFIRMED_SETTINGS.into_iter().find(|(field, flag)| arguments.has(flag) && !is_set(*field));
+    let Some((_, flag)) = ignored else { return Ok(()) };
+    let is_deleted = !channel.token.is_empty()
+        && node.ask("DELETE", &format!("/channels/{}", channel.id), None).await.is_ok_and(|it| it.status == 200);
+    let outcome =
+        if is_deleted { "no channel was created".to_owned() } else { format!("channel {} lacks it", channel.id) };
+    Err(Failure::refused(format!("the node does not support {flag} and must be upgraded; {outcome}")))
 }
 
 /// Creates a channel.
@@ -74,6 +106,10 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
         arguments.size("--send-buffer", 1..=LARGEST as usize)?.map(|size| ("sendBuffer".to_owned(), size.into())),
     );
     wanted.extend(arguments.has("--presence").then(|| ("presence".to_owned(), true.into())));
+    for (field, flag) in CONFIRMED_SETTINGS {
+        wanted.extend(arguments.has(flag).then(|| (field.to_owned(), true.into())));
+    }
+    wanted.extend(queue(&arguments)?.map(|queue| ("queue".to_owned(), queue)));
     let (method, path) = match arguments.text("--name") {
         Some(name) if is_name(name) => ("PUT", format!("/channels/{name}")),
         Some(_) => return Err(arguments.wrong("--name", "a channel name such as room:42")),
@@ -82,6 +118,7 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
     };
     let answer = node.ask(method, &path, Some(&Value::Object(wanted).to_string())).await?.success()?;
     let channel = Channel::created(&answer)?;
+    check_settings(&arguments, &node, &answer, &channel).await?;
     let line = match arguments.has("--json") {
         true => answer.to_string(),
         false if channel.token.is_empty() => channel.id,

@@ -15,17 +15,24 @@ pub struct Flag {
     pub choices: &'static str,
     /// One line of the help.
     pub meaning: &'static str,
+    /// Whether the help has a line for it. The manual page always has.
+    pub is_listed: bool,
 }
 
 /// A switch has no value, every other flag has one.
 pub const fn flag(name: &'static str, value: &'static str, meaning: &'static str) -> Flag {
-    Flag { short: "", name, value, choices: "", meaning }
+    Flag { short: "", name, value, choices: "", meaning, is_listed: true }
 }
 
 impl Flag {
     /// The same flag with a letter for those who type it often.
     pub const fn or(self, short: &'static str) -> Flag {
         Flag { short, ..self }
+    }
+
+    /// The same flag, which the help shows only in the usage line.
+    pub const fn unlisted(self) -> Flag {
+        Flag { is_listed: false, ..self }
     }
 
     /// The same flag, whose value is one of these.

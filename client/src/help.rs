@@ -26,7 +26,7 @@ pub fn help(grammar: &Grammar, program: &str) -> String {
         wrap(&mut out, &paragraph, "");
     }
     out.push('\n');
-    for flag in grammar.flags() {
+    for flag in grammar.flags().filter(|flag| flag.is_listed) {
         let name = name_and_value(flag);
         // Writing to a String cannot fail.
         let _ = write!(out, "  {name:<width$} ", width = MEANING_COLUMN - 3);

@@ -34,6 +34,7 @@ mod arguments;
 mod audience;
 mod bench;
 mod channel;
+mod close;
 mod commands;
 mod completions;
 mod connect;
@@ -118,6 +119,7 @@ async fn dispatch_extra(
         Read::Arguments(arguments) => arguments,
     };
     match command {
+        ExtraCommand::Close => Interrupt::attend().unless(close::run(arguments, config)).await,
         ExtraCommand::Jwt => jwt::run(arguments, options).await,
         ExtraCommand::Connections => {
             let node = Node::of(&arguments, config)?;

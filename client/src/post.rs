@@ -65,6 +65,12 @@ async fn send_all(
     Ok(())
 }
 
+/// Closes a channel's stream after an optional last message. Returns the receipt.
+pub async fn close(node: &Node, channel: &Channel, message: &str) -> Result<Value, Failure> {
+    let answer = sent(Poster::new(node, channel).await.post_to("close", (TEXT, message.as_bytes())).await?)?;
+    Ok(serde_json::from_slice::<Value>(&answer.body).unwrap_or_default().get("data").cloned().unwrap_or_default())
+}
+
 /// Whoever posts to a channel.
 struct Poster<'a> {
     node: &'a Node,
@@ -101,12 +107,16 @@ impl<'a> Poster<'a> {
         last
     }
 
-    /// Sends a request, and again while the node can take nothing, or where nobody knows whether it has and the history will.
     async fn post(&mut self, body: (&str, &[u8])) -> Result<Answer, Failure> {
+        self.post_to("messages", body).await
+    }
+
+    /// Sends a request, and again while the node can take nothing, or where nobody knows whether it has and the history will.
+    async fn post_to(&mut self, resource: &str, body: (&str, &[u8])) -> Result<Answer, Failure> {
         let Poster { node, channel, .. } = *self;
         self.posted += 1;
         let key = self.name.as_ref().map(|name| format!("{name}-{}", self.posted));
-        let path = format!("/channels/{}/messages", channel.id);
+        let path = format!("/channels/{}/{resource}", channel.id);
         let call = Call { method: "POST", path: &path, channel: Some(channel), body: Some(body), key: key.as_deref() };
         let start = Instant::now();
         loop {

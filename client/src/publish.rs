@@ -18,7 +18,7 @@ use crate::note::remark;
 use crate::outgoing::{Shape, Source};
 use crate::post;
 use crate::rpc::Envelope;
-use crate::socket::{End, Part, Received, goodbye, receive};
+use crate::socket::{End, Part, Received, close, goodbye, receive};
 use crate::stdio::Input;
 use crate::stream::Stream;
 
@@ -55,6 +55,12 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let joined = match arguments.has("--http") || receipts {
         true => None,
         false => match node.enter(&channel, Part::Sender).await {
+            // A WebSocket has no receipts, so a message that is refused would go unnoticed.
+            Ok((socket, _)) if node.needs_receipts(&channel).await => {
+                // The node may have closed it already.
+                let _ = close(socket).await;
+                None
+            }
             Ok(socket) => Some(socket),
             Err(Failure::Barred(_)) => None,
             Err(failure) => return Err(failure),

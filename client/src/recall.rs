@@ -51,7 +51,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     loop {
         let left = limit.saturating_sub(newest_first.len() as u64);
         let query = format!("since={since}&order=newest&limit={}{before}", left.min(MESSAGES_PER_PAGE));
-        let answer = page(&node, &channel, &query).await?;
+        let Some(answer) = page(&node, &channel, &query).await? else { break };
         let page: Page<'_> = serde_json::from_slice(&answer).map_err(|_| no_messages())?;
         if before.is_empty() && page.resume == "gap" {
             tell_gap(page.lost);
@@ -74,11 +74,16 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     output.flush().await
 }
 
-async fn page(node: &Node, channel: &Channel, query: &str) -> Result<Vec<u8>, Failure> {
+/// Returns `None` after the end of a closed stream.
+async fn page(node: &Node, channel: &Channel, query: &str) -> Result<Option<Vec<u8>>, Failure> {
     let path = format!("/channels/{}/messages?{query}", channel.id);
     let call = Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None };
     let answer = within(ANSWER_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?;
-    if answer.status == 200 { Ok(answer.body) } else { Err(answer.refusal()) }
+    match answer.status {
+        200 => Ok(Some(answer.body)),
+        410 if answer.is_of_node() => Ok(None),
+        _ => Err(answer.refusal()),
+    }
 }
 
 fn no_messages() -> Failure {

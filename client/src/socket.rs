@@ -22,6 +22,9 @@ const READ_BYTES: usize = 16 << 10;
 /// Bytes that are gathered before they are written, unless they are flushed earlier.
 const WRITE_BYTES: usize = 64 << 10;
 
+/// The close code after the last message of a closed stream.
+const STREAM_CLOSED: u16 = 4410;
+
 /// A connection to a channel.
 pub type Socket = WebSocketStream<Stream>;
 
@@ -58,6 +61,11 @@ impl End {
     /// Whether it ended as both wanted it.
     pub fn is_normal(&self) -> bool {
         matches!(self, End::Closed(1000, _))
+    }
+
+    /// Whether a subscriber has succeeded: the connection ended normally, or the stream is complete.
+    pub fn is_complete(&self) -> bool {
+        self.is_normal() || matches!(self, End::Closed(STREAM_CLOSED, _))
     }
 }
 
@@ -103,6 +111,7 @@ fn meaning(code: u16) -> &'static str {
         4401 => "token revoked or expired",
         4404 => "channel deleted",
         4408 => "channel timed out",
+        STREAM_CLOSED => "stream closed",
         _ => "unknown close code",
     }
 }
@@ -258,7 +267,7 @@ mod tests {
 
     #[test]
     fn every_close_code_has_a_meaning() {
-        for code in [1000, 1001, 1002, 1007, 1008, 1009, 1011, 1012, 1013, 4401, 4404, 4408] {
+        for code in [1000, 1001, 1002, 1007, 1008, 1009, 1011, 1012, 1013, 4401, 4404, 4408, 4410] {
             assert!(!meaning(code).contains("unknown"), "{code}");
         }
         let end = End::Closed(4404, "gone".into());

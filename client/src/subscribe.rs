@@ -23,8 +23,8 @@ pub const SINCE: Flag = flag("--since", "WHERE", "start after a cursor, or: now,
 /// The grammar of `sub`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "sub CHANNEL [--since WHERE] [--count N] [--binary hex|base64|raw] [--json]",
-    about: "Subscribes to a channel and prints each message on its own line. Runs until Ctrl-C (exit code 0) or \
-            until the node closes the connection (exit code 1, with the close code). With --since, starts from the \
+    about: "Subscribes to a channel and prints each message on its own line. Runs until Ctrl-C or the end of a \
+            closed stream (exit code 0), or until the node closes the connection (exit code 1). With --since, starts from the \
             channel's history, resumes after a lost connection and reports missing messages on standard error; \
             --json then includes each message's cursor and timestamp. Alias: subscribe.",
     flags: &[SINCE, incoming::COUNT, incoming::BINARY, incoming::JSON],
@@ -106,5 +106,5 @@ async fn print_until_interrupted(
 }
 
 fn judge(end: End) -> Result<(), Failure> {
-    if end.is_normal() { Ok(()) } else { Err(end.into()) }
+    if end.is_complete() { Ok(()) } else { Err(end.into()) }
 }

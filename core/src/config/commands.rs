@@ -97,11 +97,14 @@ pub enum ExtraCommand {
     Jwt,
     /// List the connected clients.
     Connections,
+    /// Close a channel's stream.
+    Close,
 }
 
 impl ExtraCommand {
     /// Each command with its name and description, as `--help` lists them.
     pub const ALL: &[(ExtraCommand, &'static str, &'static str)] = &[
+        (ExtraCommand::Close, "close", "end a channel's stream"),
         (ExtraCommand::Jwt, "jwt", "sign a user's token for development"),
         (ExtraCommand::Connections, "connections", "list connected clients"),
     ];
