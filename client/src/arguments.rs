@@ -121,6 +121,19 @@ impl Arguments {
         self.positionals.next()
     }
 
+    /// Takes the last argument that is not a flag.
+    pub fn take_last(&mut self) -> Option<String> {
+        self.literal = self.literal.saturating_sub(1);
+        self.positionals.next_back()
+    }
+
+    /// Takes the arguments after `--`.
+    pub fn take_literal(&mut self) -> Vec<String> {
+        let mut literal: Vec<_> = self.positionals.by_ref().rev().take(std::mem::take(&mut self.literal)).collect();
+        literal.reverse();
+        literal
+    }
+
     /// The argument that [`Arguments::next`] would take.
     pub fn peek(&self) -> Option<&str> {
         self.positionals.as_slice().first().map(String::as_str)

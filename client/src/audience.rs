@@ -34,7 +34,8 @@ pub async fn gathers(node: &Node, channel: &Channel, own: u64) -> bool {
 fn is_heard(shown: &Value, own: u64) -> bool {
     let pattern = shown.pointer("/data/pattern").and_then(Value::as_str).and_then(Pattern::parse);
     let comes_back = pattern.is_some_and(|pattern| pattern.rules().messages.to() == To::Sender);
-    let is_kept = shown.pointer("/data/history").is_some_and(|history| !history.is_null());
+    let is_kept =
+        ["/data/history", "/data/queue"].iter().any(|field| shown.pointer(field).is_some_and(Value::is_object));
     comes_back || is_kept || shown.pointer("/data/clients").and_then(Value::as_u64) != Some(own)
 }
 

@@ -183,9 +183,15 @@ impl Node {
         self.shown(channel).await?.pointer("/data/pattern").and_then(Value::as_str).and_then(Pattern::parse)
     }
 
-    /// Whether a channel keeps a history, as far as can be seen.
-    pub async fn keeps_history(&self, channel: &Channel) -> bool {
-        self.shown(channel).await.is_some_and(|shown| shown.pointer("/data/history").is_some_and(Value::is_object))
+    /// Whether a channel has a history or is a work queue, as far as can be seen.
+    pub async fn stores_messages(&self, channel: &Channel) -> bool {
+        let has = |shown: &Value, field| shown.pointer(field).is_some_and(Value::is_object);
+        self.shown(channel).await.is_some_and(|shown| has(&shown, "/data/history") || has(&shown, "/data/queue"))
+    }
+
+    /// Whether a channel is a work queue, or `None` if it cannot be seen.
+    pub async fn is_work_queue(&self, channel: &Channel) -> Option<bool> {
+        Some(self.shown(channel).await?.pointer("/data/queue").is_some())
     }
 
     /// Whether a channel is closable or durable, as far as can be seen. Such a channel can refuse a message after it has arrived.

@@ -4,8 +4,8 @@ use wrs_core::config::{ClientCommand, ExtraCommand};
 
 use crate::grammar::{Command, Grammar};
 use crate::{
-    bench, completions, connect, connections, create, delete, echo, hook, jwt, list, manual, operate, publish, recall,
-    reply, request, subscribe, token,
+    bench, completions, connect, connections, create, dead, delete, echo, hook, jwt, list, manual, operate, publish,
+    recall, reply, request, subscribe, token, work,
 };
 
 /// What a command takes.
@@ -38,6 +38,8 @@ pub fn extra_grammar(command: ExtraCommand) -> Grammar {
         ExtraCommand::Close => crate::close::GRAMMAR,
         ExtraCommand::Jwt => jwt::GRAMMAR,
         ExtraCommand::Connections => connections::GRAMMAR,
+        ExtraCommand::Work => work::GRAMMAR,
+        ExtraCommand::Dead => dead::GRAMMAR,
         _ => Grammar::PLAIN,
     }
 }

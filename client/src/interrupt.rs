@@ -17,20 +17,41 @@ pub struct Interrupt {
 impl Interrupt {
     /// Attends to the signals from here on.
     pub fn attend() -> Self {
+        let [first] = Interrupt::attend_each();
+        first
+    }
+
+    /// One interrupt for each of the next signals. The signal after those ends the process.
+    pub fn attend_each<const N: usize>() -> [Self; N] {
         #[cfg(unix)]
         let wanted = [Signal::Int, Signal::Term];
         #[cfg(not(unix))]
         let wanted = [Signal::Int];
-        let (sender, closes) = bounded(1);
-        let Ok(mut signals) = Signals::new(wanted) else { return Interrupt { closes, _deaf: Some(sender) } };
+        let channels = std::array::from_fn(|_| bounded(1));
+        let Ok(mut signals) = Signals::new(wanted) else {
+            return channels.map(|(sender, closes)| Interrupt { closes, _deaf: Some(sender) });
+        };
+        let senders = channels.each_ref().map(|(sender, _)| sender.clone());
         let attend = async move {
-            signals.next().await;
-            drop(sender);
+            for sender in senders {
+                signals.next().await;
+                drop(sender);
+            }
             signals.next().await;
             std::process::exit(i32::from(INTERRUPTED));
         };
         smol::spawn(attend).detach();
-        Interrupt { closes, _deaf: None }
+        channels.map(|(_, closes)| Interrupt { closes, _deaf: None })
+    }
+
+    /// Acts as if the signal had come.
+    pub fn raise(&self) {
+        self.closes.close();
+    }
+
+    /// Whether the signal has come.
+    pub fn is_heard(&self) -> bool {
+        self.closes.is_closed()
     }
 
     /// Returns once there was a signal, however often it is asked.

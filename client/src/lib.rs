@@ -40,6 +40,7 @@ mod completions;
 mod connect;
 mod connections;
 mod create;
+mod dead;
 mod delete;
 mod echo;
 mod failure;
@@ -53,6 +54,7 @@ mod http;
 mod incoming;
 mod interrupt;
 mod jwt;
+mod leases;
 mod limits;
 mod list;
 mod manual;
@@ -75,6 +77,7 @@ mod stream;
 mod subscribe;
 mod token;
 mod trust;
+mod work;
 
 use std::process::ExitCode;
 
@@ -125,6 +128,8 @@ async fn dispatch_extra(
             let node = Node::of(&arguments, config)?;
             Interrupt::attend().unless(connections::run(arguments, node)).await
         }
+        ExtraCommand::Work => work::run(arguments, config).await,
+        ExtraCommand::Dead => Interrupt::attend().unless(dead::run(arguments, config)).await,
         _ => Err(Failure::usage("this command requires a newer client")),
     }
 }

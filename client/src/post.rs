@@ -21,13 +21,19 @@ const LINES: &str = "application/x-ndjson";
 
 /// Sends everything in order. What has gathered while a request was under way goes out together; with `receipts` each message goes
 /// alone, and what the node says of it is printed.
-pub async fn send(node: &Node, channel: &Channel, source: Source, receipts: bool) -> Result<(), Failure> {
+pub async fn send(
+    node: &Node,
+    channel: &Channel,
+    source: Source,
+    receipts: bool,
+    delay: Option<Duration>,
+) -> Result<(), Failure> {
     let (hand, messages) = bounded(MESSAGES_WAITING_MAX);
     let gathering = async {
         source.hand_over(hand).await;
         smol::future::pending().await
     };
-    let mut poster = Poster::new(node, channel).await;
+    let mut poster = Poster::new(node, channel, delay).await;
     smol::future::or(send_all(&mut poster, messages, receipts), gathering).await
 }
 
@@ -67,7 +73,7 @@ async fn send_all(
 
 /// Closes a channel's stream after an optional last message. Returns the receipt.
 pub async fn close(node: &Node, channel: &Channel, message: &str) -> Result<Value, Failure> {
-    let answer = sent(Poster::new(node, channel).await.post_to("close", (TEXT, message.as_bytes())).await?)?;
+    let answer = sent(Poster::new(node, channel, None).await.post_to("close", (TEXT, message.as_bytes())).await?)?;
     Ok(serde_json::from_slice::<Value>(&answer.body).unwrap_or_default().get("data").cloned().unwrap_or_default())
 }
 
@@ -78,13 +84,16 @@ struct Poster<'a> {
     /// What its idempotency keys begin with. Only a history remembers them; where there is none, what may have been sent is not sent again.
     name: Option<String>,
     posted: u64,
+    /// How long tasks wait before they are ready.
+    delay: Option<Duration>,
 }
 
 impl<'a> Poster<'a> {
-    async fn new(node: &'a Node, channel: &'a Channel) -> Poster<'a> {
+    async fn new(node: &'a Node, channel: &'a Channel, delay: Option<Duration>) -> Poster<'a> {
         let mut random = [0; 16];
-        let is_named = node.keeps_history(channel).await && getrandom::fill(&mut random).is_ok();
-        Poster { node, channel, name: is_named.then(|| format!("{:032x}", u128::from_le_bytes(random))), posted: 0 }
+        let is_named = (delay.is_some() || node.stores_messages(channel).await) && getrandom::fill(&mut random).is_ok();
+        let name = is_named.then(|| format!("{:032x}", u128::from_le_bytes(random)));
+        Poster { node, channel, name, posted: 0, delay }
     }
 
     /// Sends messages with one request. If they are too long together, each goes alone; the answer is that to the last.
@@ -116,7 +125,8 @@ impl<'a> Poster<'a> {
         let Poster { node, channel, .. } = *self;
         self.posted += 1;
         let key = self.name.as_ref().map(|name| format!("{name}-{}", self.posted));
-        let path = format!("/channels/{}/{resource}", channel.id);
+        let query = self.delay.map(|delay| format!("?delay={}", delay.as_millis())).unwrap_or_default();
+        let path = format!("/channels/{}/{resource}{query}", channel.id);
         let call = Call { method: "POST", path: &path, channel: Some(channel), body: Some(body), key: key.as_deref() };
         let start = Instant::now();
         loop {
@@ -150,10 +160,10 @@ fn message_body(message: &Message) -> (&'static str, &[u8]) {
     }
 }
 
-/// Whether the node has sent nothing and will soon be able to. With a `code` it is about the channel: nobody is there.
+/// Whether the node has sent nothing and will soon be able to. Other codes are about the channel, such as that nobody is there.
 fn may_be_taken_later(answer: &Answer) -> bool {
     let problem: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-    answer.status == 503 && answer.is_of_node() && problem.get("code").is_none()
+    answer.status == 503 && answer.is_of_node() && problem.get("code").is_none_or(|code| code == "storage-unavailable")
 }
 
 /// Asks a question and returns the replies that came in time, at most as many as are wanted.

@@ -25,6 +25,9 @@ use crate::stream::Stream;
 /// `--http`: do without a WebSocket.
 pub const HTTP: Flag = flag("--http", "", "use HTTP requests instead of a WebSocket");
 
+/// The longest delay of a task: 30 days.
+const DELAY_MS_MAX: u64 = 30 * 86_400_000;
+
 /// The grammar of `pub`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "pub CHANNEL [MESSAGE… | -] [--binary] [--whole] [--http] [--json]",
@@ -35,6 +38,7 @@ pub const GRAMMAR: Grammar = Grammar {
     flags: &[
         flag("--binary", "", "publish binary messages; lines keep their line endings"),
         flag("--whole", "", "publish all of standard input as one message"),
+        flag("--delay", "MS", "work queues: wait this long before tasks are ready"),
         HTTP,
         flag("--json", "", "print each receipt (cursor, clients); implies --http"),
     ],
@@ -52,7 +56,12 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         return Err(Failure::usage("--whole reads standard input and cannot be combined with MESSAGE"));
     }
     let receipts = arguments.has("--json");
-    let joined = match arguments.has("--http") || receipts {
+    let delay = arguments.millis("--delay", 0..=DELAY_MS_MAX)?;
+    // Other channels ignore a delay.
+    if delay.is_some() && node.is_work_queue(&channel).await == Some(false) {
+        return Err(Failure::refused(format!("--delay requires a work queue, and {} is not one", channel.id)));
+    }
+    let joined = match arguments.has("--http") || receipts || delay.is_some() {
         true => None,
         false => match node.enter(&channel, Part::Sender).await {
             // A WebSocket has no receipts, so a message that is refused would go unnoticed.
@@ -72,7 +81,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         remark(&format!("no other client is connected to channel {}; messages are not stored for later", channel.id));
     }
     let source = Source::new(arguments, input, Shape { binary, whole });
-    let Some((socket, _)) = joined else { return post::send(&node, &channel, source, receipts).await };
+    let Some((socket, _)) = joined else { return post::send(&node, &channel, source, receipts, delay).await };
     let (sender, mut receiver) = socket.split();
     let mut complaint = None;
     // Others' messages are read all the while, or the node would close the connection as too slow.

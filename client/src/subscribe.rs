@@ -59,6 +59,13 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
     let since = since(&arguments)?;
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
+    // Its WebSocket would lease a task and use up one of its attempts.
+    if since.is_none() && interrupt.unless(async { Ok(node.is_work_queue(&channel).await) }).await? == Some(true) {
+        return Err(Failure::refused(format!(
+            "{} is a work queue; process its tasks with the command work",
+            channel.id
+        )));
+    }
     let greet = || {
         if std::io::stderr().is_terminal() {
             remark(&format!("connected to {}. Press Ctrl-C to exit.", channel.id));

@@ -99,12 +99,18 @@ pub enum ExtraCommand {
     Connections,
     /// Close a channel's stream.
     Close,
+    /// Run a command for each task of a work queue.
+    Work,
+    /// List, retry or discard the dead letters of a work queue.
+    Dead,
 }
 
 impl ExtraCommand {
     /// Each command with its name and description, as `--help` lists them.
     pub const ALL: &[(ExtraCommand, &'static str, &'static str)] = &[
         (ExtraCommand::Close, "close", "end a channel's stream"),
+        (ExtraCommand::Work, "work", "run a command for each task of a work queue"),
+        (ExtraCommand::Dead, "dead", "list, retry or discard the dead letters of a work queue"),
         (ExtraCommand::Jwt, "jwt", "sign a user's token for development"),
         (ExtraCommand::Connections, "connections", "list connected clients"),
     ];

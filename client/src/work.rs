@@ -1,0 +1,194 @@
+//! `wrs work`: runs a command for each task of a work queue.
+
+use std::cell::{Cell, RefCell};
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use smol::future::{or, pending};
+use smol::io::AsyncWriteExt;
+use smol::process::{Child, Command};
+use smol::{LocalExecutor, Timer};
+use wrs_core::config::Config;
+
+use crate::arguments::Arguments;
+use crate::channel::Channel;
+use crate::failure::Failure;
+use crate::grammar::{Grammar, flag};
+use crate::interrupt::Interrupt;
+use crate::leases::{Outcome, Queue, Task};
+use crate::note::remark;
+use crate::stdio::Input;
+
+/// The grammar of `work`.
+pub const GRAMMAR: Grammar = Grammar {
+    usage: "work CHANNEL [--concurrency N] [--count N] -- COMMAND [ARGUMENT…]",
+    about: "Runs COMMAND for each task of a work queue, with the task on standard input and TASK_ID, TASK_ATTEMPT, \
+            TASK_NAME and TASK_USER in its environment. Extends the lease while it runs. Exit code 0 acks the task, \
+            and any other nacks it. Retries while the node is unavailable. The first Ctrl-C or SIGTERM lets running \
+            commands finish, and the second terminates them.",
+    flags: &[
+        flag("--concurrency", "N", "run up to N commands at once (default: 1)").or("-c"),
+        flag("--count", "N", "exit after N tasks"),
+        flag("--lease", "MS", "length of each lease, such as 2m (default: the queue's)"),
+    ],
+    positionals: 1..=usize::MAX,
+    ..Grammar::PLAIN
+};
+
+/// Each command has a connection of its own.
+const CONCURRENCY_MAX: usize = 256;
+/// How long a worker that is stopping tries to report the result of a task.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a terminated command has to exit, and then how long its nack may take.
+const TERMINATE_TIMEOUT: Duration = Duration::from_secs(2);
+
+struct Worker {
+    queue: Queue,
+    program: String,
+    arguments: Vec<String>,
+    /// How many more tasks it may start.
+    remaining: Cell<u64>,
+    /// The first signal, or a failure: no further tasks are leased.
+    stop: Interrupt,
+    /// The second signal.
+    abort: Interrupt,
+    /// The first failure.
+    failure: RefCell<Option<Failure>>,
+}
+
+/// Works until it is stopped.
+pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+    let concurrency = arguments.number("--concurrency", 1..=CONCURRENCY_MAX)?.unwrap_or(1);
+    let count = arguments.number("--count", 1..=u64::MAX)?.unwrap_or(u64::MAX);
+    let period = arguments.millis("--lease", 1_000..=12 * 3_600_000)?;
+    let mut command = arguments.take_literal().into_iter();
+    let program = command.next().ok_or_else(|| Failure::usage("COMMAND is missing: put it after --"))?;
+    let [stop, abort] = Interrupt::attend_each();
+    let (node, channel) = stop.unless(Channel::take(&mut arguments, &mut Input::new(), config)).await?;
+    arguments.done()?;
+    let worker = Worker {
+        queue: Queue::new(node, channel, period),
+        program,
+        arguments: command.collect(),
+        remaining: Cell::new(count),
+        stop,
+        abort,
+        failure: RefCell::new(None),
+    };
+    let executor = LocalExecutor::new();
+    let slots: Vec<_> = (0..concurrency).map(|_| executor.spawn(worker.run_slot())).collect();
+    for slot in slots {
+        executor.run(slot).await;
+    }
+    worker.failure.take().map_or(Ok(()), Err)
+}
+
+/// Ends `timeout` after a signal.
+async fn after(signal: &Interrupt, timeout: Duration) {
+    signal.heard().await;
+    Timer::after(timeout).await;
+}
+
+impl Worker {
+    /// Processes one task after another.
+    async fn run_slot(&self) {
+        while let Some(remaining) = self.remaining.get().checked_sub(1).filter(|_| !self.stop.is_heard()) {
+            self.remaining.set(remaining);
+            let result = match self.stop.unless(self.queue.lease()).await {
+                Ok(task) => self.process(&task).await,
+                Err(Failure::Interrupted) => return,
+                Err(failure) => Err(failure),
+            };
+            if let Err(failure) = result {
+                self.failure.borrow_mut().get_or_insert(failure);
+                self.stop.raise();
+            }
+        }
+    }
+
+    async fn process(&self, task: &Task) -> Result<(), Failure> {
+        let label = format!("task {} (attempt {})", task.cursor, task.attempt);
+        let keep_lease = async {
+            // The command may go on, because a late ack still counts.
+            if let Failure::Refused(why) = self.queue.keep(task).await {
+                remark(&format!("{label} may also run elsewhere: {why}"));
+            }
+            pending().await
+        };
+        let announce_stop = async {
+            self.stop.heard().await;
+            remark(&format!("stopping after {label}; a second signal terminates it"));
+            pending().await
+        };
+        let status = or(self.execute(task), or(keep_lease, announce_stop)).await;
+        let outcome = match status {
+            Ok(status) if status.success() => Outcome::Done,
+            Ok(status) => {
+                remark(&format!("{label} failed with {status}"));
+                Outcome::Failed
+            }
+            Err(_) => Outcome::Abandoned,
+        };
+        let give_up = async {
+            or(after(&self.stop, STOP_TIMEOUT), after(&self.abort, TERMINATE_TIMEOUT)).await;
+            Err(Failure::refused(format!("cannot report the result of {label}; it runs again when its lease ends")))
+        };
+        let settled = or(self.queue.settle(task, outcome), give_up).await;
+        status.and(settled)
+    }
+
+    async fn execute(&self, task: &Task) -> Result<ExitStatus, Failure> {
+        let cannot_run = |error| Failure::refused(format!("cannot run {}: {error}", self.program));
+        let payload = task.payload()?;
+        let mut child = self.command(task).spawn().map_err(cannot_run)?;
+        let input = child.stdin.take();
+        let feed = async {
+            if let Some(mut input) = input {
+                // A command need not read its input.
+                let _ = input.write_all(&payload).await;
+                let _ = input.flush().await;
+            }
+            pending().await
+        };
+        let status = self.abort.unless(or(async { child.status().await.map_err(cannot_run) }, feed)).await;
+        if status.is_err() {
+            terminate(&mut child).await;
+        }
+        status
+    }
+
+    fn command(&self, task: &Task) -> Command {
+        let mut command = std::process::Command::new(&self.program);
+        command.args(&self.arguments).env("TASK_ID", &task.cursor).env("TASK_ATTEMPT", task.attempt.to_string());
+        for (variable, value) in [("TASK_NAME", &task.name), ("TASK_USER", &task.user)] {
+            command.env(variable, value.as_deref().filter(|value| !value.contains('\0')).unwrap_or_default());
+        }
+        // A terminal sends Ctrl-C to its whole foreground process group.
+        #[cfg(unix)]
+        std::os::unix::process::CommandExt::process_group(&mut command, 0);
+        let mut command = Command::from(command);
+        command.stdin(Stdio::piped());
+        command
+    }
+}
+
+/// Asks a command and its own children to exit, and kills them if it does not.
+#[cfg(unix)]
+async fn terminate(child: &mut Child) {
+    use rustix::process::{Pid, Signal, kill_process_group};
+
+    let Some(group) = i32::try_from(child.id()).ok().and_then(Pid::from_raw) else { return };
+    // An error means that they have exited.
+    let _ = kill_process_group(group, Signal::TERM);
+    let kill = async {
+        Timer::after(TERMINATE_TIMEOUT).await;
+        let _ = kill_process_group(group, Signal::KILL);
+    };
+    or(async { drop(child.status().await) }, kill).await;
+}
+
+#[cfg(not(unix))]
+async fn terminate(child: &mut Child) {
+    // An error means that it has exited.
+    let _ = child.kill();
+}
