@@ -109,8 +109,10 @@ export interface SubscribeOptions {
 export interface PublishOptions {
   /** The event name that subscribers see. */
   name?: string;
-  /** An idempotency key. With it, a message whose outcome is unknown is retried. Pass one only if the channel has a history. */
+  /** An idempotency key. With it, a message whose outcome is unknown is retried. Pass one only on a history or a work queue. */
   key?: string;
+  /** Only on a work queue: how long the task waits before it is ready, in milliseconds or as text such as `'10s'`. At most 30 days. */
+  delay?: number | string;
   /** A channel token or a scoped token. */
   token?: string;
 }

@@ -977,7 +977,7 @@ class Connection extends Emitter {
   }
 
   /** @param {string} channel @param {unknown} data @param {PublishOptions} [options] */
-  async publish(channel, data, { name, key, token } = {}) {
+  async publish(channel, data, { name, key, token, delay } = {}) {
     const message = blobOf(data) ?? (typeof data === 'string' ? data : JSON.stringify(data));
     const [size, until] = [sizeOf(message), Date.now() + REPEAT_MS_MAX];
     checkQueue(this.#unsentSize + size);
@@ -985,7 +985,7 @@ class Connection extends Emitter {
     // A cursor shows that the channel has a history, which deduplicates retries.
     const isIdempotent = () => key || this.#session.subscriptions.get(channel)?.cursor;
     const request = async () => (
-      this.#request({ op: 'publish', channel, ...await encode(message), name, key: key ?? newKey(), token }, until, isIdempotent));
+      this.#request({ op: 'publish', channel, ...await encode(message), name, key: key ?? newKey(), token, delay }, until, isIdempotent));
     const receipt = (this.#queues.get(channel) ?? Promise.resolve()).then(request, request);
     this.#queues.set(channel, receipt);
     try {

@@ -1,12 +1,13 @@
-// One channel, with its messages, presence and webhooks.
+// One channel, with its messages, presence and webhooks, or with its dead letters.
 
 import { describe, hasStatus, path, request } from './api.js';
 import { clientCount, expiry } from './channels.js';
 import { html, update } from './dom.js';
-import { counted, duration } from './format.js';
+import { NONE, counted, duration, exact } from './format.js';
 import { messageFeed } from './messages.js';
 import { poll } from './poll.js';
 import { presenceCard } from './presence.js';
+import { deadLetterCard } from './queue.js';
 import { address } from './route.js';
 import { canRead, channelTokens, requiresToken } from './session.js';
 import { channelWebhooks } from './webhooks.js';
@@ -17,11 +18,25 @@ import { card, code, field, heading, notice } from './widgets.js';
 /** How many stored messages are shown at first. */
 const RECENT_MESSAGES = 50;
 
+/**
+ * What a channel stores.
+ * @param {Channel} channel
+ * @returns {Record<string, string>}
+ */
+function stored({ history, durable, closed, queue, ready, delayed, leased, dead }) {
+  if (queue) {
+    const [Ready, Delayed, Leased, Dead] = [ready, delayed, leased, dead].map((count) => typeof count === 'number' ? exact(count) : NONE);
+    return { Lease: duration(queue.lease), Attempts: queue.attempts < 0 ? 'no limit' : exact(queue.attempts), Ready, Delayed, Leased, Dead };
+  }
+  if (!history) return { History: 'none' };
+  const parts = [counted(history.size, 'message'), history.ttl >= 0 && duration(history.ttl), durable && 'durable', closed && 'closed'];
+  return { History: parts.filter(Boolean).join(', ') };
+}
+
 /** @param {Channel} channel */
 function facts(channel) {
-  const { id, pattern, history } = channel;
-  const kept = history ? counted(history.size, 'message') + (history.ttl < 0 ? '' : `, ${duration(history.ttl)}`) : 'none';
-  const entries = { Id: code(id), Pattern: pattern, Clients: clientCount(channel), History: kept, 'Expires in': expiry(channel) };
+  const { id, pattern } = channel;
+  const entries = { Id: code(id), Pattern: pattern, Clients: clientCount(channel), ...stored(channel), 'Expires in': expiry(channel) };
   return Object.entries(entries).map(([term, value]) => html('div', {}, html('dt', {}, term), html('dd', {}, value)));
 }
 
@@ -40,7 +55,7 @@ function tokenForm(problem, onToken) {
   };
   const why = requiresToken() ? 'The API token has no rights on a channel without a name.' : 'Only those who have a token of this channel can read it.';
   return card('Channel token required',
-    html('p', { class: 'hint' }, `${why} Paste its token to see its messages and webhooks. The token is forgotten when you reload the page.`),
+    html('p', { class: 'hint' }, `${why} Paste its token to see its contents. The token is forgotten when you reload the page.`),
     status.element, html('form', { class: 'inline', submit }, field('Channel token', input), html('button', { class: 'primary' }, 'Open')));
 }
 
@@ -104,9 +119,12 @@ export function showChannel(root, params, signal) {
     shown = new AbortController();
     shownId = channel.id;
     label = channel.name ?? channel.id;
-    if (channel.pattern !== 'pub-sub') body.replaceChildren(unwatchable(channel.pattern));
+    const own = AbortSignal.any([signal, shown.signal]);
+    const onError = (/** @type {unknown} */ error) => needsToken(error) && askForToken(error);
+    if (channel.pattern !== 'pub-sub' && !channel.queue) body.replaceChildren(unwatchable(channel.pattern));
     else if (!canRead(channel)) askForToken();
-    else body.replaceChildren(...contents(channel, AbortSignal.any([signal, shown.signal]), (error) => needsToken(error) && askForToken(error)));
+    else if (channel.queue) body.replaceChildren(deadLetterCard(own, channel.id, channelTokens.get(label), { onChange: refresh, onError }));
+    else body.replaceChildren(...contents(channel, own, onError));
   }
 
   /** @param {unknown} error */

@@ -20,6 +20,13 @@ import { badge, card, channelLink, code, heading } from './widgets.js';
  * @property {number} countdown
  * @property {{ size: number, ttl: number }} [history]
  * @property {boolean} [presence]
+ * @property {boolean} [durable]
+ * @property {boolean} [closed]
+ * @property {{ lease: number, attempts: number }} [queue]
+ * @property {number | null} [ready] Like the next three, only on a work queue, and null while its store is unavailable.
+ * @property {number | null} [delayed]
+ * @property {number | null} [leased]
+ * @property {number | null} [dead]
  */
 /** @typedef {{ name: string, clients: number, users: number | null }} PusherChannel */
 
@@ -41,8 +48,10 @@ export const expiry = ({ countdown }) => countdown < 0 ? 'never' : duration(coun
 const byName = (a, b) => Number(!a.name) - Number(!b.name) || (a.name ?? a.id).localeCompare(b.name ?? b.id);
 
 /** @param {Channel} channel */
-function features({ history, presence }) {
-  return history || presence ? html('span', { class: 'badges' }, history && badge('history'), presence && badge('presence')) : NONE;
+function features({ history, presence, durable, closed, ready, dead }) {
+  const badges = [history && badge('history'), durable && badge('durable'), closed && badge('closed'), presence && badge('presence'),
+    Boolean(ready) && badge(`${exact(ready ?? 0)} ready`), Boolean(dead) && badge(`${exact(dead ?? 0)} dead`, 'bad')];
+  return badges.some(Boolean) ? html('span', { class: 'badges' }, ...badges) : NONE;
 }
 
 /**

@@ -11,7 +11,8 @@ const TYPING_MS = 250;
 /**
  * @template T
  * @typedef {object} Source
- * @property {(query: { limit: number, after?: string }, signal: AbortSignal) => Promise<{ data: T[], missing?: string[] }>} load
+ * @property {(query: { limit: number, after?: string }, signal: AbortSignal) => Promise<{ data: T[], missing?: string[], isCut?: boolean }>} load
+ *   `isCut` says that more rows follow, even if the page is not full.
  * @property {(row: T) => string | undefined} [after] The position after a row. Without one the list has a single page.
  * @property {() => import('./dom.js').Child} empty
  * @property {(rows: T[]) => T[]} [arrange] Orders a page for display.
@@ -40,9 +41,9 @@ export function liveList(table, signal, { load, after, empty, arrange = (rows) =
 
   const refresh = poll(signal, async (signal) => {
     // One more row tells whether another page follows.
-    const { data, missing } = await load({ limit: size + 1, after: trail.at(-1) }, signal);
-    const hasMore = data.length > size;
-    following = hasMore ? after?.(data[size - 1]) : undefined;
+    const { data, missing, isCut = false } = await load({ limit: size + 1, after: trail.at(-1) }, signal);
+    const hasMore = isCut || data.length > size;
+    following = hasMore ? after?.(data[Math.min(size, data.length) - 1]) : undefined;
     table.show(arrange(data.slice(0, size)), empty());
     warning = incomplete(missing);
     // A disabled button would lose the focus.
