@@ -1,0 +1,40 @@
+"""Counts the primes below a limit for each job, and crashes now and then. Usage: QUEUE_TOKEN=… worker.py NAME QUEUE_URL FOLDER"""
+
+import contextlib
+import json
+import math
+import os
+import pathlib
+import sys
+
+from workqueue import Queue
+
+
+def count_primes(limit: int) -> int:
+    return sum(all(number % factor for factor in range(2, math.isqrt(number) + 1)) for number in range(2, limit))
+
+
+def work(name: str, queue: Queue, results: pathlib.Path) -> None:
+    while True:
+        task = queue.lease()
+        job = json.loads(task.data)
+        label = f"{name}: job {job['id']}, attempt {task.attempt}"
+        if job["limit"] < 0 or (job["id"] % 7 == 0 and task.attempt == 1):
+            say(f"{label}: crashed")
+            # No cleanup and no nack, as after a segmentation fault. The job returns to the queue when its lease expires.
+            os._exit(1)
+        primes = count_primes(job["limit"])
+        # A job can run twice, so writing its result must be safe to repeat. Ack only after that.
+        (results / f"job-{job['id']}").write_text(str(primes))
+        say(f"{label}: {primes} primes below {job['limit']}")
+        queue.ack(task)
+
+
+def say(line: str) -> None:
+    """Prints with a single write, so that the lines of several workers do not mix."""
+    print(f"{line}\n", end="", flush=True)
+
+
+if __name__ == "__main__":
+    with contextlib.suppress(KeyboardInterrupt):
+        work(sys.argv[1], Queue(sys.argv[2], os.environ["QUEUE_TOKEN"]), pathlib.Path(sys.argv[3]))
