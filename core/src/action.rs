@@ -192,8 +192,15 @@ pub enum Store {
 #[derive(Debug, Default)]
 pub struct Actions {
     list: Vec<Action>,
-    /// Log events that have no [`Action`]. [`perform`](crate::host::perform) passes them to the host first.
-    log: Vec<LogEvent>,
+    /// [`perform`](crate::host::perform) passes these to the host first.
+    extra: Vec<Extra>,
+}
+
+/// What the released [`Action`] has no variant for.
+#[derive(Debug)]
+pub(crate) enum Extra {
+    Log(LogEvent),
+    Storage(Bytes),
 }
 
 impl Actions {
@@ -210,24 +217,41 @@ impl Actions {
 
     /// Adds a log event.
     pub(crate) fn log(&mut self, event: ExtraEvent) {
-        self.log.push(LogEvent(event));
+        self.extra.push(Extra::Log(LogEvent(event)));
+    }
+
+    /// Adds a message for [`Host::storage`](crate::host::Host::storage).
+    pub(crate) fn send_to_storage(&mut self, message: Bytes) {
+        self.extra.push(Extra::Storage(message));
     }
 
     /// Removes and returns the log events that are not [`Action::Report`]s. Call it before [`drain`](Self::drain), which
     /// discards them.
     pub fn drain_log(&mut self) -> impl Iterator<Item = LogEvent> + '_ {
-        self.log.drain(..)
+        let events = self.extra.extract_if(.., |extra| matches!(extra, Extra::Log(_)));
+        events.filter_map(|extra| if let Extra::Log(event) = extra { Some(event) } else { None })
+    }
+
+    /// Removes and returns the messages for [`Host::storage`](crate::host::Host::storage). Call it before [`drain`](Self::drain),
+    /// which discards them.
+    pub fn drain_storage(&mut self) -> impl Iterator<Item = Bytes> + '_ {
+        let messages = self.extra.extract_if(.., |extra| matches!(extra, Extra::Storage(_)));
+        messages.filter_map(|extra| if let Extra::Storage(message) = extra { Some(message) } else { None })
+    }
+
+    pub(crate) fn drain_extra(&mut self) -> impl Iterator<Item = Extra> + '_ {
+        self.extra.drain(..)
     }
 
     #[inline]
-    pub(crate) fn has_log(&self) -> bool {
-        !self.log.is_empty()
+    pub(crate) fn has_extra(&self) -> bool {
+        !self.extra.is_empty()
     }
 
     /// Takes all of them out, front to back, and keeps the memory for the next turn.
     pub fn drain(&mut self) -> impl Iterator<Item = Action> + '_ {
         // A host that never asks for log events must not accumulate them.
-        self.log.clear();
+        self.extra.clear();
         self.list.drain(..)
     }
 
@@ -273,7 +297,7 @@ mod tests {
         assert_eq!(actions.drain_log().map(|event| event.name()).collect::<Vec<_>>(), ["node-stalled"]);
         actions.log(ExtraEvent::NodeStalled { ms: 1 });
         assert_eq!(actions.drain().count(), 0);
-        assert!(!actions.has_log());
+        assert!(!actions.has_extra());
     }
 
     #[test]

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use crate::access::Reload;
-use crate::action::{Action, Actions, Over, Store};
+use crate::action::{Action, Actions, Extra, Over, Store};
 use crate::base::id::{ConnId, DialId, ShardId};
 use crate::base::time::Time;
 use crate::config::NodeAddress;
@@ -53,6 +53,9 @@ pub trait Host {
     /// [`Reload::keys`] with `was_requested`. A call during such a load, or within [`KEY_REQUEST_INTERVAL`](crate::access::KEY_REQUEST_INTERVAL)
     /// of its end, needs no further load. The default does nothing, so the token is refused after a few seconds.
     fn load_keys(&mut self) {}
+    /// Passes a message to the node's store for durable channels, which all shards share and which `wrs-node` runs on a thread.
+    /// The first one is sent when the first durable channel exists. The default discards it, so such channels are unavailable.
+    fn storage(&mut self, _message: Bytes) {}
     /// Accepts no further client.
     fn stop_listening(&mut self);
     /// This shard has drained.
@@ -139,24 +142,37 @@ impl Machine for Shard {
 #[inline]
 pub fn perform(actions: &mut Actions, host: &mut impl Host) {
     // Most inputs lead to nothing.
-    if !actions.is_empty() || actions.has_log() {
+    if !actions.is_empty() || actions.has_extra() {
         perform_each(actions, host);
     }
 }
 
 #[cold]
-fn perform_log(actions: &mut Actions, host: &mut impl Host) {
-    for event in actions.drain_log() {
-        if matches!(event.0, ExtraEvent::KeysRequested {}) {
-            host.load_keys();
+fn perform_extra(actions: &mut Actions, host: &mut impl Host) {
+    for extra in actions.drain_extra() {
+        match extra {
+            Extra::Log(event) => {
+                if matches!(event.0, ExtraEvent::KeysRequested {}) {
+                    host.load_keys();
+                }
+                host.log(event);
+            }
+            Extra::Storage(message) => host.storage(message),
         }
-        host.log(event);
     }
 }
 
+/// Addresses an output of the partition (see [`Host::storage`]). Pass the message to that shard as [`Input::Peer`], with the
+/// shard itself as the peer.
+#[doc(hidden)]
+pub fn address_storage_output(output: &wrs_storage::protocol::Output) -> (ShardId, PeerMessage) {
+    let (shard, order) = crate::broker::durable::notes::address(output);
+    (shard, order.into())
+}
+
 fn perform_each(actions: &mut Actions, host: &mut impl Host) {
-    if actions.has_log() {
-        perform_log(actions, host);
+    if actions.has_extra() {
+        perform_extra(actions, host);
     }
     for action in actions.drain() {
         match action {

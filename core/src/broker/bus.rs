@@ -53,6 +53,7 @@ pub(super) enum Timer {
     PageRequests,
     NamedChannels,
     Occupancy,
+    Storage,
     Presence,
 }
 

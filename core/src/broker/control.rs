@@ -25,6 +25,8 @@ pub(super) enum Proposer {
     Expiry(ChannelId),
     /// The webhook is deleted or disabled because of its endpoint's responses.
     Webhook(ChannelId, HookId),
+    /// On shard 0: a change of the partition's record.
+    Storage,
     /// A client at this address has used an absent name.
     FirstUse(ChannelName, IpAddr),
     /// On shard 0: one proposal for all shards that create this name.

@@ -163,7 +163,7 @@ impl Creations {
         let Some((settings, namespace_max)) = settings_on_use(namespaces, &name) else {
             return self.finish(&name, Err(CreateError::NoChannel));
         };
-        if settings.extras.storage.is_some() && bus.config.data_dir.is_none() {
+        if settings.extras.storage.is_some() && !bus.router.members.have_data_dirs(bus.config) {
             return self.finish(&name, Err(CreateError::NeedsDataDir));
         }
         let Some(pending) = self.pending.get_mut(&name) else { return };

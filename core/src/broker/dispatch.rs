@@ -2,10 +2,13 @@
 
 use std::collections::VecDeque;
 
+use wrs_storage::protocol::QueueCounts;
+
 use super::app_orders::{self, AppOrder};
 use super::barrier::Position;
 use super::bus::{Bus, Deferred, Timer};
 use super::control::Proposer;
+use super::durable::{Completion, notes};
 use super::history::Notice;
 use super::interface::{BrokerEvent, ControlRequest, Key, Notification, ShardAddr};
 use super::publishes::Sent;
@@ -14,6 +17,7 @@ use super::router::WayBill;
 use super::statistics::Purpose;
 use super::subscriptions::{CountRequest, Decision, Subscriptions};
 use super::{Broker, expiry, interest, named};
+use crate::auth::admission::Verdict;
 use crate::base::id::{ChannelId, ClientId, GATE, Life, ShardId};
 use crate::base::time::Time;
 use crate::context::Cx;
@@ -21,7 +25,7 @@ use crate::hooks::{CallId, UrlAnswer};
 use crate::model::catalogue::{Command, Outcome, Removal};
 use crate::model::refusal::Refusal;
 use crate::peer::presence::{PresenceBroadcast, PresenceUnicast};
-use crate::peer::{Address, Handed, Mail, MarkAt, Order, Parcel, PeerId, PeerMessage, Ticket};
+use crate::peer::{Address, Handed, Mail, MarkAt, Order, Page, Parcel, PeerId, PeerMessage, Ticket};
 use crate::telemetry::metrics::Metrics;
 
 /// What became of a peer message.
@@ -156,6 +160,10 @@ impl Broker {
             }
             Timer::PageRequests => self.replication.serve_queued_pages(bus),
             Timer::NamedChannels => self.named.on_timer(bus),
+            Timer::Storage => {
+                self.durable.on_timer(bus, &mut self.control, |ticket| self.readers.is_for_subscribers(ticket));
+                self.complete_durable(cx);
+            }
             Timer::Presence => self.presence.on_timer(bus),
             Timer::Occupancy => self.named.on_occupancy_timer(),
         }
@@ -199,6 +207,7 @@ impl Broker {
                     self.creations.on_settled(bus, &name, from, outcome);
                     self.creations.advance(bus, &mut self.control, &self.namespaces);
                 }
+                (Some(Proposer::Storage), _) => self.durable.on_settled(bus, outcome == Outcome::Noted),
                 (Some(Proposer::Expiry(channel)), Outcome::NoLeader | Outcome::Unknown) => expiry::retry(bus, channel),
                 (Some(Proposer::Expiry(_)) | None, _) | (Some(Proposer::Webhook(..)), Outcome::Hooked) => {}
                 (Some(Proposer::Webhook(channel, id)), _) => self.webhooks.retry(bus, channel, id),
@@ -226,6 +235,10 @@ impl Broker {
             }
             Order::Sealed(epoch, ledger) => self.epochs.on_sealed(bus, from, epoch, *ledger),
             Order::Opened(epoch, ledger) => self.open_epoch(cx, epoch, *ledger),
+            Order::Caught(app_orders::SERIAL, note) if notes::is_note(&note) => {
+                self.durable.on_note(bus, bus.router.life, note);
+                self.complete_durable(cx);
+            }
             Order::Caught(app_orders::SERIAL, encoded) => match AppOrder::decode(encoded) {
                 Some(AppOrder::Propose(ticket, command, address)) => {
                     self.control.on_app_proposal(bus, from, ticket, command, address)
@@ -379,6 +392,23 @@ impl Broker {
             Mail::Reported { epoch, ledger, more } => self.epochs.on_report(bus, peer, epoch, *ledger, more),
             Mail::Copies { epoch, copies } => self.epochs.on_logs_reported(bus, epoch, copies),
 
+            // Durable histories, whose requests a shard sends to itself.
+            Mail::Put { channel, put, .. } if bus.router.is_durable(channel) => {
+                self.durable.append(bus, channel, &put);
+                self.complete_durable(cx);
+            }
+            Mail::Read { channel, question, .. } if bus.router.is_durable(channel) => {
+                self.durable.read(bus, channel, &question);
+                self.complete_durable(cx);
+            }
+            Mail::Unfollow { channel, ticket, .. } if bus.router.is_durable(channel) => {
+                self.durable.unfollow(bus, channel, ticket)
+            }
+            Mail::Word { from, note, .. } if notes::is_note(&note) => {
+                self.durable.on_note(bus, from.0, note);
+                self.complete_durable(cx);
+            }
+
             // Writing and reading histories.
             Mail::Put { channel, epoch, put } => replication.append(bus, channel, epoch, put),
             Mail::Kept { channel, number, end, .. } => {
@@ -386,13 +416,7 @@ impl Broker {
                 self.send_receipts(cx, sent);
             }
             Mail::Read { channel, epoch, question } => replication.request_page(bus, channel, epoch, question),
-            Mail::Page { channel, epoch, page, .. } => match readers.on_page(bus, channel, epoch, page) {
-                Some((Reader::Pending(key), page)) => subscriptions.on_first_page(bus, key, page),
-                Some((Reader::Statistics(ticket), page)) => {
-                    statistics.on_history_end(bus, ticket, channel, Some(&page))
-                }
-                Some((Reader::Group | Reader::Subscriber(_) | Reader::Read(_), _)) | None => {}
-            },
+            Mail::Page { channel, epoch, page, .. } => self.on_page(cx, channel, epoch, page, None),
             Mail::Live { channel, epoch, live } => return readers.on_live(bus, channel, epoch, &live).into(),
             Mail::Unfollow { channel, from, ticket, .. } => replication.on_unfollow(channel, from, ticket),
 
@@ -449,6 +473,54 @@ impl Broker {
             },
         }
         Handled::Done
+    }
+
+    fn on_page(&mut self, cx: &mut Cx, channel: ChannelId, epoch: u64, page: Box<Page>, counts: Option<QueueCounts>) {
+        let bus = &mut self.shared.bus(cx);
+        match self.readers.on_page(bus, channel, epoch, page) {
+            Some((Reader::Pending(key), page)) => self.subscriptions.on_first_page(bus, key, page),
+            Some((Reader::Statistics(ticket), page)) => {
+                self.statistics.on_queue_counts(ticket, channel, counts);
+                self.statistics.on_history_end(bus, ticket, channel, Some(&page))
+            }
+            Some((Reader::Group | Reader::Subscriber(_) | Reader::Read(_), _)) | None => {}
+        }
+    }
+
+    /// No primary will respond to a query. A pending subscription gets this verdict.
+    pub(super) fn on_query_dropped(&mut self, cx: &mut Cx, channel: ChannelId, reader: Reader, verdict: Verdict) {
+        let bus = &mut self.shared.bus(cx);
+        match reader {
+            Reader::Statistics(ticket) => self.statistics.on_history_end(bus, ticket, channel, None),
+            Reader::Pending(key) => self.subscriptions.settle(bus, &mut self.readers, key, verdict.into()),
+            // Their adapters end them.
+            Reader::Group | Reader::Subscriber(_) | Reader::Read(_) => {}
+        }
+    }
+
+    /// Passes on the results of requests about durable histories.
+    fn complete_durable(&mut self, cx: &mut Cx) {
+        while let Some(completion) = self.durable.next_completion() {
+            let bus = &mut self.shared.bus(cx);
+            let epoch = bus.router.opened;
+            match completion {
+                Completion::Stored { channel, number, result: Ok(end) } => {
+                    let sent = self.publishes.on_stored(bus, channel, number, end);
+                    self.send_receipts(cx, sent);
+                }
+                Completion::Stored { channel, number, result: Err(error) } => {
+                    self.publishes.on_refused(bus, channel, number, error.into())
+                }
+                Completion::Page { channel, page, counts } => self.on_page(cx, channel, epoch, page, counts),
+                Completion::Live { channel, live } => _ = self.readers.on_live(bus, channel, epoch, &live),
+                Completion::Unfollowed(channel) => self.readers.restart_group(bus, channel),
+                Completion::ReadFailed(ticket) => {
+                    if let Some((channel, reader)) = self.readers.fail_query(bus, ticket) {
+                        self.on_query_dropped(cx, channel, reader, Verdict::Undecided);
+                    }
+                }
+            }
+        }
     }
 
     /// Counts the subscribers for the receipts of published batches.

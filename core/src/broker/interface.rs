@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use wrs_storage::protocol::QueueCounts;
 
 use super::page::{StoredBatch, batches};
 use super::router::Sender;
@@ -22,6 +23,7 @@ use crate::model::name::ChannelName;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::presence::{PresenceChange, PresencePage};
 use crate::model::refusal::PublishError;
+use crate::model::storage::StorageResponse;
 use crate::peer::note::{Whisper, Word};
 use crate::peer::{HookState, Page, Tally, Ticket};
 use crate::telemetry::metrics::Metrics;
@@ -276,6 +278,8 @@ pub(crate) struct Description {
     pub(crate) ends: BTreeMap<ChannelId, Cursor>,
     /// The channels whose stream is closed.
     pub(crate) closed: BTreeSet<ChannelId>,
+    /// The tasks of each work queue.
+    pub(crate) queues: BTreeMap<ChannelId, QueueCounts>,
 }
 
 /// A batch of changes of a channel's users.
@@ -316,6 +320,10 @@ pub(crate) enum Notification {
     Changed(Outcome),
     /// A named channel can be used, or could not be created.
     Created(Result<ChannelId, CreateError>),
+    /// The response to a `StorageRequest`. A read of a durable history can also fail with it.
+    Storage(StorageResponse),
+    /// The result of `Broker::recover_storage`.
+    StorageRecovered(Result<(), String>),
     Described(Description),
     Operated(Result<Box<Standing>, Refused>),
     Metrics(Box<Metrics>),
@@ -392,6 +400,8 @@ pub(crate) enum ControlRequest {
     SiblingDrained,
     /// Nothing more is sent to a node that has left.
     DropLink(Life),
+    /// The files of the durable channels could not be synced.
+    StorageFailed(String),
     /// The node cannot continue.
     Fail,
 }

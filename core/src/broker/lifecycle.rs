@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use super::app_orders::{self, AppOrder};
 use super::bus::{Bus, Deferred};
 use super::interface::{BrokerEvent, ControlRequest, Key, NO_CONNECTION};
-use super::readers::Reader;
 use super::router::Router;
 use super::{Broker, changes, epochs, expiry, interest};
 use crate::auth::admission::Verdict;
@@ -16,6 +15,7 @@ use crate::context::Cx;
 use crate::model::catalogue::{AppCommand, AppState, Command, Outcome, Removal};
 use crate::model::members::Members;
 use crate::model::name::ChannelName;
+use crate::model::storage::StorageCommand;
 use crate::peer::{Ledger, Order, PeerId, Step};
 
 impl Broker {
@@ -38,6 +38,11 @@ impl Broker {
     /// Whether every member understands names, users and their peer messages. False while an older node is a member.
     pub(crate) fn supports_apps(&self) -> bool {
         self.members().iter().all(|(_, member)| member.version >= APPS_SINCE)
+    }
+
+    /// Whether a durable channel exists or has existed.
+    pub(crate) fn has_storage(&self) -> bool {
+        !self.shared.router.durable.is_empty() || self.catalogue().storage().is_in_use()
     }
 
     pub(crate) fn evictions(&self) -> u64 {
@@ -101,7 +106,12 @@ impl Broker {
         let outcome = self.shared.catalogue.apply_app(cx.now, number, command);
         let bus = &mut self.shared.bus(cx);
         match (command, outcome) {
-            (AppCommand::Create { id, channel, .. }, Outcome::Created) => {
+            (AppCommand::Storage(_), _) => self.durable.on_control_change(bus),
+            (AppCommand::Create { id, channel, attributes, .. }, Outcome::Created) => {
+                if let Some(storage) = attributes.extras.storage {
+                    bus.router.durable.insert(*id, storage.key);
+                    self.durable.on_control_change(bus);
+                }
                 own_new_channel(bus, *id);
                 if bus.router.is_gate() {
                     changes::report(bus, &Command::Create { id: *id, channel: channel.clone() }, outcome, 0);
@@ -158,7 +168,10 @@ impl Broker {
         let State { number, channels, hooks, passes, .. } = state;
         let (commands, app_commands) = changes::channel_changes(self.catalogue(), channels, &apps);
         self.apply_everywhere(cx, commands);
-        for command in app_commands.into_iter().chain(changes::revocation_changes(self.catalogue(), &apps)) {
+        let revocations = changes::revocation_changes(self.catalogue(), &apps);
+        let storage =
+            (*self.catalogue().storage() != apps.storage).then(|| StorageCommand::Replace(apps.storage.clone()));
+        for command in app_commands.into_iter().chain(revocations).chain(storage.map(AppCommand::Storage)) {
             self.apply_app(cx, number, &command);
             self.send_app_order_to_siblings(cx, &AppOrder::Restore(number, command));
         }
@@ -186,6 +199,9 @@ impl Broker {
     fn remove_channel(&mut self, cx: &mut Cx, channel: ChannelId, name: Option<ChannelName>, why: Removal) {
         let bus = &mut self.shared.bus(cx);
         expiry::disown(bus, channel);
+        if let Some(key) = bus.router.durable.remove(&channel) {
+            self.durable.remove_channel(bus, key);
+        }
         self.publisher_reports.remove_channel(bus, channel);
         self.replication.remove_channel(bus, channel);
         self.webhooks.remove_channel(bus, channel);
@@ -209,14 +225,8 @@ impl Broker {
 
     /// No primary will respond to the queries about one channel, or about any.
     fn drop_history_queries(&mut self, cx: &mut Cx, channel: Option<ChannelId>) {
-        let bus = &mut self.shared.bus(cx);
         for (channel, reader) in self.readers.drop_queries(channel) {
-            match reader {
-                Reader::Statistics(ticket) => self.statistics.on_history_end(bus, ticket, channel, None),
-                Reader::Pending(key) => self.subscriptions.settle(bus, &mut self.readers, key, Verdict::Absent.into()),
-                // Their adapters end them.
-                Reader::Group | Reader::Subscriber(_) | Reader::Read(_) => {}
-            }
+            self.on_query_dropped(cx, channel, reader, Verdict::Absent);
         }
     }
 
@@ -258,6 +268,7 @@ impl Broker {
             interest::remove_nodes(bus, &ended);
         }
         self.statistics.forget_nodes(bus, &mut self.readers, false);
+        self.durable.on_epoch(bus);
         epochs::announce(bus, Step::Decide);
     }
 
@@ -276,6 +287,7 @@ impl Broker {
         }
         epochs::restore_owners(bus, ledger.seats);
         bus.router.opened = epoch;
+        self.durable.on_epoch(bus);
         self.replication.open_epoch(bus, ledger.copies);
         self.subscriptions.request_again(bus, &mut self.readers);
         self.retry_postponed(cx);
@@ -364,6 +376,7 @@ impl Broker {
         self.webhooks.stop_all(bus);
         self.replication.reset(bus);
         remove_windows(bus, |_, _| true);
+        self.durable.reset();
         self.named.reset();
         self.presence.reset();
         self.epochs.reset();

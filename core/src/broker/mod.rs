@@ -15,6 +15,7 @@ mod control;
 mod countdown;
 mod creations;
 mod dispatch;
+pub(crate) mod durable;
 mod epochs;
 mod expiry;
 pub mod flow_control;
@@ -70,6 +71,7 @@ use crate::model::members::Members;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::operator::{DiskTrouble, Operation};
 use crate::model::refusal::Refusal;
+use crate::model::storage::{Overview, StorageRequest};
 use crate::peer::note::Whisper;
 use crate::peer::{Mail, PeerId, Tally, Wanted};
 use crate::telemetry::metrics::Metrics;
@@ -83,6 +85,7 @@ use calls::Caller;
 use control::{ControlRequests, Proposer};
 use countdown::PublisherReports;
 use creations::Creations;
+use durable::Durable;
 use epochs::Epochs;
 use interface::{AdapterId, Admitted, Key, NO_CONNECTION, Replay, Role, ShardAddr, Sink, Subscribe, Subscribing, Tag};
 use key_waiters::KeyWaiters;
@@ -137,6 +140,7 @@ pub(crate) struct Broker {
     publishes: Publishes,
     readers: Readers,
     replication: Replication,
+    durable: Box<Durable>,
     webhooks: Webhooks,
     named: NamedChannels,
     presence: Presence,
@@ -167,6 +171,7 @@ impl Broker {
             publishes: Publishes::default(),
             readers: Readers::default(),
             replication: Replication::new(config, is_alone),
+            durable: Box::new(Durable::new(Options::default().storage_max())),
             webhooks: Webhooks::default(),
             named: NamedChannels::new(capabilities.occupancy),
             presence: Presence::default(),
@@ -184,6 +189,7 @@ impl Broker {
     pub(crate) fn configure(&mut self, config: &Config, options: &Options) {
         *self.authenticator = Authenticator::new(config, &options.jwt);
         self.namespaces = Arc::new(Namespaces::of(options, config));
+        *self.durable = Durable::new(options.storage_max());
     }
 
     pub(crate) fn reload(&mut self, cx: &mut Cx, reload: Reload) {
@@ -672,6 +678,43 @@ impl Broker {
     /// Returns where the read was waiting, if it had reached the end of the history.
     pub(crate) fn end_read(&mut self, cx: &mut Cx, key: Key) -> Option<(Resume, Cursor)> {
         self.readers.end_read(&mut self.shared.bus(cx), key)
+    }
+
+    // Work queues and their storage.
+
+    /// [`Notification::Storage`] follows. A tag may have many requests, and its writes complete in order. A write that has reached
+    /// a leader has no timeout.
+    pub(crate) fn storage_request(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId, request: StorageRequest) {
+        self.durable.request(&mut self.shared.bus(cx), tag, channel, request);
+    }
+
+    /// Makes the tag's waiting take respond now, possibly with tasks.
+    pub(crate) fn cancel_take(&mut self, cx: &mut Cx, tag: Tag) {
+        self.durable.cancel_takes(&mut self.shared.bus(cx), tag);
+    }
+
+    /// No more notifications follow. The tag's writes still go ahead, and tasks that still arrive for it are released.
+    pub(crate) fn end_storage_requests(&mut self, cx: &mut Cx, tag: Tag) {
+        self.durable.end_requests(&mut self.shared.bus(cx), tag);
+    }
+
+    /// Delays the tasks of the batch that [`Broker::publish_batch`] has just added to a work queue.
+    pub(crate) fn delay_last_publish(&mut self, delay_ms: u64) {
+        self.durable.set_delay(self.shared.router.outgoing.last_number(), delay_ms);
+    }
+
+    pub(crate) fn storage_overview(&self) -> &Overview {
+        self.durable.overview()
+    }
+
+    /// Continues the partition from this node's files. [`Notification::StorageRecovered`] follows.
+    pub(crate) fn recover_storage(&mut self, cx: &mut Cx, tag: Tag) {
+        self.durable.recover(&mut self.shared.bus(cx), tag);
+    }
+
+    /// Starts to take a node out of the partition. [`Broker::storage_overview`] shows the result.
+    pub(crate) fn remove_replica(&mut self, cx: &mut Cx, node: u64) {
+        Durable::remove_replica(&mut self.shared.bus(cx), node);
     }
 
     // Presence on channels of the catalogue. A subscription with a user is a member from its activation to its end.

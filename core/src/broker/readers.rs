@@ -19,6 +19,7 @@ use crate::action::Action;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::ChannelId;
 use crate::model::extras::Slow;
+use crate::model::storage::{StorageError, StorageResponse};
 use crate::peer::{Live, Mail, Page, PeerId, Question, Ticket, Wanted};
 use crate::telemetry::metrics::{Counter, ExtraCounter};
 
@@ -127,6 +128,32 @@ impl Readers {
     pub(super) fn drop_queries(&mut self, channel: Option<ChannelId>) -> Vec<(ChannelId, Reader)> {
         let queries = self.queries.extract_if(.., |_, query| channel.is_none_or(|channel| query.channel == channel));
         queries.map(|(_, query)| (query.channel, query.reader)).collect()
+    }
+
+    /// Whether a query is for established subscribers, which wait for as long as it takes.
+    pub(super) fn is_for_subscribers(&self, ticket: Ticket) -> bool {
+        self.queries.get(&ticket).is_some_and(|query| matches!(query.reader, Reader::Group | Reader::Subscriber(_)))
+    }
+
+    /// A query about a durable history gets no page. Returns whom it was for.
+    pub(super) fn fail_query(&mut self, bus: &mut Bus, ticket: Ticket) -> Option<(ChannelId, Reader)> {
+        let Query { channel, reader, .. } = self.queries.remove(&ticket)?;
+        if let Reader::Read(key) = reader
+            && let Some(read) = self.reads.get(&key)
+        {
+            let response = StorageResponse::Failed(StorageError::Unavailable);
+            bus.notify(Tag { adapter: read.adapter, key }, Notification::Storage(response));
+        }
+        Some((channel, reader))
+    }
+
+    /// The primary has stopped sending a channel's messages, so the live group asks again.
+    pub(super) fn restart_group(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let Some((reading, subscribers)) = reading(bus, channel) else { return };
+        reading.follows = false;
+        if let Some(at) = reading.at.filter(|_| !reading.is_idle(subscribers) && reading.asked.is_none()) {
+            self.query_for_group(bus, channel, at);
+        }
     }
 
     pub(super) fn start_read(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId, wanted: Wanted) {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use wrs_storage::protocol::QueueCounts;
+
 use super::bus::{Bus, Deferred};
 use super::interface::{Description, Notification, Tag};
 use super::readers::{Reader, Readers, position_of};
@@ -203,6 +205,13 @@ impl Statistics {
         self.incomplete.insert(ticket, Incomplete { tag, description, missing: histories.len() });
         for channel in histories {
             readers.query(bus, channel, Reader::Statistics(ticket), position_of(Since::Now));
+        }
+    }
+
+    /// Call it before [`Statistics::on_history_end`].
+    pub(super) fn on_queue_counts(&mut self, ticket: Ticket, channel: ChannelId, counts: Option<QueueCounts>) {
+        if let Some(incomplete) = self.incomplete.get_mut(&ticket) {
+            incomplete.description.queues.extend(counts.map(|counts| (channel, counts)));
         }
     }
 

@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::codec::{APPS_SINCE, STORAGE_SINCE, put_channel, read_channel};
 use super::fields::{Reader, put_blob, put_option};
+use super::storage_codec;
 use crate::base::id::Life;
 use crate::model::aliases::Attributes;
 use crate::model::catalogue::AppCommand;
@@ -27,6 +28,7 @@ pub(super) type Origin = (Life, u64);
 pub(super) fn since(command: &AppCommand) -> u8 {
     match command {
         AppCommand::Create { attributes, .. } if attributes.extras.has_storage_settings() => STORAGE_SINCE,
+        AppCommand::Storage(_) => STORAGE_SINCE,
         AppCommand::Create { .. } | AppCommand::RevokeUser { .. } | AppCommand::LiftRevocation { .. } => APPS_SINCE,
     }
 }
@@ -73,6 +75,7 @@ pub(crate) fn put_command(out: &mut BytesMut, command: &AppCommand) {
             put_revocation(out, user, *revocation);
             out.put_u64_le(*at);
         }
+        AppCommand::Storage(command) => storage_codec::put_command(out, command),
         AppCommand::LiftRevocation { user } => {
             out.put_u8(LIFT_REVOCATION);
             put_blob(out, user.as_bytes());
@@ -94,6 +97,9 @@ fn read_command(reader: &mut Reader) -> Option<AppCommand> {
         REVOKE_USER => {
             let (user, revocation) = read_revocation(reader)?;
             AppCommand::RevokeUser { user, revocation, at: reader.u64()? }
+        }
+        kind @ storage_codec::FOUND..=storage_codec::REPLACE => {
+            AppCommand::Storage(storage_codec::read_command(kind, reader)?)
         }
         LIFT_REVOCATION => AppCommand::LiftRevocation { user: read_user(reader)? },
         _ => return None,

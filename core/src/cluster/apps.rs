@@ -16,6 +16,14 @@ pub(super) struct Apps {
     /// The number in the last [`Work::Confirmed`].
     confirmed: u64,
     has_revocations: bool,
+    /// Whether a durable channel exists or has existed.
+    has_storage: bool,
+}
+
+impl Apps {
+    pub(super) fn has_storage(&self) -> bool {
+        self.has_storage
+    }
 }
 
 impl Cluster {
@@ -63,6 +71,10 @@ impl Cluster {
 
     pub(crate) fn set_has_revocations(&mut self, has_revocations: bool) {
         self.apps.has_revocations = has_revocations;
+    }
+
+    pub(crate) fn set_has_storage(&mut self, has_storage: bool) {
+        self.apps.has_storage = has_storage;
     }
 
     /// What this node would lose by joining another cluster: its channels, and its revocations counted as one.

@@ -90,7 +90,8 @@ impl Cluster {
     }
 
     pub(super) fn begin_joining(&mut self, address: NodeAddress, ticket: Option<Ticket>, force: bool) {
-        let (node, incarnation) = (NodeId(draw(&mut self.random)), draw(&mut self.random));
+        let (node, incarnation) =
+            (NodeId(draw(&mut self.random)), super::draw_incarnation(&self.config, &mut self.random));
         let since = self.now;
         let joining =
             Joining { address, ticket, since, next_ask: since, force, asked: false, node, incarnation, why: None };
@@ -310,7 +311,8 @@ impl Cluster {
 
     /// This node was removed although it did not want to leave.
     pub(super) fn removed(&mut self) {
-        let (node, incarnation) = (NodeId(draw(&mut self.random)), draw(&mut self.random));
+        let (node, incarnation) =
+            (NodeId(draw(&mut self.random)), super::draw_incarnation(&self.config, &mut self.random));
         self.begin_anew(node, incarnation);
         self.introduce();
         if let Err(why) = self.form() {

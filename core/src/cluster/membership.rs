@@ -16,7 +16,7 @@ use super::{Cluster, VERSION_MIN};
 use crate::base::id::{Life, NodeId};
 use crate::base::time::Time;
 use crate::config::NodeAddress;
-use crate::model::members::{Member, NodeChange};
+use crate::model::members::{Member, NodeChange, is_persistent};
 use crate::model::operator::JoinRefusal;
 
 /// The most nodes that vote. The others follow the log, and serve clients all the same.
@@ -111,6 +111,9 @@ impl Cluster {
         } else if request.id_length != self.me.id_length {
             Some(JoinRefusal::IdLength)
         } else if newest < VERSION_MIN || oldest > self.config.protocol || !self.is_log_readable_in(newest) {
+            Some(JoinRefusal::Version)
+        } else if self.apps.has_storage() && !is_persistent(request.incarnation) {
+            // The released refusals have none for this, so the text of `Version` names both causes.
             Some(JoinRefusal::Version)
         } else if self.config.cluster_secret.is_none() && !loopback {
             Some(JoinRefusal::NotLoopback)

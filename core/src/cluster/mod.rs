@@ -40,6 +40,7 @@ mod seeds;
 mod seen;
 mod snapshot;
 mod stall;
+mod storage_codec;
 mod transfer;
 mod trouble;
 mod versions;
@@ -80,7 +81,7 @@ use crate::base::time::{Time, earlier};
 use crate::config::{Config, NodeAddress};
 use crate::gate::{Introduction, LinkEnd, LinkFault};
 use crate::model::catalogue::{Command, Outcome};
-use crate::model::members::{Member, Members, NodeChange};
+use crate::model::members::{Member, Members, NodeChange, ephemeral_incarnation};
 use crate::peer::Ticket;
 use crate::telemetry::event::Event;
 
@@ -250,7 +251,7 @@ impl Cluster {
         let me = Introduction {
             node: founders.as_ref().map_or(node, |founders| founders.own),
             life,
-            incarnation: draw(&mut random),
+            incarnation: draw_incarnation(config, &mut random),
             cluster: None,
             id_length: u8::try_from(config.id_length).unwrap_or(u8::MAX),
             shards: config.shards.max(1),
@@ -781,6 +782,12 @@ impl Cluster {
 /// [`Start::random`], so the other shards can draw the same without being told.
 pub fn first_names(random: &mut Random) -> (NodeId, Life) {
     (NodeId(draw(random)), Life(draw(random)))
+}
+
+/// Draws an incarnation, which tells the other members whether this node has a data directory.
+fn draw_incarnation(config: &Config, random: &mut Random) -> u64 {
+    let number = draw(random);
+    if config.data_dir.is_some() { number } else { ephemeral_incarnation(number) }
 }
 
 /// Draws a number that is never 0.

@@ -9,7 +9,7 @@
 //! with its kind in front: 1 a channel is (again) as follows; 2 a channel is gone; 3 as 1, but the channel needs a
 //! later version than 1, which stands before it; 4 a token that the channel has beside its own; 5 a hook of the channel
 //! before it; 6 the name and extra settings of the channel before it; 7 a revocation; 8 the storage settings of the channel
-//! before it; 0 the rest: epoch, members, lives whose clients may still be connected, and the last change of each life.
+//! before it; 0x70 the record of the partition; 0 the rest: epoch, members, lives whose clients may still be connected, and the last change of each life.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ use super::app_codec::{
 };
 use super::codec::{APPS_SINCE, PASSES_SINCE, STORAGE_SINCE, VERSION, put_channel, put_pass, read_channel, read_pass};
 use super::fields::{Reader, put_count, put_member};
-use super::{Cluster, Deed, State, hooks};
+use super::{Cluster, Deed, State, hooks, storage_codec};
 use crate::auth::tokens::Pass;
 use crate::base::id::{ChannelId, Life};
 use crate::hooks::{Hook, HookId};
@@ -40,6 +40,7 @@ const HOOK: u8 = 5;
 const ATTRIBUTES: u8 = 6;
 const REVOCATION: u8 = 7;
 const STORAGE_SETTINGS: u8 = 8;
+const STORAGE: u8 = 0x70;
 /// Channels in one slice, and what belongs to them.
 const SLICE_CHANNELS: usize = 512;
 
@@ -99,6 +100,13 @@ impl Making {
         for (user, revocation) in catalogue.revocations().range(None).filter(|_| !mutation!(SnapshotLacksRevocations)) {
             self.out.put_u8(REVOCATION);
             put_revocation(&mut self.out, user, revocation);
+        }
+    }
+
+    fn add_storage(&mut self, catalogue: &Catalogue) {
+        if catalogue.storage().is_in_use() {
+            self.out.put_u8(STORAGE);
+            storage_codec::put_state(&mut self.out, catalogue.storage());
         }
     }
 
@@ -255,6 +263,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Whole> {
             STORAGE_SETTINGS if log_needs >= STORAGE_SINCE => {
                 read_storage_settings(&mut reader, &mut apps.attributes.get_mut(&last?)?.extras)?;
             }
+            STORAGE if log_needs >= STORAGE_SINCE => apps.storage = storage_codec::read_state(&mut reader)?,
             REST => break,
             _ => return None,
         }
@@ -331,6 +340,7 @@ impl Cluster {
         }
         let Some(mut done) = self.snapshots.making.take() else { return };
         done.add_revocations(catalogue);
+        done.add_storage(catalogue);
         let bytes = done.finish(self.log_needs, &self.members, self.changes.seen());
         self.snapshot_made(Some(bytes));
     }

@@ -339,6 +339,14 @@ const LIMITS: &[Variable] = &[
         |d, t| put(&mut d.options.client_memory, v::size(t, MIB, 1024 * GIB).map(Some)),
     ),
     value(
+        "WRS_MAX_STORAGE",
+        "BYTES",
+        "4GiB",
+        "Limit for the stored data of all durable channels. At the limit, publishers get 503. Plan three times as much disk \
+         space, or five times in a cluster.",
+        |d, t| put(&mut d.options.storage_max, v::size(t, MIB, 1024 * GIB).map(Some)),
+    ),
+    value(
         "WRS_HISTORY_MEMORY",
         "BYTES",
         "64MiB",

@@ -43,6 +43,10 @@ impl Aliases {
         self.records.get(&id).map(|record| &record.attributes)
     }
 
+    pub(super) fn storage_keys(&self) -> impl Iterator<Item = u64> {
+        self.records.values().filter_map(|record| Some(record.attributes.extras.storage?.key))
+    }
+
     pub(super) fn count(&self, namespace: &str) -> u64 {
         self.counts.get(namespace).copied().unwrap_or(0)
     }

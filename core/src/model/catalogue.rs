@@ -20,6 +20,7 @@ use crate::model::members::NodeChange;
 use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
 use crate::model::revocations::{Revocation, Revocations};
+use crate::model::storage::{StorageCommand, StorageState};
 
 /// A change that is proposed, committed and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +90,7 @@ pub(crate) enum AppCommand {
     LiftRevocation {
         user: Arc<str>,
     },
+    Storage(StorageCommand),
 }
 
 /// The part of a snapshot that [`AppCommand`]s have made.
@@ -96,6 +98,7 @@ pub(crate) enum AppCommand {
 pub(crate) struct AppState {
     pub(crate) attributes: BTreeMap<ChannelId, Attributes>,
     pub(crate) revocations: BTreeMap<Arc<str>, Revocation>,
+    pub(crate) storage: StorageState,
 }
 
 /// The settings with which a channel was created.
@@ -197,6 +200,7 @@ pub struct Catalogue {
     passes: Passes,
     aliases: Aliases,
     revocations: Revocations,
+    storage: StorageState,
 }
 
 impl Catalogue {
@@ -217,6 +221,7 @@ impl Catalogue {
                 Some(_) => {
                     self.hooks.forget(*id);
                     self.passes.forget(*id);
+                    self.storage.tombstones.extend(self.extras(*id).storage.map(|storage| storage.key));
                     self.aliases.remove(*id);
                     removed(*id, *why);
                     Outcome::Deleted
@@ -226,6 +231,7 @@ impl Catalogue {
             Command::Reset => {
                 self.hooks.clear();
                 self.passes = Passes::default();
+                self.storage.tombstones.extend(self.aliases.storage_keys());
                 self.aliases.clear();
                 for id in std::mem::take(&mut self.channels).into_keys() {
                     removed(id, Removal::Deleted);
@@ -278,6 +284,10 @@ impl Catalogue {
                     Outcome::Full
                 }
             }
+            AppCommand::Storage(command) => {
+                self.storage.apply(command);
+                Outcome::Noted
+            }
             AppCommand::LiftRevocation { user } => {
                 self.revocations.remove(user).map_or(Outcome::Absent, |_| Outcome::Noted)
             }
@@ -329,6 +339,10 @@ impl Catalogue {
 
     pub(crate) fn revocations(&self) -> &Revocations {
         &self.revocations
+    }
+
+    pub(crate) fn storage(&self) -> &StorageState {
+        &self.storage
     }
 
     /// Looks up a channel.

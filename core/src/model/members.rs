@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::id::{ChannelId, Life, NodeId};
-use crate::config::NodeAddress;
+use crate::config::{Config, NodeAddress};
 
 /// A cluster member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +22,25 @@ pub struct Member {
     pub version: u8,
     /// Its current session, or `None` while it is not live.
     pub life: Option<Life>,
+}
+
+/// The upper half of the incarnation of a node without a data directory, from protocol version 6 on.
+const EPHEMERAL: u64 = 0x6E6F_6469;
+
+/// Marks a random incarnation as that of a node without a data directory.
+pub(crate) fn ephemeral_incarnation(random: u64) -> u64 {
+    EPHEMERAL << 32 | random & u64::from(u32::MAX)
+}
+
+/// Whether an incarnation is that of a data directory. It is also true for all nodes before protocol version 6.
+pub(crate) fn is_persistent(incarnation: u64) -> bool {
+    incarnation >> 32 != EPHEMERAL
+}
+
+impl Member {
+    pub(crate) fn has_data_dir(&self) -> bool {
+        is_persistent(self.incarnation)
+    }
 }
 
 /// A change to the membership table.
@@ -152,6 +171,11 @@ impl Members {
     /// Iterates over the live sessions in order.
     pub fn lives(&self) -> impl Iterator<Item = Life> + '_ {
         self.sessions.keys().copied()
+    }
+
+    /// Returns whether this node and all other members have a data directory.
+    pub(crate) fn have_data_dirs(&self, config: &Config) -> bool {
+        config.data_dir.is_some() && self.nodes.values().all(Member::has_data_dir)
     }
 
     /// Returns the number of live sessions.

@@ -10,6 +10,7 @@ pub(crate) mod presence;
 pub mod refusal;
 pub(crate) mod revocations;
 pub(crate) mod settings;
+pub(crate) mod storage;
 
 // It is defined below the configuration, which names the channels of listeners.
 pub(crate) use crate::base::name;

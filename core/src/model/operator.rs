@@ -227,7 +227,9 @@ impl fmt::Display for JoinRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             JoinRefusal::IdLength => "its WRS_ID_LENGTH is different",
-            JoinRefusal::Version => "its protocol version is incompatible",
+            JoinRefusal::Version => {
+                "its protocol version is incompatible, or it has durable channels and this node has no WRS_DATA_DIR"
+            }
             JoinRefusal::NotLoopback => "only loopback addresses can join unless WRS_CLUSTER_SECRET is set",
             JoinRefusal::NoCluster => "it is not in a cluster yet",
             JoinRefusal::NoLeader => "its cluster has no leader",

@@ -4,6 +4,7 @@
 //! open.
 
 use crate::model::pattern::envelope::Malformed;
+use crate::model::storage::StorageError;
 
 /// Why a message was not delivered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,6 +49,16 @@ pub(crate) enum PublishError {
     Undeliverable(Refusal),
     /// The stream is closed.
     Closed,
+    Storage(StorageError),
+}
+
+impl From<StorageError> for PublishError {
+    fn from(error: StorageError) -> Self {
+        match error {
+            StorageError::Refused(wrs_storage::protocol::Refusal::Closed) => PublishError::Closed,
+            error => PublishError::Storage(error),
+        }
+    }
 }
 
 impl From<Refusal> for PublishError {
@@ -62,6 +73,7 @@ impl PublishError {
         match self {
             PublishError::Undeliverable(refusal) => refusal.code(),
             PublishError::Closed => "closed",
+            PublishError::Storage(error) => error.code(),
         }
     }
 
@@ -70,6 +82,7 @@ impl PublishError {
         match self {
             PublishError::Undeliverable(refusal) => refusal.reason(),
             PublishError::Closed => "the message was not published because the stream is closed",
+            PublishError::Storage(error) => error.reason(),
         }
     }
 }

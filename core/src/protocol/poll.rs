@@ -22,6 +22,7 @@ use crate::broker::Broker;
 use crate::broker::interface::{AdapterId, Admitted, Batch, Key, NewMessages, Notification, Sink, Subscribe, Tag};
 use crate::broker::page::{after, batches};
 use crate::broker::stream_end::{resumes_at_end, take_end};
+use crate::model::storage::StorageResponse;
 use crate::peer::{Page, Wanted};
 use crate::rest::{Answer, Excerpt, Problem, RETRY_AFTER, ReadHistory};
 use crate::transport::ClientInfo;
@@ -236,6 +237,11 @@ impl Adapter for Polls {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match notification {
             Notification::Page(page) => self.respond_with_page(io, key, page),
+            Notification::Storage(StorageResponse::Failed(error)) => {
+                if let Some((poll, _)) = self.remove(io, key) {
+                    io.complete(poll.conn, Err(Problem::storage(error)));
+                }
+            }
             Notification::NewMessages(messages, resume) => {
                 if let Some(Poll { source: Source::History { arrived, .. }, .. }) = self.polls.get_mut(&key) {
                     *arrived = Some((messages, resume));

@@ -9,6 +9,7 @@ use super::answer::put_json_text;
 use super::{Allow, Answer, Field};
 use crate::client_memory::Exhausted;
 use crate::model::refusal::{PublishError, Refusal};
+use crate::model::storage::StorageError;
 use crate::wire::http::{HttpFault, Limits};
 use crate::wire::members::BodyFault;
 
@@ -153,6 +154,24 @@ impl Problem {
         let reason = error.reason();
         let (first, rest) = reason.split_at(reason.chars().next().map_or(0, char::len_utf8));
         Problem::new(status, format!("{}{rest}.", first.to_uppercase())).coded(error.code())
+    }
+
+    /// The response to a request that the partition has not carried out.
+    pub(crate) fn storage(error: StorageError) -> Self {
+        use wrs_storage::protocol::Refusal;
+        let status = match error {
+            StorageError::Refused(Refusal::Deleted) => return Problem::no_channel(),
+            StorageError::Refused(Refusal::Foreign) => StatusCode::BAD_REQUEST,
+            StorageError::Refused(Refusal::NotDead) => StatusCode::NOT_FOUND,
+            StorageError::Refused(Refusal::Closed | Refusal::LeaseLost) => StatusCode::CONFLICT,
+            StorageError::Refused(Refusal::TooLarge) => StatusCode::PAYLOAD_TOO_LARGE,
+            StorageError::Refused(Refusal::QueueFull | Refusal::StorageFull) | StorageError::Unavailable => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+        };
+        let (first, rest) = error.reason().split_at(1);
+        let problem = Problem::new(status, format!("{}{rest}.", first.to_uppercase())).coded(error.code());
+        if problem.is_temporary() { problem.with("Retry-After", RETRY_AFTER.to_string()) } else { problem }
     }
 
     /// The answer to a request that cannot be read; a limit that it breaks is named.

@@ -229,6 +229,7 @@ impl Control {
             ControlRequest::EvictionsHandled(count) => self.cluster.fallen(now, count),
             ControlRequest::SiblingDrained => self.drained += 1,
             ControlRequest::DropLink(node) => self.gate.forget(now, node, io.cx.out),
+            ControlRequest::StorageFailed(why) => fail(io, why),
             ControlRequest::Fail => debug_assert!(false, "every shard handles this itself"),
         }
         self.has_work = true;
@@ -328,6 +329,7 @@ impl Control {
 
     fn on_applied(&mut self, io: &mut Io, number: u64) {
         self.cluster.set_has_revocations(io.broker.catalogue().revocations().any_active(io.broker.millis() / 1_000));
+        self.cluster.set_has_storage(io.broker.has_storage());
         if !io.broker.hold_acknowledgement(number) {
             self.applied_here = number;
             self.report_applied(io.cx.now);

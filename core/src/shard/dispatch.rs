@@ -192,6 +192,7 @@ impl Dispatcher<'_> {
                 | ControlRequest::Replicated(_)
                 | ControlRequest::EvictionsHandled(_)
                 | ControlRequest::SiblingDrained
+                | ControlRequest::StorageFailed(_)
                 | ControlRequest::DropLink(_),
                 None,
             ) => {}

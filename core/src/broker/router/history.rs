@@ -29,7 +29,7 @@ impl Router {
 
     /// Sends an unconfirmed batch to its primary in the current epoch.
     fn send_to_primary(&mut self, channel: ChannelId, number: u64, source: Option<ConnId>, out: &mut Actions) {
-        let (epoch, primary) = (self.members.epoch(), self.home(channel));
+        let (epoch, primary) = (self.members.epoch(), self.primary(channel));
         let batch = self.outgoing.get(channel, number);
         debug_assert!(batch.is_some(), "batch {number} is not awaiting confirmation");
         let (Some((Batch { from, key, frames }, heard)), Some(primary)) = (batch, primary) else {

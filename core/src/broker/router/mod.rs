@@ -16,7 +16,7 @@ mod publishers;
 mod shares;
 mod skipping;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 
@@ -137,6 +137,8 @@ pub struct Router {
     /// Local publishers of undeliverable messages. The caller drains this list. A call adds at most one entry per
     /// message in the batches it handles.
     pub refused: Vec<(ClientId, Refusal)>,
+    /// The durable channels and their storage keys. Requests for their primary go to this shard.
+    pub(crate) durable: BTreeMap<ChannelId, u64>,
     /// Subscribers for which messages are skipped.
     pub(crate) skipping: Skipping,
     /// The batch being assembled. `messages` counts its messages and `buffer` holds their frames.
@@ -185,6 +187,7 @@ impl Router {
             metrics: Metrics::default(),
             scribe: Scribe::new(),
             refused: Vec::new(),
+            durable: BTreeMap::new(),
             skipping: Skipping::default(),
             batch: None,
             messages: 0,
@@ -229,6 +232,16 @@ impl Router {
         self.toward(life, home_of(channel, self.shards))
     }
 
+    /// Returns the next hop of a request to write or read a history.
+    fn primary(&self, channel: ChannelId) -> Option<PeerId> {
+        if self.is_durable(channel) { Some(PeerId::Shard(self.here)) } else { self.home(channel) }
+    }
+
+    #[inline]
+    pub(crate) fn is_durable(&self, channel: ChannelId) -> bool {
+        !self.durable.is_empty() && self.durable.contains_key(&channel)
+    }
+
     /// Returns whether this shard owns the channel.
     pub fn is_home(&self, channel: ChannelId) -> bool {
         self.home(channel) == Some(PeerId::Shard(self.here))
@@ -247,6 +260,11 @@ impl Router {
             return None;
         }
         let hop = match message.address()? {
+            Address::Home(channel)
+                if matches!(message, Mail::Put { .. } | Mail::Read { .. } | Mail::Unfollow { .. }) =>
+            {
+                self.primary(channel)
+            }
             Address::Home(channel) => self.home(channel),
             Address::Shard(life, shard) => self.toward(life, shard),
         };

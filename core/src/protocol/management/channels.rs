@@ -132,7 +132,7 @@ impl Management {
             return Err(shutting_down());
         }
         check_disk(io.broker)?;
-        if wanted.extras.storage.is_some() && io.cx.config.data_dir.is_none() {
+        if wanted.extras.storage.is_some() && !io.broker.members().have_data_dirs(io.cx.config) {
             return Err(CreateError::NeedsDataDir.into());
         }
         let token = io.cx.env.random.hex(io.cx.config.token_length);

@@ -82,6 +82,12 @@ events! {
     Info "namespaces-reloaded" NamespacesReloaded { namespaces: u64 }
     /// `WRS_NAMESPACES` could not be reloaded. The previous namespaces stay in use.
     Warn "namespaces-reload-failed" NamespacesReloadFailed { reason: String }
+    /// The store for durable channels has opened, or its leader or replicas have changed.
+    Info "storage" StorageInfo { message: String }
+    /// That store has a problem.
+    Warn "storage-warning" StorageWarning { message: String }
+    /// That store has data of this many channels that the catalogue does not list. The data is kept.
+    Warn "storage-orphans" StorageOrphans { channels: u64 }
     /// This node did not run for `ms` milliseconds.
     Warn "node-stalled" NodeStalled { ms: u64 }
     /// Pusher webhook events were dropped without being delivered.

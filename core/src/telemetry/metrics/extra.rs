@@ -26,6 +26,7 @@ table! {
     ExtraCounter, COUNTERS: Family {
         IdempotencyKeysEvicted => ("wrs_idempotency_keys_evicted_total", "Idempotency keys evicted before they expired."),
         ClientMemoryWaits => ("wrs_client_memory_waits_total", "Times that a sender was paused to wait for memory (WRS_CLIENT_MEMORY)."),
+        StorageSyncs => ("wrs_storage_syncs_total", "Syncs of the durable channels' files."),
         MessagesSkipped => ("wrs_messages_skipped_total", "Messages skipped for slow subscribers of channels whose slow setting is skip."),
         PusherWebhookEventsDropped => ("wrs_pusher_webhook_events_dropped_total", "Pusher webhook events dropped without being delivered."),
     }
@@ -37,6 +38,16 @@ table! {
         HistoriesSingleCopy => ("wrs_histories_single_copy", "Histories whose primary is on this node and that have no complete replica; 0 in a cluster of one."),
         HistoryLimitBytes => ("wrs_history_limit_bytes", "The memory limit for histories (WRS_HISTORY_MEMORY)."),
         HistoryHeadroomLow => ("wrs_history_headroom_low", "1 while this node could not take its share of a failed node's histories."),
+        StorageUnavailable => ("wrs_storage_unavailable", "1 while durable channels have no leader."),
+        StorageFaulty => ("wrs_storage_faulty", "1 while this node's replica of the durable channels is damaged or out of disk space."),
+        StorageVoters => ("wrs_storage_voters", "Voting replicas of the durable channels."),
+        StorageLag => ("wrs_storage_lag_entries", "Log entries that the slowest replica of the durable channels lacks."),
+        StorageBytes => ("wrs_storage_bytes", "The size of the durable channels in this node's replica."),
+        StorageLimitBytes => ("wrs_storage_limit_bytes", "The limit for durable channels (WRS_MAX_STORAGE), or 0 before the first."),
+        TasksReady => ("wrs_tasks_ready", "Tasks that wait for a worker. Only the storage leader reports tasks."),
+        TasksDelayed => ("wrs_tasks_delayed", "Tasks that wait for their delay or backoff."),
+        TasksLeased => ("wrs_tasks_leased", "Tasks that a worker has leased."),
+        TasksDead => ("wrs_tasks_dead", "Dead letters."),
         ClientMemoryBytes => ("wrs_client_memory_bytes", "Memory held for clients."),
     }
 }

@@ -1,0 +1,81 @@
+//! Converts between the broker's types and those of the partition.
+
+use bytes::BytesMut;
+use wrs_storage::protocol::{self, Append, Blob, ChannelKey, Kind, Message, Settings, Start};
+
+use crate::base::cursor::{Cursor, Edition, Resume, Since};
+use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::time::Time;
+use crate::model::catalogue::Catalogue;
+use crate::model::extras::QueueSettings;
+use crate::peer::{Page, PageRun, Put, Ticket, Wanted};
+use crate::wire::end::has_end;
+use crate::wire::frame;
+
+/// The key and the settings of a durable channel.
+pub(super) fn channel(catalogue: &Catalogue, id: ChannelId) -> Option<(ChannelKey, Settings)> {
+    let (storage, limits) = (catalogue.extras(id).storage?, catalogue.get(id)?.channel.history?);
+    let kind = match storage.queue {
+        Some(QueueSettings { lease_ms, attempts, backoff_ms }) => Kind::Queue { lease_ms, attempts, backoff_ms },
+        None => Kind::History { ttl_ms: limits.ttl_ms },
+    };
+    Some((ChannelKey(storage.key), Settings { size: limits.size, bytes: limits.bytes, kind }))
+}
+
+pub(super) fn cursor(cursor: protocol::Cursor) -> Cursor {
+    Cursor { edition: Edition::of_bits(cursor.log), offset: cursor.offset }
+}
+
+fn stored_cursor(cursor: Cursor) -> protocol::Cursor {
+    protocol::Cursor { log: cursor.edition.bits(), offset: cursor.offset }
+}
+
+pub(super) fn client(publisher: protocol::Publisher) -> ClientId {
+    ClientId { life: Life(publisher.shard.session), shard: ShardId(publisher.shard.shard), serial: publisher.serial }
+}
+
+pub(super) fn append(put: &Put, settings: Settings, time: u64, delay_ms: u64) -> Append {
+    let message = |range| {
+        let frame = put.frames.slice(range);
+        let size: usize =
+            frame::annotated(&frame).map(|([user, name], _, payload)| user.len() + name.len() + payload.len()).sum();
+        Message { size: u32::try_from(size).unwrap_or(u32::MAX), frame: Blob(frame) }
+    };
+    let messages = frame::ranges(&put.frames).map(message).collect();
+    Append { settings, publisher: put.from.serial, key: put.key, time, delay_ms, closes: has_end(&put.frames), messages }
+}
+
+pub(super) fn wanted(wanted: Wanted) -> protocol::Wanted {
+    let Wanted { since, before, limit, newest, follow } = wanted;
+    let start = match since {
+        Since::Cursor(cursor) => Start::After(stored_cursor(cursor)),
+        Since::Nowhere => Start::Invalid,
+        Since::Now => Start::Now,
+        Since::All => Start::Oldest,
+        Since::Last(count) => Start::Last(count),
+        Since::Age(millis) => Start::Age(millis),
+    };
+    protocol::Wanted { start, before: before.map(stored_cursor), limit, newest, follow }
+}
+
+pub(super) fn page(ticket: Ticket, page: protocol::Page, now: Time) -> Page {
+    let mut frames = BytesMut::with_capacity(page.batches.iter().map(|batch| batch.frames.0.len()).sum());
+    let run = |batch: protocol::Batch| {
+        frames.extend_from_slice(&batch.frames.0);
+        PageRun { from: client(batch.publisher), time: batch.time, born: now, bytes: batch.frames.0.len() }
+    };
+    let runs = page.batches.into_iter().map(run).collect();
+    let resume = match page.resume {
+        protocol::Resume::New => Resume::New,
+        protocol::Resume::Exact => Resume::Exact,
+        protocol::Resume::Gap(lost) => Resume::Gap(lost),
+    };
+    let (before, end, frames) = (cursor(page.before), cursor(page.end), frames.freeze());
+    Page { ticket, resume, before, end, more: page.more, follows: page.follows, runs, frames }
+}
+
+/// The page of a work queue, whose tasks cannot be read without a lease.
+pub(super) fn empty_page(ticket: Ticket, end: protocol::Cursor) -> Page {
+    let (end, runs, frames) = (cursor(end), Vec::new(), Default::default());
+    Page { ticket, resume: Resume::New, before: end, end, more: false, follows: true, runs, frames }
+}

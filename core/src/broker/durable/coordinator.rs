@@ -1,0 +1,206 @@
+//! On shard 0: connects this node's storage thread with the control plane.
+//!
+//! It tells the thread who the members are, records the thread's founding in the control log, tells all nodes and shards who
+//! leads, and has the data of deleted channels removed. It does nothing until the first durable channel exists.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use wrs_storage::protocol::{Founding, Input, Member, Status, View};
+
+use super::notes::{self, Notice};
+use crate::base::id::{GATE, Life};
+use crate::base::time::Time;
+use crate::broker::bus::Bus;
+use crate::broker::control::{ControlRequests, Proposer};
+use crate::context::Phase;
+use crate::model::catalogue::AppCommand;
+use crate::model::storage::{Overview, StorageCommand};
+use crate::telemetry::event::ExtraEvent;
+use crate::telemetry::metrics::{ExtraCounter, ExtraGauge};
+
+/// The most channels whose data is being deleted at once.
+const DELETIONS_MAX: usize = 1_024;
+/// How long a node that the operator is removing stays out of the view. It returns if the removal has failed.
+const REMOVAL_TIME: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Default)]
+pub(super) struct Coordinator {
+    /// The last one that the thread was given.
+    view: Option<View>,
+    overview: Overview,
+    /// A founding that the control log may not have yet.
+    founded: Option<Founding>,
+    is_proposing: bool,
+    /// The tombstones that are being processed, and those of them whose data is gone.
+    deleting: BTreeSet<u64>,
+    deleted: Vec<u64>,
+    /// Until when each node is left out of the view.
+    removing: BTreeMap<u64, Time>,
+}
+
+fn other_nodes(bus: &Bus) -> Vec<Life> {
+    bus.router.members.lives().filter(|node| *node != bus.router.life).collect()
+}
+
+/// Makes every node leave a member out of its view, so that it leaves the partition.
+pub(super) fn announce_removal(bus: &mut Bus, node: u64) {
+    for to in other_nodes(bus).into_iter().chain([bus.router.life]) {
+        notes::send_notice(bus, (to, GATE), &Notice::Removing(node));
+    }
+}
+
+impl Coordinator {
+    pub(super) fn overview(&self) -> &Overview {
+        &self.overview
+    }
+
+    pub(super) fn is_started(&self) -> bool {
+        self.view.is_some()
+    }
+
+    /// Gives the thread the current view, which starts it if necessary.
+    pub(super) fn update_view(&mut self, bus: &mut Bus, bytes_max: u64) {
+        let (now, members, session) = (bus.now, &bus.router.members, bus.router.life);
+        let own = members.node_of(session).map(|node| node.0);
+        // Before this node is live, its catalogue may be outdated.
+        let Some(node) = own.or(self.view.as_ref().map(|view| view.node)) else { return };
+        if bus.config.data_dir.is_none() {
+            return;
+        }
+        self.removing.retain(|_, until| now < *until);
+        let listed = members.iter().filter(|(id, member)| member.has_data_dir() && !self.removing.contains_key(&id.0));
+        let listed = listed.map(|(id, member)| Member {
+            node: id.0,
+            session: member.life.map(|life| life.0),
+            is_stopping: member.life.is_some_and(|life| members.stopping().contains(&life)),
+        });
+        let is_serving = own.is_some() && now < bus.router.lease && bus.env.phase == Phase::Serving;
+        let founding = bus.catalogue.storage().founding;
+        let view = View { node, session: session.0, is_serving, members: listed.collect(), founding, bytes_max };
+        if self.view.as_ref() != Some(&view) {
+            notes::send_input(bus, session, &Input::View(view.clone()));
+            self.view = Some(view);
+        }
+    }
+
+    pub(super) fn on_removing(&mut self, now: Time, node: u64) {
+        self.removing.insert(node, now + REMOVAL_TIME);
+    }
+
+    pub(super) fn on_founded(&mut self, founding: Founding) {
+        self.founded = Some(founding);
+    }
+
+    pub(super) fn on_local_status(&mut self, bus: &mut Bus, status: Status, bytes_max: u64) {
+        let before = std::mem::replace(&mut self.overview.local, status.clone());
+        bus.router.metrics.add_extra(ExtraCounter::StorageSyncs, status.syncs.saturating_sub(before.syncs));
+        let known = (bus.router.durable.len() + bus.catalogue.storage().tombstones.len()) as u64;
+        if status.leadership.is_some() && status.leadership != before.leadership && status.channels > known {
+            bus.out.log(ExtraEvent::StorageOrphans { channels: status.channels - known });
+        }
+        if status.leadership.is_some() || before.leadership.is_some() {
+            self.announce(bus);
+            let session = status.leadership.or(before.leadership).map_or(0, |leadership| leadership.session);
+            self.record_leader(bus, Life(session), status);
+        }
+        self.publish(bus, bytes_max);
+    }
+
+    pub(super) fn on_remote_status(&mut self, bus: &mut Bus, from: Life, status: Status, bytes_max: u64) {
+        self.record_leader(bus, from, status);
+        self.publish(bus, bytes_max);
+    }
+
+    /// A deposed leader's report can arrive after its successor's.
+    fn record_leader(&mut self, bus: &Bus, from: Life, status: Status) {
+        let current = &mut self.overview.leader;
+        let known = current.leadership.filter(|known| bus.router.members.node_of(Life(known.session)).is_some());
+        match (status.leadership, known) {
+            (Some(new), Some(known)) if (new.generation, new.term) < (known.generation, known.term) => {}
+            (Some(_), _) => *current = status,
+            (None, Some(known)) if known.session != from.0 => {}
+            (None, _) => current.leadership = None,
+        }
+    }
+
+    /// Sends this node's status to all others.
+    fn announce(&self, bus: &mut Bus) {
+        for node in other_nodes(bus) {
+            notes::send_notice(bus, (node, GATE), &Notice::Leader(self.overview.local.clone()));
+        }
+    }
+
+    /// Nodes may have joined, which do not know the leader yet.
+    pub(super) fn on_epoch_opened(&mut self, bus: &mut Bus, bytes_max: u64) {
+        if self.overview.local.leadership.is_some() {
+            self.announce(bus);
+        }
+        self.publish(bus, bytes_max);
+    }
+
+    /// Updates the siblings and the metrics.
+    fn publish(&self, bus: &mut Bus, bytes_max: u64) {
+        for shard in bus.router.others() {
+            notes::send_notice(bus, (bus.router.life, shard), &Notice::Overview(self.overview.clone()));
+        }
+        let Overview { local, leader } = &self.overview;
+        let is_led = self.overview.leadership(&bus.router.members).is_some();
+        // Only the leader reports tasks, so that a sum over all nodes counts them once.
+        let tasks = if local.leadership.is_some() { local.tasks } else { Default::default() };
+        for (gauge, value) in [
+            (ExtraGauge::StorageUnavailable, u64::from(!is_led)),
+            (ExtraGauge::StorageFaulty, u64::from(self.overview.is_faulty())),
+            (ExtraGauge::StorageVoters, leader.replicas.iter().filter(|replica| replica.is_voter).count() as u64),
+            (ExtraGauge::StorageLag, leader.replicas.iter().map(|replica| replica.lag).max().unwrap_or(0)),
+            (ExtraGauge::StorageBytes, local.bytes),
+            (ExtraGauge::StorageLimitBytes, bytes_max),
+            (ExtraGauge::TasksReady, tasks.ready),
+            (ExtraGauge::TasksDelayed, tasks.delayed),
+            (ExtraGauge::TasksLeased, tasks.leased),
+            (ExtraGauge::TasksDead, tasks.dead),
+        ] {
+            bus.router.metrics.set_extra(gauge, value);
+        }
+    }
+
+    /// The next keys whose data the leader's node has to delete.
+    pub(super) fn next_deletions(&mut self, bus: &Bus) -> Vec<u64> {
+        if self.overview.local.leadership.is_none() || !self.deleting.is_empty() || self.is_proposing {
+            return Vec::new();
+        }
+        self.deleting = bus.catalogue.storage().tombstones.iter().copied().take(DELETIONS_MAX).collect();
+        self.deleting.iter().copied().collect()
+    }
+
+    /// A deletion that has failed is repeated, because its tombstone stays.
+    pub(super) fn on_deleted(&mut self, key: u64, has_succeeded: bool) {
+        if self.deleting.remove(&key) && has_succeeded {
+            self.deleted.push(key);
+        }
+    }
+
+    /// Proposes what the control log lacks, one change at a time.
+    pub(super) fn propose(&mut self, bus: &mut Bus, control: &mut ControlRequests) {
+        self.founded.take_if(|founding| founding.generation <= bus.catalogue.storage().generation());
+        let command = match self.founded {
+            _ if self.is_proposing => return,
+            Some(founding) => StorageCommand::Found(founding),
+            None if self.deleting.is_empty() && !self.deleted.is_empty() => {
+                StorageCommand::Purged(std::mem::take(&mut self.deleted))
+            }
+            None => return,
+        };
+        self.is_proposing = true;
+        control.propose_app(bus, Proposer::Storage, AppCommand::Storage(command), None);
+    }
+
+    pub(super) fn on_settled(&mut self) {
+        self.is_proposing = false;
+    }
+
+    /// The node session has ended, and its pending deletions have no result.
+    pub(super) fn reset(&mut self) {
+        self.deleting.clear();
+    }
+}

@@ -1,0 +1,85 @@
+//! The messages about durable channels between shards, nodes and storage threads.
+//!
+//! Each is a tag byte and a postcard value. Within a node it travels in an [`Order`], and between nodes in a [`Mail::Word`].
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use wrs_storage::protocol::{self, Input, Output, Status};
+
+use crate::base::id::{GATE, Life, ShardId};
+use crate::broker::app_orders;
+use crate::broker::bus::Bus;
+use crate::model::storage::Overview;
+use crate::peer::{Mail, Order};
+
+const INPUT: u8 = 0x70;
+const OUTPUT: u8 = 0x71;
+const NOTICE: u8 = 0x72;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Notice {
+    /// To shard 0 of every other node: the sender leads, or has stopped leading.
+    Leader(Status),
+    /// From shard 0 to its siblings.
+    Overview(Overview),
+    /// To shard 0 of every node: the operator is removing this node.
+    Removing(u64),
+}
+
+#[derive(Debug)]
+pub(super) enum Note {
+    /// An encoded [`Input`] for this node's storage thread.
+    Input(Bytes),
+    Output(Output),
+    Notice(Notice),
+}
+
+impl Note {
+    pub(super) fn decode(note: &Bytes) -> Option<Self> {
+        match note.split_first()? {
+            (&INPUT, _) => Some(Note::Input(note.slice(1..))),
+            (&OUTPUT, rest) => protocol::decode(rest).map(Note::Output),
+            (&NOTICE, rest) => protocol::decode(rest).map(Note::Notice),
+            _ => None,
+        }
+    }
+}
+
+pub(in crate::broker) fn is_note(note: &Bytes) -> bool {
+    matches!(note.first(), Some(INPUT..=NOTICE))
+}
+
+/// Passes an input to the storage thread of a node.
+pub(super) fn send_input(bus: &mut Bus, to: Life, input: &Input) {
+    match to == bus.router.life {
+        true => bus.out.send_to_storage(protocol::encode(input)),
+        false => send(bus, (to, GATE), protocol::encode(&(INPUT, input))),
+    }
+}
+
+pub(super) fn send_notice(bus: &mut Bus, to: (Life, ShardId), notice: &Notice) {
+    send(bus, to, protocol::encode(&(NOTICE, notice)));
+}
+
+pub(super) fn send(bus: &mut Bus, to: (Life, ShardId), note: Bytes) {
+    if to.0 == bus.router.life {
+        bus.send_to_shard(to.1, app_orders::wrap(&note));
+    } else if bus.router.toward(to.0, to.1).is_some() {
+        bus.send(Mail::Word { to, from: bus.addr(), note });
+    }
+}
+
+/// The ticket of an [`Input::Recover`], which names the shard that waits for its result.
+pub(super) fn recovery_ticket(shard: ShardId, number: u64) -> u64 {
+    number << u16::BITS | u64::from(shard.0)
+}
+
+/// Addresses a storage thread's output to the shard that handles it.
+pub(crate) fn address(output: &Output) -> (ShardId, Order) {
+    let shard = match output {
+        Output::Response { to, leadership, .. } if to.session == leadership.session => ShardId(to.shard),
+        Output::Recovered { ticket, .. } => ShardId(*ticket as u16),
+        _ => GATE,
+    };
+    (shard, app_orders::wrap(&protocol::encode(&(OUTPUT, output))))
+}

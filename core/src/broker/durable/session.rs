@@ -1,0 +1,189 @@
+//! A shard's requests to the partition's leader, which are repeated whenever the leader changes.
+//!
+//! A write gets its number when it is first sent, and is then kept until its result arrives. One that was never sent can still
+//! be refused, with the guarantee that nothing was written.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Request, Response, ShardAddr, Write};
+
+use super::notes;
+use crate::base::id::Life;
+use crate::base::time::Time;
+use crate::broker::bus::Bus;
+
+/// How long a request waits for a leader. An election takes less.
+const LEADER_WAIT: Duration = Duration::from_secs(5);
+/// A leader that takes this long to respond gets no new writes, and a read gives up.
+const RESPONSE_WAIT: Duration = Duration::from_secs(10);
+/// The most writes that wait for a leader or for their result. The same limit applies to other requests.
+const PENDING_MAX: usize = 1 << 18;
+
+#[derive(Debug)]
+struct PendingWrite<W> {
+    channel: ChannelKey,
+    operation: Operation,
+    /// When it was made, or sent to the current leader.
+    since: Time,
+    purpose: W,
+}
+
+#[derive(Debug)]
+struct PendingQuery<Q> {
+    request: Request,
+    /// When it was made, or when the leader last changed.
+    since: Time,
+    purpose: Q,
+}
+
+/// `W` and `Q` say what a write and another request are for.
+#[derive(Debug)]
+pub(super) struct Session<W, Q> {
+    leader: Option<Leadership>,
+    unsent: VecDeque<PendingWrite<W>>,
+    writes: BTreeMap<u64, PendingWrite<W>>,
+    last_write: u64,
+    queries: BTreeMap<u64, PendingQuery<Q>>,
+    /// The cost of the responses for which the leader has no credit yet.
+    uncredited: u64,
+}
+
+impl<W, Q> Default for Session<W, Q> {
+    fn default() -> Self {
+        let (unsent, writes, queries) = Default::default();
+        Session { leader: None, unsent, writes, last_write: 0, queries, uncredited: 0 }
+    }
+}
+
+fn send(bus: &mut Bus, leader: Option<Leadership>, request: Request) {
+    if let Some(leadership) = leader {
+        let from = ShardAddr { session: bus.router.life.0, shard: bus.shard().0 };
+        notes::send_input(bus, Life(leadership.session), &Input::Request { from, leadership, request });
+    }
+}
+
+impl<W, Q> Session<W, Q> {
+    pub(super) fn leader(&self) -> Option<Leadership> {
+        self.leader
+    }
+
+    /// Whether anything can time out.
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.unsent.is_empty() || !self.queries.is_empty()
+    }
+
+    pub(super) fn set_leader(&mut self, bus: &mut Bus, leader: Option<Leadership>) {
+        (self.leader, self.uncredited) = (leader, 0);
+        let confirmed = self.confirmed();
+        for (&number, write) in &mut self.writes {
+            write.since = bus.now;
+            let operation = write.operation.clone();
+            send(bus, leader, Request::Write(Write { number, confirmed, channel: write.channel, operation }));
+        }
+        self.send_unsent(bus);
+        for query in self.queries.values_mut() {
+            query.since = bus.now;
+            send(bus, leader, query.request.clone());
+        }
+    }
+
+    fn confirmed(&self) -> u64 {
+        self.writes.keys().next().map_or(self.last_write, |first| first - 1)
+    }
+
+    /// Returns the purpose if too many writes are pending.
+    pub(super) fn write(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: W) -> Option<W> {
+        if self.unsent.len() + self.writes.len() >= PENDING_MAX {
+            return Some(purpose);
+        }
+        self.unsent.push_back(PendingWrite { channel, operation, since: bus.now, purpose });
+        self.send_unsent(bus);
+        None
+    }
+
+    fn send_unsent(&mut self, bus: &mut Bus) {
+        let is_stalled = self.writes.values().next().is_some_and(|oldest| bus.now.since(oldest.since) >= RESPONSE_WAIT);
+        while self.leader.is_some()
+            && !is_stalled
+            && let Some(write) = self.unsent.pop_front()
+        {
+            let (number, confirmed, operation) = (self.last_write + 1, self.confirmed(), write.operation.clone());
+            send(bus, self.leader, Request::Write(Write { number, confirmed, channel: write.channel, operation }));
+            self.writes.insert(number, PendingWrite { since: bus.now, ..write });
+            self.last_write = number;
+        }
+    }
+
+    /// Returns the purpose if too many requests are pending.
+    pub(super) fn query(&mut self, bus: &mut Bus, ticket: u64, request: Request, purpose: Q) -> Option<Q> {
+        if self.queries.len() >= PENDING_MAX {
+            return Some(purpose);
+        }
+        send(bus, self.leader, request.clone());
+        self.queries.insert(ticket, PendingQuery { request, since: bus.now, purpose });
+        None
+    }
+
+    /// Sends a request that has no response, and that the next leader does not need.
+    pub(super) fn notify(&self, bus: &mut Bus, request: Request) {
+        send(bus, self.leader, request);
+    }
+
+    /// Makes a take stop waiting. Returns its purpose if there is no leader to respond.
+    pub(super) fn cancel_take(&mut self, bus: &mut Bus, ticket: u64) -> Option<Q> {
+        if self.leader.is_none() {
+            return self.finish_query(ticket);
+        }
+        let query = self.queries.get_mut(&ticket)?;
+        if let Request::Take { channel, waits: waits @ true, limit, .. } = &mut query.request {
+            // A later leader only confirms the cancellation.
+            (*waits, *limit, query.since) = (false, 0, bus.now);
+            send(bus, self.leader, Request::CancelTake { ticket, channel: *channel });
+        }
+        None
+    }
+
+    pub(super) fn finish_write(&mut self, bus: &mut Bus, number: u64) -> Option<W> {
+        let write = self.writes.remove(&number)?;
+        self.send_unsent(bus);
+        Some(write.purpose)
+    }
+
+    pub(super) fn finish_query(&mut self, ticket: u64) -> Option<Q> {
+        self.queries.remove(&ticket).map(|query| query.purpose)
+    }
+
+    pub(super) fn give_credit(&mut self, bus: &mut Bus, response: &Response) {
+        self.uncredited += response.cost();
+        if self.uncredited >= Response::CREDIT_STEP {
+            send(bus, self.leader, Request::Credit { bytes: std::mem::take(&mut self.uncredited) });
+        }
+    }
+
+    /// Removes the writes that have waited too long to be sent.
+    pub(super) fn expire_writes(&mut self, now: Time) -> Vec<W> {
+        let expired = || self.unsent.pop_front_if(|write| now.since(write.since) >= LEADER_WAIT);
+        std::iter::from_fn(expired).map(|write| write.purpose).collect()
+    }
+
+    /// Removes the other requests that have waited too long, apart from those that `persists`.
+    pub(super) fn expire_queries(&mut self, now: Time, persists: impl Fn(u64, &Q) -> bool) -> Vec<(u64, Q)> {
+        let leader = self.leader;
+        let is_expired = |ticket: &u64, query: &mut PendingQuery<Q>| {
+            let limit = match (leader, &query.request) {
+                (None, _) => LEADER_WAIT,
+                // Its response may have tasks, which would stay leased.
+                (Some(_), Request::Take { .. }) => return false,
+                (Some(_), _) => RESPONSE_WAIT,
+            };
+            now.since(query.since) >= limit && !persists(*ticket, &query.purpose)
+        };
+        self.queries.extract_if(.., is_expired).map(|(ticket, query)| (ticket, query.purpose)).collect()
+    }
+
+    /// The node session has ended, and so have all clients. Write numbers continue.
+    pub(super) fn reset(&mut self) {
+        *self = Session { last_write: self.last_write, ..Session::default() };
+    }
+}

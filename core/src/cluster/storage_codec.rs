@@ -1,0 +1,63 @@
+//! The encoding of [`StorageCommand`]s in the log, and of the [`StorageState`] in snapshots.
+
+use bytes::{BufMut, BytesMut};
+use wrs_storage::protocol::Founding;
+
+use super::fields::{Reader, put_count};
+use crate::model::storage::{StorageCommand, StorageState};
+
+pub(super) const FOUND: u8 = 0x70;
+const PURGED: u8 = 0x71;
+pub(super) const REPLACE: u8 = 0x72;
+
+pub(super) fn put_command(out: &mut BytesMut, command: &StorageCommand) {
+    match command {
+        StorageCommand::Found(founding) => {
+            out.put_u8(FOUND);
+            put_founding(out, founding);
+        }
+        StorageCommand::Purged(keys) => {
+            out.put_u8(PURGED);
+            put_keys(out, keys.iter());
+        }
+        StorageCommand::Replace(state) => {
+            out.put_u8(REPLACE);
+            put_state(out, state);
+        }
+    }
+}
+
+pub(super) fn read_command(kind: u8, reader: &mut Reader) -> Option<StorageCommand> {
+    Some(match kind {
+        FOUND => StorageCommand::Found(read_founding(reader)?),
+        PURGED => StorageCommand::Purged(reader.list(8, Reader::u64)?),
+        REPLACE => StorageCommand::Replace(read_state(reader)?),
+        _ => return None,
+    })
+}
+
+pub(super) fn put_state(out: &mut BytesMut, state: &StorageState) {
+    out.put_u8(u8::from(state.founding.is_some()));
+    state.founding.iter().for_each(|founding| put_founding(out, founding));
+    put_keys(out, state.tombstones.iter());
+}
+
+pub(super) fn read_state(reader: &mut Reader) -> Option<StorageState> {
+    let founding = if reader.flag()? { Some(read_founding(reader)?) } else { None };
+    Some(StorageState { founding, tombstones: reader.list(8, Reader::u64)?.into_iter().collect() })
+}
+
+fn put_founding(out: &mut BytesMut, founding: &Founding) {
+    for number in [founding.generation, founding.group, founding.node, founding.incarnation] {
+        out.put_u64_le(number);
+    }
+}
+
+fn read_founding(reader: &mut Reader) -> Option<Founding> {
+    Some(Founding { generation: reader.u64()?, group: reader.u64()?, node: reader.u64()?, incarnation: reader.u64()? })
+}
+
+fn put_keys<'k>(out: &mut BytesMut, keys: impl ExactSizeIterator<Item = &'k u64>) {
+    put_count(out, keys.len());
+    keys.for_each(|key| out.put_u64_le(*key));
+}

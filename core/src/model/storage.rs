@@ -1,0 +1,144 @@
+//! The partition that stores the durable channels: its record in the catalogue, its state, and requests to it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use wrs_storage::protocol::{
+    Cursor, DeadLetter, Founding, Health, Leadership, Operation, Refusal, Status, Task, Written,
+};
+
+use super::members::Members;
+use crate::base::id::Life;
+
+/// A change of the [`StorageState`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum StorageCommand {
+    /// Records a Raft group, if it is the first of the next generation.
+    Found(Founding),
+    /// The partition has deleted the data with these keys.
+    Purged(Vec<u64>),
+    /// Replaces the state with a snapshot's. It is never in the log.
+    Replace(StorageState),
+}
+
+/// The replicated record of the partition.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(crate) struct StorageState {
+    pub(crate) founding: Option<Founding>,
+    /// The keys of deleted channels whose data the partition may still have. No other data is ever deleted.
+    pub(crate) tombstones: BTreeSet<u64>,
+}
+
+impl StorageState {
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.founding.is_some() || !self.tombstones.is_empty()
+    }
+
+    /// The current generation, or 0 before the first founding.
+    pub(crate) fn generation(&self) -> u64 {
+        self.founding.map_or(0, |founding| founding.generation)
+    }
+
+    pub(crate) fn apply(&mut self, command: &StorageCommand) {
+        match command {
+            // A restored backup of the control log can be several generations behind the partition's files.
+            StorageCommand::Found(founding) if founding.generation > self.generation() => {
+                self.founding = Some(*founding)
+            }
+            StorageCommand::Found(_) => {}
+            StorageCommand::Purged(keys) => keys.iter().for_each(|key| _ = self.tombstones.remove(key)),
+            StorageCommand::Replace(state) => self.clone_from(state),
+        }
+    }
+}
+
+/// What a node knows about the running partition.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct Overview {
+    /// The state of this node's part.
+    pub(crate) local: Status,
+    /// The latest report of a leader. Its `leadership` is `None` once that has ended.
+    pub(crate) leader: Status,
+}
+
+impl Overview {
+    /// The leader, if its node is live.
+    pub(crate) fn leadership(&self, members: &Members) -> Option<Leadership> {
+        self.leader.leadership.filter(|leadership| members.node_of(Life(leadership.session)).is_some())
+    }
+
+    /// Whether this node's part needs an operator.
+    pub(crate) fn is_faulty(&self) -> bool {
+        matches!(self.local.health, Health::OutOfSpace | Health::Damaged)
+    }
+}
+
+/// A request about a durable channel. Exactly one [`StorageResponse`] follows.
+#[derive(Clone, Debug)]
+pub(crate) enum StorageRequest {
+    /// Leases up to `limit` tasks. One that `waits` gets its response when a task is ready, or when it is cancelled.
+    Take {
+        limit: u32,
+        lease_ms: Option<u64>,
+        waits: bool,
+    },
+    Write(Operation),
+    ListDead {
+        after: Option<Cursor>,
+        limit: u32,
+    },
+}
+
+#[derive(Debug)]
+pub(crate) enum StorageResponse {
+    Tasks(Vec<Task>),
+    Written(Written),
+    DeadLetters { letters: Vec<DeadLetter>, more: bool },
+    Failed(StorageError),
+}
+
+/// Why a request had no effect.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum StorageError {
+    Refused(Refusal),
+    /// The partition has no leader that responds.
+    Unavailable,
+}
+
+impl StorageError {
+    /// The machine-readable error code.
+    pub(crate) fn code(self) -> &'static str {
+        match self {
+            StorageError::Unavailable => "storage-unavailable",
+            StorageError::Refused(Refusal::Closed) => "closed",
+            StorageError::Refused(Refusal::QueueFull) => "queue-full",
+            StorageError::Refused(Refusal::StorageFull) => "storage-full",
+            StorageError::Refused(Refusal::TooLarge) => "task-too-large",
+            StorageError::Refused(Refusal::LeaseLost) => "lease-lost",
+            StorageError::Refused(Refusal::Foreign) => "unknown-task",
+            StorageError::Refused(Refusal::NotDead) => "not-dead",
+            StorageError::Refused(Refusal::Deleted) => "no-channel",
+        }
+    }
+
+    /// The human-readable error message.
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            StorageError::Unavailable => {
+                "durable channels are unavailable, and nothing was written; GET /cluster shows the state of the storage"
+            }
+            StorageError::Refused(Refusal::Closed) => "the stream is closed",
+            StorageError::Refused(Refusal::QueueFull) => {
+                "the queue has reached its \"size\" or \"bytes\", which dead letters count towards; nothing was added"
+            }
+            StorageError::Refused(Refusal::StorageFull) => {
+                "the storage has reached WRS_MAX_STORAGE, or its disk is nearly full; nothing was written"
+            }
+            StorageError::Refused(Refusal::TooLarge) => "the task is larger than the queue's \"bytes\"",
+            StorageError::Refused(Refusal::LeaseLost) => "the lease has ended, and another worker may have the task",
+            StorageError::Refused(Refusal::Foreign) => "the lease or cursor does not belong to this channel",
+            StorageError::Refused(Refusal::NotDead) => "the task is not a dead letter",
+            StorageError::Refused(Refusal::Deleted) => "the channel was deleted",
+        }
+    }
+}
