@@ -396,6 +396,8 @@ impl Adapters {
             ExtraRoute::Batch => self.batches.publish(io, &request).map(|()| None),
             ExtraRoute::Presence(_) if !io.broker.is_serving(io.cx.now) => Err(not_serving(io.broker)),
             ExtraRoute::Presence(channel) => self.presence.list(io, &mut self.parked, &request, channel).map(|()| None),
+            ExtraRoute::RecoverStorage if !io.broker.is_serving(io.cx.now) => Err(not_serving(io.broker)),
+            ExtraRoute::RecoverStorage => self.management.recover_storage(io, stream).map(|()| None),
             ExtraRoute::Revocations(call) => {
                 check_operator(io, &request).and_then(|()| self.management.revocations(io, &request, call))
             }

@@ -8,8 +8,10 @@ use super::inspection::PusherInspection;
 use super::operator::OperatorCall;
 use super::revocations::RevocationCall;
 
+pub(super) const RECOVER_STORAGE_PATH: &str = "/cluster/storage/recover";
+
 /// A request to each of these routes. A rule of `WRS_AUTH_RESOURCES` that covers one of them is not reported as unused.
-pub(crate) const EXAMPLES: [(&str, &str); 15] = [
+pub(crate) const EXAMPLES: [(&str, &str); 16] = [
     ("GET", "/connect"),
     ("GET", "/events"),
     ("GET", "/stream"),
@@ -18,6 +20,7 @@ pub(crate) const EXAMPLES: [(&str, &str); 15] = [
     ("GET", "/connections"),
     ("DELETE", "/connections/0123456789abcdef0123456789abcdef"),
     ("PUT", "/connections/0123456789abcdef0123456789abcdef/token"),
+    ("POST", RECOVER_STORAGE_PATH),
     ("GET", "/refusals"),
     ("GET", "/log-level"),
     ("PUT", "/log-level"),
@@ -36,6 +39,8 @@ pub(crate) enum ExtraRoute<'p> {
     Multiplexed(Multiplexed),
     /// `GET /channels/{id}/presence`, with the id or the name as it was sent.
     Presence(&'p str),
+    /// `POST /cluster/storage/recover`.
+    RecoverStorage,
     /// `POST /messages`.
     Batch,
 }
@@ -71,6 +76,8 @@ impl<'p> ExtraRoute<'p> {
             Some(_) => Some(Err(Allow::default().with("GET"))),
             None if path == BATCH_PATH && method == Method::POST => Some(Ok(ExtraRoute::Batch)),
             None if path == BATCH_PATH => Some(Err(Allow::default().with("POST"))),
+            None if path == RECOVER_STORAGE_PATH && method == Method::POST => Some(Ok(ExtraRoute::RecoverStorage)),
+            None if path == RECOVER_STORAGE_PATH => Some(Err(Allow::default().with("POST"))),
             None if path == "/revocations" => Some(RevocationCall::of(method).map(ExtraRoute::Revocations)),
             None => Some(OperatorCall::parse(method, path)?.map(ExtraRoute::Operation)),
         }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use http::Method;
 
+use super::extra_routes::RECOVER_STORAGE_PATH;
 use super::pusher::is_pushers;
 use super::routes::{ROUTES, Resources, other_spelling, tells_state};
 use crate::base::id::ChannelId;
@@ -29,6 +30,10 @@ fn deeds<'m, 'p>(method: &'m Method, path: &'p str, resources: Resources) -> Vec
     let mut deeds = vec![(method.as_str(), Cow::Borrowed(path))];
     if *method == Method::HEAD {
         deeds.push(("GET", Cow::Borrowed(path)));
+    }
+    if path == RECOVER_STORAGE_PATH {
+        // Rules that were written before this route existed cover it too.
+        deeds.push((method.as_str(), Cow::Borrowed("/cluster/recover")));
     }
     deeds.extend(change_by_get(method, path, resources).map(|(method, path)| (method, Cow::Borrowed(path))));
     for index in 0..deeds.len() {

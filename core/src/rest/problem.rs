@@ -169,8 +169,7 @@ impl Problem {
                 StatusCode::SERVICE_UNAVAILABLE
             }
         };
-        let (first, rest) = error.reason().split_at(1);
-        let problem = Problem::new(status, format!("{}{rest}.", first.to_uppercase())).coded(error.code());
+        let problem = Problem::not_published(status, PublishError::Storage(error));
         if problem.is_temporary() { problem.with("Retry-After", RETRY_AFTER.to_string()) } else { problem }
     }
 
@@ -215,6 +214,7 @@ impl From<PublishError> for Problem {
         match error {
             PublishError::Undeliverable(refusal) => Problem::refused(refusal),
             PublishError::Closed => Problem::not_published(StatusCode::CONFLICT, error),
+            PublishError::Storage(error) => Problem::storage(error),
         }
     }
 }

@@ -42,7 +42,15 @@ pub(super) fn append(put: &Put, settings: Settings, time: u64, delay_ms: u64) ->
         Message { size: u32::try_from(size).unwrap_or(u32::MAX), frame: Blob(frame) }
     };
     let messages = frame::ranges(&put.frames).map(message).collect();
-    Append { settings, publisher: put.from.serial, key: put.key, time, delay_ms, closes: has_end(&put.frames), messages }
+    Append {
+        settings,
+        publisher: put.from.serial,
+        key: put.key,
+        time,
+        delay_ms,
+        closes: has_end(&put.frames),
+        messages,
+    }
 }
 
 pub(super) fn wanted(wanted: Wanted) -> protocol::Wanted {

@@ -18,7 +18,11 @@ const LEADER_WAIT: Duration = Duration::from_secs(5);
 /// A leader that takes this long to respond gets no new writes, and a read gives up.
 const RESPONSE_WAIT: Duration = Duration::from_secs(10);
 /// The most writes that wait for a leader or for their result. The same limit applies to other requests.
-const PENDING_MAX: usize = 1 << 18;
+const PENDING_MAX: usize = 1 << 16;
+/// The most writes, counted from the oldest without a result, that the leader is sent.
+const WINDOW_WRITES: u64 = 8_192;
+/// No further write is sent while the messages without a result have this many bytes.
+const WINDOW_BYTES: usize = 2 << 20;
 
 #[derive(Debug)]
 struct PendingWrite<W> {
@@ -27,6 +31,15 @@ struct PendingWrite<W> {
     /// When it was made, or sent to the current leader.
     since: Time,
     purpose: W,
+}
+
+impl<W> PendingWrite<W> {
+    fn bytes(&self) -> usize {
+        match &self.operation {
+            Operation::Append(append) => append.messages.iter().map(|message| message.frame.0.len()).sum(),
+            _ => 0,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -44,6 +57,8 @@ pub(super) struct Session<W, Q> {
     unsent: VecDeque<PendingWrite<W>>,
     writes: BTreeMap<u64, PendingWrite<W>>,
     last_write: u64,
+    /// The size of `writes`.
+    sent_bytes: usize,
     queries: BTreeMap<u64, PendingQuery<Q>>,
     /// The cost of the responses for which the leader has no credit yet.
     uncredited: u64,
@@ -52,7 +67,7 @@ pub(super) struct Session<W, Q> {
 impl<W, Q> Default for Session<W, Q> {
     fn default() -> Self {
         let (unsent, writes, queries) = Default::default();
-        Session { leader: None, unsent, writes, last_write: 0, queries, uncredited: 0 }
+        Session { leader: None, unsent, writes, last_write: 0, sent_bytes: 0, queries, uncredited: 0 }
     }
 }
 
@@ -106,10 +121,13 @@ impl<W, Q> Session<W, Q> {
         let is_stalled = self.writes.values().next().is_some_and(|oldest| bus.now.since(oldest.since) >= RESPONSE_WAIT);
         while self.leader.is_some()
             && !is_stalled
+            && self.last_write - self.confirmed() < WINDOW_WRITES
+            && self.sent_bytes < WINDOW_BYTES
             && let Some(write) = self.unsent.pop_front()
         {
             let (number, confirmed, operation) = (self.last_write + 1, self.confirmed(), write.operation.clone());
             send(bus, self.leader, Request::Write(Write { number, confirmed, channel: write.channel, operation }));
+            self.sent_bytes += write.bytes();
             self.writes.insert(number, PendingWrite { since: bus.now, ..write });
             self.last_write = number;
         }
@@ -146,6 +164,7 @@ impl<W, Q> Session<W, Q> {
 
     pub(super) fn finish_write(&mut self, bus: &mut Bus, number: u64) -> Option<W> {
         let write = self.writes.remove(&number)?;
+        self.sent_bytes -= write.bytes();
         self.send_unsent(bus);
         Some(write.purpose)
     }

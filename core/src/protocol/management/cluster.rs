@@ -2,8 +2,9 @@
 
 use ::http::StatusCode;
 
-use super::{Management, Pending};
+use super::{Management, Pending, storage};
 use crate::base::id::NodeId;
+use crate::broker::Broker;
 use crate::context;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::protocol::io::Io;
@@ -22,10 +23,10 @@ pub(super) enum ClusterQuery {
 }
 
 impl ClusterQuery {
-    pub(super) fn response(self, result: Result<Box<Standing>, Refused>) -> Result<Answer, Problem> {
+    pub(super) fn response(self, broker: &Broker, result: Result<Box<Standing>, Refused>) -> Result<Answer, Problem> {
         let status = result.map_err(|refused| problem(&refused))?;
         match (self, status.not_ready) {
-            (ClusterQuery::Status, _) => Ok(Answer::cluster(&status.view)),
+            (ClusterQuery::Status, _) => Ok(storage::cluster_response(broker, &status.view)),
             (ClusterQuery::Operation, _) => Ok(Answer::message(&status.done)),
             (ClusterQuery::Readiness, None) => Ok(Answer::message("Success: the node is ready.")),
             (ClusterQuery::Readiness, Some(why)) => {
@@ -79,7 +80,7 @@ impl Management {
     pub(in crate::protocol) fn remove_node(&mut self, io: &mut Io, stream: StreamId, id: &str) -> Result<(), Problem> {
         let node = u64::from_str_radix(id, 16)
             .map_err(|_| Problem::not_found("Node not found. GET /cluster lists the node ids."))?;
-        self.operate(io, stream, Operation::Remove(NodeId(node)));
+        self.remove_with_replica(io, stream, NodeId(node));
         Ok(())
     }
 

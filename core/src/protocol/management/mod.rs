@@ -6,6 +6,7 @@ mod channels;
 mod cluster;
 mod revocations;
 mod search;
+mod storage;
 mod tokens;
 
 use std::collections::BTreeMap;
@@ -60,6 +61,9 @@ enum Pending {
     Revoked(Revoking),
     LiftRevocation,
     Cluster(ClusterQuery),
+    /// The node leaves the partition before it leaves the cluster.
+    Remove(storage::Removal),
+    RecoverStorage,
     Metrics,
 }
 
@@ -141,9 +145,12 @@ impl Adapter for Management {
             (Notification::Created(Err(error)), _) => io.respond(stream, Err(error.into())),
             (Notification::Described(description), pending) => self.on_described(io, stream, pending, &description),
             (Notification::Operated(result), Pending::Cluster(query @ ClusterQuery::Readiness)) => {
-                io.respond_unrecorded(stream, query.response(result))
+                io.respond_unrecorded(stream, query.response(io.broker, result))
             }
-            (Notification::Operated(result), Pending::Cluster(query)) => io.respond(stream, query.response(result)),
+            (Notification::Operated(result), Pending::Cluster(query)) => {
+                io.respond(stream, query.response(io.broker, result))
+            }
+            (Notification::StorageRecovered(result), _) => io.respond(stream, storage::recovered(result)),
             (Notification::Metrics(metrics), _) => {
                 let mut text = String::new();
                 metrics.write(&mut text);
@@ -158,10 +165,13 @@ impl Adapter for Management {
     }
 
     fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {
-        if let AdapterTimer::Client(key) = timer
-            && let Some((stream, Pending::Revoked(revoking))) = self.pending.remove(&key)
-        {
-            io.respond(stream, Ok(revoking.response()));
+        let AdapterTimer::Client(key) = timer else { return };
+        match self.pending.remove(&key) {
+            Some((stream, Pending::Revoked(revoking))) => io.respond(stream, Ok(revoking.response())),
+            Some((stream, Pending::Remove(removal))) => self.check_removal(io, stream, removal),
+            Some((stream, Pending::RecoverStorage)) => io.respond(stream, Err(change_unconfirmed())),
+            Some((_, other)) => debug_assert!(false, "{other:?} has no timer"),
+            None => {}
         }
     }
 
@@ -184,6 +194,8 @@ impl Adapter for Management {
                 | Pending::RevokeToken(_)
                 | Pending::Revoke(_)
                 | Pending::LiftRevocation
+                | Pending::Remove(_)
+                | Pending::RecoverStorage
                 | Pending::Cluster(ClusterQuery::Operation) => Problem::new(
                     StatusCode::GATEWAY_TIMEOUT,
                     "The node is shutting down. Check whether the change was applied before you retry.",
