@@ -43,6 +43,16 @@ test('a program may assign the cursor, as in 0.2.0', async () => {
   }
 });
 
+test('code that is appended to the served script can call join and connect', async () => {
+  const node = await startNode();
+  try {
+    const source = `${await (await fetch(`${node.origin}/wrs.js`)).text()}\nexport const types = [typeof join, typeof connect];`;
+    assert.deepEqual((await import(`data:text/javascript,${encodeURIComponent(source)}`)).types, ['function', 'function']);
+  } finally {
+    await node.stop();
+  }
+});
+
 test('the package of the client is built, installed, and runs without a browser', async () => {
   const folder = mkdtempSync(path.join(tmpdir(), 'wrs-client-'));
   const node = await startNode();
