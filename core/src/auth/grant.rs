@@ -74,6 +74,11 @@ impl Grant {
         Grant { identity, ..self }
     }
 
+    /// The same grant without the permission to receive, or `None` if it does not allow publishing.
+    pub(crate) fn publish_only(self) -> Option<Self> {
+        self.permissions.send.then_some(Grant { permissions: May { receive: false, send: true }, ..self })
+    }
+
     /// Checks credentials. Of several valid scoped tokens, one that covers `intent` is preferred.
     pub(crate) fn authorize(tokens: ChannelTokens, credentials: &Credentials, intent: Intent) -> Result<Self, Denied> {
         if credentials.open_channel(tokens.own) {

@@ -700,7 +700,9 @@ impl Broker {
 
     /// Delays the tasks of the batch that [`Broker::publish_batch`] has just added to a work queue.
     pub(crate) fn delay_last_publish(&mut self, delay_ms: u64) {
-        self.durable.set_delay(self.shared.router.outgoing.last_number(), delay_ms);
+        if delay_ms > 0 {
+            self.durable.set_delay(self.shared.router.outgoing.last_number(), delay_ms);
+        }
     }
 
     pub(crate) fn storage_overview(&self) -> &Overview {

@@ -292,7 +292,10 @@ impl Subscriptions {
             Verdict::ChannelFull => Rejection::ChannelFull,
             Verdict::Undecided => Rejection::Unavailable,
             Verdict::Seated => {
-                let needs_page = pending.is_subscriber() && pending.slot.is_some_and(|slot| has_history(bus, slot));
+                // The workers of a queue lease their tasks instead.
+                let needs_page = pending.is_subscriber()
+                    && pending.slot.is_some_and(|slot| has_history(bus, slot))
+                    && bus.catalogue.extras(channel).queue().is_none();
                 let Some(adapter) = pending.adapter.filter(|_| needs_page) else {
                     return admit(bus, pending, decision.position, None);
                 };

@@ -12,7 +12,7 @@ use ::http::{Method, StatusCode};
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::refusal_state::Caller;
-use super::request::{HttpRequest, authenticate, channel, message_meta};
+use super::request::{HttpRequest, authenticate, channel, check_delay, message_meta};
 use super::routing::not_serving;
 use super::tasks::Task;
 use crate::access::{Access, Principal};
@@ -136,7 +136,8 @@ impl Batch {
             (Access::Create(name), _) => return Ok(Started::Absent(name)),
             (Access::Granted(grant), _) => grant,
         };
-        let BatchEntry { kind, ref payload, key, .. } = *pair.entry;
+        let BatchEntry { kind, ref payload, key, delay_ms, .. } = *pair.entry;
+        check_delay(io.broker, grant.channel(), delay_ms)?;
         match Way::of(channel(io.broker, grant.channel())?) {
             Way::Plain(To::Sender) => {
                 io.broker.record_use(&mut io.cx, &grant);
@@ -148,6 +149,7 @@ impl Batch {
         let key = key.map(|key| scope_key(key, &grant));
         let publisher = Publisher { tag: new_tag(io), grant, conn: *conn };
         io.broker.publish_batch(&mut io.cx, &publisher, key, meta.borrowed(), std::iter::once((kind, &payload[..])));
+        io.broker.delay_last_publish(delay_ms);
         Ok(Started::Sent(publisher))
     }
 }

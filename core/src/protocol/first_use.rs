@@ -59,6 +59,11 @@ pub(super) fn check_publisher(
     }
 }
 
+/// Whether the first use of a name creates a work queue.
+pub(super) fn creates_queue(broker: &Broker, name: &ChannelName) -> bool {
+    broker.namespaces().get(name.namespace()).is_some_and(|namespace| namespace.settings.is_work_queue)
+}
+
 /// Returns `None` if the request is parked until the channel can be used.
 pub(super) fn serve(
     io: &mut Io,
@@ -85,6 +90,11 @@ pub(super) fn serve(
     }
     // A request that would be refused anyway creates nothing.
     match call {
+        Call::Read(_) | Call::Events(_) | Call::Stream(_) | Call::Ask(_)
+            if creates_queue(io.broker, &name) && io.broker.catalogue().find(name.as_str()).is_none() =>
+        {
+            return Err(Problem::work_queue());
+        }
         Call::Connect(_) => request.upgrade(io.cx.config).and_then(|_| request.check_new_client(&io.cx))?,
         Call::Events(_) | Call::Stream(_) => request.check_new_client(&io.cx)?,
         Call::Post(_) => {

@@ -30,6 +30,7 @@ mod poll;
 mod presence;
 mod publish;
 pub(crate) mod pusher;
+mod queue;
 mod sse;
 mod webhooks;
 mod websocket;
@@ -68,6 +69,7 @@ use poll::Polls;
 use presence::PresenceApi;
 use publish::Publishers;
 use pusher::Pusher;
+use queue::Queues;
 use refusals::{MESSAGES_MISSED, TOKEN_EXPIRED, TOKEN_REVOKED};
 use request::{LEFT_CLUSTER, SHUTTING_DOWN};
 use sse::Streams;
@@ -90,6 +92,7 @@ pub(crate) struct Adapters {
     multiplex: Multiplex,
     batches: Batches,
     presence: PresenceApi,
+    queues: Queues,
     parked: ParkedRequests,
     resources: Resources,
     pages: Arc<Pages>,
@@ -110,6 +113,7 @@ impl Adapters {
             multiplex: Multiplex::new(),
             batches: Batches::default(),
             presence: PresenceApi::default(),
+            queues: Queues::new(),
             parked: ParkedRequests::default(),
             resources: Resources::of(config),
             pages,
@@ -144,6 +148,7 @@ impl Adapters {
             multiplex::ID => &mut self.multiplex,
             batch::ID => &mut self.batches,
             presence::ID => &mut self.presence,
+            queue::ID => &mut self.queues,
             _ => return None,
         })
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
-use super::request::{HttpRequest, authorize, channel};
+use super::request::{HttpRequest, authorize, channel, is_queue, refuse_queue};
 use crate::auth::grant::Intent;
 use crate::base::id::ChannelId;
 use crate::broker::interface::{AdapterId, Batch, Key, Notification, Tag};
@@ -17,6 +17,7 @@ use crate::broker::table::Way;
 use crate::client_memory::Charge;
 use crate::model::pattern::To;
 use crate::rest::close::{close_key, is_close};
+use crate::rest::queue::DELAY;
 use crate::rest::{Answer, AskWorker, Posted, Problem, RETRY_AFTER, scope_key};
 use crate::wire::meta::MessageMeta;
 
@@ -48,8 +49,8 @@ impl Replies {
 
 #[derive(Debug)]
 enum Stage {
-    /// The rate limit delays the messages.
-    DelayedBatch(Posted),
+    /// The rate limit delays the messages. Tasks have their own `delay` in milliseconds, which starts afterwards.
+    DelayedBatch(Posted, u64),
     DelayedRequest(Bytes, Replies),
     Receipt,
     Replies(Replies),
@@ -91,6 +92,7 @@ impl Publishers {
             Way::Envelopes(_) => posted.check_replies()?,
             Way::Plain(_) | Way::Kept => {}
         }
+        let task_delay = if is_queue(io.broker, id) { DELAY.in_query(request.query())?.unwrap_or(0) } else { 0 };
         posted.key = posted.key.map(|key| scope_key(if closes { close_key(key) } else { key }, &grant));
         let publisher =
             Publisher { tag: Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) }, grant, conn: request.conn() };
@@ -104,9 +106,9 @@ impl Publishers {
         let stage = match delay {
             Some(_) => {
                 io.broker.watch_token(&mut io.cx, request.conn(), &publisher.grant);
-                Stage::DelayedBatch(posted)
+                Stage::DelayedBatch(posted, task_delay)
             }
-            None => send_batch(io, &publisher, &meta, &posted),
+            None => send_batch(io, &publisher, &meta, &posted, task_delay),
         };
         self.pending.insert(publisher.tag.key, Pending { publisher, meta, stage, charge });
         Ok(None)
@@ -116,6 +118,7 @@ impl Publishers {
         let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
         let meta = request.message_meta(io, grant.identity())?;
         let AskWorker { question: body, replies: wanted, wait } = AskWorker::read(request.query(), request.body)?;
+        refuse_queue(io.broker, id)?;
         if !channel(io.broker, id)?.pattern.has_requests() {
             return Err(Problem::no_requests());
         }
@@ -147,7 +150,12 @@ impl Publishers {
 
     fn complete(&mut self, io: &mut Io, key: Key, response: impl FnOnce(&Stage) -> Result<Answer, Problem>) {
         if let Some(pending) = self.remove(io, key) {
-            io.complete(pending.publisher.conn, response(&pending.stage));
+            let response = response(&pending.stage).map_err(|problem| {
+                let is_durable = io.broker.catalogue().extras(pending.publisher.grant.channel()).storage.is_some();
+                let is_unconfirmed = is_durable && problem.status == StatusCode::GATEWAY_TIMEOUT;
+                if is_unconfirmed { problem.coded("not-confirmed") } else { problem }
+            });
+            io.complete(pending.publisher.conn, response);
         }
     }
 
@@ -169,11 +177,12 @@ impl Publishers {
     }
 }
 
-fn send_batch(io: &mut Io, publisher: &Publisher, meta: &MessageMeta, posted: &Posted) -> Stage {
+fn send_batch(io: &mut Io, publisher: &Publisher, meta: &MessageMeta, posted: &Posted, task_delay: u64) -> Stage {
     match posted.closes() {
         true => io.broker.close_stream(&mut io.cx, publisher, posted.key, meta.borrowed(), posted.messages()),
         false => io.broker.publish_batch(&mut io.cx, publisher, posted.key, meta.borrowed(), posted.messages()),
     }
+    io.broker.delay_last_publish(task_delay);
     Stage::Receipt
 }
 
@@ -201,7 +210,7 @@ impl Adapter for Publishers {
     fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
         while let Some(key) = self.pending.keys().next().copied().filter(|_| event == NodeEvent::LastCall) {
             self.complete(io, key, |stage| match stage {
-                Stage::DelayedBatch(_) | Stage::DelayedRequest(..) => {
+                Stage::DelayedBatch(..) | Stage::DelayedRequest(..) => {
                     Err(Problem::unavailable("The node is shutting down. Nothing was published; retry.", RETRY_AFTER))
                 }
                 Stage::Receipt => Err(unconfirmed("The node is shutting down.")),
@@ -214,11 +223,12 @@ impl Adapter for Publishers {
         let Some(pending) = self.pending.get_mut(&key) else { return };
         let (publisher, now) = (pending.publisher.clone(), io.cx.now);
         match std::mem::replace(&mut pending.stage, Stage::Receipt) {
-            Stage::DelayedBatch(posted) => {
+            Stage::DelayedBatch(posted, task_delay) => {
                 // Once the messages are published, the receipt must say so even if the token ends.
                 io.broker.unwatch_token(publisher.conn);
                 io.set_deadline(publisher.conn, now + RECEIPT_TIMEOUT);
-                (pending.stage, pending.charge) = (send_batch(io, &publisher, &pending.meta, &posted), None);
+                (pending.stage, pending.charge) =
+                    (send_batch(io, &publisher, &pending.meta, &posted, task_delay), None);
             }
             Stage::DelayedRequest(body, replies) => {
                 io.set_deadline(publisher.conn, now + replies.wait);

@@ -74,7 +74,7 @@ fn close_reason(code: CloseCode, text: &str) -> &'static str {
         (4401, TOKEN_EXPIRED) => "token-expired",
         (4401, TOKEN_REVOKED) => "token-revoked",
         (1001, _) => "shutting-down",
-        (1002 | 1003 | 1007, _) => "protocol-error",
+        (1002 | 1003 | 1007 | 4400, _) => "protocol-error",
         (1008, _) => "ping-timeout",
         (1009, _) => "message-too-large",
         (1012, _) => "unavailable",

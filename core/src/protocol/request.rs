@@ -178,6 +178,22 @@ pub(super) fn channel(broker: &Broker, id: ChannelId) -> Result<&Channel, Proble
     broker.catalogue().get(id).map(|entry| &entry.channel).ok_or_else(Problem::no_channel)
 }
 
+#[inline]
+pub(super) fn is_queue(broker: &Broker, id: ChannelId) -> bool {
+    broker.catalogue().extras(id).queue().is_some()
+}
+
+/// Refuses a reader, a request or a webhook on a work queue.
+#[inline]
+pub(super) fn refuse_queue(broker: &Broker, id: ChannelId) -> Result<(), Problem> {
+    if is_queue(broker, id) { Err(Problem::work_queue()) } else { Ok(()) }
+}
+
+/// Checks the field `delay` of a message.
+pub(super) fn check_delay(broker: &Broker, id: ChannelId, delay_ms: u64) -> Result<(), Problem> {
+    if delay_ms == 0 || is_queue(broker, id) { Ok(()) } else { Err(Problem::needs_queue()) }
+}
+
 /// A change that cannot be stored is not made.
 pub(super) fn check_disk(broker: &Broker) -> Result<(), Problem> {
     match broker.disk_trouble() {

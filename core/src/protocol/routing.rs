@@ -9,8 +9,11 @@ use bytes::Bytes;
 use super::first_use::{self, check_publisher};
 use super::io::Io;
 use super::management::Management;
+use super::queue::Role;
 use super::refusal_state::Caller;
-use super::request::{HttpRequest, authorize, channel, message_too_large, require_api_token, verify_api_token};
+use super::request::{
+    HttpRequest, authorize, channel, is_queue, message_too_large, refuse_queue, require_api_token, verify_api_token,
+};
 use super::sse::Format;
 use super::{Adapters, parked, pusher, streaming};
 use crate::auth::admission::client_address;
@@ -287,10 +290,9 @@ impl Adapters {
     fn route(&mut self, io: &mut Io, request: &HttpRequest, call: Call) -> Result<Option<Answer>, Problem> {
         let (stream, headers, management) = (request.stream, &request.head.headers, &mut self.management);
         match call {
-            Call::Connect(id) => self
-                .websockets
-                .connect(io, request, id)
-                .inspect_err(|problem| io.count_refusal(stream.conn(), problem.status))?,
+            Call::Connect(id) => {
+                self.connect(io, request, id).inspect_err(|problem| io.count_refusal(stream.conn(), problem.status))?
+            }
             Call::Events(id) => return self.read(io, request, id, Some(Format::Events)),
             Call::Stream(id) => return self.read(io, request, id, Some(Format::Ndjson)),
             Call::Read(id) => {
@@ -398,10 +400,24 @@ impl Adapters {
             ExtraRoute::Presence(channel) => self.presence.list(io, &mut self.parked, &request, channel).map(|()| None),
             ExtraRoute::RecoverStorage if !io.broker.is_serving(io.cx.now) => Err(not_serving(io.broker)),
             ExtraRoute::RecoverStorage => self.management.recover_storage(io, stream).map(|()| None),
+            ExtraRoute::Queue(_) if !io.broker.is_serving(io.cx.now) => Err(not_serving(io.broker)),
+            ExtraRoute::Queue(call) => self.queues.serve(io, &mut self.parked, &request, call).map(|()| None),
             ExtraRoute::Revocations(call) => {
                 check_operator(io, &request).and_then(|()| self.management.revocations(io, &request, call))
             }
         }
+    }
+
+    /// A WebSocket on one channel.
+    fn connect(&mut self, io: &mut Io, request: &HttpRequest, id: ChannelId) -> Result<(), Problem> {
+        let mut grant = authorize(io.broker, request.head, id, Intent::Connect)?;
+        if is_queue(io.broker, id) {
+            match Role::of(request, grant)? {
+                Role::Worker(grant) => return self.queues.connect(io, request, grant),
+                Role::Producer(publishes) => grant = publishes,
+            }
+        }
+        self.websockets.connect(io, request, grant)
     }
 
     /// Receiving over HTTP: as a stream in this format, or by polling.
@@ -413,6 +429,7 @@ impl Adapters {
         format: Option<Format>,
     ) -> Result<Option<Answer>, Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Subscribe)?;
+        refuse_queue(io.broker, id)?;
         if channel(io.broker, id)?.pattern.rules().messages.to() == To::Sender {
             return Err(Problem::needs_history(
                 "An echo channel returns each message only to its publisher. Use a WebSocket or POST.",

@@ -13,7 +13,9 @@ use ::http::StatusCode;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
-use super::request::{HttpRequest, authorize, change_unconfirmed, channel, check_disk, owner_unreachable, wall_clock};
+use super::request::{
+    HttpRequest, authorize, change_unconfirmed, channel, check_disk, owner_unreachable, refuse_queue, wall_clock,
+};
 use crate::auth::grant::{Grant, Intent};
 use crate::base::cursor::{Cursor, Edition, Since};
 use crate::base::id::{ChannelId, ConnId};
@@ -95,6 +97,7 @@ impl WebhookApi {
         call: HookCall,
     ) -> Result<(), Problem> {
         let grant = authorize(io.broker, request.head, channel_id, Intent::Manage)?;
+        refuse_queue(io.broker, channel_id)?;
         if channel(io.broker, channel_id)?.history.is_none() {
             return Err(Problem::needs_history("Webhooks require a history. Create the channel with \"history\"."));
         }

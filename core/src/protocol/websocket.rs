@@ -7,11 +7,11 @@ use bytes::BytesMut;
 use super::adapter::{Adapter, NodeEvent};
 use super::admission::{Handshake, Handshakes};
 use super::io::{AdapterTimer, Io};
-use super::request::{HttpRequest, SHUTTING_DOWN, authorize, channel};
+use super::request::{HttpRequest, SHUTTING_DOWN, channel};
 use super::{frames, streaming};
-use crate::auth::grant::Intent;
+use crate::auth::grant::Grant;
 use crate::auth::tokens::May;
-use crate::base::id::{ChannelId, ConnId};
+use crate::base::id::ConnId;
 use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Sink};
 use crate::broker::router::NewMessage;
 use crate::rest::Problem;
@@ -51,8 +51,7 @@ impl WebSockets {
     }
 
     /// Checks the handshake in the documented order, and asks for a subscription.
-    pub(super) fn connect(&mut self, io: &mut Io, request: &HttpRequest, channel: ChannelId) -> Result<(), Problem> {
-        let grant = authorize(io.broker, request.head, channel, Intent::Connect)?;
+    pub(super) fn connect(&mut self, io: &mut Io, request: &HttpRequest, grant: Grant) -> Result<(), Problem> {
         let upgrade = request.upgrade(io.cx.config)?;
         let protocol = handshake::choose_subprotocol(&upgrade.subprotocols).map(str::to_owned);
         // Messages with cursors are not compressed, because subscribers could not share the result.

@@ -28,7 +28,7 @@ const PAYLOAD_FACTOR: usize = 16;
 /// The longest text that is accepted as a channel. Its result repeats it.
 const CHANNEL_BYTES_MAX: usize = 1_024;
 
-const ENTRY_FIELDS: [&str; 7] = ["channels", "data", "type", "name", "key", "token", "user"];
+const ENTRY_FIELDS: [&str; 8] = ["channels", "data", "type", "name", "key", "token", "user", "delay"];
 const ENTRY: Schema = Schema {
     hints: &[("event", Hint::Use("name")), ("id idempotencyKey", Hint::Use("key")), ("sender from", Hint::Use("user"))],
     ..Schema::of(&ENTRY_FIELDS)
@@ -43,6 +43,8 @@ pub(crate) struct BatchEntry {
     pub(crate) meta: MessageMeta,
     /// The idempotency key, not yet scoped to its publisher.
     pub(crate) key: Option<u128>,
+    /// How long a task waits before it is ready.
+    pub(crate) delay_ms: u64,
     /// A channel token for this message only.
     pub(crate) token: Option<String>,
 }
@@ -143,13 +145,14 @@ fn read_entry(
     if has_unknown {
         warnings.check_object("messages[]", entry.get(), &ENTRY);
     }
-    let [kind, name, key, token, user] = optional.map(|value| value.filter(|value| value.get() != "null"));
+    let [kind, name, key, token, user, delay] = optional.map(|value| value.filter(|value| value.get() != "null"));
     let channel = |value: &RawValue| {
         let text = serde_json::from_str::<String>(value.get()).ok().filter(|text| text.len() <= CHANNEL_BYTES_MAX);
         text.ok_or_else(|| malformed("The field \"channels\" must list channel names or ids."))
     };
     let channels = list("channels", channels)?.into_iter().map(channel).collect::<Result<_, _>>()?;
-    let JsonMessage { kind, payload, name, key } = JsonMessage::parse(MessageFields { data, kind, name, key }, config)?;
+    let JsonMessage { kind, payload, name, key, delay_ms } =
+        JsonMessage::parse(MessageFields { data, kind, name, key, delay }, config)?;
     // As in a JWT, a user id may be an integer.
     let user = match user.map(RawValue::get) {
         Some(number) if number.parse::<i128>().is_ok() => Some(number.to_owned()),
@@ -157,7 +160,7 @@ fn read_entry(
     };
     user.as_deref().map_or(Ok(()), check_user)?;
     let meta = MessageMeta { user: user.map(Into::into), name };
-    Ok((channels, BatchEntry { kind, payload, meta, key, token: string_field("token", token)? }))
+    Ok((channels, BatchEntry { kind, payload, delay_ms, meta, key, token: string_field("token", token)? }))
 }
 
 impl Answer {

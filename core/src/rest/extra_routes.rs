@@ -6,17 +6,25 @@ use super::Allow;
 use super::batch::BATCH_PATH;
 use super::inspection::PusherInspection;
 use super::operator::OperatorCall;
+use super::queue::QueueCall;
 use super::revocations::RevocationCall;
 
 pub(super) const RECOVER_STORAGE_PATH: &str = "/cluster/storage/recover";
 
 /// A request to each of these routes. A rule of `WRS_AUTH_RESOURCES` that covers one of them is not reported as unused.
-pub(crate) const EXAMPLES: [(&str, &str); 16] = [
+pub(crate) const EXAMPLES: [(&str, &str); 23] = [
     ("GET", "/connect"),
     ("GET", "/events"),
     ("GET", "/stream"),
     ("POST", BATCH_PATH),
     ("GET", "/channels/room:42/presence"),
+    ("POST", "/channels/jobs:mail/leases"),
+    ("POST", "/channels/jobs:mail/leases/0a1B2c3D-1_1/ack"),
+    ("POST", "/channels/jobs:mail/leases/0a1B2c3D-1_1/nack"),
+    ("POST", "/channels/jobs:mail/leases/0a1B2c3D-1_1/extend"),
+    ("GET", "/channels/jobs:mail/dead"),
+    ("POST", "/channels/jobs:mail/dead/all/retry"),
+    ("POST", "/channels/jobs:mail/dead/all/discard"),
     ("GET", "/connections"),
     ("DELETE", "/connections/0123456789abcdef0123456789abcdef"),
     ("PUT", "/connections/0123456789abcdef0123456789abcdef/token"),
@@ -41,6 +49,7 @@ pub(crate) enum ExtraRoute<'p> {
     Presence(&'p str),
     /// `POST /cluster/storage/recover`.
     RecoverStorage,
+    Queue(QueueCall<'p>),
     /// `POST /messages`.
     Batch,
 }
@@ -63,6 +72,9 @@ fn presence_channel(path: &str) -> Option<&str> {
 impl<'p> ExtraRoute<'p> {
     /// See [`OperatorCall::parse`].
     pub(crate) fn parse(method: &Method, path: &'p str) -> Option<Result<Self, Allow>> {
+        if let Some(call) = QueueCall::parse(method, path) {
+            return Some(call.map(ExtraRoute::Queue));
+        }
         let read_only = match path {
             "/connect" => Some(ExtraRoute::Multiplexed(Multiplexed::WebSocket)),
             "/events" => Some(ExtraRoute::Multiplexed(Multiplexed::Events)),

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::post::{KEY_CHARS_MAX, digest};
+use super::queue::DELAY;
 use super::{Problem, check_name};
 use crate::config::Config;
 use crate::wire::message::Kind;
@@ -38,6 +39,7 @@ pub(crate) struct MessageFields<'a> {
     pub(crate) kind: Option<&'a RawValue>,
     pub(crate) name: Option<&'a RawValue>,
     pub(crate) key: Option<&'a RawValue>,
+    pub(crate) delay: Option<&'a RawValue>,
 }
 
 #[derive(Clone, Debug)]
@@ -47,6 +49,8 @@ pub(crate) struct JsonMessage {
     pub(crate) name: Option<Arc<str>>,
     /// The same value as for an `Idempotency-Key` header with this text.
     pub(crate) key: Option<u128>,
+    /// How long a task waits before it is ready.
+    pub(crate) delay_ms: u64,
 }
 
 impl JsonMessage {
@@ -75,6 +79,7 @@ impl JsonMessage {
         };
         let name = string_field("name", fields.name)?;
         name.as_deref().map(check_name).transpose()?;
-        Ok(JsonMessage { kind, payload: payload.into(), name: name.map(Arc::from), key })
+        let delay_ms = DELAY.in_json(fields.delay)?.unwrap_or(0);
+        Ok(JsonMessage { kind, payload: payload.into(), name: name.map(Arc::from), key, delay_ms })
     }
 }

@@ -29,6 +29,7 @@ mod passes;
 mod post;
 mod problem;
 mod pusher;
+pub(crate) mod queue;
 mod read;
 mod request_warnings;
 pub(crate) mod revocations;

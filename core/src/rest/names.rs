@@ -2,6 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 use http::{Method, StatusCode};
+use wrs_storage::protocol::QueueCounts;
 
 use super::answer::{CHANNEL_BYTES, put_bound, put_channel_fields, put_json_text, put_message};
 use super::{Allow, Answer, Call, ChannelView, Problem, Rendering, Resources, close, guarded_as};
@@ -162,6 +163,8 @@ pub(crate) struct ChannelObject<'a> {
     pub(crate) is_closed: bool,
     /// `WRS_SEND_BUFFER`.
     pub(crate) send_buffer_max: usize,
+    /// The tasks of a work queue, unless the store is unavailable.
+    pub(crate) tasks: Option<QueueCounts>,
 }
 
 fn put_queue(out: &mut BytesMut, queue: QueueSettings, limits: Retention) {
@@ -176,6 +179,18 @@ fn put_queue(out: &mut BytesMut, queue: QueueSettings, limits: Retention) {
         put_bound(out, value);
     }
     out.put_u8(b'}');
+}
+
+fn put_task_counts(out: &mut BytesMut, tasks: Option<QueueCounts>) {
+    let Some(QueueCounts { ready, delayed, leased, dead }) = tasks else {
+        return out.put_slice(br#","ready":null,"delayed":null,"leased":null,"dead":null"#);
+    };
+    for (name, count) in
+        [(",\"ready\":", ready), (",\"delayed\":", delayed), (",\"leased\":", leased), (",\"dead\":", dead)]
+    {
+        out.put_slice(name.as_bytes());
+        put_decimal(out, count);
+    }
 }
 
 impl ChannelObject<'_> {
@@ -213,6 +228,7 @@ impl ChannelObject<'_> {
         }
         if let (Some(queue), Some((limits, _))) = (extras.queue(), self.view.history) {
             put_queue(out, queue, limits);
+            put_task_counts(out, self.tasks);
         }
         out.put_u8(b'}');
     }

@@ -108,6 +108,16 @@ const REQUEST: Schema = Schema {
     ..Schema::of(&["wait", "replies"])
 };
 
+const LEASE: Schema = Schema {
+    durations: &[("wait", Scale::Medium), ("for", Scale::Long), ("delay", Scale::Medium)],
+    hints: &[
+        ("timeout", Hint::Use("wait")),
+        ("count max prefetch", Hint::Use("limit")),
+        ("lease ttl duration visibilityTimeout", Hint::Use("for")),
+    ],
+    ..Schema::of(&["limit", "wait", "for", "delay", "dead"])
+};
+
 impl Warnings {
     /// For a request other than a read. `is_named` says that it creates a named channel.
     pub(crate) fn of_call(call: &Call, is_named: bool, query: Query<'_>, body: &[u8]) -> Self {
@@ -144,6 +154,7 @@ impl Warnings {
             ExtraRoute::Operation(OperatorCall::Connections | OperatorCall::Refusals)
             | ExtraRoute::Revocations(RevocationCall::List)
             | ExtraRoute::Presence(_) => warnings.check_count(query, "limit", 1..=operator::ROWS_MAX as u64),
+            ExtraRoute::Queue(call) if !call.action.is_about_dead_letters() => warnings.check_query(query, &LEASE),
             ExtraRoute::Multiplexed(Multiplexed::Events | Multiplexed::Ndjson) => return Warnings::of_stream(query),
             _ => {}
         }
@@ -188,7 +199,7 @@ mod tests {
 
     #[test]
     fn hints_and_durations_name_known_fields() {
-        for schema in [HISTORY, QUEUE, CHANNEL, TOKEN, WEBHOOK, REVOCATION, POLL, STREAM, REQUEST] {
+        for schema in [HISTORY, QUEUE, CHANNEL, TOKEN, WEBHOOK, REVOCATION, POLL, STREAM, REQUEST, LEASE] {
             let hinted = schema.hints.iter().filter_map(|(_, hint)| match hint {
                 Hint::Use(name) => Some(name),
                 Hint::Sentence(_) => None,

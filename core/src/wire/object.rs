@@ -80,7 +80,8 @@ impl Message<'_> {
         self.put_rest(out);
     }
 
-    fn put_rest(&self, out: &mut BytesMut) {
+    /// Appends the same object without its opening brace.
+    pub(crate) fn put_rest(&self, out: &mut BytesMut) {
         self.body.put_members(out);
         self.meta.put_members(out);
         out.put_u8(b'}');

@@ -11,6 +11,7 @@ use super::adapter::{Adapter, NodeEvent};
 use super::clients::ClientDetails;
 use super::io::{AdapterTimer, Io};
 use super::page_cache::{PageKey, SHARED_MIN};
+use super::request::is_queue;
 use crate::auth::grant::Grant;
 use crate::auth::tokens::{May, Only};
 use crate::base::allowance::is_overdue;
@@ -128,7 +129,13 @@ impl Lines {
             return;
         };
         let Listener { may, echo, pull, since, .. } = *settings;
-        let grant = Grant::configured(channel, May { receive: may.receive, send: may.send });
+        let mut grant = Grant::configured(channel, May { receive: may.receive, send: may.send });
+        if is_queue(io.broker, channel) {
+            let Some(publishes) = grant.publish_only() else {
+                return self.reject(io, conn, listener, Reason::WorkQueue);
+            };
+            grant = publishes;
+        }
         let request =
             Subscribe { grant, from, echo, pull, since: since.at(super::request::wall_clock(io)), once: false };
         match io.broker.subscribe(&mut io.cx, ID, request) {

@@ -21,6 +21,7 @@ pub(super) enum Reason {
     TlsTimeout,
     WrongProtocol,
     NotCreated,
+    WorkQueue,
     Broker(Rejection),
 }
 
@@ -32,6 +33,7 @@ impl Reason {
             Reason::OpenFiles => "open-file-limit",
             Reason::TlsTimeout => "tls-error",
             Reason::WrongProtocol => "protocol-error",
+            Reason::WorkQueue => "work-queue",
             Reason::Broker(Rejection::NoChannel) => "no-channel",
             Reason::Broker(Rejection::NodeFull | Rejection::ChannelFull | Rejection::AddressFull) => "client-limit",
             Reason::NotCreated | Reason::Broker(_) => "unavailable",
@@ -45,6 +47,9 @@ impl Reason {
             Reason::OpenFiles => ("too many open files", StatusCode::SERVICE_UNAVAILABLE),
             Reason::TlsTimeout => ("the TLS handshake timed out", StatusCode::BAD_REQUEST),
             Reason::WrongProtocol => ("the client sent HTTP or TLS instead of lines", StatusCode::BAD_REQUEST),
+            Reason::WorkQueue => {
+                ("the channel is a work queue, and the listener may only receive", StatusCode::CONFLICT)
+            }
             Reason::NotCreated => {
                 ("a channel limit is reached, or the cluster cannot create channels", StatusCode::SERVICE_UNAVAILABLE)
             }

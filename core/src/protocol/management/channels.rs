@@ -67,6 +67,7 @@ fn object<'a>(
         history: settings.history.map(|retention| (retention, description.ends.get(&id).copied())),
     };
     ChannelObject {
+        tasks: description.queues.get(&id).copied(),
         view,
         attributes,
         is_closed: description.closed.contains(&id),

@@ -99,6 +99,7 @@ struct Fields<'a> {
     kind: Option<&'a RawValue>,
     name: Option<&'a RawValue>,
     key: Option<&'a RawValue>,
+    delay: Option<&'a RawValue>,
 }
 
 /// Parses a text frame. `now` is the time since the Unix epoch.
@@ -162,8 +163,8 @@ impl Fields<'_> {
             }),
             "unsubscribe" => ChannelAction::Unsubscribe,
             "publish" => {
-                let Fields { data, kind, name, key, .. } = *self;
-                ChannelAction::Publish(JsonMessage::parse(MessageFields { data, kind, name, key }, config)?)
+                let Fields { data, kind, name, key, delay, .. } = *self;
+                ChannelAction::Publish(JsonMessage::parse(MessageFields { data, kind, name, key, delay }, config)?)
             }
             _ => return Err(malformed("The field \"op\" must be subscribe, unsubscribe, publish, token or ping.")),
         };

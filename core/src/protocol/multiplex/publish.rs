@@ -18,7 +18,7 @@ use crate::broker::publishes::Publisher;
 use crate::broker::router::NewMessage;
 use crate::model::pattern::Pattern;
 use crate::model::refusal::{PublishError, Refusal};
-use crate::protocol::request::message_meta;
+use crate::protocol::request::{check_delay, message_meta};
 use crate::rest::{Problem, scope_key};
 use crate::wire::meta::MessageMeta;
 
@@ -43,6 +43,8 @@ impl Session<'_, '_> {
         let meta = meta.borrowed();
         let (kind, payload) = (message.kind, &message.payload[..]);
         let key = message.key.map(|key| scope_key(key, &grant));
+        // A work queue has no subscriptions, so its tasks are always published as a batch.
+        check_delay(self.io.broker, grant.channel(), message.delay_ms)?;
         let subscription = self.client.subscriptions.get(grant.channel());
         let sender = subscription.map(|subscription| subscription.sender(&self.client.info.sender));
         if let (Some(sender), Reply::Frame(None), None, true) = (&sender, &operation.reply, key, is_pub_sub) {
@@ -61,6 +63,7 @@ impl Session<'_, '_> {
             ),
             None => self.io.broker.publish_batch(&mut self.io.cx, &publisher, key, meta, [(kind, payload)].into_iter()),
         }
+        self.io.broker.delay_last_publish(message.delay_ms);
         let (key, channel) = (publisher.tag.key, operation.channel.clone());
         let stage = Stage::Publishing { reply: Self::take_reply(operation), channel, publisher };
         self.begin_request(key, stage, sender.is_some(), REQUEST_TIMEOUT);

@@ -20,6 +20,8 @@ use crate::broker::interface::{Admitted, Key, Sink, Subscribe, Tag};
 use crate::model::name::ChannelRef;
 use crate::model::pattern::{Pattern, To};
 use crate::protocol::adapter::STREAM_CLOSED;
+use crate::protocol::first_use::creates_queue;
+use crate::protocol::request::refuse_queue;
 use crate::rest::{Problem, RETRY_AFTER};
 use crate::telemetry::refusals::Subject;
 use crate::wire::frame::CloseCode;
@@ -54,8 +56,14 @@ impl Session<'_, '_> {
         }
         let grant = match access {
             Access::Granted(grant) => grant,
+            Access::Create(name)
+                if creates_queue(self.io.broker, &name) && self.io.broker.catalogue().find(name.as_str()).is_none() =>
+            {
+                return Err(Problem::work_queue());
+            }
             Access::Create(name) => return Ok(Started::Absent(name)),
         };
+        refuse_queue(self.io.broker, grant.channel())?;
         let Options { since, echo, pull } = options;
         // A wrong channel token is ignored if the JWT allows the channel, and must not exempt it from later checks.
         let has_token = !grant.is_by_rights() && (operation.token.is_some() || grant.token().is_some());

@@ -1,0 +1,140 @@
+//! Work queues: leases and dead letters over HTTP, and workers on WebSockets.
+//!
+//! The store decides which worker gets a task and when a lease ends. This adapter only translates, and paces its WebSockets. Tasks are
+//! added by the same adapters that publish to other channels.
+
+mod command;
+mod encode;
+mod requests;
+mod worker;
+mod workers;
+
+use std::time::Duration;
+
+use ::http::StatusCode;
+
+use super::adapter::{Adapter, NodeEvent};
+use super::io::{AdapterTimer, Io};
+use super::parked::ParkedRequests;
+use super::request::{HttpRequest, LEFT_CLUSTER};
+use crate::auth::grant::{Denied, Grant};
+use crate::base::id::ConnId;
+use crate::broker::interface::{AdapterId, Key, Notification, Tag};
+use crate::rest::queue::QueueCall;
+use crate::rest::{Problem, switch};
+use crate::transport::ClientInfo;
+use crate::wire::frame::CloseCode;
+use requests::Requests;
+use workers::Workers;
+
+pub(super) const ID: AdapterId = AdapterId(11);
+
+/// How long the store may take to respond to a request that does not wait for tasks.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+
+fn tag(key: Key) -> Tag {
+    Tag { adapter: ID, key }
+}
+
+fn not_confirmed() -> Problem {
+    let detail = "The queue did not confirm the request in time. It may or may not have taken effect. Retry it.";
+    Problem::new(StatusCode::GATEWAY_TIMEOUT, detail).coded("not-confirmed")
+}
+
+/// Restarts the idle timeout of a queue that has one.
+fn record_use(io: &mut Io, grant: &Grant) {
+    if io.broker.catalogue().get(grant.channel()).is_some_and(|entry| entry.channel.timeout_ms.is_some()) {
+        io.broker.record_use(&mut io.cx, grant);
+    }
+}
+
+/// What a WebSocket on a queue is.
+pub(super) enum Role {
+    Worker(Grant),
+    /// Each of its messages is a task. The grant only allows publishing.
+    Producer(Grant),
+}
+
+impl Role {
+    pub(super) fn of(request: &HttpRequest, grant: Grant) -> Result<Role, Problem> {
+        if switch(request.query(), "pull")?.unwrap_or(true) && grant.permissions().receive {
+            return Ok(Role::Worker(grant));
+        }
+        Ok(Role::Producer(grant.publish_only().ok_or(Denied::CannotPublish)?))
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Queues {
+    requests: Requests,
+    workers: Workers,
+}
+
+impl Queues {
+    pub(super) fn new() -> Self {
+        Queues { requests: Requests::default(), workers: Workers::new() }
+    }
+
+    pub(super) fn serve(
+        &mut self,
+        io: &mut Io,
+        parked: &mut ParkedRequests,
+        request: &HttpRequest,
+        call: QueueCall,
+    ) -> Result<(), Problem> {
+        self.requests.serve(io, parked, request, call)
+    }
+
+    /// Starts a [`Role::Worker`].
+    pub(super) fn connect(&mut self, io: &mut Io, request: &HttpRequest, grant: Grant) -> Result<(), Problem> {
+        self.workers.connect(io, request, grant)
+    }
+}
+
+impl Adapter for Queues {
+    fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
+        match notification {
+            Notification::Storage(response) if self.requests.contains(key) => {
+                self.requests.on_response(io, key, response)
+            }
+            Notification::Storage(response) => self.workers.on_response(io, key, response),
+            other => self.workers.on_admission(io, key, other),
+        }
+    }
+
+    fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        self.requests.on_node(io, event);
+        self.workers.on_node(io, event);
+    }
+
+    fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {
+        self.workers.on_timer(io, timer);
+    }
+
+    fn on_data(&mut self, io: &mut Io, conn: ConnId, bytes: &mut [u8]) -> usize {
+        self.workers.on_data(io, conn, bytes)
+    }
+
+    fn on_flushed(&mut self, io: &mut Io, client: ClientInfo, unsent: usize) -> bool {
+        self.workers.on_flushed(io, client, unsent)
+    }
+
+    fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
+        // A worker that loses its node through no fault of its own may reconnect and ack.
+        let keeps_leases = io.cx.is_draining() || reason == LEFT_CLUSTER;
+        self.workers.remove(io, client, Some(code), keeps_leases);
+        io.conns().close_websocket(client.sender.conn, code, reason, false);
+    }
+
+    fn on_disconnected(&mut self, io: &mut Io, client: ClientInfo) {
+        self.workers.remove(io, client, None, false);
+    }
+
+    fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
+        self.requests.on_timeout(io, key);
+    }
+
+    fn on_request_cancelled(&mut self, io: &mut Io, key: Key) {
+        self.requests.remove(io, key);
+    }
+}
