@@ -6,6 +6,7 @@
 mod app;
 mod auth;
 mod batch;
+mod closing;
 mod connect;
 mod connections;
 mod console;
