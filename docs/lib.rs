@@ -79,6 +79,7 @@ pub static SECTIONS: &[Section] = &[
         pages: &[
             page!("settings", starts_server: true),
             page!("limits"),
+            page!("durability", starts_server: true),
             page!("persistence", starts_server: true),
             page!("cluster", starts_server: true),
             page!("cluster-operations"),

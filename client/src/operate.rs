@@ -24,16 +24,17 @@ pub const HEALTH: Grammar = Grammar {
 
 /// The grammar of `cluster`.
 pub const CLUSTER: Grammar = Grammar {
-    usage: "cluster [join HOST:PORT [--force] | remove ID | recover] [--json]",
+    usage: "cluster [join HOST:PORT [--force] | remove ID | recover | recover-storage] [--json]",
     about: "Shows the cluster's nodes and the status of the queried node. join adds that node to the cluster that \
             has a cluster port at HOST:PORT. remove removes the node with that ID. recover restores a cluster from \
-            its surviving nodes after a majority is permanently lost.",
+            its surviving nodes after a majority is permanently lost. recover-storage does the same for durable \
+            channels, from the queried node's replica.",
     flags: &[
         flag("--force", "", "join even if the node loses channels or leaves a cluster"),
         flag("--json", "", "print the full JSON response"),
     ],
     positionals: 0..=2,
-    choices: "join|remove|recover",
+    choices: "join|remove|recover|recover-storage",
     ..Grammar::PLAIN
 };
 
@@ -66,9 +67,10 @@ pub async fn cluster(arguments: &mut Arguments, node: Node) -> Result<(), Failur
         }
         (Some("remove"), Some(id)) => ("DELETE", format!("/cluster/{}", path_segment(&id)?)),
         (Some("recover"), None) => ("POST", "/cluster/recover".to_owned()),
+        (Some("recover-storage"), None) => ("POST", "/cluster/storage/recover".to_owned()),
         _ => {
             return Err(Failure::usage(
-                "expected cluster, cluster join HOST:PORT, cluster remove ID or cluster recover",
+                "expected cluster, cluster join HOST:PORT, cluster remove ID, cluster recover or cluster recover-storage",
             ));
         }
     };
@@ -123,11 +125,24 @@ fn describe(cluster: &Value) -> String {
         let _ = writeln!(out, "{id:<a$}  {role:<b$}  {live:<c$}  {applied:>d$}  {link:<e$}  {address}");
     }
     let members = cluster.as_object().into_iter().flatten();
-    for (member, _) in members.filter(|(name, _)| *name != "nodes" && *name != "links") {
+    for (member, _) in members.filter(|(name, _)| !["nodes", "links", "storage"].contains(&name.as_str())) {
         let _ = write!(out, "\n{:<9} {}", printable(member), word(cluster, member));
+    }
+    if let Some(storage) = cluster.get("storage") {
+        describe_storage(&mut out, storage);
     }
     out.truncate(out.trim_end().len());
     out
+}
+
+/// Adds a line for the storage of the durable channels, and one for each replica.
+fn describe_storage(out: &mut String, storage: &Value) {
+    let [state, leader, bytes] = ["state", "leader", "bytes"].map(|field| word(storage, field));
+    let _ = write!(out, "\nstorage   {state}, leader {leader}, {bytes} bytes");
+    for replica in elements(storage, "replicas") {
+        let role = if replica.get("voter") == Some(&Value::Bool(true)) { "voter" } else { "learner" };
+        let _ = write!(out, "\nreplica   {} {role}, lag {}", word(replica, "node"), word(replica, "lag"));
+    }
 }
 
 /// The link of the node that answers to another: down, or how long an answer takes.
@@ -151,6 +166,14 @@ fn elements<'a>(of: &'a Value, member: &str) -> impl Iterator<Item = &'a Value> 
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn the_storage_is_shown_with_its_replicas() {
+        let replicas = json!([{"node": "0a", "voter": true, "lag": 0}, {"node": "2c", "voter": false, "lag": 7}]);
+        let text = describe(&json!({"storage": {"state": "ready", "leader": "0a", "bytes": 9, "replicas": replicas}}));
+        let lines = "storage   ready, leader 0a, 9 bytes\nreplica   0a voter, lag 0\nreplica   2c learner, lag 7";
+        assert!(text.ends_with(lines), "{text}");
+    }
 
     #[test]
     fn a_cluster_is_shown_in_columns() {

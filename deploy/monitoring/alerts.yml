@@ -68,6 +68,36 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} would have to evict messages if another node failed or stopped"
           action: "Raise WRS_HISTORY_MEMORY, add a node, or reduce the channels' retention."
+      - alert: WrsStorageUnavailable
+        expr: wrs_storage_unavailable == 1
+        for: 1m
+        annotations:
+          summary: "Durable channels are unavailable on {{ $labels.instance }}"
+          action: "Start the missing nodes. If a majority of the replicas is permanently lost, run `wrs cluster recover-storage`."
+      - alert: WrsStorageFaulty
+        expr: wrs_storage_faulty == 1
+        for: 1m
+        annotations:
+          summary: "The replica of the durable channels on {{ $labels.instance }} is damaged or out of disk space"
+          action: "The node's log gives the reason. Free disk space, or replace the disk."
+      - alert: WrsStorageFillingUp
+        expr: wrs_storage_bytes > 0.8 * wrs_storage_limit_bytes
+        for: 5m
+        annotations:
+          summary: "Durable channels use more than 80% of WRS_MAX_STORAGE on {{ $labels.instance }}"
+          action: "Raise WRS_MAX_STORAGE if the disk has room, reduce the channels' retention, or discard dead letters."
+      - alert: WrsStorageReplicaMissing
+        expr: wrs_storage_limit_bytes > 0 and (wrs_storage_voters < clamp_max(wrs_members, 3) or wrs_storage_lag_entries > 10000)
+        for: 10m
+        annotations:
+          summary: "A replica of the durable channels is missing or far behind"
+          action: "Do not stop another node. `wrs cluster` shows the replicas."
+      - alert: WrsDeadLetters
+        expr: delta(wrs_tasks_dead[10m]) > 0
+        for: 1m
+        annotations:
+          summary: "Tasks are becoming dead letters"
+          action: "List the queue's dead letters, fix the worker, and retry them."
       - alert: WrsFilesRunOut
         expr: process_open_fds / process_max_fds > 0.9
         for: 5m
