@@ -8,3 +8,14 @@
 
 #[doc(hidden)]
 pub mod protocol;
+
+// First, because the other modules use its macro.
+#[cfg(feature = "engine")]
+#[doc(hidden)]
+#[macro_use]
+pub mod mutants;
+
+#[cfg(feature = "engine")]
+mod leader;
+#[cfg(feature = "engine")]
+mod machine;

@@ -1,0 +1,71 @@
+//! The shards that get the new messages of a history.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use super::outbox::Outbox;
+use crate::protocol::{Batch, Blob, ChannelKey, Cursor, Message, Response, ShardAddr};
+
+/// The most pairs of a channel and a shard that follows it.
+const FOLLOWERS_MAX: usize = 1 << 22;
+
+#[derive(Default)]
+pub(super) struct Followers {
+    /// The ticket of the newest read that follows.
+    tickets: BTreeMap<(ChannelKey, ShardAddr), u64>,
+}
+
+fn all_shards(channel: ChannelKey) -> RangeInclusive<(ChannelKey, ShardAddr)> {
+    (channel, ShardAddr::default())..=(channel, ShardAddr { session: u64::MAX, shard: u16::MAX })
+}
+
+/// Returns the frames of a batch, concatenated.
+pub(super) fn join_frames(messages: &[Message]) -> Blob {
+    match messages {
+        [message] => message.frame.clone(),
+        _ => Blob(messages.iter().map(|message| &*message.frame.0).collect::<Vec<_>>().concat().into()),
+    }
+}
+
+impl Followers {
+    pub(super) fn follow(&mut self, shard: ShardAddr, channel: ChannelKey, ticket: u64) {
+        let newest = self.tickets.entry((channel, shard)).or_default();
+        *newest = ticket.max(*newest);
+    }
+
+    pub(super) fn unfollow(&mut self, shard: ShardAddr, channel: ChannelKey, ticket: u64) {
+        if self.tickets.get(&(channel, shard)).is_some_and(|newest| *newest <= ticket) {
+            self.tickets.remove(&(channel, shard));
+        }
+    }
+
+    /// Sends a batch to the channel's followers, and drops those that are too slow.
+    pub(super) fn publish(
+        &mut self,
+        outbox: &mut Outbox,
+        channel: ChannelKey,
+        before: Cursor,
+        batch: impl Fn() -> Batch,
+    ) {
+        let (mut built, mut slow) = (None, Vec::new());
+        for (&(_, shard), _) in self.tickets.range(all_shards(channel)) {
+            if outbox.is_behind(shard) {
+                slow.push(shard);
+            } else {
+                outbox.send(shard, Response::Live { channel, before, batch: built.get_or_insert_with(&batch).clone() });
+            }
+        }
+        for shard in slow {
+            self.tickets.remove(&(channel, shard));
+            outbox.send(shard, Response::Behind { channel });
+        }
+    }
+
+    pub(super) fn is_over_limit(&self) -> bool {
+        self.tickets.len() > FOLLOWERS_MAX
+    }
+
+    pub(super) fn forget(&mut self, session: u64) {
+        self.tickets.retain(|(_, shard), _| shard.session != session);
+    }
+}

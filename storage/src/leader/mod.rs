@@ -1,0 +1,13 @@
+//! What the leader does for shards during one leadership.
+//!
+//! None of this state is stored or replicated. When the leadership changes, shards repeat their pending requests.
+
+mod followers;
+mod log_time;
+mod outbox;
+mod proposals;
+mod reads;
+mod service;
+mod takes;
+
+pub(crate) use service::{Leader, Limits};

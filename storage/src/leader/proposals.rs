@@ -1,0 +1,96 @@
+//! The commands that wait for a place in the log.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use serde::{Serialize, Serializer};
+
+use crate::machine::{Command, Entry};
+use crate::protocol::{self, Lease, Operation};
+
+/// The most bytes in an entry, unless its first command alone is larger.
+const ENTRY_BYTES: usize = 256 << 10;
+/// The most bytes that may wait.
+const QUEUE_BYTES_MAX: usize = 256 << 20;
+/// What a command or a message counts in addition to its frames. Each exceeds its encoded size.
+const COMMAND_BYTES: usize = size_of::<Command>();
+const MESSAGE_BYTES: usize = 64;
+
+/// A command leaves the queue only when Raft has taken it, so the writes of a shard enter the log in order.
+#[derive(Default)]
+pub(super) struct Proposals {
+    queue: VecDeque<Command>,
+    bytes: usize,
+    /// Whether an entry is needed even without commands.
+    needs_entry: bool,
+    /// The number of commands and bytes in the entry that was offered last.
+    offered: (usize, usize),
+    /// The entries that Raft has taken and that are not applied yet.
+    in_flight: usize,
+}
+
+fn bytes(command: &Command) -> usize {
+    let Command::Write { write, .. } = command else { return COMMAND_BYTES };
+    let content = match &write.operation {
+        Operation::Append(append) => append.messages.iter().map(|message| MESSAGE_BYTES + message.frame.0.len()).sum(),
+        Operation::Release(leases) => leases.len() * (MESSAGE_BYTES + size_of::<Lease>()),
+        Operation::SetOffset { offset: Some(offset), .. } => offset.0.len(),
+        _ => 0,
+    };
+    COMMAND_BYTES + content
+}
+
+/// The first commands of a queue, encoded like a `Vec`.
+struct Head<'a>(&'a VecDeque<Command>, usize);
+
+impl Serialize for Head<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.range(..self.1))
+    }
+}
+
+impl Proposals {
+    pub(super) fn push(&mut self, command: Command) {
+        self.bytes += bytes(&command);
+        self.queue.push_back(command);
+    }
+
+    pub(super) fn is_over_limit(&self) -> bool {
+        self.bytes > QUEUE_BYTES_MAX
+    }
+
+    /// Returns whether no entry waits for Raft or for its commit.
+    pub(super) fn is_idle(&self) -> bool {
+        self.queue.is_empty() && !self.needs_entry && self.in_flight == 0
+    }
+
+    pub(super) fn require_entry(&mut self) {
+        self.needs_entry = true;
+    }
+
+    /// Returns the next entry. Each offer has the current time, so that waiting for Raft shortens no lease or delay.
+    pub(super) fn offer(&mut self, time: u64, bytes_max: u64) -> Option<Bytes> {
+        let (mut count, mut total) = (0, 0);
+        for size in self.queue.iter().map(bytes) {
+            if count > 0 && total + size > ENTRY_BYTES {
+                break;
+            }
+            (count, total) = (count + 1, total + size);
+        }
+        self.offered = (count, total);
+        let entry = Entry::Commands { time, bytes_max, commands: Head(&self.queue, count) };
+        (count > 0 || self.needs_entry).then(|| protocol::encode(&entry))
+    }
+
+    pub(super) fn on_proposed(&mut self) {
+        let (count, bytes) = std::mem::take(&mut self.offered);
+        self.queue.drain(..count);
+        self.bytes -= bytes;
+        self.needs_entry = false;
+        self.in_flight += 1;
+    }
+
+    pub(super) fn on_applied(&mut self) {
+        self.in_flight = self.in_flight.saturating_sub(1);
+    }
+}

@@ -1,0 +1,96 @@
+//! Reads that wait for a Raft read index, so that a deposed leader serves none.
+//!
+//! One *round* confirms all reads that arrived before it started.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::protocol::{ChannelKey, Cursor, ShardAddr, Wanted};
+
+/// The most reads that one shard may have waiting.
+const READS_MAX: usize = 1 << 18;
+
+pub(super) struct Read {
+    pub(super) ticket: u64,
+    pub(super) channel: ChannelKey,
+    pub(super) query: Query,
+}
+
+pub(super) enum Query {
+    Page(Wanted),
+    DeadLetters {
+        after: Option<Cursor>,
+        limit: u32,
+    },
+    Describe,
+    Offsets,
+    /// Ends a take that does not wait, unless it has been served.
+    EndTake,
+    /// It reads nothing, but must not overtake the read that it undoes.
+    Unfollow,
+}
+
+#[derive(Default)]
+pub(super) struct Reads {
+    /// Each read with the first round that confirms it. No queue is empty.
+    queues: BTreeMap<ShardAddr, VecDeque<(u64, Read)>>,
+    /// The newest round that a read needs, that has started, and that is confirmed.
+    needed: u64,
+    started: u64,
+    confirmed: u64,
+    is_round_open: bool,
+    is_over_limit: bool,
+}
+
+impl Reads {
+    pub(super) fn push(&mut self, shard: ShardAddr, read: Read) {
+        let round =
+            if matches!(read.query, Query::Unfollow) || mutant!(ReadsWithoutIndex) { 0 } else { self.started + 1 };
+        self.needed = self.needed.max(round);
+        let queue = self.queues.entry(shard).or_default();
+        queue.push_back((round, read));
+        self.is_over_limit |= queue.len() > READS_MAX;
+    }
+
+    pub(super) fn start_round(&mut self) -> Option<u64> {
+        if self.is_round_open || self.needed <= self.confirmed {
+            return None;
+        }
+        self.is_round_open = true;
+        self.started += 1;
+        Some(self.started)
+    }
+
+    pub(super) fn end_round(&mut self, round: u64, is_confirmed: bool) {
+        if round == self.started && std::mem::take(&mut self.is_round_open) && is_confirmed {
+            self.confirmed = round;
+        }
+    }
+
+    /// Iterates over the shards whose next read is confirmed.
+    pub(super) fn confirmed_shards(&self) -> impl Iterator<Item = ShardAddr> {
+        let is_confirmed =
+            |queue: &VecDeque<(u64, Read)>| queue.front().is_some_and(|(round, _)| *round <= self.confirmed);
+        self.queues.iter().filter(move |(_, queue)| is_confirmed(queue)).map(|(shard, _)| *shard)
+    }
+
+    /// Removes a shard's next read, if it is confirmed.
+    pub(super) fn pop(&mut self, shard: ShardAddr) -> Option<Read> {
+        let queue = self
+            .queues
+            .get_mut(&shard)
+            .filter(|queue| queue.front().is_some_and(|(round, _)| *round <= self.confirmed))?;
+        let (_, read) = queue.pop_front()?;
+        if queue.is_empty() {
+            self.queues.remove(&shard);
+        }
+        Some(read)
+    }
+
+    pub(super) fn is_over_limit(&self) -> bool {
+        self.is_over_limit
+    }
+
+    pub(super) fn forget(&mut self, session: u64) {
+        self.queues.retain(|shard, _| shard.session != session);
+    }
+}

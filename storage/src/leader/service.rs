@@ -1,0 +1,233 @@
+//! The interface of the leader's service, which connects its parts.
+
+use bytes::Bytes;
+
+use super::followers::{Followers, join_frames};
+use super::log_time::LogTime;
+use super::outbox::Outbox;
+use super::proposals::Proposals;
+use super::reads::{Query, Read, Reads};
+use super::takes::{Take, Takes};
+use crate::machine::{Command, Effect, Machine, Map, StoreError};
+use crate::protocol::{Batch, Operation, Request, Response, ShardAddr};
+
+/// The most reads of one shard that a poll serves.
+const READS_PER_POLL: usize = 64;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Limits {
+    /// `WRS_MAX_STORAGE` in bytes.
+    pub(crate) bytes_max: u64,
+    /// Whether the leader's disk is nearly full.
+    pub(crate) is_disk_low: bool,
+}
+
+/// Each `now` is a monotonic clock in milliseconds.
+pub(crate) struct Leader {
+    limits: Limits,
+    /// The live node sessions.
+    sessions: Vec<u64>,
+    log_time: LogTime,
+    proposals: Proposals,
+    reads: Reads,
+    takes: Takes,
+    followers: Followers,
+    outbox: Outbox,
+    is_overloaded: bool,
+}
+
+impl Leader {
+    /// Starts a leadership. The machine must have applied every entry in the log.
+    pub(crate) fn new(now: u64, machine: &Machine, limits: Limits) -> Self {
+        Leader {
+            limits,
+            sessions: Vec::new(),
+            log_time: LogTime::new(now, machine),
+            proposals: Proposals::default(),
+            reads: Reads::default(),
+            takes: Takes::default(),
+            followers: Followers::default(),
+            outbox: Outbox::default(),
+            is_overloaded: false,
+        }
+    }
+
+    pub(crate) fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
+    }
+
+    /// Forgets the shards of the node sessions that were live and no longer are. Their queued writes still go ahead.
+    pub(crate) fn set_sessions(&mut self, live: &[u64]) {
+        for session in std::mem::replace(&mut self.sessions, live.to_vec()) {
+            if !live.contains(&session) {
+                self.reads.forget(session);
+                self.takes.forget(session);
+                self.followers.forget(session);
+                self.outbox.forget(session);
+            }
+        }
+    }
+
+    pub(crate) fn on_request(&mut self, from: ShardAddr, request: Request) {
+        self.is_overloaded |= self.proposals.is_over_limit()
+            || self.reads.is_over_limit()
+            || self.takes.is_over_limit()
+            || self.followers.is_over_limit();
+        if self.is_overloaded {
+            return;
+        }
+        self.outbox.open(from);
+        let mut read = |ticket, channel, query| self.reads.push(from, Read { ticket, channel, query });
+        match request {
+            Request::Write(write) => {
+                if let Operation::Append(append) = &write.operation {
+                    self.takes.expect(write.channel, append);
+                }
+                self.proposals.push(Command::Write { from, write });
+            }
+            Request::Read { ticket, channel, wanted } => read(ticket, channel, Query::Page(wanted)),
+            Request::Unfollow { ticket, channel } => read(ticket, channel, Query::Unfollow),
+            Request::ListDead { ticket, channel, after, limit } => {
+                read(ticket, channel, Query::DeadLetters { after, limit })
+            }
+            Request::Describe { ticket, channel } => read(ticket, channel, Query::Describe),
+            Request::ListOffsets { ticket, channel } => read(ticket, channel, Query::Offsets),
+            Request::Take { ticket, limit: 0, .. } => {
+                self.outbox.send(from, Response::Tasks { ticket, tasks: Vec::new() })
+            }
+            Request::Take { ticket, channel, limit, lease_ms, waits } => {
+                self.takes.push(Take { shard: from, ticket, channel, limit, lease_ms });
+                if !waits {
+                    read(ticket, channel, Query::EndTake);
+                }
+            }
+            Request::CancelTake { ticket, .. } => self.takes.cancel(from, ticket, &mut self.outbox),
+            Request::Credit { bytes } => {
+                self.outbox.credit(from, bytes);
+                self.takes.unblock(from);
+            }
+        }
+    }
+
+    /// Applies a committed entry, and sends its results.
+    pub(crate) fn apply(&mut self, machine: &mut Machine, map: &mut dyn Map, entry: &[u8]) -> Result<(), StoreError> {
+        let mut effects = Vec::new();
+        machine.apply_with_effects(map, entry, &mut effects)?;
+        self.proposals.on_applied();
+        self.log_time.observe(machine);
+        for effect in effects {
+            match effect {
+                Effect::Appended { channel, before, publisher, time, messages } => {
+                    let batch = || Batch { publisher, time, frames: join_frames(&messages) };
+                    self.followers.publish(&mut self.outbox, channel, before, batch);
+                }
+                Effect::Written { to, number, result } => self.outbox.send(to, Response::Written { number, result }),
+                Effect::Leased { id, tasks } => self.takes.on_leased(id, tasks, &mut self.outbox),
+                Effect::Ready(channel) => self.takes.wake(channel),
+            }
+        }
+        Ok(())
+    }
+
+    /// Serves reads, and queues the leases and the time entry that are due.
+    pub(crate) fn poll(&mut self, now: u64, machine: &mut Machine, map: &mut dyn Map) -> Result<(), StoreError> {
+        let time = self.log_time.at(now);
+        for channel in self.takes.take_woken() {
+            let backlog = machine.backlog(map, channel, time)?;
+            self.takes.dispatch(channel, backlog, &mut self.outbox, &mut self.proposals);
+        }
+        for shard in self.reads.confirmed_shards().collect::<Vec<_>>() {
+            for _ in 0..READS_PER_POLL {
+                let Some(read) = self.outbox.has_room(shard).then(|| self.reads.pop(shard)).flatten() else { break };
+                self.serve(machine, map, time, shard, read)?;
+            }
+        }
+        if self.time_entry_deadline().is_some_and(|deadline| deadline <= now) {
+            self.proposals.require_entry();
+        }
+        Ok(())
+    }
+
+    fn serve(
+        &mut self,
+        machine: &Machine,
+        map: &dyn Map,
+        time: u64,
+        shard: ShardAddr,
+        read: Read,
+    ) -> Result<(), StoreError> {
+        let Read { ticket, channel, query } = read;
+        let response = match query {
+            Query::Page(wanted) => {
+                let page = machine.page(map, channel, &wanted, time)?;
+                if page.follows {
+                    self.followers.follow(shard, channel, ticket);
+                }
+                Response::Page { ticket, page }
+            }
+            Query::DeadLetters { after, limit } => {
+                let (letters, more) = machine.dead_letters(map, channel, after, limit)?;
+                Response::DeadLetters { ticket, letters, more }
+            }
+            Query::Describe => Response::Described { ticket, description: machine.describe(map, channel)? },
+            Query::Offsets => Response::Offsets { ticket, offsets: machine.offsets(map, channel)? },
+            Query::EndTake => {
+                let backlog = machine.backlog(map, channel, time)?;
+                self.takes.end(shard, ticket, backlog, &mut self.outbox, &mut self.proposals);
+                return Ok(());
+            }
+            Query::Unfollow => {
+                self.followers.unfollow(shard, channel, ticket);
+                return Ok(());
+            }
+        };
+        self.outbox.send(shard, response);
+        Ok(())
+    }
+
+    /// Any entry advances log time, so one without commands is only needed while there is no other.
+    fn time_entry_deadline(&self) -> Option<u64> {
+        self.log_time.deadline().filter(|_| self.proposals.is_idle())
+    }
+
+    /// Returns the next entry for Raft. Its commands are offered again until [`Leader::on_proposed`] is called.
+    pub(crate) fn proposal(&mut self, now: u64) -> Option<Bytes> {
+        let bytes_max = if self.limits.is_disk_low { 0 } else { self.limits.bytes_max };
+        self.proposals.offer(self.log_time.at(now), bytes_max)
+    }
+
+    /// Notes that Raft has taken the last proposal. It must be applied, or the leadership must end.
+    pub(crate) fn on_proposed(&mut self) {
+        self.proposals.on_proposed();
+    }
+
+    /// Returns the number of a new round if reads wait for a Raft read index. One round is open at a time.
+    pub(crate) fn read_request(&mut self) -> Option<u64> {
+        self.reads.start_round()
+    }
+
+    /// Notes that a round's read index is confirmed and applied.
+    pub(crate) fn on_read_index(&mut self, round: u64) {
+        self.reads.end_round(round, true);
+    }
+
+    /// Notes that Raft has dropped a round. Its reads wait for the next one.
+    pub(crate) fn on_read_failed(&mut self, round: u64) {
+        self.reads.end_round(round, false);
+    }
+
+    pub(crate) fn take_responses(&mut self) -> Vec<(ShardAddr, Response)> {
+        self.outbox.take()
+    }
+
+    /// Returns when to poll if nothing else happens. It may be in the past.
+    pub(crate) fn deadline(&self) -> Option<u64> {
+        let has_work = self.takes.has_woken() || self.reads.confirmed_shards().any(|shard| self.outbox.has_room(shard));
+        if has_work { Some(0) } else { self.time_entry_deadline() }
+    }
+
+    /// Returns whether a queue has exceeded its limit. Requests are then dropped, so the leadership must end.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.is_overloaded
+    }
+}

@@ -1,0 +1,231 @@
+//! Requests for tasks.
+//!
+//! A take waits here until its queue has ready tasks, or is about to get some, and its shard has room for them. Only then is a
+//! lease proposed. If that finds no task after all, the take returns to its place in the line.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::outbox::Outbox;
+use super::proposals::Proposals;
+use crate::machine::{Backlog, Command, PAGE_BYTES};
+use crate::protocol::{Append, ChannelKey, Response, ShardAddr, Task};
+
+/// The most takes of all shards.
+const TAKES_MAX: usize = 1 << 20;
+
+pub(super) struct Take {
+    pub(super) shard: ShardAddr,
+    pub(super) ticket: u64,
+    pub(super) channel: ChannelKey,
+    /// At least 1.
+    pub(super) limit: u32,
+    pub(super) lease_ms: Option<u64>,
+}
+
+struct Pending {
+    take: Take,
+    /// Whether it gets a response even without tasks.
+    is_cancelled: bool,
+    /// Present while its lease is proposed.
+    claim: Option<Claim>,
+}
+
+#[derive(Clone, Copy)]
+struct Claim {
+    /// How many tasks it is expected to get.
+    tasks: u64,
+    /// What is reserved in the shard's window.
+    bytes: u64,
+}
+
+/// The takes of one channel.
+#[derive(Default)]
+struct Line {
+    /// The ids of the waiting takes. No set is empty.
+    waiting: BTreeMap<ShardAddr, BTreeSet<u64>>,
+    /// The sum of the claims. Each is for at least one task.
+    claimed: u64,
+    /// The tasks that were queued for the log since the last dispatch, and their longest frame.
+    incoming: u64,
+    incoming_frame_max: u64,
+}
+
+impl Line {
+    fn remove(&mut self, shard: ShardAddr, id: u64) {
+        if self.waiting.get_mut(&shard).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
+            self.waiting.remove(&shard);
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.claimed == 0
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Takes {
+    /// Ids increase in the order of arrival.
+    next_id: u64,
+    pending: BTreeMap<u64, Pending>,
+    ids: BTreeMap<(ShardAddr, u64), u64>,
+    lines: BTreeMap<ChannelKey, Line>,
+    /// The channels whose takes may be served now.
+    woken: BTreeSet<ChannelKey>,
+    /// The channels that have tasks for a shard without room.
+    blocked: BTreeMap<ShardAddr, BTreeSet<ChannelKey>>,
+}
+
+impl Takes {
+    pub(super) fn push(&mut self, take: Take) {
+        let (id, shard, channel) = (self.next_id, take.shard, take.channel);
+        if *self.ids.entry((shard, take.ticket)).or_insert(id) == id {
+            self.next_id += 1;
+            self.pending.insert(id, Pending { take, is_cancelled: false, claim: None });
+            self.lines.entry(channel).or_default().waiting.entry(shard).or_default().insert(id);
+            self.woken.insert(channel);
+        }
+    }
+
+    /// Notes that a channel has more ready tasks.
+    pub(super) fn wake(&mut self, channel: ChannelKey) {
+        if self.lines.get(&channel).is_some_and(|line| !line.waiting.is_empty()) {
+            self.woken.insert(channel);
+        }
+    }
+
+    /// Notes an append that is queued for the log. Leases that follow it share its commit.
+    pub(super) fn expect(&mut self, channel: ChannelKey, append: &Append) {
+        if let Some(line) = self.lines.get_mut(&channel).filter(|_| append.delay_ms == 0) {
+            let frame_max = append.messages.iter().map(|task| task.frame.0.len() as u64).max().unwrap_or(0);
+            line.incoming += append.messages.len() as u64;
+            line.incoming_frame_max = line.incoming_frame_max.max(frame_max);
+            self.woken.insert(channel);
+        }
+    }
+
+    /// Notes that a shard's window may have room again.
+    pub(super) fn unblock(&mut self, shard: ShardAddr) {
+        self.woken.extend(self.blocked.remove(&shard).into_iter().flatten());
+    }
+
+    pub(super) fn has_woken(&self) -> bool {
+        !self.woken.is_empty()
+    }
+
+    pub(super) fn take_woken(&mut self) -> BTreeSet<ChannelKey> {
+        std::mem::take(&mut self.woken)
+    }
+
+    /// Proposes leases for the oldest takes of a channel, until its tasks are claimed.
+    pub(super) fn dispatch(&mut self, channel: ChannelKey, backlog: Backlog, outbox: &mut Outbox, log: &mut Proposals) {
+        let Some(line) = self.lines.get_mut(&channel) else { return };
+        let mut unclaimed = backlog.ready.saturating_sub(line.claimed) + std::mem::take(&mut line.incoming);
+        let frame_max = backlog.frame_max.max(std::mem::take(&mut line.incoming_frame_max));
+        while let Some(line) = self.lines.get(&channel).filter(|_| unclaimed > 0) {
+            let with_room = line.waiting.iter().filter(|(shard, _)| outbox.has_room(**shard));
+            let Some(&id) = with_room.filter_map(|(_, ids)| ids.first()).min() else {
+                for shard in line.waiting.keys() {
+                    self.blocked.entry(*shard).or_default().insert(channel);
+                }
+                break;
+            };
+            unclaimed -= self.propose(id, unclaimed, frame_max, outbox, log).unwrap_or(unclaimed);
+        }
+    }
+
+    /// Proposes the lease of a waiting take, and returns how many of `unclaimed` tasks it claims.
+    fn propose(
+        &mut self,
+        id: u64,
+        unclaimed: u64,
+        frame_max: u64,
+        outbox: &mut Outbox,
+        log: &mut Proposals,
+    ) -> Option<u64> {
+        let pending = self.pending.get_mut(&id).filter(|pending| pending.claim.is_none())?;
+        let Take { shard, channel, limit, lease_ms, .. } = pending.take;
+        let line = self.lines.get_mut(&channel)?;
+        let bytes = frame_max.saturating_mul(limit.into()).min(frame_max.max(PAGE_BYTES as u64));
+        let claim = Claim { tasks: unclaimed.min(limit.into()), bytes };
+        pending.claim = Some(claim);
+        line.remove(shard, id);
+        line.claimed += claim.tasks;
+        outbox.reserve(shard, bytes);
+        log.push(Command::Lease { id, channel, limit, lease_ms });
+        Some(claim.tasks)
+    }
+
+    /// Ends a take that does not wait. While the queue may have a task for it, only a lease can tell.
+    pub(super) fn end(
+        &mut self,
+        shard: ShardAddr,
+        ticket: u64,
+        backlog: Backlog,
+        outbox: &mut Outbox,
+        log: &mut Proposals,
+    ) {
+        if let Some(&id) = self.ids.get(&(shard, ticket)).filter(|_| backlog.ready > 0 || backlog.is_due) {
+            self.propose(id, 1, backlog.frame_max, outbox, log);
+        }
+        self.cancel(shard, ticket, outbox);
+    }
+
+    /// Responds to a take now, or when its lease has been applied.
+    pub(super) fn cancel(&mut self, shard: ShardAddr, ticket: u64, outbox: &mut Outbox) {
+        let Some(&id) = self.ids.get(&(shard, ticket)) else { return };
+        match self.pending.get_mut(&id) {
+            Some(Pending { claim: Some(_), is_cancelled, .. }) => *is_cancelled = true,
+            _ => self.finish(id, Vec::new(), outbox),
+        }
+    }
+
+    pub(super) fn on_leased(&mut self, id: u64, tasks: Vec<Task>, outbox: &mut Outbox) {
+        // Without a take, its node session has ended. The leases expire.
+        let Some(pending) = self.pending.get_mut(&id) else { return };
+        let Take { shard, channel, .. } = pending.take;
+        let (Some(claim), Some(line)) = (pending.claim.take(), self.lines.get_mut(&channel)) else {
+            return debug_assert!(false, "a lease was applied that was not proposed");
+        };
+        line.claimed -= claim.tasks;
+        outbox.release(shard, claim.bytes);
+        if tasks.is_empty() && !pending.is_cancelled {
+            line.waiting.entry(shard).or_default().insert(id);
+        } else {
+            self.finish(id, tasks, outbox);
+        }
+        self.wake(channel);
+        self.unblock(shard);
+    }
+
+    fn finish(&mut self, id: u64, tasks: Vec<Task>, outbox: &mut Outbox) {
+        if let Some(Take { shard, ticket, .. }) = self.remove(id) {
+            outbox.send(shard, Response::Tasks { ticket, tasks });
+        }
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Take> {
+        let Pending { take, claim, .. } = self.pending.remove(&id)?;
+        self.ids.remove(&(take.shard, take.ticket));
+        let line = self.lines.get_mut(&take.channel)?;
+        line.remove(take.shard, id);
+        line.claimed -= claim.map_or(0, |claim| claim.tasks);
+        if line.is_empty() {
+            self.lines.remove(&take.channel);
+        }
+        Some(take)
+    }
+
+    pub(super) fn is_over_limit(&self) -> bool {
+        self.pending.len() > TAKES_MAX
+    }
+
+    pub(super) fn forget(&mut self, session: u64) {
+        let of_session = self.ids.iter().filter(|((shard, _), _)| shard.session == session);
+        for id in of_session.map(|(_, id)| *id).collect::<Vec<_>>() {
+            if let Some(take) = self.remove(id) {
+                self.wake(take.channel);
+            }
+        }
+        self.blocked.retain(|shard, _| shard.session != session);
+    }
+}

@@ -1,0 +1,140 @@
+//! What a write or a timer does to one channel.
+
+use super::clock::after;
+use super::entry::Effect;
+use super::header::{Content, Header, KeyWindow, Queue};
+use super::history::MESSAGE_CHARGE;
+use super::idempotency::KEY_CHARGE;
+use super::keys::{Key, Space};
+use super::map::{Direction, Result};
+use super::offsets;
+use super::queue::{Sweep, TASK_CHARGE};
+use super::sessions::Outcome;
+use super::update::{Update, effort};
+use crate::protocol::{Append, Operation, Publisher, Refusal, ShardAddr, Written};
+
+/// How long writes to a deleted channel are refused. By then, no shard has any left.
+pub(super) const DELETED_MS: u64 = 3_600_000;
+
+/// What a write needs to know beyond its channel.
+pub(super) struct Origin<'a> {
+    pub(super) shard: ShardAddr,
+    /// How many more bytes may be charged.
+    pub(super) room: u64,
+    pub(super) effects: &'a mut Vec<Effect>,
+}
+
+impl Header {
+    pub(super) fn write(&mut self, update: &mut Update, operation: Operation, origin: Origin) -> Result<Outcome> {
+        if let Content::Deleted { .. } = self.content {
+            if operation == Operation::Delete {
+                return Ok(Ok(Written::Done));
+            } else if !mutant!(AcceptsAfterDelete) {
+                return Ok(Err(Refusal::Deleted));
+            }
+            self.content = Content::Empty;
+        }
+        // Any other channel responds like a queue that has never had a task.
+        let mut empty = Queue::default();
+        let queue = if let Content::Queue(queue) = &mut self.content { queue } else { &mut empty };
+        let done = |()| Ok(Written::Done);
+        match operation {
+            Operation::Append(append) => self.append(update, append, origin),
+            Operation::Ack(lease) => queue.ack(update, lease),
+            Operation::Nack { lease, delay_ms, is_dead } => queue.nack(update, lease, delay_ms, is_dead),
+            Operation::Extend { lease, lease_ms } => queue.extend(update, lease, lease_ms),
+            Operation::Release(leases) => queue.release(update, &leases).map(done),
+            Operation::Retry(task) => queue.sweep(update, Sweep::Retry, task),
+            Operation::Discard(task) => queue.sweep(update, Sweep::Discard, task),
+            Operation::SetOffset { consumer, offset } => offsets::set(update, consumer, offset.as_ref()).map(done),
+            Operation::Delete => {
+                self.content = Content::Deleted { until: after(update.now.time, DELETED_MS) };
+                (self.keys, update.charged) = (KeyWindow::default(), 0);
+                update.wake_at(update.now.time);
+                Ok(Ok(Written::Done))
+            }
+        }
+    }
+
+    fn append(&mut self, update: &mut Update, append: Append, origin: Origin) -> Result<Outcome> {
+        if let Some(digest) = append.key
+            && let Some(offset) = self.keys.find(update, digest)?
+        {
+            return Ok(Ok(Written::Appended(update.cursor(offset))));
+        }
+        let mut content = if self.content == Content::Empty { Content::new(append.settings) } else { self.content };
+        let is_bare_close = append.closes && append.messages.len() == 1;
+        let fits = |row_charge: u64| {
+            let frames: u64 = append.messages.iter().map(|message| row_charge + message.frame.0.len() as u64).sum();
+            let header = Header { content, charged: self.charged, ..Header::default() };
+            let creation = header.total_charge() - self.total_charge();
+            creation + frames + append.key.map_or(0, |_| KEY_CHARGE) <= origin.room
+        };
+        let refusal = match content {
+            Content::History(history) if history.is_closed && is_bare_close => {
+                return Ok(Ok(Written::Appended(update.cursor(history.last))));
+            }
+            Content::History(history) if history.is_closed => Some(Refusal::Closed),
+            Content::History(_) => (!is_bare_close && !fits(MESSAGE_CHARGE)).then_some(Refusal::StorageFull),
+            Content::Queue(queue) => {
+                queue.refusal(&append.messages).or_else(|| (!fits(TASK_CHARGE)).then_some(Refusal::StorageFull))
+            }
+            Content::Empty | Content::Deleted { .. } => Some(Refusal::Deleted),
+        };
+        if let Some(refusal) = refusal {
+            return Ok(Err(refusal));
+        }
+        let key = append.key;
+        match &mut content {
+            Content::History(history) if !append.messages.is_empty() => {
+                let (channel, before) = (update.channel, update.cursor(history.last));
+                let publisher = Publisher { shard: origin.shard, serial: append.publisher };
+                history.append(update, &append, publisher)?;
+                let Append { time, messages, .. } = append;
+                origin.effects.push(Effect::Appended { channel, before, publisher, time, messages });
+            }
+            Content::Queue(queue) => queue.append(update, &append)?,
+            _ => {}
+        }
+        self.content = content;
+        if let Some(digest) = key {
+            self.keys.insert(update, digest, self.last())?;
+        }
+        Ok(Ok(Written::Appended(update.cursor(self.last()))))
+    }
+
+    /// Does a step of the work that is due, and sets the timer for the rest.
+    pub(super) fn on_timer(&mut self, update: &mut Update) -> Result<()> {
+        match &mut self.content {
+            Content::Empty => {}
+            Content::History(history) => history.trim(update)?,
+            Content::Queue(queue) => queue.on_timer(update)?,
+            Content::Deleted { until } => {
+                if purge(update)? {
+                    update.wake_at(update.now.time);
+                } else if update.now.time < *until {
+                    update.wake_at(*until);
+                } else {
+                    self.content = Content::Empty;
+                }
+            }
+        }
+        self.keys.expire(update)
+    }
+}
+
+/// Deletes some rows of a deleted channel, and returns whether more remain.
+fn purge(update: &mut Update) -> Result<bool> {
+    let rows = Key::new(Space::Data).with(update.channel.0).all();
+    let (mut budget, mut rest) = (update.budget, None);
+    update.map.scan(&rows.start, &rows.end, Direction::Forward, &mut |key, value| {
+        if budget == 0 {
+            rest = Some(key.to_vec());
+        }
+        budget = budget.saturating_sub(effort(value.len()));
+        rest.is_none()
+    })?;
+    update.budget = budget;
+    update.map.remove_range(&rows.start, rest.as_deref().unwrap_or(&rows.end))?;
+    Ok(rest.is_some())
+}

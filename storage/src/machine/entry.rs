@@ -1,0 +1,64 @@
+//! The entries of the log, and what applying them tells the leader.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::{self, ChannelKey, Cursor, Message, Publisher, Refusal, ShardAddr, Task, Write, Written};
+
+/// `C` is a list of [`Command`]s. It is a parameter so that the leader can encode its queue in place.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Entry<C = Vec<Command>> {
+    /// Advances log time, does a step of the work that is due, and then runs the commands, if there are any.
+    Commands {
+        time: u64,
+        /// Appends are refused if they would raise the charged bytes above this.
+        bytes_max: u64,
+        commands: C,
+    },
+    /// Starts a generation, unless it has already started.
+    Generation(u64),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Command {
+    Write {
+        from: ShardAddr,
+        write: Write,
+    },
+    /// Leases up to `limit` ready tasks. Only the leader that proposed it knows who gets them.
+    Lease {
+        id: u64,
+        channel: ChannelKey,
+        limit: u32,
+        lease_ms: Option<u64>,
+    },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Effect {
+    /// A history has new messages. It precedes the result of the write.
+    Appended {
+        channel: ChannelKey,
+        before: Cursor,
+        publisher: Publisher,
+        time: u64,
+        messages: Vec<Message>,
+    },
+    Written {
+        to: ShardAddr,
+        number: u64,
+        result: Result<Written, Refusal>,
+    },
+    /// The result of [`Command::Lease`].
+    Leased {
+        id: u64,
+        tasks: Vec<Task>,
+    },
+    /// A queue has more ready tasks than before.
+    Ready(ChannelKey),
+}
+
+/// Returns the entry with which a recovery starts: all channels get new log ids, and all leases end.
+pub(crate) fn generation_entry(generation: u64) -> Bytes {
+    protocol::encode(&<Entry>::Generation(generation))
+}

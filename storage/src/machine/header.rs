@@ -1,0 +1,119 @@
+//! The fixed-size state of a channel.
+
+use serde::{Deserialize, Serialize};
+
+use super::clock::Moment;
+use crate::protocol::{Kind, QueueCounts, Settings};
+
+/// What a channel is charged for its header and its timer.
+const CHANNEL_CHARGE: u64 = 192;
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) struct Header {
+    /// What the channel's other rows are charged.
+    pub(super) charged: u64,
+    /// No work is due before this. It may be earlier than necessary.
+    pub(super) timer: Option<Moment>,
+    pub(super) keys: KeyWindow,
+    pub(super) content: Content,
+}
+
+/// The sequence numbers of the stored idempotency keys.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) struct KeyWindow {
+    pub(super) first: u64,
+    pub(super) next: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) enum Content {
+    /// Nothing has been appended, so the settings are unknown.
+    #[default]
+    Empty,
+    History(History),
+    Queue(Queue),
+    /// Refuses writes that were under way when the channel was deleted.
+    Deleted {
+        until: u64,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) struct History {
+    pub(super) size_max: u64,
+    pub(super) bytes_max: u64,
+    pub(super) ttl_ms: u64,
+    /// The newest offset.
+    pub(super) last: u64,
+    /// The rows up to this offset have been deleted. Retention may already hide later ones.
+    pub(super) trimmed: u64,
+    /// The sizes of all messages that were ever appended, and of the deleted ones.
+    pub(super) bytes_appended: u64,
+    pub(super) bytes_trimmed: u64,
+    /// Whether the row at `last` is the end of the stream.
+    pub(super) is_closed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) struct Queue {
+    pub(super) size_max: u64,
+    pub(super) bytes_max: u64,
+    pub(super) lease_ms: u64,
+    pub(super) attempts_max: Option<u32>,
+    pub(super) backoff_ms: u64,
+    /// The newest offset.
+    pub(super) last: u64,
+    /// The number and the sizes of the stored tasks.
+    pub(super) size: u64,
+    pub(super) bytes: u64,
+    /// The longest frame since the queue was last empty.
+    pub(super) frame_max: u64,
+    pub(super) counts: QueueCounts,
+    /// Orders the tasks that become ready in the same millisecond.
+    pub(super) sequence: u64,
+    /// The dead letters of earlier epochs have been retried or discarded, although their rows may remain.
+    pub(super) dead_epoch: u64,
+}
+
+impl Content {
+    pub(super) fn new(settings: Settings) -> Self {
+        let Settings { size: size_max, bytes: bytes_max, kind } = settings;
+        match kind {
+            Kind::History { ttl_ms } => Content::History(History { size_max, bytes_max, ttl_ms, ..History::default() }),
+            Kind::Queue { lease_ms, attempts: attempts_max, backoff_ms } => {
+                Content::Queue(Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, ..Queue::default() })
+            }
+        }
+    }
+}
+
+impl Header {
+    pub(super) fn has_data(&self) -> bool {
+        match self.content {
+            Content::Empty => self.charged > 0,
+            Content::History(_) | Content::Queue(_) => true,
+            Content::Deleted { .. } => false,
+        }
+    }
+
+    /// Returns what the whole channel is charged.
+    pub(super) fn total_charge(&self) -> u64 {
+        if self.has_data() { CHANNEL_CHARGE + self.charged } else { 0 }
+    }
+
+    /// Returns the newest offset.
+    pub(super) fn last(&self) -> u64 {
+        match self.content {
+            Content::History(history) => history.last,
+            Content::Queue(queue) => queue.last,
+            Content::Empty | Content::Deleted { .. } => 0,
+        }
+    }
+
+    pub(super) fn counts(&self) -> QueueCounts {
+        match self.content {
+            Content::Queue(queue) => queue.counts,
+            _ => QueueCounts::default(),
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The keys of the rows. The parent module lists them.
+
+use std::ops::{Deref, Range};
+
+use crate::protocol::ChannelKey;
+
+/// The length of the longest key.
+const KEY_BYTES_MAX: usize = 34;
+
+/// The first byte of a key.
+#[derive(Clone, Copy)]
+pub(super) enum Space {
+    Summary = 1,
+    Sessions = 2,
+    Headers = 3,
+    Timers = 4,
+    Data = 5,
+}
+
+/// The kinds of rows that belong to a channel.
+#[derive(Clone, Copy)]
+pub(super) enum Table {
+    Messages = 0,
+    KeysByDigest = 1,
+    KeysByAge = 2,
+    Offsets = 3,
+    Bodies = 4,
+    States = 5,
+    Ready = 6,
+    Delayed = 7,
+    Leased = 8,
+    Dead = 9,
+    Sweeps = 10,
+}
+
+/// A key, or a prefix of keys.
+#[derive(Clone)]
+pub(super) struct Key(Vec<u8>);
+
+impl Key {
+    pub(super) fn new(space: Space) -> Self {
+        let mut bytes = Vec::with_capacity(KEY_BYTES_MAX);
+        bytes.push(space as u8);
+        Key(bytes)
+    }
+
+    pub(super) fn table(channel: ChannelKey, table: Table) -> Self {
+        let mut key = Key::new(Space::Data).with(channel.0);
+        key.0.push(table as u8);
+        key
+    }
+
+    pub(super) fn with(mut self, number: u64) -> Self {
+        self.0.extend_from_slice(&number.to_be_bytes());
+        self
+    }
+
+    /// Returns a range that holds exactly the keys with this prefix.
+    pub(super) fn all(self) -> Range<Key> {
+        let mut end = self.clone();
+        end.0.resize(KEY_BYTES_MAX + 1, u8::MAX);
+        self..end
+    }
+}
+
+impl Deref for Key {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// Returns the last `N` numbers of a key.
+pub(super) fn suffix<const N: usize>(key: &[u8]) -> [u64; N] {
+    let mut numbers = [0; N];
+    for (number, bytes) in numbers.iter_mut().rev().zip(key.as_rchunks().1.iter().rev()) {
+        *number = u64::from_be_bytes(*bytes);
+    }
+    numbers
+}

@@ -1,0 +1,61 @@
+//! The replicated state machine: histories and work queues in an ordered map.
+//!
+//! Applying an entry reads no clock and no setting. Replicas that have applied the same entries therefore hold identical rows
+//! after [`Machine::flush`]. Each entry also does one bounded step of the work that is due: expiry, retention and large deletes.
+//!
+//! # Storage format
+//!
+//! Postcard identifies fields and variants by position, so the types named here only ever gain variants at the end.
+//!
+//! A **log entry** is an `entry::Entry` in postcard.
+//!
+//! A **key** is a sequence of big-endian integers. Keys that start with 0 are reserved for the replica's own state.
+//! A **value** is a record in postcard, then raw bytes if the row has any, then the CRC-32 of the key and of all that
+//! (little-endian).
+//!
+//! | Key | Record | Raw bytes |
+//! |---|---|---|
+//! | 1 | `state::Summary`: format version, log time, generation, totals | |
+//! | 2, session, shard | `sessions::Session`: the results that a shard may ask for again | |
+//! | 3, channel | `header::Header` | |
+//! | 4, generation, time, channel | none: the channel's timer | |
+//! | 5, channel, 0, offset | `history::MessageRow` | frame |
+//! | 5, channel, 1, digest | `idempotency::KeyRow` | |
+//! | 5, channel, 2, sequence | digest and expiry: idempotency keys by age | |
+//! | 5, channel, 3, consumer | none | webhook position |
+//! | 5, channel, 4, offset | `queue::rows::Body` | frame |
+//! | 5, channel, 5, offset | `queue::rows::TaskState`, from the task's first lease on | |
+//! | 5, channel, 6, time, sequence | offset: ready tasks | |
+//! | 5, channel, 7, time, sequence | offset: delayed tasks | |
+//! | 5, channel, 8, generation, deadline, offset | offset: leased tasks | |
+//! | 5, channel, 9, epoch, offset | offset: dead letters | |
+//! | 5, channel, 10, epoch | `queue::dead::Sweep`: an unfinished retry or discard of all dead letters | |
+//!
+//! The rows that start with 1, 2 and 3 change with almost every write, so they are kept in memory and written by `flush`.
+//!
+//! Each message, task, idempotency key, webhook position and channel is *charged* its raw bytes plus a fixed amount for its
+//! keys and records. `WRS_MAX_STORAGE` limits the sum.
+
+mod cache;
+mod channel;
+mod clock;
+mod entry;
+mod header;
+mod history;
+mod idempotency;
+mod keys;
+mod map;
+mod offsets;
+mod page;
+mod queue;
+mod rows;
+mod sessions;
+mod state;
+mod timers;
+mod update;
+
+pub(crate) use entry::{Command, Effect, Entry, generation_entry};
+pub(crate) use map::{Direction, Map, StoreError};
+pub(crate) use page::PAGE_BYTES;
+pub(crate) use rows::is_intact;
+pub(crate) use state::{Backlog, Machine, Totals};

@@ -1,0 +1,126 @@
+//! Dead letters.
+//!
+//! Retrying or discarding all of them starts a new *epoch*, which empties the list at once. A *sweep* then moves or deletes the
+//! rows of the old epoch in bounded steps. Until it reaches a retried task, that task counts as delayed.
+
+use serde::{Deserialize, Serialize};
+
+use super::rows::{Position, TaskState, read_body, state_key};
+use crate::machine::clock::Moment;
+use crate::machine::header::Queue;
+use crate::machine::keys::{self, Key, Table};
+use crate::machine::map::{Map, Result};
+use crate::machine::page::PAGE_BYTES;
+use crate::machine::rows;
+use crate::machine::sessions::Outcome;
+use crate::machine::update::{STEP_ROWS, Update, effort};
+use crate::protocol::{ChannelKey, Cursor, DeadLetter, Refusal, Written};
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::machine) enum Sweep {
+    Retry,
+    Discard,
+}
+
+impl Queue {
+    /// Retries or discards one dead letter, or all.
+    pub(in crate::machine) fn sweep(
+        &mut self,
+        update: &mut Update,
+        sweep: Sweep,
+        task: Option<Cursor>,
+    ) -> Result<Outcome> {
+        let Some(task) = task else { return self.sweep_all(update, sweep).map(|count| Ok(Written::Count(count))) };
+        if task != update.cursor(task.offset) || !(1..=self.last).contains(&task.offset) {
+            return Ok(Err(Refusal::Foreign));
+        }
+        match rows::get(update.map, &state_key(update.channel, task.offset))? {
+            Some(state @ TaskState { position: Position::Dead { epoch, .. }, .. }) if epoch == self.dead_epoch => {
+                self.sweep_task(update, sweep, task.offset, state)?;
+                Ok(Ok(Written::Count(1)))
+            }
+            _ => Ok(Err(Refusal::NotDead)),
+        }
+    }
+
+    fn sweep_all(&mut self, update: &mut Update, sweep: Sweep) -> Result<u64> {
+        let count = std::mem::take(&mut self.counts.dead);
+        if count > 0 {
+            update.put(&update.key(Table::Sweeps).with(self.dead_epoch), &sweep)?;
+            self.dead_epoch += 1;
+            if sweep == Sweep::Retry {
+                self.counts.delayed += count;
+            }
+            self.continue_sweeps(update)?;
+        }
+        Ok(count)
+    }
+
+    fn sweep_task(&mut self, update: &mut Update, sweep: Sweep, offset: u64, state: TaskState) -> Result<()> {
+        match sweep {
+            Sweep::Retry => {
+                let position = self.waiting_position(update, update.now.time);
+                self.relink(update, offset, TaskState { attempts: 0, ..state }, position)
+            }
+            Sweep::Discard => self.delete(update, offset, state),
+        }
+    }
+
+    /// Updates the counts for a task that is about to leave `position`, if a sweep has yet to reach it there.
+    pub(super) fn leave_sweep(&mut self, update: &Update, position: Position) -> Result<()> {
+        if let Position::Dead { epoch, .. } = position
+            && epoch != self.dead_epoch
+            && rows::require::<Sweep>(update.map, &update.key(Table::Sweeps).with(epoch))? == Sweep::Retry
+        {
+            self.counts.delayed = self.counts.delayed.saturating_sub(1);
+        }
+        Ok(())
+    }
+
+    pub(super) fn continue_sweeps(&mut self, update: &mut Update) -> Result<()> {
+        while let Some((key, sweep)) = rows::first(update.map, &update.key(Table::Sweeps).all(), 1)?.pop() {
+            if update.budget == 0 {
+                update.wake_at(update.now.time);
+                break;
+            }
+            let [epoch] = keys::suffix(&key);
+            let Some((_, offset)) = rows::first(update.map, &update.key(Table::Dead).with(epoch).all(), 1)?.pop()
+            else {
+                update.map.remove(&key)?;
+                update.spend(1);
+                continue;
+            };
+            let state: TaskState = rows::require(update.map, &state_key(update.channel, offset))?;
+            self.leave_sweep(update, state.position)?;
+            self.sweep_task(update, sweep, offset, state)?;
+            update.spend(effort(state.frame_bytes as usize));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the dead letters after an offset, and whether there are more.
+pub(in crate::machine) fn list_dead(
+    map: &dyn Map,
+    channel: ChannelKey,
+    queue: &Queue,
+    now: Moment,
+    after: u64,
+    limit: u32,
+) -> Result<(Vec<DeadLetter>, bool)> {
+    let limit = STEP_ROWS.min(limit as usize);
+    let index = Key::table(channel, Table::Dead).with(queue.dead_epoch);
+    let range = index.clone().with(after.saturating_add(1))..index.all().end;
+    let (mut letters, mut bytes) = (Vec::new(), 0);
+    for (key, offset) in rows::first(map, &range, limit + 1)? {
+        let (body, frame) = read_body(map, channel, offset)?;
+        bytes += frame.0.len();
+        if letters.len() == limit || (bytes > PAGE_BYTES && !letters.is_empty()) {
+            return Ok((letters, true));
+        }
+        let TaskState { attempts, position, .. } = rows::require(map, &state_key(channel, offset))?;
+        let Position::Dead { reason, .. } = position else { return Err(rows::damaged(&key, "is not a dead letter")) };
+        letters.push(DeadLetter { cursor: now.cursor(channel, offset), attempts, reason, time: body.time, frame });
+    }
+    Ok((letters, false))
+}

@@ -1,0 +1,204 @@
+//! Leases: how they start, and each way in which they end.
+
+use super::rows::{Position, TaskState, body_key, read_body, state_key};
+use crate::machine::clock::{Moment, after, log_id};
+use crate::machine::header::Queue;
+use crate::machine::keys::{self, Table};
+use crate::machine::map::Result;
+use crate::machine::page::PAGE_BYTES;
+use crate::machine::rows;
+use crate::machine::sessions::Outcome;
+use crate::machine::update::{STEP_ROWS, Update};
+use crate::protocol::{DeadReason, Lease, Refusal, Task, Written};
+
+const BACKOFF_MAX_MS: u64 = 900_000;
+/// For this many recoveries, a lease from before them is reported as lost rather than as another channel's.
+const GENERATIONS_RECOGNIZED: usize = 16;
+
+/// What a lease refers to.
+enum Lookup {
+    Valid(TaskState),
+    /// The lease has ended, and the task still exists.
+    Ended(TaskState),
+    Deleted,
+    Refused(Refusal),
+}
+
+impl Lookup {
+    fn valid(self) -> std::result::Result<TaskState, Refusal> {
+        match self {
+            Lookup::Valid(state) => Ok(state),
+            Lookup::Ended(_) | Lookup::Deleted => Err(Refusal::LeaseLost),
+            Lookup::Refused(refusal) => Err(refusal),
+        }
+    }
+}
+
+impl Queue {
+    /// Leases the tasks that have been ready for longest.
+    pub(in crate::machine) fn lease(
+        &mut self,
+        update: &mut Update,
+        limit: u32,
+        lease_ms: Option<u64>,
+    ) -> Result<Vec<Task>> {
+        if update.timer.is_some_and(|timer| timer <= update.now) {
+            // The timer is behind, and tasks whose delay has ended may precede those in the ready index.
+            update.budget = limit.min(STEP_ROWS as u32) as usize;
+            self.promote_delayed(update)?;
+        }
+        let count = self.counts.ready.min(limit.into()).min(STEP_ROWS as u64) as usize;
+        let index = update.key(Table::Ready).all();
+        let ready = rows::first(update.map, &index, count)?;
+        if ready.len() < count {
+            return Err(rows::damaged(&index.start, "lacks ready tasks"));
+        }
+        let leased = self.leased_position(update, lease_ms);
+        let (mut tasks, mut bytes) = (Vec::with_capacity(count), 0);
+        for (key, offset) in ready {
+            let (body, frame) = read_body(update.map, update.channel, offset)?;
+            bytes += frame.0.len();
+            if bytes > PAGE_BYTES && !tasks.is_empty() {
+                break;
+            }
+            let [time, sequence] = keys::suffix(&key);
+            let earlier = rows::get::<TaskState>(update.map, &state_key(update.channel, offset))?;
+            let state = TaskState {
+                serial: earlier.map_or(1, |state| state.serial + 1),
+                attempts: earlier.map_or(1, |state| state.attempts.saturating_add(1)),
+                size: body.size,
+                frame_bytes: frame.0.len() as u64,
+                position: Position::Ready { time, sequence },
+            };
+            self.relink(update, offset, state, leased)?;
+            let lease = Lease { task: update.cursor(offset), serial: state.serial };
+            tasks.push(Task { lease, attempt: state.attempts, time: body.time, frame });
+        }
+        Ok(tasks)
+    }
+
+    fn leased_position(&self, update: &Update, lease_ms: Option<u64>) -> Position {
+        Position::Leased { deadline: update.now.at(after(update.now.time, lease_ms.unwrap_or(self.lease_ms))) }
+    }
+
+    fn look_up(&self, update: &Update, lease: Lease) -> Result<Lookup> {
+        let offset = lease.task.offset;
+        if lease.task != update.cursor(offset) {
+            // After a recovery, the same offset may be another task's.
+            let mut earlier = (1..update.now.generation).rev().take(GENERATIONS_RECOGNIZED);
+            let is_lost = earlier.any(|generation| log_id(update.channel, generation) == lease.task.log);
+            return Ok(Lookup::Refused(if is_lost { Refusal::LeaseLost } else { Refusal::Foreign }));
+        }
+        if !(1..=self.last).contains(&offset) || lease.serial == 0 {
+            return Ok(Lookup::Refused(Refusal::Foreign));
+        }
+        let Some(state) = rows::get::<TaskState>(update.map, &state_key(update.channel, offset))? else {
+            let was_never_leased = update.map.get(&body_key(update.channel, offset))?.is_some();
+            return Ok(if was_never_leased { Lookup::Refused(Refusal::Foreign) } else { Lookup::Deleted });
+        };
+        let is_newest = lease.serial == state.serial || mutant!(IgnoresLeaseSerial);
+        Ok(match state.position {
+            _ if lease.serial > state.serial => Lookup::Refused(Refusal::Foreign),
+            Position::Leased { deadline } if is_newest && update.now < deadline => Lookup::Valid(state),
+            _ => Lookup::Ended(state),
+        })
+    }
+
+    pub(in crate::machine) fn ack(&mut self, update: &mut Update, lease: Lease) -> Result<Outcome> {
+        match self.look_up(update, lease)? {
+            Lookup::Ended(_) if mutant!(IgnoresLateAck) => {}
+            Lookup::Valid(state) | Lookup::Ended(state) => {
+                self.leave_sweep(update, state.position)?;
+                self.delete(update, lease.task.offset, state)?;
+            }
+            Lookup::Deleted => {}
+            Lookup::Refused(refusal) => return Ok(Err(refusal)),
+        }
+        Ok(Ok(Written::Done))
+    }
+
+    pub(in crate::machine) fn nack(
+        &mut self,
+        update: &mut Update,
+        lease: Lease,
+        delay_ms: Option<u64>,
+        is_dead: bool,
+    ) -> Result<Outcome> {
+        self.change_valid(update, lease, |queue, update, state| match is_dead {
+            true => Position::Dead { epoch: queue.dead_epoch, reason: DeadReason::Nack },
+            false => queue.failed_position(update, state, DeadReason::Nack, update.now.time, delay_ms),
+        })
+    }
+
+    pub(in crate::machine) fn extend(
+        &mut self,
+        update: &mut Update,
+        lease: Lease,
+        lease_ms: Option<u64>,
+    ) -> Result<Outcome> {
+        self.change_valid(update, lease, |queue, update, _| queue.leased_position(update, lease_ms))
+    }
+
+    /// Fails those of a disconnected worker's leases that are still valid.
+    pub(in crate::machine) fn release(&mut self, update: &mut Update, leases: &[Lease]) -> Result<()> {
+        leases.iter().try_for_each(|lease| {
+            let outcome = self.change_valid(update, *lease, |queue, update, state| {
+                queue.failed_position(update, state, DeadReason::Disconnected, update.now.time, None)
+            });
+            outcome.map(drop)
+        })
+    }
+
+    /// Moves the task of a lease, if that is valid.
+    fn change_valid(
+        &mut self,
+        update: &mut Update,
+        lease: Lease,
+        position: impl FnOnce(&mut Queue, &Update, TaskState) -> Position,
+    ) -> Result<Outcome> {
+        let state = match self.look_up(update, lease)?.valid() {
+            Ok(state) => state,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        let position = position(self, update, state);
+        self.relink(update, lease.task.offset, state, position)?;
+        Ok(Ok(Written::Done))
+    }
+
+    /// Returns where a task goes whose attempt failed at `time`.
+    fn failed_position(
+        &mut self,
+        update: &Update,
+        state: TaskState,
+        reason: DeadReason,
+        time: u64,
+        delay_ms: Option<u64>,
+    ) -> Position {
+        if self.attempts_max.is_some_and(|attempts_max| state.attempts >= attempts_max) {
+            return Position::Dead { epoch: self.dead_epoch, reason };
+        }
+        let factor = 2u64.saturating_pow(state.attempts.saturating_sub(1));
+        let backoff_ms = self.backoff_ms.saturating_mul(factor).min(BACKOFF_MAX_MS);
+        self.waiting_position(update, after(time, delay_ms.unwrap_or(backoff_ms)))
+    }
+
+    pub(super) fn expire_leases(&mut self, update: &mut Update) -> Result<()> {
+        while self.counts.leased > 0 {
+            let Some((key, offset)) = rows::first(update.map, &update.key(Table::Leased).all(), 1)?.pop() else {
+                break;
+            };
+            let [generation, time, _] = keys::suffix(&key);
+            let deadline = Moment { generation, time };
+            let end = if deadline <= update.now { time.min(update.now.time) } else { time };
+            if deadline > update.now || update.budget == 0 {
+                update.wake_at(end);
+                break;
+            }
+            update.spend(1);
+            let state = rows::require(update.map, &state_key(update.channel, offset))?;
+            let position = self.failed_position(update, state, DeadReason::Expired, end, None);
+            self.relink(update, offset, state, position)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,25 @@
+//! Work queues.
+//!
+//! A task has a body, which never changes, and a row in exactly one of four indexes: ready, delayed, leased or dead. From its first
+//! lease on it also has a state, which names that row.
+
+mod dead;
+mod leases;
+mod rows;
+mod waiting;
+
+pub(super) use dead::{Sweep, list_dead};
+pub(super) use rows::TASK_CHARGE;
+
+use super::header::Queue;
+use super::map::Result;
+use super::update::Update;
+
+impl Queue {
+    /// Does a step of the work that is due, and sets the timer for the rest.
+    pub(super) fn on_timer(&mut self, update: &mut Update) -> Result<()> {
+        self.expire_leases(update)?;
+        self.promote_delayed(update)?;
+        self.continue_sweeps(update)
+    }
+}

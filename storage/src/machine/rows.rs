@@ -1,0 +1,92 @@
+//! Typed rows with checksums.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::keys::Key;
+use super::map::{Direction, Map, Result, StoreError};
+
+/// Room for the record and the checksum of most rows.
+const RECORD_BYTES: usize = 64;
+
+pub(super) fn damaged(key: &[u8], problem: &str) -> StoreError {
+    let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+    StoreError::Damaged(format!("row {key} {problem}"))
+}
+
+fn checksum(key: &[u8], content: &[u8]) -> [u8; 4] {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(key);
+    hasher.update(content);
+    hasher.finalize().to_le_bytes()
+}
+
+/// Returns the value without its checksum, if that is correct.
+fn verify<'a>(key: &[u8], value: &'a [u8]) -> Option<&'a [u8]> {
+    let (content, stored) = value.split_last_chunk()?;
+    (*stored == checksum(key, content) || mutant!(IgnoresChecksums)).then_some(content)
+}
+
+/// Returns whether a row has the correct checksum.
+pub(crate) fn is_intact(key: &[u8], value: &[u8]) -> bool {
+    verify(key, value).is_some()
+}
+
+fn decode<'a, T: DeserializeOwned>(key: &[u8], value: &'a [u8]) -> Result<(T, &'a [u8])> {
+    let content = verify(key, value).ok_or_else(|| damaged(key, "has a wrong checksum"))?;
+    postcard::take_from_bytes(content).map_err(|_| damaged(key, "has an unknown format"))
+}
+
+pub(super) fn put(map: &mut dyn Map, key: &[u8], record: &impl Serialize, raw: &[u8]) -> Result<()> {
+    let buffer = Vec::with_capacity(RECORD_BYTES + raw.len());
+    let mut value = postcard::to_extend(record, buffer).map_err(|_| damaged(key, "cannot be encoded"))?;
+    value.extend_from_slice(raw);
+    value.extend_from_slice(&checksum(key, &value));
+    map.insert(key, &value)
+}
+
+/// Returns a row's record and raw bytes.
+pub(super) fn get_with_raw<T: DeserializeOwned>(map: &dyn Map, key: &[u8]) -> Result<Option<(T, Bytes)>> {
+    let Some(value) = map.get(key)?.map(Bytes::from) else { return Ok(None) };
+    let (record, raw) = decode(key, &value)?;
+    Ok(Some((record, value.slice_ref(raw))))
+}
+
+pub(super) fn get<T: DeserializeOwned>(map: &dyn Map, key: &[u8]) -> Result<Option<T>> {
+    map.get(key)?.map(|value| Ok(decode(key, &value)?.0)).transpose()
+}
+
+/// Returns the record of a row that must exist.
+pub(super) fn require<T: DeserializeOwned>(map: &dyn Map, key: &[u8]) -> Result<T> {
+    get(map, key)?.ok_or_else(|| damaged(key, "is missing"))
+}
+
+/// Visits the key, record and raw bytes of each row in a range, until `visit` returns `false`.
+pub(super) fn scan<T: DeserializeOwned>(
+    map: &dyn Map,
+    range: &Range<Key>,
+    direction: Direction,
+    mut visit: impl FnMut(&[u8], T, &[u8]) -> Result<bool>,
+) -> Result<()> {
+    let mut outcome = Ok(true);
+    map.scan(&range.start, &range.end, direction, &mut |key, value| {
+        outcome = decode(key, value).and_then(|(record, raw)| visit(key, record, raw));
+        matches!(outcome, Ok(true))
+    })?;
+    outcome.map(drop)
+}
+
+/// Returns the keys and records of the first `limit` rows in a range.
+pub(super) fn first<T: DeserializeOwned>(map: &dyn Map, range: &Range<Key>, limit: usize) -> Result<Vec<(Vec<u8>, T)>> {
+    let mut found = Vec::new();
+    if limit > 0 {
+        scan(map, range, Direction::Forward, |key, record, _| {
+            found.push((key.to_vec(), record));
+            Ok(found.len() < limit)
+        })?;
+    }
+    Ok(found)
+}

@@ -1,0 +1,260 @@
+//! The machine itself: applying entries, and the queries that the leader serves.
+
+use serde::{Deserialize, Serialize};
+
+use super::cache::HeaderCache;
+use super::channel::Origin;
+use super::clock::Moment;
+use super::entry::{Command, Effect, Entry};
+use super::header::{Content, Header, History};
+use super::keys::{Key, Space};
+use super::map::{Map, Result, StoreError};
+use super::page::Reader;
+use super::sessions::{Admission, Sessions};
+use super::timers::Timers;
+use super::update::{STEP_ROWS, Update};
+use super::{offsets, queue, rows};
+use crate::protocol::{
+    self, Blob, ChannelKey, Cursor, DeadLetter, Description, Page, QueueCounts, ShardAddr, Wanted, Write, Written,
+};
+
+/// The version of the storage format.
+const FORMAT: u32 = 1;
+/// How often idle write sessions are looked for, in log time.
+const SESSION_CHECK_MS: u64 = 60_000;
+/// What firing a timer takes from a step's budget: it reads and writes a header and the timer index.
+const TIMER_ROWS: usize = 4;
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct Totals {
+    /// What all channels are charged.
+    pub(crate) bytes: u64,
+    /// How many channels have data.
+    pub(crate) channels: u64,
+    pub(crate) tasks: QueueCounts,
+}
+
+impl Totals {
+    fn replace(&mut self, old: &Header, new: &Header) {
+        let replace = |total: &mut u64, old: u64, new: u64| *total = (*total + new).saturating_sub(old);
+        replace(&mut self.bytes, old.total_charge(), new.total_charge());
+        replace(&mut self.channels, old.has_data().into(), new.has_data().into());
+        let (old, new) = (old.counts(), new.counts());
+        replace(&mut self.tasks.ready, old.ready, new.ready);
+        replace(&mut self.tasks.delayed, old.delayed, new.delayed);
+        replace(&mut self.tasks.leased, old.leased, new.leased);
+        replace(&mut self.tasks.dead, old.dead, new.dead);
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Summary {
+    format: u32,
+    now: Moment,
+    totals: Totals,
+}
+
+/// What a lease on a queue could get.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Backlog {
+    pub(crate) ready: u64,
+    /// No task's frame is longer.
+    pub(crate) frame_max: u64,
+    /// Whether the next entry may make more tasks ready.
+    pub(crate) is_due: bool,
+}
+
+/// The part of the state that is in memory. Every call must get the map that it was opened with.
+pub(crate) struct Machine {
+    now: Moment,
+    totals: Totals,
+    headers: HeaderCache,
+    sessions: Sessions,
+    timers: Timers,
+}
+
+impl Machine {
+    /// Opens the state as of the last flush. An empty map holds the initial state.
+    pub(crate) fn open(map: &dyn Map) -> Result<Self> {
+        let initial = Summary { format: FORMAT, now: Moment { generation: 1, time: 0 }, totals: Totals::default() };
+        let Summary { format, now, totals } = rows::get(map, &Key::new(Space::Summary))?.unwrap_or(initial);
+        if format != FORMAT {
+            return Err(StoreError::Damaged(format!("it has format {format}, and this version reads format {FORMAT}")));
+        }
+        let (sessions, timers) = (Sessions::open(map)?, Timers::open(map)?);
+        Ok(Machine { now, totals, headers: HeaderCache::default(), sessions, timers })
+    }
+
+    /// Writes what is only in memory to the map. This must precede each checkpoint and snapshot.
+    pub(crate) fn flush(&mut self, map: &mut dyn Map) -> Result<()> {
+        self.headers.flush(map)?;
+        self.sessions.flush(map)?;
+        rows::put(map, &Key::new(Space::Summary), &Summary { format: FORMAT, now: self.now, totals: self.totals }, &[])
+    }
+
+    /// Applies a committed entry whose results nobody on this node waits for.
+    pub(crate) fn apply(&mut self, map: &mut dyn Map, entry: &[u8]) -> Result<()> {
+        self.apply_with_effects(map, entry, &mut Vec::new())
+    }
+
+    pub(crate) fn apply_with_effects(
+        &mut self,
+        map: &mut dyn Map,
+        entry: &[u8],
+        effects: &mut Vec<Effect>,
+    ) -> Result<()> {
+        let entry: Option<Entry> = protocol::decode(entry);
+        match entry.ok_or_else(|| StoreError::Damaged("a log entry has an unknown format".into()))? {
+            Entry::Generation(generation) => self.now.generation = self.now.generation.max(generation),
+            Entry::Commands { time, bytes_max, commands } => {
+                self.advance(map, time, effects)?;
+                for command in commands {
+                    match command {
+                        Command::Write { from, write } => self.write(map, from, write, bytes_max, effects)?,
+                        Command::Lease { id, channel, limit, lease_ms } => {
+                            let tasks =
+                                self.update(map, channel, effects, |header, update, _| match &mut header.content {
+                                    Content::Queue(queue) => queue.lease(update, limit, lease_ms),
+                                    _ => Ok(Vec::new()),
+                                })?;
+                            effects.push(Effect::Leased { id, tasks });
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Advances log time, and does one step of the work that is due.
+    fn advance(&mut self, map: &mut dyn Map, time: u64, effects: &mut Vec<Effect>) -> Result<()> {
+        if time / SESSION_CHECK_MS > self.now.time / SESSION_CHECK_MS {
+            self.sessions.drop_idle(map, time)?;
+        }
+        self.now.time = self.now.time.max(time);
+        let mut budget = STEP_ROWS;
+        while let Some((due, channel)) = self.timers.next().filter(|(due, _)| *due <= self.now && budget > 0) {
+            budget = self.update(map, channel, effects, |header, update, _| {
+                if update.timer.take() != Some(due) {
+                    return Err(StoreError::Damaged(format!("channel {:016x} does not match its timer", channel.0)));
+                }
+                update.budget = budget;
+                header.on_timer(update)?;
+                Ok(update.budget.saturating_sub(TIMER_ROWS))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn write(
+        &mut self,
+        map: &mut dyn Map,
+        from: ShardAddr,
+        write: Write,
+        bytes_max: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Result<()> {
+        let admission = self.sessions.admit(from, &write, self.now.time);
+        let Write { number, channel, operation, .. } = write;
+        let result = match admission {
+            Admission::Ignored => return Ok(()),
+            // A recovery may have changed the log id.
+            Admission::Repeat(Ok(Written::Appended(end))) => {
+                Ok(Written::Appended(self.now.cursor(channel, end.offset)))
+            }
+            Admission::Repeat(result) => result,
+            Admission::New => {
+                let room = bytes_max.saturating_sub(self.totals.bytes);
+                let result = self.update(map, channel, effects, |header, update, effects| {
+                    header.write(update, operation, Origin { shard: from, room, effects })
+                })?;
+                self.sessions.record(from, number, result);
+                result
+            }
+        };
+        effects.push(Effect::Written { to: from, number, result });
+        Ok(())
+    }
+
+    /// Changes a channel, and brings its timer and the totals up to date.
+    fn update<T>(
+        &mut self,
+        map: &mut dyn Map,
+        channel: ChannelKey,
+        effects: &mut Vec<Effect>,
+        change: impl FnOnce(&mut Header, &mut Update, &mut Vec<Effect>) -> Result<T>,
+    ) -> Result<T> {
+        let old = self.headers.get(map, channel)?;
+        let mut new = old;
+        let mut update =
+            Update { map, channel, now: self.now, charged: old.charged, timer: old.timer, budget: STEP_ROWS };
+        let result = change(&mut new, &mut update, effects)?;
+        (new.charged, new.timer) = (update.charged, update.timer);
+        if new != old {
+            self.timers.replace(map, channel, old.timer, new.timer)?;
+            self.totals.replace(&old, &new);
+            self.headers.set(map, channel, new)?;
+        }
+        if new.counts().ready > old.counts().ready {
+            effects.push(Effect::Ready(channel));
+        }
+        Ok(result)
+    }
+
+    pub(crate) fn totals(&self) -> Totals {
+        self.totals
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
+        self.now.generation
+    }
+
+    /// Returns the log time of the last entry.
+    pub(crate) fn time(&self) -> u64 {
+        self.now.time
+    }
+
+    /// Returns the log time from which an entry has work to do. It is [`Machine::time`] while work is unfinished.
+    pub(crate) fn next_due(&self) -> Option<u64> {
+        self.timers.next().map(|(due, _)| due.max(self.now).time)
+    }
+
+    /// Reads a history as it is at log time `time`, which may be after the last entry.
+    pub(crate) fn page(&self, map: &dyn Map, channel: ChannelKey, wanted: &Wanted, time: u64) -> Result<Page> {
+        let history = match self.headers.get(map, channel)?.content {
+            Content::History(history) => history,
+            _ => History::default(),
+        };
+        Reader { map, channel, history, now: self.now.at(time.max(self.now.time)) }.page(wanted)
+    }
+
+    pub(crate) fn describe(&self, map: &dyn Map, channel: ChannelKey) -> Result<Description> {
+        let header = self.headers.get(map, channel)?;
+        let is_closed = matches!(header.content, Content::History(History { is_closed: true, .. }));
+        Ok(Description { end: self.now.cursor(channel, header.last()), is_closed, counts: header.counts() })
+    }
+
+    pub(crate) fn backlog(&self, map: &dyn Map, channel: ChannelKey, time: u64) -> Result<Backlog> {
+        let header = self.headers.get(map, channel)?;
+        let Content::Queue(queue) = header.content else { return Ok(Backlog::default()) };
+        let is_due = header.timer.is_some_and(|timer| timer <= self.now.at(time));
+        Ok(Backlog { ready: queue.counts.ready, frame_max: queue.frame_max, is_due })
+    }
+
+    /// Returns dead letters, and whether there are more. After a cursor of another log, the list starts over.
+    pub(crate) fn dead_letters(
+        &self,
+        map: &dyn Map,
+        channel: ChannelKey,
+        after: Option<Cursor>,
+        limit: u32,
+    ) -> Result<(Vec<DeadLetter>, bool)> {
+        let Content::Queue(queue) = self.headers.get(map, channel)?.content else { return Ok((Vec::new(), false)) };
+        let after = after.filter(|after| *after == self.now.cursor(channel, after.offset));
+        queue::list_dead(map, channel, &queue, self.now, after.map_or(0, |after| after.offset), limit)
+    }
+
+    pub(crate) fn offsets(&self, map: &dyn Map, channel: ChannelKey) -> Result<Vec<(u64, Blob)>> {
+        if self.headers.get(map, channel)?.has_data() { offsets::list(map, channel) } else { Ok(Vec::new()) }
+    }
+}

@@ -1,0 +1,61 @@
+//! What the parts of a channel share while one command or timer changes it.
+
+use serde::Serialize;
+
+use super::clock::Moment;
+use super::keys::{Key, Table};
+use super::map::{Map, Result};
+use super::rows;
+use crate::protocol::{ChannelKey, Cursor};
+
+/// How many messages, tasks or rows one step of background work handles. This takes a few milliseconds.
+pub(super) const STEP_ROWS: usize = 1_024;
+/// Raw bytes that count as one more row, so that a step over large messages is as short.
+const ROW_BYTES: usize = 4 << 10;
+
+pub(super) struct Update<'a> {
+    pub(super) map: &'a mut dyn Map,
+    pub(super) channel: ChannelKey,
+    pub(super) now: Moment,
+    /// The new values of the header's fields.
+    pub(super) charged: u64,
+    pub(super) timer: Option<Moment>,
+    /// How many more rows background work may handle.
+    pub(super) budget: usize,
+}
+
+impl Update<'_> {
+    pub(super) fn key(&self, table: Table) -> Key {
+        Key::table(self.channel, table)
+    }
+
+    pub(super) fn cursor(&self, offset: u64) -> Cursor {
+        self.now.cursor(self.channel, offset)
+    }
+
+    /// Writes a row without raw bytes.
+    pub(super) fn put(&mut self, key: &Key, record: &impl Serialize) -> Result<()> {
+        rows::put(self.map, key, record, &[])
+    }
+
+    /// Makes the channel's timer fire no later than `time`.
+    pub(super) fn wake_at(&mut self, time: u64) {
+        // Unfinished work queues behind that of other channels.
+        let due = self.now.at(time.max(self.now.time));
+        self.timer = Some(self.timer.map_or(due, |timer| timer.min(due)));
+    }
+
+    pub(super) fn refund(&mut self, charge: u64) {
+        debug_assert!(charge <= self.charged);
+        self.charged = self.charged.saturating_sub(charge);
+    }
+
+    pub(super) fn spend(&mut self, rows: usize) {
+        self.budget = self.budget.saturating_sub(rows);
+    }
+}
+
+/// Returns what handling a row of this length takes from [`Update::budget`].
+pub(super) fn effort(bytes: usize) -> usize {
+    1 + bytes / ROW_BYTES
+}

@@ -1,0 +1,88 @@
+//! One-line faults that tests switch on, to show that they notice them. In a server, each switch is the constant `false`.
+
+#[cfg(any(test, feature = "mutants"))]
+macro_rules! mutant {
+    ($name:ident) => {
+        $crate::mutants::is_on($crate::mutants::Mutant::$name)
+    };
+}
+
+#[cfg(not(any(test, feature = "mutants")))]
+macro_rules! mutant {
+    ($name:ident) => {
+        false
+    };
+}
+
+#[cfg(any(test, feature = "mutants"))]
+pub use switch::{Mutant, is_on, set};
+
+#[cfg(any(test, feature = "mutants"))]
+mod switch {
+    use std::cell::Cell;
+
+    thread_local! {
+        static ACTIVE: Cell<Option<Mutant>> = const { Cell::new(None) };
+    }
+
+    /// Switches one fault on for this thread, or all off.
+    pub fn set(mutant: Option<Mutant>) {
+        ACTIVE.set(mutant);
+    }
+
+    pub fn is_on(mutant: Mutant) -> bool {
+        ACTIVE.get() == Some(mutant)
+    }
+
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Mutant {
+        /// A repeated write is applied again.
+        ReappliesRepeats,
+        /// A write is applied although its predecessor is missing.
+        AcceptsGaps,
+        /// A checkpoint lacks the write sessions.
+        SkipsSessionFlush,
+        /// A channel header leaves the cache without being written.
+        EvictsUnwritten,
+        /// Idempotency keys are not looked up.
+        IgnoresKeys,
+        /// A write revives a deleted channel.
+        AcceptsAfterDelete,
+        /// Cursors stay valid after a recovery.
+        KeepsLogIds,
+        /// Readers see the rows that retention has not deleted yet.
+        ShowsTrimmed,
+        /// An earlier lease can fail or extend the current one.
+        IgnoresLeaseSerial,
+        /// An ack is ignored once its lease has ended.
+        IgnoresLateAck,
+        /// A row's checksum is not verified.
+        IgnoresChecksums,
+        /// A page skips missing rows.
+        IgnoresMissingRows,
+        /// Reads do not wait for a read index.
+        ReadsWithoutIndex,
+        /// Log time is the leader's own clock.
+        StampsOwnClock,
+    }
+
+    impl Mutant {
+        /// The faults of the state machine and the leader's service.
+        pub const MACHINE: [Mutant; 14] = [
+            Mutant::ReappliesRepeats,
+            Mutant::AcceptsGaps,
+            Mutant::SkipsSessionFlush,
+            Mutant::EvictsUnwritten,
+            Mutant::IgnoresKeys,
+            Mutant::AcceptsAfterDelete,
+            Mutant::KeepsLogIds,
+            Mutant::ShowsTrimmed,
+            Mutant::IgnoresLeaseSerial,
+            Mutant::IgnoresLateAck,
+            Mutant::IgnoresChecksums,
+            Mutant::IgnoresMissingRows,
+            Mutant::ReadsWithoutIndex,
+            Mutant::StampsOwnClock,
+        ];
+    }
+}
