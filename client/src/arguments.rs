@@ -36,7 +36,8 @@ pub struct Arguments {
     positionals: std::vec::IntoIter<String>,
     /// How many of these stand behind two dashes, where a dash is a dash.
     literal: usize,
-    flags: BTreeMap<&'static str, String>,
+    /// Every value of each flag, in order.
+    flags: BTreeMap<&'static str, Vec<String>>,
 }
 
 impl Grammar {
@@ -75,7 +76,7 @@ impl Grammar {
                         .cloned()
                         .ok_or_else(|| self.usage(&format!("{name} requires a value ({})", flag.value)))?,
                 };
-                flags.insert(flag.name, value);
+                flags.entry(flag.name).or_insert_with(Vec::new).push(value);
             } else {
                 positionals.push(argument.clone());
             }
@@ -164,7 +165,12 @@ impl Arguments {
 
     /// A flag's value as it was given: data, of which every character counts.
     pub fn data(&self, flag: &str) -> Option<&str> {
-        self.flags.get(flag).map(String::as_str)
+        self.all(flag).last().map(String::as_str)
+    }
+
+    /// All values of a flag that can be repeated.
+    pub(crate) fn all(&self, flag: &str) -> &[String] {
+        self.flags.get(flag).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// A flag's value without what stands around it; an empty one counts as not given.

@@ -1,11 +1,12 @@
 //! `wrs hook`: URLs that a channel calls with its messages.
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use wrs_core::config::Config;
 
 use crate::arguments::Arguments;
 use crate::channel::Channel;
 use crate::failure::Failure;
+use crate::file;
 use crate::grammar::{Grammar, flag};
 use crate::http::{Answer, Call, word};
 use crate::limits::HOOK_TIMEOUT;
@@ -15,7 +16,7 @@ use crate::subscribe::{SINCE, since};
 
 /// The grammar of `hook`.
 pub const GRAMMAR: Grammar = Grammar {
-    usage: "hook add CHANNEL URL | list CHANNEL | remove CHANNEL HOOK | replay CHANNEL HOOK [--json]",
+    usage: "hook add CHANNEL URL | list CHANNEL | remove|replay CHANNEL HOOK",
     about: "Manages webhooks, which send the messages of a channel with a history to a URL. add prints the \
             webhook's id (HOOK) and its secret once the URL has answered a verification request. replay resends \
             messages starting at --since.",
@@ -23,6 +24,10 @@ pub const GRAMMAR: Grammar = Grammar {
         SINCE,
         flag("--batch", "N", "send up to N messages per request, as a list"),
         flag("--batch-delay", "MS", "maximum time to wait for a batch to fill"),
+        flag("--raw", "", "send each message as the request body, unwrapped"),
+        flag("--header", "H", "add the header 'NAME: VALUE', or @FILE; repeatable"),
+        flag("--basic-auth", "U:P", "user and password for the URL, or @FILE"),
+        flag("--no-verify", "", "skip the verification request (needs the API token)"),
         flag("--json", "", "print the full JSON response"),
     ],
     positionals: 2..=4,
@@ -40,6 +45,10 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let since = since(&arguments)?;
     let size = arguments.number("--batch", 1..=BATCH_MAX)?;
     let delay = arguments.millis_field("--batch-delay", 0..=DELAY_MS_MAX)?;
+    let options = options(&arguments)?;
+    if deed != "add" && !options.is_empty() {
+        return Err(Failure::usage("--raw, --header, --basic-auth and --no-verify apply only to hook add"));
+    }
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     let what = arguments.next();
     arguments.done()?;
@@ -48,6 +57,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         ("add", Some(url)) => {
             let mut wanted = Map::from_iter([("url".to_owned(), Value::from(url))]);
             wanted.extend(since.map(|since| ("since".to_owned(), Value::from(since))));
+            wanted.extend(options);
             if size.is_some() || delay.is_some() {
                 let size = size.map(|size| ("size".to_owned(), Value::from(size)));
                 let delay = delay.map(|delay| ("delay".to_owned(), delay));
@@ -74,6 +84,34 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         _ => word(&answer, "message"),
     };
     Output::new().last(text.as_bytes()).await
+}
+
+/// The request fields for `--raw`, `--header`, `--basic-auth` and `--no-verify`. No error quotes a value.
+fn options(arguments: &Arguments) -> Result<Map<String, Value>, Failure> {
+    let text_of = |flag: &str, value: &str| match file::path_in(value) {
+        Some(path) => file::read(path).map_err(|why| Failure::usage(format!("{flag}: cannot read {path:?}: {why}"))),
+        None => Ok(value.to_owned()),
+    };
+    let mut headers = Map::new();
+    for value in arguments.all("--header") {
+        for line in text_of("--header", value)?.lines().filter(|line| !line.trim().is_empty()) {
+            let (name, value) = line.split_once(':').ok_or_else(|| Failure::usage("--header must be 'NAME: VALUE'"))?;
+            if headers.insert(name.trim().to_owned(), value.trim().into()).is_some() {
+                return Err(Failure::usage("--header names the same header more than once"));
+            }
+        }
+    }
+    let mut options = Map::new();
+    options.extend((!headers.is_empty()).then(|| ("headers".to_owned(), headers.into())));
+    if let Some(value) = arguments.data("--basic-auth") {
+        let text = text_of("--basic-auth", value)?;
+        let pair = text.trim_end_matches(['\r', '\n']).split_once(':');
+        let (username, password) = pair.ok_or_else(|| Failure::usage("--basic-auth must be USER:PASSWORD"))?;
+        options.insert("basicAuth".to_owned(), json!({ "username": username, "password": password }));
+    }
+    options.extend(arguments.has("--raw").then(|| ("format".to_owned(), "raw".into())));
+    options.extend(arguments.has("--no-verify").then(|| ("verify".to_owned(), false.into())));
+    Ok(options)
 }
 
 async fn ask(node: &Node, channel: &Channel, method: &str, path: &str, body: Option<&str>) -> Result<Answer, Failure> {
@@ -103,8 +141,6 @@ fn describe(hooks: &[Value]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -9,7 +9,7 @@ use crate::action::FileName;
 use crate::base::text::shorten;
 use crate::cluster::Founders;
 use crate::config::{Config, Listener, Rule, VERSION};
-use crate::hooks::Url;
+use crate::hooks::pusher_urls;
 use crate::pages::{PageContext, Pages};
 use crate::rest::{Resources, close, extra_routes};
 use crate::telemetry::event::{ExtraEvent, LogEvent};
@@ -106,8 +106,7 @@ impl Boot {
 /// # Errors
 /// What is wrong with one, and of which variable it is.
 pub fn check_urls(config: &Config) -> Result<(), String> {
-    let hook = config.pusher_hook.as_deref().map(Url::parse).transpose();
-    hook.map_err(|why| format!("WRS_PUSHER_HOOK {why}")).map(drop)
+    pusher_urls(config).map(drop).map_err(|why| format!("WRS_PUSHER_HOOK {why}"))
 }
 
 /// The rules of `WRS_AUTH_RESOURCES` that cover no route, a warning each.

@@ -1,13 +1,14 @@
 //! Requests to the URLs of hooks, for all shards of the node, on one thread of their own.
 //!
-//! `response` decodes HTTP and `tls` configures rustls. A complete HTTP client would bring redirects, proxies, cookies and a second
+//! `response` decodes HTTP and `tls` configures rustls. A complete HTTP client would bring redirects, cookies and a second
 //! runtime, none of which is wanted here. Invariants: the addresses of a name are checked before anything is sent, the connection goes
 //! to one of those addresses, and every request has a timeout.
 
 mod response;
 mod tls;
+mod tunnel;
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
@@ -24,7 +25,7 @@ use smol::io::{AsyncReadExt, AsyncWriteExt};
 use smol::lock::Semaphore;
 use smol::{Async, LocalExecutor, Task, Timer};
 use wrs_client::Stream;
-use wrs_core::config::AddressBlock;
+use wrs_core::config::{AddressBlock, Proxy};
 use wrs_core::hooks::{ANSWER_BYTES_MAX, CALL_TIMEOUT, CallId, Callable, Url, UrlAnswer, UrlRequest};
 use wrs_core::id::ShardId;
 use wrs_core::input::Input;
@@ -54,6 +55,7 @@ const READ_BYTES: usize = 4 << 10;
 enum Order {
     Call { from: ShardId, call: CallId, request: UrlRequest, tell: Tell },
     HangUp { from: ShardId, call: CallId },
+    UseProxy(Proxy),
 }
 
 /// The way to the thread. It ends with the last of these.
@@ -81,6 +83,11 @@ impl Calls {
         Ok(Calls { orders })
     }
 
+    /// Makes all later connections through a proxy.
+    pub(crate) fn use_proxy(&self, proxy: Proxy) {
+        let _ = self.orders.try_send(Order::UseProxy(proxy));
+    }
+
     /// Sends a request: `UrlAnswered` follows in time.
     pub fn call(&self, from: ShardId, call: CallId, request: UrlRequest, tell: Tell) {
         // The thread goes on as long as there is a way to it.
@@ -103,7 +110,7 @@ pub(crate) fn download(url: &str, body_max: usize, timeout: Duration) -> Result<
         Timer::after(timeout).await;
         Err(format!("no response within {} s", timeout.as_secs()))
     };
-    match smol::block_on(or(caller.call(&request), late))? {
+    match smol::block_on(or(caller.call(&request, Filter::Strict), late))? {
         UrlAnswer { status: 200, body, .. } => Ok(body),
         UrlAnswer { status: status @ 300..400, .. } => Err(format!("HTTP status {status}; redirects are not followed")),
         UrlAnswer { status, .. } => Err(format!("HTTP status {status}")),
@@ -125,7 +132,8 @@ async fn serve(orders: &Receiver<Order>, caller: &Rc<Caller>) {
                             Timer::after(CALL_TIMEOUT).await;
                             Err(format!("no response within {} s", CALL_TIMEOUT.as_secs()))
                         };
-                        let answer = or(caller.call(&request), late).await;
+                        let filter = if call.is_configured() { Filter::Configured } else { Filter::Strict };
+                        let answer = or(caller.call(&request, filter), late).await;
                         if let Some(task) = others.borrow_mut().remove(&(from, call)) {
                             task.detach();
                         }
@@ -135,6 +143,7 @@ async fn serve(orders: &Receiver<Order>, caller: &Rc<Caller>) {
                 }
                 // What is dropped ends, and its connection with it.
                 Order::HangUp { from, call } => drop(tasks.borrow_mut().remove(&(from, call))),
+                Order::UseProxy(proxy) => drop(caller.proxy.set(proxy)),
             }
         }
     };
@@ -144,6 +153,7 @@ async fn serve(orders: &Receiver<Order>, caller: &Rc<Caller>) {
 /// What all requests share.
 struct Caller {
     callable: Callable,
+    proxy: OnceCell<Proxy>,
     /// The most bytes of a body that are read.
     body_max: usize,
     tls: Result<TlsConnector, String>,
@@ -155,13 +165,22 @@ struct Caller {
     has_idle: (Sender<()>, Receiver<()>),
 }
 
-/// Whether there is TLS, the host and the port.
-type Place = (bool, String, u16);
+/// The address filter that applies to a request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Filter {
+    Strict,
+    /// For a URL from the node's settings.
+    Configured,
+}
+
+/// Whether there is TLS, the host, the port, and the filter that the connection has passed.
+type Place = (bool, String, u16, Filter);
 
 impl Caller {
     fn new(callable: Callable, roots: RootCertStore, body_max: usize) -> Self {
         Caller {
             callable,
+            proxy: OnceCell::new(),
             body_max,
             tls: connector(roots),
             names: RefCell::default(),
@@ -171,29 +190,37 @@ impl Caller {
         }
     }
 
-    async fn call(&self, request: &UrlRequest) -> Result<UrlAnswer, String> {
+    async fn call(&self, request: &UrlRequest, filter: Filter) -> Result<UrlAnswer, String> {
         // A connection that has waited may have ended at its other end, just when the request went out. Then it goes out again.
-        while let Some(stream) = self.take_idle(request) {
-            if let Ok(answer) = self.exchange(request, stream).await? {
+        while let Some(stream) = self.take_idle(request, filter) {
+            if let Ok(answer) = self.exchange(request, filter, stream).await? {
                 return Ok(answer);
             }
         }
-        let stream = self.connect(request).await?;
-        self.exchange(request, stream).await?
+        let stream = self.connect(request, filter).await?;
+        self.exchange(request, filter, stream).await?
     }
 
     /// Sends a request and reads the answer. The inner error says that none of that has come.
-    async fn exchange(&self, request: &UrlRequest, mut stream: Stream) -> Result<Result<UrlAnswer, String>, String> {
+    async fn exchange(
+        &self,
+        request: &UrlRequest,
+        filter: Filter,
+        mut stream: Stream,
+    ) -> Result<Result<UrlAnswer, String>, String> {
         let send = async {
             for bytes in &request.bytes {
                 stream.write_all(bytes).await?;
             }
             stream.flush().await
         };
-        if let Err(error) = send.await {
-            return Ok(Err(broken(&error)));
-        }
         let mut response = Response::new(self.body_max)?;
+        if let Err(error) = send.await {
+            // A receiver may refuse a large body with 413, and close the connection before it has read all of it.
+            let _ = or(receive(&mut stream, &mut response, Response::has_head), rest_timeout()).await;
+            let refusal = Some(response.into_answer()).filter(|answer| answer.status == 413);
+            return Ok(refusal.ok_or_else(|| broken(&error)));
+        }
         if let Err(why) = receive(&mut stream, &mut response, Response::has_head).await {
             // An error in the body does not matter if only the status is needed.
             if request.wants_body || !response.has_head() {
@@ -204,29 +231,25 @@ impl Caller {
             receive(&mut stream, &mut response, Response::is_done).await?;
         } else if !response.is_close_delimited() {
             // The status is all that counts. The rest is read for the sake of the connection, if it comes at once.
-            let late = async {
-                Timer::after(REST_TIMEOUT).await;
-                Ok(())
-            };
-            let _ = or(receive(&mut stream, &mut response, Response::is_done), late).await;
+            let _ = or(receive(&mut stream, &mut response, Response::is_done), rest_timeout()).await;
         }
         if response.is_reusable() {
-            self.keep_idle(request, stream);
+            self.keep_idle(request, filter, stream);
         }
         Ok(Ok(response.into_answer()))
     }
 
     /// A connection to the receiver of a request that waits for one.
-    fn take_idle(&self, request: &UrlRequest) -> Option<Stream> {
+    fn take_idle(&self, request: &UrlRequest, filter: Filter) -> Option<Stream> {
         let mut idle = self.idle.borrow_mut();
-        let (until, stream) = idle.get_mut(&place(request))?.pop()?;
+        let (until, stream) = idle.get_mut(&place(request, filter))?.pop()?;
         (until > Instant::now()).then_some(stream)
     }
 
-    fn keep_idle(&self, request: &UrlRequest, stream: Stream) {
+    fn keep_idle(&self, request: &UrlRequest, filter: Filter, stream: Stream) {
         let mut idle = self.idle.borrow_mut();
         if idle.values().map(Vec::len).sum::<usize>() < IDLE_MAX {
-            idle.entry(place(request)).or_default().push((Instant::now() + IDLE_FOR, stream));
+            idle.entry(place(request, filter)).or_default().push((Instant::now() + IDLE_FOR, stream));
             // If there is no room for the word, it has been said.
             let _ = self.has_idle.0.try_send(());
         }
@@ -246,35 +269,56 @@ impl Caller {
         }
     }
 
-    async fn connect(&self, request: &UrlRequest) -> Result<Stream, String> {
+    async fn connect(&self, request: &UrlRequest, filter: Filter) -> Result<Stream, String> {
         let addresses = self.look_up(&request.host).await?;
         let mut why = "the host name has no address".to_owned();
         for address in alternate_families(addresses).into_iter().take(ADDRESSES_MAX) {
             let to = SocketAddr::new(address, request.port);
-            if let Err(refusal) = self.check(to) {
+            if let Err(refusal) = self.check(to, filter) {
                 why = refusal;
                 continue;
             }
-            let late = async {
-                Timer::after(CONNECT_TIMEOUT).await;
-                Err(io::ErrorKind::TimedOut.into())
+            let opened = match self.proxy.get().filter(|proxy| proxy.applies_to(address)) {
+                Some(proxy) => self.open_tunnel(proxy, to).await,
+                None => open_tcp(to).await.map_err(|error| format!("cannot connect: {error}")),
             };
-            match or(Async::<TcpStream>::connect(to), late).await {
-                Ok(tcp) => {
-                    // Head and body go out one after the other. Where the system refuses this, the second waits for a moment.
-                    let _ = tcp.get_ref().set_nodelay(true);
-                    return self.secure(request, tcp).await;
-                }
-                Err(error) => why = format!("cannot connect: {error}"),
+            match opened {
+                Ok(tcp) => return self.secure(request, tcp).await,
+                Err(error) => why = error,
             }
         }
         Err(why)
     }
 
+    /// The operator has chosen the proxy, so the address filter does not apply to it.
+    async fn open_tunnel(&self, proxy: &Proxy, to: SocketAddr) -> Result<Async<TcpStream>, String> {
+        let unreachable = |why| format!("cannot connect to the proxy: {why}");
+        let addresses = self.look_up(proxy.host()).await.map_err(unreachable)?;
+        let mut why = "the host name has no address".to_owned();
+        for address in alternate_families(addresses).into_iter().take(ADDRESSES_MAX) {
+            match open_tcp(SocketAddr::new(address, proxy.port())).await {
+                Ok(mut tcp) => {
+                    let late = async {
+                        Timer::after(CONNECT_TIMEOUT).await;
+                        Err(format!("the proxy opened no tunnel within {} s", CONNECT_TIMEOUT.as_secs()))
+                    };
+                    or(tunnel::open(&mut tcp, proxy, to), late).await?;
+                    return Ok(tcp);
+                }
+                Err(error) => why = error.to_string(),
+            }
+        }
+        Err(unreachable(why))
+    }
+
     /// Applies the address filter. The system is asked only about addresses that the filter would otherwise permit.
-    fn check(&self, to: SocketAddr) -> Result<(), String> {
-        self.callable.check(to, false)?;
-        self.callable.check(to, is_here(to).map_err(|error| format!("cannot connect: {error}"))?)
+    fn check(&self, to: SocketAddr, filter: Filter) -> Result<(), String> {
+        let check = match filter {
+            Filter::Strict => Callable::check,
+            Filter::Configured => Callable::check_configured,
+        };
+        check(&self.callable, to, false)?;
+        check(&self.callable, to, is_here(to).map_err(|error| format!("cannot connect: {error}"))?)
     }
 
     async fn secure(&self, request: &UrlRequest, tcp: Async<TcpStream>) -> Result<Stream, String> {
@@ -331,8 +375,24 @@ fn is_here(to: SocketAddr) -> io::Result<bool> {
 }
 
 /// Where a request goes, for which a connection is good.
-fn place(request: &UrlRequest) -> Place {
-    (request.is_tls, request.host.clone(), request.port)
+fn place(request: &UrlRequest, filter: Filter) -> Place {
+    (request.is_tls, request.host.clone(), request.port, filter)
+}
+
+async fn open_tcp(to: SocketAddr) -> io::Result<Async<TcpStream>> {
+    let late = async {
+        Timer::after(CONNECT_TIMEOUT).await;
+        Err(io::ErrorKind::TimedOut.into())
+    };
+    let tcp = or(Async::<TcpStream>::connect(to), late).await?;
+    // Head and body go out one after the other. Where the system refuses this, the second waits for a moment.
+    let _ = tcp.get_ref().set_nodelay(true);
+    Ok(tcp)
+}
+
+async fn rest_timeout() -> Result<(), String> {
+    Timer::after(REST_TIMEOUT).await;
+    Ok(())
 }
 
 /// Reads from the connection until the response meets a condition.
@@ -523,6 +583,37 @@ mod tests {
             assert!(why.contains("not public") || why.contains("relay itself"), "{why}");
             assert_eq!(listener.accept().map(drop).map_err(|error| error.kind()), Err(io::ErrorKind::WouldBlock));
         }
+    }
+
+    #[test]
+    fn a_configured_url_may_be_private_but_its_connection_is_not_shared() {
+        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let serve = thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            while stream.read(&mut [0; 4_096]).is_ok_and(|count| count > 0) {
+                stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+            }
+        });
+        let caller = |own_ports| Caller::new(Callable { allowed: Vec::new(), own_ports }, RootCertStore::empty(), 64);
+        let call = |caller: &Caller, filter| smol::block_on(caller.call(&challenge(port), filter));
+        let shared = caller(Vec::new());
+        assert_eq!(call(&shared, Filter::Configured).unwrap().status, 204);
+        assert!(call(&shared, Filter::Strict).unwrap_err().contains("not public"));
+        assert!(call(&caller(vec![port]), Filter::Configured).unwrap_err().contains("relay itself"));
+        drop(shared);
+        serve.join().unwrap();
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_413_is_read_although_the_receiver_closes_during_the_body() {
+        let (port, received) = receiver(vec!["HTTP/1.1 413 Content Too Large\r\nContent-Length: 0\r\n\r\n"]);
+        let url = Url::parse(&format!("http://127.0.0.1:{port}/")).unwrap();
+        let (calls, tell, news) = on_loopback();
+        calls.call(ShardId(0), CallId(1), UrlRequest::post(&url, &[], bytes::BytesMut::zeroed(16 << 20)), tell);
+        assert_eq!(next(&news).1.unwrap().status, 413);
+        received.join().unwrap();
     }
 
     #[test]

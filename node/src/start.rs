@@ -183,6 +183,15 @@ impl Node {
         Ok(Node { listeners: options.listeners().to_vec(), listener_sockets, ..self })
     }
 
+    /// Sends webhook requests through `WRS_HOOKS_PROXY`, if it is set.
+    #[must_use]
+    pub fn with_proxy(self, options: &Options) -> Self {
+        if let (Some(calls), Some(proxy)) = (&self.calls, options.hooks_proxy()) {
+            calls.use_proxy(proxy);
+        }
+        self
+    }
+
     /// What the node says once it serves.
     pub fn greeting(&self, runtime: &str) -> Greeting {
         let config = &self.boot.config;

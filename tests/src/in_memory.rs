@@ -11,6 +11,7 @@ use wrs_core::boot::Boot;
 use wrs_core::client_memory::ClientMemory;
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::event::Level;
+use wrs_core::hooks::{CallId, UrlAnswer, UrlRequest};
 use wrs_core::host::{Accepted, Machine};
 use wrs_core::id::{ConnId, ShardId};
 use wrs_core::input::Input;
@@ -53,6 +54,16 @@ struct Socket {
     is_paused: bool,
 }
 
+/// An outgoing HTTP request, such as a webhook's.
+#[derive(Debug)]
+pub struct Call {
+    shard: usize,
+    /// Its id on its shard.
+    pub id: CallId,
+    /// The request as the host would send it.
+    pub request: UrlRequest,
+}
+
 /// The node, and the clients' ends of its connections.
 pub struct Node {
     shards: Vec<Shard>,
@@ -67,6 +78,10 @@ pub struct Node {
     pub lines: Vec<String>,
     /// How often a shard has asked for `WRS_JWT_KEYS` to be loaded.
     pub key_requests: usize,
+    /// The outgoing HTTP requests that have no response yet, oldest first.
+    pub calls: VecDeque<Call>,
+    /// The number of shards that have stopped.
+    pub stopped: usize,
 }
 
 impl Node {
@@ -84,9 +99,19 @@ impl Node {
                     .with_options(&options)
             })
             .collect();
-        let (sockets, mail, log) = Default::default();
-        let mut node =
-            Node { shards, sockets, mail, holds_mail: false, now: Time::ZERO, lines: Vec::new(), key_requests: 0, log };
+        let (sockets, mail, log, calls) = Default::default();
+        let mut node = Node {
+            shards,
+            sockets,
+            mail,
+            holds_mail: false,
+            now: Time::ZERO,
+            lines: Vec::new(),
+            key_requests: 0,
+            calls,
+            stopped: 0,
+            log,
+        };
         node.advance(Duration::ZERO);
         node
     }
@@ -111,6 +136,12 @@ impl Node {
             self.shards[shard].reload(self.now, reload.clone(), &mut actions);
             self.perform(shard, actions);
         }
+        self.settle();
+    }
+
+    /// Responds to an outgoing request that was taken from [`Node::calls`].
+    pub fn respond(&mut self, call: &Call, answer: Result<UrlAnswer, String>) {
+        self.handle(call.shard, Input::UrlAnswered { call: call.id, answer });
         self.settle();
     }
 
@@ -253,6 +284,9 @@ impl Node {
                 Action::Forward { peer, message } => {
                     self.mail.push_back((peer.0.into(), ShardId(shard as u16), message));
                 }
+                Action::CallUrl { call, request } => self.calls.push_back(Call { shard, id: call, request: *request }),
+                Action::HangUp { call } => self.calls.retain(|other| (other.shard, other.id) != (shard, call)),
+                Action::Stop => self.stopped += 1,
                 Action::Report(event) => {
                     self.log.push(event.name());
                     self.lines.extend((event.level() > Level::Debug).then(|| event.text(4).to_string()));

@@ -16,6 +16,8 @@ const CALL_BYTES_MAX: usize = 64 << 20;
 pub(super) enum Caller {
     Webhook(ChannelId, HookId),
     Adapter(Tag),
+    /// An adapter that calls a URL from the node's settings.
+    Configured(Tag),
 }
 
 #[derive(Debug, Default)]
@@ -37,7 +39,7 @@ impl Calls {
         // Adapters limit the size of their own requests.
         let bytes = if let Caller::Webhook(..) = caller { request.weight() } else { 0 };
         (self.last, self.bytes) = (self.last + 1, self.bytes + bytes);
-        let call = CallId(self.last);
+        let call = if let Caller::Configured(_) = caller { CallId::configured(self.last) } else { CallId(self.last) };
         self.pending.insert(call, (caller, bytes));
         out.push(Action::CallUrl { call, request: Box::new(request) });
         call

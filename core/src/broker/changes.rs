@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::bus::{Bus, Deferred};
+use super::webhook_log;
 use crate::auth::tokens::Pass;
 use crate::base::id::ChannelId;
-use crate::hooks::{Hook, HookChange, HookId};
+use crate::hooks::{Hook, HookChange, HookId, HookOptions};
 use crate::model::catalogue::{AppCommand, AppState, Catalogue, Channel, Command, Outcome, Removal};
 use crate::model::revocations::Revocation;
 use crate::telemetry::event::Event;
@@ -55,20 +56,31 @@ pub(super) fn revocation_changes(catalogue: &Catalogue, apps: &AppState) -> Vec<
     changes
 }
 
-/// The same for webhooks, once their channels exist.
-pub(super) fn webhook_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, HookId, Hook)>) -> Vec<Command> {
+/// The same for webhooks, once their channels exist. Apply the released commands first, because they include the deletions.
+pub(super) fn webhook_changes(
+    catalogue: &Catalogue,
+    wanted: Vec<(ChannelId, HookId, Hook)>,
+    apps: &AppState,
+) -> (Vec<Command>, Vec<AppCommand>) {
     let wanted: BTreeMap<_, _> = wanted.into_iter().map(|(channel, id, hook)| ((channel, id), hook)).collect();
     let known = catalogue.hooks();
-    let removed = known.all().filter(|(channel, id, hook)| wanted.get(&(*channel, *id)) != Some(*hook));
+    let options = |channel, id| apps.hook_options.get(&channel).and_then(|options| options.get(&id));
+    let is_unchanged = |channel, id| {
+        known.get(channel, id) == wanted.get(&(channel, id))
+            && known.options(channel, id) == options(channel, id).unwrap_or(HookOptions::DEFAULT)
+    };
+    let removed = known.all().filter(|(channel, id, _)| !is_unchanged(*channel, *id));
     let mut changes: Vec<_> =
         removed.map(|(channel, id, _)| Command::Hook { channel, id, change: HookChange::Delete }).collect();
-    let added = wanted.into_iter().filter(|((channel, id), hook)| known.get(*channel, *id) != Some(hook));
-    changes.extend(added.map(|((channel, id), hook)| Command::Hook {
-        channel,
-        id,
-        change: HookChange::Create(Box::new(hook)),
-    }));
-    changes
+    let mut app_changes = Vec::new();
+    for (&(channel, id), hook) in wanted.iter().filter(|((channel, id), _)| !is_unchanged(*channel, *id)) {
+        let change = HookChange::Create(Box::new(hook.clone()));
+        match options(channel, id).cloned() {
+            Some(options) => app_changes.push(AppCommand::Hook { channel, id, change, options }),
+            None => changes.push(Command::Hook { channel, id, change }),
+        }
+    }
+    (changes, app_changes)
 }
 
 /// The same for scoped tokens.
@@ -97,6 +109,9 @@ pub(super) fn report(bus: &mut Bus, command: &Command, outcome: Outcome, before:
         }
         (Command::Reset, _) => {
             (Counter::ChannelsDeleted, before as u64, Event::AllChannelsDeleted { channels: before as u64 })
+        }
+        (Command::Hook { channel, id, change }, Outcome::Hooked) => {
+            return webhook_log::record_change(bus, *channel, *id, change);
         }
         _ => return,
     };

@@ -13,6 +13,7 @@ use super::history::Notice;
 use super::interface::{BrokerEvent, ControlRequest, Key, Notification, ShardAddr};
 use super::publishes::Sent;
 use super::readers::Reader;
+use super::replication::RetryAfters;
 use super::router::WayBill;
 use super::statistics::Purpose;
 use super::subscriptions::{CountRequest, Decision, Subscriptions};
@@ -466,6 +467,9 @@ impl Broker {
                 if let Some(message) = PresenceUnicast::decode(&note) {
                     self.presence.on_unicast(bus, from, message);
                 }
+            }
+            Mail::Word { note, .. } if RetryAfters::is_message(&note) => {
+                replication.retry_afters().on_message(bus, note)
             }
             Mail::Word { from, note, .. } => match Notice::decode(&note) {
                 Some(notice) => replication.on_notice(bus, from, notice),

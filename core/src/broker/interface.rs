@@ -361,6 +361,8 @@ pub(crate) enum NamedEvent {
         name: String,
         change: OccupancyChange,
     },
+    /// Other shards may report the occupancy of this shard's channels from now on.
+    OwnersChanged,
     /// An adapter's message to all shards with subscribers on the channel.
     Broadcast(ChannelId, Whisper),
     /// An adapter's message to this shard, and its sender.

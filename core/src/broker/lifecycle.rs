@@ -117,6 +117,9 @@ impl Broker {
                     changes::report(bus, &Command::Create { id: *id, channel: channel.clone() }, outcome, 0);
                 }
             }
+            (AppCommand::Hook { channel, id, .. }, Outcome::Hooked) => {
+                self.webhooks.on_changed(bus, &mut self.replication, *channel, *id)
+            }
             (AppCommand::RevokeUser { user, .. }, Outcome::Noted) if self.users.on_revoked(bus, user) => {
                 self.acknowledgements.begin_revocation();
                 bus.emit(BrokerEvent::RevocationReported);
@@ -172,11 +175,17 @@ impl Broker {
         let storage =
             (*self.catalogue().storage() != apps.storage).then(|| StorageCommand::Replace(apps.storage.clone()));
         for command in app_commands.into_iter().chain(revocations).chain(storage.map(AppCommand::Storage)) {
-            self.apply_app(cx, number, &command);
-            self.send_app_order_to_siblings(cx, &AppOrder::Restore(number, command));
+            self.restore_everywhere(cx, number, command);
         }
-        self.apply_everywhere(cx, changes::webhook_changes(self.catalogue(), hooks));
+        let (commands, app_commands) = changes::webhook_changes(self.catalogue(), hooks, &apps);
+        self.apply_everywhere(cx, commands);
+        app_commands.into_iter().for_each(|command| self.restore_everywhere(cx, number, command));
         self.apply_everywhere(cx, changes::token_changes(self.catalogue(), passes));
+    }
+
+    fn restore_everywhere(&mut self, cx: &mut Cx, number: u64, command: AppCommand) {
+        self.apply_app(cx, number, &command);
+        self.send_app_order_to_siblings(cx, &AppOrder::Restore(number, command));
     }
 
     fn apply_everywhere(&mut self, cx: &mut Cx, commands: Vec<Command>) {

@@ -44,6 +44,7 @@ pub mod table;
 #[cfg(test)]
 mod tests;
 mod users;
+mod webhook_log;
 pub(crate) mod webhooks;
 
 use std::collections::VecDeque;
@@ -850,6 +851,11 @@ impl Broker {
     /// [`Notification::UrlResponse`] follows.
     pub(crate) fn call_url(&mut self, cx: &mut Cx, tag: Tag, request: UrlRequest) -> CallId {
         self.webhooks.calls().start(cx.out, Caller::Adapter(tag), request)
+    }
+
+    /// Like [`Broker::call_url`], for a URL from the node's settings, which may have a private address.
+    pub(crate) fn call_configured_url(&mut self, cx: &mut Cx, tag: Tag, request: UrlRequest) {
+        self.webhooks.calls().start(cx.out, Caller::Configured(tag), request);
     }
 
     pub(crate) fn cancel_call(&mut self, cx: &mut Cx, call: CallId) {

@@ -6,26 +6,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::BytesMut;
+
 use super::bus::{Bus, Timer};
 use super::calls::{Caller, Calls};
 use super::control::{ControlRequests, Proposer};
 use super::interface::{Notification, Tag};
 use super::page::{after, batches};
 use super::readers::position_of;
-use super::replication::Replication;
+use super::replication::{Replication, RetryAfter};
 use super::stream_end::isolate_end;
+use super::webhook_log::{DeliveryEvent, WebhookLog};
 use crate::action::Action;
 use crate::base::allowance::is_overdue;
 use crate::base::cursor::Since;
 use crate::base::id::ChannelId;
 use crate::hooks::{
-    Ahead, Answered, CALL_TIMEOUT, CallId, Contents, Delivery, Hook, HookChange, HookId, Parcel, Step, UrlAnswer,
-    UrlRequest, put_closed, put_gap, put_messages, retry_after, signature,
+    Ahead, Answered, BodyFormat, CALL_TIMEOUT, CallId, Contents, Delivery, Hook, HookChange, HookId, HookOptions, Mark,
+    Parcel, Step, UrlAnswer, UrlRequest, put_closed, put_gap, put_messages, raw_content_type, retry_after, signature,
 };
 use crate::model::catalogue::Command;
 use crate::peer::{HookState, Mail, MarkAt, Page, REASON_BYTES_MAX, Ticket, Wanted};
 use crate::telemetry::metrics::{Counter, Gauge};
 use crate::wire::end::is_end;
+use crate::wire::frame;
 
 /// The pause before a webhook is checked again that found no free request or no lease, or that the cluster failed to end.
 pub(crate) const RECHECK_AFTER: Duration = Duration::from_secs(1);
@@ -37,6 +41,7 @@ type WebhookId = (ChannelId, HookId);
 pub(super) struct Webhooks {
     deliveries: BTreeMap<WebhookId, Delivery>,
     calls: Calls,
+    log: WebhookLog,
     /// Adapters' queries for the state of a channel's webhooks.
     queries: BTreeMap<Ticket, (Tag, ChannelId)>,
 }
@@ -51,17 +56,30 @@ fn send_query(bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
     }
 }
 
-/// The signed request for some messages or a gap.
-fn build_request(hook: &Hook, name: String, parcel: &Parcel, page: &Page, millis: u64) -> UrlRequest {
-    let body = match parcel.what {
-        Contents::Messages if is_end(&page.frames) => {
+/// The signed request for some messages or a gap. Returns `None` if the webhook's format has no request for it.
+fn build_request(
+    hook: &Hook,
+    options: &HookOptions,
+    name: String,
+    parcel: &Parcel,
+    page: &Page,
+    millis: u64,
+) -> Option<UrlRequest> {
+    let raw = match (options.format, parcel.what) {
+        (BodyFormat::Json, _) => None,
+        (BodyFormat::Raw, Contents::Messages) if !is_end(&page.frames) => Some(frame::annotated(&page.frames).next()?),
+        (BodyFormat::Raw, _) => return None,
+    };
+    let body = match (raw, parcel.what) {
+        (Some((_, _, payload)), _) => BytesMut::from(payload),
+        (None, Contents::Messages) if is_end(&page.frames) => {
             put_closed(parcel.end, page.runs.first().map_or(0, |end| end.time))
         }
-        Contents::Messages => {
+        (None, Contents::Messages) => {
             let batches: Vec<_> = batches(page).map(|batch| (batch.time, batch.frames)).collect();
             put_messages(page.before, &batches, hook.batch.is_some())
         }
-        Contents::Gap(lost) => put_gap(parcel.end, lost, millis),
+        (None, Contents::Gap(lost)) => put_gap(parcel.end, lost, millis),
     };
     let seconds = millis / 1_000;
     let mut signed = signature(&hook.key.0, &name, seconds, &body);
@@ -69,7 +87,12 @@ fn build_request(hook: &Hook, name: String, parcel: &Parcel, page: &Page, millis
         signed = format!("{signed} {}", signature(&old.0, &name, seconds, &body));
     }
     let headers = [("webhook-id", name), ("webhook-timestamp", seconds.to_string()), ("webhook-signature", signed)];
-    UrlRequest::post(&hook.url, &headers, body)
+    let mut request = UrlRequest::post(&hook.url, &headers, body);
+    if let Some((_, opcode, payload)) = raw {
+        request.set_header("Content-Type", raw_content_type(opcode, payload));
+        request.set_header("WRS-Cursor", &parcel.end.to_string());
+    }
+    Some(options.apply_to(request))
 }
 
 impl Webhooks {
@@ -92,7 +115,13 @@ impl Webhooks {
     pub(super) fn on_history_opened(&mut self, bus: &mut Bus, replication: &mut Replication, channel: ChannelId) {
         if bus.config.hooks && replication.served(channel).is_some() {
             for (id, hook) in bus.catalogue.hooks().of(channel) {
-                let delivery = Delivery::new(hook, replication.offset(channel, id));
+                let mut delivery = Delivery::new(hook, replication.offset(channel, id));
+                if let Some(wait) = replication.retry_afters().get(channel, id)
+                    && wait.version == hook.version
+                    && wait.until > bus.now
+                {
+                    delivery.resume_wait(wait.until, wait.status);
+                }
                 self.start(bus, replication, (channel, id), delivery);
             }
         }
@@ -104,15 +133,23 @@ impl Webhooks {
             self.stop(bus, (channel, id));
             return replication.remove_offset(channel, id);
         };
+        // After a change, the webhook may fail for another day. The primary and the replica both apply this.
+        let forget_failures = |offset| Mark { failing_since: 0, ..offset };
+        if let Some(offset) = replication.offset(channel, id) {
+            replication.set_offset(channel, id, forget_failures(offset));
+        }
         // In the other cases it starts when its history opens.
         if bus.config.hooks && bus.router.is_home(channel) && replication.is_current(bus, bus.epoch()) {
             if replication.served(channel).is_none() {
                 replication.request_queue(bus, channel);
                 return;
             }
-            let offset =
-                self.deliveries.get(&(channel, id)).map(|delivery| delivery.mark).or(replication.offset(channel, id));
-            self.start(bus, replication, (channel, id), Delivery::new(hook, offset));
+            let old = self.deliveries.get(&(channel, id));
+            let offset = old.map(|old| forget_failures(old.mark)).or(replication.offset(channel, id));
+            let mut delivery = Delivery::new(hook, offset);
+            // A disabled webhook still shows why its requests failed.
+            delivery.last = old.filter(|_| hook.is_disabled).map(|old| old.last.clone()).unwrap_or_default();
+            self.start(bus, replication, (channel, id), delivery);
         }
     }
 
@@ -191,13 +228,15 @@ impl Webhooks {
                     break Some(now + RECHECK_AFTER);
                 }
                 Step::Call(parcel) => {
-                    let request = build_request(
-                        hook,
-                        delivery.mark.name(id, &parcel),
-                        &parcel,
-                        &page,
-                        bus.router.scribe.millis(),
-                    );
+                    let (options, name) = (bus.catalogue.hooks().options(channel, id), delivery.mark.name(id, &parcel));
+                    let Some(request) = build_request(hook, options, name, &parcel, &page, bus.router.scribe.millis())
+                    else {
+                        if let Contents::Gap(lost) = parcel.what {
+                            self.log.record(bus, channel, id, DeliveryEvent::Gap(lost));
+                        }
+                        delivery.skip();
+                        continue;
+                    };
                     delivery.call = Some(self.calls.start(bus.out, Caller::Webhook(channel, id), request));
                     bus.router.metrics.add(Counter::HookCalls, 1);
                     break Some(now + CALL_TIMEOUT + RECHECK_AFTER);
@@ -227,7 +266,9 @@ impl Webhooks {
     ) {
         let (channel, id) = match self.calls.finish(call) {
             Some(Caller::Webhook(channel, id)) => (channel, id),
-            Some(Caller::Adapter(tag)) => return bus.notify(tag, Notification::UrlResponse(response)),
+            Some(Caller::Adapter(tag) | Caller::Configured(tag)) => {
+                return bus.notify(tag, Notification::UrlResponse(response));
+            }
             None => return,
         };
         let (millis, jitter) = (bus.router.scribe.millis(), bus.env.random.bits());
@@ -239,9 +280,19 @@ impl Webhooks {
         };
         let Some(delivery) = self.deliveries.get_mut(&(channel, id)) else { return };
         delivery.call = None;
+        let (has_retry_after, previous_error) =
+            (matches!(result, Answered::Status(_, Some(_))), delivery.last.error.clone());
         let step = delivery.answered(bus.now, millis, result, jitter);
+        if delivery.last.error != previous_error {
+            let event = delivery.last.error.clone().map_or(DeliveryEvent::Recovered, DeliveryEvent::Failed);
+            self.log.record(bus, channel, id, event);
+        }
         bus.router.metrics.add(Counter::HookFailures, u64::from(delivery.last.error.is_some()));
         let version = bus.catalogue.hooks().get(channel, id).map_or(0, |hook| hook.version);
+        if let (true, Some(until), Some(status)) = (has_retry_after, delivery.next_try(), delivery.last.status) {
+            let replica = replication.served(channel).and_then(|primary| primary.heir);
+            replication.retry_afters().set(bus, replica, channel, id, RetryAfter { version, until, status });
+        }
         let change = match step {
             Step::Delete => HookChange::Gone(version),
             Step::Disable => HookChange::Disable(version),

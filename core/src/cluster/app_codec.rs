@@ -7,7 +7,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::codec::{APPS_SINCE, STORAGE_SINCE, put_channel, read_channel};
 use super::fields::{Reader, put_blob, put_option};
 use super::storage_codec;
-use crate::base::id::Life;
+use super::{hook_options, hooks};
+use crate::base::id::{ChannelId, Life};
 use crate::model::aliases::Attributes;
 use crate::model::catalogue::AppCommand;
 use crate::model::extras::{ChannelExtras, QueueSettings, Slow, Storage};
@@ -20,6 +21,7 @@ const REVOKE_USER: u8 = 20;
 const LIFT_REVOCATION: u8 = 21;
 /// Like [`CREATE`], followed by the storage settings.
 const CREATE_WITH_STORAGE: u8 = 22;
+const HOOK_WITH_OPTIONS: u8 = 0x60;
 
 /// The node session that proposed an entry, and the number that it gave the proposal.
 pub(super) type Origin = (Life, u64);
@@ -28,6 +30,7 @@ pub(super) type Origin = (Life, u64);
 pub(super) fn since(command: &AppCommand) -> u8 {
     match command {
         AppCommand::Create { attributes, .. } if attributes.extras.has_storage_settings() => STORAGE_SINCE,
+        AppCommand::Hook { .. } => STORAGE_SINCE,
         AppCommand::Storage(_) => STORAGE_SINCE,
         AppCommand::Create { .. } | AppCommand::RevokeUser { .. } | AppCommand::LiftRevocation { .. } => APPS_SINCE,
     }
@@ -76,6 +79,12 @@ pub(crate) fn put_command(out: &mut BytesMut, command: &AppCommand) {
             out.put_u64_le(*at);
         }
         AppCommand::Storage(command) => storage_codec::put_command(out, command),
+        AppCommand::Hook { channel, id, change, options } => {
+            out.put_u8(HOOK_WITH_OPTIONS);
+            out.put_u128_le(channel.bits());
+            hooks::put_change(out, *id, change);
+            hook_options::put_options(out, options);
+        }
         AppCommand::LiftRevocation { user } => {
             out.put_u8(LIFT_REVOCATION);
             put_blob(out, user.as_bytes());
@@ -100,6 +109,13 @@ fn read_command(reader: &mut Reader) -> Option<AppCommand> {
         }
         kind @ storage_codec::FOUND..=storage_codec::REPLACE => {
             AppCommand::Storage(storage_codec::read_command(kind, reader)?)
+        }
+        HOOK_WITH_OPTIONS => {
+            let bits = reader.u128()?;
+            let channel =
+                Some(ChannelId::from_bits(bits, ChannelId::GROUP_DIGITS_MAX)).filter(|id| id.bits() == bits)?;
+            let (id, change) = hooks::read_change(reader)?;
+            AppCommand::Hook { channel, id, change, options: hook_options::read_options(reader)? }
         }
         LIFT_REVOCATION => AppCommand::LiftRevocation { user: read_user(reader)? },
         _ => return None,
@@ -170,7 +186,7 @@ fn read_user(reader: &mut Reader) -> Option<Arc<str>> {
 mod tests {
     use super::super::codec::{self, tests::newest};
     use super::*;
-    use crate::base::id::ChannelId;
+    use crate::hooks::{BasicAuth, BodyFormat, Headers, HookChange, HookId, HookOptions};
 
     #[test]
     fn a_damaged_entry_is_refused_or_is_the_only_encoding_of_another() {
@@ -188,6 +204,16 @@ mod tests {
             AppCommand::Create { id: ChannelId::from_bits(7, 16), channel: newest(), attributes, namespace_max: 9 },
             AppCommand::RevokeUser { user: "ada".into(), revocation: Revocation { not_before: 5, expires: 8 }, at: 4 },
             AppCommand::LiftRevocation { user: "ada".into() },
+            AppCommand::Hook {
+                channel: ChannelId::from_bits(7, 16),
+                id: HookId(3),
+                change: HookChange::Disable(1),
+                options: HookOptions {
+                    headers: Headers::new(vec![("X-Key".into(), "k".into())]).unwrap(),
+                    basic_auth: BasicAuth::new("ada", "a:b").ok(),
+                    format: BodyFormat::Raw,
+                },
+            },
         ] {
             let entry = encode_entry((Life(3), 1), &command);
             assert_eq!((decode_entry(&entry), codec::decode(&entry)), (Some(((Life(3), 1), command)), None));

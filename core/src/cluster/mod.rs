@@ -26,6 +26,7 @@ mod fields;
 mod forming;
 mod group;
 mod handover;
+mod hook_options;
 mod hooks;
 mod joining;
 mod leader;

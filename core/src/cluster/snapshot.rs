@@ -22,10 +22,10 @@ use super::app_codec::{
 };
 use super::codec::{APPS_SINCE, PASSES_SINCE, STORAGE_SINCE, VERSION, put_channel, put_pass, read_channel, read_pass};
 use super::fields::{Reader, put_count, put_member};
-use super::{Cluster, Deed, State, hooks, storage_codec};
+use super::{Cluster, Deed, State, hook_options, hooks, storage_codec};
 use crate::auth::tokens::Pass;
 use crate::base::id::{ChannelId, Life};
-use crate::hooks::{Hook, HookId};
+use crate::hooks::{Hook, HookId, HookOptions};
 use crate::model::catalogue::{AppCommand, AppState, Catalogue, Channel, Command};
 use crate::model::members::Members;
 
@@ -40,6 +40,8 @@ const HOOK: u8 = 5;
 const ATTRIBUTES: u8 = 6;
 const REVOCATION: u8 = 7;
 const STORAGE_SETTINGS: u8 = 8;
+/// The options of a webhook of the channel before it.
+const HOOK_OPTIONS: u8 = 0x60;
 const STORAGE: u8 = 0x70;
 /// Channels in one slice, and what belongs to them.
 const SLICE_CHANNELS: usize = 512;
@@ -170,6 +172,12 @@ fn put_hooks(out: &mut BytesMut, channel: ChannelId, catalogue: &Catalogue) -> u
         out.put_u8(HOOK);
         out.put_u64_le(id.0);
         hooks::put_hook(out, hook);
+        let options = catalogue.hooks().options(channel, id);
+        if options != HookOptions::DEFAULT {
+            out.put_u8(HOOK_OPTIONS);
+            out.put_u64_le(id.0);
+            hook_options::put_options(out, options);
+        }
         count += 1;
     }
     count
@@ -236,6 +244,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Whole> {
                 channels.insert(id, channel);
                 apps.attributes.remove(&id);
                 hooked.remove(&id);
+                apps.hook_options.remove(&id);
                 last = Some(id);
                 passes.remove(&id);
             }
@@ -244,12 +253,17 @@ pub(super) fn read(bytes: &Bytes) -> Option<Whole> {
                 channels.remove(&id);
                 apps.attributes.remove(&id);
                 hooked.remove(&id);
+                apps.hook_options.remove(&id);
                 passes.remove(&id);
                 last = None;
             }
             HOOK if log_needs >= hooks::SINCE => {
                 let of: &mut BTreeMap<HookId, Hook> = hooked.entry(last?).or_default();
                 of.insert(HookId(reader.u64()?), hooks::read_hook(&mut reader)?);
+            }
+            HOOK_OPTIONS if log_needs >= STORAGE_SINCE => {
+                let options = apps.hook_options.entry(last?).or_default();
+                options.insert(HookId(reader.u64()?), hook_options::read_options(&mut reader)?);
             }
             PASS => {
                 let (id, pass) = read_pass(&mut reader)?;
@@ -323,7 +337,9 @@ impl Snapshots {
     }
 
     pub(super) fn note_app(&mut self, command: &AppCommand) {
-        if let (Some(making), AppCommand::Create { id, .. }) = (&mut self.making, command) {
+        if let (Some(making), AppCommand::Create { id, .. } | AppCommand::Hook { channel: id, .. }) =
+            (&mut self.making, command)
+        {
             making.note_channel(*id);
         }
     }

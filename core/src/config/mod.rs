@@ -13,6 +13,7 @@ mod jwt;
 mod listener;
 mod options;
 mod parse;
+mod proxy;
 mod pusher_app;
 mod rules;
 mod secret;
@@ -34,6 +35,7 @@ pub(crate) use jwt::{JwtSettings, NamespaceSource};
 pub use listener::Listener;
 pub use options::Options;
 pub use parse::{Command, ConfigError, Parsed};
+pub use proxy::Proxy;
 pub use pusher_app::PusherApp;
 pub use rules::{RULE_REGEX_BYTES_MAX, RULE_REGEX_DEPTH_MAX, RULES_MAX, Rule, RuleError, Rules};
 pub use secret::Secret;
@@ -174,7 +176,7 @@ pub struct Config {
     pub hooks: bool,
     /// `WRS_PUSHER_APP`: whose clients and backends are served as Pusher serves them.
     pub pusher: Vec<PusherApp>,
-    /// `WRS_PUSHER_HOOK`: where their backends are told who listens, a URL of `http` or `https`.
+    /// `WRS_PUSHER_HOOK`: the webhook URL of all Pusher apps, and `ID:URL` for each app with its own, separated by spaces.
     pub pusher_hook: Option<String>,
     /// `WRS_HOOKS_ALLOW`: addresses that hooks may lead to although they are not public.
     pub hooks_allow: Vec<AddressBlock>,

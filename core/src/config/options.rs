@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{Config, ExtraCommand, JwtSettings, KeySource, Listener, MIB, NamespaceSource};
+use super::{AddressBlock, Config, ExtraCommand, JwtSettings, KeySource, Listener, MIB, NamespaceSource, Proxy};
 
 /// The default of `WRS_CLIENT_MEMORY` in bytes, unless the largest message needs more.
 const CLIENT_MEMORY_DEFAULT: usize = 256 * MIB;
@@ -32,6 +32,9 @@ pub struct Options {
     pub(crate) command: Option<(ExtraCommand, Vec<String>)>,
     pub(crate) jwt: JwtSettings,
     pub(crate) namespaces: NamespaceSource,
+    pub(crate) hooks_proxy: Option<Proxy>,
+    pub(crate) hooks_no_proxy: Vec<AddressBlock>,
+    pub(crate) refuses_pusher_client_events: bool,
 }
 
 impl Options {
@@ -59,6 +62,11 @@ impl Options {
     /// [`Parsed::command`](super::Parsed::command), which is then `Help`.
     pub fn command(&self) -> Option<(ExtraCommand, &[String])> {
         self.command.as_ref().map(|(command, arguments)| (*command, arguments.as_slice()))
+    }
+
+    /// Returns `WRS_HOOKS_PROXY`, with the exceptions in `WRS_HOOKS_NO_PROXY`.
+    pub fn hooks_proxy(&self) -> Option<Proxy> {
+        self.hooks_proxy.clone().map(|proxy| proxy.except(&self.hooks_no_proxy))
     }
 
     /// Returns `WRS_JWT_KEYS`.

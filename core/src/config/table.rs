@@ -468,6 +468,21 @@ const WEB: &[Variable] = &[
         |d, t| put(&mut d.config.hooks_allow, v::blocks(t)),
     ),
     value(
+        "WRS_HOOKS_PROXY",
+        "URL",
+        "none",
+        "HTTP proxy for webhook requests, as http://[USER:PASSWORD@]HOST:PORT. It must allow CONNECT to IP addresses.",
+        |d, t| put(&mut d.options.hooks_proxy, super::Proxy::read(t).map(Some)),
+    )
+    .secret(),
+    value(
+        "WRS_HOOKS_NO_PROXY",
+        "ADDRESSES",
+        "none",
+        "IP addresses or CIDR ranges that webhooks call directly, without WRS_HOOKS_PROXY.",
+        |d, t| put(&mut d.options.hooks_no_proxy, v::blocks(t)),
+    ),
+    value(
         "WRS_PUSHER_APP",
         "ID:KEY:SECRET",
         "none",
@@ -479,9 +494,13 @@ const WEB: &[Variable] = &[
         "WRS_PUSHER_HOOK",
         "URL",
         "none",
-        "URL that receives Pusher webhooks, such as channel_occupied and member_added.",
+        "URL that receives Pusher webhooks, such as channel_occupied and member_added. Add ID:URL, after a space, \
+         for each app with its own URL.",
         |d, t| put(&mut d.config.pusher_hook, v::url(t).map(Some)),
     ),
+    value("WRS_PUSHER_CLIENT_EVENTS", "", "true", "Allow Pusher clients to send client events.", |d, t| {
+        put(&mut d.options.refuses_pusher_client_events, v::switch(t).map(|allows| !allows))
+    }),
     value(
         "WRS_LISTEN",
         "URLS",

@@ -127,13 +127,13 @@ pub(super) fn blocks(text: &str) -> Read<Vec<AddressBlock>> {
     list(text, AddressBlock::parse, "IP addresses or CIDR ranges (10.0.0.1 10.0.0.0/8 ::1)")
 }
 
-/// Where something is sent. Whether it is a whole URL, who sends it will see.
+/// URLs separated by spaces, each with an optional `ID:` before it. `check_urls` parses them at startup.
 pub(super) fn url(text: &str) -> Read<String> {
-    let is_one = ["http://", "https://"].iter().any(|scheme| text.starts_with(scheme));
-    if is_one {
+    let is_url = |text: &str| ["http://", "https://"].iter().any(|scheme| text.starts_with(scheme));
+    if text.split_whitespace().all(|item| is_url(item) || item.split_once(':').is_some_and(|(_, rest)| is_url(rest))) {
         Ok(text.to_owned())
     } else {
-        Err("must be an http or https URL, such as https://app.example/hook".to_owned())
+        Err("must be an http or https URL, such as https://app.example/hook, or ID:URL for one app".to_owned())
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use super::{HOOKS_PER_CHANNEL_MAX, Hook, HookId};
+use super::{HOOKS_PER_CHANNEL_MAX, Hook, HookId, HookOptions};
 use crate::base::id::ChannelId;
 
 /// A change of one hook.
@@ -37,18 +37,22 @@ pub enum Unchanged {
 
 /// All hooks.
 #[derive(Debug, Default)]
-pub struct Hooks(BTreeMap<(ChannelId, HookId), Hook>);
+pub struct Hooks {
+    hooks: BTreeMap<(ChannelId, HookId), Hook>,
+    /// Only those that differ from the default.
+    options: BTreeMap<(ChannelId, HookId), HookOptions>,
+}
 
 impl Hooks {
     /// Applies a change to a hook of a channel that exists.
     pub(crate) fn apply(&mut self, channel: ChannelId, id: HookId, change: &HookChange) -> Result<(), Unchanged> {
         let key = (channel, id);
-        let Some(hook) = self.0.get_mut(&key) else {
+        let Some(hook) = self.hooks.get_mut(&key) else {
             let HookChange::Create(hook) = change else { return Err(Unchanged::Absent) };
             if self.of(channel).count() >= HOOKS_PER_CHANNEL_MAX {
                 return Err(Unchanged::Full);
             }
-            self.0.insert(key, (**hook).clone());
+            self.hooks.insert(key, (**hook).clone());
             return Ok(());
         };
         match change {
@@ -58,60 +62,76 @@ impl Hooks {
             }
             HookChange::Gone(version) if *version != hook.version => return Err(Unchanged::Late),
             HookChange::Delete | HookChange::Gone(_) => {
-                self.0.remove(&key);
+                self.hooks.remove(&key);
+                self.options.remove(&key);
             }
             HookChange::Create(_) | HookChange::Replace(_) | HookChange::Disable(_) => return Err(Unchanged::Late),
         }
         Ok(())
     }
 
+    /// Replaces the options of a webhook that exists.
+    pub(crate) fn set_options(&mut self, channel: ChannelId, id: HookId, options: &HookOptions) {
+        match options == HookOptions::DEFAULT || self.get(channel, id).is_none() {
+            true => self.options.remove(&(channel, id)),
+            false => self.options.insert((channel, id), options.clone()),
+        };
+    }
+
+    pub(crate) fn options(&self, channel: ChannelId, id: HookId) -> &HookOptions {
+        self.options.get(&(channel, id)).unwrap_or(HookOptions::DEFAULT)
+    }
+
     /// A channel has gone, and its hooks with it.
     #[inline]
     pub(crate) fn forget(&mut self, channel: ChannelId) {
-        if !self.0.is_empty() {
+        if !self.hooks.is_empty() {
             let gone: Vec<HookId> = self.of(channel).map(|(id, _)| id).collect();
-            gone.into_iter().for_each(|id| drop(self.0.remove(&(channel, id))));
+            for id in gone {
+                self.hooks.remove(&(channel, id));
+                self.options.remove(&(channel, id));
+            }
         }
     }
 
     /// Every channel has gone.
     pub(crate) fn clear(&mut self) {
-        self.0.clear();
+        *self = Hooks::default();
     }
 
     /// One hook.
     pub fn get(&self, channel: ChannelId, id: HookId) -> Option<&Hook> {
-        self.0.get(&(channel, id))
+        self.hooks.get(&(channel, id))
     }
 
     /// The hooks of a channel, by id.
     pub fn of(&self, channel: ChannelId) -> impl Iterator<Item = (HookId, &Hook)> {
         let range = (channel, HookId(0))..=(channel, HookId(u64::MAX));
-        self.0.range(range).map(|((_, id), hook)| (*id, hook))
+        self.hooks.range(range).map(|((_, id), hook)| (*id, hook))
     }
 
     /// The channels that have hooks, by id.
     pub(crate) fn channels(&self, after: Option<ChannelId>) -> impl Iterator<Item = ChannelId> {
         let next = |after: Option<ChannelId>| {
             let start = after.map_or(Bound::Unbounded, |channel| Bound::Excluded((channel, HookId(u64::MAX))));
-            self.0.range((start, Bound::Unbounded)).next().map(|((channel, _), _)| *channel)
+            self.hooks.range((start, Bound::Unbounded)).next().map(|((channel, _), _)| *channel)
         };
         std::iter::successors(next(after), move |channel| next(Some(*channel)))
     }
 
     /// All hooks of all channels.
     pub fn all(&self) -> impl Iterator<Item = (ChannelId, HookId, &Hook)> {
-        self.0.iter().map(|((channel, id), hook)| (*channel, *id, hook))
+        self.hooks.iter().map(|((channel, id), hook)| (*channel, *id, hook))
     }
 
     /// Whether there is none: then nothing needs to be looked at.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.hooks.is_empty()
     }
 
     /// How many there are.
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.hooks.len()
     }
 }
 

@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::cursor::Cursor;
 use crate::base::time::rfc_3339;
+use crate::wire::frame::OpCode;
 use crate::wire::object;
 
 /// Writes messages, each as a poll shows it: those behind `before`, by run, each with the time at which it came, in milliseconds since
@@ -49,6 +50,19 @@ pub(crate) fn put_closed(end: Cursor, time: u64) -> BytesMut {
     out
 }
 
+/// The media type of a message that is sent as it is. Receivers such as Slack parse a body only if it is declared as JSON.
+pub(crate) fn raw_content_type(opcode: OpCode, payload: &[u8]) -> &'static str {
+    let is_json = || {
+        matches!(payload.trim_ascii_start().first(), Some(b'{' | b'['))
+            && serde_json::from_slice::<serde::de::IgnoredAny>(payload).is_ok()
+    };
+    match opcode {
+        OpCode::Text if is_json() => "application/json",
+        OpCode::Text => "text/plain; charset=utf-8",
+        _ => "application/octet-stream",
+    }
+}
+
 fn put_head(out: &mut BytesMut, kind: &str, time: u64) {
     let time = rfc_3339(Duration::from_millis(time));
     out.put_slice(format!("{{\"type\":\"{kind}\",\"timestamp\":\"{time}\",\"data\":").as_bytes());
@@ -59,7 +73,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::wire::frame::{self, OpCode};
+    use crate::wire::frame;
 
     #[test]
     fn messages_are_those_of_a_poll() {

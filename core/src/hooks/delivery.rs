@@ -16,9 +16,11 @@ const BACK_OFF_MAX: Duration = Duration::from_secs(300);
 /// How much of it is left to chance, in percent to either side: receivers that were down get their requests back one by one.
 const BACK_OFF_CHANCE: u64 = 20;
 /// The longest wait that a receiver may ask for.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(86_400);
+pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(86_400);
 /// After so long with nothing but failures a hook is disabled, in milliseconds.
 const FAILING_MS_MAX: u64 = 86_400_000;
+/// After a 413 has reduced the batch size, it doubles again after this many successful requests.
+const SUCCESSES_TO_GROW: u32 = 64;
 
 /// What lies behind a hook's place: as much as one request takes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,6 +94,10 @@ pub struct Delivery {
     stage: Stage,
     /// Failures in a row.
     failures: u32,
+    /// The most messages per request since the endpoint has responded with 413.
+    size_limit: u64,
+    /// Successful requests since `size_limit` last changed.
+    successes: u32,
     /// What came of the last request.
     pub last: LastTry,
     /// When it is looked at again.
@@ -103,13 +109,18 @@ pub struct Delivery {
 impl Delivery {
     /// Goes on from a mark. One that was made before the hook was given a new place to begin at is void.
     pub fn new(hook: &Hook, mark: Option<Mark>) -> Self {
-        let mark = mark.filter(|mark| mark.turn == hook.turn).unwrap_or_else(|| Mark::start(hook));
+        let mut mark = mark.filter(|mark| mark.turn == hook.turn).unwrap_or_else(|| Mark::start(hook));
+        // A request that was planned before the batch size was lowered is planned again.
+        let size = hook.batch.map_or(1, |batch| batch.size);
+        mark.next = mark.next.filter(|parcel| message_count(mark.at, parcel) <= size);
         Delivery {
             mark,
             // What is written down here may not have reached the heir.
             is_marked: false,
             stage: Stage::Idle,
             failures: 0,
+            size_limit: u64::MAX,
+            successes: 0,
             last: LastTry::default(),
             timer: None,
             call: None,
@@ -120,7 +131,7 @@ impl Delivery {
     pub fn reach(&self, hook: &Hook) -> u64 {
         match self.mark.next.filter(|_| !mutant!(PlansAnew)) {
             Some(Parcel { end, what: Contents::Messages }) => end.offset.saturating_sub(self.mark.at.offset),
-            _ => hook.batch.map_or(1, |batch| batch.size),
+            _ => hook.batch.map_or(1, |batch| batch.size.min(self.size_limit)),
         }
     }
 
@@ -189,7 +200,7 @@ impl Delivery {
             return Err(None);
         }
         if let Some(batch) = hook.batch
-            && count < batch.size
+            && count < batch.size.min(self.size_limit)
             && !ahead.more
         {
             let until = match self.stage {
@@ -215,6 +226,19 @@ impl Delivery {
         self.stage = Stage::Waiting(until);
     }
 
+    /// Continues a wait that the endpoint has asked an earlier primary for, in a response with this status.
+    pub(crate) fn resume_wait(&mut self, until: Time, status: u16) {
+        self.last = LastTry { status: Some(status), error: Some(describe_status(status)) };
+        self.postpone(until);
+    }
+
+    /// Moves past a [`Step::Call`] without sending it.
+    pub(crate) fn skip(&mut self) {
+        if let Some(parcel) = self.mark.next.take() {
+            (self.mark.at, self.is_marked, self.stage) = (parcel.end, false, Stage::Idle);
+        }
+    }
+
     /// A request has come to its end. `wall` is the time of day in milliseconds since 1970, `chance` is random. Look again after
     /// [`Step::Rest`].
     pub fn answered(&mut self, now: Time, wall: u64, answered: Answered, chance: u64) -> Step {
@@ -224,13 +248,25 @@ impl Delivery {
                 self.mark = Mark { at: parcel.end, next: None, failing_since: 0, ..self.mark };
                 (self.is_marked, self.stage, self.failures) = (false, Stage::Idle, 0);
                 self.last = LastTry { status: Some(status), error: None };
+                self.successes += 1;
+                if self.successes == SUCCESSES_TO_GROW {
+                    (self.size_limit, self.successes) = (self.size_limit.saturating_mul(2), 0);
+                }
                 return Step::Rest(None);
+            }
+            Answered::Status(413, retry_after) if message_count(self.mark.at, &parcel) > 1 => {
+                // The endpoint has processed none of the messages, so they can be sent in smaller batches with new ids.
+                (self.size_limit, self.successes) = (message_count(self.mark.at, &parcel) / 2, 0);
+                self.last = LastTry { status: Some(413), error: Some(describe_status(413)) };
+                let until = retry_after.map(|wait| now + wait.min(RETRY_AFTER_MAX));
+                (self.mark.next, self.is_marked, self.stage) = (None, false, until.map_or(Stage::Idle, Stage::Waiting));
+                return Step::Rest(until);
             }
             Answered::Status(410, _) => {
                 self.stage = Stage::Over;
                 return Step::Delete;
             }
-            Answered::Status(status, retry_after) => (Some(status), failure_of(status), retry_after),
+            Answered::Status(status, retry_after) => (Some(status), describe_status(status), retry_after),
             Answered::Nothing(why) => (None, why, None),
         };
         self.last = LastTry { status, error: Some(error) };
@@ -254,7 +290,13 @@ impl Delivery {
     }
 }
 
-fn failure_of(status: u16) -> String {
+/// The number of messages in a request that starts after `at`.
+fn message_count(at: Cursor, parcel: &Parcel) -> u64 {
+    if parcel.what == Contents::Messages { parcel.end.offset.saturating_sub(at.offset) } else { 0 }
+}
+
+/// The reason for a failure with this status.
+pub(crate) fn describe_status(status: u16) -> String {
     match status {
         300..400 => format!("the endpoint responded with {status}; redirects are not followed"),
         _ => format!("the endpoint responded with {status}"),

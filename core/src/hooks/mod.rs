@@ -9,6 +9,8 @@
 //! | `url` | the URLs that a hook may have |
 //! | `address` | the addresses that may be called: the relay is no way into a private network |
 //! | `agreed` | all hooks, as the nodes have agreed on them |
+//! | `options` | custom headers, Basic auth and the body format |
+//! | `pusher_urls` | the URLs in `WRS_PUSHER_HOOK` |
 //! | `signing` | keys, and signatures as Standard Webhooks 1.0 has them |
 //! | `body`, `request` | what is sent |
 //! | `delivery`, `retry` | one hook's way: what is sent next, when, and when again |
@@ -33,6 +35,8 @@ mod address;
 mod agreed;
 mod body;
 mod delivery;
+mod options;
+mod pusher_urls;
 mod request;
 mod retry;
 mod signing;
@@ -45,8 +49,12 @@ use crate::base::cursor::Cursor;
 pub use address::is_public;
 pub use agreed::{HookChange, Hooks, Unchanged};
 pub(crate) use body::put_closed;
+pub(crate) use body::raw_content_type;
 pub use body::{put_gap, put_messages};
 pub use delivery::{Ahead, Answered, Delivery, LastTry, Step};
+pub(crate) use delivery::{RETRY_AFTER_MAX, describe_status};
+pub(crate) use options::{BasicAuth, BodyFormat, Headers, HookOptions};
+pub(crate) use pusher_urls::pusher_urls;
 pub use request::{ANSWER_BYTES_MAX, CALL_TIMEOUT, CallId, Callable, UrlAnswer, UrlRequest};
 pub use retry::retry_after;
 pub use signing::{KEY_BYTES, Key, signature};

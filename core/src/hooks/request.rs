@@ -18,6 +18,21 @@ pub const ANSWER_BYTES_MAX: usize = 4 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CallId(pub u64);
 
+impl CallId {
+    const CONFIGURED: u64 = 1 << 63;
+
+    /// The id of a request to a URL from the node's settings.
+    pub(crate) fn configured(number: u64) -> Self {
+        CallId(number | CallId::CONFIGURED)
+    }
+
+    /// Whether the request goes to a URL from the node's settings. A host should check its address with
+    /// [`Callable::check_configured`].
+    pub fn is_configured(self) -> bool {
+        self.0 & CallId::CONFIGURED != 0
+    }
+}
+
 /// A request as it goes out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UrlRequest {
@@ -70,6 +85,15 @@ impl UrlRequest {
         UrlRequest { is_tls: url.is_tls, host: url.host.clone(), port: url.port, bytes, wants_body }
     }
 
+    /// Adds a header, or replaces the one with the same name. Neither argument may contain a line break.
+    pub(crate) fn set_header(&mut self, name: &str, value: &str) {
+        let [head, _] = &mut self.bytes;
+        let text = String::from_utf8_lossy(head);
+        let is_replaced = |line: &str| line.split_once(':').is_some_and(|(old, _)| old.eq_ignore_ascii_case(name));
+        let kept = text.split_inclusive("\r\n").filter(|line| *line != "\r\n" && !is_replaced(line));
+        *head = kept.chain([name, ": ", value, "\r\n\r\n"]).collect::<String>().into();
+    }
+
     /// How much memory it takes.
     pub fn weight(&self) -> usize {
         size_of::<Self>() + self.bytes.iter().map(Bytes::len).sum::<usize>()
@@ -95,11 +119,8 @@ impl Callable {
     /// # Errors
     /// Why not.
     pub fn check(&self, to: SocketAddr, is_here: bool) -> Result<(), String> {
+        self.check_configured(to, is_here)?;
         let address = to.ip();
-        let is_here = is_here || address.to_canonical().is_loopback() || address.is_unspecified();
-        if is_here && self.own_ports.contains(&to.port()) {
-            return Err("the URL points to this relay itself".to_owned());
-        }
         if self.allowed.iter().any(|block| block.contains(address)) {
             return Ok(());
         }
@@ -111,6 +132,18 @@ impl Callable {
             return Err("the address belongs to the relay's machine; add it to WRS_HOOKS_ALLOW to permit it".to_owned());
         }
         Ok(())
+    }
+
+    /// Like [`Callable::check`], for a URL from the node's settings. It may have any address except the node's own ports.
+    ///
+    /// # Errors
+    /// The reason for the refusal.
+    pub fn check_configured(&self, to: SocketAddr, is_here: bool) -> Result<(), String> {
+        let is_here = is_here || to.ip().to_canonical().is_loopback() || to.ip().is_unspecified();
+        match is_here && self.own_ports.contains(&to.port()) {
+            true => Err("the URL points to this relay itself".to_owned()),
+            false => Ok(()),
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Pass, PassId, Passes};
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::hooks::{HookChange, HookId, Hooks, Unchanged};
+use crate::hooks::{HookChange, HookId, HookOptions, Hooks, Unchanged};
 use crate::model::aliases::{Aliases, Attributes};
 use crate::model::extras::ChannelExtras;
 use crate::model::members::NodeChange;
@@ -90,6 +90,13 @@ pub(crate) enum AppCommand {
     LiftRevocation {
         user: Arc<str>,
     },
+    /// Like [`Command::Hook`], and replaces the webhook's options.
+    Hook {
+        channel: ChannelId,
+        id: HookId,
+        change: HookChange,
+        options: HookOptions,
+    },
     Storage(StorageCommand),
 }
 
@@ -98,6 +105,7 @@ pub(crate) enum AppCommand {
 pub(crate) struct AppState {
     pub(crate) attributes: BTreeMap<ChannelId, Attributes>,
     pub(crate) revocations: BTreeMap<Arc<str>, Revocation>,
+    pub(crate) hook_options: BTreeMap<ChannelId, BTreeMap<HookId, HookOptions>>,
     pub(crate) storage: StorageState,
 }
 
@@ -238,15 +246,7 @@ impl Catalogue {
                 }
                 Outcome::Emptied
             }
-            Command::Hook { channel, id, change } => match self.channels.contains_key(channel) {
-                true => match self.hooks.apply(*channel, *id, change) {
-                    Ok(()) => Outcome::Hooked,
-                    Err(Unchanged::Absent) => Outcome::Absent,
-                    Err(Unchanged::Full) => Outcome::Full,
-                    Err(Unchanged::Late) => Outcome::Taken,
-                },
-                false => Outcome::Absent,
-            },
+            Command::Hook { channel, id, change } => self.change_hook(*channel, *id, change),
             Command::Admit { channel, pass, at } => match self.channels.contains_key(channel) {
                 true => self.passes.add(*channel, *pass, *at).map_or(Outcome::Full, |()| Outcome::Noted),
                 false => Outcome::Absent,
@@ -259,6 +259,18 @@ impl Catalogue {
                 }
             }
             Command::Node(_) => Outcome::Noted,
+        }
+    }
+
+    fn change_hook(&mut self, channel: ChannelId, id: HookId, change: &HookChange) -> Outcome {
+        if !self.channels.contains_key(&channel) {
+            return Outcome::Absent;
+        }
+        match self.hooks.apply(channel, id, change) {
+            Ok(()) => Outcome::Hooked,
+            Err(Unchanged::Absent) => Outcome::Absent,
+            Err(Unchanged::Full) => Outcome::Full,
+            Err(Unchanged::Late) => Outcome::Taken,
         }
     }
 
@@ -287,6 +299,13 @@ impl Catalogue {
             AppCommand::Storage(command) => {
                 self.storage.apply(command);
                 Outcome::Noted
+            }
+            AppCommand::Hook { channel, id, change, options } => {
+                let outcome = self.change_hook(*channel, *id, change);
+                if outcome == Outcome::Hooked {
+                    self.hooks.set_options(*channel, *id, options);
+                }
+                outcome
             }
             AppCommand::LiftRevocation { user } => {
                 self.revocations.remove(user).map_or(Outcome::Absent, |_| Outcome::Noted)

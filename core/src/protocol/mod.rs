@@ -132,6 +132,12 @@ impl Adapters {
     pub(crate) fn configure(&mut self, options: &Options) {
         self.lines = Lines::new(options.listeners());
         self.multiplex.configure(options);
+        self.pusher.configure(options);
+    }
+
+    /// Whether a draining shard should keep running for outgoing requests.
+    pub(crate) fn is_flushing(&self, io: &Io) -> bool {
+        self.pusher.is_flushing(io)
     }
 
     /// The adapter table. Ids are consecutive from 0.

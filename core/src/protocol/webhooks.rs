@@ -14,7 +14,8 @@ use ::http::StatusCode;
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::request::{
-    HttpRequest, authorize, change_unconfirmed, channel, check_disk, owner_unreachable, refuse_queue, wall_clock,
+    HttpRequest, authorize, change_unconfirmed, channel, check_disk, owner_unreachable, refuse_queue,
+    require_api_token, wall_clock,
 };
 use crate::auth::grant::{Grant, Intent};
 use crate::base::cursor::{Cursor, Edition, Since};
@@ -23,9 +24,10 @@ use crate::broker::interface::{AdapterId, Key, Notification, Tag};
 use crate::broker::readers::position_of;
 use crate::hooks;
 use crate::hooks::{
-    CALL_TIMEOUT, CallId, HOOKS_PER_CHANNEL_MAX, Hook, HookChange, HookId, OLD_KEY_MS, UrlAnswer, UrlRequest,
+    CALL_TIMEOUT, CallId, HOOKS_PER_CHANNEL_MAX, Hook, HookChange, HookId, HookOptions, OLD_KEY_MS, UrlAnswer,
+    UrlRequest,
 };
-use crate::model::catalogue::{Command, Outcome};
+use crate::model::catalogue::{AppCommand, Command, Outcome};
 use crate::peer::HookState;
 use crate::rest::{Answer, HookCall, Problem, Progress, RETRY_AFTER, WantedHook, show_hook};
 
@@ -53,6 +55,8 @@ struct Pending {
     id: HookId,
     /// The webhook as it is to be.
     hook: Option<Box<Hook>>,
+    /// Its options, if the request changes them.
+    options: Option<HookOptions>,
     /// Its new start position.
     since: Option<Since>,
     /// Whether its secret is new, and therefore shown.
@@ -67,6 +71,12 @@ pub(super) struct WebhookApi {
 
 fn not_found() -> Problem {
     Problem::not_found("Webhook not found.")
+}
+
+fn challenge_required() -> Problem {
+    Problem::forbidden(
+        "\"verify\":false requires the API token (WRS_AUTH_TOKEN). Pass it as ?auth=TOKEN in addition to the channel token.",
+    )
 }
 
 /// Applies a request to a webhook, or creates one. The start position is set later.
@@ -111,13 +121,22 @@ impl WebhookApi {
         if !matches!(call, HookCall::List | HookCall::Get(_)) {
             check_disk(io.broker)?;
         }
-        let (mut since, mut is_url_new, mut is_secret_new) = (None, false, false);
+        let (mut since, mut needs_challenge, mut is_secret_new, mut options) = (None, false, false, None);
         match call {
             HookCall::Create | HookCall::Replace(_) => {
-                let wanted = WantedHook::read_at(&request.head.headers, request.body, wall_clock(io))?;
+                let (wanted, wanted_options) =
+                    WantedHook::read_at(&request.head.headers, request.body, wall_clock(io))?;
+                if wanted_options.skips_challenge {
+                    require_api_token(io.cx.config, request).map_err(|_| challenge_required())?;
+                }
                 since = wanted.since.or((call == HookCall::Create).then_some(Since::Now));
-                (is_secret_new, is_url_new) = (hook.is_none() || wanted.rotates, wanted.url.is_some());
-                hook = Some(build(io, hook, wanted)?);
+                is_secret_new = hook.is_none() || wanted.rotates;
+                needs_challenge = wanted.url.is_some() && !wanted_options.skips_challenge;
+                let has_moved = hook.as_ref().zip(wanted.url.as_ref()).is_some_and(|(old, url)| old.url != *url);
+                let new = build(io, hook, wanted)?;
+                let old = io.broker.catalogue().hooks().options(channel_id, id);
+                options = Some(wanted_options.apply(old, &new, has_moved)?).filter(|options| options != old);
+                hook = Some(new);
             }
             HookCall::Replay(_) => {
                 let missing = || {
@@ -127,21 +146,31 @@ impl WebhookApi {
             }
             HookCall::List | HookCall::Get(_) | HookCall::Delete(_) => {}
         }
-        if is_url_new && !io.broker.can_call_url() {
+        if needs_challenge && !io.broker.can_call_url() {
             return Err(Problem::unavailable("Too many webhook requests are in progress. Retry later.", RETRY_AFTER));
         }
         let tag = Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) };
-        let mut pending =
-            Pending { tag, conn: request.conn(), grant, call, id, hook, since, is_secret_new, stage: Stage::Position };
+        let mut pending = Pending {
+            tag,
+            conn: request.conn(),
+            grant,
+            call,
+            id,
+            hook,
+            options,
+            since,
+            is_secret_new,
+            stage: Stage::Position,
+        };
         io.broker.watch_channel(&mut io.cx, channel_id);
         io.defer(
             request.stream,
             tag,
             channel_id,
-            io.cx.now + CLUSTER_TIMEOUT + if is_url_new { CALL_TIMEOUT } else { Duration::ZERO },
+            io.cx.now + CLUSTER_TIMEOUT + if needs_challenge { CALL_TIMEOUT } else { Duration::ZERO },
         );
         match call {
-            _ if is_url_new => pending.challenge(io),
+            _ if needs_challenge => pending.challenge(io),
             HookCall::List | HookCall::Get(_) => pending.query_state(io),
             HookCall::Delete(_) => pending.propose(io, HookChange::Delete),
             HookCall::Create | HookCall::Replace(_) | HookCall::Replay(_) => pending.find_start(io),
@@ -166,7 +195,9 @@ impl Pending {
     fn challenge(&mut self, io: &mut Io) {
         let text = io.cx.env.random.hex(CHALLENGE_DIGITS);
         if let Some(hook) = &self.hook {
-            let call = io.broker.call_url(&mut io.cx, self.tag, UrlRequest::challenge(&hook.url, &text));
+            let stored = io.broker.catalogue().hooks().options(self.grant.channel(), self.id);
+            let request = self.options.as_ref().unwrap_or(stored).apply_to(UrlRequest::challenge(&hook.url, &text));
+            let call = io.broker.call_url(&mut io.cx, self.tag, request);
             self.stage = Stage::Challenge(call, text);
         }
     }
@@ -197,12 +228,13 @@ impl Pending {
 
     fn propose(&mut self, io: &mut Io, change: HookChange) {
         self.stage = Stage::Commit;
-        io.broker.propose(
-            &mut io.cx,
-            self.tag,
-            Command::Hook { channel: self.grant.channel(), id: self.id, change },
-            None,
-        );
+        let (channel, id) = (self.grant.channel(), self.id);
+        match self.options.clone() {
+            Some(options) => {
+                io.broker.propose_app(&mut io.cx, self.tag, AppCommand::Hook { channel, id, change, options }, None)
+            }
+            None => io.broker.propose(&mut io.cx, self.tag, Command::Hook { channel, id, change }, None),
+        }
     }
 
     fn query_state(&mut self, io: &mut Io) {
@@ -225,6 +257,11 @@ impl Pending {
                 return Some(Ok(Answer::message("Success: the webhook was deleted.")));
             }
             (Notification::Changed(Outcome::Hooked), _) => self.query_state(io),
+            (Notification::Changed(Outcome::TooNew), _) if self.options.is_some() => {
+                let detail = "A node of the cluster runs an older version without the webhook fields \"headers\", \"basicAuth\" \
+                              and \"format\". Retry after all nodes have been upgraded.";
+                return Some(Err(Problem::unavailable(detail, RETRY_AFTER)));
+            }
             (Notification::Changed(outcome), _) => return Some(Err(failure(outcome))),
             (Notification::Webhooks(states), _) => return Some(self.response(io, &states)),
             (other, stage) => debug_assert!(false, "{other:?} is no response to {stage:?}"),
@@ -243,7 +280,8 @@ impl Pending {
                 reason: state.map(|state| state.reason.clone()).unwrap_or_default(),
                 next: state.and_then(|state| state.next_ms).map(|next| millis.saturating_add(next)),
             };
-            show_hook(id, hook, &progress)
+            let stored = io.broker.catalogue().hooks().options(channel, id);
+            show_hook(id, hook, &progress).with_options(self.options.as_ref().unwrap_or(stored))
         };
         let all = io.broker.catalogue().hooks();
         if self.call == HookCall::List {

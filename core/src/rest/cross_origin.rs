@@ -7,6 +7,7 @@
 use http::{HeaderValue, Method, StatusCode};
 
 use super::guarded::change_by_get;
+use super::pusher::health_alias;
 use super::routes::tells_state;
 use super::{Allow, Answer, Cors, Field, Problem, Resources};
 use crate::auth::admission::is_foreign;
@@ -75,7 +76,8 @@ pub fn is_preflight(head: &Head<impl Fields>) -> bool {
 /// otherwise (HAProxy's `option httpchk /readyz`), and take any 2xx for a yes. So it is answered as `GET` there, and what it may
 /// do is told to browsers alone, which do not ask for anything else.
 pub fn effective_method(head: &Head<impl Fields>) -> &Method {
-    let asks_state = head.method == Method::OPTIONS && !is_preflight(head) && tells_state(head.target.path());
+    let is_health_check = |path| tells_state(path) || health_alias(path).is_some();
+    let asks_state = head.method == Method::OPTIONS && !is_preflight(head) && is_health_check(head.target.path());
     if asks_state { &Method::GET } else { &head.method }
 }
 

@@ -8,16 +8,18 @@ use serde::Serialize;
 
 use super::answer::{put_json_text, put_message};
 use super::create::check_content_type;
+use super::hook_options::WantedOptions;
 use super::{Answer, Problem};
 use crate::base::cursor::{Cursor, Since};
 use crate::base::text::{self, shorten};
-use crate::hooks::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookId, Url};
+use crate::hooks::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookId, HookOptions, Url};
 use crate::model::settings::millis;
 use crate::wire::http::Fields;
 use crate::wire::members;
 
 /// The fields of `POST` and `PUT`.
-pub(super) const FIELDS: [&str; 5] = ["url", "since", "batch", "rotate", "auth"];
+pub(super) const FIELDS: [&str; 9] =
+    ["url", "since", "batch", "rotate", "auth", "verify", "headers", "basicAuth", "format"];
 /// The fields of `batch`.
 pub(super) const BATCH_FIELDS: [&str; 2] = ["size", "delay"];
 
@@ -54,30 +56,34 @@ pub struct WantedHook {
 impl WantedHook {
     /// Reads the body of `POST` and `PUT`.
     pub fn read(headers: &impl Fields, body: &[u8]) -> Result<Self, Problem> {
-        WantedHook::read_at(headers, body, Duration::ZERO)
+        WantedHook::read_at(headers, body, Duration::ZERO).map(|(wanted, _)| wanted)
     }
 
     /// Like [`read`](Self::read), with the time since the Unix epoch, so that `since` can be a time.
-    pub(crate) fn read_at(headers: &impl Fields, body: &[u8], now: Duration) -> Result<Self, Problem> {
+    pub(crate) fn read_at(headers: &impl Fields, body: &[u8], now: Duration) -> Result<(Self, WantedOptions), Problem> {
         check_content_type(headers)?;
         // `auth` is the admission's to read.
-        let [url, since, batch, rotate, _] = members::read(body, false, FIELDS)?;
+        let [url, since, batch, rotate, _, options @ ..] = members::read(body, false, FIELDS)?;
         let wrong = |name: &str, text: &str, right: &str| {
             Problem::bad_request(format!("The field \"{name}\" is {:?}; it must be {right}.", shorten(text)))
         };
         let url = url.map(|text| {
-            let why = |why| Problem::bad_request(format!("The field \"url\" is {:?}: it {why}.", shorten(&text)));
+            let why = |why: &str| match why.contains("password") {
+                true => Problem::bad_request(format!("The field \"url\" {why}. Use the field \"basicAuth\".")),
+                false => Problem::bad_request(format!("The field \"url\" is {:?}: it {why}.", shorten(&text))),
+            };
             Url::parse(text::value(&text)).map_err(why)
         });
         let since = since.map(|text| Since::parse_at(&text, now).map_err(|allowed| wrong("since", &text, allowed)));
         let rotates =
             rotate.map(|text| text::switch(text::value(&text)).ok_or_else(|| wrong("rotate", &text, "true or false")));
-        Ok(WantedHook {
+        let wanted = WantedHook {
             url: url.transpose()?,
             since: since.transpose()?,
             batch: batch.map(|text| read_batch(&text)).transpose()?,
             rotates: rotates.transpose()?.unwrap_or(false),
-        })
+        };
+        Ok((wanted, WantedOptions::read(options)?))
     }
 }
 
@@ -126,6 +132,10 @@ pub struct HookView {
     id: String,
     url: String,
     batch: Option<BatchView>,
+    format: &'static str,
+    /// Only the names.
+    headers: Vec<String>,
+    basic_auth: bool,
     state: &'static str,
     cursor: String,
     lag: Option<u64>,
@@ -140,6 +150,13 @@ struct BatchView {
     delay: u64,
 }
 
+impl HookView {
+    pub(crate) fn with_options(self, options: &HookOptions) -> Self {
+        let headers = options.headers.iter().map(|(name, _)| name.to_owned()).collect();
+        HookView { format: options.format.as_str(), headers, basic_auth: options.basic_auth.is_some(), ..self }
+    }
+}
+
 /// Shows a hook.
 pub fn show_hook(id: HookId, hook: &Hook, progress: &Progress) -> HookView {
     let state = match (hook.is_disabled, progress.reason.is_empty()) {
@@ -151,6 +168,9 @@ pub fn show_hook(id: HookId, hook: &Hook, progress: &Progress) -> HookView {
         id: id.to_string(),
         url: hook.url.to_string(),
         batch: hook.batch.map(|batch| BatchView { size: batch.size, delay: batch.delay_ms }),
+        format: HookOptions::DEFAULT.format.as_str(),
+        headers: Vec::new(),
+        basic_auth: false,
         state,
         cursor: progress.at.to_string(),
         lag: progress.lag,

@@ -17,6 +17,7 @@ mod cross_origin;
 mod denied;
 pub(crate) mod extra_routes;
 mod guarded;
+mod hook_options;
 mod hooks;
 pub(crate) mod inspection;
 pub(crate) mod json_message;

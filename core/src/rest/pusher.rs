@@ -36,7 +36,16 @@ pub enum Deed {
 
 /// Whether a path is Pusher's.
 pub(super) fn is_pushers(path: &str) -> bool {
-    ["/app/", "/apps/", "/pusher/app/"].iter().any(|own| path.starts_with(own))
+    ["/app/", "/apps/", "/pusher/app/"].iter().any(|own| path.starts_with(own)) || health_alias(path).is_some()
+}
+
+/// The path that a health check of Laravel Reverb or Soketi stands for.
+pub(super) fn health_alias(path: &str) -> Option<&'static str> {
+    match path {
+        "/up" => Some("/healthz"),
+        "/ready" => Some("/readyz"),
+        _ => None,
+    }
 }
 
 /// What a path is for: the only method that it has, and what that asks for. Returns `None` if it is none of Pusher's.

@@ -201,7 +201,7 @@ impl Resources {
 
     /// `named` is the id of the channel whose name is in the path.
     pub(super) fn call_for(self, method: &Method, target: &Target, named: Option<ChannelId>) -> Result<Call, Problem> {
-        let path = target.path();
+        let path = self.pusher.then(|| pusher::health_alias(target.path())).flatten().unwrap_or(target.path());
         if path == Target::ASTERISK {
             return Self::server_call(method);
         }

@@ -75,6 +75,9 @@ impl Dispatcher<'_> {
             return;
         }
         let is_up = self.io.broker.has_left() || self.io.cx.now >= last_call;
+        if !is_up && self.adapters.is_flushing(&self.io) {
+            return;
+        }
         if let Some(control) = &mut self.control {
             if control.leave_if_ready(&mut self.io, is_up) {
                 self.settle();

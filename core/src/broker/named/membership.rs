@@ -11,6 +11,7 @@ use super::occupancy::{MembershipChanges, Occupancy};
 use super::{NamedChannels, Task, notes};
 use crate::base::id::{ChannelId, Life};
 use crate::broker::bus::Bus;
+use crate::broker::interface::{BrokerEvent, NamedEvent};
 use crate::peer::note::Word;
 
 /// Channels that one task visits.
@@ -54,10 +55,18 @@ impl NamedChannels {
             return;
         }
         self.sweep.generation = self.sweep.generation.wrapping_add(1);
-        self.occupancy.iter_mut().for_each(|occupancy| occupancy.keep_moved(bus));
+        if let Some(occupancy) = &mut self.occupancy {
+            occupancy.keep_moved(bus);
+            bus.emit(BrokerEvent::Named(NamedEvent::OwnersChanged));
+        }
         if self.sweep.progress.replace(Progress::Subscribed(Bound::Unbounded)).is_none() {
             self.schedule(bus, Task::Sweep);
         }
+    }
+
+    /// Whether this shard has yet to send or to receive a report that subscribers on its own `node` have left.
+    pub(crate) fn has_pending_departures(&self, node: Life) -> bool {
+        self.occupancy.as_ref().is_some_and(|occupancy| self.scheduler.len() > 0 || occupancy.has_subscribers_on(node))
     }
 
     pub(in crate::broker) fn on_occupancy_timer(&mut self) {

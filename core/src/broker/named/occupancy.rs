@@ -72,6 +72,12 @@ impl Occupancy {
         self.channels.range((after, Bound::Unbounded)).map(|(channel, _)| *channel)
     }
 
+    /// Whether a channel that this shard owns has subscribers on the given node.
+    pub(super) fn has_subscribers_on(&self, node: Life) -> bool {
+        let mut owned = self.channels.values().filter(|occupied| !occupied.has_moved);
+        owned.any(|occupied| occupied.shards.iter().any(|(of, _)| *of == node))
+    }
+
     pub(super) fn keep_moved(&mut self, bus: &mut Bus) {
         bus.set_timer(&mut self.timer, Timer::Occupancy, None);
     }

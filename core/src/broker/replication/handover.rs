@@ -83,6 +83,7 @@ impl Replication {
     pub(in crate::broker) fn on_drop(&mut self, bus: &mut Bus, primary: ShardAddr, channel: ChannelId, epoch: u64) {
         self.remove_log(bus, channel);
         self.offsets.remove(&channel);
+        self.retry_afters.remove_channel(channel);
         bus.send(Mail::Dropped { to: primary, from: bus.addr(), channel, epoch });
     }
 
@@ -137,6 +138,7 @@ impl Replication {
                 let offsets = self.offsets.get(&channel).filter(|_| !mutant!(ForgetsMarks)).into_iter().flatten();
                 let marks = offsets.map(|(hook, mark)| MarkAt { hook: *hook, mark: *mark }).collect();
                 bus.send(Mail::Marks { to, channel, epoch, marks });
+                self.retry_afters.send_all(bus, to, channel);
             }
             if piece.is_last {
                 self.histories.moving.pop_front();

@@ -10,6 +10,7 @@ mod memory;
 mod pages;
 mod primary;
 mod progress;
+mod retry_after;
 
 use std::collections::BTreeMap;
 
@@ -22,6 +23,7 @@ use crate::config::Config;
 use crate::hooks::{HookId, Mark};
 use crate::peer::{CopyAt, Mail, MarkAt};
 use pages::PageRequests;
+pub(super) use retry_after::{RetryAfter, RetryAfters};
 
 /// The logs of one shard, and the state of their replication.
 #[derive(Debug)]
@@ -29,6 +31,7 @@ pub(super) struct Replication {
     histories: Histories,
     /// The offsets of consumers, which are stored and moved with each log.
     offsets: BTreeMap<ChannelId, BTreeMap<HookId, Mark>>,
+    retry_afters: RetryAfters,
     /// This shard's part in the node's memory budget.
     budget: Budget,
     pages: PageRequests,
@@ -48,6 +51,7 @@ impl Replication {
         Replication {
             histories: Histories::new(budget.limit()),
             offsets: BTreeMap::new(),
+            retry_afters: RetryAfters::default(),
             budget,
             pages: PageRequests::default(),
             shard: ShardReplication::default(),
@@ -98,7 +102,12 @@ impl Replication {
         self.offsets.entry(channel).or_default().insert(consumer, offset);
     }
 
+    pub(super) fn retry_afters(&mut self) -> &mut RetryAfters {
+        &mut self.retry_afters
+    }
+
     pub(super) fn remove_offset(&mut self, channel: ChannelId, consumer: HookId) {
+        self.retry_afters.remove(channel, consumer);
         if let Some(offsets) = self.offsets.get_mut(&channel) {
             offsets.remove(&consumer);
         }
@@ -126,6 +135,7 @@ impl Replication {
     pub(super) fn remove_channel(&mut self, bus: &mut Bus, channel: ChannelId) {
         self.remove_log(bus, channel);
         self.offsets.remove(&channel);
+        self.retry_afters.remove_channel(channel);
         self.histories.keepers.remove(&channel);
         self.histories.arriving.remove(&channel);
         self.histories.stalled.remove(&channel);
@@ -138,6 +148,7 @@ impl Replication {
             self.remove_channel(bus, channel);
         }
         self.offsets.clear();
+        self.retry_afters = RetryAfters::default();
         self.histories.hold();
         self.budget = Budget::new(bus.config.history_bytes_max, bus.config.shards);
         self.set_limit(bus, self.budget.limit());

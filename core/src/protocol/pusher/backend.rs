@@ -11,8 +11,9 @@ use ::http::StatusCode;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
+use super::cache::time_to_live;
 use super::codec::{Signature, TerminateUser, channel_event, channel_id, read_batch, read_event, read_socket_id};
-use super::events::Publication;
+use super::events::{Publication, stores};
 use super::pages::{ChannelPage, PresencePage};
 use super::users::user_key;
 use super::{ID, Job, Pusher, app_label, app_not_found, codec, send_word};
@@ -29,6 +30,7 @@ use crate::protocol::io::Io;
 use crate::protocol::request::HttpRequest;
 use crate::rest::{Answer, Deed, Problem};
 use crate::transport::http1::StreamId;
+use crate::wire::frame;
 use crate::wire::http::RequestHead;
 
 /// How long the other shards may take to respond.
@@ -39,8 +41,8 @@ const RESULT_BYTES: usize = 96;
 /// The response to a query.
 #[derive(Debug)]
 pub(super) enum Shape {
-    /// All channels by name, and whether each shows its users.
-    List(bool),
+    /// All channels by name, and the attributes that are wanted.
+    List(String),
     /// One channel's name, and the attributes that are wanted.
     One(String, String),
     Users,
@@ -70,6 +72,8 @@ pub(super) struct Query {
     /// The subscribers and users of each channel.
     channels: BTreeMap<String, (u64, u64)>,
     users: BTreeSet<String>,
+    /// The time and the frame of the latest cached event, for `info=cache`.
+    cached: Option<(u64, Bytes)>,
     /// For the result. `None` once the node has no memory for it.
     charge: Option<Charge>,
 }
@@ -89,12 +93,35 @@ fn ok(body: &Value) -> Answer {
     Answer::body("application/json", Bytes::from(body.to_string()))
 }
 
+/// Whether the parameter `info` lists an attribute.
+fn wants(info: &str, attribute: &str) -> bool {
+    info.split(',').any(|word| word.trim() == attribute)
+}
+
 impl Query {
+    /// Adds the event that a store has. `frame` is empty if it has none.
+    pub(super) fn add_cached(&mut self, time: u64, frame: Bytes) {
+        if !frame.is_empty() && self.cached.as_ref().is_none_or(|(latest, _)| time >= *latest) {
+            self.cached = Some((time, frame));
+        }
+    }
+
+    /// The value of the attribute `cache`. `now` is in milliseconds since 1970.
+    fn cache_attribute(&self, now: u64) -> Option<Value> {
+        let (time, frames) = self.cached.as_ref()?;
+        let event: Value = serde_json::from_slice(frame::own(frames).next()?.1).ok()?;
+        Some(json!({ "data": event.get("data"), "ttl": time_to_live(*time, now).as_secs() }))
+    }
+
     pub(super) fn add_channels(&mut self, channels: Vec<RoomView>) {
         if let Shape::Search(page) = &mut self.shape {
             return page.add(&channels);
         }
         for RoomView { name, clients, users } in channels {
+            // Libraries subscribe to a user's channel on their own at sign-in.
+            if matches!(self.shape, Shape::List(_)) && name.starts_with(codec::USER_PREFIX) {
+                continue;
+            }
             let bytes = if self.channels.contains_key(&name) { 0 } else { RESULT_BYTES + name.len() };
             self.charge.take_if(|charge| charge.try_grow(bytes).is_err());
             if self.charge.is_none() {
@@ -122,12 +149,11 @@ impl Query {
 
     fn attributes(&self, name: &str, info: &str) -> Map<String, Value> {
         let (clients, users) = self.channels.get(name).copied().unwrap_or_default();
-        let wants = |attribute| info.split(',').any(|word| word.trim() == attribute);
         let mut attributes = Map::new();
-        if wants("user_count") && is_presence(name) {
+        if wants(info, "user_count") && is_presence(name) {
             attributes.insert("user_count".to_owned(), users.into());
         }
-        if wants("subscription_count") {
+        if wants(info, "subscription_count") {
             attributes.insert("subscription_count".to_owned(), clients.into());
         }
         attributes
@@ -136,13 +162,17 @@ impl Query {
     fn response(&self, io: &mut Io) -> Result<Answer, Problem> {
         let body = match &self.shape {
             Shape::List(_) if self.charge.is_none() => return Err(io.memory_exhausted()),
-            Shape::List(shows_users) => {
+            Shape::List(info) => {
+                let (shows_users, shows_clients) = (wants(info, "user_count"), wants(info, "subscription_count"));
                 // Written directly, because a tree of JSON values is slow to build for many channels.
                 let mut body = String::from(r#"{"channels":{"#);
-                for (index, (name, (_, users))) in self.channels.iter().enumerate() {
+                for (index, (name, (clients, users))) in self.channels.iter().enumerate() {
                     body.extend([if index == 0 { "" } else { "," }, &Value::from(name.as_str()).to_string(), ":{"]);
-                    if *shows_users {
-                        body.extend([r#""user_count":"#, &users.to_string()]);
+                    if shows_users {
+                        body.extend([r#""user_count":"#, &users.to_string(), if shows_clients { "," } else { "" }]);
+                    }
+                    if shows_clients {
+                        body.extend([r#""subscription_count":"#, &clients.to_string()]);
                     }
                     body.push('}');
                 }
@@ -151,6 +181,9 @@ impl Query {
             Shape::One(name, info) => {
                 let mut attributes = self.attributes(name, info);
                 attributes.insert("occupied".to_owned(), self.channels.contains_key(name).into());
+                if wants(info, "cache") {
+                    attributes.insert("cache".to_owned(), self.cache_attribute(io.broker.millis()).into());
+                }
                 attributes.into()
             }
             Shape::Search(page) => return Ok(page.response()),
@@ -244,10 +277,13 @@ impl Pusher {
                         "user_count is only available for presence channels. Add filter_by_prefix=presence-.",
                     ));
                 }
-                (Subject::Channels(Rooms::From(prefix)), Shape::List(info.contains("user_count")))
+                (Subject::Channels(Rooms::From(prefix)), Shape::List(info))
             }
             Deed::Show(name) if info.contains("user_count") && !is_presence(&name) => {
                 return Err(Problem::bad_request("user_count is only available for presence channels."));
+            }
+            Deed::Show(name) if wants(&info, "cache") && !codec::is_cached(&name) => {
+                return Err(Problem::bad_request("The attribute \"cache\" is only available for cache channels."));
             }
             Deed::Show(name) => (Subject::Channels(Rooms::Named(vec![name.clone()])), Shape::One(name, info)),
             Deed::ListUsers(name) if is_presence(&name) => (Subject::Users(channel_id(app, &name)), Shape::Users),
@@ -324,8 +360,20 @@ impl Pusher {
             missing: other_shards(io.broker),
             channels: BTreeMap::new(),
             users: BTreeSet::new(),
+            cached: None,
             charge,
         };
+        if let Shape::One(name, info) = &query.shape
+            && wants(info, "cache")
+        {
+            let channel = channel_id(app, name);
+            let (time, frame) = self.stored.get(io.cx.now, channel).unwrap_or_default();
+            query.add_cached(time, frame);
+            // Each store responds to this before it responds to the query below.
+            for store in stores(io.broker, channel).into_iter().filter(|store| *store != here) {
+                send_word(io, store, &Word::AskKept(key.0, channel));
+            }
+        }
         let word = match subject {
             Subject::Channels(wanted) => {
                 match &wanted {

@@ -21,8 +21,7 @@ const ENTRY_BYTES: usize = 256;
 struct Entry {
     /// When the event was published, in milliseconds since 1970.
     time: u64,
-    /// When it was cached.
-    since: Time,
+    expires: Time,
     frame: Bytes,
 }
 
@@ -46,17 +45,35 @@ impl CacheLimit {
     }
 }
 
+/// How much longer an event is cached that was published at `time`. Both arguments are in milliseconds since 1970.
+pub(super) fn time_to_live(time: u64, now: u64) -> Duration {
+    TTL.saturating_sub(Duration::from_millis(now.saturating_sub(time)))
+}
+
 /// One event per channel. The oldest is evicted first.
 #[derive(Debug, Default)]
 pub(super) struct EventCache {
     entries: BTreeMap<ChannelId, Entry>,
-    by_age: BTreeSet<(Time, ChannelId)>,
+    by_expiry: BTreeSet<(Time, ChannelId)>,
     bytes: usize,
 }
 
 impl EventCache {
     /// Caches an event, unless a later one of its channel is cached.
     pub(super) fn insert(&mut self, now: Time, channel: ChannelId, time: u64, frame: &[u8], limit: CacheLimit) {
+        self.insert_for(now, TTL, channel, time, frame, limit);
+    }
+
+    /// Like [`EventCache::insert`], for an event that has only `ttl` left.
+    pub(super) fn insert_for(
+        &mut self,
+        now: Time,
+        ttl: Duration,
+        channel: ChannelId,
+        time: u64,
+        frame: &[u8],
+        limit: CacheLimit,
+    ) {
         if self.entries.get(&channel).is_some_and(|known| known.time > time) {
             return;
         }
@@ -65,27 +82,27 @@ impl EventCache {
         if size > limit.bytes && !limit.keeps_newest {
             return;
         }
-        while let Some(&(since, oldest)) = self.by_age.first()
-            && (self.bytes + size > limit.bytes || since + TTL <= now)
+        while let Some(&(expires, oldest)) = self.by_expiry.first()
+            && (self.bytes + size > limit.bytes || expires <= now)
         {
             self.remove(oldest);
         }
         self.bytes += size;
-        self.by_age.insert((now, channel));
+        self.by_expiry.insert((now + ttl, channel));
         // Copied, because a slice would keep the whole receive buffer of a link alive.
-        self.entries.insert(channel, Entry { time, since: now, frame: Bytes::copy_from_slice(frame) });
+        self.entries.insert(channel, Entry { time, expires: now + ttl, frame: Bytes::copy_from_slice(frame) });
     }
 
     pub(super) fn remove(&mut self, channel: ChannelId) {
         if let Some(old) = self.entries.remove(&channel) {
-            self.by_age.remove(&(old.since, channel));
+            self.by_expiry.remove(&(old.expires, channel));
             self.bytes -= old.frame.len() + ENTRY_BYTES;
         }
     }
 
     /// The publication time and the frame of a channel's last event.
     pub(super) fn get(&self, now: Time, channel: ChannelId) -> Option<(u64, Bytes)> {
-        let entry = self.entries.get(&channel).filter(|entry| entry.since + TTL > now)?;
+        let entry = self.entries.get(&channel).filter(|entry| entry.expires > now)?;
         Some((entry.time, entry.frame.clone()))
     }
 }

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::cache::CacheLimit;
+use super::cache::{CacheLimit, time_to_live};
+use super::cache_misses::CacheMiss;
 use super::codec::{Told, channel_event, is_cached, socket_id};
 use super::watchers::publish_to_tap;
 use super::{Pusher, codec, send_word};
@@ -48,7 +49,7 @@ pub(super) fn is_cache_channel(broker: &Broker, channel: ChannelId) -> bool {
     broker.named().get(channel).is_some_and(|channel| is_cached(channel.name()))
 }
 
-fn stores(broker: &Broker, channel: ChannelId) -> Vec<ShardAddr> {
+pub(super) fn stores(broker: &Broker, channel: ChannelId) -> Vec<ShardAddr> {
     named::nodes(broker.members()).map(|(node, shards)| (node, home_of(channel, shards))).collect()
 }
 
@@ -59,8 +60,11 @@ impl Pusher {
             .subscriptions
             .get(name)
             .filter(|_| codec::Kind::of(name).is_some_and(codec::Kind::takes_client_events));
-        let Some(subscription) = subscription else {
-            let why = "Client events require a subscription to a private or presence channel.";
+        let Some(subscription) = subscription.filter(|_| self.allows_client_events) else {
+            let why = match self.allows_client_events {
+                true => "Client events require a subscription to a private or presence channel.",
+                false => "Client events are disabled (WRS_PUSHER_CLIENT_EVENTS).",
+            };
             let error = Told::Error(EVENT_REJECTED, why);
             self.record_error(io, key, Some(name), &error);
             return self.send_frames(io, key, &text_frame(&error.write()));
@@ -146,20 +150,33 @@ impl Pusher {
         let (Some(query), Some(named)) = (self.cache_queries.remove(&channel), io.broker.named().get(channel)) else {
             return;
         };
-        let name = named.name().to_owned();
-        if let Some((_, frame)) = &query.latest {
-            self.copies.insert(io.cx.now, channel, 0, frame, CacheLimit::copies(io.cx.config.shards));
+        let (name, app) = (named.name().to_owned(), self.app_index(named.namespace()));
+        if let Some((time, frame)) = &query.latest {
+            // The copy expires with the stored event.
+            let ttl = time_to_live(*time, io.broker.millis());
+            self.copies.insert_for(io.cx.now, ttl, channel, 0, frame, CacheLimit::copies(io.cx.config.shards));
         }
+        let mut has_missed = false;
         for key in query.subscribers {
             let is_subscribed = io.broker.local(channel).is_some_and(|local| local.receivers.contains_key(&key.0));
-            let Some(app) = self.clients.get(&key).filter(|_| is_subscribed).map(|client| client.app) else { continue };
             match &query.latest {
+                _ if !is_subscribed => {}
                 Some((_, frame)) => self.send_frames(io, key, frame),
                 None => {
-                    self.webhooks.report(io, app, || json!({ "name": "cache_miss", "channel": name }));
+                    has_missed = true;
                     self.send(io, key, Told::CacheMiss(&name));
                 }
             }
+        }
+        if let Some(app) = app.filter(|app| has_missed && self.webhooks.has_url(*app)) {
+            let store = (io.broker.addr().0, home_of(channel, io.cx.config.shards));
+            io.broker.unicast(&mut io.cx, None, store, CacheMiss { app, channel, name }.encode());
+        }
+    }
+
+    pub(super) fn report_cache_miss(&mut self, io: &mut Io, CacheMiss { app, channel, name }: CacheMiss) {
+        if self.recent_misses.insert(io.cx.now, channel) {
+            self.webhooks.report(io, app, || json!({ "name": "cache_miss", "channel": name }));
         }
     }
 }

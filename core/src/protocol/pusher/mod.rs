@@ -6,6 +6,7 @@
 
 mod backend;
 mod cache;
+mod cache_misses;
 mod clients;
 pub mod codec;
 mod events;
@@ -19,7 +20,9 @@ mod pages;
 mod tests;
 mod users;
 mod watchers;
+mod webhook_delay;
 mod webhook_queue;
+mod webhook_sender;
 mod webhooks;
 
 use std::collections::BTreeMap;
@@ -38,13 +41,14 @@ use crate::base::scheduler::{Queued, STEP_INTERVAL, Scheduler, TASK_WORK_MIN};
 use crate::base::time::Time;
 use crate::broker::interface::{AdapterId, Admitted, Key, NamedEvent, Notification, ShardAddr};
 use crate::broker::router::Sender;
-use crate::config::Config;
+use crate::config::{Config, Options};
 use crate::peer::note::{Whisper, Word};
 use crate::rest::{Answer, Problem, PusherCall};
 use crate::transport::ClientInfo;
 use crate::wire::frame::CloseCode;
 use backend::{Listing, Query};
 use cache::{CacheLimit, EventCache};
+use cache_misses::{CacheMiss, RecentMisses};
 use clients::PusherClient;
 use codec::{TerminateUser, channel_id};
 use events::CacheQuery;
@@ -116,6 +120,9 @@ pub(super) struct Pusher {
     /// Copies of the last events of cache channels with subscribers on this shard.
     copies: EventCache,
     cache_queries: BTreeMap<ChannelId, CacheQuery>,
+    recent_misses: RecentMisses,
+    /// `WRS_PUSHER_CLIENT_EVENTS`.
+    allows_client_events: bool,
     /// Backend requests that wait for other shards.
     queries: BTreeMap<Key, Query>,
     watchers: Watchers,
@@ -157,12 +164,23 @@ impl Pusher {
             stored: EventCache::default(),
             copies: EventCache::default(),
             cache_queries: BTreeMap::new(),
+            recent_misses: RecentMisses::default(),
+            allows_client_events: true,
             queries: BTreeMap::new(),
             watchers: Watchers::default(),
-            webhooks: Webhooks::default(),
+            webhooks: Webhooks::new(config),
             scheduler: Scheduler::default(),
             step_timer: None,
         }
+    }
+
+    pub(super) fn configure(&mut self, options: &Options) {
+        self.allows_client_events = !options.refuses_pusher_client_events;
+    }
+
+    /// Whether a drain should wait for webhooks.
+    pub(super) fn is_flushing(&self, io: &Io) -> bool {
+        self.webhooks.is_flushing(io)
     }
 
     fn app_index(&self, id: &str) -> Option<usize> {
@@ -228,9 +246,10 @@ impl Pusher {
             }
             NamedEvent::Occupancy { namespace, name, change } => {
                 if let Some(app) = self.app_index(&namespace) {
-                    self.webhooks.report_occupancy(io, app, &name, change);
+                    self.webhooks.report_occupancy(io, app, name, change);
                 }
             }
+            NamedEvent::OwnersChanged => self.webhooks.expedite(io),
             NamedEvent::Broadcast(channel, Whisper::Event(except, frames)) => {
                 self.deliver_event(io, channel, except, &frames)
             }
@@ -238,8 +257,10 @@ impl Pusher {
             NamedEvent::Broadcast(inbox, message) => self.on_session_message(io, inbox, message),
             NamedEvent::Unicast(from, word) => self.on_unicast(io, from, word),
             NamedEvent::Opaque(_, note) => {
-                if let Some(TerminateUser { user }) = TerminateUser::decode(note) {
+                if let Some(TerminateUser { user }) = TerminateUser::decode(note.clone()) {
                     self.terminate_user(io, user);
+                } else if let Some(miss) = CacheMiss::decode(note) {
+                    self.report_cache_miss(io, miss);
                 }
             }
         }
@@ -261,9 +282,10 @@ impl Pusher {
                 let (time, frame) = self.stored.get(io.cx.now, channel).unwrap_or_default();
                 send_word(io, from, &Word::Kept(ticket, channel, time, frame));
             }
-            Word::Kept(ticket, channel, time, frame) => {
-                self.on_stored_event(io, from, Key(ticket), channel, time, frame)
-            }
+            Word::Kept(ticket, channel, time, frame) => match self.queries.get_mut(&Key(ticket)) {
+                Some(query) => query.add_cached(time, frame),
+                None => self.on_stored_event(io, from, Key(ticket), channel, time, frame),
+            },
             Word::Give(key, is_last, lines) => self.on_lines(io, Key(key), is_last, lines),
             Word::AskWho(..)
             | Word::Occupies(..)
@@ -315,7 +337,7 @@ impl Adapter for Pusher {
             }
             Notification::Subscribed(channel) => self.on_subscribed(io, key, channel),
             Notification::PresenceFull(name) => self.on_presence_full(io, key, &name),
-            Notification::UrlResponse(response) => self.webhooks.on_response(io, &response),
+            Notification::UrlResponse(response) => self.webhooks.on_response(io, key, response),
             other => {
                 if let Some((handshake, admitted)) = self.handshakes.on_broker(io, key, other) {
                     self.accept(io, handshake, admitted);
@@ -327,7 +349,10 @@ impl Adapter for Pusher {
     fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
         self.handshakes.on_node(io, event);
         match event {
-            NodeEvent::Draining => self.drain_fallback(io),
+            NodeEvent::Draining => {
+                self.webhooks.flush(io);
+                self.drain_fallback(io);
+            }
             NodeEvent::Stopped => self.webhooks.stop(io),
             NodeEvent::Evicted => {
                 self.end_all_sessions(io, Closure { code: CloseCode::RESTART, reason: LEFT_CLUSTER });
@@ -347,7 +372,7 @@ impl Adapter for Pusher {
         match timer {
             AdapterTimer::Handshake(key) => self.handshakes.on_timer(io, key),
             AdapterTimer::Client(key) => self.on_session_timer(io, key),
-            AdapterTimer::Retry => self.webhooks.retry(io),
+            AdapterTimer::Retry => self.webhooks.on_timer(io),
             AdapterTimer::Step => {
                 self.step_timer = None;
                 self.scheduler.start_step(io.cx.now);

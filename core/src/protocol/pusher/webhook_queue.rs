@@ -1,8 +1,6 @@
-//! Events that wait for delivery to `WRS_PUSHER_HOOK`, within a limit in bytes.
+//! The events of one app that wait for delivery to its webhook, and the limit for all apps of a shard.
 
 use std::collections::VecDeque;
-
-use serde_json::Value;
 
 /// The limit for a node, which is split evenly among its shards.
 const NODE_BYTES_MAX: usize = 32 << 20;
@@ -15,55 +13,59 @@ const BATCH_EVENTS_MAX: usize = 100;
 /// The most bytes of events in one request, unless it has only one.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 
-/// The events of one request.
-#[derive(Debug)]
-pub(super) struct Batch {
-    /// The index of their app.
-    pub(super) app: usize,
-    /// Their JSON texts.
-    pub(super) events: Vec<Box<str>>,
+/// The limit for the queued events of one shard.
+pub(super) fn shard_bytes_max(shards: u16) -> usize {
+    (NODE_BYTES_MAX / usize::from(shards.max(1))).max(SHARD_BYTES_MIN)
 }
 
-/// The pending events of one shard, in order.
+/// The limit that the queues of a shard share.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct QueueLimit {
+    pub(super) bytes_max: usize,
+    /// The bytes in all queues.
+    pub(super) used: usize,
+    pub(super) queues: usize,
+}
+
+/// The JSON texts of one app's pending events, in order.
 #[derive(Debug, Default)]
 pub(super) struct WebhookQueue {
-    /// The index of each event's app, and its JSON text.
-    events: VecDeque<(usize, Box<str>)>,
+    events: VecDeque<Box<str>>,
     bytes: usize,
 }
 
 impl WebhookQueue {
     /// Queues an event. Returns false if there is no room for it. An empty queue accepts an event of any size.
     ///
-    /// Client events may fill only half of the queue, so that clients cannot displace the events that report state.
-    pub(super) fn push(&mut self, app: usize, event: &Value, shards: u16) -> bool {
-        let bytes_max = (NODE_BYTES_MAX / usize::from(shards.max(1))).max(SHARD_BYTES_MIN);
-        let is_from_client = event.get("name").is_some_and(|name| name == "client_event");
-        let limit = if is_from_client { bytes_max / 2 } else { bytes_max };
-        let text = event.to_string();
-        let size = text.len() + EVENT_BYTES;
-        if self.bytes + size > limit && !self.events.is_empty() {
+    /// A queue may use whatever the others leave, and its equal share even if they leave nothing. All queues together therefore
+    /// stay below twice the limit.
+    pub(super) fn push(&mut self, event: String, limit: QueueLimit) -> bool {
+        let size = event.len() + EVENT_BYTES;
+        let fits = limit.used + size <= limit.bytes_max || self.bytes + size <= limit.bytes_max / limit.queues.max(1);
+        if !fits && !self.events.is_empty() {
             return false;
         }
         self.bytes += size;
-        self.events.push_back((app, text.into_boxed_str()));
+        self.events.push_back(event.into_boxed_str());
         true
     }
 
     /// Takes the events for the next request.
-    pub(super) fn next_batch(&mut self) -> Option<Batch> {
-        let app = self.events.front()?.0;
+    pub(super) fn next_batch(&mut self) -> Vec<Box<str>> {
         let (mut events, mut bytes) = (Vec::new(), 0);
-        while let Some((of, text)) = self.events.front()
-            && *of == app
+        while let Some(text) = self.events.front()
             && events.len() < BATCH_EVENTS_MAX
             && (events.is_empty() || bytes + text.len() <= BATCH_BYTES_MAX)
         {
             bytes += text.len();
             self.bytes -= text.len() + EVENT_BYTES;
-            events.extend(self.events.pop_front().map(|(_, text)| text));
+            events.extend(self.events.pop_front());
         }
-        Some(Batch { app, events })
+        events
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -79,26 +81,31 @@ impl WebhookQueue {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
-    #[test]
-    fn client_events_leave_room_for_state_events() {
-        let mut queue = WebhookQueue::default();
-        let event = |name| json!({ "name": name, "data": "x".repeat(100_000) });
-        let mut accepted = |name| (0..100).filter(|_| queue.push(0, &event(name), 16)).count();
-        assert_eq!((accepted("client_event"), accepted("member_added")), (10, 10));
-        assert!(queue.bytes <= SHARD_BYTES_MIN);
-        let batches: Vec<usize> = std::iter::from_fn(|| queue.next_batch()).map(|batch| batch.events.len()).collect();
-        assert_eq!((batches, queue.bytes), (vec![5; 4], 0));
+    /// Fills a queue while the other of two holds `others` bytes. Returns the number of accepted events.
+    fn fill(queue: &mut WebhookQueue, others: usize, event_bytes: usize) -> usize {
+        let mut push = || {
+            let limit = QueueLimit { bytes_max: SHARD_BYTES_MIN, used: others + queue.bytes(), queues: 2 };
+            queue.push("x".repeat(event_bytes), limit)
+        };
+        (0..101).filter(|_| push()).count()
     }
 
     #[test]
-    fn a_batch_has_the_events_of_one_app() {
-        let mut queue = WebhookQueue::default();
-        assert!([0; 101].into_iter().chain([1, 0]).all(|app| queue.push(app, &json!({}), 1)));
-        let batches = std::iter::from_fn(|| queue.next_batch()).map(|batch| (batch.app, batch.events.len()));
-        assert_eq!(batches.collect::<Vec<_>>(), [(0, 100), (0, 1), (1, 1), (0, 1)]);
+    fn an_app_keeps_its_share_when_another_has_used_up_the_limit() {
+        let (mut first, mut second) = (WebhookQueue::default(), WebhookQueue::default());
+        assert_eq!(fill(&mut first, 0, 100_000), 20);
+        assert_eq!(fill(&mut second, first.bytes(), 100_000), 10);
+    }
+
+    #[test]
+    fn a_batch_is_limited_in_events_and_bytes() {
+        for (event_bytes, wanted) in [(100_000, vec![5; 4]), (2, vec![100, 1]), (3 << 20, vec![1])] {
+            let mut queue = WebhookQueue::default();
+            fill(&mut queue, 0, event_bytes);
+            let batches = std::iter::repeat_with(|| queue.next_batch().len()).take_while(|count| *count > 0);
+            assert_eq!((batches.collect::<Vec<_>>(), queue.bytes()), (wanted, 0));
+        }
     }
 }

@@ -1,142 +1,155 @@
-//! Sends events to the URL of `WRS_PUSHER_HOOK`.
+//! Reports events to the URLs of `WRS_PUSHER_HOOK`.
 //!
-//! A shard sends one request at a time, and events that come meanwhile share the next. A node that dies loses what it has queued.
+//! Each app has its own queue, so a failing backend delays no other. A node that dies loses what it has queued.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use bytes::BytesMut;
 use serde_json::{Value, json};
 
-use super::codec::sign;
-use super::webhook_queue::WebhookQueue;
-use super::{ID, webhook_queue};
+use super::ID;
+use super::webhook_delay::{Departure, Departures};
+use super::webhook_queue::{QueueLimit, shard_bytes_max};
+use super::webhook_sender::{WebhookSender, count_dropped};
+use crate::base::scheduler::STEP_INTERVAL;
 use crate::base::time::Time;
-use crate::broker::interface::{Key, OccupancyChange, Tag};
-use crate::hooks::{Url, UrlAnswer, UrlRequest};
+use crate::broker::interface::{Key, OccupancyChange};
+use crate::config::Config;
+use crate::hooks::{UrlAnswer, pusher_urls};
 use crate::protocol::io::{AdapterTimer, Io};
-use crate::telemetry::event::{ExtraEvent, LIMIT_SILENCE};
-use crate::telemetry::metrics::{Counter, ExtraCounter};
 
-/// How often a request is tried: with the pauses in between, for about four minutes.
-const ATTEMPTS_MAX: u32 = 8;
+/// The most delayed events that one step reports.
+const DEPARTURES_PER_STEP: usize = 512;
 
 #[derive(Debug)]
-struct InProgress {
-    request: UrlRequest,
-    /// The number of events in it.
-    events: u64,
-    attempts: u32,
-}
-
-#[derive(Debug, Default)]
 pub(super) struct Webhooks {
-    queue: WebhookQueue,
-    /// Events that were dropped because the queue was full, and that have not been logged yet.
-    overflowed: u64,
-    /// Until when such events are counted without being logged.
-    quiet_until: Time,
-    /// The request that is in progress, or waits to be retried.
-    current: Option<InProgress>,
+    /// By the index of each app that has a URL.
+    senders: BTreeMap<usize, WebhookSender>,
+    departures: Departures,
     timer: Option<Time>,
 }
 
-fn count_dropped(io: &mut Io, count: u64, reason: &'static str) {
-    if count > 0 {
-        io.broker.metrics_mut().add_extra(ExtraCounter::PusherWebhookEventsDropped, count);
-        io.cx.out.log(ExtraEvent::PusherWebhookEventsDropped { count, reason });
-    }
-}
-
 impl Webhooks {
-    /// Queues an event, if a URL is configured.
+    pub(super) fn new(config: &Config) -> Self {
+        // The host has checked the setting with `check_urls`.
+        let urls = pusher_urls(config).unwrap_or_default().into_iter().enumerate();
+        let senders = urls.filter_map(|(app, url)| Some((app, WebhookSender::new(app, url?)))).collect();
+        Webhooks { senders, departures: Departures::default(), timer: None }
+    }
+
+    pub(super) fn has_url(&self, app: usize) -> bool {
+        self.senders.contains_key(&app)
+    }
+
+    /// Whether a draining shard has events to send, or will get some from other shards of its node.
+    pub(super) fn is_flushing(&self, io: &Io) -> bool {
+        !self.senders.is_empty()
+            && (self.departures.len() > 0
+                || self.senders.values().any(WebhookSender::is_flushing)
+                || io.broker.named().has_pending_departures(io.broker.addr().0))
+    }
+
+    /// Queues an event, if the app has a URL.
+    ///
+    /// Client events may fill only half of the limit, so that clients cannot displace the events that report state.
     pub(super) fn report(&mut self, io: &mut Io, app: usize, event: impl FnOnce() -> Value) {
-        if io.cx.config.pusher_hook.is_none() {
+        let (used, queues) = (self.senders.values().map(WebhookSender::queued_bytes).sum(), self.senders.len());
+        let Some(sender) = self.senders.get_mut(&app) else { return };
+        let event = event();
+        let is_from_client = event.get("name").is_some_and(|name| name == "client_event");
+        let bytes_max = shard_bytes_max(io.cx.config.shards) / if is_from_client { 2 } else { 1 };
+        sender.push(io, event.to_string(), QueueLimit { bytes_max, used, queues });
+    }
+
+    pub(super) fn report_occupancy(&mut self, io: &mut Io, app: usize, channel: String, change: OccupancyChange) {
+        if !self.has_url(app) {
             return;
         }
-        if self.queue.push(app, &event(), io.cx.config.shards) {
-            return self.send_next(io);
-        }
-        io.count(Counter::HookFailures);
-        io.broker.metrics_mut().add_extra(ExtraCounter::PusherWebhookEventsDropped, 1);
-        self.overflowed += 1;
-        if io.cx.now >= self.quiet_until {
-            self.log_overflow(io);
-        }
-    }
-
-    pub(super) fn report_occupancy(&mut self, io: &mut Io, app: usize, channel: &str, change: OccupancyChange) {
-        self.report(io, app, || match change {
-            OccupancyChange::Occupied => json!({ "name": "channel_occupied", "channel": channel }),
-            OccupancyChange::Vacated => json!({ "name": "channel_vacated", "channel": channel }),
-            OccupancyChange::UserAdded(user) => json!({ "name": "member_added", "channel": channel, "user_id": user }),
-            OccupancyChange::UserRemoved(user) => {
-                json!({ "name": "member_removed", "channel": channel, "user_id": user })
-            }
-        });
-    }
-
-    /// Logs the events that did not fit into the queue since the last such line, and starts a quiet period.
-    fn log_overflow(&mut self, io: &mut Io) {
-        let count = std::mem::take(&mut self.overflowed);
-        if count > 0 {
-            io.cx.out.log(ExtraEvent::PusherWebhookEventsDropped { count, reason: "queue full" });
-            self.quiet_until = io.cx.now + LIMIT_SILENCE;
+        let (user, is_arrival) = match change {
+            OccupancyChange::Occupied => (None, true),
+            OccupancyChange::Vacated => (None, false),
+            OccupancyChange::UserAdded(user) => (Some(user), true),
+            OccupancyChange::UserRemoved(user) => (Some(user), false),
+        };
+        let departure = Departure { app, channel, user };
+        if !is_arrival {
+            self.delay(io, departure);
+        } else if !self.departures.cancel(&departure) {
+            self.report(io, app, || match departure.user {
+                Some(user) => json!({ "name": "member_added", "channel": departure.channel, "user_id": user }),
+                None => json!({ "name": "channel_occupied", "channel": departure.channel }),
+            });
         }
     }
 
-    /// The shard stops: the events that the backend has not confirmed are lost.
+    fn delay(&mut self, io: &mut Io, departure: Departure) {
+        self.departures.push(io.cx.now, departure);
+        while self.departures.bytes() > shard_bytes_max(io.cx.config.shards) {
+            self.report_oldest_departure(io);
+        }
+        if io.cx.is_draining() {
+            self.departures.expedite();
+        }
+        self.wake_by(io, self.departures.deadline());
+    }
+
+    fn report_oldest_departure(&mut self, io: &mut Io) {
+        if let Some(Departure { app, channel, user }) = self.departures.pop() {
+            self.report(io, app, || match user {
+                Some(user) => json!({ "name": "member_removed", "channel": channel, "user_id": user }),
+                None => json!({ "name": "channel_vacated", "channel": channel }),
+            });
+        }
+    }
+
+    /// Ends the delay of all departures. When a channel gets another owner, they could otherwise arrive after that owner's report
+    /// of the client's return.
+    pub(super) fn expedite(&mut self, io: &mut Io) {
+        self.departures.expedite();
+        self.wake_by(io, self.departures.deadline());
+    }
+
+    /// The drain has begun, so nothing waits any longer.
+    pub(super) fn flush(&mut self, io: &mut Io) {
+        self.senders.values_mut().filter(|sender| sender.retry_at().is_some()).for_each(|sender| sender.attempt(io));
+        self.expedite(io);
+    }
+
+    /// The shard stops: the events that the backends have not confirmed are lost.
     pub(super) fn stop(&mut self, io: &mut Io) {
-        self.log_overflow(io);
         io.set_timer(&mut self.timer, ID, AdapterTimer::Retry, None);
-        count_dropped(
-            io,
-            self.queue.clear() as u64 + self.current.take().map_or(0, |current| current.events),
-            "node stopped",
-        );
+        let unconfirmed: u64 = self.senders.values_mut().map(|sender| sender.stop(io)).sum();
+        count_dropped(io, unconfirmed + std::mem::take(&mut self.departures).len() as u64, "node stopped");
     }
 
-    fn send_next(&mut self, io: &mut Io) {
-        if self.current.is_none()
-            && let Some(url) = io.cx.config.pusher_hook.as_deref().and_then(|url| Url::parse(url).ok())
-            && let Some(webhook_queue::Batch { app, events }) = self.queue.next_batch()
-            && let Some(app) = io.cx.config.pusher.get(app)
-        {
-            let body = format!(r#"{{"events":[{}],"time_ms":{}}}"#, events.join(","), io.broker.millis());
-            let headers = [("X-Pusher-Key", app.key.clone()), ("X-Pusher-Signature", sign(app, &[&body]))];
-            let request = UrlRequest::post(&url, &headers, BytesMut::from(&*body));
-            self.current = Some(InProgress { request, events: events.len() as u64, attempts: 0 });
-            self.retry(io);
-        }
+    pub(super) fn on_response(&mut self, io: &mut Io, key: Key, response: Result<UrlAnswer, String>) {
+        let Some(sender) = usize::try_from(key.0).ok().and_then(|app| self.senders.get_mut(&app)) else {
+            return debug_assert!(false, "{key:?} is not an app with a webhook");
+        };
+        sender.on_response(io, response);
+        let retry_at = sender.retry_at();
+        self.wake_by(io, retry_at);
     }
 
-    pub(super) fn retry(&mut self, io: &mut Io) {
+    pub(super) fn on_timer(&mut self, io: &mut Io) {
         self.timer = None;
-        if let Some(current) = &mut self.current {
-            current.attempts += 1;
-            io.count(Counter::HookCalls);
-            io.broker.call_url(&mut io.cx, Tag { adapter: ID, key: Key(0) }, current.request.clone());
+        let now = io.cx.now;
+        let is_due = |at: Option<Time>| at.is_some_and(|at| at <= now);
+        for _ in 0..DEPARTURES_PER_STEP {
+            if !is_due(self.departures.deadline()) {
+                break;
+            }
+            self.report_oldest_departure(io);
         }
+        self.senders.values_mut().filter(|sender| is_due(sender.retry_at())).for_each(|sender| sender.attempt(io));
+        let next = self.senders.values().filter_map(WebhookSender::retry_at).chain(self.departures.deadline()).min();
+        self.wake_by(io, next);
     }
 
-    pub(super) fn on_response(&mut self, io: &mut Io, response: &Result<UrlAnswer, String>) {
-        // A request is pending as long as the queue has events, so every overflow is logged here at the latest.
-        if io.cx.now >= self.quiet_until || self.queue.is_empty() {
-            self.log_overflow(io);
+    /// Makes the timer fire no later than `at`, or in the next step if that has passed.
+    fn wake_by(&mut self, io: &mut Io, at: Option<Time>) {
+        let at = at.map(|at| at.max(io.cx.now + STEP_INTERVAL));
+        if at.is_some_and(|at| self.timer.is_none_or(|timer| at < timer)) {
+            io.set_timer(&mut self.timer, ID, AdapterTimer::Retry, at);
         }
-        let Some(current) = &self.current else { return };
-        if !matches!(response, Ok(UrlAnswer { status: 200..300, .. })) {
-            io.count(Counter::HookFailures);
-            if current.attempts < ATTEMPTS_MAX {
-                return io.set_timer(
-                    &mut self.timer,
-                    ID,
-                    AdapterTimer::Retry,
-                    Some(io.cx.now + Duration::from_secs(1 << current.attempts)),
-                );
-            }
-            count_dropped(io, current.events, "retries exhausted");
-        }
-        self.current = None;
-        self.send_next(io);
     }
 }

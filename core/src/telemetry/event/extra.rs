@@ -90,6 +90,20 @@ events! {
     Warn "storage-orphans" StorageOrphans { channels: u64 }
     /// This node did not run for `ms` milliseconds.
     Warn "node-stalled" NodeStalled { ms: u64 }
+    /// A webhook request has failed, for another reason than the request before it.
+    Warn "webhook-failed" WebhookFailed { channel: String, hook: String, host: String, reason: String }
+    /// A webhook request has succeeded after a failure.
+    Info "webhook-recovered" WebhookRecovered { channel: String, hook: String, host: String }
+    /// Messages expired before a webhook with the raw format had delivered them.
+    Warn "webhook-gap" WebhookGap { channel: String, hook: String, lost: Option<u64> }
+    /// This many of the three events above were not logged.
+    Warn "webhook-lines-suppressed" WebhookLinesSuppressed { times: u64 }
+    /// The node has disabled a webhook.
+    Warn "webhook-disabled" WebhookDisabled { channel: String, hook: String, reason: &'static str }
+    /// The node has deleted a webhook at the endpoint's request.
+    Warn "webhook-deleted" WebhookDeleted { channel: String, hook: String, reason: &'static str }
+    /// A request to a Pusher app's webhook has failed.
+    Warn "pusher-webhook-failed" PusherWebhookFailed { app: String, reason: String }
     /// Pusher webhook events were dropped without being delivered.
     Warn "pusher-webhook-events-dropped" PusherWebhookEventsDropped { count: u64, reason: &'static str }
 }
@@ -103,6 +117,12 @@ trait AsField {
 impl AsField for u64 {
     fn as_field(&self) -> Option<Field<'_>> {
         Some(Field::Number(*self))
+    }
+}
+
+impl AsField for Option<u64> {
+    fn as_field(&self) -> Option<Field<'_>> {
+        self.map(Field::Number)
     }
 }
 

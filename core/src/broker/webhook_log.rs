@@ -1,0 +1,68 @@
+//! Log events about webhooks. They name an endpoint's host, but not its path, which is often a secret.
+
+use super::bus::Bus;
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
+use crate::hooks::{HookChange, HookId};
+use crate::telemetry::event::{ExtraEvent, LIMIT_SILENCE};
+
+/// The most lines about deliveries that a shard logs within [`LIMIT_SILENCE`].
+const LINES_MAX: u32 = 100;
+
+/// What has happened to a webhook's delivery.
+pub(super) enum DeliveryEvent {
+    /// A request has failed for another reason than the one before it.
+    Failed(String),
+    Recovered,
+    /// Messages have expired, and the webhook's format cannot tell the endpoint.
+    Gap(Option<u64>),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct WebhookLog {
+    period_end: Time,
+    lines: u32,
+    suppressed: u64,
+}
+
+fn label(bus: &Bus, channel: ChannelId) -> String {
+    match bus.catalogue.name_of(channel) {
+        Some(name) => name.to_string(),
+        None => channel.display(bus.config.id_length).to_string(),
+    }
+}
+
+impl WebhookLog {
+    pub(super) fn record(&mut self, bus: &mut Bus, channel: ChannelId, id: HookId, event: DeliveryEvent) {
+        if bus.now >= self.period_end {
+            (self.period_end, self.lines) = (bus.now + LIMIT_SILENCE, 0);
+            if self.suppressed > 0 {
+                bus.out.log(ExtraEvent::WebhookLinesSuppressed { times: std::mem::take(&mut self.suppressed) });
+            }
+        }
+        if self.lines >= LINES_MAX {
+            self.suppressed += 1;
+            return;
+        }
+        self.lines += 1;
+        let host = bus.catalogue.hooks().get(channel, id).map(|hook| hook.url.authority()).unwrap_or_default();
+        let (channel, hook) = (label(bus, channel), id.to_string());
+        bus.out.log(match event {
+            DeliveryEvent::Failed(reason) => ExtraEvent::WebhookFailed { channel, hook, host, reason },
+            DeliveryEvent::Recovered => ExtraEvent::WebhookRecovered { channel, hook, host },
+            DeliveryEvent::Gap(lost) => ExtraEvent::WebhookGap { channel, hook, lost },
+        });
+    }
+}
+
+/// Logs a committed change that the endpoint's responses have caused.
+pub(super) fn record_change(bus: &mut Bus, channel: ChannelId, id: HookId, change: &HookChange) {
+    let (channel, hook) = (label(bus, channel), id.to_string());
+    bus.out.log(match change {
+        HookChange::Gone(_) => ExtraEvent::WebhookDeleted { channel, hook, reason: "the endpoint responded with 410" },
+        HookChange::Disable(_) => {
+            ExtraEvent::WebhookDisabled { channel, hook, reason: "requests have failed for a day" }
+        }
+        HookChange::Create(_) | HookChange::Replace(_) | HookChange::Delete => return,
+    });
+}
