@@ -109,7 +109,7 @@ impl Worker {
     async fn process(&self, task: &Task) -> Result<(), Failure> {
         let label = format!("task {} (attempt {})", task.cursor, task.attempt);
         let keep_lease = async {
-            // The command may go on, because a late ack still counts.
+            // The command may continue, because a late ack still counts.
             if let Failure::Refused(why) = self.queue.keep(task).await {
                 remark(&format!("{label} may also run elsewhere: {why}"));
             }
