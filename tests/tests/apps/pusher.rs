@@ -126,7 +126,7 @@ fn a_failing_backend_is_logged_and_delays_no_other_app() {
     let refused = std::mem::take(&mut app.node.calls);
     assert_eq!(refused.len(), 2, "one request from each shard");
     refused.iter().for_each(|call| app.node.respond(call, status(401)));
-    let line = r#"pusher-webhook-failed app=two reason="the endpoint responded with 401""#;
+    let line = r#"pusher-webhook-failed app="two" reason="the endpoint responded with 401""#;
     assert!(app.node.lines.iter().any(|logged| logged.ends_with(line)), "{:?}", app.node.lines);
 
     Client::join(&mut app, "news", None);

@@ -272,10 +272,10 @@ fn failures_recovery_and_deletion_are_logged_without_the_path() {
     rig.fail_for(3);
     rig.respond(200);
     rig.respond(410);
-    let subject = format!("channel={} hook={}", &rig.channel["/channels/".len()..], &hook["/hooks/".len()..]);
+    let subject = format!("channel={:?} hook={:?}", &rig.channel["/channels/".len()..], &hook["/hooks/".len()..]);
     let wanted = [
-        format!(r#"webhook-failed {subject} host=receiver.example reason="the endpoint responded with 500""#),
-        format!("webhook-recovered {subject} host=receiver.example"),
+        format!(r#"webhook-failed {subject} host="receiver.example" reason="the endpoint responded with 500""#),
+        format!(r#"webhook-recovered {subject} host="receiver.example""#),
         format!(r#"webhook-deleted {subject} reason="the endpoint responded with 410""#),
     ];
     let lines = rig.logged("webhook-");
