@@ -35,10 +35,13 @@ export interface TroubleEvent extends Event {
 }
 
 export interface EndEvent extends Event {
-  /** 1000: `close()` was called. 4400: invalid option. 4401: token invalid, revoked or expired. 4404, 4408: channel deleted or expired. */
+  /**
+   * 1000: `close()` was called. 4400: invalid option. 4401: token invalid, revoked or expired. 4404, 4408: channel deleted or expired.
+   * 4410: the stream is closed and complete.
+   */
   readonly code: number;
   readonly reason: string;
-  /** Whether this client closed the channel and all queued messages were sent. */
+  /** Whether this client closed the channel or the stream is complete, and all queued messages were sent. */
   readonly wasClean: boolean;
 }
 

@@ -11,6 +11,7 @@ const CLOSE_CODES = {
   1006: 'connection lost', 1007: 'invalid UTF-8', 1008: 'ping timeout',
   1009: 'message too big', 1011: 'internal server error', 1012: 'the node left its cluster, reconnect',
   1013: 'client too slow', 4401: 'token revoked or expired', 4404: 'channel deleted', 4408: 'channel timed out',
+  4410: 'stream closed',
 };
 
 const bytesOf = (text) => new TextEncoder().encode(text);

@@ -53,7 +53,9 @@ const PENDING_MAX = 10_000;
 // The server accepts this many channels on one event stream.
 const STREAM_CHANNELS_MAX = 32;
 // Statuses that a retry cannot fix. Others may be temporary or come from a proxy.
-const FINAL = [400, 401, 403, 404];
+const FINAL = [400, 401, 403, 404, 410];
+// The close code after the last message of a closed stream.
+const STREAM_CLOSED = 4410;
 // Error codes that concern the user's token, and not one channel.
 const TOKEN_ERRORS = ['token-invalid', 'token-expired', 'token-revoked'];
 const LOST = 'The connection was lost.';
@@ -140,7 +142,8 @@ const byHttp = (run) => (place, cursor, tell) => {
  * Reads an event stream to its end. Each event's data must be one line of JSON, after its name and id.
  * @param {Response} response @param {(name: string, note: Note, id: string) => void} onEvent Gets the name without `wrs.`.
  */
-async function readEvents({ body }, onEvent) {
+async function readEvents({ body, status }, onEvent) {
+  if (status === 204) return onEvent('close', { code: STREAM_CLOSED }, '');
   const reader = /** @type {ReadableStream} */ (body).pipeThrough(new TextDecoderStream()).getReader();
   let [text, name, id] = ['', '', ''];
   for (;;) {
@@ -168,10 +171,11 @@ const events = byHttp(async (get, tell) => readEvents(await get('events', { form
 const polls = byHttp(async (get, tell) => {
   // The first poll returns immediately and confirms that this transport works.
   for (let wait = 1; ; wait = POLL_MS) {
-    const { data, cursor, resume, lost } = await (await get('messages', { limit: '1000', wait: String(wait) })).json();
+    const { data, cursor, resume, lost, closed } = await (await get('messages', { limit: '1000', wait: String(wait) })).json();
     const [epoch, first] = split(data[0]?.cursor);
     tell('open', { cursor: epoch ? `${epoch}-${first - 1}` : cursor, resume, lost });
     for (const message of data) tell('message', plain(message));
+    if (closed) return tell('close', { code: STREAM_CLOSED });
     tell('beat');
   }
 });
@@ -380,7 +384,7 @@ class Link {
     this.#listen('removeEventListener');
     this.#hurry();
     hear('close', { code, reason });
-    fire(target, 'close', { code, reason, wasClean: code < 4400 && isIdle() });
+    fire(target, 'close', { code, reason, wasClean: (code < 4400 || code === STREAM_CLOSED) && isIdle() });
   }
 
   #hurry() {
@@ -600,6 +604,8 @@ class Channel extends Emitter {
     if (name === 'open') this.#opened(note);
     else if (name === 'message') this.#take(note);
     else if (name === 'gap') this.#gap(note.lost, this.#cursor);
+    // The last messages must not be lost because they wait for a receipt.
+    else if (note.code === STREAM_CLOSED) for (const { event } of this.#pending.splice(0)) this.dispatchEvent(event);
   }
 
   /** @param {Note} message */
@@ -829,6 +835,7 @@ const sharedEvents = withToken(async (place, session, tell, signal) => {
     partial: 'true',
   });
   for (const token of new Set(list.map(({ token }) => token))) if (token) url.searchParams.append('token', token);
+  /** @type {Note} */
   let why = {};
   try {
     await readEvents(await ask(session, url, { signal }), (name, note) => {
@@ -842,7 +849,8 @@ const sharedEvents = withToken(async (place, session, tell, signal) => {
     if (!isFinal || TOKEN_ERRORS.includes(code ?? '')) throw error;
     return open({ channels: list.map(() => error) });
   }
-  return why;
+  // The stream has ended with its last channel, and the connection stays open for new subscriptions.
+  return why.code === STREAM_CLOSED ? open({ channels: [] }) : why;
 });
 
 /** One channel of a connection: its position, its users and its events. */

@@ -40,6 +40,15 @@ impl Transport {
 }
 
 impl Connections<'_> {
+    /// Until when a client that is closed now may read what is queued. At the end of a stream that can be a whole page of messages.
+    pub(super) fn close_deadline(&self, code: CloseCode) -> Time {
+        let config = self.cx.config;
+        match code {
+            CloseCode::STREAM_CLOSED => self.cx.now + config.close_timeout.max(config.keepalive_timeout),
+            _ => self.cx.now + config.close_timeout,
+        }
+    }
+
     /// Runs the earliest timer if it is due at `at`.
     pub(crate) fn run_timer(&mut self, at: Time) {
         let Some(conn) = self.state.deadlines.pop_due(at) else { return self.run_overload_timer(at) };

@@ -84,11 +84,11 @@ impl Connections<'_> {
     }
 
     /// Ends the sending side. The client has as long to read what is queued as a WebSocket that is closed.
-    pub(crate) fn finish_raw(&mut self, conn: ConnId) {
+    pub(crate) fn finish_raw(&mut self, conn: ConnId, code: CloseCode) {
         self.with(conn, |this, session| {
             this.finish_session(session);
             if let Phase::Discarding(until) = &mut session.phase {
-                until.get_or_insert(this.cx.now + this.cx.config.close_timeout);
+                until.get_or_insert(this.close_deadline(code));
             }
         });
     }

@@ -214,7 +214,7 @@ impl Connections<'_> {
         self.with(conn, |this, session| {
             let Phase::Client(client) = &mut session.phase else { return };
             let (reader, inflates) = (std::mem::replace(&mut client.reader, message::Reader::new()), client.inflates);
-            let until = this.cx.now + this.cx.config.close_timeout;
+            let until = this.close_deadline(code);
             session.phase = Phase::Closing(Box::new(Closing { until, reader, inflates, answered: is_answer }));
             let mut bytes = BytesMut::new();
             match code {

@@ -227,7 +227,7 @@ impl Lines {
         if code == CloseCode::TOO_SLOW {
             io.conns().abort_stream(info.sender.conn);
         } else {
-            io.conns().finish_raw(info.sender.conn);
+            io.conns().finish_raw(info.sender.conn, code);
         }
     }
 

@@ -294,7 +294,8 @@ const GAUGES: [Row<Gauge>; 15] = [
 ];
 
 /// Close codes with a series of their own; all others share one.
-const CODES: [u16; 15] = [1000, 1001, 1002, 1003, 1005, 1006, 1007, 1008, 1009, 1011, 1012, 1013, 4401, 4404, 4408];
+const CODES: [u16; 16] =
+    [1000, 1001, 1002, 1003, 1005, 1006, 1007, 1008, 1009, 1011, 1012, 1013, 4401, 4404, 4408, 4410];
 /// Statuses of refused clients with a series of their own; all others share one.
 const REFUSALS: [u16; 7] = [400, 401, 403, 404, 426, 429, 503];
 const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
