@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{Node, PATIENCE};
 
 /// Answers the challenge and takes every message. Returns where it is, and what it takes.
-fn receiver() -> (String, Receiver<Value>) {
+pub(super) fn receiver() -> (String, Receiver<Value>) {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let url = format!("http://{}/messages", listener.local_addr().unwrap());
     let (sender, taken) = channel();

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
 mod channels;
+mod closing;
 mod connect;
 mod history;
 mod hooks;

@@ -151,6 +151,24 @@ fn a_slow_reader_gets_every_message_before_the_end() {
 }
 
 #[test]
+fn a_reader_has_time_to_read_the_last_page() {
+    let mut app = start(&[]);
+    write(&mut app, A, "close", "last");
+    app.node.holds_mail = true;
+    let socket = app.socket(&format!("{A}/connect?since=all"), API_TOKEN);
+    app.node.stall(socket.conn);
+    app.node.holds_mail = false;
+    let connections = |app: &mut App| {
+        let metrics = String::from_utf8(app.request("GET", "/metrics", API_TOKEN, "Connection: close\r\n", "").body);
+        metrics.unwrap().lines().find_map(|line| line.strip_prefix("wrs_connections ")?.parse::<u64>().ok()).unwrap()
+    };
+    app.wait(Duration::from_secs(1));
+    let before = connections(&mut app);
+    app.wait(Duration::from_secs(9));
+    assert_eq!((app.close_code(&socket), connections(&mut app)), (Some(4410), before));
+}
+
+#[test]
 fn streams_end_with_the_close_event_and_an_event_source_stops() {
     let mut app = start(&[]);
     write(&mut app, A, "messages", "one");
