@@ -59,9 +59,9 @@ describe('a closed stream', { skip: withoutChromium }, () => {
       await join('all');
       await logs(['one']);
       const end = await post('close', 'two');
-      await logs(['one', 'two', 4410, true]);
+      await logs(['one', 'two', true, 4410]);
       await join(end);
-      await logs(['one', 'two', 4410, true, 4410, true]);
+      await logs(['one', 'two', true, 4410, true, 4410]);
     });
   }
 
