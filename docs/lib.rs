@@ -53,6 +53,7 @@ pub static SECTIONS: &[Section] = &[
             page!("namespaces"),
             page!("patterns"),
             page!("history"),
+            page!("closing"),
             page!("queues", starts_server: true),
             page!("presence"),
             page!("reconnect"),
