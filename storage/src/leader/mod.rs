@@ -8,6 +8,9 @@ mod outbox;
 mod proposals;
 mod reads;
 mod service;
+mod sessions;
 mod takes;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use service::{Leader, Limits};

@@ -7,6 +7,7 @@ use super::log_time::LogTime;
 use super::outbox::Outbox;
 use super::proposals::Proposals;
 use super::reads::{Query, Read, Reads};
+use super::sessions::Sessions;
 use super::takes::{Take, Takes};
 use crate::machine::{Command, Effect, Machine, Map, StoreError};
 use crate::protocol::{Batch, Operation, Request, Response, ShardAddr};
@@ -25,8 +26,7 @@ pub(crate) struct Limits {
 /// Each `now` is a monotonic clock in milliseconds.
 pub(crate) struct Leader {
     limits: Limits,
-    /// The live node sessions.
-    sessions: Vec<u64>,
+    sessions: Sessions,
     log_time: LogTime,
     proposals: Proposals,
     reads: Reads,
@@ -41,7 +41,7 @@ impl Leader {
     pub(crate) fn new(now: u64, machine: &Machine, limits: Limits) -> Self {
         Leader {
             limits,
-            sessions: Vec::new(),
+            sessions: Sessions::default(),
             log_time: LogTime::new(now, machine),
             proposals: Proposals::default(),
             reads: Reads::default(),
@@ -56,15 +56,13 @@ impl Leader {
         self.limits = limits;
     }
 
-    /// Forgets the shards of the node sessions that were live and no longer are. Their queued writes still go ahead.
+    /// Forgets the shards of the node sessions that were live and no longer are. Their writes still go ahead.
     pub(crate) fn set_sessions(&mut self, live: &[u64]) {
-        for session in std::mem::replace(&mut self.sessions, live.to_vec()) {
-            if !live.contains(&session) {
-                self.reads.forget(session);
-                self.takes.forget(session);
-                self.followers.forget(session);
-                self.outbox.forget(session);
-            }
+        for session in self.sessions.replace(live) {
+            self.reads.forget(session);
+            self.takes.forget(session);
+            self.followers.forget(session);
+            self.outbox.forget(session);
         }
     }
 
@@ -76,7 +74,11 @@ impl Leader {
         if self.is_overloaded {
             return;
         }
-        self.outbox.open(from);
+        if !self.sessions.has_ended(from.session) {
+            self.outbox.open(from);
+        } else if !matches!(request, Request::Write(_)) {
+            return;
+        }
         let mut read = |ticket, channel, query| self.reads.push(from, Read { ticket, channel, query });
         match request {
             Request::Write(write) => {

@@ -51,6 +51,8 @@ mod queue;
 mod rows;
 mod sessions;
 mod state;
+#[cfg(test)]
+pub(crate) mod tests;
 mod timers;
 mod update;
 

@@ -12,6 +12,9 @@ use crate::protocol::{Batch, Blob, ChannelKey, Page, Resume, Start, Wanted};
 /// The most bytes of frames in a page or a list of tasks, unless the first frame alone is longer.
 pub(crate) const PAGE_BYTES: usize = 256 << 10;
 
+/// A message and its frame.
+type Stored = (MessageRow, Vec<u8>);
+
 pub(super) struct Reader<'a> {
     pub(super) map: &'a dyn Map,
     pub(super) channel: ChannelKey,
@@ -82,7 +85,7 @@ impl Reader<'_> {
     }
 
     /// Returns the messages in `(start, upto]` that fit into a page, and the offset before the first.
-    fn copy(&self, start: u64, upto: u64, wanted: &Wanted) -> Result<(u64, Vec<(MessageRow, Vec<u8>)>)> {
+    fn copy(&self, start: u64, upto: u64, wanted: &Wanted) -> Result<(u64, Vec<Stored>)> {
         let start = if wanted.newest { start.max(upto.saturating_sub(wanted.limit)) } else { start };
         let upto = upto.min(start.saturating_add(wanted.limit));
         let direction = if wanted.newest { Direction::Backward } else { Direction::Forward };
@@ -105,7 +108,7 @@ impl Reader<'_> {
     }
 }
 
-fn batch(messages: &[(MessageRow, Vec<u8>)]) -> Option<Batch> {
+fn batch(messages: &[Stored]) -> Option<Batch> {
     let (MessageRow { publisher, time, .. }, _) = *messages.first()?;
     let mut frames = Vec::with_capacity(messages.iter().map(|(_, frame)| frame.len()).sum());
     messages.iter().for_each(|(_, frame)| frames.extend_from_slice(frame));

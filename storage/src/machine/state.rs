@@ -201,6 +201,11 @@ impl Machine {
         Ok(result)
     }
 
+    #[cfg(test)]
+    pub(super) fn header(&self, map: &dyn Map, channel: ChannelKey) -> Header {
+        self.headers.get(map, channel).unwrap()
+    }
+
     pub(crate) fn totals(&self) -> Totals {
         self.totals
     }

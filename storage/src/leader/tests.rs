@@ -1,0 +1,336 @@
+//! Tests of the leader's service, in which the test takes the place of Raft.
+
+use bytes::Bytes;
+
+use super::log_time::{DEADLINE_GAP_MS, HEARTBEAT_MS};
+use super::outbox::WINDOW;
+use super::{Leader, Limits};
+use crate::machine::Machine;
+use crate::machine::tests::{HISTORY, QUEUE, Rows, fails_with, messages, wanted};
+use crate::mutants::Mutant;
+use crate::protocol::*;
+
+const CHANNEL: ChannelKey = ChannelKey(1);
+const LIMITS: Limits = Limits { bytes_max: u64::MAX, is_disk_low: false };
+/// The shard that writes, and two others.
+const WRITER: ShardAddr = ShardAddr { session: 1, shard: 0 };
+const A: ShardAddr = ShardAddr { session: 2, shard: 0 };
+const B: ShardAddr = ShardAddr { session: 3, shard: 1 };
+
+struct Node {
+    leader: Leader,
+    machine: Machine,
+    rows: Rows,
+    now: u64,
+    number: u64,
+    /// How many entries have been applied.
+    entries: usize,
+}
+
+impl Node {
+    fn new() -> Self {
+        let machine = Machine::open(&Rows::new()).unwrap();
+        Node { leader: Leader::new(500, &machine, LIMITS), machine, rows: Rows::new(), now: 500, number: 0, entries: 0 }
+    }
+
+    fn append(&mut self, append: Append) {
+        self.number += 1;
+        let write = Write { number: self.number, confirmed: 0, channel: CHANNEL, operation: Operation::Append(append) };
+        self.leader.on_request(WRITER, Request::Write(write));
+    }
+
+    fn read(&mut self, shard: ShardAddr, ticket: u64, start: Start) {
+        self.leader.on_request(shard, Request::Read { ticket, channel: CHANNEL, wanted: wanted(start) });
+    }
+
+    fn take(&mut self, shard: ShardAddr, ticket: u64, limit: u32, waits: bool) {
+        self.leader.on_request(shard, Request::Take { ticket, channel: CHANNEL, limit, lease_ms: None, waits });
+    }
+
+    fn poll(&mut self) {
+        self.leader.poll(self.now, &mut self.machine, &mut self.rows).unwrap();
+    }
+
+    fn propose(&mut self) -> Vec<Bytes> {
+        self.poll();
+        std::iter::from_fn(|| self.leader.proposal(self.now).inspect(|_| self.leader.on_proposed())).collect()
+    }
+
+    fn apply(&mut self, entries: &[Bytes]) {
+        self.entries += entries.len();
+        entries.iter().for_each(|entry| self.leader.apply(&mut self.machine, &mut self.rows, entry).unwrap());
+    }
+
+    /// Commits and confirms everything, and polls only when the leader asks for it.
+    fn settle(&mut self) -> Vec<(ShardAddr, Response)> {
+        for _ in 0..100 {
+            let entries = self.propose();
+            self.apply(&entries);
+            if let Some(round) = self.leader.read_request() {
+                self.leader.on_read_index(round);
+            }
+            if self.leader.deadline().is_none_or(|deadline| deadline > self.now) {
+                return self.leader.take_responses();
+            }
+        }
+        panic!("the leader spins");
+    }
+
+    /// Settles, and describes the responses to shards other than the writer.
+    fn responses(&mut self) -> Vec<String> {
+        let describe = |(shard, response): (ShardAddr, Response)| {
+            let shard = if shard == A { "A" } else { "B" };
+            match response {
+                Response::Tasks { ticket, tasks } => {
+                    format!("{shard}{ticket} {:?}", tasks.iter().map(|task| task.lease.task.offset).collect::<Vec<_>>())
+                }
+                Response::Page { ticket, .. } => format!("{shard}{ticket} page"),
+                Response::Live { before, .. } => format!("{shard} live {}", before.offset),
+                Response::Behind { .. } => format!("{shard} behind"),
+                other => panic!("{other:?}"),
+            }
+        };
+        self.settle().into_iter().filter(|(shard, _)| *shard != WRITER).map(describe).collect()
+    }
+}
+
+const NONE: [&str; 0] = [];
+
+#[test]
+fn writes_share_entries_and_keep_their_order_when_raft_refuses() {
+    let mut node = Node::new();
+    (0..3).for_each(|_| node.append(messages(HISTORY, 1, 100 << 10)));
+    let refused = node.leader.proposal(node.now).unwrap();
+    node.append(messages(HISTORY, 1, 300 << 10));
+    assert_eq!(node.leader.deadline(), None);
+    let entries = node.propose();
+    assert_eq!((entries.len(), &entries[0], node.leader.take_responses()), (3, &refused, Vec::new()));
+    node.apply(&entries);
+    let end = |offset| Cursor { offset, ..node.machine.describe(&node.rows, CHANNEL).unwrap().end };
+    let written = |number| (WRITER, Response::Written { number, result: Ok(Written::Appended(end(number))) });
+    assert_eq!(node.leader.take_responses(), [1, 2, 3, 4].map(written));
+}
+
+#[test]
+fn the_leaders_limits_travel_in_the_entry() {
+    for limits in [Limits { is_disk_low: true, ..LIMITS }, Limits { bytes_max: 100, ..LIMITS }] {
+        let mut node = Node::new();
+        node.leader.set_limits(limits);
+        node.append(messages(HISTORY, 1, 1));
+        let entries = node.propose();
+        node.leader.set_limits(LIMITS);
+        node.apply(&entries);
+        assert_eq!(node.settle(), [(WRITER, Response::Written { number: 1, result: Err(Refusal::StorageFull) })]);
+    }
+}
+
+#[test]
+fn reads_wait_for_a_round_that_started_after_them() {
+    let mut node = Node::new();
+    let served = |node: &mut Node| {
+        node.poll();
+        node.leader.take_responses().len()
+    };
+    node.read(A, 1, Start::Now);
+    node.leader.on_request(B, Request::Describe { ticket: 1, channel: CHANNEL });
+    node.leader.on_request(B, Request::ListOffsets { ticket: 2, channel: CHANNEL });
+    let first = node.leader.read_request().unwrap();
+    node.leader.on_request(A, Request::ListDead { ticket: 2, channel: CHANNEL, after: None, limit: 1 });
+    assert_eq!((served(&mut node), node.leader.read_request(), node.leader.deadline()), (0, None, None));
+    node.leader.on_read_index(first);
+    assert_eq!(served(&mut node), 3);
+    let failed = node.leader.read_request().unwrap();
+    node.leader.on_read_failed(failed);
+    let last = node.leader.read_request().unwrap();
+    node.leader.on_read_index(failed);
+    assert_eq!(served(&mut node), 0);
+    node.leader.on_read_index(last);
+    assert_eq!((served(&mut node), node.leader.read_request()), (1, None));
+}
+
+#[test]
+fn live_messages_precede_the_result_and_stop_after_unfollow() {
+    let mut node = Node::new();
+    node.read(WRITER, 1, Start::Now);
+    let [(_, Response::Page { page, .. })] = &node.settle()[..] else { panic!() };
+    node.append(messages(HISTORY, 2, 2));
+    let batch = Batch { publisher: Publisher { shard: WRITER, serial: 7 }, time: 9, frames: Blob("xxxx".into()) };
+    let live = Response::Live { channel: CHANNEL, before: page.end, batch };
+    assert!(matches!(&node.settle()[..], [(_, first), (_, Response::Written { .. })] if *first == live));
+
+    node.read(A, 1, Start::Now);
+    node.leader.on_request(A, Request::Unfollow { ticket: 1, channel: CHANNEL });
+    node.read(B, 5, Start::Now);
+    node.leader.on_request(B, Request::Unfollow { ticket: 4, channel: CHANNEL });
+    assert_eq!(node.responses(), ["A1 page", "B5 page"]);
+    node.append(messages(HISTORY, 1, 2));
+    assert_eq!(node.responses(), ["B live 2"]);
+}
+
+#[test]
+fn a_slow_shard_falls_behind_and_its_reads_wait_for_credit() {
+    let mut node = Node::new();
+    [A, B].into_iter().for_each(|shard| node.read(shard, 1, Start::Now));
+    node.settle();
+    for offset in 0..6 {
+        node.append(messages(HISTORY, 1, 1 << 20));
+        let expected = match offset {
+            0..4 => vec![format!("A live {offset}"), format!("B live {offset}")],
+            4 => vec!["B live 4".into(), "A behind".into()],
+            _ => vec!["B live 5".into()],
+        };
+        assert_eq!(node.responses(), expected);
+        node.leader.on_request(B, Request::Credit { bytes: 1 << 20 });
+    }
+    (2..5).for_each(|ticket| node.read(A, ticket, Start::Oldest));
+    node.read(B, 2, Start::Oldest);
+    assert_eq!(node.responses(), ["B2 page"]);
+    node.leader.on_request(A, Request::Credit { bytes: WINDOW });
+    assert_eq!(node.responses(), ["A2 page", "A3 page"]);
+}
+
+#[test]
+fn many_reads_are_served_over_several_polls() {
+    let mut node = Node::new();
+    (0..200).for_each(|ticket| node.read(A, ticket, Start::Now));
+    let round = node.leader.read_request().unwrap();
+    node.leader.on_read_index(round);
+    node.poll();
+    assert_eq!((node.leader.take_responses().len(), node.settle().len()), (64, 136));
+}
+
+#[test]
+fn waiting_takes_cost_no_entry_and_are_served_in_order_with_the_append() {
+    let mut node = Node::new();
+    [(B, 1, 2), (A, 1, 1), (B, 2, 5), (A, 2, 1)]
+        .into_iter()
+        .for_each(|(shard, ticket, limit)| node.take(shard, ticket, limit, true));
+    assert_eq!((node.responses(), node.entries, node.leader.deadline()), (Vec::new(), 0, None));
+    node.append(messages(QUEUE, 4, 1));
+    assert_eq!(node.responses(), ["B1 [1, 2]", "A1 [3]", "B2 [4]"]);
+    assert_eq!(node.entries, 1);
+    node.leader.on_request(A, Request::CancelTake { ticket: 2, channel: CHANNEL });
+    node.leader.on_request(A, Request::CancelTake { ticket: 1, channel: CHANNEL });
+    assert_eq!(node.responses(), ["A2 []"]);
+}
+
+#[test]
+fn a_take_whose_lease_finds_nothing_keeps_its_place_unless_it_was_cancelled() {
+    let mut node = Node::new();
+    (1..=3).for_each(|ticket| node.take(A, ticket, 1, true));
+    node.append(messages(Settings { size: 1, ..QUEUE }, 2, 1));
+    let entries = node.propose();
+    node.leader.on_request(A, Request::CancelTake { ticket: 2, channel: CHANNEL });
+    assert_eq!(node.leader.take_responses(), []);
+    node.apply(&entries);
+    assert_eq!(node.responses(), ["A2 []"]);
+    node.append(messages(QUEUE, 1, 1));
+    assert_eq!(node.responses(), ["A1 [1]"]);
+}
+
+#[test]
+fn a_take_that_does_not_wait_is_empty_only_if_no_task_is_ready() {
+    let mut node = Node::new();
+    node.take(A, 1, 1, false);
+    assert_eq!((node.responses(), node.entries), (vec!["A1 []".into()], 0));
+    node.append(messages(QUEUE, 2, 200 << 10));
+    node.append(Append { delay_ms: 100, ..messages(QUEUE, 1, 1) });
+    node.settle();
+    // The first take claims both tasks, but only one fits.
+    [(2, 0), (3, 2), (4, 2), (5, 2)].into_iter().for_each(|(ticket, limit)| node.take(A, ticket, limit, false));
+    let round = node.leader.read_request().unwrap();
+    node.leader.on_read_index(round);
+    assert_eq!(node.responses(), ["A2 []", "A3 [1]", "A4 [2]", "A5 []"]);
+    node.now += 101;
+    node.take(A, 6, 1, false);
+    let round = node.leader.read_request().unwrap();
+    node.leader.on_read_index(round);
+    assert_eq!(node.responses(), ["A6 [3]"]);
+}
+
+#[test]
+fn takes_of_a_shard_without_room_wait_and_let_others_pass() {
+    let mut node = Node::new();
+    (1..=4).for_each(|ticket| node.take(A, ticket, 1, true));
+    node.take(B, 1, 1, true);
+    node.append(messages(QUEUE, 5, 1 << 20));
+    assert_eq!(node.responses(), ["A1 [1]", "A2 [2]", "B1 [3]"]);
+    node.leader.on_request(A, Request::Credit { bytes: WINDOW });
+    assert_eq!(node.responses(), ["A3 [4]", "A4 [5]"]);
+}
+
+#[test]
+fn time_entries_come_at_deadlines_and_every_ten_seconds_until_then() {
+    let mut node = Node::new();
+    node.take(A, 1, 1, true);
+    [25_000, 25_001].into_iter().for_each(|delay_ms| node.append(Append { delay_ms, ..messages(QUEUE, 1, 1) }));
+    node.settle();
+    let mut pauses = Vec::new();
+    while node.machine.totals().tasks.delayed > 0 {
+        let deadline = node.leader.deadline().unwrap();
+        pauses.push(deadline - std::mem::replace(&mut node.now, deadline));
+        let entries = node.propose();
+        assert_eq!((entries.len(), node.propose().len(), node.leader.deadline()), (1, 0, None));
+        node.apply(&entries);
+        assert_eq!(node.responses().len(), usize::from(pauses.len() == 3));
+    }
+    assert_eq!(pauses, [HEARTBEAT_MS, HEARTBEAT_MS, 5_001, DEADLINE_GAP_MS]);
+}
+
+#[test]
+fn unfinished_work_continues_at_once() {
+    let mut node = Node::new();
+    node.append(Append { delay_ms: 100, ..messages(QUEUE, 3_000, 1) });
+    node.settle();
+    node.now += 101;
+    node.settle();
+    assert_eq!((node.machine.totals().tasks.ready, node.entries, node.leader.deadline()), (3_000, 4, None));
+}
+
+#[test]
+fn time_without_a_leader_does_not_count() {
+    let mut node = Node::new();
+    node.now += 7_000;
+    node.append(Append { delay_ms: 5_000, ..messages(QUEUE, 1, 1) });
+    node.settle();
+    node.now = 1 << 35;
+    node.leader = Leader::new(node.now, &node.machine, LIMITS);
+    node.take(A, 1, 1, true);
+    node.now += 5_000;
+    assert_eq!(node.responses(), NONE);
+    node.now += 1;
+    assert_eq!(node.responses(), ["A1 [1]"]);
+}
+
+#[test]
+fn the_shards_of_an_ended_session_get_nothing() {
+    let mut node = Node::new();
+    node.leader.set_sessions(&[WRITER.session, A.session]);
+    [A, B].into_iter().for_each(|shard| node.take(shard, 1, 1, true));
+    node.read(A, 2, Start::Now);
+    node.leader.set_sessions(&[]);
+    node.take(A, 3, 1, true);
+    node.append(messages(QUEUE, 3, 1));
+    assert!(matches!(&node.settle()[..], [(B, Response::Tasks { ticket: 1, .. })]));
+    assert_eq!(node.machine.totals().tasks, QueueCounts { ready: 2, leased: 1, ..QueueCounts::default() });
+}
+
+#[test]
+fn a_queue_that_exceeds_its_limit_ends_the_leadership() {
+    let (mut writes, mut reads) = (Node::new(), Node::new());
+    let append = messages(HISTORY, 1, 1 << 20);
+    (0..255).for_each(|_| writes.append(append.clone()));
+    (0..1 << 18).for_each(|ticket| reads.read(A, ticket, Start::Now));
+    for mut node in [writes, reads] {
+        assert!(!node.leader.is_overloaded());
+        node.append(append.clone());
+        (0..2).for_each(|ticket| node.read(A, ticket, Start::Now));
+        assert!(node.leader.is_overloaded());
+    }
+}
+
+#[test]
+fn these_tests_catch_mutants() {
+    assert!(fails_with(Mutant::ReadsWithoutIndex, reads_wait_for_a_round_that_started_after_them));
+    assert!(fails_with(Mutant::StampsOwnClock, time_without_a_leader_does_not_count));
+}

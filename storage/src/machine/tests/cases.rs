@@ -1,0 +1,356 @@
+//! What random runs are too small for: limits, bounded steps, costs, damage and the storage format.
+
+use std::cell::Cell;
+
+use super::{HISTORY, QUEUE, Rows, fails_with, messages, wanted};
+use crate::machine::idempotency::KEYS_MAX;
+use crate::machine::map::Result;
+use crate::machine::sessions::Outcome;
+use crate::machine::update::STEP_ROWS;
+use crate::machine::*;
+use crate::mutants::Mutant;
+use crate::protocol::*;
+
+const CHANNEL: ChannelKey = ChannelKey(0x0102);
+const SHARD: ShardAddr = ShardAddr { session: 3, shard: 4 };
+
+/// A map that counts the rows that it reads and writes.
+#[derive(Default)]
+struct Counted {
+    rows: Rows,
+    reads: Cell<usize>,
+    inserts: usize,
+    removals: usize,
+}
+
+impl Map for Counted {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        self.reads.update(|reads| reads + 1);
+        Map::get(&self.rows, key)
+    }
+
+    fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        self.inserts += 1;
+        Map::insert(&mut self.rows, key, value)
+    }
+
+    fn remove(&mut self, key: &[u8]) -> Result<()> {
+        self.removals += 1;
+        Map::remove(&mut self.rows, key)
+    }
+
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        direction: Direction,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<()> {
+        self.rows.scan(start, end, direction, &mut |key, value| {
+            self.reads.update(|reads| reads + 1);
+            visit(key, value)
+        })
+    }
+}
+
+struct Store {
+    machine: Machine,
+    map: Counted,
+    time: u64,
+    bytes_max: u64,
+    number: u64,
+    last_entry: Vec<u8>,
+}
+
+impl Store {
+    fn new() -> Self {
+        let (machine, map) = (Machine::open(&Rows::new()).unwrap(), Counted::default());
+        Store { machine, map, time: 0, bytes_max: u64::MAX, number: 0, last_entry: Vec::new() }
+    }
+
+    fn apply(&mut self, command: Option<Command>) -> Option<Effect> {
+        let entry = Entry::Commands { time: self.time, bytes_max: self.bytes_max, commands: Vec::from_iter(command) };
+        self.last_entry = encode(&entry).into();
+        let mut effects = Vec::new();
+        self.machine.apply_with_effects(&mut self.map, &self.last_entry, &mut effects).unwrap();
+        effects.pop()
+    }
+
+    fn write(&mut self, operation: Operation) -> Outcome {
+        self.number += 1;
+        let write = Write { number: self.number, confirmed: self.number - 1, channel: CHANNEL, operation };
+        let Some(Effect::Written { result, .. }) = self.apply(Some(Command::Write { from: SHARD, write })) else {
+            panic!()
+        };
+        result
+    }
+
+    fn append(&mut self, append: Append) -> std::result::Result<u64, Refusal> {
+        let Written::Appended(end) = self.write(Operation::Append(append))? else { panic!() };
+        Ok(end.offset)
+    }
+
+    fn lease(&mut self, limit: u32) -> Vec<Task> {
+        let command = Command::Lease { id: 1, channel: CHANNEL, limit, lease_ms: None };
+        let Some(Effect::Leased { tasks, .. }) = self.apply(Some(command)) else { panic!() };
+        tasks
+    }
+
+    fn page(&self, wanted: Wanted) -> Result<Page> {
+        self.machine.page(&self.map, CHANNEL, &wanted, self.time)
+    }
+
+    fn counts(&self) -> [u64; 4] {
+        let QueueCounts { ready, delayed, leased, dead } = self.machine.totals().tasks;
+        [ready, delayed, leased, dead]
+    }
+
+    /// Applies entries until no work is due, and returns how many that took.
+    fn settle(&mut self) -> usize {
+        let mut steps = 0;
+        while self.machine.next_due().is_some_and(|due| due <= self.time) {
+            let removals = self.map.removals;
+            self.apply(None);
+            assert!(self.map.removals - removals <= 3 * STEP_ROWS + 1);
+            steps += 1;
+        }
+        steps
+    }
+
+    /// Returns a queue whose tasks have all died.
+    fn with_dead_letters(count: usize, size: u32) -> (Self, Vec<Task>) {
+        let mut store = Store::new();
+        let kind = Kind::Queue { lease_ms: 1_000, attempts: Some(1), backoff_ms: 0 };
+        store.append(messages(Settings { kind, ..QUEUE }, count, size)).unwrap();
+        let mut tasks = Vec::new();
+        while tasks.len() < count {
+            tasks.extend(store.lease(1_000));
+        }
+        store.time += 1_001;
+        assert_eq!((store.settle(), store.counts()), (count.div_ceil(STEP_ROWS), [0, 0, 0, count as u64]));
+        (store, tasks)
+    }
+}
+
+#[test]
+fn an_append_costs_one_insert() {
+    let mut store = Store::new();
+    let append = messages(Settings { size: 1_000, ..HISTORY }, 1, 256);
+    store.append(append.clone()).unwrap();
+    (store.map.inserts, store.map.reads) = (0, Cell::new(0));
+    (1..1_000).for_each(|_| assert!(store.append(append.clone()).is_ok()));
+    assert_eq!((store.map.inserts, store.map.reads.get(), store.map.removals), (999, 0, 0));
+    for _ in 0..3_200 {
+        let removals = store.map.removals;
+        store.append(append.clone()).unwrap();
+        assert!([0, 32].contains(&(store.map.removals - removals)));
+    }
+    assert_eq!((store.map.inserts, store.map.removals), (999 + 3_200, 3_200));
+}
+
+#[test]
+fn retention_keeps_few_hidden_rows_whatever_the_sizes() {
+    for (size, bytes, message, rows_max) in [(1, u64::MAX, 100_000, 1), (u64::MAX, 10, 1, 42), (3, 10, 0, 35)] {
+        let mut store = Store::new();
+        for count in [1; 100].into_iter().chain([if message < 2 { 5_000 } else { 50 }]) {
+            store.append(messages(Settings { size, bytes, ..HISTORY }, count, message)).unwrap();
+            assert!(store.map.rows.keys().filter(|key| key[0] == 5).count() <= rows_max);
+        }
+    }
+}
+
+#[test]
+fn readers_see_expiry_before_the_rows_are_deleted_in_steps() {
+    let mut store = Store::new();
+    store.append(messages(Settings { kind: Kind::History { ttl_ms: 500 }, ..HISTORY }, 5_000, 1)).unwrap();
+    store.time = 500;
+    assert_eq!(store.page(wanted(Start::Now)).unwrap().first, 1);
+    store.time = 501;
+    store.map.reads.set(0);
+    assert_eq!(store.page(wanted(Start::Now)).unwrap().first, 5_001);
+    assert!(store.map.reads.get() < 30);
+    store.time = 1_501;
+    assert_eq!((store.settle(), store.map.rows.len()), (5, 0));
+}
+
+#[test]
+fn pages_end_at_256_kib_but_hold_a_message() {
+    let span = |page: Page| {
+        let bytes: usize = page.batches.iter().map(|batch| batch.frames.0.len()).sum();
+        (page.before.offset, bytes >> 10, page.more, page.follows)
+    };
+    let (oldest, newest) = (wanted(Start::Oldest), Wanted { newest: true, ..wanted(Start::Oldest) });
+    let mut store = Store::new();
+    store.append(messages(HISTORY, 5, 128 << 10)).unwrap();
+    assert_eq!(span(store.page(oldest).unwrap()), (0, 256, true, false));
+    assert_eq!(span(store.page(newest).unwrap()), (3, 256, true, true));
+    store.append(messages(HISTORY, 1, 300 << 10)).unwrap();
+    assert_eq!(span(store.page(newest).unwrap()), (5, 300, true, true));
+    store.append(Append { closes: true, ..messages(HISTORY, 1, 10) }).unwrap();
+    assert_eq!(span(store.page(newest).unwrap()), (5, 300, true, true), "the end does not displace the message");
+}
+
+#[test]
+fn lists_of_tasks_end_at_256_kib_but_hold_one() {
+    let (mut store, tasks) = Store::with_dead_letters(5, 100 << 10);
+    let list = |after: Option<usize>, limit| {
+        let after = after.map(|index| tasks[index].lease.task);
+        let (letters, more) = store.machine.dead_letters(&store.map, CHANNEL, after, limit).unwrap();
+        (letters.iter().map(|letter| letter.cursor.offset).collect::<Vec<_>>(), more)
+    };
+    assert_eq!(
+        [list(None, 9), list(Some(1), 1), list(Some(2), 2)],
+        [(vec![1, 2], true), (vec![3], true), (vec![4, 5], false)]
+    );
+    store.write(Operation::Retry(None)).unwrap();
+    store.append(messages(QUEUE, 1, 300 << 10)).unwrap();
+    assert_eq!([(); 5].map(|()| store.lease(9).len()), [2, 2, 1, 1, 0]);
+}
+
+#[test]
+fn retrying_and_discarding_all_take_effect_at_once_and_finish_in_steps() {
+    let (mut store, tasks) = Store::with_dead_letters(6_000, 1);
+    assert_eq!(store.write(Operation::Retry(None)), Ok(Written::Count(6_000)));
+    assert_eq!(store.counts(), [1_024, 4_976, 0, 0]);
+    assert_eq!(store.machine.dead_letters(&store.map, CHANNEL, None, 9), Ok((Vec::new(), false)));
+    assert_eq!(store.write(Operation::Discard(Some(tasks[5_999].lease.task))), Err(Refusal::NotDead));
+    assert_eq!(store.write(Operation::Ack(tasks[5_999].lease)), Ok(Written::Done));
+    // A task dies again and is discarded while the retry is unfinished.
+    let Task { lease, attempt, .. } = store.lease(1).remove(0);
+    assert_eq!((lease.task.offset, lease.serial, attempt), (1, 2, 1));
+    assert!(store.counts()[1] > STEP_ROWS as u64);
+    store.write(Operation::Nack { lease, delay_ms: None, is_dead: true }).unwrap();
+    assert_eq!(store.write(Operation::Discard(None)), Ok(Written::Count(1)));
+    store.settle();
+    assert_eq!(store.counts(), [5_998, 0, 0, 0]);
+
+    let (mut store, tasks) = Store::with_dead_letters(5_000, 1);
+    assert_eq!((store.write(Operation::Discard(None)), store.counts()), (Ok(Written::Count(5_000)), [0; 4]));
+    assert_eq!(store.write(Operation::Ack(tasks[4_999].lease)), Ok(Written::Done));
+    assert_eq!((store.settle(), store.counts(), store.map.rows.len()), (3, [0; 4], 0));
+    assert_eq!(store.machine.header(&store.map, CHANNEL).charged, 0);
+}
+
+#[test]
+fn tasks_go_out_in_order_while_many_delays_end() {
+    let mut store = Store::new();
+    store.append(Append { delay_ms: 10, ..messages(QUEUE, 5_000, 1) }).unwrap();
+    store.time = 20;
+    store.append(messages(QUEUE, 1, 1)).unwrap();
+    let commands = vec![Command::Lease { id: 1, channel: CHANNEL, limit: 1_000, lease_ms: None }; 6];
+    let (entry, mut effects) = (encode(&Entry::Commands { time: 20, bytes_max: 0, commands }), Vec::new());
+    store.machine.apply_with_effects(&mut store.map, &entry, &mut effects).unwrap();
+    let tasks = effects
+        .into_iter()
+        .flat_map(|effect| if let Effect::Leased { tasks, .. } = effect { tasks } else { Vec::new() });
+    assert!(tasks.map(|task| task.lease.task.offset).eq(1..=5_001));
+}
+
+#[test]
+fn backoff_doubles_up_to_15_minutes() {
+    let mut store = Store::new();
+    let kind = Kind::Queue { lease_ms: 1_000, attempts: None, backoff_ms: 1_000 };
+    store.append(messages(Settings { kind, ..QUEUE }, 1, 1)).unwrap();
+    for seconds in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512].into_iter().chain([900; 70]) {
+        let lease = store.lease(1)[0].lease;
+        store.write(Operation::Nack { lease, delay_ms: None, is_dead: false }).unwrap();
+        store.time += seconds * 1_000;
+        assert_eq!(store.lease(1), []);
+        store.time += 1;
+    }
+}
+
+#[test]
+fn a_large_channel_is_deleted_in_steps() {
+    let mut store = Store::new();
+    store.append(messages(QUEUE, 5_000, 1)).unwrap();
+    store.write(Operation::Delete).unwrap();
+    assert_eq!((store.machine.totals(), store.lease(1)), (Totals::default(), Vec::new()));
+    assert_eq!((store.settle(), store.map.rows.len()), (9, 1), "only its timer remains");
+}
+
+#[test]
+fn the_oldest_idempotency_key_is_evicted() {
+    let mut store = Store::new();
+    let keyed = |key: u64| Append { key: Some(key.into()), ..messages(HISTORY, 1, 1) };
+    (1..=KEYS_MAX + 1).for_each(|key| assert_eq!(store.append(keyed(key)), Ok(key)));
+    assert_eq!([2, 1].map(|key| store.append(keyed(key))), [Ok(2), Ok(KEYS_MAX + 2)]);
+    store.time = 400_000;
+    assert_eq!(store.settle(), 10);
+    assert_eq!(store.map.rows.len() as u64, KEYS_MAX + 2 + 1, "the messages and the timer remain");
+}
+
+#[test]
+fn the_storage_limit_is_exact_and_acks_free_space() {
+    let mut store = Store::new();
+    store.bytes_max = 192 + 2 * (128 + 100) - 1;
+    assert_eq!(store.append(messages(QUEUE, 2, 100)), Err(Refusal::StorageFull));
+    assert_eq!(store.machine.totals(), Totals::default());
+    store.bytes_max += 1;
+    assert_eq!([2, 1].map(|count| store.append(messages(QUEUE, count, 100))), [Ok(2), Err(Refusal::StorageFull)]);
+    assert_eq!((store.machine.totals().bytes, store.machine.totals().channels), (store.bytes_max, 1));
+    let lease = store.lease(1)[0].lease;
+    store.write(Operation::Ack(lease)).unwrap();
+    assert_eq!(store.append(messages(QUEUE, 1, 100)), Ok(3));
+}
+
+fn is_damaged<T>(result: Result<T>) -> bool {
+    matches!(result, Err(StoreError::Damaged(_)))
+}
+
+#[test]
+fn a_flipped_bit_in_any_row_is_damage() {
+    let mut store = Store::new();
+    store.append(messages(HISTORY, 3, 4)).unwrap();
+    store.machine.flush(&mut store.map).unwrap();
+    for (key, value) in &store.map.rows {
+        assert!(is_intact(key, value) && !is_intact(&key[1..], value) && !is_intact(key, &[]));
+        for bit in 0..value.len() * 8 {
+            let mut rows = store.map.rows.clone();
+            rows.get_mut(key).unwrap()[bit / 8] ^= 1 << (bit % 8);
+            assert!(is_damaged(Machine::open(&rows).and_then(|machine| machine.page(
+                &rows,
+                CHANNEL,
+                &wanted(Start::Oldest),
+                0
+            ))));
+        }
+    }
+    assert!(is_damaged(store.machine.apply(&mut store.map, &[9])));
+}
+
+#[test]
+fn a_missing_message_is_damage() {
+    let mut store = Store::new();
+    store.append(messages(HISTORY, 3, 4)).unwrap();
+    for (key, newest) in store.map.rows.keys().filter(|key| key[0] == 5).flat_map(|key| [(key, false), (key, true)]) {
+        let mut rows = store.map.rows.clone();
+        rows.remove(key);
+        assert!(is_damaged(store.machine.page(&rows, CHANNEL, &Wanted { newest, ..wanted(Start::Oldest) }, 0)));
+    }
+}
+
+#[test]
+fn the_damage_tests_catch_mutants() {
+    assert!(fails_with(Mutant::IgnoresChecksums, a_flipped_bit_in_any_row_is_damage));
+    assert!(fails_with(Mutant::IgnoresMissingRows, a_missing_message_is_damage));
+}
+
+/// Existing data directories hold these bytes. A change needs a new format version.
+#[test]
+fn the_storage_format_is_stable() {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let (mut history, (mut queue, _)) = (Store::new(), Store::with_dead_letters(1, 1));
+    history.write(Operation::SetOffset { consumer: 6, offset: Some(Blob("o".into())) }).unwrap();
+    history.append(Append { key: Some(8), ..messages(HISTORY, 1, 2) }).unwrap();
+    queue.append(Append { delay_ms: 5, ..messages(QUEUE, 1, 1) }).unwrap();
+    queue.append(messages(QUEUE, 2, 1)).unwrap();
+    let mut text = format!("log {}\n", queue.lease(1)[0].lease.task.log);
+    for mut store in [history, queue] {
+        store.machine.flush(&mut store.map).unwrap();
+        text += &format!("entry {}\n", hex(&store.last_entry));
+        text.extend(store.map.rows.iter().map(|(key, value)| format!("{} {}\n", hex(key), hex(value))));
+    }
+    text += &format!("entry {}\n", hex(&generation_entry(2)));
+    assert!(text == include_str!("format-1.txt"), "\n{text}");
+}

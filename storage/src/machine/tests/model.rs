@@ -1,0 +1,299 @@
+//! A naive model of one channel. It keeps everything in lists, and does all work at once.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::machine::sessions::Outcome;
+use crate::protocol::*;
+
+/// When a duration ends. Log time is rounded down.
+fn end_of(time: u64, millis: u64) -> u64 {
+    time + millis + u64::from(millis > 0)
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum State {
+    /// From when it is ready, and the order in which that was decided.
+    Waiting(u64, u64),
+    Leased(u64),
+    Dead(DeadReason),
+}
+
+struct Item {
+    message: Message,
+    publisher: Publisher,
+    time: u64,
+    log_time: u64,
+    /// The first offset of its append.
+    batch: u64,
+    state: State,
+    attempts: u32,
+    serial: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Channel {
+    /// One per generation.
+    pub(super) logs: Vec<u64>,
+    pub(super) offsets: BTreeMap<u64, Blob>,
+    settings: Option<Settings>,
+    items: BTreeMap<u64, Item>,
+    last: u64,
+    is_closed: bool,
+    keys: VecDeque<(u128, u64, u64)>,
+    deleted_until: Option<u64>,
+    are_leases_void: bool,
+    order: u64,
+    now: u64,
+}
+
+impl Channel {
+    pub(super) fn cursor(&self, offset: u64) -> Cursor {
+        Cursor { log: *self.logs.last().unwrap(), offset }
+    }
+
+    pub(super) fn start_generation(&mut self, log: u64) {
+        assert!(!self.logs.contains(&log));
+        self.logs.push(log);
+        self.are_leases_void = true;
+    }
+
+    fn queue(&self) -> Option<(u64, Option<u32>, u64)> {
+        let Kind::Queue { lease_ms, attempts, backoff_ms } = self.settings?.kind else { return None };
+        Some((lease_ms, attempts, backoff_ms))
+    }
+
+    fn bytes(&self) -> u64 {
+        self.items.values().map(|item| u64::from(item.message.size)).sum()
+    }
+
+    pub(super) fn advance(&mut self, now: u64) {
+        self.now = now;
+        self.deleted_until.take_if(|until| *until <= now);
+        self.keys.retain(|(_, _, expires)| now < *expires);
+        let are_void = std::mem::take(&mut self.are_leases_void);
+        let ended = self.items.iter().filter_map(|(offset, item)| match item.state {
+            State::Leased(deadline) if deadline <= now || are_void => Some((deadline, *offset)),
+            _ => None,
+        });
+        for (deadline, offset) in ended.collect::<std::collections::BTreeSet<_>>() {
+            self.fail(offset, DeadReason::Expired, deadline.min(now), None);
+        }
+        self.trim();
+    }
+
+    fn trim(&mut self) {
+        let Some(Settings { size, bytes, kind: Kind::History { ttl_ms } }) = self.settings else { return };
+        let end = self.is_closed.then(|| self.items.pop_last()).flatten();
+        while let Some(oldest) = self.items.values().next()
+            && (self.items.len() as u64 > size || self.bytes() > bytes || end_of(oldest.log_time, ttl_ms) <= self.now)
+        {
+            self.items.pop_first();
+        }
+        self.items.extend(end);
+    }
+
+    fn waiting(&mut self, time: u64) -> State {
+        self.order += 1;
+        State::Waiting(time, self.order)
+    }
+
+    fn item(&mut self, offset: u64) -> &mut Item {
+        self.items.get_mut(&offset).unwrap()
+    }
+
+    fn fail(&mut self, offset: u64, reason: DeadReason, time: u64, delay_ms: Option<u64>) {
+        let (_, attempts_max, backoff_ms) = self.queue().unwrap();
+        let attempts = self.item(offset).attempts;
+        let backoff_ms = (backoff_ms << (attempts - 1).min(30)).min(900_000);
+        self.item(offset).state = match attempts_max == Some(attempts) {
+            true => State::Dead(reason),
+            false => self.waiting(end_of(time, delay_ms.unwrap_or(backoff_ms))),
+        };
+    }
+
+    /// Returns whether a lease that was issued is still valid.
+    fn check(&self, lease: Lease) -> Result<bool, Refusal> {
+        if lease.task != self.cursor(lease.task.offset) {
+            return Err(if self.logs.contains(&lease.task.log) { Refusal::LeaseLost } else { Refusal::Foreign });
+        }
+        match self.items.get(&lease.task.offset) {
+            _ if self.queue().is_none() || !(1..=self.last).contains(&lease.task.offset) => Err(Refusal::Foreign),
+            Some(item) if lease.serial > item.serial => Err(Refusal::Foreign),
+            Some(item) => Ok(item.serial == lease.serial && matches!(item.state, State::Leased(_))),
+            None => Ok(false),
+        }
+    }
+
+    fn valid(&self, lease: Lease) -> Result<u64, Refusal> {
+        self.check(lease)?.then_some(lease.task.offset).ok_or(Refusal::LeaseLost)
+    }
+
+    pub(super) fn write(&mut self, shard: ShardAddr, operation: &Operation, is_full: bool) -> Outcome {
+        let now = self.now;
+        match *operation {
+            Operation::Delete if self.deleted_until.is_some() => {}
+            _ if self.deleted_until.is_some() => return Err(Refusal::Deleted),
+            Operation::Delete => {
+                let deleted_until = Some(end_of(now, 3_600_000));
+                *self = Channel { logs: self.logs.clone(), now, deleted_until, ..Channel::default() };
+            }
+            Operation::Append(ref append) => {
+                return self.append(shard, append, is_full).map(|offset| Written::Appended(self.cursor(offset)));
+            }
+            Operation::Ack(lease) => {
+                self.check(lease)?;
+                self.items.remove(&lease.task.offset);
+            }
+            Operation::Nack { lease, is_dead: true, .. } => {
+                self.item(self.valid(lease)?).state = State::Dead(DeadReason::Nack)
+            }
+            Operation::Nack { lease, delay_ms, .. } => self.fail(self.valid(lease)?, DeadReason::Nack, now, delay_ms),
+            Operation::Extend { lease, lease_ms } => {
+                let offset = self.valid(lease)?;
+                self.item(offset).state = State::Leased(end_of(now, lease_ms.unwrap_or(self.queue().unwrap().0)));
+            }
+            Operation::Release(ref leases) => {
+                for lease in leases {
+                    if let Ok(offset) = self.valid(*lease) {
+                        self.fail(offset, DeadReason::Disconnected, now, None);
+                    }
+                }
+            }
+            Operation::Retry(task) | Operation::Discard(task) => {
+                return self.sweep(task, matches!(operation, Operation::Retry(_)));
+            }
+            Operation::SetOffset { consumer, ref offset } => {
+                self.offsets.remove(&consumer);
+                self.offsets.extend(offset.clone().map(|offset| (consumer, offset)));
+            }
+        }
+        Ok(Written::Done)
+    }
+
+    fn sweep(&mut self, task: Option<Cursor>, retries: bool) -> Outcome {
+        let mut dead: Vec<Cursor> = self.dead_letters().iter().map(|letter| letter.cursor).collect();
+        if let Some(task) = task {
+            if self.queue().is_none() || task != self.cursor(task.offset) || !(1..=self.last).contains(&task.offset) {
+                return Err(Refusal::Foreign);
+            }
+            dead = vec![dead.into_iter().find(|cursor| *cursor == task).ok_or(Refusal::NotDead)?];
+        }
+        for Cursor { offset, .. } in &dead {
+            self.item(*offset).state = self.waiting(self.now);
+            self.item(*offset).attempts = 0;
+            self.items.retain(|other, _| retries || other != offset);
+        }
+        Ok(Written::Count(dead.len() as u64))
+    }
+
+    fn append(&mut self, shard: ShardAddr, append: &Append, is_full: bool) -> Result<u64, Refusal> {
+        if let Some((_, offset, _)) = self.keys.iter().find(|(key, ..)| Some(*key) == append.key) {
+            return Ok(*offset);
+        }
+        let is_bare_close = append.closes && append.messages.len() == 1;
+        let Settings { size, bytes, kind } = append.settings;
+        let sizes = append.messages.iter().map(|message| u64::from(message.size));
+        let count = (self.items.len() + append.messages.len()) as u64;
+        match kind {
+            _ if self.is_closed => return if is_bare_close { Ok(self.last) } else { Err(Refusal::Closed) },
+            Kind::Queue { .. } if sizes.clone().any(|size| size > bytes) => return Err(Refusal::TooLarge),
+            Kind::Queue { .. } if count > size || self.bytes() + sizes.sum::<u64>() > bytes => {
+                return Err(Refusal::QueueFull);
+            }
+            _ if is_full && !is_bare_close => return Err(Refusal::StorageFull),
+            _ => {}
+        }
+        (self.settings, self.is_closed) = (Some(append.settings), append.closes);
+        let (batch, publisher, log_time) = (self.last + 1, Publisher { shard, serial: append.publisher }, self.now);
+        for message in append.messages.iter().cloned() {
+            self.last += 1;
+            let state = self.waiting(end_of(self.now, append.delay_ms));
+            let item = Item { message, publisher, time: append.time, log_time, batch, state, attempts: 0, serial: 0 };
+            self.items.insert(self.last, item);
+        }
+        self.keys.extend(append.key.map(|key| (key, self.last, end_of(self.now, 300_000))));
+        self.trim();
+        Ok(self.last)
+    }
+
+    pub(super) fn lease(&mut self, limit: u32, lease_ms: Option<u64>) -> Vec<Task> {
+        let Some((default_ms, ..)) = self.queue() else { return Vec::new() };
+        let deadline = end_of(self.now, lease_ms.unwrap_or(default_ms));
+        let ready = self.items.iter().filter_map(|(offset, item)| match item.state {
+            State::Waiting(time, order) if time <= self.now => Some(((time, order), self.cursor(*offset))),
+            _ => None,
+        });
+        let ready: BTreeMap<_, _> = ready.collect();
+        let lease = |task: Cursor| {
+            let item = self.item(task.offset);
+            (item.state, item.attempts, item.serial) = (State::Leased(deadline), item.attempts + 1, item.serial + 1);
+            let lease = Lease { task, serial: item.serial };
+            Task { lease, attempt: item.attempts, time: item.time, frame: item.message.frame.clone() }
+        };
+        ready.into_values().take(limit as usize).map(lease).collect()
+    }
+
+    pub(super) fn dead_letters(&self) -> Vec<DeadLetter> {
+        let letter = |(offset, item): (&u64, &Item)| {
+            let State::Dead(reason) = item.state else { return None };
+            let frame = item.message.frame.clone();
+            Some(DeadLetter { cursor: self.cursor(*offset), attempts: item.attempts, reason, time: item.time, frame })
+        };
+        self.items.iter().filter_map(letter).collect()
+    }
+
+    pub(super) fn describe(&self) -> Description {
+        let mut counts = QueueCounts::default();
+        for item in self.items.values().filter(|_| self.queue().is_some()) {
+            *match item.state {
+                State::Waiting(time, _) if time <= self.now => &mut counts.ready,
+                State::Waiting(..) => &mut counts.delayed,
+                State::Leased(_) => &mut counts.leased,
+                State::Dead(_) => &mut counts.dead,
+            } += 1;
+        }
+        Description { end: self.cursor(self.last), is_closed: self.is_closed, counts }
+    }
+
+    /// Reads a history whose messages all fit into a page.
+    pub(super) fn page(&self, wanted: &Wanted) -> Page {
+        let end = self.cursor(self.last);
+        let first = self.items.keys().next().map_or(self.last + 1, |first| *first);
+        let (resume, start) = match wanted.start {
+            Start::After(cursor) if cursor.log != end.log || cursor > end => (Resume::Gap(None), first - 1),
+            Start::After(cursor) if cursor.offset + 1 < first => {
+                (Resume::Gap(Some(first - 1 - cursor.offset)), first - 1)
+            }
+            Start::After(cursor) => (Resume::Exact, cursor.offset),
+            Start::Invalid => (Resume::Gap(None), first - 1),
+            Start::Now => (Resume::New, self.last),
+            Start::Oldest => (Resume::New, first - 1),
+            Start::Last(count) => (Resume::New, self.last - count.min(self.items.len() as u64)),
+            Start::Age(age) => {
+                let young = self.items.values().filter(|item| self.now - item.log_time <= age);
+                (Resume::New, self.last - young.count() as u64)
+            }
+        };
+        let is_before =
+            |offset: u64| wanted.before.is_none_or(|before| before.log == end.log && offset < before.offset);
+        let all: Vec<&Item> =
+            self.items.range(start + 1..).filter(|(offset, _)| is_before(**offset)).map(|(_, item)| item).collect();
+        let count = all.len().min(wanted.limit as usize);
+        let skipped = if wanted.newest { all.len() - count } else { 0 };
+        let batches = all[skipped..][..count].chunk_by(|one, next| one.batch == next.batch).map(|items| Batch {
+            publisher: items[0].publisher,
+            time: items[0].time,
+            frames: Blob(items.iter().flat_map(|item| item.message.frame.0.to_vec()).collect()),
+        });
+        Page {
+            resume,
+            before: self.cursor(start + skipped as u64),
+            end,
+            first,
+            is_closed: self.is_closed,
+            more: count < all.len(),
+            follows: wanted.follow && start + (skipped + count) as u64 == self.last,
+            batches: batches.collect(),
+        }
+    }
+}

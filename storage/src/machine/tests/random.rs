@@ -1,0 +1,339 @@
+//! Random runs of two replicas beside the model. One replica restarts at random points.
+
+use proptest::collection::vec;
+use proptest::option;
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
+use proptest::strategy::ValueTree;
+use proptest::test_runner::TestRunner;
+
+use super::model::Channel;
+use super::{Rows, fails_with};
+use crate::machine::clock::log_id;
+use crate::machine::sessions::{Outcome, SESSION_IDLE_MS};
+use crate::machine::{Command, Effect, Entry, Machine, Totals, generation_entry};
+use crate::mutants::Mutant;
+use crate::protocol::*;
+
+const SETTINGS: [Settings; 4] = [
+    Settings { size: 5, bytes: 1_000, kind: Kind::History { ttl_ms: 1_000_000 } },
+    Settings { size: 1_000, bytes: 60, kind: Kind::History { ttl_ms: 2_000 } },
+    Settings { size: 12, bytes: 1_000, kind: Kind::Queue { lease_ms: 1_000, attempts: Some(2), backoff_ms: 0 } },
+    Settings { size: 1_000, bytes: 19, kind: Kind::Queue { lease_ms: 2_000, attempts: None, backoff_ms: 1_000 } },
+];
+
+#[derive(Clone, Debug)]
+enum Step {
+    Append {
+        channel: usize,
+        sizes: Vec<u32>,
+        key: Option<u128>,
+        delay_ms: u64,
+        closes: bool,
+        is_full: bool,
+    },
+    Lease {
+        channel: usize,
+        limit: u32,
+        lease_ms: Option<u64>,
+    },
+    /// One of the operations on a recent lease or its task, perhaps sent to another channel.
+    Settle {
+        lease: Index,
+        kind: u8,
+        millis: Option<u64>,
+        channel: Option<usize>,
+    },
+    SetOffset {
+        channel: usize,
+        consumer: u64,
+        offset: Option<Vec<u8>>,
+    },
+    Delete {
+        channel: usize,
+    },
+    Read {
+        channel: usize,
+        start: u8,
+        back: u64,
+        before: Option<u64>,
+        limit: u64,
+        newest: bool,
+    },
+    Wait(u64),
+    Repeat(Index),
+    /// A write whose predecessor was lost.
+    Skip,
+    Confirm,
+    Restart,
+    Recover,
+}
+
+fn steps() -> impl Strategy<Value = Vec<(usize, Step)>> {
+    let millis = || select(&[0, 1, 999, 1_000, 1_001, 2_000][..]);
+    let rarely = prop::bool::weighted;
+    let sizes = prop_oneof![6 => vec(0..21u32, 1..4), 1 => vec(0..9u32, 30..50)];
+    let key = option::weighted(0.3, select(&[1, 2, u128::MAX][..]));
+    let step = prop_oneof![
+        30 => (0..4usize, sizes, key, millis(), rarely(0.04), rarely(0.05)).prop_map(
+            |(channel, sizes, key, delay_ms, closes, is_full)| Step::Append { channel, sizes, key, delay_ms, closes, is_full }
+        ),
+        20 => (2..4usize, 1..4u32, option::of(1_000..1_002u64))
+            .prop_map(|(channel, limit, lease_ms)| Step::Lease { channel, limit, lease_ms }),
+        30 => (any::<Index>(), 0..10u8, option::of(millis()), option::weighted(0.05, 0..4usize))
+            .prop_map(|(lease, kind, millis, channel)| Step::Settle { lease, kind, millis, channel }),
+        3 => (0..2usize, 0..2u64, option::of(vec(any::<u8>(), 0..4)))
+            .prop_map(|(channel, consumer, offset)| Step::SetOffset { channel, consumer, offset }),
+        1 => (0..4usize).prop_map(|channel| Step::Delete { channel }),
+        20 => (0..2usize, 0..8u8, 0..12u64, option::of(0..12u64), 0..9u64, any::<bool>()).prop_map(
+            |(channel, start, back, before, limit, newest)| Step::Read { channel, start, back, before, limit, newest }
+        ),
+        12 => millis().prop_map(Step::Wait),
+        2 => select(&[299_000, 300_000, 300_001, 3_600_001][..]).prop_map(Step::Wait),
+        6 => any::<Index>().prop_map(Step::Repeat),
+        1 => Just(Step::Skip),
+        3 => Just(Step::Confirm),
+        6 => Just(Step::Restart),
+        1 => Just(Step::Recover),
+    ];
+    vec((0..2usize, step), 1..200)
+}
+
+#[derive(Default)]
+struct Shard {
+    number: u64,
+    unconfirmed: Vec<(Write, Outcome)>,
+    active: u64,
+}
+
+struct Run {
+    replicas: [(Machine, Rows); 2],
+    channels: [Channel; 4],
+    shards: [Shard; 2],
+    /// The most recent ones, with their channels.
+    leases: Vec<(usize, Lease)>,
+    time: u64,
+}
+
+fn key(channel: usize) -> ChannelKey {
+    ChannelKey([0, 1, u64::MAX - 1, u64::MAX][channel])
+}
+
+fn address(shard: usize) -> ShardAddr {
+    ShardAddr { session: 5, shard: shard as u16 }
+}
+
+impl Run {
+    fn new() -> Self {
+        let mut channels: [Channel; 4] = Default::default();
+        (0..).zip(&mut channels).for_each(|(index, channel)| channel.start_generation(log_id(key(index), 1)));
+        let replicas = [(); 2].map(|()| (Machine::open(&Rows::new()).unwrap(), Rows::new()));
+        Run { replicas, channels, shards: Default::default(), leases: Vec::new(), time: 0 }
+    }
+
+    /// Applies an entry to both replicas, and returns its last result.
+    fn apply(&mut self, entry: &[u8]) -> Option<Effect> {
+        let [first, second] = self.replicas.each_mut().map(|(machine, rows)| {
+            let mut effects = Vec::new();
+            machine.apply_with_effects(rows, entry, &mut effects).unwrap();
+            effects
+        });
+        assert_eq!(first, second);
+        first.into_iter().rfind(|effect| !matches!(effect, Effect::Ready(_)))
+    }
+
+    fn command(&mut self, command: Option<Command>, is_full: bool) -> Option<Effect> {
+        self.channels.iter_mut().for_each(|channel| channel.advance(self.time));
+        let bytes_max = if is_full { 0 } else { u64::MAX };
+        self.apply(&encode(&Entry::Commands { time: self.time, bytes_max, commands: Vec::from_iter(command) }))
+    }
+
+    fn send(&mut self, shard: usize, mut write: Write, is_full: bool) -> Option<Outcome> {
+        let Shard { number, unconfirmed, active } = &mut self.shards[shard];
+        (write.confirmed, *active) = (*number - unconfirmed.len() as u64, self.time);
+        match self.command(Some(Command::Write { from: address(shard), write }), is_full)? {
+            Effect::Written { result, .. } => Some(result),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn write(&mut self, shard: usize, channel: usize, operation: Operation, is_full: bool) {
+        let write = Write { number: self.shards[shard].number + 1, confirmed: 0, channel: key(channel), operation };
+        let result = self.send(shard, write.clone(), is_full).unwrap();
+        assert_eq!(result, self.channels[channel].write(address(shard), &write.operation, is_full), "{write:?}");
+        self.shards[shard].number += 1;
+        self.shards[shard].unconfirmed.push((write, result));
+    }
+
+    fn step(&mut self, shard: usize, step: Step) {
+        match step {
+            Step::Append { channel, sizes, key, delay_ms, closes, is_full } => {
+                let time = self.shards[shard].number;
+                let frame = |index: u8, size| Blob(vec![index ^ time as u8; size as usize + 2].into());
+                let messages =
+                    (0..).zip(sizes).map(|(index, size)| Message { size, frame: frame(index, size) }).collect();
+                let (settings, closes) = (SETTINGS[channel], closes && channel < 2);
+                let append = Append { settings, publisher: time % 2, key, time: time / 4, delay_ms, closes, messages };
+                self.write(shard, channel, Operation::Append(append), is_full);
+            }
+            Step::Lease { channel, limit, lease_ms } => {
+                let effect = self.command(Some(Command::Lease { id: 3, channel: key(channel), limit, lease_ms }), true);
+                let tasks = self.channels[channel].lease(limit, lease_ms);
+                self.leases.extend(tasks.iter().map(|task| (channel, task.lease)));
+                self.leases.drain(..self.leases.len().saturating_sub(6));
+                assert_eq!(effect, Some(Effect::Leased { id: 3, tasks }));
+            }
+            Step::Settle { lease, kind, millis, channel } if !self.leases.is_empty() => {
+                let (own, lease) = *lease.get(&self.leases);
+                let operation = match kind {
+                    0 => Operation::Ack(lease),
+                    1 => Operation::Ack(Lease { serial: lease.serial + 1, ..lease }),
+                    2..=4 => Operation::Nack { lease, delay_ms: millis, is_dead: kind == 2 },
+                    5 | 6 => Operation::Extend { lease, lease_ms: millis.map(|millis| millis + 1_000) },
+                    7 => Operation::Release(self.leases.iter().map(|(_, lease)| *lease).collect()),
+                    8 => Operation::Retry(millis.map(|_| lease.task)),
+                    _ => Operation::Discard(millis.map(|_| lease.task)),
+                };
+                self.write(shard, channel.unwrap_or(own), operation, true);
+            }
+            Step::SetOffset { channel, consumer, offset } => {
+                let offset = offset.map(|offset| Blob(offset.into()));
+                self.write(shard, channel, Operation::SetOffset { consumer, offset }, true);
+            }
+            Step::Delete { channel } => self.write(shard, channel, Operation::Delete, true),
+            Step::Read { channel, start, back, before, limit, newest } => {
+                self.read(channel, start, back, before, limit, newest)
+            }
+            Step::Wait(millis) => {
+                self.time += millis;
+                let idle = self.shards.iter_mut().filter(|shard| self.time - shard.active > SESSION_IDLE_MS);
+                idle.for_each(|shard| shard.unconfirmed.clear());
+                self.command(None, false);
+            }
+            Step::Repeat(index) if !self.shards[shard].unconfirmed.is_empty() => {
+                let (write, mut first) = index.get(&self.shards[shard].unconfirmed).clone();
+                if let Ok(Written::Appended(end)) = &mut first {
+                    end.log = log_id(write.channel, self.replicas[0].0.generation());
+                }
+                assert_eq!(self.send(shard, write, false), Some(first));
+            }
+            Step::Skip => {
+                let number = self.shards[shard].number + 2;
+                let write = Write { number, confirmed: 0, channel: key(0), operation: Operation::Delete };
+                assert_eq!(self.send(shard, write, false), None);
+            }
+            Step::Confirm => self.shards[shard].unconfirmed.clear(),
+            Step::Restart => {
+                let (machine, rows) = &mut self.replicas[1];
+                machine.flush(rows).unwrap();
+                *machine = Machine::open(rows).unwrap();
+            }
+            Step::Recover => {
+                let generation = self.replicas[0].0.generation() + 1;
+                self.apply(&generation_entry(generation));
+                self.apply(&generation_entry(generation - 1));
+                for (index, channel) in self.channels.iter_mut().enumerate() {
+                    channel.start_generation(log_id(key(index), generation));
+                }
+            }
+            Step::Settle { .. } | Step::Repeat(_) => {}
+        }
+    }
+
+    fn read(&self, channel: usize, start: u8, back: u64, before: Option<u64>, limit: u64, newest: bool) {
+        let model = &self.channels[channel];
+        let cursor = |back: u64| model.cursor((model.describe().end.offset + 1).saturating_sub(back));
+        let start = match start {
+            0 | 1 => Start::After(cursor(back)),
+            2 => Start::After(Cursor { log: model.logs[0], ..cursor(back) }),
+            3 => Start::Invalid,
+            4 => Start::Now,
+            5 => Start::Oldest,
+            6 => Start::Last(back),
+            _ => Start::Age(back / 4 * 1_000),
+        };
+        let wanted = Wanted { start, before: before.map(cursor), limit, newest, follow: true };
+        for (machine, rows) in &self.replicas {
+            assert_eq!(machine.page(rows, key(channel), &wanted, self.time), Ok(model.page(&wanted)), "{wanted:?}");
+        }
+    }
+
+    fn compare(&self) {
+        let (machine, rows) = &self.replicas[1];
+        let mut tasks = QueueCounts::default();
+        for (index, model) in self.channels.iter().enumerate() {
+            let description @ Description { counts, .. } = model.describe();
+            assert_eq!(machine.describe(rows, key(index)), Ok(description));
+            assert_eq!(machine.dead_letters(rows, key(index), None, 1_000), Ok((model.dead_letters(), false)));
+            assert_eq!(machine.offsets(rows, key(index)), Ok(model.offsets.clone().into_iter().collect()));
+            (tasks.ready, tasks.delayed) = (tasks.ready + counts.ready, tasks.delayed + counts.delayed);
+            (tasks.leased, tasks.dead) = (tasks.leased + counts.leased, tasks.dead + counts.dead);
+        }
+        assert_eq!(machine.totals().tasks, tasks);
+    }
+
+    fn flush(&mut self) {
+        // A deleted channel is no longer charged, but its rows remain until the next entry.
+        self.command(None, false);
+        self.replicas.iter_mut().for_each(|(machine, rows)| machine.flush(rows).unwrap());
+        let [(machine, rows), (_, other)] = &self.replicas;
+        assert_eq!(rows, other);
+        let data = rows.iter().filter(|(key, _)| key[0] == 5);
+        let stored: usize = data.map(|(key, value)| key.len() + value.len()).sum();
+        assert!(stored as u64 <= machine.totals().bytes, "the charges cover the rows");
+    }
+
+    /// Ends the run: everything that can be acked, discarded or expire does, and then the channels are deleted.
+    fn finish(&mut self) {
+        self.flush();
+        for (consumer, channel) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+            self.step(0, Step::SetOffset { channel, consumer, offset: None });
+        }
+        for channel in [2, 3] {
+            self.step(0, Step::Wait(2_000_000));
+            self.write(0, channel, Operation::Discard(None), true);
+            while self.channels[channel].describe().counts.ready > 0 {
+                self.step(0, Step::Lease { channel, limit: 1, lease_ms: None });
+                self.write(0, channel, Operation::Ack(self.leases.last().unwrap().1), true);
+            }
+        }
+        let (machine, rows) = &self.replicas[1];
+        for (index, model) in self.channels.iter().enumerate().filter(|(_, model)| !model.describe().is_closed) {
+            assert_eq!(machine.header(rows, key(index)).charged, 0, "{:?}", model.describe());
+        }
+        (0..4).for_each(|channel| self.step(0, Step::Delete { channel }));
+        self.step(0, Step::Wait(2 * SESSION_IDLE_MS));
+        self.flush();
+        let (machine, rows) = &self.replicas[0];
+        assert_eq!((machine.totals(), machine.next_due(), rows.len()), (Totals::default(), None, 1));
+    }
+}
+
+fn run(steps: Vec<(usize, Step)>) {
+    let mut run = Run::new();
+    for (shard, step) in steps {
+        run.step(shard, step);
+        run.compare();
+    }
+    run.finish();
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn replicas_match_the_model_across_restarts(steps in steps()) {
+        run(steps);
+    }
+}
+
+#[test]
+fn the_model_catches_mutants() {
+    let elsewhere =
+        [Mutant::IgnoresChecksums, Mutant::IgnoresMissingRows, Mutant::ReadsWithoutIndex, Mutant::StampsOwnClock];
+    for mutant in Mutant::MACHINE.into_iter().filter(|mutant| !elsewhere.contains(mutant)) {
+        let (mut runner, steps) = (TestRunner::deterministic(), steps());
+        let mut runs = std::iter::repeat_with(|| steps.new_tree(&mut runner).unwrap().current()).take(256);
+        assert!(runs.any(|steps| fails_with(mutant, || run(steps))), "{mutant:?}");
+    }
+}
