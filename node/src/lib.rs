@@ -44,6 +44,7 @@ pub mod reach;
 mod reload;
 pub mod signals;
 pub mod start;
+pub mod storage;
 pub mod tcp;
 pub mod threads;
 #[cfg(any(test, feature = "trial"))]

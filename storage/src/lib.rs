@@ -19,3 +19,8 @@ pub mod mutants;
 mod leader;
 #[cfg(feature = "engine")]
 mod machine;
+#[cfg(feature = "engine")]
+#[doc(hidden)]
+pub mod partition;
+#[cfg(all(test, feature = "engine"))]
+mod simulation;

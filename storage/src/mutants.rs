@@ -64,6 +64,36 @@ mod switch {
         ReadsWithoutIndex,
         /// Log time is the leader's own clock.
         StampsOwnClock,
+        /// Log records count as durable before they are synced.
+        AnswersBeforeSync,
+        /// A checkpoint lacks the rows that the machine keeps in memory.
+        CheckpointsWithoutFlush,
+        /// The log is cut at a checkpoint that is not durable yet.
+        DropsLogBeforeCheckpoint,
+        /// A leader confirms its own leadership for reads.
+        ReadsWithoutMajority,
+        /// A founder whose files are missing creates empty ones.
+        FoundsAgain,
+        /// The founder serves clients before the other nodes vote.
+        ServesBeforeReplicasVote,
+        /// A replica with a new incarnation is not replaced.
+        KeepsLostReplica,
+        /// A leader that is stopping or short of disk space keeps leading.
+        NeverHandsOver,
+        /// A copy replaces the store before it is durable.
+        InstallsBeforeSync,
+        /// A copy continues after a chunk was lost.
+        AcceptsChunkAfterGap,
+        /// A replica that needs entries from disk gets a copy of the store instead.
+        NeverReadsLogFromDisk,
+        /// The store's pages are not verified when it is opened.
+        SkipsIntegrityCheck,
+        /// The log may end before the record that the checkpoint names.
+        TrustsShortLog,
+        /// A recovery drops the entries after the checkpoint.
+        RecoveryIgnoresLog,
+        /// A recovery is not followed by a new generation of the state machine.
+        RecoveryKeepsCursors,
     }
 
     impl Mutant {

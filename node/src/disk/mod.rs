@@ -26,6 +26,7 @@ use wrs_core::input::Input;
 
 use directory::Cause;
 pub use directory::Directory;
+pub(crate) use opening::PARTITION_DIRECTORY;
 pub use opening::{Opened, STORED_BYTES_MAX};
 use plan::{Step, plan};
 

@@ -23,6 +23,8 @@ const NAMES_MAX: usize = 65_536;
 const WARNINGS_MAX: usize = 16;
 /// What keeps a second process out.
 const LOCK: &str = "lock";
+/// The subdirectory with the data of durable channels. The storage thread owns it.
+pub(crate) const PARTITION_DIRECTORY: &str = "partition-0";
 /// What file systems and systems keep in a top directory, beside hidden names.
 const OF_THE_SYSTEM: [&str; 3] = ["lost+found", "System Volume Information", "$RECYCLE.BIN"];
 
@@ -86,7 +88,7 @@ impl Opened {
             if index >= NAMES_MAX {
                 return Err(io::Error::other(format!("the data directory contains more than {NAMES_MAX} files")));
             }
-            if name == LOCK || name == RESERVE {
+            if name == LOCK || name == RESERVE || name == PARTITION_DIRECTORY {
                 continue;
             }
             match FileName::parse(&name) {

@@ -60,4 +60,4 @@ pub(crate) use entry::{Command, Effect, Entry, generation_entry};
 pub(crate) use map::{Direction, Map, StoreError};
 pub(crate) use page::PAGE_BYTES;
 pub(crate) use rows::is_intact;
-pub(crate) use state::{Backlog, Machine, Totals};
+pub(crate) use state::{Backlog, Machine};

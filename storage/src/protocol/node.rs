@@ -65,6 +65,8 @@ pub struct Member {
     pub session: Option<u64>,
     /// Whether it is shutting down.
     pub is_stopping: bool,
+    /// Whether it is being removed from the cluster. That waits until the leader's [`Status::replicas`] no longer lists it.
+    pub is_leaving: bool,
 }
 
 /// What the control plane knows.

@@ -69,11 +69,12 @@ impl Coordinator {
             return;
         }
         self.removing.retain(|_, until| now < *until);
-        let listed = members.iter().filter(|(id, member)| member.has_data_dir() && !self.removing.contains_key(&id.0));
+        let listed = members.iter().filter(|(_, member)| member.has_data_dir());
         let listed = listed.map(|(id, member)| Member {
             node: id.0,
             session: member.life.map(|life| life.0),
             is_stopping: member.life.is_some_and(|life| members.stopping().contains(&life)),
+            is_leaving: self.removing.contains_key(&id.0),
         });
         let is_serving = own.is_some() && now < bus.router.lease && bus.env.phase == Phase::Serving;
         let founding = bus.catalogue.storage().founding;

@@ -1,0 +1,132 @@
+//! The partition's directory on a real file system.
+
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use wrs_storage::partition::{Disk, File};
+
+/// The directory is created with its first file.
+pub(super) struct PartitionDirectory {
+    parent: PathBuf,
+    path: PathBuf,
+}
+
+impl PartitionDirectory {
+    pub(super) fn new(data_directory: &Path) -> PartitionDirectory {
+        PartitionDirectory {
+            parent: data_directory.to_owned(),
+            path: data_directory.join(crate::disk::PARTITION_DIRECTORY),
+        }
+    }
+
+    fn open_with(&self, name: &str, options: &mut OpenOptions) -> io::Result<Box<dyn File>> {
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);
+        Ok(Box::new(PartitionFile(options.read(true).write(true).open(self.path.join(name))?)))
+    }
+}
+
+/// Succeeds if the directory does not exist, or if its file system cannot sync directories. The node warns of that when it starts.
+#[cfg(unix)]
+fn sync_directory(path: &Path) -> io::Result<()> {
+    match fs::File::open(path).and_then(|directory| directory.sync_all()) {
+        Err(error)
+            if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidInput | ErrorKind::Unsupported) =>
+        {
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+#[cfg(not(unix))]
+fn sync_directory(_: &Path) -> io::Result<()> {
+    Ok(())
+}
+
+impl Disk for PartitionDirectory {
+    fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
+        let mut builder = DirBuilder::new();
+        #[cfg(unix)]
+        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+        builder.recursive(true).create(&self.path)?;
+        self.open_with(name, OpenOptions::new().create(true).truncate(true))
+    }
+
+    fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
+        self.open_with(name, &mut OpenOptions::new())
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.path.join(from), self.path.join(to))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.path.join(name))
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        match fs::read_dir(&self.path) {
+            Ok(entries) => entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Also syncs the parent, which holds the directory's own name.
+    fn sync_directory(&self) -> io::Result<()> {
+        sync_directory(&self.path).and_then(|()| sync_directory(&self.parent))
+    }
+
+    #[cfg(unix)]
+    fn free_bytes(&self) -> io::Result<u64> {
+        // The directory may be a mount point, or may not exist yet.
+        let statistics = rustix::fs::statvfs(&self.path).or_else(|_| rustix::fs::statvfs(&self.parent))?;
+        Ok(statistics.f_bavail.saturating_mul(statistics.f_frsize))
+    }
+
+    #[cfg(not(unix))]
+    fn free_bytes(&self) -> io::Result<u64> {
+        Err(ErrorKind::Unsupported.into())
+    }
+}
+
+struct PartitionFile(fs::File);
+
+impl File for PartitionFile {
+    fn size(&self) -> io::Result<u64> {
+        Ok(self.0.metadata()?.len())
+    }
+
+    #[cfg(unix)]
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        std::os::unix::fs::FileExt::read_exact_at(&self.0, buffer, offset)
+    }
+
+    #[cfg(unix)]
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        std::os::unix::fs::FileExt::write_all_at(&self.0, bytes, offset)
+    }
+
+    // Only the storage thread uses the file, so nothing moves the position in between.
+    #[cfg(not(unix))]
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        io::Seek::seek(&mut &self.0, io::SeekFrom::Start(offset))?;
+        io::Read::read_exact(&mut &self.0, buffer)
+    }
+
+    #[cfg(not(unix))]
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        io::Seek::seek(&mut &self.0, io::SeekFrom::Start(offset))?;
+        io::Write::write_all(&mut &self.0, bytes)
+    }
+
+    fn set_size(&self, size: u64) -> io::Result<()> {
+        self.0.set_len(size)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+}

@@ -1,0 +1,219 @@
+//! Brings a replica up to date that needs entries which Raft no longer has in memory.
+//!
+//! If the entries are still on disk, they are sent as ordinary appends. Otherwise the replica first gets a copy of the store. Raft
+//! sends it nothing meanwhile, and takes over once it has acknowledged an entry that is in memory.
+
+use std::collections::VecDeque;
+
+use wrs_raft::{Body, Boot, Entries, Entry, Message, NodeId, ProgressState, Raft};
+
+use super::checkpoint::{Checkpoint, Position};
+use super::context::Context;
+use super::peer::{Chunk, PeerMessage};
+use super::segment::entries_after;
+use super::store::Snapshot;
+use super::wal::Wal;
+use crate::machine::StoreError;
+
+/// The most unacknowledged messages to one replica.
+const WINDOW: usize = 8;
+/// A transfer is abandoned after this long without an acknowledgement. The replica's next report starts another.
+const STALL_MS: u64 = 10_000;
+/// How long the log is kept for a replica that is checking its new store.
+const OPENING_MS: u64 = 120_000;
+
+/// The leader's log, in memory and on disk.
+pub(super) struct Log<'a> {
+    pub(super) raft: &'a Raft,
+    pub(super) wal: &'a Wal,
+    pub(super) checkpoint: &'a Checkpoint,
+}
+
+enum Source {
+    /// `rows` is `None` once the last chunk is sent.
+    Store { transfer: u64, incarnation: u64, rows: Option<Box<Snapshot>>, position: Position, next_sequence: u64 },
+    /// The replica is opening its copy.
+    Copied,
+    /// `segment` caches the committed entries of the segment that is being sent.
+    Log { sent: u64, segment: Option<Box<Boot>> },
+}
+
+pub(super) struct Catchup {
+    node: NodeId,
+    session: u64,
+    source: Source,
+    /// The replica needs no entry up to this index.
+    index: u64,
+    /// The sequence number or last index of each unacknowledged message, and its size.
+    in_flight: VecDeque<(u64, u64)>,
+    acknowledged_bytes: u64,
+    progressed_at: u64,
+}
+
+impl Catchup {
+    /// `rows` must be the store's contents at `position`.
+    pub(super) fn from_store(
+        cx: &mut Context<'_>,
+        (node, session): (u64, u64),
+        incarnation: u64,
+        rows: Snapshot,
+        position: Position,
+    ) -> Catchup {
+        let (index, transfer, rows) = (position.index, cx.random.draw(), Some(Box::new(rows)));
+        let source = Source::Store { transfer, incarnation, rows, position, next_sequence: 0 };
+        Catchup::new(cx, (node, session), source, index)
+    }
+
+    /// Returns `None` if the entries after `index` are no longer available.
+    pub(super) fn from_log(cx: &Context<'_>, peer: (u64, u64), log: &Log<'_>, index: u64) -> Option<Catchup> {
+        let segment = match log.raft.log().term(index) {
+            Some(_) => None,
+            None => Some(read_segment(cx, log, index)?),
+        };
+        Some(Catchup::new(cx, peer, Source::Log { sent: index, segment }, index))
+    }
+
+    fn new(cx: &Context<'_>, (node, session): (u64, u64), source: Source, index: u64) -> Catchup {
+        let in_flight = VecDeque::new();
+        Catchup { node: NodeId(node), session, source, index, in_flight, acknowledged_bytes: 0, progressed_at: cx.now }
+    }
+
+    pub(super) fn index(&self) -> u64 {
+        self.index
+    }
+
+    pub(super) fn is_sending(&self) -> bool {
+        !matches!(self.source, Source::Copied)
+    }
+
+    pub(super) fn reads_store(&self) -> bool {
+        matches!(self.source, Source::Store { .. })
+    }
+
+    pub(super) fn progressed_at(&self) -> u64 {
+        self.progressed_at
+    }
+
+    /// The bytes that were acknowledged since the last call.
+    pub(super) fn take_acknowledged_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.acknowledged_bytes)
+    }
+
+    pub(super) fn on_chunk_written(&mut self, now: u64, acknowledged: u64, sequence: u64) {
+        let Source::Store { transfer, rows, .. } = &self.source else { return };
+        if *transfer == acknowledged {
+            let is_all_sent = rows.is_none();
+            self.acknowledge(now, sequence);
+            if is_all_sent && self.in_flight.is_empty() {
+                self.source = Source::Copied;
+            }
+        }
+    }
+
+    fn acknowledge(&mut self, now: u64, up_to: u64) {
+        while let Some((_, bytes)) = self.in_flight.pop_front_if(|(id, _)| *id <= up_to) {
+            self.acknowledged_bytes += bytes;
+            self.progressed_at = now;
+        }
+    }
+
+    /// Fills the window. Returns false if the catch-up has ended, successfully or not.
+    pub(super) fn advance(&mut self, cx: &mut Context<'_>, log: &Log<'_>) -> Result<bool, StoreError> {
+        let Some(progress) = log.raft.progress().get(self.node) else { return Ok(false) };
+        if progress.state == ProgressState::Replicate || cx.session_of(self.node.0) != Some(self.session) {
+            return Ok(false);
+        }
+        if matches!(self.source, Source::Log { .. }) {
+            self.acknowledge(cx.now, progress.matched);
+            self.index = self.index.max(progress.matched);
+        }
+        if cx.now >= self.progressed_at + if self.is_sending() { STALL_MS } else { OPENING_MS } {
+            cx.warn(format!("the transfer to node {} has stalled", self.node));
+            return Ok(false);
+        }
+        while self.in_flight.len() < WINDOW {
+            let sent = match self.source {
+                Source::Store { .. } => self.send_chunk(cx)?,
+                Source::Log { .. } => self.send_entries(cx, log, progress.session),
+                Source::Copied => None,
+            };
+            let Some(sent) = sent else { break };
+            self.in_flight.push_back(sent);
+        }
+        Ok(!self.is_sending() || !self.in_flight.is_empty())
+    }
+
+    fn send_chunk(&mut self, cx: &mut Context<'_>) -> Result<Option<(u64, u64)>, StoreError> {
+        let Source::Store { transfer, incarnation, rows: remaining, position, next_sequence } = &mut self.source else {
+            return Ok(None);
+        };
+        let Some(snapshot) = remaining else { return Ok(None) };
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        while bytes < cx.sizes.message {
+            let Some((key, value)) = snapshot.next_row()? else {
+                *remaining = None;
+                break;
+            };
+            bytes += (key.0.len() + value.0.len()) as u64;
+            rows.push((key, value));
+        }
+        let (sequence, position) = (*next_sequence, remaining.is_none().then(|| position.clone()));
+        *next_sequence += 1;
+        let chunk = Chunk { transfer: *transfer, sequence, incarnation: *incarnation, rows, position };
+        cx.send(self.session, &PeerMessage::Chunk(chunk));
+        Ok(Some((sequence, bytes)))
+    }
+
+    /// `stay` is the index of the entry that added the replica.
+    fn send_entries(&mut self, cx: &mut Context<'_>, log: &Log<'_>, stay: u64) -> Option<(u64, u64)> {
+        let Source::Log { sent, segment } = &mut self.source else { return None };
+        let (prev_index, memory) = (self.index.max(*sent), log.raft.log());
+        let (prev_term, entries) = match memory.term(prev_index) {
+            // The acknowledgement of one message from memory hands the replica back to Raft.
+            Some(_) if !self.in_flight.is_empty() => return None,
+            Some(term) => (term, memory.slice(prev_index + 1, u64::MAX, cx.sizes.message)),
+            None => {
+                let is_cached = |boot: &Boot| entries_after(boot, prev_index).is_some_and(|(_, rest)| !rest.is_empty());
+                if !segment.as_deref().is_some_and(is_cached) {
+                    *segment = read_segment(cx, log, prev_index);
+                }
+                let (term, entries) = entries_after(segment.as_deref()?, prev_index)?;
+                (term, first_entries(entries, cx.sizes.message))
+            }
+        };
+        *sent = prev_index + entries.len() as u64;
+        let (bytes, config) = (entries.payload_bytes(), log.raft.config());
+        cx.send_raft(&Message {
+            cluster: config.cluster,
+            from: config.id,
+            incarnation: config.incarnation,
+            to: self.node,
+            term: log.raft.term(),
+            session: stay,
+            body: Body::Append { prev_index, prev_term, commit: memory.committed(), entries },
+        });
+        Some((*sent, bytes))
+    }
+}
+
+/// Reads the committed entries of the segment that continues after `index`. An unreadable segment only costs a copy of the store.
+fn read_segment(cx: &Context<'_>, log: &Log<'_>, index: u64) -> Option<Box<Boot>> {
+    let (id, last) = log.wal.segment_after(index).filter(|_| !mutant!(NeverReadsLogFromDisk))?;
+    let mut boot = id.read(cx.directory, log.checkpoint, 0).ok()?;
+    let last = last.min(log.checkpoint.position.index);
+    boot.entries.retain(|entry| entry.index <= last);
+    // A segment that was cut short may end in entries that a later leader replaced.
+    let is_complete = boot.entries.last().is_some_and(|entry| entry.index == last) && boot.hard.commit >= last;
+    (is_complete && index < last).then(|| Box::new(boot))
+}
+
+/// At least one entry.
+fn first_entries(entries: &[Entry], bytes_max: u64) -> Entries {
+    let mut bytes = 0;
+    let fits = |entry: &&Entry| {
+        let has_room = bytes < bytes_max;
+        bytes += entry.size_bytes();
+        has_room
+    };
+    entries.iter().take_while(fits).cloned().collect()
+}

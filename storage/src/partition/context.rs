@@ -1,0 +1,79 @@
+//! What all parts of the partition use during one step.
+
+use super::disk::Directory;
+use super::peer::PeerMessage;
+use super::sizes::Sizes;
+use crate::protocol::{self, Blob, Member, Output, View};
+
+/// SplitMix64. Its seed is the partition's only source of randomness.
+pub(crate) struct Random(u64);
+
+impl Random {
+    pub(crate) fn new(seed: u64) -> Random {
+        Random(seed)
+    }
+
+    /// Never zero, which Raft reserves for an unknown group or incarnation.
+    pub(crate) fn draw(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+        (mixed ^ (mixed >> 31)).max(1)
+    }
+}
+
+pub(super) struct Context<'a> {
+    /// In milliseconds.
+    pub(super) now: u64,
+    pub(super) view: &'a View,
+    pub(super) directory: &'a Directory,
+    pub(super) sizes: &'a Sizes,
+    pub(super) is_disk_low: bool,
+    pub(super) random: &'a mut Random,
+    pub(super) output: &'a mut dyn FnMut(Output),
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn raft_time(&self) -> wrs_raft::Time {
+        wrs_raft::Time::from_nanos(self.now.saturating_mul(1_000_000))
+    }
+
+    pub(super) fn member(&self, node: u64) -> Option<&'a Member> {
+        self.view.members.iter().find(|member| member.node == node)
+    }
+
+    pub(super) fn session_of(&self, node: u64) -> Option<u64> {
+        self.member(node)?.session
+    }
+
+    /// The node id and session of every other live member.
+    pub(super) fn peers(&self) -> impl Iterator<Item = (u64, u64)> + use<'a> {
+        let view = self.view;
+        let others = view.members.iter().filter(|member| member.node != view.node);
+        others.filter_map(|member| Some((member.node, member.session?)))
+    }
+
+    /// Sends a message that concerns the current group.
+    pub(super) fn send(&mut self, session: u64, message: &PeerMessage) {
+        if let Some(founding) = self.view.founding {
+            (self.output)(Output::Peer { session, message: Blob(protocol::encode(&(founding.group, message))) });
+        }
+    }
+
+    /// The message is lost if its recipient is not live.
+    pub(super) fn send_raft(&mut self, message: &wrs_raft::Message) {
+        if let Some(session) = self.session_of(message.to.0) {
+            let mut encoded = bytes::BytesMut::new();
+            wrs_raft::wire::encode(message, &mut encoded);
+            self.send(session, &PeerMessage::Raft(Blob(encoded.freeze())));
+        }
+    }
+
+    pub(super) fn inform(&mut self, message: String) {
+        (self.output)(Output::Log { is_warning: false, message });
+    }
+
+    pub(super) fn warn(&mut self, message: String) {
+        (self.output)(Output::Log { is_warning: true, message });
+    }
+}

@@ -1,0 +1,155 @@
+//! The file system, as the partition sees it.
+
+use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use crate::machine::StoreError;
+
+/// The directory of one partition. Every call blocks until it is done.
+///
+/// A power loss may undo any change to a name since the last [`Disk::sync_directory`], and any part of a file's changes since its
+/// last [`File::sync`].
+pub trait Disk {
+    /// Creates a file, or empties an existing one.
+    fn create(&self, name: &str) -> io::Result<Box<dyn File>>;
+    fn open(&self, name: &str) -> io::Result<Box<dyn File>>;
+    /// Replaces `to` atomically.
+    fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+    fn remove(&self, name: &str) -> io::Result<()>;
+    fn list(&self) -> io::Result<Vec<String>>;
+    fn sync_directory(&self) -> io::Result<()>;
+    fn free_bytes(&self) -> io::Result<u64>;
+}
+
+/// A file that is open for reading and writing.
+pub trait File: Send + Sync {
+    fn size(&self) -> io::Result<u64>;
+    /// Fills all of `buffer`.
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
+    /// Writes all of `bytes`, and extends the file if necessary.
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    fn set_size(&self, size: u64) -> io::Result<()>;
+    /// Makes the contents and the size durable.
+    fn sync(&self) -> io::Result<()>;
+}
+
+/// Distinguishes damage from errors that may pass, such as a full disk or a lack of file descriptors.
+pub(super) fn classify(name: &str, error: &io::Error) -> StoreError {
+    const EIO: i32 = 5;
+    let message = format!("{name}: {error}");
+    match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => StoreError::OutOfSpace,
+        ErrorKind::NotFound | ErrorKind::UnexpectedEof | ErrorKind::InvalidData => StoreError::Damaged(message),
+        _ if error.raw_os_error() == Some(EIO) => StoreError::Damaged(message),
+        _ => StoreError::Io(message),
+    }
+}
+
+#[derive(Default)]
+struct Syncs {
+    count: AtomicU64,
+    failure: OnceLock<String>,
+}
+
+impl Syncs {
+    /// After a failed sync the kernel may have dropped the data, so a later sync that succeeds would prove nothing.
+    fn run(&self, name: &str, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        if let Some(failure) = self.failure.get() {
+            return Err(io::Error::other(failure.clone()));
+        }
+        self.count.fetch_add(1, Ordering::Relaxed);
+        sync().map_err(|error| {
+            io::Error::other(self.failure.get_or_init(|| format!("cannot sync {name}: {error}")).clone())
+        })
+    }
+}
+
+/// A [`Disk`] that classifies errors and remembers a failed sync, wherever it occurred.
+pub(super) struct Directory {
+    disk: Box<dyn Disk>,
+    syncs: Arc<Syncs>,
+}
+
+impl Directory {
+    pub(super) fn new(disk: Box<dyn Disk>) -> Directory {
+        Directory { disk, syncs: Arc::default() }
+    }
+
+    pub(super) fn create(&self, name: &str) -> Result<OpenFile, StoreError> {
+        self.wrap(name, self.disk.create(name))
+    }
+
+    pub(super) fn open(&self, name: &str) -> Result<OpenFile, StoreError> {
+        self.wrap(name, self.disk.open(name))
+    }
+
+    fn wrap(&self, name: &str, file: io::Result<Box<dyn File>>) -> Result<OpenFile, StoreError> {
+        let file = file.map_err(|error| classify(name, &error))?;
+        Ok(OpenFile { file: file.into(), syncs: self.syncs.clone() })
+    }
+
+    pub(super) fn rename(&self, from: &str, to: &str) -> Result<(), StoreError> {
+        self.disk.rename(from, to).map_err(|error| classify(from, &error))
+    }
+
+    /// Succeeds if the file does not exist.
+    pub(super) fn remove(&self, name: &str) -> Result<(), StoreError> {
+        match self.disk.remove(name) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(classify(name, &error)),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn list(&self) -> Result<Vec<String>, StoreError> {
+        self.disk.list().map_err(|error| classify("the directory", &error))
+    }
+
+    pub(super) fn sync(&self) -> Result<(), StoreError> {
+        self.syncs
+            .run("the directory", || self.disk.sync_directory())
+            .map_err(|error| StoreError::Io(error.to_string()))
+    }
+
+    /// A file system that cannot report its free space counts as empty.
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.disk.free_bytes().unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn sync_count(&self) -> u64 {
+        self.syncs.count.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn sync_failure(&self) -> Option<&str> {
+        self.syncs.failure.get().map(String::as_str)
+    }
+}
+
+/// A file of a [`Directory`].
+#[derive(Clone)]
+pub(super) struct OpenFile {
+    file: Arc<dyn File>,
+    syncs: Arc<Syncs>,
+}
+
+impl File for OpenFile {
+    fn size(&self) -> io::Result<u64> {
+        self.file.size()
+    }
+
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.file.read(offset, buffer)
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.file.write(offset, bytes)
+    }
+
+    fn set_size(&self, size: u64) -> io::Result<()> {
+        self.file.set_size(size)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.syncs.run("a file of the partition", || self.file.sync())
+    }
+}

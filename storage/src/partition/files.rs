@@ -1,0 +1,96 @@
+//! Finds out what a node's files are worth, and creates, recovers and removes them.
+
+use wrs_raft::{Boot, EntryKind, HardState, NodeId, RecordId};
+
+use super::checkpoint::{Checkpoint, LogState};
+use super::context::Context;
+use super::disk::{Directory, File, classify};
+use super::segment::{SegmentId, entries_after};
+use super::store::{NEW_STORE_FILE, STORE_FILE, Store};
+use super::wal::Wal;
+use crate::machine::{Machine, StoreError};
+use crate::protocol::Founding;
+
+/// Returns `None` if the node has neither a store nor a log.
+pub(super) fn open_store(cx: &Context<'_>) -> Result<Option<(Store, Checkpoint)>, StoreError> {
+    if cx.directory.list()?.iter().any(|name| name == STORE_FILE) {
+        // A killed process may have left a rename that is not durable yet.
+        cx.directory.sync()?;
+        Store::open(cx).map(Some)
+    } else if SegmentId::list(cx.directory)?.is_empty() {
+        Ok(None)
+    } else {
+        Err(StoreError::Damaged(format!("{STORE_FILE} is missing")))
+    }
+}
+
+/// Creates the files of an empty group.
+pub(super) fn create(cx: &Context<'_>, founding: Founding) -> Result<(), StoreError> {
+    Store::create(cx)?.install(cx.directory, &Checkpoint::founded(founding, 1, 1))
+}
+
+pub(super) fn remove(directory: &Directory) -> Result<(), StoreError> {
+    directory.remove(NEW_STORE_FILE)?;
+    directory.remove(STORE_FILE)?;
+    Wal::remove_files(directory, 0)
+}
+
+/// Deletes what a restart does not need. The files must be closed.
+pub(super) fn free_space(directory: &Directory) -> Result<(), StoreError> {
+    directory.remove(NEW_STORE_FILE)?;
+    Wal::remove_files(directory, 1)
+}
+
+/// Reads what Raft starts with: the checkpoint, and the log after it.
+pub(super) fn read_log(cx: &Context<'_>, checkpoint: &Checkpoint) -> Result<Boot, StoreError> {
+    let snapshot = checkpoint.position.snapshot_meta();
+    let newest = SegmentId::list(cx.directory)?.pop();
+    let (hard, entries, record) = match checkpoint.log {
+        LogState::Pending { term, vote } => {
+            Wal::remove_files(cx.directory, 0)?;
+            (HardState { term, vote: vote.map(NodeId), commit: snapshot.index }, Vec::new(), RecordId(1))
+        }
+        LogState::Started { record } => {
+            let newest = newest.ok_or_else(|| StoreError::Damaged("the log is missing".to_owned()))?;
+            // A killed process may have left records in the page cache.
+            cx.directory.open(&newest.name())?.sync().map_err(|error| classify(&newest.name(), &error))?;
+            let boot = newest.read(cx.directory, checkpoint, if mutant!(TrustsShortLog) { 0 } else { record })?;
+            let entries = match entries_after(&boot, snapshot.index) {
+                Some((term, entries)) if term == snapshot.term => entries.to_vec(),
+                _ => return Err(StoreError::Damaged(format!("{} does not continue {STORE_FILE}", newest.name()))),
+            };
+            (boot.hard, entries, boot.record)
+        }
+    };
+    Ok(Boot { hard, applied: snapshot.index, snapshot, entries, record })
+}
+
+/// Turns the files into the start of a new group. Every readable entry is applied, whether it is known to be committed or not.
+pub(super) fn recover(
+    cx: &Context<'_>,
+    store: &mut Store,
+    old: &Checkpoint,
+    founding: Founding,
+) -> Result<Checkpoint, StoreError> {
+    let (mut index, mut term) = (old.position.index, old.position.term);
+    let mut rows = store.rows()?;
+    let mut machine = Machine::open(&rows)?;
+    let has_log = matches!(old.log, LogState::Started { .. }) && !mutant!(RecoveryIgnoresLog);
+    // A segment supersedes the end of the one before it, so the newest one that continues the store is used.
+    for segment in SegmentId::list(cx.directory)?.into_iter().rev().filter(|_| has_log) {
+        let Some(boot) = segment.salvage(cx.directory, old)? else { continue };
+        let Some((_, entries)) = entries_after(&boot, index).filter(|(found, _)| *found == term) else { continue };
+        for entry in entries {
+            if entry.kind == EntryKind::Normal && !entry.payload.is_empty() {
+                machine.apply(&mut rows, &entry.payload)?;
+            }
+            (index, term) = (entry.index, entry.term);
+        }
+        break;
+    }
+    machine.flush(&mut rows)?;
+    drop(rows);
+    let checkpoint = Checkpoint::founded(founding, index, term);
+    store.commit_checkpoint(&checkpoint)?;
+    Ok(checkpoint)
+}

@@ -1,0 +1,366 @@
+//! Whether a node has a replica, and how it gets and loses one.
+
+use super::checkpoint::{Checkpoint, LogState};
+use super::context::Context;
+use super::files;
+use super::incoming::IncomingCopy;
+use super::peer::{Chunk, Holding, PeerMessage, Report};
+use super::recovery::{RECOVERY_TERM, Recovery};
+use super::replica::Replica;
+use super::store::NEW_STORE_FILE;
+use crate::machine::StoreError;
+use crate::protocol::{self, Blob, Founding, Health, Output, View};
+
+const REOPEN_DELAY_MIN_MS: u64 = 1_000;
+/// Opening reads the whole store, so repeated failures are retried less often.
+const REOPEN_DELAY_MAX_MS: u64 = 30_000;
+
+enum State {
+    /// The files are opened in the next step.
+    Opening,
+    /// The disk is full or refuses access. The files are intact.
+    Suspended {
+        until: u64,
+    },
+    /// The node waits to be added to the group, under an incarnation that it has never used.
+    Vacant {
+        incarnation: u64,
+        files: Files,
+    },
+    Open(Box<Replica>),
+}
+
+/// What a node without a replica has on its disk. It is kept until a copy replaces it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Files {
+    None,
+    /// They belong to a group that the control log does not name, or not yet.
+    OtherGroup,
+    Damaged,
+}
+
+pub(super) struct Lifecycle {
+    state: State,
+    incoming: Option<IncomingCopy>,
+    recovery: Option<Recovery>,
+    reopen_delay: u64,
+    suspended_at: Option<u64>,
+}
+
+impl Lifecycle {
+    pub(super) fn new() -> Lifecycle {
+        let reopen_delay = REOPEN_DELAY_MIN_MS;
+        Lifecycle { state: State::Opening, incoming: None, recovery: None, reopen_delay, suspended_at: None }
+    }
+
+    pub(super) fn replica(&mut self) -> Option<&mut Replica> {
+        match &mut self.state {
+            State::Open(replica) => Some(replica),
+            _ => None,
+        }
+    }
+
+    pub(super) fn open_replica(&self) -> Option<&Replica> {
+        match &self.state {
+            State::Open(replica) => Some(replica),
+            _ => None,
+        }
+    }
+
+    pub(super) fn health(&self) -> Health {
+        match self.state {
+            State::Opening => Health::Opening,
+            State::Suspended { .. } => Health::OutOfSpace,
+            _ if self.incoming.is_some() => Health::Opening,
+            State::Vacant { files: Files::Damaged, .. } => Health::Damaged,
+            State::Vacant { .. } => Health::Absent,
+            State::Open(_) => Health::Ready,
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<u64> {
+        let own = match &self.state {
+            State::Opening => Some(0),
+            State::Suspended { until } => Some(*until),
+            State::Vacant { .. } => None,
+            State::Open(replica) => replica.deadline(),
+        };
+        own.into_iter().chain(self.recovery.as_ref().and_then(Recovery::deadline)).min()
+    }
+
+    fn holding(&self) -> Holding {
+        match &self.state {
+            State::Opening | State::Suspended { .. } => Holding::Unknown,
+            State::Vacant { incarnation, .. } => Holding::Nothing { incarnation: *incarnation },
+            State::Open(replica) => replica.holding(),
+        }
+    }
+
+    fn vacate(&mut self, cx: &mut Context<'_>, files: Files) {
+        self.state = State::Vacant { incarnation: cx.random.draw(), files };
+    }
+
+    pub(super) fn on_view(&mut self, cx: &mut Context<'_>, previous: &View) {
+        if (previous.founding, previous.node) != (cx.view.founding, cx.view.node) {
+            self.abandon_copy(cx);
+            self.state = State::Opening;
+        } else if let Some(replica) = self.replica() {
+            replica.on_view(cx, previous);
+        }
+    }
+
+    pub(super) fn on_recover(&mut self, cx: &mut Context<'_>, ticket: u64) {
+        let refusal = match (&self.recovery, cx.view.founding) {
+            (Some(_), _) => "a recovery is already in progress",
+            (None, None) if self.health() != Health::Damaged => "there is no durable storage to recover",
+            (None, _) => {
+                self.recovery = Some(Recovery::start(cx, ticket));
+                return;
+            }
+        };
+        (cx.output)(Output::Recovered { ticket, result: Err(refusal.to_owned()) });
+    }
+
+    pub(super) fn on_peer(&mut self, cx: &mut Context<'_>, session: u64, encoded: &Blob) -> Result<(), StoreError> {
+        let Some((group, message)) = protocol::decode::<(u64, PeerMessage)>(&encoded.0) else { return Ok(()) };
+        let Some(founding) = cx.view.founding.filter(|founding| founding.group == group) else { return Ok(()) };
+        match (message, &mut self.state) {
+            (PeerMessage::Raft(message), State::Open(replica)) => replica.on_raft_message(cx, &message),
+            (PeerMessage::Probe { term, checkpoint }, state) => {
+                if let (State::Open(replica), Some(position)) = (state, checkpoint)
+                    && replica.is_removed_at(&position)
+                {
+                    cx.inform("this node's replica was removed from the group, so its files are deleted".to_owned());
+                    self.abandon_copy(cx);
+                    self.vacate(cx, Files::None);
+                    files::remove(cx.directory)?;
+                }
+                let (node, is_serving, is_disk_low) = (cx.view.node, cx.view.is_serving, cx.is_disk_low);
+                let report = Report { node, is_serving, is_disk_low, holding: self.holding() };
+                cx.send(session, &PeerMessage::Report { term, report });
+            }
+            (PeerMessage::Report { term: RECOVERY_TERM, report }, _) => {
+                if let Some(recovery) = &mut self.recovery {
+                    recovery.on_report(&report);
+                }
+            }
+            (PeerMessage::Report { term, report }, State::Open(replica)) => {
+                replica.on_report(cx, session, term, report)?
+            }
+            (PeerMessage::Chunk(chunk), _) => {
+                // A failed copy says nothing about this node's own files.
+                if let Err(error) = self.on_chunk(cx, session, founding, chunk) {
+                    cx.warn(format!("cannot copy the leader's store: {error}"));
+                    self.abandon_copy(cx);
+                }
+            }
+            (PeerMessage::ChunkWritten { transfer, sequence }, State::Open(replica)) => {
+                replica.on_chunk_written(cx.now, transfer, sequence);
+            }
+            (PeerMessage::Raft(_) | PeerMessage::Report { .. } | PeerMessage::ChunkWritten { .. }, _) => {}
+        }
+        Ok(())
+    }
+
+    fn on_chunk(
+        &mut self,
+        cx: &mut Context<'_>,
+        session: u64,
+        founding: Founding,
+        chunk: Chunk,
+    ) -> Result<(), StoreError> {
+        if self.holding().incarnation() != Some(chunk.incarnation) {
+            return Ok(());
+        }
+        if chunk.sequence == 0 {
+            self.incoming = None;
+            self.incoming = Some(IncomingCopy::start(cx, chunk.transfer)?);
+        }
+        let Some(incoming) = self.incoming.as_mut().filter(|incoming| incoming.expects(&chunk)) else { return Ok(()) };
+        incoming.write(cx, &chunk)?;
+        if let Some(position) = chunk.position {
+            if self.replica().is_some_and(|replica| replica.contains(&position)) {
+                self.abandon_copy(cx);
+            } else if let Some(incoming) = self.incoming.take() {
+                let own = self.replica().map(|replica| replica.term_and_vote());
+                let (term, vote) = own.filter(|(term, _)| *term >= position.term).unwrap_or((position.term, None));
+                let (node, incarnation, log) = (cx.view.node, chunk.incarnation, LogState::Pending { term, vote });
+                self.state = State::Opening;
+                incoming
+                    .into_store()
+                    .install(cx.directory, &Checkpoint { founding, node, incarnation, position, log })?;
+                cx.inform("received a copy of the leader's store".to_owned());
+            }
+        }
+        cx.send(session, &PeerMessage::ChunkWritten { transfer: chunk.transfer, sequence: chunk.sequence });
+        Ok(())
+    }
+
+    fn abandon_copy(&mut self, cx: &Context<'_>) {
+        self.incoming = None;
+        // A file that remains is overwritten by the next copy.
+        let _ = cx.directory.remove(NEW_STORE_FILE);
+    }
+
+    /// Whether [`Lifecycle::open`] is due.
+    pub(super) fn should_open(&mut self, cx: &Context<'_>) -> bool {
+        match &mut self.state {
+            State::Opening => true,
+            State::Suspended { until } if cx.now >= *until => {
+                *until = cx.now + REOPEN_DELAY_MIN_MS;
+                cx.directory.free_bytes() >= cx.sizes.reopen
+            }
+            _ => false,
+        }
+    }
+
+    /// Opens the files, if they belong to the group that the control log names.
+    pub(super) fn open(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        self.abandon_copy(cx);
+        let Some((mut store, mut checkpoint)) = files::open_store(cx)? else {
+            self.vacate(cx, Files::None);
+            return self.check_missing_files(cx);
+        };
+        let (own, node) = (checkpoint.founding, cx.view.node);
+        match cx.view.founding {
+            Some(founding) if founding == own && checkpoint.node == node => {}
+            Some(founding)
+                if (founding.node, founding.incarnation) == (node, checkpoint.incarnation)
+                    && founding.generation > own.generation =>
+            {
+                checkpoint = files::recover(cx, &mut store, &checkpoint, founding)?;
+                cx.warn(format!("recovered from this node's files, up to log entry {}", checkpoint.position.index));
+            }
+            Some(founding) if checkpoint.is_unused() && founding.generation >= own.generation => {
+                drop(store);
+                self.vacate(cx, Files::None);
+                return files::remove(cx.directory);
+            }
+            founding => {
+                match founding {
+                    Some(_) => cx.warn(
+                        "this node's files belong to another group, and are kept until a copy replaces them".to_owned(),
+                    ),
+                    None => (cx.output)(Output::Founded(own)),
+                }
+                self.vacate(cx, Files::OtherGroup);
+                return Ok(());
+            }
+        }
+        self.state = State::Open(Box::new(Replica::open(cx, store, checkpoint)?));
+        Ok(())
+    }
+
+    fn check_missing_files(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        match cx.view.founding.filter(|founding| founding.node == cx.view.node) {
+            Some(founding) if mutant!(FoundsAgain) => {
+                self.state = State::Opening;
+                files::create(cx, founding)
+            }
+            // Nobody else can have the data, so this will not repair itself.
+            Some(_) if cx.view.members.len() == 1 => Err(StoreError::Damaged("the files are missing".to_owned())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Does what is due apart from the replica's own work.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        if self.incoming.as_ref().is_some_and(|incoming| incoming.has_stalled(cx.now)) {
+            self.abandon_copy(cx);
+        }
+        self.poll_recovery(cx);
+        let is_founder = || cx.view.founding.is_none() && cx.peers().all(|(node, _)| node > cx.view.node);
+        if matches!(self.state, State::Vacant { files: Files::None, .. }) && is_founder() {
+            let founding = self.found(cx, 1)?;
+            (cx.output)(Output::Founded(founding));
+        }
+        Ok(())
+    }
+
+    fn found(&mut self, cx: &mut Context<'_>, generation: u64) -> Result<Founding, StoreError> {
+        let founding =
+            Founding { generation, group: cx.random.draw(), node: cx.view.node, incarnation: cx.random.draw() };
+        self.abandon_copy(cx);
+        self.vacate(cx, Files::OtherGroup);
+        files::create(cx, founding).map(|()| founding)
+    }
+
+    fn poll_recovery(&mut self, cx: &mut Context<'_>) {
+        if matches!(self.state, State::Opening) {
+            return;
+        }
+        let Some(mut recovery) = self.recovery.take() else { return };
+        let result = match (recovery.proposed(), cx.view.founding) {
+            (Some(own), Some(recorded)) if recorded.generation >= own.generation => match self.state {
+                _ if recorded != own => Some(Err(format!("node {} has recovered at the same time", recorded.node))),
+                State::Open(_) => Some(Ok(())),
+                _ => Some(Err("the files cannot be opened; see the node's log".to_owned())),
+            },
+            (None, _) if recovery.deadline().is_some_and(|at| at <= cx.now) => {
+                let proposed = self.prepare_recovery(cx, &recovery).map(|founding| {
+                    recovery.on_proposed(founding);
+                    (cx.output)(Output::Founded(founding));
+                });
+                proposed.err().map(Err)
+            }
+            _ => None,
+        };
+        match result {
+            Some(result) => (cx.output)(Output::Recovered { ticket: recovery.ticket(), result }),
+            None => self.recovery = Some(recovery),
+        }
+    }
+
+    /// Decides whether this node may recover, and returns the group that would result.
+    fn prepare_recovery(&mut self, cx: &mut Context<'_>, recovery: &Recovery) -> Result<Founding, String> {
+        // Only the leader is sure to have the writes that are confirmed while the recovery is being recorded.
+        if let Some(leader) = self.open_replica().and_then(Replica::leader).filter(|leader| *leader != cx.view.node) {
+            return Err(format!("node {leader} leads the partition; if it must be recovered, do it there"));
+        }
+        let checkpoint = match &self.state {
+            State::Open(replica) => Ok(Some(replica.last_checkpoint().clone())),
+            State::Vacant { .. } => files::open_store(cx).map(|found| found.map(|(_, checkpoint)| checkpoint)),
+            State::Opening | State::Suspended { .. } => {
+                return Err("this node cannot open its files; see its log".to_owned());
+            }
+        };
+        let own_last = match (self.holding(), &checkpoint) {
+            (Holding::Replica { last, .. }, _) => last,
+            (_, Ok(Some(own))) if Some(own.founding) == cx.view.founding => (own.position.term, own.position.index),
+            _ => (0, 0),
+        };
+        if let Some(node) = recovery.better_node(own_last) {
+            return Err(format!("node {node} has newer data; recover there"));
+        }
+        let checkpoint = checkpoint.map_err(|error| {
+            format!(
+                "this node's store is unreadable ({error}); restore a backup, or move the directory partition-0 away \
+                 and recover again to continue without the data"
+            )
+        })?;
+        let recorded = cx.view.founding.map_or(0, |founding| founding.generation);
+        let Some(own) = checkpoint.filter(|checkpoint| !checkpoint.is_unused()) else {
+            return self.found(cx, recorded + 1).map_err(|error| error.to_string());
+        };
+        let generation = recorded.max(own.founding.generation) + 1;
+        Ok(Founding { generation, group: cx.random.draw(), node: cx.view.node, incarnation: own.incarnation })
+    }
+
+    /// Closes the files after an error.
+    pub(super) fn fail(&mut self, cx: &mut Context<'_>, error: &StoreError) {
+        self.abandon_copy(cx);
+        if let StoreError::Damaged(reason) = error {
+            self.vacate(cx, Files::Damaged);
+            return cx.warn(format!("this node's replica is damaged, and no longer votes or serves: {reason}"));
+        }
+        let is_repeated = self.suspended_at.replace(cx.now).is_some_and(|at| cx.now < at + 2 * REOPEN_DELAY_MAX_MS);
+        self.reopen_delay =
+            if is_repeated { (2 * self.reopen_delay).min(REOPEN_DELAY_MAX_MS) } else { REOPEN_DELAY_MIN_MS };
+        self.state = State::Suspended { until: cx.now + self.reopen_delay };
+        cx.warn(format!("this node's replica is closed until its files can be written: {error}"));
+        if matches!(error, StoreError::OutOfSpace) {
+            // If this fails too, the replica waits for somebody else to free space.
+            let _ = files::free_space(cx.directory);
+        }
+    }
+}

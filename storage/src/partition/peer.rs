@@ -1,0 +1,70 @@
+//! The messages between the nodes of the partition. Each is encoded with postcard, after the id of its group.
+
+use serde::{Deserialize, Serialize};
+
+use super::checkpoint::Position;
+use crate::protocol::Blob;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum PeerMessage {
+    /// In the encoding of `wrs_raft::wire`.
+    Raft(Blob),
+    /// Asks for a [`Report`]. A leader includes its last checkpoint, from which a replica learns that it was removed.
+    Probe {
+        term: u64,
+        checkpoint: Option<Position>,
+    },
+    /// The response to the probe with this term.
+    Report {
+        term: u64,
+        report: Report,
+    },
+    Chunk(Chunk),
+    /// The chunk is written. After the last one, the copy is durable.
+    ChunkWritten {
+        transfer: u64,
+        sequence: u64,
+    },
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) node: u64,
+    pub(super) is_serving: bool,
+    pub(super) is_disk_low: bool,
+    pub(super) holding: Holding,
+}
+
+/// What a node has of the group's data.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Holding {
+    /// Its files cannot be opened at the moment.
+    Unknown,
+    /// It has no usable files, and would create new ones with this incarnation.
+    Nothing { incarnation: u64 },
+    /// `last` is the term and index of its last entry.
+    Replica { incarnation: u64, committed: u64, last: (u64, u64) },
+}
+
+impl Holding {
+    pub(super) fn incarnation(self) -> Option<u64> {
+        match self {
+            Holding::Unknown => None,
+            Holding::Nothing { incarnation } | Holding::Replica { incarnation, .. } => Some(incarnation),
+        }
+    }
+}
+
+/// A part of a copy of the store.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Chunk {
+    /// Random.
+    pub(super) transfer: u64,
+    /// From 0.
+    pub(super) sequence: u64,
+    /// That of the recipient.
+    pub(super) incarnation: u64,
+    pub(super) rows: Vec<(Blob, Blob)>,
+    /// Present in the last chunk.
+    pub(super) position: Option<Position>,
+}

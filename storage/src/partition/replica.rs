@@ -1,0 +1,499 @@
+//! An open replica: Raft, its write-ahead log, and the state machine in its store.
+
+use std::time::Duration;
+
+use wrs_raft::{
+    Action, Boot, ClusterId, Config, Entries, EntryId, EntryKind, Incarnation, Input, NodeId, Raft, Record, Role,
+    Ticket,
+};
+
+use super::catchup::Log;
+use super::checkpoint::{Checkpoint, LogState, Position};
+use super::context::Context;
+use super::files;
+use super::peer::{Holding, Report};
+use super::service::Service;
+use super::store::Store;
+use super::supervisor::Supervisor;
+use super::wal::Wal;
+use crate::machine::{self, Machine, StoreError};
+use crate::protocol::{self, Blob, Founding, Leadership, Request, ShardAddr, Status, View};
+
+/// Long enough for a checkpoint on a busy machine. Each node waits up to twice as long.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+/// When the control plane reports the leader as gone, the voters campaign one after another at this interval.
+const CAMPAIGN_STAGGER_MS: u64 = 150;
+const CHECKPOINT_INTERVAL_MS: u64 = 1_000;
+/// The payload that a leader may have proposed but not applied.
+const UNCOMMITTED_BYTES_MAX: u64 = 16 << 20;
+
+pub(super) struct Replica {
+    raft: Raft,
+    wal: Wal,
+    /// Present while this node leads, with its term. It may read the store, so it is dropped first.
+    supervisor: Option<(u64, Supervisor)>,
+    /// Present while this node leads and accepts requests.
+    service: Option<Service>,
+    store: Store,
+    machine: Machine,
+    /// The last durable one.
+    checkpoint: Checkpoint,
+    checkpoint_at: Option<u64>,
+    campaign_at: Option<u64>,
+    /// Committed entries that the machine has not applied yet. It is empty between steps.
+    unapplied: Vec<Entries>,
+    applied: u64,
+    is_in_use: bool,
+    /// The stored bytes when the store was last compacted.
+    compacted_at_bytes: Option<u64>,
+    actions: Vec<Action>,
+}
+
+fn start_raft(cx: &mut Context<'_>, checkpoint: &Checkpoint, boot: Boot) -> Result<Raft, StoreError> {
+    let config = Config {
+        cluster: ClusterId(checkpoint.founding.group),
+        incarnation: Incarnation(checkpoint.incarnation),
+        seed: cx.random.draw(),
+        election_timeout: ELECTION_TIMEOUT,
+        heartbeat_interval: HEARTBEAT_INTERVAL,
+        apply_at_once: true,
+        append_bytes_max: cx.sizes.message,
+        inflight_bytes_max: 16 * cx.sizes.message,
+        uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
+        log_tail_entries: u64::MAX,
+        ..Config::new(NodeId(checkpoint.node))
+    };
+    Raft::new(config, boot, cx.raft_time()).map_err(|error| StoreError::Damaged(format!("the log is invalid: {error}")))
+}
+
+/// The record that restates Raft's whole durable state.
+fn checkpoint_record(raft: &Raft) -> Result<Record, StoreError> {
+    raft.checkpoint().ok_or_else(|| StoreError::Io("the log has unwritten entries".to_owned()))
+}
+
+/// What the machine derives its log ids from. It includes random bits, because two recoveries of one backup have the same generation.
+fn machine_generation(founding: Founding) -> u64 {
+    if founding.generation <= 1 || mutant!(RecoveryKeepsCursors) {
+        1
+    } else {
+        founding.generation << 32 | founding.group >> 32
+    }
+}
+
+impl Replica {
+    pub(super) fn open(
+        cx: &mut Context<'_>,
+        mut store: Store,
+        mut checkpoint: Checkpoint,
+    ) -> Result<Replica, StoreError> {
+        let boot = files::read_log(cx, &checkpoint)?;
+        let raft = start_raft(cx, &checkpoint, boot)?;
+        let machine = Machine::open(&store.rows()?)?;
+        let wal = Wal::start(cx, &checkpoint, &checkpoint_record(&raft)?)?;
+        checkpoint.log = LogState::Started { record: wal.durable().0 };
+        store.commit_checkpoint(&checkpoint)?;
+        let mut replica = Replica {
+            raft,
+            wal,
+            supervisor: None,
+            service: None,
+            store,
+            machine,
+            applied: checkpoint.position.index,
+            is_in_use: checkpoint.position.is_in_use,
+            checkpoint,
+            checkpoint_at: None,
+            campaign_at: None,
+            unapplied: Vec::new(),
+            compacted_at_bytes: None,
+            actions: Vec::new(),
+        };
+        replica.advance(cx)?;
+        replica.prune_log(cx)?;
+        replica.schedule_campaign(cx);
+        Ok(replica)
+    }
+
+    pub(super) fn last_checkpoint(&self) -> &Checkpoint {
+        &self.checkpoint
+    }
+
+    pub(super) fn holding(&self) -> Holding {
+        let (log, incarnation) = (self.raft.log(), self.checkpoint.incarnation);
+        Holding::Replica { incarnation, committed: log.committed(), last: (log.last_id().term, log.last_index()) }
+    }
+
+    /// Whether a leader's checkpoint shows that this replica has been removed.
+    pub(super) fn is_removed_at(&self, position: &Position) -> bool {
+        let is_listed = position
+            .members
+            .iter()
+            .any(|member| (member.node, member.incarnation) == (self.checkpoint.node, self.checkpoint.incarnation));
+        !is_listed && position.index >= self.raft.log().committed()
+    }
+
+    /// Whether the log reaches a copy's position. Such a copy must not be installed, because acknowledged entries may follow.
+    pub(super) fn contains(&self, position: &Position) -> bool {
+        let log = self.raft.log();
+        position.index <= log.committed() || log.matches(EntryId { term: position.term, index: position.index })
+    }
+
+    pub(super) fn term_and_vote(&self) -> (u64, Option<u64>) {
+        (self.raft.term(), self.raft.vote().map(|node| node.0))
+    }
+
+    pub(super) fn leader(&self) -> Option<u64> {
+        self.raft.leader().map(|node| node.0)
+    }
+
+    pub(super) fn leadership(&self) -> Option<Leadership> {
+        self.service.as_ref().map(Service::leadership)
+    }
+
+    pub(super) fn describe(&self, status: &mut Status) {
+        let lag = |node| {
+            let progress = self.raft.progress().get(NodeId(node)).filter(|_| self.supervisor.is_some());
+            progress.map_or(0, |progress| self.raft.log().committed().saturating_sub(progress.matched))
+        };
+        let members = self.checkpoint.position.members.iter();
+        status.replicas = members
+            .map(|member| protocol::Replica { node: member.node, is_voter: member.is_voter, lag: lag(member.node) })
+            .collect();
+        let totals = self.machine.totals();
+        (status.bytes, status.channels, status.tasks) = (totals.bytes, totals.channels, totals.tasks);
+    }
+
+    pub(super) fn deadline(&self) -> Option<u64> {
+        let supervisor = self.supervisor.as_ref().map(|(_, supervisor)| supervisor);
+        // A leader without other members sends no heartbeats.
+        let is_alone = supervisor.is_some() && self.raft.progress().iter().count() == 1;
+        let deadlines = [
+            self.wal.needs_sync().then_some(0),
+            self.raft.deadline().filter(|_| !is_alone).map(|time| time.as_nanos().div_ceil(1_000_000)),
+            supervisor.map(Supervisor::deadline),
+            self.service.as_ref().and_then(Service::deadline),
+            self.checkpoint_at,
+            self.campaign_at,
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Raft explains why it ignores an input, but no reason needs a reaction.
+    fn tell_raft(&mut self, cx: &Context<'_>, input: Input) {
+        let _ = self.raft.step(cx.raft_time(), input);
+    }
+
+    pub(super) fn on_view(&mut self, cx: &Context<'_>, previous: &View) {
+        for member in previous.members.iter().filter(|member| cx.session_of(member.node) != member.session) {
+            let peer = NodeId(member.node);
+            self.tell_raft(cx, Input::Unreachable { peer });
+            if member.session.is_some() && self.raft.leader() == Some(peer) {
+                self.tell_raft(cx, Input::ForgetLeader);
+            }
+            if self.raft.leader().is_none() {
+                self.schedule_campaign(cx);
+            }
+        }
+        self.service.take_if(|service| service.leadership().session != cx.view.session);
+        if let Some(service) = &mut self.service {
+            service.on_view(cx);
+        }
+        if let Some((_, supervisor)) = &mut self.supervisor {
+            supervisor.probe_now();
+        }
+    }
+
+    /// Saves waiting for the election timeout. The pre-vote keeps this from disturbing a leader.
+    fn schedule_campaign(&mut self, cx: &Context<'_>) {
+        let voters = self.raft.conf().voters.iter();
+        let earlier = voters.filter(|node| node.0 < cx.view.node && cx.session_of(node.0).is_some()).count();
+        self.campaign_at = Some(cx.now + earlier as u64 * CAMPAIGN_STAGGER_MS);
+    }
+
+    pub(super) fn on_request(&mut self, from: ShardAddr, leadership: Leadership, request: Request) {
+        if let Some(service) = self.service.as_mut().filter(|service| service.leadership() == leadership) {
+            service.on_request(from, request);
+        }
+    }
+
+    pub(super) fn on_raft_message(&mut self, cx: &Context<'_>, encoded: &Blob) {
+        if let Ok(message) = wrs_raft::wire::decode(&encoded.0) {
+            self.tell_raft(cx, Input::Receive(message));
+            self.follow_role();
+        }
+    }
+
+    pub(super) fn on_report(
+        &mut self,
+        cx: &mut Context<'_>,
+        session: u64,
+        term: u64,
+        report: Report,
+    ) -> Result<(), StoreError> {
+        let log = Log { raft: &self.raft, wal: &self.wal, checkpoint: &self.checkpoint };
+        match &mut self.supervisor {
+            Some((own_term, supervisor)) if *own_term == term => {
+                supervisor.on_report(cx, &log, &mut self.store, session, report)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn on_chunk_written(&mut self, now: u64, transfer: u64, sequence: u64) {
+        if let Some((_, supervisor)) = &mut self.supervisor {
+            supervisor.on_chunk_written(now, transfer, sequence);
+        }
+    }
+
+    /// Does what the inputs and the time call for, with at most one sync of the log.
+    pub(super) fn step(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        if self.campaign_at.take_if(|at| *at <= cx.now).is_some()
+            && self.raft.leader().is_none()
+            && self.raft.role() != Role::Candidate
+        {
+            self.tell_raft(cx, Input::Campaign);
+        }
+        self.tell_raft(cx, Input::Timeout);
+        self.follow_role();
+        if let Some((_, supervisor)) = &mut self.supervisor {
+            supervisor.advance_catchups(cx, &Log { raft: &self.raft, wal: &self.wal, checkpoint: &self.checkpoint })?;
+            supervisor.manage(cx, &mut self.raft, &self.checkpoint.position);
+            // A leader responds before it syncs, and a follower acknowledges before it applies.
+            self.advance(cx)?;
+        } else {
+            self.perform_actions(cx)?;
+        }
+        self.sync(cx)?;
+        self.advance(cx)?;
+        self.start_service(cx)
+    }
+
+    fn sync(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        if self.wal.needs_sync() {
+            self.wal.sync(cx)?;
+            self.tell_raft(cx, Input::Persisted { record: self.wal.durable() });
+            self.checkpoint_at.get_or_insert(cx.now + CHECKPOINT_INTERVAL_MS);
+        }
+        Ok(())
+    }
+
+    /// Applies, responds and proposes until only the disk or a peer can bring progress.
+    fn advance(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        self.perform_actions(cx)?;
+        loop {
+            self.apply_and_respond(cx)?;
+            if let (Some(service), Some((_, supervisor))) = (&mut self.service, &mut self.supervisor) {
+                service.propose(cx, &mut self.raft, supervisor);
+            }
+            if !self.perform_actions(cx)? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns whether there are new entries to apply or reads to serve.
+    fn perform_actions(&mut self, cx: &mut Context<'_>) -> Result<bool, StoreError> {
+        let mut actions = std::mem::take(&mut self.actions);
+        self.raft.flush(&mut actions);
+        self.follow_role();
+        let mut has_confirmed_read = false;
+        for action in actions.drain(..) {
+            match (action, &mut self.service) {
+                (Action::Send(message), _) => cx.send_raft(&message),
+                (Action::Persist(record), _) => {
+                    self.wal.append(&record);
+                    if mutant!(AnswersBeforeSync) {
+                        self.tell_raft(cx, Input::Persisted { record: record.id });
+                        has_confirmed_read = true;
+                    }
+                }
+                (Action::Apply(entries), _) => self.unapplied.push(entries),
+                (Action::Configured { .. }, _) => self.checkpoint_at = Some(0),
+                (Action::ReadReady { token, index }, Some(service)) => {
+                    service.on_read(token, Some(index));
+                    has_confirmed_read = true;
+                }
+                (Action::ReadFailed { token, .. }, Some(service)) => service.on_read(token, None),
+                (Action::Fatal(fatal), _) => return Err(StoreError::Damaged(fatal.to_string())),
+                // The supervisor sees in a replica's progress that it needs a snapshot.
+                _ => {}
+            }
+        }
+        self.actions = actions;
+        Ok(has_confirmed_read || !self.unapplied.is_empty())
+    }
+
+    /// Keeps the supervisor and the service from outliving their term.
+    fn follow_role(&mut self) {
+        let term = (self.raft.role() == Role::Leader).then(|| self.raft.term());
+        if term != self.supervisor.as_ref().map(|(term, _)| *term) {
+            self.supervisor = term.map(|term| (term, Supervisor::default()));
+            self.service = None;
+        }
+    }
+
+    fn apply_and_respond(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        if self.unapplied.is_empty() && self.service.is_none() {
+            return Ok(());
+        }
+        let mut rows = self.store.rows()?;
+        for entry in self.unapplied.iter().flatten() {
+            if entry.kind == EntryKind::Normal && !entry.payload.is_empty() {
+                match &mut self.service {
+                    Some(service) => service.apply(&mut self.machine, &mut rows, &entry.payload)?,
+                    None => self.machine.apply(&mut rows, &entry.payload)?,
+                }
+                self.is_in_use = true;
+            }
+            self.applied = entry.index;
+            self.checkpoint_at.get_or_insert(cx.now + CHECKPOINT_INTERVAL_MS);
+        }
+        self.unapplied.clear();
+        match &mut self.service {
+            Some(service) => service.respond(cx, &mut self.machine, &mut rows, self.applied),
+            None => Ok(()),
+        }
+    }
+
+    fn start_service(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        let (None, Some((term, supervisor))) = (&self.service, &self.supervisor) else { return Ok(()) };
+        let waits_for_voters =
+            !self.is_in_use && supervisor.lacks_voters(cx, &self.raft) && !mutant!(ServesBeforeReplicasVote);
+        if waits_for_voters || self.applied < self.raft.log().last_index() {
+            return Ok(());
+        }
+        let founding = self.checkpoint.founding;
+        if self.machine.generation() < machine_generation(founding) {
+            let payload = machine::generation_entry(machine_generation(founding));
+            self.tell_raft(cx, Input::Propose { ticket: Ticket(0), payload });
+            return self.advance(cx);
+        }
+        let leadership = Leadership { generation: founding.generation, term: *term, session: cx.view.session };
+        self.service = Some(Service::start(cx, leadership, &self.machine));
+        Ok(())
+    }
+
+    /// Does the slow work that is due. It follows [`Replica::step`], so that responses do not wait for it.
+    pub(super) fn maintain(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        if self.service.as_ref().is_some_and(Service::is_overloaded) {
+            cx.warn("too many requests are queued, so the leadership ends".to_owned());
+            return self.resign(cx);
+        }
+        let (is_full, wants_compaction) = (self.wal.is_segment_full(cx), self.wants_compaction(cx)?);
+        if !is_full && !wants_compaction && self.checkpoint_at.is_none_or(|at| cx.now < at) {
+            return Ok(());
+        }
+        self.take_checkpoint(cx)?;
+        if is_full && !mutant!(DropsLogBeforeCheckpoint) {
+            self.wal.rotate(cx, &checkpoint_record(&self.raft)?)?;
+        }
+        self.prune_log(cx)?;
+        if wants_compaction {
+            cx.inform("compacting the store, because the disk is almost full".to_owned());
+            self.compacted_at_bytes = Some(self.machine.totals().bytes);
+            self.store.compact()?;
+        }
+        // The checkpoint's own sync may have committed entries that call for new ones.
+        self.advance(cx)?;
+        self.start_service(cx)
+    }
+
+    /// Makes the applied state durable.
+    pub(super) fn take_checkpoint(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        // A new segment needs a log without unwritten entries.
+        while self.wal.needs_sync() {
+            self.sync(cx)?;
+            self.perform_actions(cx)?;
+            self.apply_and_respond(cx)?;
+        }
+        let Some(meta) = self.raft.snapshot_meta(self.applied) else {
+            return Err(StoreError::Io(format!("entry {} is applied, but not in the log", self.applied)));
+        };
+        let previous = std::mem::replace(&mut self.checkpoint.position, Position::new(&meta, self.is_in_use));
+        let has_changed = meta.conf != self.raft.snapshot().conf;
+        // Followers that are slightly behind are served from memory.
+        let upto = if previous.members.len() > 1 { previous.index } else { meta.index };
+        self.tell_raft(cx, Input::SnapshotTaken { meta });
+        self.tell_raft(cx, Input::Compact { upto });
+        if mutant!(DropsLogBeforeCheckpoint) && self.wal.is_segment_full(cx) {
+            self.wal.rotate(cx, &checkpoint_record(&self.raft)?)?;
+        }
+        self.checkpoint.log = LogState::Started { record: self.wal.durable().0 };
+        if !mutant!(CheckpointsWithoutFlush) {
+            self.machine.flush(&mut self.store.rows()?)?;
+        }
+        self.store.commit_checkpoint(&self.checkpoint)?;
+        self.checkpoint_at = None;
+        if has_changed && let Some((_, supervisor)) = &mut self.supervisor {
+            supervisor.probe_now();
+        }
+        Ok(())
+    }
+
+    /// Keeps the older segments that another replica may need.
+    fn prune_log(&mut self, cx: &Context<'_>) -> Result<(), StoreError> {
+        let limit = if cx.is_disk_low { 0 } else { cx.sizes.retained_log };
+        let members = &self.checkpoint.position.members;
+        let (index, bytes_max) = match &self.supervisor {
+            _ if members.len() == 1 => (u64::MAX, 0),
+            // Producers are slowed meanwhile, so the higher limit is rarely reached.
+            Some((_, supervisor)) if supervisor.is_catching_up() => {
+                (supervisor.replicated_index(&self.raft), 2 * limit)
+            }
+            Some((_, supervisor)) => (supervisor.replicated_index(&self.raft), limit),
+            // A follower may become the leader, but does not know how far the others are.
+            None if members.iter().any(|member| !member.is_voter || cx.session_of(member.node).is_none()) => (0, limit),
+            None => (0, limit.min(4 * cx.sizes.segment)),
+        };
+        self.wal.prune(cx.directory, index, bytes_max)
+    }
+
+    /// Compaction blocks the replica, so it needs a full disk and is repeated only after a quarter of the data has been deleted.
+    fn wants_compaction(&mut self, cx: &Context<'_>) -> Result<bool, StoreError> {
+        if !cx.is_disk_low {
+            self.compacted_at_bytes = None;
+            return Ok(false);
+        }
+        let bytes = self.machine.totals().bytes;
+        let has_shrunk = self.compacted_at_bytes.is_none_or(|before| bytes < before - before / 4);
+        let is_read = self.supervisor.as_ref().is_some_and(|(_, supervisor)| supervisor.reads_store());
+        Ok(has_shrunk && !is_read && self.store.file_size()? > 2 * bytes + cx.sizes.segment)
+    }
+
+    /// Ends the leadership by restarting Raft from its durable state, so that the next one has a new term.
+    fn resign(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        self.wal.sync(cx)?;
+        let record = checkpoint_record(&self.raft)?;
+        let boot = Boot {
+            hard: record.hard.unwrap_or_default(),
+            snapshot: self.raft.snapshot().clone(),
+            entries: record.entries.to_vec(),
+            applied: self.applied,
+            record: record.id,
+        };
+        self.raft = start_raft(cx, &self.checkpoint, boot)?;
+        self.follow_role();
+        self.schedule_campaign(cx);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+impl Replica {
+    pub(super) fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    pub(super) fn rows(&mut self) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StoreError> {
+        use crate::machine::{Direction, Map};
+
+        let (mut rows, mut found) = (self.store.rows()?, Vec::new());
+        self.machine.flush(&mut rows)?;
+        rows.scan(&[1], &[u8::MAX], Direction::Forward, &mut |key, value| {
+            found.push((key.to_vec(), value.to_vec()));
+            true
+        })?;
+        Ok(found)
+    }
+}

@@ -1,0 +1,33 @@
+//! Tells the shards the partition's status.
+
+use super::context::Context;
+use super::lifecycle::Lifecycle;
+use crate::protocol::{Output, Status};
+
+/// How often changes other than those of the health and the leadership are reported.
+const INTERVAL_MS: u64 = 1_000;
+
+#[derive(Default)]
+pub(super) struct Reporter {
+    reported: Status,
+    next_at: u64,
+}
+
+impl Reporter {
+    pub(super) fn report(&mut self, cx: &mut Context<'_>, lifecycle: &Lifecycle) {
+        let (health, replica) = (lifecycle.health(), lifecycle.open_replica());
+        let leadership = replica.and_then(|replica| replica.leadership());
+        if (health, leadership) == (self.reported.health, self.reported.leadership) && cx.now < self.next_at {
+            return;
+        }
+        let mut status = Status { health, leadership, syncs: cx.directory.sync_count(), ..Status::default() };
+        if let Some(replica) = replica {
+            replica.describe(&mut status);
+        }
+        if status != self.reported {
+            self.next_at = cx.now + INTERVAL_MS;
+            self.reported = status.clone();
+            (cx.output)(Output::Status(status));
+        }
+    }
+}

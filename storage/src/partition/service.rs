@@ -1,0 +1,109 @@
+//! Connects the leader's service to Raft and to the shards, for the duration of one leadership.
+
+use wrs_raft::{Input, Raft, ReadToken, Ticket};
+
+use super::context::Context;
+use super::supervisor::Supervisor;
+use crate::leader::{Leader, Limits};
+use crate::machine::{Machine, Map, StoreError};
+use crate::protocol::{Leadership, Output, Request, ShardAddr};
+
+/// A read that waits for a majority to confirm the leadership.
+struct PendingRead {
+    token: ReadToken,
+    round: u64,
+    /// Once it is confirmed, the index that must be applied.
+    index: Option<u64>,
+}
+
+pub(super) struct Service {
+    leadership: Leadership,
+    leader: Leader,
+    read: Option<PendingRead>,
+}
+
+fn limits(cx: &Context<'_>) -> Limits {
+    Limits { bytes_max: cx.view.bytes_max, is_disk_low: cx.is_disk_low }
+}
+
+impl Service {
+    /// The machine must have applied the whole log.
+    pub(super) fn start(cx: &Context<'_>, leadership: Leadership, machine: &Machine) -> Service {
+        let mut service = Service { leadership, leader: Leader::new(cx.now, machine, limits(cx)), read: None };
+        service.on_view(cx);
+        service
+    }
+
+    pub(super) fn leadership(&self) -> Leadership {
+        self.leadership
+    }
+
+    pub(super) fn deadline(&self) -> Option<u64> {
+        self.leader.deadline()
+    }
+
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.leader.is_overloaded()
+    }
+
+    pub(super) fn on_view(&mut self, cx: &Context<'_>) {
+        let sessions: Vec<u64> = cx.peers().map(|(_, session)| session).chain([cx.view.session]).collect();
+        self.leader.set_sessions(&sessions);
+    }
+
+    pub(super) fn on_request(&mut self, from: ShardAddr, request: Request) {
+        self.leader.on_request(from, request);
+    }
+
+    /// `index` is `None` if the read has failed.
+    pub(super) fn on_read(&mut self, token: ReadToken, index: Option<u64>) {
+        match self.read.take_if(|read| read.token == token) {
+            Some(read) if index.is_some() => self.read = Some(PendingRead { index, ..read }),
+            Some(read) => self.leader.on_read_failed(read.round),
+            None => {}
+        }
+    }
+
+    pub(super) fn apply(&mut self, machine: &mut Machine, rows: &mut dyn Map, entry: &[u8]) -> Result<(), StoreError> {
+        self.leader.apply(machine, rows, entry)
+    }
+
+    /// Serves reads and sends responses. The machine must have applied the entries up to `applied`.
+    pub(super) fn respond(
+        &mut self,
+        cx: &mut Context<'_>,
+        machine: &mut Machine,
+        rows: &mut dyn Map,
+        applied: u64,
+    ) -> Result<(), StoreError> {
+        if let Some(read) = self.read.take_if(|read| read.index.is_some_and(|index| index <= applied)) {
+            self.leader.on_read_index(read.round);
+        }
+        self.leader.set_limits(limits(cx));
+        self.leader.poll(cx.now, machine, rows)?;
+        for (to, response) in self.leader.take_responses() {
+            (cx.output)(Output::Response { to, leadership: self.leadership, response });
+        }
+        Ok(())
+    }
+
+    /// Hands new entries and reads to Raft. An entry that Raft refuses is offered again in the next step.
+    pub(super) fn propose(&mut self, cx: &mut Context<'_>, raft: &mut Raft, supervisor: &mut Supervisor) {
+        while supervisor.admits_proposal()
+            && let Some(payload) = self.leader.proposal(cx.now)
+        {
+            let bytes = payload.len() as u64;
+            if raft.step(cx.raft_time(), Input::Propose { ticket: Ticket(0), payload }).is_err() {
+                break;
+            }
+            self.leader.on_proposed();
+            supervisor.on_proposed(bytes);
+        }
+        if let Some(round) = self.leader.read_request() {
+            // Rounds are numbered per leadership, and a term can have several.
+            let token = ReadToken(cx.random.draw());
+            self.read = Some(PendingRead { token, round, index: mutant!(ReadsWithoutMajority).then_some(0) });
+            let _ = raft.step(cx.raft_time(), Input::Read { token });
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! The sizes that shape the partition's use of the disk and the network.
+
+/// The simulator uses small values, so that short runs reach every limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sizes {
+    /// The log bytes after which a checkpoint is taken and a new segment starts.
+    pub(crate) segment: u64,
+    /// How far a segment is filled with zeros ahead of its end.
+    pub(crate) preallocation: u64,
+    /// How much of the log is kept for a replica that is absent.
+    pub(crate) retained_log: u64,
+    /// The entries or rows in one message to a peer. A message holds at least one.
+    pub(crate) message: u64,
+    /// redb's page cache.
+    pub(crate) cache: usize,
+    /// With less free disk space, appends are refused.
+    pub(crate) low_disk: u64,
+    /// The free disk space that is needed to reopen the files after the disk was full.
+    pub(crate) reopen: u64,
+}
+
+impl Sizes {
+    pub(crate) const DEFAULT: Sizes = Sizes {
+        segment: 16 << 20,
+        preallocation: 1 << 20,
+        retained_log: 1 << 30,
+        message: 512 << 10,
+        cache: 32 << 20,
+        low_disk: 256 << 20,
+        reopen: 8 << 20,
+    };
+}

@@ -1,0 +1,172 @@
+//! What a leader does for the other replicas: it probes them, changes the membership, runs catch-ups and hands over.
+
+use std::collections::BTreeMap;
+
+use wrs_raft::{ConfChange, Input, NodeId, ProgressState, Raft, Ticket};
+
+use super::catchup::{Catchup, Log};
+use super::checkpoint::Position;
+use super::context::Context;
+use super::membership::Membership;
+use super::peer::{Holding, PeerMessage, Report};
+use super::store::Store;
+use crate::machine::StoreError;
+
+const PROBE_INTERVAL_MS: u64 = 1_000;
+/// The interval while a replica is missing or behind.
+const FAST_PROBE_INTERVAL_MS: u64 = 100;
+/// Writes wait during a handover, so one that has failed is not repeated at once.
+const HANDOVER_INTERVAL_MS: u64 = 10_000;
+/// While the log is filling up, a replica must receive this many bytes for each new one.
+const CATCHUP_SPEEDUP: u64 = 4;
+/// Producers are not slowed for a replica that has acknowledged nothing for this long.
+const THROTTLE_MS: u64 = 1_000;
+
+/// It lives for one term.
+#[derive(Default)]
+pub(super) struct Supervisor {
+    membership: Membership,
+    catchups: BTreeMap<u64, Catchup>,
+    probe_at: u64,
+    handover_at: u64,
+    /// While producers are slowed, the bytes by which they are ahead of the catch-up.
+    excess_bytes: Option<u64>,
+}
+
+impl Supervisor {
+    pub(super) fn deadline(&self) -> u64 {
+        self.probe_at
+    }
+
+    pub(super) fn probe_now(&mut self) {
+        self.probe_at = 0;
+    }
+
+    pub(super) fn lacks_voters(&self, cx: &Context<'_>, raft: &Raft) -> bool {
+        self.membership.lacks_voters(cx, raft)
+    }
+
+    /// Starts a catch-up if the node needs one.
+    pub(super) fn on_report(
+        &mut self,
+        cx: &mut Context<'_>,
+        log: &Log<'_>,
+        store: &mut Store,
+        session: u64,
+        report: Report,
+    ) -> Result<(), StoreError> {
+        self.membership.on_report(cx.now, session, report);
+        let (node, peer) = (NodeId(report.node), (report.node, session));
+        let (Some(stay), Some(progress)) = (log.raft.conf().stay(node), log.raft.progress().get(node)) else {
+            return Ok(());
+        };
+        let is_member = report.holding.incarnation() == Some(stay.incarnation.0);
+        let is_served = self.catchups.get(&report.node).is_some_and(Catchup::is_sending);
+        // A new replica must start from a checkpoint that lists it.
+        if !is_member || is_served || log.checkpoint.position.index < stay.since {
+            return Ok(());
+        }
+        let from_log = match report.holding {
+            Holding::Nothing { .. } => None,
+            Holding::Replica { committed, .. } if progress.state == ProgressState::Snapshot => {
+                Catchup::from_log(cx, peer, log, committed.max(progress.matched))
+            }
+            Holding::Replica { .. } | Holding::Unknown => return Ok(()),
+        };
+        let catchup = match from_log {
+            Some(catchup) => catchup,
+            None if report.is_disk_low => return Ok(()),
+            None => {
+                cx.inform(format!("copying the store to node {node}"));
+                Catchup::from_store(cx, peer, stay.incarnation.0, store.snapshot()?, log.checkpoint.position.clone())
+            }
+        };
+        self.catchups.insert(report.node, catchup);
+        Ok(())
+    }
+
+    pub(super) fn on_chunk_written(&mut self, now: u64, transfer: u64, sequence: u64) {
+        for catchup in self.catchups.values_mut() {
+            catchup.on_chunk_written(now, transfer, sequence);
+        }
+    }
+
+    pub(super) fn advance_catchups(&mut self, cx: &mut Context<'_>, log: &Log<'_>) -> Result<(), StoreError> {
+        let mut acknowledged = None;
+        for (node, mut catchup) in std::mem::take(&mut self.catchups) {
+            if catchup.advance(cx, log)? {
+                if catchup.is_sending() && cx.now < catchup.progressed_at() + THROTTLE_MS {
+                    *acknowledged.get_or_insert(0) += catchup.take_acknowledged_bytes();
+                }
+                self.catchups.insert(node, catchup);
+            }
+        }
+        let throttled = acknowledged.filter(|_| log.wal.retained_bytes() > cx.sizes.retained_log / 2);
+        self.excess_bytes =
+            throttled.map(|bytes| self.excess_bytes.unwrap_or(0).saturating_sub(bytes / CATCHUP_SPEEDUP));
+        Ok(())
+    }
+
+    pub(super) fn admits_proposal(&self) -> bool {
+        self.excess_bytes.is_none_or(|bytes| bytes == 0)
+    }
+
+    pub(super) fn on_proposed(&mut self, bytes: u64) {
+        if let Some(excess) = &mut self.excess_bytes {
+            *excess += bytes;
+        }
+    }
+
+    /// Probes the other nodes, and acts on their reports.
+    pub(super) fn manage(&mut self, cx: &mut Context<'_>, raft: &mut Raft, checkpoint: &Position) {
+        if cx.now >= self.probe_at {
+            self.probe(cx, raft, checkpoint);
+        }
+        if cx.now >= self.handover_at
+            && let Some(to) = self.membership.successor(cx, raft)
+        {
+            self.handover_at = cx.now + HANDOVER_INTERVAL_MS;
+            cx.inform(format!("handing the leadership over to node {to}"));
+            let _ = raft.step(cx.raft_time(), Input::TransferLeader { to });
+        } else if raft.conf_settled()
+            && raft.conf() == &raft.snapshot().conf
+            && let Some((change, description)) = self.membership.next_change(cx, raft)
+        {
+            let change = ConfChange::of(change);
+            let is_safe = raft.keeps_quorum(&change);
+            if is_safe && raft.step(cx.raft_time(), Input::ProposeConf { ticket: Ticket(0), change }).is_ok() {
+                cx.inform(description);
+            }
+        }
+    }
+
+    fn probe(&mut self, cx: &mut Context<'_>, raft: &Raft, checkpoint: &Position) {
+        self.membership.on_probe(cx, raft);
+        let probe = PeerMessage::Probe { term: raft.term(), checkpoint: Some(checkpoint.clone()) };
+        let mut is_unsettled = self.lacks_voters(cx, raft);
+        for (node, session) in cx.peers() {
+            cx.send(session, &probe);
+            let progress = raft.progress().get(NodeId(node));
+            is_unsettled |=
+                progress.is_some_and(|progress| progress.learner || progress.state != ProgressState::Replicate);
+        }
+        self.probe_at = cx.now + if is_unsettled { FAST_PROBE_INTERVAL_MS } else { PROBE_INTERVAL_MS };
+    }
+
+    pub(super) fn is_catching_up(&self) -> bool {
+        !self.catchups.is_empty()
+    }
+
+    pub(super) fn reads_store(&self) -> bool {
+        self.catchups.values().any(Catchup::reads_store)
+    }
+
+    /// No replica needs the entries up to this index.
+    pub(super) fn replicated_index(&self, raft: &Raft) -> u64 {
+        let indexes = raft
+            .progress()
+            .iter()
+            .map(|(node, progress)| self.catchups.get(&node.0).map_or(progress.matched, Catchup::index));
+        indexes.min().unwrap_or(0)
+    }
+}

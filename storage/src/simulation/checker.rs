@@ -1,0 +1,210 @@
+//! Checks everything that the clients see, on all nodes, against the promises of durable channels.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{Buf, BufMut, Bytes};
+
+use crate::protocol::{Batch, ChannelKey, Cursor, Kind, Leadership, Lease, Page, Resume, Settings, Task};
+
+/// A history that keeps everything.
+pub(super) const ARCHIVE: ChannelKey = ChannelKey(1);
+pub(super) const QUEUE: ChannelKey = ChannelKey(2);
+/// This and all higher keys are histories that keep [`SHORT_SIZE`] messages.
+pub(super) const SHORT: ChannelKey = ChannelKey(3);
+pub(super) const SHORT_SIZE: u64 = 8;
+pub(super) const LEASE_MS: u64 = 1_500;
+const ATTEMPTS: u32 = 3;
+
+pub(super) fn settings(channel: ChannelKey) -> Settings {
+    let kind = match channel {
+        QUEUE => Kind::Queue { lease_ms: LEASE_MS, attempts: Some(ATTEMPTS), backoff_ms: 50 },
+        _ => Kind::History { ttl_ms: 86_400_000 },
+    };
+    Settings { size: if channel >= SHORT { SHORT_SIZE } else { 1 << 30 }, bytes: 1 << 40, kind }
+}
+
+/// Every byte of a message, and its length, follows from its id.
+pub(super) fn frame(id: u64) -> Bytes {
+    let mut frame = Vec::new();
+    frame.put_u64(id);
+    frame.put_bytes(id as u8, if id.is_multiple_of(31) { 2_500 } else { id as usize * 37 % 400 });
+    frame.into()
+}
+
+fn ids(mut frames: &[u8]) -> Vec<u64> {
+    let mut ids = Vec::new();
+    while !frames.is_empty() {
+        let id = (&frames[..]).get_u64();
+        frames = frames.strip_prefix(&frame(id)[..]).expect("a message has wrong bytes");
+        ids.push(id);
+    }
+    ids
+}
+
+/// What a client knew when it sent a read.
+#[derive(Clone, Copy)]
+pub(super) struct ReadContext {
+    pub(super) channel: ChannelKey,
+    pub(super) after: Option<Cursor>,
+    /// The newest cursor that any client had seen.
+    pub(super) newest: Option<Cursor>,
+}
+
+struct Granted {
+    requested_at: u64,
+    received_at: u64,
+    is_nacked: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Checker {
+    next_id: u64,
+    /// Every cursor that was confirmed, delivered or leased, with its message.
+    messages: BTreeMap<(ChannelKey, Cursor), u64>,
+    cursors: BTreeMap<(u64, u64), Cursor>,
+    /// The generation of each log id.
+    logs: BTreeMap<(ChannelKey, u64), u64>,
+    leases: BTreeMap<Lease, Granted>,
+    /// When the first ack of a task was confirmed.
+    acked_at: BTreeMap<Cursor, u64>,
+    /// The messages that must not be lost.
+    seen: BTreeSet<(ChannelKey, u64)>,
+    /// The tasks for which an ack was sent.
+    finished: BTreeSet<u64>,
+    ended_leaderships: BTreeSet<Leadership>,
+    leaders: BTreeMap<(u64, u64), u64>,
+    pub(super) confirmed: u64,
+    pub(super) refused: u64,
+    pub(super) pages: u64,
+}
+
+impl Checker {
+    pub(super) fn new_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id
+    }
+
+    /// After a backup is restored, later messages are gone and generations repeat. Cursors must still be unique.
+    pub(super) fn expect_loss(&mut self) {
+        *self = Checker { next_id: self.next_id, messages: std::mem::take(&mut self.messages), ..Checker::default() };
+    }
+
+    pub(super) fn on_leadership(&mut self, node: u64, ended: Option<Leadership>, started: Option<Leadership>) {
+        self.ended_leaderships.extend(ended);
+        if let Some(started) = started {
+            assert!(!self.ended_leaderships.contains(&started), "{started:?} has returned");
+            let leader = *self.leaders.entry((started.generation, started.term)).or_insert(node);
+            assert_eq!(leader, node, "{started:?} has two leaders");
+        }
+    }
+
+    fn on_log(&mut self, generation: u64, channel: ChannelKey, log: u64) {
+        assert_eq!(*self.logs.entry((channel, log)).or_insert(generation), generation, "a log id outlives a recovery");
+        assert_eq!(self.log(generation, channel), Some(log), "a log id changes without a recovery");
+    }
+
+    fn log(&self, generation: u64, channel: ChannelKey) -> Option<u64> {
+        let mut logs = self.logs.range((channel, 0)..=(channel, u64::MAX));
+        logs.find(|(_, found)| **found == generation).map(|((_, log), _)| *log)
+    }
+
+    pub(super) fn on_message(&mut self, generation: u64, channel: ChannelKey, cursor: Cursor, id: u64) {
+        self.on_log(generation, channel, cursor.log);
+        assert_eq!(*self.messages.entry((channel, cursor)).or_insert(id), id, "{cursor:?} names two messages");
+        assert_eq!(*self.cursors.entry((id, cursor.log)).or_insert(cursor), cursor, "message {id} is stored twice");
+        self.seen.insert((channel, id));
+    }
+
+    /// Returns the cursor after the batch.
+    pub(super) fn on_batch(
+        &mut self,
+        generation: u64,
+        channel: ChannelKey,
+        mut cursor: Cursor,
+        batch: &Batch,
+    ) -> Cursor {
+        for id in ids(&batch.frames.0) {
+            cursor.offset += 1;
+            self.on_message(generation, channel, cursor, id);
+        }
+        cursor
+    }
+
+    pub(super) fn start_read(&self, generation: u64, channel: ChannelKey, after: Option<Cursor>) -> ReadContext {
+        // A deposed leader of an earlier generation is not compared with the new one.
+        let newest = self.log(generation, channel).and_then(|log| {
+            let range = (channel, Cursor { log, offset: 0 })..=(channel, Cursor { log, offset: u64::MAX });
+            self.messages.range(range).next_back().map(|((_, cursor), _)| *cursor)
+        });
+        ReadContext { channel, after, newest }
+    }
+
+    /// Returns the cursor after the page.
+    pub(super) fn on_page(&mut self, generation: u64, read: ReadContext, page: &Page) -> Cursor {
+        self.pages += 1;
+        self.on_log(generation, read.channel, page.end.log);
+        assert!(read.newest.is_none_or(|newest| newest <= page.end), "{page:?} lacks {:?}", read.newest);
+        let kept_from = page.end.offset.saturating_sub(settings(read.channel).size);
+        let expected = match read.after {
+            None => (Resume::New, kept_from),
+            Some(after) if after.log != page.end.log => (Resume::Gap(None), kept_from),
+            Some(after) if after.offset < kept_from => (Resume::Gap(Some(kept_from - after.offset)), kept_from),
+            Some(after) => (Resume::Exact, after.offset),
+        };
+        assert_eq!((page.resume, page.before.offset), expected, "after {:?}", read.after);
+        let end = page
+            .batches
+            .iter()
+            .fold(page.before, |cursor, batch| self.on_batch(generation, read.channel, cursor, batch));
+        assert_eq!(page.more, end != page.end, "{page:?}");
+        end
+    }
+
+    /// Returns the task's id.
+    pub(super) fn on_task(&mut self, generation: u64, requested_at: u64, now: u64, task: &Task) -> u64 {
+        let (lease, id) = (task.lease, ids(&task.frame.0)[0]);
+        self.on_message(generation, QUEUE, lease.task, id);
+        assert!(task.attempt <= ATTEMPTS, "{lease:?} is attempt {}", task.attempt);
+        assert!(self.acked_at.get(&lease.task).is_none_or(|at| *at >= requested_at), "{lease:?} follows an ack");
+        let granted = Granted { requested_at, received_at: now, is_nacked: false };
+        for (other, known) in self.leases.range(Lease { serial: 0, ..lease }..=Lease { serial: u64::MAX, ..lease }) {
+            assert_ne!(other.serial, lease.serial, "{lease:?} is granted twice");
+            let (first, second) = if other.serial < lease.serial { (known, &granted) } else { (&granted, known) };
+            assert!(
+                first.is_nacked || second.received_at >= first.requested_at + LEASE_MS,
+                "{lease:?} overlaps {other:?}"
+            );
+        }
+        self.leases.insert(lease, granted);
+        id
+    }
+
+    pub(super) fn on_ack_sent(&mut self, id: u64) {
+        self.finished.insert(id);
+    }
+
+    pub(super) fn on_ack_confirmed(&mut self, now: u64, lease: Lease) {
+        self.acked_at.entry(lease.task).or_insert(now);
+    }
+
+    pub(super) fn on_nack_sent(&mut self, lease: Lease) {
+        self.leases.get_mut(&lease).unwrap().is_nacked = true;
+    }
+
+    pub(super) fn on_dead_letter(&mut self, attempts: u32, frame: &[u8]) {
+        assert_eq!(attempts, ATTEMPTS, "a task is dead too early");
+        self.finished.insert(ids(frame)[0]);
+    }
+
+    /// After the archive was read from its start and the queue was emptied.
+    pub(super) fn assert_nothing_lost(&self, generation: u64) {
+        let log = self.log(generation, ARCHIVE).unwrap();
+        for (channel, id) in &self.seen {
+            match *channel {
+                ARCHIVE => assert!(self.cursors.contains_key(&(*id, log)), "message {id} is lost"),
+                QUEUE => assert!(self.finished.contains(id), "task {id} is neither acked nor dead"),
+                _ => {}
+            }
+        }
+    }
+}

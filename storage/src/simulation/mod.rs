@@ -1,0 +1,45 @@
+//! Runs whole clusters of [`Partition`](crate::partition::Partition)s, with the real log and the real store, on simulated disks,
+//! links and clocks. A seed replays a run.
+
+mod checker;
+mod disk;
+mod network;
+mod random;
+mod shard;
+mod verify;
+mod world;
+
+use std::ops::Range;
+
+use crate::partition::Random;
+
+struct Dice(Random);
+
+impl Dice {
+    fn new(seed: u64) -> Dice {
+        Dice(Random::new(Random::new(seed).draw()))
+    }
+
+    /// Returns 0 if `end` is 0.
+    fn below(&mut self, end: u64) -> u64 {
+        self.0.draw() % end.max(1)
+    }
+
+    fn chance(&mut self, percent: u64) -> bool {
+        self.below(100) < percent
+    }
+
+    fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+        &items[self.below(items.len() as u64) as usize]
+    }
+}
+
+fn is_long() -> bool {
+    std::env::var_os("WRS_SIM_LONG").is_some()
+}
+
+fn seeds(count: u64) -> Range<u64> {
+    let Ok(range) = std::env::var("WRS_SIM_SEEDS") else { return 0..count };
+    let (first, end) = range.split_once("..").expect("WRS_SIM_SEEDS is FIRST..END");
+    first.parse().unwrap()..end.parse().unwrap()
+}

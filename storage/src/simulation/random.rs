@@ -1,0 +1,125 @@
+//! Runs with random faults. `WRS_SIM_SEEDS=FIRST..END` chooses the seeds, and `WRS_SIM_LONG=1` runs more of them.
+
+use super::disk::{CAPACITY, Trip};
+use super::shard::Load;
+use super::world::World;
+use super::{is_long, seeds};
+
+fn inject_fault(world: &mut World) {
+    let ids = world.ids();
+    let any = *world.dice.pick(&ids);
+    let id = world.leader().filter(|_| world.dice.chance(50)).unwrap_or(any);
+    let (disk, writes) = (world.node(id).disk.clone(), world.dice.below(40));
+    match world.dice.below(20) {
+        0..=2 => disk.trip_after(writes, Trip::PowerLoss),
+        3 => disk.trip_after(writes, Trip::Kill),
+        4 => disk.trip_after(writes, Trip::Hang(world.dice.below(6_000))),
+        5 => disk.trip_after(writes, Trip::SyncFailure),
+        6 => ids.iter().for_each(|id| world.crash(*id, Trip::PowerLoss)),
+        7 => world.stop(id),
+        8 => {
+            world.node(id).member.is_stopping = true;
+            world.publish_views();
+        }
+        9 => world.isolate(id),
+        10 => world.network.cut(id, any),
+        11 => world.expire_session(id),
+        12 => {
+            world.note(&format!("the disk of {id} fills up"));
+            disk.set_capacity(disk.used_bytes() + *world.dice.pick(&[0, 8 << 10, 64 << 10, 512 << 10]));
+        }
+        13 => world.loss_percent = world.dice.below(20),
+        14 | 15 if world.has_voters(3) && ids.iter().all(|id| !world.nodes[id].member.is_leaving) => {
+            lose_disk(world, id)
+        }
+        16 | 17 if ids.len() < 5 && !ids.contains(&15) => world.add_node(ids[ids.len() - 1] + 1),
+        18 if ids.len() > 1
+            && world.has_voters(ids.len().min(3))
+            && ids.iter().all(|id| !world.nodes[id].member.is_leaving) =>
+        {
+            world.note(&format!("{id} is leaving"));
+            world.node(id).member.is_leaving = true;
+            world.publish_views();
+        }
+        _ => world.network.heal(),
+    }
+}
+
+/// Wipes or damages the files of a stopped node.
+fn lose_disk(world: &mut World, id: u64) {
+    use crate::partition::Disk;
+
+    world.node(id).disk.reset_trip();
+    world.node(id).disk.set_capacity(CAPACITY);
+    world.pause(id, 0);
+    world.stop(id);
+    world.note(&format!("{id} loses files"));
+    world.node(id).may_be_damaged = true;
+    let disk = world.node(id).disk.clone();
+    let (names, percent) = (disk.list().unwrap(), *world.dice.pick(&[50, 100]));
+    for name in names.iter().filter(|_| world.dice.chance(percent)) {
+        disk.remove(name).unwrap();
+    }
+    disk.sync_directory().unwrap();
+}
+
+/// Removes a leaving node from the cluster once the leader no longer lists it, as the core does.
+fn finish_removal(world: &mut World) {
+    let leaving = world.nodes.values().find(|node| node.member.is_leaving).map(|node| node.member.node);
+    let (Some(id), Some(leader)) = (leaving, world.leader()) else { return };
+    let members = world.process(leader).unwrap().partition.inspect().map(|replica| replica.members);
+    if members.is_some_and(|members| members.iter().all(|((node, _), _)| *node != id)) {
+        world.remove_node(id);
+    }
+}
+
+fn repair_some(world: &mut World) {
+    for id in world.ids() {
+        if world.dice.chance(50) {
+            world.start(id);
+            world.node(id).disk.set_capacity(CAPACITY);
+            if world.node(id).member.session.is_none() {
+                world.renew_session(id);
+            }
+        }
+    }
+    if world.dice.chance(25) {
+        world.network.heal();
+    }
+}
+
+pub(super) fn run(seed: u64) {
+    let mut world = World::new(seed, [1, 3, 3, 2, 3, 4][seed as usize % 6]);
+    world.network.delay_max = *world.dice.pick(&[0, 3, 40]);
+    world.view_delay_max = *world.dice.pick(&[0, 20, 600]);
+    world.sizes.retained_log = *world.dice.pick(&[0, 32 << 10, 1 << 20]);
+    world.sizes.segment = *world.dice.pick(&[2 << 10, 12 << 10]);
+    for _ in 0..12 {
+        inject_fault(&mut world);
+        let duration = *world.dice.pick(&[20, 300, 1_500, 5_000]);
+        let duration = world.dice.below(duration);
+        world.run_for(duration);
+        finish_removal(&mut world);
+        repair_some(&mut world);
+    }
+    world.heal();
+    // Reopening after a full disk, and a transfer that has lost a message, wait longer than an election.
+    let is_delayed = world.count_log("is closed until") + world.count_log("copying") > 0;
+    world.clients.load = Load::Mixed;
+    world.wait_for_write(if is_delayed { 45_000 } else { 10_000 });
+    for _ in 0..600 {
+        if world.nodes.values().any(|node| node.member.is_leaving) {
+            world.run_for(100);
+            finish_removal(&mut world);
+        }
+    }
+    assert!(world.nodes.values().all(|node| !node.member.is_leaving), "a removal does not end");
+    world.verify();
+}
+
+#[test]
+fn random_faults_lose_nothing() {
+    let fails = |seed: &u64| std::panic::catch_unwind(|| run(*seed)).is_err();
+    let failed: Vec<u64> = seeds(if is_long() { 60 } else { 12 }).filter(fails).take(3).collect();
+    assert_eq!(failed, [0; 0], "failed seeds");
+}

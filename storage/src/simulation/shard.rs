@@ -1,0 +1,301 @@
+//! A shard in one node session, with clients that publish, read and work on tasks.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::Dice;
+use super::checker::{self, ARCHIVE, Checker, QUEUE, ReadContext, SHORT};
+use crate::protocol::{
+    Append, Blob, ChannelKey, Cursor, Leadership, Message, Operation, QueueCounts, Refusal, Request, Response,
+    ShardAddr, Start, Wanted, Write, Written,
+};
+
+const UNCONFIRMED_MAX: usize = 32;
+
+/// One POST request.
+#[derive(Clone)]
+pub(super) struct Publish {
+    channel: ChannelKey,
+    ids: Vec<u64>,
+    has_key: bool,
+}
+
+/// What the clients do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Load {
+    Idle,
+    /// They use all channels, and some workers fail.
+    Mixed,
+    /// They publish to this many short histories.
+    Short(u64),
+    /// They read the archive to its end, and finish every task.
+    Drain,
+}
+
+enum Pending {
+    Read(ReadContext),
+    Take { requested_at: u64 },
+    Other,
+}
+
+/// What all shards share.
+pub(super) struct Clients {
+    pub(super) checker: Checker,
+    pub(super) load: Load,
+    /// Publishes with an idempotency key whose node went away before it responded.
+    pub(super) retries: Vec<Publish>,
+}
+
+pub(super) struct Shard {
+    address: ShardAddr,
+    leadership: Option<Leadership>,
+    next_number: u64,
+    unconfirmed: VecDeque<(Write, Option<Publish>)>,
+    next_ticket: u64,
+    pending: BTreeMap<u64, Pending>,
+    cursors: BTreeMap<ChannelKey, Cursor>,
+    is_following: bool,
+    uncredited: u64,
+    /// Progress under [`Load::Drain`].
+    has_read_archive: bool,
+    counts: Option<QueueCounts>,
+    has_listed_dead: bool,
+    requests: Vec<Request>,
+}
+
+impl Shard {
+    pub(super) fn new(session: u64) -> Shard {
+        Shard {
+            address: ShardAddr { session, shard: 0 },
+            leadership: None,
+            next_number: 1,
+            unconfirmed: VecDeque::new(),
+            next_ticket: 0,
+            pending: BTreeMap::new(),
+            cursors: BTreeMap::new(),
+            is_following: false,
+            uncredited: 0,
+            has_read_archive: false,
+            counts: None,
+            has_listed_dead: false,
+            requests: Vec::new(),
+        }
+    }
+
+    pub(super) fn end(self, clients: &mut Clients) {
+        let publishes = self.unconfirmed.into_iter().filter_map(|(_, publish)| publish);
+        clients.retries.extend(publishes.filter(|publish| publish.has_key));
+    }
+
+    pub(super) fn take_requests(&mut self) -> Vec<(ShardAddr, Leadership, Request)> {
+        let requests = std::mem::take(&mut self.requests).into_iter();
+        requests.filter_map(|request| Some((self.address, self.leadership?, request))).collect()
+    }
+
+    pub(super) fn on_leadership(&mut self, leadership: Leadership) {
+        if self.leadership >= Some(leadership) {
+            return;
+        }
+        self.leadership = Some(leadership);
+        (self.is_following, self.uncredited) = (false, 0);
+        self.pending.clear();
+        self.requests = self.unconfirmed.iter().map(|(write, _)| Request::Write(write.clone())).collect();
+    }
+
+    fn write(&mut self, channel: ChannelKey, operation: Operation, publish: Option<Publish>) {
+        let confirmed = self.unconfirmed.front().map_or(self.next_number, |(write, _)| write.number) - 1;
+        let write = Write { number: self.next_number, confirmed, channel, operation };
+        self.next_number += 1;
+        self.requests.push(Request::Write(write.clone()));
+        self.unconfirmed.push_back((write, publish));
+    }
+
+    fn publish(&mut self, publish: Publish) {
+        let message = |id: &u64| {
+            let frame = checker::frame(*id);
+            Message { size: frame.len() as u32, frame: Blob(frame) }
+        };
+        let append = Append {
+            settings: checker::settings(publish.channel),
+            publisher: 1,
+            key: publish.has_key.then_some(publish.ids[0].into()),
+            time: 0,
+            delay_ms: 0,
+            closes: false,
+            messages: publish.ids.iter().map(message).collect(),
+        };
+        self.write(publish.channel, Operation::Append(append), Some(publish));
+    }
+
+    pub(super) fn publish_new(&mut self, clients: &mut Clients, dice: &mut Dice, channel: ChannelKey) {
+        if self.unconfirmed.len() < UNCONFIRMED_MAX {
+            let ids = (0..=dice.below(3)).map(|_| clients.checker.new_id()).collect();
+            self.publish(Publish { channel, ids, has_key: clients.load == Load::Mixed && dice.chance(60) });
+        }
+    }
+
+    pub(super) fn delete(&mut self, channel: ChannelKey) {
+        self.write(channel, Operation::Delete, None);
+    }
+
+    fn request(&mut self, pending: Pending, request: impl FnOnce(u64) -> Request) {
+        self.next_ticket += 1;
+        self.pending.insert(self.next_ticket, pending);
+        self.requests.push(request(self.next_ticket));
+    }
+
+    pub(super) fn read(&mut self, clients: &Clients, channel: ChannelKey, follow: bool) {
+        let is_reading = |pending: &Pending| matches!(pending, Pending::Read(read) if read.channel == channel);
+        let Some(leadership) = self.leadership.filter(|_| !self.pending.values().any(is_reading)) else { return };
+        let after = self.cursors.get(&channel).copied();
+        let start = after.map_or(Start::Oldest, Start::After);
+        let wanted = Wanted { start, before: None, limit: 200, newest: false, follow };
+        let read = clients.checker.start_read(leadership.generation, channel, after);
+        self.request(Pending::Read(read), |ticket| Request::Read { ticket, channel, wanted });
+    }
+
+    fn take(&mut self, now: u64, limit: u32, waits: bool) {
+        if !self.pending.values().any(|pending| matches!(pending, Pending::Take { .. })) {
+            let take = |ticket| Request::Take { ticket, channel: QUEUE, limit, lease_ms: None, waits };
+            self.request(Pending::Take { requested_at: now }, take);
+        }
+    }
+
+    pub(super) fn start_drain(&mut self) {
+        (self.has_read_archive, self.counts, self.has_listed_dead) = (false, None, false);
+        self.pending.retain(|_, pending| matches!(pending, Pending::Take { .. }));
+        self.is_following = false;
+        self.cursors.remove(&ARCHIVE);
+    }
+
+    pub(super) fn has_unconfirmed(&self) -> bool {
+        !self.unconfirmed.is_empty()
+    }
+
+    pub(super) fn has_drained(&self) -> bool {
+        self.has_read_archive && self.has_listed_dead
+    }
+
+    /// Lets the clients act once.
+    pub(super) fn tick(&mut self, now: u64, clients: &mut Clients, dice: &mut Dice) {
+        if self.leadership.is_none() {
+            return;
+        }
+        if let Some(publish) = clients.retries.pop() {
+            self.publish(publish);
+        }
+        match (clients.load, dice.below(10)) {
+            (Load::Idle, _) => {}
+            (Load::Short(channels), _) => {
+                for _ in 0..8 {
+                    let channel = ChannelKey(SHORT.0 + dice.below(channels));
+                    self.publish_new(clients, dice, channel);
+                }
+            }
+            (Load::Mixed, 0..=4) => {
+                let channel = *dice.pick(&[ARCHIVE, ARCHIVE, QUEUE, SHORT]);
+                self.publish_new(clients, dice, channel);
+            }
+            (Load::Mixed, 5) if !self.is_following => self.read(clients, ARCHIVE, dice.chance(20)),
+            (Load::Mixed, 5..=7) => self.read(clients, SHORT, false),
+            (Load::Mixed, _) => self.take(now, 1 + dice.below(4) as u32, dice.chance(50)),
+            (Load::Drain, _) => self.drain(now, clients),
+        }
+    }
+
+    fn drain(&mut self, now: u64, clients: &Clients) {
+        if !self.has_read_archive {
+            self.read(clients, ARCHIVE, false);
+        }
+        self.take(now, 100, true);
+        if !self.has_listed_dead && !self.pending.values().any(|pending| matches!(pending, Pending::Other)) {
+            let is_empty = self.counts.is_some_and(|counts| counts.ready + counts.delayed + counts.leased == 0);
+            self.request(Pending::Other, |ticket| match is_empty {
+                true => Request::ListDead { ticket, channel: QUEUE, after: None, limit: 1_000 },
+                false => Request::Describe { ticket, channel: QUEUE },
+            });
+        }
+    }
+
+    pub(super) fn on_response(
+        &mut self,
+        now: u64,
+        clients: &mut Clients,
+        dice: &mut Dice,
+        from: Leadership,
+        response: Response,
+    ) {
+        if self.leadership != Some(from) {
+            return;
+        }
+        self.uncredited += response.cost();
+        if self.uncredited >= Response::CREDIT_STEP {
+            self.requests.push(Request::Credit { bytes: std::mem::take(&mut self.uncredited) });
+        }
+        let (checker, generation) = (&mut clients.checker, from.generation);
+        match response {
+            Response::Written { number, result } => self.on_written(now, checker, generation, number, result),
+            Response::Page { ticket, page } => {
+                let Some(Pending::Read(read)) = self.pending.remove(&ticket) else { return };
+                self.cursors.insert(read.channel, checker.on_page(generation, read, &page));
+                self.is_following |= page.follows;
+                self.has_read_archive |= read.channel == ARCHIVE && !page.more;
+            }
+            Response::Live { channel, before, batch } => {
+                let after = checker.on_batch(generation, channel, before, &batch);
+                if self.is_following {
+                    assert_eq!(self.cursors.insert(channel, after), Some(before), "live messages have a gap");
+                }
+            }
+            Response::Behind { .. } => self.is_following = false,
+            Response::Tasks { ticket, tasks } => {
+                let Some(Pending::Take { requested_at }) = self.pending.remove(&ticket) else {
+                    panic!("unrequested tasks")
+                };
+                for task in tasks {
+                    let id = checker.on_task(generation, requested_at, now, &task);
+                    let roll = if clients.load == Load::Mixed { dice.below(10) } else { 0 };
+                    // Every 13th task kills its worker.
+                    if roll < 6 && !id.is_multiple_of(13) {
+                        checker.on_ack_sent(id);
+                        self.write(QUEUE, Operation::Ack(task.lease), None);
+                    } else if roll < 8 && (clients.load != Load::Mixed || !id.is_multiple_of(13)) {
+                        checker.on_nack_sent(task.lease);
+                        self.write(QUEUE, Operation::Nack { lease: task.lease, delay_ms: None, is_dead: false }, None);
+                    }
+                }
+            }
+            Response::Described { ticket, description } => {
+                self.counts = self.pending.remove(&ticket).map(|_| description.counts);
+            }
+            Response::DeadLetters { ticket, letters, more } => {
+                letters.iter().for_each(|letter| checker.on_dead_letter(letter.attempts, &letter.frame.0));
+                self.has_listed_dead = self.pending.remove(&ticket).is_some() && !more;
+            }
+            Response::Offsets { .. } => panic!("unrequested offsets"),
+        }
+    }
+
+    fn on_written(
+        &mut self,
+        now: u64,
+        checker: &mut Checker,
+        generation: u64,
+        number: u64,
+        result: Result<Written, Refusal>,
+    ) {
+        let (write, publish) = self.unconfirmed.pop_front().expect("a write is confirmed twice");
+        assert_eq!(write.number, number, "writes are confirmed out of order");
+        match (write.operation, publish, result) {
+            (_, Some(publish), Ok(Written::Appended(end))) => {
+                checker.confirmed += 1;
+                for (id, offset) in publish.ids.iter().rev().zip((1..=end.offset).rev()) {
+                    checker.on_message(generation, publish.channel, Cursor { offset, ..end }, *id);
+                }
+            }
+            (_, Some(_), Err(Refusal::StorageFull)) => checker.refused += 1,
+            (Operation::Ack(lease), _, Ok(_)) => checker.on_ack_confirmed(now, lease),
+            (Operation::Nack { .. }, _, Ok(_) | Err(Refusal::LeaseLost)) | (Operation::Delete, _, Ok(_)) => {}
+            (operation, _, result) => panic!("{operation:?} has the result {result:?}"),
+        }
+    }
+}

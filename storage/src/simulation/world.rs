@@ -1,0 +1,417 @@
+//! A cluster: its nodes, their links, and a control log that each node sees with a delay.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::Dice;
+use super::checker::Checker;
+use super::disk::{SimulatedDisk, Trip};
+use super::network::{self, Network, Packet, Payload};
+use super::shard::{Clients, Load, Shard};
+use crate::partition::{Partition, Sizes};
+use crate::protocol::{Founding, Health, Input, Member, Output, Status, View};
+
+pub(super) const SIZES: Sizes = Sizes {
+    segment: 12 << 10,
+    preallocation: 4 << 10,
+    retained_log: 96 << 10,
+    message: 2 << 10,
+    cache: 256 << 10,
+    low_disk: 1 << 20,
+    reopen: 128 << 10,
+};
+const CLIENT_INTERVAL_MS: u64 = 100;
+
+pub(super) struct Process {
+    pub(super) partition: Partition,
+    pub(super) shard: Shard,
+    pub(super) status: Status,
+    session: u64,
+    /// What its monotonic clock shows at the start of the simulation.
+    clock_origin: u64,
+    inbox: Vec<Input>,
+    /// The views that are on their way to it, with their times of arrival.
+    views: VecDeque<(u64, View)>,
+    busy_until: u64,
+    /// What it emits when its disk stops hanging.
+    delayed: Vec<Output>,
+    /// How many steps in a row had neither an input nor a deadline in the future.
+    idle_steps: u32,
+}
+
+pub(super) struct Node {
+    pub(super) disk: SimulatedDisk,
+    pub(super) process: Option<Process>,
+    pub(super) member: Member,
+    /// Whether the test has damaged its files.
+    pub(super) may_be_damaged: bool,
+}
+
+pub(super) struct World {
+    pub(super) now: u64,
+    pub(super) dice: Dice,
+    pub(super) nodes: BTreeMap<u64, Node>,
+    pub(super) network: Network,
+    pub(super) clients: Clients,
+    pub(super) sizes: Sizes,
+    pub(super) founding: Option<Founding>,
+    /// The longest time that the control log takes to reach a node.
+    pub(super) view_delay_max: u64,
+    /// The share of messages between partitions that is lost, as when a node's queue is full.
+    pub(super) loss_percent: u64,
+    pub(super) log: Vec<String>,
+    pub(super) recovered: Option<Result<(), String>>,
+    sessions: u64,
+    clients_at: u64,
+}
+
+impl World {
+    /// Starts nodes with the ids from 1 to `nodes`.
+    pub(super) fn new(seed: u64, nodes: u64) -> World {
+        let mut world = World {
+            now: 0,
+            dice: Dice::new(seed),
+            nodes: BTreeMap::new(),
+            network: Network::default(),
+            clients: Clients { checker: Checker::default(), load: Load::Mixed, retries: Vec::new() },
+            sizes: SIZES,
+            founding: None,
+            view_delay_max: 20,
+            loss_percent: 0,
+            log: Vec::new(),
+            recovered: None,
+            sessions: 0,
+            clients_at: 0,
+        };
+        world.network.delay_max = 3;
+        (1..=nodes).for_each(|id| world.add_node(id));
+        // The first durable channel is created when all of them are live.
+        for process in world.nodes.values_mut().filter_map(|node| node.process.as_mut()) {
+            process.views.drain(..process.views.len() - 1);
+        }
+        world
+    }
+
+    pub(super) fn node(&mut self, id: u64) -> &mut Node {
+        self.nodes.get_mut(&id).unwrap()
+    }
+
+    pub(super) fn ids(&self) -> Vec<u64> {
+        self.nodes.keys().copied().collect()
+    }
+
+    pub(super) fn process(&self, id: u64) -> Option<&Process> {
+        self.nodes.get(&id)?.process.as_ref()
+    }
+
+    pub(super) fn health(&self, id: u64) -> Health {
+        self.process(id).map_or(Health::Absent, |process| process.status.health)
+    }
+
+    /// The node that reports the newest leadership.
+    pub(super) fn leader(&self) -> Option<u64> {
+        self.nodes.keys().filter_map(|id| Some((self.process(*id)?.status.leadership?, *id))).max().map(|(_, id)| id)
+    }
+
+    pub(super) fn count_log(&self, text: &str) -> usize {
+        self.log.iter().filter(|line| line.contains(text)).count()
+    }
+
+    pub(super) fn note(&mut self, text: &str) {
+        self.log.push(format!("{:>7} {text}", self.now));
+    }
+
+    pub(super) fn add_node(&mut self, id: u64) {
+        let member = Member { node: id, session: None, is_stopping: false, is_leaving: false };
+        self.nodes.insert(id, Node { disk: SimulatedDisk::new(), process: None, member, may_be_damaged: false });
+        self.start(id);
+    }
+
+    pub(super) fn remove_node(&mut self, id: u64) {
+        self.crash(id, Trip::Kill);
+        self.nodes.remove(&id);
+        self.publish_views();
+    }
+
+    /// Has no effect on a running node.
+    pub(super) fn start(&mut self, id: u64) {
+        if self.process(id).is_some() {
+            return;
+        }
+        self.note(&format!("start {id}"));
+        let disk = self.node(id).disk.clone();
+        let process = Process {
+            partition: Partition::with_sizes(Box::new(disk), self.dice.below(u64::MAX), self.sizes),
+            shard: Shard::new(0),
+            status: Status::default(),
+            session: 0,
+            // The clocks of two starts differ by up to two years.
+            clock_origin: self.dice.below(1 << 36),
+            inbox: Vec::new(),
+            views: VecDeque::new(),
+            busy_until: 0,
+            delayed: Vec::new(),
+            idle_steps: 0,
+        };
+        self.node(id).process = Some(process);
+        self.node(id).member.is_stopping = false;
+        self.renew_session(id);
+    }
+
+    /// Gives a running node a new session, as when it regains its lease.
+    pub(super) fn renew_session(&mut self, id: u64) {
+        self.sessions += 1;
+        let (node, session) = (self.nodes.get_mut(&id).unwrap(), network::session(id, self.sessions));
+        let Some(process) = &mut node.process else { return };
+        std::mem::replace(&mut process.shard, Shard::new(session)).end(&mut self.clients);
+        (process.session, node.member.session) = (session, Some(session));
+        self.publish_views();
+        // A node knows its own session before anybody can use it.
+        let now = self.now;
+        self.node(id).process.as_mut().unwrap().views.iter_mut().for_each(|(at, _)| *at = now);
+    }
+
+    /// The control plane notices that a node is gone.
+    pub(super) fn expire_session(&mut self, id: u64) {
+        self.note(&format!("session of {id} expires"));
+        self.node(id).member.session = None;
+        self.publish_views();
+    }
+
+    fn end_process(&mut self, id: u64) -> Option<Partition> {
+        let process = self.node(id).process.take()?;
+        self.clients.checker.on_leadership(id, process.status.leadership, None);
+        process.shard.end(&mut self.clients);
+        Some(process.partition)
+    }
+
+    /// The control plane does not notice it.
+    pub(super) fn crash(&mut self, id: u64, trip: Trip) {
+        self.note(&format!("{trip:?} on {id}"));
+        let disk = self.node(id).disk.clone();
+        disk.trip_now(trip);
+        drop(self.end_process(id));
+        if trip == Trip::PowerLoss {
+            disk.lose_power(&mut self.dice);
+        }
+        disk.reset_trip();
+    }
+
+    /// Stops a node cleanly.
+    pub(super) fn stop(&mut self, id: u64) {
+        self.note(&format!("stop {id}"));
+        let now = self.now + self.process(id).map_or(0, |process| process.clock_origin);
+        if let Some(partition) = self.end_process(id) {
+            partition.stop(now, &mut |_| {});
+        }
+        let trip = self.node(id).disk.tripped().filter(|trip| *trip == Trip::PowerLoss);
+        self.crash(id, trip.unwrap_or(Trip::Kill));
+        self.expire_session(id);
+    }
+
+    /// Blocks a node's storage thread.
+    pub(super) fn pause(&mut self, id: u64, duration: u64) {
+        self.note(&format!("pause {id} for {duration}"));
+        let until = self.now + duration;
+        if let Some(process) = &mut self.node(id).process {
+            process.busy_until = until;
+        }
+    }
+
+    pub(super) fn isolate(&mut self, id: u64) {
+        self.note(&format!("isolate {id}"));
+        for other in self.ids() {
+            self.network.cut(id, other);
+            self.network.cut(other, id);
+        }
+    }
+
+    pub(super) fn request_recovery(&mut self, id: u64) {
+        self.recovered = None;
+        self.node(id).process.as_mut().unwrap().inbox.push(Input::Recover { ticket: 1 });
+    }
+
+    /// Sends the state of the control log to every running node.
+    pub(super) fn publish_views(&mut self) {
+        let members: Vec<Member> = self.nodes.values().map(|node| node.member).collect();
+        for (id, node) in &mut self.nodes {
+            let Some(process) = &mut node.process else { continue };
+            let is_serving = node.member.session.is_some() && !node.member.is_stopping;
+            let (session, members, founding) = (process.session, members.clone(), self.founding);
+            let view = View { node: *id, session, is_serving, members, founding, bytes_max: 1 << 40 };
+            process.views.push_back((self.now + self.dice.below(self.view_delay_max + 1), view));
+        }
+    }
+
+    pub(super) fn run_for(&mut self, duration: u64) {
+        self.try_until(duration, |_| false);
+    }
+
+    #[track_caller]
+    pub(super) fn run_until(&mut self, what: &str, limit: u64, is_done: impl FnMut(&World) -> bool) {
+        assert!(self.try_until(limit, is_done), "not within {limit} ms: {what}");
+    }
+
+    pub(super) fn try_until(&mut self, limit: u64, mut is_done: impl FnMut(&World) -> bool) -> bool {
+        let end = self.now + limit;
+        while !is_done(self) {
+            if self.now >= end {
+                return false;
+            }
+            self.now = self.next_event().clamp(self.now, end);
+            self.advance();
+        }
+        true
+    }
+
+    fn step_due_at(process: &Process) -> Option<u64> {
+        let deadline = process.partition.deadline().map(|at| at.saturating_sub(process.clock_origin));
+        let due = if process.inbox.is_empty() && process.delayed.is_empty() { deadline } else { Some(0) };
+        due.map(|at| at.max(process.busy_until))
+    }
+
+    fn next_event(&self) -> u64 {
+        let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
+        let times =
+            processes.flat_map(|process| [World::step_due_at(process), process.views.front().map(|(at, _)| *at)]);
+        times.chain([self.network.next_arrival()]).flatten().fold(self.clients_at, u64::min)
+    }
+
+    fn advance(&mut self) {
+        while let Some(packet) = self.network.receive(self.now) {
+            self.deliver(packet);
+        }
+        let is_clients_turn = self.now >= self.clients_at;
+        if is_clients_turn {
+            self.clients_at = self.now + 1 + self.dice.below(2 * CLIENT_INTERVAL_MS);
+        }
+        for id in self.ids() {
+            let Some(process) = &mut self.nodes.get_mut(&id).unwrap().process else { continue };
+            while let Some((_, view)) = process.views.pop_front_if(|(at, _)| *at <= self.now) {
+                process.inbox.push(Input::View(view));
+            }
+            if is_clients_turn {
+                process.shard.tick(self.now, &mut self.clients, &mut self.dice);
+            }
+            for (from, leadership, request) in process.shard.take_requests() {
+                let payload = Payload::Partition(Input::Request { from, leadership, request });
+                self.network.send(
+                    self.now,
+                    &mut self.dice,
+                    Packet { from: from.session, to: leadership.session, payload },
+                );
+            }
+            if World::step_due_at(process).is_some_and(|at| at <= self.now) {
+                self.step(id);
+            }
+        }
+    }
+
+    fn deliver(&mut self, packet: Packet) {
+        let session_of = |session| self.nodes.get(&network::node_of(session)).and_then(|node| node.member.session);
+        // A node's own shards always reach its partition.
+        let is_linked = session_of(packet.from) == Some(packet.from) && session_of(packet.to) == Some(packet.to);
+        let node = self.nodes.get_mut(&network::node_of(packet.to));
+        let process = node.and_then(|node| node.process.as_mut()).filter(|process| process.session == packet.to);
+        let Some(process) = process.filter(|_| is_linked || packet.from == packet.to) else { return };
+        match packet.payload {
+            Payload::Partition(input) => process.inbox.push(input),
+            Payload::Leadership(leadership) => process.shard.on_leadership(leadership),
+            Payload::Response(from, response) => {
+                process.shard.on_response(self.now, &mut self.clients, &mut self.dice, from, response);
+            }
+        }
+    }
+
+    fn step(&mut self, id: u64) {
+        let Node { disk, process: Some(process), .. } = self.nodes.get_mut(&id).unwrap() else { return };
+        let (now, mut outputs) = (self.now + process.clock_origin, std::mem::take(&mut process.delayed));
+        let is_idle = process.inbox.is_empty() && process.partition.deadline().is_some_and(|at| at < now);
+        process.idle_steps = if is_idle { process.idle_steps + 1 } else { 0 };
+        assert!(process.idle_steps < 100, "node {id} spins");
+        let has_view = process.inbox.iter().any(|input| matches!(input, Input::View(_)));
+        process.partition.step(now, process.inbox.drain(..), &mut |output| match disk.tripped() {
+            None | Some(Trip::SyncFailure) => outputs.push(output),
+            Some(Trip::Hang(_)) => process.delayed.push(output),
+            Some(Trip::Kill | Trip::PowerLoss) => {}
+        });
+        process.busy_until = self.now + 1;
+        let tripped = disk.tripped();
+        for output in outputs {
+            self.on_output(id, output);
+        }
+        if has_view {
+            self.announce_leadership(id);
+        }
+        match tripped {
+            Some(Trip::Hang(duration)) => {
+                self.node(id).disk.reset_trip();
+                self.pause(id, duration);
+            }
+            Some(trip @ (Trip::Kill | Trip::PowerLoss)) => self.crash(id, trip),
+            Some(Trip::SyncFailure) | None => {}
+        }
+    }
+
+    fn announce_leadership(&mut self, id: u64) {
+        let Some(leadership) = self.process(id).and_then(|process| process.status.leadership) else { return };
+        for to in self.nodes.values().filter_map(|node| node.member.session) {
+            let packet = Packet { from: leadership.session, to, payload: Payload::Leadership(leadership) };
+            self.network.send(self.now, &mut self.dice, packet);
+        }
+    }
+
+    fn on_output(&mut self, id: u64, output: Output) {
+        let Some(own_session) = self.process(id).map(|process| process.session) else { return };
+        match output {
+            Output::Response { to, leadership, response } => {
+                let packet = Packet {
+                    from: leadership.session,
+                    to: to.session,
+                    payload: Payload::Response(leadership, response),
+                };
+                self.network.send(self.now, &mut self.dice, packet);
+            }
+            Output::Peer { .. } if self.loss_percent > 0 && self.dice.chance(self.loss_percent) => {}
+            Output::Peer { session, message } => {
+                let payload = Payload::Partition(Input::Peer { session: own_session, message });
+                self.network.send(self.now, &mut self.dice, Packet { from: own_session, to: session, payload });
+            }
+            Output::Founded(founding) => {
+                if self.founding.is_none_or(|recorded| recorded.generation < founding.generation) {
+                    self.founding = Some(founding);
+                    self.publish_views();
+                }
+            }
+            Output::Status(status) => self.on_status(id, status),
+            Output::Recovered { result, .. } => self.recovered = Some(result),
+            Output::Log { message, .. } => self.note(&format!("node {id}: {message}")),
+            Output::Fatal(message) => {
+                self.note(&format!("node {id}: fatal: {message}"));
+                self.crash(id, Trip::PowerLoss);
+            }
+        }
+    }
+
+    fn on_status(&mut self, id: u64, status: Status) {
+        let (node, health, leadership) = (self.node(id), status.health, status.leadership);
+        assert!(health != Health::Damaged || node.may_be_damaged, "node {id} is damaged");
+        let previous = std::mem::replace(&mut node.process.as_mut().unwrap().status, status);
+        if (previous.health, previous.leadership) != (health, leadership) {
+            self.note(&format!("node {id}: {health:?}, {leadership:?}"));
+        }
+        if previous.leadership != leadership {
+            self.clients.checker.on_leadership(id, previous.leadership, leadership);
+            self.announce_leadership(id);
+        }
+    }
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("{}\nfailed at {}", self.log[self.log.len().saturating_sub(80)..].join("\n"), self.now);
+        }
+        // This saves the commit with which redb closes a file.
+        self.nodes.values().for_each(|node| node.disk.trip_now(Trip::Kill));
+    }
+}
