@@ -22,6 +22,7 @@ use crate::mesh::{Mesh, Way};
 use crate::outbox::Outbox;
 use crate::outside::Outside;
 use crate::parcel::Parcel;
+use crate::storage::StorageHandle;
 use crate::usage::Meter;
 use crate::watch::Watched;
 
@@ -48,6 +49,8 @@ pub struct Hands<W> {
     mesh: Mesh,
     /// Shards that have mail of this turn.
     mailed: Vec<bool>,
+    /// It is dropped before `outside`, which holds the lock on the data directory.
+    storage: StorageHandle,
     /// On shard 0.
     outside: Option<Outside>,
     /// Where there are hooks.
@@ -79,11 +82,16 @@ impl<W: Watched> Hands<W> {
             here,
             mailed: vec![false; mesh.ways().len()],
             mesh,
+            storage: StorageHandle::new(None),
             outside,
             calls,
             log,
             meter,
         }
+    }
+
+    pub(crate) fn with_storage(self, storage: StorageHandle) -> Self {
+        Hands { storage, ..self }
     }
 
     /// Whether every shard has drained.
@@ -229,6 +237,10 @@ impl<W: Watched> Host for Hands<W> {
         if let Some(outside) = &self.outside {
             outside.store(store);
         }
+    }
+
+    fn storage(&mut self, message: Bytes) {
+        self.storage.send(&self.mesh, message);
     }
 
     fn fail(&mut self, why: String) {

@@ -24,6 +24,7 @@ use crate::mesh::Mesh;
 use crate::outside::Outside;
 use crate::parcel::Parcel;
 use crate::start::{Control, Node};
+use crate::storage::StorageHandle;
 use crate::usage::Meter;
 use crate::watch::Watcher;
 
@@ -40,6 +41,7 @@ pub struct Start {
     log: Log,
     meter: Meter,
     calls: Option<Calls>,
+    storage: StorageHandle,
     /// The sockets of `WRS_LISTEN`, on shard 0.
     listener_sockets: Vec<Socket>,
     handoffs: Option<Handoffs>,
@@ -50,6 +52,7 @@ impl Start {
     pub fn of_all(mut node: Node, mesh: &Mesh, inboxes: Vec<Receiver<Parcel>>) -> Vec<Start> {
         let for_sibling = node.boot.for_sibling();
         let mut handoffs = Handoffs::connect(&node.listeners, inboxes.len());
+        let storage = StorageHandle::new(node.boot.config.data_dir.clone());
         let mut for_first = Some((node.boot, node.control));
         let start = |(index, inbox)| {
             let (boot, control) = match for_first.take() {
@@ -66,6 +69,7 @@ impl Start {
                 log: node.log.clone(),
                 meter: node.meter.clone(),
                 calls: node.calls.clone(),
+                storage: storage.share(),
                 listener_sockets: std::mem::take(&mut node.listener_sockets),
                 handoffs: handoffs.next(),
             }
@@ -119,7 +123,8 @@ impl Start {
         begin();
         let driver = Driver::new(Parts {
             machine: make(self.here, self.boot),
-            hands: Hands::new(self.here, self.mesh, (outside, self.calls), self.log, self.meter),
+            hands: Hands::new(self.here, self.mesh, (outside, self.calls), self.log, self.meter)
+                .with_storage(self.storage),
             watcher,
             inbox: self.inbox,
             doors,

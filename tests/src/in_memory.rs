@@ -12,14 +12,17 @@ use wrs_core::client_memory::ClientMemory;
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::event::Level;
 use wrs_core::hooks::{CallId, UrlAnswer, UrlRequest};
-use wrs_core::host::{Accepted, Machine};
+use wrs_core::host::{Accepted, Machine, address_storage_output};
 use wrs_core::id::{ConnId, ShardId};
 use wrs_core::input::Input;
 use wrs_core::peer::PeerMessage;
 use wrs_core::shard::Shard;
 use wrs_core::time::Time;
 use wrs_core::wire::deflate::Inflate;
+use wrs_storage::partition::Partition;
+use wrs_storage::protocol;
 
+use crate::memory_disk::MemoryDisk;
 use crate::wire::{Piece, Response, Stream, frame};
 
 const SHARDS: usize = 2;
@@ -71,6 +74,10 @@ pub struct Node {
     mail: VecDeque<(usize, ShardId, PeerMessage)>,
     /// Whether messages between the shards are held back.
     pub holds_mail: bool,
+    partition: Partition,
+    storage_inputs: Vec<protocol::Input>,
+    /// Whether the store of the durable channels stands still, as if its disk hung.
+    pub holds_storage: bool,
     now: Time,
     /// The names of all events that were logged.
     pub log: Vec<&'static str>,
@@ -105,6 +112,9 @@ impl Node {
             sockets,
             mail,
             holds_mail: false,
+            partition: Partition::new(MemoryDisk::default(), 7),
+            storage_inputs: Vec::new(),
+            holds_storage: false,
             now: Time::ZERO,
             lines: Vec::new(),
             key_requests: 0,
@@ -266,6 +276,9 @@ impl Node {
             .inspect(|it| self.key_requests += usize::from(it.name() == "jwt-keys-requested"))
             .filter(|event| event.level() > Level::Debug);
         self.lines.extend(logged.map(|event| event.text(4).to_string()));
+        self.storage_inputs.extend(
+            actions.drain_storage().map(|input| protocol::decode(&input).unwrap()).collect::<Vec<protocol::Input>>(),
+        );
         for action in actions.drain() {
             match action {
                 Action::Send { conn, bytes } => {
@@ -312,9 +325,22 @@ impl Node {
                 }
             } else if let Some(shard) = self.shards.iter().position(|s| s.deadline().is_some_and(|at| at <= now)) {
                 self.handle(shard, Input::Timeout);
-            } else {
+            } else if !self.step_storage() {
                 return;
             }
         }
+    }
+
+    /// Returns false if the store has nothing to do.
+    fn step_storage(&mut self) -> bool {
+        let now = self.now.since(Time::ZERO).as_millis() as u64;
+        let is_due = !self.storage_inputs.is_empty() || self.partition.deadline().is_some_and(|at| at <= now);
+        if is_due && !self.holds_storage {
+            self.partition.step(now, self.storage_inputs.drain(..), &mut |output| {
+                let (shard, message) = address_storage_output(&output);
+                self.mail.push_back((shard.0.into(), shard, message));
+            });
+        }
+        is_due && !self.holds_storage
     }
 }

@@ -6,6 +6,7 @@
 pub mod cluster_sim;
 pub mod in_memory;
 pub mod jwt;
+mod memory_disk;
 pub mod patterns;
 pub mod raft_sim;
 pub mod real;

@@ -129,6 +129,21 @@ scenarios! {
     names {
         names_and_revocations_are_agreed_and_come_back_from_disk
     }
+    durable {
+        a_history_survives_a_kill_and_a_stop [quick]
+        subscribers_miss_nothing_through_failovers_and_a_full_restart
+        a_lost_replica_is_rebuilt_and_never_starts_empty
+        an_operator_recovers_from_the_last_replica
+        replicas_follow_the_cluster_as_it_grows_and_shrinks
+        every_member_needs_a_data_directory
+        #[cfg(target_os = "linux")] a_full_disk_refuses_messages_and_loses_none
+    }
+    jobs {
+        no_job_is_lost_on_one_node
+        no_job_is_lost_on_three_nodes
+        a_hundred_thousand_jobs_on_one_node [load]
+        a_hundred_thousand_jobs_on_three_nodes [load]
+    }
     upgrade {
         released_nodes_in_memory_are_replaced_one_by_one [needs_released]
         released_nodes_with_data_directories_are_replaced_one_by_one [needs_released]

@@ -21,7 +21,7 @@ use crate::telemetry::metrics::{ExtraCounter, ExtraGauge};
 
 /// The most channels whose data is being deleted at once.
 const DELETIONS_MAX: usize = 1_024;
-/// How long a node that the operator is removing stays out of the view. It returns if the removal has failed.
+/// How long a node that the operator is removing is marked as leaving. It gets a replica again if the removal has failed.
 const REMOVAL_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ pub(super) struct Coordinator {
     /// The tombstones that are being processed, and those of them whose data is gone.
     deleting: BTreeSet<u64>,
     deleted: Vec<u64>,
-    /// Until when each node is left out of the view.
+    /// Until when each node is marked as leaving.
     removing: BTreeMap<u64, Time>,
 }
 
@@ -43,7 +43,7 @@ fn other_nodes(bus: &Bus) -> Vec<Life> {
     bus.router.members.lives().filter(|node| *node != bus.router.life).collect()
 }
 
-/// Makes every node leave a member out of its view, so that it leaves the partition.
+/// Makes every node mark a member as leaving, so that any leader takes it out of the partition.
 pub(super) fn announce_removal(bus: &mut Bus, node: u64) {
     for to in other_nodes(bus).into_iter().chain([bus.router.life]) {
         notes::send_notice(bus, (to, GATE), &Notice::Removing(node));
