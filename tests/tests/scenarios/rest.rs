@@ -33,7 +33,9 @@ pub fn a_channel_is_created_as_its_creator_wants_it(runtime: &Runtime) {
         let token = answer["token"].as_str().unwrap();
         assert!(token.len() == 16 && token.bytes().all(|b| b.is_ascii_hexdigit()), "the token has 16 hex digits");
         assert!(answer["message"].is_string());
-        assert_eq!(answer.as_object().unwrap().len(), 3, "{answer}");
+        let has_warnings = answer.get("warnings").is_some();
+        assert_eq!(has_warnings, body.get("unknown").is_some(), "{answer}");
+        assert_eq!(answer.as_object().unwrap().len(), 3 + usize::from(has_warnings), "{answer}");
         let countdown = channel["countdown"].clone();
         match timeout.as_i64() {
             Some(-1) => assert_eq!(countdown, -1),
