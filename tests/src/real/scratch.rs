@@ -17,6 +17,17 @@ pub fn data_directory(name: &str) -> PathBuf {
     path
 }
 
+fn copy_directory(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap_or_else(|error| panic!("{}: {error}", from.display())) {
+        let entry = entry.unwrap();
+        match entry.file_type().unwrap().is_dir() {
+            true => copy_directory(&entry.path(), &to.join(entry.file_name())),
+            false => _ = std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap(),
+        }
+    }
+}
+
 /// A directory of its own.
 #[derive(Debug)]
 pub struct Scratch(PathBuf);
@@ -29,13 +40,10 @@ impl Scratch {
         Scratch(data_directory(&format!("wrs-scratch-{}-{number}", std::process::id())))
     }
 
-    /// One with a copy of every file of another directory, which has no directories in it.
+    /// One with a copy of another directory.
     pub fn copy_of(other: &Path) -> Scratch {
         let scratch = Scratch::new();
-        for file in std::fs::read_dir(other).unwrap_or_else(|error| panic!("{}: {error}", other.display())) {
-            let file = file.unwrap();
-            std::fs::copy(file.path(), scratch.0.join(file.file_name())).unwrap();
-        }
+        copy_directory(other, &scratch.0);
         scratch
     }
 

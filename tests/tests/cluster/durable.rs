@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{Channel, Cluster, Runtime, Server, attempt, until, view};
+use wrs_tests::real::{Channel, Cluster, Runtime, Scratch, Server, attempt, until, view};
 
 use crate::catalogue::{Dirs, dir};
 
@@ -171,6 +171,30 @@ pub fn an_operator_recovers_from_the_last_replica(runtime: &Runtime) {
     assert_eq!(page(cluster.node(1), &channel, &cursor)["resume"], "gap");
     publish(cluster.node(2), &channel, "new");
     cluster.running().for_each(|server| assert_eq!(texts(server, &channel), ["kept", "also", "new"]));
+}
+
+/// The steps of the manual.
+pub fn a_backup_of_one_node_is_restored(runtime: &Runtime) {
+    let (dirs, mut cluster) = with_disks(runtime, "durable-backup", 3, &[]);
+    let channel = cluster.node(0).create(DURABLE);
+    publish(cluster.node(0), &channel, "saved");
+    await_voters(&cluster, 3);
+    let leader = storage_leader(&cluster);
+    let mut stopped = cluster.take(leader);
+    stopped.signal("TERM");
+    assert!(stopped.wait().success());
+    let backup = Scratch::copy_of(&dirs.0[leader]);
+    let lost = publish(cluster.node((leader + 1) % 3), &channel, "lost");
+    (0..3).for_each(|index| cluster.kill(index));
+    cluster.set(leader, &format!("WRS_DATA_DIR={}", backup.path().display()));
+    cluster.start(leader);
+    let server = cluster.node(leader);
+    for path in ["/cluster/recover", "/cluster/storage/recover"] {
+        until(path, || (server.post(path, "").status == 200).then_some(()));
+    }
+    publish(server, &channel, "new");
+    assert_eq!(page(server, &channel, &lost)["resume"], "gap");
+    assert_eq!(texts(server, &channel), ["saved", "new"]);
 }
 
 pub fn replicas_follow_the_cluster_as_it_grows_and_shrinks(runtime: &Runtime) {

@@ -134,6 +134,7 @@ scenarios! {
         subscribers_miss_nothing_through_failovers_and_a_full_restart
         a_lost_replica_is_rebuilt_and_never_starts_empty
         an_operator_recovers_from_the_last_replica
+        a_backup_of_one_node_is_restored
         replicas_follow_the_cluster_as_it_grows_and_shrinks
         every_member_needs_a_data_directory
         #[cfg(target_os = "linux")] a_full_disk_refuses_messages_and_loses_none

@@ -15,6 +15,7 @@
 )]
 
 mod data_81942de;
+mod data_durable;
 mod data_names;
 #[path = "../../released/81942de/embed.rs"]
 #[rustfmt::skip]
@@ -55,7 +56,7 @@ fn every_folder_opens(kind: Kind) {
     let mut stores = 0;
     for folder in std::fs::read_dir(released()).unwrap() {
         let folder = folder.unwrap().path();
-        if !folder.ends_with(data_81942de::FOLDER) && !folder.ends_with(data_names::FOLDER) {
+        if ![data_81942de::FOLDER, data_names::FOLDER, data_durable::FOLDER].iter().any(|own| folder.ends_with(own)) {
             stores += folder_opens(kind, &folder, &SETTINGS, holds);
         }
     }
