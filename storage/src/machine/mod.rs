@@ -60,4 +60,6 @@ pub(crate) use entry::{Command, Effect, Entry, generation_entry};
 pub(crate) use map::{Direction, Map, StoreError};
 pub(crate) use page::PAGE_BYTES;
 pub(crate) use rows::is_intact;
+#[cfg(test)]
+pub(crate) use state::Totals;
 pub(crate) use state::{Backlog, Machine};
