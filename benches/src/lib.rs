@@ -7,6 +7,7 @@
 //! | `compression` | the size of compressed messages, compared with zlib level 6 |
 //! | `commits` | consensus throughput |
 //! | `crossing` | throughput and latency across the nodes of a cluster |
+//! | `durable` | durable channels and work queues, compared with Valkey and NATS JetStream |
 //! | `load` | one workload against a server that is already running |
 //!
 //! # `micro`
@@ -136,6 +137,27 @@
 //! | `--senders`, `--receivers`, `--size` | by pattern, 64 | clients per channel, bytes per message |
 //! | `--rounds`, `--seconds`, `--warm-up` | 3, 2, 0.5 | number of rounds, measured seconds, warm-up seconds |
 //! | `--node-core`, `--load-core` | 0, 1 | CPU affinity |
+//!
+//! # `durable`
+//! Measures acknowledged publishes and acks with 256 B messages. Each round starts every system on an empty directory and rotates
+//! their order. The memory cells run only wrs and need 20 GB of disk space. They exit with 1 if a node takes 384 MiB or more, or
+//! loses its lease.
+//! ```sh
+//! target/release/durable --valkey valkey-server --nats nats-server
+//! cc -shared -fPIC -o target/slow_sync.so benches/slow_sync.c
+//! target/release/durable --valkey valkey-server --preload $PWD/target/slow_sync.so   # every sync takes 2 ms
+//! target/release/durable --cells memory
+//! ```
+//!
+//! | Option | Default | Meaning |
+//! |---|---|---|
+//! | `--server COMMAND` | `target/release/wrs` | the server |
+//! | `--valkey COMMAND`, `--nats COMMAND` | none | the peers; NATS must be 2.10 or later |
+//! | `--cells NAME,…` | `publish,consume` | name prefixes of the cells to run; `list` prints all names |
+//! | `--data-dir DIRECTORY` | `target` | an existing directory on the disk to measure |
+//! | `--preload LIBRARY` | none | `LD_PRELOAD` for wrs and Valkey; JetStream then runs only unsynced with three replicas |
+//! | `--rounds`, `--seconds` | 3, 3 | number of rounds, seconds of each measurement |
+//! | `--server-core`, `--load-core` | 0, 1 | CPU affinity; `none` disables it |
 //!
 //! # `load`
 //! Runs one workload against a running server. Every dimension is an option; run it without arguments to list them.

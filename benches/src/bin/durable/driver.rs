@@ -1,0 +1,194 @@
+//! Drives many connections from one thread, in a closed or an open loop.
+
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+use wrs_benches::load::histogram::Histogram;
+use wrs_benches::load::poll::Poll;
+use wrs_benches::payload;
+use wrs_core::random::Random;
+
+/// The bytes of a message.
+pub const MESSAGE_SIZE: usize = 256;
+/// A server that is silent for this long has failed.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+
+/// The client side of a protocol. Its methods append what must be sent to `out`.
+pub trait Client {
+    /// Starts a publish, or a worker.
+    fn request(&mut self, out: &mut Vec<u8>);
+    /// Parses the start of `input`. Returns the bytes used, which are 0 if it needs more, and the messages that they confirm.
+    fn parse(&mut self, input: &[u8], out: &mut Vec<u8>) -> io::Result<(usize, u64)>;
+}
+
+pub struct Connection {
+    stream: TcpStream,
+    client: Box<dyn Client>,
+    input: Vec<u8>,
+    /// When the pending request was due, and how many of its messages are confirmed.
+    pending: (Instant, u64),
+}
+
+pub fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(address)?;
+    stream.set_nodelay(true)?;
+    stream.set_write_timeout(Some(SILENCE_MAX))?;
+    stream.set_read_timeout(Some(SILENCE_MAX))?;
+    Ok(stream)
+}
+
+/// The first line of `input` without its CRLF, and its length with it.
+pub fn line(input: &[u8]) -> Option<(&[u8], usize)> {
+    let end = input.iter().position(|byte| *byte == b'\n')?;
+    Some((input.get(..end.saturating_sub(1))?, end + 1))
+}
+
+pub fn number(digits: &[u8]) -> Option<usize> {
+    str::from_utf8(digits).ok()?.trim().parse().ok()
+}
+
+pub fn unexpected(response: &[u8]) -> io::Error {
+    io::Error::other(format!("unexpected response: {:.600}", String::from_utf8_lossy(response)))
+}
+
+impl Connection {
+    pub fn new(stream: TcpStream, client: impl Client + 'static) -> Connection {
+        Connection { stream, client: Box::new(client), input: Vec::new(), pending: (Instant::now(), 0) }
+    }
+
+    /// Adds bytes that were read together with a handshake.
+    pub fn with_input(self, input: Vec<u8>) -> Connection {
+        Connection { input, ..self }
+    }
+
+    fn request(&mut self, due: Instant, out: &mut Vec<u8>) -> io::Result<()> {
+        self.pending = (due, 0);
+        self.client.request(out);
+        self.parse(out).map(drop)
+    }
+
+    fn receive(&mut self, buffer: &mut [u8], out: &mut Vec<u8>) -> io::Result<u64> {
+        match self.stream.read(buffer)? {
+            0 => return Err(io::Error::other("the server closed a connection")),
+            length => self.input.extend_from_slice(buffer.get(..length).unwrap_or_default()),
+        }
+        self.parse(out)
+    }
+
+    fn parse(&mut self, out: &mut Vec<u8>) -> io::Result<u64> {
+        let (mut used, mut confirmed) = (0, 0);
+        while let (length @ 1.., count) = self.client.parse(self.input.get(used..).unwrap_or_default(), out)? {
+            (used, confirmed) = (used + length, confirmed + count);
+        }
+        self.input.drain(..used);
+        self.pending.1 += confirmed;
+        self.stream.write_all(out)?;
+        out.clear();
+        Ok(confirmed)
+    }
+}
+
+/// A run ends at the first of its limits.
+#[derive(Clone, Copy)]
+pub struct Limits {
+    pub duration: Duration,
+    pub messages: u64,
+}
+
+#[derive(Default)]
+pub struct Outcome {
+    pub confirmed: u64,
+    pub elapsed: Duration,
+    pub latency: Histogram,
+}
+
+impl Outcome {
+    pub fn rate(&self) -> f64 {
+        self.confirmed as f64 / self.elapsed.as_secs_f64()
+    }
+}
+
+fn watch(connections: &[Connection]) -> io::Result<Poll> {
+    let poll = Poll::new()?;
+    connections.iter().enumerate().try_for_each(|(key, connection)| poll.add(&connection.stream, key))?;
+    Ok(poll)
+}
+
+/// Publishes with one request of `batch` messages in flight per connection, and waits for the last confirmation.
+///
+/// With a `rate` in requests per second the loop is open: latency counts from the scheduled time, even if no connection was free.
+pub fn publish(connections: &mut [Connection], batch: u64, rate: Option<f64>, limits: Limits) -> io::Result<Outcome> {
+    let (mut poll, mut ready, mut buffer, mut out) = (watch(connections)?, Vec::new(), vec![0; 1 << 16], Vec::new());
+    let mut idle: VecDeque<usize> = (0..connections.len()).collect();
+    let (start, mut sent, mut outcome) = (Instant::now(), 0, Outcome::default());
+    loop {
+        let now = start.elapsed();
+        let due = rate.map_or(now, |rate| Duration::from_secs_f64(sent as f64 / rate));
+        let has_more = due < limits.duration && sent * batch < limits.messages;
+        if !has_more && idle.len() == connections.len() {
+            return Ok(Outcome { elapsed: now, ..outcome });
+        }
+        if has_more
+            && due <= now
+            && let Some(connection) = idle.pop_front().and_then(|key| connections.get_mut(key))
+        {
+            connection.request(start + due, &mut out)?;
+            sent += 1;
+            continue;
+        }
+        let can_send = has_more && !idle.is_empty();
+        poll.wait(if can_send { due - now } else { SILENCE_MAX }, &mut ready)?;
+        if ready.is_empty() && start.elapsed() >= now + SILENCE_MAX {
+            return Err(io::Error::other("a publish was not confirmed"));
+        }
+        for &key in &ready {
+            let Some(connection) = connections.get_mut(key) else { continue };
+            let confirmed = connection.receive(&mut buffer, &mut out)?;
+            outcome.confirmed += confirmed;
+            if confirmed > 0 && connection.pending.1 == batch {
+                outcome.latency.add(connection.pending.0.elapsed());
+                idle.push_back(key);
+            }
+        }
+    }
+}
+
+/// Runs workers and counts their confirmed acks.
+pub fn consume(connections: &mut [Connection], start: Instant, limits: Limits) -> io::Result<Outcome> {
+    let (mut poll, mut ready, mut buffer, mut out) = (watch(connections)?, Vec::new(), vec![0; 1 << 18], Vec::new());
+    connections.iter_mut().try_for_each(|connection| connection.request(start, &mut out))?;
+    let mut confirmed = 0;
+    while confirmed < limits.messages && start.elapsed() < limits.duration {
+        poll.wait(SILENCE_MAX, &mut ready)?;
+        if ready.is_empty() {
+            return Err(io::Error::other(format!("only {confirmed} of {} tasks were acknowledged", limits.messages)));
+        }
+        for &key in &ready {
+            let Some(connection) = connections.get_mut(key) else { continue };
+            confirmed += connection.receive(&mut buffer, &mut out)?;
+        }
+    }
+    Ok(Outcome { confirmed, elapsed: start.elapsed(), ..Outcome::default() })
+}
+
+/// Draws the channel and the payload of each publish.
+pub struct Messages {
+    payloads: Vec<String>,
+    random: Random,
+}
+
+impl Messages {
+    pub fn new(seed: usize) -> Messages {
+        Messages { payloads: payload::pool(MESSAGE_SIZE), random: Random::from_key([seed as u8; 32]) }
+    }
+
+    pub fn channel(&mut self, count: usize) -> usize {
+        self.random.below(count as u64) as usize
+    }
+
+    pub fn payload(&mut self) -> &str {
+        self.payloads.get(self.random.below(self.payloads.len() as u64) as usize).map_or("", String::as_str)
+    }
+}

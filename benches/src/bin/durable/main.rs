@@ -1,0 +1,45 @@
+//! Measures durable channels and work queues beside Valkey streams and NATS JetStream. Linux only.
+//!
+//! The options are documented in `benches/src/lib.rs`, and the method in `docs/performance.md`.
+
+#[cfg(target_os = "linux")]
+mod driver;
+#[cfg(target_os = "linux")]
+mod jetstream;
+#[cfg(target_os = "linux")]
+mod memory;
+#[cfg(target_os = "linux")]
+mod setup;
+#[cfg(target_os = "linux")]
+mod throughput;
+#[cfg(target_os = "linux")]
+mod valkey;
+#[cfg(target_os = "linux")]
+mod wrs;
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    wrs_benches::arguments::end(run())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn run() -> Result<bool, String> {
+    Err("This benchmark needs Linux.".to_owned())
+}
+
+#[cfg(target_os = "linux")]
+fn run() -> Result<bool, String> {
+    let setup = setup::Setup::from_arguments()?;
+    let names: Vec<&str> =
+        throughput::CELLS.iter().map(|cell| cell.name).chain(memory::CELLS.map(|cell| cell.0)).collect();
+    if !names.iter().any(|name| setup.wants(name)) {
+        return Err(format!("No cell matches. The cells are: {}.", names.join(", ")));
+    }
+    let measure = || {
+        wrs_benches::load::server::pin(setup.load_core)?;
+        throughput::run(&setup)?;
+        memory::run(&setup)
+    };
+    measure().map_err(|error| error.to_string())
+}

@@ -1,0 +1,123 @@
+//! The command line, and what the three systems have in common.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use wrs_benches::arguments::Arguments;
+use wrs_benches::load::server::Server;
+
+use crate::driver::Connection;
+
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+pub struct Setup {
+    pub wrs: String,
+    pub valkey: Option<String>,
+    pub nats: Option<String>,
+    pub preload: Option<String>,
+    pub rounds: usize,
+    pub duration: Duration,
+    pub server_core: Option<usize>,
+    pub load_core: Option<usize>,
+    data_dir: PathBuf,
+    cells: String,
+}
+
+impl Setup {
+    pub fn from_arguments() -> Result<Setup, String> {
+        let known = [
+            "server",
+            "valkey",
+            "nats",
+            "preload",
+            "rounds",
+            "seconds",
+            "server-core",
+            "load-core",
+            "data-dir",
+            "cells",
+        ];
+        let arguments = Arguments::parse(std::env::args().skip(1), &known)?;
+        let core = |name, default| match arguments.all(name).last() {
+            Some("none") => Ok(None),
+            _ => arguments.get_or(name, default).map(Some),
+        };
+        let seconds = arguments.get_or("seconds", 3.0)?;
+        Ok(Setup {
+            wrs: arguments.get_or("server", "target/release/wrs".to_owned())?,
+            valkey: arguments.get("valkey")?,
+            nats: arguments.get("nats")?,
+            preload: arguments.get("preload")?,
+            rounds: arguments.get_or("rounds", 3)?,
+            duration: Duration::try_from_secs_f64(seconds).map_err(|error| format!("--seconds: {error}"))?,
+            server_core: core("server-core", 0)?,
+            load_core: core("load-core", 1)?,
+            data_dir: arguments.get_or("data-dir", PathBuf::from("target"))?,
+            cells: arguments.get_or("cells", "publish,consume".to_owned())?,
+        })
+    }
+
+    pub fn wants(&self, cell: &str) -> bool {
+        self.cells.split(',').any(|prefix| cell.starts_with(prefix))
+    }
+
+    pub fn environment(&self) -> Vec<(String, String)> {
+        self.preload.iter().map(|library| ("LD_PRELOAD".to_owned(), library.clone())).collect()
+    }
+
+    pub fn scratch(&self) -> io::Result<Scratch> {
+        let path = self.data_dir.join(format!("durable-{}", std::process::id()));
+        std::fs::create_dir(&path).map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
+        Ok(Scratch(path))
+    }
+}
+
+/// A new directory that is deleted when this is dropped.
+pub struct Scratch(PathBuf);
+
+impl Scratch {
+    pub fn path(&self, name: &str) -> String {
+        self.0.join(name).display().to_string()
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Running servers with empty streams, or with one empty queue.
+pub trait System {
+    fn servers(&self) -> &[Server];
+    /// A client that publishes `batch` messages at a time. Clients are spread over the nodes by their `index`.
+    fn publisher(&self, index: usize, batch: usize) -> io::Result<Connection>;
+    /// A client that holds up to `batch` tasks and acknowledges each.
+    fn worker(&self, index: usize, batch: usize) -> io::Result<Connection>;
+}
+
+/// What a system is started with.
+#[derive(Clone, Copy)]
+pub struct Layout {
+    pub nodes: usize,
+    pub channels: usize,
+    pub is_queue: bool,
+}
+
+/// The item at `index` modulo the length.
+pub fn cyclic<T>(items: &[T], index: usize) -> io::Result<&T> {
+    items.get(index % items.len().max(1)).ok_or_else(|| io::Error::other("the list is empty"))
+}
+
+/// Repeats `attempt` until it succeeds or the time is up.
+pub fn retry<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let start = Instant::now();
+    loop {
+        match attempt() {
+            Err(_) if start.elapsed() < RETRY_TIMEOUT => std::thread::sleep(RETRY_INTERVAL),
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Throughput at saturation, CPU time per message, and latency at half of saturation.
+
+use std::io::{self, Write};
+use std::time::{Duration, Instant};
+
+use crate::driver::{self, Limits, Outcome};
+use crate::jetstream::JetStream;
+use crate::setup::{Layout, Setup, System};
+use crate::valkey::Valkey;
+use crate::wrs::Wrs;
+
+const WARM_UP: Duration = Duration::from_millis(300);
+/// A queue is filled by this many publishers, in batches, until it has `TASKS_MAX` or the time of a run is up.
+const FILLERS: usize = 4;
+const FILL_BATCH: usize = 100;
+const TASKS_MAX: u64 = 600_000;
+
+pub struct Cell {
+    pub name: &'static str,
+    layout: Layout,
+    clients: usize,
+    batch: usize,
+}
+
+const ONE: Layout = Layout { nodes: 1, channels: 1, is_queue: false };
+pub const CELLS: [Cell; 6] = [
+    Cell { name: "publish-single", layout: ONE, clients: 1, batch: 1 },
+    Cell { name: "publish-concurrent", layout: ONE, clients: 64, batch: 1 },
+    Cell { name: "publish-channels", layout: Layout { channels: 10_000, ..ONE }, clients: 64, batch: 1 },
+    Cell { name: "publish-replicated", layout: Layout { nodes: 3, ..ONE }, clients: 64, batch: 1 },
+    Cell { name: "consume-single", layout: Layout { is_queue: true, ..ONE }, clients: 16, batch: 1 },
+    Cell { name: "consume-batch", layout: Layout { is_queue: true, ..ONE }, clients: 8, batch: 100 },
+];
+
+#[derive(Clone, Copy)]
+enum Kind<'a> {
+    Wrs,
+    Valkey { program: &'a str },
+    JetStream { program: &'a str, is_synced: bool },
+}
+
+/// The systems that can run a cell. wrs is the first.
+fn systems(setup: &Setup, layout: Layout) -> Vec<(&'static str, Kind<'_>)> {
+    let mut systems = vec![("wrs", Kind::Wrs)];
+    if let Some(program) = setup.valkey.as_deref().filter(|_| layout.nodes == 1) {
+        systems.push(("Valkey", Kind::Valkey { program }));
+    }
+    if let Some(program) = setup.nats.as_deref().filter(|_| layout.channels == 1) {
+        // A preloaded library cannot slow the syncs of a Go program.
+        if setup.preload.is_none() || layout.nodes > 1 {
+            systems.push(("JetStream, default", Kind::JetStream { program, is_synced: false }));
+        }
+        if setup.preload.is_none() {
+            systems.push(("JetStream, synced", Kind::JetStream { program, is_synced: true }));
+        }
+    }
+    systems
+}
+
+struct Sample {
+    rate: f64,
+    cpu_micros: f64,
+    /// The median, p99 and maximum in milliseconds. Workers have no latency.
+    latency: Option<[f64; 3]>,
+}
+
+fn with_cpu(system: &dyn System, work: impl FnOnce() -> io::Result<Outcome>) -> io::Result<Sample> {
+    let cpu = || system.servers().iter().map(|server| server.process().cpu()).sum::<io::Result<Duration>>();
+    let (before, outcome) = (cpu()?, work()?);
+    let cpu_micros = cpu()?.saturating_sub(before).as_secs_f64() * 1e6 / outcome.confirmed as f64;
+    Ok(Sample { rate: outcome.rate(), cpu_micros, latency: None })
+}
+
+fn publish(system: &dyn System, cell: &Cell, duration: Duration) -> io::Result<Sample> {
+    let mut publishers = (0..cell.clients).map(|index| system.publisher(index, 1)).collect::<io::Result<Vec<_>>>()?;
+    let mut run = |rate, duration| driver::publish(&mut publishers, 1, rate, Limits { duration, messages: u64::MAX });
+    run(None, WARM_UP)?;
+    let sample = with_cpu(system, || run(None, duration))?;
+    let latency = run(Some(sample.rate / 2.0), duration)?.latency;
+    Ok(Sample { latency: Some([0.5, 0.99, 1.0].map(|share| latency.percentile(share).as_secs_f64() * 1e3)), ..sample })
+}
+
+fn consume(system: &dyn System, cell: &Cell, duration: Duration) -> io::Result<Sample> {
+    let mut fillers = (0..FILLERS).map(|index| system.publisher(index, FILL_BATCH)).collect::<io::Result<Vec<_>>>()?;
+    let filled = driver::publish(&mut fillers, FILL_BATCH as u64, None, Limits { duration, messages: TASKS_MAX })?;
+    with_cpu(system, || {
+        // wrs leases tasks as soon as a worker connects.
+        let start = Instant::now();
+        let workers: io::Result<Vec<_>> = (0..cell.clients).map(|index| system.worker(index, cell.batch)).collect();
+        driver::consume(&mut workers?, start, Limits { duration, messages: filled.confirmed })
+    })
+}
+
+fn measure(setup: &Setup, cell: &Cell, kind: Kind<'_>) -> io::Result<Sample> {
+    let scratch = setup.scratch()?;
+    let system: Box<dyn System> = match kind {
+        Kind::Wrs => Box::new(Wrs::start(setup, &scratch, cell.layout)?),
+        Kind::Valkey { program } => Box::new(Valkey::start(program, setup, &scratch, cell.layout)?),
+        Kind::JetStream { program, is_synced } => {
+            Box::new(JetStream::start(program, is_synced, setup, &scratch, cell.layout)?)
+        }
+    };
+    if cell.layout.is_queue { consume(&*system, cell, setup.duration) } else { publish(&*system, cell, setup.duration) }
+}
+
+/// The median with the range, or nothing if there are no values.
+fn summary(values: impl Iterator<Item = f64>, digits: usize) -> String {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    match (values.get(values.len() / 2), values.first(), values.last()) {
+        (Some(median), Some(low), Some(high)) => format!("{median:.digits$} ({low:.digits$}–{high:.digits$})"),
+        _ => String::new(),
+    }
+}
+
+fn run_cell(setup: &Setup, cell: &Cell) -> io::Result<()> {
+    let mut rows: Vec<_> =
+        systems(setup, cell.layout).into_iter().map(|(name, kind)| (name, kind, Vec::new())).collect();
+    for round in 0..setup.rounds {
+        let first = round % rows.len();
+        let (earlier, later) = rows.split_at_mut(first);
+        for (name, kind, samples) in later.iter_mut().chain(earlier) {
+            let sample = measure(setup, cell, *kind);
+            samples.push(sample.map_err(|error| io::Error::other(format!("{}, {name}: {error}", cell.name)))?);
+        }
+    }
+    for (name, _, samples) in &rows {
+        let wrs = rows.iter().take(1).flat_map(|(_, _, samples)| samples);
+        let latency = |index| summary(samples.iter().filter_map(|sample| sample.latency?.get(index).copied()), 1);
+        let columns = [
+            summary(samples.iter().map(|sample| sample.rate / 1e3), 2),
+            summary(wrs.zip(samples).map(|(wrs, sample)| wrs.rate / sample.rate), 2),
+            summary(samples.iter().map(|sample| sample.cpu_micros), 1),
+            latency(0),
+            latency(1),
+            latency(2),
+        ];
+        writeln!(io::stdout(), "| {} | {name} | {} |", cell.name, columns.join(" | "))?;
+    }
+    Ok(())
+}
+
+pub fn run(setup: &Setup) -> io::Result<()> {
+    let mut cells = CELLS.iter().filter(|cell| setup.wants(cell.name)).peekable();
+    if cells.peek().is_some() {
+        let head = "| Cell | System | Thousands per second | wrs ÷ system | CPU µs per message | p50 ms | p99 ms | Longest ms |";
+        writeln!(io::stdout(), "{head}\n|---|---|--:|--:|--:|--:|--:|--:|")?;
+    }
+    cells.try_for_each(|cell| run_cell(setup, cell))
+}

@@ -1,0 +1,121 @@
+//! Valkey with `appendfsync always`: streams, and a consumer group as the queue.
+
+use std::io::{self, BufRead, BufReader, Write};
+
+use wrs_benches::load::server::Server;
+
+use crate::driver::{self, Client, Connection, Messages, line, number, unexpected};
+use crate::setup::{Layout, Scratch, Setup, System};
+
+pub struct Valkey {
+    server: Server,
+    channels: usize,
+}
+
+fn command(words: &[&[u8]], out: &mut Vec<u8>) {
+    let _ = write!(out, "*{}\r\n", words.len());
+    for word in words {
+        let _ = write!(out, "${}\r\n", word.len());
+        out.extend_from_slice(word);
+        out.extend_from_slice(b"\r\n");
+    }
+}
+
+/// The length of the RESP value at `start`, plus `start`, if it is complete. Its bulk strings are added to `strings`.
+fn value_end<'a>(input: &'a [u8], start: usize, strings: &mut Vec<&'a [u8]>) -> Option<usize> {
+    let (head, length) = line(input.get(start..)?)?;
+    let (kind, digits) = head.split_first()?;
+    let next = start + length;
+    match (kind, number(digits)) {
+        (b'*', Some(count)) => (0..count).try_fold(next, |at, _| value_end(input, at, strings)),
+        (b'$', Some(size)) => {
+            strings.push(input.get(next..next + size + 2)?.get(..size)?);
+            Some(next + size + 2)
+        }
+        _ => Some(next),
+    }
+}
+
+impl Valkey {
+    pub fn start(program: &str, setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<Valkey> {
+        let options = "--save '' --appendonly yes --appendfsync always --auto-aof-rewrite-percentage 0";
+        let command = format!("{program} --bind 127.0.0.1 --port {{port}} --dir '{}' {options}", scratch.path(""));
+        let server = Server::start(&command, setup.server_core, false, &setup.environment())?;
+        if layout.is_queue {
+            let (mut stream, mut response) = (driver::connect(server.address)?, String::new());
+            stream.write_all(b"XGROUP CREATE s0 workers 0 MKSTREAM\r\n")?;
+            BufReader::new(stream).read_line(&mut response)?;
+            if !response.starts_with("+OK") {
+                return Err(unexpected(response.as_bytes()));
+            }
+        }
+        Ok(Valkey { server, channels: layout.channels })
+    }
+}
+
+impl System for Valkey {
+    fn servers(&self) -> &[Server] {
+        std::slice::from_ref(&self.server)
+    }
+
+    fn publisher(&self, index: usize, batch: usize) -> io::Result<Connection> {
+        let publisher = Publisher { channels: self.channels, batch, messages: Messages::new(index) };
+        Ok(Connection::new(driver::connect(self.server.address)?, publisher))
+    }
+
+    fn worker(&self, index: usize, batch: usize) -> io::Result<Connection> {
+        let fetch = format!("XREADGROUP GROUP workers w{index} COUNT {batch} STREAMS s0 >\r\n");
+        Ok(Connection::new(driver::connect(self.server.address)?, Worker { fetch }))
+    }
+}
+
+struct Publisher {
+    channels: usize,
+    batch: usize,
+    messages: Messages,
+}
+
+impl Client for Publisher {
+    fn request(&mut self, out: &mut Vec<u8>) {
+        for _ in 0..self.batch {
+            let key = format!("s{}", self.messages.channel(self.channels));
+            command(&[b"XADD", key.as_bytes(), b"*", b"d", self.messages.payload().as_bytes()], out);
+        }
+    }
+
+    fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
+        match value_end(input, 0, &mut Vec::new()) {
+            Some(end) if input.starts_with(b"$") => Ok((end, 1)),
+            Some(_) => Err(unexpected(input)),
+            None => Ok((0, 0)),
+        }
+    }
+}
+
+/// Sends the acks of one batch and the next fetch in one write.
+struct Worker {
+    fetch: String,
+}
+
+impl Client for Worker {
+    fn request(&mut self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self.fetch.as_bytes());
+    }
+
+    fn parse(&mut self, input: &[u8], out: &mut Vec<u8>) -> io::Result<(usize, u64)> {
+        let mut strings = Vec::new();
+        let Some(end) = value_end(input, 0, &mut strings) else { return Ok((0, 0)) };
+        match input {
+            [b':', b'1', ..] => return Ok((end, 1)),
+            // The queue is empty.
+            [b'*', b'-', ..] => {}
+            // The stream's name is followed by an id, a field and a value for each entry.
+            [b'*', ..] => {
+                strings.iter().skip(1).step_by(3).for_each(|id| command(&[b"XACK", b"s0", b"workers", id], out));
+                self.request(out);
+            }
+            _ => return Err(unexpected(input)),
+        }
+        Ok((end, 0))
+    }
+}

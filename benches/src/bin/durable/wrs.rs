@@ -1,0 +1,176 @@
+//! wrs: publishers use HTTP, and workers use a WebSocket.
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use serde_json::Value;
+use wrs_benches::load::cluster::Cluster;
+use wrs_benches::load::server::Server;
+use wrs_benches::load::service::{Room, call};
+use wrs_benches::load::wire::Wire;
+use wrs_benches::load::{conn, frame};
+
+use crate::driver::{self, Client, Connection, MESSAGE_SIZE, Messages, line, number, unexpected};
+use crate::setup::{Layout, Scratch, Setup, System, cyclic, retry};
+
+pub const HISTORY: &str = r#"{"pattern":"pub-sub","durable":true}"#;
+pub const QUEUE: &str = r#"{"pattern":"work-queue","queue":{"size":2000000,"bytes":"1GiB"}}"#;
+/// Channels are created concurrently, so that they share syncs.
+const CREATORS: usize = 50;
+
+#[derive(Clone)]
+pub struct Channel {
+    id: String,
+    token: String,
+}
+
+pub fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> io::Result<Value> {
+    Ok(serde_json::from_str(&call(&mut driver::connect(address)?, address, method, path, body)?)?)
+}
+
+impl Channel {
+    pub fn create(address: SocketAddr, settings: &str) -> io::Result<Channel> {
+        let response = retry(|| request(address, "POST", "/channels", settings))?;
+        let text = |pointer| response.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
+        Ok(Channel { id: text("/data/id"), token: text("/token") })
+    }
+
+    pub fn path(&self, resource: &str, query: &str) -> String {
+        format!("/channels/{}{resource}?token={}{query}", self.id, self.token)
+    }
+
+    pub fn room(&self, address: SocketAddr, query: &str) -> Room {
+        Room { address, path: self.path("/connect", query), wire: Wire::Plain }
+    }
+}
+
+pub fn environment(setup: &Setup, scratch: &Scratch, node: usize) -> Vec<(String, String)> {
+    let mut environment = setup.environment();
+    environment.push(("WRS_DATA_DIR".to_owned(), scratch.path(&node.to_string())));
+    environment.push(("WRS_PING_INTERVAL".to_owned(), "0".to_owned()));
+    environment
+}
+
+pub fn start_cluster(setup: &Setup, scratch: &Scratch, nodes: usize) -> io::Result<Cluster> {
+    Cluster::start(&setup.wrs, setup.server_core, nodes, true, |node| environment(setup, scratch, node))
+}
+
+/// Whether this node has an open replica, and the storage has `count` voters.
+pub fn has_voters(address: SocketAddr, count: usize) -> io::Result<bool> {
+    let cluster = request(address, "GET", "/cluster", "")?;
+    let replicas = cluster.pointer("/data/storage/replicas").and_then(Value::as_array);
+    let voters = replicas.into_iter().flatten().filter(|replica| replica.get("voter") == Some(&Value::Bool(true)));
+    Ok(voters.count() == count && cluster.pointer("/data/storage/state").is_some_and(|state| state == "ready"))
+}
+
+pub fn wait_for_voters(address: SocketAddr, count: usize) -> io::Result<()> {
+    retry(|| has_voters(address, count)?.then_some(()).ok_or_else(|| io::Error::other("the storage is not ready")))
+}
+
+/// A client that posts to random ones of `paths`.
+pub fn publisher(address: SocketAddr, paths: Rc<[String]>, index: usize, batch: usize) -> io::Result<Connection> {
+    Ok(Connection::new(driver::connect(address)?, Publisher { paths, batch, messages: Messages::new(index) }))
+}
+
+pub struct Wrs {
+    cluster: Cluster,
+    channels: Vec<Channel>,
+    paths: Rc<[String]>,
+}
+
+impl Wrs {
+    pub fn start(setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<Wrs> {
+        let cluster = start_cluster(setup, scratch, layout.nodes)?;
+        let address = cyclic(&cluster.nodes, 0)?.address;
+        let create = |first| -> io::Result<Vec<Channel>> {
+            let settings = if layout.is_queue { QUEUE } else { HISTORY };
+            (first..layout.channels).step_by(CREATORS).map(|_| Channel::create(address, settings)).collect()
+        };
+        let channels: io::Result<Vec<_>> = std::thread::scope(|scope| {
+            let creators: Vec<_> = (0..CREATORS).map(|first| scope.spawn(move || create(first))).collect();
+            creators
+                .into_iter()
+                .map(|creator| creator.join().map_err(|_| io::Error::other("a thread panicked"))?)
+                .collect()
+        });
+        let channels = channels?.concat();
+        cluster.nodes.iter().try_for_each(|node| wait_for_voters(node.address, layout.nodes))?;
+        let paths = channels.iter().map(|channel| channel.path("/messages", "")).collect();
+        Ok(Wrs { cluster, channels, paths })
+    }
+}
+
+impl System for Wrs {
+    fn servers(&self) -> &[Server] {
+        &self.cluster.nodes
+    }
+
+    fn publisher(&self, index: usize, batch: usize) -> io::Result<Connection> {
+        publisher(cyclic(self.servers(), index)?.address, self.paths.clone(), index, batch)
+    }
+
+    fn worker(&self, index: usize, batch: usize) -> io::Result<Connection> {
+        let address = cyclic(self.servers(), index)?.address;
+        let room = cyclic(&self.channels, 0)?.room(address, &format!("&prefetch={batch}&confirm=true"));
+        let mut stream = driver::connect(address)?;
+        let input = conn::upgrade(&mut stream, &room)?;
+        Ok(Connection::new(stream, Worker).with_input(input))
+    }
+}
+
+struct Publisher {
+    paths: Rc<[String]>,
+    batch: usize,
+    messages: Messages,
+}
+
+impl Client for Publisher {
+    fn request(&mut self, out: &mut Vec<u8>) {
+        let path = self.paths.get(self.messages.channel(self.paths.len())).map_or("", String::as_str);
+        let kind = if self.batch > 1 { "Content-Type: application/x-ndjson\r\n" } else { "" };
+        let length = self.batch * (MESSAGE_SIZE + 1) - 1;
+        let _ = write!(out, "POST {path} HTTP/1.1\r\nHost: localhost\r\n{kind}Content-Length: {length}\r\n\r\n");
+        for _ in 0..self.batch {
+            let _ = writeln!(out, "{}", self.messages.payload());
+        }
+        out.pop();
+    }
+
+    fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
+        const LENGTH: &[u8] = b"content-length:";
+        let (mut end, mut body) = (0, 0);
+        loop {
+            let Some((header, length)) = input.get(end..).and_then(line) else { return Ok((0, 0)) };
+            end += length;
+            match header.split_at_checked(LENGTH.len()) {
+                Some((name, value)) if name.eq_ignore_ascii_case(LENGTH) => body = number(value).unwrap_or(0),
+                _ if header.is_empty() => break,
+                _ => {}
+            }
+        }
+        match input.get(..end + body) {
+            Some(response) if response.starts_with(b"HTTP/1.1 200") => Ok((response.len(), self.batch as u64)),
+            Some(response) => Err(unexpected(response)),
+            None => Ok((0, 0)),
+        }
+    }
+}
+
+struct Worker;
+
+impl Client for Worker {
+    fn request(&mut self, _: &mut Vec<u8>) {}
+
+    fn parse(&mut self, input: &[u8], out: &mut Vec<u8>) -> io::Result<(usize, u64)> {
+        let (mut confirmed, mut error) = (0, None);
+        let used = frame::scan(input, |_, message| {
+            match message.strip_prefix(br#"{"lease":""#).and_then(|rest| rest.split(|byte| *byte == b'"').next()) {
+                Some(lease) => frame::text(&[br#"{"ack":""#, lease, br#""}"#].concat(), out),
+                None if message == br#"{"type":"ok"}"# => confirmed += 1,
+                None => error = Some(unexpected(message)),
+            }
+        })?;
+        error.map_or(Ok((used, confirmed)), Err)
+    }
+}
