@@ -48,6 +48,7 @@ mod map;
 mod offsets;
 mod page;
 mod queue;
+mod removals;
 mod rows;
 mod sessions;
 mod state;

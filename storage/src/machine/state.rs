@@ -10,6 +10,7 @@ use super::header::{Content, Header, History};
 use super::keys::{Key, Space};
 use super::map::{Map, Result, StoreError};
 use super::page::Reader;
+use super::removals::MergedRemovals;
 use super::sessions::{Admission, Sessions};
 use super::timers::Timers;
 use super::update::{STEP_ROWS, Update};
@@ -103,6 +104,7 @@ impl Machine {
         entry: &[u8],
         effects: &mut Vec<Effect>,
     ) -> Result<()> {
+        let map = &mut MergedRemovals::new(map);
         let entry: Option<Entry> = protocol::decode(entry);
         match entry.ok_or_else(|| StoreError::Damaged("a log entry has an unknown format".into()))? {
             Entry::Generation(generation) => self.now.generation = self.now.generation.max(generation),
@@ -123,7 +125,7 @@ impl Machine {
                 }
             }
         }
-        Ok(())
+        map.flush()
     }
 
     /// Advances log time, and does one step of the work that is due.

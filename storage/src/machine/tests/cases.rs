@@ -21,6 +21,8 @@ struct Counted {
     reads: Cell<usize>,
     inserts: usize,
     removals: usize,
+    /// The calls that removed them.
+    removal_calls: usize,
 }
 
 impl Map for Counted {
@@ -35,8 +37,13 @@ impl Map for Counted {
     }
 
     fn remove(&mut self, key: &[u8]) -> Result<()> {
-        self.removals += 1;
-        Map::remove(&mut self.rows, key)
+        self.remove_range(key, &[key, &[0]].concat())
+    }
+
+    fn remove_range(&mut self, start: &[u8], end: &[u8]) -> Result<()> {
+        self.removal_calls += 1;
+        self.removals += self.rows.extract_if(start.to_vec()..end.to_vec(), |_, _| true).count();
+        Ok(())
     }
 
     fn scan(
@@ -146,6 +153,19 @@ fn an_append_costs_one_insert() {
         assert!([0, 32].contains(&(store.map.removals - removals)));
     }
     assert_eq!((store.map.inserts, store.map.removals), (999 + 3_200, 3_200));
+}
+
+#[test]
+fn a_batch_of_leases_and_acks_removes_ranges() {
+    let mut store = Store::new();
+    store.append(messages(QUEUE, 100, 1)).unwrap();
+    let acks = (2..).zip(store.lease(100)).map(|(number, task)| {
+        let write = Write { number, confirmed: 0, channel: CHANNEL, operation: Operation::Ack(task.lease) };
+        Command::Write { from: SHARD, write }
+    });
+    let entry = encode(&Entry::Commands { time: 0, bytes_max: 0, commands: Vec::from_iter(acks) });
+    store.machine.apply(&mut store.map, &entry).unwrap();
+    assert_eq!((store.counts(), store.map.removals, store.map.removal_calls), ([0; 4], 400, 4));
 }
 
 #[test]

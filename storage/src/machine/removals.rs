@@ -1,0 +1,130 @@
+//! Merges the removals of consecutive rows, because `redb` removes a range much faster than each row in it.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use super::map::{Direction, Map, Result};
+
+/// The most deferred runs. An ack extends three.
+const RUNS_MAX: usize = 12;
+
+/// Keys that differ only in their last number. No other key lies between them, as all keys of a table have the same length.
+struct Run {
+    prefix: Vec<u8>,
+    numbers: Range<u64>,
+}
+
+fn split(key: &[u8]) -> Option<(&[u8], u64)> {
+    key.split_last_chunk().map(|(prefix, number)| (prefix, u64::from_be_bytes(*number)))
+}
+
+impl Run {
+    fn contains(&self, key: &[u8]) -> bool {
+        split(key).is_some_and(|(prefix, number)| self.numbers.contains(&number) && prefix == self.prefix)
+    }
+
+    fn remove_from(self, map: &mut dyn Map) -> Result<()> {
+        let Range { start, end } = self.numbers;
+        let key = |number: u64| [&self.prefix, number.to_be_bytes().as_slice()].concat();
+        if end - start == 1 { map.remove(&key(start)) } else { map.remove_range(&key(start), &key(end)) }
+    }
+}
+
+/// A map that defers removals, which only shows in its speed.
+pub(super) struct MergedRemovals<'a> {
+    /// In a cell, because a scan carries out the deferred removals first.
+    inner: RefCell<(&'a mut dyn Map, VecDeque<Run>)>,
+}
+
+impl<'a> MergedRemovals<'a> {
+    pub(super) fn new(map: &'a mut dyn Map) -> Self {
+        MergedRemovals { inner: RefCell::new((map, VecDeque::new())) }
+    }
+
+    /// Carries out the deferred removals. It must be called before this is dropped.
+    pub(super) fn flush(&self) -> Result<()> {
+        let (map, runs) = &mut *self.inner.borrow_mut();
+        runs.drain(..).try_for_each(|run| run.remove_from(*map))
+    }
+
+    fn is_removed(&self, key: &[u8]) -> bool {
+        self.inner.borrow().1.iter().any(|run| run.contains(key))
+    }
+}
+
+impl Map for MergedRemovals<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        if self.is_removed(key) { Ok(None) } else { self.inner.borrow().0.get(key) }
+    }
+
+    fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        if self.is_removed(key) {
+            self.flush()?;
+        }
+        self.inner.get_mut().0.insert(key, value)
+    }
+
+    fn remove(&mut self, key: &[u8]) -> Result<()> {
+        let (map, runs) = self.inner.get_mut();
+        let Some((prefix, number)) = split(key).filter(|(_, number)| *number < u64::MAX) else {
+            return map.remove(key);
+        };
+        match runs.iter_mut().find(|run| run.numbers.end == number && run.prefix == prefix) {
+            Some(run) => run.numbers.end += 1,
+            None => runs.push_back(Run { prefix: prefix.to_vec(), numbers: number..number + 1 }),
+        }
+        runs.drain(..runs.len().saturating_sub(RUNS_MAX)).try_for_each(|run| run.remove_from(*map))
+    }
+
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        direction: Direction,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<()> {
+        self.flush()?;
+        self.inner.borrow().0.scan(start, end, direction, visit)
+    }
+
+    fn remove_range(&mut self, start: &[u8], end: &[u8]) -> Result<()> {
+        self.inner.get_mut().0.remove_range(start, end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::machine::tests::Rows;
+
+    proptest! {
+        #[test]
+        fn it_behaves_like_the_map_below_it(steps in prop::collection::vec((0..20u8, 0..3u8, 0..8u64), 0..200)) {
+            let (mut plain, mut below) = (Rows::new(), Rows::new());
+            let mut merged = MergedRemovals::new(&mut below);
+            for (step, table, number) in steps {
+                let key = [[table].as_slice(), &number.wrapping_sub(2).to_be_bytes()].concat();
+                let [expected, seen] = [&mut plain as &mut dyn Map, &mut merged].map(|map| {
+                    let mut seen = Vec::from_iter(map.get(&key).unwrap());
+                    let mut visit = |key: &[u8], _: &[u8]| {
+                        seen.push(key.to_vec());
+                        true
+                    };
+                    match step {
+                        0 => map.scan(&[0], &[9], Direction::Forward, &mut visit).unwrap(),
+                        1 => map.remove_range(&key, &[table + 1]).unwrap(),
+                        2..10 => map.insert(&key, &[step]).unwrap(),
+                        _ => map.remove(&key).unwrap(),
+                    }
+                    seen
+                });
+                prop_assert_eq!(expected, seen);
+            }
+            merged.flush().unwrap();
+            prop_assert_eq!(plain, below);
+        }
+    }
+}
