@@ -116,6 +116,10 @@ scenarios! {
         a_hook_skips_nothing_while_homes_die
         a_hundred_thousand_messages_and_ten_deaths [load]
     }
+    webhook_options {
+        retry_after_holds_when_the_primary_changes
+        options_come_back_from_the_log_and_from_a_snapshot
+    }
     operator {
         any_node_reaches_all_clients_and_reports_a_silent_node [quick]
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use wrs_tests::real::{Channel, Cluster, Got, Kind, Response, Runtime, Scratch, Server, attempt, until, view};
+use wrs_tests::real::{Channel, Cluster, Got, Kind, Receiver, Response, Runtime, Scratch, Server, attempt, until, view};
 
 use crate::load::{Creator, DEFAULT_TIMES, Load, ids};
 
@@ -49,6 +49,22 @@ fn names_are_refused(cluster: &Cluster, index: usize) {
     }
 }
 
+/// Like [`names_are_refused`]. A webhook without options is created, and deleted again.
+#[track_caller]
+fn webhook_options_are_refused(cluster: &Cluster, index: usize) {
+    if index == 1 {
+        let (server, receiver) = (cluster.node(0), Receiver::start(|_| Some("204 No Content")));
+        let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
+        let create = |more| server.post(&channel.below("hooks", ""), &format!(r#"{{"url":"{}"{more}}}"#, receiver.url));
+        for option in [r#","format":"raw""#, r#","headers":{"X-A":"a"}"#, r#","basicAuth":{"username":"a"}"#] {
+            let why = create(option).problem(503);
+            assert!(why.contains("basicAuth") && why.contains("after all nodes have been upgraded"), "{why}");
+        }
+        let id = create("").json()["id"].as_str().unwrap().to_owned();
+        assert_eq!(server.send("DELETE", &channel.below(&format!("hooks/{id}"), ""), &[], "").status, 200);
+    }
+}
+
 /// All nodes are of the newer version.
 #[track_caller]
 fn newer_is_created(cluster: &Cluster) {
@@ -78,7 +94,13 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
     each_is_replaced(&mut cluster, |cluster, index| {
         if has_histories { history_crosses_versions(cluster) } else { newer_is_refused(cluster, index) }
         names_are_refused(cluster, index);
+        if has_histories {
+            webhook_options_are_refused(cluster, index);
+        }
         cluster.run_as(index, *runtime);
+        if has_histories {
+            ["WRS_HOOKS=true", "WRS_HOOKS_ALLOW=127.0.0.1"].into_iter().for_each(|setting| cluster.set(index, setting));
+        }
     });
     newer_is_created(&cluster);
     assert!(cluster.running().all(|server| server.runtime.kind == runtime.kind), "no released node is left");
