@@ -22,5 +22,6 @@ mod machine;
 #[cfg(feature = "engine")]
 #[doc(hidden)]
 pub mod partition;
-#[cfg(all(test, feature = "engine"))]
+#[cfg(feature = "engine")]
+#[cfg(test)]
 mod simulation;

@@ -86,6 +86,8 @@ mod switch {
         AcceptsChunkAfterGap,
         /// A replica that needs entries from disk gets a copy of the store instead.
         NeverReadsLogFromDisk,
+        /// Producers keep their speed while a replica catches up.
+        NeverSlowsProducers,
         /// The store's pages are not verified when it is opened.
         SkipsIntegrityCheck,
         /// The log may end before the record that the checkpoint names.

@@ -36,6 +36,8 @@ enum Source {
     Copied,
     /// `segment` caches the committed entries of the segment that is being sent.
     Log { sent: u64, segment: Option<Box<Boot>> },
+    /// Raft sends the entries, but the replica is still behind.
+    Raft,
 }
 
 pub(super) struct Catchup {
@@ -83,7 +85,7 @@ impl Catchup {
     }
 
     pub(super) fn is_sending(&self) -> bool {
-        !matches!(self.source, Source::Copied)
+        matches!(self.source, Source::Store { .. } | Source::Log { .. })
     }
 
     pub(super) fn reads_store(&self) -> bool {
@@ -117,17 +119,27 @@ impl Catchup {
         }
     }
 
-    /// Fills the window. Returns false if the catch-up has ended, successfully or not.
+    /// Fills the window. Returns false if the catch-up has failed.
     pub(super) fn advance(&mut self, cx: &mut Context<'_>, log: &Log<'_>) -> Result<bool, StoreError> {
         let Some(progress) = log.raft.progress().get(self.node) else { return Ok(false) };
-        if progress.state == ProgressState::Replicate || cx.session_of(self.node.0) != Some(self.session) {
+        if cx.session_of(self.node.0) != Some(self.session) {
             return Ok(false);
+        }
+        if progress.state == ProgressState::Replicate {
+            self.source = Source::Raft;
+            self.in_flight.clear();
+        }
+        if progress.matched > self.index {
+            if matches!(self.source, Source::Raft) {
+                self.acknowledged_bytes +=
+                    log.raft.log().slice(self.index + 1, progress.matched, u64::MAX).payload_bytes();
+            }
+            (self.index, self.progressed_at) = (progress.matched, cx.now);
         }
         if matches!(self.source, Source::Log { .. }) {
             self.acknowledge(cx.now, progress.matched);
-            self.index = self.index.max(progress.matched);
         }
-        if cx.now >= self.progressed_at + if self.is_sending() { STALL_MS } else { OPENING_MS } {
+        if cx.now >= self.progressed_at + if matches!(self.source, Source::Copied) { OPENING_MS } else { STALL_MS } {
             cx.warn(format!("the transfer to node {} has stalled", self.node));
             return Ok(false);
         }
@@ -135,7 +147,7 @@ impl Catchup {
             let sent = match self.source {
                 Source::Store { .. } => self.send_chunk(cx)?,
                 Source::Log { .. } => self.send_entries(cx, log, progress.session),
-                Source::Copied => None,
+                Source::Copied | Source::Raft => None,
             };
             let Some(sent) = sent else { break };
             self.in_flight.push_back(sent);
@@ -198,12 +210,13 @@ impl Catchup {
 
 /// Reads the committed entries of the segment that continues after `index`. An unreadable segment only costs a copy of the store.
 fn read_segment(cx: &Context<'_>, log: &Log<'_>, index: u64) -> Option<Box<Boot>> {
-    let (id, last) = log.wal.segment_after(index).filter(|_| !mutant!(NeverReadsLogFromDisk))?;
+    let (id, next) = log.wal.segment_after(index).filter(|_| !mutant!(NeverReadsLogFromDisk))?;
+    let position = &log.checkpoint.position;
+    let (last, term) = next.map_or((position.index, position.term), |next| (next.base, next.term));
     let mut boot = id.read(cx.directory, log.checkpoint, 0).ok()?;
-    let last = last.min(log.checkpoint.position.index);
     boot.entries.retain(|entry| entry.index <= last);
     // A segment that was cut short may end in entries that a later leader replaced.
-    let is_complete = boot.entries.last().is_some_and(|entry| entry.index == last) && boot.hard.commit >= last;
+    let is_complete = boot.entries.last().is_some_and(|entry| (entry.index, entry.term) == (last, term));
     (is_complete && index < last).then(|| Box::new(boot))
 }
 

@@ -76,7 +76,7 @@ impl Membership {
         raft.conf().voters.len() < cx.view.members.iter().filter(could_vote).count().min(VOTERS)
     }
 
-    fn is_caught_up(&self, raft: &Raft, node: u64) -> bool {
+    pub(super) fn is_caught_up(&self, raft: &Raft, node: u64) -> bool {
         let progress = raft.progress().get(NodeId(node));
         progress
             .is_some_and(|progress| progress.state == ProgressState::Replicate && progress.matched >= self.committed[0])

@@ -6,7 +6,7 @@
 //! | File | Contents |
 //! |---|---|
 //! | `store.redb` | The state machine's rows as of the last checkpoint, and that checkpoint |
-//! | `log-NUMBER-INDEX` | A segment of the Raft log, with the entries after INDEX. A restart needs only the newest |
+//! | `log-NUMBER-INDEX-TERM` | A segment of the Raft log. It follows the entry with that index and term. A restart needs only the newest |
 //! | `log.spare` | A segment that waits to be reused |
 //! | `store.redb.new` | A store that is being created, or copied from the leader |
 
@@ -29,6 +29,7 @@ mod service;
 mod sizes;
 mod store;
 mod supervisor;
+mod throttle;
 mod wal;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -99,7 +100,8 @@ impl Partition {
             // Opening can take seconds, so the rest waits for a step with a current time.
             if lifecycle.should_open(cx) {
                 reporter.report(cx, lifecycle);
-                return lifecycle.open(cx);
+                lifecycle.open(cx)?;
+                return lifecycle.poll(cx);
             }
             lifecycle.poll(cx)?;
             lifecycle.replica().map_or(Ok(()), |replica| replica.step(cx))?;

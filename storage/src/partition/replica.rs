@@ -284,7 +284,7 @@ impl Replica {
         loop {
             self.apply_and_respond(cx)?;
             if let (Some(service), Some((_, supervisor))) = (&mut self.service, &mut self.supervisor) {
-                service.propose(cx, &mut self.raft, supervisor);
+                service.propose(cx, &mut self.raft, supervisor.throttle());
             }
             if !self.perform_actions(cx)? {
                 return Ok(());
@@ -439,7 +439,7 @@ impl Replica {
             _ if members.len() == 1 => (u64::MAX, 0),
             // Producers are slowed meanwhile, so the higher limit is rarely reached.
             Some((_, supervisor)) if supervisor.is_catching_up() => {
-                (supervisor.replicated_index(&self.raft), 2 * limit)
+                (supervisor.replicated_index(&self.raft), 4 * limit)
             }
             Some((_, supervisor)) => (supervisor.replicated_index(&self.raft), limit),
             // A follower may become the leader, but does not know how far the others are.

@@ -16,6 +16,8 @@ pub(super) struct SegmentId {
     pub(super) number: u64,
     /// The index before its first entry.
     pub(super) base: u64,
+    /// The term of the entry at `base`.
+    pub(super) term: u64,
 }
 
 impl SegmentId {
@@ -27,13 +29,13 @@ impl SegmentId {
     }
 
     fn parse(name: &str) -> Option<SegmentId> {
-        let (number, base) = name.strip_prefix("log-")?.split_once('-')?;
-        let id = SegmentId { number: u64::from_str_radix(number, 16).ok()?, base: u64::from_str_radix(base, 16).ok()? };
+        let mut numbers = name.strip_prefix("log-")?.split('-').map(|digits| u64::from_str_radix(digits, 16).ok());
+        let id = SegmentId { number: numbers.next()??, base: numbers.next()??, term: numbers.next()?? };
         (id.name() == name).then_some(id)
     }
 
     pub(super) fn name(self) -> String {
-        format!("log-{:016x}-{:016x}", self.number, self.base)
+        format!("log-{:016x}-{:x}-{:x}", self.number, self.base, self.term)
     }
 
     fn bytes(self, directory: &Directory) -> Result<Bytes, StoreError> {

@@ -3,7 +3,7 @@
 use wrs_raft::{Input, Raft, ReadToken, Ticket};
 
 use super::context::Context;
-use super::supervisor::Supervisor;
+use super::throttle::Throttle;
 use crate::leader::{Leader, Limits};
 use crate::machine::{Machine, Map, StoreError};
 use crate::protocol::{Leadership, Output, Request, ShardAddr};
@@ -88,8 +88,8 @@ impl Service {
     }
 
     /// Hands new entries and reads to Raft. An entry that Raft refuses is offered again in the next step.
-    pub(super) fn propose(&mut self, cx: &mut Context<'_>, raft: &mut Raft, supervisor: &mut Supervisor) {
-        while supervisor.admits_proposal()
+    pub(super) fn propose(&mut self, cx: &mut Context<'_>, raft: &mut Raft, throttle: &mut Throttle) {
+        while throttle.admits(cx.now)
             && let Some(payload) = self.leader.proposal(cx.now)
         {
             let bytes = payload.len() as u64;
@@ -97,7 +97,7 @@ impl Service {
                 break;
             }
             self.leader.on_proposed();
-            supervisor.on_proposed(bytes);
+            throttle.on_proposed(cx.now, bytes);
         }
         if let Some(round) = self.leader.read_request() {
             // Rounds are numbered per leadership, and a term can have several.

@@ -10,6 +10,7 @@ use super::context::Context;
 use super::membership::Membership;
 use super::peer::{Holding, PeerMessage, Report};
 use super::store::Store;
+use super::throttle::Throttle;
 use crate::machine::StoreError;
 
 const PROBE_INTERVAL_MS: u64 = 1_000;
@@ -17,10 +18,6 @@ const PROBE_INTERVAL_MS: u64 = 1_000;
 const FAST_PROBE_INTERVAL_MS: u64 = 100;
 /// Writes wait during a handover, so one that has failed is not repeated at once.
 const HANDOVER_INTERVAL_MS: u64 = 10_000;
-/// While the log is filling up, a replica must receive this many bytes for each new one.
-const CATCHUP_SPEEDUP: u64 = 4;
-/// Producers are not slowed for a replica that has acknowledged nothing for this long.
-const THROTTLE_MS: u64 = 1_000;
 
 /// It lives for one term.
 #[derive(Default)]
@@ -29,8 +26,7 @@ pub(super) struct Supervisor {
     catchups: BTreeMap<u64, Catchup>,
     probe_at: u64,
     handover_at: u64,
-    /// While producers are slowed, the bytes by which they are ahead of the catch-up.
-    excess_bytes: Option<u64>,
+    throttle: Throttle,
 }
 
 impl Supervisor {
@@ -92,29 +88,22 @@ impl Supervisor {
     }
 
     pub(super) fn advance_catchups(&mut self, cx: &mut Context<'_>, log: &Log<'_>) -> Result<(), StoreError> {
-        let mut acknowledged = None;
         for (node, mut catchup) in std::mem::take(&mut self.catchups) {
-            if catchup.advance(cx, log)? {
-                if catchup.is_sending() && cx.now < catchup.progressed_at() + THROTTLE_MS {
-                    *acknowledged.get_or_insert(0) += catchup.take_acknowledged_bytes();
-                }
+            if !self.membership.is_caught_up(log.raft, node) && catchup.advance(cx, log)? {
+                self.throttle.on_acknowledged(catchup.take_acknowledged_bytes(), catchup.progressed_at());
                 self.catchups.insert(node, catchup);
             }
         }
-        let throttled = acknowledged.filter(|_| log.wal.retained_bytes() > cx.sizes.retained_log / 2);
-        self.excess_bytes =
-            throttled.map(|bytes| self.excess_bytes.unwrap_or(0).saturating_sub(bytes / CATCHUP_SPEEDUP));
+        if self.catchups.is_empty() {
+            self.throttle = Throttle::default();
+        } else if log.wal.retained_bytes() > cx.sizes.retained_log / 2 {
+            self.throttle.engage();
+        }
         Ok(())
     }
 
-    pub(super) fn admits_proposal(&self) -> bool {
-        self.excess_bytes.is_none_or(|bytes| bytes == 0)
-    }
-
-    pub(super) fn on_proposed(&mut self, bytes: u64) {
-        if let Some(excess) = &mut self.excess_bytes {
-            *excess += bytes;
-        }
+    pub(super) fn throttle(&mut self) -> &mut Throttle {
+        &mut self.throttle
     }
 
     /// Probes the other nodes, and acts on their reports.

@@ -40,7 +40,8 @@ struct Writer {
 impl Writer {
     fn create(cx: &mut Context<'_>, header: Segment, first: &Record) -> Result<Writer, StoreError> {
         let header = Segment { salt: cx.random.draw(), ..header };
-        let id = SegmentId { number: header.number, base: first.snapshot.as_ref().map_or(0, |meta| meta.index) };
+        let (base, term) = first.snapshot.as_ref().map_or((0, 0), |meta| (meta.index, meta.term));
+        let id = SegmentId { number: header.number, base, term };
         let has_spare = cx.directory.list()?.iter().any(|name| name == SPARE_FILE);
         let file = if has_spare { cx.directory.open(SPARE_FILE)? } else { cx.directory.create(SPARE_FILE)? };
         let mut buffer = BytesMut::from(&header.encode()[..]);
@@ -170,14 +171,14 @@ impl Wal {
         Ok(())
     }
 
-    /// The segment with the entry after `index`. Its entries are final up to the returned index, if they are committed.
-    pub(super) fn segment_after(&self, index: u64) -> Option<(SegmentId, u64)> {
-        let mut last = u64::MAX;
+    /// The segment with the entry after `index`, and the segment after that.
+    pub(super) fn segment_after(&self, index: u64) -> Option<(SegmentId, Option<SegmentId>)> {
+        let mut next = None;
         for id in self.retained.iter().map(|(id, _)| *id).chain([self.writer.id]).rev() {
             if id.base <= index {
-                return Some((id, last));
+                return Some((id, next));
             }
-            last = id.base;
+            next = Some(id);
         }
         None
     }

@@ -191,10 +191,6 @@ impl SimulatedDisk {
         copy
     }
 
-    pub(super) fn writes(&self) -> u64 {
-        self.state().writes
-    }
-
     pub(super) fn trip_after(&self, writes: u64, trip: Trip) {
         let mut state = self.state();
         state.countdown = Some((state.writes + writes, trip));

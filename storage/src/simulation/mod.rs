@@ -2,10 +2,15 @@
 //! links and clocks. A seed replays a run.
 
 mod checker;
+mod damage_tests;
 mod disk;
+mod group_tests;
+mod mutant_tests;
 mod network;
+mod power_tests;
 mod random;
 mod shard;
+mod space_tests;
 mod verify;
 mod world;
 
@@ -36,6 +41,12 @@ impl Dice {
 
 fn is_long() -> bool {
     std::env::var_os("WRS_SIM_LONG").is_some()
+}
+
+/// How many cases of an exhaustive test make one step: `default`, about half of that in a long run, or `WRS_SIM_STRIDE`.
+fn stride(default: u64) -> usize {
+    let chosen = std::env::var("WRS_SIM_STRIDE").ok().map(|stride| stride.parse().unwrap());
+    chosen.unwrap_or(if is_long() { default.div_ceil(2) } else { default }) as usize
 }
 
 fn seeds(count: u64) -> Range<u64> {

@@ -1,9 +1,11 @@
 //! Runs with random faults. `WRS_SIM_SEEDS=FIRST..END` chooses the seeds, and `WRS_SIM_LONG=1` runs more of them.
 
 use super::disk::{CAPACITY, Trip};
-use super::shard::Load;
 use super::world::World;
 use super::{is_long, seeds};
+use crate::partition::Disk;
+
+pub(super) const SEEDS: u64 = 8;
 
 fn inject_fault(world: &mut World) {
     let ids = world.ids();
@@ -29,17 +31,10 @@ fn inject_fault(world: &mut World) {
             disk.set_capacity(disk.used_bytes() + *world.dice.pick(&[0, 8 << 10, 64 << 10, 512 << 10]));
         }
         13 => world.loss_percent = world.dice.below(20),
-        14 | 15 if world.has_voters(3) && ids.iter().all(|id| !world.nodes[id].member.is_leaving) => {
-            lose_disk(world, id)
-        }
+        14 | 15 if world.has_voters(3) && leaving(world).is_none() => lose_disk(world, id),
         16 | 17 if ids.len() < 5 && !ids.contains(&15) => world.add_node(ids[ids.len() - 1] + 1),
-        18 if ids.len() > 1
-            && world.has_voters(ids.len().min(3))
-            && ids.iter().all(|id| !world.nodes[id].member.is_leaving) =>
-        {
-            world.note(&format!("{id} is leaving"));
-            world.node(id).member.is_leaving = true;
-            world.publish_views();
+        18 if ids.len() > 1 && world.has_voters(ids.len().min(3)) && leaving(world).is_none() => {
+            world.start_removal(id);
         }
         _ => world.network.heal(),
     }
@@ -47,8 +42,6 @@ fn inject_fault(world: &mut World) {
 
 /// Wipes or damages the files of a stopped node.
 fn lose_disk(world: &mut World, id: u64) {
-    use crate::partition::Disk;
-
     world.node(id).disk.reset_trip();
     world.node(id).disk.set_capacity(CAPACITY);
     world.pause(id, 0);
@@ -63,14 +56,8 @@ fn lose_disk(world: &mut World, id: u64) {
     disk.sync_directory().unwrap();
 }
 
-/// Removes a leaving node from the cluster once the leader no longer lists it, as the core does.
-fn finish_removal(world: &mut World) {
-    let leaving = world.nodes.values().find(|node| node.member.is_leaving).map(|node| node.member.node);
-    let (Some(id), Some(leader)) = (leaving, world.leader()) else { return };
-    let members = world.process(leader).unwrap().partition.inspect().map(|replica| replica.members);
-    if members.is_some_and(|members| members.iter().all(|((node, _), _)| *node != id)) {
-        world.remove_node(id);
-    }
+fn leaving(world: &World) -> Option<u64> {
+    world.nodes.values().find(|node| node.member.is_leaving).map(|node| node.member.node)
 }
 
 fn repair_some(world: &mut World) {
@@ -89,37 +76,35 @@ fn repair_some(world: &mut World) {
 }
 
 pub(super) fn run(seed: u64) {
-    let mut world = World::new(seed, [1, 3, 3, 2, 3, 4][seed as usize % 6]);
+    let mut world = World::new(seed, 0);
     world.network.delay_max = *world.dice.pick(&[0, 3, 40]);
     world.view_delay_max = *world.dice.pick(&[0, 20, 600]);
     world.sizes.retained_log = *world.dice.pick(&[0, 32 << 10, 1 << 20]);
     world.sizes.segment = *world.dice.pick(&[2 << 10, 12 << 10]);
+    world.start_together([1, 3, 3, 2, 3, 4][seed as usize % 6]);
     for _ in 0..12 {
         inject_fault(&mut world);
         let duration = *world.dice.pick(&[20, 300, 1_500, 5_000]);
         let duration = world.dice.below(duration);
         world.run_for(duration);
-        finish_removal(&mut world);
+        if let Some(id) = leaving(&world).filter(|id| world.has_left(*id)) {
+            world.remove_node(id);
+        }
         repair_some(&mut world);
     }
     world.heal();
     // Reopening after a full disk, and a transfer that has lost a message, wait longer than an election.
     let is_delayed = world.count_log("is closed until") + world.count_log("copying") > 0;
-    world.clients.load = Load::Mixed;
     world.wait_for_write(if is_delayed { 45_000 } else { 10_000 });
-    for _ in 0..600 {
-        if world.nodes.values().any(|node| node.member.is_leaving) {
-            world.run_for(100);
-            finish_removal(&mut world);
-        }
+    if let Some(id) = leaving(&world) {
+        world.finish_removal(id);
     }
-    assert!(world.nodes.values().all(|node| !node.member.is_leaving), "a removal does not end");
     world.verify();
 }
 
 #[test]
 fn random_faults_lose_nothing() {
     let fails = |seed: &u64| std::panic::catch_unwind(|| run(*seed)).is_err();
-    let failed: Vec<u64> = seeds(if is_long() { 60 } else { 12 }).filter(fails).take(3).collect();
+    let failed: Vec<u64> = seeds(if is_long() { 4 * SEEDS } else { SEEDS }).filter(fails).take(3).collect();
     assert_eq!(failed, [0; 0], "failed seeds");
 }

@@ -292,7 +292,7 @@ impl Shard {
                     checker.on_message(generation, publish.channel, Cursor { offset, ..end }, *id);
                 }
             }
-            (_, Some(_), Err(Refusal::StorageFull)) => checker.refused += 1,
+            (_, Some(_), Err(Refusal::StorageFull | Refusal::Deleted)) => checker.refused += 1,
             (Operation::Ack(lease), _, Ok(_)) => checker.on_ack_confirmed(now, lease),
             (Operation::Nack { .. }, _, Ok(_) | Err(Refusal::LeaseLost)) | (Operation::Delete, _, Ok(_)) => {}
             (operation, _, result) => panic!("{operation:?} has the result {result:?}"),

@@ -52,6 +52,13 @@ impl World {
         self.publish_views();
     }
 
+    pub(super) fn start_drain(&mut self) {
+        self.clients.load = Load::Drain;
+        for process in self.nodes.values_mut().filter_map(|node| node.process.as_mut()) {
+            process.shard.start_drain();
+        }
+    }
+
     /// Checks that nothing is lost, that every task ends, and that all replicas have the same rows.
     pub(super) fn verify(&mut self) {
         let load = std::mem::replace(&mut self.clients.load, Load::Idle);
@@ -60,10 +67,7 @@ impl World {
             let mut processes = world.nodes.values().filter_map(|node| node.process.as_ref());
             world.clients.retries.is_empty() && !processes.any(|process| process.shard.has_unconfirmed())
         });
-        self.clients.load = Load::Drain;
-        for process in self.nodes.values_mut().filter_map(|node| node.process.as_mut()) {
-            process.shard.start_drain();
-        }
+        self.start_drain();
         let id = self.ids()[0];
         self.run_until("every task ends", 60_000, |world| world.process(id).unwrap().shard.has_drained());
         self.clients.checker.assert_nothing_lost(self.founding.unwrap().generation);

@@ -28,9 +28,9 @@ pub(super) struct Process {
     session: u64,
     /// What its monotonic clock shows at the start of the simulation.
     clock_origin: u64,
-    inbox: Vec<Input>,
+    pub(super) inbox: Vec<Input>,
     /// The views that are on their way to it, with their times of arrival.
-    views: VecDeque<(u64, View)>,
+    pub(super) views: VecDeque<(u64, View)>,
     busy_until: u64,
     /// What it emits when its disk stops hanging.
     delayed: Vec<Output>,
@@ -83,12 +83,17 @@ impl World {
             clients_at: 0,
         };
         world.network.delay_max = 3;
-        (1..=nodes).for_each(|id| world.add_node(id));
-        // The first durable channel is created when all of them are live.
-        for process in world.nodes.values_mut().filter_map(|node| node.process.as_mut()) {
-            process.views.drain(..process.views.len() - 1);
-        }
+        world.start_together(nodes);
         world
+    }
+
+    /// Starts the first nodes. All of them are live when the first durable channel is created.
+    pub(super) fn start_together(&mut self, nodes: u64) {
+        (1..=nodes).for_each(|id| self.add_node(id));
+        for process in self.nodes.values_mut().filter_map(|node| node.process.as_mut()) {
+            process.views.drain(..process.views.len() - 1);
+            process.views[0].0 = self.now;
+        }
     }
 
     pub(super) fn node(&mut self, id: u64) -> &mut Node {
@@ -112,6 +117,10 @@ impl World {
         self.nodes.keys().filter_map(|id| Some((self.process(*id)?.status.leadership?, *id))).max().map(|(_, id)| id)
     }
 
+    pub(super) fn follower(&self) -> u64 {
+        self.ids().into_iter().find(|id| Some(*id) != self.leader()).unwrap()
+    }
+
     pub(super) fn count_log(&self, text: &str) -> usize {
         self.log.iter().filter(|line| line.contains(text)).count()
     }
@@ -124,6 +133,24 @@ impl World {
         let member = Member { node: id, session: None, is_stopping: false, is_leaving: false };
         self.nodes.insert(id, Node { disk: SimulatedDisk::new(), process: None, member, may_be_damaged: false });
         self.start(id);
+    }
+
+    pub(super) fn start_removal(&mut self, id: u64) {
+        self.note(&format!("{id} is leaving"));
+        self.node(id).member.is_leaving = true;
+        self.publish_views();
+    }
+
+    /// Whether the leader no longer lists a node, which the core waits for before it removes the node from the cluster.
+    pub(super) fn has_left(&self, id: u64) -> bool {
+        let leader = self.leader().and_then(|leader| self.process(leader));
+        let is_listed = |process: &Process| process.status.replicas.iter().any(|replica| replica.node == id);
+        leader.is_some_and(|process| !is_listed(process))
+    }
+
+    pub(super) fn finish_removal(&mut self, id: u64) {
+        self.run_until("the node has left the group", 60_000, |world| world.has_left(id));
+        self.remove_node(id);
     }
 
     pub(super) fn remove_node(&mut self, id: u64) {
@@ -276,10 +303,14 @@ impl World {
         times.chain([self.network.next_arrival()]).flatten().fold(self.clients_at, u64::min)
     }
 
-    fn advance(&mut self) {
+    fn deliver_arrivals(&mut self) {
         while let Some(packet) = self.network.receive(self.now) {
             self.deliver(packet);
         }
+    }
+
+    fn advance(&mut self) {
+        self.deliver_arrivals();
         let is_clients_turn = self.now >= self.clients_at;
         if is_clients_turn {
             self.clients_at = self.now + 1 + self.dice.below(2 * CLIENT_INTERVAL_MS);
@@ -347,7 +378,11 @@ impl World {
                 self.node(id).disk.reset_trip();
                 self.pause(id, duration);
             }
-            Some(trip @ (Trip::Kill | Trip::PowerLoss)) => self.crash(id, trip),
+            Some(trip @ (Trip::Kill | Trip::PowerLoss)) => {
+                // Its own clients see what it has sent before.
+                self.deliver_arrivals();
+                self.crash(id, trip);
+            }
             Some(Trip::SyncFailure) | None => {}
         }
     }
@@ -363,6 +398,8 @@ impl World {
     fn on_output(&mut self, id: u64, output: Output) {
         let Some(own_session) = self.process(id).map(|process| process.session) else { return };
         match output {
+            // Only tests send requests in the name of other shards.
+            Output::Response { to, .. } if to.shard != 0 => {}
             Output::Response { to, leadership, response } => {
                 let packet = Packet {
                     from: leadership.session,

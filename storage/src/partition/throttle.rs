@@ -1,0 +1,40 @@
+//! Slows producers, so that a catch-up ends even if they are faster than the replica's link or disk.
+
+/// The replica must acknowledge this many bytes for each new one.
+const SPEEDUP: u64 = 4;
+/// Producers do not wait for a replica that has acknowledged nothing for this long.
+const PATIENCE_MS: u64 = 1_000;
+
+#[derive(Default)]
+pub(super) struct Throttle {
+    is_engaged: bool,
+    /// The bytes by which the producers are ahead.
+    excess: u64,
+    acknowledged_at: u64,
+}
+
+impl Throttle {
+    /// It stays engaged until the catch-up ends. Otherwise the replica would stay behind by a constant distance.
+    pub(super) fn engage(&mut self) {
+        self.is_engaged = true;
+    }
+
+    pub(super) fn on_acknowledged(&mut self, bytes: u64, at: u64) {
+        self.excess = self.excess.saturating_sub(bytes / SPEEDUP);
+        self.acknowledged_at = self.acknowledged_at.max(at);
+    }
+
+    fn is_active(&self, now: u64) -> bool {
+        self.is_engaged && now < self.acknowledged_at + PATIENCE_MS && !mutant!(NeverSlowsProducers)
+    }
+
+    pub(super) fn admits(&self, now: u64) -> bool {
+        self.excess == 0 || !self.is_active(now)
+    }
+
+    pub(super) fn on_proposed(&mut self, now: u64, bytes: u64) {
+        if self.is_active(now) {
+            self.excess += bytes;
+        }
+    }
+}

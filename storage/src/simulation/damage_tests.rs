@@ -1,0 +1,249 @@
+//! Lost and damaged files, and the operator's recovery.
+
+use super::checker::ARCHIVE;
+use super::disk::{SimulatedDisk, Trip};
+use super::shard::Load;
+use super::stride;
+use super::world::World;
+use crate::partition::Disk;
+use crate::protocol::Health;
+
+const STORE: &str = "store.redb";
+
+#[derive(Clone, Copy, Debug)]
+enum Damage {
+    Delete,
+    Truncate(u64),
+    FlipBit(u64),
+}
+
+fn inflict(world: &mut World, id: u64, name: &str, damage: Damage) {
+    world.note(&format!("{damage:?} in {name} on {id}"));
+    let bit = world.dice.below(8);
+    let node = world.node(id);
+    node.may_be_damaged = true;
+    match damage {
+        Damage::Delete => node.disk.remove(name).unwrap(),
+        Damage::Truncate(size) => node.disk.open(name).unwrap().set_size(size).unwrap(),
+        Damage::FlipBit(offset) => node.disk.flip_bit(name, offset, bit),
+    }
+}
+
+fn newest_segment(disk: &SimulatedDisk) -> String {
+    disk.list().unwrap().into_iter().filter(|name| name.starts_with("log-")).max().unwrap()
+}
+
+fn wipe(world: &mut World, id: u64) {
+    world.note(&format!("wipe {id}"));
+    (world.node(id).disk, world.node(id).may_be_damaged) = (SimulatedDisk::new(), true);
+}
+
+fn recover(world: &mut World, id: u64) -> Result<(), String> {
+    world.request_recovery(id);
+    world.run_until("the recovery ends", 10_000, |world| world.recovered.is_some());
+    world.recovered.clone().unwrap()
+}
+
+/// Ways to damage one file: at its start, where the headers are, and throughout its contents.
+fn damages(world: &mut World, disk: &SimulatedDisk, name: &str) -> Vec<Damage> {
+    let (size, sectors) = (disk.open(name).unwrap().size().unwrap(), disk.used_sectors(name));
+    let mut damages = vec![Damage::Delete];
+    damages.extend([0, 100, sectors[sectors.len() / 2], sectors[sectors.len() - 1], size - 1].map(Damage::Truncate));
+    damages.extend((0..320).step_by(stride(9)).map(Damage::FlipBit));
+    damages.extend(sectors.iter().step_by(stride(5)).map(|sector| Damage::FlipBit(sector + world.dice.below(512))));
+    damages
+}
+
+#[test]
+pub(super) fn a_damaged_file_of_a_single_node_is_harmless_or_refused() {
+    let mut world = World::new(1, 1);
+    world.run_for(8_000);
+    world.verify();
+    world.clients.load = Load::Idle;
+    let rows = world.node(1).process.as_mut().unwrap().partition.rows();
+    world.stop(1);
+    let (intact, mut outcomes) = (world.node(1).disk.copy(), [0; 2]);
+    for name in intact.list().unwrap() {
+        for damage in damages(&mut world, &intact, &name) {
+            world.node(1).disk = intact.copy();
+            inflict(&mut world, 1, &name, damage);
+            world.start(1);
+            world.run_until("the files are opened", 1_000, |world| {
+                matches!(world.health(1), Health::Ready | Health::Damaged)
+            });
+            if world.health(1) == Health::Ready {
+                assert!(world.node(1).process.as_mut().unwrap().partition.rows() == rows, "the rows have changed");
+                world.run_until("the node leads", 1_000, |world| world.leader().is_some());
+            } else {
+                assert!(name == STORE || name == newest_segment(&intact), "{name} is not needed");
+                world.run_for(100);
+                assert_eq!((world.health(1), world.leader()), (Health::Damaged, None));
+            }
+            outcomes[usize::from(world.health(1) == Health::Damaged)] += 1;
+            world.crash(1, Trip::Kill);
+        }
+    }
+    assert!(outcomes.iter().all(|count| *count > 10), "{outcomes:?}");
+}
+
+#[test]
+pub(super) fn a_damaged_replica_is_rebuilt() {
+    let mut world = World::new(2, 3);
+    world.run_for(2_000);
+    for damage in [Damage::Delete, Damage::Truncate(100), Damage::FlipBit(0)] {
+        for is_store in [true, false] {
+            world.run_until("every replica votes", 5_000, |world| world.leader().is_some() && world.has_voters(3));
+            let id = if is_store { world.leader().unwrap() } else { world.follower() };
+            world.stop(id);
+            let name = if is_store { STORE.to_owned() } else { newest_segment(&world.node(id).disk) };
+            inflict(&mut world, id, &name, damage);
+            world.start(id);
+            world.run_until("the damage is found", 1_000, |world| world.health(id) == Health::Damaged);
+            assert!(!world.node(id).disk.list().unwrap().is_empty(), "the files are deleted before they are replaced");
+        }
+    }
+    world.verify();
+    assert_eq!(world.count_log("its files are lost or damaged"), 6);
+}
+
+#[test]
+pub(super) fn a_log_that_lost_unapplied_entries_is_damaged() {
+    let mut world = World::new(3, 3);
+    world.wait_for_write(5_000);
+    world.isolate(1);
+    world.clients.load = Load::Short(1);
+    world.run_for(1_000);
+    world.stop(1);
+    let disk = world.node(1).disk.clone();
+    let name = newest_segment(&disk);
+    inflict(&mut world, 1, &name, Damage::Truncate(disk.used_sectors(&name).pop().unwrap()));
+    world.start(1);
+    world.run_until("the damage is found", 1_000, |world| world.health(1) == Health::Damaged);
+}
+
+#[test]
+pub(super) fn damage_to_an_open_store_never_yields_wrong_bytes() {
+    let mut world = World::new(4, 0);
+    world.sizes.cache = 0;
+    world.start_together(1);
+    world.run_for(5_000);
+    world.verify();
+    world.clients.load = Load::Idle;
+    world.run_for(2_000);
+    // Only the padding of messages has 64 equal bytes in a row that are neither 0x00 nor 0xFF.
+    let disk = world.node(1).disk.clone();
+    for sector in disk.used_sectors(STORE) {
+        let mut bytes = [0; 64];
+        disk.open(STORE).unwrap().read(sector, &mut bytes).unwrap();
+        if bytes == [bytes[0]; 64] && !matches!(bytes[0], 0 | 0xFF) {
+            inflict(&mut world, 1, STORE, Damage::FlipBit(sector + 32));
+        }
+    }
+    world.start_drain();
+    world.run_until("the damage is found", 5_000, |world| world.health(1) == Health::Damaged);
+}
+
+#[test]
+fn a_stale_and_a_wiped_node_wait_for_the_third() {
+    let mut world = World::new(5, 3);
+    world.wait_for_write(5_000);
+    world.stop(1);
+    world.run_for(3_000);
+    world.wait_for_write(5_000);
+    (2..=3).for_each(|id| world.stop(id));
+    wipe(&mut world, 2);
+    (1..=2).for_each(|id| world.start(id));
+    world.assert_unavailable(30_000);
+    assert_eq!(world.leader(), None);
+    world.start(3);
+    world.wait_for_write(10_000);
+    world.verify();
+}
+
+#[test]
+pub(super) fn a_founder_without_files_waits_for_the_operator() {
+    let mut world = World::new(6, 1);
+    world.run_for(2_000);
+    world.stop(1);
+    wipe(&mut world, 1);
+    world.start(1);
+    world.assert_unavailable(10_000);
+    assert_eq!((world.health(1), world.node(1).disk.list().unwrap().len()), (Health::Damaged, 0));
+    world.clients.checker.expect_loss();
+    assert_eq!(recover(&mut world, 1), Ok(()));
+    world.wait_for_write(2_000);
+    world.verify();
+}
+
+#[test]
+pub(super) fn a_recovery_keeps_the_whole_log_of_the_last_replica() {
+    let mut world = World::new(7, 3);
+    world.run_for(2_500);
+    // No replica has recorded that the last entry is committed.
+    world.clients.load = Load::Idle;
+    world.run_for(100);
+    let World { nodes, clients, dice, .. } = &mut world;
+    nodes.get_mut(&1).unwrap().process.as_mut().unwrap().shard.publish_new(clients, dice, ARCHIVE);
+    world.wait_for_write(1_000);
+    world.clients.load = Load::Mixed;
+    (1..=3).for_each(|id| world.crash(id, Trip::PowerLoss));
+    (2..=3).for_each(|id| wipe(&mut world, id));
+    world.heal();
+    world.assert_unavailable(5_000);
+    assert_eq!(recover(&mut world, 2), Err("node 1 has newer data; recover there".to_owned()));
+    assert_eq!(recover(&mut world, 1), Ok(()));
+    world.wait_for_write(10_000);
+    world.verify();
+}
+
+#[test]
+fn a_recovery_of_a_working_group_starts_at_its_leader_and_loses_nothing() {
+    let mut world = World::new(8, 3);
+    world.run_for(2_000);
+    assert!(recover(&mut world, 2).unwrap_err().starts_with("node 1 leads"));
+    assert_eq!(recover(&mut world, 1), Ok(()));
+    world.wait_for_write(10_000);
+    world.verify();
+}
+
+#[test]
+fn a_recovery_needs_the_store_but_not_the_log() {
+    let mut world = World::new(9, 1);
+    world.run_for(2_000);
+    world.stop(1);
+    let intact = world.node(1).disk.copy();
+    inflict(&mut world, 1, STORE, Damage::Truncate(100));
+    world.start(1);
+    world.run_for(100);
+    assert!(recover(&mut world, 1).unwrap_err().contains("restore a backup"));
+
+    world.stop(1);
+    world.node(1).disk = intact.copy();
+    inflict(&mut world, 1, &newest_segment(&intact), Damage::FlipBit(600));
+    world.start(1);
+    world.assert_unavailable(2_000);
+    assert_eq!(recover(&mut world, 1), Ok(()));
+    world.wait_for_write(2_000);
+    world.verify();
+}
+
+#[test]
+pub(super) fn two_recoveries_of_one_backup_have_different_cursors() {
+    let mut world = World::new(10, 1);
+    world.run_for(1_000);
+    world.stop(1);
+    let (backup, founding) = (world.node(1).disk.copy(), world.founding);
+    for _ in 0..2 {
+        (world.node(1).disk, world.founding, world.clients.load) = (backup.copy(), founding, Load::Idle);
+        world.clients.retries.clear();
+        world.clients.checker.expect_loss();
+        world.start(1);
+        world.run_for(100);
+        assert_eq!(recover(&mut world, 1), Ok(()));
+        world.run_for(100);
+        world.clients.load = Load::Mixed;
+        world.run_for(2_000);
+        world.verify();
+        world.stop(1);
+    }
+}

@@ -1,0 +1,46 @@
+//! Each mutant must fail a test that passes without it.
+
+use std::panic::catch_unwind;
+
+use super::{damage_tests, group_tests, power_tests, random};
+use crate::mutants::{self, Mutant};
+
+fn random_faults() {
+    (0..random::SEEDS).for_each(random::run);
+}
+
+macro_rules! caught {
+    ($($name:ident: $mutant:ident by $test:path;)*) => {$(
+        #[test]
+        fn $name() {
+            mutants::set(Some(Mutant::$mutant));
+            let result = catch_unwind($test);
+            mutants::set(None);
+            assert!(result.is_err(), "the mutant survives");
+        }
+    )*};
+}
+
+caught! {
+    answering_before_the_sync: AnswersBeforeSync by power_tests::one_node_loses_power_at_each_write;
+    a_checkpoint_without_a_flush: CheckpointsWithoutFlush by power_tests::one_node_loses_power_at_each_write;
+    dropping_the_log_before_the_checkpoint: DropsLogBeforeCheckpoint by power_tests::one_node_loses_power_at_each_write;
+    log_time_from_the_clock: StampsOwnClock by random_faults;
+    applying_a_repeated_write: ReappliesRepeats by random_faults;
+    ignoring_idempotency_keys: IgnoresKeys by power_tests::all_nodes_lose_power_at_each_write;
+    reading_without_a_majority: ReadsWithoutMajority by group_tests::a_deposed_leader_serves_no_read;
+    founding_again: FoundsAgain by damage_tests::a_founder_without_files_waits_for_the_operator;
+    serving_before_the_replicas_vote: ServesBeforeReplicasVote by group_tests::the_first_receipt_survives_the_founder;
+    keeping_a_lost_replica: KeepsLostReplica by damage_tests::a_damaged_replica_is_rebuilt;
+    never_handing_over: NeverHandsOver by group_tests::a_leader_hands_over_when_it_stops_or_its_disk_fills_up;
+    installing_a_copy_before_its_sync: InstallsBeforeSync by power_tests::a_voter_loses_power_at_each_write_of_a_copy;
+    accepting_a_chunk_after_a_gap: AcceptsChunkAfterGap by group_tests::a_copy_that_loses_a_chunk_starts_again;
+    never_reading_the_log_from_disk: NeverReadsLogFromDisk by group_tests::a_follower_catches_up_from_the_log_on_disk;
+    never_slowing_producers: NeverSlowsProducers by group_tests::a_rebuild_ends_although_producers_are_faster_than_the_link;
+    reviving_a_deleted_channel: AcceptsAfterDelete by group_tests::a_deleted_channel_stays_deleted_after_a_failover;
+    skipping_the_integrity_check: SkipsIntegrityCheck by damage_tests::a_damaged_file_of_a_single_node_is_harmless_or_refused;
+    ignoring_checksums: IgnoresChecksums by damage_tests::damage_to_an_open_store_never_yields_wrong_bytes;
+    trusting_a_short_log: TrustsShortLog by damage_tests::a_log_that_lost_unapplied_entries_is_damaged;
+    recovering_without_the_log: RecoveryIgnoresLog by damage_tests::a_recovery_keeps_the_whole_log_of_the_last_replica;
+    keeping_cursors_after_a_recovery: RecoveryKeepsCursors by damage_tests::two_recoveries_of_one_backup_have_different_cursors;
+}
