@@ -34,6 +34,17 @@ faults! {
         RemovesEnd, "retention removes the end";
     }
 
+    /// Faults of durable histories and work queues outside the partition, with their descriptions.
+    OF_DURABLE {
+        SkipsRepeatingWrites, "a shard does not repeat its writes to a new leader";
+        RenumbersRepeatedWrites, "a shard repeats its writes under new numbers";
+        SkipsRepeatingQueries, "a shard does not repeat its reads and takes to a new leader";
+        SkipsGroupRestart, "live groups are not restarted after a change of the leader";
+        SnapshotLacksStorage, "a snapshot has no storage record";
+        PurgesWithoutDeleting, "tombstones are removed although their data was not deleted";
+        RefusesSentWrites, "an evicted node responds with 503 to publishes that a leader may have";
+    }
+
     /// Faults of channel names and revocations, with their descriptions.
     OF_NAMES {
         UsesUnconfirmedName, "clients use a name before every node has applied its creation";

@@ -517,6 +517,7 @@ impl Broker {
                 }
                 Completion::Page { channel, page, counts } => self.on_page(cx, channel, epoch, page, counts),
                 Completion::Live { channel, live } => _ = self.readers.on_live(bus, channel, epoch, &live),
+                Completion::Unfollowed(_) if mutation!(SkipsGroupRestart) => {}
                 Completion::Unfollowed(channel) => self.readers.restart_group(bus, channel),
                 Completion::ReadFailed(ticket) => {
                     if let Some((channel, reader)) = self.readers.fail_query(bus, ticket) {

@@ -106,7 +106,7 @@ impl Making {
     }
 
     fn add_storage(&mut self, catalogue: &Catalogue) {
-        if catalogue.storage().is_in_use() {
+        if catalogue.storage().is_in_use() && !mutation!(SnapshotLacksStorage) {
             self.out.put_u8(STORAGE);
             storage_codec::put_state(&mut self.out, catalogue.storage());
         }

@@ -65,6 +65,12 @@ struct Pending {
     charge: Option<Charge>,
 }
 
+impl Pending {
+    fn is_durable(&self, io: &Io) -> bool {
+        io.broker.catalogue().extras(self.publisher.grant.channel()).storage.is_some()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Publishers {
     pending: BTreeMap<Key, Pending>,
@@ -151,11 +157,19 @@ impl Publishers {
     fn complete(&mut self, io: &mut Io, key: Key, response: impl FnOnce(&Stage) -> Result<Answer, Problem>) {
         if let Some(pending) = self.remove(io, key) {
             let response = response(&pending.stage).map_err(|problem| {
-                let is_durable = io.broker.catalogue().extras(pending.publisher.grant.channel()).storage.is_some();
-                let is_unconfirmed = is_durable && problem.status == StatusCode::GATEWAY_TIMEOUT;
+                let is_unconfirmed = pending.is_durable(io) && problem.status == StatusCode::GATEWAY_TIMEOUT;
                 if is_unconfirmed { problem.coded("not-confirmed") } else { problem }
             });
             io.complete(pending.publisher.conn, response);
+        }
+    }
+
+    /// The node was evicted. Other requests get 503, but the partition may have stored these.
+    fn give_up_durable(&mut self, io: &mut Io) {
+        let is_sent = |pending: &Pending| matches!(pending.stage, Stage::Receipt) && pending.is_durable(io);
+        let sent: Vec<Key> = self.pending.iter().filter(|(_, pending)| is_sent(pending)).map(|(key, _)| *key).collect();
+        for key in sent {
+            self.complete(io, key, |_| Err(unconfirmed("This node is no longer part of its cluster.")));
         }
     }
 
@@ -208,6 +222,9 @@ impl Adapter for Publishers {
     }
 
     fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        if event == NodeEvent::Evicted && !mutation!(RefusesSentWrites) {
+            self.give_up_durable(io);
+        }
         while let Some(key) = self.pending.keys().next().copied().filter(|_| event == NodeEvent::LastCall) {
             self.complete(io, key, |stage| match stage {
                 Stage::DelayedBatch(..) | Stage::DelayedRequest(..) => {

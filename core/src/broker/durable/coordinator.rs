@@ -171,6 +171,9 @@ impl Coordinator {
             return Vec::new();
         }
         self.deleting = bus.catalogue.storage().tombstones.iter().copied().take(DELETIONS_MAX).collect();
+        if mutation!(PurgesWithoutDeleting) {
+            self.deleted.extend(std::mem::take(&mut self.deleting));
+        }
         self.deleting.iter().copied().collect()
     }
 

@@ -90,14 +90,17 @@ impl<W, Q> Session<W, Q> {
 
     pub(super) fn set_leader(&mut self, bus: &mut Bus, leader: Option<Leadership>) {
         (self.leader, self.uncredited) = (leader, 0);
+        if mutation!(RenumbersRepeatedWrites) {
+            std::mem::take(&mut self.writes).into_values().rev().for_each(|write| self.unsent.push_front(write));
+        }
         let confirmed = self.confirmed();
-        for (&number, write) in &mut self.writes {
+        for (&number, write) in self.writes.iter_mut().filter(|_| !mutation!(SkipsRepeatingWrites)) {
             write.since = bus.now;
             let operation = write.operation.clone();
             send(bus, leader, Request::Write(Write { number, confirmed, channel: write.channel, operation }));
         }
         self.send_unsent(bus);
-        for query in self.queries.values_mut() {
+        for query in self.queries.values_mut().filter(|_| !mutation!(SkipsRepeatingQueries)) {
             query.since = bus.now;
             send(bus, leader, query.request.clone());
         }

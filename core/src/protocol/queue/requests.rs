@@ -136,7 +136,7 @@ impl Requests {
         for key in self.pending.keys().copied().collect::<Vec<_>>() {
             match event {
                 NodeEvent::Draining => _ = self.stop_waiting(io, key),
-                NodeEvent::LastCall => self.give_up(io, key),
+                NodeEvent::LastCall | NodeEvent::Evicted => self.give_up(io, key),
                 _ => return,
             }
         }
