@@ -11,8 +11,8 @@ use std::fs;
 use std::path::Path;
 
 /// The folders of the crates.
-const CRATES: [&str; 9] =
-    ["benches", "client", "core", "fuzz", "node", "raft", "runtime-glommio", "runtime-smol", "tests"];
+const CRATES: [&str; 10] =
+    ["benches", "client", "core", "fuzz", "node", "raft", "runtime-glommio", "runtime-smol", "storage", "tests"];
 /// Modules whose files are chapters of one machine, their `World`, and are read as one.
 const ONE_MACHINE: [&str; 2] = ["tests::cluster_sim", "tests::raft_sim"];
 /// Old names of what has moved: they look up on purpose.

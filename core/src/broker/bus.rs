@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::{Bytes, BytesMut};
 
 use super::flow_control::Credit;
-use super::interface::{AdapterId, Batch, BrokerEvent, ControlRequest, Key, Notification, ShardAddr, Sink, Tag};
+use super::interface::{
+    AdapterId, Batch, BrokerEvent, ControlRequest, Key, Notification, ShardAddr, Sink, SourceId, SourceRequest, Tag,
+};
 use super::page::StoredBatch;
 use super::router::Router;
 use super::table::{Local, Receiver, SlotIndex};
@@ -73,6 +75,8 @@ pub(super) enum Deferred {
         to: ShardAddr,
         ticket: Ticket,
     },
+    /// A request of a durable channel's webhooks to the partition.
+    WebhookSource(SourceId, Box<SourceRequest>),
     /// Acknowledge the change with this number to shard 0.
     Acknowledge(u64),
     Report(Box<Event>),

@@ -11,6 +11,7 @@ use super::control::Proposer;
 use super::durable::{Completion, notes};
 use super::history::Notice;
 use super::interface::{BrokerEvent, ControlRequest, Key, Notification, ShardAddr};
+use super::page::after;
 use super::publishes::Sent;
 use super::readers::Reader;
 use super::replication::RetryAfters;
@@ -69,12 +70,9 @@ impl Broker {
         match step {
             Deferred::Deliver { channel, from, to, parcel } => deliver(bus, channel, from, to, *parcel),
             Deferred::WebhookStates { channel, to, ticket } => {
-                bus.send(Mail::HookStates {
-                    to,
-                    ticket,
-                    states: self.webhooks.states(bus, &self.replication, channel),
-                });
+                self.webhooks.report_states(bus, &self.replication, channel, to, ticket)
             }
+            Deferred::WebhookSource(source, request) => self.durable.webhook_request(bus, source, *request),
             Deferred::Acknowledge(number) if self.acknowledgements.hold(number) => {}
             Deferred::Acknowledge(number) => bus.send_to_shard(GATE, Order::Applied(number)),
             Deferred::Report(event) => bus.report(*event),
@@ -162,7 +160,7 @@ impl Broker {
             Timer::PageRequests => self.replication.serve_queued_pages(bus),
             Timer::NamedChannels => self.named.on_timer(bus),
             Timer::Storage => {
-                self.durable.on_timer(bus, &mut self.control, |ticket| self.readers.is_for_subscribers(ticket));
+                self.durable.on_timer(bus, &mut self.control, &self.readers, self.webhooks.sources());
                 self.complete_durable(cx);
             }
             Timer::Presence => self.presence.on_timer(bus),
@@ -399,11 +397,13 @@ impl Broker {
                 self.complete_durable(cx);
             }
             Mail::Read { channel, question, .. } if bus.router.is_durable(channel) => {
-                self.durable.read(bus, channel, &question);
+                self.durable.read(bus, channel, &question, readers.is_for_subscribers(question.ticket));
                 self.complete_durable(cx);
             }
             Mail::Unfollow { channel, ticket, .. } if bus.router.is_durable(channel) => {
-                self.durable.unfollow(bus, channel, ticket)
+                if !self.webhooks.sources().has(channel) {
+                    self.durable.unfollow(bus, channel, ticket.0);
+                }
             }
             Mail::Word { from, note, .. } if notes::is_note(&note) => {
                 self.durable.on_note(bus, from.0, note);
@@ -516,9 +516,28 @@ impl Broker {
                     self.publishes.on_refused(bus, channel, number, error.into())
                 }
                 Completion::Page { channel, page, counts } => self.on_page(cx, channel, epoch, page, counts),
-                Completion::Live { channel, live } => _ = self.readers.on_live(bus, channel, epoch, &live),
+                Completion::Live { channel, live } => {
+                    let has_webhooks = self.webhooks.sources().has(channel);
+                    let reading = bus.local(channel).and_then(|local| local.reading.as_deref());
+                    // A new epoch makes a group forget that it was following.
+                    if reading.is_some_and(|reading| reading.followed != Ticket(0)) {
+                        self.readers.on_live(bus, channel, epoch, &live);
+                    } else if !has_webhooks {
+                        self.durable.unfollow(bus, channel, u64::MAX);
+                    }
+                    if has_webhooks {
+                        let end = after(live.before, &live.frames).offset;
+                        self.webhooks.on_new_messages(bus, &mut self.replication, channel, end);
+                    }
+                }
                 Completion::Unfollowed(_) if mutation!(SkipsGroupRestart) => {}
-                Completion::Unfollowed(channel) => self.readers.restart_group(bus, channel),
+                Completion::Unfollowed(channel) => {
+                    self.readers.restart_group(bus, channel);
+                    self.webhooks.on_new_messages(bus, &mut self.replication, channel, u64::MAX);
+                }
+                Completion::Webhooks(source, response) => {
+                    self.webhooks.on_source_response(bus, &mut self.replication, source, response)
+                }
                 Completion::ReadFailed(ticket) => {
                     if let Some((channel, reader)) = self.readers.fail_query(bus, ticket) {
                         self.on_query_dropped(cx, channel, reader, Verdict::Undecided);

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wrs_storage::protocol::QueueCounts;
+use wrs_storage::protocol::{Blob, QueueCounts};
 
 use super::page::{StoredBatch, batches};
 use super::router::Sender;
@@ -17,7 +17,7 @@ use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
 use crate::client_memory::Charge;
 use crate::config::Config;
-use crate::hooks::UrlAnswer;
+use crate::hooks::{HookId, UrlAnswer};
 use crate::model::catalogue::{AppCommand, Catalogue, Command, Outcome, Removal};
 use crate::model::name::ChannelName;
 use crate::model::operator::{Operation, Refused, Standing};
@@ -25,7 +25,7 @@ use crate::model::presence::{PresenceChange, PresencePage};
 use crate::model::refusal::PublishError;
 use crate::model::storage::StorageResponse;
 use crate::peer::note::{Whisper, Word};
-use crate::peer::{HookState, Page, Tally, Ticket};
+use crate::peer::{HookState, Page, Tally, Ticket, Wanted};
 use crate::telemetry::metrics::Metrics;
 use crate::wire::encoding::Form;
 use crate::wire::frame;
@@ -340,6 +340,48 @@ pub(crate) enum Notification {
     /// For all watchers of one adapter. The key of its tag means nothing.
     PresenceChanged(Box<PresenceUpdate>),
     PresencePage(PresencePage),
+}
+
+/// One period in which this shard delivers the webhooks of a durable channel.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct SourceId {
+    pub(super) channel: ChannelId,
+    pub(super) number: u64,
+}
+
+/// What such webhooks read from the partition.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum SourceQuery {
+    Positions,
+    Page {
+        hook: HookId,
+        number: u64,
+        wanted: Wanted,
+    },
+    /// The oldest and the newest offset, for the response to `Mail::AskHooks`.
+    Extent {
+        to: ShardAddr,
+        ticket: Ticket,
+    },
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum SourceRequest {
+    Query(SourceQuery),
+    /// `None` removes the position.
+    Store {
+        hook: HookId,
+        number: u64,
+        position: Option<Blob>,
+    },
+}
+
+#[derive(Debug)]
+pub(super) enum SourceResponse {
+    Positions(BTreeMap<HookId, Blob>),
+    Page { hook: HookId, number: u64, page: Box<Page> },
+    Extent { to: ShardAddr, ticket: Ticket, first: u64, end: Cursor },
+    Stored { hook: HookId, number: u64 },
 }
 
 /// A change of who uses a named channel. It is reported once in the cluster.

@@ -45,6 +45,7 @@ pub mod table;
 mod tests;
 mod users;
 mod webhook_log;
+mod webhook_source;
 pub(crate) mod webhooks;
 
 use std::collections::VecDeque;

@@ -1,7 +1,7 @@
 //! Delivers webhooks from the primary of their channel's history.
 //!
 //! [`Delivery`] decides what to send and when. Only a primary that serves the history and has a lease delivers, and it stores each
-//! offset at the replica before it sends the messages after it.
+//! offset at the replica before it sends the messages after it. For durable channels, see [`Sources`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,15 +11,16 @@ use bytes::BytesMut;
 use super::bus::{Bus, Timer};
 use super::calls::{Caller, Calls};
 use super::control::{ControlRequests, Proposer};
-use super::interface::{Notification, Tag};
+use super::interface::{Notification, ShardAddr, SourceId, SourceQuery, SourceResponse, Tag};
 use super::page::{after, batches};
 use super::readers::position_of;
 use super::replication::{Replication, RetryAfter};
 use super::stream_end::isolate_end;
 use super::webhook_log::{DeliveryEvent, WebhookLog};
+use super::webhook_source::{self, Sources};
 use crate::action::Action;
 use crate::base::allowance::is_overdue;
-use crate::base::cursor::Since;
+use crate::base::cursor::{Cursor, Since};
 use crate::base::id::ChannelId;
 use crate::hooks::{
     Ahead, Answered, BodyFormat, CALL_TIMEOUT, CallId, Contents, Delivery, Hook, HookChange, HookId, HookOptions, Mark,
@@ -42,6 +43,7 @@ pub(super) struct Webhooks {
     deliveries: BTreeMap<WebhookId, Delivery>,
     calls: Calls,
     log: WebhookLog,
+    sources: Sources,
     /// Adapters' queries for the state of a channel's webhooks.
     queries: BTreeMap<Ticket, (Tag, ChannelId)>,
 }
@@ -100,11 +102,25 @@ impl Webhooks {
         &mut self.calls
     }
 
+    pub(super) fn sources(&self) -> &Sources {
+        &self.sources
+    }
+
+    /// Starts to serve a history if necessary. Returns whether it is served.
+    fn open(&mut self, bus: &mut Bus, replication: &mut Replication, channel: ChannelId) -> bool {
+        if bus.router.is_durable(channel) {
+            return bus.config.hooks && self.sources.open(bus, channel);
+        }
+        let is_served = replication.served(channel).is_some();
+        replication.request_queue(bus, channel);
+        is_served
+    }
+
     /// An epoch is open: histories with webhooks are started even if no client asks for them, and queries are repeated.
     pub(super) fn resume(&mut self, bus: &mut Bus, replication: &mut Replication) {
         let channels = bus.catalogue.hooks().all().map(|(channel, ..)| channel);
         for channel in channels.filter(|channel| bus.router.is_home(*channel)).collect::<BTreeSet<_>>() {
-            replication.request_queue(bus, channel);
+            self.open(bus, replication, channel);
         }
         for (ticket, (_, channel)) in &self.queries {
             send_query(bus, *channel, *ticket);
@@ -131,6 +147,10 @@ impl Webhooks {
     pub(super) fn on_changed(&mut self, bus: &mut Bus, replication: &mut Replication, channel: ChannelId, id: HookId) {
         let Some(hook) = bus.catalogue.hooks().get(channel, id) else {
             self.stop(bus, (channel, id));
+            self.sources.remove_position(bus, channel, id);
+            if bus.catalogue.hooks().of(channel).next().is_none() {
+                self.sources.close(channel);
+            }
             return replication.remove_offset(channel, id);
         };
         // After a change, the webhook may fail for another day. The primary and the replica both apply this.
@@ -140,8 +160,7 @@ impl Webhooks {
         }
         // In the other cases it starts when its history opens.
         if bus.config.hooks && bus.router.is_home(channel) && replication.is_current(bus, bus.epoch()) {
-            if replication.served(channel).is_none() {
-                replication.request_queue(bus, channel);
+            if !self.open(bus, replication, channel) {
                 return;
             }
             let old = self.deliveries.get(&(channel, id));
@@ -163,6 +182,7 @@ impl Webhooks {
     /// Cancels a request in progress. Whoever continues sends it again.
     fn stop(&mut self, bus: &mut Bus, webhook: WebhookId) {
         let Some(mut delivery) = self.deliveries.remove(&webhook) else { return };
+        self.sources.forget(webhook.0, webhook.1);
         bus.router.metrics.set(Gauge::Hooks, self.deliveries.len() as u64);
         bus.set_timer(&mut delivery.timer, Timer::Webhook(webhook.0, webhook.1), None);
         if let Some(call) = delivery.call {
@@ -171,12 +191,14 @@ impl Webhooks {
     }
 
     pub(super) fn stop_all(&mut self, bus: &mut Bus) {
+        self.sources.close_all();
         while let Some(webhook) = self.deliveries.keys().next().copied() {
             self.stop(bus, webhook);
         }
     }
 
     pub(super) fn remove_channel(&mut self, bus: &mut Bus, channel: ChannelId) {
+        self.sources.close(channel);
         while let Some(webhook) = self.deliveries.range(of_channel(channel)).next().map(|(webhook, _)| *webhook) {
             self.stop(bus, webhook);
         }
@@ -184,6 +206,17 @@ impl Webhooks {
 
     pub(super) fn on_committed(&mut self, bus: &mut Bus, replication: &mut Replication, channel: ChannelId) {
         let committed = replication.served(channel).map_or(0, |primary| primary.released);
+        self.on_new_messages(bus, replication, channel, committed);
+    }
+
+    /// The history may have messages up to the offset `committed`.
+    pub(super) fn on_new_messages(
+        &mut self,
+        bus: &mut Bus,
+        replication: &mut Replication,
+        channel: ChannelId,
+        committed: u64,
+    ) {
         let due =
             self.deliveries.range(of_channel(channel)).filter(|(_, delivery)| delivery.is_curious(bus.now, committed));
         for webhook in due.map(|(webhook, _)| *webhook).collect::<Vec<_>>() {
@@ -203,9 +236,12 @@ impl Webhooks {
                 // Another node may be the primary by now.
                 break Some(now + RECHECK_AFTER);
             }
-            let (Some(primary), Some(log)) = (replication.served(channel), replication.log(channel)) else { return };
             let wanted = Wanted { limit: delivery.reach(hook), ..position_of(Since::Cursor(delivery.mark.at)) };
-            let (mut page, replica) = (log.page(Ticket(0), &wanted, primary.released, now), primary.heir);
+            let (page, replica) = match (replication.served(channel), replication.log(channel)) {
+                (Some(primary), Some(log)) => (Some(log.page(Ticket(0), &wanted, primary.released, now)), primary.heir),
+                _ => (self.sources.page(bus, channel, id, wanted), None),
+            };
+            let Some(mut page) = page else { return };
             isolate_end(&mut page);
             let ahead = Ahead {
                 resume: page.resume,
@@ -215,6 +251,9 @@ impl Webhooks {
             };
             match delivery.look(now, hook, &ahead) {
                 Step::Rest(until) => break until,
+                Step::Mark if self.sources.has(channel) => {
+                    return self.sources.store(bus, channel, id, delivery, false);
+                }
                 Step::Mark => {
                     replication.set_offset(channel, id, delivery.mark);
                     if let Some(to) = replica.filter(|_| !mutant!(CallsUnmarked)) {
@@ -255,6 +294,42 @@ impl Webhooks {
         }
     }
 
+    /// The partition has responded to a request about a durable channel.
+    pub(super) fn on_source_response(
+        &mut self,
+        bus: &mut Bus,
+        replication: &mut Replication,
+        source: SourceId,
+        response: SourceResponse,
+    ) {
+        let channel = source.channel;
+        match response {
+            SourceResponse::Extent { to, ticket, first, end } => {
+                bus.send(Mail::HookStates { to, ticket, states: self.states(bus, channel, first, end) })
+            }
+            _ if !self.sources.is_current(source) => {}
+            SourceResponse::Positions(positions) => {
+                self.sources.on_opened(bus, channel, positions.keys().copied());
+                for (id, hook) in bus.catalogue.hooks().of(channel) {
+                    let delivery = webhook_source::resume(bus, hook, positions.get(&id));
+                    self.start(bus, replication, (channel, id), delivery);
+                }
+            }
+            SourceResponse::Page { hook, number, page } => {
+                if self.sources.on_response(channel, hook, number, Some(page)) {
+                    self.advance(bus, replication, (channel, hook));
+                    // A page that was not used would be outdated later.
+                    self.sources.drop_page(channel, hook);
+                }
+            }
+            SourceResponse::Stored { hook, number } => {
+                if self.sources.on_response(channel, hook, number, None) {
+                    self.on_offset_stored(bus, replication, (channel, hook));
+                }
+            }
+        }
+    }
+
     /// An outgoing request has ended.
     pub(super) fn on_response(
         &mut self,
@@ -289,7 +364,9 @@ impl Webhooks {
         }
         bus.router.metrics.add(Counter::HookFailures, u64::from(delivery.last.error.is_some()));
         let version = bus.catalogue.hooks().get(channel, id).map_or(0, |hook| hook.version);
-        if let (true, Some(until), Some(status)) = (has_retry_after, delivery.next_try(), delivery.last.status) {
+        if has_retry_after && self.sources.has(channel) {
+            self.sources.store(bus, channel, id, delivery, true);
+        } else if let (true, Some(until), Some(status)) = (has_retry_after, delivery.next_try(), delivery.last.status) {
             let replica = replication.served(channel).and_then(|primary| primary.heir);
             replication.retry_afters().set(bus, replica, channel, id, RetryAfter { version, until, status });
         }
@@ -355,15 +432,30 @@ impl Webhooks {
         }
     }
 
-    /// At the primary: the state of a channel's webhooks.
-    pub(super) fn states(&self, bus: &Bus, replication: &Replication, channel: ChannelId) -> Vec<HookState> {
-        let Some(log) = replication.log(channel) else { return Vec::new() };
+    /// At the primary: responds to `Mail::AskHooks`.
+    pub(super) fn report_states(
+        &self,
+        bus: &mut Bus,
+        replication: &Replication,
+        channel: ChannelId,
+        to: ShardAddr,
+        ticket: Ticket,
+    ) {
+        if self.sources.query_extent(bus, channel, SourceQuery::Extent { to, ticket }) {
+            return;
+        }
         let committed = replication.served(channel).map_or(0, |primary| primary.released);
-        let stored = (committed + 1).saturating_sub(log.first());
+        let states = replication.log(channel).map(|log| self.states(bus, channel, log.first(), log.at(committed)));
+        bus.send(Mail::HookStates { to, ticket, states: states.unwrap_or_default() });
+    }
+
+    /// The state of the webhooks of a history that has the messages from the offset `first` to `end`.
+    fn states(&self, bus: &Bus, channel: ChannelId, first: u64, end: Cursor) -> Vec<HookState> {
+        let stored = (end.offset + 1).saturating_sub(first);
         let state = |(id, hook): (HookId, &Hook)| {
             let delivery = self.deliveries.get(&(channel, id));
             let at = delivery.map_or(hook.start, |delivery| delivery.mark.at);
-            let lag = if at.edition == log.edition { committed.saturating_sub(at.offset).min(stored) } else { stored };
+            let lag = if at.edition == end.edition { end.offset.saturating_sub(at.offset).min(stored) } else { stored };
             let last = delivery.map(|delivery| delivery.last.clone()).unwrap_or_default();
             let mut reason = last.error.unwrap_or_default();
             reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));

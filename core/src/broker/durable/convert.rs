@@ -1,7 +1,7 @@
 //! Converts between the broker's types and those of the partition.
 
 use bytes::BytesMut;
-use wrs_storage::protocol::{self, Append, Blob, ChannelKey, Kind, Message, Settings, Start};
+use wrs_storage::protocol::{self as stored, Append, Blob, ChannelKey, Kind, Message, Settings, Start};
 
 use crate::base::cursor::{Cursor, Edition, Resume, Since};
 use crate::base::id::{ChannelId, ClientId, Life, ShardId};
@@ -22,15 +22,15 @@ pub(super) fn channel(catalogue: &Catalogue, id: ChannelId) -> Option<(ChannelKe
     Some((ChannelKey(storage.key), Settings { size: limits.size, bytes: limits.bytes, kind }))
 }
 
-pub(super) fn cursor(cursor: protocol::Cursor) -> Cursor {
+pub(super) fn cursor(cursor: stored::Cursor) -> Cursor {
     Cursor { edition: Edition::of_bits(cursor.log), offset: cursor.offset }
 }
 
-fn stored_cursor(cursor: Cursor) -> protocol::Cursor {
-    protocol::Cursor { log: cursor.edition.bits(), offset: cursor.offset }
+fn stored_cursor(cursor: Cursor) -> stored::Cursor {
+    stored::Cursor { log: cursor.edition.bits(), offset: cursor.offset }
 }
 
-pub(super) fn client(publisher: protocol::Publisher) -> ClientId {
+pub(super) fn client(publisher: stored::Publisher) -> ClientId {
     ClientId { life: Life(publisher.shard.session), shard: ShardId(publisher.shard.shard), serial: publisher.serial }
 }
 
@@ -53,7 +53,7 @@ pub(super) fn append(put: &Put, settings: Settings, time: u64, delay_ms: u64) ->
     }
 }
 
-pub(super) fn wanted(wanted: Wanted) -> protocol::Wanted {
+pub(super) fn wanted(wanted: Wanted) -> stored::Wanted {
     let Wanted { since, before, limit, newest, follow } = wanted;
     let start = match since {
         Since::Cursor(cursor) => Start::After(stored_cursor(cursor)),
@@ -63,27 +63,27 @@ pub(super) fn wanted(wanted: Wanted) -> protocol::Wanted {
         Since::Last(count) => Start::Last(count),
         Since::Age(millis) => Start::Age(millis),
     };
-    protocol::Wanted { start, before: before.map(stored_cursor), limit, newest, follow }
+    stored::Wanted { start, before: before.map(stored_cursor), limit, newest, follow }
 }
 
-pub(super) fn page(ticket: Ticket, page: protocol::Page, now: Time) -> Page {
+pub(super) fn page(ticket: Ticket, page: stored::Page, now: Time) -> Page {
     let mut frames = BytesMut::with_capacity(page.batches.iter().map(|batch| batch.frames.0.len()).sum());
-    let run = |batch: protocol::Batch| {
+    let run = |batch: stored::Batch| {
         frames.extend_from_slice(&batch.frames.0);
         PageRun { from: client(batch.publisher), time: batch.time, born: now, bytes: batch.frames.0.len() }
     };
     let runs = page.batches.into_iter().map(run).collect();
     let resume = match page.resume {
-        protocol::Resume::New => Resume::New,
-        protocol::Resume::Exact => Resume::Exact,
-        protocol::Resume::Gap(lost) => Resume::Gap(lost),
+        stored::Resume::New => Resume::New,
+        stored::Resume::Exact => Resume::Exact,
+        stored::Resume::Gap(lost) => Resume::Gap(lost),
     };
     let (before, end, frames) = (cursor(page.before), cursor(page.end), frames.freeze());
     Page { ticket, resume, before, end, more: page.more, follows: page.follows, runs, frames }
 }
 
 /// The page of a work queue, whose tasks cannot be read without a lease.
-pub(super) fn empty_page(ticket: Ticket, end: protocol::Cursor) -> Page {
+pub(super) fn empty_page(ticket: Ticket, end: stored::Cursor) -> Page {
     let (end, runs, frames) = (cursor(end), Vec::new(), Default::default());
     Page { ticket, resume: Resume::New, before: end, end, more: false, follows: true, runs, frames }
 }

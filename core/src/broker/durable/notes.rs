@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use wrs_storage::protocol::{self, Input, Output, Status};
+use wrs_storage::protocol::{self as stored, Input, Output, Status};
 
 use crate::base::id::{GATE, Life, ShardId};
 use crate::broker::app_orders;
@@ -38,8 +38,8 @@ impl Note {
     pub(super) fn decode(note: &Bytes) -> Option<Self> {
         match note.split_first()? {
             (&INPUT, _) => Some(Note::Input(note.slice(1..))),
-            (&OUTPUT, rest) => protocol::decode(rest).map(Note::Output),
-            (&NOTICE, rest) => protocol::decode(rest).map(Note::Notice),
+            (&OUTPUT, rest) => stored::decode(rest).map(Note::Output),
+            (&NOTICE, rest) => stored::decode(rest).map(Note::Notice),
             _ => None,
         }
     }
@@ -52,13 +52,13 @@ pub(in crate::broker) fn is_note(note: &Bytes) -> bool {
 /// Passes an input to the storage thread of a node.
 pub(super) fn send_input(bus: &mut Bus, to: Life, input: &Input) {
     match to == bus.router.life {
-        true => bus.out.send_to_storage(protocol::encode(input)),
-        false => send(bus, (to, GATE), protocol::encode(&(INPUT, input))),
+        true => bus.out.send_to_storage(stored::encode(input)),
+        false => send(bus, (to, GATE), stored::encode(&(INPUT, input))),
     }
 }
 
 pub(super) fn send_notice(bus: &mut Bus, to: (Life, ShardId), notice: &Notice) {
-    send(bus, to, protocol::encode(&(NOTICE, notice)));
+    send(bus, to, stored::encode(&(NOTICE, notice)));
 }
 
 pub(super) fn send(bus: &mut Bus, to: (Life, ShardId), note: Bytes) {
@@ -81,5 +81,5 @@ pub(crate) fn address(output: &Output) -> (ShardId, Order) {
         Output::Recovered { ticket, .. } => ShardId(*ticket as u16),
         _ => GATE,
     };
-    (shard, app_orders::wrap(&protocol::encode(&(OUTPUT, output))))
+    (shard, app_orders::wrap(&stored::encode(&(OUTPUT, output))))
 }

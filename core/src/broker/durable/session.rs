@@ -17,7 +17,7 @@ use crate::broker::bus::Bus;
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 /// A leader that takes this long to respond gets no new writes, and a read gives up.
 const RESPONSE_WAIT: Duration = Duration::from_secs(10);
-/// The most writes that wait for a leader or for their result. The same limit applies to other requests.
+/// The most writes that may wait when a client makes another. The same limit applies to other requests.
 const PENDING_MAX: usize = 1 << 16;
 /// The most writes, counted from the oldest without a result, that the leader is sent.
 const WINDOW_WRITES: u64 = 8_192;
@@ -110,14 +110,17 @@ impl<W, Q> Session<W, Q> {
         self.writes.keys().next().map_or(self.last_write, |first| first - 1)
     }
 
-    /// Returns the purpose if too many writes are pending.
-    pub(super) fn write(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: W) -> Option<W> {
-        if self.unsent.len() + self.writes.len() >= PENDING_MAX {
-            return Some(purpose);
-        }
+    pub(super) fn has_room_for_write(&self) -> bool {
+        self.unsent.len() + self.writes.len() < PENDING_MAX
+    }
+
+    pub(super) fn has_room_for_query(&self) -> bool {
+        self.queries.len() < PENDING_MAX
+    }
+
+    pub(super) fn write(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: W) {
         self.unsent.push_back(PendingWrite { channel, operation, since: bus.now, purpose });
         self.send_unsent(bus);
-        None
     }
 
     fn send_unsent(&mut self, bus: &mut Bus) {
@@ -136,14 +139,9 @@ impl<W, Q> Session<W, Q> {
         }
     }
 
-    /// Returns the purpose if too many requests are pending.
-    pub(super) fn query(&mut self, bus: &mut Bus, ticket: u64, request: Request, purpose: Q) -> Option<Q> {
-        if self.queries.len() >= PENDING_MAX {
-            return Some(purpose);
-        }
+    pub(super) fn query(&mut self, bus: &mut Bus, ticket: u64, request: Request, purpose: Q) {
         send(bus, self.leader, request.clone());
         self.queries.insert(ticket, PendingQuery { request, since: bus.now, purpose });
-        None
     }
 
     /// Sends a request that has no response, and that the next leader does not need.

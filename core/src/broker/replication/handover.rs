@@ -26,7 +26,10 @@ fn placement(bus: &Bus, channel: ChannelId) -> Option<(ShardAddr, Option<ShardAd
 impl Replication {
     /// Starts a history from the logs that were reported for it, if this shard is its primary and has not started it yet.
     pub(super) fn start(&mut self, bus: &mut Bus, channel: ChannelId) {
-        if self.histories.keepers.contains_key(&channel) || bus.retention(channel).is_none() {
+        if self.histories.keepers.contains_key(&channel)
+            || bus.retention(channel).is_none()
+            || bus.router.is_durable(channel)
+        {
             return;
         }
         let here = bus.addr();

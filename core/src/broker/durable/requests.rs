@@ -1,0 +1,153 @@
+//! Turns what the router, the readers, the webhooks and the adapters ask for into requests to the leader.
+
+use wrs_storage::protocol::{ChannelKey, Input, Kind, Operation, Refusal, Request};
+
+use super::{CHECK_INTERVAL, Durable, QueryFor, WriteFor, convert, coordinator, notes};
+use crate::base::cursor::Since;
+use crate::base::id::ChannelId;
+use crate::broker::bus::Bus;
+use crate::broker::interface::{SourceId, SourceQuery, SourceRequest, Tag};
+use crate::broker::readers::position_of;
+use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
+use crate::peer::{Put, Question};
+
+impl Durable {
+    /// Only the writes of clients can be refused for their number. The others are few, and nobody would repeat them.
+    pub(super) fn write(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: WriteFor) {
+        if matches!(purpose, WriteFor::Batch(..) | WriteFor::Adapter(_)) && !self.session.has_room_for_write() {
+            return self.finish_write(bus, purpose, Err(StorageError::Unavailable));
+        }
+        self.session.write(bus, channel, operation, purpose);
+        if self.session.is_waiting() {
+            self.wake_at(bus, bus.now + CHECK_INTERVAL);
+        }
+    }
+
+    pub(super) fn query(&mut self, bus: &mut Bus, ticket: u64, request: Request, purpose: QueryFor) {
+        self.session.query(bus, ticket, request, purpose);
+        self.wake_at(bus, bus.now + CHECK_INTERVAL);
+    }
+
+    /// Like [`Durable::query`], for a client that can be refused.
+    fn try_query(&mut self, bus: &mut Bus, ticket: u64, request: Request, purpose: QueryFor) {
+        match self.session.has_room_for_query() {
+            true => self.query(bus, ticket, request, purpose),
+            false => self.fail_query(bus, ticket, purpose),
+        }
+    }
+
+    /// Delays the tasks of the router's batch with this number.
+    pub(in crate::broker) fn set_delay(&mut self, number: u64, delay_ms: u64) {
+        self.delays.insert(number, delay_ms);
+    }
+
+    /// Handles `Mail::Put`.
+    pub(in crate::broker) fn append(&mut self, bus: &mut Bus, channel: ChannelId, put: &Put) {
+        let delay_ms = self.delays.remove(&put.number).unwrap_or(0);
+        let is_pending = bus.router.outgoing.get(channel, put.number).is_some();
+        if let Some((key, settings)) = convert::channel(bus.catalogue, channel)
+            && is_pending
+            && self.batches.insert(put.number)
+        {
+            let append = convert::append(put, settings, bus.router.scribe.millis(), delay_ms);
+            self.write(bus, key, Operation::Append(append), WriteFor::Batch(channel, put.number));
+        }
+    }
+
+    /// Handles `Mail::Read`. An established subscriber is never refused, because nothing would repeat its request.
+    pub(in crate::broker) fn read(
+        &mut self,
+        bus: &mut Bus,
+        id: ChannelId,
+        question: &Question,
+        is_for_subscribers: bool,
+    ) {
+        let Some((channel, settings)) = convert::channel(bus.catalogue, id) else { return };
+        let (ticket, purpose) = (question.ticket.0, QueryFor::Reader(id, channel, Some(question.wanted)));
+        let request = match settings.kind {
+            Kind::History { .. } => Request::Read { ticket, channel, wanted: convert::wanted(question.wanted) },
+            Kind::Queue { .. } => Request::Describe { ticket, channel },
+        };
+        match is_for_subscribers {
+            true => self.query(bus, ticket, request, purpose),
+            false => self.try_query(bus, ticket, request, purpose),
+        }
+    }
+
+    /// Stops the channel's live messages, unless a read after `ticket` has asked for them.
+    pub(in crate::broker) fn unfollow(&mut self, bus: &mut Bus, id: ChannelId, ticket: u64) {
+        if let Some(&key) = bus.router.durable.get(&id) {
+            self.stop_following(bus, ChannelKey(key), ticket);
+        }
+    }
+
+    fn stop_following(&mut self, bus: &mut Bus, channel: ChannelKey, ticket: u64) {
+        if let Some((_, ticket)) = self.following.remove(channel, ticket) {
+            self.session.notify(bus, Request::Unfollow { ticket, channel });
+        }
+    }
+
+    pub(in crate::broker) fn remove_channel(&mut self, bus: &mut Bus, key: u64) {
+        self.stop_following(bus, ChannelKey(key), u64::MAX);
+        self.on_control_change(bus);
+    }
+
+    pub(in crate::broker) fn webhook_request(&mut self, bus: &mut Bus, source: SourceId, request: SourceRequest) {
+        let Some((channel, _)) = convert::channel(bus.catalogue, source.channel) else { return };
+        let query = match &request {
+            SourceRequest::Query(query) => *query,
+            SourceRequest::Store { hook, position, .. } => {
+                let operation = Operation::SetOffset { consumer: hook.0, offset: position.clone() };
+                return self.write(bus, channel, operation, WriteFor::Webhooks(source, request));
+            }
+        };
+        let (ticket, purpose) = (bus.next_ticket().0, QueryFor::Webhooks(source, channel, query));
+        let read = |wanted| Request::Read { ticket, channel, wanted: convert::wanted(wanted) };
+        match query {
+            SourceQuery::Positions => self.query(bus, ticket, Request::ListOffsets { ticket, channel }, purpose),
+            SourceQuery::Page { wanted, .. } => self.query(bus, ticket, read(wanted), purpose),
+            SourceQuery::Extent { .. } => self.try_query(bus, ticket, read(position_of(Since::Now)), purpose),
+        }
+    }
+
+    pub(in crate::broker) fn request(&mut self, bus: &mut Bus, tag: Tag, id: ChannelId, request: StorageRequest) {
+        *self.requests.entry(tag).or_default() += 1;
+        let Some((channel, _)) = convert::channel(bus.catalogue, id) else {
+            return self.respond(bus, tag, StorageResponse::Failed(StorageError::Refused(Refusal::Deleted)));
+        };
+        let ticket = bus.next_ticket().0;
+        let request = match request {
+            StorageRequest::Write(operation) => return self.write(bus, channel, operation, WriteFor::Adapter(tag)),
+            StorageRequest::Take { limit, lease_ms, waits } => {
+                self.takes.insert((tag, ticket));
+                Request::Take { ticket, channel, limit, lease_ms, waits }
+            }
+            StorageRequest::ListDead { after, limit } => Request::ListDead { ticket, channel, after, limit },
+        };
+        self.try_query(bus, ticket, request, QueryFor::Adapter(tag, channel));
+    }
+
+    pub(in crate::broker) fn cancel_takes(&mut self, bus: &mut Bus, tag: Tag) {
+        for (_, ticket) in self.takes.range((tag, 0)..=(tag, u64::MAX)).copied().collect::<Vec<_>>() {
+            if let Some(purpose) = self.session.cancel_take(bus, ticket) {
+                self.fail_query(bus, ticket, purpose);
+            }
+        }
+    }
+
+    pub(in crate::broker) fn end_requests(&mut self, bus: &mut Bus, tag: Tag) {
+        if self.requests.remove(&tag).is_some() {
+            self.cancel_takes(bus, tag);
+        }
+    }
+
+    pub(in crate::broker) fn recover(&mut self, bus: &mut Bus, tag: Tag) {
+        let ticket = notes::recovery_ticket(bus.shard(), bus.next_ticket().0);
+        self.recoveries.insert(ticket, tag);
+        notes::send_input(bus, bus.router.life, &Input::Recover { ticket });
+    }
+
+    pub(in crate::broker) fn remove_replica(bus: &mut Bus, node: u64) {
+        coordinator::announce_removal(bus, node);
+    }
+}
