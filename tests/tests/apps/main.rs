@@ -10,6 +10,7 @@ mod closing;
 mod connect;
 mod connections;
 mod console;
+mod durable;
 mod events;
 mod meta;
 mod names;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use wrs_core::hooks::{UrlAnswer, signature};
 use wrs_tests::in_memory::Call;
 
-use crate::app::{API_TOKEN, App, body};
+use crate::app::{API_TOKEN, App, body, choose_storage, with_durable_histories};
 
 const URL: &str = "https://receiver.example/secret-path";
 
@@ -39,7 +39,9 @@ fn message_count(call: &Call) -> usize {
 impl Rig {
     fn new(history_size: u64) -> Rig {
         let mut app = App::start(&json!({}), &["WRS_HOOKS=true"]);
-        let wanted = json!({"pattern": "pub-sub", "timeout": "30d", "history": {"size": history_size, "ttl": "7d"}});
+        let mut wanted =
+            json!({"pattern": "pub-sub", "timeout": "30d", "history": {"size": history_size, "ttl": "7d"}});
+        choose_storage(&mut wanted);
         let created = body(&app.request("POST", "/channels", API_TOKEN, "", &wanted.to_string()));
         let channel = format!("/channels/{}", created["data"]["id"].as_str().unwrap());
         Rig { app, channel, token: created["token"].as_str().unwrap().to_owned() }
@@ -295,4 +297,16 @@ fn many_failing_webhooks_do_not_flood_the_log() {
     let call = rig.app.node.calls.pop_front().unwrap();
     rig.app.node.respond(&call, status(200));
     assert_eq!(rig.logged("webhook-lines-suppressed times=20").len(), 1);
+}
+
+#[test]
+fn webhooks_of_durable_channels_behave_in_the_same_way() {
+    with_durable_histories(&[
+        the_raw_format_sends_each_message_as_a_signed_body,
+        the_raw_format_logs_a_gap_instead_of_sending_it,
+        a_batch_that_gets_413_is_halved_and_grows_again,
+        a_lowered_batch_size_applies_to_the_failing_request,
+        a_re_enabled_webhook_may_fail_for_another_day,
+        failures_recovery_and_deletion_are_logged_without_the_path,
+    ]);
 }

@@ -1,9 +1,11 @@
 //! Durable histories on real servers: restarts, failovers, lost disks and recovery.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
-use wrs_tests::real::{Channel, Cluster, Runtime, Scratch, Server, attempt, until, view};
+use wrs_tests::real::{Channel, Cluster, PATIENCE, Receiver, Runtime, Scratch, Server, attempt, until, view};
 
 use crate::catalogue::{Dirs, dir};
 
@@ -126,6 +128,35 @@ pub fn subscribers_miss_nothing_through_failovers_and_a_full_restart(runtime: &R
     (0..3).for_each(|index| cluster.start(index));
     cluster.ready();
     cluster.running().for_each(|server| assert_eq!(texts(server, &channel), published));
+}
+
+pub fn a_webhook_continues_after_a_kill(runtime: &Runtime) {
+    let (_dirs, mut cluster) = with_disks(runtime, "durable-hook", 1, &["WRS_HOOKS=true", "WRS_HOOKS_ALLOW=127.0.0.1"]);
+    let is_down = Arc::new(AtomicBool::new(true));
+    let (accepted, received) = std::sync::mpsc::channel();
+    let fails = is_down.clone();
+    let receiver = Receiver::start(move |call| {
+        let text = String::from_utf8_lossy(&call.raw_body).into_owned();
+        let is_accepted = text == "one" || !fails.load(Ordering::SeqCst);
+        _ = accepted.send((text, is_accepted));
+        Some(if is_accepted { "204 No Content" } else { "500 Internal Server Error" })
+    });
+    let channel = cluster.node(0).create(DURABLE);
+    let hook = json!({"url": receiver.url, "format": "raw"}).to_string();
+    assert_eq!(cluster.node(0).post(&channel.below("hooks", ""), &hook).status, 201);
+    ["one", "two", "three"].iter().for_each(|text| _ = publish(cluster.node(0), &channel, text));
+    let next = || received.recv_timeout(PATIENCE).unwrap();
+    assert_eq!([next(), next()], [("one".into(), true), ("two".into(), false)]);
+    cluster.kill(0);
+    is_down.store(false, Ordering::SeqCst);
+    cluster.start(0);
+    let mut delivered: Vec<String> = Vec::new();
+    while delivered.last().is_none_or(|text| text != "three") {
+        delivered.extend(Some(next()).filter(|(_, is_accepted)| *is_accepted).map(|(text, _)| text));
+    }
+    // A retry can have been under way at the kill.
+    delivered.dedup();
+    assert_eq!(delivered, ["two", "three"]);
 }
 
 pub fn a_lost_replica_is_rebuilt_and_never_starts_empty(runtime: &Runtime) {

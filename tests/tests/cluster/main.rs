@@ -136,6 +136,7 @@ scenarios! {
     durable {
         a_history_survives_a_kill_and_a_stop [quick]
         subscribers_miss_nothing_through_failovers_and_a_full_restart
+        a_webhook_continues_after_a_kill
         a_lost_replica_is_rebuilt_and_never_starts_empty
         an_operator_recovers_from_the_last_replica
         a_backup_of_one_node_is_restored

@@ -1,0 +1,109 @@
+//! Durable histories: what clients see while the store is slow or full, and a webhook's position in it.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use wrs_tests::in_memory::Conn;
+
+use crate::app::{API_TOKEN, App, body};
+use crate::webhook_options::status;
+
+const LOG: &str = "/channels/log:a";
+const SECOND: Duration = Duration::from_secs(1);
+
+fn start(settings: &[&str]) -> App {
+    let namespaces = json!({"log": {"pattern": "pub-sub", "durable": true}, "room": {"pattern": "pub-sub"}});
+    App::start(&namespaces, &[&["WRS_DATA_DIR=data", "WRS_PING_INTERVAL=1h", "WRS_HOOKS=true"], settings].concat())
+}
+
+fn post(app: &mut App, headers: &str, text: &str) -> Conn {
+    app.send("POST", &format!("{LOG}/messages"), API_TOKEN, headers, text)
+}
+
+/// The status and the error code.
+fn result(app: &App, conn: Conn) -> Option<String> {
+    let response = app.node.response(conn)?;
+    Some(format!("{} {}", response.status, body(&response)["code"].as_str().unwrap_or_default()).trim().to_owned())
+}
+
+fn stored(app: &mut App) -> Vec<Value> {
+    let page = app.manage("GET", &format!("{LOG}/messages?since=all"), "");
+    page.as_array().unwrap().iter().map(|message| message["data"].clone()).collect()
+}
+
+#[test]
+fn nothing_is_delivered_or_confirmed_while_the_disk_hangs() {
+    let mut app = start(&[]);
+    app.manage("PUT", LOG, "{}");
+    let mut subscriber = app.socket(&format!("{LOG}/connect"), API_TOKEN);
+    let mut other = app.socket("/channels/room:a/connect", API_TOKEN);
+    app.node.holds_storage = true;
+    let unconfirmed = post(&mut app, "Idempotency-Key: a\r\n", "first");
+    app.manage("POST", "/channels/room:a/messages", "relayed");
+    assert_eq!(app.texts(&mut other), ["relayed"]);
+    app.wait(9 * SECOND);
+    assert_eq!(result(&app, unconfirmed), None);
+    app.wait(2 * SECOND);
+    assert_eq!(result(&app, unconfirmed).unwrap(), "504 not-confirmed");
+
+    // Connections alternate between the shards, and this shard now knows that the leader is stalled.
+    app.send("GET", "/healthz", "", "", "");
+    let refused = post(&mut app, "", "never");
+    let read = app.send("GET", &format!("{LOG}/messages?since=all&wait=30s"), API_TOKEN, "", "");
+    (0..22).for_each(|_| app.wait(SECOND / 2));
+    assert_eq!([refused, read].map(|conn| result(&app, conn).unwrap()), ["503 storage-unavailable"; 2]);
+    assert!(app.texts(&mut subscriber).is_empty());
+
+    app.node.holds_storage = false;
+    let retry = post(&mut app, "Idempotency-Key: a\r\n", "first");
+    assert_eq!(result(&app, retry).unwrap(), "200");
+    assert_eq!(app.texts(&mut subscriber), ["first"]);
+    assert_eq!(stored(&mut app), ["first"]);
+}
+
+#[test]
+fn a_full_store_refuses_messages_until_a_channel_is_deleted() {
+    let mut app = start(&["WRS_MAX_STORAGE=1MiB"]);
+    let large = "x".repeat(600_000);
+    app.manage("POST", "/channels/log:b/messages", &large);
+    let refused = post(&mut app, "", &large);
+    assert_eq!(result(&app, refused).unwrap(), "503 storage-full");
+    let mut publisher = app.socket(&format!("{LOG}/connect"), API_TOKEN);
+    app.node.write_text(publisher.conn, &large);
+    assert_eq!(app.frames(&mut publisher)[0]["code"], "storage-full");
+    app.manage("DELETE", "/channels/log:b", "");
+    let accepted = post(&mut app, "", &large);
+    assert_eq!(result(&app, accepted).unwrap(), "200");
+    assert_eq!(stored(&mut app).len(), 1);
+}
+
+#[test]
+fn a_name_that_is_used_again_starts_empty() {
+    let mut app = start(&[]);
+    let cursor = app.manage("POST", &format!("{LOG}/messages"), "old")["cursor"].clone();
+    app.manage("DELETE", LOG, "");
+    app.manage("POST", &format!("{LOG}/messages"), "new");
+    let page =
+        body(&app.request("GET", &format!("{LOG}/messages?since={}", cursor.as_str().unwrap()), API_TOKEN, "", ""));
+    assert_eq!((&page["resume"], stored(&mut app)), (&json!("gap"), vec![json!("new")]));
+}
+
+#[test]
+fn a_webhook_is_called_only_after_its_position_is_stored() {
+    let mut app = start(&[]);
+    app.manage("PUT", LOG, "{}");
+    let hook = json!({"url": "https://receiver.example", "verify": false, "format": "raw"}).to_string();
+    app.manage("POST", &format!("{LOG}/hooks"), &hook);
+    app.manage("POST", &format!("{LOG}/messages"), "one");
+    app.manage("POST", &format!("{LOG}/messages"), "two");
+    assert_eq!(app.manage("GET", &format!("{LOG}/hooks"), "")[0]["lag"], 2);
+    let first = app.node.calls.pop_front().unwrap();
+    app.node.holds_storage = true;
+    app.node.respond(&first, status(204));
+    (0..30).for_each(|_| app.wait(SECOND));
+    assert!(app.node.calls.is_empty());
+    app.node.holds_storage = false;
+    app.wait(SECOND);
+    let second = app.node.calls.pop_front().unwrap();
+    assert_eq!([&first, &second].map(|call| &call.request.bytes[1]), ["one", "two"]);
+}
