@@ -292,7 +292,9 @@ impl Lifecycle {
         let Some(mut recovery) = self.recovery.take() else { return };
         let result = match (recovery.proposed(), cx.view.founding) {
             (Some(own), Some(recorded)) if recorded.generation >= own.generation => match self.state {
-                _ if recorded != own => Some(Err(format!("node {} has recovered at the same time", recorded.node))),
+                _ if recorded != own => {
+                    Some(Err(format!("node {:016x} has recovered at the same time", recorded.node)))
+                }
                 State::Open(_) => Some(Ok(())),
                 _ => Some(Err("the files cannot be opened; see the node's log".to_owned())),
             },
@@ -315,7 +317,7 @@ impl Lifecycle {
     fn prepare_recovery(&mut self, cx: &mut Context<'_>, recovery: &Recovery) -> Result<Founding, String> {
         // Only the leader is sure to have the writes that are confirmed while the recovery is being recorded.
         if let Some(leader) = self.open_replica().and_then(Replica::leader).filter(|leader| *leader != cx.view.node) {
-            return Err(format!("node {leader} leads the partition; if it must be recovered, do it there"));
+            return Err(format!("node {leader:016x} leads the partition; if it must be recovered, do it there"));
         }
         let checkpoint = match &self.state {
             State::Open(replica) => Ok(Some(replica.last_checkpoint().clone())),
@@ -330,7 +332,7 @@ impl Lifecycle {
             _ => (0, 0),
         };
         if let Some(node) = recovery.better_node(own_last) {
-            return Err(format!("node {node} has newer data; recover there"));
+            return Err(format!("node {node:016x} has newer data; recover there"));
         }
         let checkpoint = checkpoint.map_err(|error| {
             format!(

@@ -104,7 +104,7 @@ impl Membership {
         let remove = |node: u64, reason: &str| {
             Some((
                 Change::new(ChangeKind::Remove, NodeId(node)),
-                format!("removing the replica on node {node}: {reason}"),
+                format!("removing the replica on node {node:016x}: {reason}"),
             ))
         };
         let members = members_of(raft.conf());
@@ -120,7 +120,7 @@ impl Membership {
             return match absent.first() {
                 _ if raft.conf().voters.len() < VOTERS => {
                     let change = Change::new(ChangeKind::AddVoter, NodeId(node));
-                    self.report(cx, node).map(|_| (change, format!("the replica on node {node} becomes a voter")))
+                    self.report(cx, node).map(|_| (change, format!("the replica on node {node:016x} becomes a voter")))
                 }
                 Some(absent) => remove(*absent, "it has been absent for 10 minutes"),
                 None => remove(node, "it is no longer needed"),
@@ -134,7 +134,7 @@ impl Membership {
         spares.filter_map(|member| self.report(cx, member.node)).find_map(|report| match report.holding {
             Holding::Nothing { incarnation } if !report.is_disk_low => {
                 let change = Change::new(ChangeKind::AddLearner, NodeId(report.node)).named(Incarnation(incarnation));
-                Some((change, format!("adding a replica on node {}", report.node)))
+                Some((change, format!("adding a replica on node {:016x}", report.node)))
             }
             _ => None,
         })
