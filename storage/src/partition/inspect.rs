@@ -24,7 +24,7 @@ impl Partition {
     }
 
     /// The keys and values of the state machine.
-    pub(crate) fn rows(&mut self) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
+    pub(crate) fn rows(&mut self) -> Option<Vec<[Vec<u8>; 2]>> {
         self.lifecycle.replica().map(|replica| replica.rows().unwrap())
     }
 }

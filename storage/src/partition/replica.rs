@@ -485,13 +485,13 @@ impl Replica {
         self.applied
     }
 
-    pub(super) fn rows(&mut self) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StoreError> {
+    pub(super) fn rows(&mut self) -> Result<Vec<[Vec<u8>; 2]>, StoreError> {
         use crate::machine::{Direction, Map};
 
         let (mut rows, mut found) = (self.store.rows()?, Vec::new());
         self.machine.flush(&mut rows)?;
         rows.scan(&[1], &[u8::MAX], Direction::Forward, &mut |key, value| {
-            found.push((key.to_vec(), value.to_vec()));
+            found.push([key.to_vec(), value.to_vec()]);
             true
         })?;
         Ok(found)

@@ -25,9 +25,7 @@ const ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
 fn store_error(error: impl Into<redb::Error>) -> StoreError {
     match error.into() {
         redb::Error::Io(error) => classify(STORE_FILE, &error),
-        error @ (redb::Error::PreviousIo | redb::Error::UpgradeRequired(_)) => {
-            StoreError::Io(format!("{STORE_FILE}: {error}"))
-        }
+        error @ redb::Error::PreviousIo => StoreError::Io(format!("{STORE_FILE}: {error}")),
         error => StoreError::Damaged(format!("{STORE_FILE}: {error}")),
     }
 }

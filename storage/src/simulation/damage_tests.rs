@@ -49,6 +49,8 @@ fn damages(world: &mut World, disk: &SimulatedDisk, name: &str) -> Vec<Damage> {
     let (size, sectors) = (disk.open(name).unwrap().size().unwrap(), disk.used_sectors(name));
     let mut damages = vec![Damage::Delete];
     damages.extend([0, 100, sectors[sectors.len() / 2], sectors[sectors.len() - 1], size - 1].map(Damage::Truncate));
+    // redb checks the format version at this offset before any checksum.
+    damages.extend([Damage::FlipBit(64); 8]);
     damages.extend((0..320).step_by(stride(9)).map(Damage::FlipBit));
     damages.extend(sectors.iter().step_by(stride(5)).map(|sector| Damage::FlipBit(sector + world.dice.below(512))));
     damages
