@@ -140,7 +140,7 @@ impl Catchup {
             self.acknowledge(cx.now, progress.matched);
         }
         if cx.now >= self.progressed_at + if matches!(self.source, Source::Copied) { OPENING_MS } else { STALL_MS } {
-            cx.warn(format!("the transfer to node {:016x} has stalled", self.node));
+            cx.warn(format!("the transfer to node {:016x} has stalled", self.node.0));
             return Ok(false);
         }
         while self.in_flight.len() < WINDOW {

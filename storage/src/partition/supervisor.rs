@@ -73,7 +73,7 @@ impl Supervisor {
             Some(catchup) => catchup,
             None if report.is_disk_low => return Ok(()),
             None => {
-                cx.inform(format!("copying the store to node {node:016x}"));
+                cx.inform(format!("copying the store to node {:016x}", node.0));
                 Catchup::from_store(cx, peer, stay.incarnation.0, store.snapshot()?, log.checkpoint.position.clone())
             }
         };
@@ -115,7 +115,7 @@ impl Supervisor {
             && let Some(to) = self.membership.successor(cx, raft)
         {
             self.handover_at = cx.now + HANDOVER_INTERVAL_MS;
-            cx.inform(format!("handing the leadership over to node {to:016x}"));
+            cx.inform(format!("handing the leadership over to node {:016x}", to.0));
             let _ = raft.step(cx.raft_time(), Input::TransferLeader { to });
         } else if raft.conf_settled()
             && raft.conf() == &raft.snapshot().conf

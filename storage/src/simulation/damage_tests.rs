@@ -192,7 +192,7 @@ pub(super) fn a_recovery_keeps_the_whole_log_of_the_last_replica() {
     (2..=3).for_each(|id| wipe(&mut world, id));
     world.heal();
     world.assert_unavailable(5_000);
-    assert_eq!(recover(&mut world, 2), Err("node 1 has newer data; recover there".to_owned()));
+    assert_eq!(recover(&mut world, 2), Err("node 0000000000000001 has newer data; recover there".to_owned()));
     assert_eq!(recover(&mut world, 1), Ok(()));
     world.wait_for_write(10_000);
     world.verify();
@@ -202,7 +202,7 @@ pub(super) fn a_recovery_keeps_the_whole_log_of_the_last_replica() {
 fn a_recovery_of_a_working_group_starts_at_its_leader_and_loses_nothing() {
     let mut world = World::new(8, 3);
     world.run_for(2_000);
-    assert!(recover(&mut world, 2).unwrap_err().starts_with("node 1 leads"));
+    assert!(recover(&mut world, 2).unwrap_err().starts_with("node 0000000000000001 leads"));
     assert_eq!(recover(&mut world, 1), Ok(()));
     world.wait_for_write(10_000);
     world.verify();

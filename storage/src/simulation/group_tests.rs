@@ -115,7 +115,7 @@ pub(super) fn a_follower_catches_up_from_the_log_on_disk() {
     world.run_for(4_000);
     world.start(3);
     world.verify();
-    assert_eq!(world.count_log("copying the store to node 3"), 1, "only the first copy is needed");
+    assert_eq!(world.count_log("copying the store to node 0000000000000003"), 1, "only the first copy is needed");
 }
 
 #[test]
