@@ -11,9 +11,9 @@ use wrs_core::text;
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::file;
-use crate::limits::NAMED_BYTES_MAX;
+use crate::limits::{LOOKUP_TIMEOUT, NAMED_BYTES_MAX};
 use crate::named::{Named, is_unfinished};
-use crate::node::{Node, is_field_value};
+use crate::node::{Node, is_field_value, within};
 use crate::note::remark;
 use crate::stdio::Input;
 
@@ -191,7 +191,8 @@ impl Node {
 
     /// Whether a channel is a work queue, or `None` if it cannot be seen.
     pub async fn is_work_queue(&self, channel: &Channel) -> Option<bool> {
-        Some(self.shown(channel).await?.pointer("/data/queue").is_some())
+        let shown = within(LOOKUP_TIMEOUT, "the request", async { Ok(self.shown(channel).await) }).await;
+        Some(shown.ok()??.pointer("/data/queue").is_some())
     }
 
     /// Whether a channel is closable or durable, as far as can be seen. Such a channel can refuse a message after it has arrived.

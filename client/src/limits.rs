@@ -8,6 +8,8 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for a hook, whose URL is asked first.
 pub const HOOK_TIMEOUT: Duration = Duration::from_secs(40);
+/// The same for an optional check before the actual request.
+pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for a change of the cluster, which a node answers when it is a member: it sets limits of its own.
 pub const CLUSTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long `pub` waits for somebody to send to, and how often it looks.

@@ -132,13 +132,19 @@ fn a_channels_url_leads_to_its_node_and_takes_no_token_of_ours_along() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let foreign = format!("http://{}/relay/channels/{id}/connect?token=1&echo=no", listener.local_addr().unwrap());
     let heard = std::thread::spawn(move || {
-        let lines = BufReader::new(listener.accept().unwrap().0).lines().map(Result::unwrap);
-        lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
+        [(); 2].map(|()| {
+            let lines = BufReader::new(listener.accept().unwrap().0).lines().map(Result::unwrap);
+            lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
+        })
     });
     let mut command = wrs(&[("WRS_AUTH_TOKEN", "0pen-api")]);
     command.args(["sub", &foreign]);
     Running::start(command).finish().failed(1);
-    let head = heard.join().unwrap();
+    let [lookup, head] = heard.join().unwrap();
+    assert!(
+        lookup.starts_with(&format!("GET /relay/channels/{id} HTTP/1.1")) && !lookup.contains("0pen-api"),
+        "{lookup}"
+    );
     assert!(head.starts_with(&format!("GET /relay/channels/{id}/connect?echo=no HTTP/1.1")), "{head}");
     assert!(!head.contains("0pen-api"), "{head}");
 }

@@ -9,6 +9,7 @@ mod connect;
 mod history;
 mod hooks;
 mod names;
+mod queues;
 mod shell;
 mod warnings;
 
@@ -149,8 +150,7 @@ impl Node {
         command.args(["--port-api", "0", "--port-node", "0", "--shards", "2"]).stderr(Stdio::inherit());
         let mut running = Running::start(command);
         let mut lines = running.lines();
-        let first = lines.next().unwrap();
-        let url = first.split_once("listening on ").unwrap().1.to_owned();
+        let url = lines.find_map(|line| Some(line.split_once("listening on ")?.1.to_owned())).unwrap();
         // Its log is read, or a full pipe would stop it.
         std::thread::spawn(move || lines.for_each(drop));
         Node { running, url }

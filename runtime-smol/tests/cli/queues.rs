@@ -1,0 +1,163 @@
+//! `wrs work`, `wrs dead`, and `wrs pub` on a work queue.
+
+#![cfg(unix)]
+
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::Value;
+
+use super::{Node, Running, until, wrs};
+
+/// A node with a data directory and one queue.
+struct Jobs {
+    node: Node,
+    folder: PathBuf,
+    id: String,
+    token: String,
+}
+
+impl Jobs {
+    fn start(name: &str, queue: &str) -> Jobs {
+        let folder = std::env::temp_dir().join(format!("wrs-cli-{name}-{}", std::process::id()));
+        std::fs::create_dir_all(&folder).unwrap();
+        let node = Node::start(&[("WRS_DATA_DIR", folder.join("data").to_str().unwrap())]);
+        until("readiness", || (node.run(&["health"]).code == Some(0)).then_some(()));
+        let line = node.run(&["create", "work-queue", "--queue", queue]).done();
+        let (id, token) = line.trim_end().split_once(' ').unwrap();
+        Jobs { id: id.to_owned(), token: token.to_owned(), node, folder }
+    }
+
+    /// Runs a command whose words are followed by the channel and then by `rest`.
+    fn run(&self, words: &[&str], rest: &[&str]) -> super::Finished {
+        self.node.run(&[words, &[&self.id, &self.token], rest].concat())
+    }
+
+    /// Starts a worker that runs a shell script in the folder. It leads a process group, as in a terminal.
+    fn work(&self, flags: &[&str], script: &str) -> Running {
+        let mut command =
+            self.node.command(&[&["work", &self.id, &self.token], flags, &["--", "sh", "-c", script]].concat());
+        command.current_dir(&self.folder).env("PATH", std::env::var_os("PATH").unwrap()).process_group(0);
+        Running::start(command)
+    }
+
+    /// `ready`, `delayed`, `leased` and `dead`.
+    fn counts(&self) -> [Option<u64>; 4] {
+        let channel = self.node.get(&format!("/channels/{}", self.id));
+        ["ready", "delayed", "leased", "dead"].map(|state| channel["data"][state].as_u64())
+    }
+
+    fn touch(&self, file: &str) {
+        std::fs::write(self.folder.join(file), "").unwrap();
+    }
+}
+
+impl Drop for Jobs {
+    fn drop(&mut self) {
+        self.node.running = Running(None);
+        // Scripts wait only while the folder exists.
+        let _ = std::fs::remove_dir_all(&self.folder);
+    }
+}
+
+/// Prints the task, and waits for the file `go`.
+const WAITS: &str = r#"echo "started $(cat)"; while [ -d "$PWD" ] && [ ! -e go ]; do sleep 0.02; done; echo finished"#;
+
+#[test]
+fn a_command_gets_each_task_and_its_exit_code_decides() {
+    let jobs = Jobs::start("exit", "attempts=2,backoff=0");
+    assert_eq!(jobs.run(&["pub"], &["good", "bad\ttask", "worse"]).err, "");
+    jobs.run(&["pub"], &["--delay", "1h", "later"]).done();
+    jobs.node.run_with(b"\xff\n\0", &["pub", &jobs.id, &jobs.token, "--binary", "--whole"]).done();
+    assert_eq!(jobs.counts(), [4, 1, 0, 0].map(Some));
+    let script = r#"cat >"$TASK_ID"; echo "${TASK_ID#*-} $TASK_ATTEMPT"; ! grep -qe bad -e worse "$TASK_ID""#;
+    let worked = jobs.work(&["--count", "6"], script).finish();
+    assert_eq!(worked.err.matches("failed with exit status: 1").count(), 4, "{worked:?}");
+    assert_eq!(worked.done(), "1 1\n2 1\n3 1\n5 1\n2 2\n3 2\n");
+    assert_eq!(jobs.counts(), [0, 1, 0, 2].map(Some));
+
+    let listed = jobs.run(&["dead", "list"], &[]).done();
+    let (cursor, rest) = listed.split_once('\t').unwrap();
+    assert!(rest.starts_with("nack\t2\tbad\ttask\n") && rest.ends_with("\tworse\n"), "{listed}");
+    assert_eq!(std::fs::read(jobs.folder.join(cursor.replace("-2", "-5"))).unwrap(), b"\xff\n\0");
+    assert_eq!(jobs.run(&["dead", "retry"], &[cursor]).done(), "1\n");
+    jobs.run(&["dead", "discard"], &[cursor]).failed(1);
+    let letter: Value = serde_json::from_str(&jobs.run(&["dead", "list"], &["--json"]).done()).unwrap();
+    assert_eq!(letter["data"], "worse");
+    assert_eq!(jobs.run(&["dead", "discard"], &["all"]).done(), "1\n");
+    assert_eq!(jobs.counts(), [1, 1, 0, 0].map(Some));
+}
+
+#[test]
+fn mistakes_are_explained() {
+    let jobs = Jobs::start("mistakes", "attempts=-1");
+    jobs.run(&["pub"], &["task"]).done();
+    assert!(jobs.run(&["work"], &["cat"]).failed(2).contains("after --"));
+    assert!(jobs.run(&["work"], &["--", "/no/such/program"]).failed(1).contains("cannot run /no/such/program"));
+    assert!(jobs.run(&["sub"], &[]).failed(1).contains("is a work queue"));
+    assert!(!jobs.run(&["dead", "retry"], &[]).failed(2).contains(&jobs.token));
+    assert!(jobs.node.run(&["work", &jobs.id, "0123456789ABCDEF", "--", "cat"]).failed(1).contains("401"));
+    assert!(jobs.node.run(&["create", "work-queue", "--queue", "leese=1m"]).failed(2).contains("lease"));
+    assert_eq!(jobs.counts(), [1, 0, 0, 0].map(Some));
+    let [id, token] = jobs.node.create("pub-sub");
+    assert!(jobs.node.run(&["work", &id, &token, "--", "cat"]).failed(1).contains("not a work queue"));
+    assert!(jobs.node.run(&["pub", &id, &token, "--delay", "1s", "x"]).failed(1).contains("requires a work queue"));
+}
+
+#[test]
+fn the_first_signal_lets_running_commands_finish() {
+    let jobs = Jobs::start("finish", "lease=1m");
+    jobs.run(&["pub"], &["a", "a", "b"]).done();
+    let mut worker = jobs.work(&["-c", "2"], WAITS);
+    let mut lines = worker.lines();
+    assert_eq!(lines.by_ref().take(2).collect::<Vec<_>>(), ["started a"; 2]);
+    kill_process_group(Pid::from_child(worker.child()), Signal::INT).unwrap();
+    let mut remarks = std::io::BufReader::new(worker.child().stderr.take().unwrap());
+    let mut remark = String::new();
+    std::io::BufRead::read_line(&mut remarks, &mut remark).unwrap();
+    assert!(remark.contains("stopping"), "{remark}");
+    jobs.touch("go");
+    worker.finish().done();
+    assert_eq!(lines.collect::<Vec<_>>(), ["finished"; 2]);
+    assert_eq!(jobs.counts(), [1, 0, 0, 0].map(Some));
+}
+
+#[test]
+fn the_second_signal_terminates_the_command_and_returns_its_task() {
+    let jobs = Jobs::start("abort", "lease=1h");
+    jobs.run(&["pub"], &["a"]).done();
+    let mut worker = jobs.work(&[], WAITS);
+    let mut lines = worker.lines();
+    assert_eq!(lines.next().unwrap(), "started a");
+    worker.signal(Signal::TERM);
+    worker.signal(Signal::INT);
+    assert_eq!(worker.finish().code, Some(130));
+    assert_eq!(lines.next(), None);
+    until("the task's return", || (jobs.counts() == [1, 0, 0, 0].map(Some)).then_some(()));
+}
+
+#[test]
+fn a_lease_is_extended_and_a_worker_outlasts_a_crash_of_its_node() {
+    let mut jobs = Jobs::start("crash", "lease=1h");
+    jobs.run(&["pub"], &["a", "b"]).done();
+    let mut worker = jobs.work(&["--count", "2", "--lease", "1s"], WAITS);
+    let mut lines = worker.lines();
+    assert_eq!(lines.next().unwrap(), "started a");
+    let port = jobs.node.port().to_owned();
+    jobs.node.running = Running(None);
+    // Only an extension is sent while the command runs.
+    let mut remarks = std::io::BufReader::new(worker.child().stderr.take().unwrap());
+    let mut remark = String::new();
+    while !remark.contains("(retrying)") {
+        assert!(std::io::BufRead::read_line(&mut remarks, &mut remark).unwrap() > 0, "{remark}");
+    }
+    jobs.touch("go");
+    assert_eq!(lines.next().unwrap(), "finished");
+    let mut restarted = wrs(&[("WRS_DATA_DIR", jobs.folder.join("data").to_str().unwrap())]);
+    restarted.args(["--port-api", &port, "--port-node", "0", "--shards", "2"]).stdout(std::process::Stdio::null());
+    jobs.node.running = Running::start(restarted);
+    worker.finish().done();
+    assert_eq!(lines.collect::<Vec<_>>(), ["started b", "finished"]);
+    assert_eq!(jobs.counts(), [0; 4].map(Some));
+}
