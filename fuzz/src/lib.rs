@@ -15,6 +15,7 @@ pub mod lines;
 pub mod link;
 pub mod multiplex;
 mod node;
+pub mod queue;
 pub mod raft;
 pub mod reach;
 pub mod session;

@@ -9,7 +9,7 @@ use std::path::Path;
 type Target = fn(&[u8]);
 
 /// Each target and its name.
-const TARGETS: [(&str, Target); 12] = [
+const TARGETS: [(&str, Target); 13] = [
     ("access", wrs_fuzz::access::run),
     ("batch", wrs_fuzz::batch::run),
     ("frame", wrs_fuzz::frame::run),
@@ -18,6 +18,7 @@ const TARGETS: [(&str, Target); 12] = [
     ("lines", wrs_fuzz::lines::run),
     ("link", wrs_fuzz::link::run),
     ("multiplex", wrs_fuzz::multiplex::run),
+    ("queue", wrs_fuzz::queue::run),
     ("raft", wrs_fuzz::raft::run),
     ("reach", wrs_fuzz::reach::run),
     ("session", wrs_fuzz::session::run),

@@ -1,0 +1,124 @@
+//! Work queues: whatever workers send, each holds at most `prefetch` tasks, no lease is issued twice, and a task is only deleted by an
+//! ack or a discard.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::Value;
+use wrs_tests::in_memory::{Conn, Node};
+use wrs_tests::wire::Piece;
+
+const TASKS: u64 = 6;
+const PREFETCH: usize = 2;
+const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
+                       Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+
+struct World {
+    node: Node,
+    path: String,
+    token: String,
+    /// Every connection that may have received tasks.
+    conns: Vec<Conn>,
+}
+
+impl World {
+    fn send(&mut self, method: &str, rest: &str, headers: &str, body: &str) -> Conn {
+        let (conn, World { path, token, .. }) = (self.node.open([192, 0, 2, 1].into(), false), &self);
+        let head = format!("Host: a\r\nAuthorization: Bearer {token}\r\nContent-Length: {}\r\n{headers}", body.len());
+        self.node.write(conn, format!("{method} {path}{rest} HTTP/1.1\r\n{head}\r\n{body}").as_bytes());
+        self.conns.push(conn);
+        conn
+    }
+
+    fn request(&mut self, method: &str, rest: &str, body: &str) -> Value {
+        let conn = self.send(method, rest, "", body);
+        for _ in 0..100 {
+            match self.node.response(conn) {
+                Some(response) => return serde_json::from_slice(&response.body).unwrap(),
+                None => self.node.advance(Duration::from_millis(100)),
+            }
+        }
+        panic!("{method} {rest} got no response")
+    }
+
+    fn connect(&mut self, confirm: bool) -> Conn {
+        self.send("GET", &format!("/connect?prefetch={PREFETCH}&confirm={confirm}"), UPGRADE, "")
+    }
+
+    /// The leases that a connection has received.
+    fn leases(&self, conn: Conn) -> Vec<String> {
+        let tasks = self.node.pieces(conn).into_iter().flat_map(|piece| match piece {
+            Piece::Frame(0x81, payload) => vec![serde_json::from_slice::<Value>(&payload).unwrap()],
+            Piece::Answer(response) => {
+                let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+                body["data"].as_array().cloned().unwrap_or_default()
+            }
+            Piece::Frame(..) => Vec::new(),
+        });
+        tasks.filter_map(|task| Some(task["lease"].as_str()?.to_owned())).collect()
+    }
+
+    fn all_leases(&self) -> Vec<String> {
+        self.conns.iter().flat_map(|conn| self.leases(*conn)).collect()
+    }
+}
+
+/// Each line is one step. Its first byte chooses one of two workers by its lowest bit, and its second what happens.
+///
+/// | Byte | Step |
+/// |---|---|
+/// | `-` | the worker stops reading |
+/// | `+` | it reads again |
+/// | `!` | it disconnects and reconnects |
+/// | `~` | a second passes |
+/// | `/` | the line is the path of a POST below `/leases` or `/dead` |
+/// | other | the line is sent as a frame, from that byte on |
+///
+/// `$0` to `$9` stand for leases that any client has received.
+pub fn run(data: &[u8]) {
+    let node = Node::start(&["WRS_DATA_DIR=data", "WRS_PING_INTERVAL=1h"]);
+    let mut world = World { node, path: "/channels".to_owned(), token: "none".to_owned(), conns: Vec::new() };
+    let created = world.request("POST", "", r#"{"pattern":"work-queue","queue":{"lease":"2s","attempts":2}}"#);
+    world.path = format!("/channels/{}", created["data"]["id"].as_str().unwrap());
+    world.token = created["token"].as_str().unwrap().to_owned();
+    (0..TASKS).for_each(|task| drop(world.request("POST", "/messages", &task.to_string())));
+    // Each worker's connection, and the number of messages that it has sent on it.
+    let mut workers = [false, true].map(|confirm| (world.connect(confirm), 0));
+    let mut may_delete = 0;
+    for line in data.split(|byte| *byte == b'\n').take(64) {
+        let [worker, line @ ..] = &line[..line.len().min(512)] else { continue };
+        let (conn, sent) = &mut workers[usize::from(worker & 1)];
+        let fill = |text: String, (n, lease): (usize, &String)| text.replace(&format!("${n}"), lease);
+        let line =
+            world.all_leases().iter().take(10).enumerate().fold(String::from_utf8_lossy(line).into_owned(), fill);
+        match line.as_bytes() {
+            [b'-', ..] => world.node.stall(*conn),
+            [b'+', ..] => world.node.resume_reading(*conn),
+            [b'!', ..] => {
+                world.node.disconnect(*conn);
+                (*conn, *sent) = (world.connect(worker & 1 == 1), 0);
+            }
+            [b'~', ..] => world.node.advance(Duration::from_secs(1)),
+            // Other paths could add tasks or delete the queue.
+            [b'/', ..]
+                if !(line.starts_with("/leases") || line.starts_with("/dead")) || line.contains(['.', '%', '\r']) => {}
+            [b'/', ..] => {
+                may_delete += if line.contains("discard") { TASKS } else { u64::from(line.contains("/ack")) };
+                world.send("POST", &line, "", "");
+            }
+            _ => {
+                // JSON can escape any letter of a field's name.
+                may_delete += u64::from(line.contains("\"ack\"") || line.contains('\\'));
+                world.node.write_text(*conn, &line);
+                *sent += 1;
+            }
+        }
+        assert!(world.leases(*conn).len() <= PREFETCH + *sent);
+    }
+    let leases = world.all_leases();
+    assert_eq!(leases.iter().collect::<BTreeSet<_>>().len(), leases.len(), "{leases:?}");
+    world.conns.clone().into_iter().for_each(|conn| world.node.disconnect(conn));
+    let channel = world.request("GET", "", "")["data"].take();
+    let left: u64 = ["ready", "delayed", "leased", "dead"].iter().map(|state| channel[state].as_u64().unwrap()).sum();
+    assert!((TASKS.saturating_sub(may_delete)..=TASKS).contains(&left) && channel["clients"] == 0, "{channel}");
+}
