@@ -16,6 +16,7 @@ mod meta;
 mod names;
 mod presence;
 mod pusher;
+mod queues;
 mod revocations;
 mod slow;
 mod storage_settings;

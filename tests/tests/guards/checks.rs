@@ -31,6 +31,10 @@ pub fn check(guard: Guard, transport: Transport, sign: Sign) {
         }
         // The owner is a client too, at another address.
         Guard::NodeClients => client_limit(World::new(transport, &["WRS_MAX_CLIENTS=2"]), sign),
+        // The owner of a work queue is a producer, which does not count towards the channel's limit.
+        Guard::ChannelClients if transport == Transport::Worker => {
+            client_limit(World::with_client_limit(transport, &[], 1), sign)
+        }
         Guard::ChannelClients => client_limit(World::with_client_limit(transport, &[], 2), sign),
         Guard::AddressClients => client_limit(World::new(transport, &["WRS_MAX_CLIENTS_PER_ADDRESS=1"]), sign),
         Guard::OpenFiles => {

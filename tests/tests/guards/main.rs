@@ -112,6 +112,7 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
                 NotApplicable("Pusher's libraries cannot send the API token; apps have their own keys")
             }
             Lines => LISTENER,
+            Worker | Lease => code(401),
         },
         Token => match transport {
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Batch
@@ -119,6 +120,7 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             PusherSocket => code(4001),
             PusherStreaming | PusherPolling => code(404),
             Lines => LISTENER,
+            Worker | Lease => code(401),
         },
         MayReceive => match transport {
             WebSocket => Enforced(Silent),
@@ -127,6 +129,8 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             PusherSocket | PusherStreaming | PusherPolling => Enforced(Error("AuthError")),
             Post | Batch | Request | PusherBackend => PUBLISHES_ONLY,
             Lines => Enforced(Silent),
+            Worker => Enforced(Silent),
+            Lease => code(403),
         },
         MayPublish => match transport {
             WebSocket | Connect => Enforced(Error("may-not-send")),
@@ -135,32 +139,38 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             PusherBackend => code(401),
             Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
             Lines => Enforced(Error("may-not-send")),
+            Worker | Lease => RECEIVES_ONLY,
         },
         Revocation | Expiry => match transport {
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream => code(4401),
             HistoryPoll | QueuePoll | Post | Batch | Request => code(401),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_TOKENS,
             Lines => LISTENER,
+            Worker => code(4401),
+            Lease => code(401),
         },
         AllowedOrigins => match transport {
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream | QueuePoll | PusherSocket | PusherStreaming
             | PusherPolling => code(403),
             HistoryPoll | Post | Batch | Request | PusherBackend => REST,
             Lines => NO_BROWSERS,
+            Worker | Lease => code(403),
         },
         CorsOrigins => match transport {
             Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => Enforced(Hidden),
             Post | Batch | Request | PusherStreaming | PusherPolling | PusherBackend => code(403),
-            WebSocket | Connect | PusherSocket => {
+            WebSocket | Connect | Worker | PusherSocket => {
                 NotApplicable("browsers do not apply CORS to WebSockets; AllowedOrigins does")
             }
             Lines => NO_BROWSERS,
+            Lease => code(403),
         },
         SourceAddress => match transport {
             Lines => Enforced(Disconnected),
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Batch
             | Request => HAS_TOKENS,
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => HAS_TOKENS,
+            Worker | Lease => HAS_TOKENS,
         },
         NodeClients => match transport {
             WebSocket | Connect | Stream | ManyStream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => {
@@ -169,6 +179,8 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             Sse | ManySse => RECONNECT,
             HistoryPoll | Post | Batch | Request | PusherBackend => NO_CLIENT,
             Lines => Enforced(Disconnected),
+            Worker => code(503),
+            Lease => NO_CLIENT,
         },
         ChannelClients => match transport {
             WebSocket | Connect | Stream | ManyStream | QueuePoll => code(429),
@@ -176,6 +188,8 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             HistoryPoll | Post | Batch | Request => NO_CLIENT,
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_CATALOGUE,
             Lines => Enforced(Disconnected),
+            Worker => code(429),
+            Lease => NO_CLIENT,
         },
         AddressClients => match transport {
             WebSocket | Connect | Stream | ManyStream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => {
@@ -184,12 +198,15 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             Sse | ManySse => RECONNECT,
             HistoryPoll | Post | Batch | Request | PusherBackend => NO_CLIENT,
             Lines => Enforced(Disconnected),
+            Worker => code(429),
+            Lease => NO_CLIENT,
         },
         OpenFiles => match transport {
             WebSocket | Connect | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Batch | Request => code(503),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => code(503),
             Sse | ManySse => RECONNECT,
             Lines => Enforced(Disconnected),
+            Worker | Lease => code(503),
         },
         MessageRate => match transport {
             WebSocket | Connect | Post | Batch | Request | PusherSocket | PusherStreaming | PusherPolling => {
@@ -198,6 +215,7 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             PusherBackend => NotApplicable("a backend holds the app's secret and publishes for all of its users"),
             Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
             Lines => Enforced(Silent),
+            Worker | Lease => RECEIVES_ONLY,
         },
         MessageSize => match transport {
             WebSocket | PusherSocket => code(1009),
@@ -205,6 +223,7 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             Post | Batch | Request | PusherStreaming | PusherPolling | PusherBackend => code(413),
             Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
             Lines => Enforced(Disconnected),
+            Worker | Lease => RECEIVES_ONLY,
         },
         SendBuffer => match transport {
             WebSocket | Connect | PusherSocket | PusherPolling => code(1013),
@@ -212,12 +231,16 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             HistoryPoll | QueuePoll => NotApplicable("nothing is queued for a client between two polls"),
             Post | Batch | Request | PusherBackend => PUBLISHES_ONLY,
             Lines => Enforced(Disconnected),
+            Worker => NotApplicable("a worker without room gets no tasks, which apps::queues tests"),
+            Lease => NotApplicable("nothing is queued for a client between two requests"),
         },
         ChannelDeletion => match transport {
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream => code(4404),
             HistoryPoll | QueuePoll | Post | Batch | Request => code(404),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_CATALOGUE,
             Lines => Enforced(Disconnected),
+            Worker => code(4404),
+            Lease => code(404),
         },
         Drain => match transport {
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream | PusherSocket => code(1001),
@@ -226,6 +249,8 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             Post | Batch => code(503),
             Request => code(504),
             Lines => Enforced(Disconnected),
+            Worker => code(1001),
+            Lease => Enforced(Disconnected),
         },
         ArrivalDuringDrain => match transport {
             WebSocket | Connect | Stream | ManyStream | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => {
@@ -236,6 +261,7 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             HistoryPoll | Post | Batch | PusherBackend => Enforced(Disconnected),
             Request => code(503),
             Lines => Enforced(Disconnected),
+            Worker | Lease => code(503),
         },
     }
 }

@@ -19,7 +19,8 @@ fn rows(world: &mut World, target: &str) -> Vec<Value> {
 #[test]
 fn every_client_is_listed_and_can_be_disconnected() {
     let token = format!("WRS_AUTH_TOKEN={API_TOKEN}");
-    for &transport in Transport::ALL.iter().filter(|transport| transport.receives()) {
+    // A request for a lease is not a client.
+    for &transport in Transport::ALL.iter().filter(|transport| transport.receives() && **transport != Lease) {
         for (query, code, status) in [("", 1001, 503), ("?reconnect=false", 4403, 403)] {
             let mut world = World::new(transport, &["WRS_AUTH=true", &token, "WRS_AUTH_RESOURCES=manage"]);
             let identity = world.identity();

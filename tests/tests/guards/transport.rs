@@ -20,6 +20,10 @@ enumerate! {
         HistoryPoll,
         /// A long poll that takes one job from a queue.
         QueuePoll,
+        /// A WebSocket that receives the tasks of a work queue.
+        Worker,
+        /// A request that waits for them.
+        Lease,
         Post,
         /// `POST /messages`.
         Batch,
@@ -43,7 +47,7 @@ impl Transport {
     pub fn receives(self) -> bool {
         match self {
             WebSocket | Sse | Stream | HistoryPoll | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => true,
-            Lines | Connect | ManySse | ManyStream => true,
+            Lines | Connect | ManySse | ManyStream | Worker | Lease => true,
             Post | Batch | Request | PusherBackend => false,
         }
     }
@@ -52,7 +56,7 @@ impl Transport {
         match self {
             WebSocket | Post | Request | PusherSocket | PusherStreaming | PusherPolling | PusherBackend | Lines => true,
             Connect | Batch => true,
-            Sse | Stream | ManySse | ManyStream | HistoryPoll | QueuePoll => false,
+            Sse | Stream | ManySse | ManyStream | HistoryPoll | QueuePoll | Worker | Lease => false,
         }
     }
 
@@ -63,7 +67,8 @@ impl Transport {
     /// Its route. Listeners have none, and Pusher's are in no table.
     fn route(self) -> Option<&'static str> {
         match self {
-            WebSocket => Some("GET /channels/{id}/connect"),
+            WebSocket | Worker => Some("GET /channels/{id}/connect"),
+            Lease => Some("POST /channels/{id}/leases"),
             Connect => Some("GET /connect"),
             ManySse => Some("GET /events"),
             ManyStream => Some("GET /stream"),
@@ -92,7 +97,6 @@ const OTHER_ROUTES: &[&str] = &[
     "/channels/{id}/hooks",
     "/channels/{id}/hooks/{hook}",
     "/channels/{id}/hooks/{hook}/replay",
-    "/channels/{id}/leases",
     // `apps::queues` tests their permissions.
     "/channels/{id}/leases/{lease}/ack",
     "/channels/{id}/leases/{lease}/nack",
@@ -103,6 +107,7 @@ const OTHER_ROUTES: &[&str] = &[
     "/cluster",
     "/cluster/join/{peer}",
     "/cluster/recover",
+    "/cluster/storage/recover",
     "/cluster/{id}",
     "/connections",
     "/connections/{client}",

@@ -89,11 +89,13 @@ impl World {
     pub fn with_client_limit(transport: Transport, settings: &[&str], limit: i64) -> World {
         let app = format!("WRS_PUSHER_APP={APP}");
         let listen = if transport == Lines { listeners(settings, limit) } else { "WRS_LISTEN=".to_owned() };
-        let node = Node::start(&[settings, &[&app, &listen]].concat());
+        let storage = if matches!(transport, Worker | Lease) { "WRS_DATA_DIR=data" } else { "WRS_DATA_DIR=" };
+        let node = Node::start(&[settings, &[&app, &listen, storage]].concat());
         let (channel, token, clients) = Default::default();
         let mut world = World { node, transport, channel, token, clients, owner_replies: true, messages: 0 };
         let pattern = match transport {
             QueuePoll => "push-pull",
+            Worker | Lease => "work-queue",
             Request => "req-repl",
             _ => "pub-sub",
         };
@@ -113,6 +115,12 @@ impl World {
         let separator = if path.contains('?') { '&' } else { '?' };
         let target = format!("{path}{separator}auth={API_TOKEN}&token={}", self.token);
         self.node.write(conn, &request(method, &target, "Connection: close\r\n", body));
+        // The first work queue has to wait for the store to open.
+        for _ in 0..100 {
+            if self.node.response(conn).is_none() {
+                self.node.advance(STEP);
+            }
+        }
         let response = self.node.response(conn).unwrap();
         assert!(response.status < 300, "{method} {path}: {}", self.node.text(conn));
         response
@@ -166,6 +174,8 @@ impl World {
         let bytes = match self.clients[client.0].transport {
             WebSocket if client.0 == OWNER.0 => self.native(client, "GET", "connect?pull=false", UPGRADE, ""),
             WebSocket => self.native(client, "GET", "connect?echo=false", UPGRADE, ""),
+            Worker => self.native(client, "GET", "connect?prefetch=100", UPGRADE, ""),
+            Lease => self.native(client, "POST", "leases?limit=100&wait=30s", "", ""),
             Sse => self.native(client, "GET", "events?", "Accept: text/event-stream\r\n", ""),
             Connect if self.may_only_send(client) => self.many(client, "/connect?", UPGRADE),
             Connect => self.many(client, &format!("/connect?echo=false&channels={}", self.id()), UPGRADE),
@@ -211,7 +221,9 @@ impl World {
             PusherSocket | PusherStreaming | PusherPolling => {
                 return self.command(client, &json!({"event": "client-e", "channel": ROOM, "data": text}));
             }
-            Sse | Stream | ManySse | ManyStream | HistoryPoll | QueuePoll => panic!("this transport cannot publish"),
+            Sse | Stream | ManySse | ManyStream | HistoryPoll | QueuePoll | Worker | Lease => {
+                panic!("this transport cannot publish")
+            }
         };
         self.node.write(conn, &bytes);
         self.react();
@@ -312,7 +324,7 @@ impl World {
 
     fn should_poll(&self, client: Client) -> bool {
         let State { transport, conn, polls, is_stalled, .. } = self.clients[client.0];
-        matches!(transport, HistoryPoll | QueuePoll | PusherPolling)
+        matches!(transport, HistoryPoll | QueuePoll | Lease | PusherPolling)
             && !is_stalled
             && polls > 0
             && self.node.pieces(conn).len() == polls

@@ -1,0 +1,120 @@
+// Work queues and durable channels in the console and in wrs.js, and the examples that use them.
+
+import assert from 'node:assert/strict';
+import { execFile, execFileSync, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, before, describe, test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { promisify } from 'node:util';
+import { eventually, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
+import { BINARY, startNode } from './node_of_wrs.mjs';
+import { PATIENCE_MS } from './users.mjs';
+
+const API_TOKEN = '0123456789abcdef0123456789abcdef';
+const MARKUP = '<img src=x onerror="document.title=1"><b>&amp;</b>';
+// Two ports of its own for each process that runs this, below those that systems give to connections.
+const PORT = 16000 + process.pid % 1000 * 2;
+
+const example = (path) => fileURLToPath(new URL(`../../examples/${path}`, import.meta.url));
+const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
+const environment = (more) => ({
+  ...Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('WRS_'))), WRS_BIN: BINARY, ...more,
+});
+
+describe('work queues and durable channels', { concurrency: true }, () => {
+  let browser;
+  before(async () => { if (!withoutChromium) browser = await startBrowser(); });
+  after(async () => { await browser?.close(); });
+
+  test('the job queue example finishes every job although its workers crash', async () => {
+    const { stdout } = await promisify(execFile)(example('job-queue/start'), { env: environment(), timeout: 4 * PATIENCE_MS });
+    assert.match(stdout, /job 20, attempt \d: 2262 primes below 20000/);
+    assert.match(stdout, /job 0, attempt 1: crashed/);
+    assert.match(stdout, /\n20 of 20 jobs are done, although workers crashed \d+ times\.\nDead letter after 3 attempts \(expired\): \{"id": 0,.*\n$/);
+  });
+
+  test('the token stream example survives a crash and a reload, and then ends', { skip: withoutChromium }, async (t) => {
+    const child = spawn(example('token-stream/start'), { env: environment({ STREAM_PORT: String(PORT), STREAM_TOKEN_SECONDS: '0.02' }) });
+    const closed = once(child, 'close');
+    t.after(async () => { child.kill(); await closed; });
+    let output = '';
+    for (const stream of [child.stdout, child.stderr]) stream.on('data', (chunk) => { output += chunk; });
+    await soon(() => output.includes('and ask something') || output, true);
+
+    const page = await browser.newPage();
+    page.setDefaultTimeout(PATIENCE_MS);
+    const wanted = execFileSync('python3', [example('token-stream/generator.py'), 'Why?'], { encoding: 'utf8' }).trimEnd();
+    const shown = () => Promise.all(['#answer', '#state'].map((id) => page.textContent(id)));
+    await page.goto(`http://127.0.0.1:${PORT}/`);
+    await page.getByLabel('Prompt').fill('Why?');
+    await page.keyboard.press('Enter');
+    await page.locator('#answer:not(:empty)').waitFor();
+    await page.reload();
+    await page.locator('#answer:not(:empty)').waitFor();
+    const restarted = page.waitForResponse('**/crash');
+    await page.getByRole('button', { name: 'Kill and restart wrs' }).dispatchEvent('click');
+    assert.ok((await restarted).ok());
+    await soon(shown, [wanted, 'The answer is complete.']);
+    await page.reload();
+    await soon(shown, [wanted, 'The answer is complete.']);
+  });
+
+  test('a page adds tasks, and an operator retries and discards dead letters', { skip: withoutChromium }, async (t) => {
+    const folder = mkdtempSync(join(tmpdir(), 'wrs-queues-'));
+    const node = await startNode({ WRS_DATA_DIR: folder, WRS_AUTH: 'true', WRS_AUTH_TOKEN: API_TOKEN, WRS_AUTH_RESOURCES: 'manage' });
+    t.after(async () => { await node.stop(); rmSync(folder, { recursive: true }); });
+    await soon(async () => (await fetch(`${node.origin}/readyz`)).status, 200);
+    const call = async (method, path, body, headers) => (await fetch(`${node.origin}/channels/${path}`, {
+      method, body, headers: { Authorization: `Bearer ${API_TOKEN}`, ...headers },
+    })).json();
+    const { token } = await call('PUT', 'jobs:mail', '{"pattern":"work-queue"}');
+    await call('PUT', 'log:1', '{"pattern":"pub-sub","durable":true}');
+    await call('POST', 'jobs:mail/messages', MARKUP, { 'WRS-User': MARKUP, 'WRS-Name': 'welcome' });
+
+    const producer = await browser.newPage({ bypassCSP: true });
+    await producer.goto(`${node.origin}/healthz`);
+    await producer.evaluate(async (token) => {
+      const connection = (await import('/wrs.js')).connect('/');
+      await connection.publish('jobs:mail', 'later', { token, delay: '1h' });
+      // A page of dead letters ends after the first of these.
+      for (const letter of 'xy') await connection.publish('jobs:mail', letter.repeat(300000), { token });
+      connection.close();
+    }, token);
+    for (let count = 0; count < 3; count++) {
+      const { data: [{ lease }] } = await call('POST', 'jobs:mail/leases');
+      await call('POST', `jobs:mail/leases/${lease}/nack?dead=true`);
+    }
+
+    const { page, leave } = await visit(browser, node.origin, '/', { allowed: /status of 401/ });
+    page.setDefaultTimeout(PATIENCE_MS);
+    await page.getByLabel('API token').fill(API_TOKEN);
+    await page.keyboard.press('Enter');
+    await page.locator('#tabs').getByRole('link', { name: 'Channels' }).click();
+    await soon(() => page.locator('td[data-title="Features"] .badge').allTextContents(), ['durable', '3 dead', 'history', 'durable']);
+    await page.getByRole('link', { name: 'jobs:mail' }).click();
+    const counts = () => Promise.all(['Ready', 'Delayed', 'Leased', 'Dead'].map((term) => page.locator(`dt:text-is("${term}") + dd`).textContent()));
+    const firstTask = () => page.locator('td[data-title="Task"]').first().textContent();
+    const change = async (button, action) => {
+      await page.getByRole('button', { name: button }).first().click();
+      await page.getByRole('dialog').getByRole('button', { name: action }).click();
+      await page.getByRole('dialog').waitFor({ state: 'detached' });
+    };
+    await soon(counts, ['0', '1', '0', '3']);
+    assert.equal(await firstTask(), `${MARKUP}welcomefrom ${MARKUP}`);
+    assert.equal(await page.locator('#view img, #view b').count(), 0);
+    await page.setViewportSize({ width: 360, height: 740 });
+    assert.ok(await noSidewaysScroll(page));
+    await change(/^Retry task/, 'Retry');
+    await soon(counts, ['1', '1', '0', '2']);
+    await soon(firstTask, `${'x'.repeat(300)}…`);
+    await page.getByRole('button', { name: 'Next' }).click();
+    await soon(firstTask, `${'y'.repeat(300)}…`);
+    await change('Discard all', 'Discard');
+    await page.getByText('There are no dead letters.').waitFor();
+    await soon(counts, ['1', '1', '0', '0']);
+    await leave();
+  });
+});
