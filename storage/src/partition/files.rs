@@ -11,12 +11,18 @@ use super::wal::Wal;
 use crate::machine::{Machine, StoreError};
 use crate::protocol::Founding;
 
+/// The store's name while the files are being deleted, so that an interrupted deletion does not look like damage.
+const REMOVED_STORE_FILE: &str = "store.redb.removed";
+
 /// Returns `None` if the node has neither a store nor a log.
 pub(super) fn open_store(cx: &Context<'_>) -> Result<Option<(Store, Checkpoint)>, StoreError> {
-    if cx.directory.list()?.iter().any(|name| name == STORE_FILE) {
+    let names = cx.directory.list()?;
+    if names.iter().any(|name| name == STORE_FILE) {
         // A killed process may have left a rename that is not durable yet.
         cx.directory.sync()?;
         Store::open(cx).map(Some)
+    } else if names.iter().any(|name| name == REMOVED_STORE_FILE) {
+        finish_removal(cx.directory).map(|()| None)
     } else if SegmentId::list(cx.directory)?.is_empty() {
         Ok(None)
     } else {
@@ -29,10 +35,15 @@ pub(super) fn create(cx: &Context<'_>, founding: Founding) -> Result<(), StoreEr
     Store::create(cx)?.install(cx.directory, &Checkpoint::founded(founding, 1, 1))
 }
 
+/// Deletes the store and the log, which must be closed.
 pub(super) fn remove(directory: &Directory) -> Result<(), StoreError> {
-    directory.remove(NEW_STORE_FILE)?;
-    directory.remove(STORE_FILE)?;
-    Wal::remove_files(directory, 0)
+    directory.rename(STORE_FILE, REMOVED_STORE_FILE)?;
+    finish_removal(directory)
+}
+
+fn finish_removal(directory: &Directory) -> Result<(), StoreError> {
+    Wal::remove_files(directory, 0)?;
+    directory.remove(REMOVED_STORE_FILE)
 }
 
 /// Deletes what a restart does not need. The files must be closed.

@@ -9,6 +9,7 @@
 //! | `log-NUMBER-INDEX-TERM` | A segment of the Raft log. It follows the entry with that index and term. A restart needs only the newest |
 //! | `log.spare` | A segment that waits to be reused |
 //! | `store.redb.new` | A store that is being created, or copied from the leader |
+//! | `store.redb.removed` | The store of a removed replica, until its log is deleted |
 
 mod catchup;
 mod checkpoint;

@@ -96,7 +96,9 @@ pub(super) fn a_voter_loses_power_at_each_write_of_a_copy() {
         world.run_for(1_500);
         world.clients.load = Load::Idle;
         world.start(3);
-        world.run_until("the copy starts", 5_000, |world| world.count_log("copying the store to node 3") == 2);
+        world.run_until("the copy starts", 5_000, |world| {
+            world.count_log("copying the store to node 0000000000000003") == 2
+        });
         (world, 3)
     };
     at_each_write(
@@ -120,6 +122,23 @@ fn the_leader_loses_power_at_each_write_of_a_removal() {
         world.finish_removal(2);
     };
     at_each_write(3, prepare, |world| world.has_voters(1), finish);
+}
+
+#[test]
+fn a_removed_replica_loses_power_at_each_write() {
+    let prepare = |seed| {
+        let mut world = World::new(seed, 2);
+        world.wait_for_write(5_000);
+        world.clients.load = Load::Idle;
+        world.start_removal(2);
+        (world, 2)
+    };
+    let finish = |world: &mut World, _| {
+        world.heal();
+        world.run_until("the files are deleted", 5_000, |world| world.nodes[&2].disk.used_bytes() == 0);
+        world.finish_removal(2);
+    };
+    at_each_write(2, prepare, |world| world.count_log("its files are deleted") > 0, finish);
 }
 
 #[test]
