@@ -11,6 +11,14 @@ const PER_ITERATION: usize = 8 << 20;
 /// The cost of handling one client or request, beside the bytes that are copied for it.
 const PER_ITEM: usize = 4 << 10;
 
+/// The most chunks of a list that one step of a pass over channels or subscriptions handles.
+const CHUNKS_PER_STEP: usize = 8;
+
+/// The items in one step of such a pass. The small chunks of the simulators give even smaller steps, down to a single item.
+pub(crate) fn step_size(list_chunk: usize) -> usize {
+    (list_chunk * list_chunk.min(CHUNKS_PER_STEP)).max(1)
+}
+
 /// The work that was done in the current iteration.
 #[derive(Debug, Default)]
 pub(crate) struct Allowance {

@@ -4,6 +4,7 @@
 //! contiguously in exactly sized blocks, and only the blocks in a tree. Keys may still be inserted in any order.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 /// A block is split when it has this many entries.
 const BLOCK: usize = 64;
@@ -113,6 +114,14 @@ impl<K: Ord + Copy, V> DenseMap<K, V> {
         self.blocks().flatten().map(|(key, value)| (key, value))
     }
 
+    /// Iterates in key order over the entries after `after`, or over all of them for `None`.
+    pub(crate) fn iter_after(&self, after: Option<K>) -> impl Iterator<Item = (&K, &V)> {
+        let start = after.and_then(|key| self.later.range(..=key).next_back()).map(|(from, _)| *from);
+        let later = self.later.range((start.map_or(Bound::Unbounded, Bound::Included), Bound::Unbounded));
+        let blocks = start.is_none().then_some(&self.first).into_iter().chain(later.map(|(_, block)| block));
+        blocks.flatten().skip_while(move |(key, _)| Some(*key) <= after).map(|(key, value)| (key, value))
+    }
+
     /// Iterates over the keys in order.
     pub fn keys(&self) -> impl Iterator<Item = &K> {
         self.iter().map(|(key, _)| key)
@@ -157,7 +166,8 @@ mod tests {
                     }
                     prop_assert_eq!(map.get_mut(&key), tree.get_mut(&key));
                 }
-                prop_assert!(map.iter().eq(&tree));
+                prop_assert!(map.iter().eq(&tree) && map.iter_after(None).eq(&tree));
+                prop_assert!(map.iter_after(Some(from)).eq(tree.range(from + 1..)));
                 prop_assert_eq!((map.len(), map.first_key()), (tree.len(), tree.keys().next()));
             }
         }

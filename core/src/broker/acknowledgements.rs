@@ -1,6 +1,6 @@
-//! Delays the acknowledgement of catalogue changes while the connections of a revoked user are being closed.
+//! Delays the acknowledgement of catalogue changes while a revocation or the deletion of all channels is in progress.
 //!
-//! Closing many connections takes several iterations of the event loop, and a revocation must not be confirmed before that.
+//! Closing many connections takes several iterations of the event loop, and such a change must not be confirmed before that.
 
 #[derive(Debug, Default)]
 pub(super) struct Acknowledgements {

@@ -1,6 +1,7 @@
 //! What all parts of the broker share: the router, the catalogue, timers, and the queues of events and deferred steps.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
@@ -14,6 +15,7 @@ use super::table::{Local, Receiver, SlotIndex};
 use crate::access::authenticator::Current;
 use crate::action::{Action, Actions};
 use crate::auth::tokens::PassId;
+use crate::base::allowance::step_size;
 use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
 use crate::base::time::Time;
 use crate::base::timers::Timers;
@@ -49,7 +51,8 @@ pub(super) enum Timer {
     /// The JWT of a connection expires.
     User(ConnId),
     Keys,
-    Rebalance,
+    /// The next step of the work that follows a membership change, an eviction or the deletion of all channels.
+    Steps,
     Replication,
     Webhook(ChannelId, HookId),
     PageRequests,
@@ -214,6 +217,18 @@ impl<'a> Bus<'a> {
         self.config.shards.max(1)
     }
 
+    /// The items in one step of a pass over channels or subscriptions.
+    pub(super) fn step_size(&self) -> usize {
+        step_size(self.config.list_chunk)
+    }
+
+    /// Advances a pass over the subscription table by one step, and returns the slots of that step.
+    pub(super) fn next_slots(&self, next: &mut SlotIndex) -> Range<SlotIndex> {
+        let slots = *next..self.router.roster.slot_count().min(*next + self.step_size());
+        *next = slots.end;
+        slots
+    }
+
     pub(super) fn addr(&self) -> ShardAddr {
         (self.router.life, self.shard())
     }
@@ -243,6 +258,10 @@ impl<'a> Bus<'a> {
 
     pub(super) fn next_ticket(&mut self) -> Ticket {
         self.common.last_ticket += 1;
+        Ticket(self.common.last_ticket)
+    }
+
+    pub(super) fn last_ticket(&self) -> Ticket {
         Ticket(self.common.last_ticket)
     }
 
@@ -330,6 +349,19 @@ impl<'a> Bus<'a> {
 
     pub(super) fn unthrottle(&mut self, conns: impl IntoIterator<Item = ConnId>) {
         self.common.events.extend(conns.into_iter().map(BrokerEvent::Unthrottled));
+    }
+
+    /// Closes the flow control windows of some nodes, and resumes whatever waited for them.
+    pub(super) fn remove_windows(&mut self, is_gone: impl Fn(&Router, Life) -> bool) {
+        for node in self.router.windows.nodes().filter(|node| is_gone(self.router, *node)).collect::<Vec<_>>() {
+            let (resumed, credits) = self.router.windows.remove_node(node);
+            self.unthrottle(resumed);
+            self.give_credit(credits);
+        }
+    }
+
+    pub(super) fn remove_windows_of_ended_nodes(&mut self) {
+        self.remove_windows(|router, node| router.members.node_of(node).is_none());
     }
 
     /// Sends the batch that the router is gathering, and reports refused messages.

@@ -148,11 +148,7 @@ impl Broker {
                 self.creations.advance(bus, &mut self.control, &self.namespaces);
             }
             Timer::History(channel) => self.replication.expire(bus, channel),
-            Timer::Rebalance => {
-                if self.rebalance.on_timer(bus, &mut self.replication) {
-                    self.seal_if_ready(cx);
-                }
-            }
+            Timer::Steps => self.run_steps(cx),
             Timer::Replication => self.replication.on_timer(bus),
             Timer::Webhook(channel, id) => {
                 self.webhooks.on_timer(bus, &mut self.replication, &mut self.control, (channel, id))
@@ -232,7 +228,10 @@ impl Broker {
                 self.epochs.on_others_held(step, Position { node, epoch });
                 self.seal_if_ready(cx);
             }
-            Order::Sealed(epoch, ledger) => self.epochs.on_sealed(bus, from, epoch, *ledger),
+            Order::Sealed(epoch, ledger) => {
+                self.epochs.on_sealed(bus, from, epoch, *ledger);
+                self.schedule_steps(cx);
+            }
             Order::Opened(epoch, ledger) => self.open_epoch(cx, epoch, *ledger),
             Order::Caught(app_orders::SERIAL, note) if notes::is_note(&note) => {
                 self.durable.on_note(bus, bus.router.life, note);

@@ -104,17 +104,14 @@ fn announce_to_nodes(bus: &mut Bus, shard: ShardId, channel: ChannelId) {
     }
 }
 
-/// On shard 0: returns the channels to announce to a new node, and marks them so that their withdrawal is announced too.
-pub(super) fn introduce(bus: &mut Bus) -> Vec<ChannelId> {
-    let mut channels = Vec::new();
-    for local in bus.router.roster.locals_mut().filter(|local| local.is_wanted_here()) {
-        channels.push(local.id);
-        let told = &mut local.nodes().told;
-        if *told == Told::No {
-            *told = Told::Yes;
-        }
+/// On shard 0: returns the channel in a slot if new nodes must know of it, and marks it so that its withdrawal is announced too.
+pub(super) fn introduce(bus: &mut Bus, slot: SlotIndex) -> Option<ChannelId> {
+    let local = bus.router.roster.at(slot).filter(|local| local.is_wanted_here())?;
+    let told = &mut local.nodes().told;
+    if *told == Told::No {
+        *told = Told::Yes;
     }
-    channels
+    Some(local.id)
 }
 
 /// On shard 0: a node has acknowledged this node's interest, or has left.
@@ -228,21 +225,11 @@ pub(super) fn on_remote_interest_acknowledged(bus: &mut Bus, channel: ChannelId)
     }
 }
 
-/// On shard 0: drops the interests of nodes that have left, and stops waiting for their acknowledgements.
-pub(super) fn remove_nodes(bus: &mut Bus, ended: &[Life]) {
-    if ended.is_empty() {
-        return;
+/// On shard 0: drops the interest of a node that has left, and stops waiting for its acknowledgement.
+pub(super) fn remove_node(bus: &mut Bus, node: Life, channel: ChannelId) {
+    if bus.local(channel).is_some_and(|local| local.nodes().interested.contains(&node)) {
+        restart_countdown(bus, channel);
     }
-    bus.common.known_nodes.retain(|node| !ended.contains(node));
-    let channels: Vec<ChannelId> =
-        bus.router.roster.locals().filter(|local| local.nodes.is_some()).map(|local| local.id).collect();
-    for channel in channels {
-        for node in ended {
-            if bus.local(channel).is_some_and(|local| local.nodes().interested.contains(node)) {
-                restart_countdown(bus, channel);
-            }
-            on_node_acknowledged(bus, *node, channel);
-            on_disinterest(bus, PeerId::Node(*node), channel, Time::ZERO);
-        }
-    }
+    on_node_acknowledged(bus, node, channel);
+    on_disinterest(bus, PeerId::Node(node), channel, Time::ZERO);
 }

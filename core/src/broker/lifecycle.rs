@@ -1,13 +1,12 @@
 //! Coordinates the parts of the broker when the catalogue, the set of live nodes or this node's lease changes.
 
-use std::collections::BTreeMap;
-
 use super::app_orders::{self, AppOrder};
-use super::bus::{Bus, Deferred};
+use super::bus::{Bus, Deferred, Timer};
 use super::interface::{BrokerEvent, ControlRequest, Key, NO_CONNECTION};
 use super::router::Router;
-use super::{Broker, changes, epochs, expiry, interest};
+use super::{Broker, changes, epochs, expiry};
 use crate::auth::admission::Verdict;
+use crate::base::allowance::{next_iteration, step_size};
 use crate::base::id::{ChannelId, GATE, Life, ShardId};
 use crate::base::time::Time;
 use crate::cluster::{APPS_SINCE, State};
@@ -73,16 +72,27 @@ impl Broker {
 
     /// Applies a committed change.
     pub(crate) fn apply(&mut self, cx: &mut Cx, command: &Command) -> Outcome {
-        let (before, mut removed) = (self.shared.catalogue.len(), Vec::new());
-        let mut names = self.names_removed_by(command);
-        let outcome = self.shared.catalogue.apply(cx.now, command, |id, why| removed.push((id, why)));
+        let (before, mut removed) = (self.shared.catalogue.len(), None);
+        let name = match command {
+            Command::Delete { id, .. } => self.catalogue().name_of(*id).cloned(),
+            _ => None,
+        };
+        match command {
+            Command::Create { id, .. } => self.complete_removal(cx, *id),
+            Command::Reset => self.start_removals(cx),
+            _ => {}
+        }
+        let outcome = self.shared.catalogue.apply(cx.now, command, |id, why| removed = Some((id, why)));
         let bus = &mut self.shared.bus(cx);
         match (command, outcome) {
             (Command::Create { id, .. }, Outcome::Created) => own_new_channel(bus, *id),
             (Command::Hook { channel, id, .. }, Outcome::Hooked) => {
                 self.webhooks.on_changed(bus, &mut self.replication, *channel, *id)
             }
-            (Command::Revoke { channel, pass }, Outcome::Noted) => self.token_users.end(bus, *channel, *pass),
+            (Command::Revoke { channel, pass }, Outcome::Noted) if self.token_users.end(bus, *channel, *pass) => {
+                self.acknowledgements.begin_revocation();
+                bus.emit(BrokerEvent::RevocationReported);
+            }
             (Command::Node(change), _) => {
                 let before: Vec<Life> = bus.router.members.lives().collect();
                 if bus.router.members.apply(change) {
@@ -92,8 +102,8 @@ impl Broker {
             }
             _ => {}
         }
-        for (channel, why) in removed {
-            self.remove_channel(cx, channel, names.remove(&channel), why);
+        if let Some((channel, why)) = removed {
+            self.remove_channel(cx, channel, name, why);
         }
         if self.shared.router.is_gate() {
             changes::report(&mut self.shared.bus(cx), command, outcome, before);
@@ -103,6 +113,9 @@ impl Broker {
 
     /// Applies the committed change with this number.
     pub(super) fn apply_app(&mut self, cx: &mut Cx, number: u64, command: &AppCommand) -> Outcome {
+        if let AppCommand::Create { id, .. } = command {
+            self.complete_removal(cx, *id);
+        }
         let outcome = self.shared.catalogue.apply_app(cx.now, number, command);
         let bus = &mut self.shared.bus(cx);
         match (command, outcome) {
@@ -195,13 +208,35 @@ impl Broker {
         }
     }
 
-    /// The names of the channels in use on this shard that a command is about to remove.
-    fn names_removed_by(&self, command: &Command) -> BTreeMap<ChannelId, ChannelName> {
-        let named = |channel| Some((channel, self.catalogue().name_of(channel)?.clone()));
-        match command {
-            Command::Delete { id, .. } => self.local(*id).and_then(|_| named(*id)).into_iter().collect(),
-            Command::Reset => self.shared.router.roster.locals().filter_map(|local| named(local.id)).collect(),
-            _ => BTreeMap::new(),
+    /// Empties the catalogue. If the rest takes more than one step, no change is acknowledged until it is done.
+    fn start_removals(&mut self, cx: &mut Cx) {
+        let is_running = !self.removals.is_empty();
+        self.removals.add(self.shared.catalogue.take_channels());
+        if !is_running && !self.remove_some(cx) {
+            self.acknowledgements.begin_revocation();
+            self.schedule_steps(cx);
+        }
+    }
+
+    fn continue_removals(&mut self, cx: &mut Cx) {
+        if !self.removals.is_empty() && self.remove_some(cx) {
+            self.shared.bus(cx).emit(BrokerEvent::RevocationReported);
+        }
+    }
+
+    /// Returns whether none is left.
+    fn remove_some(&mut self, cx: &mut Cx) -> bool {
+        for _ in 0..step_size(cx.config.list_chunk) {
+            let Some(channel) = self.removals.first() else { break };
+            self.complete_removal(cx, channel);
+        }
+        self.removals.finish()
+    }
+
+    /// Removes a channel now if it is waiting for that.
+    fn complete_removal(&mut self, cx: &mut Cx, channel: ChannelId) {
+        if let Some(name) = self.removals.take(channel) {
+            self.remove_channel(cx, channel, name, Removal::Deleted);
         }
     }
 
@@ -217,7 +252,7 @@ impl Broker {
         self.presence.remove_channel(channel);
         let local = bus.router.roster.remove(channel);
         bus.router.outgoing.remove(channel);
-        bus.router.scribe.remove_labels(Some(channel));
+        bus.router.scribe.remove_label(channel);
         self.drop_history_queries(cx, Some(channel));
         let (Some(local), bus) = (local, &mut self.shared.bus(cx)) else { return };
         // These wait for acknowledgements that no longer count.
@@ -268,36 +303,47 @@ impl Broker {
             (bus.router.sealed, bus.router.spent) = (0, 0);
         }
         bus.router.asks.hold(true);
+        self.epochs.abandon_steps();
+        self.replication.hold(&mut self.retired);
+        self.retired.step(bus);
         self.rebalance.start(bus, &mut self.replication);
         self.webhooks.stop_all(bus);
         self.retry_postponed(cx);
         let bus = &mut self.shared.bus(cx);
-        remove_windows(bus, |router, node| !is_live(router, node));
+        bus.remove_windows_of_ended_nodes();
         if bus.router.is_gate() {
-            interest::remove_nodes(bus, &ended);
+            self.departures.start(bus, &ended);
         }
         self.statistics.forget_nodes(bus, &mut self.readers, false);
         self.durable.on_epoch(bus);
         epochs::announce(bus, Step::Decide);
+        self.schedule_steps(cx);
     }
 
     pub(super) fn seal_if_ready(&mut self, cx: &mut Cx) {
-        let bus = &mut self.shared.bus(cx);
-        if self.epochs.pass_barriers(bus) && self.rebalance.is_done() {
-            epochs::seal(bus, self.replication.inventory(bus));
+        let (is_cleaned_up, bus) = (self.is_cleaned_up(), &mut self.shared.bus(cx));
+        if self.epochs.pass_barriers(bus) && is_cleaned_up {
+            self.epochs.seal(bus, &self.replication);
+            self.schedule_steps(cx);
         }
     }
 
-    /// Owners start from what all nodes have reported, and pending requests are repeated.
+    /// Owners start from what all nodes have reported.
     pub(super) fn open_epoch(&mut self, cx: &mut Cx, epoch: u64, ledger: Ledger) {
-        let bus = &mut self.shared.bus(cx);
-        if epoch != bus.epoch() {
-            return;
+        if epoch == self.members().epoch() {
+            self.epochs.start_opening(ledger);
+            self.continue_opening(cx);
+            self.schedule_steps(cx);
         }
-        epochs::restore_owners(bus, ledger.seats);
-        bus.router.opened = epoch;
+    }
+
+    /// Once the owners are restored, the epoch is open and pending requests are repeated.
+    fn continue_opening(&mut self, cx: &mut Cx) {
+        let bus = &mut self.shared.bus(cx);
+        let Some(logs) = self.epochs.continue_opening(bus) else { return };
+        bus.router.opened = bus.epoch();
         self.durable.on_epoch(bus);
-        self.replication.open_epoch(bus, ledger.copies);
+        self.replication.open_epoch(bus, logs);
         self.subscriptions.request_again(bus, &mut self.readers);
         self.retry_postponed(cx);
         self.shared.router.ask_again(cx.out);
@@ -311,12 +357,62 @@ impl Broker {
         bus.router.put_out_again(bus.out);
         self.readers.resume(bus, |key| self.subscriptions.is_granted(key));
         self.webhooks.resume(bus, &mut self.replication);
+        self.schedule_steps(cx);
     }
 
     fn report_serving(&mut self, cx: &mut Cx) {
         if self.is_serving(cx.now) && self.status.set_serving(self.shared.router.shard()) {
             self.send_order(cx, GATE, Order::Serves);
         }
+    }
+
+    // Bounded steps. A job runs its first step at once, so a small shard defers nothing, and then one step per iteration of the
+    // event loop. A shard seals an epoch only after the cleanup, so no owner decides on a half-updated shard.
+
+    /// Whether nothing is left of earlier epochs, node sessions and catalogues.
+    fn is_cleaned_up(&self) -> bool {
+        self.rebalance.is_done()
+            && self.departures.is_done()
+            && self.retired.is_empty()
+            && self.removals.is_empty()
+            && !self.webhooks.is_stopping()
+    }
+
+    /// Call this after starting a job.
+    pub(super) fn schedule_steps(&mut self, cx: &mut Cx) {
+        let is_busy = !self.is_cleaned_up()
+            || self.subscriptions.is_rejecting()
+            || self.epochs.is_busy()
+            || self.readers.is_resuming()
+            || self.webhooks.is_resuming();
+        if is_busy && self.step_timer.is_none() {
+            self.shared.common.set_timer(&mut self.step_timer, Timer::Steps, Some(next_iteration(cx.now)));
+        }
+    }
+
+    /// Runs one step of each unfinished job. Later phases come first, so that a job which starts here runs only one step.
+    pub(super) fn run_steps(&mut self, cx: &mut Cx) {
+        self.step_timer = None;
+        let (was_cleaned_up, bus) = (self.is_cleaned_up(), &mut self.shared.bus(cx));
+        self.readers.continue_resuming(bus, |key| self.subscriptions.is_granted(key));
+        self.webhooks.continue_resuming(bus, &mut self.replication);
+        self.epochs.continue_reporting(bus);
+        self.epochs.continue_sealing(bus, &self.replication);
+        self.subscriptions.continue_rejecting(bus);
+        self.webhooks.continue_stopping(bus);
+        self.retired.step(bus);
+        self.rebalance.step(bus, &mut self.replication);
+        if !self.departures.is_done() {
+            // Channels that it had not reached yet may have sent messages to those nodes.
+            self.departures.step(bus);
+            bus.remove_windows_of_ended_nodes();
+        }
+        self.continue_removals(cx);
+        self.continue_opening(cx);
+        if !was_cleaned_up {
+            self.seal_if_ready(cx);
+        }
+        self.schedule_steps(cx);
     }
 
     // The lease.
@@ -383,25 +479,28 @@ impl Broker {
         let paused = bus.router.asks.clear().into_iter().chain(bus.router.outgoing.clear());
         bus.unthrottle(paused);
         self.webhooks.stop_all(bus);
-        self.replication.reset(bus);
-        remove_windows(bus, |_, _| true);
+        self.replication.reset(bus, &mut self.retired);
+        bus.remove_windows(|_, _| true);
         self.durable.reset();
-        self.named.reset();
-        self.presence.reset();
+        self.named.reset(&mut self.retired);
+        self.presence.reset(&mut self.retired);
         self.epochs.reset();
         self.status.clear_serving();
         bus.common.known_nodes.clear();
         let router = &mut *bus.router;
         router.outbox.clear();
-        (router.roster, router.lease) = (Default::default(), Time::ZERO);
-        router.scribe.remove_labels(None);
-        (router.opened, router.sealed, router.spent) = (0, 0, 0);
+        self.retired.add(std::mem::take(&mut router.roster).into_entries());
+        self.retired.add(router.scribe.take_labels());
+        (router.opened, router.sealed, router.spent, router.lease) = (0, 0, 0, Time::ZERO);
+        self.departures = Default::default();
+        self.retired.step(bus);
         self.rebalance.start(bus, &mut self.replication);
         self.statistics.forget_nodes(bus, &mut self.readers, true);
         // What this shard sends from now on belongs to the next node session.
         bus.send_to_siblings(|| Order::Out(evictions));
         self.drop_history_queries(cx, None);
         self.report_evictions(cx);
+        self.schedule_steps(cx);
     }
 }
 
@@ -410,14 +509,5 @@ fn own_new_channel(bus: &mut Bus, channel: ChannelId) {
     if bus.router.is_home(channel) {
         bus.router.homes.insert(channel, Default::default());
         expiry::start(bus, channel);
-    }
-}
-
-/// Closes the flow control windows of some nodes, and resumes whatever waited for them.
-fn remove_windows(bus: &mut Bus, is_gone: impl Fn(&Router, Life) -> bool) {
-    for node in bus.router.windows.nodes().filter(|node| is_gone(bus.router, *node)).collect::<Vec<_>>() {
-        let (resumed, credits) = bus.router.windows.remove_node(node);
-        bus.unthrottle(resumed);
-        bus.give_credit(credits);
     }
 }

@@ -14,6 +14,7 @@ mod changes;
 mod control;
 mod countdown;
 mod creations;
+mod departures;
 mod dispatch;
 pub(crate) mod durable;
 mod epochs;
@@ -32,7 +33,9 @@ pub(crate) mod presence;
 pub(crate) mod publishes;
 pub(crate) mod readers;
 mod rebalance;
+mod removals;
 mod replication;
+mod retired;
 mod revocation;
 pub mod router;
 mod slow;
@@ -87,6 +90,7 @@ use calls::Caller;
 use control::{ControlRequests, Proposer};
 use countdown::PublisherReports;
 use creations::Creations;
+use departures::Departures;
 use durable::Durable;
 use epochs::Epochs;
 use interface::{AdapterId, Admitted, Key, NO_CONNECTION, Replay, Role, ShardAddr, Sink, Subscribe, Subscribing, Tag};
@@ -96,7 +100,9 @@ use presence::{Presence, PresencePart};
 use publishes::{Publisher, Publishes};
 use readers::{Backlog, Readers};
 use rebalance::Rebalance;
+use removals::Removals;
 use replication::Replication;
+use retired::Retired;
 use revocation::TokenUsers;
 use router::{NewMessage, Router, Sender};
 use statistics::{Purpose, Statistics};
@@ -152,6 +158,10 @@ pub(crate) struct Broker {
     publisher_reports: PublisherReports,
     epochs: Epochs,
     rebalance: Rebalance,
+    departures: Departures,
+    removals: Removals,
+    retired: Retired,
+    step_timer: Option<Time>,
     status: Status,
     /// Peer messages for owners that may not decide yet.
     postponed: VecDeque<(PeerId, Mail)>,
@@ -183,6 +193,10 @@ impl Broker {
             publisher_reports: PublisherReports::default(),
             epochs: Epochs::default(),
             rebalance: Rebalance::default(),
+            departures: Departures::default(),
+            removals: Removals::default(),
+            retired: Retired::default(),
+            step_timer: None,
             status: Status::new(is_alone, config.shards),
             postponed: VecDeque::new(),
         }
@@ -482,11 +496,10 @@ impl Broker {
         self.users.watch_grant(bus, conn, grant);
     }
 
-    /// After [`BrokerEvent::TokenEnded`]: whether the token was revoked, and has not merely expired.
-    pub(crate) fn is_token_revoked(&self, conn: ConnId) -> bool {
-        self.token_users
-            .token_of(conn)
-            .is_some_and(|(channel, id)| self.catalogue().passes().get(channel, id).is_none())
+    /// If the scoped token that a connection uses has ended: whether it was revoked, and has not merely expired.
+    pub(crate) fn is_token_revoked(&self, conn: ConnId) -> Option<bool> {
+        let (channel, id) = self.token_users.ended_token_of(conn)?;
+        Some(self.catalogue().passes().get(channel, id).is_none())
     }
 
     pub(crate) fn unwatch_token(&mut self, conn: ConnId) {

@@ -14,7 +14,7 @@ use super::interface::{AdapterId, BrokerEvent, Key, NewMessages, Notification, R
 use super::page::{StoredBatch, after, batches};
 use super::router::Sender;
 use super::stream_end::{take_end, take_end_of_batch};
-use super::table::Receiver;
+use super::table::{Receiver, SlotIndex};
 use crate::action::Action;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::ChannelId;
@@ -94,6 +94,16 @@ pub(super) struct SendLimits {
 pub(super) struct Readers {
     queries: BTreeMap<Ticket, Query>,
     reads: BTreeMap<Key, Read>,
+    resuming: Option<Resuming>,
+}
+
+/// The progress of [`Readers::resume`].
+#[derive(Clone, Copy, Debug)]
+struct Resuming {
+    /// Queries up to this one were made before it began.
+    last_old: Ticket,
+    /// The next channel whose live group asks again.
+    slot: SlotIndex,
 }
 
 /// Asks for everything after `since`, including future messages.
@@ -184,7 +194,20 @@ impl Readers {
         if mutant!(LeavesReadersWhereTheyAre) {
             return;
         }
-        for Query { channel, reader, wanted } in std::mem::take(&mut self.queries).into_values() {
+        self.resuming = Some(Resuming { last_old: bus.last_ticket(), slot: 0 });
+        self.continue_resuming(bus, is_granted);
+    }
+
+    pub(super) fn is_resuming(&self) -> bool {
+        self.resuming.is_some()
+    }
+
+    /// Runs one step of [`Readers::resume`]. A group that has not asked again yet accepts only the messages right after its cursor.
+    pub(super) fn continue_resuming(&mut self, bus: &mut Bus, is_granted: impl Fn(Key) -> bool) {
+        let Some(Resuming { last_old, mut slot }) = self.resuming else { return };
+        for _ in 0..bus.step_size() {
+            let Some(oldest) = self.queries.first_entry().filter(|query| *query.key() <= last_old) else { break };
+            let Query { channel, reader, wanted } = oldest.remove();
             let repeats = match reader {
                 Reader::Group => false,
                 Reader::Pending(key) => is_granted(key),
@@ -194,17 +217,24 @@ impl Readers {
                 self.query(bus, channel, reader, wanted);
             }
         }
-        let mut groups = Vec::new();
-        for local in bus.router.roster.locals_mut() {
-            let Some(reading) = local.reading.as_deref_mut() else { continue };
-            (reading.follows, reading.followed) = (false, Ticket(0));
-            match reading.at {
-                Some(at) if !reading.is_idle(local.receivers.len()) => groups.push((local.id, at)),
-                _ => reading.at = None,
-            }
+        for slot in bus.next_slots(&mut slot) {
+            self.resume_group(bus, slot, last_old);
         }
-        for (channel, at) in groups {
-            self.query_for_group(bus, channel, at);
+        let is_done = slot >= bus.router.roster.slot_count() && self.queries.range(..=last_old).next().is_none();
+        self.resuming = (!is_done).then_some(Resuming { last_old, slot });
+    }
+
+    fn resume_group(&mut self, bus: &mut Bus, slot: SlotIndex, last_old: Ticket) {
+        let Some(local) = bus.router.roster.at(slot) else { return };
+        let Some(reading) = local.reading.as_deref_mut() else { return };
+        reading.follows = false;
+        // After a newer query the current primary sends live messages, and must be told when to stop.
+        if reading.followed <= last_old {
+            reading.followed = Ticket(0);
+        }
+        match (local.id, reading.at) {
+            (channel, Some(at)) if !reading.is_idle(local.receivers.len()) => self.query_for_group(bus, channel, at),
+            _ => reading.at = None,
         }
     }
 

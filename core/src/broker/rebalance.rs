@@ -2,16 +2,10 @@
 //!
 //! The shard seals the old epoch only afterwards, so nothing is decided on a half-updated shard.
 
-use super::bus::{Bus, Timer};
+use super::bus::Bus;
 use super::expiry;
-use super::history::Keeper;
 use super::replication::Replication;
-use crate::base::allowance::next_iteration;
 use crate::base::id::ChannelId;
-use crate::base::time::Time;
-
-/// Channels in one step, as a multiple of the channels in one chunk of a list.
-const CHUNKS_PER_STEP: usize = 8;
 
 /// How far the pass through the catalogue has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -24,9 +18,6 @@ enum Progress {
 #[derive(Debug, Default)]
 pub(super) struct Rebalance {
     progress: Progress,
-    /// The primaries' state of the old epoch, which is freed step by step.
-    retired: std::collections::btree_map::IntoIter<ChannelId, Keeper>,
-    timer: Option<Time>,
 }
 
 impl Rebalance {
@@ -35,21 +26,12 @@ impl Rebalance {
     }
 
     pub(super) fn start(&mut self, bus: &mut Bus, replication: &mut Replication) {
-        (self.retired, self.progress) = (replication.hold().into_iter(), Progress::After(None));
+        self.progress = Progress::After(None);
         self.step(bus, replication);
     }
 
-    /// Returns whether this step has completed the pass.
-    pub(super) fn on_timer(&mut self, bus: &mut Bus, replication: &mut Replication) -> bool {
-        self.timer = None;
-        let was_done = self.is_done();
-        self.step(bus, replication);
-        !was_done && self.is_done()
-    }
-
-    fn step(&mut self, bus: &mut Bus, replication: &mut Replication) {
-        let size = bus.config.list_chunk.max(1) * CHUNKS_PER_STEP;
-        self.retired.by_ref().take(size).for_each(drop);
+    pub(super) fn step(&mut self, bus: &mut Bus, replication: &mut Replication) {
+        let size = bus.step_size();
         if let Progress::After(mut last) = self.progress {
             let mut count = 0;
             for (channel, _) in bus.catalogue.range(last).take(size) {
@@ -58,9 +40,6 @@ impl Rebalance {
                 (last, count) = (Some(channel), count + 1);
             }
             self.progress = if count < size { Progress::Done } else { Progress::After(last) };
-        }
-        if !self.is_done() || self.retired.len() > 0 {
-            bus.set_timer(&mut self.timer, Timer::Rebalance, Some(next_iteration(bus.now)));
         }
     }
 }

@@ -16,6 +16,7 @@ struct Users {
     /// Subscriptions that end with the token, while their connections stay open.
     subscriptions: BTreeMap<Key, AdapterId>,
     expiry: Option<Time>,
+    has_ended: bool,
 }
 
 #[derive(Debug, Default)]
@@ -36,9 +37,9 @@ impl TokenUsers {
         }
     }
 
-    /// The token that a connection uses.
-    pub(super) fn token_of(&self, conn: ConnId) -> Option<(ChannelId, PassId)> {
-        self.by_conn.get(&conn).copied()
+    /// The token that a connection uses, if its end has been reported.
+    pub(super) fn ended_token_of(&self, conn: ConnId) -> Option<(ChannelId, PassId)> {
+        self.by_conn.get(&conn).copied().filter(|token| self.by_token.get(token).is_some_and(|users| users.has_ended))
     }
 
     pub(super) fn unwatch(&mut self, common: &mut Common, conn: ConnId) {
@@ -99,17 +100,20 @@ impl TokenUsers {
         match bus.catalogue.passes().get(channel, token) {
             // The wall clock has been set back.
             Some(known) if !known.is_over(bus.router.scribe.millis()) => self.arm(bus, channel, token),
-            _ => self.end(bus, channel, token),
+            _ => _ = self.end(bus, channel, token),
         }
     }
 
-    pub(super) fn end(&self, bus: &mut Bus, channel: ChannelId, token: PassId) {
-        let Some(users) = self.by_token.get(&(channel, token)) else { return };
+    /// Returns whether the token is in use on this shard.
+    pub(super) fn end(&mut self, bus: &mut Bus, channel: ChannelId, token: PassId) -> bool {
+        let Some(users) = self.by_token.get_mut(&(channel, token)) else { return false };
+        users.has_ended = true;
         for conn in &users.conns {
             bus.emit(BrokerEvent::TokenEnded(*conn));
         }
         for (&key, &adapter) in &users.subscriptions {
             bus.notify(Tag { adapter, key }, Notification::TokenEnded);
         }
+        true
     }
 }

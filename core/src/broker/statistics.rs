@@ -7,8 +7,9 @@ use wrs_storage::protocol::QueueCounts;
 use super::bus::{Bus, Deferred};
 use super::interface::{Description, Notification, Tag};
 use super::readers::{Reader, Readers, position_of};
+use super::table::{Local, Nodes};
 use crate::base::cursor::{Cursor, Since};
-use crate::base::id::{ChannelId, GATE};
+use crate::base::id::{ChannelId, GATE, Life};
 use crate::base::time::Time;
 use crate::peer::{Mail, Page, PeerId, Tally, Ticket};
 use crate::wire::end::has_end;
@@ -52,11 +53,18 @@ pub(super) struct Statistics {
     incomplete: BTreeMap<Ticket, Incomplete>,
 }
 
+/// A channel lists a node that has left until `departures` reaches it.
+fn is_live(bus: &Bus, node: Life) -> bool {
+    bus.router.members.node_of(node).is_some()
+}
+
 /// What this shard knows about a channel.
 pub(super) fn local_count(bus: &Bus, channel: ChannelId) -> Tally {
+    let has_departure = |nodes: &Nodes| nodes.interested.iter().any(|node| !is_live(bus, *node));
+    let is_in_use = |local: &Local| !local.receivers.is_empty() || local.nodes.as_deref().is_some_and(has_departure);
     match bus.router.roster.get(channel) {
-        // The countdown of a named channel stops while it has subscribers.
-        Some(local) if !local.receivers.is_empty() && bus.catalogue.name_of(channel).is_some() => {
+        // The countdown of a named channel stops while it has subscribers, and restarts when their node is removed from it.
+        Some(local) if is_in_use(local) && bus.catalogue.name_of(channel).is_some() => {
             Tally { clients: local.receivers.len() as u64, active: bus.now }
         }
         Some(local) => Tally { clients: local.receivers.len() as u64, active: local.active },
@@ -90,7 +98,9 @@ fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap
         }
         let is_gate_asked = siblings && local.elsewhere.contains(&GATE);
         match &local.nodes {
-            Some(known) if nodes => known.interested.iter().for_each(|node| ask(PeerId::Node(*node))),
+            Some(known) if nodes => {
+                known.interested.iter().filter(|node| is_live(bus, **node)).for_each(|node| ask(PeerId::Node(*node)))
+            }
             None if !is_gate_asked && (asks_gate || nodes && local.abroad) => ask(PeerId::Shard(GATE)),
             _ => {}
         }

@@ -90,6 +90,8 @@ pub(super) struct CountRequest {
 #[derive(Debug)]
 pub(super) struct Subscriptions {
     pending: BTreeMap<Key, Pending>,
+    /// Those of a node session that has ended, until it is their turn to be rejected.
+    evicted: BTreeMap<Key, Pending>,
     /// On shard 0: the clients of the whole node.
     count: Option<Headcount>,
     /// Makes client ids unguessable. Its key is drawn at the first use.
@@ -107,7 +109,7 @@ fn has_history(bus: &mut Bus, slot: SlotIndex) -> bool {
 impl Subscriptions {
     pub(super) fn new(shard: ShardId, config: &Config) -> Self {
         let count = (shard == GATE).then(|| Headcount::new(config.clients_max, config.clients_per_address_max));
-        Subscriptions { pending: BTreeMap::new(), count, cipher: None }
+        Subscriptions { pending: BTreeMap::new(), evicted: BTreeMap::new(), count, cipher: None }
     }
 
     /// The id for a new client of a channel. It is unguessable if replies can be addressed to it.
@@ -172,7 +174,7 @@ impl Subscriptions {
     }
 
     pub(super) fn cancel(&mut self, key: Key) {
-        if let Some(pending) = self.pending.get_mut(&key) {
+        if let Some(pending) = self.pending.get_mut(&key).or_else(|| self.evicted.get_mut(&key)) {
             pending.adapter = None;
         }
     }
@@ -420,10 +422,26 @@ impl Subscriptions {
         }
     }
 
-    /// The node was evicted.
+    /// The node was evicted, and the subscription table is about to be dropped.
     pub(super) fn reject_all(&mut self, bus: &mut Bus, readers: &mut Readers) {
-        for key in self.pending.keys().copied().collect::<Vec<_>>() {
+        for key in self.pending.keys().copied().take(bus.step_size()).collect::<Vec<_>>() {
             self.settle(bus, readers, key, Verdict::Undecided.into());
+        }
+        self.evicted.append(&mut self.pending);
+    }
+
+    pub(super) fn is_rejecting(&self) -> bool {
+        !self.evicted.is_empty()
+    }
+
+    pub(super) fn continue_rejecting(&mut self, bus: &mut Bus) {
+        for (key, pending) in std::iter::from_fn(|| self.evicted.pop_first()).take(bus.step_size()) {
+            if let Some(adapter) = pending.adapter {
+                bus.notify(Tag { adapter, key }, Notification::Rejected(Rejection::Unavailable));
+            }
+            if pending.role == Role::Client && pending.asked.is_some() {
+                bus.send_to_shard(GATE, Order::Uncount(pending.request.from));
+            }
         }
     }
 }

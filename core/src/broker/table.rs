@@ -189,6 +189,20 @@ impl Roster {
         self.slots.get_mut(slot)?.as_mut()
     }
 
+    pub(crate) fn in_slot(&self, slot: SlotIndex) -> Option<&Local> {
+        self.slots.get(slot)?.as_ref()
+    }
+
+    /// Returns the number of slots, including the free ones.
+    pub(crate) fn slot_count(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Turns the table into an iterator that frees one entry at a time.
+    pub(crate) fn into_entries(self) -> impl Iterator<Item = ()> {
+        self.slots.into_iter().map(drop).chain(self.index.into_iter().map(drop))
+    }
+
     /// Returns a channel's slot.
     pub fn find(&self, id: ChannelId) -> Option<SlotIndex> {
         self.index.get(&id).copied()

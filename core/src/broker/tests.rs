@@ -1,6 +1,7 @@
 //! The broker on its own, driven through the interface that adapters use.
 
 mod presence;
+mod steps;
 
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 //! [`Delivery`] decides what to send and when. Only a primary that serves the history and has a lease delivers, and it stores each
 //! offset at the replica before it sends the messages after it. For durable channels, see [`Sources`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -41,6 +41,10 @@ type WebhookId = (ChannelId, HookId);
 #[derive(Debug, Default)]
 pub(super) struct Webhooks {
     deliveries: BTreeMap<WebhookId, Delivery>,
+    /// Deliveries of an earlier epoch, whose timers and requests are still to be cancelled.
+    stopping: VecDeque<BTreeMap<WebhookId, Delivery>>,
+    /// While the histories with webhooks are being started: the last channel that was visited.
+    resuming: Option<Option<ChannelId>>,
     calls: Calls,
     log: WebhookLog,
     sources: Sources,
@@ -118,13 +122,27 @@ impl Webhooks {
 
     /// An epoch is open: histories with webhooks are started even if no client asks for them, and queries are repeated.
     pub(super) fn resume(&mut self, bus: &mut Bus, replication: &mut Replication) {
-        let channels = bus.catalogue.hooks().all().map(|(channel, ..)| channel);
-        for channel in channels.filter(|channel| bus.router.is_home(*channel)).collect::<BTreeSet<_>>() {
-            self.open(bus, replication, channel);
-        }
+        self.resuming = Some(None);
+        self.continue_resuming(bus, replication);
         for (ticket, (_, channel)) in &self.queries {
             send_query(bus, *channel, *ticket);
         }
+    }
+
+    pub(super) fn is_resuming(&self) -> bool {
+        self.resuming.is_some()
+    }
+
+    pub(super) fn continue_resuming(&mut self, bus: &mut Bus, replication: &mut Replication) {
+        let Some(mut last) = self.resuming else { return };
+        let mut channels = bus.catalogue.hooks().channels(last);
+        for channel in channels.by_ref().take(bus.step_size()) {
+            if bus.router.is_home(channel) {
+                self.open(bus, replication, channel);
+            }
+            last = Some(channel);
+        }
+        self.resuming = channels.next().map(|_| last);
     }
 
     /// This shard now serves the channel's history, and its webhooks continue from their offsets.
@@ -181,19 +199,37 @@ impl Webhooks {
 
     /// Cancels a request in progress. Whoever continues sends it again.
     fn stop(&mut self, bus: &mut Bus, webhook: WebhookId) {
-        let Some(mut delivery) = self.deliveries.remove(&webhook) else { return };
-        self.sources.forget(webhook.0, webhook.1);
+        let Some(delivery) = self.deliveries.remove(&webhook) else { return };
         bus.router.metrics.set(Gauge::Hooks, self.deliveries.len() as u64);
+        self.cancel(bus, webhook, delivery);
+    }
+
+    fn cancel(&mut self, bus: &mut Bus, webhook: WebhookId, mut delivery: Delivery) {
+        self.sources.forget(webhook.0, webhook.1);
         bus.set_timer(&mut delivery.timer, Timer::Webhook(webhook.0, webhook.1), None);
         if let Some(call) = delivery.call {
             self.calls.cancel(bus.out, call);
         }
     }
 
+    /// No webhook is called any more. None may start again while [`Webhooks::is_stopping`].
     pub(super) fn stop_all(&mut self, bus: &mut Bus) {
         self.sources.close_all();
-        while let Some(webhook) = self.deliveries.keys().next().copied() {
-            self.stop(bus, webhook);
+        self.resuming = None;
+        self.stopping.extend(Some(std::mem::take(&mut self.deliveries)).filter(|all| !all.is_empty()));
+        bus.router.metrics.set(Gauge::Hooks, 0);
+        self.continue_stopping(bus);
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        !self.stopping.is_empty()
+    }
+
+    pub(super) fn continue_stopping(&mut self, bus: &mut Bus) {
+        for _ in 0..bus.step_size() {
+            let Some((webhook, delivery)) = self.stopping.front_mut().and_then(BTreeMap::pop_first) else { return };
+            self.stopping.pop_front_if(|rest| rest.is_empty());
+            self.cancel(bus, webhook, delivery);
         }
     }
 

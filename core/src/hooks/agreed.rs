@@ -94,11 +94,6 @@ impl Hooks {
         }
     }
 
-    /// Every channel has gone.
-    pub(crate) fn clear(&mut self) {
-        *self = Hooks::default();
-    }
-
     /// One hook.
     pub fn get(&self, channel: ChannelId, id: HookId) -> Option<&Hook> {
         self.hooks.get(&(channel, id))

@@ -81,7 +81,7 @@ impl Aliases {
         }
     }
 
-    pub(super) fn clear(&mut self) {
-        *self = Aliases { confirmed: self.confirmed, ..Aliases::default() };
+    pub(super) fn take(&mut self) -> Aliases {
+        std::mem::replace(self, Aliases { confirmed: self.confirmed, ..Aliases::default() })
     }
 }

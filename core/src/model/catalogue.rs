@@ -237,11 +237,7 @@ impl Catalogue {
                 None => Outcome::Absent,
             },
             Command::Reset => {
-                self.hooks.clear();
-                self.passes = Passes::default();
-                self.storage.tombstones.extend(self.aliases.storage_keys());
-                self.aliases.clear();
-                for id in std::mem::take(&mut self.channels).into_keys() {
+                for id in self.take_channels().channels.into_keys() {
                     removed(id, Removal::Deleted);
                 }
                 Outcome::Emptied
@@ -271,6 +267,18 @@ impl Catalogue {
             Err(Unchanged::Absent) => Outcome::Absent,
             Err(Unchanged::Full) => Outcome::Full,
             Err(Unchanged::Late) => Outcome::Taken,
+        }
+    }
+
+    /// Moves all channels, with their names, webhooks and tokens, to a new catalogue.
+    pub(crate) fn take_channels(&mut self) -> Catalogue {
+        self.storage.tombstones.extend(self.aliases.storage_keys());
+        Catalogue {
+            channels: std::mem::take(&mut self.channels),
+            hooks: std::mem::take(&mut self.hooks),
+            passes: std::mem::take(&mut self.passes),
+            aliases: self.aliases.take(),
+            ..Catalogue::default()
         }
     }
 

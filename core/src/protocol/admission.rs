@@ -6,7 +6,7 @@ use super::adapter::NodeEvent;
 use super::io::{AdapterTimer, Io};
 use super::refusal_state::Caller;
 use super::streaming::{self, EventSource};
-use crate::base::allowance::is_overdue;
+use crate::base::allowance::{is_overdue, next_iteration, step_size};
 use crate::base::time::Time;
 use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Rejection, Subscribing};
 use crate::client_memory::Exhausted;
@@ -117,9 +117,19 @@ impl<T> Handshakes<T> {
 
     pub(super) fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
         if matches!(event, NodeEvent::Draining | NodeEvent::Unavailable) {
-            while let Some(key) = self.pending.keys().next().copied() {
+            let mut left = step_size(io.cx.config.list_chunk);
+            while left > 0
+                && let Some(key) = self.pending.keys().next().copied()
+            {
                 io.broker.cancel(key);
                 self.reject(io, key, Rejection::Unavailable);
+                left -= 1;
+            }
+            // The others time out, of which each iteration handles a limited number.
+            let at = Some(next_iteration(io.cx.now));
+            for (key, pending) in &mut self.pending {
+                io.broker.cancel(*key);
+                io.set_timer(&mut pending.timer, self.adapter, AdapterTimer::Handshake(*key), at);
             }
         }
     }

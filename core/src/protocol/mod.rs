@@ -77,6 +77,9 @@ use tasks::Task;
 use webhooks::WebhookApi;
 use websocket::WebSockets;
 
+/// The close reason for a scoped token.
+const TOKEN_ENDED: &str = "token revoked or expired";
+
 /// The adapters of one shard.
 pub(crate) struct Adapters {
     websockets: WebSockets,
@@ -222,6 +225,7 @@ impl Adapters {
                     // The hot path has no dynamic call.
                     None if adapter == websocket::ID => return used + self.websockets.on_data(io, conn, rest),
                     None => return used + self.with(adapter, |adapter| adapter.on_data(io, conn, rest)),
+                    Some((_, TOKEN_ENDED)) => self.close_for_token(io, conn),
                     Some((code, reason)) => self.close(io, conn, code, reason),
                 },
                 Parsed::Http(count, step) => {
@@ -296,7 +300,12 @@ impl Adapters {
             BrokerEvent::MessageRefused(conn, refusal) => io.record_refusal(conn, None, &refusal.into()),
             BrokerEvent::Gap(conn) => self.close(io, conn, CloseCode::TOO_SLOW, MESSAGES_MISSED),
             BrokerEvent::StreamEnded { conn, subscriber, end } => io.spawn(Task::EndStream(conn, subscriber, end)),
-            BrokerEvent::TokenEnded(conn) => self.on_token_ended(io, conn),
+            BrokerEvent::TokenEnded(conn) => {
+                if io.transport.client(conn).is_some() {
+                    io.services.tasks.block(conn, CloseCode::TOKEN_OVER, TOKEN_ENDED);
+                }
+                io.spawn(Task::EndToken(conn));
+            }
             BrokerEvent::IdentityEnded(conn, error) => io.spawn(match (io.services.requests.tag(conn), error) {
                 (Some(tag), error) => Task::FailRequest(conn, tag, Arc::new(error.into())),
                 (None, TokenError::Revoked(_)) => Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_REVOKED),
@@ -421,7 +430,7 @@ impl Adapters {
     /// Returns the work that it took, in the unit of an [`Allowance`].
     fn run_task(&mut self, io: &mut Io, task: Task) -> usize {
         let cost = match task {
-            Task::Close(conn, ..) | Task::Drain(conn) => {
+            Task::Close(conn, ..) | Task::Drain(conn) | Task::EndToken(conn) => {
                 io.adapter_of(conn).map_or(0, |id| self.with(id, |adapter| adapter.close_cost(conn)))
             }
             _ => 0,
@@ -442,6 +451,7 @@ impl Adapters {
                     self.with(id, |adapter| adapter.on_stream_end(io, conn, subscriber, end));
                 }
             }
+            Task::EndToken(conn) => self.on_token_ended(io, conn),
             Task::EndRevocation => io.broker.end_revocation(&mut io.cx),
             Task::Drain(conn) => {
                 if !io.conns().close_if_idle(conn) {
@@ -486,15 +496,20 @@ impl Adapters {
 
     /// Ends the request or the client of a connection whose scoped token has ended. Only the log says in which way.
     fn on_token_ended(&mut self, io: &mut Io, conn: ConnId) {
-        let is_revoked = io.broker.is_token_revoked(conn);
-        if let Some(stream) = self.cancel_request(io, conn) {
-            let code = if is_revoked { "token-revoked" } else { "token-expired" };
-            io.record_refusal(conn, None, &Problem::token_ended().coded(code));
-            io.respond_unrecorded(stream, Err(Problem::token_ended()));
-        } else if let Some(client) = io.transport.client(conn) {
-            let code = CloseCode::TOKEN_OVER;
+        // The connection may have moved on to another request.
+        let Some(is_revoked) = io.broker.is_token_revoked(conn) else { return };
+        let Some(stream) = self.cancel_request(io, conn) else { return self.close_for_token(io, conn) };
+        let code = if is_revoked { "token-revoked" } else { "token-expired" };
+        io.record_refusal(conn, None, &Problem::token_ended().coded(code));
+        io.respond_unrecorded(stream, Err(Problem::token_ended()));
+    }
+
+    #[cold]
+    fn close_for_token(&mut self, io: &mut Io, conn: ConnId) {
+        if let Some(client) = io.transport.client(conn) {
+            let (code, is_revoked) = (CloseCode::TOKEN_OVER, io.broker.is_token_revoked(conn) == Some(true));
             self.record_close(io, client, code, if is_revoked { TOKEN_REVOKED } else { TOKEN_EXPIRED });
-            self.with(client.adapter, |adapter| adapter.close(io, client, code, "token revoked or expired"));
+            self.with(client.adapter, |adapter| adapter.close(io, client, code, TOKEN_ENDED));
         }
     }
 

@@ -27,7 +27,9 @@ pub(super) enum Task {
     EndStream(ConnId, Key, Cursor),
     /// Close a connection that is idle or has a client, because the node is draining.
     Drain(ConnId),
-    /// Follows the tasks that close a revoked user's connections.
+    /// End a connection's request or client if its scoped token has ended. Until then the client must not publish.
+    EndToken(ConnId),
+    /// Follows the tasks that close the connections of a revoked user or token.
     EndRevocation,
 }
 
@@ -47,6 +49,11 @@ impl Tasks {
             self.closing.entry(conn).or_insert((code, reason));
         }
         self.new.push_back(task);
+    }
+
+    /// Makes [`Tasks::pending_close`] hold for a client until its [`Task::EndToken`] runs.
+    pub(super) fn block(&mut self, conn: ConnId, code: CloseCode, reason: &'static str) {
+        self.closing.entry(conn).or_insert((code, reason));
     }
 
     #[inline]
@@ -84,7 +91,7 @@ impl Tasks {
 
 fn pop(queue: &mut VecDeque<Task>, closing: &mut BTreeMap<ConnId, (CloseCode, &'static str)>) -> Option<Task> {
     let task = queue.pop_front();
-    if let Some(Task::Close(conn, ..)) = &task {
+    if let Some(Task::Close(conn, ..) | Task::EndToken(conn)) = &task {
         closing.remove(conn);
     }
     if queue.is_empty() {

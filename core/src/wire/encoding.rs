@@ -217,12 +217,13 @@ impl Scribe {
         self.labels.entry(channel).or_insert_with(label);
     }
 
-    /// Drops the label of one channel, or of all.
-    pub(crate) fn remove_labels(&mut self, channel: Option<ChannelId>) {
-        match channel {
-            Some(channel) => _ = self.labels.remove(&channel),
-            None => self.labels.clear(),
-        }
+    /// Drops the label of a channel.
+    pub(crate) fn remove_label(&mut self, channel: ChannelId) {
+        self.labels.remove(&channel);
+    }
+
+    pub(crate) fn take_labels(&mut self) -> BTreeMap<ChannelId, Label> {
+        std::mem::take(&mut self.labels)
     }
 
     /// Encodes the report that messages before `at` are missing. Returns `None` if the encoding has none.

@@ -3,6 +3,7 @@
 // A test reports what it finds by a panic.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
+mod endings;
 mod inbound;
 mod outbound;
 mod rig;

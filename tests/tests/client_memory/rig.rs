@@ -13,7 +13,7 @@ use wrs_core::config::Config;
 use wrs_core::host::Machine;
 use wrs_core::id::{ConnId, ShardId};
 use wrs_core::input::Input;
-use wrs_core::peer::PeerMessage;
+use wrs_core::peer::{Order, PeerMessage};
 use wrs_core::shard::Shard;
 use wrs_core::time::Time;
 
@@ -40,8 +40,8 @@ pub struct Conn {
 }
 
 pub struct Channel {
-    id: String,
-    token: String,
+    pub id: String,
+    pub token: String,
 }
 
 impl Channel {
@@ -191,6 +191,11 @@ impl Node {
         let (shard, mut actions) = (self.conns[conn].shard, Actions::new());
         self.shards[shard].buffered(self.now, id(conn), bytes, &mut actions);
         self.perform(shard, actions);
+    }
+
+    /// Tells a shard that the cluster has evicted the node.
+    pub fn evict(&mut self, shard: usize) {
+        self.tell(shard, Input::Peer { peer: ShardId(0), message: Order::Out(1).into() });
     }
 
     pub fn drain(&mut self) {

@@ -32,7 +32,7 @@ use crate::base::time::Time;
 
 pub(crate) use budget::Budget;
 pub(crate) use notice::Notice;
-pub(crate) use replication::{ClusterReplication, ShardReplication};
+pub(crate) use replication::{ClusterReplication, ReportedLogs, ShardReplication};
 use usage::{Footprint, Usage, Victim};
 
 pub use log::{Copy, Origin, Run, Seen};
@@ -119,6 +119,12 @@ impl Histories {
         let log = self.copies.remove(&channel)?;
         self.usage.update(channel, log.footprint(), Footprint::default());
         Some(log)
+    }
+
+    /// Removes all logs.
+    pub(crate) fn take_logs(&mut self) -> BTreeMap<ChannelId, Copy> {
+        self.usage = Usage::default();
+        std::mem::take(&mut self.copies)
     }
 
     /// Returns the memory used by all logs, in bytes.

@@ -13,18 +13,20 @@ use crate::base::id::{ChannelId, Life, ShardId};
 use crate::base::time::Time;
 use crate::cluster::{HANDOVER_SINCE, HISTORIES_SINCE};
 use crate::model::members::Members;
-use crate::peer::CopyAt;
 
 /// Older nodes do not report. Their transfers count as finished when this node has seen none for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
+
+/// The end of each log that the shards have reported.
+pub(crate) type ReportedLogs = BTreeMap<(ChannelId, Place), Cursor>;
 
 /// The handover of the histories whose primary is this shard in the current epoch.
 #[derive(Debug, Default)]
 pub(crate) struct ShardReplication {
     /// When the epoch opened.
     opened: Time,
-    /// The reported logs whose handover has not started, by descending channel id.
-    unstarted: Vec<CopyAt>,
+    /// The reported logs whose handover has not started.
+    unstarted: ReportedLogs,
     /// Histories whose handover is in progress.
     moving: BTreeSet<ChannelId>,
     /// The subset of `moving` that had only one log.
@@ -34,10 +36,8 @@ pub(crate) struct ShardReplication {
 }
 
 impl ShardReplication {
-    pub(crate) fn new(now: Time, epoch: u64, mut copies: Vec<CopyAt>) -> Self {
-        // The list consists of sorted sublists, which a stable sort merges efficiently.
-        copies.sort_by_key(|copy| std::cmp::Reverse(copy.channel));
-        ShardReplication { opened: now, unstarted: copies, unreported: Some(epoch), ..Self::default() }
+    pub(crate) fn new(now: Time, epoch: u64, logs: ReportedLogs) -> Self {
+        ShardReplication { opened: now, unstarted: logs, unreported: Some(epoch), ..Self::default() }
     }
 
     pub(crate) fn opened(&self) -> Time {
@@ -46,23 +46,21 @@ impl ShardReplication {
 
     /// Returns the next history to hand over.
     pub(crate) fn next(&self) -> Option<ChannelId> {
-        self.unstarted.last().map(|copy| copy.channel)
+        self.unstarted.keys().next().map(|(channel, _)| *channel)
     }
 
     /// Advances past the history that [`ShardReplication::next`] returns.
     pub(crate) fn advance(&mut self) {
         let channel = self.next();
-        while self.unstarted.pop_if(|copy| Some(copy.channel) == channel).is_some() {}
-        if self.unstarted.is_empty() {
-            self.unstarted = Vec::new();
+        while channel.is_some() && self.next() == channel {
+            self.unstarted.pop_first();
         }
     }
 
     /// Returns the location and end of each log of a history whose handover has not started.
     pub(crate) fn copies(&self, channel: ChannelId) -> BTreeMap<Place, Cursor> {
-        let first = self.unstarted.partition_point(|copy| copy.channel > channel);
-        let copies = self.unstarted.iter().skip(first).take_while(|copy| copy.channel == channel);
-        copies.map(|copy| (copy.place, copy.end)).collect()
+        let logs = self.unstarted.range((channel, (Life(0), ShardId(0)))..);
+        logs.take_while(|((of, _), _)| *of == channel).map(|((_, place), end)| (*place, *end)).collect()
     }
 
     /// Records that the handover of a history with `copies` logs is waiting for other shards.
@@ -82,8 +80,12 @@ impl ShardReplication {
 
     /// Returns how many histories are waiting for their second log.
     pub(crate) fn single_copies(&self) -> usize {
-        let unstarted = self.unstarted.chunk_by(|one, next| one.channel == next.channel);
-        self.single.len() + unstarted.filter(|logs| logs.len() < 2).count()
+        let mut channels = self.unstarted.keys().map(|(channel, _)| *channel).peekable();
+        let mut single = self.single.len();
+        while let Some(channel) = channels.next() {
+            single += usize::from(std::iter::from_fn(|| channels.next_if_eq(&channel)).count() == 0);
+        }
+        single
     }
 
     /// The number of histories that are started and not served yet.

@@ -20,6 +20,7 @@ use super::interface::{
     AdapterId, Batch, BrokerEvent, Key, NO_CONNECTION, NamedEvent, Notification, ShardAddr, Sink, Tag,
 };
 use super::member_list::MemberList;
+use super::retired::Retired;
 use super::router::Sender;
 use super::table::{Entry, Local, SlotIndex};
 use crate::base::id::{ChannelId, ClientId, ConnId};
@@ -231,8 +232,8 @@ impl NamedChannels {
     }
 
     /// The node was evicted, and the subscription table is reset.
-    pub(super) fn reset(&mut self) {
-        self.channels.clear();
+    pub(super) fn reset(&mut self, retired: &mut Retired) {
+        retired.add_nested(std::mem::take(&mut self.channels), |(_, channel)| channel.list.present_count());
         (self.scheduler, self.sweep) = Default::default();
         self.occupancy.iter_mut().for_each(Occupancy::clear);
     }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use super::bus::{Bus, Timer};
 use super::interface::{AdapterId, Key, Notification, Rejection, ShardAddr, Subscribe, Tag};
 use super::named::{broadcast_note, shards, unicast};
+use super::retired::Retired;
 use super::router::Sender;
 use crate::auth::identity::Identity;
 use crate::base::id::{ChannelId, ClientId, Life};
@@ -245,7 +246,8 @@ impl Presence {
     }
 
     /// The node was evicted, and its clients are gone.
-    pub(super) fn reset(&mut self) {
+    pub(super) fn reset(&mut self, retired: &mut Retired) {
+        retired.add_nested(std::mem::take(&mut self.channels), |(_, channel)| channel.connection_count());
         *self = Presence { timer: self.timer, ..Presence::default() };
     }
 

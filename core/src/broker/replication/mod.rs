@@ -13,10 +13,12 @@ mod progress;
 mod retry_after;
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use super::bus::{Bus, Timer};
 use super::history::{Budget, ClusterReplication, Copy, Histories, Keeper, ShardReplication};
 use super::interface::ControlRequest;
+use super::retired::Retired;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::config::Config;
@@ -80,9 +82,11 @@ impl Replication {
         self.histories.keepers.get(&channel).filter(|primary| primary.is_open())
     }
 
-    /// The logs that this shard has, for their new primaries.
-    pub(super) fn inventory(&self, bus: &Bus) -> Vec<CopyAt> {
-        self.histories.copies().map(|(channel, log)| CopyAt { channel, place: bus.addr(), end: log.end() }).collect()
+    /// The logs that this shard has for the channels after `after`, for their new primaries.
+    pub(super) fn inventory(&self, bus: &Bus, after: Option<ChannelId>) -> impl Iterator<Item = CopyAt> {
+        let (start, place) = (after.map_or(Bound::Unbounded, Bound::Excluded), bus.addr());
+        let logs = self.histories.copies.range((start, Bound::Unbounded));
+        logs.map(move |(channel, log)| CopyAt { channel: *channel, place, end: log.end() })
     }
 
     /// Starts a history if necessary. Returns the queue for its requests while it is not served yet.
@@ -143,25 +147,22 @@ impl Replication {
     }
 
     /// The node was evicted: its logs and what it knew about replication are void.
-    pub(super) fn reset(&mut self, bus: &mut Bus) {
-        for channel in self.histories.copies().map(|(channel, _)| channel).collect::<Vec<_>>() {
-            self.remove_channel(bus, channel);
-        }
-        self.offsets.clear();
+    pub(super) fn reset(&mut self, bus: &mut Bus, retired: &mut Retired) {
+        retired.add_logs(self.histories.take_logs());
+        retired.add(std::mem::take(&mut self.offsets));
+        self.hold(retired);
         self.retry_afters = RetryAfters::default();
-        self.histories.hold();
         self.budget = Budget::new(bus.config.history_bytes_max, bus.config.shards);
         self.set_limit(bus, self.budget.limit());
         (self.cluster, self.suspended_epoch) = (ClusterReplication::default(), 0);
         bus.request_control(ControlRequest::Replicated(0));
     }
 
-    /// A new epoch begins, and no history is served. Returns the primaries' state, for the caller to free in steps.
-    pub(super) fn hold(&mut self) -> BTreeMap<ChannelId, Keeper> {
-        let primaries = std::mem::take(&mut self.histories.keepers);
+    /// A new epoch begins, and no history is served.
+    pub(super) fn hold(&mut self, retired: &mut Retired) {
+        retired.add(std::mem::take(&mut self.histories.keepers));
         self.histories.hold();
         self.shard = ShardReplication::default();
-        primaries
     }
 
     /// Drops a log's sequence numbers of publishers on nodes that have left.

@@ -7,10 +7,10 @@ use crate::base::allowance::next_iteration;
 use crate::base::id::{ChannelId, GATE, ShardId};
 use crate::base::time::Time;
 use crate::broker::bus::{Bus, Timer};
-use crate::broker::history::{Notice, ShardReplication};
+use crate::broker::history::{Notice, ReportedLogs, ShardReplication};
 use crate::broker::interface::{ControlRequest, ShardAddr};
 use crate::cluster::HANDOVER_SINCE;
-use crate::peer::{CopyAt, Mail};
+use crate::peer::Mail;
 
 /// Histories that one shard moves at a time, as a multiple of the channels in one chunk of a list. All their messages pass
 /// through shard 0, which would otherwise receive them faster than it can handle them.
@@ -26,7 +26,7 @@ fn moving_max(bus: &Bus) -> usize {
 
 impl Replication {
     /// The epoch is open: the histories that have a log somewhere are started.
-    pub(in crate::broker) fn open_epoch(&mut self, bus: &mut Bus, logs: Vec<CopyAt>) {
+    pub(in crate::broker) fn open_epoch(&mut self, bus: &mut Bus, logs: ReportedLogs) {
         (self.shard, self.suspended_epoch) = (ShardReplication::new(bus.now, bus.epoch(), logs), 0);
         self.cluster.note_transfer(bus.now);
         self.start_next(bus);

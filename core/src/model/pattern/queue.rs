@@ -42,12 +42,16 @@ impl Queue {
         stamped.sort_unstable();
         let mut queue = Queue::new();
         for (stamp, client) in stamped {
-            // A client retains its position, unless it is a duplicate.
-            let list = queue.0.get_or_insert_default();
-            list.next_position = list.next_position.max(stamp);
-            list.push_back(client);
+            queue.restore_next(client, stamp);
         }
         queue
+    }
+
+    /// Appends a client, which retains its position unless that is a duplicate.
+    pub(crate) fn restore_next(&mut self, client: ClientId, position: u64) {
+        let list = self.0.get_or_insert_default();
+        list.next_position = list.next_position.max(position);
+        list.push_back(client);
     }
 
     /// Moves or adds a client to the tail and returns its new position.

@@ -12,6 +12,7 @@ use super::clients::ClientDetails;
 use super::io::{AdapterTimer, Io};
 use super::page_cache::{PageKey, SHARED_MIN};
 use super::request::is_queue;
+use super::tasks::Task;
 use crate::auth::grant::Grant;
 use crate::auth::tokens::{May, Only};
 use crate::base::allowance::is_overdue;
@@ -272,10 +273,18 @@ impl Adapter for Lines {
 
     fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
         if matches!(event, NodeEvent::Draining | NodeEvent::Unavailable) {
-            while let Some(key) = self.pending.keys().next().copied() {
-                self.reject_pending(io, key, Reason::Broker(Rejection::Unavailable));
+            for key in self.pending.keys().copied() {
+                io.broker.cancel(key);
+                io.spawn(Task::Adapter(Tag { adapter: ID, key }));
             }
         }
+    }
+
+    fn on_task(&mut self, io: &mut Io, key: Key) -> usize {
+        if self.pending.contains_key(&key) {
+            self.reject_pending(io, key, Reason::Broker(Rejection::Unavailable));
+        }
+        0
     }
 
     fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {

@@ -3,6 +3,7 @@
 //! The connection is one client of the node, and each of its subscriptions is one client of a channel. This file passes events to
 //! the connection that they are for. A [`Session`] then does the work, in one file per operation.
 
+mod endings;
 mod event;
 mod execute;
 mod handshake;
@@ -48,6 +49,7 @@ use crate::transport::ClientInfo;
 use crate::transport::websocket::{Incoming, Interrupt};
 use crate::wire::frame::CloseCode;
 use crate::wire::message::Kind;
+use endings::{Ended, Endings};
 use event::Format;
 use handshake::Requested;
 use opening::StreamRequest;
@@ -92,6 +94,7 @@ pub(super) struct Multiplex {
     index: Index,
     /// The subscriptions of connections that are gone, until it is their turn to end.
     departed: BTreeMap<Key, Vec<Sender>>,
+    endings: Endings,
     /// The batch that is being delivered to streaming responses, in each of their formats.
     encoded: Vec<Encoded>,
     subscriptions_max: usize,
@@ -99,17 +102,48 @@ pub(super) struct Multiplex {
 
 impl Multiplex {
     pub(super) fn new() -> Self {
-        let (clients, index, departed, encoded) = Default::default();
+        let (clients, index, departed, endings, encoded) = Default::default();
         let subscriptions_max = Options::default().subscriptions_max();
-        Multiplex { handshakes: Handshakes::new(ID), clients, index, departed, encoded, subscriptions_max }
+        Multiplex { handshakes: Handshakes::new(ID), clients, index, departed, endings, encoded, subscriptions_max }
     }
 
     pub(super) fn configure(&mut self, options: &Options) {
         self.subscriptions_max = options.subscriptions_max();
     }
 
-    /// Runs one step of a connection, and ends the connection if the step asks for that.
+    /// Like [`Multiplex::with_output`], for a step that may start an operation.
     fn with(&mut self, io: &mut Io, conn: ConnId, step: impl FnOnce(&mut Session)) {
+        self.apply_endings(io, conn);
+        self.with_output(io, conn, step);
+    }
+
+    #[inline]
+    fn apply_endings(&mut self, io: &mut Io, conn: ConnId) {
+        if let Some(ended) = self.endings.take(conn) {
+            self.with_output(io, conn, |session| ended.into_iter().for_each(|ended| session.on_ended(ended)));
+        }
+    }
+
+    fn end_later(&mut self, io: &mut Io, conn: ConnId, ended: Ended) {
+        if let Some(client) = self.clients.get(&conn)
+            && self.endings.add(conn, ended)
+        {
+            io.spawn(Task::Adapter(Tag { adapter: ID, key: client.key() }));
+        }
+    }
+
+    fn on_token_ended(&mut self, io: &mut Io, key: Key) -> Option<()> {
+        let conn = self.index.conn(key)?;
+        let subscription = self.clients.get_mut(&conn)?.subscriptions.by_key(key)?;
+        let (channel, token) = (subscription.channel, subscription.token_grant.as_ref().and_then(|it| it.token()));
+        // An expired token stays in the catalogue for a while.
+        let is_known = token.is_some_and(|id| io.broker.catalogue().passes().get(channel, id).is_some());
+        self.end_later(io, conn, Ended::Token(channel, if is_known { TOKEN_EXPIRED } else { TOKEN_REVOKED }));
+        Some(())
+    }
+
+    /// Runs one step of a connection, and ends the connection if the step asks for that.
+    fn with_output(&mut self, io: &mut Io, conn: ConnId, step: impl FnOnce(&mut Session)) {
         let Some(client) = self.clients.get_mut(&conn) else { return };
         let mut session =
             Session { client, index: &mut self.index, io, subscriptions_max: self.subscriptions_max, ending: None };
@@ -130,6 +164,7 @@ impl Multiplex {
     /// the broker writes nothing to it.
     fn release(&mut self, io: &mut Io, conn: ConnId, code: Option<CloseCode>) -> Option<Box<Client>> {
         let mut client = self.clients.remove(&conn)?;
+        self.endings.take(conn);
         let senders =
             Session { client: &mut client, index: &mut self.index, io, subscriptions_max: 0, ending: None }.release();
         if code.is_some() {
@@ -169,8 +204,9 @@ impl Multiplex {
 
     fn on_messages(&mut self, io: &mut Io, key: Key, batch: &Batch) {
         let mut encoded = std::mem::take(&mut self.encoded);
+        let Some(conn) = self.index.conn(key) else { return };
         encoded.retain(|known| std::ptr::eq(&known.frames[..], &batch.frames[..]));
-        self.with_key(io, key, |session| {
+        self.with_output(io, conn, |session| {
             let format = session.client.format;
             let Some(subscription) = session.client.subscriptions.by_key(key) else { return };
             let channel = subscription.channel;
@@ -194,7 +230,8 @@ impl Multiplex {
         };
         let mut encoded: [Option<Bytes>; 3] = Default::default();
         for key in &update.recipients {
-            self.with_key(io, *key, |session| {
+            let Some(conn) = self.index.conn(*key) else { continue };
+            self.with_output(io, conn, |session| {
                 let format = session.client.format;
                 let Some(bytes) = encoded.get_mut(format as usize) else { return };
                 let bytes = bytes.get_or_insert_with(|| {
@@ -265,19 +302,7 @@ impl Adapter for Multiplex {
             }
             Notification::Refused(refusal) => self.with_key(io, key, |session| session.on_refused(key, refusal)),
             Notification::PresenceReady => self.with_key(io, key, |session| session.on_presence_ready(key)),
-            Notification::TokenEnded => self.with_key(io, key, |session| {
-                let Some(subscription) = session.client.subscriptions.by_key(key) else { return };
-                let (channel, token) =
-                    (subscription.channel, subscription.token_grant.as_ref().and_then(|it| it.token()));
-                // An expired token stays in the catalogue for a while.
-                let is_known =
-                    token.is_some_and(|id| session.io.broker.catalogue().passes().get(channel, id).is_some());
-                session.end_subscription(
-                    channel,
-                    CloseCode::TOKEN_OVER,
-                    if is_known { TOKEN_EXPIRED } else { TOKEN_REVOKED },
-                );
-            }),
+            Notification::TokenEnded => _ = self.on_token_ended(io, key),
             // Its connection has ended after the broker's decision.
             Notification::Admitted(admitted) => io.broker.abandon(&mut io.cx, admitted),
             // A late response to a request that has failed or timed out.
@@ -290,8 +315,7 @@ impl Adapter for Multiplex {
         if matches!(event, NodeEvent::Draining | NodeEvent::Unavailable) {
             let opening = self.clients.iter().filter(|(conn, _)| io.services.has_request(**conn));
             for conn in opening.map(|(conn, _)| *conn).collect::<Vec<_>>() {
-                io.record_refusal(conn, None, &shutting_down());
-                self.finish(io, conn, Ending::Refuse(shutting_down()));
+                self.end_later(io, conn, Ended::Request);
             }
         }
     }
@@ -310,7 +334,7 @@ impl Adapter for Multiplex {
             senders.iter().for_each(|sender| io.broker.remove_subscription(&mut io.cx, sender));
             return senders.len() * UNSUBSCRIBE_COST;
         }
-        let mut started = 0;
+        let (mut started, ended) = (0, self.index.conn(key).map_or(0, |conn| self.endings.count(conn)));
         self.with_key(io, key, |session| match session.client.key() == key {
             true => {
                 started = session.client.listed.len();
@@ -321,7 +345,7 @@ impl Adapter for Multiplex {
                 session.on_turn(key);
             }
         });
-        started * SUBSCRIBE_COST
+        started * SUBSCRIBE_COST + ended * UNSUBSCRIBE_COST
     }
 
     fn close_cost(&self, conn: ConnId) -> usize {
@@ -355,7 +379,7 @@ impl Adapter for Multiplex {
 
     fn on_flushed(&mut self, io: &mut Io, client: ClientInfo, unsent: usize) -> bool {
         let mut keeps_up = true;
-        self.with(io, client.sender.conn, |session| keeps_up = session.on_flushed(unsent));
+        self.with_output(io, client.sender.conn, |session| keeps_up = session.on_flushed(unsent));
         keeps_up
     }
 
@@ -367,10 +391,7 @@ impl Adapter for Multiplex {
         code: CloseCode,
         reason: &'static str,
     ) {
-        self.with(io, conn, |session| {
-            session.end_subscription(channel, code, reason);
-            session.fail_publishes(channel);
-        });
+        self.end_later(io, conn, Ended::Channel(channel, code, reason));
     }
 
     fn on_stream_end(&mut self, io: &mut Io, conn: ConnId, subscriber: Key, end: Cursor) {

@@ -7,25 +7,41 @@
 //! 3. Each node *reports* to every other what concerns the channels that the other now owns.
 //! 4. A node that has all reports *opens* the epoch: owners start from the reports, and pending requests are repeated.
 //!
-//! Echo and pub-sub without a history continue throughout.
+//! Echo and pub-sub without a history continue throughout. Steps 2 to 4 are each spread over iterations of the event loop.
+
+mod opening;
+mod reporting;
+mod sealing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::barrier::{Barriers, Position};
 use super::bus::Bus;
+use super::history::ReportedLogs;
 use super::interest;
-use super::interface::Key;
 use super::owner::home_of;
+use super::replication::Replication;
 use crate::base::id::{ChannelId, GATE, Life, ShardId};
-use crate::peer::{CopyAt, Ledger, Mail, Order, PeerId, Seat, Step};
+use crate::peer::{CopyAt, Ledger, Mail, Order, PeerId, Step};
+use opening::Opening;
+use reporting::Reporting;
+use sealing::Sealing;
 
 /// The most items of each kind in one report message.
 const REPORT_ITEMS: usize = 1024;
 
 #[derive(Debug, Default)]
 struct Reports {
-    sum: Ledger,
+    by_shard: BTreeMap<ShardId, Ledger>,
     complete: BTreeSet<Life>,
+}
+
+impl Reports {
+    fn add(&mut self, bus: &Bus, ledger: Ledger) {
+        for (shard, part) in by_owner(ledger, |channel| home_of(channel, bus.shards())) {
+            append(self.by_shard.entry(shard).or_default(), part);
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -35,6 +51,11 @@ pub(super) struct Epochs {
     sealed: BTreeMap<ShardId, (u64, Ledger)>,
     /// On shard 0: the reports by epoch. Other nodes may be ahead of this one.
     reports: BTreeMap<u64, Reports>,
+    /// On shard 0: the nodes that do not have all interests of this node yet. The next epoch continues an unfinished introduction.
+    newcomers: BTreeSet<Life>,
+    sealing: Option<Sealing>,
+    reporting: Option<Reporting>,
+    opening: Option<Opening>,
 }
 
 fn append(ledger: &mut Ledger, mut other: Ledger) {
@@ -73,37 +94,44 @@ pub(super) fn announce(bus: &mut Bus, step: Step) {
     bus.send_to_all_shards(|| Mail::Held { step, life, epoch });
 }
 
-/// Sends this shard's subscriptions and logs to shard 0.
-pub(super) fn seal(bus: &mut Bus, logs: Vec<CopyAt>) {
-    bus.router.sealed = bus.epoch();
-    let mut ledger = Ledger { copies: logs, ..Ledger::default() };
-    for local in bus.router.roster.locals().filter(|_| !mutant!(ForgetsSeats)) {
-        for (serial, subscriber) in local.receivers.iter().filter(|(_, subscriber)| subscriber.seated) {
-            let stamp = subscriber.stamp.filter(|_| !mutant!(ForgetsStamps));
-            ledger.seats.push(Seat { client: bus.client(Key(*serial)), channel: local.id, stamp });
-        }
-    }
-    bus.send_to_shard(GATE, Order::Sealed(bus.epoch(), Box::new(ledger)));
-}
-
-/// Gives this shard's owners the subscriptions that were reported for their channels.
-pub(super) fn restore_owners(bus: &mut Bus, subscriptions: Vec<Seat>) {
-    let mut by_channel: BTreeMap<ChannelId, Vec<Seat>> = BTreeMap::new();
-    for subscription in subscriptions {
-        by_channel.entry(subscription.channel).or_default().push(subscription);
-    }
-    for (channel, subscriptions) in by_channel {
-        if let Some(owner) = bus.router.homes.get_mut(&channel) {
-            owner.restore(&subscriptions);
-        }
-    }
-}
-
 impl Epochs {
     /// The node was evicted.
     pub(super) fn reset(&mut self) {
-        self.sealed.clear();
-        self.reports.clear();
+        *self = Epochs::default();
+    }
+
+    /// A newer epoch has begun, and starts from its own reports.
+    pub(super) fn abandon_steps(&mut self) {
+        (self.sealing, self.reporting, self.opening) = (None, None, None);
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.sealing.is_some() || self.reporting.is_some() || self.opening.is_some()
+    }
+
+    /// Starts to collect this shard's subscriptions and logs for shard 0.
+    pub(super) fn seal(&mut self, bus: &mut Bus, replication: &Replication) {
+        (bus.router.sealed, self.sealing) = (bus.epoch(), Some(Sealing::default()));
+        self.continue_sealing(bus, replication);
+    }
+
+    pub(super) fn continue_sealing(&mut self, bus: &mut Bus, replication: &Replication) {
+        if let Some(ledger) = self.sealing.as_mut().and_then(|sealing| sealing.step(bus, replication)) {
+            self.sealing = None;
+            bus.send_to_shard(GATE, Order::Sealed(bus.epoch(), Box::new(ledger)));
+        }
+    }
+
+    /// Handles `Order::Opened` for the current epoch.
+    pub(super) fn start_opening(&mut self, reported: Ledger) {
+        self.opening = Some(Opening::new(reported));
+    }
+
+    /// Returns the reported logs once the epoch can open on this shard.
+    pub(super) fn continue_opening(&mut self, bus: &mut Bus) -> Option<ReportedLogs> {
+        let logs = self.opening.as_mut()?.step(bus)?;
+        self.opening = None;
+        Some(logs)
     }
 
     /// Handles `Mail::Held`: a sibling, or all shards of another node, have reached a barrier.
@@ -155,20 +183,40 @@ impl Epochs {
         if self.sealed.len() < usize::from(bus.shards()) {
             return;
         }
-        let mut all = Ledger::default();
-        std::mem::take(&mut self.sealed).into_values().for_each(|(_, ledger)| append(&mut all, ledger));
-        let mut parts = by_owner(all, |channel| bus.router.members.home(channel));
-        for node in bus.router.members.lives().collect::<Vec<_>>() {
-            let part = parts.remove(&Some(node)).unwrap_or_default();
-            if node == bus.router.life {
-                let reports = self.reports.entry(epoch).or_default();
-                append(&mut reports.sum, part);
-                reports.complete.insert(node);
-            } else {
-                report(bus, node, part);
+        self.newcomers.retain(|node| bus.router.members.node_of(*node).is_some());
+        for node in bus.router.members.lives().filter(|node| *node != bus.router.life) {
+            if bus.common.known_nodes.insert(node) && !mutant!(HidesInterestFromNewcomers) {
+                self.newcomers.insert(node);
             }
         }
-        self.open_if_complete(bus);
+        self.reporting = Some(Reporting::new(std::mem::take(&mut self.sealed).into_values().map(|(_, ledger)| ledger)));
+        self.continue_reporting(bus);
+    }
+
+    /// On shard 0: sends each node the next part of its report.
+    pub(super) fn continue_reporting(&mut self, bus: &mut Bus) {
+        let Some(reporting) = &mut self.reporting else { return };
+        let (mut all, more) = reporting.next_part(bus, !self.newcomers.is_empty());
+        let interests = std::mem::take(&mut all.interests);
+        let mut parts = by_owner(all, |channel| bus.router.members.home(channel));
+        for node in bus.router.members.lives().collect::<Vec<_>>() {
+            let mut part = parts.remove(&Some(node)).unwrap_or_default();
+            if self.newcomers.contains(&node) {
+                part.interests.clone_from(&interests);
+            }
+            if node == bus.router.life {
+                let reports = self.reports.entry(bus.epoch()).or_default();
+                reports.add(bus, part);
+                reports.complete.extend((!more).then_some(node));
+            } else if !more || !part.is_empty() {
+                report(bus, node, part, more);
+            }
+        }
+        if !more {
+            self.reporting = None;
+            self.newcomers.clear();
+            self.open_if_complete(bus);
+        }
     }
 
     /// On shard 0: handles `Mail::Reported`.
@@ -180,16 +228,16 @@ impl Epochs {
         }
         if epoch >= bus.epoch() {
             let reports = self.reports.entry(epoch).or_default();
-            append(&mut reports.sum, ledger);
+            reports.add(bus, ledger);
             reports.complete.extend((!more).then_some(node));
             self.open_if_complete(bus);
         }
     }
 
     /// On shard 0: handles `Mail::Copies`, which precedes a report.
-    pub(super) fn on_logs_reported(&mut self, bus: &Bus, epoch: u64, mut logs: Vec<CopyAt>) {
+    pub(super) fn on_logs_reported(&mut self, bus: &Bus, epoch: u64, logs: Vec<CopyAt>) {
         if epoch >= bus.epoch() {
-            self.reports.entry(epoch).or_default().sum.copies.append(&mut logs);
+            self.reports.entry(epoch).or_default().add(bus, Ledger { copies: logs, ..Ledger::default() });
         }
     }
 
@@ -201,9 +249,8 @@ impl Epochs {
                 || bus.router.members.lives().all(|node| reports.complete.contains(&node))
         };
         if self.reports.get(&epoch).is_some_and(is_complete)
-            && let Some(Reports { sum, .. }) = self.reports.remove(&epoch)
+            && let Some(Reports { by_shard: mut parts, .. }) = self.reports.remove(&epoch)
         {
-            let mut parts = by_owner(sum, |channel| home_of(channel, bus.shards()));
             for shard in (0..bus.shards()).map(ShardId) {
                 bus.send_to_shard(shard, Order::Opened(epoch, Box::new(parts.remove(&shard).unwrap_or_default())));
             }
@@ -211,18 +258,16 @@ impl Epochs {
     }
 }
 
-fn report(bus: &mut Bus, node: Life, mut rest: Ledger) {
-    if bus.common.known_nodes.insert(node) && !mutant!(HidesInterestFromNewcomers) {
-        rest.interests = interest::introduce(bus);
-    }
+/// Sends one part of a report. `more`: another part follows.
+fn report(bus: &mut Bus, node: Life, mut rest: Ledger, more: bool) {
     loop {
         let mut ledger = Box::new(take_part(&mut rest));
-        let (epoch, more, copies) = (bus.epoch(), !rest.is_empty(), std::mem::take(&mut ledger.copies));
+        let (epoch, copies) = (bus.epoch(), std::mem::take(&mut ledger.copies));
         if !copies.is_empty() {
             bus.send_to(PeerId::Node(node), Mail::Copies { epoch, copies });
         }
-        bus.send_to(PeerId::Node(node), Mail::Reported { epoch, ledger, more });
-        if !more {
+        bus.send_to(PeerId::Node(node), Mail::Reported { epoch, ledger, more: more || !rest.is_empty() });
+        if rest.is_empty() {
             return;
         }
     }

@@ -1,0 +1,40 @@
+//! Gives a shard's owners the subscriptions and logs that were reported for their channels, in bounded steps.
+
+use std::collections::BTreeSet;
+
+use crate::base::id::{ChannelId, ClientId};
+use crate::broker::bus::Bus;
+use crate::broker::history::ReportedLogs;
+use crate::peer::Ledger;
+
+#[derive(Debug)]
+pub(super) struct Opening {
+    unsorted: Ledger,
+    /// Each channel's subscriptions, in the order of their queue positions.
+    subscriptions: BTreeSet<(ChannelId, Option<u64>, ClientId)>,
+    logs: ReportedLogs,
+}
+
+impl Opening {
+    pub(super) fn new(reported: Ledger) -> Self {
+        Opening { unsorted: reported, subscriptions: BTreeSet::new(), logs: ReportedLogs::default() }
+    }
+
+    /// Returns the logs once the owners have all subscriptions.
+    pub(super) fn step(&mut self, bus: &mut Bus) -> Option<ReportedLogs> {
+        for _ in 0..bus.step_size() {
+            if let Some(log) = self.unsorted.copies.pop() {
+                self.logs.insert((log.channel, log.place), log.end);
+            } else if let Some(subscription) = self.unsorted.seats.pop() {
+                self.subscriptions.insert((subscription.channel, subscription.stamp, subscription.client));
+            } else if let Some((channel, position, client)) = self.subscriptions.pop_first() {
+                if let Some(owner) = bus.router.homes.get_mut(&channel) {
+                    owner.restore_next(client, position);
+                }
+            } else {
+                return Some(std::mem::take(&mut self.logs));
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,290 @@
+//! The work after a membership change or an eviction, counted per iteration of the event loop.
+
+use super::*;
+use crate::peer::{Ledger, Order, Seat, Step, Ticket};
+
+/// The items in one step with the `list_chunk` of these tests.
+const STEP: usize = 64;
+const MANY: usize = 5 * STEP + 7;
+const OTHER: PeerId = PeerId::Node(Life(2));
+
+impl Rig {
+    fn with_small_steps(nodes: u64) -> Self {
+        let mut rig = Rig::new(nodes);
+        rig.config.list_chunk = 8;
+        rig
+    }
+
+    fn create_many(&mut self, pattern: Pattern, history: Option<Retention>) -> Vec<Grant> {
+        let channel = Channel { pattern, client_limit: None, timeout_ms: None, token: TokenHash::of("t"), history };
+        let create = |bits| {
+            let id = ChannelId::from_bits(bits, 4);
+            self.change(Command::Create { id, channel: channel.clone() });
+            Grant::configured(id, May::ALL)
+        };
+        (1..=MANY as u128).map(create).collect()
+    }
+
+    fn subscribe_each(&mut self, grants: &[Grant]) {
+        for grant in grants {
+            self.subscribe(grant.clone(), Sink::Adapter(None)).unwrap();
+        }
+        self.notifications();
+    }
+
+    fn change(&mut self, command: Command) {
+        self.call(|broker, cx| broker.apply(cx, &command));
+    }
+
+    fn receive(&mut self, peer: PeerId, mail: Mail) {
+        self.call(|broker, cx| broker.on_mail(cx, peer, mail));
+    }
+
+    fn order(&mut self, order: Order) {
+        self.call(|broker, cx| broker.on_message(cx, ShardId(0), order.into()));
+    }
+
+    /// Makes a node live, and lets all other nodes pass both barriers.
+    fn add_node(&mut self, number: u64) {
+        let (node, member) = (NodeId(number), self.broker.members().get(NodeId(1)).unwrap().clone());
+        self.change(Command::Node(NodeChange::Join { node, member: Member { life: None, ..member } }));
+        self.change(Command::Node(NodeChange::Live { node, life: Life(number) }));
+        let epoch = self.broker.members().epoch();
+        for life in (2..=number).map(Life) {
+            for step in [Step::Decide, Step::Send] {
+                self.receive(PeerId::Node(life), Mail::Held { step, life, epoch });
+            }
+        }
+    }
+
+    /// Runs the timers of the next iteration. Call [`Rig::notifications`] for the rest.
+    fn next_iteration(&mut self) {
+        self.now = self.now + Duration::from_micros(1);
+        while self.broker.deadline().is_some_and(|at| at <= self.now) {
+            self.call(|broker, cx| broker.run_timer(cx, cx.now));
+        }
+    }
+
+    /// Iterates until `total` items are done, and checks that no iteration does more than one step. `done` counts them.
+    fn finish_in_steps(&mut self, total: usize, mut done: impl FnMut(&mut Rig, Vec<Notification>) -> usize) {
+        let mut before = 0;
+        for _ in 0..100 {
+            let notifications = self.notifications();
+            let now = done(self, notifications);
+            assert!(now - before <= STEP, "{} items in one iteration", now - before);
+            if now == total {
+                return;
+            }
+            before = now;
+            self.next_iteration();
+        }
+        panic!("only {before} of {total} items are done");
+    }
+
+    /// Returns the number of iterations until `is_done` holds.
+    fn iterations_until(&mut self, is_done: impl Fn(&Rig) -> bool) -> usize {
+        let count = (0..100).position(|_| {
+            self.notifications();
+            let is_done = is_done(self);
+            if !is_done {
+                self.next_iteration();
+            }
+            is_done
+        });
+        count.expect("it is never done")
+    }
+
+    /// The parts of reports that were sent to a node, and whether more follow.
+    fn reports(&self, to: Life) -> impl Iterator<Item = (&Ledger, bool)> {
+        self.broker.shared.router.outbox.iter().filter_map(move |(node, mail)| match mail {
+            Mail::Reported { ledger, more, .. } if *node == to => Some((&**ledger, *more)),
+            _ => None,
+        })
+    }
+
+    fn has_reported(&self, to: Life) -> bool {
+        self.reports(to).any(|(_, more)| !more)
+    }
+
+    fn owned_by_other(&self, grants: &[Grant]) -> usize {
+        grants.iter().filter(|grant| !self.broker.shared.router.is_home(grant.channel())).count()
+    }
+}
+
+#[test]
+fn the_subscribers_of_one_channel_are_sealed_in_steps() {
+    let mut rig = Rig::with_small_steps(1);
+    let grant = rig.create(Pattern::PushPull, None, None);
+    rig.subscribe_each(&vec![grant; MANY]);
+    rig.add_node(2);
+    rig.iterations_until(|rig| rig.broker.shared.router.sealed == rig.broker.members().epoch());
+    assert_eq!(rig.iterations_until(|rig| rig.reports(Life(2)).next().is_some()), MANY / STEP);
+}
+
+#[test]
+fn subscriptions_are_reported_in_steps() {
+    let mut rig = Rig::with_small_steps(1);
+    let grants = rig.create_many(Pattern::PushPull, None);
+    rig.subscribe_each(&grants);
+    rig.add_node(2);
+    let moved = rig.owned_by_other(&grants);
+    assert!(moved > 2 * STEP);
+    rig.finish_in_steps(moved, |rig, _| rig.reports(Life(2)).map(|(part, _)| part.seats.len()).sum());
+    rig.iterations_until(|rig| rig.has_reported(Life(2)));
+    assert_eq!(rig.reports(Life(2)).skip_while(|(_, more)| *more).count(), 1, "only the last part ends the report");
+}
+
+#[test]
+fn logs_are_reported_in_steps() {
+    let mut rig = Rig::with_small_steps(1);
+    let grants = rig.create_many(Pattern::PubSub, HISTORY);
+    grants.iter().for_each(|grant| drop(rig.publish(grant.clone(), "hi")));
+    rig.add_node(2);
+    rig.finish_in_steps(rig.owned_by_other(&grants), |rig, _| {
+        let count = |(_, mail): &(Life, Mail)| if let Mail::Copies { copies, .. } = mail { copies.len() } else { 0 };
+        rig.broker.shared.router.outbox.iter().map(count).sum()
+    });
+}
+
+#[test]
+fn interests_are_introduced_in_steps() {
+    let mut rig = Rig::with_small_steps(1);
+    let grants = rig.create_many(Pattern::PubSub, None);
+    rig.subscribe_each(&grants);
+    rig.add_node(2);
+    rig.finish_in_steps(MANY, |rig, _| rig.reports(Life(2)).map(|(part, _)| part.interests.len()).sum());
+}
+
+#[test]
+fn the_next_epoch_completes_an_interrupted_introduction() {
+    let mut rig = Rig::with_small_steps(1);
+    let grants = rig.create_many(Pattern::PubSub, None);
+    rig.subscribe_each(&grants);
+    rig.add_node(2);
+    rig.iterations_until(|rig| rig.reports(Life(2)).next().is_some());
+    assert!(!rig.has_reported(Life(2)));
+    rig.add_node(3);
+    rig.iterations_until(|rig| rig.has_reported(Life(2)));
+    for node in [Life(2), Life(3)] {
+        let known: std::collections::BTreeSet<_> = rig.reports(node).flat_map(|(part, _)| &part.interests).collect();
+        assert_eq!(known.len(), MANY, "{node:?}");
+    }
+}
+
+#[test]
+fn an_owner_is_restored_in_steps_and_in_the_order_of_its_queue() {
+    let mut rig = Rig::with_small_steps(1);
+    let grants = rig.create_many(Pattern::PushPull, None);
+    rig.add_node(2);
+    rig.iterations_until(|rig| rig.has_reported(Life(2)));
+    let channel = grants.iter().map(Grant::channel).find(|id| rig.broker.shared.router.is_home(*id)).unwrap();
+    let client = |serial| ClientId { life: Life(2), shard: ShardId(0), serial };
+    let seats = (1..=MANY as u64).map(|serial| Seat { client: client(serial), channel, stamp: Some(1_000 - serial) });
+    let (epoch, ledger) = (rig.broker.members().epoch(), Ledger { seats: seats.collect(), ..Ledger::default() });
+    rig.receive(OTHER, Mail::Reported { epoch, ledger: Box::new(ledger), more: false });
+    rig.finish_in_steps(MANY, |rig, _| {
+        let restored = rig.broker.shared.router.homes[&channel].queue.len();
+        assert!(restored == MANY || rig.broker.shared.router.opened < epoch, "the epoch opens early");
+        restored
+    });
+    rig.iterations_until(|rig| rig.broker.shared.router.opened == epoch);
+    let queue = &mut rig.broker.shared.router.homes.get_mut(&channel).unwrap().queue;
+    assert_eq!(queue.choose(client(0)).unwrap().client, client(MANY as u64));
+}
+
+#[test]
+fn the_interests_of_a_failed_node_are_dropped_in_steps_and_nothing_waits_for_it() {
+    let mut rig = Rig::with_small_steps(2);
+    let grants = rig.create_many(Pattern::PubSub, None);
+    grants.iter().for_each(|grant| rig.receive(OTHER, Mail::Interest { channel: grant.channel() }));
+    rig.change(Command::Node(NodeChange::Gone { life: Life(2), closed: true }));
+    let last = grants.last().unwrap();
+    assert!(rig.broker.local(last.channel()).unwrap().abroad);
+    let notifications = rig.publish(last.clone(), "hi");
+    assert!(matches!(notifications[..], [Notification::Published { clients: 0, .. }]), "{notifications:?}");
+    rig.finish_in_steps(MANY, |rig, _| rig.broker.locals().filter(|local| !local.abroad).count());
+    assert_eq!(rig.broker.shared.router.windows.nodes().count(), 0);
+}
+
+#[test]
+fn live_groups_resume_in_steps_and_miss_nothing() {
+    let mut rig = Rig::with_small_steps(1);
+    let grants = rig.create_many(Pattern::PubSub, HISTORY);
+    rig.subscribe_each(&grants);
+    let old = rig.call(|broker, cx| broker.shared.bus(cx).last_ticket());
+    rig.add_node(2);
+    rig.change(Command::Node(NodeChange::Gone { life: Life(2), closed: true }));
+    rig.iterations_until(|rig| rig.broker.readers.is_resuming());
+    let mut received = messages(&rig.publish(grants.last().unwrap().clone(), "hi")).len();
+    rig.finish_in_steps(MANY, |rig, notifications| {
+        received += messages(&notifications).len();
+        let followed = |local: &Local| local.reading.as_ref().map_or(Ticket(0), |reading| reading.followed);
+        rig.broker.locals().filter(|local| followed(local) > old).count()
+    });
+    assert_eq!(received, 1);
+}
+
+#[test]
+fn pending_reads_are_repeated_in_steps() {
+    let mut rig = Rig::with_small_steps(1);
+    let grant = rig.create(Pattern::PubSub, None, HISTORY);
+    rig.add_node(2);
+    for _ in 0..MANY {
+        rig.call(|broker, cx| {
+            let tag = Tag { adapter: ADAPTER, key: broker.next_key(cx) };
+            broker.read(cx, tag, &grant, readers::position_of(Since::All));
+        });
+    }
+    rig.change(Command::Node(NodeChange::Gone { life: Life(2), closed: true }));
+    let mut pages = 0;
+    rig.finish_in_steps(MANY, |_, notifications| {
+        pages += notifications.iter().filter(|one| matches!(one, Notification::Page(_))).count();
+        pages
+    });
+}
+
+#[test]
+fn an_eviction_rejects_pending_subscriptions_in_steps() {
+    let mut rig = Rig::with_small_steps(1);
+    let grant = rig.create(Pattern::PushPull, None, None);
+    let request = Subscribe { grant, from: FROM, echo: true, pull: true, since: Since::Now, once: false };
+    (0..MANY).for_each(|_| _ = rig.call(|broker, cx| broker.subscribe(cx, ADAPTER, request.clone())));
+    rig.order(Order::Out(1));
+    let mut rejected = 0;
+    rig.finish_in_steps(MANY, |_, notifications| {
+        assert!(notifications.iter().all(|one| matches!(one, Notification::Rejected(Rejection::Unavailable))));
+        rejected += notifications.len();
+        rejected
+    });
+}
+
+#[test]
+fn an_eviction_frees_logs_and_the_subscription_table_in_steps() {
+    let mut rig = Rig::with_small_steps(1);
+    let grants = rig.create_many(Pattern::PubSub, HISTORY);
+    grants.iter().for_each(|grant| drop(rig.publish(grant.clone(), "hi")));
+    rig.order(Order::Out(1));
+    rig.notifications();
+    assert_eq!(rig.broker.locals().count(), 0);
+    assert!(grants.iter().all(|grant| rig.broker.replication.log(grant.channel()).is_none()));
+    // Each channel has a log, its primary's state, a slot and an index entry.
+    assert_eq!(rig.iterations_until(|rig| rig.broker.retired.is_empty()), 4 * MANY / STEP);
+    rig.next_iteration();
+    assert_eq!(rig.broker.deadline(), None, "the timers of the logs are cancelled");
+}
+
+#[test]
+fn deleting_all_channels_runs_in_steps_and_spares_a_new_channel_with_an_old_id() {
+    let mut rig = Rig::with_small_steps(1);
+    let grants = rig.create_many(Pattern::PubSub, None);
+    rig.subscribe_each(&grants);
+    let reused = grants.last().unwrap();
+    let channel = rig.broker.catalogue().get(reused.channel()).unwrap().channel.clone();
+    rig.change(Command::Reset);
+    assert!(rig.broker.catalogue().is_empty() && rig.broker.hold_acknowledgement(1));
+    assert_eq!(rig.broker.locals().count(), MANY - STEP);
+    rig.change(Command::Create { id: reused.channel(), channel });
+    rig.subscribe_each(std::slice::from_ref(reused));
+    rig.finish_in_steps(MANY - 1, |rig, _| MANY - rig.broker.locals().count());
+    assert_eq!(messages(&rig.publish(reused.clone(), "hi")), [b"hi"]);
+}

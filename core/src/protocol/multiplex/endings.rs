@@ -1,0 +1,60 @@
+//! Subscriptions and requests that have ended for many connections at once, until each connection is told.
+//!
+//! A connection is told by a task, or before its next operation if that comes first. It therefore never uses a subscription that
+//! has ended. There is at most one entry for each subscription and cause.
+
+use std::collections::BTreeMap;
+
+use super::session::{Ending, Session};
+use crate::base::id::{ChannelId, ConnId};
+use crate::protocol::request::shutting_down;
+use crate::wire::frame::CloseCode;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Ended {
+    /// The scoped token of the subscription to this channel.
+    Token(ChannelId, &'static str),
+    Channel(ChannelId, CloseCode, &'static str),
+    /// The node no longer serves, and the streaming response has not started.
+    Request,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Endings {
+    by_conn: BTreeMap<ConnId, Vec<Ended>>,
+}
+
+impl Endings {
+    /// Returns true if the connection needs a task.
+    pub(super) fn add(&mut self, conn: ConnId, ended: Ended) -> bool {
+        let pending = self.by_conn.entry(conn).or_default();
+        pending.push(ended);
+        pending.len() == 1
+    }
+
+    pub(super) fn count(&self, conn: ConnId) -> usize {
+        self.by_conn.get(&conn).map_or(0, Vec::len)
+    }
+
+    #[inline]
+    pub(super) fn take(&mut self, conn: ConnId) -> Option<Vec<Ended>> {
+        if self.by_conn.is_empty() { None } else { self.by_conn.remove(&conn) }
+    }
+}
+
+impl Session<'_, '_> {
+    pub(super) fn on_ended(&mut self, ended: Ended) {
+        match ended {
+            _ if self.ending.is_some() => {}
+            Ended::Token(channel, reason) => self.end_subscription(channel, CloseCode::TOKEN_OVER, reason),
+            Ended::Channel(channel, code, reason) => {
+                self.end_subscription(channel, code, reason);
+                self.fail_publishes(channel);
+            }
+            Ended::Request => {
+                self.io.record_refusal(self.client.conn(), None, &shutting_down());
+                self.end(Ending::Refuse(shutting_down()));
+            }
+        }
+    }
+}
