@@ -1,4 +1,4 @@
-//! A disk in memory that never fails, for the partition of an [`in_memory::Node`](crate::in_memory::Node).
+//! A disk in memory that never fails, for the partition of an [`in_memory::Node`](crate::in_memory::Node) or a simulated node.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -41,8 +41,18 @@ impl File for MemoryFile {
     }
 }
 
-#[derive(Default)]
-pub(crate) struct MemoryDisk(Mutex<BTreeMap<String, MemoryFile>>);
+/// Clones share their files.
+#[derive(Clone, Default)]
+pub(crate) struct MemoryDisk(Arc<Mutex<BTreeMap<String, MemoryFile>>>);
+
+impl MemoryDisk {
+    /// A separate disk with the same contents.
+    pub(crate) fn copy(&self) -> MemoryDisk {
+        let copy = |file: &MemoryFile| MemoryFile(Arc::new(Mutex::new(file.0.lock().unwrap().clone())));
+        let files = self.0.lock().unwrap().iter().map(|(name, file)| (name.clone(), copy(file))).collect();
+        MemoryDisk(Arc::new(Mutex::new(files)))
+    }
+}
 
 impl Disk for MemoryDisk {
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {

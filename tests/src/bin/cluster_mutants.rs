@@ -19,14 +19,15 @@ struct Fault {
 fn faults() -> Vec<Fault> {
     use wrs_core::mutant::{self, Mutant};
     use wrs_core::mutation::{self, Mutation};
-    use wrs_tests::cluster_sim::{self, attendance, closing, kept, names, present, retention, straggler};
+    use wrs_tests::cluster_sim::{self, attendance, closing, durable, kept, names, present, retention, straggler};
     type Run = fn(u64) -> Option<String>;
     let mutants: [(&[(Mutant, &str)], Run); 3] = [
         (mutant::MUTANTS, |seed| cluster_sim::run(seed).err()),
         (mutant::OF_HISTORIES, |seed| kept::run(seed).err()),
         (mutant::OF_PRESENCE, |seed| present::run(seed).err()),
     ];
-    let mutations: [(&[(Mutation, &str)], Run); 4] = [
+    let mutations: [(&[(Mutation, &str)], Run); 5] = [
+        (mutation::OF_DURABLE, |seed| durable::run(seed).err()),
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),
         (mutation::OF_NAMES, |seed| names::run(seed).err()),
         (mutation::OF_RETENTION, |seed| retention::run(seed).err()),

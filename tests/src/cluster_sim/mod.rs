@@ -24,6 +24,7 @@
 //! | `retention` | many histories through pauses, restarts, scale-down and memory pressure, over slow links |
 //! | `names` | a run about channel names and revocations |
 //! | `present`, `attendance` | runs about presence, on Pusher's channels and on those of the catalogue |
+//! | `durable`, `storage_thread` | runs about durable histories and work queues; the partition on each node |
 //! | `straggler` | a run in which an older node and a newer channel race for the log |
 
 pub mod alone;
@@ -31,6 +32,7 @@ pub mod answers;
 pub mod attendance;
 pub mod closing;
 pub mod crossing;
+pub mod durable;
 pub mod event_reader;
 mod finish;
 pub mod flow;
@@ -52,6 +54,7 @@ pub mod rush;
 pub mod scenes;
 pub mod seam;
 pub mod state;
+mod storage_thread;
 pub mod store;
 pub mod straggler;
 pub mod turn;

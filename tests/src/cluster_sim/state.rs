@@ -24,6 +24,7 @@ use super::net::{Chunk, End, Sock, Wire};
 use super::plan::Plan;
 use super::present::Present;
 use super::rush::Rush;
+use super::storage_thread::StorageThread;
 use super::store::Directory;
 use crate::sim::{Agenda, Clock, Digest, MICRO, MILLI, Network, Random, SECOND};
 
@@ -90,6 +91,11 @@ pub enum Event {
         slot: usize,
         /// Which run of it.
         run: u64,
+    },
+    /// A storage thread takes a step, if it is still due then.
+    Storage {
+        /// The node's place.
+        slot: usize,
     },
     /// A URL has answered that a shard has called, or will not.
     UrlAnswered {
@@ -312,6 +318,8 @@ pub struct State {
     pub digest: Digest,
     /// The places.
     pub nodes: Vec<Node>,
+    /// The storage thread in each place.
+    pub(super) storage: Vec<StorageThread>,
     /// All connections that ever were.
     pub wires: Vec<Wire>,
     /// How often a node has become a member.
@@ -676,6 +684,10 @@ impl Host for Hands<'_> {
             }
             None => self.state.model.break_off(format!("node {slot} stores something and has no data directory")),
         }
+    }
+
+    fn storage(&mut self, message: Bytes) {
+        self.state.send_to_storage(self.slot, &message);
     }
 
     fn fail(&mut self, why: String) {

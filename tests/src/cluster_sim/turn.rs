@@ -191,7 +191,8 @@ impl World {
 
     fn open_parcels(&mut self, slot: usize, here: usize) {
         let shards = self.state.nodes[slot].desks.len();
-        if shards == 1 {
+        // A shard's own queue has the outputs of the storage thread.
+        if shards == 1 && self.state.nodes[slot].desks[here].parcels[here].is_empty() {
             return;
         }
         let mut most = match self.state.random.below(4) {

@@ -89,6 +89,7 @@ impl World {
             state: State {
                 network: Network::new(plan.slots, faults, root.branch(3)),
                 model: Model { exact: plan.alone.is_some().then(|| Exact::new(plan.config_of(0))), ..Model::default() },
+                storage: (0..plan.slots).map(|_| Default::default()).collect(),
                 plan,
                 agenda: Agenda::default(),
                 random,
@@ -174,6 +175,7 @@ impl World {
         if let Some(directory) = &mut node.directory {
             directory.crash(power);
         }
+        state.storage[slot].kill();
         self.processes[slot].clear();
         self.open[slot] = false;
         state.model.node_died(slot, state.nodes[slot].run);
@@ -195,6 +197,7 @@ impl World {
             }
             Event::Resolve { slot, run, host } => self.resolve(slot, run, host),
             Event::Disk { slot, run } => self.disk(slot, run),
+            Event::Storage { slot } => self.state.step_storage(slot),
             Event::UrlAnswered { slot, run, shard, call, outcome } => {
                 if self.is_run(slot, run) {
                     self.state.fact(slot, shard, Fact::UrlAnswered(call, outcome));
@@ -359,6 +362,7 @@ impl World {
             self.state.model.break_off(what);
         }
         self.check_end(slot);
+        self.state.stop_storage(slot);
         self.stop(slot, false, false);
         self.state.trouble = self.state.now();
     }

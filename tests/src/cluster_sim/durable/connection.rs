@@ -1,0 +1,140 @@
+//! A client's end of an HTTP request or a WebSocket. Nothing here lets time pass.
+
+use serde_json::Value;
+
+use crate::cluster_sim::world::World;
+use crate::sim::{MILLI, SECOND};
+use crate::wire::{Piece, frame, upgrade};
+
+/// How long a client waits for a response. After that, the outcome counts as unknown.
+const RESPONSE_TIMEOUT: u64 = 15 * SECOND;
+/// How long bytes can still arrive after the node has closed the connection or has died.
+const LINGER: u64 = 20 * MILLI;
+
+/// A node and one of its shards.
+pub(super) type Target = (usize, usize);
+
+#[derive(Debug)]
+pub(super) struct Connection {
+    /// `None` if it was refused or is closed.
+    number: Option<usize>,
+    opened_at: u64,
+    has_response: bool,
+}
+
+/// The status is 0 if there was no response.
+#[derive(Debug, Default)]
+pub(super) struct Reply {
+    pub(super) status: u16,
+    pub(super) body: Value,
+}
+
+impl Reply {
+    /// Whether the request may or may not have had its effect.
+    pub(super) fn is_unknown(&self) -> bool {
+        matches!(self.status, 0 | 504)
+    }
+
+    pub(super) fn is_temporary(&self) -> bool {
+        self.is_unknown() || self.status == 503
+    }
+}
+
+/// What arrives on a WebSocket.
+#[derive(Debug)]
+pub(super) enum SocketEvent {
+    Text(String),
+    /// The last event. It has the close code, if the node has sent one.
+    Ended(Option<u16>),
+}
+
+impl Connection {
+    fn open(world: &mut World, (slot, shard): Target, request: String) -> Connection {
+        let number = world.connect_at(slot, shard, true);
+        if let Some(number) = number {
+            world.state.recorded.insert(number, Vec::new());
+            world.state.program_sends(number, request.into_bytes());
+        }
+        Connection { number, opened_at: world.state.now(), has_response: false }
+    }
+
+    /// `line` is the method and the path, and `headers` are complete lines.
+    pub(super) fn request(world: &mut World, target: Target, line: &str, headers: &str, body: &str) -> Connection {
+        let length = body.len();
+        let request = format!("{line} HTTP/1.1\r\nHost: a\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
+        Connection::open(world, target, request)
+    }
+
+    pub(super) fn websocket(world: &mut World, target: Target, path: &str, headers: &str) -> Connection {
+        Connection::open(world, target, upgrade(path, headers))
+    }
+
+    pub(super) fn opened_at(&self) -> u64 {
+        self.opened_at
+    }
+
+    /// Whether the WebSocket is open.
+    pub(super) fn can_send(&self, world: &World) -> bool {
+        self.has_response && self.number.is_some_and(|number| world.state.model.clients[number].lasts())
+    }
+
+    pub(super) fn send(&self, world: &mut World, messages: &[String]) {
+        if let Some(number) = self.number.filter(|_| self.can_send(world)) {
+            let mut bytes = Vec::new();
+            messages.iter().for_each(|text| frame(&mut bytes, 0x81, text.as_bytes(), [1, 2, 3, 4]));
+            world.state.program_sends(number, bytes);
+        }
+    }
+
+    pub(super) fn close(&mut self, world: &mut World) {
+        if let Some(number) = self.number.take().filter(|number| world.state.model.clients[*number].lasts()) {
+            world.state.hang_up(number);
+        }
+    }
+
+    fn next_piece(&mut self, world: &mut World) -> Option<Piece> {
+        let (state, number) = (&mut world.state, self.number?);
+        let stream = &mut state.model.clients[number].stream;
+        stream.feed(&std::mem::take(state.recorded.get_mut(&number)?));
+        stream.next(&mut state.inflate).expect("the node sends valid HTTP and WebSocket")
+    }
+
+    fn has_ended(&self, world: &World) -> bool {
+        let (now, clients) = (world.state.now(), &world.state.model.clients);
+        let is_late = !self.has_response && now > self.opened_at + RESPONSE_TIMEOUT;
+        is_late || self.number.is_none_or(|number| clients[number].ended.is_some_and(|(at, _)| now > at.time + LINGER))
+    }
+
+    /// Returns the outcome of a request once there is one, and closes the connection.
+    pub(super) fn reply(&mut self, world: &mut World) -> Option<Reply> {
+        let reply = match self.next_piece(world) {
+            Some(Piece::Answer(it)) => {
+                Reply { status: it.status, body: serde_json::from_slice(&it.body).unwrap_or_default() }
+            }
+            _ if self.has_ended(world) => Reply::default(),
+            _ => return None,
+        };
+        self.close(world);
+        Some(reply)
+    }
+
+    pub(super) fn next_event(&mut self, world: &mut World) -> Result<Option<SocketEvent>, String> {
+        let code = loop {
+            match self.next_piece(world) {
+                Some(Piece::Answer(response)) => match response.status {
+                    101 => self.has_response = true,
+                    503 | 504 => break None,
+                    status => return Err(format!("a handshake got {status}: {}", response.body.escape_ascii())),
+                },
+                Some(Piece::Frame(0x88, payload)) => break payload.first_chunk().copied().map(u16::from_be_bytes),
+                Some(Piece::Frame(_, text)) => {
+                    return Ok(Some(SocketEvent::Text(String::from_utf8_lossy(&text).into_owned())));
+                }
+                None if self.has_ended(world) => break None,
+                None => return Ok(None),
+            }
+        };
+        self.close(world);
+        Ok(Some(SocketEvent::Ended(code)))
+    }
+}

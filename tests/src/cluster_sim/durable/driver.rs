@@ -1,0 +1,135 @@
+//! Lets time pass while clients come and go.
+
+use serde_json::Value;
+
+use super::connection::{Connection, Reply, Target};
+use super::context::{Client, Context, Kind, Phase, text};
+use super::publishers::Post;
+use super::readers::Poll;
+use super::workers::HttpWorker;
+use crate::sim::{MILLI, SECOND};
+
+/// How often clients look at their connections.
+const TICK: u64 = 20 * MILLI;
+/// A new client arrives once in this many ticks, on average.
+const TICKS_PER_CLIENT: u64 = 8;
+/// How long a healed cluster has for anything that it must eventually do.
+const PATIENCE: u64 = 60 * SECOND;
+const RETRY_DELAY: u64 = 300 * MILLI;
+
+pub(super) struct Driver {
+    pub(super) cx: Context,
+    clients: Vec<Box<dyn Client>>,
+}
+
+impl Driver {
+    pub(super) fn new(cx: Context) -> Driver {
+        Driver { cx, clients: Vec::new() }
+    }
+
+    pub(super) fn add(&mut self, client: impl Client + 'static) {
+        self.clients.push(Box::new(client));
+    }
+
+    pub(super) fn add_any(&mut self) {
+        let cx = &mut self.cx;
+        let (history, any) = (cx.pick(&Kind::HISTORIES), cx.pick(&Kind::ALL));
+        self.clients.push(match cx.below(5) {
+            0 => Box::new(Poll::new(cx, history)),
+            1 => Box::new(HttpWorker::new(cx)),
+            _ => Box::new(Post::new(cx, any, false)),
+        });
+    }
+
+    /// Polls all clients, and lets `span` pass.
+    pub(super) fn step(&mut self, span: u64) -> Result<(), String> {
+        for mut client in std::mem::take(&mut self.clients) {
+            if !client.poll(&mut self.cx)? {
+                self.clients.push(client);
+            }
+        }
+        self.cx.world.pass(span);
+        self.cx.world.state.model.broken.clone().map_or(Ok(()), Err)
+    }
+
+    fn tick(&mut self) -> Result<(), String> {
+        let is_busy = self.cx.phase == Phase::Faults && self.cx.channels.len() == Kind::ALL.len();
+        if is_busy && self.cx.below(TICKS_PER_CLIENT) == 0 {
+            self.add_any();
+        }
+        self.step(TICK)
+    }
+
+    pub(super) fn pass(&mut self, span: u64) -> Result<(), String> {
+        (0..span / TICK).try_for_each(|_| self.tick())
+    }
+
+    /// Repeats `check` until it has no complaint. Its outer error ends the run at once.
+    pub(super) fn eventually<T>(
+        &mut self,
+        mut check: impl FnMut(&mut Driver) -> Result<Result<T, String>, String>,
+    ) -> Result<T, String> {
+        let deadline = self.cx.now() + PATIENCE;
+        loop {
+            match check(self)? {
+                Err(_) if self.cx.now() < deadline => self.pass(RETRY_DELAY)?,
+                result => return result,
+            }
+        }
+    }
+
+    /// Waits until all clients are done that do not wait for the next phase.
+    pub(super) fn wait_for_clients(&mut self) -> Result<(), String> {
+        self.eventually(|driver| {
+            let is_ending = driver.cx.phase == Phase::Ending;
+            let client = driver.clients.iter().find(|client| is_ending || !client.stays_until_the_end());
+            Ok(client.map_or(Ok(()), |client| Err(format!("{client:?} is stuck"))))
+        })
+    }
+
+    /// Publishes on every shard, and waits until the subscribers have all of it. The next fault could hide a stalled shard.
+    pub(super) fn check_recovery(&mut self) -> Result<(), String> {
+        let (line, mut offset) = (format!("POST {}", self.cx.path(Kind::Complete, "/messages")), 0);
+        for slot in self.cx.world.state.up() {
+            for shard in 0..usize::from(self.cx.world.state.plan.shards[slot]) {
+                let message = self.cx.new_message().replace(' ', "-");
+                let receipt = self.request(Some((slot, shard)), &line, &message)?;
+                let ledger = self.cx.ledger(Kind::Complete);
+                offset = ledger.offset(&text(&receipt["data"]["cursor"]))?;
+                ledger.see(offset, &message)?;
+            }
+        }
+        self.eventually(|driver| {
+            let client = driver.clients.iter().find(|client| !client.has_read(offset));
+            Ok(client.map_or(Ok(()), |client| Err(format!("offset {offset} does not reach {client:?}"))))
+        })
+    }
+
+    fn reply(&mut self, target: Target, line: &str, body: &str) -> Result<Reply, String> {
+        // A message is repeated until it has a receipt, and must be stored once.
+        let is_publish = line.starts_with("POST") && line.contains("/messages");
+        let headers = &if is_publish { format!("Idempotency-Key: {body}\r\n") } else { String::new() };
+        let mut connection = Connection::request(&mut self.cx.world, target, line, headers, body);
+        loop {
+            match connection.reply(&mut self.cx.world) {
+                Some(reply) => return Ok(reply),
+                None => self.tick()?,
+            }
+        }
+    }
+
+    /// Repeats a request until it succeeds, on `target` or anywhere. Returns the body of the response.
+    pub(super) fn request(&mut self, target: Option<Target>, line: &str, body: &str) -> Result<Value, String> {
+        self.eventually(|driver| {
+            let target = target.unwrap_or_else(|| driver.cx.target());
+            let reply = driver.reply(target, line, body)?;
+            let complaint = format!("{line} on {target:?} got {reply:?}");
+            match reply.status {
+                200 | 201 => Ok(Ok(reply.body)),
+                404 if line.starts_with("DELETE") => Ok(Ok(reply.body)),
+                _ if reply.is_temporary() => Ok(Err(complaint)),
+                _ => Err(complaint),
+            }
+        })
+    }
+}

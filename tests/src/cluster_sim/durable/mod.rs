@@ -1,0 +1,188 @@
+//! Durable histories and work queues in a cluster whose nodes run the real partition.
+//!
+//! A run has several rounds. In each, clients publish, read and work while a channel is deleted and something fails.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `ledger`, `tasks` | what clients have seen, and the promises that it must keep |
+//! | `publishers`, `readers`, `workers` | the clients |
+//! | `connection`, `context`, `driver` | their sockets, their shared state, and the loop that polls them |
+//! | `faults` | what goes wrong |
+//! | `finish` | the checks on the healed cluster |
+
+/// Returns the formatted message as an error unless the condition holds.
+macro_rules! ensure {
+    ($condition:expr, $($message:tt)+) => {
+        if !$condition {
+            return Err(format!($($message)+));
+        }
+    };
+}
+
+mod connection;
+mod context;
+mod driver;
+mod faults;
+mod finish;
+mod ledger;
+mod publishers;
+mod readers;
+mod tasks;
+mod workers;
+
+use serde_json::{Value, json};
+use wrs_core::config::{Config, Options};
+
+use super::plan::{Aim, Forming, Nemesis, Plan, pick};
+use super::world::World;
+use crate::sim::{MILLI, Random, SECOND};
+use context::{Channel, Context, Kind, SHORT_SIZE};
+use driver::Driver;
+use faults::Fault;
+use publishers::{Post, SocketPublisher};
+use readers::Subscriber;
+use workers::SocketWorker;
+
+const ROUNDS: u64 = 4;
+/// The number of clients that arrive within a few milliseconds of a fault.
+const RACERS: u64 = 10;
+const SUBSCRIBERS_PER_HISTORY: usize = 2;
+const SNAPSHOT_LENGTH: u64 = 4;
+
+/// What a run has covered.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Report {
+    /// The messages and tasks that were stored.
+    pub messages: u64,
+    /// The tasks that became dead letters.
+    pub dead_letters: usize,
+    /// How often a node was evicted.
+    pub evictions: u64,
+    /// A hash of all events.
+    pub digest: u64,
+}
+
+fn settings(kind: Kind) -> Value {
+    let queue = json!({"lease": format!("{}s", tasks::LEASE_SECONDS), "attempts": tasks::ATTEMPTS, "backoff": "100ms"});
+    let size = if kind == Kind::Short { SHORT_SIZE } else { 1_000_000 };
+    let history = json!({"size": size, "ttl": "1h"});
+    match kind {
+        Kind::Queue => json!({"pattern": "work-queue", "queue": queue}),
+        _ => json!({"pattern": "pub-sub", "durable": true, "history": history, "closable": kind == Kind::Closable}),
+    }
+}
+
+/// Creates a channel. It gets a first message, so that it has data.
+fn create(driver: &mut Driver, kind: Kind) -> Result<Channel, String> {
+    let channel = Channel::from_response(&driver.request(None, "POST /channels", &settings(kind).to_string())?);
+    driver.request(None, &format!("POST {}", channel.path("/messages")), "first")?;
+    Ok(channel)
+}
+
+fn start_clients(driver: &mut Driver) -> Result<(), String> {
+    for kind in Kind::ALL {
+        let channel = create(driver, kind)?;
+        driver.cx.channels.push(channel);
+    }
+    for kind in Kind::HISTORIES {
+        (0..SUBSCRIBERS_PER_HISTORY).for_each(|_| driver.add(Subscriber::new(kind)));
+    }
+    for kind in [Kind::Complete, Kind::Queue] {
+        let publisher = SocketPublisher::new(&mut driver.cx, kind);
+        driver.add(publisher);
+    }
+    driver.add(SocketWorker::default());
+    Ok(())
+}
+
+/// Deletes a channel while no storage thread runs, and makes its tombstone part of a snapshot.
+fn delete_before_snapshot(driver: &mut Driver, channel: &Channel) -> Result<(), String> {
+    let state = &mut driver.cx.world.state;
+    let until = state.now() + 10 * SECOND;
+    state.storage.iter_mut().for_each(|thread| thread.hang_until(until));
+    driver.request(None, &format!("DELETE {}", channel.path("")), "")?;
+    (0..2 * SNAPSHOT_LENGTH)
+        .try_for_each(|_| driver.request(None, "POST /channels", r#"{"pattern":"pub-sub"}"#).map(drop))
+}
+
+/// Returns the channel that the round has tried to delete.
+fn round(driver: &mut Driver, fault: Fault, closes: bool, moves_clocks: bool) -> Result<Channel, String> {
+    let kind = driver.cx.pick(&[Kind::Complete, Kind::Queue]);
+    let temporary = create(driver, kind)?;
+    driver.pass(300 * MILLI)?;
+    if fault == Fault::KillAllWithTombstone {
+        delete_before_snapshot(driver, &temporary)?;
+    }
+    if moves_clocks {
+        faults::move_wall_clocks(&mut driver.cx.world);
+    }
+    let cx = &mut driver.cx;
+    let (victim, spread) = (faults::choose_victim(cx), cx.pick(&[MILLI / 4, MILLI, 5 * MILLI]));
+    let span = cx.pick(&[300, 2_500, 4_000, 7_000, 12_000]) * MILLI;
+    let (fails_at, deletes_at, closes_at) = (RACERS / 2 + cx.below(RACERS / 2), cx.below(RACERS), cx.below(RACERS));
+    cx.victim = Some(victim);
+    for racer in 0..RACERS {
+        if racer == fails_at {
+            fault.inject(&mut driver.cx.world, victim, span);
+        }
+        if racer == deletes_at {
+            for line in [format!("DELETE {}", temporary.path("")), format!("POST {}", temporary.path("/messages"))] {
+                let request = driver.cx.request(&line, "", if line.starts_with("POST") { "late" } else { "" });
+                driver.add(request);
+            }
+        }
+        if racer == closes_at && closes {
+            let close = Post::new(&mut driver.cx, Kind::Closable, true);
+            driver.add(close);
+        }
+        driver.add_any();
+        let pause = driver.cx.below(spread);
+        driver.step(pause)?;
+    }
+    driver.cx.victim = None;
+    driver.pass(span)?;
+    faults::heal(&mut driver.cx.world);
+    driver.check_recovery()?;
+    Ok(temporary)
+}
+
+fn plan(seed: u64, root: &Random) -> Plan {
+    let random = &mut root.branch(7);
+    let aim = Aim { lag_us: pick(random, &[0, 0, 4_000]), harsh: true, ..Aim::default() };
+    let mut plan = Plan::of(seed, aim, &mut root.branch(1));
+    (plan.nodes, plan.slots) = pick(random, &[(3, 3), (3, 3), (3, 3), (4, 4), (3, 4), (2, 3), (1, 1)]);
+    plan.shards = (0..plan.slots).map(|_| pick(random, &[1, 2, 3])).collect();
+    plan.drift_ppm = (0..plan.slots).map(|_| random.below(20_001) as i32 - 10_000).collect();
+    (plan.memory, plan.forming, plan.options) = (false, Forming::Seeds, Some(Options::default()));
+    plan.nemesis = Nemesis { crash: 1, partition: 2, cut: 4, stall: 1, newcomer: 3, ..Nemesis::default() };
+    plan.config = Config { channels_max: 1_000, snapshot_length: SNAPSHOT_LENGTH as _, ..plan.config };
+    plan
+}
+
+fn play(driver: &mut Driver) -> Result<Report, String> {
+    start_clients(driver)?;
+    let (closes_in, moves_clocks) = (1 + driver.cx.below(ROUNDS - 1), driver.cx.below(2) == 0);
+    let mut temporary = Vec::new();
+    for number in 0..ROUNDS {
+        // Only this fault changes the leader without a new epoch, in which all subscriptions restart anyway.
+        let fault = if number == 0 { Fault::HangStorage } else { driver.cx.pick(&Fault::ALL) };
+        temporary.push(round(driver, fault, number == closes_in, moves_clocks)?);
+    }
+    let dead_letters = finish::finish(driver, &temporary)?;
+    let messages = Kind::ALL.into_iter().map(|kind| driver.cx.ledger(kind).newest()).sum();
+    let state = &driver.cx.world.state;
+    let evictions = state.nodes.iter().map(|node| node.evictions).sum();
+    Ok(Report { messages, dead_letters, evictions, digest: state.digest.value() })
+}
+
+/// Runs one seed.
+///
+/// # Errors
+/// The first promise that was broken.
+pub fn run(seed: u64) -> Result<Report, String> {
+    let root = Random::new(seed);
+    let mut world = World::of(plan(seed, &root), &root);
+    world.form();
+    let mut driver = Driver::new(Context::new(world));
+    play(&mut driver).map_err(|why| format!("seed {seed} at {:.3} s: {why}", driver.cx.now() as f64 / 1e9))
+}

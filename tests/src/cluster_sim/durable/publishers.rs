@@ -1,0 +1,132 @@
+//! Clients that publish messages or add tasks.
+
+use super::connection::{Connection, SocketEvent};
+use super::context::{Client, Context, Kind, Phase, text};
+use super::tasks::DELAY_SECONDS;
+use crate::sim::{MILLI, SECOND};
+
+/// How often a message with an idempotency key is sent until it has a receipt.
+const TRIES_MAX: u32 = 3;
+const RETRY_DELAY: u64 = 300 * MILLI;
+
+/// One `POST` of a message, or of a close with a last message.
+#[derive(Debug)]
+pub(super) struct Post {
+    kind: Kind,
+    closes: bool,
+    message: String,
+    line: String,
+    headers: String,
+    /// The newest offset that any client had seen before. The message must be stored after it.
+    after: u64,
+    tries_left: u32,
+    may_be_stored: bool,
+    connection: Option<Connection>,
+    sends_at: u64,
+}
+
+impl Post {
+    pub(super) fn new(cx: &mut Context, kind: Kind, closes: bool) -> Post {
+        let (message, now) = (cx.new_message(), cx.now());
+        let mut line = format!("POST {}", cx.path(kind, if closes { "/close" } else { "/messages" }));
+        if kind == Kind::Queue && cx.below(4) == 0 {
+            line += &format!("&delay={DELAY_SECONDS}s");
+            cx.tasks.on_delayed(&message, now);
+        }
+        let (headers, tries_left) = match cx.below(2) {
+            0 => (format!("Idempotency-Key: {}\r\n", message.replace(' ', "-")), TRIES_MAX),
+            _ => (String::new(), 1),
+        };
+        let after = cx.ledger(kind).newest();
+        let (may_be_stored, connection) = (false, None);
+        Post { kind, closes, message, line, headers, after, tries_left, may_be_stored, connection, sends_at: now }
+    }
+
+    fn on_receipt(&self, cx: &mut Context, cursor: &str) -> Result<(), String> {
+        let ledger = cx.ledger(self.kind);
+        let mut offset = ledger.offset(cursor)?;
+        if self.closes {
+            ledger.see_end(offset)?;
+            offset -= 1;
+        }
+        ensure!(offset > self.after, "{:?} is stored at {offset}, before the older {}", self.message, self.after);
+        ledger.see(offset, &self.message)
+    }
+}
+
+impl Client for Post {
+    fn poll(&mut self, cx: &mut Context) -> Result<bool, String> {
+        if self.connection.is_none() && cx.now() >= self.sends_at {
+            self.connection = Some(cx.request(&self.line, &self.headers, &self.message));
+        }
+        let Some(reply) = self.connection.as_mut().and_then(|it| it.reply(&mut cx.world)) else { return Ok(false) };
+        (self.connection, self.sends_at) = (None, cx.now() + RETRY_DELAY);
+        self.may_be_stored |= reply.is_unknown();
+        self.tries_left -= 1;
+        match reply.status {
+            200 => return self.on_receipt(cx, &text(&reply.body["data"]["cursor"])).map(|()| true),
+            409 if self.kind == Kind::Closable && reply.body["code"] == "closed" => self.tries_left = 0,
+            _ => ensure!(reply.is_temporary(), "{} got {reply:?}", self.line),
+        }
+        if self.tries_left == 0 && !self.may_be_stored {
+            cx.ledger(self.kind).refuse(&self.message);
+        }
+        Ok(self.tries_left == 0)
+    }
+}
+
+/// A WebSocket that publishes several messages at a time. It gets no receipts.
+#[derive(Debug)]
+pub(super) struct SocketPublisher {
+    kind: Kind,
+    connection: Connection,
+    sent: Vec<String>,
+    has_error: bool,
+    sends_at: u64,
+}
+
+impl SocketPublisher {
+    pub(super) fn new(cx: &mut Context, kind: Kind) -> SocketPublisher {
+        let connection = cx.websocket(kind, "&pull=false", "");
+        SocketPublisher { kind, connection, sent: Vec::new(), has_error: false, sends_at: 0 }
+    }
+}
+
+impl Client for SocketPublisher {
+    fn stays_until_the_end(&self) -> bool {
+        true
+    }
+
+    fn poll(&mut self, cx: &mut Context) -> Result<bool, String> {
+        while let Some(event) = self.connection.next_event(&mut cx.world)? {
+            match event {
+                SocketEvent::Text(_) => self.has_error = true,
+                SocketEvent::Ended(_) => {
+                    cx.ledger(self.kind).add_sequence(std::mem::take(&mut self.sent), false);
+                    if cx.phase == Phase::Faults && cx.below(8) == 0 {
+                        *self = SocketPublisher::new(cx, self.kind);
+                    }
+                    return Ok(cx.phase != Phase::Faults);
+                }
+            }
+        }
+        let is_open = self.connection.can_send(&cx.world);
+        if cx.phase == Phase::Ending {
+            cx.ledger(self.kind).add_sequence(std::mem::take(&mut self.sent), is_open && !self.has_error);
+            self.connection.close(&mut cx.world);
+        } else if cx.phase == Phase::Faults && is_open && (cx.now() >= self.sends_at || cx.victim.is_some()) {
+            let messages: Vec<String> = (0..=cx.below(2)).map(|_| cx.new_message()).collect();
+            self.connection.send(&mut cx.world, &messages);
+            self.sent.extend(messages);
+            self.sends_at = cx.now() + cx.below(4 * SECOND);
+        }
+        Ok(cx.phase == Phase::Ending)
+    }
+}
+
+/// A request whose outcome does not matter.
+impl Client for Connection {
+    fn poll(&mut self, cx: &mut Context) -> Result<bool, String> {
+        Ok(self.reply(&mut cx.world).is_some())
+    }
+}

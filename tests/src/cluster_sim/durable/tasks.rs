@@ -1,0 +1,97 @@
+//! What producers and workers have seen of the tasks of a queue. All times are true time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::sim::SECOND;
+
+pub(super) const ATTEMPTS: u64 = 3;
+pub(super) const LEASE_SECONDS: u64 = 2;
+pub(super) const DELAY_SECONDS: u64 = 3;
+
+/// The true time that at least passes while a node's clock, which may be 1 % fast, advances by `seconds`.
+fn at_least(seconds: u64) -> u64 {
+    seconds * SECOND / 100 * 98
+}
+
+#[derive(Debug)]
+struct Attempt {
+    received_at: u64,
+    /// No later attempt may begin before this.
+    lasts_until: u64,
+}
+
+#[derive(Debug, Default)]
+struct Task {
+    ready_at: u64,
+    attempts: BTreeMap<u64, Attempt>,
+    /// The acks that were sent and not refused.
+    acks: usize,
+    /// When an ack was first confirmed.
+    acked_at: Option<u64>,
+}
+
+/// A task that a worker holds.
+#[derive(Clone, Debug)]
+pub(super) struct Lease {
+    pub(super) id: String,
+    pub(super) text: String,
+    pub(super) attempt: u64,
+}
+
+/// The tasks by their text.
+#[derive(Debug, Default)]
+pub(super) struct Tasks(BTreeMap<String, Task>);
+
+impl Tasks {
+    fn task(&mut self, text: &str) -> &mut Task {
+        self.0.entry(text.to_owned()).or_default()
+    }
+
+    pub(super) fn on_delayed(&mut self, text: &str, now: u64) {
+        self.task(text).ready_at = now + at_least(DELAY_SECONDS);
+    }
+
+    /// The lease began between `asked_at` and `now`.
+    pub(super) fn on_lease(&mut self, lease: &Lease, asked_at: u64, now: u64) -> Result<(), String> {
+        let task = self.task(&lease.text);
+        ensure!(task.acked_at.is_none_or(|at| asked_at < at), "{lease:?} follows a confirmed ack");
+        ensure!(now >= task.ready_at, "{lease:?} comes before the task's delay has passed");
+        ensure!((1..=ATTEMPTS).contains(&lease.attempt), "{lease:?} exceeds the queue's attempts");
+        let attempt = Attempt { received_at: now, lasts_until: asked_at + at_least(LEASE_SECONDS) };
+        ensure!(task.attempts.insert(lease.attempt, attempt).is_none(), "two workers got {lease:?}");
+        Ok(())
+    }
+
+    /// The worker has sent a nack, or has a WebSocket that may close.
+    pub(super) fn on_may_end(&mut self, lease: &Lease, now: u64) {
+        let attempt = self.task(&lease.text).attempts.get_mut(&lease.attempt).expect("the lease was recorded");
+        attempt.lasts_until = attempt.lasts_until.min(now);
+    }
+
+    pub(super) fn on_ack_sent(&mut self, lease: &Lease) {
+        self.task(&lease.text).acks += 1;
+    }
+
+    pub(super) fn on_ack_refused(&mut self, lease: &Lease) {
+        self.task(&lease.text).acks -= 1;
+    }
+
+    pub(super) fn on_ack_confirmed(&mut self, lease: &Lease, now: u64) {
+        self.task(&lease.text).acked_at.get_or_insert(now);
+    }
+
+    /// Checks the tasks that were confirmed or delivered, once only the dead letters are left in the queue.
+    pub(super) fn check(&mut self, stored: &BTreeMap<u64, String>, dead: &BTreeSet<String>) -> Result<(), String> {
+        for text in stored.values() {
+            let task = self.task(text);
+            match dead.contains(text) {
+                true => ensure!(task.acked_at.is_none(), "{text:?} is dead after a confirmed ack"),
+                false => ensure!(task.acks > 0, "{text:?} is gone without an ack"),
+            }
+            for (earlier, later) in task.attempts.values().zip(task.attempts.values().skip(1)) {
+                ensure!(later.received_at >= earlier.lasts_until, "a lease of {text:?} has ended early: {task:?}");
+            }
+        }
+        Ok(())
+    }
+}

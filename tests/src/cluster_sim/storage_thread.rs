@@ -1,0 +1,95 @@
+//! The storage thread of a simulated node: the real [`Partition`] on a disk in memory.
+//!
+//! The disk keeps every write when its node is killed. Power loss is covered by the simulator in `wrs-storage`.
+
+use wrs_core::host::address_storage_output;
+use wrs_storage::partition::Partition;
+use wrs_storage::protocol::{self, Input, Output, Status};
+
+use super::state::{Event, State};
+use crate::memory_disk::MemoryDisk;
+use crate::sim::{MICRO, MILLI};
+
+/// The mean time for which inputs wait, as if the thread were busy with a sync.
+const STEP_DELAY: u64 = 400 * MICRO;
+
+/// Like the real thread, it starts with its first input.
+#[derive(Default)]
+pub(super) struct StorageThread {
+    disk: MemoryDisk,
+    partition: Option<Partition>,
+    inputs: Vec<Input>,
+    step_at: Option<u64>,
+    hangs_until: u64,
+    status: Status,
+}
+
+impl StorageThread {
+    /// Its latest report.
+    pub(super) fn status(&self) -> &Status {
+        &self.status
+    }
+
+    pub(super) fn hang_until(&mut self, until: u64) {
+        self.hangs_until = until;
+    }
+
+    /// The disk is copied first, because redb writes to its file when it is dropped.
+    pub(super) fn kill(&mut self) {
+        *self = StorageThread { disk: self.disk.copy(), ..StorageThread::default() };
+    }
+}
+
+impl State {
+    pub(super) fn send_to_storage(&mut self, slot: usize, input: &[u8]) {
+        let thread = &mut self.storage[slot];
+        thread.partition.get_or_insert_with(|| Partition::new(thread.disk.clone(), self.random.bits()));
+        thread.inputs.push(protocol::decode(input).expect("shards send valid inputs"));
+        let at = self.now() + self.random.exponential(STEP_DELAY);
+        self.wake_storage_at(slot, at);
+    }
+
+    fn wake_storage_at(&mut self, slot: usize, at: u64) {
+        if self.storage[slot].step_at.is_none_or(|scheduled| at < scheduled) {
+            self.storage[slot].step_at = Some(at);
+            self.agenda.at(at, Event::Storage { slot });
+        }
+    }
+
+    pub(super) fn step_storage(&mut self, slot: usize) {
+        let (now, local_ms) = (self.now(), self.local(slot).as_nanos() / MILLI);
+        let thread = &mut self.storage[slot];
+        if thread.step_at.take_if(|at| *at == now).is_none() {
+            return;
+        }
+        let resumes_at = thread.hangs_until.max(self.nodes[slot].paused.unwrap_or(0));
+        if resumes_at > now {
+            return self.wake_storage_at(slot, resumes_at);
+        }
+        let (partition, mut outputs) = (thread.partition.as_mut().expect("it has had an input"), Vec::new());
+        partition.step(local_ms, thread.inputs.drain(..), &mut |output| outputs.push(output));
+        if let Some(deadline) = partition.deadline() {
+            let at = self.nodes[slot].clock.true_at(deadline * MILLI);
+            self.wake_storage_at(slot, at.max(now + 20 * MICRO));
+        }
+        outputs.into_iter().for_each(|output| self.deliver_storage_output(slot, output));
+    }
+
+    fn deliver_storage_output(&mut self, slot: usize, output: Output) {
+        self.say(|| format!("storage {slot}: {output:?}").chars().take(400).collect());
+        let (shard, message) = address_storage_output(&output);
+        let shard = usize::from(shard.0);
+        self.nodes[slot].desks[shard].parcels[shard].push_back(message);
+        self.wake(slot, shard);
+        if let Output::Status(status) = output {
+            self.storage[slot].status = status;
+        }
+    }
+
+    /// The node has drained, so its partition takes a last checkpoint.
+    pub(super) fn stop_storage(&mut self, slot: usize) {
+        if let Some(partition) = self.storage[slot].partition.take() {
+            partition.stop(self.local(slot).as_nanos() / MILLI, &mut drop);
+        }
+    }
+}
