@@ -10,8 +10,8 @@ use std::ops::Range;
 
 use wrs_tests::cluster_sim;
 use wrs_tests::cluster_sim::plan::Aim;
-use wrs_tests::cluster_sim::replay;
 use wrs_tests::cluster_sim::straggler::{self, First};
+use wrs_tests::cluster_sim::{races, replay};
 
 /// The seeds of `cargo test`.
 const QUICK: Range<u64> = 0..6;
@@ -124,6 +124,32 @@ fn a_newcomer_hears_when_the_last_client_of_a_node_that_was_alone_has_gone() {
 fn of_an_older_node_and_a_newer_channel_exactly_one_gets_in() {
     let firsts = replay::side_by_side(&replay::seeds(0..8, 0..40), straggler::run);
     assert!(firsts.len() < 40 || firsts.contains(&First::Channel) && firsts.contains(&First::Newcomer), "{firsts:?}");
+}
+
+/// The model once demanded a 200 from a shard that read a request just before the renewal of its expired lease.
+#[test]
+fn a_shard_of_a_ready_node_may_refuse_while_its_lease_has_expired() {
+    cluster_sim::run(9_728).unwrap();
+}
+
+#[test]
+fn a_node_is_not_ready_while_one_shard_has_not_opened() {
+    replay::side_by_side(&replay::seeds(0..3, 0..20), races::a_shard_opens_late);
+}
+
+#[test]
+fn the_clients_of_an_evicted_node_count_until_they_are_closed() {
+    replay::side_by_side(&replay::seeds(0..3, 0..20), races::an_evicted_node_returns);
+}
+
+#[test]
+fn a_decision_for_a_failed_node_reaches_no_local_client() {
+    replay::side_by_side(&replay::seeds(0..3, 0..20), races::a_decision_is_for_a_failed_node);
+}
+
+#[test]
+fn an_earlier_id_of_a_voter_does_not_start_a_recovery() {
+    replay::side_by_side(&replay::seeds(0..3, 0..20), races::a_new_voter_is_cut_off);
 }
 
 #[test]

@@ -19,7 +19,9 @@ struct Fault {
 fn faults() -> Vec<Fault> {
     use wrs_core::mutant::{self, Mutant};
     use wrs_core::mutation::{self, Mutation};
-    use wrs_tests::cluster_sim::{self, attendance, closing, durable, kept, names, present, retention, straggler};
+    use wrs_tests::cluster_sim::{
+        self, attendance, closing, durable, kept, names, present, races, retention, straggler,
+    };
     type Run = fn(u64) -> Option<String>;
     let mutants: [(&[(Mutant, &str)], Run); 3] = [
         (mutant::MUTANTS, |seed| cluster_sim::run(seed).err()),
@@ -39,7 +41,14 @@ fn faults() -> Vec<Fault> {
             name: format!("{fault:?}"),
             what,
             switch: Box::new(move |on| mutant::switch_on(on.then_some(fault))),
-            run: if fault == Mutant::AppendsUnreadable { |seed| straggler::run(seed).err() } else { run },
+            run: match fault {
+                Mutant::AppendsUnreadable => |seed| straggler::run(seed).err(),
+                Mutant::ReadyEarly => |seed| races::a_shard_opens_late(seed).err(),
+                Mutant::TakesOldLifeForNew => |seed| races::an_evicted_node_returns(seed).err(),
+                Mutant::AnswersForTheDead => |seed| races::a_decision_is_for_a_failed_node(seed).err(),
+                Mutant::TrustsOldMeetings => |seed| races::a_new_voter_is_cut_off(seed).err(),
+                _ => run,
+            },
         }));
     }
     for (list, run) in mutations {

@@ -127,8 +127,10 @@ impl World {
         Ok(())
     }
 
-    /// Who says that it is ready serves, whichever of its shards is asked.
+    /// A node that is ready serves on every shard, unless that shard's lease has expired. A renewal reaches the shards one by one,
+    /// and a shard must refuse requests until it has it.
     fn knock_at_all_shards(&mut self, slot: usize) {
+        let began = self.state.now();
         let asked: Vec<usize> =
             (0..self.state.nodes[slot].desks.len()).filter_map(|shard| self.connect_at(slot, shard, true)).collect();
         for number in &asked {
@@ -137,7 +139,10 @@ impl World {
         for (shard, number) in asked.into_iter().enumerate() {
             self.pass_until(5 * SECOND, |world| world.state.model.clients[number].answer.is_some());
             let status = self.state.model.clients[number].answer.as_ref().map(|answer| answer.status);
-            if status != Some(200) && !self.is_broken() {
+            let desk = &self.state.nodes[slot].desks[shard];
+            let had_expired = desk.renewed_late >= began || desk.lease.is_some_and(|end| end <= self.state.local(slot));
+            let is_right = status == Some(200) || status == Some(503) && had_expired;
+            if !is_right && !self.is_broken() {
                 let why = format!("node {slot} is ready, and its shard {shard} answers {status:?}");
                 self.state.model.break_off(why);
             }

@@ -26,6 +26,7 @@
 //! | `present`, `attendance` | runs about presence, on Pusher's channels and on those of the catalogue |
 //! | `durable`, `storage_thread` | runs about durable histories and work queues; the partition on each node |
 //! | `straggler` | a run in which an older node and a newer channel race for the log |
+//! | `races` | runs that each stage one race around the start or the eviction of a node |
 
 pub mod alone;
 pub mod answers;
@@ -48,6 +49,7 @@ pub mod plan;
 pub mod present;
 pub mod probes;
 pub mod program;
+pub mod races;
 pub mod replay;
 pub mod retention;
 pub mod rush;

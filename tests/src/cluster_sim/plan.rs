@@ -181,7 +181,8 @@ impl Plan {
             read_buffer_bytes: pick(random, &[500, 4_096, 65_536]),
             peer_window_bytes: pick(random, &[1_000, 4_000, 30_000, 1 << 20]),
             asks_max: pick(random, &[8, 100, 16_384]),
-            list_chunk: 4,
+            // It also sets the size of a step after a membership change: 16, 4 or 1.
+            list_chunk: pick(&mut Random::new(seed).branch(9), &[4, 4, 2, 1]),
             ping_interval: None,
             handshake_timeout: ms(10_000),
             keepalive_timeout: ms(75_000),

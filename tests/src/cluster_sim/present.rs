@@ -315,7 +315,7 @@ pub(super) fn plan(seed: u64, root: &Random) -> Plan {
     plan.shards = (0..plan.slots).map(|_| pick(random, &[1, 1, 2, 3])).collect();
     plan.drift_ppm = (0..plan.slots).map(|_| random.below(20_001) as i32 - 10_000).collect();
     // With hundreds of channels, smaller steps would look like a shard that spins.
-    plan.config.list_chunk = 8;
+    plan.config.list_chunk = 4;
     (plan.forming, plan.memory, plan.nemesis.disk) = (Forming::Given, true, 0);
     plan.nemesis =
         Nemesis { mean_ms: 0, crash: 3, drain: 1, pause: 2, partition: 2, cut: 2, stall: 1, ..Nemesis::default() };

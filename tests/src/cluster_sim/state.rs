@@ -209,6 +209,10 @@ pub struct Desk {
     pub turn_at: Option<u64>,
     /// Its thread does not run before, in true time.
     pub late_until: u64,
+    /// The end of the last lease that shard 0 has passed to it, by the node's clock.
+    pub lease: Option<Time>,
+    /// When it last received a lease after the previous one had expired, in true time.
+    pub renewed_late: u64,
     /// Accepts connections.
     pub listening: bool,
     /// Has said `Stop`.

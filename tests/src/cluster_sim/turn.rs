@@ -8,7 +8,7 @@ use wrs_core::host::perform;
 use wrs_core::id::ShardId;
 use wrs_core::input::Input;
 use wrs_core::metrics::Gauge;
-use wrs_core::peer::{Mail, PeerMessage};
+use wrs_core::peer::{Mail, Order, PeerMessage};
 use wrs_core::time::Time;
 
 use super::model::{At, Why};
@@ -18,7 +18,7 @@ use super::world::World;
 use crate::wire::Piece;
 
 /// How many timeouts a shard may ask for within a millisecond without any other input.
-const TIMEOUTS_AT_ONCE_MAX: u32 = 100;
+const TIMEOUTS_AT_ONCE_MAX: u32 = 500;
 
 impl World {
     /// Gives a shard an input and performs its actions.
@@ -53,6 +53,12 @@ impl World {
         }
         if let Input::Peer { peer, message: PeerMessage::Mail(Mail::Credit { bytes }) } = &input {
             state.credit(slot, here, usize::from(peer.0), *bytes);
+        }
+        if let Input::Peer { message: PeerMessage::Order(Order::Lease(until)), .. } = &input {
+            let desk = &mut state.nodes[slot].desks[here];
+            if desk.lease.replace(*until).is_some_and(|previous| previous <= local) {
+                desk.renewed_late = state.agenda.now();
+            }
         }
         state.nodes[slot].desks[here].has_filled = false;
         state.say(|| format!("#{} {slot}.{here} {}", state.model.at.tick, shown(&input)));

@@ -100,7 +100,7 @@ fn plan(seed: u64, scenario: Scenario, root: &Random) -> Plan {
         send_buffer_bytes_max: 1 << 20,
         peer_window_bytes: pick(random, &[4_000, 10_000]),
         channels_max: 1_000,
-        list_chunk: 8,
+        list_chunk: 4,
         history_bytes_max: if is_about_memory { SMALL_MEMORY } else { defaults.history_bytes_max },
         heartbeat: defaults.heartbeat,
         election_timeout_min: defaults.election_timeout_min,

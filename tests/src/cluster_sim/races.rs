@@ -1,0 +1,195 @@
+//! Runs that each stage one race around the start or the eviction of a node. Random faults rarely hit these moments.
+//!
+//! The seed chooses the network delays and the order of events. Each function returns the first promise that was broken.
+
+use std::time::Duration;
+
+use wrs_core::pattern::Pattern;
+use wrs_core::peer::{Order, PeerMessage};
+
+use super::model::Want;
+use super::plan::{Aim, Forming, Nemesis, Plan};
+use super::probes;
+use super::world::World;
+use crate::sim::{MILLI, Partition, Random, SECOND};
+use crate::wire::Response;
+
+/// How long a step of a run may take.
+const PATIENCE: u64 = 20 * SECOND;
+/// The shard that hangs.
+const SIBLING: usize = 1;
+/// With so many channels, that shard usually owns one.
+const FULL_CHANNELS: usize = 12;
+
+/// A cluster of nodes with two shards each, short timeouts, and room for one more node.
+fn cluster(seed: u64, nodes: usize) -> World {
+    let root = Random::new(seed);
+    let mut plan = Plan::of(seed, Aim::default(), &mut root.branch(1));
+    (plan.nodes, plan.slots, plan.forming, plan.memory) = (nodes, nodes + 1, Forming::Seeds, true);
+    (plan.shards, plan.drift_ppm, plan.nemesis) = (vec![2; plan.slots], vec![0; plan.slots], Nemesis::default());
+    let config = &mut plan.config;
+    [config.heartbeat, config.election_timeout_min, config.election_timeout_max] =
+        [100, 600, 900].map(Duration::from_millis);
+    config.channels_max = 1_000;
+    let mut world = World::of(plan, &root);
+    world.form();
+    world
+}
+
+impl World {
+    fn require(&self, holds: bool, failure: &str) -> Result<(), String> {
+        self.report()?;
+        holds.then_some(()).ok_or_else(|| format!("seed {}: {failure}", self.state.plan.seed))
+    }
+
+    /// Waits for the response to a request, and returns its status.
+    fn status_of(&mut self, number: usize) -> Option<u16> {
+        self.pass_until(PATIENCE, |world| world.state.model.clients[number].answer.is_some());
+        self.state.model.clients[number].answer.as_ref().map(|answer| answer.status)
+    }
+
+    fn get_from(&mut self, slot: usize, shard: usize, path: &str) -> Option<Response> {
+        let number = self.connect_at(slot, shard, true)?;
+        self.request(number, "GET", path, "", Want::Anything);
+        self.status_of(number);
+        self.state.hang_up(number);
+        self.state.model.clients[number].answer.clone()
+    }
+
+    fn serves(&mut self, slot: usize, shard: usize, path: &str) -> bool {
+        self.get_from(slot, shard, path).is_some_and(|response| response.status == 200)
+    }
+
+    /// Requests a subscription on one shard, and returns the client's index in the model.
+    fn ask_on(&mut self, slot: usize, shard: usize, channel: usize) -> Result<usize, String> {
+        let number = self.connect_at(slot, shard, true).ok_or("the node does not listen")?;
+        self.ask_to_be_on(number, channel, true, true);
+        Ok(number)
+    }
+
+    fn subscribe_on(&mut self, slot: usize, shard: usize, channel: usize) -> Result<(), String> {
+        let number = self.ask_on(slot, shard, channel)?;
+        let status = self.status_of(number);
+        self.require(status == Some(101), "a subscription is refused")
+    }
+
+    /// Pauses one of three nodes until the `survivor` reports that it was evicted.
+    fn evict(&mut self, slot: usize, survivor: usize) -> Result<(), String> {
+        let until = self.state.now() + PATIENCE;
+        self.pause_for(slot, PATIENCE);
+        loop {
+            self.pass(50 * MILLI);
+            self.require(self.state.now() < until, "a paused node is not evicted")?;
+            let view = self.get_from(survivor, 0, "/cluster").map(|response| response.body).unwrap_or_default();
+            if String::from_utf8_lossy(&view).matches(r#""live":true"#).count() == 2 {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Resets all connections between nodes, at both ends.
+    fn reset_links(&mut self) {
+        for (wire, side) in (0..self.state.wires.len()).flat_map(|wire| [(wire, 0), (wire, 1)]) {
+            if self.state.wires[wire].route.is_some()
+                && let Some(socket) = self.state.wires[wire].ends[side].sock()
+            {
+                socket.reset = true;
+                self.state.list(wire, side);
+            }
+        }
+    }
+}
+
+/// One shard of a new node hangs just before its first epoch opens. The node is not ready until that shard serves.
+///
+/// # Errors
+/// The node is ready earlier, or never.
+pub fn a_shard_opens_late(seed: u64) -> Result<(), String> {
+    let (mut world, newcomer) = (cluster(seed, 3), 3);
+    world.start(newcomer);
+    let is_seal = |message: &PeerMessage| matches!(message, PeerMessage::Order(Order::Sealed(..)));
+    let has_sealed =
+        world.pass_until(PATIENCE, |world| world.state.nodes[newcomer].desks[0].parcels[SIBLING].iter().any(is_seal));
+    world.require(has_sealed, "a new node seals no epoch")?;
+    let until = world.state.now() + 300 * MILLI;
+    world.hang_until(newcomer, SIBLING, until);
+    while !world.serves(newcomer, 0, "/readyz") {
+        world.require(world.state.now() < until + PATIENCE, "a new node does not become ready")?;
+        world.pass(10 * MILLI);
+    }
+    let serves = world.serves(newcomer, SIBLING, "/channels");
+    world.require(serves, "a node is ready before one of its shards serves")
+}
+
+/// An evicted node asks for a lease before it learns of its eviction, while a shard that hangs still has a client. That client
+/// still counts towards its channel's limit.
+///
+/// # Errors
+/// Another client takes its place.
+pub fn an_evicted_node_returns(seed: u64) -> Result<(), String> {
+    let (mut world, evicted, survivor) = (cluster(seed, 3), seed as usize % 3, (seed as usize + 1) % 3);
+    let channel = probes::create(&mut world, Pattern::PubSub, Some(1), None).ok_or("no channel is created")?;
+    world.subscribe_on(evicted, SIBLING, channel)?;
+    let until = world.state.now() + PATIENCE;
+    world.hang_until(evicted, SIBLING, until);
+    world.evict(evicted, survivor)?;
+    world.pause_for(evicted, 0);
+    // The cluster waits for `out_after` before it assumes that the clients are closed.
+    let until = world.state.now() + world.state.plan.config.out_after().as_nanos() as u64 / 2;
+    while world.state.now() < until {
+        let number = world.join(survivor, channel, true, true, true).ok_or("the node does not listen")?;
+        let status = world.status_of(number);
+        world.require(status != Some(101), "a channel with a limit of one client has two")?;
+        world.pass(50 * MILLI);
+    }
+    Ok(())
+}
+
+/// An owner refuses clients of another node after shard 0 has learned that their node has failed. Shard 0 has pending clients with
+/// the same serial numbers, on a channel without a limit.
+///
+/// # Errors
+/// One of those is refused.
+pub fn a_decision_is_for_a_failed_node(seed: u64) -> Result<(), String> {
+    let (mut world, failed, survivor, third) = (cluster(seed, 3), 0, 1, 2);
+    let mut create = |limit| probes::create(&mut world, Pattern::PubSub, limit, None).ok_or("no channel is created");
+    let unlimited = create(None)?;
+    let full = (0..FULL_CHANNELS).map(|_| create(Some(1))).collect::<Result<Vec<_>, _>>()?;
+    full.iter().try_for_each(|channel| world.subscribe_on(third, 0, *channel))?;
+    let until = world.state.now() + PATIENCE;
+    world.hang_until(survivor, SIBLING, until);
+    // These are the first clients of both shards.
+    full.iter().try_for_each(|channel| world.ask_on(failed, 0, *channel).map(drop))?;
+    world.pass(100 * MILLI);
+    world.evict(failed, survivor)?;
+    let pending = full.iter().map(|_| world.ask_on(survivor, 0, unlimited)).collect::<Result<Vec<_>, _>>()?;
+    world.pass(MILLI);
+    world.hang_until(survivor, SIBLING, 0);
+    world.state.wake(survivor, SIBLING);
+    let is_refused = pending.into_iter().any(|number| world.status_of(number) == Some(429));
+    world.require(!is_refused, "a channel without a limit is full")
+}
+
+/// One of two nodes restarts, and takes a new id when it joins. Right after that they are partitioned. The other node remembers
+/// the earlier id at that address, and must not conclude that the voter is gone.
+///
+/// # Errors
+/// A node continues without a majority.
+pub fn a_new_voter_is_cut_off(seed: u64) -> Result<(), String> {
+    let mut world = cluster(seed, 2);
+    world.stop(1, false, false);
+    world.start(1);
+    world.become_whole(PATIENCE)?;
+    let until = world.state.now() + PATIENCE;
+    let has_learner = |body: &[u8]| String::from_utf8_lossy(body).contains("learner");
+    while world.ask_node(0, "GET", "/cluster", Want::Anything).is_none_or(|answer| has_learner(&answer.body)) {
+        world.require(world.state.now() < until, "a restarted node does not become a voter")?;
+        world.pass(10 * MILLI);
+    }
+    world.pass(100 * MILLI);
+    world.state.network.partition(&Partition::Isolate(0));
+    world.reset_links();
+    world.pass(4 * SECOND);
+    let is_ready = (0..2).any(|slot| world.serves(slot, 0, "/readyz"));
+    world.require(!is_ready, "one of two voters continues alone")
+}
