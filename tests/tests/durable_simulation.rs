@@ -1,0 +1,18 @@
+//! Simulates clusters with durable histories and work queues, whose nodes are killed, paused, evicted and cut off.
+//!
+//! `WRS_SIM_SEEDS=from..to` runs other seeds, `WRS_SIM_SEED=n` runs one, and `WRS_SIM_TRACE=1` prints every event (with `-- --nocapture`).
+
+// A test reports what it finds by a panic.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::print_stdout)]
+
+use wrs_tests::cluster_sim::{durable, replay};
+
+#[test]
+fn nothing_confirmed_is_lost_or_duplicated() {
+    let runs = replay::side_by_side(&replay::seeds(0..2, 0..30), durable::run);
+    let messages: u64 = runs.iter().map(|run| run.messages).sum();
+    let dead_letters: usize = runs.iter().map(|run| run.dead_letters).sum();
+    let evictions: u64 = runs.iter().map(|run| run.evictions).sum();
+    println!("{} seeds: {messages} messages, {dead_letters} dead letters, {evictions} evictions", runs.len());
+    assert!(dead_letters > 0 || runs.len() == 1, "no task has used up its attempts");
+}
