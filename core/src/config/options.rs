@@ -9,8 +9,15 @@ const CLIENT_MEMORY_DEFAULT: usize = 256 * MIB;
 /// `WRS_CLIENT_MEMORY` must be at least this many times `WRS_MAX_MESSAGE_SIZE`.
 pub(super) const MESSAGES_MIN: usize = 8;
 
-/// The default of `WRS_MAX_STORAGE` in bytes.
-const STORAGE_DEFAULT: u64 = 4 << 30;
+/// `WRS_MAX_STORAGE` in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StorageMax(pub(super) u64);
+
+impl Default for StorageMax {
+    fn default() -> Self {
+        StorageMax(4 << 30)
+    }
+}
 
 /// `WRS_MAX_SUBSCRIPTIONS`.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +34,7 @@ impl Default for SubscriptionsMax {
 pub struct Options {
     pub(crate) client_memory: Option<usize>,
     pub(crate) subscriptions_max: SubscriptionsMax,
-    pub(crate) storage_max: Option<usize>,
+    pub(crate) storage_max: StorageMax,
     pub(crate) listeners: Vec<Listener>,
     pub(crate) command: Option<(ExtraCommand, Vec<String>)>,
     pub(crate) jwt: JwtSettings,
@@ -50,7 +57,7 @@ impl Options {
 
     /// Returns `WRS_MAX_STORAGE` in bytes.
     pub(crate) fn storage_max(&self) -> u64 {
-        self.storage_max.map_or(STORAGE_DEFAULT, |bytes| bytes as u64)
+        self.storage_max.0
     }
 
     /// Returns the listeners of `WRS_LISTEN`, in the order in which they were written.

@@ -344,7 +344,7 @@ const LIMITS: &[Variable] = &[
         "4GiB",
         "Limit for the stored data of all durable channels. At the limit, publishers get 503. Plan three times as much disk \
          space, or five times in a cluster.",
-        |d, t| put(&mut d.options.storage_max, v::size(t, MIB, 1024 * GIB).map(Some)),
+        |d, t| put(&mut d.options.storage_max.0, v::size(t, MIB, 1024 * GIB).map(|bytes| bytes as u64)),
     ),
     value(
         "WRS_HISTORY_MEMORY",

@@ -46,8 +46,7 @@ fn nothing_is_delivered_or_confirmed_while_the_disk_hangs() {
     app.wait(2 * SECOND);
     assert_eq!(result(&app, unconfirmed).unwrap(), "504 not-confirmed");
 
-    // Connections alternate between the shards, and this shard now knows that the leader is stalled.
-    app.send("GET", "/healthz", "", "", "");
+    // Connections alternate between the shards, so this one is on the shard that knows that the leader is stalled.
     let refused = post(&mut app, "", "never");
     let read = app.send("GET", &format!("{LOG}/messages?since=all&wait=30s"), API_TOKEN, "", "");
     (0..22).for_each(|_| app.wait(SECOND / 2));
