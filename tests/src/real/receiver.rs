@@ -16,7 +16,7 @@ pub struct Call {
     pub id: String,
     /// What it is signed with in that case: the app's key, and the signature.
     pub signed: Option<(String, String)>,
-    /// Its body.
+    /// Its body, or null if that is not JSON.
     pub body: Value,
     /// The request line and headers, as received.
     pub head: String,
@@ -75,7 +75,7 @@ impl Receiver {
                 reader.read_exact(&mut raw_body).ok()?;
                 let (path, id) = (head.split(' ').nth(1)?.to_owned(), field("webhook-id: ").unwrap_or_default());
                 let signed = field("X-Pusher-Key: ").zip(field("X-Pusher-Signature: "));
-                let body = serde_json::from_slice(&raw_body).unwrap();
+                let body = serde_json::from_slice(&raw_body).unwrap_or_default();
                 let call = Call { path, id, signed, body, head: head.clone(), raw_body };
                 let Some(status) = (self.answer)(call) else {
                     self.silent.lock().unwrap().push(reader.into_inner());
