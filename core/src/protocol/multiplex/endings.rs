@@ -1,6 +1,6 @@
-//! Subscriptions and requests that have ended for many connections at once, until each connection is told.
+//! Subscriptions and requests that have ended for many connections at once, until each connection is notified.
 //!
-//! A connection is told by a task, or before its next operation if that comes first. It therefore never uses a subscription that
+//! A connection is notified by a task, or before its next operation if that comes first. It therefore never uses a subscription that
 //! has ended. There is at most one entry for each subscription and cause.
 
 use std::collections::BTreeMap;

@@ -69,7 +69,7 @@ pub(super) fn choose_victim(cx: &mut Context) -> usize {
     leader.filter(|_| cx.below(3) > 0).unwrap_or(any)
 }
 
-/// Mends the network, and starts the nodes that are down or are about to be.
+/// Restores the network, and starts the nodes that are down or are about to be.
 pub(super) fn heal(world: &mut World) {
     world.state.network.mend();
     world.state.release();
