@@ -90,9 +90,17 @@ impl Disk for PartitionDirectory {
     fn free_bytes(&self) -> io::Result<u64> {
         Err(ErrorKind::Unsupported.into())
     }
+
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+        std::thread::Builder::new().name("checkpoint".to_owned()).spawn(work).map(drop)
+    }
 }
 
 struct PartitionFile(fs::File);
+
+/// Keeps another thread from moving a file's position between a seek and the read or write after it.
+#[cfg(not(unix))]
+static POSITION: std::sync::Mutex<()> = std::sync::Mutex::new(());
 
 impl File for PartitionFile {
     fn size(&self) -> io::Result<u64> {
@@ -109,15 +117,16 @@ impl File for PartitionFile {
         std::os::unix::fs::FileExt::write_all_at(&self.0, bytes, offset)
     }
 
-    // Only the storage thread uses the file, so nothing moves the position in between.
     #[cfg(not(unix))]
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let _position = POSITION.lock();
         io::Seek::seek(&mut &self.0, io::SeekFrom::Start(offset))?;
         io::Read::read_exact(&mut &self.0, buffer)
     }
 
     #[cfg(not(unix))]
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let _position = POSITION.lock();
         io::Seek::seek(&mut &self.0, io::SeekFrom::Start(offset))?;
         io::Write::write_all(&mut &self.0, bytes)
     }

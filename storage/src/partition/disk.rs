@@ -20,9 +20,13 @@ pub trait Disk {
     fn list(&self) -> io::Result<Vec<String>>;
     fn sync_directory(&self) -> io::Result<()>;
     fn free_bytes(&self) -> io::Result<u64>;
+    /// Lets `work` run on another thread. If this fails, the partition does the work itself.
+    fn spawn(&self, _work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+        Err(ErrorKind::Unsupported.into())
+    }
 }
 
-/// A file that is open for reading and writing.
+/// A file that is open for reading and writing, by several threads at once.
 pub trait File: Send + Sync {
     fn size(&self) -> io::Result<u64>;
     /// Fills all of `buffer`.
@@ -114,6 +118,11 @@ impl Directory {
     /// A file system that cannot report its free space counts as empty.
     pub(super) fn free_bytes(&self) -> u64 {
         self.disk.free_bytes().unwrap_or(u64::MAX)
+    }
+
+    /// Returns whether the work will run.
+    pub(super) fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> bool {
+        self.disk.spawn(work).is_ok()
     }
 
     pub(super) fn sync_count(&self) -> u64 {

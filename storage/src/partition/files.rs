@@ -100,7 +100,6 @@ pub(super) fn recover(
         break;
     }
     machine.flush(&mut rows)?;
-    drop(rows);
     let checkpoint = Checkpoint::founded(founding, index, term);
     store.commit_checkpoint(&checkpoint)?;
     Ok(checkpoint)

@@ -12,14 +12,13 @@ pub(super) struct IncomingCopy {
     transfer: u64,
     next_sequence: u64,
     store: Store,
-    unsynced_bytes: u64,
     last_chunk_at: u64,
 }
 
 impl IncomingCopy {
     pub(super) fn start(cx: &Context<'_>, transfer: u64) -> Result<IncomingCopy, StoreError> {
         let store = Store::create(cx)?;
-        Ok(IncomingCopy { transfer, next_sequence: 0, store, unsynced_bytes: 0, last_chunk_at: cx.now })
+        Ok(IncomingCopy { transfer, next_sequence: 0, store, last_chunk_at: cx.now })
     }
 
     pub(super) fn expects(&self, chunk: &Chunk) -> bool {
@@ -33,14 +32,11 @@ impl IncomingCopy {
                 return Err(StoreError::Damaged("a copied row has a wrong checksum".to_owned()));
             }
             rows.insert(&key.0, &value.0)?;
-            self.unsynced_bytes += (key.0.len() + value.0.len()) as u64;
         }
-        drop(rows);
         self.next_sequence += 1;
         self.last_chunk_at = cx.now;
-        // Regular commits bound both the transaction's memory and the duration of the last sync.
-        if self.unsynced_bytes >= cx.sizes.segment {
-            self.unsynced_bytes = 0;
+        // Regular commits bound both the memory and the duration of the last sync.
+        if self.store.changed_bytes() >= cx.sizes.changes {
             self.store.commit()?;
         }
         Ok(())

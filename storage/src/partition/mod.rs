@@ -1,7 +1,7 @@
 //! One node's part of the partition.
 //!
-//! [`Partition`] is driven by one thread. It blocks on its [`Disk`], but has no clock, thread or randomness of its own, so a
-//! simulator can run it with the real log and the real store.
+//! [`Partition`] is driven by one thread. It blocks on its [`Disk`], which also runs its checkpoints in the background. It has no
+//! clock, thread or randomness of its own, so a simulator can run it with the real log and the real store.
 //!
 //! | File | Contents |
 //! |---|---|
@@ -11,7 +11,9 @@
 //! | `store.redb.new` | A store that is being created, or copied from the leader |
 //! | `store.redb.removed` | The store of a removed replica, until its log is deleted |
 
+mod background;
 mod catchup;
+mod changes;
 mod checkpoint;
 mod context;
 mod disk;
@@ -33,8 +35,7 @@ mod supervisor;
 mod throttle;
 mod wal;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
+use background::catch_panic;
 use context::Context;
 pub(crate) use context::Random;
 use disk::Directory;
@@ -89,7 +90,7 @@ impl Partition {
         (self.view.is_some() && !self.has_failed).then_some(deadline)
     }
 
-    /// Processes all inputs with one sync of the log. `output` is called before a sync or checkpoint blocks, and must not buffer.
+    /// Processes all inputs with one sync of the log. `output` is called before a sync blocks, and must not buffer.
     pub fn step(&mut self, now: u64, inputs: impl IntoIterator<Item = Input>, output: &mut dyn FnMut(Output)) {
         for input in inputs {
             self.on_input(now, input, output);
@@ -160,17 +161,14 @@ impl Partition {
         }
     }
 
-    /// Runs `work`, and closes the files if it fails. redb can panic on a damaged file, so a panic counts as damage.
+    /// Runs `work`, and closes the files if it fails.
     fn run(&mut self, now: u64, output: &mut dyn FnMut(Output), work: &mut Work<'_>) {
         let Partition { lifecycle, reporter, directory, sizes, random, view: Some(view), has_failed: false, .. } = self
         else {
             return;
         };
         let mut cx = Context { now, view, directory, sizes, is_disk_low: self.is_disk_low, random, output };
-        let result = catch_unwind(AssertUnwindSafe(|| work(lifecycle, reporter, &mut cx))).unwrap_or_else(|panic| {
-            let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-            Err(StoreError::Damaged(format!("panic: {}", message.unwrap_or("no message"))))
-        });
+        let result = catch_panic(|| work(lifecycle, reporter, &mut cx));
         if let (Err(error), None) = (result, directory.sync_failure()) {
             lifecycle.fail(&mut cx, &error);
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use wrs_raft::{
     Action, Boot, ClusterId, Config, Entries, EntryId, EntryKind, Incarnation, Input, NodeId, Raft, Record, Role,
-    Ticket,
+    SnapshotMeta, Ticket,
 };
 
 use super::catchup::Log;
@@ -19,14 +19,23 @@ use super::wal::Wal;
 use crate::machine::{self, Machine, StoreError};
 use crate::protocol::{self, Blob, Founding, Leadership, Request, ShardAddr, Status, View};
 
-/// Long enough for a checkpoint on a busy machine. Each node waits up to twice as long.
+/// Long enough to wait for a checkpoint on a busy machine. Each node waits up to twice as long.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// When the control plane reports the leader as gone, the voters campaign one after another at this interval.
 const CAMPAIGN_STAGGER_MS: u64 = 150;
 const CHECKPOINT_INTERVAL_MS: u64 = 1_000;
+/// How often the replica looks whether the checkpoint in progress is durable.
+const CHECKPOINT_POLL_MS: u64 = 10;
 /// The payload that a leader may have proposed but not applied.
 const UNCOMMITTED_BYTES_MAX: u64 = 16 << 20;
+
+/// A checkpoint that is being written.
+struct PendingCheckpoint {
+    checkpoint: Checkpoint,
+    meta: Box<SnapshotMeta>,
+    poll_at: u64,
+}
 
 pub(super) struct Replica {
     raft: Raft,
@@ -39,6 +48,7 @@ pub(super) struct Replica {
     machine: Machine,
     /// The last durable one.
     checkpoint: Checkpoint,
+    next_checkpoint: Option<PendingCheckpoint>,
     checkpoint_at: Option<u64>,
     campaign_at: Option<u64>,
     /// Committed entries that the machine has not applied yet. It is empty between steps.
@@ -103,6 +113,7 @@ impl Replica {
             applied: checkpoint.position.index,
             is_in_use: checkpoint.position.is_in_use,
             checkpoint,
+            next_checkpoint: None,
             checkpoint_at: None,
             campaign_at: None,
             unapplied: Vec::new(),
@@ -173,7 +184,7 @@ impl Replica {
             self.raft.deadline().filter(|_| !is_alone).map(|time| time.as_nanos().div_ceil(1_000_000)),
             supervisor.map(Supervisor::deadline),
             self.service.as_ref().and_then(Service::deadline),
-            self.checkpoint_at,
+            self.next_checkpoint.as_ref().map(|pending| pending.poll_at).or(self.checkpoint_at),
             self.campaign_at,
         ];
         deadlines.into_iter().flatten().min()
@@ -234,7 +245,7 @@ impl Replica {
         let log = Log { raft: &self.raft, wal: &self.wal, checkpoint: &self.checkpoint };
         match &mut self.supervisor {
             Some((own_term, supervisor)) if *own_term == term => {
-                supervisor.on_report(cx, &log, &mut self.store, session, report)
+                supervisor.on_report(cx, &log, &self.store, session, report)
             }
             _ => Ok(()),
         }
@@ -380,55 +391,90 @@ impl Replica {
             cx.warn("too many requests are queued, so the leadership ends".to_owned());
             return self.resign(cx);
         }
-        let (is_full, wants_compaction) = (self.wal.is_segment_full(cx), self.wants_compaction(cx)?);
-        if !is_full && !wants_compaction && self.checkpoint_at.is_none_or(|at| cx.now < at) {
-            return Ok(());
-        }
-        self.take_checkpoint(cx)?;
-        if is_full && !mutant!(DropsLogBeforeCheckpoint) {
-            self.wal.rotate(cx, &checkpoint_record(&self.raft)?)?;
-        }
-        self.prune_log(cx)?;
-        if wants_compaction {
+        let has_many_changes = self.store.changed_bytes() >= cx.sizes.changes;
+        let is_due =
+            has_many_changes || self.wal.is_segment_full(cx) || self.checkpoint_at.is_some_and(|at| at <= cx.now);
+        if let Some(pending) = &mut self.next_checkpoint {
+            pending.poll_at = cx.now + CHECKPOINT_POLL_MS;
+            // Waiting for a slow checkpoint limits the memory and the size of a segment.
+            let must_wait = has_many_changes || self.wal.segment_bytes() >= 2 * cx.sizes.segment;
+            if self.store.is_writing() && !must_wait && !mutant!(DropsLogBeforeCheckpoint) {
+                return Ok(());
+            }
+            self.finish_checkpoint(cx)?;
+        } else if self.wants_compaction(cx)? {
+            self.take_checkpoint(cx)?;
             cx.inform("compacting the store, because the disk is almost full".to_owned());
             self.compacted_at_bytes = Some(self.machine.totals().bytes);
             self.store.compact()?;
+        } else if is_due {
+            self.start_checkpoint(cx)?;
+        } else {
+            return Ok(());
         }
         // The checkpoint's own sync may have committed entries that call for new ones.
         self.advance(cx)?;
         self.start_service(cx)
     }
 
-    /// Makes the applied state durable.
+    /// Makes the applied state durable, and waits for that.
     pub(super) fn take_checkpoint(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
-        // A new segment needs a log without unwritten entries.
+        self.finish_checkpoint(cx)?;
+        self.start_checkpoint(cx)?;
+        self.finish_checkpoint(cx)
+    }
+
+    fn sync_all_entries(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
         while self.wal.needs_sync() {
             self.sync(cx)?;
             self.perform_actions(cx)?;
             self.apply_and_respond(cx)?;
         }
+        Ok(())
+    }
+
+    fn start_checkpoint(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        // The store must never be ahead of the log.
+        self.sync_all_entries(cx)?;
         let Some(meta) = self.raft.snapshot_meta(self.applied) else {
             return Err(StoreError::Io(format!("entry {} is applied, but not in the log", self.applied)));
         };
-        let previous = std::mem::replace(&mut self.checkpoint.position, Position::new(&meta, self.is_in_use));
+        let log = LogState::Started { record: self.wal.durable().0 };
+        let checkpoint = Checkpoint { position: Position::new(&meta, self.is_in_use), log, ..self.checkpoint };
+        if !mutant!(CheckpointsWithoutFlush) {
+            self.machine.flush(&mut self.store.rows()?)?;
+        }
+        self.store.set_checkpoint(&checkpoint)?;
+        self.store.start_commit(cx.directory)?;
+        self.next_checkpoint = Some(PendingCheckpoint { checkpoint, meta, poll_at: cx.now });
+        self.checkpoint_at = None;
+        Ok(())
+    }
+
+    /// Waits for the checkpoint in progress, and drops the log before it.
+    fn finish_checkpoint(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        let Some(PendingCheckpoint { checkpoint, meta, .. }) = self.next_checkpoint.take() else { return Ok(()) };
+        if !mutant!(DropsLogBeforeCheckpoint) {
+            self.store.finish_commit()?;
+        }
+        // A new segment needs a log without unwritten entries.
+        self.sync_all_entries(cx)?;
+        let previous = std::mem::replace(&mut self.checkpoint, checkpoint).position;
         let has_changed = meta.conf != self.raft.snapshot().conf;
         // Followers that are slightly behind are served from memory.
         let upto = if previous.members.len() > 1 { previous.index } else { meta.index };
         self.tell_raft(cx, Input::SnapshotTaken { meta });
         self.tell_raft(cx, Input::Compact { upto });
-        if mutant!(DropsLogBeforeCheckpoint) && self.wal.is_segment_full(cx) {
+        if self.wal.is_segment_full(cx) {
             self.wal.rotate(cx, &checkpoint_record(&self.raft)?)?;
         }
-        self.checkpoint.log = LogState::Started { record: self.wal.durable().0 };
-        if !mutant!(CheckpointsWithoutFlush) {
-            self.machine.flush(&mut self.store.rows()?)?;
+        if mutant!(DropsLogBeforeCheckpoint) {
+            self.store.finish_commit()?;
         }
-        self.store.commit_checkpoint(&self.checkpoint)?;
-        self.checkpoint_at = None;
         if has_changed && let Some((_, supervisor)) = &mut self.supervisor {
             supervisor.probe_now();
         }
-        Ok(())
+        self.prune_log(cx)
     }
 
     /// Keeps the older segments that another replica may need.

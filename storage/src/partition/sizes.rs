@@ -5,6 +5,8 @@
 pub(crate) struct Sizes {
     /// The log bytes after which a checkpoint is taken and a new segment starts.
     pub(crate) segment: u64,
+    /// The memory of changed rows at which a checkpoint starts. While one is being written, as much again makes the replica wait.
+    pub(crate) changes: u64,
     /// How far a segment is filled with zeros ahead of its end.
     pub(crate) preallocation: u64,
     /// How much of the log is kept for a replica that is absent.
@@ -22,6 +24,7 @@ pub(crate) struct Sizes {
 impl Sizes {
     pub(crate) const DEFAULT: Sizes = Sizes {
         segment: 16 << 20,
+        changes: 16 << 20,
         preallocation: 1 << 20,
         retained_log: 1 << 30,
         message: 512 << 10,

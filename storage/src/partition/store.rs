@@ -1,15 +1,19 @@
 //! The applied state: one redb file with one table.
 //!
-//! A write transaction stays open from one checkpoint to the next, and also serves reads.
+//! Changes collect in memory. A commit writes them in the background, while reads and further changes continue on top of them.
 
 use std::fmt;
+use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use redb::{
-    BackendError, CompactionMode, Database, OwnedRange, ReadableDatabase, ReadableTable, StorageBackend, Table,
+    BackendError, CompactionMode, Database, OwnedRange, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend, Table,
     TableDefinition, WriteTransaction,
 };
 
+use super::background::Background;
+use super::changes::{Changes, Layer, Source, Visit};
 use super::checkpoint::{self, Checkpoint};
 use super::context::Context;
 use super::disk::{Directory, File, OpenFile, classify};
@@ -60,17 +64,34 @@ impl StorageBackend for Backend {
     }
 }
 
+type Committed = ReadOnlyTable<&'static [u8], &'static [u8]>;
+
+/// The rows, including all changes since the last commit.
+pub(super) type Rows<'a> = Layer<&'a mut Changes, Layer<&'a Changes, &'a Committed>>;
+
 pub(super) struct Store {
-    transaction: Option<WriteTransaction>,
+    /// The changes since the last commit started.
+    recent: Changes,
+    /// The changes of the commit in progress. It is empty without one.
+    committing: Arc<Changes>,
+    commit: Option<Background>,
+    /// The rows as of the last finished commit. `None` during a compaction, and while the store is dropped.
+    committed: Option<Committed>,
     /// Only `None` while the store is dropped.
     database: Option<Database>,
     file: OpenFile,
 }
 
+fn closed() -> StoreError {
+    store_error(redb::Error::DatabaseClosed)
+}
+
 impl Store {
     /// Creates an empty store, to be filled and then installed.
     pub(super) fn create(cx: &Context<'_>) -> Result<Store, StoreError> {
-        Store::with_file(cx.directory.create(NEW_STORE_FILE)?, cx.sizes.cache / 4, false)
+        let mut store = Store::with_file(cx.directory.create(NEW_STORE_FILE)?, cx.sizes.cache / 4, false)?;
+        write(store.begin_write()?, &Changes::default())?;
+        store.read_committed().map(|()| store)
     }
 
     /// Verifies every page, which takes about 2 s per GiB.
@@ -83,43 +104,86 @@ impl Store {
         // A killed process may have left a commit in the page cache.
         file.sync().map_err(store_error)?;
         let mut store = Store::with_file(file, cx.sizes.cache, !mutant!(SkipsIntegrityCheck))?;
-        let row = store.rows()?.get(checkpoint::KEY)?;
+        store.read_committed()?;
+        let row = Map::get(&store.rows()?, checkpoint::KEY)?;
         Ok((store, Checkpoint::decode(&row.unwrap_or_default())?))
     }
 
     fn with_file(file: OpenFile, cache: usize, checks_integrity: bool) -> Result<Store, StoreError> {
         let mut builder = Database::builder();
         builder.set_cache_size(cache).set_check_integrity_on_open(checks_integrity);
-        let database = builder.create_with_backend(Backend(file.clone())).map_err(store_error)?;
-        Ok(Store { transaction: None, database: Some(database), file })
+        let database = Some(builder.create_with_backend(Backend(file.clone())).map_err(store_error)?);
+        let (recent, committing) = Default::default();
+        Ok(Store { recent, committing, commit: None, committed: None, database, file })
     }
 
     fn database(&mut self) -> Result<&mut Database, StoreError> {
-        self.database.as_mut().ok_or_else(|| store_error(redb::Error::DatabaseClosed))
+        self.database.as_mut().ok_or_else(closed)
     }
 
-    fn take_transaction(&mut self) -> Result<WriteTransaction, StoreError> {
-        match self.transaction.take() {
-            Some(transaction) => Ok(transaction),
-            None => self.database()?.begin_write().map_err(store_error),
-        }
+    fn begin_write(&mut self) -> Result<WriteTransaction, StoreError> {
+        self.database()?.begin_write().map_err(store_error)
     }
 
-    /// The rows, including all changes since the last commit.
+    fn read_committed(&mut self) -> Result<(), StoreError> {
+        let transaction = self.database()?.begin_read().map_err(store_error)?;
+        self.committed = Some(transaction.open_table(ROWS).map_err(store_error)?);
+        Ok(())
+    }
+
     pub(super) fn rows(&mut self) -> Result<Rows<'_>, StoreError> {
-        let transaction = self.take_transaction()?;
-        self.transaction.insert(transaction).open_table(ROWS).map(Rows).map_err(store_error)
+        // After a failed commit, redb fails all reads with an error that does not name the cause.
+        self.commit.as_ref().and_then(Background::result).transpose()?;
+        let below = Layer { changes: &*self.committing, below: self.committed.as_ref().ok_or_else(closed)? };
+        Ok(Layer { changes: &mut self.recent, below })
     }
 
-    /// Makes all changes durable.
+    /// The memory of the changes that wait for the next commit.
+    pub(super) fn changed_bytes(&self) -> u64 {
+        self.recent.bytes() as u64
+    }
+
+    /// Starts to make all changes durable. [`Store::finish_commit`] must follow before the next one.
+    pub(super) fn start_commit(&mut self, directory: &Directory) -> Result<(), StoreError> {
+        debug_assert!(self.commit.is_none());
+        let transaction = self.begin_write()?;
+        self.committing = Arc::new(std::mem::take(&mut self.recent));
+        let changes = Arc::clone(&self.committing);
+        self.commit = Some(Background::start(directory, move || write(transaction, &changes)));
+        Ok(())
+    }
+
+    /// Whether [`Store::finish_commit`] would wait.
+    pub(super) fn is_writing(&self) -> bool {
+        self.commit.as_ref().is_some_and(|commit| commit.result().is_none())
+    }
+
+    /// Waits until the commit in progress is durable.
+    pub(super) fn finish_commit(&mut self) -> Result<(), StoreError> {
+        if let Some(commit) = self.commit.take() {
+            commit.wait()?;
+            self.read_committed()?;
+            self.committing = Arc::default();
+        }
+        Ok(())
+    }
+
+    /// Makes all changes durable, on this thread.
     pub(super) fn commit(&mut self) -> Result<(), StoreError> {
-        let mut transaction = self.take_transaction()?;
-        transaction.set_quick_repair(true);
-        transaction.commit().map_err(store_error)
+        debug_assert!(self.commit.is_none());
+        // Without a reader, redb can reuse the replaced pages sooner.
+        self.committed = None;
+        write(self.begin_write()?, &std::mem::take(&mut self.recent))?;
+        self.read_committed()
+    }
+
+    /// Makes a checkpoint part of the next commit.
+    pub(super) fn set_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StoreError> {
+        self.rows()?.insert(checkpoint::KEY, &checkpoint.encode())
     }
 
     pub(super) fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StoreError> {
-        self.rows()?.insert(checkpoint::KEY, &checkpoint.encode())?;
+        self.set_checkpoint(checkpoint)?;
         self.commit()
     }
 
@@ -136,55 +200,73 @@ impl Store {
         directory.sync()
     }
 
-    /// The state machine's rows as of the last commit. Later changes do not affect them.
-    pub(super) fn snapshot(&mut self) -> Result<Snapshot, StoreError> {
-        let table = self.database()?.begin_read().map_err(store_error)?.open_table(ROWS).map_err(store_error)?;
+    /// The state machine's rows as of the last finished commit. Later changes do not affect them.
+    pub(super) fn snapshot(&self) -> Result<Snapshot, StoreError> {
         let first: &[u8] = &[1];
-        table.range_owned(first..).map(Snapshot).map_err(store_error)
+        self.committed.as_ref().ok_or_else(closed)?.range_owned(first..).map(Snapshot).map_err(store_error)
     }
 
     pub(super) fn file_size(&self) -> Result<u64, StoreError> {
         self.file.size().map_err(store_error)
     }
 
-    /// Returns free pages to the file system. It must directly follow a commit, and no snapshot may exist.
+    /// Returns free pages to the file system. No commit may be in progress, and no snapshot may exist.
     pub(super) fn compact(&mut self) -> Result<(), StoreError> {
-        debug_assert!(self.transaction.is_none());
-        self.database()?.compact(CompactionMode::Balanced).map(drop).map_err(store_error)
+        debug_assert!(self.commit.is_none());
+        self.committed = None;
+        self.database()?.compact(CompactionMode::Balanced).map_err(store_error)?;
+        self.read_committed()
     }
 }
 
 impl Drop for Store {
     /// After a panic, redb's destructors can panic on poisoned locks. That must not abort the process.
     fn drop(&mut self) {
-        let _ = catch_unwind(AssertUnwindSafe(|| self.transaction = None));
+        self.commit = None;
+        let _ = catch_unwind(AssertUnwindSafe(|| self.committed = None));
         let _ = catch_unwind(AssertUnwindSafe(|| self.database = None));
     }
 }
 
-pub(super) struct Rows<'a>(Table<'a, &'static [u8], &'static [u8]>);
+/// Applies the changes to the file and syncs it.
+fn write(mut transaction: WriteTransaction, changes: &Changes) -> Result<(), StoreError> {
+    let mut table = transaction.open_table(ROWS).map_err(store_error)?;
+    for (start, end) in changes.removed() {
+        table.retain_in(start..end, |_, _| false).map_err(store_error)?;
+    }
+    write_rows(&mut table, changes)?;
+    drop(table);
+    transaction.set_quick_repair(true);
+    transaction.commit().map_err(store_error)
+}
 
-impl Map for Rows<'_> {
+/// Rows with no stored row between them go through one cursor, which builds whole pages instead of splitting them.
+fn write_rows(table: &mut Table<'_, &[u8], &[u8]>, changes: &Changes) -> Result<(), StoreError> {
+    let mut rows = changes.written().peekable();
+    while let Some((key, value)) = rows.next() {
+        let mut cursor = table.lower_bound_mut(Bound::Included(key)).map_err(store_error)?;
+        let stored = cursor.peek_next().map_err(store_error)?.map(|(stored, _)| stored.value().to_vec());
+        if stored.as_deref() == Some(key) {
+            cursor.close().map_err(store_error)?;
+            table.insert(key, value).map_err(store_error)?;
+            continue;
+        }
+        cursor.insert_before(key, value).map_err(store_error)?;
+        while let Some((key, value)) = rows.next_if(|(key, _)| stored.as_deref().is_none_or(|stored| *key < stored)) {
+            cursor.insert_before(key, value).map_err(store_error)?;
+        }
+        cursor.close().map_err(store_error)?;
+    }
+    Ok(())
+}
+
+impl Source for &Committed {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        Ok(self.0.get(key).map_err(store_error)?.map(|value| value.value().to_vec()))
+        Ok(ReadableTable::get(*self, key).map_err(store_error)?.map(|value| value.value().to_vec()))
     }
 
-    fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        self.0.insert(key, value).map(drop).map_err(store_error)
-    }
-
-    fn remove(&mut self, key: &[u8]) -> Result<(), StoreError> {
-        self.0.remove(key).map(drop).map_err(store_error)
-    }
-
-    fn scan(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        direction: Direction,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
-        let mut range = self.0.range(start..end).map_err(store_error)?;
+    fn scan(&self, start: &[u8], end: &[u8], direction: Direction, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+        let mut range = ReadableTable::range(*self, start..end).map_err(store_error)?;
         loop {
             let row = match direction {
                 Direction::Forward => range.next(),
@@ -195,10 +277,6 @@ impl Map for Rows<'_> {
                 _ => return Ok(()),
             }
         }
-    }
-
-    fn remove_range(&mut self, start: &[u8], end: &[u8]) -> Result<(), StoreError> {
-        self.0.retain_in(start..end, |_, _| false).map_err(store_error)
     }
 }
 

@@ -47,7 +47,7 @@ impl Supervisor {
         &mut self,
         cx: &mut Context<'_>,
         log: &Log<'_>,
-        store: &mut Store,
+        store: &Store,
         session: u64,
         report: Report,
     ) -> Result<(), StoreError> {

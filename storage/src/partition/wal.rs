@@ -137,7 +137,12 @@ impl Wal {
     }
 
     pub(super) fn is_segment_full(&self, cx: &Context<'_>) -> bool {
-        self.writer.end - self.writer.start >= cx.sizes.segment
+        self.segment_bytes() >= cx.sizes.segment
+    }
+
+    /// The records that were synced to the newest segment after its first one.
+    pub(super) fn segment_bytes(&self) -> u64 {
+        self.writer.end - self.writer.start
     }
 
     /// Continues in a new segment. `first` supersedes all records so far, including the buffered ones.

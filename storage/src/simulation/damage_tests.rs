@@ -110,7 +110,10 @@ pub(super) fn a_damaged_replica_is_rebuilt() {
 
 #[test]
 pub(super) fn a_log_that_lost_unapplied_entries_is_damaged() {
-    let mut world = World::new(3, 3);
+    let mut world = World::new(3, 0);
+    // A segment without its first record is unreadable anyway.
+    world.sizes.segment = 1 << 20;
+    world.start_together(3);
     world.wait_for_write(5_000);
     world.isolate(1);
     world.clients.load = Load::Short(1);

@@ -125,6 +125,7 @@ struct State {
     writes: u64,
     countdown: Option<(u64, Trip)>,
     tripped: Option<Trip>,
+    background: Vec<Box<dyn FnOnce() + Send>>,
 }
 
 impl State {
@@ -191,6 +192,12 @@ impl SimulatedDisk {
         copy
     }
 
+    /// Runs the work that the partition has left to another thread.
+    pub(super) fn run_background(&self) {
+        let background = std::mem::take(&mut self.state().background);
+        background.into_iter().for_each(|work| work());
+    }
+
     pub(super) fn trip_after(&self, writes: u64, trip: Trip) {
         let mut state = self.state();
         state.countdown = Some((state.writes + writes, trip));
@@ -242,6 +249,11 @@ impl SimulatedDisk {
         sectors.filter(|(_, sector)| **sector != [0; SECTOR]).map(|(offset, _)| offset).collect()
     }
 
+    /// The first page of a file as it would survive a power loss.
+    pub(super) fn durable_header(&self, name: &str) -> Option<Arc<[u8; PAGE]>> {
+        self.state().names[name].lock().unwrap().durable.pages.get(&0).cloned()
+    }
+
     pub(super) fn flip_bit(&self, name: &str, offset: u64, bit: u64) {
         let (file, mut byte) = (self.open(name).unwrap(), [0]);
         if file.read(offset, &mut byte).is_ok() {
@@ -291,6 +303,11 @@ impl Disk for SimulatedDisk {
     fn free_bytes(&self) -> io::Result<u64> {
         let state = self.state();
         Ok(state.capacity.saturating_sub(state.used_bytes()))
+    }
+
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+        self.state().background.push(work);
+        Ok(())
     }
 }
 

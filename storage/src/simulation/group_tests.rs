@@ -46,6 +46,19 @@ fn the_second_of_two_founders_joins_the_first() {
 }
 
 #[test]
+pub(super) fn a_write_whose_result_is_lost_is_applied_once() {
+    let mut world = running(4, 3);
+    let (leader, follower) = (world.leader().unwrap(), world.follower());
+    // The other follower commits the writes of this one's shard.
+    world.network.cut(leader, follower);
+    world.run_for(1_000);
+    world.crash(leader, Trip::Kill);
+    world.heal();
+    world.wait_for_write(10_000);
+    world.verify();
+}
+
+#[test]
 fn writes_resume_when_the_leader_hangs_is_cut_off_or_dies() {
     let mut world = running(4, 3);
     let faults: [fn(&mut World, u64); 3] = [
@@ -141,13 +154,13 @@ pub(super) fn a_copy_that_loses_a_chunk_starts_again() {
     world.run_for(5_000);
     world.clients.load = Load::Idle;
     world.add_node(2);
-    let has_two_chunks =
-        |world: &World| world.process(2).unwrap().inbox.iter().filter(|input| is_chunk(input)).count() >= 2;
+    let has_three_chunks =
+        |world: &World| world.process(2).unwrap().inbox.iter().filter(|input| is_chunk(input)).count() >= 3;
     world.run_until("the copy starts", 2_000, |world| world.count_log("copying") == 1);
     world.pause(2, 50);
-    world.run_until("two chunks have arrived", 50, has_two_chunks);
+    world.run_until("three chunks have arrived", 50, has_three_chunks);
     let inbox = &mut world.node(2).process.as_mut().unwrap().inbox;
-    inbox.remove(inbox.iter().rposition(is_chunk).unwrap());
+    inbox.remove((0..inbox.len()).filter(|at| is_chunk(&inbox[*at])).nth(1).unwrap());
     world.verify();
     assert_eq!(world.count_log("has stalled"), 1);
 }

@@ -26,7 +26,7 @@ caught! {
     a_checkpoint_without_a_flush: CheckpointsWithoutFlush by power_tests::one_node_loses_power_at_each_write;
     dropping_the_log_before_the_checkpoint: DropsLogBeforeCheckpoint by power_tests::one_node_loses_power_at_each_write;
     log_time_from_the_clock: StampsOwnClock by random_faults;
-    applying_a_repeated_write: ReappliesRepeats by random_faults;
+    applying_a_repeated_write: ReappliesRepeats by group_tests::a_write_whose_result_is_lost_is_applied_once;
     ignoring_idempotency_keys: IgnoresKeys by power_tests::all_nodes_lose_power_at_each_write;
     reading_without_a_majority: ReadsWithoutMajority by group_tests::a_deposed_leader_serves_no_read;
     founding_again: FoundsAgain by damage_tests::a_founder_without_files_waits_for_the_operator;

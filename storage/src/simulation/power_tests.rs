@@ -162,3 +162,35 @@ fn a_failed_sync_ends_the_process_before_any_response() {
     world.heal();
     world.verify();
 }
+
+#[test]
+fn writes_are_confirmed_and_kept_while_a_checkpoint_is_being_written() {
+    let mut world = World::new(7, 0);
+    (world.sizes.segment, world.sizes.changes) = (1 << 20, 1 << 20);
+    world.start_together(1);
+    world.run_for(3_000);
+    world.background_percent = 0;
+    world.run_for(2_000);
+    let store = |world: &World| world.nodes[&1].disk.durable_header("store.redb");
+    let (before, confirmed) = (store(&world), world.clients.checker.confirmed);
+    world.run_for(3_000);
+    assert!(world.clients.checker.confirmed > confirmed + 10);
+    assert!(store(&world) == before, "the partition's thread has written the checkpoint");
+    world.crash(1, Trip::PowerLoss);
+    world.heal();
+    world.wait_for_write(10_000);
+    world.verify();
+}
+
+#[test]
+fn the_replica_waits_for_a_checkpoint_that_falls_behind() {
+    for (segment, changes) in [(4 << 10, 1 << 20), (1 << 20, 8 << 10)] {
+        let mut world = World::new(8, 0);
+        (world.sizes.segment, world.sizes.changes, world.background_percent) = (segment, changes, 0);
+        world.start_together(1);
+        world.wait_for_write(3_000);
+        let store = |world: &World| world.nodes[&1].disk.durable_header("store.redb");
+        let before = store(&world);
+        world.run_until("a checkpoint is durable", 60_000, |world| store(world) != before);
+    }
+}

@@ -81,6 +81,8 @@ pub(super) fn run(seed: u64) {
     world.view_delay_max = *world.dice.pick(&[0, 20, 600]);
     world.sizes.retained_log = *world.dice.pick(&[0, 32 << 10, 1 << 20]);
     world.sizes.segment = *world.dice.pick(&[2 << 10, 12 << 10]);
+    world.sizes.changes = *world.dice.pick(&[4 << 10, 64 << 10]);
+    world.background_percent = *world.dice.pick(&[1, 10, 100]);
     world.start_together([1, 3, 3, 2, 3, 4][seed as usize % 6]);
     for _ in 0..12 {
         inject_fault(&mut world);

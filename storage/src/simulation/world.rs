@@ -12,6 +12,7 @@ use crate::protocol::{Founding, Health, Input, Member, Output, Status, View};
 
 pub(super) const SIZES: Sizes = Sizes {
     segment: 12 << 10,
+    changes: 24 << 10,
     preallocation: 4 << 10,
     retained_log: 96 << 10,
     message: 2 << 10,
@@ -58,6 +59,8 @@ pub(super) struct World {
     pub(super) view_delay_max: u64,
     /// The share of messages between partitions that is lost, as when a node's queue is full.
     pub(super) loss_percent: u64,
+    /// The share of steps before which a checkpoint in progress is written.
+    pub(super) background_percent: u64,
     pub(super) log: Vec<String>,
     pub(super) recovered: Option<Result<(), String>>,
     sessions: u64,
@@ -77,6 +80,7 @@ impl World {
             founding: None,
             view_delay_max: 20,
             loss_percent: 0,
+            background_percent: 10,
             log: Vec::new(),
             recovered: None,
             sessions: 0,
@@ -359,6 +363,9 @@ impl World {
         let is_idle = process.inbox.is_empty() && process.partition.deadline().is_some_and(|at| at < now);
         process.idle_steps = if is_idle { process.idle_steps + 1 } else { 0 };
         assert!(process.idle_steps < 100, "node {id} spins");
+        if self.dice.chance(self.background_percent) {
+            disk.run_background();
+        }
         let has_view = process.inbox.iter().any(|input| matches!(input, Input::View(_)));
         process.partition.step(now, process.inbox.drain(..), &mut |output| match disk.tripped() {
             None | Some(Trip::SyncFailure) => outputs.push(output),
