@@ -134,7 +134,8 @@ pub(super) fn record_use(bus: &mut Bus, channel: ChannelId) {
     let now = bus.now;
     let Some(local) = bus.local_or_insert(channel) else { return };
     local.active = now;
-    if !local.receivers.is_empty() {
+    // The report would withdraw the interest, also that of a pending subscription. The withdrawal itself carries the time.
+    if local.is_announced() {
         return;
     }
     match bus.router.is_gate() {

@@ -130,9 +130,14 @@ impl Local {
         self.nodes.get_or_insert_default()
     }
 
+    /// Returns whether this shard has active or pending subscriptions.
+    pub(crate) fn is_announced(&self) -> bool {
+        self.announced != Announced::No
+    }
+
     /// Returns whether any shard of this node has active or pending subscriptions.
     pub fn is_wanted_here(&self) -> bool {
-        self.announced != Announced::No || !self.elsewhere.is_empty()
+        self.is_announced() || !self.elsewhere.is_empty()
     }
 
     /// Returns whether the channel has no subscriptions or outstanding announcements anywhere.

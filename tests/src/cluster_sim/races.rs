@@ -193,3 +193,27 @@ pub fn a_new_voter_is_cut_off(seed: u64) -> Result<(), String> {
     let is_ready = (0..2).any(|slot| world.serves(slot, 0, "/readyz"));
     world.require(!is_ready, "one of two voters continues alone")
 }
+
+/// A backend publishes on a shard whose first subscriber is still waiting for the other shards to learn of it.
+///
+/// # Errors
+/// The subscriber misses a later message.
+pub fn a_backend_publishes_during_a_subscription(seed: u64) -> Result<(), String> {
+    let (mut world, node, other) = (cluster(seed, 3), seed as usize % 3, (seed as usize + 1) % 3);
+    let channel = probes::create(&mut world, Pattern::PubSub, None, None).ok_or("no channel is created")?;
+    let until = world.state.now() + 200 * MILLI;
+    world.hang_until(other, 0, until);
+    let subscriber = world.ask_on(node, SIBLING, channel)?;
+    world.pass(50 * MILLI);
+    let backend = world.connect_at(node, SIBLING, true).ok_or("the node does not listen")?;
+    let known = &world.state.model.channels[channel];
+    let path = format!("/channels/{}/messages?token={}", known.id, known.token);
+    world.request(backend, "POST", &path, "to nobody", Want::Anything);
+    let statuses = [backend, subscriber].map(|number| world.status_of(number));
+    world.require(statuses == [Some(200), Some(101)], "a request is refused")?;
+    let publisher = world.ask_on(other, 0, channel)?;
+    world.status_of(publisher);
+    let message = world.state.send_message(publisher).ok_or("the publisher is not subscribed")?;
+    let has_arrived = world.pass_until(PATIENCE, |world| world.state.model.messages[message].got.len() == 2);
+    world.require(has_arrived, "a subscriber misses a message")
+}
