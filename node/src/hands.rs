@@ -147,8 +147,9 @@ impl<W: Watched> Hands<W> {
         }
     }
 
-    /// Wakes the shards that have mail, or must hear how much waits on this one.
+    /// Wakes the storage thread and the shards that have mail, or must hear how much waits on this one.
     pub fn wake_mailed(&mut self) {
+        self.storage.flush(&self.mesh);
         for shard in self.backlogs.to_wake() {
             if let Some(mailed) = self.mailed.get_mut(shard) {
                 *mailed = true;
@@ -240,7 +241,7 @@ impl<W: Watched> Host for Hands<W> {
     }
 
     fn storage(&mut self, message: Bytes) {
-        self.storage.send(&self.mesh, message);
+        self.storage.push(message);
     }
 
     fn fail(&mut self, why: String) {

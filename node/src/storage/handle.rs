@@ -15,6 +15,8 @@ use crate::parcel::Parcel;
 pub(crate) struct StorageHandle {
     data_directory: Option<PathBuf>,
     thread: Arc<OnceLock<Option<StorageThread>>>,
+    /// The messages of this iteration. Waking the thread for the first would give each its own sync.
+    unsent: Vec<Bytes>,
 }
 
 fn deliver(mesh: &Mesh, output: &Output) {
@@ -26,14 +28,23 @@ fn deliver(mesh: &Mesh, output: &Output) {
 
 impl StorageHandle {
     pub(crate) fn new(data_directory: Option<PathBuf>) -> Self {
-        StorageHandle { data_directory, thread: Arc::default() }
+        StorageHandle { data_directory, thread: Arc::default(), unsent: Vec::new() }
     }
 
     pub(crate) fn share(&self) -> Self {
-        StorageHandle { data_directory: self.data_directory.clone(), thread: self.thread.clone() }
+        StorageHandle { data_directory: self.data_directory.clone(), thread: self.thread.clone(), unsent: Vec::new() }
     }
 
-    pub(crate) fn send(&self, mesh: &Mesh, message: Bytes) {
+    pub(crate) fn push(&mut self, message: Bytes) {
+        self.unsent.push(message);
+    }
+
+    /// Passes the pushed messages to the thread.
+    pub(crate) fn flush(&mut self, mesh: &Mesh) {
+        if self.unsent.is_empty() {
+            return;
+        }
+        let messages = std::mem::take(&mut self.unsent);
         let start = || {
             let sink = mesh.clone();
             StorageThread::start(self.data_directory.as_deref()?, move |output| deliver(&sink, &output))
@@ -41,7 +52,7 @@ impl StorageHandle {
                 .ok()
         };
         if let Some(thread) = self.thread.get_or_init(start) {
-            thread.send(message);
+            thread.send(messages);
         }
     }
 }
@@ -49,6 +60,7 @@ impl StorageHandle {
 impl Drop for StorageHandle {
     fn drop(&mut self) {
         if let Some(Some(thread)) = self.thread.get() {
+            thread.send(std::mem::take(&mut self.unsent));
             thread.stop();
         }
     }

@@ -17,7 +17,7 @@ pub(crate) use handle::StorageHandle;
 use wrs_storage::partition::Partition;
 use wrs_storage::protocol::{self, Input, Output};
 
-/// The input that one step takes from the queue. It takes at least one message.
+/// The input that one step takes from the queue. It takes at least one batch.
 const STEP_BYTES_MAX: usize = 4 << 20;
 /// While more is queued, as when the disk hangs, messages from other nodes are dropped. Shards limit their own requests.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
@@ -25,7 +25,7 @@ const QUEUED_BYTES_MAX: usize = 64 << 20;
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 enum Command {
-    Input(Bytes),
+    Inputs(Vec<Bytes>),
     Stop,
 }
 
@@ -57,12 +57,14 @@ impl StorageThread {
         Ok(StorageThread { commands, queued_bytes, ended: Mutex::new(Some(ended)) })
     }
 
-    /// Queues an encoded [`Input`]. It never blocks, and has no effect after a stop.
-    pub fn send(&self, input: Bytes) {
-        let is_full = self.queued_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX;
-        if !(is_full && matches!(protocol::decode(&input), Some(Input::Peer { .. }))) {
-            self.queued_bytes.fetch_add(input.len(), Ordering::Relaxed);
-            let _ = self.commands.send(Command::Input(input));
+    /// Queues encoded [`Input`]s, which share one sync of the log. It never blocks, and has no effect after a stop.
+    pub fn send(&self, mut inputs: Vec<Bytes>) {
+        if self.queued_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX {
+            inputs.retain(|input| !matches!(protocol::decode(input), Some(Input::Peer { .. })));
+        }
+        if !inputs.is_empty() {
+            self.queued_bytes.fetch_add(inputs.iter().map(Bytes::len).sum(), Ordering::Relaxed);
+            let _ = self.commands.send(Command::Inputs(inputs));
         }
     }
 
@@ -101,12 +103,14 @@ fn run(
         };
         let mut bytes = 0;
         for command in first.into_iter().chain(queue.try_iter()) {
-            let Command::Input(encoded) = command else {
+            let Command::Inputs(batch) = command else {
                 is_stopping = true;
                 break;
             };
-            inputs.extend(protocol::decode::<Input>(&encoded));
-            bytes += encoded.len();
+            for encoded in batch {
+                inputs.extend(protocol::decode::<Input>(&encoded));
+                bytes += encoded.len();
+            }
             if bytes >= STEP_BYTES_MAX {
                 break;
             }

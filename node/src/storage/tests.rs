@@ -29,7 +29,7 @@ impl Node {
     fn show(&self, founding: Option<Founding>) {
         let members = vec![Member { node: 1, session: Some(self.session), is_stopping: false, is_leaving: false }];
         let view = View { node: 1, session: self.session, is_serving: true, members, founding, bytes_max: 1 << 30 };
-        self.thread.send(protocol::encode(&Input::View(view)));
+        self.thread.send(vec![protocol::encode(&Input::View(view))]);
     }
 
     fn wait_for<T>(&self, select: impl FnMut(Output) -> Option<T>) -> T {
@@ -42,8 +42,10 @@ impl Node {
 
     fn request(&self, leadership: Leadership, request: Request) -> Response {
         let from = ShardAddr { session: self.session, shard: 0 };
-        self.thread.send(protocol::encode(&Input::Request { from, leadership, request }));
-        self.wait_for(|output| if let Output::Response { response, .. } = output { Some(response) } else { None })
+        self.thread.send(vec![protocol::encode(&Input::Request { from, leadership, request })]);
+        self.wait_for(
+            |output| if let Output::Responses { mut responses, .. } = output { responses.pop() } else { None },
+        )
     }
 }
 

@@ -8,6 +8,9 @@ use crate::leader::{Leader, Limits};
 use crate::machine::{Machine, Map, StoreError};
 use crate::protocol::{Leadership, Output, Request, ShardAddr};
 
+/// The most that the responses in one output cost together. A larger response has an output of its own.
+const OUTPUT_COST_MAX: u64 = 256 << 10;
+
 /// A read that waits for a majority to confirm the leadership.
 struct PendingRead {
     token: ReadToken,
@@ -81,8 +84,18 @@ impl Service {
         }
         self.leader.set_limits(limits(cx));
         self.leader.poll(cx.now, machine, rows)?;
-        for (to, response) in self.leader.take_responses() {
-            (cx.output)(Output::Response { to, leadership: self.leadership, response });
+        let mut all = self.leader.take_responses();
+        all.sort_by_key(|(to, _)| *to);
+        let mut all = all.into_iter().peekable();
+        while let Some((to, first)) = all.next() {
+            let (mut cost, mut responses) = (first.cost(), vec![first]);
+            while let Some((_, next)) =
+                all.next_if(|(other, next)| *other == to && cost + next.cost() <= OUTPUT_COST_MAX)
+            {
+                cost += next.cost();
+                responses.push(next);
+            }
+            (cx.output)(Output::Responses { to, leadership: self.leadership, responses });
         }
         Ok(())
     }

@@ -18,30 +18,18 @@ pub enum Input {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Output {
-    Response {
-        to: ShardAddr,
-        leadership: Leadership,
-        response: Response,
-    },
+    /// In order. One message for all of them wakes the shard only once.
+    Responses { to: ShardAddr, leadership: Leadership, responses: Vec<Response> },
     /// For the partition on the node with this session.
-    Peer {
-        session: u64,
-        message: Blob,
-    },
+    Peer { session: u64, message: Blob },
     /// Files for this group exist. Shard 0 proposes it to the control log until [`View::founding`] has this or a later generation.
     Founded(Founding),
     /// Sent when the leadership or the health changes, and at most once a second for other changes.
     Status(Status),
     /// Why the recovery failed, if it did.
-    Recovered {
-        ticket: u64,
-        result: Result<(), String>,
-    },
+    Recovered { ticket: u64, result: Result<(), String> },
     /// For the operator's log.
-    Log {
-        is_warning: bool,
-        message: String,
-    },
+    Log { is_warning: bool, message: String },
     /// A sync has failed. The process must end.
     Fatal(String),
 }

@@ -53,6 +53,7 @@ pub(super) fn a_write_whose_result_is_lost_is_applied_once() {
     world.network.cut(leader, follower);
     world.run_for(1_000);
     world.crash(leader, Trip::Kill);
+    world.run_for(8_000);
     world.heal();
     world.wait_for_write(10_000);
     world.verify();

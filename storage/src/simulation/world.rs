@@ -406,14 +406,12 @@ impl World {
         let Some(own_session) = self.process(id).map(|process| process.session) else { return };
         match output {
             // Only tests send requests in the name of other shards.
-            Output::Response { to, .. } if to.shard != 0 => {}
-            Output::Response { to, leadership, response } => {
-                let packet = Packet {
-                    from: leadership.session,
-                    to: to.session,
-                    payload: Payload::Response(leadership, response),
-                };
-                self.network.send(self.now, &mut self.dice, packet);
+            Output::Responses { to, .. } if to.shard != 0 => {}
+            Output::Responses { to, leadership, responses } => {
+                for payload in responses.into_iter().map(|response| Payload::Response(leadership, response)) {
+                    let packet = Packet { from: leadership.session, to: to.session, payload };
+                    self.network.send(self.now, &mut self.dice, packet);
+                }
             }
             Output::Peer { .. } if self.loss_percent > 0 && self.dice.chance(self.loss_percent) => {}
             Output::Peer { session, message } => {

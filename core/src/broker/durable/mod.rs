@@ -254,8 +254,8 @@ impl Durable {
 
     fn on_output(&mut self, bus: &mut Bus, output: Output, note: Bytes) {
         match output {
-            Output::Response { to, leadership, response } => match (Life(to.session), ShardId(to.shard)) {
-                to if to == bus.addr() => self.on_response(bus, leadership, response),
+            Output::Responses { to, leadership, responses } => match (Life(to.session), ShardId(to.shard)) {
+                to if to == bus.addr() => responses.into_iter().for_each(|it| self.on_response(bus, leadership, it)),
                 to => notes::send(bus, to, note),
             },
             Output::Peer { session, message } => {

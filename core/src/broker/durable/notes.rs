@@ -77,7 +77,7 @@ pub(super) fn recovery_ticket(shard: ShardId, number: u64) -> u64 {
 /// Addresses a storage thread's output to the shard that handles it.
 pub(crate) fn address(output: &Output) -> (ShardId, Order) {
     let shard = match output {
-        Output::Response { to, leadership, .. } if to.session == leadership.session => ShardId(to.shard),
+        Output::Responses { to, leadership, .. } if to.session == leadership.session => ShardId(to.shard),
         Output::Recovered { ticket, .. } => ShardId(*ticket as u16),
         _ => GATE,
     };
