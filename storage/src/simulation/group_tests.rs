@@ -49,12 +49,16 @@ fn the_second_of_two_founders_joins_the_first() {
 pub(super) fn a_write_whose_result_is_lost_is_applied_once() {
     let mut world = running(4, 3);
     let (leader, follower) = (world.leader().unwrap(), world.follower());
-    // The other follower commits the writes of this one's shard.
+    // The other follower commits the write of this one's shard. It has no idempotency key.
     world.network.cut(leader, follower);
+    world.clients.load = Load::Idle;
+    let shard = &mut world.nodes.get_mut(&follower).unwrap().process.as_mut().unwrap().shard;
+    shard.publish_new(&mut world.clients, &mut world.dice, ARCHIVE);
     world.run_for(1_000);
     world.crash(leader, Trip::Kill);
     world.run_for(8_000);
     world.heal();
+    world.clients.load = Load::Mixed;
     world.wait_for_write(10_000);
     world.verify();
 }
