@@ -49,6 +49,18 @@ fn names_are_refused(cluster: &Cluster, index: usize) {
     }
 }
 
+/// Like [`names_are_refused`], in a cluster with data directories.
+#[track_caller]
+fn durable_channels_are_refused(cluster: &Cluster, index: usize) {
+    if index == 1 {
+        let older = view(cluster.node(2))["id"].as_str().unwrap().to_owned();
+        for fields in [r#""work-queue""#, r#""pub-sub","durable":true"#, r#""pub-sub","history":true,"closable":true"#] {
+            let why = cluster.node(0).post("/channels", &format!(r#"{{"pattern":{fields}}}"#)).problem(503);
+            assert!(why.contains(&older), "{fields}: {why}");
+        }
+    }
+}
+
 /// Like [`names_are_refused`]. A webhook without options is created, and deleted again.
 #[track_caller]
 fn webhook_options_are_refused(cluster: &Cluster, index: usize) {
@@ -94,6 +106,9 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
     each_is_replaced(&mut cluster, |cluster, index| {
         if has_histories { history_crosses_versions(cluster) } else { newer_is_refused(cluster, index) }
         names_are_refused(cluster, index);
+        if !own.is_empty() {
+            durable_channels_are_refused(cluster, index);
+        }
         if has_histories {
             webhook_options_are_refused(cluster, index);
         }
