@@ -6,6 +6,7 @@ use std::fmt;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use redb::{
     BackendError, CompactionMode, Database, OwnedRange, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend,
@@ -24,6 +25,9 @@ pub(super) const STORE_FILE: &str = "store.redb";
 /// A store that is being created or copied. It becomes valid when it is renamed.
 pub(super) const NEW_STORE_FILE: &str = "store.redb.new";
 
+/// A sync of the log waits for all that the disk has queued, so a checkpoint is synced in parts of this size.
+const UNSYNCED_BYTES_MAX: usize = 512 << 10;
+
 const ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
 
 fn store_error(error: impl Into<redb::Error>) -> StoreError {
@@ -34,7 +38,10 @@ fn store_error(error: impl Into<redb::Error>) -> StoreError {
     }
 }
 
-struct Backend(OpenFile);
+struct Backend {
+    file: OpenFile,
+    unsynced_bytes: AtomicUsize,
+}
 
 impl fmt::Debug for Backend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -44,23 +51,26 @@ impl fmt::Debug for Backend {
 
 impl StorageBackend for Backend {
     fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.0.size()?)
+        Ok(self.file.size()?)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        Ok(self.0.read(offset, out)?)
+        Ok(self.file.read(offset, out)?)
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        Ok(self.0.set_size(len)?)
+        Ok(self.file.set_size(len)?)
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        Ok(self.0.sync()?)
+        self.unsynced_bytes.store(0, Ordering::Relaxed);
+        Ok(self.file.sync()?)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        Ok(self.0.write(offset, data)?)
+        self.file.write(offset, data)?;
+        let unsynced_bytes = self.unsynced_bytes.fetch_add(data.len(), Ordering::Relaxed) + data.len();
+        if unsynced_bytes >= UNSYNCED_BYTES_MAX { self.sync_data() } else { Ok(()) }
     }
 }
 
@@ -112,7 +122,8 @@ impl Store {
     fn with_file(file: OpenFile, cache: usize, checks_integrity: bool) -> Result<Store, StoreError> {
         let mut builder = Database::builder();
         builder.set_cache_size(cache).set_check_integrity_on_open(checks_integrity);
-        let database = Some(builder.create_with_backend(Backend(file.clone())).map_err(store_error)?);
+        let backend = Backend { file: file.clone(), unsynced_bytes: AtomicUsize::new(0) };
+        let database = Some(builder.create_with_backend(backend).map_err(store_error)?);
         let (recent, committing) = Default::default();
         Ok(Store { recent, committing, commit: None, committed: None, database, file })
     }
