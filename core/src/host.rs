@@ -11,6 +11,7 @@ use crate::base::time::Time;
 use crate::config::NodeAddress;
 use crate::hooks::{CallId, UrlRequest};
 use crate::input::Input;
+use crate::model::catalogue::Command;
 use crate::peer::{PeerMessage, Ticket};
 use crate::shard::Shard;
 use crate::telemetry::event::{Event, ExtraEvent, LogEvent};
@@ -168,6 +169,16 @@ fn perform_extra(actions: &mut Actions, host: &mut impl Host) {
 pub fn address_storage_output(output: &wrs_storage::protocol::Output) -> (ShardId, PeerMessage) {
     let (shard, order) = crate::broker::durable::notes::address(output);
     (shard, order.into())
+}
+
+/// For simulators: the commands that a message from shard 0 reports as applied, with their numbers in the log. The differences to
+/// a snapshot have the number 0.
+#[doc(hidden)]
+pub fn applied_commands(message: &PeerMessage) -> Vec<(u64, &Command)> {
+    match message {
+        PeerMessage::Order(order) => crate::broker::updates::commands_in(order),
+        PeerMessage::Mail(_) => Vec::new(),
+    }
 }
 
 fn perform_each(actions: &mut Actions, host: &mut impl Host) {

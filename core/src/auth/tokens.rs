@@ -3,11 +3,12 @@
 //! A channel's own token grants full access and can issue scoped tokens ([`Pass`]). Each has its own permissions, can
 //! expire, and can be revoked individually. This module reads no clock, so callers pass the time.
 
-use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Bound;
 
 use crate::auth::admission::TokenHash;
 use crate::base::id::ChannelId;
+use crate::base::shared_map::SharedMap;
 
 /// The maximum number of scoped tokens per channel.
 pub const PASSES_MAX: usize = 1_000;
@@ -105,61 +106,61 @@ pub struct Full;
 /// The scoped tokens of all channels. A channel without any uses no memory.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Passes {
-    channels: BTreeMap<ChannelId, BTreeMap<PassId, Pass>>,
-    count: usize,
+    tokens: SharedMap<(ChannelId, PassId), Pass>,
 }
 
 impl Passes {
     /// Iterates over a channel's tokens in id order.
     pub fn of(&self, channel: ChannelId) -> impl Iterator<Item = &Pass> {
-        self.channels.get(&channel).into_iter().flat_map(BTreeMap::values)
+        let tokens = self.tokens.iter_from(Bound::Included(&(channel, PassId(0))));
+        tokens.map_while(move |((other, _), token)| (*other == channel).then_some(token))
     }
 
     /// Looks up a token.
     pub fn get(&self, channel: ChannelId, id: PassId) -> Option<&Pass> {
-        self.channels.get(&channel)?.get(&id)
+        self.tokens.get(&(channel, id))
     }
 
     /// Iterates over all tokens, ordered by channel and id.
     pub fn iter(&self) -> impl Iterator<Item = (ChannelId, &Pass)> {
-        self.channels.iter().flat_map(|(channel, tokens)| tokens.values().map(|token| (*channel, token)))
+        self.tokens.iter().map(|((channel, _), token)| (*channel, token))
     }
 
     /// Returns the total number of tokens.
     pub fn count(&self) -> usize {
-        self.count
+        self.tokens.len()
     }
 
     /// Adds a token, after removing the channel's tokens that have expired at `millis`.
     pub fn add(&mut self, channel: ChannelId, token: Pass, millis: u64) -> Result<(), Full> {
-        let tokens = self.channels.entry(channel).or_default();
-        let before = tokens.len();
-        tokens.retain(|_, token| !token.is_over(millis));
-        let is_full = tokens.len() >= PASSES_MAX;
-        if !is_full {
-            tokens.insert(token.id, token);
+        if self.remove_if(channel, |token| token.is_over(millis)) >= PASSES_MAX {
+            return Err(Full);
         }
-        self.count = self.count + tokens.len() - before;
-        if is_full { Err(Full) } else { Ok(()) }
+        self.tokens.insert((channel, token.id), token);
+        Ok(())
     }
 
     /// Removes a token. Returns whether it existed.
     pub fn remove(&mut self, channel: ChannelId, id: PassId) -> bool {
-        let Some(tokens) = self.channels.get_mut(&channel) else { return false };
-        let existed = tokens.remove(&id).is_some();
-        if tokens.is_empty() {
-            self.channels.remove(&channel);
-        }
-        self.count -= usize::from(existed);
-        existed
+        self.tokens.remove(&(channel, id)).is_some()
     }
 
     /// Removes the tokens of a deleted channel.
     #[inline]
     pub fn forget(&mut self, channel: ChannelId) {
-        if !self.channels.is_empty() {
-            self.count -= self.channels.remove(&channel).map_or(0, |tokens| tokens.len());
+        if !self.tokens.is_empty() {
+            self.remove_if(channel, |_| true);
         }
+    }
+
+    /// Returns the number of tokens that the channel has left.
+    fn remove_if(&mut self, channel: ChannelId, is_removed: impl Fn(&Pass) -> bool) -> usize {
+        let (mut removed, mut left) = (Vec::new(), 0);
+        for token in self.of(channel) {
+            if is_removed(token) { removed.push(token.id) } else { left += 1 }
+        }
+        removed.into_iter().for_each(|id| _ = self.remove(channel, id));
+        left
     }
 }
 

@@ -8,12 +8,14 @@ pub mod mutant;
 pub mod mutation;
 
 pub(crate) mod allowance;
+pub(crate) mod attachment;
 pub mod cursor;
 pub mod dense;
 pub mod id;
 pub(crate) mod name;
 pub mod random;
 pub(crate) mod scheduler;
+pub(crate) mod shared_map;
 pub(crate) mod spelling;
 pub mod text;
 pub mod time;

@@ -14,18 +14,12 @@ use crate::peer::{Order, Ticket};
 pub(super) const SERIAL: u64 = 0;
 
 const PROPOSE: u8 = 0x90;
-const APPLY: u8 = 0x91;
-const RESTORE: u8 = 0x92;
 const CONFIRMED: u8 = 0x93;
 
 #[derive(Debug)]
 pub(super) enum AppOrder {
     /// Like [`Order::Propose`].
-    Propose(Ticket, AppCommand, Option<IpAddr>),
-    /// Like [`Order::Apply`].
-    Apply(u64, AppCommand),
-    /// From shard 0: one of the differences to the snapshot with this number. It is not acknowledged.
-    Restore(u64, AppCommand),
+    Propose(Ticket, Box<AppCommand>, Option<IpAddr>),
     /// From shard 0: every live node has applied the changes up to this number.
     Confirmed(u64),
 }
@@ -34,8 +28,6 @@ impl AppOrder {
     pub(super) fn encode(&self) -> Bytes {
         let (tag, number, command) = match self {
             AppOrder::Propose(ticket, command, _) => (PROPOSE, ticket.0, Some(command)),
-            AppOrder::Apply(number, command) => (APPLY, *number, Some(command)),
-            AppOrder::Restore(number, command) => (RESTORE, *number, Some(command)),
             AppOrder::Confirmed(number) => (CONFIRMED, *number, None),
         };
         let mut out = BytesMut::with_capacity(192);
@@ -58,10 +50,8 @@ impl AppOrder {
             PROPOSE => {
                 let (has_address, bits) = (bytes.try_get_u8().ok()? != 0, bytes.try_get_u128_le().ok()?);
                 let from = has_address.then(|| Ipv6Addr::from_bits(bits).to_canonical());
-                AppOrder::Propose(Ticket(number), decode_command(bytes)?, from)
+                AppOrder::Propose(Ticket(number), Box::new(decode_command(bytes)?), from)
             }
-            APPLY => AppOrder::Apply(number, decode_command(bytes)?),
-            RESTORE => AppOrder::Restore(number, decode_command(bytes)?),
             CONFIRMED => AppOrder::Confirmed(number),
             _ => return None,
         })

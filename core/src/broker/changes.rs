@@ -94,7 +94,14 @@ pub(super) fn token_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, Pass)
     changes
 }
 
-/// On shard 0: counts and logs a change. The catalogue had `before` channels.
+pub(super) fn is_deletion(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Delete { .. } | Command::Hook { change: HookChange::Delete, .. } | Command::Revoke { .. }
+    )
+}
+
+/// On shard 0: counts and logs a change. Before a reset, the catalogue had `before` channels.
 pub(super) fn report(bus: &mut Bus, command: &Command, outcome: Outcome, before: usize) {
     let metrics = &mut bus.router.metrics;
     metrics.set(Gauge::Channels, bus.catalogue.len() as u64);

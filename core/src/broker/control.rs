@@ -108,7 +108,7 @@ impl ControlRequests {
     pub(super) fn propose_app(&mut self, bus: &mut Bus, proposer: Proposer, command: AppCommand, from: Option<IpAddr>) {
         let ticket = bus.next_ticket();
         self.proposals.insert(ticket, proposer);
-        bus.send_to_shard(GATE, app_orders::wrap(&AppOrder::Propose(ticket, command, from).encode()));
+        bus.send_to_shard(GATE, app_orders::wrap(&AppOrder::Propose(ticket, Box::new(command), from).encode()));
     }
 
     /// Like [`ControlRequests::on_proposal`]. Concurrent creations of one name share a log entry.

@@ -18,6 +18,7 @@ use super::replication::RetryAfters;
 use super::router::WayBill;
 use super::statistics::Purpose;
 use super::subscriptions::{CountRequest, Decision, Subscriptions};
+use super::updates::Update;
 use super::{Broker, expiry, interest, named};
 use crate::auth::admission::Verdict;
 use crate::base::id::{ChannelId, ClientId, GATE, Life, ShardId};
@@ -191,7 +192,10 @@ impl Broker {
                 self.acknowledge(cx, number);
             }
             Order::Members(number, members) => {
-                self.set_members(cx, *members, false);
+                match Update::carried_by(&members) {
+                    Some(update) => self.on_update(cx, update),
+                    None => self.set_members(cx, *members, false),
+                }
                 self.acknowledge(cx, number);
             }
             Order::Applied(number) => bus.request_control(ControlRequest::Applied(from, number)),
@@ -239,13 +243,8 @@ impl Broker {
             }
             Order::Caught(app_orders::SERIAL, encoded) => match AppOrder::decode(encoded) {
                 Some(AppOrder::Propose(ticket, command, address)) => {
-                    self.control.on_app_proposal(bus, from, ticket, command, address)
+                    self.control.on_app_proposal(bus, from, ticket, *command, address)
                 }
-                Some(AppOrder::Apply(number, command)) => {
-                    self.apply_app(cx, number, &command);
-                    self.acknowledge(cx, number);
-                }
-                Some(AppOrder::Restore(number, command)) => _ = self.apply_app(cx, number, &command),
                 Some(AppOrder::Confirmed(number)) => self.confirm(cx, number),
                 None => debug_assert!(false, "shard {from:?} has sent an invalid command"),
             },

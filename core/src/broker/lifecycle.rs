@@ -4,6 +4,7 @@ use super::app_orders::{self, AppOrder};
 use super::bus::{Bus, Deferred, Timer};
 use super::interface::{BrokerEvent, ControlRequest, Key, NO_CONNECTION};
 use super::router::Router;
+use super::updates::{Applied, Change, Removed, Update};
 use super::{Broker, changes, epochs, expiry};
 use crate::auth::admission::Verdict;
 use crate::base::allowance::{next_iteration, step_size};
@@ -11,7 +12,7 @@ use crate::base::id::{ChannelId, GATE, Life, ShardId};
 use crate::base::time::Time;
 use crate::cluster::{APPS_SINCE, State};
 use crate::context::Cx;
-use crate::model::catalogue::{AppCommand, AppState, Command, Outcome, Removal};
+use crate::model::catalogue::{AppCommand, AppState, Command, DeletedChannels, Outcome, Removal};
 use crate::model::members::Members;
 use crate::model::name::ChannelName;
 use crate::model::storage::StorageCommand;
@@ -70,22 +71,70 @@ impl Broker {
 
     // The catalogue.
 
-    /// Applies a committed change.
+    /// Applies a committed change on this shard alone. Every shard does so with membership changes.
     pub(crate) fn apply(&mut self, cx: &mut Cx, command: &Command) -> Outcome {
-        let (before, mut removed) = (self.shared.catalogue.len(), None);
-        let name = match command {
-            Command::Delete { id, .. } => self.catalogue().name_of(*id).cloned(),
-            _ => None,
-        };
-        match command {
-            Command::Create { id, .. } => self.complete_removal(cx, *id),
-            Command::Reset => self.start_removals(cx),
-            _ => {}
+        let applied = Applied::new(&mut self.shared.catalogue, cx.now, 0, Change::Released(command.clone()));
+        self.on_applied(cx, &applied);
+        applied.outcome
+    }
+
+    /// On shard 0: applies a committed change of the catalogue. Call [`Broker::share_catalogue`] before handling anything else.
+    pub(crate) fn change_catalogue(&mut self, cx: &mut Cx, number: u64, change: Change) -> Outcome {
+        if self.unshared.must_precede(&change) {
+            self.share_catalogue(cx, 0);
         }
-        let outcome = self.shared.catalogue.apply(cx.now, command, |id, why| removed = Some((id, why)));
+        let applied = Applied::new(&mut self.shared.catalogue, cx.now, number, change);
+        self.on_applied(cx, &applied);
+        let outcome = applied.outcome;
+        if cx.config.shards > 1 {
+            self.unshared.push(applied);
+        }
+        outcome
+    }
+
+    /// On shard 0: sends the catalogue to the siblings if it has changed. They acknowledge it with `number`.
+    pub(crate) fn share_catalogue(&mut self, cx: &mut Cx, number: u64) {
+        let changes = self.unshared.take();
+        if !changes.is_empty() {
+            let durable = self.removals.is_empty().then(|| self.shared.router.durable.clone());
+            let update = Update { catalogue: self.catalogue().clone(), durable, changes };
+            self.send_order_to_siblings(cx, update.into_orders(number));
+        }
+    }
+
+    pub(super) fn on_update(&mut self, cx: &mut Cx, update: &Update) {
+        self.shared.catalogue = update.catalogue.clone();
+        update.changes.iter().for_each(|applied| self.on_applied(cx, applied));
+        if let Some(durable) = update.durable.as_ref().filter(|_| self.removals.is_empty()) {
+            debug_assert_eq!(durable.len(), self.shared.router.durable.len(), "both have seen the same changes");
+            self.shared.router.durable = durable.clone();
+        }
+    }
+
+    /// Adjusts this shard to a change. On a sibling, the catalogue may already include later changes.
+    fn on_applied(&mut self, cx: &mut Cx, applied: &Applied) {
+        match &applied.change {
+            Change::Released(command) => self.on_command_applied(cx, command, applied.outcome, &applied.removed),
+            Change::App(command) => self.on_app_command_applied(cx, command, applied.outcome),
+        }
+    }
+
+    fn on_command_applied(&mut self, cx: &mut Cx, command: &Command, outcome: Outcome, removed: &Removed) {
+        let (name, deleted) = match removed {
+            Removed::Nothing => (None, 0),
+            Removed::Name(name) => (Some(name), 0),
+            Removed::All(channels) => {
+                self.start_removals(cx, (**channels).clone());
+                (None, channels.len())
+            }
+        };
         let bus = &mut self.shared.bus(cx);
         match (command, outcome) {
-            (Command::Create { id, .. }, Outcome::Created) => own_new_channel(bus, *id),
+            (Command::Create { id, .. }, Outcome::Created) => {
+                self.complete_removal(cx, *id);
+                own_new_channel(&mut self.shared.bus(cx), *id);
+            }
+            (Command::Delete { id, why }, Outcome::Deleted) => self.remove_channel(cx, *id, name.cloned(), *why),
             (Command::Hook { channel, id, .. }, Outcome::Hooked) => {
                 self.webhooks.on_changed(bus, &mut self.replication, *channel, *id)
             }
@@ -102,21 +151,15 @@ impl Broker {
             }
             _ => {}
         }
-        if let Some((channel, why)) = removed {
-            self.remove_channel(cx, channel, name, why);
-        }
         if self.shared.router.is_gate() {
-            changes::report(&mut self.shared.bus(cx), command, outcome, before);
+            changes::report(&mut self.shared.bus(cx), command, outcome, deleted);
         }
-        outcome
     }
 
-    /// Applies the committed change with this number.
-    pub(super) fn apply_app(&mut self, cx: &mut Cx, number: u64, command: &AppCommand) -> Outcome {
-        if let AppCommand::Create { id, .. } = command {
+    fn on_app_command_applied(&mut self, cx: &mut Cx, command: &AppCommand, outcome: Outcome) {
+        if let (AppCommand::Create { id, .. }, Outcome::Created) = (command, outcome) {
             self.complete_removal(cx, *id);
         }
-        let outcome = self.shared.catalogue.apply_app(cx.now, number, command);
         let bus = &mut self.shared.bus(cx);
         match (command, outcome) {
             (AppCommand::Storage(_), _) => self.durable.on_control_change(bus),
@@ -139,7 +182,6 @@ impl Broker {
             }
             _ => {}
         }
-        outcome
     }
 
     /// The adapters have closed the connections before a [`BrokerEvent::RevocationReported`].
@@ -154,13 +196,6 @@ impl Broker {
         self.acknowledgements.hold(number)
     }
 
-    /// On shard 0: applies a change here, and has the siblings apply and acknowledge it.
-    pub(crate) fn apply_app_everywhere(&mut self, cx: &mut Cx, number: u64, command: AppCommand) -> Outcome {
-        let outcome = self.apply_app(cx, number, &command);
-        self.send_app_order_to_siblings(cx, &AppOrder::Apply(number, command));
-        outcome
-    }
-
     /// Every live node has applied the changes up to this number.
     pub(super) fn confirm(&mut self, cx: &mut Cx, number: u64) {
         self.shared.catalogue.confirm(number);
@@ -170,48 +205,47 @@ impl Broker {
 
     /// On shard 0: like [`Broker::confirm`], for all shards.
     pub(crate) fn confirm_everywhere(&mut self, cx: &mut Cx, number: u64) {
-        self.send_app_order_to_siblings(cx, &AppOrder::Confirmed(number));
+        let encoded = AppOrder::Confirmed(number).encode();
+        self.send_order_to_siblings(cx, || app_orders::wrap(&encoded));
         self.confirm(cx, number);
     }
 
-    fn send_app_order_to_siblings(&mut self, cx: &mut Cx, order: &AppOrder) {
-        let encoded = order.encode();
-        self.send_order_to_siblings(cx, || app_orders::wrap(&encoded));
-    }
-
-    /// On shard 0: replaces the catalogue with a snapshot's, by applying the differences on every shard.
+    /// On shard 0: replaces the catalogue with a snapshot's, by applying the differences.
     pub(crate) fn restore(&mut self, cx: &mut Cx, state: State, apps: AppState) {
         let State { number, channels, hooks, passes, .. } = state;
         let (commands, app_commands) = changes::channel_changes(self.catalogue(), channels, &apps);
-        self.apply_everywhere(cx, commands);
         let revocations = changes::revocation_changes(self.catalogue(), &apps);
+        self.apply_differences(cx, number, commands, app_commands.into_iter().chain(revocations));
         let storage =
             (*self.catalogue().storage() != apps.storage).then(|| StorageCommand::Replace(apps.storage.clone()));
-        for command in app_commands.into_iter().chain(revocations).chain(storage.map(AppCommand::Storage)) {
-            self.restore_everywhere(cx, number, command);
-        }
+        self.apply_differences(cx, number, Vec::new(), storage.map(AppCommand::Storage));
         let (commands, app_commands) = changes::webhook_changes(self.catalogue(), hooks, &apps);
-        self.apply_everywhere(cx, commands);
-        app_commands.into_iter().for_each(|command| self.restore_everywhere(cx, number, command));
-        self.apply_everywhere(cx, changes::token_changes(self.catalogue(), passes));
+        self.apply_differences(cx, number, commands, app_commands);
+        self.apply_differences(cx, number, changes::token_changes(self.catalogue(), passes), None);
     }
 
-    fn restore_everywhere(&mut self, cx: &mut Cx, number: u64, command: AppCommand) {
-        self.apply_app(cx, number, &command);
-        self.send_app_order_to_siblings(cx, &AppOrder::Restore(number, command));
-    }
-
-    fn apply_everywhere(&mut self, cx: &mut Cx, commands: Vec<Command>) {
-        for command in commands {
-            self.apply(cx, &command);
-            self.send_order_to_siblings(cx, || Order::Apply(0, command.clone()));
+    /// The deletions come first and get a version of their own, because the siblings must see that a replaced webhook was absent.
+    fn apply_differences(
+        &mut self,
+        cx: &mut Cx,
+        number: u64,
+        commands: Vec<Command>,
+        app_commands: impl IntoIterator<Item = AppCommand>,
+    ) {
+        let mut commands = commands.into_iter().peekable();
+        while let Some(deletion) = commands.next_if(changes::is_deletion) {
+            self.change_catalogue(cx, 0, Change::Released(deletion));
         }
+        self.share_catalogue(cx, 0);
+        commands.for_each(|command| _ = self.change_catalogue(cx, 0, Change::Released(command)));
+        app_commands.into_iter().for_each(|command| _ = self.change_catalogue(cx, number, Change::App(command)));
+        self.share_catalogue(cx, 0);
     }
 
-    /// Empties the catalogue. If the rest takes more than one step, no change is acknowledged until it is done.
-    fn start_removals(&mut self, cx: &mut Cx) {
+    /// If removing the channels takes more than one step, no change is acknowledged until it is done.
+    fn start_removals(&mut self, cx: &mut Cx, channels: DeletedChannels) {
         let is_running = !self.removals.is_empty();
-        self.removals.add(self.shared.catalogue.take_channels());
+        self.removals.add(channels);
         if !is_running && !self.remove_some(cx) {
             self.acknowledgements.begin_revocation();
             self.schedule_steps(cx);

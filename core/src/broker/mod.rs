@@ -46,6 +46,7 @@ mod subscriptions;
 pub mod table;
 #[cfg(test)]
 mod tests;
+pub(crate) mod updates;
 mod users;
 mod webhook_log;
 mod webhook_source;
@@ -109,6 +110,7 @@ use statistics::{Purpose, Statistics};
 use status::Status;
 use subscriptions::Subscriptions;
 use table::Local;
+use updates::Unshared;
 use users::UserConnections;
 use webhooks::Webhooks;
 
@@ -160,6 +162,7 @@ pub(crate) struct Broker {
     rebalance: Rebalance,
     departures: Departures,
     removals: Removals,
+    unshared: Unshared,
     retired: Retired,
     step_timer: Option<Time>,
     status: Status,
@@ -195,6 +198,7 @@ impl Broker {
             rebalance: Rebalance::default(),
             departures: Departures::default(),
             removals: Removals::default(),
+            unshared: Unshared::default(),
             retired: Retired::default(),
             step_timer: None,
             status: Status::new(is_alone, config.shards),

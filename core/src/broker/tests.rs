@@ -2,6 +2,7 @@
 
 mod presence;
 mod steps;
+mod updates;
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ const ADAPTER: AdapterId = AdapterId(9);
 const FROM: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 const HISTORY: Option<Retention> = Some(Retention { size: 10, bytes: 1_000, ttl_ms: 1_000 });
 
-/// The only shard of the first of several nodes.
+/// A shard of the first of several nodes.
 pub(super) struct Rig {
     broker: Broker,
     config: Config,
@@ -53,12 +54,16 @@ fn conn(index: u32) -> ConnId {
 
 impl Rig {
     pub(super) fn new(nodes: u64) -> Self {
-        let config = Config { shards: 1, ..Config::default() };
-        let mut router = Router::new(ShardId(0), Life(1), &config);
+        Rig::of_shard(ShardId(0), 1, nodes)
+    }
+
+    fn of_shard(here: ShardId, shards: u16, nodes: u64) -> Self {
+        let config = Config { shards, ..Config::default() };
+        let mut router = Router::new(here, Life(1), &config);
         let member = Member {
             incarnation: 1,
             address: NodeAddress::parse("127.0.0.1:4000").unwrap(),
-            shards: 1,
+            shards,
             version: 4,
             life: None,
         };

@@ -27,6 +27,11 @@ impl Apps {
 }
 
 impl Cluster {
+    /// Like [`Cluster::next_work`], but only if a change of the catalogue is next in the queue.
+    pub(crate) fn next_catalogue_change(&mut self) -> Option<Work> {
+        self.deeds.front().is_some_and(Work::is_catalogue_change).then(|| self.next_work())?
+    }
+
     /// Like [`Cluster::propose`].
     pub(crate) fn propose_app(&mut self, now: Time, from: ShardId, ticket: Ticket, command: &AppCommand) {
         let asker = (from, ticket);

@@ -18,7 +18,7 @@ pub(super) fn put_command(out: &mut BytesMut, command: &StorageCommand) {
         }
         StorageCommand::Purged(keys) => {
             out.put_u8(PURGED);
-            put_keys(out, keys.iter());
+            put_keys(out, keys.len(), keys.iter());
         }
         StorageCommand::Replace(state) => {
             out.put_u8(REPLACE);
@@ -39,7 +39,7 @@ pub(super) fn read_command(kind: u8, reader: &mut Reader) -> Option<StorageComma
 pub(super) fn put_state(out: &mut BytesMut, state: &StorageState) {
     out.put_u8(u8::from(state.founding.is_some()));
     state.founding.iter().for_each(|founding| put_founding(out, founding));
-    put_keys(out, state.tombstones.iter());
+    put_keys(out, state.tombstones.len(), state.tombstones.iter());
 }
 
 pub(super) fn read_state(reader: &mut Reader) -> Option<StorageState> {
@@ -57,7 +57,7 @@ fn read_founding(reader: &mut Reader) -> Option<Founding> {
     Some(Founding { generation: reader.u64()?, group: reader.u64()?, node: reader.u64()?, incarnation: reader.u64()? })
 }
 
-fn put_keys<'k>(out: &mut BytesMut, keys: impl ExactSizeIterator<Item = &'k u64>) {
-    put_count(out, keys.len());
+fn put_keys<'k>(out: &mut BytesMut, count: usize, keys: impl Iterator<Item = &'k u64>) {
+    put_count(out, count);
     keys.for_each(|key| out.put_u64_le(*key));
 }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::{Deed, State};
-use crate::model::catalogue::{AppCommand, AppState};
+use crate::model::catalogue::{AppCommand, AppState, Command};
 
 /// One thing for shard 0 to do.
 #[derive(Debug)]
@@ -20,6 +20,17 @@ pub(crate) enum Work {
     Confirmed(u64),
 }
 
+impl Work {
+    /// Whether it is a log entry that changes the catalogue.
+    pub(crate) fn is_catalogue_change(&self) -> bool {
+        match self {
+            Work::Deed(Deed::Apply { command, .. }) => !matches!(command, Command::Node(_)),
+            Work::Apply { .. } => true,
+            Work::Deed(_) | Work::Restore(..) | Work::Confirmed(_) => false,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct WorkQueue(VecDeque<Work>);
 
@@ -34,6 +45,10 @@ impl WorkQueue {
 
     pub(super) fn extend(&mut self, deeds: impl Iterator<Item = Deed>) {
         self.0.extend(deeds.map(Work::Deed));
+    }
+
+    pub(super) fn front(&self) -> Option<&Work> {
+        self.0.front()
     }
 
     pub(super) fn pop_front(&mut self) -> Option<Work> {

@@ -3,11 +3,12 @@
 //! Whoever changes a hook says which version of it was meant, so that of two changes at once the later one is refused instead of
 //! undoing the first.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use super::{HOOKS_PER_CHANNEL_MAX, Hook, HookId, HookOptions};
 use crate::base::id::ChannelId;
+use crate::base::shared_map::SharedMap;
 
 /// A change of one hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,29 +37,32 @@ pub enum Unchanged {
 }
 
 /// All hooks.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Hooks {
-    hooks: BTreeMap<(ChannelId, HookId), Hook>,
+    hooks: SharedMap<(ChannelId, HookId), Arc<Hook>>,
     /// Only those that differ from the default.
-    options: BTreeMap<(ChannelId, HookId), HookOptions>,
+    options: SharedMap<(ChannelId, HookId), Arc<HookOptions>>,
 }
 
 impl Hooks {
     /// Applies a change to a hook of a channel that exists.
     pub(crate) fn apply(&mut self, channel: ChannelId, id: HookId, change: &HookChange) -> Result<(), Unchanged> {
         let key = (channel, id);
-        let Some(hook) = self.hooks.get_mut(&key) else {
+        let Some(hook) = self.get(channel, id) else {
             let HookChange::Create(hook) = change else { return Err(Unchanged::Absent) };
             if self.of(channel).count() >= HOOKS_PER_CHANNEL_MAX {
                 return Err(Unchanged::Full);
             }
-            self.hooks.insert(key, (**hook).clone());
+            self.hooks.insert(key, Arc::new((**hook).clone()));
             return Ok(());
         };
         match change {
-            HookChange::Replace(new) if new.version == hook.version + 1 => *hook = (**new).clone(),
+            HookChange::Replace(new) if new.version == hook.version + 1 => {
+                self.hooks.insert(key, Arc::new((**new).clone()));
+            }
             HookChange::Disable(version) if *version == hook.version => {
-                (hook.is_disabled, hook.version) = (true, hook.version + 1);
+                let disabled = Hook { is_disabled: true, version: hook.version + 1, ..hook.clone() };
+                self.hooks.insert(key, Arc::new(disabled));
             }
             HookChange::Gone(version) if *version != hook.version => return Err(Unchanged::Late),
             HookChange::Delete | HookChange::Gone(_) => {
@@ -74,12 +78,12 @@ impl Hooks {
     pub(crate) fn set_options(&mut self, channel: ChannelId, id: HookId, options: &HookOptions) {
         match options == HookOptions::DEFAULT || self.get(channel, id).is_none() {
             true => self.options.remove(&(channel, id)),
-            false => self.options.insert((channel, id), options.clone()),
+            false => self.options.insert((channel, id), Arc::new(options.clone())),
         };
     }
 
     pub(crate) fn options(&self, channel: ChannelId, id: HookId) -> &HookOptions {
-        self.options.get(&(channel, id)).unwrap_or(HookOptions::DEFAULT)
+        self.options.get(&(channel, id)).map_or(HookOptions::DEFAULT, Arc::as_ref)
     }
 
     /// A channel has gone, and its hooks with it.
@@ -96,27 +100,27 @@ impl Hooks {
 
     /// One hook.
     pub fn get(&self, channel: ChannelId, id: HookId) -> Option<&Hook> {
-        self.hooks.get(&(channel, id))
+        self.hooks.get(&(channel, id)).map(Arc::as_ref)
     }
 
     /// The hooks of a channel, by id.
     pub fn of(&self, channel: ChannelId) -> impl Iterator<Item = (HookId, &Hook)> {
-        let range = (channel, HookId(0))..=(channel, HookId(u64::MAX));
-        self.hooks.range(range).map(|((_, id), hook)| (*id, hook))
+        let hooks = self.hooks.iter_from(Bound::Included(&(channel, HookId(0))));
+        hooks.map_while(move |((other, id), hook)| (*other == channel).then_some((*id, &**hook)))
     }
 
     /// The channels that have hooks, by id.
     pub(crate) fn channels(&self, after: Option<ChannelId>) -> impl Iterator<Item = ChannelId> {
         let next = |after: Option<ChannelId>| {
             let start = after.map_or(Bound::Unbounded, |channel| Bound::Excluded((channel, HookId(u64::MAX))));
-            self.hooks.range((start, Bound::Unbounded)).next().map(|((channel, _), _)| *channel)
+            self.hooks.iter_from(start.as_ref()).next().map(|((channel, _), _)| *channel)
         };
         std::iter::successors(next(after), move |channel| next(Some(*channel)))
     }
 
     /// All hooks of all channels.
     pub fn all(&self) -> impl Iterator<Item = (ChannelId, HookId, &Hook)> {
-        self.hooks.iter().map(|((channel, id), hook)| (*channel, *id, hook))
+        self.hooks.iter().map(|((channel, id), hook)| (*channel, *id, &**hook))
     }
 
     /// Whether there is none: then nothing needs to be looked at.

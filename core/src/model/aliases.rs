@@ -3,11 +3,12 @@
 //! Nodes apply a creation at different times, and a node ignores peer messages about a channel that it does not know. A name is
 //! therefore *unconfirmed* until every live node has applied its creation, and clients must wait before they use it.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::extras::ChannelExtras;
 use super::name::ChannelName;
 use crate::base::id::ChannelId;
+use crate::base::shared_map::SharedMap;
 
 /// What a channel has in addition to the released settings.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -16,7 +17,7 @@ pub(crate) struct Attributes {
     pub(crate) extras: ChannelExtras,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Record {
     attributes: Attributes,
     /// The number of the change that created the channel on this node.
@@ -24,12 +25,12 @@ struct Record {
 }
 
 /// Only channels with a name or an extra setting have a record.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Aliases {
-    records: BTreeMap<ChannelId, Record>,
-    ids: BTreeMap<ChannelName, ChannelId>,
+    records: SharedMap<ChannelId, Record>,
+    ids: SharedMap<ChannelName, ChannelId>,
     /// The number of channels in each namespace.
-    counts: BTreeMap<Box<str>, u64>,
+    counts: SharedMap<Arc<str>, u64>,
     /// Every live node has applied the changes up to this number.
     confirmed: u64,
 }
@@ -44,7 +45,7 @@ impl Aliases {
     }
 
     pub(super) fn storage_keys(&self) -> impl Iterator<Item = u64> {
-        self.records.values().filter_map(|record| Some(record.attributes.extras.storage?.key))
+        self.records.iter().filter_map(|(_, record)| Some(record.attributes.extras.storage?.key))
     }
 
     pub(super) fn count(&self, namespace: &str) -> u64 {
@@ -67,7 +68,7 @@ impl Aliases {
         if let Some(name) = &attributes.name {
             let previous = self.ids.insert(name.clone(), id);
             debug_assert!(previous.is_none(), "{name} is in use");
-            *self.counts.entry(name.namespace().into()).or_default() += 1;
+            self.counts.insert(name.namespace().into(), self.count(name.namespace()) + 1);
         }
         self.records.insert(id, Record { attributes, created });
     }
@@ -75,10 +76,20 @@ impl Aliases {
     pub(super) fn remove(&mut self, id: ChannelId) {
         let Some(name) = self.records.remove(&id).and_then(|record| record.attributes.name) else { return };
         self.ids.remove(&name);
-        match self.counts.get_mut(name.namespace()) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => _ = self.counts.remove(name.namespace()),
-        }
+        match self.count(name.namespace()) {
+            0 | 1 => self.counts.remove(name.namespace()),
+            count => self.counts.insert(name.namespace().into(), count - 1),
+        };
+    }
+
+    /// Removes a channel's record, and frees one entry of each index, which can no longer be searched. Returns the channel's name.
+    ///
+    /// Removing the channel's own entries would visit the indexes in random order, so every shard would copy them entirely.
+    pub(super) fn discard(&mut self, id: ChannelId) -> Option<ChannelName> {
+        let name = self.records.remove(&id)?.attributes.name?;
+        self.ids.remove_first();
+        self.counts.remove_first();
+        Some(name)
     }
 
     pub(super) fn take(&mut self) -> Aliases {

@@ -3,15 +3,17 @@
 //! Every node applies the same [`Command`]s in the same order. Applying one uses no configuration, clock or randomness,
 //! so all catalogues are equal, apart from the local timestamp in each entry. The catalogue knows nothing about
 //! clients, messages or idle timers.
+//!
+//! All its collections are `SharedMap`s, so the shards of a node read clones of one catalogue that shard 0 changes.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry::Vacant;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Pass, PassId, Passes};
 use crate::base::id::ChannelId;
+use crate::base::shared_map::SharedMap;
 use crate::base::time::Time;
 use crate::hooks::{HookChange, HookId, HookOptions, Hooks, Unchanged};
 use crate::model::aliases::{Aliases, Attributes};
@@ -200,10 +202,10 @@ pub struct Entry {
     pub since: Time,
 }
 
-/// All channels, by id.
-#[derive(Debug, Default)]
+/// All channels, by id. A clone takes constant time, and shares the memory of everything that neither side changes.
+#[derive(Clone, Debug, Default)]
 pub struct Catalogue {
-    channels: BTreeMap<ChannelId, Entry>,
+    channels: SharedMap<ChannelId, Entry>,
     hooks: Hooks,
     passes: Passes,
     aliases: Aliases,
@@ -221,8 +223,10 @@ impl Catalogue {
     pub fn apply(&mut self, now: Time, command: &Command, mut removed: impl FnMut(ChannelId, Removal)) -> Outcome {
         match command {
             Command::Create { id, channel } => {
-                let Vacant(entry) = self.channels.entry(*id) else { return Outcome::Taken };
-                entry.insert(Entry { channel: channel.clone(), since: now });
+                if self.channels.contains_key(id) {
+                    return Outcome::Taken;
+                }
+                self.channels.insert(*id, Entry { channel: channel.clone(), since: now });
                 Outcome::Created
             }
             Command::Delete { id, why } => match self.channels.remove(id) {
@@ -237,8 +241,8 @@ impl Catalogue {
                 None => Outcome::Absent,
             },
             Command::Reset => {
-                for id in self.take_channels().channels.into_keys() {
-                    removed(id, Removal::Deleted);
+                for (id, _) in self.take_channels().channels.iter() {
+                    removed(*id, Removal::Deleted);
                 }
                 Outcome::Emptied
             }
@@ -270,15 +274,14 @@ impl Catalogue {
         }
     }
 
-    /// Moves all channels, with their names, webhooks and tokens, to a new catalogue.
-    pub(crate) fn take_channels(&mut self) -> Catalogue {
+    /// Removes all channels, with their names, webhooks and tokens.
+    pub(crate) fn take_channels(&mut self) -> DeletedChannels {
         self.storage.tombstones.extend(self.aliases.storage_keys());
-        Catalogue {
+        DeletedChannels {
             channels: std::mem::take(&mut self.channels),
             hooks: std::mem::take(&mut self.hooks),
             passes: std::mem::take(&mut self.passes),
             aliases: self.aliases.take(),
-            ..Catalogue::default()
         }
     }
 
@@ -385,7 +388,7 @@ impl Catalogue {
     /// Iterates in id order over the channels after `after`, or over all of them for `None`.
     pub fn range(&self, after: Option<ChannelId>) -> impl Iterator<Item = (ChannelId, &Entry)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.channels.range((from, Bound::Unbounded)).map(|(id, entry)| (*id, entry))
+        self.channels.iter_from(from.as_ref()).map(|(id, entry)| (*id, entry))
     }
 
     /// Returns the webhooks of all channels.
@@ -401,6 +404,34 @@ impl Catalogue {
     /// Returns whether there are no channels.
     pub fn is_empty(&self) -> bool {
         self.channels.is_empty()
+    }
+}
+
+/// The channels that [`Command::Reset`] has deleted. Each shard empties its own clone in steps, and the last one to pass a channel
+/// frees it.
+#[derive(Clone, Debug)]
+pub(crate) struct DeletedChannels {
+    channels: SharedMap<ChannelId, Entry>,
+    hooks: Hooks,
+    passes: Passes,
+    aliases: Aliases,
+}
+
+impl DeletedChannels {
+    pub(crate) fn len(&self) -> usize {
+        self.channels.len()
+    }
+
+    pub(crate) fn first(&self) -> Option<ChannelId> {
+        self.channels.first_key().copied()
+    }
+
+    /// Removes a channel. Returns `None` if it is absent, and otherwise its name if it had one.
+    pub(crate) fn take(&mut self, id: ChannelId) -> Option<Option<ChannelName>> {
+        self.channels.remove(&id)?;
+        self.hooks.forget(id);
+        self.passes.forget(id);
+        Some(self.aliases.discard(id))
     }
 }
 

@@ -3,9 +3,10 @@
 //! All times are Unix seconds. Expired entries are removed when others are added, using the time in the command, so that every
 //! node keeps the same entries.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
+
+use crate::base::shared_map::{SharedMap, SharedSet};
 
 /// The maximum number of entries.
 pub(crate) const REVOCATIONS_MAX: usize = 100_000;
@@ -29,10 +30,10 @@ pub(crate) struct Revocation {
     pub(crate) expires: u64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Revocations {
-    by_user: BTreeMap<Arc<str>, Revocation>,
-    by_expiry: BTreeSet<(u64, Arc<str>)>,
+    by_user: SharedMap<Arc<str>, Revocation>,
+    by_expiry: SharedSet<(u64, Arc<str>)>,
 }
 
 impl Revocations {
@@ -44,7 +45,7 @@ impl Revocations {
     /// Iterates in order over the users after `after`, including expired entries.
     pub(crate) fn range(&self, after: Option<&str>) -> impl Iterator<Item = (&Arc<str>, Revocation)> + use<'_> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.by_user.range::<str, _>((from, Bound::Unbounded)).map(|(user, revocation)| (user, *revocation))
+        self.by_user.iter_from::<str>(from).map(|(user, revocation)| (user, *revocation))
     }
 
     /// Returns whether any entry has not expired at `now`.
@@ -71,9 +72,9 @@ impl Revocations {
         true
     }
 
-    pub(super) fn remove(&mut self, user: &str) -> Option<Revocation> {
-        let (user, revocation) = self.by_user.remove_entry(user)?;
-        self.by_expiry.remove(&(revocation.expires, user));
+    pub(super) fn remove(&mut self, user: &Arc<str>) -> Option<Revocation> {
+        let revocation = self.by_user.remove(user)?;
+        self.by_expiry.remove(&(revocation.expires, Arc::clone(user)));
         Some(revocation)
     }
 }

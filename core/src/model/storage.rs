@@ -1,7 +1,5 @@
 //! The partition that stores the durable channels: its record in the catalogue, its state, and requests to it.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{
     Cursor, DeadLetter, Founding, Health, Leadership, Operation, Refusal, Status, Task, Written,
@@ -9,6 +7,7 @@ use wrs_storage::protocol::{
 
 use super::members::Members;
 use crate::base::id::Life;
+use crate::base::shared_map::SharedSet;
 
 /// A change of the [`StorageState`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,7 +25,7 @@ pub(crate) enum StorageCommand {
 pub(crate) struct StorageState {
     pub(crate) founding: Option<Founding>,
     /// The keys of deleted channels whose data the partition may still have. No other data is ever deleted.
-    pub(crate) tombstones: BTreeSet<u64>,
+    pub(crate) tombstones: SharedSet<u64>,
 }
 
 impl StorageState {
@@ -46,7 +45,7 @@ impl StorageState {
                 self.founding = Some(*founding)
             }
             StorageCommand::Found(_) => {}
-            StorageCommand::Purged(keys) => keys.iter().for_each(|key| _ = self.tombstones.remove(key)),
+            StorageCommand::Purged(keys) => keys.iter().for_each(|key| self.tombstones.remove(key)),
             StorageCommand::Replace(state) => self.clone_from(state),
         }
     }

@@ -17,7 +17,7 @@ use crate::telemetry::metrics::Metrics;
 pub enum Order {
     /// To the gate: proposes a change for a client address. `Settled` follows once every shard has applied it.
     Propose(Ticket, Command, Option<IpAddr>),
-    /// From the gate: applies the change with this index.
+    /// From the gate: applies the membership change with this index.
     Apply(u64, Command),
     /// To the gate: the shard has applied all changes up to this index.
     Applied(u64),
@@ -55,7 +55,8 @@ pub enum Order {
     Life(Life),
     /// From the gate: the disk problem that prevents storing changes, if any.
     Disk(Option<DiskTrouble>),
-    /// From the gate: the membership table from the snapshot at this index.
+    /// From the gate: the membership table from the snapshot at this index. An empty table can carry a new version of the
+    /// catalogue instead.
     Members(u64, Box<Members>),
     /// To the gate: this shard is serving clients in the current node session.
     Serves,

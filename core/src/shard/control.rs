@@ -11,6 +11,7 @@ use crate::base::time::{Time, earlier};
 use crate::boot::Boot;
 use crate::broker::Broker;
 use crate::broker::interface::ControlRequest;
+use crate::broker::updates::Change;
 use crate::cluster;
 use crate::cluster::probe::Probe;
 use crate::cluster::{Cluster, Start, State, Work};
@@ -62,6 +63,14 @@ pub(super) struct Control {
 pub(super) fn fail(io: &mut Io, why: String) {
     io.cx.out.push(Action::Fail { why });
     io.broker.send_order_to_all(&mut io.cx, || Order::Fail);
+}
+
+fn into_change(work: Work) -> Option<(u64, Change)> {
+    match work {
+        Work::Deed(cluster::Deed::Apply { number, command, own: _ }) => Some((number, Change::Released(command))),
+        Work::Apply { number, command } => Some((number, Change::App(command))),
+        Work::Deed(_) | Work::Restore(..) | Work::Confirmed(_) => None,
+    }
 }
 
 impl Control {
@@ -305,16 +314,25 @@ impl Control {
     }
 
     fn perform_work(&mut self, io: &mut Io, work: Work) {
+        let is_change = work.is_catalogue_change();
         match work {
-            Work::Deed(command) => self.perform(io, command),
-            Work::Apply { number, command } => {
-                let outcome = io.broker.apply_app_everywhere(&mut io.cx, number, command);
-                self.cluster.outcome(number, outcome);
-                self.on_applied(io, number);
-            }
+            Work::Deed(command) if !is_change => self.perform(io, command),
+            Work::Deed(_) | Work::Apply { .. } => self.change_catalogue(io, work),
             Work::Restore(state, apps) => self.restore(io, *state, apps),
             Work::Confirmed(number) => io.broker.confirm_everywhere(&mut io.cx, number),
         }
+    }
+
+    /// Applies a change and those that directly follow it, and sends the siblings one version of the catalogue.
+    fn change_catalogue(&mut self, io: &mut Io, first: Work) {
+        let (mut next, mut last) = (Some(first), 0);
+        while let Some((number, change)) = next.and_then(into_change) {
+            let outcome = io.broker.change_catalogue(&mut io.cx, number, change);
+            self.cluster.outcome(number, outcome);
+            (next, last) = (self.cluster.next_catalogue_change(), number);
+        }
+        io.broker.share_catalogue(&mut io.cx, last);
+        self.on_applied(io, last);
     }
 
     fn restore(&mut self, io: &mut Io, state: State, apps: AppState) {
@@ -340,6 +358,7 @@ impl Control {
         use cluster::Deed;
         let (now, Io { cx, broker, .. }) = (io.cx.now, &mut *io);
         match command {
+            // Each shard has its own membership table.
             Deed::Apply { number, command, own: _ } => {
                 let outcome = broker.apply(cx, &command);
                 broker.send_order_to_siblings(cx, || Order::Apply(number, command.clone()));

@@ -12,7 +12,7 @@ use wrs_core::hooks::{CallId, UrlAnswer, UrlRequest};
 use wrs_core::host::Host;
 use wrs_core::id::{ChannelId, ConnId, DialId, ShardId};
 use wrs_core::input::Input;
-use wrs_core::peer::{Order, PeerMessage};
+use wrs_core::peer::PeerMessage;
 use wrs_core::time::Time;
 use wrs_core::wire::backlog::{Backlog, Held};
 use wrs_core::wire::deflate::Inflate;
@@ -642,8 +642,8 @@ impl Host for Hands<'_> {
         if to == from || to >= self.state.nodes[self.slot].desks.len() {
             return self.state.model.break_off(format!("shard {from} of node {} forwards to {to}", self.slot));
         }
-        if let PeerMessage::Order(Order::Apply(number, command)) = &message {
-            self.applied(*number, to, command);
+        for (number, command) in wrs_core::host::applied_commands(&message) {
+            self.applied(number, to, command);
             if matches!(command, Command::Node(_)) {
                 self.state.rush();
             }

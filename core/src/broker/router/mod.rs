@@ -16,12 +16,13 @@ mod publishers;
 mod shares;
 mod skipping;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
 use crate::action::{Action, Actions};
 use crate::base::id::{ChannelId, ClientId, ConnId, GATE, Life, ShardId};
+use crate::base::shared_map::SharedMap;
 use crate::base::time::Time;
 use crate::broker::assignments::Asks;
 use crate::broker::flow_control::Windows;
@@ -138,7 +139,7 @@ pub struct Router {
     /// message in the batches it handles.
     pub refused: Vec<(ClientId, Refusal)>,
     /// The durable channels and their storage keys. Requests for their primary go to this shard.
-    pub(crate) durable: BTreeMap<ChannelId, u64>,
+    pub(crate) durable: SharedMap<ChannelId, u64>,
     /// Subscribers for which messages are skipped.
     pub(crate) skipping: Skipping,
     /// The batch being assembled. `messages` counts its messages and `buffer` holds their frames.
@@ -187,7 +188,7 @@ impl Router {
             metrics: Metrics::default(),
             scribe: Scribe::new(),
             refused: Vec::new(),
-            durable: BTreeMap::new(),
+            durable: SharedMap::default(),
             skipping: Skipping::default(),
             batch: None,
             messages: 0,

@@ -1,0 +1,138 @@
+//! A sibling follows the versions of the catalogue that shard 0 sends it.
+
+use super::*;
+use crate::auth::identity::{Rights, Validity};
+use crate::broker::updates::Change;
+use crate::cluster::State;
+use crate::model::aliases::Attributes;
+use crate::model::catalogue::AppState;
+use crate::model::extras::{ChannelExtras, Storage};
+use crate::model::revocations::Revocation;
+use crate::peer::{Order, PeerMessage};
+
+/// The two shards of a node.
+struct Pair {
+    gate: Rig,
+    sibling: Rig,
+}
+
+fn id(number: u64) -> ChannelId {
+    ChannelId::from_bits(number.into(), 4)
+}
+
+fn channel() -> Channel {
+    let (pattern, token) = (Pattern::PubSub, TokenHash::of("secret"));
+    Channel { pattern, client_limit: None, timeout_ms: None, token, history: HISTORY }
+}
+
+fn create(number: u64) -> Change {
+    Change::Released(Command::Create { id: id(number), channel: channel() })
+}
+
+fn delete(number: u64) -> Change {
+    Change::Released(Command::Delete { id: id(number), why: Removal::Deleted })
+}
+
+fn create_durable(number: u64) -> Change {
+    let extras = ChannelExtras { storage: Some(Storage { key: number, ..Storage::default() }), ..Default::default() };
+    let attributes = Attributes { name: ChannelName::parse(&format!("job:{number}")).ok(), extras };
+    Change::App(AppCommand::Create { id: id(number), channel: channel(), attributes, namespace_max: u64::MAX })
+}
+
+impl Pair {
+    fn new() -> Self {
+        Pair { gate: Rig::of_shard(ShardId(0), 2, 1), sibling: Rig::of_shard(ShardId(1), 2, 1) }
+    }
+
+    /// Applies a run of changes. Returns the number of versions that the sibling has received.
+    fn change(&mut self, changes: impl IntoIterator<Item = Change>) -> usize {
+        self.gate.call(|broker, cx| {
+            changes.into_iter().for_each(|change| _ = broker.change_catalogue(cx, 1, change));
+            broker.share_catalogue(cx, 1);
+        });
+        self.forward()
+    }
+
+    fn restore(&mut self, numbers: std::ops::Range<u64>) -> usize {
+        let channels = numbers.map(|number| (id(number), channel())).collect();
+        let state = State { number: 1, channels, hooks: Vec::new(), passes: Vec::new(), left: false };
+        self.gate.call(|broker, cx| broker.restore(cx, state, AppState::default()));
+        self.forward()
+    }
+
+    fn forward(&mut self) -> usize {
+        let mut versions = 0;
+        for action in self.gate.out.drain() {
+            if let Action::Forward { message, .. } = action {
+                versions += usize::from(matches!(message, PeerMessage::Order(Order::Members(..))));
+                self.sibling.call(|broker, cx| broker.on_message(cx, ShardId(0), message));
+            }
+        }
+        versions
+    }
+
+    /// Checks that both shards read the same memory, and that each of these channels has its one owner.
+    fn assert_channels(&self, numbers: impl Iterator<Item = u64>) {
+        let (gate, sibling) = (&self.gate.broker, &self.sibling.broker);
+        let expected: Vec<_> = numbers.map(id).collect();
+        assert_eq!(sibling.catalogue().range(None).map(|(id, _)| id).collect::<Vec<_>>(), expected);
+        for (id, entry) in sibling.catalogue().range(None) {
+            assert!(std::ptr::eq(entry, gate.catalogue().get(id).unwrap()));
+        }
+        let mut owned: Vec<_> =
+            [gate, sibling].iter().flat_map(|one| one.shared.router.homes.keys().copied()).collect();
+        owned.sort();
+        assert_eq!(owned, expected);
+    }
+}
+
+#[test]
+fn a_run_of_changes_is_one_version() {
+    let mut pair = Pair::new();
+    assert_eq!(pair.change((0..100).map(create).chain((0..60).map(delete)).chain((50..60).map(create))), 1);
+    pair.assert_channels(50..100);
+}
+
+#[test]
+fn a_snapshot_is_one_version_for_its_deletions_and_one_for_its_creations() {
+    let mut pair = Pair::new();
+    assert_eq!(pair.restore(0..300), 1);
+    assert_eq!(pair.restore(200..500), 2);
+    assert_eq!(pair.restore(200..500), 0);
+    pair.assert_channels(200..500);
+}
+
+#[test]
+fn the_index_of_durable_channels_is_shared_and_keeps_a_channel_until_its_removal() {
+    let mut pair = Pair::new();
+    let is_shared = |pair: &Pair, number| {
+        let [gate, sibling] = [&pair.gate, &pair.sibling].map(|rig| rig.broker.shared.router.durable.get(&id(number)));
+        std::ptr::eq(gate.unwrap(), sibling.unwrap())
+    };
+    pair.change((1..=200).map(create_durable));
+    assert!(is_shared(&pair, 200));
+
+    // Shard 0 removes all channels in one step, and its sibling needs several.
+    pair.sibling.config.list_chunk = 8;
+    pair.change([Change::Released(Command::Reset), create_durable(199)]);
+    assert!(pair.sibling.broker.shared.router.is_durable(id(200)));
+    while !pair.sibling.broker.removals.is_empty() {
+        pair.sibling.call(|broker, cx| broker.run_steps(cx));
+    }
+    pair.change([create_durable(201)]);
+    assert!(is_shared(&pair, 199) && !pair.sibling.broker.shared.router.is_durable(id(200)));
+    pair.assert_channels([199, 201].into_iter());
+}
+
+#[test]
+fn a_revocation_ends_connections_even_if_it_is_lifted_at_once() {
+    let (mut pair, user) = (Pair::new(), Arc::<str>::from("ada"));
+    let validity = Validity { issued: 0, expires: 1_000, ends_at: 1_000_000 };
+    let identity = Identity::new(user.clone(), validity, "null".into(), Rights::Rules(serde_json::Value::Null));
+    pair.sibling.call(|broker, cx| broker.watch_user(cx, conn(1), &Arc::new(identity)));
+    assert!(pair.sibling.next_event().is_none());
+    let revocation = Revocation { not_before: 1, expires: 1_000 };
+    let revoke = AppCommand::RevokeUser { user: user.clone(), revocation, at: 0 };
+    pair.change([revoke, AppCommand::LiftRevocation { user }].map(Change::App));
+    assert!(matches!(pair.sibling.next_event(), Some(BrokerEvent::IdentityEnded(..))));
+}
