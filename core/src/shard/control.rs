@@ -51,12 +51,16 @@ pub(super) struct Control {
     is_leaving: bool,
     /// Whether the control plane or the gate may have something to do.
     has_work: bool,
+    /// Whether the control plane has had an input since it last ran. Most iterations only relay messages, and must not pay for Raft.
+    has_cluster_work: bool,
     /// Whether their output waits for the end of the iteration, so that all its inputs share one message per node and one disk write.
     is_batching: bool,
     /// Whether something does wait.
     has_batch: bool,
     /// Their next deadline, which is cached because hosts ask for it in every iteration.
     due: Option<Time>,
+    /// The same without the gate's.
+    cluster_due: Option<Time>,
 }
 
 /// Makes the process end with an error once all shards have drained.
@@ -97,9 +101,11 @@ impl Control {
             drained: 0,
             is_leaving: false,
             has_work: true,
+            has_cluster_work: true,
             is_batching: false,
             has_batch: false,
             due: None,
+            cluster_due: None,
         })
     }
 
@@ -124,20 +130,29 @@ impl Control {
     }
 
     fn update_deadline(&mut self) {
+        self.due = earlier(self.cluster_due, self.gate.deadline());
+    }
+
+    fn update_cluster_deadline(&mut self) {
         let probe = self.probe.as_ref().map(Probe::deadline);
-        self.due = [self.cluster.deadline(), self.gate.deadline(), probe, self.operators.deadline()]
-            .into_iter()
-            .fold(None, earlier);
+        self.cluster_due = earlier(self.cluster.deadline(), earlier(probe, self.operators.deadline()));
+    }
+
+    fn wake_cluster(&mut self) {
+        (self.has_work, self.has_cluster_work) = (true, true);
     }
 
     /// Handles an input about a link, the probe or the disk.
     pub(super) fn handle(&mut self, io: &mut Io, input: Input<'_>) {
         let (now, out) = (io.cx.now, &mut *io.cx.out);
-        if let Input::Flushed { conn, unsent } = input {
-            self.has_work |= self.gate.flushed(conn, unsent);
-            return;
+        match input {
+            Input::Flushed { conn, unsent } => return self.has_work |= self.gate.flushed(conn, unsent),
+            Input::Received { conn, bytes } if self.gate.has(conn) => {
+                self.has_work = true;
+                return self.gate.received(now, conn, bytes, out);
+            }
+            _ => self.wake_cluster(),
         }
-        self.has_work = true;
         let (probe_dial, probe_conn) =
             (self.probe.as_ref().map(Probe::dial), self.probe.as_ref().and_then(Probe::conn));
         match (input, &mut self.probe) {
@@ -147,7 +162,6 @@ impl Control {
             (Input::Linked { conn, from, dial }, _) => self.gate.linked(now, conn, from, dial, out),
             (Input::DialFailed { dial, .. }, _) if Some(dial) == probe_dial => self.end_probe(now),
             (Input::DialFailed { dial, why }, _) => _ = self.gate.dial_failed(now, dial, why),
-            (Input::Received { conn, bytes }, _) if self.gate.has(conn) => self.gate.received(now, conn, bytes, out),
             (Input::Ended { conn }, _) if self.gate.has(conn) => self.gate.ended(now, conn, out),
             (Input::Closed { conn }, _) if self.gate.has(conn) => self.gate.closed(now, conn, out),
             (Input::Broken { conn, why }, _) if self.gate.has(conn) => self.gate.broken(now, conn, why, out),
@@ -185,6 +199,11 @@ impl Control {
     pub(super) fn on_timeout(&mut self, io: &mut Io) {
         let (now, out) = (io.cx.now, &mut *io.cx.out);
         self.has_work = true;
+        if self.has_batch && !self.has_cluster_work && self.due.is_none_or(|at| now < at) {
+            // Only messages for other nodes have waited for the end of the iteration.
+            return;
+        }
+        self.wake_cluster();
         if self.gate.deadline().is_some_and(|at| at <= now) {
             self.gate.timeout(now, out);
         }
@@ -241,7 +260,7 @@ impl Control {
             ControlRequest::StorageFailed(why) => fail(io, why),
             ControlRequest::Fail => debug_assert!(false, "every shard handles this itself"),
         }
-        self.has_work = true;
+        self.wake_cluster();
     }
 
     fn report_applied(&mut self, now: Time) {
@@ -257,10 +276,14 @@ impl Control {
             self.on_link_event(io, event);
             return true;
         }
-        self.has_batch = self.is_batching;
-        if let Some(work) = (!self.is_batching).then(|| self.cluster.next_work()).flatten() {
-            self.perform_work(io, work);
-            return true;
+        self.has_batch = self.is_batching && self.has_cluster_work;
+        if self.has_cluster_work && !self.is_batching {
+            if let Some(work) = self.cluster.next_work() {
+                self.perform_work(io, work);
+                return true;
+            }
+            self.has_cluster_work = false;
+            self.update_cluster_deadline();
         }
         self.has_work = false;
         self.gate.flush(io.cx.now, io.cx.out);
@@ -296,6 +319,7 @@ impl Control {
     }
 
     fn on_link_event(&mut self, io: &mut Io, event: Heard) {
+        self.has_cluster_work |= !matches!(event, Heard::Mail(..));
         let (now, cluster) = (io.cx.now, &mut self.cluster);
         match event {
             Heard::Up { life, introduction, from } => cluster.link_up(now, life, &introduction, from),
@@ -402,7 +426,7 @@ impl Control {
 
     /// The node is stopping, and hands its channels over.
     pub(super) fn begin_handover(&mut self, now: Time) {
-        self.has_work = true;
+        self.wake_cluster();
         self.cluster.begin_handover(now);
     }
 
@@ -416,7 +440,8 @@ impl Control {
             if !has_handed_over {
                 io.cx.out.log(ExtraEvent::HistoryHandoverIncomplete {});
             }
-            (self.is_leaving, self.has_work) = (true, true);
+            self.is_leaving = true;
+            self.wake_cluster();
             self.cluster.drain(io.cx.now);
         }
         leaves
