@@ -102,6 +102,11 @@ pub trait Machine {
     fn reload(&mut self, now: Time, reload: Reload, out: &mut Actions) {
         let _ = (now, reload, out);
     }
+    /// Whether new client connections should go to the other shards, because this one relays the node's traffic to other nodes.
+    /// Ask shard 0 for each connection. It still serves any that it gets. The default is false.
+    fn is_reserved_for_links(&self) -> bool {
+        false
+    }
 }
 
 impl Machine for Shard {
@@ -136,6 +141,10 @@ impl Machine for Shard {
 
     fn reload(&mut self, now: Time, reload: Reload, out: &mut Actions) {
         self.call_adapters(now, out, |_, io| io.broker.reload(&mut io.cx, reload));
+    }
+
+    fn is_reserved_for_links(&self) -> bool {
+        Shard::is_reserved_for_links(self)
     }
 }
 

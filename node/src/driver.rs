@@ -262,8 +262,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             self.tell(now, Input::AcceptPaused { why: error.to_string() });
         }
         for arrival in accepted.connections {
-            let shard = self.hands.choose(self.next);
-            self.next = shard + 1;
+            let shard = self.choose_shard();
             match &self.handoffs {
                 Some(handoffs) if shard != 0 => {
                     handoffs.send(shard, Handoff { arrival, listener });
@@ -292,9 +291,15 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         }
     }
 
-    fn deal_out(&mut self, now: Time, socket: Socket, from: SocketAddr) {
-        let shard = self.hands.choose(self.next);
+    /// Returns the shard for a new client connection, and counts the connection there.
+    fn choose_shard(&mut self) -> usize {
+        let shard = self.hands.choose_from(usize::from(self.machine.is_reserved_for_links()), self.next);
         self.next = shard + 1;
+        shard
+    }
+
+    fn deal_out(&mut self, now: Time, socket: Socket, from: SocketAddr) {
+        let shard = self.choose_shard();
         if shard == 0 {
             self.open(now, Parcel::Connection(socket, from));
         } else {

@@ -127,7 +127,12 @@ impl<W: Watched> Hands<W> {
 
     /// The shard that the next connection goes to; `since` is the shard after the last one chosen.
     pub fn choose(&self, since: usize) -> usize {
-        deal(self.mesh.ways().iter().map(Way::load), since)
+        self.choose_from(0, since)
+    }
+
+    /// Like [`Hands::choose`], among the shards from `first` on. There must be at least one.
+    pub(crate) fn choose_from(&self, first: usize, since: usize) -> usize {
+        first + deal(self.mesh.ways().iter().skip(first).map(Way::load), since.saturating_sub(first))
     }
 
     /// The place of a connection that is this shard's from the start.

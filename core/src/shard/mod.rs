@@ -36,6 +36,9 @@ use control::{CONTROL_STREAM, Control};
 use dispatch::Dispatcher;
 use drain::Drain;
 
+/// With fewer shards, a cluster node would lose more than an eighth of its capacity for clients by reserving one for its links.
+const SHARDS_TO_RESERVE_MIN: u16 = 8;
+
 /// One shard of a node.
 pub struct Shard {
     config: Arc<Config>,
@@ -156,6 +159,11 @@ impl Shard {
     /// See [`Machine::missing`](crate::host::Machine::missing).
     pub fn missing(&self, conn: ConnId) -> usize {
         self.transport.missing(&self.config, conn)
+    }
+
+    /// See [`Machine::is_reserved_for_links`](crate::host::Machine::is_reserved_for_links).
+    pub(crate) fn is_reserved_for_links(&self) -> bool {
+        self.control.is_some() && self.config.shards >= SHARDS_TO_RESERVE_MIN && self.broker.members().live_count() > 1
     }
 
     /// Handles a call of the host that is not an [`Input`].

@@ -55,6 +55,29 @@ pub fn pub_sub_gives_each_client_each_message_once_and_in_order(runtime: &Runtim
     }
 }
 
+/// A client's id names its shard in the four digits after the sixteen of its node.
+pub fn a_large_node_reserves_shard_0_for_its_links(runtime: &Runtime) {
+    const CLIENTS: usize = 28;
+    let mut cluster = Cluster::places(runtime, 2, &DEFAULT_TIMES);
+    cluster.run_as(0, Runtime { shards: 8, ..*runtime });
+    cluster.run_as(1, Runtime { shards: 7, ..*runtime });
+    cluster.seed(2);
+    (0..2).for_each(|index| cluster.start(index));
+    cluster.ready();
+    let channel = cluster.node(0).channel("pub-sub");
+    let mut clients = Vec::new();
+    for (index, expected) in [(0, 1..8), (1, 0..7)] {
+        let joined: Vec<Ws> = (0..CLIENTS).map(|_| cluster.node(index).join(&channel)).collect();
+        let shards = joined.iter().map(|client| u16::from_str_radix(&client.response.headers()["WRS-Client-Id"].to_str().unwrap()[16..20], 16).unwrap());
+        assert_eq!(shards.collect::<BTreeSet<_>>(), expected.collect(), "node {index}");
+        clients.extend(joined);
+    }
+    for sender in [0, CLIENTS] {
+        clients[sender].send("hello");
+        clients.iter_mut().for_each(|client| assert_eq!(client.text(), "hello"));
+    }
+}
+
 pub fn a_message_after_the_101_arrives(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);
     for round in 0..40 {

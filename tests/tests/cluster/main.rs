@@ -84,6 +84,7 @@ scenarios! {
     }
     data {
         pub_sub_gives_each_client_each_message_once_and_in_order [quick]
+        a_large_node_reserves_shard_0_for_its_links [quick]
         a_message_after_the_101_arrives
         echo_gives_a_message_back_to_its_sender_alone
         push_pull_is_exact_over_nodes [quick]
