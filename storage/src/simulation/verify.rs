@@ -2,7 +2,7 @@
 
 use super::disk::CAPACITY;
 use super::shard::Load;
-use super::world::World;
+use super::world::{BACKGROUND_PERCENT, World};
 
 impl World {
     /// Whether `voters` running nodes are the whole group, according to each of their checkpoints.
@@ -37,6 +37,7 @@ impl World {
     pub(super) fn heal(&mut self) {
         self.note("heal");
         self.network.heal();
+        self.background_percent = self.background_percent.max(BACKGROUND_PERCENT);
         self.loss_percent = 0;
         for id in self.ids() {
             let node = self.node(id);

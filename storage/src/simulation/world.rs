@@ -20,6 +20,8 @@ pub(super) const SIZES: Sizes = Sizes {
     low_disk: 1 << 20,
     reopen: 128 << 10,
 };
+/// That of a healthy disk. See [`World::background_percent`].
+pub(super) const BACKGROUND_PERCENT: u64 = 10;
 const CLIENT_INTERVAL_MS: u64 = 100;
 
 pub(super) struct Process {
@@ -80,7 +82,7 @@ impl World {
             founding: None,
             view_delay_max: 20,
             loss_percent: 0,
-            background_percent: 10,
+            background_percent: BACKGROUND_PERCENT,
             log: Vec::new(),
             recovered: None,
             sessions: 0,
