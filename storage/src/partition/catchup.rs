@@ -92,6 +92,11 @@ impl Catchup {
         matches!(self.source, Source::Store { .. })
     }
 
+    /// The position of a copy of the store, once the replica has acknowledged all of it.
+    pub(super) fn copied_index(&self) -> Option<u64> {
+        matches!(self.source, Source::Copied).then_some(self.index)
+    }
+
     pub(super) fn progressed_at(&self) -> u64 {
         self.progressed_at
     }

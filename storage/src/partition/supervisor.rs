@@ -65,7 +65,9 @@ impl Supervisor {
         let from_log = match report.holding {
             Holding::Nothing { .. } => None,
             Holding::Replica { committed, .. } if progress.state == ProgressState::Snapshot => {
-                Catchup::from_log(cx, peer, log, committed.max(progress.matched))
+                // A replica whose log reaches a copy's position discards the copy, and may not know that those entries are committed.
+                let copied = self.catchups.get(&report.node).and_then(Catchup::copied_index).unwrap_or(0);
+                Catchup::from_log(cx, peer, log, committed.max(progress.matched).max(copied))
             }
             Holding::Replica { .. } | Holding::Unknown => return Ok(()),
         };

@@ -110,3 +110,9 @@ fn random_faults_lose_nothing() {
     let failed: Vec<u64> = seeds(if is_long() { 4 * SEEDS } else { SEEDS }).filter(fails).take(3).collect();
     assert_eq!(failed, [0; 0], "failed seeds");
 }
+
+/// The leader once sent copies of its store forever to a replica that had all of their entries in its log.
+#[test]
+fn a_replica_that_discards_a_copy_continues_from_its_position() {
+    run(2_973);
+}
