@@ -173,6 +173,7 @@ pub mod load;
 pub mod report;
 
 pub mod arguments;
+pub mod backend;
 pub mod counting;
 pub mod micro;
 pub mod payload;

@@ -3,6 +3,7 @@
 //! Counts do not depend on the machine's load, so that they can be budgets: each case has the most allocations that a
 //! unit may make, and [`RATIOS`] says what may not grow with the number of channels. Nothing here takes time.
 
+pub mod backend;
 pub mod instructions;
 pub mod memory;
 pub mod node;
@@ -46,7 +47,7 @@ impl Case {
 
 /// All cases, in the order of the table.
 pub fn cases() -> impl Iterator<Item = &'static Case> {
-    wire::CASES.iter().chain(rest::CASES).chain(relay::CASES)
+    wire::CASES.iter().chain(rest::CASES).chain(backend::CASES).chain(relay::CASES)
 }
 
 /// A case, the one that it is compared with, and the most that its instructions may be of the other's.

@@ -21,6 +21,8 @@ use wrs_core::wire::frame;
 use wrs_core::wire::line::Line;
 use wrs_core::wire::message::Kind;
 
+use crate::backend;
+
 /// Why a case cannot be set up.
 pub type Failure = String;
 
@@ -29,7 +31,7 @@ const PORT: u16 = 8080;
 /// Between two reads.
 const TICK_NANOS: u64 = 1_000;
 /// The time of day that its shards are told.
-const SOME_DAY: std::time::Duration = std::time::Duration::from_secs(784_111_777);
+pub(super) const SOME_DAY: std::time::Duration = std::time::Duration::from_secs(784_111_777);
 const MASK: [u8; 4] = [0x9a, 0x02, 0xff, 0x41];
 
 /// A connection, by where it is.
@@ -44,7 +46,7 @@ pub struct Conn {
 pub struct Channel {
     /// Its id as it stands in a path.
     pub id: String,
-    token: String,
+    pub(super) token: String,
 }
 
 /// A client of a channel.
@@ -348,6 +350,14 @@ impl Node {
         let operation = format!(r#"{{"op":"subscribe","channel":"{}"}}"#, channel.id);
         let answer = self.ask(conn, &masked(Kind::Text, operation.as_bytes()));
         if answer.contains(r#""event":"open""#) { Ok(()) } else { Err(format!("did not subscribe: {answer}")) }
+    }
+
+    /// Subscribes a new Pusher client on a shard to a public channel.
+    pub fn join_pusher(&mut self, shard: usize, channel: &str) -> Result<(), Failure> {
+        let conn = self.open(shard);
+        self.turn(conn, &upgrade_request(&format!("/app/{}?protocol=7", backend::pusher_app().key), ""));
+        let response = self.ask(conn, &masked(Kind::Text, backend::pusher_command("subscribe", channel).as_bytes()));
+        if response.contains("subscription_succeeded") { Ok(()) } else { Err(format!("did not subscribe: {response}")) }
     }
 
     /// Reads a channel as an event stream, with a connection of its own on a shard.
