@@ -31,6 +31,16 @@ impl Edition {
         self.0
     }
 
+    /// Returns the id as it appears in a cursor.
+    pub(crate) fn letters(self) -> [u8; LOG_ID_CHARS] {
+        let (mut text, mut rest) = ([b'0'; LOG_ID_CHARS], self.0);
+        for digit in text.iter_mut().rev() {
+            *digit = ALPHABET.get((rest % 62) as usize).copied().unwrap_or_default();
+            rest /= 62;
+        }
+        text
+    }
+
     fn parse(text: &str) -> Option<Self> {
         let digit = |letter: u8| ALPHABET.iter().position(|known| *known == letter);
         if text.len() != LOG_ID_CHARS {
@@ -42,12 +52,7 @@ impl Edition {
 
 impl fmt::Display for Edition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut text, mut rest) = ([b'0'; LOG_ID_CHARS], self.0);
-        for digit in text.iter_mut().rev() {
-            *digit = ALPHABET.get((rest % 62) as usize).copied().unwrap_or_default();
-            rest /= 62;
-        }
-        f.write_str(std::str::from_utf8(&text).unwrap_or_default())
+        f.write_str(std::str::from_utf8(&self.letters()).unwrap_or_default())
     }
 }
 

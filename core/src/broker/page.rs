@@ -38,3 +38,13 @@ pub(crate) fn batches(page: &Page) -> impl Iterator<Item = StoredBatch> + '_ {
         StoredBatch { before, time: run.time, from: run.from, frames }
     })
 }
+
+/// The time and the frames of each batch. Unlike [`batches`], this neither counts messages nor clones `Bytes`.
+pub(crate) fn timed_frames(page: &Page) -> impl Iterator<Item = (u64, &[u8])> + Clone {
+    let mut rest = &page.frames[..];
+    page.runs.iter().map(move |run| {
+        let (frames, later) = rest.split_at_checked(run.bytes).unwrap_or((rest, &[]));
+        rest = later;
+        (run.time, frames)
+    })
+}

@@ -20,7 +20,7 @@ use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::interface::{AdapterId, Admitted, Batch, Key, NewMessages, Notification, Sink, Subscribe, Tag};
-use crate::broker::page::{after, batches};
+use crate::broker::page::{after, timed_frames};
 use crate::broker::stream_end::{resumes_at_end, take_end};
 use crate::model::storage::StorageResponse;
 use crate::peer::{Page, Wanted};
@@ -150,7 +150,6 @@ impl Polls {
         let (next, limit) =
             (if newest { page.end } else { closed.unwrap_or(end) }, limit.min(end.offset - page.before.offset));
         let excerpt = Excerpt { before: page.before, next, resume: page.resume, limit, more: page.more, newest };
-        let batches: Vec<_> = batches(&page).map(|batch| (batch.time, batch.frames)).collect();
         // Only the last page of those that are read newest first starts with the oldest message.
         let evicted = if newest && page.more { 0 } else { since.evicted_before(page.before) };
         // The link to the next page counts back from a cursor that includes the end.
@@ -159,7 +158,7 @@ impl Polls {
             since => since,
         };
         let range = Range { since, before, evicted, has_end: closed.is_some() };
-        respond_with_messages(io, conn, channel, excerpt, &batches, range);
+        respond_with_messages(io, conn, channel, excerpt, timed_frames(&page), range);
     }
 
     /// Responds with what has arrived, or with nothing. Returns the number of bytes that were encoded.
@@ -185,6 +184,7 @@ impl Polls {
                 let excerpt = Excerpt { before, next, resume, limit, more: last != end, newest };
                 let evicted = since.evicted_before(before);
                 let range = Range { since: Since::Cursor(before), before: None, evicted, has_end: closed.is_some() };
+                let batches = batches.iter().map(|(time, frames)| (*time, &frames[..]));
                 return respond_with_messages(io, conn, channel, excerpt, batches, range);
             }
             (Source::History { since, .. }, Some((resume, at))) => Ok(Answer::messages(
@@ -212,17 +212,16 @@ struct Range {
 }
 
 /// Returns the number of bytes that were encoded.
-fn respond_with_messages(
+fn respond_with_messages<'m>(
     io: &mut Io,
     conn: ConnId,
     channel: ChannelId,
     excerpt: Excerpt,
-    batches: &[(u64, Bytes)],
+    batches: impl Iterator<Item = (u64, &'m [u8])> + Clone,
     Range { since, before, evicted, has_end }: Range,
 ) -> usize {
-    let length = batches.iter().map(|(_, frames)| frames.len()).sum();
+    let length = batches.clone().map(|(_, frames)| frames.len()).sum();
     let encode = |_: &mut Broker| {
-        let batches = batches.iter().map(|(time, frames)| (*time, &frames[..]));
         let response = Answer::messages(&excerpt, batches).with_evicted(evicted);
         if has_end { response.closed(&excerpt) } else { response }
     };

@@ -14,6 +14,7 @@ use crate::model::operator::ClusterView;
 use crate::model::pattern::Pattern;
 use crate::pages::Asset;
 use crate::wire::http::{BodyStream, Dated, FieldName, Fields, ResponseHead, Terms, ascii, put_decimal};
+use crate::wire::json::put_string;
 
 /// The type of every answer that is data.
 const JSON: &str = "application/json; charset=utf-8";
@@ -310,10 +311,9 @@ pub(super) fn put_message(out: &mut BytesMut, text: &str) {
     put_json_text(out, text);
 }
 
-/// A JSON string. A buffer in memory takes all text, so that nothing can fail.
+/// A JSON string.
 pub(super) fn put_json_text(out: &mut BytesMut, text: &str) {
-    let written = serde_json::to_writer(out.writer(), text);
-    debug_assert!(written.is_ok());
+    put_string(out, text);
 }
 
 #[cfg(test)]

@@ -20,6 +20,8 @@ const LIMIT_DEFAULT: u64 = 100;
 pub(super) const LIMIT_MAX: u64 = 1_000;
 /// The longest that a request may wait for the next message.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The usual size of a message object without its data.
+const OBJECT_BYTES: usize = 72;
 
 /// The parameters of `GET /channels/{id}/messages`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -164,7 +166,9 @@ impl Answer {
             told.reverse();
         }
         told.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
-        let mut body = BytesMut::with_capacity(256);
+        let payloads: usize = told.iter().map(|message| message.body.payload.len()).sum();
+        // A quarter more leaves room for the escapes in most JSON messages.
+        let mut body = BytesMut::with_capacity(256 + told.len() * OBJECT_BYTES + payloads + payloads / 4);
         put_message(&mut body, "Success: the messages.");
         body.put_slice(b",\"data\":[");
         for (index, message) in told.iter().enumerate() {

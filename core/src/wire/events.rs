@@ -11,6 +11,8 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, BytesMut};
 
 use super::frame::{self, OpCode};
+use super::http::put_decimal;
+use super::json::put_string;
 use crate::base::cursor::{Cursor, Resume};
 
 /// One message, and what is known of it beside its bytes.
@@ -29,9 +31,7 @@ pub struct Told<'m> {
 /// Appends a text message as a client of SockJS reads it: a list with one text.
 pub fn put_quoted(out: &mut BytesMut, text: &[u8]) {
     out.put_slice(b"a[");
-    let mut writer = out.writer();
-    // Into memory, so that nothing can go wrong.
-    let _ = serde_json::to_writer(&mut writer, &String::from_utf8_lossy(text));
+    put_string(out, &String::from_utf8_lossy(text));
     out.put_slice(b"]\n");
 }
 
@@ -165,7 +165,9 @@ impl Told<'_> {
             (false, false) => {}
         }
         if let Some(cursor) = self.cursor {
-            put(out, format_args!("id: {cursor}\n"));
+            out.put_slice(b"id: ");
+            put_bare_cursor(out, cursor);
+            out.put_u8(b'\n');
         }
         match (as_json, is_binary) {
             (true, _) => {
@@ -223,12 +225,12 @@ impl Told<'_> {
         out.reserve(self.payload.len() + self.payload.len() / 8 + 95);
         out.put_slice(b"\"cursor\":");
         put_cursor(out, self.cursor);
-        put(out, format_args!(",\"time\":{}", self.time));
+        out.put_slice(b",\"time\":");
+        put_decimal(out, self.time);
         match std::str::from_utf8(self.payload) {
             Ok(text) if self.opcode != OpCode::Binary => {
                 out.put_slice(b",\"type\":\"text\",\"data\":");
-                let written = serde_json::to_writer(out.writer(), text);
-                debug_assert!(written.is_ok());
+                put_string(out, text);
             }
             _ => {
                 out.put_slice(b",\"type\":\"binary\",\"data\":\"");
@@ -287,11 +289,18 @@ fn put(out: &mut BytesMut, text: std::fmt::Arguments<'_>) {
 }
 
 /// A cursor as a JSON string, or `null`.
-fn put_cursor(out: &mut BytesMut, cursor: Option<Cursor>) {
-    match cursor {
-        Some(cursor) => put(out, format_args!("\"{cursor}\"")),
-        None => out.put_slice(b"null"),
-    }
+pub(crate) fn put_cursor(out: &mut BytesMut, cursor: Option<Cursor>) {
+    let Some(cursor) = cursor else { return out.put_slice(b"null") };
+    out.put_slice(b"\"");
+    put_bare_cursor(out, cursor);
+    out.put_slice(b"\"");
+}
+
+/// The `Display` format of a cursor, without the cost of a formatter.
+fn put_bare_cursor(out: &mut BytesMut, cursor: Cursor) {
+    out.put_slice(&cursor.edition.letters());
+    out.put_slice(b"-");
+    put_decimal(out, cursor.offset);
 }
 
 fn put_lost(out: &mut BytesMut, lost: Option<u64>) {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::frame::{self, OpCode};
+use super::json::put_string;
 
 /// The longest user id, in bytes.
 pub(crate) const USER_BYTES_MAX: usize = 255;
@@ -64,8 +65,7 @@ impl<'a> MetaRef<'a> {
         for (member, value) in [(&b",\"user\":"[..], self.user), (b",\"name\":", self.name)] {
             if let Some(value) = value {
                 out.put_slice(member);
-                let written = serde_json::to_writer(out.writer(), value);
-                debug_assert!(written.is_ok());
+                put_string(out, value);
             }
         }
     }

@@ -11,6 +11,7 @@ pub mod events;
 pub mod frame;
 pub mod handshake;
 pub mod http;
+pub(crate) mod json;
 pub mod line;
 pub mod members;
 pub mod message;
