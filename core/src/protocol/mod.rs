@@ -219,7 +219,7 @@ impl Adapters {
             let (config, broker) = (io.cx.config, &*io.broker);
             match io
                 .transport
-                .parse(&mut io.cx, conn, rest, |head| routing::body_max(config, broker, self.resources, head))
+                .parse(&mut io.cx, conn, rest, |head| routing::transfer_max(config, broker, self.resources, head))
             {
                 Parsed::Data(adapter) => match io.services.tasks.pending_close(conn) {
                     // The hot path has no dynamic call.

@@ -36,11 +36,20 @@ use crate::telemetry::metrics::{Counter, Limit};
 use crate::transport::http1::StreamId;
 use crate::transport::session::{Request, Step};
 use crate::wire::http;
-use crate::wire::http::{FieldName, Fields, HttpFault, RequestHead, Terms};
+use crate::wire::http::{BodyKind, FieldName, Fields, HttpFault, RequestHead, Terms};
 use crate::wire::message::document_bytes_max;
 
+/// The limit for a body as it is sent. A body within every limit needs no second routing and check of its credentials.
+pub(super) fn transfer_max(config: &Config, broker: &Broker, resources: Resources, head: &RequestHead) -> usize {
+    let lowest = config.body_bytes_max.min(config.message_bytes_max);
+    match head.body {
+        BodyKind::Length(length) if length <= lowest as u64 => lowest,
+        _ => body_max(config, broker, resources, head),
+    }
+}
+
 /// The limit for the body of a request. A message may be longer than other bodies, for clients that may publish it.
-pub(super) fn body_max(config: &Config, broker: &Broker, resources: Resources, head: &RequestHead) -> usize {
+fn body_max(config: &Config, broker: &Broker, resources: Resources, head: &RequestHead) -> usize {
     let path = head.target.path();
     if path == BATCH_PATH {
         // Its tokens can be in the body.

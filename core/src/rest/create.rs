@@ -125,8 +125,13 @@ pub(crate) fn put_settings(
 const FORM: &[u8] = b"application/x-www-form-urlencoded";
 
 /// A media type in lower case, without its parameters.
-pub(super) fn essence(content_type: &[u8]) -> Vec<u8> {
-    content_type.split(|&b| b == b';').next().unwrap_or_default().trim_ascii().to_ascii_lowercase()
+fn essence(content_type: &[u8]) -> Vec<u8> {
+    media_type(content_type).to_ascii_lowercase()
+}
+
+/// The same in the case in which it was sent.
+pub(super) fn media_type(content_type: &[u8]) -> &[u8] {
+    content_type.split(|&b| b == b';').next().unwrap_or_default().trim_ascii()
 }
 
 /// 415 for a body that says of itself that it is something else than JSON. No type at all passes, and so do those that nobody

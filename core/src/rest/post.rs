@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use serde::Serialize;
+use bytes::{BufMut, Bytes, BytesMut};
+use http::StatusCode;
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 
-use super::create::essence;
+use super::create::media_type;
 use super::parameters::{span, whole};
 use super::{Answer, Problem};
 use crate::auth::grant::Grant;
@@ -15,8 +15,8 @@ use crate::base::cursor::Cursor;
 use crate::base::text::unmarked;
 use crate::model::pattern::envelope::{self, Envelope, Malformed};
 use crate::model::refusal::Refusal;
-use crate::wire::events::escape_line_separators;
-use crate::wire::http::{FieldName, Fields, Query, ascii};
+use crate::wire::events::{escape_line_separators, put_cursor};
+use crate::wire::http::{FieldName, Fields, Query, ascii, put_decimal};
 use crate::wire::message::Kind;
 
 /// The most messages in one request.
@@ -29,6 +29,8 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(20);
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The most replies that a question may wait for.
 pub(super) const REPLIES_MAX: u64 = 1_000;
+/// The size of a receipt with the largest numbers.
+const RECEIPT_BYTES_MAX: usize = 128;
 
 /// How the messages of a request stand in its body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -62,11 +64,12 @@ impl Posted {
 
     /// Like [`Posted::read`]. If the request `closes` the stream, an empty body has no messages.
     pub(crate) fn read_for(closes: bool, headers: &impl Fields, body: Bytes) -> Result<Posted, Problem> {
-        let content_type = headers.first(FieldName::ContentType).map(essence).unwrap_or_default();
-        let layout = match &content_type[..] {
+        let content_type = headers.first(FieldName::ContentType).map(media_type).unwrap_or_default();
+        let is = |wanted: &str| content_type.eq_ignore_ascii_case(wanted.as_bytes());
+        let layout = match () {
             _ if closes && body.is_empty() => Layout::Lines,
-            b"application/octet-stream" => Layout::Binary,
-            b"application/x-ndjson" | b"application/ndjson" | b"application/jsonl" => Layout::Lines,
+            _ if is("application/octet-stream") => Layout::Binary,
+            _ if is("application/x-ndjson") || is("application/ndjson") || is("application/jsonl") => Layout::Lines,
             _ => Layout::Text,
         };
         if layout != Layout::Binary && std::str::from_utf8(&body).is_err() {
@@ -232,13 +235,13 @@ impl Answer {
 
     /// 200 for messages that have arrived: the place behind the last, where there is a history, and how many clients there are.
     pub fn receipt(cursor: Option<Cursor>, clients: u64) -> Answer {
-        #[derive(Serialize)]
-        struct Receipt {
-            cursor: Option<String>,
-            clients: u64,
-        }
-        let cursor = cursor.map(|cursor| cursor.to_string());
-        Answer::data("Success: the message was sent.", &Receipt { cursor, clients })
+        let mut body = BytesMut::with_capacity(RECEIPT_BYTES_MAX);
+        body.put_slice(br#"{"message":"Success: the message was sent.","data":{"cursor":"#);
+        put_cursor(&mut body, cursor);
+        body.put_slice(br#","clients":"#);
+        put_decimal(&mut body, clients);
+        body.put_slice(b"}}");
+        Answer::json(StatusCode::OK, body)
     }
 
     /// A worker's reply, byte for byte.

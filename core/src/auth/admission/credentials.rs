@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 use subtle::ConstantTimeEq;
 
 use crate::base::text::{self, is_same_name};
@@ -22,7 +22,10 @@ pub struct TokenHash([u8; 32]);
 impl TokenHash {
     /// Hashes a token.
     pub fn of(token: impl AsRef<[u8]>) -> Self {
-        TokenHash(Sha256::digest(token).into())
+        // `sha2` has no vectorized code for CPUs without SHA instructions.
+        let mut hash = [0; 32];
+        hash.copy_from_slice(digest(&SHA256, token.as_ref()).as_ref());
+        TokenHash(hash)
     }
 
     /// Restores a stored or replicated hash.
