@@ -12,7 +12,9 @@ use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
 use super::cache::time_to_live;
-use super::codec::{Signature, TerminateUser, channel_event, channel_id, read_batch, read_event, read_socket_id};
+use super::codec::{
+    Signature, SigningKey, TerminateUser, channel_event, channel_id, read_batch, read_event, read_socket_id,
+};
 use super::events::{Publication, stores};
 use super::pages::{ChannelPage, PresencePage};
 use super::users::user_key;
@@ -91,6 +93,10 @@ pub(super) struct Listing {
 /// Pusher's libraries expect 200 and JSON.
 fn ok(body: &Value) -> Answer {
     Answer::body("application/json", Bytes::from(body.to_string()))
+}
+
+fn empty_object() -> Answer {
+    Answer::body("application/json", Bytes::from_static(b"{}"))
 }
 
 /// Whether the parameter `info` lists an attribute.
@@ -188,7 +194,7 @@ impl Query {
             }
             Shape::Search(page) => return Ok(page.response()),
             Shape::Presence(page) => return Ok(page.response()),
-            Shape::Empty => json!({}),
+            Shape::Empty => return Ok(empty_object()),
             Shape::Users => json!({ "users": self.users.iter().map(|user| json!({ "id": user })).collect::<Vec<_>>() }),
             Shape::Triggered(names, info) => {
                 let channels: Map<_, _> =
@@ -208,14 +214,20 @@ fn is_presence(name: &str) -> bool {
     codec::Kind::of(name) == Some(codec::Kind::Presence)
 }
 
-fn check_signature(app: &PusherApp, broker: &Broker, head: &RequestHead) -> Result<Signature, Problem> {
-    Signature::check(app, &head.method, &head.target, broker.millis() / 1_000).map_err(Problem::unauthorized)
+fn check_signature(
+    key: &SigningKey,
+    app: &PusherApp,
+    broker: &Broker,
+    head: &RequestHead,
+) -> Result<Signature, Problem> {
+    Signature::check_with(key, app, &head.method, &head.target, broker.millis() / 1_000).map_err(Problem::unauthorized)
 }
 
 /// Whether a request's head has a backend's signature, so that its body may be as long as a message.
 pub(in crate::protocol) fn is_signed_by_backend(config: &Config, broker: &Broker, head: &RequestHead) -> bool {
     let id = head.target.path().strip_prefix("/apps/").and_then(|rest| rest.split('/').next());
-    config.pusher.iter().find(|app| Some(&*app.id) == id).is_some_and(|app| check_signature(app, broker, head).is_ok())
+    let app = config.pusher.iter().find(|app| Some(&*app.id) == id);
+    app.is_some_and(|app| check_signature(&SigningKey::new(app), app, broker, head).is_ok())
 }
 
 /// What this shard reports about a channel, if it has subscribers here.
@@ -241,25 +253,26 @@ impl Pusher {
         index: usize,
         call: Deed,
     ) -> Result<Option<Answer>, Problem> {
-        let app = io.cx.config.pusher.get(index).ok_or_else(app_not_found)?;
-        if !check_signature(app, io.broker, request.head)?.covers(request.body) {
+        let keys = Arc::clone(&self.keys);
+        let (app, key) = io.cx.config.pusher.get(index).zip(keys.get(index)).ok_or_else(app_not_found)?;
+        if !check_signature(key, app, io.broker, request.head)?.covers(request.body) {
             return Err(Problem::unauthorized("The parameter \"body_md5\" does not match the request body."));
         }
-        let info = request.query().first("info").unwrap_or_default().into_owned();
+        let info = || request.query().first("info").unwrap_or_default().into_owned();
         let (subject, shape) = match call {
             Deed::Trigger => {
                 let event = read_event(request.body).map_err(Problem::bad_request)?;
-                self.trigger(io, request.conn(), app, std::slice::from_ref(&event))?;
+                self.trigger(io, request.conn(), app, key, std::slice::from_ref(&event))?;
                 if event.info.is_empty() {
-                    return Ok(Some(ok(&json!({}))));
+                    return Ok(Some(empty_object()));
                 }
                 (Subject::Channels(Rooms::Named(event.channels.clone())), Shape::Triggered(event.channels, event.info))
             }
             Deed::TriggerAll => {
                 let events = read_batch(request.body).map_err(Problem::bad_request)?;
-                self.trigger(io, request.conn(), app, &events)?;
+                self.trigger(io, request.conn(), app, key, &events)?;
                 if events.iter().all(|event| event.info.is_empty()) {
-                    return Ok(Some(ok(&json!({}))));
+                    return Ok(Some(empty_object()));
                 }
                 let events: Vec<_> = events
                     .into_iter()
@@ -271,7 +284,8 @@ impl Pusher {
                 )
             }
             Deed::List => {
-                let prefix = request.query().first("filter_by_prefix").unwrap_or_default().into_owned();
+                let (info, prefix) =
+                    (info(), request.query().first("filter_by_prefix").unwrap_or_default().into_owned());
                 if info.contains("user_count") && !prefix.starts_with("presence-") {
                     return Err(Problem::bad_request(
                         "user_count is only available for presence channels. Add filter_by_prefix=presence-.",
@@ -279,13 +293,13 @@ impl Pusher {
                 }
                 (Subject::Channels(Rooms::From(prefix)), Shape::List(info))
             }
-            Deed::Show(name) if info.contains("user_count") && !is_presence(&name) => {
+            Deed::Show(name) if info().contains("user_count") && !is_presence(&name) => {
                 return Err(Problem::bad_request("user_count is only available for presence channels."));
             }
-            Deed::Show(name) if wants(&info, "cache") && !codec::is_cached(&name) => {
+            Deed::Show(name) if wants(&info(), "cache") && !codec::is_cached(&name) => {
                 return Err(Problem::bad_request("The attribute \"cache\" is only available for cache channels."));
             }
-            Deed::Show(name) => (Subject::Channels(Rooms::Named(vec![name.clone()])), Shape::One(name, info)),
+            Deed::Show(name) => (Subject::Channels(Rooms::Named(vec![name.clone()])), Shape::One(name, info())),
             Deed::ListUsers(name) if is_presence(&name) => (Subject::Users(channel_id(app, &name)), Shape::Users),
             Deed::ListUsers(_) => return Err(Problem::bad_request("Users can only be listed for presence channels.")),
             Deed::Terminate(user) => {
@@ -309,14 +323,21 @@ impl Pusher {
     }
 
     /// Publishes all of the events, or none if one is invalid.
-    fn trigger(&mut self, io: &mut Io, conn: ConnId, app: &PusherApp, events: &[codec::Event]) -> Result<(), Problem> {
+    fn trigger(
+        &mut self,
+        io: &mut Io,
+        conn: ConnId,
+        app: &PusherApp,
+        key: &SigningKey,
+        events: &[codec::Event],
+    ) -> Result<(), Problem> {
         let excluded = events.iter().map(|event| Self::check_event(io, event)).collect::<Result<Vec<_>, _>>()?;
         for (event, except) in events.iter().zip(excluded) {
             for name in &event.channels {
                 let text = &channel_event(&event.name, name, &event.data, None);
                 self.publish(
                     io,
-                    Publication { channel: channel_id(app, name), name, text, except, source: Some(conn) },
+                    Publication { channel: key.channel_id(app, name), name, text, except, source: Some(conn) },
                 );
             }
             io.broker.flush(&mut io.cx);

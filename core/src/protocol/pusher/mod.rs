@@ -50,7 +50,7 @@ use backend::{Listing, Query};
 use cache::{CacheLimit, EventCache};
 use cache_misses::{CacheMiss, RecentMisses};
 use clients::PusherClient;
-use codec::{TerminateUser, channel_id};
+use codec::{SigningKey, TerminateUser, channel_id};
 use events::CacheQuery;
 use fallback::{Attached, FallbackRequest, FallbackSession};
 use outbound::{BatchEncoder, SharedBodies};
@@ -104,6 +104,8 @@ impl Queued for Job {
 pub(super) struct Pusher {
     /// The id of each app, in the order of `Config::pusher`.
     namespaces: Vec<Arc<str>>,
+    /// The key of each app, in the same order.
+    keys: Arc<[SigningKey]>,
     handshakes: Handshakes<Connect>,
     clients: BTreeMap<Key, PusherClient>,
     users: UserIndex,
@@ -153,6 +155,7 @@ impl Pusher {
     pub(super) fn new(config: &Config) -> Self {
         Pusher {
             namespaces: config.pusher.iter().map(|app| app.id.as_str().into()).collect(),
+            keys: config.pusher.iter().map(SigningKey::new).collect(),
             handshakes: Handshakes::new(ID),
             clients: BTreeMap::new(),
             users: UserIndex::default(),

@@ -1,11 +1,13 @@
 //! Verifies and parses requests from an app's backend.
 
+use std::borrow::Cow;
+
 use http::Method;
 use md5::{Digest, Md5};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::app::has_signed;
+use super::app::{SigningKey, hex_digits};
 use crate::config::PusherApp;
 use crate::wire::http::Target;
 
@@ -17,6 +19,8 @@ pub const CHANNELS_MAX: usize = 100;
 pub const BATCH_MAX: usize = 10;
 /// The maximum length of an event name, in bytes.
 const EVENT_BYTES_MAX: usize = 200;
+/// The query parameters of a signed request with a body.
+const USUAL_PARAMETERS: usize = 5;
 
 /// A verified request signature, with the digest against which the body is checked later.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,10 +34,21 @@ impl Signature {
     /// # Errors
     /// A message for the caller that names the invalid parameter.
     pub fn check(app: &PusherApp, method: &Method, target: &Target, now: u64) -> Result<Signature, &'static str> {
-        let mut pairs: Vec<_> =
-            target.query().pairs().map(|(name, value)| (name.to_ascii_lowercase(), value.into_owned())).collect();
-        pairs.sort();
-        let get = |wanted: &str| pairs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
+        Signature::check_with(&SigningKey::new(app), app, method, target, now)
+    }
+
+    /// Like [`Signature::check`], with the key of `app`.
+    pub(crate) fn check_with(
+        key: &SigningKey,
+        app: &PusherApp,
+        method: &Method,
+        target: &Target,
+        now: u64,
+    ) -> Result<Signature, &'static str> {
+        let mut pairs = Vec::with_capacity(USUAL_PARAMETERS);
+        pairs.extend(target.query().pairs().map(|(name, value)| (lower_case(name), value)));
+        pairs.sort_unstable();
+        let get = |wanted: &str| pairs.iter().find(|(name, _)| name == wanted).map(|(_, value)| &**value);
         if get("auth_key") != Some(&app.key) {
             return Err("The parameter \"auth_key\" does not match the app's key.");
         }
@@ -42,10 +57,11 @@ impl Signature {
             return Err("The parameter \"auth_timestamp\" differs from the server's time by more than 600 seconds.");
         }
         let given = get("auth_signature").unwrap_or_default();
-        let signed = pairs.iter().filter(|(name, _)| name != "auth_signature");
-        let signed: Vec<String> = signed.map(|(name, value)| format!("{name}={value}")).collect();
-        let query = signed.join("&");
-        let covers = |path: &str| has_signed(app, given, &[method.as_str(), "\n", path, "\n", &query]);
+        let mut query = String::with_capacity(target.query().raw().len());
+        for (name, value) in pairs.iter().filter(|(name, _)| name != "auth_signature") {
+            query.extend([if query.is_empty() { "" } else { "&" }, name, "=", value]);
+        }
+        let covers = |path: &str| key.has_signed(given, &[method.as_str(), "\n", path, "\n", &query]);
         // Libraries sign a path with a user id such as `auth0|7` before their HTTP client percent-encodes it. A decoded path that still
         // contains `%` is excluded, because it is also the encoded path of another user.
         let decoded = Some(target.path()).filter(|path| *path != target.raw_path() && !path.contains('%'));
@@ -58,10 +74,14 @@ impl Signature {
     /// Returns whether `body` matches the signed digest.
     pub fn covers(&self, body: &[u8]) -> bool {
         match &self.body_md5 {
-            Some(signed) => Md5::digest(body).iter().map(|byte| format!("{byte:02x}")).collect::<String>() == *signed,
+            Some(signed) => <[u8; 16]>::from(Md5::digest(body)).map(hex_digits).as_flattened() == signed.as_bytes(),
             None => body.is_empty(),
         }
     }
+}
+
+fn lower_case(text: Cow<'_, str>) -> Cow<'_, str> {
+    if text.bytes().any(|byte| byte.is_ascii_uppercase()) { text.to_ascii_lowercase().into() } else { text }
 }
 
 /// An event published by a backend.
@@ -101,7 +121,7 @@ impl RawEvent {
             return Err(format!("An event must have 1 to {CHANNELS_MAX} channels."));
         }
         let Some(data) = data else { return Err("The field \"data\" is missing.".to_owned()) };
-        let data = data.get().to_owned();
+        let data = Box::<str>::from(data).into_string();
         Ok(Event { name, data, channels, socket_id, info: info.unwrap_or_default() })
     }
 }

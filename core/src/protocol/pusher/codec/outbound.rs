@@ -1,8 +1,7 @@
 //! Encodes messages to clients. Each is one JSON object in a text message.
 
-use serde::Serialize;
-
 use crate::model::presence::{Crowd, Member};
+use crate::wire::json::put_string;
 
 /// A client sends a ping after this many seconds without a message.
 const ACTIVITY_TIMEOUT_SECS: u64 = 120;
@@ -76,7 +75,7 @@ pub fn channel_event(name: &str, channel: &str, data: &str, user: Option<&str>) 
     if let Some(user) = user {
         written.pop();
         written.extend_from_slice(b",\"user_id\":");
-        put_text(&mut written, user);
+        put_string(&mut written, user);
         written.push(b'}');
     }
     written
@@ -85,10 +84,10 @@ pub fn channel_event(name: &str, channel: &str, data: &str, user: Option<&str>) 
 fn event(name: &str, channel: Option<&str>, data: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(48 + name.len() + channel.map_or(0, str::len) + data.len());
     out.extend_from_slice(b"{\"event\":");
-    put_text(&mut out, name);
+    put_string(&mut out, name);
     if let Some(channel) = channel {
         out.extend_from_slice(b",\"channel\":");
-        put_text(&mut out, channel);
+        put_string(&mut out, channel);
     }
     out.extend_from_slice(b",\"data\":");
     out.extend_from_slice(data.as_bytes());
@@ -110,13 +109,8 @@ fn presence(members: &Crowd) -> String {
 /// Encodes a JSON string.
 fn text(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len() + 2);
-    put_text(&mut out, text);
+    put_string(&mut out, text);
     String::from_utf8(out).unwrap_or_default()
-}
-
-fn put_text(out: &mut Vec<u8>, text: &str) {
-    // Writing to a `Vec` cannot fail.
-    let _ = text.serialize(&mut serde_json::Serializer::new(out));
 }
 
 #[cfg(test)]
