@@ -378,13 +378,14 @@ impl Copy {
         let start = if newest { start.max(end.saturating_sub(limit)) } else { start };
         let end = end.min(start.saturating_add(limit));
         let size = |range: &std::ops::Range<usize>| range.end - range.start;
-        let frames = self
-            .runs_behind(start)
-            .flat_map(|batch| frame::ranges(&batch.frames).zip(batch.first..).map(move |at| (batch, at)));
-        let mut frames: Vec<_> = frames
-            .skip_while(|(_, (_, offset))| *offset <= start)
-            .take_while(|(_, (_, offset))| *offset <= end)
-            .collect();
+        let mut frames = Vec::with_capacity(end.saturating_sub(start).min(CHUNK_MESSAGES) as usize);
+        for batch in self.runs_behind(start).take_while(|batch| batch.first <= end) {
+            for (range, offset) in frame::ranges(&batch.frames).zip(batch.first..=batch.last.min(end)) {
+                if offset > start {
+                    frames.push((batch, (range, offset)));
+                }
+            }
+        }
         let mut bytes: usize = frames.iter().map(|(_, (range, _))| size(range)).sum();
         let mut skipped = 0;
         // The end of a stream must not displace the newest message.
@@ -398,8 +399,9 @@ impl Copy {
         let (Some((_, (_, first))), Some((_, (_, last)))) = (frames.first(), frames.last()) else {
             return (Vec::new(), Bytes::new(), (start, start));
         };
-        let (mut runs, mut out): (Vec<PageRun>, _) = (Vec::new(), BytesMut::with_capacity(bytes));
-        for part in frames.chunk_by(|(one, _), (next, _)| one.first == next.first) {
+        let parts = || frames.chunk_by(|(one, _), (next, _)| one.first == next.first);
+        let (mut runs, mut out) = (Vec::with_capacity(parts().count()), BytesMut::with_capacity(bytes));
+        for part in parts() {
             let [(batch, (from, _)), ..] = part else { continue };
             let to = part.last().map_or(from.end, |(_, (range, _))| range.end);
             let part = batch.frames.get(from.start..to).unwrap_or_default();
