@@ -88,7 +88,7 @@
 //! publisher), `events` (SSE with history) and `polls` (long polling with history).
 //!
 //! # `compression`
-//! Compresses generated JSON of five sizes, or your own messages, and prints the mean sizes.
+//! Compresses generated JSON of five sizes, or your own messages, for one subscriber and for 100, and prints the mean sizes.
 //! ```sh
 //! cargo run --release -p wrs-benches --bin compression -- --file messages.jsonl   # one message per line
 //! ```
@@ -174,6 +174,7 @@ pub mod report;
 
 pub mod arguments;
 pub mod backend;
+pub mod compressed;
 pub mod counting;
 pub mod micro;
 pub mod payload;

@@ -292,9 +292,14 @@ impl Node {
 
     /// One turn, and what was written in it.
     pub fn ask(&mut self, conn: Conn, bytes: &[u8]) -> String {
+        String::from_utf8_lossy(&self.exchange(conn, bytes)).into_owned()
+    }
+
+    /// The same as bytes.
+    pub fn exchange(&mut self, conn: Conn, bytes: &[u8]) -> Vec<u8> {
         self.seen = Some(Vec::new());
         self.turn(conn, bytes);
-        String::from_utf8_lossy(&self.seen.take().unwrap_or_default()).into_owned()
+        self.seen.take().unwrap_or_default()
     }
 
     /// Creates a channel over a connection.

@@ -10,7 +10,7 @@ const BATCH: usize = 32;
 const SIZE: usize = 64;
 /// Server frames of less than 126 bytes have a header of two.
 const FRAME: u64 = SIZE as u64 + 2;
-const DEFLATE: &str = "Sec-WebSocket-Extensions: permessage-deflate\r\n";
+pub(crate) const DEFLATE: &str = "Sec-WebSocket-Extensions: permessage-deflate\r\n";
 const REQUEST: &str = r#"{"type":"request","id":17,"method":"sum","params":[1,2,3,"four"]}"#;
 
 /// A delivery allocates nothing; now and then a buffer that is still held by receivers has to be replaced.

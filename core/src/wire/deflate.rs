@@ -63,11 +63,39 @@ const fn compressed_bytes_max(bytes: usize) -> usize {
     bytes.saturating_add(bytes / 8).saturating_add(bytes / 64).saturating_add(64)
 }
 
+/// From this many recipients on, the smaller output of [`Effort::Thorough`] is worth the time.
+const THOROUGH_RECIPIENTS_MIN: usize = 32;
+/// A larger batch would stall the shard for too long with [`Effort::Thorough`].
+const THOROUGH_BYTES_MAX: usize = 256 << 10;
+
+/// How much time is spent on a smaller message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Effort {
+    /// zlib's level 1, with fixed codes.
+    Fast,
+    /// zlib's level 6.
+    Thorough,
+}
+
+impl Effort {
+    /// The effort for a batch of `bytes` that is compressed once for all `recipients`.
+    pub(crate) fn of(recipients: usize, bytes: usize) -> Effort {
+        if recipients >= THOROUGH_RECIPIENTS_MIN && bytes <= THOROUGH_BYTES_MAX {
+            Effort::Thorough
+        } else {
+            Effort::Fast
+        }
+    }
+}
+
+/// One compressor for each window.
+type Compressors = [Option<Box<Compress>>; (Window::MAX.0 - Window::MIN.0 + 1) as usize];
+
 /// A shard's compressors, each made when first used and kept: 240 KiB and four times its window, which is 242 KiB at 9
-/// bits and 368 KiB at 15; at most seven, 2 MiB in all.
+/// bits and 368 KiB at 15. There are at most seven for each of two levels, 4 MiB in all.
 pub struct Deflate {
-    level: Compression,
-    compressors: [Option<Box<Compress>>; (Window::MAX.0 - Window::MIN.0 + 1) as usize],
+    fast: Compressors,
+    thorough: Compressors,
     scratch: Vec<u8>,
 }
 
@@ -78,16 +106,28 @@ impl Default for Deflate {
 }
 
 impl Deflate {
-    /// No compressor yet. They will run at zlib's level 1: a relay's messages are short and its processor is shared.
+    /// No compressor yet.
     pub fn new() -> Self {
-        Deflate { level: Compression::fast(), compressors: Default::default(), scratch: Vec::new() }
+        Deflate { fast: Default::default(), thorough: Default::default(), scratch: Vec::new() }
     }
 
     /// Appends `payload` as one whole data frame, compressed for `window`; or as it is where that is no longer.
     ///
     /// A message without RSV1 is legal at any time (RFC 7692 section 6).
     pub fn encode(&mut self, out: &mut BytesMut, opcode: OpCode, window: Window, payload: &[u8]) {
-        match self.compress(window, payload) {
+        self.encode_with(Effort::Fast, out, opcode, window, payload);
+    }
+
+    /// Like [`Deflate::encode`], which uses [`Effort::Fast`].
+    pub(crate) fn encode_with(
+        &mut self,
+        effort: Effort,
+        out: &mut BytesMut,
+        opcode: OpCode,
+        window: Window,
+        payload: &[u8],
+    ) {
+        match self.compress(effort, window, payload) {
             Some(compressed) => {
                 out.reserve(HEADER_BYTES_MAX + compressed.len());
                 frame::encode_header(out, opcode, true, compressed.len());
@@ -101,20 +141,23 @@ impl Deflate {
     }
 
     /// `payload` compressed, without the flush's end; `None` where that would not be shorter.
-    fn compress(&mut self, window: Window, payload: &[u8]) -> Option<&[u8]> {
+    fn compress(&mut self, effort: Effort, window: Window, payload: &[u8]) -> Option<&[u8]> {
         self.scratch.clear();
-        let compressed = if payload.len() <= short::BYTES_MAX {
+        let compressed = if effort == Effort::Fast && payload.len() <= short::BYTES_MAX {
             short::compress(payload, 1 << window.0, &mut self.scratch);
             &self.scratch
         } else {
-            self.compress_long(window, payload)?
+            self.compress_with_zlib(effort, window, payload)?
         };
         (compressed.len() < payload.len()).then_some(compressed)
     }
 
-    fn compress_long(&mut self, window: Window, payload: &[u8]) -> Option<&[u8]> {
-        let slot = self.compressors.get_mut(usize::from(window.0.checked_sub(Window::MIN.0)?))?;
-        let level = self.level;
+    fn compress_with_zlib(&mut self, effort: Effort, window: Window, payload: &[u8]) -> Option<&[u8]> {
+        let (compressors, level) = match effort {
+            Effort::Fast => (&mut self.fast, Compression::fast()),
+            Effort::Thorough => (&mut self.thorough, Compression::new(6)),
+        };
+        let slot = compressors.get_mut(usize::from(window.0.checked_sub(Window::MIN.0)?))?;
         let compress = slot.get_or_insert_with(|| Box::new(Compress::new_with_window_bits(level, false, window.0)));
         compress.reset();
         // Room for all that can come out, and a byte that stays free: a full buffer is a flush cut short, and zlib-rs
@@ -362,6 +405,13 @@ mod tests {
     }
 
     #[test]
+    fn only_a_batch_of_limited_size_for_many_recipients_is_compressed_thoroughly() {
+        assert_eq!(Effort::of(THOROUGH_RECIPIENTS_MIN, THOROUGH_BYTES_MAX), Effort::Thorough);
+        assert_eq!(Effort::of(THOROUGH_RECIPIENTS_MIN - 1, 1_000), Effort::Fast);
+        assert_eq!(Effort::of(10_000, THOROUGH_BYTES_MAX + 1), Effort::Fast);
+    }
+
+    #[test]
     fn windows_that_zlib_cannot_make_do_not_exist() {
         let bits: Vec<u8> = (0..=255).filter_map(Window::new).map(Window::bits).collect();
         assert_eq!(bits, [9, 10, 11, 12, 13, 14, 15]);
@@ -453,8 +503,9 @@ mod tests {
         ) {
             let window = Window::new(bits).unwrap();
             let mut deflate = Deflate::new();
-            for _ in 0..2 {
-                let frame = encoded(&mut deflate, window, &payload);
+            for effort in [Effort::Fast, Effort::Thorough, Effort::Fast, Effort::Thorough] {
+                let mut frame = BytesMut::new();
+                deflate.encode_with(effort, &mut frame, OpCode::Binary, window, &payload);
                 let (compressed, body) = taken_apart(&frame);
                 if compressed {
                     prop_assert!(body.len() < payload.len());

@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::wire::deflate::{Deflate, Window};
+use crate::wire::deflate::{Deflate, Effort, Window};
 use crate::wire::events::{Note, put_quoted};
 use crate::wire::frame::{self, OpCode};
 use crate::wire::http::put_chunk;
@@ -201,7 +201,7 @@ impl Scribe {
     #[inline]
     pub(crate) fn write_for(&mut self, channel: Option<&ChannelId>, batch: &mut Bytes, form: Form, place: Place) {
         if form != Form::Frames || frame::is_annotated(batch) {
-            *batch = self.encode(channel, batch, form, place);
+            *batch = self.encode(channel, batch, form, place, 1);
         }
     }
 
@@ -237,14 +237,21 @@ impl Scribe {
     }
 
     #[cold]
-    fn encode(&mut self, channel: Option<&ChannelId>, batch: &Bytes, form: Form, place: Place) -> Bytes {
+    fn encode(
+        &mut self,
+        channel: Option<&ChannelId>,
+        batch: &Bytes,
+        form: Form,
+        place: Place,
+        recipients: usize,
+    ) -> Bytes {
         if form == Form::Frames {
             return meta::strip(batch);
         }
         if let (Form::Deflated(window), None) = (form, form.extended()) {
-            let mut out = BytesMut::with_capacity(batch.len());
+            let (mut out, effort) = (BytesMut::with_capacity(batch.len()), Effort::of(recipients, batch.len()));
             for (opcode, payload) in frame::own(batch) {
-                self.deflate.encode(&mut out, opcode, window, payload);
+                self.deflate.encode_with(effort, &mut out, opcode, window, payload);
             }
             return out.freeze();
         }
@@ -277,18 +284,19 @@ impl Scribe {
 
     /// Prepares a batch for encoding for many subscribers.
     pub fn copies<'a>(&'a mut self, batch: &'a Bytes, place: Place) -> Copies<'a> {
-        self.copies_for(None, batch, place)
+        self.copies_for(None, batch, place, 1)
     }
 
-    /// Like [`Scribe::copies`]. The tagged encoding needs the channel.
+    /// Like [`Scribe::copies`]. The tagged encoding needs the channel, and the number of `recipients` sets the compression level.
     #[inline]
     pub(crate) fn copies_for<'a>(
         &'a mut self,
         channel: Option<&'a ChannelId>,
         batch: &'a Bytes,
         place: Place,
+        recipients: usize,
     ) -> Copies<'a> {
-        Copies { encoder: self, channel, batch, place, first: None, others: BTreeMap::new() }
+        Copies { encoder: self, channel, batch, place, recipients, first: None, others: BTreeMap::new() }
     }
 }
 
@@ -322,6 +330,7 @@ pub struct Copies<'a> {
     channel: Option<&'a ChannelId>,
     batch: &'a Bytes,
     place: Place,
+    recipients: usize,
     /// Most channels have subscribers in one encoding only.
     first: Option<(Form, Bytes)>,
     others: BTreeMap<Form, Bytes>,
@@ -340,7 +349,7 @@ impl Copies<'_> {
 
     #[inline(never)]
     fn get_other(&mut self, form: Form) -> Bytes {
-        let mut encode = || self.encoder.encode(self.channel, self.batch, form, self.place);
+        let mut encode = || self.encoder.encode(self.channel, self.batch, form, self.place, self.recipients);
         match self.first {
             None => self.first.insert((form, encode())).1.clone(),
             Some(_) => self.others.entry(form).or_insert_with(encode).clone(),

@@ -83,7 +83,8 @@ impl Router {
         } else {
             frames
         };
-        let mut copies = self.scribe.copies_for(Some(&local.id), frames, Place::Kept { before, time });
+        let mut copies =
+            self.scribe.copies_for(Some(&local.id), frames, Place::Kept { before, time }, local.receivers.len());
         let mut receivers = 0;
         for (serial, receiver) in local.receivers.iter() {
             let is_unwanted = Some(*serial) == own && !receiver.echo;

@@ -516,7 +516,7 @@ impl Router {
         } else {
             frames
         };
-        let mut copies = self.scribe.copies_for(Some(&local.id), frames, Place::Passing);
+        let mut copies = self.scribe.copies_for(Some(&local.id), frames, Place::Passing, local.receivers.len());
         let mut receivers = 0;
         for (serial, receiver) in local.receivers.iter() {
             if Some(*serial) == own && !(back && receiver.echo) || holds_back(*serial, receiver.conn) {
