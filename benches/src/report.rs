@@ -100,12 +100,13 @@ fn ratios(row: &Row, other: &Row, figure: fn(&Outcome) -> f64) -> Vec<f64> {
 }
 
 /// `median (lower quartile–upper quartile)`.
-fn summary(values: &[f64], show: fn(f64) -> String) -> Option<String> {
+pub fn summary(values: &[f64], show: fn(f64) -> String) -> Option<String> {
     let [lower, median, upper] = [0.25, 0.5, 0.75].map(|share| quantile(values, share).map(show));
     Some(format!("{} ({}–{})", median?, lower?, upper?))
 }
 
-fn two_decimals(value: f64) -> String {
+/// Formats a ratio.
+pub fn two_decimals(value: f64) -> String {
     format!("{value:.2}")
 }
 

@@ -2,11 +2,14 @@
 
 pub mod cluster;
 pub mod conn;
+pub mod driver;
 pub mod frame;
 pub mod histogram;
+pub mod http;
 pub mod poll;
 pub mod pusher;
 pub mod quota;
+pub mod resp;
 pub mod server;
 pub mod service;
 pub mod wire;

@@ -1,6 +1,8 @@
 //! The process that is measured: how it is started, what CPU it has used, what memory it holds.
 
 use super::pusher;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
@@ -31,13 +33,23 @@ impl Process {
     /// # Errors
     /// The process has ended.
     pub fn cpu(self) -> io::Result<Duration> {
-        let mut nanos = 0;
+        Ok(self.cpu_by_thread()?.values().sum())
+    }
+
+    /// CPU time of each thread so far, by thread id.
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub fn cpu_by_thread(self) -> io::Result<BTreeMap<OsString, Duration>> {
+        let mut threads = BTreeMap::new();
         for thread in std::fs::read_dir(format!("/proc/{}/task", self.0))? {
+            let thread = thread?;
             // A thread that ends between the listing and the look has no share in what is measured.
-            let Ok(times) = std::fs::read_to_string(thread?.path().join("schedstat")) else { continue };
-            nanos += times.split(' ').next().and_then(|nanos| nanos.parse().ok()).unwrap_or(0);
+            let Ok(times) = std::fs::read_to_string(thread.path().join("schedstat")) else { continue };
+            let nanos = times.split(' ').next().and_then(|nanos| nanos.parse().ok()).unwrap_or(0);
+            threads.insert(thread.file_name(), Duration::from_nanos(nanos));
         }
-        Ok(Duration::from_nanos(nanos))
+        Ok(threads)
     }
 
     /// Its memory now.

@@ -112,7 +112,7 @@ impl Service {
 }
 
 /// Id and token of a channel in the answer to its creation.
-fn channel(answer: &str) -> io::Result<(String, String)> {
+pub fn channel(answer: &str) -> io::Result<(String, String)> {
     let answer: serde_json::Value = serde_json::from_str(answer)?;
     let text = |value: Option<&serde_json::Value>| value.and_then(|value| value.as_str()).map(str::to_owned);
     let id = text(answer.get("data").and_then(|data| data.get("id")));

@@ -3,8 +3,6 @@
 //! The options are documented in `benches/src/lib.rs`, and the method in `docs/performance.md`.
 
 #[cfg(target_os = "linux")]
-mod driver;
-#[cfg(target_os = "linux")]
 mod jetstream;
 #[cfg(target_os = "linux")]
 mod memory;
@@ -18,6 +16,9 @@ mod valkey;
 mod wrs;
 
 use std::process::ExitCode;
+
+#[cfg(target_os = "linux")]
+use wrs_benches::load::driver;
 
 fn main() -> ExitCode {
     wrs_benches::arguments::end(run())

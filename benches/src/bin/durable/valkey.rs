@@ -2,38 +2,15 @@
 
 use std::io::{self, BufRead, BufReader, Write};
 
+use wrs_benches::load::resp::{command, value_end};
 use wrs_benches::load::server::Server;
 
-use crate::driver::{self, Client, Connection, Messages, line, number, unexpected};
+use crate::driver::{self, Client, Connection, Messages, unexpected};
 use crate::setup::{Layout, Scratch, Setup, System};
 
 pub struct Valkey {
     server: Server,
     channels: usize,
-}
-
-fn command(words: &[&[u8]], out: &mut Vec<u8>) {
-    let _ = write!(out, "*{}\r\n", words.len());
-    for word in words {
-        let _ = write!(out, "${}\r\n", word.len());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
-}
-
-/// The length of the RESP value at `start`, plus `start`, if it is complete. Its bulk strings are added to `strings`.
-fn value_end<'a>(input: &'a [u8], start: usize, strings: &mut Vec<&'a [u8]>) -> Option<usize> {
-    let (head, length) = line(input.get(start..)?)?;
-    let (kind, digits) = head.split_first()?;
-    let next = start + length;
-    match (kind, number(digits)) {
-        (b'*', Some(count)) => (0..count).try_fold(next, |at, _| value_end(input, at, strings)),
-        (b'$', Some(size)) => {
-            strings.push(input.get(next..next + size + 2)?.get(..size)?);
-            Some(next + size + 2)
-        }
-        _ => Some(next),
-    }
 }
 
 impl Valkey {

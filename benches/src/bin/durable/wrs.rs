@@ -9,9 +9,9 @@ use wrs_benches::load::cluster::Cluster;
 use wrs_benches::load::server::Server;
 use wrs_benches::load::service::{Room, call};
 use wrs_benches::load::wire::Wire;
-use wrs_benches::load::{conn, frame};
+use wrs_benches::load::{conn, frame, http};
 
-use crate::driver::{self, Client, Connection, MESSAGE_SIZE, Messages, line, number, unexpected};
+use crate::driver::{self, Client, Connection, MESSAGE_SIZE, Messages, unexpected};
 use crate::setup::{Layout, Scratch, Setup, System, cyclic, retry};
 
 pub const HISTORY: &str = r#"{"pattern":"pub-sub","durable":true}"#;
@@ -138,22 +138,7 @@ impl Client for Publisher {
     }
 
     fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
-        const LENGTH: &[u8] = b"content-length:";
-        let (mut end, mut body) = (0, 0);
-        loop {
-            let Some((header, length)) = input.get(end..).and_then(line) else { return Ok((0, 0)) };
-            end += length;
-            match header.split_at_checked(LENGTH.len()) {
-                Some((name, value)) if name.eq_ignore_ascii_case(LENGTH) => body = number(value).unwrap_or(0),
-                _ if header.is_empty() => break,
-                _ => {}
-            }
-        }
-        match input.get(..end + body) {
-            Some(response) if response.starts_with(b"HTTP/1.1 200") => Ok((response.len(), self.batch as u64)),
-            Some(response) => Err(unexpected(response)),
-            None => Ok((0, 0)),
-        }
+        Ok(http::response(input)?.map_or((0, 0), |(length, _)| (length, self.batch as u64)))
     }
 }
 

@@ -5,10 +5,11 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use wrs_benches::load::histogram::Histogram;
-use wrs_benches::load::poll::Poll;
-use wrs_benches::payload;
 use wrs_core::random::Random;
+
+use super::histogram::Histogram;
+use super::poll::Poll;
+use crate::payload;
 
 /// The bytes of a message.
 pub const MESSAGE_SIZE: usize = 256;
@@ -23,6 +24,7 @@ pub trait Client {
     fn parse(&mut self, input: &[u8], out: &mut Vec<u8>) -> io::Result<(usize, u64)>;
 }
 
+/// A blocking socket and the client that uses it.
 pub struct Connection {
     stream: TcpStream,
     client: Box<dyn Client>,
@@ -31,6 +33,7 @@ pub struct Connection {
     pending: (Instant, u64),
 }
 
+/// Opens a socket whose reads and writes time out.
 pub fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
@@ -45,15 +48,18 @@ pub fn line(input: &[u8]) -> Option<(&[u8], usize)> {
     Some((input.get(..end.saturating_sub(1))?, end + 1))
 }
 
+/// Parses a decimal number, which may have spaces around it.
 pub fn number(digits: &[u8]) -> Option<usize> {
     str::from_utf8(digits).ok()?.trim().parse().ok()
 }
 
+/// An error that quotes the start of a response.
 pub fn unexpected(response: &[u8]) -> io::Error {
     io::Error::other(format!("unexpected response: {:.600}", String::from_utf8_lossy(response)))
 }
 
 impl Connection {
+    /// Pairs a socket with its client.
     pub fn new(stream: TcpStream, client: impl Client + 'static) -> Connection {
         Connection { stream, client: Box::new(client), input: Vec::new(), pending: (Instant::now(), 0) }
     }
@@ -93,26 +99,33 @@ impl Connection {
 /// A run ends at the first of its limits.
 #[derive(Clone, Copy)]
 pub struct Limits {
+    /// For how long new requests are sent.
     pub duration: Duration,
+    /// How many messages are requested.
     pub messages: u64,
 }
 
+/// The result of a run.
 #[derive(Default)]
 pub struct Outcome {
+    /// The messages that the server has confirmed.
     pub confirmed: u64,
+    /// The time until the last confirmation.
     pub elapsed: Duration,
+    /// The time from each request to its confirmation.
     pub latency: Histogram,
 }
 
 impl Outcome {
+    /// Confirmed messages per second.
     pub fn rate(&self) -> f64 {
         self.confirmed as f64 / self.elapsed.as_secs_f64()
     }
 }
 
-fn watch(connections: &[Connection]) -> io::Result<Poll> {
+fn watch<'c>(connections: impl IntoIterator<Item = &'c Connection>) -> io::Result<Poll> {
     let poll = Poll::new()?;
-    connections.iter().enumerate().try_for_each(|(key, connection)| poll.add(&connection.stream, key))?;
+    connections.into_iter().enumerate().try_for_each(|(key, connection)| poll.add(&connection.stream, key))?;
     Ok(poll)
 }
 
@@ -120,14 +133,27 @@ fn watch(connections: &[Connection]) -> io::Result<Poll> {
 ///
 /// With a `rate` in requests per second the loop is open: latency counts from the scheduled time, even if no connection was free.
 pub fn publish(connections: &mut [Connection], batch: u64, rate: Option<f64>, limits: Limits) -> io::Result<Outcome> {
-    let (mut poll, mut ready, mut buffer, mut out) = (watch(connections)?, Vec::new(), vec![0; 1 << 16], Vec::new());
+    publish_to(connections, batch, rate, limits, &mut [], 0)
+}
+
+/// Like [`publish`], and also waits until `subscribers` have received `copies` of each message.
+pub fn publish_to(
+    connections: &mut [Connection],
+    batch: u64,
+    rate: Option<f64>,
+    limits: Limits,
+    subscribers: &mut [Connection],
+    copies: u64,
+) -> io::Result<Outcome> {
+    let mut poll = watch(connections.iter().chain(&*subscribers))?;
+    let (mut ready, mut buffer, mut out, mut delivered) = (Vec::new(), vec![0; 1 << 16], Vec::new(), 0);
     let mut idle: VecDeque<usize> = (0..connections.len()).collect();
     let (start, mut sent, mut outcome) = (Instant::now(), 0, Outcome::default());
     loop {
         let now = start.elapsed();
         let due = rate.map_or(now, |rate| Duration::from_secs_f64(sent as f64 / rate));
         let has_more = due < limits.duration && sent * batch < limits.messages;
-        if !has_more && idle.len() == connections.len() {
+        if !has_more && idle.len() == connections.len() && delivered == sent * batch * copies {
             return Ok(Outcome { elapsed: now, ..outcome });
         }
         if has_more
@@ -141,9 +167,12 @@ pub fn publish(connections: &mut [Connection], batch: u64, rate: Option<f64>, li
         let can_send = has_more && !idle.is_empty();
         poll.wait(if can_send { due - now } else { SILENCE_MAX }, &mut ready)?;
         if ready.is_empty() && start.elapsed() >= now + SILENCE_MAX {
-            return Err(io::Error::other("a publish was not confirmed"));
+            return Err(io::Error::other("a publish was not confirmed, or not delivered exactly once"));
         }
         for &key in &ready {
+            if let Some(subscriber) = key.checked_sub(connections.len()).and_then(|key| subscribers.get_mut(key)) {
+                delivered += subscriber.receive(&mut buffer, &mut out)?;
+            }
             let Some(connection) = connections.get_mut(key) else { continue };
             let confirmed = connection.receive(&mut buffer, &mut out)?;
             outcome.confirmed += confirmed;
@@ -157,7 +186,7 @@ pub fn publish(connections: &mut [Connection], batch: u64, rate: Option<f64>, li
 
 /// Runs workers and counts their confirmed acks.
 pub fn consume(connections: &mut [Connection], start: Instant, limits: Limits) -> io::Result<Outcome> {
-    let (mut poll, mut ready, mut buffer, mut out) = (watch(connections)?, Vec::new(), vec![0; 1 << 18], Vec::new());
+    let (mut poll, mut ready, mut buffer, mut out) = (watch(&*connections)?, Vec::new(), vec![0; 1 << 18], Vec::new());
     connections.iter_mut().try_for_each(|connection| connection.request(start, &mut out))?;
     let mut confirmed = 0;
     while confirmed < limits.messages && start.elapsed() < limits.duration {
@@ -180,14 +209,17 @@ pub struct Messages {
 }
 
 impl Messages {
+    /// Equal seeds draw equal sequences.
     pub fn new(seed: usize) -> Messages {
         Messages { payloads: payload::pool(MESSAGE_SIZE), random: Random::from_key([seed as u8; 32]) }
     }
 
+    /// The index of one of `count` channels.
     pub fn channel(&mut self, count: usize) -> usize {
         self.random.below(count as u64) as usize
     }
 
+    /// A payload of [`MESSAGE_SIZE`] bytes.
     pub fn payload(&mut self) -> &str {
         self.payloads.get(self.random.below(self.payloads.len() as u64) as usize).map_or("", String::as_str)
     }
