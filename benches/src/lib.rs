@@ -8,6 +8,7 @@
 //! | `commits` | consensus throughput |
 //! | `crossing` | throughput and latency across the nodes of a cluster |
 //! | `durable` | durable channels and work queues, compared with Valkey and NATS JetStream |
+//! | `scale` | many small channels that a backend publishes to, on many shards and nodes, compared with Valkey |
 //! | `load` | one workload against a server that is already running |
 //!
 //! # `micro`
@@ -157,6 +158,40 @@
 //! | `--data-dir DIRECTORY` | `target` | an existing directory on the disk to measure |
 //! | `--preload LIBRARY` | none | `LD_PRELOAD` for wrs and Valkey; JetStream then runs only unsynced with three replicas |
 //! | `--rounds`, `--seconds` | 3, 3 | number of rounds, seconds of each measurement |
+//! | `--server-core`, `--load-core` | 0, 1 | CPU affinity; `none` disables it |
+//!
+//! # `scale`
+//! Measures how the costs of many small channels grow with shards and nodes, and compares a backend's requests with Valkey and with
+//! an older release. It prints one table per server, in about three minutes for two servers. Both sides of a ratio run at the same
+//! time and alternate in each round. All shards and nodes share one core, so 64 shards need no large machine. It needs `chrt` and a
+//! file limit above 9,100, and fails if a message is lost.
+//! ```sh
+//! cargo build --release -p wrs -p wrs-glommio -p wrs-benches
+//! old=$(scripts/extract-released 81942de) && (cd "$old" && cargo build --release -p wrs -p wrs-glommio)
+//! target/release/scale --valkey valkey-server \
+//!   --server wrs=target/release/wrs --baseline wrs="$old/target/release/wrs" \
+//!   --server glommio=target/release/wrs-glommio --baseline glommio="$old/target/release/wrs-glommio"
+//! ```
+//!
+//! | Cell | Workload |
+//! |---|---|
+//! | `memory` | Growth of `RssAnon` while 10,000 channels are created. |
+//! | `subscribe` | 192 Pusher or `/connect` clients each subscribe to 8 channels without subscribers, and leave 8 others. |
+//! | `connect` | 1,000 WebSockets open and close at once, each on its own channel or all on one that every shard has. |
+//! | `balance` | 256 backends POST to three nodes of 16 shards. It reports the share of each node's busiest thread. |
+//! | `dead-node` | Each of three nodes is killed in turn. It reports the longest of 16 POSTs to another node. |
+//! | `post`, `single` | 64 backends, or one, POST 200 B to 1,000 channels of two subscribers and wait for each receipt. |
+//! | `trigger` | The same as `post` with Pusher's signed HTTP API. |
+//! | `catch-up` | 16 readers fetch 100 messages from 50 histories: the newest, which wrs caches, or from random positions. |
+//! | `compression` | The largest ratio that `compression` reports for many subscribers. |
+//!
+//! | Option | Default | Meaning |
+//! |---|---|---|
+//! | `--server NAME=COMMAND` | `wrs=target/release/wrs` | a wrs server; repeatable |
+//! | `--baseline NAME=COMMAND` | none | an older build of the server with this name, for `single` |
+//! | `--valkey COMMAND` | none | for `post` and `catch-up` |
+//! | `--cells NAME,…` | all | name prefixes of the cells to run |
+//! | `--rounds`, `--seconds` | 9, 0.2 | number of rounds, seconds of each measurement |
 //! | `--server-core`, `--load-core` | 0, 1 | CPU affinity; `none` disables it |
 //!
 //! # `load`

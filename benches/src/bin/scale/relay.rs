@@ -1,0 +1,177 @@
+//! A wrs service of any number of nodes and shards, and its clients.
+
+use std::cell::RefCell;
+use std::io;
+use std::net::{SocketAddr, TcpStream};
+use std::rc::Rc;
+use std::time::{Duration, SystemTime};
+
+use wrs_benches::backend::{self, MESSAGE_SIZE};
+use wrs_benches::load::cluster::Cluster;
+use wrs_benches::load::driver::{self, Client, Connection, Limits};
+use wrs_benches::load::server::{Process, Server};
+use wrs_benches::load::service::{self, Room};
+use wrs_benches::load::{conn, frame, http, pusher};
+use wrs_benches::payload;
+use wrs_core::random::Random;
+
+use crate::clients::{self, Parser, Script};
+use crate::run::Run;
+use crate::workload::{self, SUBSCRIBERS, Workload};
+
+pub const PUB_SUB: &str = r#"{"pattern":"pub-sub","timeout":-1}"#;
+/// The channels that backends publish to.
+pub const CHANNELS: usize = 1_000;
+/// Channels are created concurrently, so that they share commits.
+const CREATORS: usize = 100;
+
+#[derive(Clone)]
+pub struct Channel {
+    pub id: String,
+    pub token: String,
+}
+
+impl Channel {
+    pub fn path(&self) -> String {
+        format!("/channels/{}/connect?token={}", self.id, self.token)
+    }
+}
+
+struct Creator {
+    request: Vec<u8>,
+    created: Rc<RefCell<Vec<Channel>>>,
+}
+
+impl Client for Creator {
+    fn request(&mut self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.request);
+    }
+
+    fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
+        let Some((length, body)) = http::response(input)? else { return Ok((0, 0)) };
+        let (id, token) = service::channel(&String::from_utf8_lossy(body))?;
+        self.created.borrow_mut().push(Channel { id, token });
+        Ok((length, 1))
+    }
+}
+
+/// Each item [`SUBSCRIBERS`] times and in random order, so that subscribers are spread as a load balancer would leave them.
+pub fn scattered<T>(channels: &[T]) -> Vec<&T> {
+    let mut random = Random::from_key([3; 32]);
+    let mut all: Vec<&T> = channels.iter().cycle().take(SUBSCRIBERS * channels.len()).collect();
+    all.sort_by_cached_key(|_| random.bits());
+    all
+}
+
+/// An endless sequence of the messages that backends publish.
+pub fn messages() -> impl Iterator<Item = String> {
+    payload::pool(MESSAGE_SIZE).into_iter().cycle()
+}
+
+pub struct Relay {
+    cluster: Cluster,
+}
+
+impl Relay {
+    pub fn start(run: &Run, command: &str, nodes: usize, shards: usize) -> io::Result<Relay> {
+        let shards = shards.to_string();
+        // Clients are idle while others are set up or measured.
+        let settings = [
+            ("WRS_SHARDS", shards.as_str()),
+            ("WRS_PING_INTERVAL", "0"),
+            ("WRS_HANDSHAKE_TIMEOUT", "5m"),
+            ("WRS_KEEPALIVE_TIMEOUT", "5m"),
+        ];
+        let environment = |_| settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        Ok(Relay { cluster: Cluster::start(command, run.server_core(), nodes, true, environment)? })
+    }
+
+    pub fn processes(&self) -> Vec<Process> {
+        self.cluster.nodes.iter().map(Server::process).collect()
+    }
+
+    pub fn cpu(&self) -> io::Result<Duration> {
+        Ok(self.cluster.cpu()?.into_iter().sum())
+    }
+
+    /// The address of the node at `index` modulo the number of nodes.
+    pub fn address(&self, index: usize) -> io::Result<SocketAddr> {
+        let node = self.cluster.nodes.get(index % self.cluster.nodes.len().max(1));
+        node.map(|node| node.address).ok_or_else(|| io::Error::other("no node is left"))
+    }
+
+    pub fn kill(&mut self, node: usize) {
+        self.cluster.nodes.remove(node);
+    }
+
+    pub fn create(&self, count: usize, settings: &str) -> io::Result<Vec<Channel>> {
+        let (request, created) = (backend::request("POST", "/channels", None, settings), Rc::default());
+        let creator = |_| self.http(0, Creator { request: request.clone(), created: Rc::clone(&created) });
+        let mut creators = (0..count.min(CREATORS)).map(creator).collect::<io::Result<Vec<_>>>()?;
+        driver::publish(&mut creators, 1, None, Limits { duration: Duration::MAX, messages: count as u64 })?;
+        Ok(created.take())
+    }
+
+    pub fn http(&self, node: usize, client: impl Client + 'static) -> io::Result<Connection> {
+        Ok(Connection::new(driver::connect(self.address(node)?)?, client))
+    }
+
+    pub fn websocket(&self, node: usize, path: &str, script: Script) -> io::Result<Connection> {
+        let (stream, input) = self.upgrade(node, path)?;
+        Ok(Connection::new(stream, script).with_input(input))
+    }
+
+    /// Returns the socket and the bytes that were read after the handshake.
+    fn upgrade(&self, node: usize, path: &str) -> io::Result<(TcpStream, Vec<u8>)> {
+        let room = Room::plain(self.address(node)?, path.to_owned());
+        let mut stream = driver::connect(room.address)?;
+        let input = conn::upgrade(&mut stream, &room)?;
+        Ok((stream, input))
+    }
+
+    pub fn subscriber(&self, node: usize, channel: &Channel) -> io::Result<Connection> {
+        self.websocket(node, &channel.path(), Script::subscriber(clients::websocket_messages))
+    }
+
+    fn pusher_subscriber(&self, node: usize, channel: &str) -> io::Result<Connection> {
+        let ((stream, input), mut subscribe) = (self.upgrade(node, pusher::PATH)?, Vec::new());
+        frame::text(backend::pusher_command("subscribe", channel).as_bytes(), &mut subscribe);
+        let script = Script::cyclic(vec![subscribe], clients::subscriptions);
+        workload::send(&mut [Connection::new(stream.try_clone()?, script).with_input(input)], 1, 1)?;
+        Ok(Connection::new(stream, Script::subscriber(clients::websocket_messages)))
+    }
+
+    /// `count` clients on all nodes that send random ones of the requests.
+    pub fn clients(&self, count: usize, requests: Rc<[Vec<u8>]>, parser: Parser) -> io::Result<Vec<Connection>> {
+        (0..count).map(|index| self.http(index, Script::random(requests.clone(), index, parser))).collect()
+    }
+
+    /// Backends that POST to random channels.
+    pub fn posts(&self, backends: usize) -> io::Result<Workload> {
+        let channels = self.create(CHANNELS, PUB_SUB)?;
+        let post = |(channel, message): (&Channel, String)| backend::post(&channel.id, &channel.token, &message);
+        let subscribers = scattered(&channels).into_iter().enumerate().map(|(node, to)| self.subscriber(node, to));
+        self.publishes(backends, channels.iter().zip(messages()).map(post).collect(), subscribers)
+    }
+
+    /// Backends that trigger Pusher events on random channels.
+    pub fn triggers(&self, backends: usize) -> io::Result<Workload> {
+        let channels: Vec<String> = (0..CHANNELS).map(|index| format!("user-{index}")).collect();
+        let now = SystemTime::UNIX_EPOCH.elapsed().map_err(io::Error::other)?.as_secs();
+        let trigger = |(channel, message): (&String, String)| backend::trigger(channel, &message, now);
+        let subscribers =
+            scattered(&channels).into_iter().enumerate().map(|(node, to)| self.pusher_subscriber(node, to));
+        self.publishes(backends, channels.iter().zip(messages()).map(trigger).collect(), subscribers)
+    }
+
+    fn publishes(
+        &self,
+        backends: usize,
+        requests: Rc<[Vec<u8>]>,
+        subscribers: impl Iterator<Item = io::Result<Connection>>,
+    ) -> io::Result<Workload> {
+        let subscribers = subscribers.collect::<io::Result<_>>()?;
+        let backends = self.clients(backends, requests, clients::http_responses)?;
+        Ok(Workload::new(self.processes(), backends, 1).with_subscribers(subscribers))
+    }
+}

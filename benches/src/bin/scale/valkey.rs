@@ -1,0 +1,72 @@
+//! Valkey without persistence: `PUBLISH`, and streams as histories.
+
+use std::io;
+use std::rc::Rc;
+
+use wrs_benches::load::driver::{self, Connection};
+use wrs_benches::load::resp;
+use wrs_benches::load::server::Server;
+
+use crate::clients::{self, Parser, Script};
+use crate::relay::{CHANNELS, messages, scattered};
+use crate::run::Run;
+use crate::workload::{self, Workload};
+
+pub struct Valkey {
+    server: Server,
+}
+
+fn command(words: &[&str]) -> Vec<u8> {
+    let mut out = Vec::new();
+    resp::command(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>(), &mut out);
+    out
+}
+
+impl Valkey {
+    pub fn start(run: &Run, program: &str) -> io::Result<Valkey> {
+        let command = format!("{program} --bind 127.0.0.1 --port {{port}} --save ''");
+        Ok(Valkey { server: Server::start(&command, run.server_core(), false, &[])? })
+    }
+
+    fn subscriber(&self, channel: &str) -> io::Result<Connection> {
+        let stream = driver::connect(self.server.address)?;
+        let script = Script::cyclic(vec![command(&["SUBSCRIBE", channel])], clients::resp_replies);
+        workload::send(&mut [Connection::new(stream.try_clone()?, script)], 1, 1)?;
+        Ok(Connection::new(stream, Script::subscriber(clients::resp_messages)))
+    }
+
+    fn workload(&self, count: usize, requests: Rc<[Vec<u8>]>, parser: Parser, batch: usize) -> io::Result<Workload> {
+        let script = |index| Script::random(requests.clone(), index, parser);
+        let clients = (0..count).map(|index| Ok(Connection::new(driver::connect(self.server.address)?, script(index))));
+        Ok(Workload::new(vec![self.server.process()], clients.collect::<io::Result<_>>()?, batch))
+    }
+
+    /// Backends that publish to random channels.
+    pub fn publishes(&self, backends: usize) -> io::Result<Workload> {
+        let channels: Vec<String> = (0..CHANNELS).map(|index| format!("user-{index}")).collect();
+        let subscribers = scattered(&channels).into_iter().map(|to| self.subscriber(to)).collect::<io::Result<_>>()?;
+        let requests =
+            channels.iter().zip(messages()).map(|(channel, message)| command(&["PUBLISH", channel, &message]));
+        Ok(self.workload(backends, requests.collect(), clients::resp_replies, 1)?.with_subscribers(subscribers))
+    }
+
+    /// Fills `streams` streams with `length` entries each, whose ids count from 1.
+    pub fn fill(&self, streams: usize, length: usize) -> io::Result<()> {
+        let entries = |stream: usize| {
+            let add = |(id, message): (usize, String)| {
+                command(&["XADD", &stream.to_string(), &id.to_string(), "d", &message])
+            };
+            (1..=length).zip(messages()).flat_map(add).collect()
+        };
+        let script = Script::cyclic((0..streams).map(entries).collect(), clients::resp_replies);
+        workload::send(&mut [Connection::new(driver::connect(self.server.address)?, script)], length, streams)
+    }
+
+    /// Readers that fetch `count` entries from a random one of the `positions`, each a stream and the id before the first entry.
+    pub fn reads(&self, readers: usize, positions: &[(usize, usize)], count: usize) -> io::Result<Workload> {
+        let read = |(stream, before): &(usize, usize)| {
+            command(&["XRANGE", &stream.to_string(), &(before + 1).to_string(), "+", "COUNT", &count.to_string()])
+        };
+        self.workload(readers, positions.iter().map(read).collect(), clients::resp_messages, count)
+    }
+}
