@@ -12,11 +12,11 @@ const PAGE_MESSAGES: usize = 100;
 
 /// All of them.
 pub const CASES: &[Case] = &[
-    request("POST 200 B to 2 subscribers", 500, 100.0, || post(false)),
-    request("POST 200 B to 2 subscribers, with history", 500, 100.0, || post(true)),
-    request("Pusher trigger of 200 B to 2 subscribers", 500, 100.0, trigger),
-    request("GET 100 messages of 200 B, after a POST", 20, 1000.0, || read(true)),
-    request("GET 100 messages of 200 B, again", 50, 1000.0, || read(false)),
+    request("POST 200 B to 2 subscribers", 500, 18.0, || post(false)),
+    request("POST 200 B to 2 subscribers, with history", 500, 27.0, || post(true)),
+    request("Pusher trigger of 200 B to 2 subscribers", 500, 20.0, trigger),
+    request("GET 100 messages of 200 B, after a POST", 20, 58.0, || read(true)),
+    request("GET 100 messages of 200 B, again", 50, 17.0, || read(false)),
 ];
 
 const fn request(name: &'static str, turns: u64, allocations_max: f64, prepare: fn() -> Result<Turn, Failure>) -> Case {
