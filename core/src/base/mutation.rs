@@ -27,6 +27,11 @@ faults! {
         ShowsOldestInfo, "a user's info does not follow its newest token";
     }
 
+    /// Faults of a channel's directory, with their descriptions.
+    OF_DIRECTORY {
+        ConfirmsBeforeRoutes, "a subscription is confirmed before the other shards with subscribers know of it";
+    }
+
     /// Faults of closing a stream, with their descriptions.
     OF_CLOSING {
         AppendsAfterEnd, "a primary appends messages after the end";

@@ -10,7 +10,7 @@ use super::interface::{
     AdapterId, Batch, BrokerEvent, ControlRequest, Key, Notification, ShardAddr, Sink, SourceId, SourceRequest, Tag,
 };
 use super::page::StoredBatch;
-use super::router::Router;
+use super::router::{Router, Sender};
 use super::table::{Local, Receiver, SlotIndex};
 use crate::access::authenticator::Current;
 use crate::action::{Action, Actions};
@@ -25,6 +25,7 @@ use crate::hooks::HookId;
 use crate::model::catalogue::{Catalogue, Retention};
 use crate::model::pattern::envelope;
 use crate::model::refusal::{PublishError, Refusal};
+use crate::peer::directory::DirectoryMessage;
 use crate::peer::{Mail, Order, Parcel, PeerId, PeerMessage, Ticket};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{AnyLimit, Counter};
@@ -60,6 +61,7 @@ pub(super) enum Timer {
     Occupancy,
     Storage,
     Presence,
+    UsageReport,
 }
 
 /// Work that runs once all earlier events have been handled.
@@ -72,6 +74,8 @@ pub(super) enum Deferred {
         to: ShardAddr,
         parcel: Box<Parcel>,
     },
+    /// Publish this many pub-sub messages, whose receipt has been written.
+    Publish(Sender, Bytes, usize),
     /// Respond to `Mail::AskHooks`.
     WebhookStates {
         channel: ChannelId,
@@ -121,6 +125,9 @@ pub(super) struct Common {
     pub(super) recipients: BTreeMap<Key, Recipient>,
     /// On shard 0: the nodes that know all channels on which this node has subscribers.
     pub(super) known_nodes: BTreeSet<Life>,
+    /// At a directory: the channels that other nodes must be told about, and whether their count has changed.
+    pub(super) unreported: BTreeMap<ChannelId, bool>,
+    pub(super) report_timer: Option<Time>,
     /// Whether the node has left its cluster for good.
     pub(super) has_left: bool,
 }
@@ -297,13 +304,31 @@ impl<'a> Bus<'a> {
         self.router.roster.get(channel).map_or(0, |local| local.receivers.len())
     }
 
-    /// Removes a named channel from the subscription table if nobody uses it.
+    /// Removes a channel from the subscription table if nobody uses it. The directory and shard 0 keep a channel of the catalogue,
+    /// because they record its last use.
     pub(super) fn remove_if_idle(&mut self, channel: ChannelId) {
-        if self.is_named(channel)
-            && self.catalogue.get(channel).is_none()
-            && self.router.roster.get(channel).is_some_and(Local::is_idle)
+        let is_named = self.is_named(channel) && self.catalogue.get(channel).is_none();
+        if (is_named || !self.router.tracks_route(channel))
+            && self.router.roster.get(channel).is_some_and(Local::is_unused)
         {
             self.router.roster.remove(channel);
+            self.router.scribe.remove_label(channel);
+        }
+    }
+
+    /// Like [`Bus::slot`], and keeps the entry until [`Bus::end_request`].
+    pub(super) fn begin_request(&mut self, channel: ChannelId, key: Key) -> Option<SlotIndex> {
+        let slot = self.slot(channel)?;
+        if !self.router.tracks_route(channel) {
+            self.router.roster.at(slot)?.add_request(key.0);
+        }
+        Some(slot)
+    }
+
+    pub(super) fn end_request(&mut self, channel: ChannelId, key: Key) {
+        if !self.router.tracks_route(channel) {
+            self.local(channel).into_iter().for_each(|local| local.remove_request(key.0));
+            self.remove_if_idle(channel);
         }
     }
 
@@ -330,6 +355,10 @@ impl<'a> Bus<'a> {
         }
     }
 
+    pub(super) fn send_to_directory(&mut self, channel: ChannelId, message: impl Into<PeerMessage>) {
+        self.send_to_shard(self.router.directory(channel), message);
+    }
+
     pub(super) fn send_to_siblings<M: Into<PeerMessage>>(&mut self, mut message: impl FnMut() -> M) {
         for shard in self.router.others() {
             self.send_to_shard(shard, message());
@@ -343,8 +372,18 @@ impl<'a> Bus<'a> {
 
     pub(super) fn give_credit(&mut self, credits: impl IntoIterator<Item = Credit>) {
         for (peer, bytes) in credits {
-            self.send_to(peer, Mail::Credit { bytes });
+            match self.router.windows.relay_shard(peer) {
+                Some(shard) => self.send_to_shard(shard, DirectoryMessage::Credit(bytes)),
+                None => self.send_to(peer, Mail::Credit { bytes }),
+            }
         }
+    }
+
+    /// Applies credit from a peer, and resumes whatever waited for it.
+    pub(super) fn take_credit(&mut self, peer: PeerId, bytes: usize) {
+        let (resumed, credits) = self.router.windows.credited(peer, bytes);
+        self.unthrottle(resumed);
+        self.give_credit(credits);
     }
 
     pub(super) fn unthrottle(&mut self, conns: impl IntoIterator<Item = ConnId>) {

@@ -1,13 +1,13 @@
 //! Stops the idle timeout of a named channel while publish-only clients are connected.
 //!
-//! The channel's owner asks only shards with subscribers. A shard with publish-only clients therefore reports a use twice per
+//! The channel's owner asks only shards with subscribers, and the directory. A shard with publish-only clients therefore reports a use twice per
 //! timeout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::bus::{Bus, Timer};
-use super::interest;
+use super::directory::counts;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 
@@ -29,7 +29,7 @@ impl PublisherReports {
         bus.set_timer(&mut timer, Timer::PublisherReport(channel), at);
         if timer.is_some() {
             self.timers.insert(channel, timer);
-            interest::record_use(bus, channel);
+            counts::record_use(bus, channel, None);
         }
     }
 

@@ -8,9 +8,10 @@ use super::app_orders::{self, AppOrder};
 use super::barrier::Position;
 use super::bus::{Bus, Deferred, Timer};
 use super::control::Proposer;
+use super::directory::{self, counts, relay};
 use super::durable::{Completion, notes};
 use super::history::Notice;
-use super::interface::{BrokerEvent, ControlRequest, Key, Notification, ShardAddr};
+use super::interface::{AdapterId, BrokerEvent, ControlRequest, Key, Notification, ShardAddr, Tag};
 use super::page::after;
 use super::publishes::Sent;
 use super::readers::Reader;
@@ -27,6 +28,7 @@ use crate::context::Cx;
 use crate::hooks::{CallId, UrlAnswer};
 use crate::model::catalogue::{Command, Outcome, Removal};
 use crate::model::refusal::Refusal;
+use crate::peer::directory::DirectoryMessage;
 use crate::peer::presence::{PresenceBroadcast, PresenceUnicast};
 use crate::peer::{Address, Handed, Mail, MarkAt, Order, Page, Parcel, PeerId, PeerMessage, Ticket};
 use crate::telemetry::metrics::Metrics;
@@ -70,6 +72,7 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         match step {
             Deferred::Deliver { channel, from, to, parcel } => deliver(bus, channel, from, to, *parcel),
+            Deferred::Publish(sender, frames, count) => bus.router.publish(sender, &frames, count, true, bus.out),
             Deferred::WebhookStates { channel, to, ticket } => {
                 self.webhooks.report_states(bus, &self.replication, channel, to, ticket)
             }
@@ -77,7 +80,10 @@ impl Broker {
             Deferred::Acknowledge(number) if self.acknowledgements.hold(number) => {}
             Deferred::Acknowledge(number) => bus.send_to_shard(GATE, Order::Applied(number)),
             Deferred::Report(event) => bus.report(*event),
-            Deferred::UnfollowIfIdle(channel) => self.readers.unfollow_if_idle(bus, channel),
+            Deferred::UnfollowIfIdle(channel) => {
+                self.readers.unfollow_if_idle(bus, channel);
+                bus.remove_if_idle(channel);
+            }
             Deferred::HistoryOpened(channel) => self.webhooks.on_history_opened(bus, &mut self.replication, channel),
             Deferred::Committed(channel) => self.webhooks.on_committed(bus, &mut self.replication, channel),
             // If the timeout had not passed when the peers were asked, the channel may have been used since.
@@ -161,6 +167,7 @@ impl Broker {
                 self.complete_durable(cx);
             }
             Timer::Presence => self.presence.on_timer(bus),
+            Timer::UsageReport => counts::on_timer(bus),
             Timer::Occupancy => self.named.on_occupancy_timer(),
         }
     }
@@ -241,6 +248,12 @@ impl Broker {
                 self.durable.on_note(bus, bus.router.life, note);
                 self.complete_durable(cx);
             }
+            Order::Caught(app_orders::SERIAL, encoded) if DirectoryMessage::is_tag_of(&encoded) => {
+                match DirectoryMessage::decode(encoded) {
+                    Some(message) => self.on_directory_message(cx, from, message),
+                    None => debug_assert!(false, "shard {from:?} has sent an invalid directory message"),
+                }
+            }
             Order::Caught(app_orders::SERIAL, encoded) => match AppOrder::decode(encoded) {
                 Some(AppOrder::Propose(ticket, command, address)) => {
                     self.control.on_app_proposal(bus, from, ticket, *command, address)
@@ -253,6 +266,62 @@ impl Broker {
             Order::Measured(ticket, metrics) => self.control.on_measured(bus, ticket, &metrics),
             // A released variant that is never sent.
             Order::Errand(_) => {}
+        }
+    }
+
+    fn on_directory_message(&mut self, cx: &mut Cx, from: ShardId, message: DirectoryMessage) {
+        let is_stale = message.ends_with_session() && self.status.is_behind(PeerId::Shard(from));
+        let bus = &mut self.shared.bus(cx);
+        match message {
+            DirectoryMessage::Relay(message) => {
+                let (channel, weight) = (message.channel, message.weight());
+                let full = if is_stale { None } else { relay::forward(bus, from, message) };
+                relay::credit(bus, from, weight, full);
+                counts::on_use(bus, channel, bus.now);
+            }
+            _ if is_stale => {}
+            DirectoryMessage::Credit(bytes) => bus.take_credit(bus.router.windows.relay_peer(from), bytes),
+
+            DirectoryMessage::Registered(channel, route) => {
+                directory::on_registered(bus, channel, route);
+                self.on_interest_acknowledged(cx, channel);
+            }
+            DirectoryMessage::Changed(channel, change) => directory::on_changed(bus, channel, change),
+            DirectoryMessage::ChangeApplied(channel) => directory::on_change_applied(bus, channel),
+            DirectoryMessage::Lookup(channel, adapter, key) => directory::on_lookup(bus, from, channel, adapter, key),
+            DirectoryMessage::Found(channel, adapter, key, route) => {
+                let tag = Tag { adapter: AdapterId(adapter), key: Key(key) };
+                if !self.presence.on_route_found(bus, tag, channel, &route) {
+                    bus.notify(tag, Notification::Located(!route.is_empty() || bus.subscriber_count(channel) > 0));
+                }
+            }
+            DirectoryMessage::Sync => bus.send_to_shard(from, DirectoryMessage::Synced),
+            DirectoryMessage::Synced => self.epochs.on_synced(bus),
+
+            DirectoryMessage::Subscribers(channel, count) => counts::on_shard_count(bus, from, channel, count),
+            DirectoryMessage::RemoteSubscribers(channel, count) => counts::on_remote_count(bus, channel, count),
+            DirectoryMessage::Used(channel, at, receipt) => {
+                counts::on_use(bus, channel, at);
+                if let Some(key) = receipt {
+                    bus.send_to_shard(from, DirectoryMessage::Counted(key, counts::total(bus, channel)));
+                }
+            }
+            DirectoryMessage::Counted(key, clients) => {
+                let sent = self.publishes.on_counted(Key(key), clients);
+                self.send_receipts(cx, sent);
+            }
+            DirectoryMessage::ReportAgain(channel) => counts::on_node_change(bus, channel),
+            DirectoryMessage::Usage(list) => counts::on_directory_report(bus, list),
+        }
+    }
+
+    /// A shard of this node has acknowledged this shard's interest.
+    fn on_interest_acknowledged(&mut self, cx: &mut Cx, channel: ChannelId) {
+        let bus = &mut self.shared.bus(cx);
+        for key in bus.router.roster.noted(channel).into_iter().map(Key) {
+            if !self.named.on_interest_known(bus, channel, key) {
+                self.subscriptions.request_admission(bus, key);
+            }
         }
     }
 
@@ -333,13 +402,7 @@ impl Broker {
             Mail::Interest { channel } => interest::on_interest(bus, peer, channel),
             Mail::InterestNoted { channel } => match peer {
                 PeerId::Node(node) => interest::on_node_acknowledged(bus, node, channel),
-                PeerId::Shard(_) => {
-                    for key in bus.router.roster.noted(channel).into_iter().map(Key) {
-                        if !self.named.on_interest_known(bus, channel, key) {
-                            subscriptions.request_admission(bus, key);
-                        }
-                    }
-                }
+                PeerId::Shard(_) => self.on_interest_acknowledged(cx, channel),
             },
             Mail::Disinterest { channel, active } => interest::on_disinterest(bus, peer, channel, active),
             Mail::Survey { ticket, channels } => statistics.on_query(bus, readers, peer, ticket, channels),
@@ -375,9 +438,7 @@ impl Broker {
                 self.send_receipts(cx, sent);
             }
             Mail::Credit { bytes } => {
-                let (resumed, credits) = bus.router.windows.credited(peer, bytes);
-                bus.unthrottle(resumed);
-                bus.give_credit(credits);
+                bus.take_credit(peer, bytes);
                 replication.on_credit(bus);
             }
 
@@ -466,6 +527,13 @@ impl Broker {
                     self.presence.on_unicast(bus, from, message);
                 }
             }
+            Mail::Word { note, .. } if DirectoryMessage::is_tag_of(&note) => {
+                if let (PeerId::Node(node), Some(DirectoryMessage::Usage(list))) =
+                    (peer, DirectoryMessage::decode(note))
+                {
+                    counts::on_node_report(bus, node, list);
+                }
+            }
             Mail::Word { note, .. } if RetryAfters::is_message(&note) => {
                 replication.retry_afters().on_message(bus, note)
             }
@@ -545,15 +613,15 @@ impl Broker {
         }
     }
 
-    /// Counts the subscribers for the receipts of published batches.
     pub(super) fn send_receipts(&mut self, cx: &mut Cx, sent: impl IntoIterator<Item = Sent>) {
-        for Sent { tag, channel, cursor } in sent {
-            self.statistics.query(
-                &mut self.shared.bus(cx),
-                &mut self.readers,
-                Purpose::Receipt(tag, cursor),
-                vec![channel],
-            );
+        let bus = &mut self.shared.bus(cx);
+        for Sent { tag, channel, cursor, clients } in sent {
+            if counts::are_reported(bus) {
+                let clients = clients.unwrap_or_else(|| counts::total(bus, channel));
+                bus.notify(tag, Notification::Published { cursor, clients });
+            } else {
+                self.statistics.query(bus, &mut self.readers, Purpose::Receipt(tag, cursor), vec![channel]);
+            }
         }
     }
 

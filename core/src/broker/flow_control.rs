@@ -3,10 +3,13 @@
 //! Client data counts against a peer's window until the peer has processed it. The source is paused when the window is
 //! full and resumed when it is half empty, so no shard blocks on another. A shard that relays a message into a full
 //! window withholds the credit for it, which propagates backpressure to the publisher.
+//!
+//! Messages to a channel's directory have windows of their own. Two directories that relay to each other could otherwise both
+//! withhold the credit that the other waits for.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::id::{ConnId, Life};
+use crate::base::id::{ConnId, Life, ShardId};
 use crate::peer::PeerId;
 
 /// Credit withheld from a peer for a message that was relayed into a full window.
@@ -35,7 +38,9 @@ pub type Credit = (PeerId, usize);
 /// The flow control windows to all peers.
 #[derive(Debug)]
 pub struct Windows {
+    /// One per shard, and then those of [`Windows::relay_peer`].
     shards: Vec<Window>,
+    shard_count: u16,
     nodes: BTreeMap<Life, Window>,
     size: usize,
     /// The total bytes by which the windows exceed their size.
@@ -45,7 +50,20 @@ pub struct Windows {
 impl Windows {
     /// Creates a window of `size` bytes for each of `shards` shards. Windows to nodes are created on first use.
     pub fn new(shards: u16, size: usize) -> Self {
-        Windows { shards: (0..shards).map(|_| Window::default()).collect(), nodes: BTreeMap::new(), size, excess: 0 }
+        let count = if shards > 1 { 2 * usize::from(shards) } else { shards.into() };
+        let windows = (0..count).map(|_| Window::default()).collect();
+        Windows { shards: windows, shard_count: shards, nodes: BTreeMap::new(), size, excess: 0 }
+    }
+
+    /// The peer that stands for the messages which are relayed to or from a sibling. It is not the address of a shard.
+    pub(crate) fn relay_peer(&self, shard: ShardId) -> PeerId {
+        PeerId::Shard(ShardId(self.shard_count.saturating_add(shard.0)))
+    }
+
+    /// The inverse of [`Windows::relay_peer`].
+    pub(crate) fn relay_shard(&self, peer: PeerId) -> Option<ShardId> {
+        let PeerId::Shard(shard) = peer else { return None };
+        shard.0.checked_sub(self.shard_count).map(ShardId)
     }
 
     fn window(&mut self, peer: PeerId) -> Option<&mut Window> {
@@ -151,7 +169,6 @@ impl Windows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::id::ShardId;
 
     const ONE: PeerId = PeerId::Shard(ShardId(1));
     const TWO: PeerId = PeerId::Shard(ShardId(2));

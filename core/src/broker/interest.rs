@@ -1,18 +1,34 @@
 //! Tracks which shards and nodes have subscribers on a channel.
 //!
-//! A shard announces its first subscriber to its siblings and waits for their acknowledgements, so that no later message misses
-//! it. Shard 0 does the same among nodes. Only shard 0 knows which nodes are interested. Its siblings know whether any is, and
-//! send it one copy for all of them.
+//! A shard announces its first subscriber to the channel's [`directory`] and to shard 0, and waits for their acknowledgements, so
+//! that no later message misses it. Shard 0 does the same among nodes. Only shard 0 knows which nodes are interested. The other
+//! shards with a route know whether any is, and send it one copy for all of them.
 
 use super::bus::Bus;
+use super::directory::{self, counts};
 use super::table::{Local, SlotIndex, Told};
 use crate::base::id::{ChannelId, GATE, Life, ShardId};
 use crate::base::time::Time;
+use crate::peer::directory::{Change, DirectoryMessage};
 use crate::peer::{Mail, Order, PeerId};
 
-/// The number of acknowledgements that this shard waits for: one per sibling, and on shard 0 one for all other nodes.
-pub(super) fn acknowledgements_needed(bus: &Bus) -> usize {
-    usize::from(bus.shards()) - 1 + usize::from(speaks_to_nodes(bus))
+fn is_routed_everywhere(bus: &Bus, channel: ChannelId) -> bool {
+    bus.router.roster.get(channel).is_some_and(Local::is_routed_everywhere)
+}
+
+/// Whether this shard is the channel's directory, and other shards may have copies of its route.
+fn updates_copies(bus: &Bus, channel: ChannelId) -> bool {
+    bus.shards() > 1 && bus.router.is_directory(channel) && !is_routed_everywhere(bus, channel)
+}
+
+/// The number of acknowledgements that an announcement of this shard needs. Shard 0 gives one for all other nodes.
+pub(super) fn acknowledgements_needed(bus: &Bus, channel: ChannelId) -> usize {
+    let siblings = usize::from(bus.shards()) - 1;
+    let on_this_node = match siblings == 0 || is_routed_everywhere(bus, channel) {
+        true => siblings,
+        false => 1 + usize::from(!bus.router.is_gate()),
+    };
+    on_this_node + usize::from(speaks_to_nodes(bus))
 }
 
 fn speaks_to_nodes(bus: &Bus) -> bool {
@@ -25,9 +41,25 @@ fn send_to_nodes(bus: &mut Bus, mail: impl Fn() -> Mail) {
     }
 }
 
+/// Tells the shards that track a channel's route whether this one has subscribers.
+fn send_to_shards(bus: &mut Bus, channel: ChannelId, has_subscribers: bool, mail: impl Fn() -> Mail) {
+    if bus.shards() == 1 || is_routed_everywhere(bus, channel) {
+        return bus.send_to_siblings(mail);
+    }
+    let (here, directory) = (bus.shard(), bus.router.directory(channel));
+    if here != GATE {
+        bus.send_to_shard(GATE, mail());
+    }
+    if here == directory {
+        directory::publish_change(bus, channel, Change::Shard(here, has_subscribers));
+    } else if directory != GATE {
+        bus.send_to_shard(directory, mail());
+    }
+}
+
 /// Announces that this shard is about to have subscribers on a channel.
 pub(super) fn announce(bus: &mut Bus, channel: ChannelId) {
-    bus.send_to_siblings(|| Mail::Interest { channel });
+    send_to_shards(bus, channel, true, || Mail::Interest { channel });
     if speaks_to_nodes(bus) {
         announce_to_nodes(bus, GATE, channel);
     }
@@ -35,12 +67,17 @@ pub(super) fn announce(bus: &mut Bus, channel: ChannelId) {
 
 /// Announces that this shard has no subscribers on a channel any more.
 pub(super) fn withdraw(bus: &mut Bus, channel: ChannelId) {
-    if let Some(active) = bus.router.roster.get(channel).map(|local| local.active) {
-        let active = restart_countdown(bus, channel).unwrap_or(active);
-        bus.send_to_siblings(|| Mail::Disinterest { channel, active });
-        withdraw_from_nodes(bus, channel);
-        bus.remove_if_idle(channel);
+    let Some(active) = bus.router.roster.get(channel).map(|local| local.active) else { return };
+    let active = restart_countdown(bus, channel).unwrap_or(active);
+    send_to_shards(bus, channel, false, || Mail::Disinterest { channel, active });
+    withdraw_from_nodes(bus, channel);
+    if !bus.router.tracks_route(channel)
+        && let Some(local) = bus.local(channel).filter(|local| !local.is_routed_everywhere())
+    {
+        // The directory no longer updates this copy.
+        (local.elsewhere, local.abroad) = Default::default();
     }
+    bus.remove_if_idle(channel);
 }
 
 /// The countdown of a named channel starts when its subscribers are gone. Returns the time if the channel has a name.
@@ -61,11 +98,19 @@ pub(super) fn release(bus: &mut Bus, channel: ChannelId, slot: SlotIndex) {
 pub(super) fn on_interest(bus: &mut Bus, peer: PeerId, channel: ChannelId) {
     match peer {
         PeerId::Shard(shard) => {
-            if let Some(local) = bus.local_or_insert(channel) {
-                local.elsewhere.insert(shard);
-                if bus.router.is_gate() {
-                    return announce_to_nodes(bus, shard, channel);
+            let exists = bus.local_or_insert(channel).map(|local| local.elsewhere.insert(shard)).is_some();
+            if bus.router.is_directory(channel) {
+                counts::on_node_change(bus, channel);
+            }
+            // Shard 0 acknowledges twice if it is also the directory.
+            if updates_copies(bus, channel) {
+                directory::publish_change(bus, channel, Change::Shard(shard, true));
+                if !bus.router.is_gate() {
+                    return;
                 }
+            }
+            if exists && bus.router.is_gate() {
+                return announce_to_nodes(bus, shard, channel);
             }
         }
         PeerId::Node(node) => {
@@ -111,7 +156,11 @@ pub(super) fn introduce(bus: &mut Bus, slot: SlotIndex) -> Option<ChannelId> {
     if *told == Told::No {
         *told = Told::Yes;
     }
-    Some(local.id)
+    let channel = local.id;
+    if bus.catalogue.get(channel).is_some() {
+        bus.send_to_directory(channel, DirectoryMessage::ReportAgain(channel));
+    }
+    Some(channel)
 }
 
 /// On shard 0: a node has acknowledged this node's interest, or has left.
@@ -129,53 +178,27 @@ pub(super) fn on_node_acknowledged(bus: &mut Bus, node: Life, channel: ChannelId
     }
 }
 
-/// Records that a request has used a channel. Only shards with subscribers are asked for the last use, so others report it.
-pub(super) fn record_use(bus: &mut Bus, channel: ChannelId) {
-    let now = bus.now;
-    let Some(local) = bus.local_or_insert(channel) else { return };
-    local.active = now;
-    // The report would withdraw the interest, also that of a pending subscription. The withdrawal itself carries the time.
-    if local.is_announced() {
-        return;
-    }
-    match bus.router.is_gate() {
-        true => report_use_to_nodes(bus, channel),
-        false => bus.send_to(PeerId::Shard(GATE), Mail::Disinterest { channel, active: now }),
-    }
-}
-
-/// Like [`record_use`], for a use that only counts on a channel with a name.
-pub(super) fn record_named_use(bus: &mut Bus, channel: ChannelId) {
-    if bus.catalogue.name_of(channel).is_some() {
-        record_use(bus, channel);
-    }
-}
-
-fn report_use_to_nodes(bus: &mut Bus, channel: ChannelId) {
-    let Some(local) = bus.local_or_insert(channel) else { return };
-    let active = local.active;
-    if local.nodes.as_ref().is_none_or(|nodes| nodes.told == Told::No) {
-        send_to_nodes(bus, || Mail::Disinterest { channel, active });
-    }
-}
-
-/// Handles `Mail::Disinterest`: a peer has no subscribers any more, or had none when a request used the channel.
+/// Handles `Mail::Disinterest`: a peer has no subscribers any more. An older node also reports a use with it.
 pub(super) fn on_disinterest(bus: &mut Bus, peer: PeerId, channel: ChannelId, active: Time) {
     let Some(local) = bus.local_or_insert(channel) else { return };
     local.active = local.active.max(active);
     match peer {
         PeerId::Shard(shard) => {
-            if local.elsewhere.remove(&shard) {
-                withdraw_from_nodes(bus, channel);
-            } else if bus.router.is_gate() {
-                report_use_to_nodes(bus, channel);
+            local.elsewhere.remove(&shard);
+            if bus.router.is_directory(channel) {
+                counts::on_shard_count(bus, shard, channel, 0);
             }
+            if updates_copies(bus, channel) {
+                directory::publish_change(bus, channel, Change::Shard(shard, false));
+            }
+            withdraw_from_nodes(bus, channel);
         }
         PeerId::Node(node) => {
             local.nodes().interested.remove(&node);
             if local.nodes().interested.is_empty() && std::mem::take(&mut local.abroad) {
-                bus.send_to_siblings(|| Order::Abroad(channel, false));
+                send_remote_interest(bus, channel, false);
             }
+            counts::update_remote(bus, channel);
         }
     }
     bus.remove_if_idle(channel);
@@ -195,13 +218,26 @@ fn withdraw_from_nodes(bus: &mut Bus, channel: ChannelId) {
 
 /// On shard 0: records that another node has subscribers on a channel.
 pub(super) fn add_node(bus: &mut Bus, node: Life, channel: ChannelId) {
-    let siblings = usize::from(bus.shards()) - 1;
     let Some(local) = bus.local_or_insert(channel) else { return };
     local.nodes().interested.insert(node);
-    if !std::mem::replace(&mut local.abroad, true) && siblings > 0 {
-        local.nodes().siblings_left += siblings;
-        bus.send_to_siblings(|| Order::Abroad(channel, true));
+    if !std::mem::replace(&mut local.abroad, true) {
+        let told = send_remote_interest(bus, channel, true);
+        bus.local(channel).into_iter().for_each(|local| local.nodes().siblings_left += told);
     }
+    counts::update_remote(bus, channel);
+}
+
+/// On shard 0: tells the shards that track a channel's route whether other nodes have subscribers. Returns how many that are.
+fn send_remote_interest(bus: &mut Bus, channel: ChannelId, is_interested: bool) -> usize {
+    if bus.shards() == 1 || is_routed_everywhere(bus, channel) {
+        bus.send_to_siblings(|| Order::Abroad(channel, is_interested));
+        return usize::from(bus.shards()) - 1;
+    }
+    match bus.router.is_directory(channel) {
+        true => directory::publish_change(bus, channel, Change::Remote(is_interested)),
+        false => bus.send_to_directory(channel, Order::Abroad(channel, is_interested)),
+    }
+    1
 }
 
 /// Shard 0 reports whether other nodes have subscribers on a channel.
@@ -209,9 +245,13 @@ pub(super) fn on_remote_interest(bus: &mut Bus, channel: ChannelId, is_intereste
     if let Some(local) = bus.local_or_insert(channel) {
         local.abroad = is_interested;
     }
-    match is_interested {
-        true => bus.send_to_shard(GATE, Order::AbroadNoted(channel)),
-        false => bus.remove_if_idle(channel),
+    if updates_copies(bus, channel) {
+        directory::publish_change(bus, channel, Change::Remote(is_interested));
+    } else if is_interested {
+        bus.send_to_shard(GATE, Order::AbroadNoted(channel));
+    }
+    if !is_interested {
+        bus.remove_if_idle(channel);
     }
 }
 
@@ -223,12 +263,15 @@ pub(super) fn on_remote_interest_acknowledged(bus: &mut Bus, channel: ChannelId)
         for node in std::mem::take(&mut nodes.to_note) {
             bus.send_to(PeerId::Node(node), Mail::InterestNoted { channel });
         }
+        bus.remove_if_idle(channel);
     }
 }
 
 /// On shard 0: drops the interest of a node that has left, and stops waiting for its acknowledgement.
 pub(super) fn remove_node(bus: &mut Bus, node: Life, channel: ChannelId) {
-    if bus.local(channel).is_some_and(|local| local.nodes().interested.contains(&node)) {
+    let Some(local) = bus.local(channel) else { return };
+    local.update_registrations(|it| it.set_node(node, 0));
+    if local.nodes().interested.contains(&node) {
         restart_countdown(bus, channel);
     }
     on_node_acknowledged(bus, node, channel);

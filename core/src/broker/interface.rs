@@ -331,6 +331,8 @@ pub(crate) enum Notification {
     UrlResponse(Result<UrlAnswer, String>),
     /// A load of the key set has ended or timed out. The token must be verified again.
     KeysLoaded,
+    /// The result of `Broker::locate`: whether the channel has subscribers anywhere.
+    Located(bool),
     /// A subscription to a named channel is confirmed.
     Subscribed(ChannelId),
     /// The presence channel with this name has no room for the client.

@@ -2,6 +2,7 @@
 
 use super::app_orders::{self, AppOrder};
 use super::bus::{Bus, Deferred, Timer};
+use super::directory::counts;
 use super::interface::{BrokerEvent, ControlRequest, Key, NO_CONNECTION};
 use super::router::Router;
 use super::updates::{Applied, Change, Removed, Update};
@@ -350,6 +351,8 @@ impl Broker {
         }
         self.statistics.forget_nodes(bus, &mut self.readers, false);
         self.durable.on_epoch(bus);
+        // This node may be stopping, and other nodes become owners.
+        counts::flush(bus);
         epochs::announce(bus, Step::Decide);
         self.schedule_steps(cx);
     }
@@ -521,6 +524,7 @@ impl Broker {
         self.epochs.reset();
         self.status.clear_serving();
         bus.common.known_nodes.clear();
+        self.retired.add(std::mem::take(&mut bus.common.unreported).into_iter().map(drop));
         let router = &mut *bus.router;
         router.outbox.clear();
         self.retired.add(std::mem::take(&mut router.roster).into_entries());

@@ -15,6 +15,7 @@ mod control;
 mod countdown;
 mod creations;
 mod departures;
+mod directory;
 mod dispatch;
 pub(crate) mod durable;
 mod epochs;
@@ -33,6 +34,7 @@ pub(crate) mod presence;
 pub(crate) mod publishes;
 pub(crate) mod readers;
 mod rebalance;
+mod registrations;
 mod removals;
 mod replication;
 mod retired;
@@ -92,13 +94,14 @@ use control::{ControlRequests, Proposer};
 use countdown::PublisherReports;
 use creations::Creations;
 use departures::Departures;
+use directory::counts;
 use durable::Durable;
 use epochs::Epochs;
 use interface::{AdapterId, Admitted, Key, NO_CONNECTION, Replay, Role, ShardAddr, Sink, Subscribe, Subscribing, Tag};
 use key_waiters::KeyWaiters;
-use named::{NamedChannels, SubscribeNamed};
+use named::{NamedChannels, NamedMessage, SubscribeNamed};
 use presence::{Presence, PresencePart};
-use publishes::{Publisher, Publishes};
+use publishes::{BatchOptions, Publisher, Publishes};
 use readers::{Backlog, Readers};
 use rebalance::Rebalance;
 use removals::Removals;
@@ -625,11 +628,11 @@ impl Broker {
         &mut self,
         cx: &mut Cx,
         publisher: &Publisher,
-        idempotency_key: Option<u128>,
+        options: BatchOptions,
         meta: MetaRef<'m>,
         messages: impl Iterator<Item = (Kind, &'m [u8])>,
     ) {
-        let sent = self.publishes.publish(&mut self.shared.bus(cx), publisher, idempotency_key, meta, messages);
+        let sent = self.publishes.publish(&mut self.shared.bus(cx), publisher, options, meta, messages);
         self.send_receipts(cx, sent);
     }
 
@@ -677,7 +680,7 @@ impl Broker {
 
     /// Resets a channel's idle timeout.
     pub(crate) fn record_use(&mut self, cx: &mut Cx, grant: &Grant) {
-        interest::record_use(&mut self.shared.bus(cx), grant.channel());
+        counts::record_use(&mut self.shared.bus(cx), grant.channel(), None);
     }
 
     // Histories.
@@ -685,7 +688,7 @@ impl Broker {
     /// [`Notification::Page`] follows, or [`Notification::NewMessages`] if the read waits. Call [`Broker::end_read`] afterwards.
     pub(crate) fn read(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, wanted: Wanted) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
-        interest::record_named_use(&mut self.shared.bus(cx), grant.channel());
+        counts::record_named_use(&mut self.shared.bus(cx), grant.channel());
         self.readers.start_read(&mut self.shared.bus(cx), tag, grant.channel(), wanted);
     }
 
@@ -781,16 +784,18 @@ impl Broker {
         self.named.unsubscribe(&mut self.shared.bus(cx), client, channel);
     }
 
-    /// Publishes a text message to all subscribers apart from `from`, which must be an id of this node.
-    pub(crate) fn publish_named(
-        &mut self,
-        cx: &mut Cx,
-        source: Option<ConnId>,
-        channel: ChannelId,
-        from: ClientId,
-        text: &[u8],
-    ) {
-        self.named.publish(&mut self.shared.bus(cx), source, channel, from, text);
+    pub(crate) fn publish_named(&mut self, cx: &mut Cx, message: NamedMessage) {
+        self.named.publish(&mut self.shared.bus(cx), message);
+    }
+
+    /// Whether a named channel has subscribers on other shards or nodes, if this shard knows.
+    pub(crate) fn has_other_subscribers(&mut self, cx: &mut Cx, channel: ChannelId) -> Option<bool> {
+        directory::known_route(&self.shared.bus(cx), channel).map(|route| !route.is_empty())
+    }
+
+    /// Asks the channel's directory instead. [`Notification::Located`] follows.
+    pub(crate) fn locate(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId) {
+        directory::look_up(&mut self.shared.bus(cx), tag, channel);
     }
 
     /// Sends frames to the subscribers on this shard, apart from one.
@@ -798,10 +803,16 @@ impl Broker {
         named::deliver_here(&mut self.shared.bus(cx), channel, except, frames);
     }
 
-    /// Sends a [`NamedEvent::Broadcast`] to the other shards with subscribers, and pauses `source` while they cannot keep up.
-    pub(crate) fn broadcast(&mut self, cx: &mut Cx, source: Option<ConnId>, channel: ChannelId, message: &Whisper) {
-        let from = self.client(Key(0));
-        named::broadcast(&mut self.shared.bus(cx), source, channel, from, message);
+    /// Sends a [`NamedEvent::Broadcast`] to the shards with subscribers, and pauses `source` while they cannot keep up. Returns
+    /// true if this shard is left out, in which case the caller handles the message itself.
+    pub(crate) fn broadcast(
+        &mut self,
+        cx: &mut Cx,
+        source: Option<ConnId>,
+        channel: ChannelId,
+        message: &Whisper,
+    ) -> bool {
+        named::broadcast_through_directory(&mut self.shared.bus(cx), source, channel, message)
     }
 
     /// Sends a [`NamedEvent::Unicast`] or [`NamedEvent::Opaque`], and pauses `source` while the peer cannot keep up.
@@ -832,9 +843,9 @@ impl Broker {
         self.statistics.add_history_ends(&mut self.shared.bus(cx), &mut self.readers, tag, vec![channel], vec![count]);
     }
 
-    /// Like [`Broker::describe`], without the activity on shards that have no subscribers.
+    /// Like [`Broker::describe`], for several channels.
     pub(crate) fn describe_many(&mut self, cx: &mut Cx, tag: Tag, channels: Vec<ChannelId>) {
-        self.statistics.query(&mut self.shared.bus(cx), &mut self.readers, Purpose::List(tag), channels);
+        self.statistics.query(&mut self.shared.bus(cx), &mut self.readers, Purpose::Describe(tag), channels);
     }
 
     /// [`Notification::Operated`] follows.
@@ -858,7 +869,7 @@ impl Broker {
 
     /// Makes the channel's removal produce a [`BrokerEvent::ChannelRemoved`] even if it has no clients on this shard.
     pub(crate) fn watch_channel(&mut self, cx: &mut Cx, channel: ChannelId) {
-        self.shared.bus(cx).slot(channel);
+        self.shared.bus(cx).begin_request(channel, Key(0));
     }
 
     /// Whether the limit for outgoing HTTP requests allows another one.

@@ -1,13 +1,14 @@
 //! Publishing without a subscription: batches with a receipt, and requests that wait for replies.
 //!
-//! Such a publisher does not count as a client. It has a client id, so that replies and refusals can reach it.
+//! Such a publisher does not count as a client. It has a client id, so that replies and refusals can reach it. The subscriber
+//! count of a receipt comes from the channel's directory on this node, which is asked while the batch is on its way.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
 
-use super::bus::{Bus, Recipient};
-use super::interest;
+use super::bus::{Bus, Deferred, Recipient};
+use super::directory::counts;
 use super::interface::{AdapterId, Key, Notification, Sink, Tag};
 use super::router::{NewMessage, Sender};
 use super::stream_end::REFUSED_OFFSET;
@@ -49,6 +50,32 @@ enum Stage {
     Assignment(Key),
     /// Round trips to this many shards, after which every undeliverable reply has been reported.
     RoundTrips(usize),
+    /// Only the subscriber count.
+    Count(Option<Cursor>),
+}
+
+/// The subscriber count of a receipt.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Count {
+    /// This shard is the directory, and counts when the receipt is due.
+    Here,
+    Requested,
+    Known(u64),
+}
+
+impl Count {
+    /// Records the use of a channel, and asks its directory for the count.
+    fn request(bus: &mut Bus, channel: ChannelId, receipt: Key) -> Self {
+        if counts::record_use(bus, channel, Some(receipt)) { Count::Requested } else { Count::Here }
+    }
+}
+
+/// What a batch needs apart from its messages.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BatchOptions {
+    pub(crate) idempotency_key: Option<u128>,
+    /// Whether the receipt may be written before the deliveries. The caller must publish nothing else until it has the receipt.
+    pub(crate) is_receipt_first: bool,
 }
 
 #[derive(Debug)]
@@ -56,13 +83,16 @@ struct Pending {
     adapter: AdapterId,
     channel: ChannelId,
     stage: Stage,
+    count: Count,
 }
 
-/// A batch that only needs the subscriber count for its receipt.
+/// A batch whose receipt is due.
 pub(super) struct Sent {
     pub(super) tag: Tag,
     pub(super) channel: ChannelId,
     pub(super) cursor: Option<Cursor>,
+    /// `None` if this shard is the directory.
+    pub(super) clients: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -78,8 +108,7 @@ fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, Way)> {
     let Publisher { tag, ref grant, conn } = *publisher;
     debug_assert!(grant.permissions().send, "the grant was not requested for publishing");
     let channel = grant.channel();
-    interest::record_use(bus, channel);
-    let slot = bus.slot(channel)?;
+    let slot = bus.begin_request(channel, tag.key)?;
     let way = bus.router.roster.at(slot)?.way;
     if !matches!(way, Way::Kept | Way::Plain(To::Everyone | To::Others)) {
         bus.common
@@ -92,6 +121,7 @@ fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, Way)> {
 /// Publishes a request. Its replies arrive as [`Notification::Messages`].
 pub(super) fn send_request(bus: &mut Bus, publisher: &Publisher, meta: MetaRef, request: &[u8]) {
     if let Some((sender, _)) = open(bus, publisher) {
+        counts::record_use(bus, sender.channel, None);
         bus.router.admit(sender.slot, sender.client.serial);
         let message = NewMessage { kind: Kind::Text, payload: request, meta };
         let result = bus.router.publish_message(bus.now, &sender, message, bus.out);
@@ -122,13 +152,20 @@ impl Publishes {
         &mut self,
         bus: &mut Bus,
         publisher: &Publisher,
-        idempotency_key: Option<u128>,
+        options: BatchOptions,
         meta: MetaRef<'m>,
         messages: impl Iterator<Item = (Kind, &'m [u8])>,
     ) -> Option<Sent> {
         let (sender, way) = open(bus, publisher)?;
         let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta });
-        self.send(bus, publisher.tag, sender, way, idempotency_key, messages)
+        if options.is_receipt_first && way == Way::Plain(To::Everyone) && bus.router.is_directory(sender.channel) {
+            // The backend can prepare its next request while this shard writes to the subscribers.
+            counts::on_use(bus, sender.channel, bus.now);
+            let (frames, count) = bus.router.encode_batch(bus.now, sender.slot, messages, bus.out)?;
+            bus.defer(Deferred::Publish(sender, frames, count));
+            return Some(Sent { tag: publisher.tag, channel: sender.channel, cursor: None, clients: None });
+        }
+        self.send(bus, publisher.tag, sender, way, options.idempotency_key, messages)
     }
 
     /// Appends the last messages of a closable channel and its end in one batch.
@@ -152,7 +189,8 @@ impl Publishes {
         frames.extend_from_slice(END_FRAME);
         bus.router.keep(sender, idempotency_key, frames.freeze(), bus.out);
         let Tag { adapter, key } = publisher.tag;
-        self.pending.insert(key, Pending { adapter, channel: sender.channel, stage: Stage::Storage });
+        let count = Count::request(bus, sender.channel, key);
+        self.pending.insert(key, Pending { adapter, channel: sender.channel, stage: Stage::Storage, count });
     }
 
     /// Publishes a message as a subscriber, with a receipt for `tag`.
@@ -178,7 +216,9 @@ impl Publishes {
         messages: impl Iterator<Item = NewMessage<'m>>,
     ) -> Option<Sent> {
         let (mut origins, is_subscriber) = (BTreeSet::new(), Key::of(sender.client) != tag.key);
-        let has_envelopes = matches!(way, Way::Envelopes(_));
+        let (channel, has_envelopes) = (sender.channel, matches!(way, Way::Envelopes(_)));
+        // The directory needs the previous use, which publishing replaces.
+        let count = bus.router.is_directory(channel).then(|| Count::request(bus, channel, tag.key));
         if has_envelopes || is_subscriber && way != Way::Kept {
             for message in messages {
                 let result = bus.router.publish_message(bus.now, &sender, message, bus.out);
@@ -192,7 +232,8 @@ impl Publishes {
             bus.router.post_messages(bus.now, sender, way, idempotency_key, messages, bus.out);
         }
         bus.flush();
-        let channel = sender.channel;
+        // A request to another shard follows the batch, so its response shows that the directory has passed the batch on.
+        let count = count.unwrap_or_else(|| Count::request(bus, channel, tag.key));
         let stage = match way {
             Way::Kept if is_subscriber => {
                 let number = bus.router.outgoing.last_number();
@@ -201,7 +242,10 @@ impl Publishes {
             }
             Way::Kept => Stage::Storage,
             _ if bus.router.asks.has_of(sender.client) => Stage::Assignment(Key::of(sender.client)),
-            _ if origins.is_empty() => return Some(Sent { tag, channel, cursor: None }),
+            _ if origins.is_empty() && count == Count::Here => {
+                return Some(Sent { tag, channel, cursor: None, clients: None });
+            }
+            _ if origins.is_empty() => Stage::Count(None),
             _ => {
                 for to in &origins {
                     bus.send(Mail::Trip { to: *to, home: bus.addr(), ticket: Ticket(tag.key.0) });
@@ -209,7 +253,7 @@ impl Publishes {
                 Stage::RoundTrips(origins.len())
             }
         };
-        self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage });
+        self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count });
         None
     }
 
@@ -221,11 +265,29 @@ impl Publishes {
         if bus.common.recipients.remove(&key).is_some() {
             bus.router.dismiss(channel, key.0);
         }
+        bus.end_request(channel, key);
     }
 
+    /// A batch is published. Returns it unless its count is still missing.
     fn take(&mut self, key: Key, cursor: Option<Cursor>) -> Option<Sent> {
-        let Pending { adapter, channel, .. } = self.pending.remove(&key)?;
-        Some(Sent { tag: Tag { adapter, key }, channel, cursor })
+        let pending = self.pending.remove(&key)?;
+        let clients = match pending.count {
+            Count::Here => None,
+            Count::Known(clients) => Some(clients),
+            Count::Requested => {
+                self.pending.insert(key, Pending { stage: Stage::Count(cursor), ..pending });
+                return None;
+            }
+        };
+        Some(Sent { tag: Tag { adapter: pending.adapter, key }, channel: pending.channel, cursor, clients })
+    }
+
+    /// The directory has sent the count for a receipt.
+    pub(super) fn on_counted(&mut self, key: Key, clients: u64) -> Option<Sent> {
+        let pending = self.pending.get_mut(&key)?;
+        pending.count = Count::Known(clients);
+        let Stage::Count(cursor) = pending.stage else { return None };
+        self.take(key, cursor)
     }
 
     /// Handles `Mail::Kept`.
@@ -243,10 +305,10 @@ impl Publishes {
     pub(super) fn on_refused(&mut self, bus: &mut Bus, channel: ChannelId, number: u64, error: PublishError) {
         let messages = bus.router.outgoing.get(channel, number).map_or(0, |(batch, _)| frame::count(&batch.frames));
         let Some((publisher, key)) = self.confirm(bus, channel, number) else { return };
-        match self.take(key, None) {
-            Some(Sent { tag, .. }) => {
+        match self.pending.remove(&key) {
+            Some(Pending { adapter, .. }) => {
                 bus.router.metrics.add(Counter::MessagesRefused, 1);
-                bus.notify(tag, Notification::Refused(error));
+                bus.notify(Tag { adapter, key }, Notification::Refused(error));
             }
             None => (0..messages).for_each(|_| bus.refuse(publisher, error)),
         }
@@ -270,8 +332,8 @@ impl Publishes {
 
     /// Returns the batches whose messages all have their recipients now.
     pub(super) fn take_assigned(&mut self, bus: &Bus) -> Vec<Sent> {
-        let is_done = |_: &Key, pending: &mut Pending| matches!(pending.stage, Stage::Assignment(client) if !bus.router.asks.has_of(bus.client(client)));
-        let sent = |(key, Pending { adapter, channel, .. })| Sent { tag: Tag { adapter, key }, channel, cursor: None };
-        self.pending.extract_if(.., is_done).map(sent).collect()
+        let is_done = |pending: &Pending| matches!(pending.stage, Stage::Assignment(client) if !bus.router.asks.has_of(bus.client(client)));
+        let done: Vec<Key> = self.pending.iter().filter(|(_, pending)| is_done(pending)).map(|(key, _)| *key).collect();
+        done.into_iter().filter_map(|key| self.take(key, None)).collect()
     }
 }

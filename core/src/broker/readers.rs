@@ -167,7 +167,7 @@ impl Readers {
     }
 
     pub(super) fn start_read(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId, wanted: Wanted) {
-        bus.slot(channel);
+        bus.begin_request(channel, tag.key);
         self.reads.insert(tag.key, Read { adapter: tag.adapter, channel, wanted, waits_at: None });
         self.query(bus, channel, Reader::Read(tag.key), wanted);
     }
@@ -185,6 +185,7 @@ impl Readers {
         if reading(bus, read.channel).is_some_and(|(reading, _)| reading.polls.remove(&key.0)) {
             self.unfollow_if_idle(bus, read.channel);
         }
+        bus.end_request(read.channel, key);
         read.waits_at
     }
 
@@ -264,7 +265,10 @@ impl Readers {
             // The query is repeated in the new epoch.
             return None;
         }
-        if let Some((reading, _)) = reading(bus, channel).filter(|_| page.follows) {
+        // The reader may be gone together with the channel's entry, and the primary must still be told to stop.
+        if page.follows
+            && let Some(reading) = bus.local_or_insert(channel).and_then(|local| local.reading.as_deref_mut())
+        {
             reading.followed = reading.followed.max(page.ticket);
         }
         // A pending subscription joins the group only when its adapter activates it.

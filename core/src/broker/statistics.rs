@@ -1,4 +1,6 @@
 //! Queries about channels that take several shards to answer: subscriber counts, last activity, and the end of a history.
+//!
+//! Shard 0 knows the route of every channel, so other shards ask it, and it asks the rest.
 
 use std::collections::BTreeMap;
 
@@ -17,16 +19,16 @@ use crate::wire::end::has_end;
 /// Whom a query is for.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose {
-    /// One channel in detail.
     Describe(Tag),
-    /// Many channels. Activity on shards without subscribers is left out, because a list may have a million entries.
-    List(Tag),
-    /// The subscriber count for a publish receipt.
+    /// The subscriber count for a publish receipt, while an older node that does not report its counts is live.
     Receipt(Tag, Option<Cursor>),
     /// A channel's idle timeout seemed to have passed at this time.
     Expire(Time),
-    /// A sibling asks shard 0 about other nodes, or another node asks about this one.
-    Peer { peer: PeerId, ticket: Ticket },
+    /// A sibling asks shard 0 about the cluster, or another node asks about this one.
+    Peer {
+        peer: PeerId,
+        ticket: Ticket,
+    },
 }
 
 #[derive(Debug)]
@@ -74,35 +76,25 @@ pub(super) fn local_count(bus: &Bus, channel: ChannelId) -> Tally {
 
 /// The peers that know something about these channels.
 fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap<PeerId, Vec<usize>> {
-    let (siblings, nodes) = match purpose {
-        Purpose::Peer { peer: PeerId::Shard(_), .. } => (false, true),
-        Purpose::Peer { peer: PeerId::Node(_), .. } => (true, false),
-        Purpose::Expire(_) => (!mutant!(ExpiresByOwnClockAlone), !mutant!(ExpiresByOwnClockAlone)),
-        Purpose::Describe(_) | Purpose::List(_) | Purpose::Receipt(..) => (true, !mutant!(CountsOnlyHere)),
+    let nodes = match purpose {
+        Purpose::Expire(_) if mutant!(ExpiresByOwnClockAlone) => return BTreeMap::new(),
+        _ if channels.is_empty() => return BTreeMap::new(),
+        _ if !bus.router.is_gate() => return [(PeerId::Shard(GATE), (0..channels.len()).collect())].into(),
+        Purpose::Peer { peer: PeerId::Node(_), .. } => false,
+        Purpose::Expire(_) => true,
+        Purpose::Describe(_) | Purpose::Receipt(..) | Purpose::Peer { .. } => !mutant!(CountsOnlyHere),
     };
     // Other nodes do not respond to a node that has left.
     let nodes = nodes && !bus.common.has_left;
-    // Shard 0 records the activity of shards without subscribers.
-    let asks_gate = matches!(purpose, Purpose::Describe(_) | Purpose::Expire(_)) && siblings && !bus.router.is_gate();
     let mut peers: BTreeMap<PeerId, Vec<usize>> = BTreeMap::new();
     for (index, channel) in channels.iter().enumerate() {
         let mut ask = |peer| peers.entry(peer).or_default().push(index);
-        let Some(local) = bus.router.roster.get(*channel) else {
-            if asks_gate {
-                ask(PeerId::Shard(GATE));
-            }
-            continue;
-        };
-        if siblings {
-            local.elsewhere.iter().for_each(|shard| ask(PeerId::Shard(*shard)));
-        }
-        let is_gate_asked = siblings && local.elsewhere.contains(&GATE);
-        match &local.nodes {
-            Some(known) if nodes => {
-                known.interested.iter().filter(|node| is_live(bus, **node)).for_each(|node| ask(PeerId::Node(*node)))
-            }
-            None if !is_gate_asked && (asks_gate || nodes && local.abroad) => ask(PeerId::Shard(GATE)),
-            _ => {}
+        let (local, directory) = (bus.router.roster.get(*channel), bus.router.directory(*channel));
+        // The directory records the activity of shards without subscribers.
+        let shards = local.iter().flat_map(|local| &local.elsewhere).copied().filter(|shard| *shard != directory);
+        shards.chain((directory != GATE).then_some(directory)).for_each(|shard| ask(PeerId::Shard(shard)));
+        if let Some(known) = local.and_then(|local| local.nodes.as_ref()).filter(|_| nodes) {
+            known.interested.iter().filter(|node| is_live(bus, **node)).for_each(|node| ask(PeerId::Node(*node)));
         }
     }
     peers
@@ -110,7 +102,9 @@ fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap
 
 impl Statistics {
     pub(super) fn query(&mut self, bus: &mut Bus, readers: &mut Readers, purpose: Purpose, channels: Vec<ChannelId>) {
-        let counts = channels.iter().map(|channel| local_count(bus, *channel)).collect();
+        // Shard 0 includes the subscribers of the sibling that asks it.
+        let own = |count: Tally| if bus.router.is_gate() { count } else { Tally { clients: 0, ..count } };
+        let counts = channels.iter().map(|channel| own(local_count(bus, *channel))).collect();
         let query = Query { purpose, counts, missing: peers_to_ask(bus, purpose, &channels), channels };
         if query.missing.is_empty() {
             return self.complete(bus, readers, query);
@@ -123,7 +117,7 @@ impl Statistics {
         self.queries.insert(ticket, query);
     }
 
-    /// Handles `Mail::Survey`. Shard 0 includes other nodes for a sibling, and its siblings for another node.
+    /// Handles `Mail::Survey`. Shard 0 includes its siblings, and for a sibling also the other nodes.
     pub(super) fn on_query(
         &mut self,
         bus: &mut Bus,
@@ -182,7 +176,7 @@ impl Statistics {
     fn complete(&mut self, bus: &mut Bus, readers: &mut Readers, query: Query) {
         let Query { purpose, channels, counts, .. } = query;
         match purpose {
-            Purpose::Describe(tag) | Purpose::List(tag) => self.add_history_ends(bus, readers, tag, channels, counts),
+            Purpose::Describe(tag) => self.add_history_ends(bus, readers, tag, channels, counts),
             Purpose::Receipt(tag, cursor) => {
                 let clients = counts.first().map_or(0, |count| count.clients);
                 bus.notify(tag, Notification::Published { cursor, clients });

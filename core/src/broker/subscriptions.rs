@@ -1,6 +1,6 @@
 //! Admission of clients, from the request to the active subscription and its end.
 //!
-//! A pending subscription waits for up to four things in turn: all peers acknowledge this shard's interest, shard 0 counts the
+//! A pending subscription waits for up to four things in turn: this shard's interest is acknowledged, shard 0 counts the
 //! client against the node's limits, the channel's owner admits it if the channel has a limit or a queue, and the primary sends the
 //! first page if there is a history. A client may add subscriptions to further channels, which skip the second step.
 
@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::bus::{Bus, Recipient};
+use super::directory::counts;
 use super::interest;
 use super::interface::{
     AdapterId, Admitted, Key, Notification, Rejection, Replay, Role, Sink, Subscribe, Subscribing, Tag,
@@ -106,6 +107,10 @@ fn has_history(bus: &mut Bus, slot: SlotIndex) -> bool {
     bus.router.roster.at(slot).is_some_and(|local| local.reading.is_some())
 }
 
+fn subscriber_count(bus: &Bus, slot: SlotIndex) -> usize {
+    bus.router.roster.in_slot(slot).map_or(0, |local| local.receivers.len())
+}
+
 impl Subscriptions {
     pub(super) fn new(shard: ShardId, config: &Config) -> Self {
         let count = (shard == GATE).then(|| Headcount::new(config.clients_max, config.clients_per_address_max));
@@ -135,7 +140,7 @@ impl Subscriptions {
         let request = Subscribe { pull: request.pull && request.grant.permissions().receive, ..request };
         let client = self.next_client(bus, slot);
         let client = if request.once { client.once() } else { client };
-        let entry = bus.router.roster.enter(slot, client.serial, interest::acknowledgements_needed(bus));
+        let entry = bus.router.roster.enter(slot, client.serial, interest::acknowledgements_needed(bus, channel));
         let is_immediate = entry == Entry::Ready
         && role == Role::Client
         // Messages that this shard has sent to itself must not be overtaken.
@@ -187,7 +192,7 @@ impl Subscriptions {
         self.pending.get(&key).is_some_and(|pending| pending.is_granted)
     }
 
-    /// All peers know of this shard's interest.
+    /// This shard's interest is acknowledged.
     pub(super) fn request_admission(&mut self, bus: &mut Bus, key: Key) {
         if let Some(pending) = self.pending.get_mut(&key) {
             let (epoch, &Subscribe { ref grant, from, pull, .. }) = (bus.epoch(), &pending.request);
@@ -403,7 +408,7 @@ impl Subscriptions {
         let Sender { client, channel, slot, .. } = *sender;
         if !bus.common.recipients.is_empty() && bus.common.recipients.remove(&Key::of(client)).is_some() {
             bus.router.dismiss(channel, client.serial);
-            interest::record_named_use(bus, channel);
+            counts::record_named_use(bus, channel);
         }
         if !bus.router.skipping.is_empty() {
             bus.router.skipping.stop(channel, client.serial);
@@ -414,12 +419,16 @@ impl Subscriptions {
         if bus.router.roster.receiver(client.serial).is_some_and(|subscriber| subscriber.seated) {
             bus.send(Mail::Leave { client, channel });
         }
-        if bus.router.roster.leave(slot, client.serial) {
+        let before = subscriber_count(bus, slot);
+        let is_last = bus.router.roster.leave(slot, client.serial);
+        counts::on_local_change(bus, channel, before);
+        if is_last {
             interest::withdraw(bus, channel);
         }
         if has_history(bus, slot) {
             readers.unfollow_if_idle(bus, channel);
         }
+        bus.remove_if_idle(channel);
     }
 
     /// The node was evicted, and the subscription table is about to be dropped.
@@ -499,12 +508,13 @@ pub(super) fn activate(
         bus.add_label(channel);
     }
     if !is_subscriber {
-        interest::release(bus, channel, slot);
         bus.router.admit(slot, key.0);
+        interest::release(bus, channel, slot);
         return (sender, None);
     }
     let seated = is_decided_by_owner(bus, channel, request.pull);
     let subscriber = Receiver { echo: request.echo, seated, stamp: position, ..sink.receiver() };
     bus.router.roster.seat(slot, key.0, subscriber);
+    counts::on_local_change(bus, channel, subscriber_count(bus, slot));
     (sender, page.map(|page| readers.replay(bus, channel, key, subscriber, page)))
 }

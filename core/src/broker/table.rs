@@ -1,8 +1,8 @@
 //! A shard's subscription table: its own subscribers, and which other shards and nodes have any.
 //!
-//! Before a shard confirms its first subscription to a channel, it announces its *interest* and waits until all other
-//! shards acknowledge it. A client therefore receives every message published on any shard after its subscription is
-//! confirmed. The table sends no messages. Its return values tell the caller what to send.
+//! Before a shard confirms its first subscription to a channel, it announces its *interest* and waits until every
+//! shard that routes the channel's messages knows of it. A client therefore receives every message published on any shard after
+//! its subscription is confirmed. The table sends no messages. Its return values tell the caller what to send.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,7 @@ use crate::base::dense::DenseMap;
 use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
 use crate::base::time::Time;
 use crate::broker::history::Reading;
+use crate::broker::registrations::Registrations;
 use crate::model::catalogue::Channel;
 use crate::model::pattern::{Messages, Pattern, To};
 use crate::wire::encoding::Form;
@@ -38,7 +39,7 @@ enum Announced {
     No,
     /// This many acknowledgements are outstanding.
     Pending(usize),
-    /// All shards have acknowledged the interest.
+    /// The interest is acknowledged.
     Yes,
 }
 
@@ -104,7 +105,8 @@ pub struct Local {
     pub guests: Option<Box<BTreeSet<u64>>>,
     /// The local subscribers, by serial number.
     pub receivers: DenseMap<u64, Receiver>,
-    /// The sibling shards that have subscribers.
+    /// The sibling shards that have subscribers. This and `abroad` are the channel's *route*. Only its directory, the gate and
+    /// shards with subscribers know it.
     pub elsewhere: BTreeSet<ShardId>,
     /// Whether remote nodes have subscribers.
     pub abroad: bool,
@@ -117,9 +119,62 @@ pub struct Local {
     announced: Announced,
     /// Serial numbers of the clients that wait for the interest to be acknowledged.
     awaiting_acks: Vec<u64>,
+    /// At the directory and on the gate shard. `None` while it would be empty.
+    registrations: Option<Box<Registrations>>,
+    /// The keys of the requests that need this entry, on a shard that would otherwise remove it.
+    requests: BTreeSet<u64>,
+    /// At the directory: whether other nodes have been told of more than one subscriber.
+    pub(super) has_several: bool,
 }
 
 impl Local {
+    pub(super) fn is_acknowledged(&self) -> bool {
+        self.announced == Announced::Yes
+    }
+
+    /// Returns whether every shard has the route. A request to all other clients is refused at once if there are none.
+    #[inline]
+    pub(super) fn is_routed_everywhere(&self) -> bool {
+        matches!(self.way, Way::Envelopes(To::Others) | Way::Plain(To::Others))
+    }
+
+    pub(super) fn registrations(&self) -> Option<&Registrations> {
+        self.registrations.as_deref()
+    }
+
+    pub(super) fn update_registrations<T>(&mut self, update: impl FnOnce(&mut Registrations) -> T) -> T {
+        if let Some(registrations) = &mut self.registrations {
+            let result = update(registrations);
+            self.registrations.take_if(|registrations| registrations.is_empty());
+            return result;
+        }
+        let mut registrations = Registrations::default();
+        let result = update(&mut registrations);
+        self.registrations = (!registrations.is_empty()).then(|| Box::new(registrations));
+        result
+    }
+
+    pub(super) fn add_request(&mut self, key: u64) {
+        self.requests.insert(key);
+    }
+
+    pub(super) fn remove_request(&mut self, key: u64) {
+        if self.requests.remove(&key) && self.requests.is_empty() {
+            // An emptied set keeps its last node.
+            self.requests = BTreeSet::new();
+        }
+    }
+
+    /// Returns whether no client or request uses the entry, and no primary sends messages for it.
+    pub(super) fn is_unused(&self) -> bool {
+        let is_reading = |reading: &Reading| reading.followed.0 != 0 || reading.asked.is_some();
+        self.is_idle()
+            && self.guests.is_none()
+            && self.requests.is_empty()
+            && self.registrations.is_none()
+            && !self.reading.as_deref().is_some_and(is_reading)
+    }
+
     /// Returns the serial numbers of the clients that wait for this shard's interest to be acknowledged.
     pub fn waiting(&self) -> &[u64] {
         &self.awaiting_acks
@@ -165,15 +220,15 @@ pub type SlotIndex = usize;
 /// The next step for a pending subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Entry {
-    /// All shards know of this shard's interest. Proceed with the subscription.
+    /// This shard's interest is acknowledged. Proceed with the subscription.
     Ready,
-    /// Announce the interest to all other shards. [`Roster::noted`] returns the client later.
+    /// Announce the interest. [`Roster::noted`] returns the client later.
     Announce,
     /// An announcement is in progress. [`Roster::noted`] returns the client later.
     Wait,
 }
 
-/// The subscription table: every channel that has had local clients or that another shard has announced.
+/// The subscription table: the channels that this shard uses, or whose route it tracks.
 #[derive(Debug, Default)]
 pub struct Roster {
     slots: Vec<Option<Local>>,
@@ -245,6 +300,9 @@ impl Roster {
             pending: 0,
             announced: Announced::No,
             awaiting_acks: Vec::new(),
+            registrations: None,
+            requests: BTreeSet::new(),
+            has_several: false,
         };
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
@@ -293,7 +351,7 @@ impl Roster {
         self.slots.get(slot)?.as_ref()?.receivers.get(&serial)
     }
 
-    /// Starts a pending subscription. `others` is the number of other shards.
+    /// Starts a pending subscription. `others` is the number of acknowledgements that an announcement needs.
     pub fn enter(&mut self, slot: SlotIndex, serial: u64, others: usize) -> Entry {
         let Some(local) = self.at(slot) else { return Entry::Ready };
         local.pending += 1;

@@ -1,5 +1,6 @@
 //! The broker on its own, driven through the interface that adapters use.
 
+mod directory;
 mod presence;
 mod steps;
 mod updates;
@@ -144,7 +145,7 @@ impl Rig {
             broker.publish_batch(
                 cx,
                 &publisher,
-                None,
+                Default::default(),
                 Default::default(),
                 std::iter::once((Kind::Text, text.as_bytes())),
             );

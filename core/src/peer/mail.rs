@@ -90,7 +90,8 @@ mail! {
         channel: ChannelId,
     }
 
-    /// To all peers: this shard or node now has subscribers on a channel. Acknowledged with `InterestNoted`.
+    /// This shard or node now has subscribers on a channel. A shard tells the channel's directory and the gate, and the gate
+    /// tells the other nodes. Acknowledged with `InterestNoted`.
     4 since 1 Interest {
         /// The channel.
         channel: ChannelId,
@@ -100,7 +101,7 @@ mail! {
         /// The channel.
         channel: ChannelId,
     }
-    /// To all peers: this shard or node no longer has subscribers on a channel.
+    /// To the same peers: this shard or node no longer has subscribers on a channel.
     6 since 1 Disinterest {
         /// The channel.
         channel: ChannelId,

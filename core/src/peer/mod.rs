@@ -8,6 +8,7 @@
 //! ([`Mail::data`]). The others are bounded by the number of connections that await their responses.
 
 mod bytes;
+pub(crate) mod directory;
 mod downgrade;
 mod hooked;
 mod kept;
@@ -60,6 +61,12 @@ impl From<Mail> for PeerMessage {
 impl From<Order> for PeerMessage {
     fn from(order: Order) -> Self {
         PeerMessage::Order(order)
+    }
+}
+
+impl From<directory::DirectoryMessage> for PeerMessage {
+    fn from(message: directory::DirectoryMessage) -> Self {
+        PeerMessage::Order(message.into_order())
     }
 }
 

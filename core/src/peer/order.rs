@@ -41,7 +41,8 @@ pub enum Order {
     },
     /// To the gate: a counted client with this address has disconnected or was rejected.
     Uncount(IpAddr),
-    /// From the gate: whether remote nodes have subscribers on a channel. If so, the shard sends `AbroadNoted`.
+    /// From the gate, to a channel's directory, or on a req-repl channel to every shard: whether remote nodes have subscribers.
+    /// If so, the shard sends `AbroadNoted`.
     Abroad(ChannelId, bool),
     /// To the gate: acknowledges the remote interest.
     AbroadNoted(ChannelId),

@@ -19,7 +19,7 @@ use crate::access::{Access, Principal};
 use crate::auth::grant::Intent;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{AdapterId, Key, Notification, Tag};
-use crate::broker::publishes::Publisher;
+use crate::broker::publishes::{BatchOptions, Publisher};
 use crate::broker::table::Way;
 use crate::client_memory::Charge;
 use crate::model::name::{ChannelName, ChannelRef};
@@ -148,7 +148,14 @@ impl Batch {
         }
         let key = key.map(|key| scope_key(key, &grant));
         let publisher = Publisher { tag: new_tag(io), grant, conn: *conn };
-        io.broker.publish_batch(&mut io.cx, &publisher, key, meta.borrowed(), std::iter::once((kind, &payload[..])));
+        let options = BatchOptions { idempotency_key: key, ..BatchOptions::default() };
+        io.broker.publish_batch(
+            &mut io.cx,
+            &publisher,
+            options,
+            meta.borrowed(),
+            std::iter::once((kind, &payload[..])),
+        );
         io.broker.delay_last_publish(delay_ms);
         Ok(Started::Sent(publisher))
     }

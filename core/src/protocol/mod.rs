@@ -285,8 +285,10 @@ impl Adapters {
                 self.with_operations(|operations, clients| operations.on_keys_loaded(io, clients, tag.key))
             }
             BrokerEvent::Notify(tag, notification) if tag.adapter == parked::ID => {
-                if let Notification::Created(Err(error)) = notification {
-                    self.parked.fail(tag.key, error.into());
+                match notification {
+                    Notification::Created(Err(error)) => self.parked.fail(tag.key, error.into()),
+                    Notification::Located(has_subscribers) => self.parked.set_located(tag.key, has_subscribers),
+                    _ => {}
                 }
                 io.spawn(Task::Adapter(tag));
             }

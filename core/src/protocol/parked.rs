@@ -28,6 +28,8 @@ pub(super) struct ParkedRequest {
     /// Why it must fail instead of being routed.
     pub(super) failure: Option<Problem>,
     waits: u32,
+    /// The result of `Broker::locate`, if it has waited for that.
+    located: Option<bool>,
     _charge: Charge,
 }
 
@@ -36,8 +38,8 @@ pub(super) struct ParkedRequests {
     requests: BTreeMap<Key, ParkedRequest>,
     by_conn: BTreeMap<ConnId, Key>,
     last_key: u64,
-    /// The request that is being routed again, and how often it has waited.
-    resumed: Option<(ConnId, u32)>,
+    /// The request that is being routed again, how often it has waited, and what it has located.
+    resumed: Option<(ConnId, u32, Option<bool>)>,
 }
 
 impl ParkedRequests {
@@ -49,7 +51,7 @@ impl ParkedRequests {
         head: &RequestHead,
         body: &Bytes,
     ) -> Result<Tag, Problem> {
-        let waits = self.resumed.filter(|(conn, _)| *conn == stream.conn()).map_or(0, |(_, waits)| waits);
+        let waits = self.resumed.filter(|(conn, ..)| *conn == stream.conn()).map_or(0, |(_, waits, _)| waits);
         if waits >= WAITS_MAX {
             let detail = "The channel was deleted again before it could be used. Retry, or increase its timeout.";
             return Err(Problem::unavailable(detail, RETRY_AFTER));
@@ -59,7 +61,10 @@ impl ParkedRequests {
         let request = Request { head: head.clone(), body: Ok(body.clone()) };
         self.last_key += 1;
         let key = Key(self.last_key);
-        self.requests.insert(key, ParkedRequest { stream, request, failure: None, waits: waits + 1, _charge: charge });
+        self.requests.insert(
+            key,
+            ParkedRequest { stream, request, failure: None, waits: waits + 1, located: None, _charge: charge },
+        );
         let previous = self.by_conn.insert(stream.conn(), key);
         debug_assert!(previous.is_none(), "a connection has two parked requests");
         Ok(Tag { adapter: ID, key })
@@ -71,6 +76,17 @@ impl ParkedRequests {
         }
     }
 
+    pub(super) fn set_located(&mut self, key: Key, has_subscribers: bool) {
+        if let Some(parked) = self.requests.get_mut(&key) {
+            parked.located = Some(has_subscribers);
+        }
+    }
+
+    /// The result of `Broker::locate`, if the connection's request is being routed again after it.
+    pub(super) fn located(&self, conn: ConnId) -> Option<bool> {
+        self.resumed.filter(|(resumed, ..)| *resumed == conn)?.2
+    }
+
     pub(super) fn first(&self) -> Option<Key> {
         self.requests.keys().next().copied()
     }
@@ -79,7 +95,7 @@ impl ParkedRequests {
     pub(super) fn resume(&mut self, key: Key) -> Option<ParkedRequest> {
         let parked = self.requests.remove(&key)?;
         self.by_conn.remove(&parked.stream.conn());
-        self.resumed = Some((parked.stream.conn(), parked.waits));
+        self.resumed = Some((parked.stream.conn(), parked.waits, parked.located));
         Some(parked)
     }
 

@@ -12,7 +12,7 @@ use super::request::{HttpRequest, authorize, channel, is_queue, refuse_queue};
 use crate::auth::grant::Intent;
 use crate::base::id::ChannelId;
 use crate::broker::interface::{AdapterId, Batch, Key, Notification, Tag};
-use crate::broker::publishes::Publisher;
+use crate::broker::publishes::{BatchOptions, Publisher};
 use crate::broker::table::Way;
 use crate::client_memory::Charge;
 use crate::model::pattern::To;
@@ -192,9 +192,10 @@ impl Publishers {
 }
 
 fn send_batch(io: &mut Io, publisher: &Publisher, meta: &MessageMeta, posted: &Posted, task_delay: u64) -> Stage {
+    let options = BatchOptions { idempotency_key: posted.key, is_receipt_first: true };
     match posted.closes() {
         true => io.broker.close_stream(&mut io.cx, publisher, posted.key, meta.borrowed(), posted.messages()),
-        false => io.broker.publish_batch(&mut io.cx, publisher, posted.key, meta.borrowed(), posted.messages()),
+        false => io.broker.publish_batch(&mut io.cx, publisher, options, meta.borrowed(), posted.messages()),
     }
     io.broker.delay_last_publish(task_delay);
     Stage::Receipt

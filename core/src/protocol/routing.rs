@@ -312,7 +312,7 @@ impl Adapters {
             Call::Post(id) => return self.publishers.publish(io, request, id),
             Call::Ask(id) => self.publishers.request(io, request, id)?,
             Call::Hooks(id, call) => self.webhooks.serve(io, request, id, call)?,
-            Call::Pusher(call) => return self.pusher.serve(io, request, call),
+            Call::Pusher(call) => return self.pusher.serve(io, &mut self.parked, request, call),
 
             // Link previews and crawlers send HEAD, which must change nothing.
             Call::BrowserCreate | Call::BrowserDelete(_) if request.is_head() => {

@@ -28,7 +28,8 @@ fn faults() -> Vec<Fault> {
         (mutant::OF_HISTORIES, |seed| kept::run(seed).err()),
         (mutant::OF_PRESENCE, |seed| present::run(seed).err()),
     ];
-    let mutations: [(&[(Mutation, &str)], Run); 5] = [
+    let mutations: [(&[(Mutation, &str)], Run); 6] = [
+        (mutation::OF_DIRECTORY, |seed| cluster_sim::run(seed).err()),
         (mutation::OF_DURABLE, |seed| durable::run(seed).err()),
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),
         (mutation::OF_NAMES, |seed| names::run(seed).err()),

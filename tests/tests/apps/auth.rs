@@ -340,6 +340,8 @@ fn every_transport_has_ended_when_a_revocation_is_answered() {
 fn a_token_that_expires_during_the_handshake_gets_no_message() {
     let mut app = start(&["WRS_JWT_LEEWAY=0"]);
     app.manage("POST", "/channels/room:1/messages", "secret");
+    // Shard 0 has to wait only if shard 1 has a subscriber.
+    app.send("GET", "/channels/room:1/events", API_TOKEN, "", "");
     let token = app.jwt("ada", &json!({"exp": app.node.seconds() + 1, "wrs": all_rights()["wrs"]}));
     app.node.holds_mail = true;
     let conns = [(); 2].map(|()| app.send("GET", "/channels/room:1/events?since=all", &token, "", ""));

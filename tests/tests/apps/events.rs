@@ -154,7 +154,7 @@ fn messages_wait_until_every_channel_is_open() {
     let mut app = start(&[]);
     let _keeps_interest = [(); 2].map(|()| open(&mut app, "/events?channels=live:1", ""));
     app.manage("PUT", "/channels/live:2", "{}");
-    app.manage("GET", "/channels/live:2", "");
+    let _on_shard_1 = open(&mut app, "/events?channels=live:2", "");
     app.node.holds_mail = true;
     // These three are on shard 0, which admits clients itself and waits for the other shard on the second channel.
     let [conn, gone, _] = [(); 3].map(|()| {
@@ -169,7 +169,7 @@ fn messages_wait_until_every_channel_is_open() {
     app.wait(Duration::from_millis(100));
     let seen = events(&app, conn);
     assert_eq!((&*seen[0].name, &seen[1].data["data"]), ("wrs.open", &json!("early")));
-    assert_eq!(app.manage("GET", "/channels/live:2", "")["clients"], 2);
+    assert_eq!(app.manage("GET", "/channels/live:2", "")["clients"], 3);
 }
 
 #[test]

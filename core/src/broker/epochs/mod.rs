@@ -22,6 +22,7 @@ use super::interest;
 use super::owner::home_of;
 use super::replication::Replication;
 use crate::base::id::{ChannelId, GATE, Life, ShardId};
+use crate::peer::directory::DirectoryMessage;
 use crate::peer::{CopyAt, Ledger, Mail, Order, PeerId, Step};
 use opening::Opening;
 use reporting::Reporting;
@@ -53,6 +54,8 @@ pub(super) struct Epochs {
     reports: BTreeMap<u64, Reports>,
     /// On shard 0: the nodes that do not have all interests of this node yet. The next epoch continues an unfinished introduction.
     newcomers: BTreeSet<Life>,
+    /// On shard 0: how often siblings have yet to confirm that they know the interests which other nodes have reported.
+    unsynced: usize,
     sealing: Option<Sealing>,
     reporting: Option<Reporting>,
     opening: Option<Opening>,
@@ -222,9 +225,13 @@ impl Epochs {
     /// On shard 0: handles `Mail::Reported`.
     pub(super) fn on_report(&mut self, bus: &mut Bus, peer: PeerId, epoch: u64, mut ledger: Ledger, more: bool) {
         let PeerId::Node(node) = peer else { return };
-        // The other node admits no clients before its epoch opens, so these need no acknowledgement.
-        for channel in std::mem::take(&mut ledger.interests) {
-            interest::add_node(bus, node, channel);
+        // A new node admits no clients before its epoch opens, so these need no acknowledgement to the other node.
+        let interests = std::mem::take(&mut ledger.interests);
+        interests.iter().for_each(|channel| interest::add_node(bus, node, *channel));
+        if !interests.is_empty() {
+            // The directories must have them before any shard of this node publishes.
+            self.unsynced += usize::from(bus.shards()) - 1;
+            bus.send_to_siblings(|| DirectoryMessage::Sync);
         }
         if epoch >= bus.epoch() {
             let reports = self.reports.entry(epoch).or_default();
@@ -232,6 +239,12 @@ impl Epochs {
             reports.complete.extend((!more).then_some(node));
             self.open_if_complete(bus);
         }
+    }
+
+    /// On shard 0: handles [`DirectoryMessage::Synced`].
+    pub(super) fn on_synced(&mut self, bus: &mut Bus) {
+        self.unsynced = self.unsynced.saturating_sub(1);
+        self.open_if_complete(bus);
     }
 
     /// On shard 0: handles `Mail::Copies`, which precedes a report.
@@ -248,7 +261,8 @@ impl Epochs {
             mutant!(OpensEarly) && reports.complete.len() > 1
                 || bus.router.members.lives().all(|node| reports.complete.contains(&node))
         };
-        if self.reports.get(&epoch).is_some_and(is_complete)
+        if self.unsynced == 0
+            && self.reports.get(&epoch).is_some_and(is_complete)
             && let Some(Reports { by_shard: mut parts, .. }) = self.reports.remove(&epoch)
         {
             for shard in (0..bus.shards()).map(ShardId) {

@@ -1,7 +1,7 @@
 //! Named channels: channels that are in no catalogue and exist while they have subscribers.
 //!
 //! An adapter derives a channel's id from its name, and messages are routed like those of any pub-sub channel. A subscription is
-//! confirmed once all peers know of this shard's interest. Work that grows with subscribers or channels goes through a [`Scheduler`].
+//! confirmed once this shard's interest is acknowledged. Work that grows with subscribers or channels goes through a [`Scheduler`].
 
 mod membership;
 mod notes;
@@ -29,6 +29,7 @@ use crate::base::time::Time;
 use crate::client_memory::{Charge, Exhausted};
 use crate::model::presence::{Crowd, Member};
 use crate::peer::PeerId;
+use crate::peer::directory::{Relay, RelayKind};
 use crate::peer::note::{Whisper, Word};
 use crate::telemetry::metrics::Counter;
 use crate::wire::encoding::Form;
@@ -36,16 +37,19 @@ use crate::wire::frame;
 use crate::wire::frame::text_frame;
 use crate::wire::message::Kind;
 use membership::Sweep;
+use notes::broadcast;
 use occupancy::Occupancy;
 
 pub(crate) use super::member_list::MEMBERS_MAX;
-pub(super) use notes::{broadcast, broadcast_note, relay, unicast};
+pub(super) use notes::{broadcast_note, broadcast_through_directory, relay, shards_in, unicast};
 pub(crate) use notes::{nodes, shards};
 
 /// Approximate memory of a channel on a shard with subscribers, apart from its name and its members.
 const CHANNEL_BYTES: usize = 768;
-/// Approximate memory of a channel's routing entry, which every shard of the node has.
+/// Approximate memory of a channel's routing entry.
 const ROUTE_BYTES: usize = size_of::<Local>() + 96;
+/// The shards that have one for a channel's first subscriber: its own, the directory and shard 0.
+const ROUTES_MAX: usize = 3;
 
 /// How a protocol encodes what the broker sends to the subscribers of a named channel. Each method returns one text message.
 pub(crate) trait NamedEncoding: std::fmt::Debug + Sync + std::panic::RefUnwindSafe {
@@ -70,6 +74,18 @@ pub(crate) struct SubscribeNamed<'a> {
     pub(crate) encoding: Option<&'static dyn NamedEncoding>,
     /// The memory that the adapter needs for the subscription.
     pub(crate) bytes: usize,
+}
+
+/// A text message for the subscribers of a named channel.
+pub(crate) struct NamedMessage<'a> {
+    pub(crate) channel: ChannelId,
+    /// The client that does not receive it. It must be an id of this node.
+    pub(crate) from: ClientId,
+    pub(crate) text: &'a [u8],
+    /// The connection to pause while peers cannot keep up.
+    pub(crate) source: Option<ConnId>,
+    /// Whether it bypasses the directory. Only a confirmed subscriber may, and only if its earlier messages did too.
+    pub(crate) is_direct: bool,
 }
 
 /// A pending subscription.
@@ -178,8 +194,8 @@ pub(crate) struct NamedChannels {
     batch: Option<(Key, SlotIndex)>,
 }
 
-/// The work that a message to all other shards causes. It grows with their number, so that all of them together send no more than
-/// shard 0 and the other nodes can process.
+/// The work that is charged for an announcement or a broadcast. It grows with the number of shards, so that all of them together
+/// send no more than shard 0 and the other nodes can process.
 fn broadcast_work(bus: &Bus) -> usize {
     16 * usize::from(bus.shards())
 }
@@ -241,7 +257,7 @@ impl NamedChannels {
     pub(super) fn subscribe(&mut self, bus: &mut Bus, request: SubscribeNamed) -> Result<(), Exhausted> {
         let SubscribeNamed { client, adapter, sink, channel, namespace, name, member, encoding, bytes } = request;
         self.scheduler.spend(bus.now, TASK_WORK_MIN);
-        let routes = if bus.router.roster.find(channel).is_some() { 1 } else { usize::from(bus.shards()) };
+        let routes = if bus.router.roster.find(channel).is_some() { 1 } else { ROUTES_MAX.min(bus.shards().into()) };
         let base_bytes =
             if self.channels.contains_key(&channel) { 0 } else { CHANNEL_BYTES + name.len() + routes * ROUTE_BYTES };
         if encoding.is_some() && !bus.env.memory.has_room_for_subscriptions(bytes + base_bytes) {
@@ -269,7 +285,7 @@ impl NamedChannels {
             // It takes the place of its own cancelled subscription.
             return Ok(());
         }
-        match bus.router.roster.enter(slot, key.0, interest::acknowledgements_needed(bus)) {
+        match bus.router.roster.enter(slot, key.0, interest::acknowledgements_needed(bus, channel)) {
             Entry::Ready => _ = self.on_interest_known(bus, channel, key),
             Entry::Announce => {
                 self.scheduler.spend(bus.now, broadcast_work(bus));
@@ -280,7 +296,7 @@ impl NamedChannels {
         Ok(())
     }
 
-    /// All peers know of this shard's interest. Returns whether `key` waits for a named channel.
+    /// This shard's interest is acknowledged. Returns whether `key` waits for a named channel.
     pub(super) fn on_interest_known(&mut self, bus: &mut Bus, channel: ChannelId, key: Key) -> bool {
         let Some(named) = self.channels.get_mut(&channel).filter(|named| named.waiting.contains_key(&key)) else {
             return false;
@@ -366,15 +382,13 @@ impl NamedChannels {
         }
     }
 
-    /// Publishes a text message to all subscribers apart from `from`, which must be an id of this node.
-    pub(super) fn publish(
-        &mut self,
-        bus: &mut Bus,
-        source: Option<ConnId>,
-        channel: ChannelId,
-        from: ClientId,
-        text: &[u8],
-    ) {
+    pub(super) fn publish(&mut self, bus: &mut Bus, message: NamedMessage) {
+        let NamedMessage { channel, from, text, source, is_direct } = message;
+        if !is_direct && !bus.router.is_directory(channel) {
+            // The directory also delivers to this shard, so the messages of all backends on this node keep their order.
+            let relay = Relay { channel, from, kind: RelayKind::Frames, payload: text_frame(text) };
+            return bus.router.relay(relay, source, bus.out);
+        }
         // A channel without an entry has no subscribers anywhere.
         let Some(slot) = bus.router.roster.find(channel) else { return };
         if self.batch.replace((Key::of(from), slot)) != Some((Key::of(from), slot)) {

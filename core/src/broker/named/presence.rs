@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
-use super::notes::{broadcast, shards, unicast};
+use super::notes::{SINCE, broadcast, shards_in, unicast};
 use super::{NamedChannel, NamedChannels, Task, Waiting, broadcast_work, deliver_here, send_frames};
 use crate::base::id::{ChannelId, ClientId};
 use crate::broker::bus::Bus;
+use crate::broker::directory::known_route;
 use crate::broker::interface::{Key, Notification, ShardAddr, Tag};
 use crate::broker::member_list::{BATCH_BYTES_MAX, BYTES_PER_WORK, MEMBERS_MAX, batch_has_room, batch_work};
 use crate::model::presence::Member;
@@ -68,10 +69,11 @@ impl NamedChannel {
 }
 
 impl NamedChannels {
-    /// Asks all other shards for their members.
+    /// Asks the other shards that may have subscribers for their members.
     pub(super) fn start_sync(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some(named) = self.channels.get_mut(&channel) else { return };
-        let others = named.list.start_sync(shards(&bus.router.members), bus.addr());
+        let route = known_route(bus, channel).unwrap_or_default();
+        let others = named.list.start_sync(shards_in(bus, &route, SINCE).into_iter(), bus.addr());
         self.scheduler.spend(bus.now, others.len() * broadcast_work(bus));
         for shard in others {
             unicast(bus, None, shard, Word::AskWho(SYNC_TICKET, channel).encode());

@@ -17,8 +17,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::bus::{Bus, Timer};
+use super::directory::{known_route, look_up};
 use super::interface::{AdapterId, Key, Notification, Rejection, ShardAddr, Subscribe, Tag};
-use super::named::{broadcast_note, shards, unicast};
+use super::named::{broadcast_note, shards_in, unicast};
 use super::retired::Retired;
 use super::router::Sender;
 use crate::auth::identity::Identity;
@@ -28,6 +29,7 @@ use crate::base::time::{Time, earlier};
 use crate::cluster::APPS_SINCE;
 use crate::model::members::Members;
 use crate::model::presence::{Attendee, Member};
+use crate::peer::directory::Route;
 use crate::peer::presence::{MembersRequest, MembersResponse, PresenceBroadcast, PresenceUnicast};
 use crate::telemetry::metrics::ExtraLimit;
 use channel::PresenceChannel;
@@ -59,6 +61,9 @@ impl Queued for Task {
     }
 }
 
+/// The user after which a page starts, and its size.
+type PageWanted = (Option<String>, usize);
+
 /// The presence state of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Presence {
@@ -66,6 +71,8 @@ pub(super) struct Presence {
     /// Closed connections, in the order of the times at which they stop lingering.
     lingering: VecDeque<(Time, ChannelId, ClientId)>,
     queries: Queries,
+    /// The queries that wait for their channel's route, by key and adapter. `None` once cancelled.
+    unrouted: BTreeMap<(Key, u8), Option<PageWanted>>,
     scheduler: Scheduler<Task>,
     timer: Option<Time>,
 }
@@ -90,15 +97,9 @@ fn has_ended(members: &Members, here: Life, node: Life) -> bool {
     node != here && members.node_of(node).is_none()
 }
 
-/// This shard, and the others that may have members. A shard's interest is known here before its first subscription is active.
-fn interested_shards(bus: &Bus, channel: ChannelId) -> Vec<ShardAddr> {
-    let (members, local) = (&bus.router.members, bus.router.roster.get(channel));
-    let version = |node: Life| Some(members.get(members.node_of(node)?)?.version);
-    let may_have_members = |&(node, shard): &ShardAddr| match node == bus.router.life {
-        true => local.is_some_and(|local| local.elsewhere.contains(&shard)),
-        false => local.is_some_and(|local| local.abroad) && version(node) >= Some(APPS_SINCE),
-    };
-    shards(members).filter(may_have_members).chain([bus.addr()]).collect()
+/// This shard, and the others that may have members. A shard is in the route before its first subscription is active.
+fn interested_shards(bus: &Bus, route: &Route) -> Vec<ShardAddr> {
+    shards_in(bus, route, APPS_SINCE).into_iter().chain([bus.addr()]).collect()
 }
 
 impl Presence {
@@ -127,7 +128,10 @@ impl Presence {
         if !has_presence(bus, id) || !is_subscribed() {
             return None;
         }
-        Some(self.channels.entry(id).or_insert_with(|| PresenceChannel::open(bus, id, interested_shards(bus, id))))
+        Some(self.channels.entry(id).or_insert_with(|| {
+            let shards = interested_shards(bus, &known_route(bus, id).unwrap_or_default());
+            PresenceChannel::open(bus, id, shards)
+        }))
     }
 
     /// Makes a subscription a member, or replaces its data.
@@ -186,11 +190,27 @@ impl Presence {
 
     /// [`Notification::PresencePage`] follows.
     pub(super) fn query(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId, after: Option<String>, limit: usize) {
-        self.queries.start(bus, tag, channel, after, limit, interested_shards(bus, channel));
+        match known_route(bus, channel) {
+            Some(route) => self.queries.start(bus, tag, channel, after, limit, interested_shards(bus, &route)),
+            None => {
+                self.unrouted.insert((tag.key, tag.adapter.0), Some((after, limit)));
+                look_up(bus, tag, channel);
+            }
+        }
+    }
+
+    /// The directory has responded to a lookup. Returns whether that was for a query.
+    pub(super) fn on_route_found(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId, route: &Route) -> bool {
+        let Some(query) = self.unrouted.remove(&(tag.key, tag.adapter.0)) else { return false };
+        if let Some((after, limit)) = query {
+            self.queries.start(bus, tag, channel, after, limit, interested_shards(bus, route));
+        }
+        true
     }
 
     pub(super) fn cancel_query(&mut self, key: Key) {
         self.queries.cancel(key.0);
+        self.unrouted.range_mut((key, 0)..=(key, u8::MAX)).for_each(|(_, query)| *query = None);
     }
 
     // Peer messages.
@@ -248,7 +268,8 @@ impl Presence {
     /// The node was evicted, and its clients are gone.
     pub(super) fn reset(&mut self, retired: &mut Retired) {
         retired.add_nested(std::mem::take(&mut self.channels), |(_, channel)| channel.connection_count());
-        *self = Presence { timer: self.timer, ..Presence::default() };
+        let unrouted = std::mem::take(&mut self.unrouted).into_keys().map(|lookup| (lookup, None)).collect();
+        *self = Presence { timer: self.timer, unrouted, ..Presence::default() };
     }
 
     // Scheduling.

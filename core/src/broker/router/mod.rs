@@ -3,7 +3,8 @@
 //! [`Router::take_in`] runs on the publisher's shard, and [`Router::land`] and [`Router::deliver`] on the subscribers'
 //! shards. Only flow control credit and reports of undeliverable replies travel upstream. For round-robin patterns, the
 //! publisher's shard holds the messages until the channel's owner has assigned them ([`Router::ask`],
-//! [`Router::taken`]). Traffic between nodes passes through the gate shard of each.
+//! [`Router::taken`]). A publisher that is no subscriber goes through the channel's directory (`relay`). Traffic between
+//! nodes passes through the gate shard of each.
 //!
 //! Messages from one read with the same route form a batch, so a subscriber costs one reference per batch. A batch is
 //! encoded once per [`Form`]. The router sends clients no messages of its own. It returns a [`Refusal`] for an
@@ -13,6 +14,7 @@ mod assign;
 mod history;
 mod meta;
 mod publishers;
+mod relay;
 mod shares;
 mod skipping;
 
@@ -452,14 +454,18 @@ impl Router {
     }
 
     /// Sends a batch to all subscribers in the cluster, including the publisher if `back` is set.
-    fn publish(&mut self, sender: Sender, frames: &Bytes, messages: usize, back: bool, out: &mut Actions) {
+    pub(super) fn publish(&mut self, sender: Sender, frames: &Bytes, messages: usize, back: bool, out: &mut Actions) {
         self.fan_out(sender.slot, frames, messages, sender.client, back, out);
+        if !self.publishes_directly(&sender) {
+            return self.relay_to_others(sender, frames, out);
+        }
         let (from, channel) = (sender.client, sender.channel);
         let publish = || Mail::Publish { channel, frames: frames.clone(), from, back };
         self.send_out(sender.slot, publish, Some(sender.conn), out);
     }
 
-    /// Sends a peer message to every other shard in the cluster with subscribers. Pauses `source` if a window is full.
+    /// Sends a peer message to every other shard in the cluster with subscribers. This shard must know the route. Pauses
+    /// `source` if a window is full.
     pub fn send_out(&mut self, slot: SlotIndex, message: impl Fn() -> Mail, source: Option<ConnId>, out: &mut Actions) {
         let Some(local) = self.roster.at(slot) else { return };
         let channel = local.id;

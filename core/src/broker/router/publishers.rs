@@ -2,7 +2,7 @@
 //!
 //! Each has its own client id so that replies can reach it. It receives no other messages.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use super::{NewMessage, Router, Sender, WayBill};
 use crate::action::Actions;
@@ -66,17 +66,7 @@ impl Router {
         messages: impl Iterator<Item = NewMessage<'m>>,
         out: &mut Actions,
     ) {
-        self.flush(out);
-        let Some(local) = self.roster.at(sender.slot) else { return };
-        local.active = now;
-        let pattern = local.pattern;
-        let (mut frames, mut count) = (BytesMut::new(), 0);
-        for NewMessage { kind, payload, meta } in messages {
-            self.metrics.message_in(pattern, payload.len());
-            meta.encode(&mut frames, kind.opcode(), payload);
-            count += 1;
-        }
-        let frames = frames.freeze();
+        let Some((frames, count)) = self.encode_batch(now, sender.slot, messages, out) else { return };
         match way {
             Way::Kept => self.keep(sender, key, frames, out),
             Way::Plain(To::Next | To::NextOther) => self.assign(now, sender, Wish::Request, frames, count, out),
@@ -86,5 +76,27 @@ impl Router {
             // The caller handles envelopes one by one, and returns echoes directly.
             Way::Plain(To::Sender) | Way::Envelopes(_) => {}
         }
+    }
+
+    /// Returns the frames of a request's messages, and their number. Earlier messages are sent first.
+    #[inline]
+    pub(crate) fn encode_batch<'m>(
+        &mut self,
+        now: Time,
+        slot: SlotIndex,
+        messages: impl Iterator<Item = NewMessage<'m>>,
+        out: &mut Actions,
+    ) -> Option<(Bytes, usize)> {
+        self.flush(out);
+        let local = self.roster.at(slot)?;
+        local.active = now;
+        let pattern = local.pattern;
+        let (mut frames, mut count) = (BytesMut::new(), 0);
+        for NewMessage { kind, payload, meta } in messages {
+            self.metrics.message_in(pattern, payload.len());
+            meta.encode(&mut frames, kind.opcode(), payload);
+            count += 1;
+        }
+        Some((frames.freeze(), count))
     }
 }

@@ -201,9 +201,11 @@ fn the_interests_of_a_failed_node_are_dropped_in_steps_and_nothing_waits_for_it(
     let last = grants.last().unwrap();
     assert!(rig.broker.local(last.channel()).unwrap().abroad);
     let notifications = rig.publish(last.clone(), "hi");
-    assert!(matches!(notifications[..], [Notification::Published { clients: 0, .. }]), "{notifications:?}");
+    assert!(matches!(notifications[..], [Notification::Published { .. }]), "{notifications:?}");
     rig.finish_in_steps(MANY, |rig, _| rig.broker.locals().filter(|local| !local.abroad).count());
     assert_eq!(rig.broker.shared.router.windows.nodes().count(), 0);
+    let notifications = rig.publish(last.clone(), "hi");
+    assert!(matches!(notifications[..], [Notification::Published { clients: 0, .. }]), "{notifications:?}");
 }
 
 #[test]

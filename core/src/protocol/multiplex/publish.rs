@@ -14,7 +14,7 @@ use crate::access::Access;
 use crate::auth::grant::Intent;
 use crate::base::cursor::Cursor;
 use crate::broker::interface::{Key, Notification};
-use crate::broker::publishes::Publisher;
+use crate::broker::publishes::{BatchOptions, Publisher};
 use crate::broker::router::NewMessage;
 use crate::model::pattern::Pattern;
 use crate::model::refusal::{PublishError, Refusal};
@@ -61,7 +61,10 @@ impl Session<'_, '_> {
                 key,
                 NewMessage { kind, payload, meta },
             ),
-            None => self.io.broker.publish_batch(&mut self.io.cx, &publisher, key, meta, [(kind, payload)].into_iter()),
+            None => {
+                let options = BatchOptions { idempotency_key: key, ..BatchOptions::default() };
+                self.io.broker.publish_batch(&mut self.io.cx, &publisher, options, meta, [(kind, payload)].into_iter())
+            }
         }
         self.io.broker.delay_last_publish(message.delay_ms);
         let (key, channel) = (publisher.tag.key, operation.channel.clone());

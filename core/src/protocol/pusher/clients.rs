@@ -55,6 +55,8 @@ pub(super) struct PusherClient {
     websocket: Option<ConnId>,
     /// By channel name.
     pub(super) subscriptions: BTreeMap<String, Subscription>,
+    /// Whether it has sent an event before its subscription was confirmed. Its later events then take the same way.
+    pub(super) publishes_early: bool,
     /// The user that it has signed in as.
     pub(super) user: Option<String>,
     /// The `user_info` of its sign-in, as JSON.
@@ -70,6 +72,7 @@ impl PusherClient {
             app,
             websocket,
             subscriptions: BTreeMap::new(),
+            publishes_early: false,
             user: None,
             user_info: None,
             charge: memory.empty_charge(),

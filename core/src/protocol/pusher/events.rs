@@ -14,6 +14,7 @@ use super::watchers::publish_to_tap;
 use super::{Pusher, codec, send_word};
 use crate::base::id::{ChannelId, ClientId, ConnId, Life};
 use crate::broker::interface::{Key, ShardAddr};
+use crate::broker::named::NamedMessage;
 use crate::broker::owner::home_of;
 use crate::broker::{Broker, named};
 use crate::peer::note::{Whisper, Word};
@@ -55,7 +56,7 @@ pub(super) fn stores(broker: &Broker, channel: ChannelId) -> Vec<ShardAddr> {
 
 impl Pusher {
     pub(super) fn publish_client_event(&mut self, io: &mut Io, key: Key, name: &str, event: &str, data: &str) {
-        let Some(client) = self.clients.get(&key) else { return };
+        let Some(client) = self.clients.get_mut(&key) else { return };
         let subscription = client
             .subscriptions
             .get(name)
@@ -72,9 +73,12 @@ impl Pusher {
         let (id, user) = (client.id, subscription.member.as_ref().map(|member| &*member.user));
         self.webhooks.report(io, client.app, || json!({ "name": "client_event", "channel": name, "event": event, "data": data, "socket_id": socket_id(id), "user_id": user }));
         let text = &channel_event(event, name, data, user);
+        let (channel, source) = (subscription.channel, client.sink().conn());
+        client.publishes_early |= !io.broker.local(channel).is_some_and(|local| local.receivers.contains_key(&key.0));
         // This bypasses the cache of a cache channel, which holds the backend's last event.
-        io.broker.publish_named(&mut io.cx, client.sink().conn(), subscription.channel, id, text);
-        publish_to_tap(io, client.sink().conn(), subscription.channel, text);
+        let message = NamedMessage { channel, from: id, text, source, is_direct: !client.publishes_early };
+        io.broker.publish_named(&mut io.cx, message);
+        publish_to_tap(io, source, channel, text);
     }
 
     pub(super) fn publish(&mut self, io: &mut Io, event: Publication) {
@@ -82,7 +86,9 @@ impl Pusher {
         publish_to_tap(io, source, channel, text);
         // Other nodes take the publisher's node for the origin of a message, so a remote client cannot stand as the publisher.
         if !is_cached(name) && except.life == io.broker.addr().0 {
-            return io.broker.publish_named(&mut io.cx, source, channel, except, text);
+            return io
+                .broker
+                .publish_named(&mut io.cx, NamedMessage { channel, from: except, text, source, is_direct: false });
         }
         let frames = text_frame(text);
         if is_cached(name) {
@@ -91,8 +97,9 @@ impl Pusher {
                 io.broker.unicast(&mut io.cx, source, store, note.clone());
             }
         }
-        self.deliver_event(io, channel, except, &frames);
-        io.broker.broadcast(&mut io.cx, source, channel, &Whisper::Event(except, frames));
+        if io.broker.broadcast(&mut io.cx, source, channel, &Whisper::Event(except, frames.clone())) {
+            self.deliver_event(io, channel, except, &frames);
+        }
     }
 
     /// Delivers an event to the subscribers on this shard, and caches it on a cache channel.

@@ -27,6 +27,7 @@ use crate::peer::note::{Whisper, Word};
 use crate::protocol::adapter::Adapter;
 use crate::protocol::clients::ClientDetails;
 use crate::protocol::io::{AdapterTimer, Io};
+use crate::protocol::parked::ParkedRequests;
 use crate::protocol::request::{HttpRequest, SHUTTING_DOWN, message_too_large};
 use crate::protocol::streaming;
 use crate::protocol::tasks::Task;
@@ -159,22 +160,39 @@ impl Pusher {
         self.session(key).filter(|session| session.closed.is_none())
     }
 
-    /// Whether the session exists on this shard or another.
-    fn has_session(&self, io: &Io, inbox: ChannelId) -> bool {
-        self.inboxes.contains_key(&inbox)
-            || io.broker.local(inbox).is_some_and(|local| local.abroad || !local.elsewhere.is_empty())
+    /// Whether the session exists on this shard or another, if this shard knows.
+    fn has_session(&self, io: &mut Io, inbox: ChannelId) -> Option<bool> {
+        if self.inboxes.contains_key(&inbox) { Some(true) } else { io.broker.has_other_subscribers(&mut io.cx, inbox) }
     }
 
     // At the shard of a request.
+
+    /// Returns whether the session exists, or `None` if the request is parked until the inbox's directory has said so.
+    fn find_session(
+        &self,
+        io: &mut Io,
+        parked: &mut ParkedRequests,
+        request: &HttpRequest,
+        inbox: ChannelId,
+    ) -> Result<Option<bool>, Problem> {
+        let exists = self.has_session(io, inbox).or(parked.located(request.conn()));
+        if exists.is_none() {
+            let tag = parked.park(io, request.stream, request.head, request.body)?;
+            io.broker.locate(&mut io.cx, tag, inbox);
+        }
+        Ok(exists)
+    }
 
     /// `POST …/xhr_streaming` and `…/xhr`: starts a session, or asks for its next messages.
     pub(super) fn receive(
         &mut self,
         io: &mut Io,
+        parked: &mut ParkedRequests,
         request: &HttpRequest,
         fallback: FallbackRequest,
     ) -> Result<(), Problem> {
-        if !self.has_session(io, fallback.inbox) {
+        let Some(exists) = self.find_session(io, parked, request, fallback.inbox)? else { return Ok(()) };
+        if !exists {
             return self.connect(io, request, fallback.app, Connect::Fallback(fallback));
         }
         request.check_new_client(&io.cx)?;
@@ -186,13 +204,15 @@ impl Pusher {
     pub(super) fn send_to_session(
         &mut self,
         io: &mut Io,
+        parked: &mut ParkedRequests,
         request: &HttpRequest,
         inbox: ChannelId,
-    ) -> Result<Answer, Problem> {
+    ) -> Result<Option<Answer>, Problem> {
         request.check_origin(io.cx.config)?;
         let messages: Vec<String> = serde_json::from_slice(request.body)
             .map_err(|error| Problem::bad_request(format!("The body must be a JSON array of strings: {error}.")))?;
-        if !self.has_session(io, inbox) {
+        let Some(exists) = self.find_session(io, parked, request, inbox)? else { return Ok(None) };
+        if !exists {
             return Err(Problem::not_found("Session not found. It may have expired."));
         }
         if messages.iter().any(|text| text.len() > io.cx.config.message_bytes_max) {
@@ -200,15 +220,19 @@ impl Pusher {
             return Err(message_too_large(io.cx.config));
         }
         for text in messages {
-            self.forward_to_session(io, Some(request.conn()), inbox, Whisper::Said(Bytes::from(text)));
+            // Even on the session's own shard, so that it cannot overtake the previous request's messages.
+            let message = Whisper::Said(Bytes::from(text));
+            if io.broker.broadcast(&mut io.cx, Some(request.conn()), inbox, &message) {
+                self.on_session_message(io, inbox, message);
+            }
         }
-        Ok(Answer { status: StatusCode::NO_CONTENT, content_type: None, fields: Vec::new(), body: Bytes::new() })
+        Ok(Some(Answer { status: StatusCode::NO_CONTENT, content_type: None, fields: Vec::new(), body: Bytes::new() }))
     }
 
-    fn forward_to_session(&mut self, io: &mut Io, source: Option<ConnId>, inbox: ChannelId, message: Whisper) {
+    fn forward_to_session(&mut self, io: &mut Io, inbox: ChannelId, message: Whisper) {
         match self.inboxes.contains_key(&inbox) {
             true => self.on_session_message(io, inbox, message),
-            false => io.broker.broadcast(&mut io.cx, source, inbox, &message),
+            false => _ = io.broker.broadcast(&mut io.cx, None, inbox, &message),
         }
     }
 
@@ -227,7 +251,7 @@ impl Pusher {
             io.defer(stream, Tag { adapter: ID, key }, inbox, io.cx.now + POLL_WAIT);
         }
         self.attached.insert(key, Attached { inbox, conn, stream: is_stream.then_some(form) });
-        self.forward_to_session(io, None, inbox, Whisper::Takes(id, is_stream));
+        self.forward_to_session(io, inbox, Whisper::Takes(id, is_stream));
         if let Some(client) = client.filter(|_| io.transport.has_ended(conn)) {
             self.close(io, client, CloseCode::GOING_AWAY, "");
         }
@@ -236,7 +260,7 @@ impl Pusher {
     /// Tells the session that a request has ended. `is_aborted`: the client has ended it.
     pub(super) fn detach(&mut self, io: &mut Io, key: Key, is_aborted: bool) {
         if let Some(attached) = self.attached.remove(&key) {
-            self.forward_to_session(io, None, attached.inbox, Whisper::TakesNoMore(io.broker.client(key), is_aborted));
+            self.forward_to_session(io, attached.inbox, Whisper::TakesNoMore(io.broker.client(key), is_aborted));
         }
     }
 
@@ -287,7 +311,7 @@ impl Pusher {
     /// The first request of a session has been admitted.
     pub(super) fn open_session(&mut self, io: &mut Io, stream: StreamId, request: FallbackRequest, admitted: Admitted) {
         let FallbackRequest { app, inbox, .. } = request;
-        match self.namespaces.get(app).filter(|_| !self.has_session(io, inbox)) {
+        match self.namespaces.get(app).filter(|_| self.has_session(io, inbox) != Some(true)) {
             // Another request has opened the session in the meantime.
             None => io.broker.abandon(&mut io.cx, admitted),
             Some(namespace) => {
@@ -329,7 +353,7 @@ impl Pusher {
         self.attach(io, stream, request);
     }
 
-    /// All shards know where the session is, so the client may begin.
+    /// Requests on any shard can find the session, so the client may begin.
     pub(super) fn greet_session(&mut self, io: &mut Io, key: Key) {
         self.queue_lines(io, key, Ok(Bytes::from_static(b"o\n")));
         self.send(io, key, Told::Established(&socket_id(io.broker.client(key))));

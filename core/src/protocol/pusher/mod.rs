@@ -33,6 +33,7 @@ use super::adapter::{Adapter, NodeEvent};
 use super::admission::{Handshake, Handshakes};
 use super::clients::ClientDetails;
 use super::io::{AdapterTimer, Io};
+use super::parked::ParkedRequests;
 use super::refusals::CLOSED_BY_OPERATOR;
 use super::request::{HttpRequest, LEFT_CLUSTER};
 use super::streaming;
@@ -193,6 +194,7 @@ impl Pusher {
     pub(super) fn serve(
         &mut self,
         io: &mut Io,
+        parked: &mut ParkedRequests,
         request: &HttpRequest,
         call: PusherCall,
     ) -> Result<Option<Answer>, Problem> {
@@ -209,9 +211,9 @@ impl Pusher {
             }
             PusherCall::Receive(key, name, is_stream) => {
                 let (app, inbox) = session(&key, &name)?;
-                self.receive(io, request, FallbackRequest { app, inbox, is_stream })?;
+                self.receive(io, parked, request, FallbackRequest { app, inbox, is_stream })?;
             }
-            PusherCall::Send(key, name) => return self.send_to_session(io, request, session(&key, &name)?.1).map(Some),
+            PusherCall::Send(key, name) => return self.send_to_session(io, parked, request, session(&key, &name)?.1),
             PusherCall::Backend(id, call) => {
                 return self.serve_backend(io, request, self.app_index(&id).ok_or_else(app_not_found)?, call);
             }

@@ -11,7 +11,7 @@ use super::{Connect, ID, Pusher};
 use crate::base::cursor::Since;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{Admitted, Key, Sink};
-use crate::broker::named::SubscribeNamed;
+use crate::broker::named::{NamedMessage, SubscribeNamed};
 use crate::protocol::adapter::Adapter;
 use crate::protocol::io::Io;
 use crate::protocol::request::{HttpRequest, SHUTTING_DOWN};
@@ -47,7 +47,7 @@ impl Watchers {
         self.0.get(&key).map(|watcher| &*watcher.request.name)
     }
 
-    /// Sends the `open` event once all shards know of a subscription, if it is a watcher's.
+    /// Sends the `open` event once a subscription is confirmed, if it is a watcher's.
     pub(super) fn on_subscribed(&self, io: &mut Io, key: Key) {
         if let Some(watcher) = self.0.get(&key) {
             streaming::send_open(io, watcher.conn, watcher.request.form, Since::Now, None);
@@ -68,10 +68,11 @@ fn tap_of(channel: ChannelId) -> ChannelId {
     ChannelId::from_bits(channel.bits() ^ 1, ChannelId::GROUP_DIGITS_MAX)
 }
 
-/// Publishes an event to the watchers of a channel. Without any, this is a single lookup.
+/// Publishes an event to the watchers of a channel. Without any, the channel's directory drops it.
 pub(super) fn publish_to_tap(io: &mut Io, source: Option<ConnId>, channel: ChannelId, text: &[u8]) {
-    let nobody = io.broker.client(Key(0));
-    io.broker.publish_named(&mut io.cx, source, tap_of(channel), nobody, text);
+    let from = io.broker.client(Key(0));
+    io.broker
+        .publish_named(&mut io.cx, NamedMessage { channel: tap_of(channel), from, text, source, is_direct: false });
 }
 
 impl Pusher {

@@ -1,0 +1,217 @@
+//! A channel's number of subscribers and its last use, which the directory keeps so that a publish asks no other node.
+//!
+//! Shards report changes to the directory at once. The directory reports to the other nodes in batches, through shard 0.
+
+use std::time::Duration;
+
+use crate::base::allowance::next_iteration;
+use crate::base::id::{ChannelId, GATE, Life, ShardId};
+use crate::base::time::{Time, earlier};
+use crate::broker::bus::{Bus, Timer};
+use crate::broker::interface::Key;
+use crate::broker::registrations::Registrations;
+use crate::broker::table::{Local, Told};
+use crate::peer::directory::{DirectoryMessage, USAGE_SINCE, Usage};
+use crate::peer::note::LIST_MAX;
+use crate::peer::{Mail, PeerId};
+
+/// How long a report waits for others. The manual allows 250 ms until it has arrived.
+const REPORT_DELAY: Duration = Duration::from_millis(100);
+/// The report of a use waits for at most this fraction of the time that was left until the channel would have expired.
+const EXPIRY_DIVISOR: u32 = 20;
+
+fn is_alone(bus: &Bus) -> bool {
+    bus.router.members.lives().nth(1).is_none()
+}
+
+fn reports_counts(bus: &Bus, node: Life) -> bool {
+    let members = &bus.router.members;
+    members.node_of(node).and_then(|node| members.get(node)).is_some_and(|member| member.version >= USAGE_SINCE)
+}
+
+/// Whether all live nodes report their counts. During an upgrade they do not.
+pub(in crate::broker) fn are_reported(bus: &Bus) -> bool {
+    is_alone(bus) || bus.router.members.iter().all(|(_, it)| it.life.is_none() || it.version >= USAGE_SINCE)
+}
+
+fn on_this_node(local: &Local) -> u64 {
+    let additional = local.registrations().map_or(0, Registrations::additional_on_shards);
+    (local.receivers.len() + local.elsewhere.len()) as u64 + additional
+}
+
+/// At the directory: the channel's subscribers in the whole cluster.
+pub(in crate::broker) fn total(bus: &Bus, channel: ChannelId) -> u64 {
+    let Some(local) = bus.router.roster.get(channel) else { return 0 };
+    let remote = 1 + local.registrations().map_or(0, Registrations::additional_remote);
+    on_this_node(local) + if local.abroad { remote } else { 0 }
+}
+
+// From the shards to the directory.
+
+/// A subscriber of a channel in the catalogue has come or gone. Before or after that, this shard had `most`.
+#[inline]
+pub(in crate::broker) fn on_local_change(bus: &mut Bus, channel: ChannelId, most: usize) {
+    if bus.router.is_directory(channel) {
+        on_node_change(bus, channel);
+    } else if most > 1 {
+        let count = bus.subscriber_count(channel) as u64;
+        bus.send_to_directory(channel, DirectoryMessage::Subscribers(channel, count));
+    }
+}
+
+/// At the directory: a sibling has this many subscribers now.
+pub(in crate::broker) fn on_shard_count(bus: &mut Bus, shard: ShardId, channel: ChannelId, count: u64) {
+    if let Some(local) = bus.local(channel) {
+        local.update_registrations(|it| it.set_shard(shard, count));
+        on_node_change(bus, channel);
+    }
+}
+
+/// At the directory: the number of this node's subscribers has changed, or a new node needs it.
+pub(in crate::broker) fn on_node_change(bus: &mut Bus, channel: ChannelId) {
+    if is_alone(bus) || bus.catalogue.get(channel).is_none() {
+        return;
+    }
+    let Some(local) = bus.local(channel) else { return };
+    let has_several = on_this_node(local) > 1;
+    // Other nodes assume one subscriber, unless they have been told of more.
+    if std::mem::replace(&mut local.has_several, has_several) || has_several {
+        report(bus, channel, true, REPORT_DELAY);
+    }
+}
+
+/// Records that a request has used a channel. With a `receipt`, [`DirectoryMessage::Counted`] follows unless this shard is the
+/// directory. Returns whether it does.
+pub(in crate::broker) fn record_use(bus: &mut Bus, channel: ChannelId, receipt: Option<Key>) -> bool {
+    let now = bus.now;
+    if bus.router.is_directory(channel) {
+        on_use(bus, channel, now);
+        return false;
+    }
+    match bus.local(channel).filter(|local| receipt.is_none() && !local.receivers.is_empty()) {
+        // A shard with subscribers is asked for its last use.
+        Some(local) => local.active = now,
+        None => bus.send_to_directory(channel, DirectoryMessage::Used(channel, now, receipt.map(|key| key.0))),
+    }
+    receipt.is_some()
+}
+
+/// Like [`record_use`], for a use that only counts on a channel with a name.
+pub(in crate::broker) fn record_named_use(bus: &mut Bus, channel: ChannelId) {
+    if bus.catalogue.name_of(channel).is_some() {
+        record_use(bus, channel, None);
+    }
+}
+
+/// At the directory: a channel was used at this time.
+pub(in crate::broker) fn on_use(bus: &mut Bus, channel: ChannelId, at: Time) {
+    let Some(entry) = bus.catalogue.get(channel) else { return };
+    let slot = bus.router.roster.place(channel, &entry.channel, entry.since);
+    let Some(local) = bus.router.roster.at(slot) else { return };
+    let previous = local.active;
+    local.active = previous.max(at);
+    if let Some(timeout) = entry.channel.timeout_ms.filter(|_| !is_alone(bus)) {
+        let left = (previous + Duration::from_millis(timeout)).since(bus.now);
+        report(bus, channel, false, REPORT_DELAY.min(left / EXPIRY_DIVISOR));
+    }
+}
+
+// From the directory to the other nodes.
+
+fn report(bus: &mut Bus, channel: ChannelId, with_count: bool, delay: Duration) {
+    *bus.common.unreported.entry(channel).or_default() |= with_count;
+    set_timer(bus, bus.now + delay);
+}
+
+fn set_timer(bus: &mut Bus, at: Time) {
+    let mut timer = bus.common.report_timer;
+    let at = earlier(timer, Some(at));
+    if at != timer {
+        bus.set_timer(&mut timer, Timer::UsageReport, at);
+        bus.common.report_timer = timer;
+    }
+}
+
+/// Sends the waiting reports in the next iteration of the event loop.
+pub(in crate::broker) fn flush(bus: &mut Bus) {
+    if !bus.common.unreported.is_empty() {
+        set_timer(bus, next_iteration(bus.now));
+    }
+}
+
+/// Reports the next channels, and continues in the next iteration if more are left.
+pub(in crate::broker) fn on_timer(bus: &mut Bus) {
+    bus.common.report_timer = None;
+    let channels = std::iter::from_fn(|| bus.common.unreported.pop_first()).take(LIST_MAX);
+    let usage = |(channel, with_count): (ChannelId, bool)| {
+        let local = bus.router.roster.get(channel)?;
+        Some(Usage { channel, clients: with_count.then(|| on_this_node(local)), active: local.active.as_nanos() })
+    };
+    let list: Vec<Usage> = channels.filter_map(usage).collect();
+    if !list.is_empty() {
+        bus.send_to_shard(GATE, DirectoryMessage::Usage(list));
+    }
+    flush(bus);
+}
+
+/// On shard 0: passes a directory's report on to the other nodes.
+pub(in crate::broker) fn on_directory_report(bus: &mut Bus, list: Vec<Usage>) {
+    let (mut news, mut unwatched, now) = (Vec::new(), Vec::new(), bus.now);
+    for usage in list {
+        let Some(local) = bus.local_or_insert(usage.channel) else { continue };
+        local.active = local.active.max(Time::from_nanos(usage.active));
+        // Other nodes ask a node with subscribers for its last use.
+        let is_unwatched = local.nodes.as_ref().is_none_or(|nodes| nodes.told == Told::No);
+        unwatched.extend(is_unwatched.then_some((usage.channel, local.active)));
+        if is_unwatched || usage.clients.is_some() {
+            news.push(Usage { active: now.as_nanos().saturating_sub(local.active.as_nanos()), ..usage });
+        }
+    }
+    if news.is_empty() {
+        return;
+    }
+    let (note, from) = (DirectoryMessage::Usage(news).encode(), bus.addr());
+    for node in bus.common.known_nodes.clone() {
+        if reports_counts(bus, from.0) && reports_counts(bus, node) {
+            bus.send_to(PeerId::Node(node), Mail::Word { to: (node, GATE), from, note: note.clone() });
+        } else {
+            for &(channel, active) in &unwatched {
+                bus.send_to(PeerId::Node(node), Mail::Disinterest { channel, active });
+            }
+        }
+    }
+}
+
+/// On shard 0: handles the report of another node.
+pub(in crate::broker) fn on_node_report(bus: &mut Bus, node: Life, list: Vec<Usage>) {
+    let now = bus.now.as_nanos();
+    for Usage { channel, clients, active } in list {
+        let Some(local) = bus.local_or_insert(channel) else { continue };
+        local.active = local.active.max(Time::from_nanos(now.saturating_sub(active)));
+        if let Some(count) = clients {
+            // The pass that removes a node visits the channels that have this record.
+            local.nodes();
+            local.update_registrations(|it| it.set_node(node, count));
+            update_remote(bus, channel);
+        }
+        bus.remove_if_idle(channel);
+    }
+}
+
+/// On shard 0: tells the directory if the number of subscribers on other nodes has changed.
+pub(in crate::broker) fn update_remote(bus: &mut Bus, channel: ChannelId) {
+    let (is_counted, is_directory) = (bus.catalogue.get(channel).is_some(), bus.router.is_directory(channel));
+    let Some(local) = bus.local(channel).filter(|_| is_counted) else { return };
+    let on_node = |node: &Life| 1 + local.registrations().map_or(0, |it| it.additional_on(*node));
+    let count = local.nodes.iter().flat_map(|nodes| &nodes.interested).map(on_node).sum();
+    if local.update_registrations(|it| it.set_remote(count)) && !is_directory {
+        bus.send_to_directory(channel, DirectoryMessage::RemoteSubscribers(channel, count));
+    }
+}
+
+/// Handles [`DirectoryMessage::RemoteSubscribers`].
+pub(in crate::broker) fn on_remote_count(bus: &mut Bus, channel: ChannelId, count: u64) {
+    if let Some(local) = bus.local_or_insert(channel) {
+        local.update_registrations(|it| it.set_remote(count));
+    }
+}

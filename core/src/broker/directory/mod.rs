@@ -1,0 +1,112 @@
+//! The directory of a channel: the one shard of each node that knows where the channel has subscribers, and how many.
+//!
+//! The channel's id selects it, so it never moves. A shard registers there before its first subscription is confirmed. It then
+//! holds a copy of the route, which the directory updates, and its subscribers publish directly. Other publishers [`relay`] their
+//! messages through the directory. Shard 0 builds its own route from the announcements in [`interest`](super::interest).
+//!
+//! A req-repl channel has its route on every shard instead, because a request without a recipient is refused at once. Its
+//! directory only [`counts`].
+
+pub(super) mod counts;
+pub(super) mod relay;
+
+use super::bus::Bus;
+use super::interface::Tag;
+use super::registrations::{Registrations, Waiter};
+use super::table::Local;
+use crate::base::id::{ChannelId, GATE, ShardId};
+use crate::peer::directory::{Change, DirectoryMessage, Route};
+use crate::peer::{Mail, Order};
+
+/// At the directory: the route for the shard `to`.
+fn route_for(bus: &Bus, channel: ChannelId, to: ShardId) -> Route {
+    let Some(local) = bus.router.roster.get(channel) else { return Route::default() };
+    let own = local.is_announced().then_some(bus.shard());
+    let shards = local.elsewhere.iter().copied().chain(own).filter(|shard| *shard != to).collect();
+    Route { shards, has_remote: local.abroad }
+}
+
+/// At the directory: sends a change to the copies of the route. After an addition, `interest` has its acknowledgement once all
+/// of them have applied it.
+pub(super) fn publish_change(bus: &mut Bus, channel: ChannelId, change: Change) {
+    let waiter = match change {
+        Change::Shard(shard, _) => Waiter::Shard(shard),
+        Change::Remote(_) => Waiter::Remote,
+    };
+    let has_copy = |shard: &ShardId| *shard != GATE && Waiter::Shard(*shard) != waiter;
+    let local = bus.router.roster.get(channel);
+    let copies: Vec<ShardId> = local.iter().flat_map(|local| &local.elsewhere).copied().filter(has_copy).collect();
+    let is_waiting = local.and_then(Local::registrations).is_some_and(Registrations::is_waiting);
+    for shard in &copies {
+        bus.send_to_shard(*shard, DirectoryMessage::Changed(channel, change));
+    }
+    if !change.is_addition() {
+        return;
+    }
+    match bus.local(channel).filter(|_| (is_waiting || !copies.is_empty()) && !mutation!(ConfirmsBeforeRoutes)) {
+        Some(local) => local.update_registrations(|it| it.wait(waiter, copies.len())),
+        None => confirm(bus, channel, waiter),
+    }
+}
+
+fn confirm(bus: &mut Bus, channel: ChannelId, waiter: Waiter) {
+    match waiter {
+        Waiter::Remote => bus.send_to_shard(GATE, Order::AbroadNoted(channel)),
+        Waiter::Shard(shard) if shard == GATE || shard == bus.shard() => {
+            bus.send_to_shard(shard, Mail::InterestNoted { channel })
+        }
+        Waiter::Shard(shard) => {
+            let route = route_for(bus, channel, shard);
+            bus.send_to_shard(shard, DirectoryMessage::Registered(channel, route));
+        }
+    }
+}
+
+/// Handles [`DirectoryMessage::ChangeApplied`].
+pub(super) fn on_change_applied(bus: &mut Bus, channel: ChannelId) {
+    let Some(local) = bus.local(channel) else { return };
+    for waiter in local.update_registrations(Registrations::acknowledge) {
+        confirm(bus, channel, waiter);
+    }
+    bus.remove_if_idle(channel);
+}
+
+/// Handles [`DirectoryMessage::Registered`]. It replaces whatever changes have arrived before it.
+pub(super) fn on_registered(bus: &mut Bus, channel: ChannelId, route: Route) {
+    if let Some(local) = bus.local(channel).filter(|local| local.is_announced()) {
+        (local.elsewhere, local.abroad) = (route.shards.into_iter().collect(), route.has_remote);
+    }
+}
+
+/// Handles [`DirectoryMessage::Changed`]. The shard may have withdrawn its interest in the meantime.
+pub(super) fn on_changed(bus: &mut Bus, channel: ChannelId, change: Change) {
+    if let Some(local) = bus.local(channel).filter(|local| local.is_announced()) {
+        match change {
+            Change::Shard(shard, true) => _ = local.elsewhere.insert(shard),
+            Change::Shard(shard, false) => _ = local.elsewhere.remove(&shard),
+            Change::Remote(has_subscribers) => local.abroad = has_subscribers,
+        }
+    }
+    if change.is_addition() {
+        bus.send_to_directory(channel, DirectoryMessage::ChangeApplied(channel));
+    }
+}
+
+/// The route, if this shard knows it: it is the directory or shard 0, or its interest is acknowledged.
+pub(super) fn known_route(bus: &Bus, channel: ChannelId) -> Option<Route> {
+    let local = bus.router.roster.get(channel);
+    let route = |local: &Local| Route { shards: local.elsewhere.iter().copied().collect(), has_remote: local.abroad };
+    (bus.router.tracks_route(channel) || local.is_some_and(Local::is_acknowledged))
+        .then(|| local.map(route).unwrap_or_default())
+}
+
+/// Asks the directory for the route. [`DirectoryMessage::Found`] follows.
+pub(super) fn look_up(bus: &mut Bus, tag: Tag, channel: ChannelId) {
+    bus.send_to_directory(channel, DirectoryMessage::Lookup(channel, tag.adapter.0, tag.key.0));
+}
+
+/// Handles [`DirectoryMessage::Lookup`].
+pub(super) fn on_lookup(bus: &mut Bus, from: ShardId, channel: ChannelId, adapter: u8, key: u64) {
+    let route = route_for(bus, channel, from);
+    bus.send_to_shard(from, DirectoryMessage::Found(channel, adapter, key, route));
+}

@@ -1,0 +1,298 @@
+//! A cluster in memory, without delays. A test can stop a shard or a node, and counts the peer messages.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde_json::Value;
+use wrs_core::action::{Action, Actions, Over};
+use wrs_core::boot::Boot;
+use wrs_core::cluster::Founders;
+use wrs_core::config::{Config, NodeAddress, PROTOCOL, PusherApp, Secret};
+use wrs_core::id::{ConnId, DialId, NodeId, ShardId};
+use wrs_core::input::Input;
+use wrs_core::members::Member;
+use wrs_core::metrics::Counter;
+use wrs_core::peer::{Order, PeerMessage};
+use wrs_core::shard::Shard;
+use wrs_core::time::Time;
+use wrs_core::wire::deflate::Inflate;
+use wrs_tests::wire::{Piece, Response, Stream, frame, upgrade};
+
+/// The wall-clock time in seconds since 1970.
+pub const CLOCK: u64 = 1_700_000_000;
+const NODE_PORT: u16 = 4000;
+
+/// A node, and a shard of it.
+pub type At = (usize, usize);
+
+/// A client's connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Conn(At, ConnId);
+
+enum Event {
+    Peer(ShardId, PeerMessage),
+    Linked(ConnId, SocketAddr, Option<DialId>),
+    Received(ConnId, Bytes),
+    Flushed(ConnId),
+}
+
+pub struct Cluster {
+    nodes: Vec<Vec<Shard>>,
+    now: Time,
+    events: VecDeque<(At, Event)>,
+    /// Shards that do not run, and the events that wait for them.
+    stopped: BTreeMap<At, Vec<Event>>,
+    /// The deadline of each running shard that has one.
+    deadlines: BTreeSet<(Time, At)>,
+    /// The other end of each link.
+    links: BTreeMap<ConnId, Conn>,
+    received: BTreeMap<ConnId, Stream>,
+    paused: BTreeSet<ConnId>,
+    /// The clients that were written to, in order.
+    writes: Vec<ConnId>,
+    last_conn: u32,
+    lease_renewals: u64,
+}
+
+pub fn pusher_app() -> PusherApp {
+    PusherApp::parse("3:k:s").unwrap()
+}
+
+fn ip(node: usize) -> IpAddr {
+    IpAddr::from([10, 0, 0, node as u8 + 1])
+}
+
+fn address(node: usize) -> NodeAddress {
+    NodeAddress { host: ip(node).to_string(), port: Some(NODE_PORT) }
+}
+
+impl Cluster {
+    pub fn start(nodes: usize, shards: usize) -> Self {
+        Self::with(nodes, shards, Config::default())
+    }
+
+    pub fn with(nodes: usize, shards: usize, config: Config) -> Self {
+        let config = Config {
+            shards: shards as u16,
+            node_port: NODE_PORT,
+            seeds: (0..nodes).filter(|_| nodes > 1).map(address).collect(),
+            cluster_secret: Some(Secret::new("a secret of this test cluster")),
+            pusher: vec![pusher_app()],
+            ..config
+        };
+        let member = |node: usize| {
+            let (incarnation, shards) = (node as u64 + 1, config.shards);
+            (NodeId(incarnation), Member { incarnation, address: address(node), shards, version: PROTOCOL, life: None })
+        };
+        let common = Boot::new(Arc::new(config.clone()), [0; 32], 8080, None);
+        let start_node = |node: usize| {
+            let founders = Founders { cluster: 1, own: member(node).0, members: (0..nodes).map(member).collect() };
+            let boot = Boot {
+                config: Arc::new(Config { node_address: Some(address(node)), ..config.clone() }),
+                key: [node as u8 + 1; 32],
+                founders: (nodes > 1).then_some(founders),
+                ..common.clone()
+            };
+            (0..shards).map(|shard| Shard::new(ShardId(shard as u16), boot.clone())).collect()
+        };
+        let mut cluster = Cluster {
+            nodes: (0..nodes).map(start_node).collect(),
+            now: Time::from_millis(1_000),
+            events: VecDeque::new(),
+            stopped: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
+            links: BTreeMap::new(),
+            received: BTreeMap::new(),
+            paused: BTreeSet::new(),
+            writes: Vec::new(),
+            last_conn: 0,
+            lease_renewals: 0,
+        };
+        for at in cluster.shards() {
+            cluster.handle(at, Input::Clock { since_epoch: Duration::from_secs(CLOCK) });
+        }
+        for _ in 0..300 {
+            cluster.advance(Duration::from_millis(100));
+            if (0..nodes).all(|node| cluster.request((node, 0), "GET /readyz", "").status == 200) {
+                return cluster;
+            }
+        }
+        panic!("the cluster does not become ready");
+    }
+
+    pub fn shards(&self) -> Vec<At> {
+        (0..self.nodes.len()).flat_map(|node| (0..self.nodes[node].len()).map(move |shard| (node, shard))).collect()
+    }
+
+    /// The messages between shards and between nodes so far, apart from those of Raft and leases.
+    pub fn peer_messages(&self) -> u64 {
+        let sent = self.nodes.iter().flatten().map(|shard| shard.metrics().counter(Counter::PeerMessages));
+        sent.sum::<u64>() - self.lease_renewals
+    }
+
+    /// Moves the clock forward, and runs the timers on the way.
+    pub fn advance(&mut self, by: Duration) {
+        let end = self.now + by;
+        while let Some((due, _)) = self.next_deadline().filter(|(due, _)| *due <= end) {
+            self.now = self.now.max(due);
+            self.settle();
+        }
+        self.now = end;
+    }
+
+    pub fn stop(&mut self, at: At) {
+        self.stopped.entry(at).or_default();
+        self.deadlines.retain(|(_, of)| *of != at);
+    }
+
+    pub fn resume(&mut self, at: At) {
+        self.events.extend(self.stopped.remove(&at).into_iter().flatten().map(|event| (at, event)));
+        self.handle(at, Input::Timeout);
+        self.settle();
+    }
+
+    pub fn open(&mut self, at: At) -> Conn {
+        let conn = self.next_conn();
+        self.handle(at, Input::Opened { conn, from: IpAddr::from([192, 0, 2, 1]) });
+        Conn(at, conn)
+    }
+
+    pub fn close(&mut self, Conn(at, conn): Conn) {
+        self.handle(at, Input::Closed { conn });
+        self.settle();
+    }
+
+    pub fn write(&mut self, Conn(at, conn): Conn, bytes: &[u8]) {
+        self.events.push_back((at, Event::Received(conn, Bytes::copy_from_slice(bytes))));
+        self.settle();
+    }
+
+    pub fn write_text(&mut self, conn: Conn, text: &str) {
+        let mut bytes = Vec::new();
+        frame(&mut bytes, 0x81, text.as_bytes(), [1, 2, 3, 4]);
+        self.write(conn, &bytes);
+    }
+
+    /// Sends a request on a new connection. `line` is its method and target.
+    pub fn send(&mut self, at: At, line: &str, body: &str) -> Conn {
+        let (conn, length) = (self.open(at), body.len());
+        self.write(conn, format!("{line} HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}").as_bytes());
+        conn
+    }
+
+    /// The response must come without any time passing.
+    pub fn request(&mut self, at: At, line: &str, body: &str) -> Response {
+        let conn = self.send(at, line, body);
+        let response = self.response(conn).unwrap_or_else(|| panic!("{line} on {at:?} has no response"));
+        self.close(conn);
+        response
+    }
+
+    pub fn websocket(&mut self, at: At, target: &str) -> Conn {
+        let conn = self.open(at);
+        self.write(conn, upgrade(target, "").as_bytes());
+        assert_eq!(self.response(conn).map(|response| response.status), Some(101), "{target}");
+        conn
+    }
+
+    pub fn response(&mut self, conn: Conn) -> Option<Response> {
+        match self.next_piece(conn)? {
+            Piece::Answer(response) => Some(response),
+            frame => panic!("{frame:?} is no response"),
+        }
+    }
+
+    /// The messages that a WebSocket has received since the last call. Each must be JSON.
+    pub fn messages(&mut self, conn: Conn) -> Vec<Value> {
+        let parse = |piece| match piece {
+            Piece::Frame(_, payload) => serde_json::from_slice(&payload).unwrap(),
+            response => panic!("{response:?} is no message"),
+        };
+        std::iter::from_fn(|| self.next_piece(conn)).map(parse).collect()
+    }
+
+    pub fn is_paused(&self, conn: Conn) -> bool {
+        self.paused.contains(&conn.1)
+    }
+
+    /// Whether the last write to `first` came before the last one to `second`.
+    pub fn was_written_before(&self, first: Conn, second: Conn) -> bool {
+        let last = |conn: Conn| self.writes.iter().rposition(|written| *written == conn.1).unwrap();
+        last(first) < last(second)
+    }
+
+    fn next_piece(&mut self, conn: Conn) -> Option<Piece> {
+        self.received.get_mut(&conn.1)?.next(&mut Inflate::new()).unwrap()
+    }
+
+    fn next_conn(&mut self) -> ConnId {
+        self.last_conn += 1;
+        ConnId { index: self.last_conn, generation: 0 }
+    }
+
+    /// Runs until nothing is left to do at the present time.
+    fn settle(&mut self) {
+        loop {
+            self.deliver_events();
+            let Some((_, at)) = self.next_deadline().filter(|(due, _)| *due <= self.now) else { return };
+            self.handle(at, Input::Timeout);
+        }
+    }
+
+    fn next_deadline(&self) -> Option<(Time, At)> {
+        self.deadlines.first().copied()
+    }
+
+    fn deliver_events(&mut self) {
+        while let Some((at, event)) = self.events.pop_front() {
+            if let Some(waiting) = self.stopped.get_mut(&at) {
+                waiting.push(event);
+                continue;
+            }
+            match event {
+                Event::Peer(peer, message) => self.handle(at, Input::Peer { peer, message }),
+                Event::Linked(conn, from, dial) => self.handle(at, Input::Linked { conn, from, dial }),
+                Event::Received(conn, bytes) => self.handle(at, Input::Received { conn, bytes: &mut bytes.to_vec() }),
+                Event::Flushed(conn) => self.handle(at, Input::Flushed { conn, unsent: 0 }),
+            }
+        }
+    }
+
+    fn handle(&mut self, at: At, input: Input<'_>) {
+        let mut actions = Actions::new();
+        let shard = &mut self.nodes[at.0][at.1];
+        shard.deadline().into_iter().for_each(|due| _ = self.deadlines.remove(&(due, at)));
+        shard.handle(self.now, input, &mut actions);
+        self.deadlines.extend(shard.deadline().map(|due| (due, at)));
+        for action in actions.drain() {
+            match action {
+                Action::Send { conn, bytes } => {
+                    self.events.push_back((at, Event::Flushed(conn)));
+                    if let Some(Conn(other, far)) = self.links.get(&conn) {
+                        self.events.push_back((*other, Event::Received(*far, bytes)));
+                    } else {
+                        self.received.entry(conn).or_default().feed(&bytes);
+                        self.writes.push(conn);
+                    }
+                }
+                Action::Forward { peer, message } => {
+                    self.lease_renewals += u64::from(matches!(message, PeerMessage::Order(Order::Lease(_))));
+                    self.events.push_back(((at.0, peer.0.into()), Event::Peer(ShardId(at.1 as u16), message)));
+                }
+                Action::Dial { dial, address: to, over: Over::Link } => {
+                    let node = (0..self.nodes.len()).find(|node| address(*node).host == to.host).unwrap();
+                    let (near, far) = (Conn(at, self.next_conn()), Conn((node, 0), self.next_conn()));
+                    self.links.extend([(near.1, far), (far.1, near)]);
+                    self.events.push_back((far.0, Event::Linked(far.1, (ip(at.0), 40_000).into(), None)));
+                    self.events.push_back((at, Event::Linked(near.1, (ip(node), NODE_PORT).into(), Some(dial))));
+                }
+                Action::Pause { conn } => _ = self.paused.insert(conn),
+                Action::Resume { conn } => _ = self.paused.remove(&conn),
+                _ => {}
+            }
+        }
+    }
+}

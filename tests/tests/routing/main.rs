@@ -1,0 +1,10 @@
+//! How subscriptions and messages travel between shards and nodes: what that costs, what it waits for, and in which order.
+
+// A test reports what it finds by a panic.
+#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
+
+mod clients;
+mod cluster;
+mod costs;
+mod order;
+mod receipts;
