@@ -102,5 +102,10 @@ fn on_three_nodes() {
 #[test]
 fn on_fifteen_nodes() {
     assert_eq!(measure(15, 1), with_one_shard(15));
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn on_fifteen_nodes_with_many_shards() {
     assert_eq!(measure(15, 16), with_many_shards(15));
 }
