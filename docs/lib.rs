@@ -81,6 +81,7 @@ pub static SECTIONS: &[Section] = &[
         pages: &[
             page!("settings", starts_server: true),
             page!("limits"),
+            page!("sizing"),
             page!("durability", starts_server: true),
             page!("persistence", starts_server: true),
             page!("cluster", starts_server: true),
