@@ -570,7 +570,7 @@ impl Broker {
 
     /// Passes on the results of requests about durable histories.
     fn complete_durable(&mut self, cx: &mut Cx) {
-        while let Some(completion) = self.durable.next_completion() {
+        while let Some(completion) = self.durable.next_completion(&mut self.shared.bus(cx)) {
             let bus = &mut self.shared.bus(cx);
             let epoch = bus.router.opened;
             match completion {

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use wrs_storage::protocol::{ChannelKey, Input, Operation, Output, QueueCounts};
+use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Output, QueueCounts, Response};
 
 use super::bus::{Bus, Timer};
 use super::control::ControlRequests;
@@ -109,6 +109,8 @@ pub(super) struct Durable {
     takes: BTreeSet<(Tag, u64)>,
     following: Following,
     recoveries: BTreeMap<u64, Tag>,
+    /// The rest of one output of the leader. It is empty between two inputs of the shard.
+    responses: VecDeque<(Leadership, Response)>,
     completions: VecDeque<Completion>,
     timer: Option<Time>,
 }
@@ -127,7 +129,13 @@ impl Durable {
         if self.coordinator.is_started() { self.coordinator.overview() } else { &self.overview }
     }
 
-    pub(super) fn next_completion(&mut self) -> Option<Completion> {
+    /// A response is handled only after the completions of the earlier ones. Otherwise a live message that nobody wants could
+    /// cancel the following that a later page has started.
+    pub(super) fn next_completion(&mut self, bus: &mut Bus) -> Option<Completion> {
+        while self.completions.is_empty() {
+            let (leadership, response) = self.responses.pop_front()?;
+            self.on_response(bus, leadership, response);
+        }
         self.completions.pop_front()
     }
 
@@ -255,7 +263,7 @@ impl Durable {
     fn on_output(&mut self, bus: &mut Bus, output: Output, note: Bytes) {
         match output {
             Output::Responses { to, leadership, responses } => match (Life(to.session), ShardId(to.shard)) {
-                to if to == bus.addr() => responses.into_iter().for_each(|it| self.on_response(bus, leadership, it)),
+                to if to == bus.addr() => self.responses.extend(responses.into_iter().map(|it| (leadership, it))),
                 to => notes::send(bus, to, note),
             },
             Output::Peer { session, message } => {
