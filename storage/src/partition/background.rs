@@ -11,7 +11,7 @@ enum State {
     Done(Result<(), StoreError>),
 }
 
-/// Whoever runs the work holds the lock meanwhile. Dropping this waits for work that has started, and cancels any other.
+/// The thread that runs the work holds the lock. Dropping this waits for work that has started, and cancels any other.
 pub(super) struct Background(Arc<Mutex<State>>);
 
 /// redb can panic on a damaged file, so a panic counts as damage.
