@@ -325,7 +325,7 @@ impl Cluster {
     /// An operator wants to remove `node`. The answer is a [`Deed::Answer`].
     pub fn remove(&mut self, now: Time, ticket: Ticket, node: NodeId) {
         self.advance(now);
-        if self.members.get(node).is_none() {
+        if self.is_removed(node) {
             return self.answer(ticket, Err(Refused::NoSuchNode));
         }
         if node == self.me.node && self.members.iter().all(|(other, _)| other == node) {
@@ -335,10 +335,16 @@ impl Cluster {
         self.look_soon();
     }
 
+    /// A node leaves the member list before it leaves Raft's configuration. Until then, the others may need its vote.
+    fn is_removed(&self, node: NodeId) -> bool {
+        let is_in_group = self.group.as_ref().is_some_and(|group| group.raft.conf().contains(wrs_raft::NodeId(node.0)));
+        self.members.get(node).is_none() && !is_in_group
+    }
+
     pub(super) fn look_at_removing(&mut self) {
         let mut removing = std::mem::take(&mut self.removing);
         removing.retain_mut(|removing| {
-            if self.members.get(removing.node).is_none() {
+            if self.is_removed(removing.node) {
                 self.answer(removing.ticket, Ok(Done::Removed));
                 return false;
             }

@@ -317,6 +317,25 @@ fn an_operator_removes_a_dead_node_and_hears_of_it() {
 }
 
 #[test]
+fn a_node_may_be_killed_as_soon_as_its_removal_is_confirmed() {
+    for seed in 0..8 {
+        let mut rig = Rig::of(seed, 2);
+        rig.settle_within(millis(4_000));
+        // The leader or the follower is removed, at the request of either.
+        let (removed, asked) = (seed as usize % 2, seed as usize / 2 % 2);
+        let node = rig.nodes[&removed].cluster.node();
+        rig.with(asked, |cluster, now| cluster.remove(now, Ticket(1), node));
+        while !rig.nodes[&asked].answers.contains_key(&1) {
+            rig.pass(Duration::from_micros(200));
+        }
+        assert_eq!(rig.nodes[&asked].answers[&1], Ok(Done::Removed), "seed {seed}");
+        rig.kill(removed);
+        rig.pass(millis(8_000));
+        assert!(rig.has_lease(1 - removed), "seed {seed}: {}", rig.describe());
+    }
+}
+
+#[test]
 fn two_nodes_that_cannot_reach_each_other_do_not_both_stay() {
     for seed in 0..seeds(10) {
         let mut rig = Rig::of(seed, 3);
