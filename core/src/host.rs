@@ -15,6 +15,7 @@ use crate::model::catalogue::Command;
 use crate::peer::{PeerMessage, Ticket};
 use crate::shard::Shard;
 use crate::telemetry::event::{Event, ExtraEvent, LogEvent};
+pub use crate::transport::http2::{Http2Event, Http2Limits};
 pub use crate::transport::raw::Accepted;
 
 /// What an adapter offers one shard. Calls about a socket that is gone are ignored.
@@ -98,6 +99,14 @@ pub trait Machine {
     fn secured(&mut self, now: Time, conn: ConnId, out: &mut Actions) {
         let _ = (now, conn, out);
     }
+    /// Returns the limits of HTTP/2 connections if `WRS_HTTP2` is set. The default is `None`. A host need not support HTTP/2.
+    fn http2_limits(&self) -> Option<Http2Limits> {
+        None
+    }
+    /// Reports an HTTP/2 connection or one of its streams. The default ignores it.
+    fn http2(&mut self, now: Time, event: Http2Event<'_>, out: &mut Actions) {
+        let _ = (now, event, out);
+    }
     /// Replaces the key set or the namespaces. The default ignores it.
     fn reload(&mut self, now: Time, reload: Reload, out: &mut Actions) {
         let _ = (now, reload, out);
@@ -137,6 +146,14 @@ impl Machine for Shard {
 
     fn secured(&mut self, now: Time, conn: ConnId, out: &mut Actions) {
         self.call_adapters(now, out, |adapters, io| adapters.on_secured(io, conn));
+    }
+
+    fn http2_limits(&self) -> Option<Http2Limits> {
+        Shard::http2_limits(self)
+    }
+
+    fn http2(&mut self, now: Time, event: Http2Event<'_>, out: &mut Actions) {
+        self.call_adapters(now, out, |adapters, io| adapters.on_http2(io, event));
     }
 
     fn reload(&mut self, now: Time, reload: Reload, out: &mut Actions) {

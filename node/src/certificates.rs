@@ -16,6 +16,8 @@ use crate::log::Log;
 #[derive(Clone, Debug, Default)]
 pub struct Certificates {
     clients: Option<Arc<ServerConfig>>,
+    /// Replaces `clients` on the API port.
+    http2_clients: Option<Arc<ServerConfig>>,
     links: Option<LinkTls>,
     probe: Option<Arc<ClientConfig>>,
 }
@@ -28,6 +30,7 @@ impl Certificates {
     pub fn read(config: &Config) -> Result<Self, String> {
         Ok(Certificates {
             clients: config.tls.as_ref().map(|paths| pair(paths, "WRS_SSL", tls::server_config)).transpose()?,
+            http2_clients: None,
             links: config.node_tls.as_ref().map(|paths| pair(paths, "WRS_NODE_SSL", LinkTls::new)).transpose()?,
             probe: config.public_ssl.then(tls::probe_config).transpose().map_err(|error| error.to_string())?,
         })
@@ -50,12 +53,26 @@ impl Certificates {
         }
     }
 
+    /// Offers HTTP/2 to clients too.
+    pub(crate) fn with_http2(mut self, is_enabled: bool) -> Self {
+        self.http2_clients = self.clients.as_deref().filter(|_| is_enabled).map(|config| {
+            let mut config = config.clone();
+            config.alpn_protocols.insert(0, b"h2".to_vec());
+            Arc::new(config)
+        });
+        self
+    }
+
     /// The line of a client's connection.
     ///
     /// # Errors
     /// As [`Line::encrypted`] has them.
     pub fn of_client(&self) -> Result<Line, TlsError> {
-        self.clients.clone().map_or_else(|| Ok(Line::plain()), Line::encrypted)
+        self.http2_clients
+            .as_ref()
+            .or(self.clients.as_ref())
+            .cloned()
+            .map_or_else(|| Ok(Line::plain()), Line::encrypted)
     }
 
     /// The line of a connection on a port of `WRS_LISTEN`. `None` if TLS cannot be set up.

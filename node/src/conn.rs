@@ -8,6 +8,7 @@ use std::net::Shutdown;
 use wrs_core::wire::backlog::Backlog;
 use wrs_core::wire::line::Line;
 
+use crate::http2::Protocol;
 use crate::outbox::Waiting;
 use crate::watch::Watched;
 use crate::write_queue::Ticket;
@@ -35,6 +36,7 @@ pub struct Conn<W> {
     pub(crate) reports_handshake: bool,
     /// Its state in the queue of deferred writes.
     pub(crate) ticket: Ticket,
+    pub(crate) protocol: Protocol,
 }
 
 impl<W: Watched> Conn<W> {
@@ -52,6 +54,7 @@ impl<W: Watched> Conn<W> {
             finished: false,
             reports_handshake: false,
             ticket,
+            protocol: Protocol::Other,
         }
     }
 

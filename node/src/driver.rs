@@ -3,12 +3,14 @@
 //! A loop waits for the sockets, reads them, and says when they are written; those three are its own. No rule stands here or
 //! there: what a connection or a message means is the core's to say.
 
+mod http2;
+
 use std::net::SocketAddr;
 use std::sync::mpsc::Receiver;
 
 use socket2::Socket;
 use wrs_core::action::Actions;
-use wrs_core::host::{Accepted, Machine, perform};
+use wrs_core::host::{Accepted, Http2Limits, Machine, perform};
 use wrs_core::id::ConnId;
 use wrs_core::input::Input;
 use wrs_core::time::{Time, earlier};
@@ -20,6 +22,7 @@ use crate::clock::Wall;
 use crate::conn::Conn;
 use crate::doors::Doors;
 use crate::hands::Hands;
+use crate::http2::Protocol;
 use crate::listen::{Arrival, Door};
 use crate::listeners::{Handoff, Handoffs, enable_keepalive};
 use crate::memory;
@@ -59,6 +62,8 @@ pub struct Driver<M, W: Watcher> {
     writes: WriteQueue,
     /// Present if `WRS_LISTEN` is set.
     handoffs: Option<Handoffs>,
+    /// Present if `WRS_HTTP2` is set.
+    http2_limits: Option<Http2Limits>,
 }
 
 /// What a driver is made of.
@@ -82,6 +87,7 @@ pub struct Parts<M, W: Watcher> {
 impl<M: Machine, W: Watcher> Driver<M, W> {
     /// A driver that has told nothing yet.
     pub fn new(parts: Parts<M, W>) -> Self {
+        let http2_limits = parts.machine.http2_limits();
         Driver {
             machine: parts.machine,
             actions: Actions::new(),
@@ -89,7 +95,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             watcher: parts.watcher,
             inbox: parts.inbox,
             doors: parts.doors,
-            certificates: parts.certificates,
+            certificates: parts.certificates.with_http2(http2_limits.is_some()),
             wall: Wall::default(),
             next: 0,
             has_mail: false,
@@ -99,6 +105,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             bytes_read: 0,
             writes: WriteQueue::default(),
             handoffs: None,
+            http2_limits,
         }
     }
 
@@ -171,7 +178,9 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             }
             Parcel::News(News::Fact(input)) => self.tell(now, input),
             Parcel::News(News::Connected(connected)) => self.connected(now, connected),
-            Parcel::Certificates(certificates) => self.certificates = certificates,
+            Parcel::Certificates(certificates) => {
+                self.certificates = certificates.with_http2(self.http2_limits.is_some())
+            }
             Parcel::Drain => self.tell(now, Input::Drain),
             Parcel::Stopped => self.hands.stopped += 1,
         }
@@ -206,7 +215,8 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             if self.hands.conns.get(id).is_some_and(has_output) {
                 self.write(now, id);
             }
-            if let Some(bytes) = self.hands.conns.get(id).map(|conn| conn.taken()) {
+            let socket = self.hands.http2.streams.get(id).map_or(id, |stream| stream.socket());
+            if let Some(bytes) = self.hands.conns.get(socket).map(|conn| conn.taken()) {
                 self.tell(now, Input::Taken { conn: id, bytes });
             }
         }
@@ -310,6 +320,9 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// A new client of this shard, which hears of it with `opened`.
     fn open_client(&mut self, now: Time, id: ConnId, socket: Socket, opened: Input<'_>) {
         if self.adopt(id, socket, self.certificates.of_client(), false) {
+            if let Some(conn) = self.hands.conns.get(id).filter(|_| self.http2_limits.is_some()) {
+                conn.protocol = Protocol::Undecided(0);
+            }
             self.tell(now, opened);
         }
     }
@@ -352,8 +365,9 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         if bytes.len() >= self.read_buffer {
             memory::expect_bulk();
         }
+        let protocol = conn.protocol;
         if !conn.line.is_encrypted() {
-            return self.tell(now, Input::Received { conn: id, bytes });
+            return self.receive_plain(now, id, protocol, bytes);
         }
         self.plain.clear();
         let buffered = conn.line.buffered_input();
@@ -367,10 +381,9 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             self.machine.secured(now, id, &mut self.actions);
             perform(&mut self.actions, &mut self.hands);
         }
-        for bytes in self.plain.chunks_mut(self.read_buffer.max(1)) {
-            self.machine.handle(now, Input::Received { conn: id, bytes }, &mut self.actions);
-            perform(&mut self.actions, &mut self.hands);
-        }
+        let mut plain = std::mem::take(&mut self.plain);
+        plain.chunks_mut(self.read_buffer.max(1)).for_each(|bytes| self.receive_plain(now, id, protocol, bytes));
+        self.plain = plain;
         match incoming {
             Incoming::Open if has_changed => self.report_buffered(now, id),
             Incoming::Open => {}
@@ -379,17 +392,26 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
                 if let Some(conn) = self.hands.conns.get(id) {
                     // The alert, as far as the socket takes it.
                     conn.flush(&mut self.scratch, &mut self.hands.backlog);
-                    self.hands.conns.remove(id);
+                    self.hands.remove(id);
                     self.tell(now, Input::Broken { conn: id, why });
                 }
             }
         }
     }
 
+    #[inline]
+    fn receive_plain(&mut self, now: Time, id: ConnId, protocol: Protocol, bytes: &mut [u8]) {
+        match protocol {
+            Protocol::Other => self.tell(now, Input::Received { conn: id, bytes }),
+            Protocol::Undecided(_) | Protocol::Http2 => self.receive_any(now, id, bytes),
+        }
+    }
+
     /// Tells the shard how much input is held for a socket outside of it: see [`Machine::buffered`].
     pub fn report_buffered(&mut self, now: Time, id: ConnId) {
         if let Some(conn) = self.hands.conns.get(id).filter(|conn| !conn.is_link) {
-            let bytes = conn.line.buffered_input() + conn.watched.kept_bytes();
+            let in_streams = self.hands.http2.connections.get(id).map_or(0, |connection| connection.reported_input());
+            let bytes = conn.line.buffered_input() + conn.watched.kept_bytes() + in_streams;
             self.machine.buffered(now, id, bytes, &mut self.actions);
             perform(&mut self.actions, &mut self.hands);
         }
@@ -398,7 +420,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// A socket is gone.
     pub fn lose(&mut self, now: Time, id: ConnId) {
         if self.hands.conns.get(id).is_some() {
-            self.hands.conns.remove(id);
+            self.hands.remove(id);
             self.tell(now, Input::Closed { conn: id });
         }
     }
@@ -449,6 +471,9 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     pub fn write(&mut self, now: Time, id: ConnId) {
         let Some(conn) = self.hands.conns.get(id) else { return };
         conn.ticket.note_write();
+        if conn.protocol == Protocol::Http2 {
+            return self.write_http2(now, id);
+        }
         if conn.flush(&mut self.scratch, &mut self.hands.backlog) {
             let unsent = conn.line.unsent();
             self.tell(now, Input::Flushed { conn: id, unsent });

@@ -16,6 +16,7 @@ use crate::calls::Calls;
 use crate::conn::Conn;
 use crate::conns::Conns;
 use crate::deal::deal;
+use crate::http2::{Http2, Protocol, Stream};
 use crate::log::Log;
 use crate::memory::Memory;
 use crate::mesh::{Mesh, Way};
@@ -38,6 +39,7 @@ pub struct Hands<W> {
     pub backlog: Backlog,
     /// How much that is, here and on the other shards.
     pub backlogs: Backlogs,
+    pub(crate) http2: Http2,
     memory: Memory,
     /// Whether clients are still accepted.
     pub listening: bool,
@@ -73,6 +75,7 @@ impl<W: Watched> Hands<W> {
             conns: Conns::new(mesh.way(here).map(Way::load).cloned().unwrap_or_default()),
             backlog: Backlog::new(mesh.way(here).map(Way::held).cloned().unwrap_or_default()),
             backlogs: Backlogs::new(here.0.into(), held),
+            http2: Http2::default(),
             memory: Memory::default(),
             outbox: Outbox::default(),
             resumed: Vec::new(),
@@ -103,6 +106,28 @@ impl<W: Watched> Hands<W> {
     pub fn mark(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get(id) {
             self.outbox.add(id, &mut conn.waiting, 0, conn.is_link);
+        }
+    }
+
+    /// Forgets a socket and closes it.
+    pub(crate) fn remove(&mut self, id: ConnId) {
+        if let Some(connection) = self.http2.connections.remove(id)
+            && let Some(conn) = self.conns.get(id)
+        {
+            // The GOAWAY frame, as far as the socket takes it.
+            conn.line.push(connection.abort());
+            conn.flush(&mut Vec::new(), &mut self.backlog);
+        }
+        self.conns.remove(id);
+    }
+
+    /// Changes an HTTP/2 stream that has `bytes` more to send, and schedules a write of its socket.
+    #[inline(never)]
+    fn update_stream(&mut self, id: ConnId, bytes: usize, change: impl FnOnce(&mut Stream, &mut Backlog)) {
+        if let Some(socket) = self.http2.update(id, |stream| change(stream, &mut self.backlog))
+            && let Some(conn) = self.conns.get(socket)
+        {
+            self.outbox.add(socket, &mut conn.waiting, bytes, false);
         }
     }
 
@@ -177,6 +202,8 @@ impl<W: Watched> Host for Hands<W> {
             } else {
                 conn.line.push_shared(bytes, &mut self.backlog);
             }
+        } else {
+            self.update_stream(id, bytes.len(), |stream, backlog| stream.push(bytes, backlog));
         }
     }
 
@@ -187,21 +214,26 @@ impl<W: Watched> Host for Hands<W> {
     }
 
     fn finish(&mut self, id: ConnId) {
-        if let Some(conn) = self.conns.get(id) {
-            conn.line.finish();
-            self.mark(id);
+        match self.conns.get(id) {
+            Some(conn) if conn.protocol != Protocol::Http2 => conn.line.finish(),
+            Some(_) => self.http2.connections.get(id).into_iter().for_each(|connection| connection.shut_down()),
+            None => return self.update_stream(id, 0, |stream, _| stream.finish()),
         }
+        self.mark(id);
     }
 
     fn close(&mut self, id: ConnId) {
-        self.conns.remove(id);
+        if let Some(socket) = self.http2.remove_stream(id) {
+            self.mark(socket);
+        }
+        self.remove(id);
     }
 
     fn read(&mut self, id: ConnId, wanted: bool) {
-        if let Some(conn) = self.conns.get(id)
-            && conn.want_reads(wanted)
-        {
-            self.resumed.push(id);
+        match self.conns.get(id).map(|conn| conn.want_reads(wanted)) {
+            Some(true) => self.resumed.push(id),
+            Some(false) => {}
+            None => self.update_stream(id, 0, |stream, _| stream.set_paused(!wanted)),
         }
     }
 

@@ -28,6 +28,7 @@ pub mod doors;
 pub mod driver;
 pub mod failure;
 pub mod hands;
+mod http2;
 pub mod listen;
 mod listeners;
 pub mod log;

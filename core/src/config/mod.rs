@@ -8,6 +8,7 @@
 mod address;
 mod commands;
 mod draft;
+mod gateways;
 mod help;
 mod jwt;
 mod listener;
@@ -29,6 +30,7 @@ use std::time::Duration;
 pub(crate) use address::is_host_name;
 pub use address::{AddressBlock, NodeAddress, Origin, Origins};
 pub use commands::{ClientCommand, ExtraCommand};
+pub(crate) use gateways::Gateways;
 pub use help::{FIRST_MESSAGE, VERSION, help, help_of};
 pub use jwt::KeySource;
 pub(crate) use jwt::{JwtSettings, NamespaceSource};

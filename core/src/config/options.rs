@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use super::{AddressBlock, Config, ExtraCommand, JwtSettings, KeySource, Listener, MIB, NamespaceSource, Proxy};
+use super::{
+    AddressBlock, Config, ExtraCommand, Gateways, JwtSettings, KeySource, Listener, MIB, NamespaceSource, Proxy,
+};
 
 /// The default of `WRS_CLIENT_MEMORY` in bytes, unless the largest message needs more.
 const CLIENT_MEMORY_DEFAULT: usize = 256 * MIB;
@@ -36,6 +38,7 @@ pub struct Options {
     pub(crate) subscriptions_max: SubscriptionsMax,
     pub(crate) storage_max: StorageMax,
     pub(crate) listeners: Vec<Listener>,
+    pub(crate) gateways: Gateways,
     pub(crate) command: Option<(ExtraCommand, Vec<String>)>,
     pub(crate) jwt: JwtSettings,
     pub(crate) namespaces: NamespaceSource,

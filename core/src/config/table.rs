@@ -120,6 +120,7 @@ pub(super) const TABLE: &[(&str, &[Variable])] = &[
     ("Limits", LIMITS),
     ("Timeouts", TIMES),
     ("Web and protocols", WEB),
+    ("Other protocols", GATEWAYS),
     ("Threads and logging", MACHINE),
     ("Cluster", CLUSTER),
 ];
@@ -514,6 +515,10 @@ const WEB: &[Variable] = &[
         put(&mut d.config.deflate, v::switch(t))
     }),
 ];
+
+const GATEWAYS: &[Variable] = &[switch("WRS_HTTP2", "Serve HTTP/2 on the API port, with or without TLS.", |d, t| {
+    put(&mut d.options.gateways.http2, v::switch(t))
+})];
 
 const MACHINE: &[Variable] = &[
     value("WRS_SHARDS", "COUNT", "one per core", "Number of worker threads (shards), 1 to 1024.", |d, t| {

@@ -186,7 +186,7 @@ impl Batches {
         let bytes = request.body.len() + pairs.len() * PAIR_BYTES;
         let charge = io.cx.env.memory.try_charge(bytes).map_err(|_| io.memory_exhausted())?;
         let (tag, conn) = (new_tag(io), request.conn());
-        let delay = io.broker.delay_publish(&mut io.cx, conn, || pairs.len());
+        let delay = io.delay_publish(conn, || pairs.len());
         io.defer(request.stream, tag, ChannelId::named([0; 12]), delay.unwrap_or(io.cx.now + BATCH_TIMEOUT));
         let batch = Batch {
             client: Client { conn, from: request.from, principal },

@@ -239,6 +239,13 @@ impl Io<'_> {
 
     // Requests.
 
+    /// Applies `WRS_MAX_MESSAGE_RATE` to a request. Returns when it may publish, if not now. The streams of an HTTP/2 connection
+    /// share one rate.
+    #[inline]
+    pub(super) fn delay_publish(&mut self, conn: ConnId, messages: impl FnOnce() -> usize) -> Option<Time> {
+        self.broker.delay_publish(&mut self.cx, self.transport.socket_of(conn), messages)
+    }
+
     /// Responds to a request, and records an error as a refusal.
     pub(super) fn respond(&mut self, stream: StreamId, response: Result<Answer, Problem>) {
         if let Err(problem) = &response {

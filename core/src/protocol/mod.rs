@@ -44,7 +44,7 @@ use crate::base::time::Time;
 use crate::broker::Capabilities;
 use crate::broker::interface::{AdapterId, BrokerEvent, ControlRequest, Key, NamedEvent, Notification};
 use crate::broker::router::Sender;
-use crate::config::{Config, Options};
+use crate::config::{Config, Gateways, Options};
 use crate::model::catalogue::Removal;
 use crate::pages::Pages;
 use crate::rest::{Problem, RETRY_AFTER, Resources};
@@ -98,6 +98,7 @@ pub(crate) struct Adapters {
     queues: Queues,
     parked: ParkedRequests,
     resources: Resources,
+    gateways: Gateways,
     pages: Arc<Pages>,
 }
 
@@ -119,6 +120,7 @@ impl Adapters {
             queues: Queues::new(),
             parked: ParkedRequests::default(),
             resources: Resources::of(config),
+            gateways: Gateways::default(),
             pages,
         }
     }
@@ -136,6 +138,11 @@ impl Adapters {
         self.lines = Lines::new(options.listeners());
         self.multiplex.configure(options);
         self.pusher.configure(options);
+        self.gateways = options.gateways.clone();
+    }
+
+    pub(crate) fn serves_http2(&self) -> bool {
+        self.gateways.http2
     }
 
     /// Whether a draining shard should keep running for outgoing requests.
@@ -457,6 +464,7 @@ impl Adapters {
             Task::EndRevocation => io.broker.end_revocation(&mut io.cx),
             Task::Drain(conn) => {
                 if !io.conns().close_if_idle(conn) {
+                    io.conns().drain_http2(conn);
                     self.close(io, conn, CloseCode::GOING_AWAY, SHUTTING_DOWN);
                 }
             }

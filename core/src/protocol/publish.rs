@@ -102,7 +102,7 @@ impl Publishers {
         posted.key = posted.key.map(|key| scope_key(if closes { close_key(key) } else { key }, &grant));
         let publisher =
             Publisher { tag: Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) }, grant, conn: request.conn() };
-        let delay = io.broker.delay_publish(&mut io.cx, request.conn(), || posted.messages().count().max(1));
+        let delay = io.delay_publish(request.conn(), || posted.messages().count().max(1));
         let charge = delay
             .map(|_| io.cx.env.memory.try_charge(posted.as_sent().1.len()))
             .transpose()
@@ -130,7 +130,7 @@ impl Publishers {
         }
         let key = io.broker.next_requester(&mut io.cx, &grant).ok_or_else(Problem::no_channel)?;
         let publisher = Publisher { tag: Tag { adapter: ID, key }, grant, conn: request.conn() };
-        let delay = io.broker.delay_publish(&mut io.cx, request.conn(), || 1);
+        let delay = io.delay_publish(request.conn(), || 1);
         let charge = io
             .cx
             .env

@@ -34,6 +34,7 @@ use crate::rest::{
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Limit};
 use crate::transport::http1::StreamId;
+use crate::transport::http2::Http2Event;
 use crate::transport::session::{Request, Step};
 use crate::wire::http;
 use crate::wire::http::{BodyKind, FieldName, Fields, HttpFault, RequestHead, Terms};
@@ -122,6 +123,39 @@ fn count_fault(io: &mut Io, conn: ConnId, fault: HttpFault) {
 }
 
 impl Adapters {
+    pub(crate) fn on_http2(&mut self, io: &mut Io, event: Http2Event<'_>) {
+        let (stream, head) = match event {
+            Http2Event::Connected { conn } => return io.conns().start_http2(conn),
+            Http2Event::Violation { conn, why } => {
+                io.count(Counter::HttpFaults);
+                return io
+                    .transport
+                    .peer_address(conn)
+                    .into_iter()
+                    .for_each(|from| io.record_dropped(from, "protocol-error", &why));
+            }
+            Http2Event::Stream { conn, stream, head, has_body } => {
+                (stream, io.conns().open_stream(conn, stream, head, has_body))
+            }
+        };
+        let step = match head {
+            None => Step::More,
+            Some(Err(fault)) => Step::Refused(fault),
+            Some(Ok(head)) => {
+                let has_body = head.body != BodyKind::None;
+                let body_max = if has_body { transfer_max(io.cx.config, io.broker, self.resources, &head) } else { 0 };
+                io.conns().begin_stream_request(stream, head, body_max)
+            }
+        };
+        self.on_http(io, stream, step);
+    }
+
+    /// Handles `Input::Ended` for an HTTP/2 stream.
+    pub(crate) fn on_stream_request_end(&mut self, io: &mut Io, stream: ConnId) {
+        let step = io.conns().end_stream_request(stream);
+        self.on_http(io, stream, step);
+    }
+
     /// Handles what the HTTP parser has found.
     pub(super) fn on_http(&mut self, io: &mut Io, conn: ConnId, step: Step<RequestHead>) {
         match step {

@@ -69,6 +69,10 @@ impl Dispatcher<'_> {
         let io = &mut self.io;
         let is_done = match input {
             Input::Flushed { conn, unsent } => io.conns().flushed(conn, unsent),
+            Input::Ended { conn } if io.transport.is_http2_stream(conn) => {
+                self.adapters.on_stream_request_end(io, conn);
+                true
+            }
             Input::Ended { conn } => {
                 let is_polling = io.services.has_request(conn);
                 io.conns().ended(conn, is_polling)

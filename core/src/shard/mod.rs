@@ -32,6 +32,7 @@ use crate::protocol::Adapters;
 use crate::protocol::io::{Io, Services};
 use crate::telemetry::metrics::{ExtraGauge, Metrics};
 use crate::transport::Transport;
+use crate::transport::http2::Http2Limits;
 use control::{CONTROL_STREAM, Control};
 use dispatch::Dispatcher;
 use drain::Drain;
@@ -164,6 +165,11 @@ impl Shard {
     /// See [`Machine::is_reserved_for_links`](crate::host::Machine::is_reserved_for_links).
     pub(crate) fn is_reserved_for_links(&self) -> bool {
         self.control.is_some() && self.config.shards >= SHARDS_TO_RESERVE_MIN && self.broker.members().live_count() > 1
+    }
+
+    /// See [`Machine::http2_limits`](crate::host::Machine::http2_limits).
+    pub(crate) fn http2_limits(&self) -> Option<Http2Limits> {
+        self.adapters.serves_http2().then(|| Http2Limits::of(&self.config))
     }
 
     /// Handles a call of the host that is not an [`Input`].

@@ -5,6 +5,7 @@
 
 mod deadlines;
 pub(crate) mod http1;
+pub(crate) mod http2;
 pub(crate) mod input;
 mod intake;
 pub(crate) mod overload;
@@ -39,10 +40,11 @@ use crate::wire::deflate::Inflate;
 use crate::wire::frame::CloseCode;
 use crate::wire::http;
 use crate::wire::http::Date;
+use http2::Http2;
 use intake::Intake;
 use overload::Overload;
 use response_options::ResponseOptions;
-use session::{Client, InputState, Phase, Session};
+use session::{Client, InputState, Phase, Role, Session};
 use table::Sessions;
 
 /// A client on a WebSocket or a streaming response.
@@ -93,6 +95,7 @@ pub(crate) struct Transport {
     deadlines: Timers<ConnId>,
     intake: Intake,
     overload: Overload,
+    http2: Http2,
     response_options: ResponseOptions,
     inflate: Inflate,
     http_limits: http::Limits,
@@ -114,6 +117,7 @@ impl Transport {
             deadlines: Timers::new(),
             intake: Intake::new(memory.clone(), config.message_bytes_max),
             overload: Overload::default(),
+            http2: Http2::default(),
             response_options: ResponseOptions::default(),
             inflate: Inflate::new(),
             http_limits: http::Limits {
@@ -272,12 +276,21 @@ impl<'a> Connections<'a> {
         let mut session = Box::new(Session::new(self.cx.now, conn, from));
         session.connected = self.state.seconds;
         self.put_back(session);
-        self.metrics.set(Gauge::Connections, self.state.sessions.len() as u64);
+        self.count_sockets();
+    }
+
+    fn count_sockets(&mut self) {
+        let sockets = self.state.sessions.len().saturating_sub(self.state.http2.stream_count());
+        self.metrics.set(Gauge::Connections, sockets as u64);
     }
 
     /// Handles `Input::Flushed`. Like the next three, returns false if the connection is not a client's.
     pub(crate) fn flushed(&mut self, conn: ConnId, unsent: usize) -> bool {
         let Some(mut session) = self.state.sessions.take(conn) else { return false };
+        if session.role == Role::Http2Connection {
+            // The host has queued these bytes itself.
+            session.owes_from(self.cx.now);
+        }
         session.flushed(self.cx.now, unsent, self.cx.config);
         // Its last response may have been in progress when the drain began.
         if session.is_over() || self.cx.is_draining() && session.is_idle() {
@@ -306,6 +319,7 @@ impl<'a> Connections<'a> {
         let Some(mut session) = self.state.sessions.take(conn) else { return false };
         session.ended = true;
         let stays = match session.phase {
+            _ if session.role == Role::Http2Connection => false,
             Phase::Asked => !is_polling,
             Phase::Listing(..) => true,
             Phase::Client(_) if session.is_raw => {
@@ -369,11 +383,14 @@ impl<'a> Connections<'a> {
         }
         self.state.deadlines.set(&mut session.timer, conn, None);
         self.state.response_options.remove(conn);
-        self.metrics.set(Gauge::Connections, self.state.sessions.len() as u64);
         self.emit(TransportEvent::Closed(conn, client_of(session)));
         if close {
             self.cx.out.push(Action::Close { conn });
         }
+        if session.role != Role::Socket {
+            self.forget_http2(session, !close);
+        }
+        self.count_sockets();
     }
 
     pub(crate) fn send(&mut self, conn: ConnId, bytes: Bytes) {
@@ -421,6 +438,7 @@ impl<'a> Connections<'a> {
             (session.adapter, session.from, session.is_steady) = (info.adapter, info.from, true);
             session.sends_documents = options.sends_documents;
             if options.is_stream {
+                this.state.http2.release_charge(conn);
                 session.heartbeat_seconds = this.state.response_options.timing(conn).heartbeat_seconds;
             }
             this.metrics.answered(if options.is_stream { 200 } else { 101 });

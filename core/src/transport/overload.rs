@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
-use super::session::{InputState, Phase, Session};
+use super::session::{InputState, Phase, Role, Session};
 use super::{Connections, Transport, TransportEvent, intake};
 use crate::action::Action;
 use crate::base::id::ConnId;
@@ -136,7 +136,9 @@ impl Connections<'_> {
         self.cx.limit_reached(self.metrics, ExtraLimit::ClientMemory);
         session.held = Vec::new();
         match session.phase {
-            Phase::Head { .. } | Phase::Body(_) => self.interrupt(&mut session, Exhausted.into()),
+            Phase::Head { .. } | Phase::Body(_) if session.role != Role::Http2Connection => {
+                self.interrupt(&mut session, Exhausted.into())
+            }
             Phase::Client(_) => self.emit(TransportEvent::Close(conn, CloseCode::TOO_SLOW, Exhausted::REASON)),
             // Their input is discarded as soon as the host delivers it.
             Phase::Closing(_) | Phase::Discarding(_) if session.unsent > 0 => {}

@@ -95,7 +95,7 @@ impl Connections<'_> {
 
     /// Reports a raw client's end of file, unless input still waits to be offered to its adapter.
     pub(super) fn report_end_of_file(&mut self, session: &Session) {
-        if session.is_raw && session.ended && session.client().is_some() && !session.pauses.any() {
+        if session.is_raw && session.is_at_end_of_file() && session.client().is_some() && !session.pauses.any() {
             self.emit(TransportEvent::Close(session.conn, CloseCode::NORMAL, ""));
         }
     }

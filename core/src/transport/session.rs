@@ -202,6 +202,17 @@ pub enum Step<H = Head> {
     Refused(HttpFault),
 }
 
+/// What a session stands for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Role {
+    Socket,
+    /// A socket whose requests have sessions of their own.
+    Http2Connection,
+    Http2Stream {
+        is_request_complete: bool,
+    },
+}
+
 /// One connection.
 #[derive(Debug)]
 pub struct Session {
@@ -232,6 +243,7 @@ pub struct Session {
     /// Whether this is a live subscriber, for which write progress needs no further action.
     pub is_steady: bool,
     pub(crate) input: InputState,
+    pub(crate) role: Role,
     /// The adapter of its client, if it has one.
     pub(crate) adapter: AdapterId,
     /// Whether it is a byte stream without HTTP or WebSocket framing.
@@ -262,6 +274,7 @@ impl Session {
             is_visitor: false,
             is_steady: false,
             input: InputState::Untracked,
+            role: Role::Socket,
             adapter: AdapterId::default(),
             is_raw: false,
             connected: 0,
@@ -456,6 +469,33 @@ impl Session {
                 (used, if expects_continue { Step::Continue } else { Step::More })
             }
         }
+    }
+
+    /// Starts the request of an HTTP/2 stream.
+    pub(crate) fn on_stream_head(
+        &mut self,
+        now: Time,
+        head: RequestHead,
+        limits: &Limits,
+        body_max: usize,
+    ) -> Step<RequestHead> {
+        let (_, step) = self.on_head(now, head, limits, |_| body_max);
+        if let Phase::Body(arriving) = &mut self.phase
+            && arriving.head.body == BodyKind::Chunked
+        {
+            arriving.body.set_unframed();
+        }
+        step
+    }
+
+    /// Completes the body of an HTTP/2 request, if one is being read. The host has checked its `Content-Length`.
+    pub(crate) fn end_body(&mut self) -> Step<RequestHead> {
+        if matches!(self.phase, Phase::Body(_)) { self.on_body(Ok(())) } else { Step::More }
+    }
+
+    /// Returns whether no further input will arrive.
+    pub(crate) fn is_at_end_of_file(&self) -> bool {
+        self.ended || self.role == Role::Http2Stream { is_request_complete: true }
     }
 
     fn on_body(&mut self, read: Result<(), HttpFault>) -> Step<RequestHead> {

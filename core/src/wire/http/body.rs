@@ -68,6 +68,8 @@ enum State {
     TrailerEnd,
     /// The last line feed.
     LastEnd,
+    /// A byte of a body that ends with its HTTP/2 stream.
+    Unframed,
     Done,
 }
 
@@ -106,10 +108,27 @@ impl Body {
                 continue;
             }
             let Some((&byte, behind)) = rest.split_first() else { break };
+            if self.state == State::Unframed {
+                return self.read_unframed(input);
+            }
             rest = behind;
             self.state = self.after(byte)?;
         }
         Ok((input.len() - rest.len(), self.state == State::Done))
+    }
+
+    /// Makes a body of unknown length take all input as data. The caller knows where it ends.
+    pub(crate) fn set_unframed(&mut self) {
+        self.state = State::Unframed;
+    }
+
+    #[cold]
+    fn read_unframed(&mut self, input: &[u8]) -> Result<(usize, bool), HttpFault> {
+        if self.bytes.len() + input.len() > self.bytes_max {
+            return Err(HttpFault::BodyTooLong);
+        }
+        self.append(input);
+        Ok((input.len(), false))
     }
 
     /// Appends data. The buffer doubles, but never beyond the size that the body can reach.

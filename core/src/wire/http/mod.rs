@@ -11,6 +11,7 @@ mod body;
 mod date;
 mod fields;
 mod head;
+pub(crate) mod http2;
 mod response;
 mod target;
 mod terms;

@@ -7,7 +7,7 @@ use super::Head;
 /// What a request decides about the shape of its answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Terms {
-    /// The client speaks HTTP/1.0: no chunks, and keep-alive has to be said.
+    /// The client speaks HTTP/1.0: no chunks, and keep-alive has to be said. Also set for HTTP/2, which has no chunks either.
     pub http_1_0: bool,
     /// The request was a HEAD: no body, whatever the head says of one.
     pub head_only: bool,
@@ -22,7 +22,7 @@ impl Terms {
     /// The terms that a request sets.
     pub fn of<F>(head: &Head<F>) -> Terms {
         Terms {
-            http_1_0: head.version == Version::HTTP_10,
+            http_1_0: head.version != Version::HTTP_11,
             head_only: head.method == Method::HEAD,
             keep_alive: head.keep_alive,
         }

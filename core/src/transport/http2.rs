@@ -1,0 +1,223 @@
+//! HTTP/2 connections and their streams. The host does the framing, and each stream is a session that serves one request.
+//!
+//! The connection has a session too. It is idle while it has no streams, so keep-alive and the drain treat it like any other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ::http::request::Parts;
+
+use super::session::{Phase, Role, Session, Step};
+use super::{Connections, Transport};
+use crate::action::Action;
+use crate::auth::admission::MessageRate;
+use crate::base::id::ConnId;
+use crate::client_memory::{Charge, Exhausted};
+use crate::config::Config;
+use crate::telemetry::metrics::ExtraLimit;
+use crate::wire::http::{self, HttpFault, RequestHead};
+
+/// What a stream is charged until it has its response or becomes a client. No file descriptor limits the number of streams.
+const STREAM_BYTES: usize = 2 << 10;
+/// How many requests per second a connection may cancel. Each one has caused work, and frees a stream for the next.
+const CANCELLATIONS_PER_SECOND_MAX: u64 = 1_000;
+
+/// The limits that a host must announce and enforce on an HTTP/2 connection.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Http2Limits {
+    /// The most concurrent streams.
+    pub streams: u32,
+    /// The receive window of each stream in bytes.
+    pub stream_window: u32,
+    /// The largest header list in bytes, as HTTP/2 counts them.
+    pub header_list: u32,
+}
+
+impl Http2Limits {
+    pub(crate) fn of(config: &Config) -> Self {
+        // The shard enforces the exact limit, and explains it in the response.
+        let header_list = u32::try_from(2 * config.header_bytes_max).unwrap_or(u32::MAX);
+        Http2Limits { streams: 128, stream_window: 64 << 10, header_list }
+    }
+}
+
+/// What a host reports with [`Machine::http2`](crate::host::Machine::http2).
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Http2Event<'a> {
+    /// A connection has sent the HTTP/2 preface as its first bytes. None of its bytes may be passed to the shard.
+    ///
+    /// [`Action::Finish`] now asks for a graceful shutdown. When the connection ends, the shard closes its streams.
+    Connected {
+        /// The socket.
+        conn: ConnId,
+    },
+    /// The client has opened a stream, which now stands in for a socket in all inputs and actions.
+    ///
+    /// `Received` and `Send` carry the bodies, `Ended` and `Finish` are END_STREAM, `Close` resets the stream, and `Pause` withholds
+    /// window updates. Report `Closed` after a reset, and once the response is complete. The response starts with its head in the
+    /// syntax of HTTP/1.1, which is never split over two `Send`s. Its body is never chunked.
+    Stream {
+        /// The socket.
+        conn: ConnId,
+        /// An id that no socket or other stream has.
+        stream: ConnId,
+        /// The request.
+        head: &'a Parts,
+        /// Whether the stream is still open after the head.
+        has_body: bool,
+    },
+    /// The host has rejected a connection's frames and is closing it. This is only logged.
+    Violation {
+        /// The socket.
+        conn: ConnId,
+        /// What was wrong.
+        why: String,
+    },
+}
+
+#[derive(Debug)]
+struct Connection {
+    streams: BTreeSet<ConnId>,
+    cancellations: MessageRate,
+}
+
+#[derive(Debug)]
+struct Stream {
+    connection: ConnId,
+    charge: Charge,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Http2 {
+    connections: BTreeMap<ConnId, Connection>,
+    streams: BTreeMap<ConnId, Stream>,
+}
+
+impl Http2 {
+    pub(super) fn stream_count(&self) -> usize {
+        self.streams.len()
+    }
+
+    /// A stream has become a client, whose number is limited.
+    pub(super) fn release_charge(&mut self, stream: ConnId) {
+        if let Some(stream) = self.streams.get_mut(&stream) {
+            stream.charge.resize(0);
+        }
+    }
+}
+
+impl Transport {
+    /// The connection that carries a stream, or else `conn` itself.
+    #[inline]
+    pub(crate) fn socket_of(&self, conn: ConnId) -> ConnId {
+        self.http2.streams.get(&conn).map_or(conn, |stream| stream.connection)
+    }
+
+    pub(crate) fn is_http2_stream(&self, conn: ConnId) -> bool {
+        self.http2.streams.contains_key(&conn)
+    }
+}
+
+impl Connections<'_> {
+    pub(crate) fn start_http2(&mut self, conn: ConnId) {
+        self.with(conn, |this, session| {
+            // The handshake may have timed out already.
+            if !matches!(session.phase, Phase::Head { .. }) {
+                return;
+            }
+            session.role = Role::Http2Connection;
+            session.answered(this.cx.now);
+            let connection = Connection { streams: BTreeSet::new(), cancellations: MessageRate::new() };
+            this.state.http2.connections.insert(conn, connection);
+        });
+    }
+
+    /// Adds a stream, and returns its head unless it has been refused. Call [`Connections::begin_stream_request`] next.
+    pub(crate) fn open_stream(
+        &mut self,
+        conn: ConnId,
+        stream: ConnId,
+        head: &Parts,
+        has_body: bool,
+    ) -> Option<Result<RequestHead, HttpFault>> {
+        let Transport { sessions, http2, seconds, .. } = &mut *self.state;
+        let (Some(parent), Some(connection)) = (sessions.get_mut(conn), http2.connections.get_mut(&conn)) else {
+            self.cx.out.push(Action::Close { conn: stream });
+            return None;
+        };
+        parent.phase = Phase::Asked;
+        if parent.is_visitor {
+            self.cx.out.push(Action::Finish { conn });
+        }
+        let mut session = Box::new(Session::new(self.cx.now, stream, parent.from));
+        (session.phase, session.role) = (Phase::Asked, Role::Http2Stream { is_request_complete: !has_body });
+        (session.is_visitor, session.connected) = (parent.is_visitor, *seconds);
+        let mut charge = self.cx.env.memory.empty_charge();
+        let is_charged = charge.try_grow(STREAM_BYTES).is_ok();
+        connection.streams.insert(stream);
+        http2.streams.insert(stream, Stream { connection: conn, charge });
+        if !is_charged {
+            self.cx.limit_reached(self.metrics, ExtraLimit::ClientMemory);
+            self.interrupt(&mut session, Exhausted.into());
+        }
+        self.put_back(session);
+        is_charged.then(|| http::http2::read_head(head, has_body, &self.state.http_limits))
+    }
+
+    pub(crate) fn begin_stream_request(
+        &mut self,
+        stream: ConnId,
+        head: RequestHead,
+        body_max: usize,
+    ) -> Step<RequestHead> {
+        let step = self
+            .with(stream, |this, session| session.on_stream_head(this.cx.now, head, &this.state.http_limits, body_max));
+        step.unwrap_or(Step::More)
+    }
+
+    /// The client has ended its side of a stream. That completes a request body, and does not mean that the client is gone.
+    pub(crate) fn end_stream_request(&mut self, stream: ConnId) -> Step<RequestHead> {
+        let step = self.with(stream, |this, session| {
+            session.role = Role::Http2Stream { is_request_complete: true };
+            this.report_end_of_file(session);
+            session.end_body()
+        });
+        step.unwrap_or(Step::More)
+    }
+
+    /// Tells the client of an HTTP/2 connection to open no further streams.
+    pub(crate) fn drain_http2(&mut self, conn: ConnId) {
+        if self.state.http2.connections.contains_key(&conn) {
+            self.cx.out.push(Action::Finish { conn });
+        }
+    }
+
+    /// The session of a connection or a stream has been removed. `is_by_client`: the shard did not close it.
+    #[cold]
+    pub(super) fn forget_http2(&mut self, session: &Session, is_by_client: bool) {
+        let http2 = &mut self.state.http2;
+        if let Some(connection) = http2.connections.remove(&session.conn) {
+            return connection.streams.into_iter().for_each(|stream| self.abort(stream));
+        }
+        let Some(Stream { connection: conn, .. }) = http2.streams.remove(&session.conn) else { return };
+        let Some(connection) = http2.connections.get_mut(&conn) else { return };
+        connection.streams.remove(&session.conn);
+        let now = self.cx.now;
+        if is_by_client && !matches!(session.phase, Phase::Discarding(_)) {
+            if connection.cancellations.wait(now, CANCELLATIONS_PER_SECOND_MAX).is_some() {
+                return self.drop_connection(conn, "rate-limit", "too many HTTP/2 streams were reset");
+            }
+            connection.cancellations.count(now, CANCELLATIONS_PER_SECOND_MAX);
+        }
+        if connection.streams.is_empty() {
+            self.with(conn, |_, parent| {
+                parent.owes_from(now);
+                parent.answered(now);
+            });
+            if self.cx.is_draining() {
+                self.close_if_idle(conn);
+            }
+        }
+    }
+}
