@@ -201,6 +201,7 @@ pub struct Actions {
 pub(crate) enum Extra {
     Log(LogEvent),
     Storage(Bytes),
+    Trailers(ConnId, Box<http::HeaderMap>),
 }
 
 impl Actions {
@@ -223,6 +224,11 @@ impl Actions {
     /// Adds a message for [`Host::storage`](crate::host::Host::storage).
     pub(crate) fn send_to_storage(&mut self, message: Bytes) {
         self.extra.push(Extra::Storage(message));
+    }
+
+    /// Adds the fields for [`Host::trailers`](crate::host::Host::trailers).
+    pub(crate) fn set_trailers(&mut self, stream: ConnId, trailers: http::HeaderMap) {
+        self.extra.push(Extra::Trailers(stream, Box::new(trailers)));
     }
 
     /// Removes and returns the log events that are not [`Action::Report`]s. Call it before [`drain`](Self::drain), which

@@ -58,6 +58,9 @@ pub trait Host {
     /// Passes a message to the node's store for durable channels, which all shards share and which `wrs-node` runs on a thread.
     /// The first one is sent when the first durable channel exists. The default discards it, so such channels are unavailable.
     fn storage(&mut self, _message: Bytes) {}
+    /// Sets the trailers with which an HTTP/2 stream ends after its [`finish`](Host::finish). More of the response may
+    /// follow this call.
+    fn trailers(&mut self, _stream: ConnId, _trailers: http::HeaderMap) {}
     /// Accepts no further client.
     fn stop_listening(&mut self);
     /// This shard has drained.
@@ -185,6 +188,7 @@ fn perform_extra(actions: &mut Actions, host: &mut impl Host) {
                 host.log(event);
             }
             Extra::Storage(message) => host.storage(message),
+            Extra::Trailers(stream, trailers) => host.trailers(stream, *trailers),
         }
     }
 }

@@ -281,6 +281,10 @@ impl<W: Watched> Host for Hands<W> {
         self.storage.push(message);
     }
 
+    fn trailers(&mut self, stream: ConnId, trailers: http::HeaderMap) {
+        self.update_stream(stream, 0, |stream, _| stream.set_trailers(trailers));
+    }
+
     fn fail(&mut self, why: String) {
         self.failure.get_or_insert(why);
     }

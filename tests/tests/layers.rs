@@ -145,7 +145,7 @@ fn no_adapter_imports_another() {
     assert!(adapters.len() >= 7, "{adapters:?}");
     for (path, text) in protocol
         .iter()
-        .filter(|(path, _)| !is_test(path) && !["protocol/mod.rs", "protocol/routing.rs"].contains(&&***path))
+        .filter(|(path, _)| !is_test(path) && *path != "protocol/mod.rs" && module(path) != "routing")
     {
         let up = "super::".repeat(path.matches('/').count() - usize::from(path.ends_with("/mod.rs")));
         let others = adapters.iter().filter(|name| **name != module(path));

@@ -4,4 +4,13 @@
 pub(crate) struct Gateways {
     /// `WRS_HTTP2`.
     pub(crate) http2: bool,
+    /// `WRS_GRPC`.
+    pub(crate) grpc: bool,
+}
+
+impl Gateways {
+    /// Whether any of them has HTTP routes of its own.
+    pub(crate) fn has_routes(&self) -> bool {
+        self.grpc
+    }
 }

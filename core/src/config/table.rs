@@ -516,9 +516,14 @@ const WEB: &[Variable] = &[
     }),
 ];
 
-const GATEWAYS: &[Variable] = &[switch("WRS_HTTP2", "Serve HTTP/2 on the API port, with or without TLS.", |d, t| {
-    put(&mut d.options.gateways.http2, v::switch(t))
-})];
+const GATEWAYS: &[Variable] = &[
+    switch("WRS_HTTP2", "Serve HTTP/2 on the API port, with or without TLS.", |d, t| {
+        put(&mut d.options.gateways.http2, v::switch(t))
+    }),
+    switch("WRS_GRPC", "Serve gRPC and gRPC-Web on the API port. This also enables HTTP/2.", |d, t| {
+        put(&mut d.options.gateways.grpc, v::switch(t))
+    }),
+];
 
 const MACHINE: &[Variable] = &[
     value("WRS_SHARDS", "COUNT", "one per core", "Number of worker threads (shards), 1 to 1024.", |d, t| {

@@ -60,6 +60,7 @@ impl Io<'_> {
         let conn = client.sender.conn;
         let state = self.transport.connection_state(conn)?;
         let transport = match client.sender.form.base() {
+            _ if client.sender.form.grpc_variant().is_some() => "grpc",
             Form::Lines { .. } if state.is_stream => "ndjson",
             _ if state.is_stream => "sse",
             _ => "websocket",

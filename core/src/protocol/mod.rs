@@ -31,6 +31,7 @@ mod presence;
 mod publish;
 pub(crate) mod pusher;
 mod queue;
+mod reflection;
 mod sse;
 mod webhooks;
 mod websocket;
@@ -70,6 +71,7 @@ use presence::PresenceApi;
 use publish::Publishers;
 use pusher::Pusher;
 use queue::Queues;
+use reflection::Reflection;
 use refusals::{MESSAGES_MISSED, TOKEN_EXPIRED, TOKEN_REVOKED};
 use request::{LEFT_CLUSTER, SHUTTING_DOWN};
 use sse::Streams;
@@ -96,9 +98,11 @@ pub(crate) struct Adapters {
     batches: Batches,
     presence: PresenceApi,
     queues: Queues,
+    reflection: Reflection,
     parked: ParkedRequests,
     resources: Resources,
     gateways: Gateways,
+    has_gateway_routes: bool,
     pages: Arc<Pages>,
 }
 
@@ -118,9 +122,11 @@ impl Adapters {
             batches: Batches::default(),
             presence: PresenceApi::default(),
             queues: Queues::new(),
+            reflection: Reflection::default(),
             parked: ParkedRequests::default(),
             resources: Resources::of(config),
             gateways: Gateways::default(),
+            has_gateway_routes: false,
             pages,
         }
     }
@@ -138,11 +144,11 @@ impl Adapters {
         self.lines = Lines::new(options.listeners());
         self.multiplex.configure(options);
         self.pusher.configure(options);
-        self.gateways = options.gateways.clone();
+        (self.gateways, self.has_gateway_routes) = (options.gateways.clone(), options.gateways.has_routes());
     }
 
     pub(crate) fn serves_http2(&self) -> bool {
-        self.gateways.http2
+        self.gateways.http2 || self.gateways.grpc
     }
 
     /// Whether a draining shard should keep running for outgoing requests.
@@ -165,6 +171,7 @@ impl Adapters {
             batch::ID => &mut self.batches,
             presence::ID => &mut self.presence,
             queue::ID => &mut self.queues,
+            reflection::ID => &mut self.reflection,
             _ => return None,
         })
     }
@@ -224,10 +231,7 @@ impl Adapters {
         let mut used = 0;
         while let Some(rest) = bytes.get_mut(used..).filter(|rest| !rest.is_empty()) {
             let (config, broker) = (io.cx.config, &*io.broker);
-            match io
-                .transport
-                .parse(&mut io.cx, conn, rest, |head| routing::transfer_max(config, broker, self.resources, head))
-            {
+            match io.transport.parse(&mut io.cx, conn, rest, |head| self.transfer_max(config, broker, head)) {
                 Parsed::Data(adapter) => match io.services.tasks.pending_close(conn) {
                     // The hot path has no dynamic call.
                     None if adapter == websocket::ID => return used + self.websockets.on_data(io, conn, rest),

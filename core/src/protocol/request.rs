@@ -221,7 +221,5 @@ pub(super) fn change_unconfirmed() -> Problem {
 }
 
 pub(super) fn message_too_large(config: &Config) -> Problem {
-    let detail =
-        format!("The message is too large. The limit is {} bytes (WRS_MAX_MESSAGE_SIZE).", config.message_bytes_max);
-    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
+    Problem::message_too_large(config.message_bytes_max)
 }

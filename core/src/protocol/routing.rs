@@ -3,6 +3,8 @@
 //! The checks have a fixed order: a request without the API token is refused before it can learn whether its body is valid or its
 //! channel exists.
 
+mod gateways;
+
 use ::http::StatusCode;
 use bytes::Bytes;
 
@@ -39,15 +41,6 @@ use crate::transport::session::{Request, Step};
 use crate::wire::http;
 use crate::wire::http::{BodyKind, FieldName, Fields, HttpFault, RequestHead, Terms};
 use crate::wire::message::document_bytes_max;
-
-/// The limit for a body as it is sent. A body within every limit needs no second routing and check of its credentials.
-pub(super) fn transfer_max(config: &Config, broker: &Broker, resources: Resources, head: &RequestHead) -> usize {
-    let lowest = config.body_bytes_max.min(config.message_bytes_max);
-    match head.body {
-        BodyKind::Length(length) if length <= lowest as u64 => lowest,
-        _ => body_max(config, broker, resources, head),
-    }
-}
 
 /// The limit for the body of a request. A message may be longer than other bodies, for clients that may publish it.
 fn body_max(config: &Config, broker: &Broker, resources: Resources, head: &RequestHead) -> usize {
@@ -94,6 +87,23 @@ fn check_overflow(io: &mut Io, conn: ConnId, call: &Call) -> Result<(), Problem>
     ))
 }
 
+/// Refuses a request on an overflow connection, and finds the client's address. Returns `None` if the connection is gone.
+fn admit_request<'r>(
+    io: &mut Io,
+    stream: StreamId,
+    head: &'r RequestHead,
+    body: &'r Bytes,
+) -> Result<Option<HttpRequest<'r>>, Problem> {
+    let conn = stream.conn();
+    if io.transport.is_overflow(conn) {
+        check_overflow(io, conn, &Call::Cluster)?;
+    }
+    let Some(peer) = io.transport.peer_address(conn) else { return Ok(None) };
+    let from = client_address(peer, head.headers.all(FieldName::XForwardedFor), &io.cx.config.trusted_proxies);
+    io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
+    Ok(Some(HttpRequest { stream, head, body, from }))
+}
+
 pub(super) fn not_serving(broker: &Broker) -> Problem {
     let detail = match broker.disk_trouble() {
         Some(trouble) => {
@@ -123,6 +133,15 @@ fn count_fault(io: &mut Io, conn: ConnId, fault: HttpFault) {
 }
 
 impl Adapters {
+    /// The limit for a body as it is sent. A body within every limit needs no second routing and check of its credentials.
+    pub(super) fn transfer_max(&self, config: &Config, broker: &Broker, head: &RequestHead) -> usize {
+        let lowest = config.body_bytes_max.min(config.message_bytes_max);
+        match head.body {
+            BodyKind::Length(length) if length <= lowest as u64 => lowest,
+            _ => self.gateway_body_max(config, head).unwrap_or_else(|| body_max(config, broker, self.resources, head)),
+        }
+    }
+
     pub(crate) fn on_http2(&mut self, io: &mut Io, event: Http2Event<'_>) {
         let (stream, head) = match event {
             Http2Event::Connected { conn } => return io.conns().start_http2(conn),
@@ -141,9 +160,12 @@ impl Adapters {
         let step = match head {
             None => Step::More,
             Some(Err(fault)) => Step::Refused(fault),
-            Some(Ok(head)) => {
+            Some(Ok(mut head)) => {
+                if self.grpc_call(&head).is_some_and(rest::grpc::Call::is_duplex) {
+                    head.body = BodyKind::None;
+                }
                 let has_body = head.body != BodyKind::None;
-                let body_max = if has_body { transfer_max(io.cx.config, io.broker, self.resources, &head) } else { 0 };
+                let body_max = if has_body { self.transfer_max(io.cx.config, io.broker, &head) } else { 0 };
                 io.conns().begin_stream_request(stream, head, body_max)
             }
         };
@@ -252,6 +274,15 @@ impl Adapters {
         }
     }
 
+    /// Enforces `WRS_CORS_ORIGINS`, and sets the CORS headers of the response.
+    #[inline]
+    fn check_cors(&self, io: &mut Io, conn: ConnId, head: &RequestHead) -> Result<(), Problem> {
+        let cors = rest::check_origin(head, &io.cx.config.cors_origins, self.resources)
+            .inspect_err(|_| io.transport.set_cors(conn, Cors::Silent))?;
+        io.transport.set_cors(conn, cors);
+        Ok(())
+    }
+
     /// `decoded` replaces the body if that is compressed. Returns `None` if an adapter responds.
     fn check_and_route(
         &mut self,
@@ -260,10 +291,13 @@ impl Adapters {
         request: &Request<RequestHead>,
         decoded: Option<Result<Bytes, Problem>>,
     ) -> Result<Option<Answer>, Problem> {
+        if self.has_gateway_routes
+            && let Some(result) = self.route_gateway(io, stream, request, &decoded)
+        {
+            return result;
+        }
         let (conn, head, config) = (stream.conn(), &request.head, io.cx.config);
-        let cors = rest::check_origin(head, &config.cors_origins, self.resources)
-            .inspect_err(|_| io.transport.set_cors(conn, Cors::Silent))?;
-        io.transport.set_cors(conn, cors);
+        self.check_cors(io, conn, head)?;
         let plain = decoded.as_ref().map_or(request.body.as_deref().ok(), |decoded| decoded.as_deref().ok());
         check_api_token(config, io.broker, head, plain.unwrap_or_default())?;
         let routed = self.resources.named_call(io.broker.catalogue(), rest::effective_method(head), &head.target);
@@ -420,13 +454,7 @@ impl Adapters {
             _ => Problem::of_fault(*fault, io.transport.http_limits()),
         })?;
         let decoded = decoded.transpose()?;
-        if io.transport.is_overflow(conn) {
-            check_overflow(io, conn, &Call::Cluster)?;
-        }
-        let Some(peer) = io.transport.peer_address(conn) else { return Ok(None) };
-        let from = client_address(peer, head.headers.all(FieldName::XForwardedFor), &io.cx.config.trusted_proxies);
-        io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
-        let request = HttpRequest { stream, head, body: decoded.as_ref().unwrap_or(body), from };
+        let Some(request) = admit_request(io, stream, head, decoded.as_ref().unwrap_or(body))? else { return Ok(None) };
         let warnings = Warnings::of_extra_route(&call, request.query(), request.body);
         io.transport.response_options().set_warnings(conn, warnings);
         match call {
@@ -437,7 +465,7 @@ impl Adapters {
             ExtraRoute::Multiplexed(_) | ExtraRoute::Batch if !io.broker.is_serving(io.cx.now) => {
                 Err(not_serving(io.broker))
             }
-            ExtraRoute::Multiplexed(format) => self.multiplex.connect(io, &request, format),
+            ExtraRoute::Multiplexed(route) => self.multiplex.connect(io, &request, route),
             ExtraRoute::Batch => self.batches.publish(io, &request).map(|()| None),
             ExtraRoute::Presence(_) if !io.broker.is_serving(io.cx.now) => Err(not_serving(io.broker)),
             ExtraRoute::Presence(channel) => self.presence.list(io, &mut self.parked, &request, channel).map(|()| None),

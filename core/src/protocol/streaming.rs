@@ -15,6 +15,7 @@ use crate::transport::http1::StreamId;
 use crate::wire::encoding::Form;
 use crate::wire::events::Note;
 use crate::wire::frame::CloseCode;
+use crate::wire::grpc::{Status, Variant};
 use crate::wire::http::{Dated, FieldName, Fields, LAST_CHUNK, RequestHead, ResponseHead, ascii};
 
 /// The range of the reconnection delay of an event stream, in milliseconds. Each client gets its own, so that those of a node that
@@ -52,9 +53,10 @@ pub(super) fn send_open(io: &mut Io, conn: ConnId, form: Form, since: Since, sta
 
 /// Sends the head of a response whose body ends with the connection.
 pub(super) fn send_head(io: &mut Io, stream: StreamId, form: Form, client: ClientId, start: Option<(Cursor, Resume)>) {
-    let content_type = match form.base() {
-        Form::Lines { .. } => "application/x-ndjson; charset=utf-8",
-        Form::Quoted { .. } => "application/javascript; charset=utf-8",
+    let content_type = match (form.grpc_variant(), form.base()) {
+        (Some(variant), _) => variant.content_type(),
+        (_, Form::Lines { .. }) => "application/x-ndjson; charset=utf-8",
+        (_, Form::Quoted { .. }) => "application/javascript; charset=utf-8",
         _ => "text/event-stream; charset=utf-8",
     };
     let (mut bytes, date) = (BytesMut::new(), io.transport.date());
@@ -88,6 +90,21 @@ pub(super) fn end(io: &mut Io, conn: ConnId, form: Form, code: CloseCode) {
         return io.conns().abort_stream(conn);
     }
     send_note(io, conn, form, Note::Close(code.0));
+    end_body(io, conn, form);
+}
+
+/// Like [`end`], for a gRPC call, which ends with its status.
+pub(super) fn end_call(io: &mut Io, conn: ConnId, form: Form, code: CloseCode, reason: &str) {
+    let status = Status::of_close(code, reason);
+    match form.grpc_variant() {
+        _ if code == CloseCode::TOO_SLOW => return io.conns().abort_stream(conn),
+        Some(Variant::Native) | None => io.cx.out.set_trailers(conn, status.trailers()),
+        Some(variant) => io.conns().send(conn, form.piece(0, |out| variant.put_trailers(out, &status))),
+    }
+    end_body(io, conn, form);
+}
+
+fn end_body(io: &mut Io, conn: ConnId, form: Form) {
     if form.is_in_chunks() {
         io.conns().send(conn, Bytes::from_static(LAST_CHUNK));
     }

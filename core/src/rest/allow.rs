@@ -10,7 +10,7 @@ impl Allow {
     pub const ALL: Allow = Allow(0b1_1111);
 
     /// Adds a route's method, `HEAD` with `GET`, `OPTIONS` with any.
-    pub(super) fn with(self, method: &str) -> Allow {
+    pub(crate) fn with(self, method: &str) -> Allow {
         let bits = match method {
             "GET" => 0b1_0011,
             "POST" => 0b1_0100,

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use ::http::StatusCode;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -66,20 +65,29 @@ impl JsonMessage {
             }
             Some(_) => return Err(malformed("The field \"type\" must be \"text\" or \"binary\".")),
         };
-        let limit = config.message_bytes_max;
-        if payload.len() > limit {
-            let detail = format!("The message is too large. The limit is {limit} bytes (WRS_MAX_MESSAGE_SIZE).");
-            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail).coded("too-large"));
+        let (name, key) = (string_field("name", fields.name)?, string_field("key", fields.key)?);
+        let message = JsonMessage::new(kind, payload.into(), name, key, config)?;
+        Ok(JsonMessage { delay_ms: DELAY.in_json(fields.delay)?.unwrap_or(0), ..message })
+    }
+
+    /// Checks a message that was decoded from another format.
+    pub(crate) fn new(
+        kind: Kind,
+        payload: Bytes,
+        name: Option<String>,
+        key: Option<String>,
+        config: &Config,
+    ) -> Result<Self, Problem> {
+        if payload.len() > config.message_bytes_max {
+            return Err(Problem::message_too_large(config.message_bytes_max).coded("too-large"));
         }
-        let key = match string_field("key", fields.key)? {
+        let key = match key {
             Some(key) if key.is_empty() || key.len() > KEY_CHARS_MAX || !key.is_ascii() => {
                 return Err(malformed(format!("The field \"key\" must have 1 to {KEY_CHARS_MAX} ASCII characters.")));
             }
             key => key.map(|key| digest(&[key.as_bytes()])),
         };
-        let name = string_field("name", fields.name)?;
         name.as_deref().map(check_name).transpose()?;
-        let delay_ms = DELAY.in_json(fields.delay)?.unwrap_or(0);
-        Ok(JsonMessage { kind, payload: payload.into(), name: name.map(Arc::from), key, delay_ms })
+        Ok(JsonMessage { kind, payload, name: name.map(Arc::from), key, delay_ms: 0 })
     }
 }

@@ -16,6 +16,21 @@ use crate::wire::members::BodyFault;
 /// Seconds after which a client may try again where a limit was reached, or the cluster has no leader.
 pub const RETRY_AFTER: u64 = 1;
 
+/// The code for a problem that has none, in protocols whose errors always have one.
+pub(crate) fn default_code(status: StatusCode) -> &'static str {
+    match status.as_u16() {
+        400 => "malformed",
+        401 => "token-invalid",
+        403 => "forbidden",
+        404 => "no-channel",
+        409 => "conflict",
+        413 => "too-large",
+        429 => "too-many-clients",
+        504 => "not-confirmed",
+        _ => "unavailable",
+    }
+}
+
 /// Why a request is not granted. Details say what was wrong with the request, never what a token should have been.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Problem {
@@ -76,6 +91,12 @@ impl Problem {
     /// 404 for a channel id that does not exist.
     pub(crate) fn no_channel() -> Self {
         Problem::not_found("Channel not found. It may have been deleted or may have expired.")
+    }
+
+    /// 413 for a message above `WRS_MAX_MESSAGE_SIZE`.
+    pub(crate) fn message_too_large(limit: usize) -> Self {
+        let detail = format!("The message is too large. The limit is {limit} bytes (WRS_MAX_MESSAGE_SIZE).");
+        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
     }
 
     /// 405, with what would be allowed.

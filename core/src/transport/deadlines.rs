@@ -93,8 +93,8 @@ impl Connections<'_> {
                 client.resume = None;
                 self.emit(TransportEvent::RateAllows(session.conn));
             }
-            Phase::Client(_) => self.ping(session, has_stalled),
-            Phase::Stream(_) => self.heartbeat(session, has_stalled),
+            Phase::Client(_) if !session.is_raw => self.ping(session, has_stalled),
+            Phase::Client(_) | Phase::Stream(_) => self.heartbeat(session, has_stalled),
             Phase::Asked => {}
             Phase::Head { idle: true, .. } | Phase::Listing(..) | Phase::Discarding(_) | Phase::Closing(_) => {
                 return false;
@@ -136,9 +136,9 @@ impl Connections<'_> {
         self.send_on(session, bytes.freeze());
     }
 
-    /// Sends a heartbeat on a streaming response, or gives up on it if the client has acknowledged nothing for too long.
+    /// Sends a heartbeat on a streaming response or a raw connection, or gives up on it if the client has acknowledged nothing for too long.
     fn heartbeat(&mut self, session: &mut Session, has_stalled: bool) {
-        let Phase::Stream(client) = &mut session.phase else { return };
+        let (Phase::Stream(client) | Phase::Client(client)) = &mut session.phase else { return };
         // `taken` stays 0 if the system does not report acknowledgements.
         let is_lost =
             client.silent && client.taken > 0 && self.cx.now.since(client.heard) >= self.cx.config.keepalive_timeout;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::response_options::{Entry, Translation};
 use super::session::{Listing, Phase, Session};
 use super::{Connections, Transport, TransportEvent};
 use crate::base::id::ConnId;
@@ -69,7 +70,10 @@ impl Connections<'_> {
         session.owes_from(self.cx.now);
         match self.state.response_options.remove(session.conn) {
             None => self.send_response(session, terms, response),
-            Some(warnings) => self.send_with_warnings(session, terms, response, &warnings),
+            Some(Entry { translation: Some(translation), .. }) => {
+                self.send_translated(session, terms, response, translation)
+            }
+            Some(Entry { warnings, .. }) => self.send_with_warnings(session, terms, response, &warnings),
         }
         self.end_response(session, terms.keep_alive);
     }
@@ -83,9 +87,23 @@ impl Connections<'_> {
         }
     }
 
+    #[cold]
+    fn send_translated(&mut self, session: &mut Session, terms: Terms, response: &Answer, translation: Translation) {
+        match translation {
+            Translation::Grpc(call) => {
+                let (response, trailers) = call.respond(response);
+                trailers.into_iter().for_each(|trailers| self.cx.out.set_trailers(session.conn, trailers));
+                self.send_response(session, terms, &response);
+            }
+        }
+    }
+
     /// The body of an error gets no warnings.
     #[cold]
     fn send_with_warnings(&mut self, session: &mut Session, terms: Terms, response: &Answer, warnings: &Warnings) {
+        if warnings.is_empty() {
+            return self.send_response(session, terms, response);
+        }
         if warnings.needs_headers() {
             let mut response = response.clone();
             response.fields.extend(warnings.headers().map(|warning| (WARNING_HEADER, warning.into())));

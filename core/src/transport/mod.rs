@@ -44,6 +44,7 @@ use http2::Http2;
 use intake::Intake;
 use overload::Overload;
 use response_options::ResponseOptions;
+pub(crate) use response_options::Translation;
 use session::{Client, InputState, Phase, Role, Session};
 use table::Sessions;
 
@@ -451,7 +452,7 @@ impl<'a> Connections<'a> {
     /// The current request has its response.
     fn continue_input(&mut self, session: &Session) {
         if self.state.reading != Some(session.conn)
-            && (!session.held.is_empty() || session.pauses.request || session.ended)
+            && (!session.held.is_empty() || session.pauses.request || session.is_at_end_of_file())
         {
             self.emit(TransportEvent::Readable(session.conn));
         }

@@ -8,9 +8,10 @@ use std::net::IpAddr;
 use bytes::Bytes;
 
 use super::session::{Client, Phase, Session};
-use super::{ClientInfo, Connections, TransportEvent};
+use super::{ClientInfo, ClientOptions, Connections, TransportEvent};
 use crate::action::Action;
 use crate::base::id::ConnId;
+use crate::base::time::Time;
 use crate::telemetry::metrics::Counter;
 use crate::wire::frame::CloseCode;
 
@@ -43,27 +44,36 @@ impl Connections<'_> {
         self.with(conn, |_, session| (session.phase, session.is_raw) = (Phase::Asked, true)).is_some()
     }
 
-    /// Makes the connection a client, and starts passing its input to the adapter.
-    pub(crate) fn start_raw(&mut self, info: ClientInfo) {
+    /// Makes a raw connection or an HTTP/2 stream a client, and starts passing its input to the adapter. Of the options, only
+    /// `heartbeat_events` and `sends_documents` apply.
+    pub(crate) fn start_raw(&mut self, info: ClientInfo, options: ClientOptions) {
         self.with(info.sender.conn, |this, session| {
-            session.phase = Phase::Client(Box::new(Client::new(this.cx.now, info.sender, false)));
-            (session.adapter, session.is_steady) = (info.adapter, true);
+            let client = Client { beats: options.heartbeat_events, ..Client::new(this.cx.now, info.sender, false) };
+            session.phase = Phase::Client(Box::new(client));
+            (session.adapter, session.from, session.is_steady) = (info.adapter, info.from, true);
+            (session.is_raw, session.sends_documents) = (true, options.sends_documents);
+            this.state.http2.release_charge(session.conn);
             this.continue_input(session);
         });
     }
 
+    /// Pauses a client. Its unused input is offered again at `resume`.
+    pub(crate) fn delay_input(&mut self, conn: ConnId, resume: Time) {
+        if let Some(Session { phase: Phase::Client(client), pauses, .. }) = self.state.sessions.get_mut(conn) {
+            client.resume = Some(resume);
+            if !pauses.any() {
+                self.cx.out.push(Action::Pause { conn });
+            }
+            pauses.rate = true;
+        }
+    }
+
     /// Returns whether the client may publish a message now. If not, it is paused, and its unused input is offered again later.
     pub(crate) fn is_within_rate(&mut self, conn: ConnId) -> bool {
-        let Some(Session { phase: Phase::Client(client), pauses, .. }) = self.state.sessions.get_mut(conn) else {
-            return false;
-        };
+        let Some(Session { phase: Phase::Client(client), .. }) = self.state.sessions.get(conn) else { return false };
         let Some(resume) = client.rate.wait(self.cx.now, self.cx.config.message_rate_max) else { return true };
-        client.resume = Some(resume);
         self.metrics.add(Counter::RateLimited, 1);
-        if !pauses.any() {
-            self.cx.out.push(Action::Pause { conn });
-        }
-        pauses.rate = true;
+        self.delay_input(conn, resume);
         false
     }
 

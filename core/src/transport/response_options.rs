@@ -1,15 +1,22 @@
-//! What a request adds to its response: warnings, and the timing of a stream.
+//! What a request adds to its response: warnings, the timing of a stream, and the translation into another protocol.
 //!
 //! Few requests have any, so they are kept beside the sessions. An entry ends with its response or its connection.
 
 use std::collections::BTreeMap;
 
 use crate::base::id::ConnId;
-use crate::rest::{StreamTiming, Warnings};
+use crate::rest::{StreamTiming, Warnings, grpc};
+
+/// How a response is written for a client that does not speak the REST API.
+#[derive(Clone, Debug)]
+pub(crate) enum Translation {
+    Grpc(grpc::Call),
+}
 
 #[derive(Debug, Default)]
-struct Entry {
-    warnings: Warnings,
+pub(super) struct Entry {
+    pub(super) warnings: Warnings,
+    pub(super) translation: Option<Translation>,
     timing: StreamTiming,
 }
 
@@ -40,12 +47,20 @@ impl ResponseOptions {
         self.entries.get(&conn).map(|entry| entry.timing).unwrap_or_default()
     }
 
-    /// Ends a connection's entry. Returns its warnings, if it has any.
+    pub(crate) fn set_translation(&mut self, conn: ConnId, translation: Translation) {
+        self.entries.entry(conn).or_default().translation = Some(translation);
+    }
+
+    pub(crate) fn translation(&self, conn: ConnId) -> Option<&Translation> {
+        self.entries.get(&conn)?.translation.as_ref()
+    }
+
+    /// Ends a connection's entry.
     #[inline]
-    pub(super) fn remove(&mut self, conn: ConnId) -> Option<Warnings> {
+    pub(super) fn remove(&mut self, conn: ConnId) -> Option<Entry> {
         if self.entries.is_empty() {
             return None;
         }
-        self.entries.remove(&conn).map(|entry| entry.warnings).filter(|warnings| !warnings.is_empty())
+        self.entries.remove(&conn)
     }
 }

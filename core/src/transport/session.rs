@@ -301,12 +301,12 @@ impl Session {
 
     /// Measures the buffered input.
     pub(crate) fn buffered(&self, message_bytes_max: usize) -> Buffered {
-        if self.has_partial_raw_message() {
-            // Its length is not known in advance.
-            return Buffered { held: self.held.capacity(), arrived: self.held.len(), needed: Some(message_bytes_max) };
-        }
         let limit =
             if self.sends_documents { message::document_bytes_max(message_bytes_max) } else { message_bytes_max };
+        if self.has_partial_raw_message() {
+            // Its length is not known in advance.
+            return Buffered { held: self.held.capacity(), arrived: self.held.len(), needed: Some(limit) };
+        }
         let limits = message::Limits { message_bytes_max: limit as u64 };
         let (head, progress) = match &self.phase {
             Phase::Body(arriving) => (arriving.head.size, Some(arriving.body.progress())),
@@ -553,7 +553,9 @@ impl Session {
             Phase::Asked => None,
             Phase::Discarding(Some(until)) => return Some(*until),
             Phase::Closing(closing) => return Some(if self.is_over() { Time::ZERO } else { closing.until }),
-            Phase::Client(client) if self.is_raw => return client.resume,
+            Phase::Client(client) if self.is_raw => {
+                return client.deadline(client.beats.then_some(config.beat_interval));
+            }
             Phase::Client(client) => return client.deadline(config.ping_interval),
             Phase::Stream(client) => {
                 let chosen = self.heartbeat_seconds.map(|seconds| Duration::from_secs(seconds.get().into()));

@@ -40,7 +40,7 @@ impl Window {
 
     /// A value that is no window, for `Form` to carry the encodings that it has no variant for.
     pub(super) const fn reserved(code: u8) -> Self {
-        assert!(code < Self::MIN.0);
+        assert!(code < Self::MIN.0 || code > Self::MAX.0);
         Window(code)
     }
 

@@ -14,6 +14,7 @@ use crate::base::time::Time;
 use crate::wire::deflate::{Deflate, Effort, Window};
 use crate::wire::events::{Note, put_quoted};
 use crate::wire::frame::{self, OpCode};
+use crate::wire::grpc::Variant;
 use crate::wire::http::put_chunk;
 use crate::wire::meta;
 use crate::wire::object::{self, Label};
@@ -54,7 +55,11 @@ enum Extended {
     Tagged,
     NamedEvents { in_chunks: bool },
     TextEvents { is_named: bool, in_chunks: bool },
+    Grpc { variant: Variant, in_chunks: bool },
 }
+
+/// The first code of [`Extended::Grpc`], above those of real windows.
+const GRPC_CODES: u8 = 16;
 
 impl Form {
     /// WebSocket text frames, each with a JSON object that names its channel.
@@ -70,6 +75,15 @@ impl Form {
         Form::Deflated(Window::reserved(3 + 2 * is_named as u8 + in_chunks as u8))
     }
 
+    /// The control messages of a gRPC stream. Its adapter encodes the messages.
+    pub(crate) const fn grpc(variant: Variant, in_chunks: bool) -> Form {
+        Form::Deflated(Window::reserved(GRPC_CODES + 2 * variant as u8 + in_chunks as u8))
+    }
+
+    pub(crate) fn grpc_variant(self) -> Option<Variant> {
+        if let Extended::Grpc { variant, .. } = self.extended()? { Some(variant) } else { None }
+    }
+
     #[inline]
     fn extended(self) -> Option<Extended> {
         let Form::Deflated(window) = self else { return None };
@@ -77,7 +91,11 @@ impl Form {
             0 => Some(Extended::Tagged),
             code @ (1 | 2) => Some(Extended::NamedEvents { in_chunks: code == 2 }),
             code @ 3..=6 => Some(Extended::TextEvents { is_named: code >= 5, in_chunks: matches!(code, 4 | 6) }),
-            _ => None,
+            code => {
+                let code = code.checked_sub(GRPC_CODES)?;
+                let variant = *[Variant::Native, Variant::Web, Variant::WebText].get(usize::from(code / 2))?;
+                Some(Extended::Grpc { variant, in_chunks: code % 2 == 1 })
+            }
         }
     }
 
@@ -87,6 +105,7 @@ impl Form {
         match self.extended() {
             None => self,
             Some(Extended::Tagged) => Form::Frames,
+            Some(Extended::Grpc { in_chunks, .. }) => Form::Lines { in_chunks },
             Some(Extended::NamedEvents { in_chunks } | Extended::TextEvents { in_chunks, .. }) => {
                 Form::Events { json: false, in_chunks }
             }
@@ -115,6 +134,10 @@ impl Form {
             Form::Lines { .. } => note.put_line_with(&mut encoded, evicted),
             Form::Quoted { .. } => note.put_quoted(&mut encoded),
             _ => note.put_frame_with(&mut encoded, evicted),
+        }
+        if let Some(variant) = self.grpc_variant() {
+            let line = encoded.split();
+            variant.put_notice(&mut encoded, note.name(), line.trim_ascii_end());
         }
         (!encoded.is_empty()).then(|| self.piece(encoded.len(), |out| out.extend_from_slice(&encoded)))
     }

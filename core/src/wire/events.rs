@@ -49,7 +49,7 @@ pub enum Note {
 }
 
 impl Note {
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Note::Open(..) => "open",
             Note::Gap(..) => "gap",

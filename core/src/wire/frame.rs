@@ -44,6 +44,8 @@ impl CloseCode {
     pub const GOING_AWAY: CloseCode = CloseCode(1001);
     /// The client broke the protocol.
     pub const PROTOCOL: CloseCode = CloseCode(1002);
+    /// The client has sent a kind of data that is not supported.
+    pub(crate) const UNSUPPORTED: CloseCode = CloseCode(1003);
     /// A message's data is not what its type says: text that is not UTF-8, compressed data that does not inflate.
     pub const INVALID_DATA: CloseCode = CloseCode(1007);
     /// The client did not answer pings.

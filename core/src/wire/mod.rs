@@ -9,6 +9,7 @@ pub(crate) mod encoding;
 pub(crate) mod end;
 pub mod events;
 pub mod frame;
+pub(crate) mod grpc;
 pub mod handshake;
 pub mod http;
 pub(crate) mod json;

@@ -156,6 +156,10 @@ impl Stream {
         self.queue.finish();
     }
 
+    pub(crate) fn set_trailers(&mut self, trailers: HeaderMap) {
+        self.trailers = Some(Box::new(trailers));
+    }
+
     pub(crate) fn unsent(&self) -> usize {
         self.queue.unsent()
     }

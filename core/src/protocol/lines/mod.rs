@@ -198,7 +198,7 @@ impl Lines {
         let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Adapter(Some(conn)));
         let client = Client { conn, listener, only, splitter: Splitter::default(), closing: None, timer: None };
         self.clients.insert(Key::of(sender.client), client);
-        io.conns().start_raw(ClientInfo { adapter: ID, sender, from });
+        io.conns().start_raw(ClientInfo { adapter: ID, sender, from }, Default::default());
         if let Some(replay) = replay {
             self.on_replay(io, &replay);
         }

@@ -4,10 +4,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+use super::format::Format;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::model::presence::Member;
-use crate::rest::Problem;
-pub(super) use crate::rest::extra_routes::Multiplexed as Format;
+use crate::rest::{Problem, default_code};
 use crate::wire::events::escape_line_separators;
 use crate::wire::frame::{self, OpCode};
 
@@ -55,16 +55,7 @@ pub(super) struct Failure<'a> {
 impl<'a> Failure<'a> {
     pub(super) fn new(problem: &'a Problem) -> Self {
         let status = problem.status.as_u16();
-        let code = problem.code.unwrap_or(match status {
-            400 => "malformed",
-            401 => "token-invalid",
-            403 => "forbidden",
-            404 => "no-channel",
-            409 => "conflict",
-            429 => "too-many-clients",
-            504 => "not-confirmed",
-            _ => "unavailable",
-        });
+        let code = problem.code.unwrap_or(default_code(problem.status));
         let retry_after = problem.fields.iter().find(|(name, _)| *name == "Retry-After");
         let retry_after = retry_after.and_then(|(_, seconds)| seconds.parse().ok());
         Failure { status, code, message: &problem.detail, retry_after }
@@ -171,7 +162,7 @@ impl Event<'_> {
         }
     }
 
-    /// Appends the event as a WebSocket frame, a Server-Sent Event or a line.
+    /// Appends the event in the framing of a format.
     pub(super) fn put(&self, out: &mut BytesMut, format: Format) {
         let mut json = BytesMut::with_capacity(160);
         let written = serde_json::to_writer((&mut json).writer(), self);
@@ -181,10 +172,13 @@ impl Event<'_> {
         json.iter_mut().filter(|byte| matches!(byte, b'\r' | b'\n')).for_each(|byte| *byte = b' ');
         let (name, fields) = (self.name().as_bytes(), json.get(1..).unwrap_or_default());
         let parts: [&[u8]; 5] = match format {
-            Format::WebSocket => [b"{\"event\":\"", name, b"\",", fields, b""],
+            Format::WebSocket | Format::Grpc(_) | Format::GrpcJoin => [b"{\"event\":\"", name, b"\",", fields, b""],
             Format::Ndjson => [b"{\"event\":\"", name, b"\",", fields, b"\n"],
             Format::Events => [b"event: wrs.", name, b"\ndata: {", fields, b"\n\n"],
         };
+        if let Some(variant) = format.grpc_variant() {
+            return variant.put_notice(out, self.name(), &parts.concat());
+        }
         let length = parts.iter().map(|part| part.len()).sum();
         out.reserve(frame::HEADER_BYTES_MAX + length);
         if format == Format::WebSocket {

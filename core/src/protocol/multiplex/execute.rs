@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ::http::{Method, StatusCode};
 
-use super::operation::{ChannelAction, ChannelOperation, Operation, Reply};
+use super::operation::{ChannelAction, ChannelOperation, Invalid, Operation, Reply};
 use super::session::{Session, Stage};
 use crate::access::Access;
 use crate::auth::grant::{Denied, Intent};
@@ -12,6 +12,7 @@ use crate::base::allowance::is_overdue;
 use crate::base::id::ChannelId;
 use crate::broker::interface::{Key, Notification, Rejection};
 use crate::model::name::{ChannelName, ChannelRef};
+use crate::protocol::io::Io;
 use crate::protocol::request::shutting_down;
 use crate::protocol::routing::not_serving;
 use crate::protocol::tasks::Task;
@@ -22,6 +23,14 @@ use crate::rest::{self, Problem};
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a subscription may wait for its turn.
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The work of one delivery, in the unit of an `Allowance`.
+const DELIVERY_COST: usize = 64;
+
+/// The work of the operations since the shard had this many actions.
+pub(super) fn work_since(io: &Io, actions: usize) -> usize {
+    io.cx.out.len().saturating_sub(actions) * DELIVERY_COST
+}
 
 /// What has become of an operation that did not fail.
 pub(super) enum Started {
@@ -40,11 +49,15 @@ pub(super) enum Attempt {
 }
 
 impl Session<'_, '_> {
-    pub(super) fn submit(&mut self, operation: Operation) {
-        match operation {
-            Operation::Channel(operation) => self.submit_on_channel(operation, Attempt::First),
-            Operation::Token(id, token) => self.set_token(id, token, true),
-            Operation::Ping(id) => self.send_ok(&id),
+    pub(super) fn submit_parsed(&mut self, parsed: Result<Operation, Box<Invalid>>) {
+        match parsed {
+            Ok(Operation::Channel(operation)) => self.submit_on_channel(operation, Attempt::First),
+            Ok(Operation::Token(id, token)) => self.set_token(id, token, true),
+            Ok(Operation::Ping(id)) => self.send_ok(&id),
+            Err(invalid) => {
+                let Invalid { id, channel, problem } = *invalid;
+                self.fail(&Reply::Frame(id), channel.as_deref(), problem);
+            }
         }
     }
 

@@ -2,8 +2,9 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::event::{Event, Format};
+use super::event::Event;
 use super::execute::Attempt;
+use super::format::Format;
 use super::opening::StreamRequest;
 use super::operation::{ChannelAction, ChannelOperation, Reply};
 use super::query::{self, Listed};
@@ -17,10 +18,10 @@ use crate::protocol::io::Io;
 use crate::protocol::request::{HttpRequest, SHUTTING_DOWN, authenticate, wall_clock};
 use crate::protocol::streaming::{self, EventSource};
 use crate::protocol::tasks::Task;
+use crate::rest::extra_routes::Multiplexed;
 use crate::rest::json_message::malformed;
 use crate::rest::{self, Answer, Problem};
 use crate::transport::{ClientInfo, ClientOptions};
-use crate::wire::encoding::Form;
 use crate::wire::frame::CloseCode;
 use crate::wire::handshake;
 
@@ -46,19 +47,20 @@ impl Multiplex {
         &mut self,
         io: &mut Io,
         request: &HttpRequest,
-        format: Format,
+        route: Multiplexed,
     ) -> Result<Option<Answer>, Problem> {
+        let format = Format::of(route, io.transport.response_options().translation(request.conn()));
         let (config, principal) = (io.cx.config, authenticate(io, request.head));
-        let (upgrade, limit) = match (format, &principal) {
-            (_, Err(problem)) if format != Format::WebSocket || problem.is_temporary() || problem.awaits_keys() => {
+        let (upgrade, limit) = match (format.is_websocket(), &principal) {
+            (_, Err(problem)) if !format.is_websocket() || problem.is_temporary() || problem.awaits_keys() => {
                 return Err(problem.clone());
             }
-            (Format::WebSocket, _) => {
+            (true, _) => {
                 let upgrade = request.upgrade(config)?;
                 let protocol = handshake::choose_subprotocol(&upgrade.subprotocols).map(str::to_owned);
                 (Some((upgrade.accept, protocol)), self.subscriptions_max)
             }
-            (Format::Events | Format::Ndjson, _) => (None, STREAM_CHANNELS_MAX.min(self.subscriptions_max)),
+            (false, _) => (None, STREAM_CHANNELS_MAX.min(self.subscriptions_max)),
         };
         let [heartbeat_events, is_partial] =
             rest::switches(request.query(), ["beat", "partial"])?.map(|on| on == Some(true));
@@ -92,11 +94,7 @@ impl Multiplex {
         let Handshake { stream, event_source, options } = handshake;
         let Requested { format, upgrade, principal, channels, heartbeat_events, is_partial } = options;
         let (conn, from, in_chunks) = (stream.conn(), admitted.request().from, !stream.terms().http_1_0);
-        let form = match format {
-            Format::WebSocket => Form::TAGGED,
-            Format::Events => Form::Events { json: false, in_chunks },
-            Format::Ndjson => Form::Lines { in_chunks },
-        };
+        let form = format.form(in_chunks);
         let (sender, _) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form });
         let info = ClientInfo { adapter: ID, sender, from };
         let (principal, rejection) =

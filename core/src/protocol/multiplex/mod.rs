@@ -6,6 +6,7 @@
 mod endings;
 mod event;
 mod execute;
+mod format;
 mod handshake;
 mod opening;
 mod operation;
@@ -14,6 +15,7 @@ mod pacing;
 mod publish;
 mod query;
 mod queue;
+mod raw;
 mod session;
 mod stream;
 mod subscribe;
@@ -23,7 +25,6 @@ mod unsent;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
@@ -35,7 +36,7 @@ use super::request::{shutting_down, wall_clock};
 use super::tasks::Task;
 use super::{frames, streaming};
 use crate::auth::identity::Identity;
-use crate::base::allowance::{Allowance, next_iteration};
+use crate::base::allowance::Allowance;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{AdapterId, Batch, Key, Notification, Replay, Tag};
@@ -50,19 +51,16 @@ use crate::transport::websocket::{Incoming, Interrupt};
 use crate::wire::frame::CloseCode;
 use crate::wire::message::Kind;
 use endings::{Ended, Endings};
-use event::Format;
+use format::Format;
 use handshake::Requested;
 use opening::StreamRequest;
-use operation::{Invalid, Operation, Reply};
+use operation::{Invalid, Operation};
 use session::{Client, Ending, Index, Session};
 
 pub(super) const ID: AdapterId = AdapterId(8);
 
-/// How often a connection that is not read checks whether it may continue.
-const PAUSE_INTERVAL: Duration = Duration::from_millis(10);
-/// The work of one delivery, in the unit of an [`Allowance`].
-const DELIVERY_COST: usize = 64;
-/// The same for starting a subscription, with its first page and its presence list, and for ending one.
+/// The work of starting a subscription, with its first page and its presence list, and of ending one, in the unit of an
+/// [`Allowance`].
 const SUBSCRIBE_COST: usize = 32 << 10;
 const UNSUBSCRIBE_COST: usize = 16 << 10;
 
@@ -149,6 +147,7 @@ impl Multiplex {
             Session { client, index: &mut self.index, io, subscriptions_max: self.subscriptions_max, ending: None };
         step(&mut session);
         session.open_if_settled();
+        session.end_if_finished();
         if let Some(ending) = session.ending {
             self.finish(io, conn, ending);
         }
@@ -228,21 +227,23 @@ impl Multiplex {
         let Some(channel) = io.channel_label(update.channel) else {
             return;
         };
-        let mut encoded: [Option<Bytes>; 3] = Default::default();
+        let mut encoded: Vec<(Format, Bytes)> = Vec::new();
         for key in &update.recipients {
             let Some(conn) = self.index.conn(*key) else { continue };
             self.with_output(io, conn, |session| {
                 let format = session.client.format;
-                let Some(bytes) = encoded.get_mut(format as usize) else { return };
-                let bytes = bytes.get_or_insert_with(|| {
+                let known = encoded.iter().find(|(known, _)| *known == format).map(|(_, bytes)| bytes.clone());
+                let bytes = known.unwrap_or_else(|| {
                     let mut out = BytesMut::new();
                     update
                         .changes
                         .iter()
                         .for_each(|change| pacing::presence_event(&channel, change).put(&mut out, format));
-                    out.freeze()
+                    let bytes = out.freeze();
+                    encoded.push((format, bytes.clone()));
+                    bytes
                 });
-                session.send_encoded(bytes.clone());
+                session.send_encoded(bytes);
             });
         }
     }
@@ -258,13 +259,8 @@ impl Multiplex {
         let (now, config, clock) = (io.cx.now, io.cx.config, wall_clock(io));
         let client = self.clients.get(&conn).ok_or(Interrupt::End)?;
         let mut reader = io.transport.reader(config, conn).ok_or(Interrupt::End)?.for_documents();
-        let is_blocked = client.waits_for_keys
-            || !client.listed.is_empty()
-            || client.queue.as_ref().is_some_and(|queue| queue.is_full())
-            // Responses must not pile up for a client that does not read them.
-            || client.unsent.backlog() > config.send_buffer_bytes_max;
-        if !incoming.is_empty() && (is_blocked || !allowance.is_left(now)) {
-            reader.wait_until(if is_blocked { now + PAUSE_INTERVAL } else { next_iteration(now) });
+        if let Some(resume) = client.resumes_reading_at(&io.cx, allowance).filter(|_| !incoming.is_empty()) {
+            reader.wait_until(resume);
             return Err(Interrupt::End);
         }
         reader.next(now, incoming, |message| match message.kind {
@@ -281,6 +277,9 @@ fn close_connection(io: &mut Io, client: &Client, code: CloseCode, reason: &str)
     match client.format {
         Format::WebSocket => io.conns().close_websocket(client.conn(), code, reason, false),
         Format::Events | Format::Ndjson => streaming::end(io, client.conn(), client.info.sender.form, code),
+        Format::Grpc(_) | Format::GrpcJoin => {
+            streaming::end_call(io, client.conn(), client.info.sender.form, code, reason)
+        }
     }
 }
 
@@ -353,22 +352,21 @@ impl Adapter for Multiplex {
     }
 
     fn on_data(&mut self, io: &mut Io, conn: ConnId, bytes: &mut [u8]) -> usize {
+        if self.clients.get(&conn).is_some_and(|client| client.raw.is_some()) {
+            return self.read_raw(io, conn, bytes);
+        }
         let (mut incoming, mut allowance) = (Incoming::new(bytes), Allowance::default());
         let interrupt = loop {
             let actions = io.cx.out.len();
             match self.read(io, conn, &mut incoming, &allowance) {
-                Ok(Ok(operation)) => self.with(io, conn, |session| session.submit(operation)),
-                Ok(Err(invalid)) => self.with(io, conn, |session| {
-                    let Invalid { id, channel, problem } = *invalid;
-                    session.fail(&Reply::Frame(id), channel.as_deref(), problem);
-                }),
+                Ok(parsed) => self.with(io, conn, |session| session.submit_parsed(parsed)),
                 Err(Interrupt::Ping(payload)) => frames::answer_ping(io, conn, &payload),
                 Err(interrupt) => break interrupt,
             }
             if !self.clients.contains_key(&conn) {
                 return incoming.length();
             }
-            allowance.spend(io.cx.now, io.cx.out.len().saturating_sub(actions) * DELIVERY_COST);
+            allowance.spend(io.cx.now, execute::work_since(io, actions));
         };
         frames::end_read(io, conn, &incoming, interrupt, |io, _, code| _ = self.release(io, conn, Some(code)))
     }
@@ -409,6 +407,9 @@ impl Adapter for Multiplex {
     }
 
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
+        if code == CloseCode::NORMAL && self.clients.get(&client.sender.conn).is_some_and(|it| it.raw.is_some()) {
+            return self.with(io, client.sender.conn, |session| session.on_end_of_input());
+        }
         if let Some(client) = self.release(io, client.sender.conn, Some(code)) {
             close_connection(io, &client, code, reason);
         }

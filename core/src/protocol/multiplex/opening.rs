@@ -2,6 +2,7 @@
 
 use super::event::Start;
 use super::output::Piece;
+use crate::base::cursor::Since;
 use crate::broker::interface::Key;
 use crate::client_memory::{Charge, ClientMemory, Exhausted};
 use crate::protocol::streaming::EventSource;
@@ -31,13 +32,22 @@ pub(super) struct Opening {
     /// How many channels resume from the end of a closed stream, and how many have reached one.
     resumed_at_end: usize,
     ended: usize,
+    is_publish_only: bool,
     charge: Charge,
 }
 
 impl Opening {
     pub(super) fn new(request: StreamRequest, labels: impl Iterator<Item = String>, memory: &ClientMemory) -> Self {
         let outcomes = labels.map(|label| (label, None)).collect();
-        Opening { request, outcomes, held: Vec::new(), resumed_at_end: 0, ended: 0, charge: memory.empty_charge() }
+        Opening {
+            request,
+            outcomes,
+            held: Vec::new(),
+            resumed_at_end: 0,
+            ended: 0,
+            is_publish_only: false,
+            charge: memory.empty_charge(),
+        }
     }
 
     pub(super) fn request(&self) -> &StreamRequest {
@@ -50,6 +60,15 @@ impl Opening {
             *slot = Some(outcome);
             *known = label.unwrap_or_else(|| std::mem::take(known));
         }
+    }
+
+    pub(super) fn settle_as_publish_only(&mut self, index: usize) {
+        self.settle(index, None, Ok(Start::new(Since::Now, None)));
+        self.is_publish_only = true;
+    }
+
+    pub(super) fn is_publish_only(&self) -> bool {
+        self.is_publish_only
     }
 
     pub(super) fn is_settled(&self) -> bool {

@@ -6,7 +6,7 @@ use std::fmt::Write;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::event::Format;
+use super::format::Format;
 use crate::base::cursor::Cursor;
 use crate::broker::interface::Key;
 use crate::wire::encoding::Form;
@@ -25,13 +25,22 @@ pub(super) struct Piece {
     pub(super) cursor: Option<Cursor>,
 }
 
-/// Encodes the messages of a batch into one buffer.
+/// Encodes the messages of a batch into one buffer. Only an event stream needs a piece for each.
 pub(super) fn encode<'m>(format: Format, channel: &str, messages: impl Iterator<Item = Message<'m>>) -> Vec<Piece> {
     let (label, mut out, mut ends) = (Label::new(channel), BytesMut::new(), Vec::new());
     for message in messages {
-        out.put_slice(if format == Format::Events { b"data: " } else { b"" });
-        message.put_line(&mut out, Some(&label));
-        out.put_slice(if format == Format::Events { b"\n" } else { b"" });
+        match format.grpc_variant() {
+            Some(variant) => variant.put_message(&mut out, channel, &message),
+            None if format == Format::Events => {
+                out.put_slice(b"data: ");
+                message.put_line(&mut out, Some(&label));
+                out.put_u8(b'\n');
+            }
+            None => message.put_line(&mut out, Some(&label)),
+        }
+        if format != Format::Events {
+            ends.clear();
+        }
         ends.push((out.len(), message.body.cursor));
     }
     let (out, mut start) = (out.freeze(), 0);
@@ -76,6 +85,9 @@ impl Positions {
 
     /// Returns what to send for messages or gaps of the subscription `key`, or for other events, and moves its cursor.
     pub(super) fn write(&mut self, form: Form, key: Option<Key>, pieces: &[Piece]) -> Vec<Bytes> {
+        if let ([piece], false) = (pieces, form.is_in_chunks() || matches!(form, Form::Events { .. })) {
+            return vec![piece.bytes.clone()];
+        }
         let index = self.0.iter().position(|position| key.is_some() && position.subscription == key);
         let (mut parts, mut copied) = (Vec::new(), BytesMut::new());
         for piece in pieces {

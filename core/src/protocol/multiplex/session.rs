@@ -3,27 +3,34 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::event::{Event, Failure, Format, Hello};
+use super::event::{Event, Failure, Hello};
+use super::format::Format;
 use super::opening::Opening;
 use super::operation::{ChannelOperation, OperationId, Reply};
 use super::output::Positions;
 use super::query::Listed;
 use super::queue::Queue;
+use super::raw::RawInput;
 use super::subscriptions::Subscriptions;
 use super::unsent::Unsent;
 use super::{ID, label};
 use crate::access::Principal;
+use crate::base::allowance::{Allowance, next_iteration};
 use crate::base::dense::DenseMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::interface::{Key, Tag};
 use crate::broker::publishes::Publisher;
 use crate::broker::router::Sender;
+use crate::context::Cx;
 use crate::model::name::ChannelRef;
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::rest::Problem;
 use crate::transport::ClientInfo;
 use crate::wire::frame::CloseCode;
+
+/// How often a connection that is not read checks whether it may continue.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// One connection.
 #[derive(Debug)]
@@ -45,6 +52,8 @@ pub(super) struct Client {
     pub(super) positions: Option<Positions>,
     /// Set until a streaming response starts.
     pub(super) opening: Option<Box<Opening>>,
+    /// Set if its operations do not arrive in WebSocket frames.
+    pub(super) raw: Option<Box<RawInput>>,
     pub(super) unsent: Unsent,
     /// The channel that was the last to get a turn for catching up.
     pub(super) last_turn: Option<ChannelId>,
@@ -66,6 +75,7 @@ impl Client {
             queue: None,
             positions: None,
             opening: None,
+            raw: None,
             unsent: Unsent::default(),
             last_turn: None,
             timer: None,
@@ -78,6 +88,20 @@ impl Client {
 
     pub(super) fn key(&self) -> Key {
         Key::of(self.info.sender.client)
+    }
+
+    /// When to try again, if its next operation has to wait.
+    pub(super) fn resumes_reading_at(&self, cx: &Cx, allowance: &Allowance) -> Option<Time> {
+        let is_blocked = self.waits_for_keys
+            || !self.listed.is_empty()
+            || self.queue.as_ref().is_some_and(|queue| queue.is_full())
+            // Responses must not pile up for a client that does not read them.
+            || self.unsent.backlog() > cx.config.send_buffer_bytes_max;
+        if is_blocked {
+            Some(cx.now + PAUSE_INTERVAL)
+        } else {
+            (!allowance.is_left(cx.now)).then(|| next_iteration(cx.now))
+        }
     }
 
     pub(super) fn hello(&self) -> Hello<'_> {

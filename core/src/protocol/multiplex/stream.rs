@@ -5,10 +5,12 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::ID;
-use super::event::{ChannelResult, Event, Failure, Format, Start};
+use super::event::{ChannelResult, Event, Failure, Start};
+use super::format::Format;
 use super::opening::{Opening, StreamRequest};
 use super::output::{Piece, Positions, encode};
 use super::query::Listed;
+use super::raw::{Framing, RawInput};
 use super::session::{Ending, Session};
 use crate::action::Action;
 use crate::base::cursor::Cursor;
@@ -18,7 +20,7 @@ use crate::protocol::adapter::STREAM_CLOSED;
 use crate::protocol::streaming;
 use crate::rest::{Problem, RETRY_AFTER};
 use crate::transport::ClientOptions;
-use crate::wire::frame::CloseCode;
+use crate::wire::frame::{self, CloseCode};
 
 /// How long all channels together may take to subscribe.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,6 +35,11 @@ impl Session<'_, '_> {
         // Each channel has an earlier deadline of its own.
         self.io.defer(request.stream, tag, self.client.info.sender.channel, self.io.cx.now + OPENING_TIMEOUT);
         self.client.positions = Some(Positions::new(listed.iter().map(|listed| listed.cursor)));
+        if let (Format::GrpcJoin, Some(Listed { subscription: Ok((channel, _)), .. })) =
+            (self.client.format, listed.first())
+        {
+            self.client.raw = Some(RawInput::new(Framing::Grpc(channel.clone())));
+        }
         let labels = listed.iter().map(|listed| listed.text.clone());
         self.client.opening = Some(Box::new(Opening::new(request, labels, &self.io.cx.env.memory)));
     }
@@ -52,6 +59,14 @@ impl Session<'_, '_> {
         if let (Some(positions), Some(opening)) = (&mut self.client.positions, &mut self.client.opening) {
             positions.subscribe(index, key, cursor);
             opening.settle(index, Some(label), Ok(start));
+        }
+    }
+
+    /// Starts a `Join` whose client may only publish.
+    pub(super) fn skip_position(&mut self, index: usize) {
+        if let Some(opening) = &mut self.client.opening {
+            opening.settle_as_publish_only(index);
+            self.client.is_accepted = true;
         }
     }
 
@@ -82,15 +97,23 @@ impl Session<'_, '_> {
         self.io.remove_request(conn);
         self.watch_user();
         streaming::send_head(self.io, stream, info.sender.form, info.sender.client, None);
-        let options = ClientOptions { is_stream: true, heartbeat_events, ..Default::default() };
-        self.io.conns().start_client(conn, info, options);
+        if self.client.format.is_duplex() {
+            self.io.broker.metrics_mut().answered(200);
+            self.io.conns().start_raw(info, ClientOptions { heartbeat_events: true, ..Default::default() });
+        } else {
+            self.io.conns().start_client(
+                conn,
+                info,
+                ClientOptions { is_stream: true, heartbeat_events, ..Default::default() },
+            );
+        }
         self.send_outcomes(&opening);
         for (key, piece) in opening.held() {
             self.write_pieces(*key, std::slice::from_ref(piece));
         }
         if self.client.subscriptions.len() == 0 && opening.has_ended() {
             self.end(Ending::Close(CloseCode::STREAM_CLOSED, STREAM_CLOSED));
-        } else if self.client.subscriptions.len() == 0 || self.io.is_too_late(conn) {
+        } else if self.client.subscriptions.len() == 0 && !opening.is_publish_only() || self.io.is_too_late(conn) {
             self.end(Ending::Close(CloseCode::GOING_AWAY, ""));
         }
         self.arm_timer();
@@ -146,7 +169,7 @@ impl Session<'_, '_> {
             return 0;
         };
         let pieces = encode(self.client.format, &channel, batch.messages());
-        self.io.broker.metrics_mut().messages_out(pieces.len() as u64, batch.frames.len());
+        self.io.broker.metrics_mut().messages_out(frame::count(&batch.frames) as u64, batch.frames.len());
         self.write_pieces(Some(key), &pieces)
     }
 

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use ::http::{Method, StatusCode};
 
 use super::ID;
-use super::event::{Event, Format, Start};
+use super::event::{Event, Start};
 use super::execute::Started;
+use super::format::Format;
 use super::operation::{ChannelOperation, Options, Reply};
 use super::output::Piece;
 use super::session::{Ending, Session, Stage};
@@ -33,14 +34,17 @@ fn responds(pattern: Pattern) -> bool {
 
 impl Session<'_, '_> {
     pub(super) fn subscribe(&mut self, operation: &mut ChannelOperation, options: Options) -> Result<Started, Problem> {
-        let resource = match self.client.format {
-            Format::WebSocket => "/connect",
-            Format::Events => "/events",
-            Format::Ndjson => "/stream",
-        };
         Self::check_token(operation)?;
-        self.check(&operation.channel, &Method::GET, resource)?;
-        let access = self.authorize_subscription(operation)?;
+        self.check(&operation.channel, &Method::GET, self.client.format.resource())?;
+        let access = match (self.authorize_subscription(operation), &operation.reply) {
+            (Err(_), &Reply::Position(position))
+                if self.client.format == Format::GrpcJoin && self.authorize(operation, Intent::Publish).is_ok() =>
+            {
+                self.skip_position(position);
+                return Ok(Started::Done);
+            }
+            (access, _) => access?,
+        };
         if matches!(&access, Access::Granted(grant) if self.client.subscriptions.get(grant.channel()).is_some()) {
             let detail = "This connection is already subscribed to the channel.";
             return Err(Problem::new(StatusCode::CONFLICT, detail).coded("already-subscribed"));
@@ -50,7 +54,7 @@ impl Session<'_, '_> {
             return Err(Problem::too_many(detail, RETRY_AFTER).coded("too-many-subscriptions"));
         }
         let is_echo = self.pattern(&access).is_some_and(|pattern| pattern.rules().messages.to() == To::Sender);
-        if is_echo && self.client.format != Format::WebSocket {
+        if is_echo && !self.client.format.is_duplex() {
             let detail = "An echo channel returns each message only to its publisher. Use a WebSocket or POST.";
             return Err(Problem::needs_history(detail));
         }
@@ -77,8 +81,7 @@ impl Session<'_, '_> {
 
     fn authorize_subscription(&self, operation: &ChannelOperation) -> Result<Access, Denied> {
         self.authorize(operation, Intent::Subscribe).or_else(|denied| {
-            let sends =
-                self.authorize(operation, Intent::Publish).ok().filter(|_| self.client.format == Format::WebSocket);
+            let sends = self.authorize(operation, Intent::Publish).ok().filter(|_| self.client.format.is_duplex());
             sends.filter(|access| self.pattern(access).is_some_and(responds)).ok_or(denied)
         })
     }
@@ -114,9 +117,9 @@ impl Session<'_, '_> {
             opening.count_resumed_at_end();
         }
         let (conn, key) = (self.client.conn(), Key::of(admitted.client()));
-        let sink = match self.client.format {
-            Format::WebSocket => Sink::Direct { conn, form: self.client.info.sender.form },
-            Format::Events | Format::Ndjson => Sink::Adapter(Some(conn)),
+        let sink = match self.client.format.is_direct() {
+            true => Sink::Direct { conn, form: self.client.info.sender.form },
+            false => Sink::Adapter(Some(conn)),
         };
         let (sender, replay) = self.io.broker.activate(&mut self.io.cx, ID, admitted, sink);
         let subscription = Subscription {

@@ -179,6 +179,24 @@ impl FieldBlock {
         fields.iter().filter(|field| field.name.eq_ignore_ascii_case(name)).map(|field| field.value).collect()
     }
 
+    /// The first value of any field, if it is UTF-8.
+    pub(crate) fn text(&self, name: &str) -> Option<String> {
+        String::from_utf8(self.to_map()?.get(name)?.as_bytes().to_vec()).ok()
+    }
+
+    /// The same fields with some replaced. An empty value only removes a field.
+    pub(super) fn replaced(&self, fields: &[(&'static str, &str)]) -> Result<Self, HttpFault> {
+        let mut map = self.to_map().ok_or(HttpFault::Header)?;
+        for &(name, value) in fields {
+            map.remove(name);
+            if !value.is_empty() {
+                map.insert(name, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| HttpFault::Header)?);
+            }
+        }
+        let lines = map.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"]);
+        Self::parse(&lines.chain([&b"\r\n"[..]]).collect::<Vec<_>>().concat())
+    }
+
     /// Replaces whatever was sent as `Host`.
     pub(super) fn set_host(&mut self, host: &str) {
         self.known.retain(|(name, _)| *name != FieldName::Host);

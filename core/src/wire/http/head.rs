@@ -36,6 +36,17 @@ pub struct Head<F = HeaderMap> {
 pub type RequestHead = Head<FieldBlock>;
 
 impl RequestHead {
+    /// The request that this one stands for in another protocol. Its other fields stay, and with them its credentials and origin.
+    pub(crate) fn rewritten(
+        &self,
+        method: Method,
+        target: &str,
+        fields: &[(&'static str, &str)],
+    ) -> Result<RequestHead, HttpFault> {
+        let (size, target) = (self.size + target.len(), Target::parse(&method, target.as_bytes())?);
+        Ok(Head { method, target, headers: self.headers.replaced(fields)?, size, ..*self })
+    }
+
     /// The same head with all its fields in a map.
     pub(crate) fn with_map(self) -> Result<Head, HttpFault> {
         let Head { method, target, version, headers, size, keep_alive, expect_continue, body } = self;

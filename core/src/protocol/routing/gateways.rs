@@ -1,0 +1,108 @@
+//! The routes of the protocols that are off by default. Many of their requests are rewritten as a REST request and routed again.
+
+use ::http::Method;
+use bytes::Bytes;
+
+use super::{admit_request, check_api_token};
+use crate::config::Config;
+use crate::protocol::Adapters;
+use crate::protocol::io::Io;
+use crate::protocol::request::message_too_large;
+use crate::rest::{self, Allow, Answer, Problem, grpc};
+use crate::transport::Translation;
+use crate::transport::http1::StreamId;
+use crate::transport::session::Request;
+use crate::wire::grpc::PROTO;
+use crate::wire::http::{HttpFault, RequestHead};
+
+/// `None` if an adapter responds.
+type Routed = Result<Option<Answer>, Problem>;
+
+/// The body of a request that carries messages. `decoded` replaces it if it is compressed.
+fn body_of(
+    io: &Io,
+    request: &Request<RequestHead>,
+    decoded: &Option<Result<Bytes, Problem>>,
+) -> Result<Bytes, Problem> {
+    match (&request.body, decoded) {
+        (Ok(_), Some(decoded)) => decoded.clone(),
+        (Ok(body), None) => Ok(body.clone()),
+        (Err(HttpFault::BodyTooLong), _) => Err(message_too_large(io.cx.config)),
+        (Err(fault), _) => Err(Problem::of_fault(*fault, io.transport.http_limits())),
+    }
+}
+
+/// Responds to a request whose method is not `allowed`. Returns `None` if it is.
+fn check_method(io: &Io, stream: StreamId, head: &RequestHead, allowed: &'static str) -> Option<Routed> {
+    let allow = Allow::default().with(allowed);
+    match head.method.as_str() {
+        method if method == allowed => None,
+        "OPTIONS" => Some(Ok(Some(rest::options(allow, head, io.transport.cors(stream.conn()))))),
+        _ => Some(Err(Problem::method_not_allowed(allow))),
+    }
+}
+
+impl Adapters {
+    pub(super) fn grpc_call(&self, head: &RequestHead) -> Option<grpc::Call> {
+        self.gateways.grpc.then(|| grpc::Call::of(head)).flatten()
+    }
+
+    /// The limit for the body of a request, if that is for a gateway.
+    pub(super) fn gateway_body_max(&self, config: &Config, head: &RequestHead) -> Option<usize> {
+        self.grpc_call(head).map(|call| call.body_bytes_max(config))
+    }
+
+    /// Returns `None` if the request is not for a gateway.
+    #[inline(never)]
+    pub(super) fn route_gateway(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        request: &Request<RequestHead>,
+        decoded: &Option<Result<Bytes, Problem>>,
+    ) -> Option<Routed> {
+        let (head, path) = (&request.head, request.head.target.path());
+        if let Some(call) = self.grpc_call(head) {
+            io.transport.response_options().set_translation(stream.conn(), Translation::Grpc(call));
+            let body = body_of(io, request, decoded);
+            return Some(self.serve_grpc(io, stream, head, body, call));
+        }
+        if self.gateways.grpc && (path == grpc::PROTO_PATH || grpc::Method::of(path) != grpc::Method::Unknown) {
+            return Some(self.describe_grpc(io, stream, head));
+        }
+        None
+    }
+
+    fn serve_grpc(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        head: &RequestHead,
+        body: Result<Bytes, Problem>,
+        call: grpc::Call,
+    ) -> Routed {
+        self.check_cors(io, stream.conn(), head)?;
+        let body = body?;
+        if call.method == grpc::Method::Reflection && call.is_duplex() {
+            check_api_token(io.cx.config, io.broker, head, &[])?;
+            let Some(request) = admit_request(io, stream, head, &body)? else { return Ok(None) };
+            return self.reflection.start(io, &request).map(|()| None);
+        }
+        let (head, body) = call.translate(head, &body, io.cx.config)?;
+        self.check_and_route(io, stream, &Request { head, body: Ok(body) }, None)
+    }
+
+    /// A request to a path of gRPC that is no call.
+    fn describe_grpc(&mut self, io: &mut Io, stream: StreamId, head: &RequestHead) -> Routed {
+        self.check_cors(io, stream.conn(), head)?;
+        check_api_token(io.cx.config, io.broker, head, &[])?;
+        let is_proto = head.target.path() == grpc::PROTO_PATH;
+        if is_proto && matches!(head.method, Method::GET | Method::HEAD) {
+            return Ok(Some(Answer::body("text/plain; charset=utf-8", Bytes::from_static(PROTO.as_bytes()))));
+        }
+        check_method(io, stream, head, if is_proto { "GET" } else { "POST" }).unwrap_or_else(|| {
+            let detail = "A call needs the content type application/grpc over HTTP/2, or application/grpc-web.";
+            Err(Problem::new(::http::StatusCode::UNSUPPORTED_MEDIA_TYPE, detail))
+        })
+    }
+}
