@@ -4,6 +4,7 @@
 //! became of a socket comes back as an [`Input`](crate::input::Input).
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -201,6 +202,7 @@ pub struct Actions {
 pub(crate) enum Extra {
     Log(LogEvent),
     Storage(Bytes),
+    Connect(u64, NodeAddress, Duration),
     Trailers(ConnId, Box<http::HeaderMap>),
 }
 
@@ -224,6 +226,11 @@ impl Actions {
     /// Adds a message for [`Host::storage`](crate::host::Host::storage).
     pub(crate) fn send_to_storage(&mut self, message: Bytes) {
         self.extra.push(Extra::Storage(message));
+    }
+
+    /// Adds a call of [`Host::connect`](crate::host::Host::connect).
+    pub(crate) fn connect(&mut self, attempt: u64, address: NodeAddress, timeout: Duration) {
+        self.extra.push(Extra::Connect(attempt, address, timeout));
     }
 
     /// Adds the fields for [`Host::trailers`](crate::host::Host::trailers).

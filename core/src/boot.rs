@@ -90,8 +90,8 @@ impl Boot {
     /// The event to log once a listener is bound to `port`.
     pub fn listener_event(&self, listener: &Listener, port: u16) -> LogEvent {
         let address = SocketAddr::new(listener.address().ip(), port);
-        let channel = listener.channel.label(self.config.id_length);
-        LogEvent(ExtraEvent::ListenerStarted { url: format!("lines://{address}/{channel}") })
+        let channel = listener.channel.as_ref().map(|channel| channel.label(self.config.id_length)).unwrap_or_default();
+        LogEvent(ExtraEvent::ListenerStarted { url: format!("{}://{address}/{channel}", listener.protocol.scheme()) })
     }
 
     /// What an operator should know of the rules in `WRS_AUTH_RESOURCES`; one line each. The configuration's own warnings

@@ -2,6 +2,9 @@
 //!
 //! No method waits. [`perform`] is the one exhaustive match over [`Action`], so that both adapters do the same.
 
+use std::net::IpAddr;
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::access::Reload;
@@ -61,6 +64,9 @@ pub trait Host {
     /// Sets the trailers with which an HTTP/2 stream ends after its [`finish`](Host::finish). More of the response may
     /// follow this call.
     fn trailers(&mut self, _stream: ConnId, _trailers: http::HeaderMap) {}
+    /// Opens a TCP connection for a tunnel, and reports the result to this shard with [`Machine::connected`] within `timeout`. The
+    /// default does nothing, so the attempt times out.
+    fn connect(&mut self, _attempt: u64, _address: NodeAddress, _timeout: Duration) {}
     /// Accepts no further client.
     fn stop_listening(&mut self);
     /// This shard has drained.
@@ -101,6 +107,12 @@ pub trait Machine {
     /// joins its channel only then.
     fn secured(&mut self, now: Time, conn: ConnId, out: &mut Actions) {
         let _ = (now, conn, out);
+    }
+    /// Reports the result of [`Host::connect`]: the new socket and its peer, or why there is none. All other inputs and actions
+    /// apply to the socket as usual. The default closes it.
+    fn connected(&mut self, now: Time, attempt: u64, result: Result<(ConnId, IpAddr), String>, out: &mut Actions) {
+        let _ = (now, attempt);
+        result.into_iter().for_each(|(conn, _)| out.push(Action::Close { conn }));
     }
     /// Returns the limits of HTTP/2 connections if `WRS_HTTP2` is set. The default is `None`. A host need not support HTTP/2.
     fn http2_limits(&self) -> Option<Http2Limits> {
@@ -151,6 +163,10 @@ impl Machine for Shard {
         self.call_adapters(now, out, |adapters, io| adapters.on_secured(io, conn));
     }
 
+    fn connected(&mut self, now: Time, attempt: u64, result: Result<(ConnId, IpAddr), String>, out: &mut Actions) {
+        self.call_adapters(now, out, |adapters, io| adapters.on_connected(io, attempt, result));
+    }
+
     fn http2_limits(&self) -> Option<Http2Limits> {
         Shard::http2_limits(self)
     }
@@ -188,6 +204,7 @@ fn perform_extra(actions: &mut Actions, host: &mut impl Host) {
                 host.log(event);
             }
             Extra::Storage(message) => host.storage(message),
+            Extra::Connect(attempt, address, timeout) => host.connect(attempt, address, timeout),
             Extra::Trailers(stream, trailers) => host.trailers(stream, *trailers),
         }
     }

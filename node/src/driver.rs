@@ -147,6 +147,9 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             self.machine.reload(now, reload, &mut self.actions);
             perform(&mut self.actions, &mut self.hands);
         }
+        while let Some((attempt, result)) = self.hands.connector.next_finished() {
+            self.open_outgoing(now, attempt, result);
+        }
         while opened < PARCELS_PER_TURN
             && let Some(handoff) = self.handoffs.as_ref().and_then(Handoffs::receive)
         {
@@ -299,6 +302,18 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             self.machine.accepted(now, accepted, &mut self.actions);
             perform(&mut self.actions, &mut self.hands);
         }
+    }
+
+    /// Reports the result of `Host::connect`.
+    fn open_outgoing(&mut self, now: Time, attempt: u64, result: Result<(Socket, SocketAddr), String>) {
+        let result = result.and_then(|(socket, peer)| {
+            enable_keepalive(&socket).map_err(|error| error.to_string())?;
+            let id = self.hands.reserve();
+            let is_adopted = self.adopt(id, socket, Ok(Line::plain()), false);
+            is_adopted.then_some((id, peer.ip())).ok_or_else(|| "out of memory for a new connection".to_owned())
+        });
+        self.machine.connected(now, attempt, result, &mut self.actions);
+        perform(&mut self.actions, &mut self.hands);
     }
 
     /// Returns the shard for a new client connection, and counts the connection there.

@@ -1,5 +1,7 @@
 //! The hands of a shard: they perform its actions on its sockets and on the queues to others.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use wrs_core::access::Reload;
 use wrs_core::action::{Over, Store};
@@ -14,6 +16,7 @@ use wrs_core::wire::backlog::{Backlog, Held};
 use crate::backlogs::Backlogs;
 use crate::calls::Calls;
 use crate::conn::Conn;
+use crate::connector::Connector;
 use crate::conns::Conns;
 use crate::deal::deal;
 use crate::http2::{Http2, Protocol, Stream};
@@ -40,6 +43,7 @@ pub struct Hands<W> {
     /// How much that is, here and on the other shards.
     pub backlogs: Backlogs,
     pub(crate) http2: Http2,
+    pub(crate) connector: Connector,
     memory: Memory,
     /// Whether clients are still accepted.
     pub listening: bool,
@@ -76,6 +80,7 @@ impl<W: Watched> Hands<W> {
             backlog: Backlog::new(mesh.way(here).map(Way::held).cloned().unwrap_or_default()),
             backlogs: Backlogs::new(here.0.into(), held),
             http2: Http2::default(),
+            connector: Connector::new(),
             memory: Memory::default(),
             outbox: Outbox::default(),
             resumed: Vec::new(),
@@ -279,6 +284,12 @@ impl<W: Watched> Host for Hands<W> {
 
     fn storage(&mut self, message: Bytes) {
         self.storage.push(message);
+    }
+
+    fn connect(&mut self, attempt: u64, address: NodeAddress, timeout: Duration) {
+        if let Some(shard) = self.mesh.way(self.here) {
+            self.connector.connect(attempt, address, timeout, shard);
+        }
     }
 
     fn trailers(&mut self, stream: ConnId, trailers: http::HeaderMap) {

@@ -21,6 +21,7 @@ pub mod calls;
 pub mod certificates;
 pub mod clock;
 pub mod conn;
+mod connector;
 pub mod conns;
 pub mod deal;
 pub mod disk;

@@ -82,6 +82,17 @@ impl Reach {
         }
     }
 
+    /// Like [`Reach::dial`], and passes the result to `report` instead of shard 0. Fails if no attempt can be started.
+    pub(crate) fn connect(
+        &self,
+        address: NodeAddress,
+        within: Duration,
+        report: impl FnOnce(Result<(Socket, SocketAddr), String>) + Send + 'static,
+    ) -> Result<(), String> {
+        let names = self.names.clone();
+        self.names.on_a_thread(move || report(connect(&address, Instant::now() + within, &names)))
+    }
+
     /// Looks up the addresses of a name.
     pub fn resolve(&self, host: String, within: Duration) {
         let (tell, names, name) = (self.tell.clone(), self.names.clone(), host.clone());

@@ -34,6 +34,11 @@ impl Principal {
         Principal { identity: Some(identity), ..self }
     }
 
+    /// The same client after it has presented the API token.
+    pub(crate) fn with_api_token(self) -> Self {
+        Principal { has_api_token: true, ..self }
+    }
+
     /// The same client with one more channel token, which is meant for the channel that is authorized next.
     pub(crate) fn with_channel_token(mut self, token: &str) -> Self {
         self.channel_tokens.push(TokenHash::of(token));

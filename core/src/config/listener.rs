@@ -53,16 +53,74 @@ impl StartPosition {
     }
 }
 
-/// A TCP port on which each connection is a client of one channel.
+/// The type of the axon sockets that connect to a port.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum AxonSocket {
+    Pub,
+    Sub,
+    Push,
+    Pull,
+    Req,
+    Rep,
+}
+
+/// What the clients of a port speak.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Protocol {
+    Lines,
+    /// The operations of `/connect`, one per line.
+    Json,
+    Axon(AxonSocket),
+}
+
+const SCHEMES: [(&str, Protocol); 8] = [
+    ("lines", Protocol::Lines),
+    ("json", Protocol::Json),
+    ("axon-pub", Protocol::Axon(AxonSocket::Pub)),
+    ("axon-sub", Protocol::Axon(AxonSocket::Sub)),
+    ("axon-push", Protocol::Axon(AxonSocket::Push)),
+    ("axon-pull", Protocol::Axon(AxonSocket::Pull)),
+    ("axon-req", Protocol::Axon(AxonSocket::Req)),
+    ("axon-rep", Protocol::Axon(AxonSocket::Rep)),
+];
+
+impl Protocol {
+    pub(crate) fn scheme(self) -> &'static str {
+        SCHEMES.iter().find(|(_, protocol)| *protocol == self).map_or("", |(scheme, _)| scheme)
+    }
+
+    fn parameters(self) -> &'static [&'static str] {
+        match self {
+            Protocol::Lines => &["may", "echo", "pull", "since", "from", "tls"],
+            Protocol::Axon(AxonSocket::Sub) => &["since", "from", "tls"],
+            Protocol::Json | Protocol::Axon(_) => &["from", "tls"],
+        }
+    }
+
+    /// The permissions that do not come from the parameter `may`. A client that may only send still gets its replies.
+    fn permissions(self) -> Permissions {
+        use AxonSocket::{Pub, Pull, Push, Rep, Req, Sub};
+        match self {
+            Protocol::Lines | Protocol::Json => Permissions::default(),
+            Protocol::Axon(Pub | Push | Req) => Permissions { receive: false, send: true },
+            Protocol::Axon(Sub | Pull) => Permissions { receive: true, send: false },
+            Protocol::Axon(Rep) => Permissions { receive: true, send: true },
+        }
+    }
+}
+
+/// A TCP port for clients that do not speak HTTP.
 ///
 /// A host binds [`Listener::address`] and reports each connection with [`Machine::accepted`](crate::host::Machine::accepted).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listener {
     address: SocketAddr,
     is_tls: bool,
-    /// The addresses that may connect. Empty only on a loopback address, where it allows all.
+    /// The addresses that may connect. Empty allows all.
     from: Vec<AddressBlock>,
-    pub(crate) channel: ChannelRef,
+    pub(crate) protocol: Protocol,
+    /// The channel of all its clients. `None` if they choose their channels and authenticate.
+    pub(crate) channel: Option<ChannelRef>,
     pub(crate) may: Permissions,
     pub(crate) echo: bool,
     pub(crate) pull: bool,
@@ -90,25 +148,30 @@ impl Listener {
 
     fn parse(url: &str, id_length: usize) -> Read<Self> {
         let (scheme, rest) = url.split_once("://").ok_or_else(|| format!("expected a URL such as {EXAMPLE}"))?;
-        if !scheme.eq_ignore_ascii_case("lines") {
-            return Err(format!("{}:// is not supported; the only protocol is lines://", shorten(scheme)));
-        }
+        let Some((_, protocol)) = SCHEMES.into_iter().find(|(known, _)| scheme.eq_ignore_ascii_case(known)) else {
+            let known = SCHEMES.map(|(known, _)| known).join(", ");
+            return Err(format!("{}:// is not supported; the protocols are {known}", shorten(scheme)));
+        };
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (address, channel) = rest.split_once('/').unwrap_or((rest, ""));
         let address = address.parse().map_err(|_| "expected an IP address and a port, such as 127.0.0.1:9001")?;
-        let channel = ChannelRef::parse(channel, id_length).map_err(|_| {
-            format!(
-                "the path must be a channel id or name, such as /{} or /room:42",
-                ChannelId::from_bits(u128::MAX / 7, id_length).display(id_length)
-            )
-        })?;
-        let may = Permissions::default();
+        let channel = match protocol {
+            Protocol::Json if channel.is_empty() => None,
+            Protocol::Json => return Err("json:// takes no path, because its clients choose their channels".to_owned()),
+            Protocol::Lines | Protocol::Axon(_) => Some(ChannelRef::parse(channel, id_length).map_err(|_| {
+                format!(
+                    "the path must be a channel id or name, such as /{} or /room:42",
+                    ChannelId::from_bits(u128::MAX / 7, id_length).display(id_length)
+                )
+            })?),
+        };
         let mut listener = Listener {
             address,
             is_tls: false,
             from: Vec::new(),
+            protocol,
             channel,
-            may,
+            may: protocol.permissions(),
             echo: false,
             pull: true,
             since: StartPosition::Since(Since::Now),
@@ -122,13 +185,14 @@ impl Listener {
             listener.set(name, text).map_err(|allowed| format!("{} {allowed}", shorten(name)))?;
             seen.push(name);
         }
-        if listener.may == may {
+        if protocol == Protocol::Lines && listener.may == Permissions::default() {
             return Err("may is required: add may=send, may=receive or may=send,receive".to_owned());
         }
         if listener.since != StartPosition::Since(Since::Now) && !listener.may.receive {
             return Err("since requires may=receive".to_owned());
         }
-        if listener.from.is_empty() && !listener.address.ip().to_canonical().is_loopback() {
+        if listener.channel.is_some() && listener.from.is_empty() && !listener.address.ip().to_canonical().is_loopback()
+        {
             return Err("its clients need no token, so an address other than loopback requires a list of allowed \
                         clients, such as from=10.0.0.0/8"
                 .to_owned());
@@ -139,14 +203,15 @@ impl Listener {
     fn set(&mut self, name: &str, text: &str) -> Read<()> {
         // As in the API's URLs, a name without a value means true.
         let switch = || if text.is_empty() { Ok(true) } else { value::switch(text) };
-        match name.to_ascii_lowercase().as_str() {
+        let (name, known) = (name.to_ascii_lowercase(), self.protocol.parameters());
+        match known.iter().find(|known| **known == name).copied().unwrap_or_default() {
             "may" => self.may = permissions(text).ok_or("must be send, receive or send,receive")?,
             "echo" => self.echo = switch()?,
             "pull" => self.pull = switch()?,
             "tls" => self.is_tls = switch()?,
             "since" => self.since = StartPosition::parse(text)?,
             "from" => self.from = value::blocks(text)?,
-            _ => return Err("is not a parameter; use may, echo, pull, since, from or tls".to_owned()),
+            _ => return Err(format!("is not a parameter; use {}", known.join(", ").replace(", tls", " or tls"))),
         }
         Ok(())
     }
@@ -244,7 +309,7 @@ mod tests {
         let tls = [("WRS_SSL", "true"), ("WRS_SSL_CERT_PATH", "c"), ("WRS_SSL_KEY_PATH", "k"), ("WRS_ID_LENGTH", "2")];
         let listener = parse_with(url, &tls).unwrap().remove(0);
         assert_eq!(
-            (&*listener.channel.label(2), listener.may, listener.since.at(Duration::ZERO)),
+            (&*listener.channel.as_ref().unwrap().label(2), listener.may, listener.since.at(Duration::ZERO)),
             ("AB-CD", BOTH, Since::Last(5))
         );
         assert!(listener.echo && !listener.pull && listener.is_tls());

@@ -506,8 +506,8 @@ const WEB: &[Variable] = &[
         "WRS_LISTEN",
         "URLS",
         "none",
-        "Extra ports for plain TCP clients, up to 64. On lines://127.0.0.1:9001/CHANNEL?may=send, each line is a \
-         message of that channel.",
+        "Extra ports for TCP clients, up to 64: json://0.0.0.0:9000, lines://127.0.0.1:9001/CHANNEL?may=send or \
+         axon-push://127.0.0.1:9002/CHANNEL.",
         // WRS_ID_LENGTH comes earlier in the table, so it has been read.
         |d, t| put(&mut d.options.listeners, super::listener::parse_list(t, d.config.id_length)),
     ),
@@ -523,6 +523,13 @@ const GATEWAYS: &[Variable] = &[
     switch("WRS_GRPC", "Serve gRPC and gRPC-Web on the API port. This also enables HTTP/2.", |d, t| {
         put(&mut d.options.gateways.grpc, v::switch(t))
     }),
+    value(
+        "WRS_TUNNELS",
+        "LIST",
+        "none",
+        "TCP servers that WebSocket clients may reach at /tunnels/NAME, such as vnc=127.0.0.1:5900.",
+        |d, t| put(&mut d.options.gateways.tunnels, super::gateways::parse_tunnels(t)),
+    ),
 ];
 
 const MACHINE: &[Variable] = &[

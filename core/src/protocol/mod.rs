@@ -22,7 +22,7 @@ mod tasks;
 
 // The adapters.
 mod batch;
-mod lines;
+mod listeners;
 mod management;
 mod multiplex;
 mod operations;
@@ -33,9 +33,11 @@ pub(crate) mod pusher;
 mod queue;
 mod reflection;
 mod sse;
+mod tunnels;
 mod webhooks;
 mod websocket;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::auth::identity::{Identity, TokenError};
@@ -61,7 +63,7 @@ use adapter::{Adapter, NodeEvent};
 use batch::Batches;
 use clients::{ClientDetails, Directory, ScanPosition};
 use io::{Io, Timer};
-use lines::Lines;
+use listeners::Listeners;
 use management::Management;
 use multiplex::Multiplex;
 use operations::Operations;
@@ -76,6 +78,7 @@ use refusals::{MESSAGES_MISSED, TOKEN_EXPIRED, TOKEN_REVOKED};
 use request::{LEFT_CLUSTER, SHUTTING_DOWN};
 use sse::Streams;
 use tasks::Task;
+use tunnels::Tunnels;
 use webhooks::WebhookApi;
 use websocket::WebSockets;
 
@@ -93,12 +96,13 @@ pub(crate) struct Adapters {
     operations: Operations,
     webhooks: WebhookApi,
     pusher: Pusher,
-    lines: Lines,
+    listeners: Listeners,
     multiplex: Multiplex,
     batches: Batches,
     presence: PresenceApi,
     queues: Queues,
     reflection: Reflection,
+    tunnels: Tunnels,
     parked: ParkedRequests,
     resources: Resources,
     gateways: Gateways,
@@ -117,12 +121,13 @@ impl Adapters {
             operations: Operations::default(),
             webhooks: WebhookApi::default(),
             pusher: Pusher::new(config),
-            lines: Lines::default(),
+            listeners: Listeners::default(),
             multiplex: Multiplex::new(),
             batches: Batches::default(),
             presence: PresenceApi::default(),
             queues: Queues::new(),
             reflection: Reflection::default(),
+            tunnels: Tunnels::default(),
             parked: ParkedRequests::default(),
             resources: Resources::of(config),
             gateways: Gateways::default(),
@@ -141,7 +146,7 @@ impl Adapters {
     }
 
     pub(crate) fn configure(&mut self, options: &Options) {
-        self.lines = Lines::new(options.listeners());
+        self.listeners = Listeners::new(options.listeners());
         self.multiplex.configure(options);
         self.pusher.configure(options);
         (self.gateways, self.has_gateway_routes) = (options.gateways.clone(), options.gateways.has_routes());
@@ -166,12 +171,13 @@ impl Adapters {
             management::ID => &mut self.management,
             webhooks::ID => &mut self.webhooks,
             pusher::ID => &mut self.pusher,
-            lines::ID => &mut self.lines,
+            listeners::ID => &mut self.listeners,
             multiplex::ID => &mut self.multiplex,
             batch::ID => &mut self.batches,
             presence::ID => &mut self.presence,
             queue::ID => &mut self.queues,
             reflection::ID => &mut self.reflection,
+            tunnels::ID => &mut self.tunnels,
             _ => return None,
         })
     }
@@ -192,12 +198,21 @@ impl Adapters {
 
     /// Handles a new connection on a port of `WRS_LISTEN`.
     pub(crate) fn on_accepted(&mut self, io: &mut Io, accepted: Accepted) {
-        self.lines.accepted(io, accepted);
+        if self.listeners.accepted(io, accepted) {
+            self.multiplex.connect_tcp(io, accepted.conn);
+        }
     }
 
     /// Handles the end of such a connection's TLS handshake.
     pub(crate) fn on_secured(&mut self, io: &mut Io, conn: ConnId) {
-        self.lines.secured(io, conn);
+        if self.listeners.secured(io, conn) {
+            self.multiplex.connect_tcp(io, conn);
+        }
+    }
+
+    /// Handles the result of an outgoing connection.
+    pub(crate) fn on_connected(&mut self, io: &mut Io, attempt: u64, result: Result<(ConnId, IpAddr), String>) {
+        self.tunnels.on_connected(io, Key(attempt), result);
     }
 
     /// Handles `Input::Received`. Returns false if the connection is not a client's.

@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
-use crate::broker::interface::AdapterId;
 use crate::client_memory::{Charge, ClientMemory};
+use crate::config::Protocol;
 use crate::rest::{Answer, Excerpt};
 use crate::wire::encoding::Form;
 
@@ -27,8 +27,8 @@ pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) enum PageKey {
     /// The messages after a cursor, for a stream or a WebSocket.
     Stream(Cursor, Form),
-    /// The same in an adapter's own encoding.
-    Adapter(AdapterId, Cursor),
+    /// A page for the clients of a listener.
+    Listener(Protocol, Cursor),
     /// A JSON response with messages of a history, and its field `evicted`.
     Json(Excerpt, u64),
     /// The same with the end of a closed stream.
@@ -85,7 +85,7 @@ impl PageCache {
     ) -> (Answer, usize) {
         let offset = match &key {
             PageKey::Stream(before, _)
-            | PageKey::Adapter(_, before)
+            | PageKey::Listener(_, before)
             | PageKey::Json(Excerpt { before, .. }, _)
             | PageKey::ClosedJson(Excerpt { before, .. }, _) => before.offset,
             PageKey::Live(time, _) => *time,

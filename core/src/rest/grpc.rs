@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::json_message::malformed;
 use super::post::WAIT_MAX;
-use super::{Answer, Problem, default_code};
+use super::{Answer, ErrorBody, Problem};
 use crate::config::Config;
 use crate::model::name::ChannelRef;
 use crate::wire::frame::{CloseCode, Fault};
@@ -226,8 +226,6 @@ impl Call {
         #[serde(default)]
         struct Body {
             data: ReceiptFields,
-            detail: String,
-            code: Option<String>,
         }
         #[derive(Default, Deserialize)]
         struct ReceiptFields {
@@ -250,9 +248,9 @@ impl Call {
                 let ReceiptFields { cursor, clients } = body().data;
                 self.variant.put(out, &Receipt { cursor: cursor.unwrap_or_default(), clients })
             }
-            (_, status) => {
-                let Body { detail, code, .. } = body();
-                return Status::of_problem(status, &detail, code.as_deref().unwrap_or(default_code(status)));
+            _ => {
+                let ErrorBody { status, detail, code } = ErrorBody::of(response);
+                return Status::of_problem(status, &detail, &code);
             }
         }
         Status::OK

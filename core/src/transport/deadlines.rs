@@ -106,7 +106,8 @@ impl Connections<'_> {
     /// Pings a client, or gives up on it if it has been silent since its last ping was written. After a stall of the node it gets
     /// one more ping.
     fn ping(&mut self, session: &mut Session, has_stalled: bool) {
-        let (now, interval, is_waiting) = (self.cx.now, self.cx.config.ping_interval, session.is_waiting());
+        let (now, interval) = (self.cx.now, self.cx.config.ping_interval);
+        let is_waiting = session.is_waiting() || session.pauses.request && session.unsent == 0;
         let Phase::Client(client) = &mut session.phase else { return };
         if is_waiting {
             // Its pongs are not read while it is paused.

@@ -6,7 +6,7 @@ use super::response_options::{Entry, Translation};
 use super::session::{Listing, Phase, Session};
 use super::{Connections, Transport, TransportEvent};
 use crate::base::id::ConnId;
-use crate::rest::{Answer, Cors, Problem, WARNING_HEADER, Warnings};
+use crate::rest::{Answer, Cors, ErrorBody, Problem, WARNING_HEADER, Warnings};
 use crate::wire::http::{Dated, Terms};
 
 /// A streamed list continues when fewer bytes than this are unsent.
@@ -95,6 +95,7 @@ impl Connections<'_> {
                 trailers.into_iter().for_each(|trailers| self.cx.out.set_trailers(session.conn, trailers));
                 self.send_response(session, terms, &response);
             }
+            Translation::JsonLines => self.send_on(session, ErrorBody::of(response).json_lines()),
         }
     }
 

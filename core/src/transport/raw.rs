@@ -68,6 +68,22 @@ impl Connections<'_> {
         }
     }
 
+    /// Pauses a client until [`Connections::release_input`]. What has been read already may still be offered.
+    pub(crate) fn hold_input(&mut self, conn: ConnId) {
+        if let Some(session) = self.state.sessions.get_mut(conn).filter(|session| session.client().is_some()) {
+            if !session.pauses.any() {
+                self.cx.out.push(Action::Pause { conn });
+            }
+            session.pauses.request = true;
+        }
+    }
+
+    pub(crate) fn release_input(&mut self, conn: ConnId) {
+        if self.state.sessions.get(conn).is_some_and(|session| session.pauses.request) {
+            self.emit(TransportEvent::Readable(conn));
+        }
+    }
+
     /// Returns whether the client may publish a message now. If not, it is paused, and its unused input is offered again later.
     pub(crate) fn is_within_rate(&mut self, conn: ConnId) -> bool {
         let Some(Session { phase: Phase::Client(client), .. }) = self.state.sessions.get(conn) else { return false };

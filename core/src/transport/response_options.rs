@@ -11,6 +11,8 @@ use crate::rest::{StreamTiming, Warnings, grpc};
 #[derive(Clone, Debug)]
 pub(crate) enum Translation {
     Grpc(grpc::Call),
+    /// A connection of `json://` that was not admitted.
+    JsonLines,
 }
 
 #[derive(Debug, Default)]

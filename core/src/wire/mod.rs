@@ -1,6 +1,7 @@
 //! Converts between bytes and values: HTTP/1.1, the WebSocket handshake, frames and messages, compression, TLS, the
 //! members of request bodies, and the outgoing queues of connections. Nothing here knows a channel.
 
+pub(crate) mod axon;
 pub mod backlog;
 mod chunks;
 pub mod compact;
@@ -14,6 +15,7 @@ pub mod handshake;
 pub mod http;
 pub(crate) mod json;
 pub mod line;
+pub(crate) mod lines;
 pub mod members;
 pub mod message;
 pub(crate) mod meta;
@@ -21,6 +23,7 @@ pub(crate) mod object;
 pub(crate) mod payload;
 pub mod pem;
 pub mod tls;
+pub(crate) mod value;
 
 #[doc(hidden)]
 pub use crate::released::wire::peer;

@@ -144,6 +144,11 @@ pub(super) enum Event<'a> {
         channel: &'a str,
         user: &'a str,
     },
+    /// The last line of a TCP connection.
+    Close {
+        code: u16,
+        reason: &'a str,
+    },
 }
 
 impl Event<'_> {
@@ -159,6 +164,7 @@ impl Event<'_> {
             Event::Presence { .. } => "presence",
             Event::Join { .. } => "join",
             Event::Leave { .. } => "leave",
+            Event::Close { .. } => "close",
         }
     }
 
@@ -173,7 +179,7 @@ impl Event<'_> {
         let (name, fields) = (self.name().as_bytes(), json.get(1..).unwrap_or_default());
         let parts: [&[u8]; 5] = match format {
             Format::WebSocket | Format::Grpc(_) | Format::GrpcJoin => [b"{\"event\":\"", name, b"\",", fields, b""],
-            Format::Ndjson => [b"{\"event\":\"", name, b"\",", fields, b"\n"],
+            Format::Ndjson | Format::Tcp => [b"{\"event\":\"", name, b"\",", fields, b"\n"],
             Format::Events => [b"event: wrs.", name, b"\ndata: {", fields, b"\n\n"],
         };
         if let Some(variant) = format.grpc_variant() {

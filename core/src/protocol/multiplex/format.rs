@@ -18,6 +18,8 @@ pub(super) enum Format {
     Grpc(Variant),
     /// gRPC's `Join`.
     GrpcJoin,
+    /// A port with `json://`.
+    Tcp,
 }
 
 impl Format {
@@ -48,7 +50,7 @@ impl Format {
     /// The resource of a single channel whose rules in `WRS_AUTH_RESOURCES` apply to a subscription.
     pub(super) fn resource(self) -> &'static str {
         match self {
-            Format::WebSocket => "/connect",
+            Format::WebSocket | Format::Tcp => "/connect",
             Format::Events => "/events",
             Format::Ndjson | Format::Grpc(_) | Format::GrpcJoin => "/stream",
         }
@@ -60,6 +62,7 @@ impl Format {
             Format::WebSocket => Form::TAGGED,
             Format::Events => Form::Events { json: false, in_chunks },
             Format::Ndjson => Form::Lines { in_chunks },
+            Format::Tcp => Form::Lines { in_chunks: false },
             Format::Grpc(variant) => Form::grpc(variant, in_chunks),
             Format::GrpcJoin => Form::grpc(Variant::Native, false),
         }

@@ -1,5 +1,7 @@
 //! The request that starts a multiplexed connection, up to its first operations.
 
+use std::net::IpAddr;
+
 use bytes::{Bytes, BytesMut};
 
 use super::event::Event;
@@ -8,22 +10,26 @@ use super::format::Format;
 use super::opening::StreamRequest;
 use super::operation::{ChannelAction, ChannelOperation, Reply};
 use super::query::{self, Listed};
+use super::raw::{Framing, RawInput};
 use super::session::{Client, Ending, Session};
 use super::{ID, Multiplex};
 use crate::access::Principal;
-use crate::base::id::ChannelId;
+use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{Admitted, Key, Sink, Tag};
 use crate::protocol::admission::Handshake;
 use crate::protocol::io::Io;
 use crate::protocol::request::{HttpRequest, SHUTTING_DOWN, authenticate, wall_clock};
+use crate::protocol::routing::not_serving;
 use crate::protocol::streaming::{self, EventSource};
 use crate::protocol::tasks::Task;
 use crate::rest::extra_routes::Multiplexed;
 use crate::rest::json_message::malformed;
 use crate::rest::{self, Answer, Problem};
-use crate::transport::{ClientInfo, ClientOptions};
+use crate::transport::http1::StreamId;
+use crate::transport::{ClientInfo, ClientOptions, Translation};
 use crate::wire::frame::CloseCode;
 use crate::wire::handshake;
+use crate::wire::http::Terms;
 
 /// The most channels of a streaming response. Every message of an event stream repeats a cursor for each.
 const STREAM_CHANNELS_MAX: usize = 32;
@@ -81,13 +87,34 @@ impl Multiplex {
         }
         let event_source = (format == Format::Events).then(|| EventSource::of(request.head));
         let options = Requested { format, upgrade, principal, channels, heartbeat_events, is_partial };
-        let subscribing = io.broker.connect(&mut io.cx, ID, ChannelId::NONE, request.from);
-        if let Some((handshake, admitted)) =
-            self.handshakes.begin(io, subscribing, Handshake { stream: request.stream, event_source, options })
-        {
+        self.admit(io, request.from, Handshake { stream: request.stream, event_source, options });
+        Ok(None)
+    }
+
+    /// Asks for the admission of a connection on a port with `json://`. It starts without credentials.
+    pub(in crate::protocol) fn connect_tcp(&mut self, io: &mut Io, conn: ConnId) {
+        let Some(from) = io.transport.peer_address(conn) else { return };
+        let stream = StreamId::new(conn, Terms::UNREADABLE);
+        io.transport.response_options().set_translation(conn, Translation::JsonLines);
+        if !io.broker.is_serving(io.cx.now) {
+            return io.respond(stream, Err(not_serving(io.broker)));
+        }
+        let options = Requested {
+            format: Format::Tcp,
+            upgrade: None,
+            principal: Ok(Principal::default()),
+            channels: Vec::new(),
+            heartbeat_events: true,
+            is_partial: false,
+        };
+        self.admit(io, from, Handshake { stream, event_source: None, options });
+    }
+
+    fn admit(&mut self, io: &mut Io, from: IpAddr, handshake: Handshake<Requested>) {
+        let subscribing = io.broker.connect(&mut io.cx, ID, ChannelId::NONE, from);
+        if let Some((handshake, admitted)) = self.handshakes.begin(io, subscribing, handshake) {
             self.accept(io, handshake, admitted);
         }
-        Ok(None)
     }
 
     pub(super) fn accept(&mut self, io: &mut Io, handshake: Handshake<Requested>, admitted: Admitted) {
@@ -107,6 +134,7 @@ impl Multiplex {
                 Some((accept, protocol)) => {
                     session.open_websocket(&accept, protocol.as_deref(), heartbeat_events, rejection)
                 }
+                None if format == Format::Tcp => session.open_tcp(),
                 None => session
                     .begin_stream(StreamRequest { stream, event_source, heartbeat_events, is_partial }, &channels),
             }
@@ -136,10 +164,22 @@ impl Session<'_, '_> {
         if let Some(problem) = rejection {
             return self.reject(&problem);
         }
-        let hello = Event::Hello(self.client.hello()).encode(Format::WebSocket);
+        self.greet(self.io.is_too_late(conn));
+    }
+
+    fn open_tcp(&mut self) {
+        self.client.raw = Some(RawInput::new(Framing::Lines(Default::default())));
+        let options = ClientOptions { heartbeat_events: true, sends_documents: true, ..Default::default() };
+        self.io.conns().start_raw(self.client.info, options);
+        // A client that has closed its sending side already is still served.
+        self.greet(self.io.cx.is_draining());
+    }
+
+    fn greet(&mut self, is_too_late: bool) {
+        let hello = Event::Hello(self.client.hello()).encode(self.client.format);
         self.send_encoded(hello);
         self.arm_timer();
-        if self.io.is_too_late(conn) {
+        if is_too_late {
             self.io.record_close(self.client.info, CloseCode::GOING_AWAY, SHUTTING_DOWN);
             self.end(Ending::Close(CloseCode::GOING_AWAY, SHUTTING_DOWN));
         }

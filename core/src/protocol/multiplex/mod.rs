@@ -30,6 +30,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::adapter::{Adapter, NodeEvent};
 use super::admission::Handshakes;
+use super::clients::ClientDetails;
 use super::io::{AdapterTimer, Io};
 use super::refusals::{TOKEN_EXPIRED, TOKEN_REVOKED};
 use super::request::{shutting_down, wall_clock};
@@ -51,6 +52,7 @@ use crate::transport::websocket::{Incoming, Interrupt};
 use crate::wire::frame::CloseCode;
 use crate::wire::message::Kind;
 use endings::{Ended, Endings};
+use event::Event;
 use format::Format;
 use handshake::Requested;
 use opening::StreamRequest;
@@ -276,6 +278,11 @@ impl Multiplex {
 fn close_connection(io: &mut Io, client: &Client, code: CloseCode, reason: &str) {
     match client.format {
         Format::WebSocket => io.conns().close_websocket(client.conn(), code, reason, false),
+        Format::Tcp if code == CloseCode::TOO_SLOW => io.conns().abort_stream(client.conn()),
+        Format::Tcp => {
+            io.conns().send(client.conn(), Event::Close { code: code.0, reason }.encode(Format::Tcp));
+            io.conns().finish_raw(client.conn(), code);
+        }
         Format::Events | Format::Ndjson => streaming::end(io, client.conn(), client.info.sender.form, code),
         Format::Grpc(_) | Format::GrpcJoin => {
             streaming::end_call(io, client.conn(), client.info.sender.form, code, reason)
@@ -399,6 +406,15 @@ impl Adapter for Multiplex {
     fn on_refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {
         self.with(io, client.sender.conn, |session| session.refresh(identity));
         true
+    }
+
+    fn details(&self, io: &Io, client: ClientInfo) -> Option<ClientDetails> {
+        let details = io.client_details(client)?;
+        let transport = match self.clients.get(&client.sender.conn).map(|client| client.format) {
+            Some(Format::Tcp) => "json",
+            _ => details.transport,
+        };
+        Some(ClientDetails { transport, ..details })
     }
 
     fn channels_of(&self, io: &Io, client: ClientInfo) -> Vec<String> {

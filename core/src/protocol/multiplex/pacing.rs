@@ -55,9 +55,9 @@ impl Session<'_, '_> {
             (false, true) => Progress::Joining,
             (false, false) => Progress::Behind,
         };
-        let bytes = match self.client.positions {
-            Some(_) => replay.batches().map(|batch| self.stream_stored(key, &batch)).sum(),
-            None => self.io.replay(replay),
+        let bytes = match self.client.format.is_direct() {
+            false => replay.batches().map(|batch| self.stream_stored(key, &batch)).sum(),
+            true => self.io.replay(replay),
         };
         self.client.unsent.add_replayed(bytes);
         self.pace();

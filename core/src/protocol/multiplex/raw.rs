@@ -1,7 +1,7 @@
 //! Reads the operations of a client whose input is a byte stream without WebSocket frames.
 
 use super::execute::work_since;
-use super::operation::{ChannelAction, ChannelOperation, Invalid, Operation, Reply};
+use super::operation::{self, ChannelAction, ChannelOperation, Invalid, Operation, Reply};
 use super::session::{Ending, Session};
 use super::{Multiplex, parse_channel};
 use crate::base::allowance::Allowance;
@@ -9,12 +9,15 @@ use crate::base::id::ConnId;
 use crate::config::Config;
 use crate::model::name::ChannelRef;
 use crate::protocol::io::Io;
+use crate::protocol::request::wall_clock;
 use crate::rest::Problem;
 use crate::rest::grpc::missing_data;
 use crate::rest::json_message::{JsonMessage, malformed};
 use crate::telemetry::metrics::Limit;
 use crate::wire::frame::{CloseCode, Fault};
 use crate::wire::grpc::{self, messages};
+use crate::wire::lines::{Splitter, Violation};
+use crate::wire::message::document_bytes_max;
 
 type Parsed = Result<Operation, Box<Invalid>>;
 
@@ -22,6 +25,8 @@ type Parsed = Result<Operation, Box<Invalid>>;
 pub(super) enum Framing {
     /// gRPC's `Join`: each frame is a message for this channel.
     Grpc(ChannelRef),
+    /// `json://`: each line is an operation.
+    Lines(Splitter),
 }
 
 #[derive(Debug)]
@@ -61,6 +66,11 @@ impl RawInput {
         let parsed = match &mut self.framing {
             Framing::Grpc(channel) => grpc::next(input, grpc::frame_bytes_max(config.message_bytes_max))?
                 .map(|message| Ok(publish_to(channel, message, config)?)),
+            Framing::Lines(splitter) => match splitter.next(input, document_bytes_max(config.message_bytes_max)) {
+                Ok(line) => line.map(|line| operation::parse(line, config, wall_clock(io))),
+                Err(Violation::TooLong) => return Err(Fault::TOO_BIG),
+                Err(Violation::WrongProtocol) => return Err(Fault::protocol("this port does not speak HTTP or TLS")),
+            },
         };
         self.is_incomplete = parsed.is_none() && !input.is_empty();
         Ok(parsed)

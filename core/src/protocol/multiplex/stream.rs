@@ -187,8 +187,10 @@ impl Session<'_, '_> {
             return pieces.iter().map(|piece| piece.bytes.len()).sum();
         }
         let (conn, form) = (self.client.conn(), self.client.info.sender.form);
-        let parts =
-            self.client.positions.as_mut().map(|positions| positions.write(form, key, pieces)).unwrap_or_default();
+        let parts = match &mut self.client.positions {
+            Some(positions) => positions.write(form, key, pieces),
+            None => pieces.iter().map(|piece| piece.bytes.clone()).collect(),
+        };
         let length = parts.iter().map(Bytes::len).sum();
         parts.into_iter().for_each(|bytes| self.io.cx.out.push(Action::Send { conn, bytes }));
         length

@@ -6,12 +6,14 @@ use std::time::Duration;
 use super::ID;
 use super::event::{Event, Failure};
 use super::execute::REQUEST_TIMEOUT;
+use super::format::Format;
 use super::operation::{OperationId, Reply};
 use super::session::{Ending, Session, Stage};
 use crate::access::Access;
 use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::{Identity, TokenError};
 use crate::auth::tokens::May;
+use crate::config::Auth;
 use crate::model::name::ChannelRef;
 use crate::protocol::io::AdapterTimer;
 use crate::protocol::request::wall_clock;
@@ -24,6 +26,13 @@ const EXPIRING_BEFORE: Duration = Duration::from_secs(60);
 impl Session<'_, '_> {
     /// Handles the operation `token`. With `may_wait`, an unknown key is looked for first.
     pub(super) fn set_token(&mut self, id: OperationId, token: String, may_wait: bool) {
+        // A TCP client has no URL or header for the API token.
+        let is_api_token = |auth: &Auth| auth.token.matches(token.as_bytes());
+        if self.client.format == Format::Tcp && self.io.cx.config.auth.as_ref().is_some_and(is_api_token) {
+            self.client.principal = std::mem::take(&mut self.client.principal).with_api_token();
+            self.client.is_accepted = true;
+            return self.send_ok(&id);
+        }
         let user = self.client.principal.identity().map(|identity| identity.user().clone());
         let problem = match self.io.broker.verify_token(&token) {
             Err(TokenError::KeysPending) if may_wait => {

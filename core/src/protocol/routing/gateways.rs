@@ -3,11 +3,11 @@
 use ::http::Method;
 use bytes::Bytes;
 
-use super::{admit_request, check_api_token};
+use super::{admit_request, check_api_token, not_serving};
 use crate::config::Config;
 use crate::protocol::Adapters;
 use crate::protocol::io::Io;
-use crate::protocol::request::message_too_large;
+use crate::protocol::request::{HttpRequest, message_too_large};
 use crate::rest::{self, Allow, Answer, Problem, grpc};
 use crate::transport::Translation;
 use crate::transport::http1::StreamId;
@@ -70,7 +70,33 @@ impl Adapters {
         if self.gateways.grpc && (path == grpc::PROTO_PATH || grpc::Method::of(path) != grpc::Method::Unknown) {
             return Some(self.describe_grpc(io, stream, head));
         }
+        if let Some(name) = path.strip_prefix("/tunnels/").filter(|_| !self.gateways.tunnels.is_empty()) {
+            return Some(self.serve_upgrade(io, stream, head, |adapters, io, request| {
+                adapters.tunnels.open(io, request, &adapters.gateways.tunnels, name)
+            }));
+        }
         None
+    }
+
+    /// Applies the common checks to a request for a WebSocket, and passes it to `serve`.
+    fn serve_upgrade(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        head: &RequestHead,
+        serve: impl FnOnce(&mut Self, &mut Io, &HttpRequest) -> Result<(), Problem>,
+    ) -> Routed {
+        self.check_cors(io, stream.conn(), head)?;
+        check_api_token(io.cx.config, io.broker, head, &[])?;
+        if let Some(response) = check_method(io, stream, head, "GET") {
+            return response;
+        }
+        let body = Bytes::new();
+        let Some(request) = admit_request(io, stream, head, &body)? else { return Ok(None) };
+        if !io.broker.is_serving(io.cx.now) {
+            return Err(not_serving(io.broker));
+        }
+        serve(self, io, &request).map(|()| None)
     }
 
     fn serve_grpc(

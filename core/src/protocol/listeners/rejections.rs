@@ -22,6 +22,7 @@ pub(super) enum Reason {
     WrongProtocol,
     NotCreated,
     WorkQueue,
+    WrongPattern,
     Broker(Rejection),
 }
 
@@ -34,6 +35,7 @@ impl Reason {
             Reason::TlsTimeout => "tls-error",
             Reason::WrongProtocol => "protocol-error",
             Reason::WorkQueue => "work-queue",
+            Reason::WrongPattern => "conflict",
             Reason::Broker(Rejection::NoChannel) => "no-channel",
             Reason::Broker(Rejection::NodeFull | Rejection::ChannelFull | Rejection::AddressFull) => "client-limit",
             Reason::NotCreated | Reason::Broker(_) => "unavailable",
@@ -50,6 +52,7 @@ impl Reason {
             Reason::WorkQueue => {
                 ("the channel is a work queue, and the listener may only receive", StatusCode::CONFLICT)
             }
+            Reason::WrongPattern => ("the channel's pattern does not fit the type of socket", StatusCode::CONFLICT),
             Reason::NotCreated => {
                 ("a channel limit is reached, or the cluster cannot create channels", StatusCode::SERVICE_UNAVAILABLE)
             }
@@ -82,7 +85,10 @@ impl Rejections {
         let Some(from) = io.transport.peer_address(conn) else { return };
         let (code, (reason, status)) = (reason.code(), reason.describe());
         io.record_status(
-            Subject { channel: Some(listener.channel.label(io.cx.config.id_length)), ..Subject::at(from) },
+            Subject {
+                channel: listener.channel.as_ref().map(|channel| channel.label(io.cx.config.id_length)),
+                ..Subject::at(from)
+            },
             code,
             status,
             reason,

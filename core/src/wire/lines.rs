@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::wire::frame;
 
 /// Writes each message of the batches, followed by LF. `length` is the total length of the batches.
-pub(super) fn encode(batches: impl IntoIterator<Item = Bytes>, length: usize) -> Bytes {
+pub(crate) fn encode(batches: impl IntoIterator<Item = Bytes>, length: usize) -> Bytes {
     let mut lines = Vec::with_capacity(length);
     for frames in batches {
         for (_, payload) in frame::own(&frames) {
@@ -18,7 +18,7 @@ pub(super) fn encode(batches: impl IntoIterator<Item = Bytes>, length: usize) ->
 
 /// Why a connection cannot continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Violation {
+pub(crate) enum Violation {
     /// A line is longer than the largest message.
     TooLong,
     /// The client speaks HTTP or TLS. It may be a browser that a web page has pointed at this port.
@@ -28,7 +28,7 @@ pub(super) enum Violation {
 /// Finds the lines in one connection's input. It stores no bytes: the caller keeps what was not consumed, and passes it again
 /// with the next input appended.
 #[derive(Default, Debug)]
-pub(super) struct Splitter {
+pub(crate) struct Splitter {
     /// The length of the unfinished line that has been searched already.
     searched: usize,
     has_first_line: bool,
@@ -36,7 +36,7 @@ pub(super) struct Splitter {
 
 impl Splitter {
     /// Consumes and returns the next non-empty line, without its LF or CRLF. Returns `None` if no complete one is left.
-    pub(super) fn next<'a>(&mut self, input: &mut &'a [u8], bytes_max: usize) -> Result<Option<&'a [u8]>, Violation> {
+    pub(crate) fn next<'a>(&mut self, input: &mut &'a [u8], bytes_max: usize) -> Result<Option<&'a [u8]>, Violation> {
         loop {
             let found = memchr::memchr(b'\n', input.get(self.searched..).unwrap_or_default());
             let end = found.map_or(input.len(), |position| self.searched + position);
