@@ -252,6 +252,20 @@ impl Actions {
         messages.filter_map(|extra| if let Extra::Storage(message) = extra { Some(message) } else { None })
     }
 
+    /// Removes and returns the actions on the connections that `is_wanted` selects.
+    pub(crate) fn extract(&mut self, is_wanted: impl Fn(ConnId) -> bool) -> Vec<Action> {
+        let is_on_wanted = |action: &mut Action| match *action {
+            Action::Send { conn, .. }
+            | Action::Truncate { conn }
+            | Action::Finish { conn }
+            | Action::Close { conn }
+            | Action::Pause { conn }
+            | Action::Resume { conn } => is_wanted(conn),
+            _ => false,
+        };
+        self.list.extract_if(.., is_on_wanted).collect()
+    }
+
     pub(crate) fn drain_extra(&mut self) -> impl Iterator<Item = Extra> + '_ {
         self.extra.drain(..)
     }

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 /// The modules in `protocol` that adapters share. Every other one is an adapter.
-const SHARED: [&str; 16] = [
+const SHARED: [&str; 17] = [
     "adapter",
     "admission",
     "clients",
@@ -23,6 +23,7 @@ const SHARED: [&str; 16] = [
     "refusals",
     "request",
     "routing",
+    "sessions",
     "streaming",
     "tasks",
 ];

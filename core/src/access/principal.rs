@@ -34,6 +34,10 @@ impl Principal {
         Principal { identity: Some(identity), ..self }
     }
 
+    pub(crate) fn without_identity(self) -> Self {
+        Principal { identity: None, ..self }
+    }
+
     /// The same client after it has presented the API token.
     pub(crate) fn with_api_token(self) -> Self {
         Principal { has_api_token: true, ..self }

@@ -137,6 +137,10 @@ impl Common {
         Common { allows_named, ..Common::default() }
     }
 
+    pub(super) fn allow_named(&mut self) {
+        self.allows_named = true;
+    }
+
     pub(super) fn allows_named(&self) -> bool {
         self.allows_named
     }

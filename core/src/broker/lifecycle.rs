@@ -20,6 +20,11 @@ use crate::model::storage::StorageCommand;
 use crate::peer::{Ledger, Order, PeerId, Step};
 
 impl Broker {
+    /// Adds [`Capabilities::named_channels`](super::Capabilities::named_channels). Call it before the first input.
+    pub(crate) fn enable_named_channels(&mut self) {
+        self.shared.common.allow_named();
+    }
+
     /// Whether the node is in a cluster and has a lease.
     pub(crate) fn is_serving(&self, now: Time) -> bool {
         let router = &self.shared.router;

@@ -71,6 +71,7 @@ impl Draft {
             )));
         }
         super::listener::check(&self.options.listeners, &config).map_err(conflict)?;
+        self.options.gateways.check(&config).map_err(conflict)?;
         if config.is_open() {
             warnings.push(format!(
                 "listening on {} without WRS_AUTH: anyone who can reach this machine can create, list and delete channels",

@@ -1,7 +1,9 @@
 //! The settings that enable other protocols. All are off by default.
 
-use super::NodeAddress;
+use std::sync::Arc;
+
 use super::value::Read;
+use super::{Config, NodeAddress, Origins};
 use crate::base::name::{ChannelName, is_segment};
 use crate::base::text::shorten;
 
@@ -46,6 +48,21 @@ pub(super) fn parse_tunnels(text: &str) -> Read<Vec<Tunnel>> {
     Ok(tunnels)
 }
 
+/// The namespaces of SocketCluster's names that have none.
+#[derive(Debug)]
+pub(crate) struct DefaultNamespaces {
+    pub(crate) channels: String,
+    pub(crate) procedures: String,
+}
+
+pub(super) fn parse_namespaces(text: &str) -> Read<Option<Arc<DefaultNamespaces>>> {
+    let (channels, procedures) = text.split_once(',').map(|(a, b)| (a.trim(), b.trim())).unwrap_or_default();
+    if !is_segment(channels) || !is_segment(procedures) {
+        return Err("must be two namespaces, for channels and for procedures, such as chat,rpc".to_owned());
+    }
+    Ok(Some(Arc::new(DefaultNamespaces { channels: channels.to_owned(), procedures: procedures.to_owned() })))
+}
+
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Gateways {
     /// `WRS_HTTP2`.
@@ -54,11 +71,29 @@ pub(crate) struct Gateways {
     pub(crate) grpc: bool,
     /// `WRS_TUNNELS`.
     pub(crate) tunnels: Vec<Tunnel>,
+    /// `WRS_SOCKJS`.
+    pub(crate) sockjs: bool,
+    /// `WRS_JSONP`.
+    pub(crate) jsonp: bool,
+    /// `WRS_SOCKETCLUSTER`.
+    pub(crate) socketcluster: Option<Arc<DefaultNamespaces>>,
 }
 
 impl Gateways {
     /// Whether any of them has HTTP routes of its own.
     pub(crate) fn has_routes(&self) -> bool {
-        self.grpc || !self.tunnels.is_empty()
+        self.grpc || !self.tunnels.is_empty() || self.sockjs || self.jsonp || self.socketcluster.is_some()
+    }
+
+    /// Checks them against the other settings.
+    pub(super) fn check(&self, config: &Config) -> Result<(), String> {
+        if self.jsonp && !matches!((&config.allowed_origins, &config.cors_origins), (Origins::Any, Origins::Any)) {
+            return Err(
+                "WRS_JSONP=true requires WRS_ALLOWED_ORIGINS=* and WRS_CORS_ORIGINS=*, because script tags send no \
+                        Origin that could be checked"
+                    .to_owned(),
+            );
+        }
+        Ok(())
     }
 }

@@ -30,7 +30,7 @@ use std::time::Duration;
 pub(crate) use address::is_host_name;
 pub use address::{AddressBlock, NodeAddress, Origin, Origins};
 pub use commands::{ClientCommand, ExtraCommand};
-pub(crate) use gateways::{Gateways, Tunnel};
+pub(crate) use gateways::{DefaultNamespaces, Gateways, Tunnel};
 pub use help::{FIRST_MESSAGE, VERSION, help, help_of};
 pub use jwt::KeySource;
 pub(crate) use jwt::{JwtSettings, NamespaceSource};

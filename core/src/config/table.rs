@@ -530,6 +530,20 @@ const GATEWAYS: &[Variable] = &[
         "TCP servers that WebSocket clients may reach at /tunnels/NAME, such as vnc=127.0.0.1:5900.",
         |d, t| put(&mut d.options.gateways.tunnels, super::gateways::parse_tunnels(t)),
     ),
+    switch("WRS_SOCKJS", "Serve SockJS at /sockjs and /channels/CHANNEL/sockjs.", |d, t| {
+        put(&mut d.options.gateways.sockjs, v::switch(t))
+    }),
+    switch("WRS_JSONP", "Allow the callback parameter on long polls, and SockJS's JSONP transport.", |d, t| {
+        put(&mut d.options.gateways.jsonp, v::switch(t))
+    }),
+    value(
+        "WRS_SOCKETCLUSTER",
+        "NAMESPACES",
+        "none",
+        "Serve SocketCluster's protocol at /socketcluster/. The value is the namespace of its channels and that of its \
+         procedures, such as chat,rpc.",
+        |d, t| put(&mut d.options.gateways.socketcluster, super::gateways::parse_namespaces(t)),
+    ),
 ];
 
 const MACHINE: &[Variable] = &[

@@ -114,6 +114,11 @@ pub(crate) trait Adapter {
         if receive { may.receive } else { may.send }
     }
 
+    /// A client's JWT has expired or was revoked. Returns true if the client continues without it instead of being closed.
+    fn log_out(&mut self, _io: &mut Io, _conn: ConnId) -> bool {
+        false
+    }
+
     /// A client's connection is gone.
     fn on_disconnected(&mut self, io: &mut Io, client: ClientInfo) {
         io.release_client(client, None);

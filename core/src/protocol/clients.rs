@@ -9,6 +9,7 @@ use crate::base::id::ChannelId;
 use crate::broker::interface::{AdapterId, Key};
 use crate::model::name::ChannelRef;
 use crate::transport::ClientInfo;
+use crate::transport::emulated::is_emulated;
 use crate::wire::encoding::Form;
 use crate::wire::frame::CloseCode;
 
@@ -60,6 +61,7 @@ impl Io<'_> {
         let conn = client.sender.conn;
         let state = self.transport.connection_state(conn)?;
         let transport = match client.sender.form.base() {
+            _ if is_emulated(conn) => "sockjs",
             _ if client.sender.form.grpc_variant().is_some() => "grpc",
             Form::Lines { .. } if state.is_stream => "ndjson",
             _ if state.is_stream => "sse",

@@ -17,6 +17,7 @@ mod refusal_state;
 mod refusals;
 mod request;
 mod routing;
+mod sessions;
 mod streaming;
 mod tasks;
 
@@ -32,6 +33,7 @@ mod publish;
 pub(crate) mod pusher;
 mod queue;
 mod reflection;
+mod sockjs;
 mod sse;
 mod tunnels;
 mod webhooks;
@@ -76,6 +78,7 @@ use queue::Queues;
 use reflection::Reflection;
 use refusals::{MESSAGES_MISSED, TOKEN_EXPIRED, TOKEN_REVOKED};
 use request::{LEFT_CLUSTER, SHUTTING_DOWN};
+use sockjs::SockJs;
 use sse::Streams;
 use tasks::Task;
 use tunnels::Tunnels;
@@ -103,6 +106,7 @@ pub(crate) struct Adapters {
     queues: Queues,
     reflection: Reflection,
     tunnels: Tunnels,
+    sockjs: SockJs,
     parked: ParkedRequests,
     resources: Resources,
     gateways: Gateways,
@@ -128,6 +132,7 @@ impl Adapters {
             queues: Queues::new(),
             reflection: Reflection::default(),
             tunnels: Tunnels::default(),
+            sockjs: SockJs::default(),
             parked: ParkedRequests::default(),
             resources: Resources::of(config),
             gateways: Gateways::default(),
@@ -150,6 +155,16 @@ impl Adapters {
         self.multiplex.configure(options);
         self.pusher.configure(options);
         (self.gateways, self.has_gateway_routes) = (options.gateways.clone(), options.gateways.has_routes());
+    }
+
+    #[inline]
+    pub(crate) fn emulates_connections(&self) -> bool {
+        self.gateways.sockjs
+    }
+
+    /// Performs the actions on emulated connections. Returns whether there were any.
+    pub(crate) fn perform_emulated(&mut self, io: &mut Io) -> bool {
+        self.sockjs.perform(io)
     }
 
     pub(crate) fn serves_http2(&self) -> bool {
@@ -178,6 +193,7 @@ impl Adapters {
             queue::ID => &mut self.queues,
             reflection::ID => &mut self.reflection,
             tunnels::ID => &mut self.tunnels,
+            sockjs::ID => &mut self.sockjs,
             _ => return None,
         })
     }
@@ -334,6 +350,7 @@ impl Adapters {
                 }
                 io.spawn(Task::EndToken(conn));
             }
+            BrokerEvent::IdentityEnded(conn, _) if self.logs_out(io, conn) => {}
             BrokerEvent::IdentityEnded(conn, error) => io.spawn(match (io.services.requests.tag(conn), error) {
                 (Some(tag), error) => Task::FailRequest(conn, tag, Arc::new(error.into())),
                 (None, TokenError::Revoked(_)) => Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_REVOKED),
@@ -365,7 +382,10 @@ impl Adapters {
             BrokerEvent::Named(NamedEvent::Opaque(from, note)) if Operations::is_note(&note) => {
                 self.with_operations(|operations, clients| operations.on_note(io, clients, from, &note))
             }
-            BrokerEvent::Named(event) => self.pusher.on_named(io, event),
+            BrokerEvent::Named(event) => {
+                let event = self.sockjs.on_named(io, event)?;
+                self.pusher.on_named(io, event);
+            }
             BrokerEvent::Control(request) => return Some(request),
         }
         None
@@ -504,6 +524,11 @@ impl Adapters {
             self.close(io, conn, CloseCode::FORBIDDEN, "the new token does not allow this channel");
         }
         true
+    }
+
+    /// Returns whether a connection's client continues without its JWT, which has ended.
+    fn logs_out(&mut self, io: &mut Io, conn: ConnId) -> bool {
+        io.transport.client(conn).is_some_and(|client| self.with(client.adapter, |adapter| adapter.log_out(io, conn)))
     }
 
     /// Closes a connection's client, if it has one.

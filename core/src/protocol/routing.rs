@@ -120,6 +120,12 @@ fn check_operator(io: &Io, request: &HttpRequest) -> Result<(), Problem> {
     if io.broker.is_serving(io.cx.now) { Ok(()) } else { Err(not_serving(io.broker)) }
 }
 
+/// Whether a request's client expects another protocol than that of the REST API.
+fn is_translated(io: &mut Io, head: &RequestHead, conn: ConnId) -> bool {
+    io.transport.response_options().translation(conn).is_some()
+        || rest::sockjs::Route::parse(head.target.path(), true).is_some()
+}
+
 fn count_fault(io: &mut Io, conn: ConnId, fault: HttpFault) {
     match fault.status() {
         StatusCode::PAYLOAD_TOO_LARGE => io.limit_reached(Limit::BodySize),
@@ -264,7 +270,7 @@ impl Adapters {
         match result.inspect_err(|problem| io.record_request(conn, head, problem)) {
             Ok(None) => {}
             Ok(Some(response)) => io.conns().respond(stream, &response),
-            Err(problem) if problem.is_temporary() && rest::wants_events(head) => {
+            Err(problem) if problem.is_temporary() && rest::wants_events(head) && !is_translated(io, head, conn) => {
                 io.count_refusal(conn, problem.status);
                 let timing = StreamTiming::read(head.target.query()).unwrap_or_default();
                 io.transport.response_options().set_timing(conn, timing);

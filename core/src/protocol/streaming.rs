@@ -104,7 +104,7 @@ pub(super) fn end_call(io: &mut Io, conn: ConnId, form: Form, code: CloseCode, r
     end_body(io, conn, form);
 }
 
-fn end_body(io: &mut Io, conn: ConnId, form: Form) {
+pub(super) fn end_body(io: &mut Io, conn: ConnId, form: Form) {
     if form.is_in_chunks() {
         io.conns().send(conn, Bytes::from_static(LAST_CHUNK));
     }

@@ -156,9 +156,15 @@ impl Answer {
     /// equal responses still share it. Returns `None` for any other response.
     pub(crate) fn encode_extended(&self, dated: Dated<'_>, cors: &Cors, end: Bytes) -> Option<Vec<Bytes>> {
         let fields = self.body.slice_ref(self.body.strip_suffix(b"}").filter(|_| self.content_type == Some(JSON))?);
+        let head = self.encode_head(dated, cors, fields.len() + end.len());
+        Some(if dated.terms.head_only { vec![head] } else { vec![head, fields, end] })
+    }
+
+    /// Encodes the head of a response whose body of `length` bytes the caller sends.
+    pub(crate) fn encode_head(&self, dated: Dated<'_>, cors: &Cors, length: usize) -> Bytes {
         let mut head = BytesMut::with_capacity(HEAD_BYTES);
-        self.head(dated, cors, &mut head).header("Content-Type", JSON).sized(fields.len() + end.len());
-        Some(if dated.terms.head_only { vec![head.freeze()] } else { vec![head.freeze(), fields, end] })
+        self.head(dated, cors, &mut head).header("Content-Type", self.content_type.unwrap_or(JSON)).sized(length);
+        head.freeze()
     }
 
     #[inline]

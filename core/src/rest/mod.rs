@@ -23,6 +23,7 @@ mod hook_options;
 mod hooks;
 pub(crate) mod inspection;
 pub(crate) mod json_message;
+pub(crate) mod jsonp;
 mod meta;
 mod names;
 pub(crate) mod operator;
@@ -37,6 +38,7 @@ mod read;
 mod request_warnings;
 pub(crate) mod revocations;
 mod routes;
+pub(crate) mod sockjs;
 mod stream_timing;
 mod warnings;
 

@@ -132,8 +132,19 @@ impl Dispatcher<'_> {
             self.io.conns().resume_admitted();
             self.run_events();
         }
+        if self.adapters.emulates_connections() {
+            self.serve_emulated();
+        }
         if matches!(self.drain, Drain::Until { .. }) {
             self.stop_if_drained();
+        }
+    }
+
+    /// Passes the actions on emulated connections to their adapter, until no more follow.
+    #[cold]
+    fn serve_emulated(&mut self) {
+        while self.adapters.perform_emulated(&mut self.io) {
+            self.settle();
         }
     }
 

@@ -105,6 +105,10 @@ impl Shard {
     pub fn with_options(mut self, options: &Options) -> Self {
         self.adapters.configure(options);
         self.broker.configure(&self.config, options);
+        if self.adapters.emulates_connections() {
+            // The inboxes of SockJS's sessions.
+            self.broker.enable_named_channels();
+        }
         self
     }
 

@@ -6,7 +6,7 @@ use super::response_options::{Entry, Translation};
 use super::session::{Listing, Phase, Session};
 use super::{Connections, Transport, TransportEvent};
 use crate::base::id::ConnId;
-use crate::rest::{Answer, Cors, ErrorBody, Problem, WARNING_HEADER, Warnings};
+use crate::rest::{Answer, Cors, ErrorBody, Problem, WARNING_HEADER, Warnings, jsonp};
 use crate::wire::http::{Dated, Terms};
 
 /// A streamed list continues when fewer bytes than this are unsent.
@@ -94,6 +94,12 @@ impl Connections<'_> {
                 let (response, trailers) = call.respond(response);
                 trailers.into_iter().for_each(|trailers| self.cx.out.set_trailers(session.conn, trailers));
                 self.send_response(session, terms, &response);
+            }
+            Translation::Jsonp(callback) => {
+                let (parts, dated) = (jsonp::wrap(&callback, &response.body), Dated { terms, date: &self.state.date });
+                let script = Answer::body(jsonp::CONTENT_TYPE, Bytes::new()).as_script();
+                let head = script.encode_head(dated, &session.cors, parts.iter().map(Bytes::len).sum());
+                std::iter::once(head).chain(parts).for_each(|part| self.send_on(session, part));
             }
             Translation::JsonLines => self.send_on(session, ErrorBody::of(response).json_lines()),
         }

@@ -4,6 +4,7 @@
 //! the transport needs from the layers above comes back as a [`TransportEvent`].
 
 mod deadlines;
+pub(crate) mod emulated;
 pub(crate) mod http1;
 pub(crate) mod http2;
 pub(crate) mod input;
@@ -40,6 +41,7 @@ use crate::wire::deflate::Inflate;
 use crate::wire::frame::CloseCode;
 use crate::wire::http;
 use crate::wire::http::Date;
+use emulated::Emulated;
 use http2::Http2;
 use intake::Intake;
 use overload::Overload;
@@ -97,6 +99,7 @@ pub(crate) struct Transport {
     intake: Intake,
     overload: Overload,
     http2: Http2,
+    emulated: Emulated,
     response_options: ResponseOptions,
     inflate: Inflate,
     http_limits: http::Limits,
@@ -119,6 +122,7 @@ impl Transport {
             intake: Intake::new(memory.clone(), config.message_bytes_max),
             overload: Overload::default(),
             http2: Http2::default(),
+            emulated: Emulated::default(),
             response_options: ResponseOptions::default(),
             inflate: Inflate::new(),
             http_limits: http::Limits {
@@ -281,7 +285,8 @@ impl<'a> Connections<'a> {
     }
 
     fn count_sockets(&mut self) {
-        let sockets = self.state.sessions.len().saturating_sub(self.state.http2.stream_count());
+        let sockets =
+            self.state.sessions.len().saturating_sub(self.state.http2.stream_count() + self.state.emulated.len());
         self.metrics.set(Gauge::Connections, sockets as u64);
     }
 
@@ -388,8 +393,10 @@ impl<'a> Connections<'a> {
         if close {
             self.cx.out.push(Action::Close { conn });
         }
-        if session.role != Role::Socket {
-            self.forget_http2(session, !close);
+        match session.role {
+            Role::Socket => {}
+            Role::Emulated => self.state.emulated.release(conn),
+            Role::Http2Connection | Role::Http2Stream { .. } => self.forget_http2(session, !close),
         }
         self.count_sockets();
     }

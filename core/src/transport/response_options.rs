@@ -13,6 +13,8 @@ pub(crate) enum Translation {
     Grpc(grpc::Call),
     /// A connection of `json://` that was not admitted.
     JsonLines,
+    /// With the name of the callback.
+    Jsonp(Box<str>),
 }
 
 #[derive(Debug, Default)]

@@ -211,6 +211,8 @@ pub(crate) enum Role {
     Http2Stream {
         is_request_complete: bool,
     },
+    /// A connection that an adapter of this shard has opened.
+    Emulated,
 }
 
 /// One connection.

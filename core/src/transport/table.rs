@@ -3,44 +3,77 @@
 use super::session::Session;
 use crate::base::id::ConnId;
 
+/// The lowest index of an emulated connection. No host has this many sockets.
+pub(super) const FIRST_EMULATED: u32 = 1 << 31;
+
+type Slot = Option<Box<Session>>;
+
 /// A lookup finds nothing if the session is gone, or if its index belongs to a later one.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    slots: Vec<Option<Box<Session>>>,
+    slots: Vec<Slot>,
+    emulated: Vec<Slot>,
     count: usize,
+}
+
+/// The position in `emulated`. It is out of range for a socket.
+#[inline]
+fn emulated_index(conn: ConnId) -> usize {
+    conn.index.wrapping_sub(FIRST_EMULATED) as usize
 }
 
 impl Sessions {
     #[inline]
+    fn slot(&mut self, conn: ConnId) -> Option<&mut Slot> {
+        self.slots.get_mut(conn.index as usize).or_else(|| {
+            std::hint::cold_path();
+            self.emulated.get_mut(emulated_index(conn))
+        })
+    }
+
+    #[inline]
     pub(super) fn get(&self, conn: ConnId) -> Option<&Session> {
-        self.slots.get(conn.index as usize)?.as_deref().filter(|session| session.conn == conn)
+        let slot = self.slots.get(conn.index as usize).or_else(|| {
+            std::hint::cold_path();
+            self.emulated.get(emulated_index(conn))
+        });
+        slot?.as_deref().filter(|session| session.conn == conn)
     }
 
     #[inline]
     pub(super) fn get_mut(&mut self, conn: ConnId) -> Option<&mut Session> {
-        self.slots.get_mut(conn.index as usize)?.as_deref_mut().filter(|session| session.conn == conn)
+        self.slot(conn)?.as_deref_mut().filter(|session| session.conn == conn)
     }
 
-    /// Returns `None` after the last slot.
-    pub(super) fn at(&self, index: usize) -> Option<Option<&Session>> {
-        self.slots.get(index).map(Option::as_deref)
+    /// Returns `None` after the last slot. Sockets and emulated connections alternate, so that a position keeps its meaning while
+    /// either table grows.
+    pub(super) fn at(&self, position: usize) -> Option<Option<&Session>> {
+        let table = if position.is_multiple_of(2) { &self.slots } else { &self.emulated };
+        (position / 2 < self.slots.len().max(self.emulated.len())).then(|| table.get(position / 2)?.as_deref())
     }
 
     pub(super) fn take(&mut self, conn: ConnId) -> Option<Box<Session>> {
-        let session = self.slots.get_mut(conn.index as usize)?.take_if(|session| session.conn == conn)?;
+        let session = self.slot(conn)?.take_if(|session| session.conn == conn)?;
         self.count -= 1;
         Some(session)
     }
 
     pub(super) fn put(&mut self, session: Box<Session>) {
-        let index = session.conn.index as usize;
-        if index >= self.slots.len() {
-            self.slots.resize_with(index + 1, || None);
+        if self.slot(session.conn).is_none() {
+            self.grow(session.conn);
         }
-        if let Some(slot) = self.slots.get_mut(index)
+        if let Some(slot) = self.slot(session.conn)
             && slot.replace(session).is_none()
         {
             self.count += 1;
+        }
+    }
+
+    #[cold]
+    fn grow(&mut self, conn: ConnId) {
+        match conn.index < FIRST_EMULATED {
+            true => self.slots.resize_with(conn.index as usize + 1, || None),
+            false => self.emulated.resize_with(emulated_index(conn) + 1, || None),
         }
     }
 
@@ -53,6 +86,6 @@ impl Sessions {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Session> {
-        self.slots.iter().flatten().map(|session| &**session)
+        self.slots.iter().chain(&self.emulated).flatten().map(|session| &**session)
     }
 }

@@ -22,6 +22,8 @@ pub(crate) mod meta;
 pub(crate) mod object;
 pub(crate) mod payload;
 pub mod pem;
+pub(crate) mod socketcluster;
+pub(crate) mod sockjs;
 pub mod tls;
 pub(crate) mod value;
 

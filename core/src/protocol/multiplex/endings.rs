@@ -17,6 +17,8 @@ pub(super) enum Ended {
     Channel(ChannelId, CloseCode, &'static str),
     /// The node no longer serves, and the streaming response has not started.
     Request,
+    /// The JWT of a client that stays connected.
+    Identity,
 }
 
 #[derive(Debug, Default)]
@@ -51,6 +53,7 @@ impl Session<'_, '_> {
                 self.end_subscription(channel, code, reason);
                 self.fail_publishes(channel);
             }
+            Ended::Identity => self.log_out(),
             Ended::Request => {
                 self.io.record_refusal(self.client.conn(), None, &shutting_down());
                 self.end(Ending::Refuse(shutting_down()));

@@ -60,6 +60,14 @@ impl<'a> Failure<'a> {
         let retry_after = retry_after.and_then(|(_, seconds)| seconds.parse().ok());
         Failure { status, code, message: &problem.detail, retry_after }
     }
+
+    pub(super) fn code(&self) -> &str {
+        self.code
+    }
+
+    pub(super) fn message(&self) -> &str {
+        self.message
+    }
 }
 
 /// An entry of `channels` in the first event of an event stream.
@@ -170,6 +178,9 @@ impl Event<'_> {
 
     /// Appends the event in the framing of a format.
     pub(super) fn put(&self, out: &mut BytesMut, format: Format) {
+        if format == Format::SocketCluster {
+            return super::socketcluster::put_event(out, self);
+        }
         let mut json = BytesMut::with_capacity(160);
         let written = serde_json::to_writer((&mut json).writer(), self);
         debug_assert!(written.is_ok(), "{written:?}");
@@ -178,7 +189,9 @@ impl Event<'_> {
         json.iter_mut().filter(|byte| matches!(byte, b'\r' | b'\n')).for_each(|byte| *byte = b' ');
         let (name, fields) = (self.name().as_bytes(), json.get(1..).unwrap_or_default());
         let parts: [&[u8]; 5] = match format {
-            Format::WebSocket | Format::Grpc(_) | Format::GrpcJoin => [b"{\"event\":\"", name, b"\",", fields, b""],
+            Format::WebSocket | Format::SocketCluster | Format::Grpc(_) | Format::GrpcJoin => {
+                [b"{\"event\":\"", name, b"\",", fields, b""]
+            }
             Format::Ndjson | Format::Tcp => [b"{\"event\":\"", name, b"\",", fields, b"\n"],
             Format::Events => [b"event: wrs.", name, b"\ndata: {", fields, b"\n\n"],
         };

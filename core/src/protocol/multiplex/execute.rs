@@ -98,6 +98,7 @@ impl Session<'_, '_> {
             }
             ChannelAction::Unsubscribe => Ok(self.unsubscribe(&operation)),
             ChannelAction::Publish(_) => self.publish(&mut operation),
+            ChannelAction::Request(_) => self.request(&mut operation),
         };
         let problem = match started {
             Ok(Started::Done) => return,
@@ -161,8 +162,8 @@ impl Session<'_, '_> {
             (Stage::Creating(operation), Notification::Created(Err(error))) => {
                 self.fail_on(&operation.reply, &operation.channel, error.into());
             }
-            (Stage::Subscribing { reply, channel, has_token }, Notification::Admitted(admitted)) => {
-                self.activate(reply, &channel, has_token, admitted);
+            (Stage::Subscribing { reply, channel, has_token, omits_namespace }, Notification::Admitted(admitted)) => {
+                self.activate(reply, &channel, has_token, omits_namespace, admitted);
             }
             (Stage::Subscribing { reply, channel, .. }, Notification::Rejected(rejection)) => {
                 self.fail_on(&reply, &channel, rejection.into());
@@ -170,6 +171,7 @@ impl Session<'_, '_> {
             (Stage::Publishing { reply, .. }, Notification::Published { cursor, clients }) => {
                 self.send_receipt(&reply, cursor, clients);
             }
+            (Stage::Publishing { reply, .. }, Notification::Messages(batch)) => self.send_reply(&reply, &batch),
             (Stage::Publishing { reply, channel, .. }, Notification::Refused(refusal)) => {
                 self.fail_on(&reply, &channel, refusal.into());
             }

@@ -20,6 +20,7 @@ pub(super) enum Format {
     GrpcJoin,
     /// A port with `json://`.
     Tcp,
+    SocketCluster,
 }
 
 impl Format {
@@ -34,7 +35,7 @@ impl Format {
     }
 
     pub(super) fn is_websocket(self) -> bool {
-        self == Format::WebSocket
+        matches!(self, Format::WebSocket | Format::SocketCluster)
     }
 
     /// Whether the client can publish.
@@ -50,7 +51,7 @@ impl Format {
     /// The resource of a single channel whose rules in `WRS_AUTH_RESOURCES` apply to a subscription.
     pub(super) fn resource(self) -> &'static str {
         match self {
-            Format::WebSocket | Format::Tcp => "/connect",
+            Format::WebSocket | Format::Tcp | Format::SocketCluster => "/connect",
             Format::Events => "/events",
             Format::Ndjson | Format::Grpc(_) | Format::GrpcJoin => "/stream",
         }
@@ -60,6 +61,7 @@ impl Format {
     pub(super) fn form(self, in_chunks: bool) -> Form {
         match self {
             Format::WebSocket => Form::TAGGED,
+            Format::SocketCluster => Form::Frames,
             Format::Events => Form::Events { json: false, in_chunks },
             Format::Ndjson => Form::Lines { in_chunks },
             Format::Tcp => Form::Lines { in_chunks: false },

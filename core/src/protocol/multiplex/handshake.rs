@@ -1,6 +1,7 @@
 //! The request that starts a multiplexed connection, up to its first operations.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
@@ -12,10 +13,11 @@ use super::operation::{ChannelAction, ChannelOperation, Reply};
 use super::query::{self, Listed};
 use super::raw::{Framing, RawInput};
 use super::session::{Client, Ending, Session};
-use super::{ID, Multiplex};
+use super::{ID, Multiplex, socketcluster};
 use crate::access::Principal;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{Admitted, Key, Sink, Tag};
+use crate::config::DefaultNamespaces;
 use crate::protocol::admission::Handshake;
 use crate::protocol::io::Io;
 use crate::protocol::request::{HttpRequest, SHUTTING_DOWN, authenticate, wall_clock};
@@ -45,6 +47,7 @@ pub(super) struct Requested {
     channels: Vec<Listed>,
     heartbeat_events: bool,
     is_partial: bool,
+    socketcluster: Option<Box<socketcluster::State>>,
 }
 
 impl Multiplex {
@@ -86,7 +89,8 @@ impl Multiplex {
             io.record_request(request.conn(), request.head, problem);
         }
         let event_source = (format == Format::Events).then(|| EventSource::of(request.head));
-        let options = Requested { format, upgrade, principal, channels, heartbeat_events, is_partial };
+        let options =
+            Requested { format, upgrade, principal, channels, heartbeat_events, is_partial, socketcluster: None };
         self.admit(io, request.from, Handshake { stream: request.stream, event_source, options });
         Ok(None)
     }
@@ -106,8 +110,31 @@ impl Multiplex {
             channels: Vec::new(),
             heartbeat_events: true,
             is_partial: false,
+            socketcluster: None,
         };
         self.admit(io, from, Handshake { stream, event_source: None, options });
+    }
+
+    /// `GET /socketcluster/`. Credentials in the URL are optional.
+    pub(in crate::protocol) fn connect_socketcluster(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        namespaces: Arc<DefaultNamespaces>,
+    ) -> Result<(), Problem> {
+        let (principal, upgrade) = (authenticate(io, request.head)?, request.upgrade(io.cx.config)?);
+        request.check_new_client(&io.cx)?;
+        let options = Requested {
+            format: Format::SocketCluster,
+            upgrade: Some((upgrade.accept, None)),
+            principal: Ok(principal),
+            channels: Vec::new(),
+            heartbeat_events: false,
+            is_partial: false,
+            socketcluster: Some(socketcluster::State::new(namespaces)),
+        };
+        self.admit(io, request.from, Handshake { stream: request.stream, event_source: None, options });
+        Ok(())
     }
 
     fn admit(&mut self, io: &mut Io, from: IpAddr, handshake: Handshake<Requested>) {
@@ -119,7 +146,7 @@ impl Multiplex {
 
     pub(super) fn accept(&mut self, io: &mut Io, handshake: Handshake<Requested>, admitted: Admitted) {
         let Handshake { stream, event_source, options } = handshake;
-        let Requested { format, upgrade, principal, channels, heartbeat_events, is_partial } = options;
+        let Requested { format, upgrade, principal, channels, heartbeat_events, is_partial, socketcluster } = options;
         let (conn, from, in_chunks) = (stream.conn(), admitted.request().from, !stream.terms().http_1_0);
         let form = format.form(in_chunks);
         let (sender, _) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form });
@@ -127,7 +154,7 @@ impl Multiplex {
         let (principal, rejection) =
             principal.map_or_else(|problem| (Principal::default(), Some(problem)), |it| (it.for_many_channels(), None));
         self.index.insert(Key::of(sender.client), conn);
-        self.clients.insert(conn, Box::new(Client::new(info, format, principal)));
+        self.clients.insert(conn, Box::new(Client { socketcluster, ..Client::new(info, format, principal) }));
         self.with(io, conn, |session| {
             session.watch_user();
             match upgrade {
@@ -177,7 +204,9 @@ impl Session<'_, '_> {
 
     fn greet(&mut self, is_too_late: bool) {
         let hello = Event::Hello(self.client.hello()).encode(self.client.format);
-        self.send_encoded(hello);
+        if !hello.is_empty() {
+            self.send_encoded(hello);
+        }
         self.arm_timer();
         if is_too_late {
             self.io.record_close(self.client.info, CloseCode::GOING_AWAY, SHUTTING_DOWN);

@@ -16,7 +16,9 @@ mod publish;
 mod query;
 mod queue;
 mod raw;
+mod request;
 mod session;
+mod socketcluster;
 mod stream;
 mod subscribe;
 mod subscriptions;
@@ -84,6 +86,7 @@ struct Encoded {
     frames: Bytes,
     channel: ChannelId,
     format: Format,
+    omits_namespace: bool,
     pieces: Vec<output::Piece>,
 }
 
@@ -210,11 +213,12 @@ impl Multiplex {
         self.with_output(io, conn, |session| {
             let format = session.client.format;
             let Some(subscription) = session.client.subscriptions.by_key(key) else { return };
-            let channel = subscription.channel;
-            let is_wanted = |known: &Encoded| (known.channel, known.format) == (channel, format);
+            let (channel, omits_namespace) = (subscription.channel, subscription.omits_namespace);
+            let is_wanted =
+                |it: &Encoded| (it.channel, it.format, it.omits_namespace) == (channel, format, omits_namespace);
             if !encoded.iter().any(is_wanted) {
                 let pieces = output::encode(format, &subscription.label(session.io.cx.config), batch.messages());
-                encoded.push(Encoded { frames: batch.frames.clone(), channel, format, pieces });
+                encoded.push(Encoded { frames: batch.frames.clone(), channel, format, omits_namespace, pieces });
             }
             if let Some(known) = encoded.iter().find(|known| is_wanted(known)) {
                 session.write_pieces(Some(key), &known.pieces);
@@ -257,7 +261,7 @@ impl Multiplex {
         conn: ConnId,
         incoming: &mut Incoming,
         allowance: &Allowance,
-    ) -> Result<Result<Operation, Box<Invalid>>, Interrupt> {
+    ) -> Result<Frame, Interrupt> {
         let (now, config, clock) = (io.cx.now, io.cx.config, wall_clock(io));
         let client = self.clients.get(&conn).ok_or(Interrupt::End)?;
         let mut reader = io.transport.reader(config, conn).ok_or(Interrupt::End)?.for_documents();
@@ -266,18 +270,29 @@ impl Multiplex {
             return Err(Interrupt::End);
         }
         reader.next(now, incoming, |message| match message.kind {
-            Kind::Text => operation::parse(&message.payload, config, clock),
+            _ if client.format == Format::SocketCluster => Frame::Packets(message.payload.to_vec()),
+            Kind::Text => Frame::Operation(operation::parse(&message.payload, config, clock)),
             Kind::Binary => {
-                Err(malformed("Send operations as text frames. Binary data takes \"type\":\"binary\" and Base64.")
-                    .into())
+                let detail = "Send operations as text frames. Binary data takes \"type\":\"binary\" and Base64.";
+                Frame::Operation(Err(malformed(detail).into()))
             }
         })
     }
 }
 
+/// What a client has sent in one WebSocket message.
+enum Frame {
+    Operation(Result<Operation, Box<Invalid>>),
+    /// SocketCluster's, which are parsed when they are handled.
+    Packets(Vec<u8>),
+}
+
 fn close_connection(io: &mut Io, client: &Client, code: CloseCode, reason: &str) {
     match client.format {
         Format::WebSocket => io.conns().close_websocket(client.conn(), code, reason, false),
+        Format::SocketCluster => {
+            io.conns().close_websocket(client.conn(), socketcluster::close_code(code), reason, false)
+        }
         Format::Tcp if code == CloseCode::TOO_SLOW => io.conns().abort_stream(client.conn()),
         Format::Tcp => {
             io.conns().send(client.conn(), Event::Close { code: code.0, reason }.encode(Format::Tcp));
@@ -300,7 +315,7 @@ impl Adapter for Multiplex {
         }
         let is_request = self.index.stage(key).is_some();
         match notification {
-            Notification::Messages(batch) => self.on_messages(io, key, &batch),
+            Notification::Messages(batch) if !is_request => self.on_messages(io, key, &batch),
             Notification::PresenceChanged(update) => self.on_presence(io, &update),
             notification if is_request => self.with_key(io, key, |session| session.on_response(key, notification)),
             Notification::Gap { cursor, lost } => {
@@ -366,7 +381,8 @@ impl Adapter for Multiplex {
         let interrupt = loop {
             let actions = io.cx.out.len();
             match self.read(io, conn, &mut incoming, &allowance) {
-                Ok(parsed) => self.with(io, conn, |session| session.submit_parsed(parsed)),
+                Ok(Frame::Operation(parsed)) => self.with(io, conn, |session| session.submit_parsed(parsed)),
+                Ok(Frame::Packets(frame)) => self.with(io, conn, |session| session.on_packets(&frame)),
                 Err(Interrupt::Ping(payload)) => frames::answer_ping(io, conn, &payload),
                 Err(interrupt) => break interrupt,
             }
@@ -408,10 +424,19 @@ impl Adapter for Multiplex {
         true
     }
 
+    fn log_out(&mut self, io: &mut Io, conn: ConnId) -> bool {
+        let stays = self.clients.get(&conn).is_some_and(|client| client.format == Format::SocketCluster);
+        if stays {
+            self.end_later(io, conn, Ended::Identity);
+        }
+        stays
+    }
+
     fn details(&self, io: &Io, client: ClientInfo) -> Option<ClientDetails> {
         let details = io.client_details(client)?;
         let transport = match self.clients.get(&client.sender.conn).map(|client| client.format) {
             Some(Format::Tcp) => "json",
+            Some(Format::SocketCluster) => "socketcluster",
             _ => details.transport,
         };
         Some(ClientDetails { transport, ..details })
@@ -419,7 +444,7 @@ impl Adapter for Multiplex {
 
     fn channels_of(&self, io: &Io, client: ClientInfo) -> Vec<String> {
         let subscriptions = self.clients.get(&client.sender.conn).into_iter().flat_map(|it| it.subscriptions.iter());
-        subscriptions.map(|subscription| subscription.label(io.cx.config)).collect()
+        subscriptions.map(|subscription| label(&subscription.reference(), io.cx.config)).collect()
     }
 
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {

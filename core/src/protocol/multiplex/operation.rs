@@ -23,6 +23,8 @@ pub(super) struct Options {
     pub(super) since: Since,
     pub(super) echo: bool,
     pub(super) pull: bool,
+    /// Whether the client has left out the namespace, and expects the same of events.
+    pub(super) omits_namespace: bool,
 }
 
 #[derive(Debug)]
@@ -30,6 +32,7 @@ pub(super) enum ChannelAction {
     Subscribe(Options),
     Unsubscribe,
     Publish(JsonMessage),
+    Request(JsonMessage),
 }
 
 /// Where the result of an operation goes.
@@ -54,7 +57,9 @@ impl ChannelOperation {
     /// The approximate memory that it takes while it waits.
     pub(super) fn bytes(&self) -> usize {
         let message = match &self.action {
-            ChannelAction::Publish(message) => message.payload.len() + message.name.as_deref().map_or(0, str::len),
+            ChannelAction::Publish(message) | ChannelAction::Request(message) => {
+                message.payload.len() + message.name.as_deref().map_or(0, str::len)
+            }
             ChannelAction::Subscribe(_) | ChannelAction::Unsubscribe => 0,
         };
         size_of::<Self>() + ID_BYTES_MAX + message + self.token.as_ref().map_or(0, String::len)
@@ -160,6 +165,7 @@ impl Fields<'_> {
                 since: self.since(now)?,
                 echo: switch("echo", self.echo)?,
                 pull: switch("pull", self.pull)?,
+                omits_namespace: false,
             }),
             "unsubscribe" => ChannelAction::Unsubscribe,
             "publish" => {

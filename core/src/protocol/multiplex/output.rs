@@ -11,6 +11,7 @@ use crate::base::cursor::Cursor;
 use crate::broker::interface::Key;
 use crate::wire::encoding::Form;
 use crate::wire::object::{Label, Message};
+use crate::wire::socketcluster;
 
 /// Output of at least this size is shared between readers. Anything shorter is cheaper to copy.
 const SHARED_MIN: usize = 1 << 10;
@@ -36,6 +37,7 @@ pub(super) fn encode<'m>(format: Format, channel: &str, messages: impl Iterator<
                 message.put_line(&mut out, Some(&label));
                 out.put_u8(b'\n');
             }
+            None if format == Format::SocketCluster => socketcluster::put_message(&mut out, channel, &message),
             None => message.put_line(&mut out, Some(&label)),
         }
         if format != Format::Events {

@@ -33,7 +33,8 @@ pub(super) fn read(head: &RequestHead, config: &Config, limit: usize, now: Durat
     let listed = channels.into_iter().zip(positions).map(|(text, since)| {
         let cursor = if let Ok(Since::Cursor(cursor)) = since { Some(cursor) } else { None };
         let channel = ChannelRef::from_query(text, config.id_length).map_err(Problem::from);
-        let subscription = channel.and_then(|channel| Ok((channel, Options { since: since?, echo, pull })));
+        let subscription =
+            channel.and_then(|channel| Ok((channel, Options { since: since?, echo, pull, omits_namespace: false })));
         Listed { text: echo_channel(text), cursor, subscription }
     });
     Ok(listed.collect())

@@ -112,8 +112,7 @@ impl Session<'_, '_> {
         if code == CloseCode::TOO_BIG {
             self.io.limit_reached(Limit::MessageSize);
         }
-        self.io.record_close(self.client.info, code, reason);
-        self.end(Ending::Close(code, reason));
+        self.close_with(code, reason);
     }
 
     /// The client has closed its sending side.

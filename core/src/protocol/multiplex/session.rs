@@ -13,7 +13,7 @@ use super::queue::Queue;
 use super::raw::RawInput;
 use super::subscriptions::Subscriptions;
 use super::unsent::Unsent;
-use super::{ID, label};
+use super::{ID, label, socketcluster};
 use crate::access::Principal;
 use crate::base::allowance::{Allowance, next_iteration};
 use crate::base::dense::DenseMap;
@@ -54,6 +54,7 @@ pub(super) struct Client {
     pub(super) opening: Option<Box<Opening>>,
     /// Set if its operations do not arrive in WebSocket frames.
     pub(super) raw: Option<Box<RawInput>>,
+    pub(super) socketcluster: Option<Box<socketcluster::State>>,
     pub(super) unsent: Unsent,
     /// The channel that was the last to get a turn for catching up.
     pub(super) last_turn: Option<ChannelId>,
@@ -76,6 +77,7 @@ impl Client {
             positions: None,
             opening: None,
             raw: None,
+            socketcluster: None,
             unsent: Unsent::default(),
             last_turn: None,
             timer: None,
@@ -125,7 +127,9 @@ pub(super) enum Stage {
         reply: Reply,
         channel: ChannelRef,
         has_token: bool,
+        omits_namespace: bool,
     },
+    /// The receipt of a message, or the reply to a request.
     Publishing {
         reply: Reply,
         channel: ChannelRef,
@@ -210,6 +214,12 @@ impl Session<'_, '_> {
         self.ending.get_or_insert(ending);
     }
 
+    /// Closes the connection, and records why.
+    pub(super) fn close_with(&mut self, code: CloseCode, reason: &'static str) {
+        self.io.record_close(self.client.info, code, reason);
+        self.end(Ending::Close(code, reason));
+    }
+
     pub(super) fn queue(&mut self) -> &mut Queue {
         self.client.queue.get_or_insert_with(|| Box::new(Queue::new(&self.io.cx.env.memory)))
     }
@@ -248,7 +258,9 @@ impl Session<'_, '_> {
 
     pub(super) fn send(&mut self, event: &Event) {
         let bytes = event.encode(self.client.format);
-        self.send_encoded(bytes);
+        if !bytes.is_empty() {
+            self.send_encoded(bytes);
+        }
     }
 
     pub(super) fn send_ok(&mut self, id: &OperationId) {

@@ -68,13 +68,17 @@ impl Session<'_, '_> {
             Access::Create(name) => return Ok(Started::Absent(name)),
         };
         refuse_queue(self.io.broker, grant.channel())?;
-        let Options { since, echo, pull } = options;
+        let Options { since, echo, pull, omits_namespace } = options;
         // A wrong channel token is ignored if the JWT allows the channel, and must not exempt it from later checks.
         let has_token = !grant.is_by_rights() && (operation.token.is_some() || grant.token().is_some());
         let request = Subscribe { grant, from: self.client.info.from, echo, pull, since, once: false };
         let key = self.io.broker.add_subscription(&mut self.io.cx, ID, request).ok_or_else(Problem::no_channel)?;
-        let stage =
-            Stage::Subscribing { reply: Self::take_reply(operation), channel: operation.channel.clone(), has_token };
+        let stage = Stage::Subscribing {
+            reply: Self::take_reply(operation),
+            channel: operation.channel.clone(),
+            has_token,
+            omits_namespace,
+        };
         self.begin_request(key, stage, true, self.io.cx.config.seat_timeout);
         Ok(Started::Done)
     }
@@ -99,13 +103,23 @@ impl Session<'_, '_> {
         requests.filter(|key| matches!(self.index.stage(**key), Some(Stage::Subscribing { .. }))).count()
     }
 
-    pub(super) fn activate(&mut self, reply: Reply, channel: &ChannelRef, has_token: bool, admitted: Admitted) {
+    pub(super) fn activate(
+        &mut self,
+        reply: Reply,
+        channel: &ChannelRef,
+        has_token: bool,
+        omits_namespace: bool,
+        admitted: Admitted,
+    ) {
         let (grant, echo, start) = (admitted.request().grant.clone(), admitted.request().echo, admitted.start());
         let (cursor, start) = (start.map(|(cursor, _)| cursor), Start::new(admitted.request().since, start));
         let mut permissions = grant.permissions();
-        // The JWT may have been replaced while the subscription was pending.
+        // The JWT may have been replaced or dropped while the subscription was pending.
         if !has_token {
-            match self.still_allowed(channel, permissions) {
+            let user = |identity: Option<&Arc<Identity>>| identity.map(|identity| identity.user().clone());
+            let has_logged_out =
+                grant.identity().is_some() && user(grant.identity()) != user(self.client.principal.identity());
+            match if has_logged_out { Err(Denied::MissingForName) } else { self.still_allowed(channel, permissions) } {
                 Ok(allowed) => permissions = allowed,
                 Err(denied) => {
                     self.io.broker.abandon(&mut self.io.cx, admitted);
@@ -130,6 +144,7 @@ impl Session<'_, '_> {
             token_grant: has_token.then(|| Box::new(grant.clone())),
             permissions,
             echo,
+            omits_namespace,
             progress: Progress::Live,
             has_presence_parts: false,
         };
@@ -142,7 +157,9 @@ impl Session<'_, '_> {
             if let Some(identity) = self.client.principal.identity().filter(|_| !has_token).filter(is_newer) {
                 self.io.broker.refresh_presence(&mut self.io.cx, &sender, identity);
             }
-            self.io.broker.watch_presence(&mut self.io.cx, Tag { adapter: ID, key }, &sender);
+            if self.client.format != Format::SocketCluster {
+                self.io.broker.watch_presence(&mut self.io.cx, Tag { adapter: ID, key }, &sender);
+            }
         }
         match reply {
             Reply::Frame(id) => self.send(&Event::Open { id: id.as_deref(), channel: &label, start }),
@@ -177,7 +194,11 @@ impl Session<'_, '_> {
         self.release_subscription(&subscription);
         let label = subscription.label(self.io.cx.config);
         if let Some(subject) = self.io.subject(self.client.conn()) {
-            self.io.record_close_of(Subject { channel: Some(label.clone()), ..subject }, code, reason);
+            self.io.record_close_of(
+                Subject { channel: Some(super::label(&subscription.reference(), self.io.cx.config)), ..subject },
+                code,
+                reason,
+            );
         }
         self.send(&Event::Unsubscribed { channel: &label, code: code.0 });
         self.after_subscription_ended(code, reason);

@@ -35,6 +35,7 @@ pub(super) struct Subscription {
     pub(super) token_grant: Option<Box<Grant>>,
     pub(super) permissions: May,
     pub(super) echo: bool,
+    pub(super) omits_namespace: bool,
     pub(super) progress: Progress,
     /// Whether the broker has parts of the presence list for it.
     pub(super) has_presence_parts: bool,
@@ -52,7 +53,10 @@ impl Subscription {
     }
 
     pub(super) fn label(&self, config: &Config) -> String {
-        super::label(&self.reference(), config)
+        match self.name.as_ref().filter(|_| self.omits_namespace).and_then(|name| name.as_str().split_once(':')) {
+            Some((_, rest)) => rest.to_owned(),
+            None => super::label(&self.reference(), config),
+        }
     }
 }
 

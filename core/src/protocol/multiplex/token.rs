@@ -45,6 +45,14 @@ impl Session<'_, '_> {
                 self.io.note_user(self.client.conn(), error.user().cloned());
                 error.into()
             }
+            Ok(identity) if self.client.socketcluster.is_some() => {
+                if user.is_some_and(|user| user != *identity.user()) {
+                    self.drop_identity();
+                }
+                self.refresh(&identity);
+                self.watch_user();
+                return self.respond_to_token(&id, Ok(()));
+            }
             Ok(identity) if user.is_some_and(|user| user != *identity.user()) => {
                 Problem::forbidden("The token is for another user. Open a new connection.").coded("other-user")
             }
@@ -54,7 +62,10 @@ impl Session<'_, '_> {
                 return self.send_ok(&id);
             }
         };
-        self.fail(&Reply::Frame(id), None, problem);
+        match self.client.socketcluster {
+            Some(_) => self.respond_to_token(&id, Err(problem)),
+            None => self.fail(&Reply::Frame(id), None, problem),
+        }
     }
 
     /// Continues with a new token of the same user, and ends the subscriptions that it does not allow.
@@ -62,6 +73,16 @@ impl Session<'_, '_> {
         self.client.principal = std::mem::take(&mut self.client.principal).with_identity(identity.clone());
         self.client.is_accepted = true;
         self.arm_timer();
+        self.check_subscriptions(Some(identity), CloseCode::FORBIDDEN, "the new token does not allow the channel");
+    }
+
+    /// Ends the subscriptions that the connection's credentials no longer allow.
+    pub(super) fn check_subscriptions(
+        &mut self,
+        identity: Option<&Arc<Identity>>,
+        code: CloseCode,
+        reason: &'static str,
+    ) {
         let by_jwt = self.client.subscriptions.iter().filter(|subscription| subscription.token_grant.is_none());
         let by_jwt: Vec<_> = by_jwt.map(|it| (it.key, it.channel, it.reference(), it.permissions)).collect();
         for (key, id, channel, permissions) in by_jwt {
@@ -69,11 +90,11 @@ impl Session<'_, '_> {
                 (Ok(allowed), Some(subscription)) => {
                     subscription.permissions = allowed;
                     let sender = subscription.sender(&self.client.info.sender);
-                    if allowed.receive {
+                    if let Some(identity) = identity.filter(|_| allowed.receive) {
                         self.io.broker.refresh_presence(&mut self.io.cx, &sender, identity);
                     }
                 }
-                _ => self.end_subscription(id, CloseCode::FORBIDDEN, "the new token does not allow the channel"),
+                _ => self.end_subscription(id, code, reason),
             }
         }
     }
@@ -95,6 +116,9 @@ impl Session<'_, '_> {
     }
 
     pub(super) fn arm_timer(&mut self) {
+        if self.client.socketcluster.is_some() {
+            return self.arm_ping();
+        }
         let after = match self.client.principal.identity() {
             Some(identity) => {
                 let left = Duration::from_secs(identity.expires()).saturating_sub(wall_clock(self.io));
@@ -108,7 +132,9 @@ impl Session<'_, '_> {
 
     pub(super) fn on_client_timer(&mut self) {
         self.client.timer = None;
-        if let Some(identity) = self.client.principal.identity() {
+        if self.client.socketcluster.is_some() {
+            self.on_ping_timer();
+        } else if let Some(identity) = self.client.principal.identity() {
             self.send(&Event::Expiring { expires: identity.expires() });
         } else if (self.client.queue.is_some() || !self.client.listed.is_empty())
             && !std::mem::replace(&mut self.client.was_extended, true)

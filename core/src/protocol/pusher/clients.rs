@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use super::codec::{Said, Told, USER_PREFIX, channel_id, is_signed, socket_id};
 use super::events::is_cache_channel;
 use super::users::user_key;
-use super::{Closure, ID, Pusher, codec, outbound};
+use super::{Closure, ID, Pusher, codec};
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::scheduler::TASK_WORK_MIN;
 use crate::broker::interface::{Admitted, Key, Sink};
@@ -20,6 +20,7 @@ use crate::protocol::adapter::Adapter;
 use crate::protocol::frames;
 use crate::protocol::io::Io;
 use crate::protocol::request::SHUTTING_DOWN;
+use crate::protocol::sessions::outbound;
 use crate::protocol::tasks::Task;
 use crate::transport::websocket::{Incoming, Interrupt};
 use crate::transport::{ClientInfo, ClientOptions};
@@ -293,7 +294,7 @@ impl Pusher {
     }
 
     pub(super) fn on_subscribed(&mut self, io: &mut Io, key: Key, channel: ChannelId) {
-        if self.inboxes.get(&channel) == Some(&key) {
+        if self.sessions.with_inbox(channel) == Some(key) {
             self.greet_session(io, key);
         } else if is_cache_channel(io.broker, channel) {
             self.send_last_event(io, key, channel);

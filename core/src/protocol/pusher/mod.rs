@@ -11,10 +11,8 @@ mod clients;
 pub mod codec;
 mod events;
 mod fallback;
-mod inbound;
 mod inspection;
 mod operator;
-mod outbound;
 mod pages;
 #[cfg(test)]
 mod tests;
@@ -26,7 +24,6 @@ mod webhook_sender;
 mod webhooks;
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use super::adapter::{Adapter, NodeEvent};
@@ -35,7 +32,9 @@ use super::clients::ClientDetails;
 use super::io::{AdapterTimer, Io};
 use super::parked::ParkedRequests;
 use super::refusals::CLOSED_BY_OPERATOR;
-use super::request::{HttpRequest, LEFT_CLUSTER};
+use super::request::{HttpRequest, LEFT_CLUSTER, SHUTTING_DOWN};
+use super::sessions::outbound::BatchEncoder;
+use super::sessions::{Sessions, requests, session};
 use super::streaming;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::scheduler::{Queued, STEP_INTERVAL, Scheduler, TASK_WORK_MIN};
@@ -53,8 +52,7 @@ use cache_misses::{CacheMiss, RecentMisses};
 use clients::PusherClient;
 use codec::{SigningKey, TerminateUser, channel_id};
 use events::CacheQuery;
-use fallback::{Attached, FallbackRequest, FallbackSession};
-use outbound::{BatchEncoder, SharedBodies};
+use fallback::FallbackRequest;
 use users::UserIndex;
 use watchers::{WatchRequest, Watchers};
 use webhooks::Webhooks;
@@ -110,14 +108,8 @@ pub(super) struct Pusher {
     handshakes: Handshakes<Connect>,
     clients: BTreeMap<Key, PusherClient>,
     users: UserIndex,
-    /// The fallback sessions on this shard.
-    sessions: BTreeMap<Key, Box<FallbackSession>>,
-    /// The same by the internal channel through which their requests reach them.
-    inboxes: BTreeMap<ChannelId, Key>,
-    /// The requests on this shard that receive the messages of a fallback session.
-    attached: BTreeMap<Key, Attached>,
+    sessions: Sessions,
     encoder: BatchEncoder,
-    bodies: SharedBodies,
     /// This shard's part of the node's store of last events.
     stored: EventCache,
     /// Copies of the last events of cache channels with subscribers on this shard.
@@ -160,11 +152,8 @@ impl Pusher {
             handshakes: Handshakes::new(ID),
             clients: BTreeMap::new(),
             users: UserIndex::default(),
-            sessions: BTreeMap::new(),
-            inboxes: BTreeMap::new(),
-            attached: BTreeMap::new(),
+            sessions: Sessions::default(),
             encoder: BatchEncoder::default(),
-            bodies: SharedBodies::default(),
             stored: EventCache::default(),
             copies: EventCache::default(),
             cache_queries: BTreeMap::new(),
@@ -200,7 +189,7 @@ impl Pusher {
     ) -> Result<Option<Answer>, Problem> {
         let config = io.cx.config;
         let by_key = |key: &str| config.pusher.iter().position(|app| app.key == key);
-        let session = |key: &str, name: &str| {
+        let find_inbox = |key: &str, name: &str| {
             let app = by_key(key).ok_or_else(app_not_found)?;
             Ok::<_, Problem>((app, internal_channel(config, app, &format!("session {name}"))?))
         };
@@ -210,10 +199,12 @@ impl Pusher {
                 self.connect(io, request, app.unwrap_or_default(), Connect::WebSocket { accept, app })?;
             }
             PusherCall::Receive(key, name, is_stream) => {
-                let (app, inbox) = session(&key, &name)?;
+                let (app, inbox) = find_inbox(&key, &name)?;
                 self.receive(io, parked, request, FallbackRequest { app, inbox, is_stream })?;
             }
-            PusherCall::Send(key, name) => return self.send_to_session(io, parked, request, session(&key, &name)?.1),
+            PusherCall::Send(key, name) => {
+                return self.send_to_session(io, parked, request, find_inbox(&key, &name)?.1);
+            }
             PusherCall::Backend(id, call) => {
                 return self.serve_backend(io, request, self.app_index(&id).ok_or_else(app_not_found)?, call);
             }
@@ -259,7 +250,7 @@ impl Pusher {
                 self.deliver_event(io, channel, except, &frames)
             }
             NamedEvent::Broadcast(user, Whisper::Terminate) => self.terminate_user(io, user),
-            NamedEvent::Broadcast(inbox, message) => self.on_session_message(io, inbox, message),
+            NamedEvent::Broadcast(inbox, message) => session::on_inbox(self, io, inbox, message),
             NamedEvent::Unicast(from, word) => self.on_unicast(io, from, word),
             NamedEvent::Opaque(_, note) => {
                 if let Some(TerminateUser { user }) = TerminateUser::decode(note.clone()) {
@@ -291,7 +282,7 @@ impl Pusher {
                 Some(query) => query.add_cached(time, frame),
                 None => self.on_stored_event(io, from, Key(ticket), channel, time, frame),
             },
-            Word::Give(key, is_last, lines) => self.on_lines(io, Key(key), is_last, lines),
+            Word::Give(key, is_last, lines) => requests::on_lines(self, io, Key(key), is_last, lines),
             Word::AskWho(..)
             | Word::Occupies(..)
             | Word::Vacates(_)
@@ -317,7 +308,7 @@ impl Pusher {
 
     fn run(&mut self, io: &mut Io, job: Job) {
         let work = match job {
-            Job::Deliver(key) => self.deliver_lines(io, key).unwrap_or(0),
+            Job::Deliver(key) => session::deliver(self, io, key).unwrap_or(0),
             Job::List(listing) => self.list_channels(io, listing),
         };
         self.scheduler.spend(io.cx.now, work + TASK_WORK_MIN);
@@ -356,17 +347,18 @@ impl Adapter for Pusher {
         match event {
             NodeEvent::Draining => {
                 self.webhooks.flush(io);
-                self.drain_fallback(io);
+                session::close_all(self, io, CloseCode::GOING_AWAY, SHUTTING_DOWN);
+                requests::drain(self, io);
             }
             NodeEvent::Stopped => self.webhooks.stop(io),
             NodeEvent::Evicted => {
-                self.end_all_sessions(io, Closure { code: CloseCode::RESTART, reason: LEFT_CLUSTER });
+                session::close_all(self, io, CloseCode::RESTART, LEFT_CLUSTER);
                 self.copies = EventCache::default();
                 self.cache_queries.clear();
             }
             NodeEvent::NodeEnded(node) => {
                 self.forget_stores_on(io, node);
-                self.forget_requests_on(io, node);
+                session::forget_requests_on(self, io, node);
                 self.forget_shards_on(io, node);
             }
             NodeEvent::LastCall | NodeEvent::Unavailable => {}
@@ -376,7 +368,7 @@ impl Adapter for Pusher {
     fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {
         match timer {
             AdapterTimer::Handshake(key) => self.handshakes.on_timer(io, key),
-            AdapterTimer::Client(key) => self.on_session_timer(io, key),
+            AdapterTimer::Client(key) => session::on_timer(self, io, key),
             AdapterTimer::Retry => self.webhooks.on_timer(io),
             AdapterTimer::Step => {
                 self.step_timer = None;
@@ -396,7 +388,7 @@ impl Adapter for Pusher {
 
     /// Ends a fallback session that is closed.
     fn on_task(&mut self, io: &mut Io, key: Key) -> usize {
-        self.end_session(io, key);
+        session::end(self, io, key);
         0
     }
 
@@ -407,18 +399,14 @@ impl Adapter for Pusher {
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
         let Sender { conn, form, .. } = client.sender;
         // Only an operator closes a fallback session in this way.
-        if self.sessions.contains_key(&Key::of(client.sender.client)) {
-            return self.close_unrecorded(
-                io,
-                Key::of(client.sender.client),
-                Closure { code, reason: CLOSED_BY_OPERATOR },
-            );
+        if self.sessions.get(Key::of(client.sender.client)).is_some() {
+            return session::close_unrecorded(self, io, Key::of(client.sender.client), code, CLOSED_BY_OPERATOR);
         }
         if form.is_stream() {
-            if !self.watchers.release(io, client, Some(code)) {
-                self.detach(io, Key::of(client.sender.client), true);
-            }
-            return streaming::end(io, conn, form, code);
+            return match self.watchers.release(io, client, Some(code)) {
+                true => streaming::end(io, conn, form, code),
+                false => requests::close_stream(self, io, Key::of(client.sender.client), code),
+            };
         }
         self.release(io, client, Some(code));
         io.conns().close_websocket(conn, code, reason, false);
@@ -428,7 +416,7 @@ impl Adapter for Pusher {
         // The stream of a fallback session is not a client of the broker. Its session is.
         match client.sender.form.is_stream() {
             true if self.watchers.release(io, client, None) => {}
-            true => self.detach(io, Key::of(client.sender.client), true),
+            true => requests::on_aborted(self, io, Key::of(client.sender.client)),
             false => self.release(io, client, None),
         }
     }
@@ -444,18 +432,18 @@ impl Adapter for Pusher {
     }
 
     fn next_detached(&self, _io: &Io, after: Key) -> Option<ClientInfo> {
-        self.sessions.range((Bound::Excluded(after), Bound::Unbounded)).next().map(|(_, session)| session.client())
+        self.sessions.after(after).map(|session| session.client())
     }
 
     fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
         match self.queries.remove(&key) {
             Some(query) => query.time_out(io),
-            None => self.end_poll(io, key),
+            None => requests::time_out(self, io, key),
         }
     }
 
     fn on_request_cancelled(&mut self, io: &mut Io, key: Key) {
         self.queries.remove(&key);
-        self.detach(io, key, true);
+        requests::on_aborted(self, io, key);
     }
 }

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use ::http::StatusCode;
 
+use super::Pusher;
 use super::codec::{Kind, Told};
-use super::{Closure, Pusher};
 use crate::broker::interface::Key;
 use crate::protocol::clients::ClientDetails;
 use crate::protocol::io::Io;
 use crate::telemetry::refusals::Subject;
 use crate::transport::ClientInfo;
+use crate::wire::frame::CloseCode;
 
 impl Pusher {
     /// The user that a client has signed in as, or else that of its first presence subscription.
@@ -23,8 +24,16 @@ impl Pusher {
     /// Returns `None` for the streaming response of a fallback session, because the session is the client.
     pub(super) fn client_details(&self, io: &Io, client: ClientInfo) -> Option<ClientDetails> {
         let key = Key::of(client.sender.client);
-        let details = match self.sessions.get(&key) {
-            Some(session) => session.details(),
+        let details = match self.sessions.get(key) {
+            Some(session) => ClientDetails {
+                transport: "pusher-http",
+                address: session.client().from,
+                user: None,
+                connected: session.connected(),
+                expires: None,
+                unsent: session.unsent(),
+                skipped: 0,
+            },
             None if self.watchers.channel_of(key).is_some() => io.client_details(client)?,
             None if client.sender.form.is_stream() => return None,
             None => ClientDetails { transport: "pusher", ..io.client_details(client)? },
@@ -36,7 +45,7 @@ impl Pusher {
         let client = self.clients.get(&key)?;
         let address = match client.sink().conn() {
             Some(conn) => io.transport.client(conn)?.from,
-            None => self.sessions.get(&key)?.client().from,
+            None => self.sessions.get(key)?.client().from,
         };
         let channel = channel.filter(|name| Kind::of(name).is_some()).map(str::to_owned);
         Some(Subject { address, client: Some(client.id), user: self.user_of(key), channel })
@@ -66,9 +75,9 @@ impl Pusher {
     }
 
     /// Records that a fallback session is closed.
-    pub(super) fn record_closure(&self, io: &mut Io, key: Key, closure: Closure) {
+    pub(super) fn record_closure(&self, io: &mut Io, key: Key, code: CloseCode, reason: &str) {
         if let Some(subject) = self.subject(io, key, None) {
-            io.record_close_of(subject, closure.code, closure.reason);
+            io.record_close_of(subject, code, reason);
         }
     }
 }

@@ -155,12 +155,7 @@ impl Node {
             let (Adapters { pusher, .. }, broker) = shard.layers();
             let named = broker.locals().filter(|local| local.id.is_named()).count()
                 + broker.named().range(std::ops::Bound::Unbounded).count();
-            named
-                + pusher.clients.len()
-                + pusher.sessions.len()
-                + pusher.inboxes.len()
-                + pusher.attached.len()
-                + pusher.users.len()
+            named + pusher.clients.len() + pusher.sessions.entries() + pusher.users.len()
         };
         self.shards.iter().map(count).sum()
     }

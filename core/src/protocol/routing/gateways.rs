@@ -8,12 +8,14 @@ use crate::config::Config;
 use crate::protocol::Adapters;
 use crate::protocol::io::Io;
 use crate::protocol::request::{HttpRequest, message_too_large};
-use crate::rest::{self, Allow, Answer, Problem, grpc};
+use crate::rest::sockjs::{self, Resource};
+use crate::rest::{self, Allow, Answer, Problem, grpc, jsonp};
 use crate::transport::Translation;
 use crate::transport::http1::StreamId;
 use crate::transport::session::Request;
 use crate::wire::grpc::PROTO;
 use crate::wire::http::{HttpFault, RequestHead};
+use crate::wire::message::document_bytes_max;
 
 /// `None` if an adapter responds.
 type Routed = Result<Option<Answer>, Problem>;
@@ -49,7 +51,13 @@ impl Adapters {
 
     /// The limit for the body of a request, if that is for a gateway.
     pub(super) fn gateway_body_max(&self, config: &Config, head: &RequestHead) -> Option<usize> {
-        self.grpc_call(head).map(|call| call.body_bytes_max(config))
+        // A frame of SockJS is a JSON document, which may contain another.
+        let of_sockjs = || self.sockjs_route(head).map(|route| document_bytes_max(route.message_bytes_max(config)));
+        self.grpc_call(head).map(|call| call.body_bytes_max(config)).or_else(of_sockjs)
+    }
+
+    fn sockjs_route<'h>(&self, head: &'h RequestHead) -> Option<sockjs::Route<'h>> {
+        self.gateways.sockjs.then(|| sockjs::Route::parse(head.target.path(), self.gateways.jsonp)).flatten()
     }
 
     /// Returns `None` if the request is not for a gateway.
@@ -75,7 +83,75 @@ impl Adapters {
                 adapters.tunnels.open(io, request, &adapters.gateways.tunnels, name)
             }));
         }
+        if let Some(route) = self.sockjs_route(head) {
+            let body = body_of(io, request, decoded);
+            return Some(self.serve_sockjs(io, stream, head, body, route));
+        }
+        if let Some(namespaces) = self.gateways.socketcluster.clone().filter(|_| path == "/socketcluster") {
+            return Some(self.serve_upgrade(io, stream, head, |adapters, io, request| {
+                adapters.multiplex.connect_socketcluster(io, request, namespaces)
+            }));
+        }
+        let is_poll = || head.method == Method::GET && path.starts_with("/channels/") && path.ends_with("/messages");
+        if self.gateways.jsonp && is_poll() && head.target.query().first("callback").is_some() {
+            return Some(self.serve_jsonp(io, stream, head));
+        }
         None
+    }
+
+    /// A long poll whose response is a script.
+    fn serve_jsonp(&mut self, io: &mut Io, stream: StreamId, head: &RequestHead) -> Routed {
+        let query = head.target.query();
+        io.transport
+            .response_options()
+            .set_translation(stream.conn(), Translation::Jsonp(jsonp::callback(query, "callback")?));
+        let target = format!("{}?{}", head.target.raw_path(), query.without(&["callback"]));
+        // A stream cannot be wrapped.
+        self.route_as_get(io, stream, head, &target, &[("accept", "")])
+    }
+
+    fn route_as_get(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        head: &RequestHead,
+        target: &str,
+        fields: &[(&'static str, &str)],
+    ) -> Routed {
+        let head = head
+            .rewritten(Method::GET, target, fields)
+            .map_err(|it| Problem::of_fault(it, io.transport.http_limits()))?;
+        self.check_and_route(io, stream, &Request { head, body: Ok(Bytes::new()) }, None)
+    }
+
+    /// Tokens and `WRS_AUTH_RESOURCES` apply to the WebSocket request that a session stands for.
+    fn serve_sockjs(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        head: &RequestHead,
+        body: Result<Bytes, Problem>,
+        route: sockjs::Route,
+    ) -> Routed {
+        let conn = stream.conn();
+        self.check_cors(io, conn, head)?;
+        io.transport.set_cors(conn, sockjs::with_credentials(io.transport.cors(conn), head));
+        if route.resource == Resource::Unknown {
+            return Err(Problem::not_found("SockJS has no such resource here, or its transport is not enabled."));
+        }
+        if let Some(response) = check_method(io, stream, head, route.resource.method()) {
+            return response;
+        }
+        let body = body?;
+        let Some(request) = admit_request(io, stream, head, &body)? else { return Ok(None) };
+        match route.resource {
+            Resource::Greeting => Ok(Some(sockjs::text("Welcome to SockJS!\n"))),
+            Resource::Info => Ok(Some(sockjs::info(io.cx.env.random.bits() as u32))),
+            Resource::RawWebSocket => self.route_as_get(io, stream, head, &route.target(head), &[]),
+            _ if !io.broker.is_serving(io.cx.now) => Err(not_serving(io.broker)),
+            _ if !io.transport.accepts_body(body.len()) => Err(io.memory_exhausted()),
+            _ => self.sockjs.serve(io, &mut self.parked, &request, route),
+        }
     }
 
     /// Applies the common checks to a request for a WebSocket, and passes it to `serve`.

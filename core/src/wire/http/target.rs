@@ -177,6 +177,12 @@ impl<'a> Query<'a> {
         self.0
     }
 
+    /// The text without the parameters that have one of these names.
+    pub(crate) fn without(self, names: &[&str]) -> String {
+        let is_kept = |pair: &&str| !pair.is_empty() && !names.iter().any(|name| Query(pair).first(name).is_some());
+        self.0.split('&').filter(is_kept).collect::<Vec<_>>().join("&")
+    }
+
     /// All parameters in the order sent, at most [`QUERY_PARAMETERS_MAX`].
     pub fn pairs(self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> {
         self.raw_pairs().map(|(name, value)| (decode_parameter(name), decode_parameter(value)))

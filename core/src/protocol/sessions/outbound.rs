@@ -1,4 +1,4 @@
-//! Messages that wait for a client of the HTTP fallback, encoded as SockJS lines.
+//! Messages that wait for a session's next request, encoded as SockJS lines.
 //!
 //! An event is encoded once per shard and charged once, however many sessions queue it.
 
@@ -12,18 +12,21 @@ use crate::wire::events::put_quoted;
 use crate::wire::frame;
 
 /// A browser opens a new request once a response has more than this many UTF-16 code units.
-pub(super) const STREAM_CHARS: usize = 256 << 10;
+pub(in crate::protocol) const STREAM_CHARS: usize = 256 << 10;
 /// Memory of a queue entry in addition to its shared payload, including the queue's spare capacity.
 const ENTRY_BYTES: usize = 2 * size_of::<Bytes>();
 /// An entry of this size is sent on its own, so that all sessions send equal bytes.
 const ALONE_BYTES_MIN: usize = STREAM_CHARS / 2;
 /// A response body of this size is shared with equal ones.
-pub(super) const SHARED_BYTES_MIN: usize = 16 << 10;
+pub(in crate::protocol) const SHARED_BYTES_MIN: usize = 16 << 10;
 /// The number of recent bodies that are searched for an equal one.
 const RECENT_BODIES: usize = 8;
 
 /// Encodes text messages as lines, and charges them until their last clone is dropped.
-pub(super) fn encode<'t>(memory: &ClientMemory, texts: impl Iterator<Item = &'t [u8]>) -> Result<Bytes, Exhausted> {
+pub(in crate::protocol) fn encode<'t>(
+    memory: &ClientMemory,
+    texts: impl Iterator<Item = &'t [u8]>,
+) -> Result<Bytes, Exhausted> {
     let mut lines = BytesMut::new();
     texts.for_each(|text| put_quoted(&mut lines, text));
     // The copy drops the spare capacity, which would not be charged.
@@ -32,26 +35,26 @@ pub(super) fn encode<'t>(memory: &ClientMemory, texts: impl Iterator<Item = &'t 
 
 /// The lines of the batch that is being fanned out to sessions.
 #[derive(Debug, Default)]
-pub(super) struct BatchEncoder {
+pub(in crate::protocol) struct BatchEncoder {
     /// The batch's WebSocket frames, and their encoding.
     current: Option<(Bytes, Result<Bytes, Exhausted>)>,
 }
 
 impl BatchEncoder {
-    pub(super) fn lines(&mut self, memory: &ClientMemory, frames: &Bytes) -> Result<Bytes, Exhausted> {
+    pub(in crate::protocol) fn lines(&mut self, memory: &ClientMemory, frames: &Bytes) -> Result<Bytes, Exhausted> {
         self.current.take_if(|(known, _)| !std::ptr::eq(&known[..], &frames[..]));
         let encode = || (frames.clone(), encode(memory, frame::own(frames).map(|(_, text)| text)));
         self.current.get_or_insert_with(encode).1.clone()
     }
 
-    pub(super) fn clear(&mut self) {
+    pub(in crate::protocol) fn clear(&mut self) {
         self.current = None;
     }
 }
 
 /// The unsent lines of one session.
 #[derive(Debug)]
-pub(super) struct OutboundQueue {
+pub(in crate::protocol) struct OutboundQueue {
     /// Each entry has one or more whole lines.
     entries: VecDeque<Bytes>,
     bytes: usize,
@@ -59,30 +62,30 @@ pub(super) struct OutboundQueue {
 }
 
 impl OutboundQueue {
-    pub(super) fn new(memory: &ClientMemory) -> Self {
+    pub(in crate::protocol) fn new(memory: &ClientMemory) -> Self {
         OutboundQueue { entries: VecDeque::new(), bytes: 0, charge: memory.empty_charge() }
     }
 
     /// The total length of the queued lines.
-    pub(super) fn bytes(&self) -> usize {
+    pub(in crate::protocol) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(super) fn push(&mut self, lines: Bytes) -> Result<(), Exhausted> {
+    pub(in crate::protocol) fn push(&mut self, lines: Bytes) -> Result<(), Exhausted> {
         self.charge.try_grow(ENTRY_BYTES)?;
         self.bytes += lines.len();
         self.entries.push_back(lines);
         Ok(())
     }
 
-    pub(super) fn clear(&mut self) {
+    pub(in crate::protocol) fn clear(&mut self) {
         (self.entries, self.bytes) = (VecDeque::new(), 0);
         self.charge.resize(0);
     }
 
     /// Takes the next lines for a response that already has `sent` characters, and adds theirs. It stops after the line that
     /// exceeds [`STREAM_CHARS`].
-    pub(super) fn take(&mut self, sent: &mut usize) -> Bytes {
+    pub(in crate::protocol) fn take(&mut self, sent: &mut usize) -> Bytes {
         let mut taken = BytesMut::new();
         while *sent <= STREAM_CHARS
             && taken.len() < 2 * ALONE_BYTES_MIN
@@ -112,6 +115,38 @@ impl OutboundQueue {
         }
         taken.freeze()
     }
+
+    /// Like [`OutboundQueue::take`], for clients that expect one frame at a time. Each entry must be one line. Consecutive lists of
+    /// messages are merged, and `sent` counts bytes.
+    pub(in crate::protocol) fn take_frame(&mut self, sent: &mut usize) -> Bytes {
+        let is_list = |line: &Bytes| line.starts_with(b"a[");
+        let Some(first) = self.pop() else { return Bytes::new() };
+        let mut merged = Vec::new();
+        while is_list(&first)
+            && self
+                .entries
+                .front()
+                .is_some_and(|next| is_list(next) && first.len() + merged.len() + next.len() <= ALONE_BYTES_MIN)
+            && let Some(next) = self.pop()
+        {
+            merged.push(b',');
+            merged.extend_from_slice(next.get(2..next.len() - 2).unwrap_or_default());
+        }
+        let start = first.get(..first.len().saturating_sub(2)).unwrap_or_default();
+        let frame: Bytes = if merged.is_empty() { first.clone() } else { [start, &merged, b"]\n"].concat().into() };
+        *sent += frame.len();
+        frame
+    }
+
+    fn pop(&mut self) -> Option<Bytes> {
+        let entry = self.entries.pop_front()?;
+        self.bytes -= entry.len();
+        self.charge.shrink(ENTRY_BYTES);
+        if self.entries.is_empty() {
+            self.entries.shrink_to(4);
+        }
+        Some(entry)
+    }
 }
 
 /// The length of a line in UTF-16 code units, as JavaScript counts it.
@@ -122,7 +157,7 @@ fn chars(line: &[u8]) -> usize {
 
 /// Deduplicates response bodies. Each request receives its own copy from its session, which may be on another node.
 #[derive(Debug, Default)]
-pub(super) struct SharedBodies {
+pub(in crate::protocol) struct SharedBodies {
     recent: VecDeque<Weak<Vec<u8>>>,
 }
 
@@ -136,7 +171,7 @@ impl AsRef<[u8]> for SharedBody {
 
 impl SharedBodies {
     /// Returns bytes equal to `body`, in the memory of a recent body that is still being sent if there is one.
-    pub(super) fn share(&mut self, body: Bytes) -> Bytes {
+    pub(in crate::protocol) fn share(&mut self, body: Bytes) -> Bytes {
         if body.len() < SHARED_BYTES_MIN {
             return body;
         }

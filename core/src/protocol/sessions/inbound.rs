@@ -1,7 +1,7 @@
-//! Messages that a client of the HTTP fallback has sent and that wait for its rate limit.
+//! Messages that the client of a session has sent and that wait for its rate limit.
 //!
-//! A WebSocket that exceeds `WRS_MAX_MESSAGE_RATE` is paused. A fallback client has no connection to pause: it sends each
-//! message in a request of its own, to any node. So its session meters the messages and queues the excess.
+//! A WebSocket that exceeds `WRS_MAX_MESSAGE_RATE` is paused. A session has no connection to pause: its client sends each
+//! message in a request of its own, to any node. So the session meters the messages and queues the excess.
 
 use std::collections::VecDeque;
 

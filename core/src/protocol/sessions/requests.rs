@@ -1,0 +1,214 @@
+//! The requests of a session, at their own shard. They are not clients of the node.
+
+use std::time::Duration;
+
+use ::http::StatusCode;
+use bytes::Bytes;
+
+use super::outbound::SHARED_BYTES_MIN;
+use super::session::{self, HEARTBEAT, HEARTBEAT_INTERVAL};
+use super::{Dialect, Owner, close_line};
+use crate::base::id::{ChannelId, ConnId};
+use crate::base::time::Time;
+use crate::broker::interface::{Key, Sink, Tag};
+use crate::peer::note::Whisper;
+use crate::protocol::io::{AdapterTimer, Io};
+use crate::protocol::parked::ParkedRequests;
+use crate::protocol::request::{HttpRequest, SHUTTING_DOWN, message_too_large};
+use crate::protocol::streaming;
+use crate::rest::{Answer, Problem};
+use crate::telemetry::metrics::Limit;
+use crate::transport::http1::StreamId;
+use crate::transport::{ClientInfo, ClientOptions};
+use crate::wire::encoding::Form;
+use crate::wire::frame::CloseCode;
+use crate::wire::sockjs::Receiver;
+
+/// A request of SockJS ends if its session has not even sent a heartbeat for this long, because then the session is gone.
+const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(10));
+
+/// A request that receives the messages of a session.
+#[derive(Debug)]
+pub(super) struct Attached {
+    inbox: ChannelId,
+    conn: ConnId,
+    receiver: Receiver,
+    /// The encoding, if the response is a stream.
+    stream: Option<Form>,
+    /// For a stream: when `SILENCE_MAX` has passed.
+    timer: Option<Time>,
+}
+
+fn poll_response(receiver: &Receiver, lines: Bytes) -> Answer {
+    let response = Answer::body("application/javascript; charset=UTF-8", receiver.encode(lines));
+    if matches!(receiver, Receiver::Jsonp(_)) { response.as_script() } else { response }
+}
+
+/// Returns whether the session exists, or `None` if the request is parked until the inbox's directory has said so.
+pub(in crate::protocol) fn find_session(
+    owner: &mut impl Owner,
+    io: &mut Io,
+    parked: &mut ParkedRequests,
+    request: &HttpRequest,
+    inbox: ChannelId,
+) -> Result<Option<bool>, Problem> {
+    let exists = owner.sessions().exists(io, inbox).or(parked.located(request.conn()));
+    if exists.is_none() {
+        let tag = parked.park(io, request.stream, request.head, request.body)?;
+        io.broker.locate(&mut io.cx, tag, inbox);
+    }
+    Ok(exists)
+}
+
+/// The messages of one request.
+pub(in crate::protocol) struct Sent {
+    pub(in crate::protocol) inbox: ChannelId,
+    pub(in crate::protocol) messages: Vec<String>,
+    /// The limit for each.
+    pub(in crate::protocol) bytes_max: usize,
+}
+
+/// Passes a client's messages to its session. Returns `None` if the request is parked.
+pub(in crate::protocol) fn send(
+    owner: &mut impl Owner,
+    io: &mut Io,
+    parked: &mut ParkedRequests,
+    request: &HttpRequest,
+    Sent { inbox, messages, bytes_max }: Sent,
+) -> Result<Option<Answer>, Problem> {
+    let Some(exists) = find_session(owner, io, parked, request, inbox)? else { return Ok(None) };
+    if !exists {
+        return Err(Problem::not_found("Session not found. It may have expired."));
+    }
+    if messages.iter().any(|text| text.len() > bytes_max) {
+        io.limit_reached(Limit::MessageSize);
+        return Err(message_too_large(io.cx.config));
+    }
+    for text in messages {
+        // Even on the session's own shard, so that it cannot overtake the previous request's messages.
+        let message = Whisper::Said(Bytes::from(text));
+        if io.broker.broadcast(&mut io.cx, Some(request.conn()), inbox, &message) {
+            session::on_inbox(owner, io, inbox, message);
+        }
+    }
+    Ok(Some(Answer { status: StatusCode::NO_CONTENT, content_type: None, fields: Vec::new(), body: Bytes::new() }))
+}
+
+fn tell_session(owner: &mut impl Owner, io: &mut Io, inbox: ChannelId, message: Whisper) {
+    match owner.sessions().with_inbox(inbox) {
+        Some(_) => session::on_inbox(owner, io, inbox, message),
+        None => _ = io.broker.broadcast(&mut io.cx, None, inbox, &message),
+    }
+}
+
+/// Makes a request the one that receives the messages of its session.
+pub(in crate::protocol) fn attach<O: Owner>(
+    owner: &mut O,
+    io: &mut Io,
+    stream: StreamId,
+    inbox: ChannelId,
+    receiver: Receiver,
+) {
+    let (conn, key, in_chunks) = (stream.conn(), io.broker.next_key(&mut io.cx), !stream.terms().http_1_0);
+    let (id, form) = (io.broker.client(key), receiver.form(in_chunks));
+    let client = form.zip(io.transport.peer_address(conn)).map(|(form, from)| ClientInfo {
+        adapter: O::ID,
+        sender: Sink::Direct { conn, form }.detached(id, inbox),
+        from,
+    });
+    let wait = if O::DIALECT == Dialect::SockJs { SILENCE_MAX } else { HEARTBEAT_INTERVAL };
+    let mut attached = Attached { inbox, conn, receiver, stream: form, timer: None };
+    if let Some(client) = client {
+        streaming::send_head(io, stream, client.sender.form, id, None);
+        io.conns().start_client(conn, client, ClientOptions { is_stream: true, ..Default::default() });
+        if O::DIALECT == Dialect::SockJs {
+            send_part(io, conn, client.sender.form, attached.receiver.prelude());
+            io.set_timer(&mut attached.timer, O::ID, AdapterTimer::Client(key), Some(io.cx.now + wait));
+        }
+    } else {
+        io.defer(stream, Tag { adapter: O::ID, key }, inbox, io.cx.now + wait);
+    }
+    owner.sessions().attached.insert(key, attached);
+    tell_session(owner, io, inbox, Whisper::Takes(id, form.is_some()));
+    if client.is_some() && io.transport.has_ended(conn) {
+        close_stream(owner, io, key, CloseCode::GOING_AWAY);
+    }
+}
+
+fn remove<O: Owner>(owner: &mut O, io: &mut Io, key: Key) -> Option<Attached> {
+    let mut attached = owner.sessions().attached.remove(&key)?;
+    io.set_timer(&mut attached.timer, O::ID, AdapterTimer::Client(key), None);
+    Some(attached)
+}
+
+fn take(owner: &mut impl Owner, io: &mut Io, key: Key, is_aborted: bool) -> Option<Attached> {
+    let attached = remove(owner, io, key)?;
+    tell_session(owner, io, attached.inbox, Whisper::TakesNoMore(io.broker.client(key), is_aborted));
+    Some(attached)
+}
+
+/// Tells the session that the client has ended a request.
+pub(in crate::protocol) fn on_aborted(owner: &mut impl Owner, io: &mut Io, key: Key) {
+    take(owner, io, key, true);
+}
+
+/// A request has waited long enough. The client sends another.
+pub(in crate::protocol) fn time_out(owner: &mut impl Owner, io: &mut Io, key: Key) {
+    match take(owner, io, key, false) {
+        Some(Attached { conn, stream: Some(form), .. }) => streaming::end_body(io, conn, form),
+        Some(Attached { conn, receiver, .. }) => io.complete(conn, Ok(poll_response(&receiver, HEARTBEAT))),
+        None => {}
+    }
+}
+
+/// Ends a streaming response for a reason of this node.
+pub(in crate::protocol) fn close_stream(owner: &mut impl Owner, io: &mut Io, key: Key, code: CloseCode) {
+    let Some(Attached { conn, receiver, stream: Some(form), .. }) = take(owner, io, key, true) else { return };
+    if code == CloseCode::TOO_SLOW {
+        return io.conns().abort_stream(conn);
+    }
+    send_part(io, conn, form, receiver.encode(close_line(code, "")));
+    streaming::end_body(io, conn, form);
+}
+
+fn send_part(io: &mut Io, conn: ConnId, form: Form, bytes: Bytes) {
+    if bytes.len() >= SHARED_BYTES_MIN && form.is_in_chunks() {
+        // The chunk's framing is sent separately, so that the bytes are not copied.
+        for part in [Bytes::from(format!("{:x}\r\n", bytes.len())), bytes, Bytes::from_static(b"\r\n")] {
+            io.conns().send(conn, part);
+        }
+    } else if !bytes.is_empty() {
+        let bytes =
+            if form.is_in_chunks() { form.piece(bytes.len(), |out| out.extend_from_slice(&bytes)) } else { bytes };
+        io.conns().send(conn, bytes);
+    }
+}
+
+/// A session has sent lines to a request of this shard.
+pub(in crate::protocol) fn on_lines<O: Owner>(owner: &mut O, io: &mut Io, key: Key, is_last: bool, lines: Bytes) {
+    let sessions = owner.sessions();
+    let Some(Attached { conn, receiver, stream, timer, .. }) = sessions.attached.get_mut(&key) else { return };
+    let (conn, Some(form)) = (*conn, *stream) else {
+        let (conn, mut response) = (*conn, poll_response(receiver, lines));
+        response.body = sessions.bodies.share(response.body);
+        remove(owner, io, key);
+        return io.complete(conn, Ok(response));
+    };
+    send_part(io, conn, form, sessions.bodies.share(receiver.encode(lines)));
+    if is_last {
+        remove(owner, io, key);
+        streaming::end_body(io, conn, form);
+    } else if timer.is_some() {
+        io.set_timer(timer, O::ID, AdapterTimer::Client(key), Some(io.cx.now + SILENCE_MAX));
+    }
+}
+
+/// The node is shutting down, so its polling requests end like its WebSockets.
+pub(in crate::protocol) fn drain(owner: &mut impl Owner, io: &mut Io) {
+    let polls = owner.sessions().attached.iter().filter(|(_, attached)| attached.stream.is_none());
+    for key in polls.map(|(key, _)| *key).collect::<Vec<_>>() {
+        if let Some(Attached { conn, receiver, .. }) = take(owner, io, key, true) {
+            io.complete(conn, Ok(poll_response(&receiver, close_line(CloseCode::GOING_AWAY, SHUTTING_DOWN))));
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The URLs of SockJS, and the WebSocket request that a session stands for.
+
+use bytes::{Bytes, BytesMut};
+use http::{HeaderValue, StatusCode};
+use serde_json::json;
+
+use super::post::digest;
+use super::{Answer, Cors, Problem, jsonp};
+use crate::base::id::ChannelId;
+use crate::config::Config;
+use crate::wire::http::{FieldName, Fields, Query, RequestHead};
+use crate::wire::message::document_bytes_max;
+use crate::wire::sockjs::{Receiver, parse_messages};
+
+/// What the client adds to the query of the base URL: a timestamp, and the callback.
+const OWN_PARAMETERS: [&str; 2] = ["t", "c"];
+const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Resource {
+    Greeting,
+    Info,
+    /// A WebSocket without SockJS's frames.
+    RawWebSocket,
+    WebSocket,
+    Xhr,
+    XhrStreaming,
+    EventSource,
+    Jsonp,
+    XhrSend,
+    JsonpSend,
+    Unknown,
+}
+
+impl Resource {
+    pub(crate) fn method(self) -> &'static str {
+        let is_post = matches!(self, Resource::Xhr | Resource::XhrStreaming | Resource::XhrSend | Resource::JsonpSend);
+        if is_post { "POST" } else { "GET" }
+    }
+}
+
+/// A path below a base URL.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Route<'p> {
+    /// `/channels/{channel}`, or empty for many channels.
+    prefix: &'p str,
+    session: &'p str,
+    pub(crate) resource: Resource,
+}
+
+impl<'p> Route<'p> {
+    pub(crate) fn parse(path: &'p str, allows_jsonp: bool) -> Option<Self> {
+        let channel = path.strip_prefix("/channels/").map(|rest| rest.split('/').next().unwrap_or_default());
+        let (prefix, rest) = path.split_at_checked(channel.map_or(0, |channel| "/channels/".len() + channel.len()))?;
+        let rest = rest.strip_prefix("/sockjs").filter(|rest| rest.is_empty() || rest.starts_with('/'))?;
+        let (session, resource) = match rest.split('/').skip(1).take(4).collect::<Vec<_>>()[..] {
+            [] => ("", Resource::Greeting),
+            ["info"] => ("", Resource::Info),
+            ["websocket"] => ("", Resource::RawWebSocket),
+            [server, session, transport] if !server.contains('.') && !session.contains('.') => match transport {
+                "websocket" => (session, Resource::WebSocket),
+                "xhr" => (session, Resource::Xhr),
+                "xhr_streaming" => (session, Resource::XhrStreaming),
+                "eventsource" => (session, Resource::EventSource),
+                "xhr_send" => (session, Resource::XhrSend),
+                "jsonp" if allows_jsonp => (session, Resource::Jsonp),
+                "jsonp_send" if allows_jsonp => (session, Resource::JsonpSend),
+                _ => ("", Resource::Unknown),
+            },
+            _ => ("", Resource::Unknown),
+        };
+        Some(Route { prefix, session, resource })
+    }
+
+    /// How the request receives frames, if it does.
+    pub(crate) fn receiver(self, query: Query<'_>) -> Result<Option<Receiver>, Problem> {
+        Ok(Some(match self.resource {
+            Resource::Xhr => Receiver::Xhr,
+            Resource::XhrStreaming => Receiver::XhrStreaming,
+            Resource::EventSource => Receiver::EventSource,
+            Resource::Jsonp => Receiver::Jsonp(jsonp::callback(query, "c")?),
+            _ => return Ok(None),
+        }))
+    }
+
+    pub(crate) fn message_bytes_max(self, config: &Config) -> usize {
+        if self.prefix.is_empty() { document_bytes_max(config.message_bytes_max) } else { config.message_bytes_max }
+    }
+
+    /// The URL of the WebSocket that the base URL stands for.
+    pub(crate) fn target(self, head: &RequestHead) -> String {
+        let encode =
+            |segment| percent_encoding::utf8_percent_encode(segment, percent_encoding::NON_ALPHANUMERIC).to_string();
+        let prefix = self.prefix.split('/').map(encode).collect::<Vec<_>>().join("/");
+        format!("{prefix}/connect?{}", head.target.query().without(&OWN_PARAMETERS))
+    }
+
+    /// The handshake of that WebSocket.
+    pub(crate) fn handshake(self, head: &RequestHead) -> Vec<u8> {
+        let mut text = format!("GET {} HTTP/1.1\r\nHost: {}\r\n", self.target(head), head.host()).into_bytes();
+        if let Some(value) = head.headers.first(FieldName::Authorization) {
+            text.extend([b"Authorization: ", value, b"\r\n"].concat());
+        }
+        text.extend(UPGRADE.as_bytes());
+        text
+    }
+
+    /// The id of the session's inbox. It depends on the credentials, so a request with other ones does not find the session.
+    pub(crate) fn inbox(self, head: &RequestHead) -> ChannelId {
+        let authorization = head.headers.first(FieldName::Authorization).unwrap_or_default();
+        let hash =
+            digest(&[b"sockjs ", self.target(head).as_bytes(), b"\n", authorization, b"\n", self.session.as_bytes()]);
+        ChannelId::named(hash.to_le_bytes().first_chunk().copied().unwrap_or_default())
+    }
+
+    /// Reads the body of `xhr_send` or `jsonp_send`.
+    pub(crate) fn messages(self, head: &RequestHead, body: &[u8]) -> Result<Vec<String>, Problem> {
+        let content_type = head.headers.first(FieldName::ContentType).unwrap_or_default();
+        let is_form =
+            self.resource == Resource::JsonpSend && content_type.starts_with(b"application/x-www-form-urlencoded");
+        let field =
+            is_form.then(|| Query::new(std::str::from_utf8(body).unwrap_or_default()).first("d").unwrap_or_default());
+        let frame = field.as_deref().map_or(body, str::as_bytes);
+        parse_messages(frame).ok_or(Problem::bad_request("The payload must be a JSON array of strings."))
+    }
+}
+
+/// The client sends credentials with every request, which browsers refuse with `Access-Control-Allow-Origin: *`.
+pub(crate) fn with_credentials(cors: &Cors, head: &RequestHead) -> Cors {
+    match (cors, head.headers.first(FieldName::Origin).map(HeaderValue::from_bytes)) {
+        (Cors::Any, Some(Ok(origin))) => Cors::Origin(origin),
+        _ => cors.clone(),
+    }
+}
+
+pub(crate) fn text(text: &'static str) -> Answer {
+    Answer::uncached("text/plain; charset=UTF-8", Bytes::from_static(text.as_bytes()))
+}
+
+pub(crate) fn info(entropy: u32) -> Answer {
+    let info = json!({"websocket": true, "origins": ["*:*"], "cookie_needed": false, "entropy": entropy});
+    Answer::json(StatusCode::OK, BytesMut::from(info.to_string().as_str()))
+}
