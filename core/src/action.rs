@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::base::id::{ConnId, DialId, ShardId};
+use crate::bridge;
 use crate::config::NodeAddress;
 use crate::hooks::{CallId, UrlRequest};
 use crate::peer::{PeerMessage, Ticket};
@@ -204,6 +205,7 @@ pub(crate) enum Extra {
     Storage(Bytes),
     Connect(u64, NodeAddress, Duration),
     Trailers(ConnId, Box<http::HeaderMap>),
+    Bridge(bridge::Command),
 }
 
 impl Actions {
@@ -264,6 +266,18 @@ impl Actions {
             _ => false,
         };
         self.list.extract_if(.., is_on_wanted).collect()
+    }
+
+    /// Adds a command for [`Host::bridge`](crate::host::Host::bridge).
+    pub(crate) fn send_to_bridge(&mut self, command: impl Into<bridge::Command>) {
+        self.extra.push(Extra::Bridge(command.into()));
+    }
+
+    /// Removes and returns the commands for [`Host::bridge`](crate::host::Host::bridge). Call it before [`drain`](Self::drain),
+    /// which discards them.
+    pub fn drain_bridge(&mut self) -> impl Iterator<Item = bridge::Command> + '_ {
+        let commands = self.extra.extract_if(.., |extra| matches!(extra, Extra::Bridge(_)));
+        commands.filter_map(|extra| if let Extra::Bridge(command) = extra { Some(command) } else { None })
     }
 
     pub(crate) fn drain_extra(&mut self) -> impl Iterator<Item = Extra> + '_ {

@@ -67,6 +67,8 @@ pub trait Host {
     /// Opens a TCP connection for a tunnel, and reports the result to this shard with [`Machine::connected`] within `timeout`. The
     /// default does nothing, so the attempt times out.
     fn connect(&mut self, _attempt: u64, _address: NodeAddress, _timeout: Duration) {}
+    /// Passes a command to the node's [`bridge`](crate::bridge), if `WRS_BRIDGE` is set. The default discards it.
+    fn bridge(&mut self, _command: crate::bridge::Command) {}
     /// Accepts no further client.
     fn stop_listening(&mut self);
     /// This shard has drained.
@@ -206,6 +208,7 @@ fn perform_extra(actions: &mut Actions, host: &mut impl Host) {
             Extra::Storage(message) => host.storage(message),
             Extra::Connect(attempt, address, timeout) => host.connect(attempt, address, timeout),
             Extra::Trailers(stream, trailers) => host.trailers(stream, *trailers),
+            Extra::Bridge(command) => host.bridge(command),
         }
     }
 }

@@ -115,6 +115,7 @@ mod base;
 pub mod access;
 pub mod action;
 pub mod boot;
+pub mod bridge;
 pub mod client_memory;
 pub mod cluster;
 pub mod config;

@@ -5,7 +5,7 @@
 //! to one of those addresses, and every request has a timeout.
 
 mod response;
-mod tls;
+pub(crate) mod tls;
 mod tunnel;
 
 use std::cell::{OnceCell, RefCell};

@@ -14,6 +14,7 @@ use wrs_core::peer::{PeerMessage, Ticket};
 use wrs_core::wire::backlog::{Backlog, Held};
 
 use crate::backlogs::Backlogs;
+use crate::bridge::BridgeHandle;
 use crate::calls::Calls;
 use crate::conn::Conn;
 use crate::connector::Connector;
@@ -57,6 +58,7 @@ pub struct Hands<W> {
     mailed: Vec<bool>,
     /// It is dropped before `outside`, which holds the lock on the data directory.
     storage: StorageHandle,
+    bridge: BridgeHandle,
     /// On shard 0.
     outside: Option<Outside>,
     /// Where there are hooks.
@@ -89,6 +91,7 @@ impl<W: Watched> Hands<W> {
             failure: None,
             here,
             mailed: vec![false; mesh.ways().len()],
+            bridge: BridgeHandle::new(mesh.bridge()),
             mesh,
             storage: StorageHandle::new(None),
             outside,
@@ -182,9 +185,10 @@ impl<W: Watched> Hands<W> {
         }
     }
 
-    /// Wakes the storage thread and the shards that have mail, or must hear how much waits on this one.
+    /// Wakes the storage and bridge threads, and the shards that have mail, or must hear how much waits on this one.
     pub fn wake_mailed(&mut self) {
         self.storage.flush(&self.mesh);
+        self.bridge.flush();
         for shard in self.backlogs.to_wake() {
             if let Some(mailed) = self.mailed.get_mut(shard) {
                 *mailed = true;
@@ -294,6 +298,10 @@ impl<W: Watched> Host for Hands<W> {
 
     fn trailers(&mut self, stream: ConnId, trailers: http::HeaderMap) {
         self.update_stream(stream, 0, |stream, _| stream.set_trailers(trailers));
+    }
+
+    fn bridge(&mut self, command: wrs_core::bridge::Command) {
+        self.bridge.push(command);
     }
 
     fn fail(&mut self, why: String) {

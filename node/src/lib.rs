@@ -17,6 +17,7 @@ pub mod alarm;
 pub mod backlogs;
 #[cfg(target_os = "linux")]
 pub mod bell;
+mod bridge;
 pub mod calls;
 pub mod certificates;
 pub mod clock;

@@ -3,6 +3,7 @@
 //! A queue has no bound of its own: the core counts what is under way between two shards and pauses the sources
 //! (`Config::peer_window_bytes`); connections that are handed over are bounded by the limit on open files.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -11,8 +12,10 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use wrs_core::access::Reload;
 use wrs_core::config::{Config, Options};
 use wrs_core::id::ShardId;
+use wrs_core::peer::PeerMessage;
 use wrs_core::wire::backlog::Held;
 
+use crate::bridge::BridgeThread;
 use crate::deal::Load;
 use crate::log::Log;
 use crate::news::Tell;
@@ -87,7 +90,7 @@ impl Way {
 
 /// The ways to all shards of a node.
 #[derive(Clone)]
-pub struct Mesh(Arc<[Way]>, Arc<OnceLock<Reloader>>);
+pub struct Mesh(Arc<[Way]>, Arc<OnceLock<Reloader>>, Arc<OnceLock<Arc<BridgeThread>>>);
 
 impl Mesh {
     /// Ways to as many shards as there are bells, in order, and the inboxes at their ends.
@@ -97,7 +100,7 @@ impl Mesh {
             (Way { queue, load: Load::default(), held: Held::default(), bell, reloads: Arc::default() }, inbox)
         };
         let (ways, inboxes): (Vec<_>, _) = bells.into_iter().map(way).unzip();
-        (Mesh(ways.into(), Arc::default()), inboxes)
+        (Mesh(ways.into(), Arc::default(), Arc::default()), inboxes)
     }
 
     /// Keeps the shards' key set and namespaces current: see `WRS_JWT_KEYS` and `WRS_NAMESPACES`. Call it once.
@@ -110,6 +113,31 @@ impl Mesh {
         let reloader = Reloader::start(config, options, log, Arc::new(publish))?;
         self.1.get_or_init(|| reloader);
         Ok(())
+    }
+
+    /// Connects the node to `WRS_BRIDGE`, if it is set. Call it once, before the shards start.
+    ///
+    /// # Errors
+    /// The bridge's thread cannot be started.
+    pub fn start_bridge(&self, config: &Config, options: &Options, log: Log) -> io::Result<()> {
+        let (Some(settings), ways) = (options.bridge(), self.0.clone()) else { return Ok(()) };
+        let deliver = move |messages: Vec<(ShardId, PeerMessage)>| {
+            let way = |shard: ShardId| ways.get(usize::from(shard.0));
+            let shards: BTreeSet<ShardId> = messages.iter().map(|(shard, _)| *shard).collect();
+            for (shard, message) in messages {
+                if let Some(way) = way(shard) {
+                    way.push(Parcel::Peer(shard, message));
+                }
+            }
+            shards.into_iter().filter_map(way).for_each(Way::wake);
+        };
+        let thread = BridgeThread::start(settings, config, log, Box::new(deliver))?;
+        self.2.get_or_init(|| Arc::new(thread));
+        Ok(())
+    }
+
+    pub(crate) fn bridge(&self) -> Option<Arc<BridgeThread>> {
+        self.2.get().cloned()
     }
 
     pub(crate) fn reloader(&self) -> Option<&Reloader> {

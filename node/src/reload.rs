@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use wrs_core::access::{KEY_RELOAD_INTERVAL, KEY_REQUEST_INTERVAL, KEY_SET_BYTES_MAX, NAMESPACES_BYTES_MAX, Reload};
-use wrs_core::config::{Config, KeySource, Options};
+use wrs_core::config::{BridgeSettings, BridgeSystem, Config, KeySource, Options};
 
 use crate::calls::download;
 use crate::log::Log;
@@ -33,6 +33,7 @@ pub(crate) struct Reloader {
     log: Log,
     publish: Publish,
     namespaces: Option<PathBuf>,
+    bridge: Option<BridgeSystem>,
     /// Each shard sends at most one request in [`KEY_REQUEST_INTERVAL`].
     keys: Option<Sender<Cause>>,
 }
@@ -48,7 +49,9 @@ impl Reloader {
                 .spawn(move || load_keys(&source, &causes, &log, &publish))?;
             keys = Some(sender);
         }
-        Ok(Reloader { config, log, publish, namespaces: options.namespaces_path().map(Path::to_owned), keys })
+        let (namespaces, bridge) =
+            (options.namespaces_path().map(Path::to_owned), options.bridge().map(BridgeSettings::system));
+        Ok(Reloader { config, log, publish, namespaces, bridge, keys })
     }
 
     /// Handles SIGHUP. It waits for the disk.
@@ -56,7 +59,8 @@ impl Reloader {
         self.send(Cause::Signal);
         if let Some(path) = &self.namespaces {
             let loaded = read_file(path, NAMESPACES_BYTES_MAX);
-            let reload = Reload::namespaces(loaded.as_deref().map_err(String::clone), &self.config);
+            let reload =
+                Reload::namespaces(loaded.as_deref().map_err(String::clone), &self.config).for_bridge(self.bridge);
             (self.publish)(&reload);
             self.log.write_extra(&reload.event());
         }

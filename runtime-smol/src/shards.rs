@@ -36,6 +36,8 @@ pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -
     let shards = Shards::prepare(&node.boot.config).map_err(Failure::cannot("cannot poll sockets"))?;
     let reloading = shards.mesh.start_reloading(node.boot.config.clone(), &options, node.log.clone());
     reloading.map_err(Failure::cannot("cannot start the thread that loads JWT keys"))?;
+    let bridging = shards.mesh.start_bridge(&node.boot.config, &options, node.log.clone());
+    bridging.map_err(Failure::cannot("cannot start the bridge's thread"))?;
     let operator = Operator::new(node.boot.config.clone(), shards.mesh.clone(), node.log.clone());
     node.greeting("smol").say();
     shards.run(node, Some((signals, operator)), move |here, boot| {

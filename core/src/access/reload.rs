@@ -6,7 +6,7 @@ use super::authenticator::Authenticator;
 use super::key_set::KeySet;
 use super::namespaces::Namespaces;
 use crate::base::time::Time;
-use crate::config::Config;
+use crate::config::{BridgeSystem, Config};
 use crate::telemetry::event::{ExtraEvent, LogEvent};
 
 #[derive(Clone, Debug)]
@@ -24,6 +24,15 @@ impl Reload {
     /// Parses the file of `WRS_NAMESPACES`. `loaded` is its content, or why it could not be read.
     pub fn namespaces(loaded: Result<&[u8], String>, config: &Config) -> Self {
         Reload(Content::Namespaces(loaded.and_then(|bytes| Namespaces::parse(bytes, config)).map(Arc::new)))
+    }
+
+    /// Turns namespaces that this kind of bridge cannot serve into a failure. Call it on a node with `WRS_BRIDGE`.
+    #[must_use]
+    pub fn for_bridge(self, system: Option<BridgeSystem>) -> Self {
+        match self.0 {
+            Content::Namespaces(Ok(all)) => Reload(Content::Namespaces(all.check_bridge(system).map(|()| all))),
+            _ => self,
+        }
     }
 
     /// Parses the JWK set of `WRS_JWT_KEYS`. `was_requested` marks the response to

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::key_set::{KEY_SET_BYTES_MAX, KeySet};
 use super::namespaces::{NAMESPACES_BYTES_MAX, Namespaces};
 use crate::base::text;
-use crate::config::{Config, JwtSettings, KeySource, Options, Rules};
+use crate::config::{BridgeSettings, Config, JwtSettings, KeySource, Options, Rules};
 use crate::hooks::Url;
 
 /// Requests that the preset `manage` guards.
@@ -43,6 +43,10 @@ pub fn prepare(
 ) -> Result<Vec<String>, String> {
     let mut warnings = check_jwt(&options.jwt)?;
     let has_namespaces = options.namespaces.path.is_some() || options.namespaces.json.is_some();
+    let bridge = options.bridge().map(BridgeSettings::system);
+    if bridge.is_some() && !has_namespaces {
+        return Err("WRS_BRIDGE requires WRS_NAMESPACES, where \"bridge\" selects the channels".to_owned());
+    }
     let variable = match &options.jwt {
         jwt if jwt.secret.is_some() => "WRS_JWT_SECRET",
         jwt if jwt.keys.is_some() => "WRS_JWT_KEYS",
@@ -71,6 +75,12 @@ pub fn prepare(
     }
     if let Some(json) = &source.json {
         let namespaces = Namespaces::parse(json.as_bytes(), config).map_err(|why| format!("{label}: {why}"))?;
+        namespaces.check_bridge(bridge).map_err(|why| format!("{label}: {why}"))?;
+        match (bridge, namespaces.is_any_bridged()) {
+            (Some(_), false) => warnings.push("WRS_BRIDGE is set, but no namespace has \"bridge\"".into()),
+            (None, true) => warnings.push("\"bridge\" in WRS_NAMESPACES is ignored without WRS_BRIDGE".into()),
+            _ => {}
+        }
         if !options.jwt.is_enabled() && namespaces.iter().any(|(_, namespace)| namespace.rules.needs_users()) {
             warnings
                 .push("WRS_NAMESPACES has rules for users, but neither WRS_JWT_SECRET nor WRS_JWT_KEYS is set".into());

@@ -62,6 +62,8 @@ pub(super) enum Timer {
     Storage,
     Presence,
     UsageReport,
+    Imports,
+    BridgeWait,
 }
 
 /// Work that runs once all earlier events have been handled.
@@ -288,7 +290,7 @@ impl<'a> Bus<'a> {
     /// The channel's slot in the subscription table, which is created if necessary. `None` if there is no such channel.
     pub(super) fn slot(&mut self, channel: ChannelId) -> Option<SlotIndex> {
         match self.catalogue.get(channel) {
-            Some(entry) => Some(self.router.roster.place(channel, &entry.channel, entry.since)),
+            Some(entry) => Some(self.router.place(self.catalogue, channel, entry)),
             None => self.is_named(channel).then(|| self.router.roster.place_named(channel)),
         }
     }

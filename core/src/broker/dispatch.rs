@@ -20,7 +20,7 @@ use super::router::WayBill;
 use super::statistics::Purpose;
 use super::subscriptions::{CountRequest, Decision, Subscriptions};
 use super::updates::Update;
-use super::{Broker, expiry, interest, named};
+use super::{Broker, bridge, expiry, interest, named};
 use crate::auth::admission::Verdict;
 use crate::base::id::{ChannelId, ClientId, GATE, Life, ShardId};
 use crate::base::time::Time;
@@ -28,6 +28,7 @@ use crate::context::Cx;
 use crate::hooks::{CallId, UrlAnswer};
 use crate::model::catalogue::{Command, Outcome, Removal};
 use crate::model::refusal::Refusal;
+use crate::peer::bridge::BridgeMessage;
 use crate::peer::directory::DirectoryMessage;
 use crate::peer::presence::{PresenceBroadcast, PresenceUnicast};
 use crate::peer::{Address, Handed, Mail, MarkAt, Order, Page, Parcel, PeerId, PeerMessage, Ticket};
@@ -167,6 +168,8 @@ impl Broker {
                 self.complete_durable(cx);
             }
             Timer::Presence => self.presence.on_timer(bus),
+            Timer::Imports => self.imports.on_timer(bus),
+            Timer::BridgeWait => self.subscriptions.on_bridge_timer(bus),
             Timer::UsageReport => counts::on_timer(bus),
             Timer::Occupancy => self.named.on_occupancy_timer(),
         }
@@ -253,6 +256,9 @@ impl Broker {
                     Some(message) => self.on_directory_message(cx, from, message),
                     None => debug_assert!(false, "shard {from:?} has sent an invalid directory message"),
                 }
+            }
+            Order::Caught(app_orders::SERIAL, encoded) if BridgeMessage::is_tag_of(&encoded) => {
+                bridge::on_local_message(bus, &mut self.imports, encoded)
             }
             Order::Caught(app_orders::SERIAL, encoded) => match AppOrder::decode(encoded) {
                 Some(AppOrder::Propose(ticket, command, address)) => {
@@ -514,6 +520,14 @@ impl Broker {
             Mail::HookStates { ticket, states, .. } => webhooks.on_states(bus, ticket, states),
 
             // Notes.
+            Mail::Whisper { channel, from, note } if BridgeMessage::is_tag_of(&note) => {
+                return bridge::on_broadcast(bus, channel, from, &note).into();
+            }
+            Mail::Word { from, note, .. } if BridgeMessage::is_tag_of(&note) => {
+                if let Some(channel) = bridge::on_unicast(bus, &mut self.imports, from, note) {
+                    subscriptions.on_bridge_ready(bus, channel);
+                }
+            }
             Mail::Whisper { channel, from, note } => {
                 let Some(message) = PresenceBroadcast::decode(&note) else {
                     return self.named.on_broadcast(bus, channel, from, &note).into();

@@ -1,23 +1,30 @@
 //! Coordinates the parts of the broker when the catalogue, the set of live nodes or this node's lease changes.
 
 use super::app_orders::{self, AppOrder};
+use super::bridge::exports;
 use super::bus::{Bus, Deferred, Timer};
 use super::directory::counts;
 use super::interface::{BrokerEvent, ControlRequest, Key, NO_CONNECTION};
 use super::router::Router;
+use super::router::export::Exports;
 use super::updates::{Applied, Change, Removed, Update};
 use super::{Broker, changes, epochs, expiry};
 use crate::auth::admission::Verdict;
 use crate::base::allowance::{next_iteration, step_size};
 use crate::base::id::{ChannelId, GATE, Life, ShardId};
 use crate::base::time::Time;
+use crate::bridge::Control;
 use crate::cluster::{APPS_SINCE, State};
+use crate::config::Options;
 use crate::context::Cx;
 use crate::model::catalogue::{AppCommand, AppState, Command, DeletedChannels, Outcome, Removal};
 use crate::model::members::Members;
 use crate::model::name::ChannelName;
+use crate::model::refusal::PublishError;
 use crate::model::storage::StorageCommand;
 use crate::peer::{Ledger, Order, PeerId, Step};
+use crate::wire::message::Kind;
+use crate::wire::meta::MetaRef;
 
 impl Broker {
     /// Adds [`Capabilities::named_channels`](super::Capabilities::named_channels). Call it before the first input.
@@ -73,6 +80,41 @@ impl Broker {
     /// Updates the gauges that are computed on demand.
     pub(crate) fn update_gauges(&mut self) {
         self.replication.update_gauges(&mut self.shared.router);
+    }
+
+    // The bridge.
+
+    pub(super) fn configure_bridge(&mut self, options: &Options) {
+        self.shared.router.exports = options.bridge().map(|_| Box::new(Exports::new(self.namespaces.clone())));
+    }
+
+    pub(super) fn update_bridged_namespaces(&mut self, cx: &mut Cx) {
+        if self.shared.router.exports.as_mut().is_some_and(|exports| exports.set_namespaces(&self.namespaces)) {
+            self.imports.review_all(&mut self.shared.bus(cx));
+        }
+    }
+
+    /// On shard 0: the node is in the cluster with this id, if any.
+    pub(crate) fn set_cluster(&mut self, cx: &mut Cx, cluster: Option<u64>) {
+        if let Some(id) = cluster.filter(|_| self.shared.router.exports.is_some()) {
+            cx.out.send_to_bridge(Control::Cluster(id));
+        }
+    }
+
+    /// Whether messages for this name go out through the bridge.
+    pub(crate) fn is_exported(&self, name: &ChannelName) -> bool {
+        self.shared.router.exports.as_ref().is_some_and(|exports| exports.is_exported(name))
+    }
+
+    /// After [`Broker::is_publish_dropped`]: passes the messages to other clusters, if the name is bridged.
+    pub(crate) fn publish_absent<'m>(
+        &mut self,
+        cx: &mut Cx,
+        name: &ChannelName,
+        meta: MetaRef,
+        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
+    ) -> Result<(), PublishError> {
+        exports::publish_absent(&mut self.shared.bus(cx), name, meta, messages)
     }
 
     // The catalogue.
@@ -175,6 +217,7 @@ impl Broker {
                     self.durable.on_control_change(bus);
                 }
                 own_new_channel(bus, *id);
+                self.imports.review(bus, *id);
                 if bus.router.is_gate() {
                     changes::report(bus, &Command::Create { id: *id, channel: channel.clone() }, outcome, 0);
                 }
@@ -290,6 +333,7 @@ impl Broker {
         self.replication.remove_channel(bus, channel);
         self.webhooks.remove_channel(bus, channel);
         self.presence.remove_channel(channel);
+        self.imports.remove(bus, channel);
         let local = bus.router.roster.remove(channel);
         bus.router.outgoing.remove(channel);
         bus.router.scribe.remove_label(channel);
@@ -399,6 +443,7 @@ impl Broker {
         bus.router.put_out_again(bus.out);
         self.readers.resume(bus, |key| self.subscriptions.is_granted(key));
         self.webhooks.resume(bus, &mut self.replication);
+        self.imports.review_all(bus);
         self.schedule_steps(cx);
     }
 
@@ -524,6 +569,7 @@ impl Broker {
         self.replication.reset(bus, &mut self.retired);
         bus.remove_windows(|_, _| true);
         self.durable.reset();
+        self.imports.reset(bus, &mut self.retired);
         self.named.reset(&mut self.retired);
         self.presence.reset(&mut self.retired);
         self.epochs.reset();

@@ -8,6 +8,7 @@ mod acknowledgements;
 mod app_orders;
 pub mod assignments;
 mod barrier;
+mod bridge;
 mod bus;
 pub(crate) mod calls;
 mod changes;
@@ -155,6 +156,7 @@ pub(crate) struct Broker {
     replication: Replication,
     durable: Box<Durable>,
     webhooks: Webhooks,
+    imports: bridge::Imports,
     named: NamedChannels,
     presence: Presence,
     statistics: Statistics,
@@ -191,6 +193,7 @@ impl Broker {
             replication: Replication::new(config, is_alone),
             durable: Box::new(Durable::new(Options::default().storage_max())),
             webhooks: Webhooks::default(),
+            imports: Default::default(),
             named: NamedChannels::new(capabilities.occupancy),
             presence: Presence::default(),
             statistics: Statistics::default(),
@@ -213,12 +216,14 @@ impl Broker {
         *self.authenticator = Authenticator::new(config, &options.jwt);
         self.namespaces = Arc::new(Namespaces::of(options, config));
         *self.durable = Durable::new(options.storage_max());
+        self.configure_bridge(options);
     }
 
     pub(crate) fn reload(&mut self, cx: &mut Cx, reload: Reload) {
         if reload.apply(cx.now, &mut self.namespaces, &mut self.authenticator) {
             self.key_waiters.on_loaded(&mut self.shared.bus(cx));
         }
+        self.update_bridged_namespaces(cx);
     }
 
     // State.
@@ -365,7 +370,8 @@ impl Broker {
         self.creations.advance(bus, &mut self.control, &self.namespaces);
     }
 
-    /// After [`Access::Create`]: whether a publish succeeds without creating the channel, because nobody could receive it.
+    /// After [`Access::Create`]: whether a publish succeeds without creating the channel, because nobody in this cluster could
+    /// receive it. Then call [`Broker::publish_absent`].
     pub(crate) fn is_publish_dropped(&self, name: &ChannelName) -> bool {
         creations::is_publish_dropped(self.catalogue(), &self.namespaces, name) && self.supports_apps()
     }
@@ -630,7 +636,7 @@ impl Broker {
         publisher: &Publisher,
         options: BatchOptions,
         meta: MetaRef<'m>,
-        messages: impl Iterator<Item = (Kind, &'m [u8])>,
+        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
     ) {
         let sent = self.publishes.publish(&mut self.shared.bus(cx), publisher, options, meta, messages);
         self.send_receipts(cx, sent);
@@ -643,7 +649,7 @@ impl Broker {
         publisher: &Publisher,
         idempotency_key: Option<u128>,
         meta: MetaRef<'m>,
-        messages: impl Iterator<Item = (Kind, &'m [u8])>,
+        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
     ) {
         self.publishes.close_stream(&mut self.shared.bus(cx), publisher, idempotency_key, meta, messages);
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
 
+use super::bridge::exports;
 use super::bus::{Bus, Deferred, Recipient};
 use super::directory::counts;
 use super::interface::{AdapterId, Key, Notification, Sink, Tag};
@@ -154,9 +155,14 @@ impl Publishes {
         publisher: &Publisher,
         options: BatchOptions,
         meta: MetaRef<'m>,
-        messages: impl Iterator<Item = (Kind, &'m [u8])>,
+        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
     ) -> Option<Sent> {
         let (sender, way) = open(bus, publisher)?;
+        if bus.router.exports.is_some()
+            && exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
+        {
+            return None;
+        }
         let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta });
         if options.is_receipt_first && way == Way::Plain(To::Everyone) && bus.router.is_directory(sender.channel) {
             // The backend can prepare its next request while this shard writes to the subscribers.
@@ -175,9 +181,12 @@ impl Publishes {
         publisher: &Publisher,
         idempotency_key: Option<u128>,
         meta: MetaRef<'m>,
-        messages: impl Iterator<Item = (Kind, &'m [u8])>,
+        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
     ) {
         let Some((sender, way)) = open(bus, publisher) else { return };
+        if exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone()) {
+            return;
+        }
         debug_assert!(way == Way::Kept && bus.catalogue.extras(sender.channel).closable, "the channel is not closable");
         bus.flush();
         let Some(pattern) = bus.router.roster.at(sender.slot).map(|local| local.pattern) else { return };
@@ -203,6 +212,10 @@ impl Publishes {
         message: NewMessage,
     ) -> Option<Sent> {
         let way = bus.router.roster.at(sender.slot)?.way;
+        let messages = std::iter::once((message.kind, message.payload));
+        if bus.router.exports.is_some() && exports::refuse_oversized(bus, tag, sender.channel, messages) {
+            return None;
+        }
         self.send(bus, tag, *sender, way, idempotency_key, std::iter::once(message))
     }
 
@@ -295,6 +308,9 @@ impl Publishes {
         if end.offset == REFUSED_OFFSET {
             self.on_refused(bus, channel, number, PublishError::Closed);
             return None;
+        }
+        if bus.router.exports.is_some() {
+            exports::on_stored(bus, channel, number);
         }
         let (_, key) = self.confirm(bus, channel, number)?;
         self.take(key, Some(end))

@@ -2,11 +2,12 @@
 //!
 //! A pending subscription waits for up to four things in turn: this shard's interest is acknowledged, shard 0 counts the
 //! client against the node's limits, the channel's owner admits it if the channel has a limit or a queue, and the primary sends the
-//! first page if there is a history. A client may add subscriptions to further channels, which skip the second step.
+//! first page if there is a history. On a bridged channel it may also wait for the bridge, after the first step. A client may add subscriptions to further channels, which skip the second step.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use super::bridge::Waits;
 use super::bus::{Bus, Recipient};
 use super::directory::counts;
 use super::interest;
@@ -97,6 +98,7 @@ pub(super) struct Subscriptions {
     count: Option<Headcount>,
     /// Makes client ids unguessable. Its key is drawn at the first use.
     cipher: Option<SerialCipher>,
+    bridge_waits: Waits,
 }
 
 fn is_decided_by_owner(bus: &Bus, channel: ChannelId, pull: bool) -> bool {
@@ -114,7 +116,13 @@ fn subscriber_count(bus: &Bus, slot: SlotIndex) -> usize {
 impl Subscriptions {
     pub(super) fn new(shard: ShardId, config: &Config) -> Self {
         let count = (shard == GATE).then(|| Headcount::new(config.clients_max, config.clients_per_address_max));
-        Subscriptions { pending: BTreeMap::new(), evicted: BTreeMap::new(), count, cipher: None }
+        Subscriptions {
+            pending: BTreeMap::new(),
+            evicted: BTreeMap::new(),
+            count,
+            cipher: None,
+            bridge_waits: Waits::default(),
+        }
     }
 
     /// The id for a new client of a channel. It is unguessable if replies can be addressed to it.
@@ -146,6 +154,7 @@ impl Subscriptions {
         // Messages that this shard has sent to itself must not be overtaken.
         && bus.router.inbox.is_empty()
         && !has_history(bus, slot)
+        && Waits::needed(bus, channel).is_none()
         && !is_decided_by_owner(bus, channel, request.pull)
         && self.count.as_mut().is_some_and(|count| count.enter(request.from).is_ok());
         if is_immediate {
@@ -194,6 +203,30 @@ impl Subscriptions {
 
     /// This shard's interest is acknowledged.
     pub(super) fn request_admission(&mut self, bus: &mut Bus, key: Key) {
+        if bus.router.exports.is_some()
+            && let Some(channel) =
+                self.pending.get(&key).filter(|it| it.is_subscriber()).map(|it| it.request.grant.channel())
+            && let Some(name) = Waits::needed(bus, channel)
+        {
+            return self.bridge_waits.add(bus, channel, name, key);
+        }
+        self.ask_for_admission(bus, key);
+    }
+
+    /// The subscribers of a channel need not wait for the bridge any longer.
+    pub(super) fn on_bridge_ready(&mut self, bus: &mut Bus, channel: ChannelId) {
+        for key in self.bridge_waits.release(bus, channel) {
+            self.ask_for_admission(bus, key);
+        }
+    }
+
+    pub(super) fn on_bridge_timer(&mut self, bus: &mut Bus) {
+        if let Some(channel) = self.bridge_waits.on_timer() {
+            self.on_bridge_ready(bus, channel);
+        }
+    }
+
+    fn ask_for_admission(&mut self, bus: &mut Bus, key: Key) {
         if let Some(pending) = self.pending.get_mut(&key) {
             let (epoch, &Subscribe { ref grant, from, pull, .. }) = (bus.epoch(), &pending.request);
             pending.asked = Some(epoch);
@@ -493,10 +526,11 @@ pub(super) fn activate(
         bus.router.metrics.joined();
     }
     bus.report(Event::ClientJoined { channel, client });
-    // The adapter of an added subscription reports its refusals, which plain pub-sub does not have.
+    // The adapter of an added subscription reports its refusals, which plain pub-sub has only with a bridge.
     let may_be_refused = || {
         bus.catalogue.get(channel).is_some_and(|entry| entry.channel.pattern != Pattern::PubSub)
             || bus.catalogue.extras(channel).has_storage_settings()
+            || bus.router.exports.is_some()
     };
     if matches!(sink, Sink::Adapter(_)) || !is_subscriber || role == Role::Added && may_be_refused() {
         let added_to = (role == Role::Added).then_some(channel);

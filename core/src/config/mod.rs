@@ -6,6 +6,7 @@
 //! warning shows a token.
 
 mod address;
+mod bridge;
 mod commands;
 mod draft;
 mod gateways;
@@ -29,6 +30,7 @@ use std::time::Duration;
 
 pub(crate) use address::is_host_name;
 pub use address::{AddressBlock, NodeAddress, Origin, Origins};
+pub use bridge::{BridgeServer, BridgeSettings, BridgeSystem};
 pub use commands::{ClientCommand, ExtraCommand};
 pub(crate) use gateways::{DefaultNamespaces, Gateways, Tunnel};
 pub use help::{FIRST_MESSAGE, VERSION, help, help_of};

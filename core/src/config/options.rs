@@ -42,6 +42,7 @@ pub struct Options {
     pub(crate) command: Option<(ExtraCommand, Vec<String>)>,
     pub(crate) jwt: JwtSettings,
     pub(crate) namespaces: NamespaceSource,
+    pub(crate) bridge: Option<super::BridgeSettings>,
     pub(crate) hooks_proxy: Option<Proxy>,
     pub(crate) hooks_no_proxy: Vec<AddressBlock>,
     pub(crate) refuses_pusher_client_events: bool,
@@ -77,6 +78,11 @@ impl Options {
     /// Returns `WRS_HOOKS_PROXY`, with the exceptions in `WRS_HOOKS_NO_PROXY`.
     pub fn hooks_proxy(&self) -> Option<Proxy> {
         self.hooks_proxy.clone().map(|proxy| proxy.except(&self.hooks_no_proxy))
+    }
+
+    /// Returns `WRS_BRIDGE`.
+    pub fn bridge(&self) -> Option<&super::BridgeSettings> {
+        self.bridge.as_ref()
     }
 
     /// Returns `WRS_JWT_KEYS`.

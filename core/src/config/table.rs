@@ -503,6 +503,15 @@ const WEB: &[Variable] = &[
         put(&mut d.options.refuses_pusher_client_events, v::switch(t).map(|allows| !allows))
     }),
     value(
+        "WRS_BRIDGE",
+        "URLS",
+        "none",
+        "NATS or Redis servers that carry the messages of bridged namespaces. The nats://, tls://, redis:// or rediss:// \
+         URLs are tried in turn.",
+        |d, t| put(&mut d.options.bridge, super::BridgeSettings::read(t).map(Some)),
+    )
+    .secret(),
+    value(
         "WRS_LISTEN",
         "URLS",
         "none",

@@ -50,6 +50,8 @@ pub(crate) enum PublishError {
     /// The stream is closed.
     Closed,
     Storage(StorageError),
+    /// The channel is bridged, and the external broker would not accept the message.
+    TooLargeForBridge,
 }
 
 impl From<StorageError> for PublishError {
@@ -74,6 +76,7 @@ impl PublishError {
             PublishError::Undeliverable(refusal) => refusal.code(),
             PublishError::Closed => "closed",
             PublishError::Storage(error) => error.code(),
+            PublishError::TooLargeForBridge => "too-large",
         }
     }
 
@@ -83,6 +86,7 @@ impl PublishError {
             PublishError::Undeliverable(refusal) => refusal.reason(),
             PublishError::Closed => "the message was not published because the stream is closed",
             PublishError::Storage(error) => error.reason(),
+            PublishError::TooLargeForBridge => "the message was not published because it is too large for the bridge",
         }
     }
 }

@@ -7,6 +7,7 @@
 //! Messages from one shard to another arrive in order. Those with client data count against a flow control window
 //! ([`Mail::data`]). The others are bounded by the number of connections that await their responses.
 
+pub(crate) mod bridge;
 mod bytes;
 pub(crate) mod directory;
 mod downgrade;

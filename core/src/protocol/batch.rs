@@ -127,12 +127,16 @@ impl Batch {
         }
         let own = pair.entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
         let access = io.broker.authorize_as(own.as_ref().unwrap_or(principal), &target, Intent::Publish)?;
-        let identity = if let Access::Granted(grant) = &access { grant.identity() } else { None };
+        let identity = if let Access::Granted(grant) = &access { grant.identity() } else { principal.identity() };
         let meta = message_meta(io.broker, pair.entry.meta.clone(), identity, || principal.has_api_token())?;
         let grant = match (access, target) {
             // The channel can appear before its creation is confirmed. Earlier pairs must not be overtaken.
             (_, ChannelRef::Name(name)) if self.absent.contains_key(&name) => return Ok(Started::Absent(name)),
-            (Access::Create(name), _) if io.broker.is_publish_dropped(&name) => return Ok(Started::Done(NOBODY)),
+            (Access::Create(name), _) if io.broker.is_publish_dropped(&name) => {
+                let message = std::iter::once((pair.entry.kind, &pair.entry.payload[..]));
+                io.broker.publish_absent(&mut io.cx, &name, meta.borrowed(), message)?;
+                return Ok(Started::Done(NOBODY));
+            }
             (Access::Create(name), _) => return Ok(Started::Absent(name)),
             (Access::Granted(grant), _) => grant,
         };

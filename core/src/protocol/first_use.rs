@@ -83,8 +83,10 @@ pub(super) fn serve(
         _ if require_api_token(io.cx.config, request).is_ok() => (None, false),
         _ => (Some(Intent::Manage), false),
     };
+    let mut identity = None;
     if let Some(intent) = intent {
         let principal = authenticate(io, request.head)?;
+        identity = principal.identity().cloned();
         let access = io.broker.authorize_as(&principal, &ChannelRef::Name(name.clone()), intent)?;
         debug_assert!(matches!(access, Access::Create(_)), "{name} is neither absent nor unconfirmed");
     }
@@ -98,21 +100,29 @@ pub(super) fn serve(
         Call::Connect(_) => request.upgrade(io.cx.config).and_then(|_| request.check_new_client(&io.cx))?,
         Call::Events(_) | Call::Stream(_) => request.check_new_client(&io.cx)?,
         Call::Post(_) => {
-            request.message_meta(io, None)?;
+            let meta = request.message_meta(io, identity.as_ref())?;
             let closes = is_close(request.head.target.path());
-            Posted::read_for(closes, &request.head.headers, request.body.clone())?;
+            let posted = Posted::read_for(closes, &request.head.headers, request.body.clone())?;
             let is_absent = io.broker.catalogue().find(name.as_str()).is_none();
             let settings = io.broker.namespaces().get(name.namespace()).map(|namespace| &namespace.settings);
             if closes && is_absent && settings.is_some_and(|it| it.pattern.is_some() && it.closable != Some(true)) {
                 return Err(Problem::not_closable());
             }
-            if io.broker.is_publish_dropped(&name) {
+            if io.broker.is_publish_dropped(&name) && !is_export_delayed(io, request, &name, &posted) {
+                io.broker.publish_absent(&mut io.cx, &name, meta.borrowed(), posted.messages())?;
                 return Ok(Some(Answer::receipt(None, 0)));
             }
         }
         _ => {}
     }
     wait(io, parked, request, &name, creates && !request.is_head()).map(|()| None)
+}
+
+/// Applies `WRS_MAX_MESSAGE_RATE` to messages that would only go to the bridge. A request over the limit creates the channel, and is
+/// then delayed like any other.
+fn is_export_delayed(io: &mut Io, request: &HttpRequest, name: &ChannelName, posted: &Posted) -> bool {
+    io.broker.is_exported(name)
+        && io.broker.delay_publish(&mut io.cx, request.conn(), || posted.messages().count()).is_some()
 }
 
 /// Parks an authorized request until the channel is confirmed. An absent channel is created only if `creates` is set.

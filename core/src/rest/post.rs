@@ -93,7 +93,7 @@ impl Posted {
     }
 
     /// Its messages, in order.
-    pub fn messages(&self) -> impl Iterator<Item = (Kind, &[u8])> {
+    pub fn messages(&self) -> impl Iterator<Item = (Kind, &[u8])> + Clone {
         let unmarked = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
         let (whole, lines) = match self.layout {
             Layout::Lines => (None, Some(unmarked.split(|byte| *byte == b'\n'))),

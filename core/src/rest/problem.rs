@@ -236,6 +236,7 @@ impl From<PublishError> for Problem {
             PublishError::Undeliverable(refusal) => Problem::refused(refusal),
             PublishError::Closed => Problem::not_published(StatusCode::CONFLICT, error),
             PublishError::Storage(error) => Problem::storage(error),
+            PublishError::TooLargeForBridge => Problem::not_published(StatusCode::PAYLOAD_TOO_LARGE, error),
         }
     }
 }

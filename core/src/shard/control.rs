@@ -410,7 +410,10 @@ impl Control {
             // The siblings are told once this shard has handled it.
             Deed::Out => broker.send_order(cx, GATE, Order::Out(broker.evictions() + 1)),
             Deed::Life(life) => broker.send_order_to_all(cx, || Order::Life(life)),
-            Deed::Introduce(introduction) => self.gate.set_introduction(now, introduction, cx.out),
+            Deed::Introduce(introduction) => {
+                broker.set_cluster(cx, introduction.cluster);
+                self.gate.set_introduction(now, introduction, cx.out)
+            }
             Deed::Answer { ticket, answer } => self.operators.on_result(io, &self.cluster, &self.gate, ticket, answer),
             Deed::Slice => self.cluster.slice(broker.catalogue()),
             Deed::Store(store) => cx.out.push(Action::Store(store)),

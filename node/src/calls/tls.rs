@@ -1,4 +1,4 @@
-//! TLS for webhook requests: the trusted certificate authorities, and error messages for the webhook's owner.
+//! TLS for webhook requests and the bridge: the trusted certificate authorities, and readable error messages.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use rustls_native_certs::{CertificateResult, load_certs_from_paths};
 
 /// The authorities that this machine trusts, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`. If there are none, as in a minimal
 /// container image, Mozilla's are used.
-pub(super) fn trusted() -> RootCertStore {
+pub(crate) fn trusted() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {
@@ -39,17 +39,21 @@ pub(crate) fn trust_warnings() -> Vec<String> {
 }
 
 pub(super) fn connector(roots: RootCertStore) -> Result<TlsConnector, String> {
+    Ok(TlsConnector::from(Arc::new(client_config(roots)?)))
+}
+
+pub(crate) fn client_config(roots: RootCertStore) -> Result<ClientConfig, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .with_root_certificates(roots)
         .with_no_client_auth();
-    Ok(TlsConnector::from(Arc::new(config)))
+    Ok(config)
 }
 
 /// Explains an error if it comes from TLS. The text of most rustls errors is the name of an enum variant.
-pub(super) fn describe(error: &io::Error) -> Option<String> {
+pub(crate) fn describe(error: &io::Error) -> Option<String> {
     let why = match error.get_ref()?.downcast_ref()? {
         rustls::Error::InvalidCertificate(error) => format!("the certificate {}", describe_certificate(error)),
         rustls::Error::InvalidMessage(_) => "the response is not valid TLS; check the URL's scheme and port".to_owned(),

@@ -106,7 +106,7 @@ pub(in crate::broker) fn record_named_use(bus: &mut Bus, channel: ChannelId) {
 /// At the directory: a channel was used at this time.
 pub(in crate::broker) fn on_use(bus: &mut Bus, channel: ChannelId, at: Time) {
     let Some(entry) = bus.catalogue.get(channel) else { return };
-    let slot = bus.router.roster.place(channel, &entry.channel, entry.since);
+    let slot = bus.router.place(bus.catalogue, channel, entry);
     let Some(local) = bus.router.roster.at(slot) else { return };
     let previous = local.active;
     local.active = previous.max(at);

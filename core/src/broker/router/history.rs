@@ -16,7 +16,8 @@ use crate::wire::{frame, meta};
 impl Router {
     /// Sends a batch to the channel's primary, and retains it until the primary confirms it.
     pub fn keep(&mut self, sender: Sender, key: Option<u128>, frames: Bytes, out: &mut Actions) {
-        let Sender { client: from, conn, channel, .. } = sender;
+        let accepted = if self.exports.is_some() { self.without_oversized(&sender, frames) } else { Some(frames) };
+        let (Some(frames), Sender { client: from, conn, channel, .. }) = (accepted, sender) else { return };
         let number = self.outgoing.add(channel, Batch { from, key, frames });
         if self.outgoing.is_full(channel) && self.outgoing.pause(conn, channel) {
             self.metrics.add(Counter::Paused, 1);

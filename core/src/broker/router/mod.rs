@@ -11,6 +11,7 @@
 //! undeliverable message, which the caller reports to the publisher.
 
 mod assign;
+pub(super) mod export;
 mod history;
 mod meta;
 mod publishers;
@@ -45,6 +46,7 @@ use crate::wire::message::Kind;
 use crate::wire::meta::strip;
 use crate::wire::payload::{Gathered, Payload};
 
+use export::Exports;
 pub(crate) use meta::NewMessage;
 use shares::Shares;
 pub(crate) use skipping::Missed;
@@ -144,6 +146,8 @@ pub struct Router {
     pub(crate) durable: SharedMap<ChannelId, u64>,
     /// Subscribers for which messages are skipped.
     pub(crate) skipping: Skipping,
+    /// Set on a node with `WRS_BRIDGE`.
+    pub(super) exports: Option<Box<Exports>>,
     /// The batch being assembled. `messages` counts its messages and `buffer` holds their frames.
     batch: Option<OpenBatch>,
     messages: usize,
@@ -192,6 +196,7 @@ impl Router {
             refused: Vec::new(),
             durable: SharedMap::default(),
             skipping: Skipping::default(),
+            exports: None,
             batch: None,
             messages: 0,
             buffer: BytesMut::with_capacity(BUFFER),
@@ -453,8 +458,23 @@ impl Router {
         }
     }
 
-    /// Sends a batch to all subscribers in the cluster, including the publisher if `back` is set.
+    /// Sends a client's batch to all subscribers in the cluster, including the publisher if `back` is set, and to the bridge.
     pub(super) fn publish(&mut self, sender: Sender, frames: &Bytes, messages: usize, back: bool, out: &mut Actions) {
+        if self.exports.is_some() {
+            return self.publish_and_export(sender, frames, back, out);
+        }
+        self.publish_in_cluster(sender, frames, messages, back, out);
+    }
+
+    #[inline(always)]
+    pub(super) fn publish_in_cluster(
+        &mut self,
+        sender: Sender,
+        frames: &Bytes,
+        messages: usize,
+        back: bool,
+        out: &mut Actions,
+    ) {
         self.fan_out(sender.slot, frames, messages, sender.client, back, out);
         if !self.publishes_directly(&sender) {
             return self.relay_to_others(sender, frames, out);

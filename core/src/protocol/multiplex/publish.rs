@@ -20,7 +20,7 @@ use crate::model::pattern::Pattern;
 use crate::model::refusal::{PublishError, Refusal};
 use crate::protocol::request::{check_delay, message_meta};
 use crate::rest::{Problem, scope_key};
-use crate::wire::meta::MessageMeta;
+use crate::wire::meta::{MessageMeta, MetaRef};
 
 impl Session<'_, '_> {
     pub(super) fn publish(&mut self, operation: &mut ChannelOperation) -> Result<Started, Problem> {
@@ -33,6 +33,10 @@ impl Session<'_, '_> {
         let grant = match access {
             Access::Granted(grant) => grant,
             Access::Create(name) if self.io.broker.is_publish_dropped(&name) => {
+                let user = self.client.principal.identity().map(|identity| &**identity.user());
+                let meta = MetaRef { user, name: message.name.as_deref() };
+                let message = std::iter::once((message.kind, &message.payload[..]));
+                self.io.broker.publish_absent(&mut self.io.cx, &name, meta, message)?;
                 self.send_receipt(&operation.reply, None, 0);
                 return Ok(Started::Done);
             }

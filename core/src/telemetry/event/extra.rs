@@ -88,6 +88,16 @@ events! {
     Warn "storage-warning" StorageWarning { message: String }
     /// That store has data of this many channels that the catalogue does not list. The data is kept.
     Warn "storage-orphans" StorageOrphans { channels: u64 }
+    /// The bridge has connected to this server.
+    Info "bridge-connected" BridgeConnected { url: String }
+    /// It has lost that connection.
+    Warn "bridge-disconnected" BridgeDisconnected { url: String, reason: String }
+    /// It could not connect, for another reason than the last time.
+    Warn "bridge-connect-failed" BridgeConnectFailed { url: String, reason: String }
+    /// The server has reported `times` errors, of which this is the last.
+    Warn "bridge-error" BridgeError { reason: String, times: u64 }
+    /// The bridge has dropped messages, the last one on this channel.
+    Warn "bridge-dropped" BridgeDropped { reason: &'static str, count: u64, channel: String }
     /// This node did not run for `ms` milliseconds.
     Warn "node-stalled" NodeStalled { ms: u64 }
     /// A webhook request has failed, for another reason than the request before it.

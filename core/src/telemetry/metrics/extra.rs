@@ -27,6 +27,9 @@ table! {
         IdempotencyKeysEvicted => ("wrs_idempotency_keys_evicted_total", "Idempotency keys evicted before they expired."),
         ClientMemoryWaits => ("wrs_client_memory_waits_total", "Times that a sender was paused to wait for memory (WRS_CLIENT_MEMORY)."),
         StorageSyncs => ("wrs_storage_syncs_total", "Syncs of the durable channels' files."),
+        BridgeSent => ("wrs_bridge_sent_total", "Messages published to NATS or Redis (WRS_BRIDGE)."),
+        BridgeReceived => ("wrs_bridge_received_total", "Messages accepted from NATS or Redis."),
+        BridgeDropped => ("wrs_bridge_dropped_total", "Messages that the bridge dropped, in either direction."),
         MessagesSkipped => ("wrs_messages_skipped_total", "Messages skipped for slow subscribers of channels whose slow setting is skip."),
         PusherWebhookEventsDropped => ("wrs_pusher_webhook_events_dropped_total", "Pusher webhook events dropped without being delivered."),
     }
@@ -44,6 +47,7 @@ table! {
         StorageLag => ("wrs_storage_lag_entries", "Log entries that the slowest replica of the durable channels lacks."),
         StorageBytes => ("wrs_storage_bytes", "The size of the durable channels in this node's replica."),
         StorageLimitBytes => ("wrs_storage_limit_bytes", "The limit for durable channels (WRS_MAX_STORAGE), or 0 before the first."),
+        BridgeConnected => ("wrs_bridge_connected", "1 while the bridge is connected to NATS or Redis."),
         TasksReady => ("wrs_tasks_ready", "Tasks that wait for a worker. Only the storage leader reports tasks."),
         TasksDelayed => ("wrs_tasks_delayed", "Tasks that wait for their delay or backoff."),
         TasksLeased => ("wrs_tasks_leased", "Tasks that a worker has leased."),

@@ -1,0 +1,145 @@
+//! The link's metrics and log events, both at a limited rate.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::base::name::ChannelName;
+use crate::base::time::Time;
+use crate::config::BridgeServer;
+use crate::peer::bridge::LinkMetrics;
+use crate::telemetry::event::{ExtraEvent, LogEvent};
+
+/// The time between two log lines of one kind.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const METRICS_INTERVAL: Duration = Duration::from_millis(100);
+/// The most characters of a server's or a client library's error in the log.
+const REASON_CHARS_MAX: usize = 300;
+
+/// Why a message was dropped.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum DropReason {
+    QueueFull,
+    /// It was being written when the connection ended, or the broker has refused it.
+    NotSent,
+    TooLarge,
+    Malformed,
+    Overloaded,
+}
+
+impl DropReason {
+    fn as_str(self) -> &'static str {
+        match self {
+            DropReason::QueueFull => "queue-full",
+            DropReason::NotSent => "not-sent",
+            DropReason::TooLarge => "too-large",
+            DropReason::Malformed => "malformed",
+            DropReason::Overloaded => "overloaded",
+        }
+    }
+}
+
+/// Occurrences of one kind that have not been logged, and the subject of the last.
+#[derive(Debug)]
+struct Unlogged<T> {
+    pending: Option<(T, u64)>,
+    next_line: Time,
+}
+
+impl<T> Default for Unlogged<T> {
+    fn default() -> Self {
+        Unlogged { pending: None, next_line: Time::ZERO }
+    }
+}
+
+impl<T> Unlogged<T> {
+    fn add(&mut self, last: T, count: u64) {
+        self.pending = Some((last, count + self.pending.as_ref().map_or(0, |(_, before)| *before)));
+    }
+
+    fn take_due(&mut self, now: Time) -> Option<(T, u64)> {
+        let due = self.pending.take_if(|_| now >= self.next_line)?;
+        self.next_line = now + LOG_INTERVAL;
+        Some(due)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    metrics: LinkMetrics,
+    reported_as_connected: bool,
+    next_metrics: Time,
+    drops: BTreeMap<DropReason, Unlogged<ChannelName>>,
+    errors: Unlogged<String>,
+    /// The last logged failure of each URL since the last connection.
+    failures: BTreeMap<String, String>,
+    events: Vec<LogEvent>,
+}
+
+/// Makes an error fit for the log. A Redis server without `HELLO` repeats the command's arguments, which include the password.
+fn redact(server: &BridgeServer, reason: &str) -> String {
+    let password = server.password().map(|password| String::from_utf8_lossy(password.expose()));
+    let reason = reason.split(", with args beginning with").next().unwrap_or(reason);
+    let reason = password.map_or_else(|| reason.to_owned(), |password| reason.replace(&*password, "***"));
+    reason.chars().take(REASON_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+impl Reports {
+    pub(super) fn count_sent(&mut self, messages: u64) {
+        self.metrics.sent += messages;
+    }
+
+    pub(super) fn count_received(&mut self) {
+        self.metrics.received += 1;
+    }
+
+    pub(super) fn count_dropped(&mut self, reason: DropReason, channel: &ChannelName, messages: u64) {
+        if messages > 0 {
+            self.metrics.dropped += messages;
+            self.drops.entry(reason).or_default().add(channel.clone(), messages);
+        }
+    }
+
+    pub(super) fn connected(&mut self, server: &BridgeServer) {
+        self.metrics.is_connected = true;
+        self.failures.clear();
+        self.events.push(LogEvent(ExtraEvent::BridgeConnected { url: server.url().to_owned() }));
+    }
+
+    /// A connection or an attempt has ended. A failure is logged again only if its reason changes.
+    pub(super) fn disconnected(&mut self, server: &BridgeServer, reason: &str) {
+        let (url, reason) = (server.url().to_owned(), redact(server, reason));
+        if std::mem::take(&mut self.metrics.is_connected) {
+            self.events.push(LogEvent(ExtraEvent::BridgeDisconnected { url, reason }));
+        } else if self.failures.insert(url.clone(), reason.clone()).as_ref() != Some(&reason) {
+            self.events.push(LogEvent(ExtraEvent::BridgeConnectFailed { url, reason }));
+        }
+    }
+
+    pub(super) fn error(&mut self, server: &BridgeServer, reason: &str) {
+        self.errors.add(redact(server, reason), 1);
+    }
+
+    /// Returns what has changed, if it is time to report that.
+    pub(super) fn take_metrics(&mut self, now: Time) -> Option<LinkMetrics> {
+        let is_connected = self.metrics.is_connected;
+        let unchanged = LinkMetrics { is_connected, ..LinkMetrics::default() };
+        if is_connected == self.reported_as_connected && (self.metrics == unchanged || now < self.next_metrics) {
+            return None;
+        }
+        (self.reported_as_connected, self.next_metrics) = (is_connected, now + METRICS_INTERVAL);
+        Some(std::mem::replace(&mut self.metrics, unchanged))
+    }
+
+    pub(super) fn take_log(&mut self, now: Time) -> Vec<LogEvent> {
+        for (reason, unlogged) in &mut self.drops {
+            if let Some((channel, count)) = unlogged.take_due(now) {
+                let (reason, channel) = (reason.as_str(), channel.to_string());
+                self.events.push(LogEvent(ExtraEvent::BridgeDropped { reason, count, channel }));
+            }
+        }
+        if let Some((reason, times)) = self.errors.take_due(now) {
+            self.events.push(LogEvent(ExtraEvent::BridgeError { reason, times }));
+        }
+        std::mem::take(&mut self.events)
+    }
+}

@@ -1,0 +1,14 @@
+//! The NATS subject or Redis channel of a channel name.
+
+use crate::base::name::{ChannelName, SEPARATOR};
+use crate::config::{BridgeSettings, BridgeSystem};
+
+/// `room:a.b` is `wrs.room.a%2Eb` on NATS and `wrs:room:a.b` on Redis. Names contain neither `%` nor wildcards, so different names
+/// have different subjects.
+pub(super) fn subject(settings: &BridgeSettings, name: &ChannelName) -> String {
+    let prefix = settings.prefix();
+    match settings.system() {
+        BridgeSystem::Nats => format!("{prefix}.{}", name.as_str().replace('.', "%2E").replace(SEPARATOR, ".")),
+        BridgeSystem::Redis => format!("{prefix}{SEPARATOR}{name}"),
+    }
+}

@@ -1,0 +1,137 @@
+//! The subjects that the shards want, and how far each is subscribed on the current connection.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::base::id::ShardId;
+use crate::base::name::ChannelName;
+
+/// The most subjects in one [`Changes`].
+const CHANGES_MAX: usize = 1024;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum State {
+    Unsent,
+    Sent,
+    Confirmed,
+}
+
+#[derive(Debug)]
+pub(super) struct Subscription {
+    name: ChannelName,
+    /// One entry per request. There are two while a name passes from a deleted channel to a new one.
+    shards: Vec<ShardId>,
+    state: State,
+}
+
+impl Subscription {
+    pub(super) fn name(&self) -> &ChannelName {
+        &self.name
+    }
+
+    /// Each shard that wants the subject, once.
+    pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> {
+        self.shards.chunk_by(|a, b| a == b).filter_map(|same| same.first().copied())
+    }
+
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.state == State::Confirmed
+    }
+}
+
+/// The subjects to subscribe to and to unsubscribe from. No subject is in both lists.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Changes {
+    /// Call [`Link::on_subscribed`](super::Link::on_subscribed) for each once the broker has processed it.
+    pub subscribe: Vec<Arc<str>>,
+    /// These need no confirmation.
+    pub unsubscribe: Vec<Arc<str>>,
+}
+
+/// It has one entry per channel that this node owns, and those that the broker has yet to be told about.
+#[derive(Debug, Default)]
+pub(super) struct Subscriptions {
+    by_subject: BTreeMap<Arc<str>, Subscription>,
+    /// The subjects that are wanted and unsent, or sent and no longer wanted.
+    changed: BTreeSet<Arc<str>>,
+}
+
+impl Subscriptions {
+    pub(super) fn get(&self, subject: &str) -> Option<(&Arc<str>, &Subscription)> {
+        self.by_subject.get_key_value(subject)
+    }
+
+    /// Returns whether the subject is confirmed already.
+    pub(super) fn add(&mut self, subject: &str, name: ChannelName, shard: ShardId) -> bool {
+        let new = Subscription { name, shards: Vec::new(), state: State::Unsent };
+        let subscription = self.by_subject.entry(subject.into()).or_insert(new);
+        subscription.shards.push(shard);
+        subscription.shards.sort_unstable();
+        let is_confirmed = subscription.is_confirmed();
+        self.review(subject);
+        is_confirmed
+    }
+
+    pub(super) fn remove(&mut self, subject: &str, shard: ShardId) {
+        if let Some(Subscription { shards, .. }) = self.by_subject.get_mut(subject)
+            && let Some(index) = shards.iter().position(|other| *other == shard)
+        {
+            shards.remove(index);
+            self.review(subject);
+        }
+    }
+
+    pub(super) fn remove_shard(&mut self, shard: ShardId) {
+        self.update_all(|subscription| subscription.shards.retain(|other| *other != shard));
+    }
+
+    /// The connection has ended, and the next one starts without subscriptions.
+    pub(super) fn reset(&mut self) {
+        self.update_all(|subscription| subscription.state = State::Unsent);
+    }
+
+    /// Returns the subscription if this is its first confirmation.
+    pub(super) fn confirm(&mut self, subject: &str) -> Option<&Subscription> {
+        let subscription = self.by_subject.get_mut(subject).filter(|it| it.state == State::Sent)?;
+        subscription.state = State::Confirmed;
+        Some(subscription)
+    }
+
+    pub(super) fn take_changes(&mut self) -> Option<Changes> {
+        let mut changes = Changes::default();
+        for subject in std::iter::from_fn(|| self.changed.pop_first()).take(CHANGES_MAX) {
+            match self.by_subject.get_mut(&subject).filter(|it| !it.shards.is_empty()) {
+                Some(subscription) => {
+                    subscription.state = State::Sent;
+                    changes.subscribe.push(subject);
+                }
+                None => {
+                    self.by_subject.remove(&subject);
+                    changes.unsubscribe.push(subject);
+                }
+            }
+        }
+        (!changes.subscribe.is_empty() || !changes.unsubscribe.is_empty()).then_some(changes)
+    }
+
+    fn update_all(&mut self, update: impl FnMut(&mut Subscription)) {
+        self.by_subject.values_mut().for_each(update);
+        for subject in self.by_subject.keys().cloned().collect::<Vec<_>>() {
+            self.review(&subject);
+        }
+    }
+
+    fn review(&mut self, subject: &str) {
+        let Some((subject, subscription)) = self.by_subject.get_key_value(subject) else { return };
+        let (subject, is_wanted) = (subject.clone(), !subscription.shards.is_empty());
+        if is_wanted == (subscription.state == State::Unsent) {
+            self.changed.insert(subject);
+            return;
+        }
+        self.changed.remove(&subject);
+        if !is_wanted {
+            self.by_subject.remove(&subject);
+        }
+    }
+}

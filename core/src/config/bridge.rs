@@ -1,0 +1,213 @@
+//! `WRS_BRIDGE`: the NATS or Redis servers that a node connects to.
+
+use percent_encoding::percent_decode_str;
+
+use super::value::Read;
+use super::{NodeAddress, Secret};
+use crate::base::text;
+
+const URLS_MAX: usize = 16;
+const PREFIX_BYTES_MAX: usize = 64;
+const PREFIX_DEFAULT: &str = "wrs";
+
+/// The kind of message broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum BridgeSystem {
+    /// `nats://` and `tls://`.
+    Nats,
+    /// `redis://` and `rediss://`.
+    Redis,
+}
+
+/// One URL of `WRS_BRIDGE`.
+#[derive(Clone, Debug)]
+pub struct BridgeServer {
+    host: String,
+    port: u16,
+    is_tls: bool,
+    url: String,
+    user: Option<String>,
+    password: Option<Secret>,
+}
+
+impl BridgeServer {
+    /// Reads `scheme://[[user:]password@]host[:port]`.
+    fn read(text: &str) -> Option<(BridgeSystem, Self)> {
+        let (scheme, rest) = text.split_once("://")?;
+        let scheme = scheme.to_ascii_lowercase();
+        let (system, is_tls, default_port) = match scheme.as_str() {
+            "nats" => (BridgeSystem::Nats, false, 4222),
+            "tls" => (BridgeSystem::Nats, true, 4222),
+            "redis" => (BridgeSystem::Redis, false, 6379),
+            "rediss" => (BridgeSystem::Redis, true, 6379),
+            _ => return None,
+        };
+        let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
+        // Redis URLs often name a database, which pub/sub ignores.
+        let is_database = system == BridgeSystem::Redis && path.bytes().all(|byte| byte.is_ascii_digit());
+        let NodeAddress { host, port } = NodeAddress::parse(address).filter(|_| path.is_empty() || is_database)?;
+        let port = port.unwrap_or(default_port);
+        let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
+        let decode = |text| percent_decode_str(text).decode_utf8().ok().map(String::from);
+        let user = Some(decode(user)?).filter(|user| !user.is_empty());
+        let password = Some(decode(password)?).filter(|password| !password.is_empty()).map(Secret::new);
+        let url = match host.contains(':') {
+            true => format!("{scheme}://[{host}]:{port}"),
+            false => format!("{scheme}://{host}:{port}"),
+        };
+        Some((system, BridgeServer { host, port, is_tls, url, user, password }))
+    }
+
+    /// The host name or IP address.
+    pub fn host(&self) -> &str {
+        &self.host
+    }
+
+    /// The port.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Whether the URL requires TLS.
+    pub fn is_tls(&self) -> bool {
+        self.is_tls
+    }
+
+    /// The URL without credentials and parameters. It may be logged.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// The user name.
+    pub fn user(&self) -> Option<&str> {
+        self.user.as_deref()
+    }
+
+    /// The password. On NATS it is a token if there is no user.
+    pub fn password(&self) -> Option<&Secret> {
+        self.password.as_ref()
+    }
+}
+
+/// The value of `WRS_BRIDGE`.
+#[derive(Clone, Debug)]
+pub struct BridgeSettings {
+    system: BridgeSystem,
+    /// At least one.
+    servers: Vec<BridgeServer>,
+    prefix: String,
+    trusts_users: bool,
+}
+
+impl BridgeSettings {
+    /// Reads a list of URLs. A parameter of any URL applies to all. The error never quotes the text.
+    pub(super) fn read(text: &str) -> Read<Self> {
+        let invalid = || {
+            format!(
+                "must be up to {URLS_MAX} URLs such as nats://HOST:PORT or redis://USER:PASSWORD@HOST:PORT, with the scheme \
+                 nats, tls, redis or rediss; percent-encode special characters in a password"
+            )
+        };
+        let (mut system, mut servers, mut prefix, mut users) = (None, Vec::new(), None, None);
+        for url in text.split(|c: char| c.is_whitespace() || c == ',').filter(|url| !url.is_empty()) {
+            let (url, query) = url.split_once('?').unwrap_or((url, ""));
+            let (own_system, server) =
+                BridgeServer::read(url).filter(|_| servers.len() < URLS_MAX).ok_or_else(invalid)?;
+            if *system.get_or_insert(own_system) != own_system {
+                return Err("must not mix NATS and Redis URLs".to_owned());
+            }
+            servers.push(server);
+            for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
+                let (slot, value) = match parameter.split_once('=') {
+                    Some(("prefix", value)) => (&mut prefix, value),
+                    Some(("users", value)) => (&mut users, value),
+                    _ => return Err("must have no parameters other than prefix=NAME and users=true".to_owned()),
+                };
+                if *slot.get_or_insert(value) != value {
+                    return Err("must have the same parameters in all URLs".to_owned());
+                }
+            }
+        }
+        let (system, prefix) = (system.ok_or_else(invalid)?, prefix.unwrap_or(PREFIX_DEFAULT));
+        if !is_prefix(prefix) {
+            return Err(format!(
+                "must have a prefix of up to {PREFIX_BYTES_MAX} characters from A-Z a-z 0-9 _ -, in parts joined by . or :"
+            ));
+        }
+        let trusts_users = users.map_or(Some(false), text::switch).ok_or("must have users=true or users=false")?;
+        if trusts_users && system == BridgeSystem::Redis {
+            return Err("must not have users=true with Redis, whose messages have no headers".to_owned());
+        }
+        Ok(BridgeSettings { system, servers, prefix: prefix.to_owned(), trusts_users })
+    }
+
+    /// The kind of broker.
+    pub fn system(&self) -> BridgeSystem {
+        self.system
+    }
+
+    pub(crate) fn servers(&self) -> &[BridgeServer] {
+        &self.servers
+    }
+
+    pub(crate) fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
+    /// Whether the header `WRS-User` of incoming messages is accepted.
+    pub(crate) fn trusts_users(&self) -> bool {
+        self.trusts_users
+    }
+}
+
+fn is_prefix(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
+    text.len() <= PREFIX_BYTES_MAX
+        && text.split(['.', ':']).all(|part| !part.is_empty() && part.bytes().all(is_allowed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_have_credentials_and_default_ports() {
+        let nats = BridgeSettings::read("nats://t0ken@a, TLS://ada:p%40ss@[::1]:7?prefix=app.eu&users=true").unwrap();
+        assert_eq!((nats.system, nats.prefix(), nats.trusts_users), (BridgeSystem::Nats, "app.eu", true));
+        let redis = BridgeSettings::read("redis://b/0 rediss://:secret@c:1").unwrap();
+        assert_eq!((redis.system, redis.prefix(), redis.trusts_users), (BridgeSystem::Redis, "wrs", false));
+        let all = nats.servers.iter().chain(&redis.servers);
+        let found: Vec<_> = all.map(|it| (it.url(), it.is_tls, it.user(), it.password().map(Secret::expose))).collect();
+        assert_eq!(
+            found,
+            [
+                ("nats://a:4222", false, None, Some(&b"t0ken"[..])),
+                ("tls://[::1]:7", true, Some("ada"), Some(b"p@ss")),
+                ("redis://b:6379", false, None, None),
+                ("rediss://c:1", true, None, Some(b"secret")),
+            ]
+        );
+        assert!(!format!("{nats:?}").contains("t0ken"));
+    }
+
+    #[test]
+    fn errors_name_the_cause_and_no_password() {
+        for (text, cause) in [
+            ("amqp://u:hunter2@a", "scheme"),
+            ("nats://u:hunter2@", "scheme"),
+            ("nats://u:hunter2@a/path", "scheme"),
+            ("nats://a ".repeat(17).as_str(), "up to 16"),
+            ("nats://u:hunter2@a redis://b", "mix"),
+            ("nats://a?password=hunter2", "parameters other"),
+            ("nats://a?prefix=x nats://b?prefix=y", "same parameters"),
+            ("nats://a?prefix=x.>", "prefix"),
+            ("nats://a?users=hunter2", "users=true"),
+            ("redis://a?users=true", "headers"),
+        ] {
+            let error = BridgeSettings::read(text).unwrap_err();
+            assert!(error.contains(cause) && !error.contains("hunter2"), "{text}: {error}");
+        }
+    }
+}
