@@ -26,7 +26,7 @@ use crate::calls::tls;
 
 /// The library reads at most 128 times before the driver runs, so this limits what it holds.
 const READ_BYTES: u16 = 16 << 10;
-/// More messages than fit into those reads. The library would drop further ones.
+/// More messages than usually fit into those reads. The library drops further ones, which ends the connection.
 const UNREAD_MESSAGES_MAX: usize = 1 << 18;
 /// The messages that are taken from one subscription at a time.
 const CHUNK_MESSAGES: usize = 64;

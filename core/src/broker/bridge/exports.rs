@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
-use crate::broker::interface::{Key, Notification, Tag};
+use crate::broker::interface::{Notification, Tag};
 use crate::broker::router::export::{BRIDGE, export};
 use crate::broker::stream_end::take_end_of_batch;
 use crate::model::pattern::Pattern;
@@ -38,7 +38,7 @@ pub(in crate::broker) fn refuse_oversized<'m>(
 pub(in crate::broker) fn on_stored(bus: &mut Bus, channel: ChannelId, number: u64) {
     if let Some(name) = bus.router.exports.as_ref().and_then(|exports| exports.exported(bus.catalogue, channel))
         && let Some((batch, _)) = bus.router.outgoing.get(channel, number)
-        && Key::of(batch.from) != BRIDGE
+        && batch.from.serial != BRIDGE
     {
         let mut frames = batch.frames.clone();
         take_end_of_batch(&mut frames);

@@ -17,7 +17,7 @@ use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::bridge::{Control, WINDOW_BYTES};
 use crate::broker::bus::{Bus, Timer};
-use crate::broker::interface::ShardAddr;
+use crate::broker::interface::{Key, ShardAddr};
 use crate::broker::named;
 use crate::broker::retired::Retired;
 use crate::broker::router::Sender;
@@ -59,7 +59,7 @@ pub(in crate::broker) struct Imports {
 }
 
 fn report_gap(bus: &mut Bus, channel: ChannelId) {
-    named::broadcast_note(bus, None, channel, bus.client(BRIDGE), &BridgeMessage::Gap.encode());
+    named::broadcast_note(bus, None, channel, bus.client(Key(BRIDGE)), &BridgeMessage::Gap.encode());
     report_gap_here(bus, channel);
 }
 
@@ -194,7 +194,7 @@ impl Imports {
 fn publish(bus: &mut Bus, channel: ChannelId, key: Option<u128>, frames: Bytes) {
     let Some(slot) = bus.slot(channel) else { return debug_assert!(false, "{channel:?} is not in the catalogue") };
     bus.flush();
-    let sender = Sender { client: bus.client(BRIDGE), conn: LINK, channel, slot, form: Form::Frames };
+    let sender = Sender { client: bus.client(Key(BRIDGE)), conn: LINK, channel, slot, form: Form::Frames };
     let (count, bytes) = frame::own(&frames).fold((0, 0), |(count, bytes), (_, it)| (count + 1, bytes + it.len()));
     bus.router.metrics.messages_in(Pattern::PubSub, count as u64, bytes);
     match bus.retention(channel) {

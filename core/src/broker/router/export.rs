@@ -13,15 +13,14 @@ use crate::action::Actions;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::bridge::{Export, PAYLOAD_MAX_DEFAULT};
-use crate::broker::interface::Key;
 use crate::broker::table::SlotIndex;
 use crate::model::catalogue::{Catalogue, Entry};
 use crate::model::pattern::Pattern;
 use crate::peer::bridge::BridgeMessage;
 use crate::wire::frame;
 
-/// The publisher of the messages that arrive through the bridge. No client has this key.
-pub(in crate::broker) const BRIDGE: Key = Key(0);
+/// The serial number of the publisher of the messages that arrive through the bridge. No client has it.
+pub(in crate::broker) const BRIDGE: u64 = 0;
 
 /// What the router knows about the bridge, if the node has one.
 #[derive(Debug)]
@@ -74,7 +73,7 @@ impl Exports {
     /// The name under which a publisher's messages go out.
     fn name_for(&self, sender: &Sender) -> Option<&ChannelName> {
         let (channel, name) = self.names.get(sender.slot)?.as_ref()?;
-        (*channel == sender.channel && Key::of(sender.client) != BRIDGE && self.is_exported(name)).then_some(name)
+        (*channel == sender.channel && sender.client.serial != BRIDGE && self.is_exported(name)).then_some(name)
     }
 
     fn set_slot(&mut self, slot: SlotIndex, catalogue: &Catalogue, channel: ChannelId) {
