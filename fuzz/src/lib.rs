@@ -8,6 +8,7 @@
 
 pub mod access;
 pub mod batch;
+pub mod bridge;
 pub mod frame;
 pub mod http;
 pub mod line;

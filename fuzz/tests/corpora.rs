@@ -9,9 +9,10 @@ use std::path::Path;
 type Target = fn(&[u8]);
 
 /// Each target and its name.
-const TARGETS: [(&str, Target); 13] = [
+const TARGETS: [(&str, Target); 14] = [
     ("access", wrs_fuzz::access::run),
     ("batch", wrs_fuzz::batch::run),
+    ("bridge", wrs_fuzz::bridge::run),
     ("frame", wrs_fuzz::frame::run),
     ("http", wrs_fuzz::http::run),
     ("line", wrs_fuzz::line::run),

@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::Value;
+use wrs_core::access::Reload;
 use wrs_core::action::{Action, Actions, Over};
 use wrs_core::boot::Boot;
+use wrs_core::bridge::Command;
 use wrs_core::cluster::Founders;
-use wrs_core::config::{Config, NodeAddress, PROTOCOL, PusherApp, Secret};
+use wrs_core::config::{Config, NodeAddress, Options, PROTOCOL, PusherApp, Secret};
+use wrs_core::host::Machine;
 use wrs_core::id::{ConnId, DialId, NodeId, ShardId};
 use wrs_core::input::Input;
 use wrs_core::members::Member;
@@ -53,6 +56,8 @@ pub struct Cluster {
     paused: BTreeSet<ConnId>,
     /// The clients that were written to, in order.
     writes: Vec<ConnId>,
+    /// The commands for the bridge of each node.
+    bridge_commands: BTreeMap<usize, Vec<Command>>,
     last_conn: u32,
     lease_renewals: u64,
 }
@@ -75,6 +80,11 @@ impl Cluster {
     }
 
     pub fn with(nodes: usize, shards: usize, config: Config) -> Self {
+        Self::with_options(nodes, shards, config, &Options::default(), 1)
+    }
+
+    /// Clusters with different ids, from 1, also have different keys.
+    pub fn with_options(nodes: usize, shards: usize, config: Config, options: &Options, id: u8) -> Self {
         let config = Config {
             shards: shards as u16,
             node_port: NODE_PORT,
@@ -89,14 +99,15 @@ impl Cluster {
         };
         let common = Boot::new(Arc::new(config.clone()), [0; 32], 8080, None);
         let start_node = |node: usize| {
-            let founders = Founders { cluster: 1, own: member(node).0, members: (0..nodes).map(member).collect() };
+            let founders =
+                Founders { cluster: id.into(), own: member(node).0, members: (0..nodes).map(member).collect() };
             let boot = Boot {
                 config: Arc::new(Config { node_address: Some(address(node)), ..config.clone() }),
-                key: [node as u8 + 1; 32],
+                key: [node as u8 + 1 + 100 * (id - 1); 32],
                 founders: (nodes > 1).then_some(founders),
                 ..common.clone()
             };
-            (0..shards).map(|shard| Shard::new(ShardId(shard as u16), boot.clone())).collect()
+            (0..shards).map(|shard| Shard::new(ShardId(shard as u16), boot.clone()).with_options(options)).collect()
         };
         let mut cluster = Cluster {
             nodes: (0..nodes).map(start_node).collect(),
@@ -108,6 +119,7 @@ impl Cluster {
             received: BTreeMap::new(),
             paused: BTreeSet::new(),
             writes: Vec::new(),
+            bridge_commands: BTreeMap::new(),
             last_conn: 0,
             lease_renewals: 0,
         };
@@ -151,6 +163,22 @@ impl Cluster {
     pub fn resume(&mut self, at: At) {
         self.events.extend(self.stopped.remove(&at).into_iter().flatten().map(|event| (at, event)));
         self.handle(at, Input::Timeout);
+        self.settle();
+    }
+
+    pub fn take_bridge_commands(&mut self, node: usize) -> Vec<Command> {
+        self.bridge_commands.remove(&node).unwrap_or_default()
+    }
+
+    pub fn send_from_bridge(&mut self, at: At, message: PeerMessage) {
+        self.events.push_back((at, Event::Peer(ShardId(at.1 as u16), message)));
+        self.settle();
+    }
+
+    pub fn reload(&mut self, reload: &Reload) {
+        for at in self.shards() {
+            self.call(at, |shard, now, actions| shard.reload(now, reload.clone(), actions));
+        }
         self.settle();
     }
 
@@ -262,11 +290,16 @@ impl Cluster {
     }
 
     fn handle(&mut self, at: At, input: Input<'_>) {
+        self.call(at, |shard, now, actions| shard.handle(now, input, actions));
+    }
+
+    fn call(&mut self, at: At, call: impl FnOnce(&mut Shard, Time, &mut Actions)) {
         let mut actions = Actions::new();
         let shard = &mut self.nodes[at.0][at.1];
         shard.deadline().into_iter().for_each(|due| _ = self.deadlines.remove(&(due, at)));
-        shard.handle(self.now, input, &mut actions);
+        call(shard, self.now, &mut actions);
         self.deadlines.extend(shard.deadline().map(|due| (due, at)));
+        self.bridge_commands.entry(at.0).or_default().extend(actions.drain_bridge());
         for action in actions.drain() {
             match action {
                 Action::Send { conn, bytes } => {

@@ -3,6 +3,8 @@
 // A test reports what it finds by a panic.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
+mod bridge;
+mod bridged;
 mod clients;
 mod cluster;
 mod costs;

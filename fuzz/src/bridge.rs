@@ -1,0 +1,73 @@
+//! The bridge: a URL of `WRS_BRIDGE` is logged without its credentials, and whatever headers a message from the broker has, it is
+//! either delivered once or dropped with a log line.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use wrs_core::action::Actions;
+use wrs_core::boot::Boot;
+use wrs_core::bridge::{Headers, Link, Queue};
+use wrs_core::config::{Config, HostFacts, Options};
+use wrs_core::id::{ConnId, ShardId};
+use wrs_core::input::Input;
+use wrs_core::metrics::Counter;
+use wrs_core::shard::Shard;
+use wrs_core::time::Time;
+
+const NAMESPACES: &str =
+    r#"{"a":{"pattern":"pub-sub","bridge":"in","allow":[{"channels":"a:b","may":"receive","anonymous":true}]}}"#;
+const REQUESTS: [&str; 2] = [
+    "PUT /channels/a:b HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n{}",
+    "GET /channels/a:b/stream HTTP/1.1\r\nHost: a\r\n\r\n",
+];
+
+/// A node of one shard, and its link.
+struct Node {
+    shard: Shard,
+    link: Link,
+    subject: Arc<str>,
+}
+
+impl Node {
+    fn handle(&mut self, input: Input<'_>) {
+        let (mut actions, mut queue) = (Actions::new(), Queue::default());
+        self.shard.handle(Time::ZERO, input, &mut actions);
+        actions.drain_bridge().for_each(|command| queue.push(command));
+        self.link.apply(queue.take_commands());
+        for subject in self.link.take_changes().into_iter().flat_map(|changes| changes.subscribe) {
+            self.link.on_subscribed(&subject);
+            self.subject = subject;
+        }
+        for (peer, message) in self.link.take_messages(Time::ZERO) {
+            self.handle(Input::Peer { peer, message });
+        }
+    }
+}
+
+/// The input is the line `WRS_BRIDGE`, lines of the form `name: value`, an empty line and a payload.
+pub fn run(data: &[u8]) {
+    let end = data.windows(2).position(|pair| pair == b"\n\n").unwrap_or(data.len());
+    let (head, payload) = (String::from_utf8_lossy(&data[..end]), data.get(end + 2..).unwrap_or_default());
+    let (urls, headers) = head.split_once('\n').unwrap_or((&head, ""));
+    let variables = [("WRS_BRIDGE".into(), urls.into()), ("WRS_NAMESPACES".into(), NAMESPACES.into())];
+    let Ok((_, options)) = Options::parse_os([], variables, &HostFacts::default()) else { return };
+    let Some(settings) = options.bridge() else { return };
+    let boot = Boot::new(Arc::new(Config { shards: 1, ..Config::default() }), [7; 32], 8080, None);
+    let link = Link::new(settings, &boot.config);
+    assert!(!link.server().unwrap().url().contains(['@', '?']));
+
+    let mut node = Node { shard: Shard::new(ShardId(0), boot).with_options(&options), link, subject: "".into() };
+    node.link.on_connected(Time::ZERO, None);
+    for (index, request) in (0..).zip(REQUESTS) {
+        let conn = ConnId { index, generation: 0 };
+        node.handle(Input::Opened { conn, from: IpAddr::from([192, 0, 2, 1]) });
+        node.handle(Input::Received { conn, bytes: &mut request.as_bytes().to_vec() });
+    }
+    let headers = Headers::read(headers.lines().filter_map(|line| line.split_once(": ")));
+    let is_from_a_cluster = headers.iter().any(|(name, _)| name == "WRS-Cluster");
+    node.link.on_message(&node.subject, headers, payload);
+    node.handle(Input::Timeout);
+    let dropped = node.link.take_log(Time::ZERO).iter().filter(|event| event.name() == "bridge-dropped").count();
+    let outcomes = node.shard.metrics().counter(Counter::MessagesOut) + dropped as u64;
+    assert!(outcomes == 1 || outcomes == 0 && is_from_a_cluster, "{outcomes} outcomes");
+}
