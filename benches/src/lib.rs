@@ -116,6 +116,7 @@
 //! target/release/crossing --share 0.1                         # a tenth of a core per node: the gain from more nodes
 //! target/release/crossing --patterns push-pull --nodes 1,3 --window 256 --batch 64
 //! target/release/crossing --rate 1000 --nodes 2,3             # the latency that a hop adds, in microseconds
+//! target/release/crossing --bridge nats,redis                 # independent nodes with a bridge, against a cluster
 //! ```
 //! With `--share` each node runs in its own cgroup with that CPU quota per 10 ms (`cpu.max`, or `cpu.cfs_quota_us` in cgroup v1).
 //! The program fails if it may not create cgroups. It removes them on exit, unless it is killed. A result is valid only if *share
@@ -124,6 +125,11 @@
 //!
 //! With `--rate` each message has one receiver, alternately on the publisher's node (*near*) and on another (*far*). *Added* is the
 //! difference between the two at the same percentile. The channel's primary may be on either node or on a third.
+//!
+//! With `--bridge` the same pub-sub clients use a cluster, and then independent nodes that share a broker. `nats-server` and
+//! `redis-server` must be in `PATH`. The broker runs on the nodes' core, and its CPU time is included. Publishers are on the first
+//! node. `--nodes` defaults to 2, and `--window` is a list that defaults to `1,16,128`: a cluster forwards a publisher's window as
+//! one batch, while a broker handles each message.
 //!
 //! | Option | Default | Meaning |
 //! |---|---|---|

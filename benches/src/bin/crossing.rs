@@ -1,5 +1,6 @@
 //! `crossing`: what clusters of one, three and five real nodes deliver in each pattern, per CPU-second of all their nodes and per
-//! second, each with the same share of a core if asked; or what a hop between nodes adds to a message's time. How to run it: the
+//! second, each with the same share of a core if asked; or what a hop between nodes adds to a message's time; or what a
+//! bridge delivers compared with a cluster. How to run it: the
 //! front page of this package.
 #![allow(clippy::print_stdout, reason = "the table is the program's output")]
 
@@ -22,6 +23,7 @@ mod linux {
     use wrs_benches::arguments::{Arguments, end};
     use wrs_benches::cell::crossing::{Crossed, Crossing};
     use wrs_benches::cell::hop::{Hop, Hopped};
+    use wrs_benches::load::bridge::Carrier;
     use wrs_benches::load::cluster::Cluster;
     use wrs_benches::load::server::{lift_file_limit, pin};
     use wrs_core::pattern::{Pattern, To};
@@ -42,6 +44,7 @@ mod linux {
         "share",
         "rate",
         "history",
+        "bridge",
         "node-core",
         "load-core",
     ];
@@ -59,7 +62,8 @@ mod linux {
             text.map(|text| text.split(',').map(str::to_owned).collect::<Vec<_>>())
         };
         let server: String = arguments.get_or("server", "target/release/wrs".to_owned())?;
-        let nodes = list("nodes", "1,3,5")?;
+        let brokers: Option<String> = arguments.get("bridge")?;
+        let nodes = list("nodes", if brokers.is_some() { "2" } else { "1,3,5" })?;
         let nodes: Vec<usize> = nodes.iter().map(|n| n.parse()).collect::<Result<_, _>>().map_err(|_| "--nodes 1,3")?;
         let (node_core, load_core) = (arguments.get_or("node-core", 0)?, arguments.get_or("load-core", 1)?);
         let (warm_up, length) = (seconds("warm-up", 0.5)?, seconds("seconds", 2.0)?);
@@ -69,6 +73,30 @@ mod linux {
             return Err(format!("--share: {crowd} nodes on one core cannot have so much each"));
         }
         lift_file_limit().and_then(|()| pin(Some(load_core))).map_err(|error| error.to_string())?;
+        if let Some(brokers) = brokers {
+            let brokers = brokers.split(',').map(|name| Carrier::parse(name).ok_or("--bridge nats,redis"));
+            let carriers: Vec<Carrier> = [Ok(Carrier::Cluster)].into_iter().chain(brokers).collect::<Result<_, _>>()?;
+            let (channels, receivers) = (arguments.get_or("channels", 20)?, arguments.get_or("receivers", 60)?);
+            let (pattern, size, mut loads) = (Pattern::PubSub, arguments.get_or("size", 64)?, Vec::new());
+            for window in list("window", "1,16,128")? {
+                let window = window.parse::<usize>().map_err(|_| "--window 1,16")?.max(1);
+                let (senders, batch, share) = (1, window, None);
+                loads.push(Crossing {
+                    pattern,
+                    channels,
+                    senders,
+                    receivers,
+                    size,
+                    window,
+                    batch,
+                    share,
+                    is_shared: true,
+                });
+            }
+            return bridges(&nodes, &loads, &carriers, rounds, |load, carrier, count| {
+                load.run(carrier.start(&server, node_core, count)?, warm_up, length)
+            });
+        }
         let patterns = list("patterns", "pub-sub,push-pull,fan-in-out,req-repl")?;
         let unknown = |name: &String| format!("--patterns: there is no {name}");
         let patterns = patterns.iter().map(|name| Pattern::parse(name).ok_or_else(|| unknown(name)));
@@ -105,6 +133,7 @@ mod linux {
                 batch: arguments.get_or("batch", batch)?.clamp(1, window.max(1)),
                 share,
                 pattern,
+                is_shared: false,
             };
             let cells: Vec<Cell> = nodes.iter().flat_map(|&nodes| Cell::of(nodes, share.is_some())).collect();
             let mut table: Vec<Vec<Crossed>> = vec![Vec::new(); cells.len()];
@@ -118,6 +147,47 @@ mod linux {
                 }
             }
             sound &= tell(load.pattern.as_str(), &cells, &table, share);
+        }
+        Ok(sound)
+    }
+
+    /// Compares independent nodes that share a broker with a cluster, which is the first carrier. True if nothing was lost.
+    fn bridges(
+        nodes: &[usize],
+        loads: &[Crossing],
+        carriers: &[Carrier],
+        rounds: usize,
+        run: impl Fn(&Crossing, Carrier, usize) -> io::Result<Crossed>,
+    ) -> Result<bool, String> {
+        println!(
+            "| nodes | window | over | per CPU-s | ÷ cluster | per second | ÷ cluster | core of the nodes | load | lost |"
+        );
+        println!("|---|---|---|---|---|---|---|---|---|---|");
+        let mut sound = true;
+        for (count, load) in nodes.iter().flat_map(|count| loads.iter().map(move |load| (*count, load))) {
+            let mut table: Vec<(Carrier, Vec<Crossed>)> = carriers.iter().map(|it| (*it, Vec::new())).collect();
+            for _ in 0..rounds {
+                for (carrier, row) in &mut table {
+                    row.push(run(load, *carrier, count).map_err(|error| format!("{}: {error}", carrier.name()))?);
+                }
+            }
+            let cluster = table.first().map_or(&[][..], |(_, row)| row);
+            for (carrier, row) in &table {
+                let lost: u64 = row.iter().map(|crossed| crossed.lost).sum();
+                let middle = |figure: fn(&Crossed) -> f64| median(row.iter().map(figure));
+                println!(
+                    "| {count} | {} | {} | {:.0} | {} | {:.0} | {} | {:.0} % | {:.0} % | {lost} |",
+                    load.window,
+                    carrier.name(),
+                    middle(|it| it.per_cpu),
+                    ratios(row, cluster, |it| it.per_cpu),
+                    middle(|it| it.per_second),
+                    ratios(row, cluster, |it| it.per_second),
+                    middle(|it| it.nodes * 100.0),
+                    middle(|it| it.load * 100.0),
+                );
+                sound &= lost == 0;
+            }
         }
         Ok(sound)
     }

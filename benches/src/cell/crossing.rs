@@ -5,6 +5,7 @@
 //! have not had all their receipts, and is filled again when a batch of them has.
 
 use super::span::DRAIN_TIMEOUT;
+use crate::load::bridge;
 use crate::load::cluster::Cluster;
 use crate::load::conn::{Conn, READ_SIZE};
 use crate::load::frame::{Template, text};
@@ -35,6 +36,8 @@ pub struct Crossing {
     pub batch: usize,
     /// Of a core's time for each node, from when the clients are there; `None`: no limit.
     pub share: Option<f64>,
+    /// Whether the channels are those of [`bridge`], which all nodes share. Their senders are on the first node.
+    pub is_shared: bool,
 }
 
 /// What was measured.
@@ -152,16 +155,20 @@ impl Crossing {
             addresses.get((seed >> 33) as usize % addresses.len()).copied().ok_or_else(|| io::Error::other("no node"))
         };
         for number in 0..self.channels * addresses.len() {
-            let own = addresses.get(number % addresses.len()).copied().filter(|_| !cluster.joined);
-            let room = Service::Relay(own.map_or_else(&mut draw, Ok)?).room(self.pattern.as_str())?;
+            let own = addresses.get(number % addresses.len()).copied().filter(|_| !cluster.joined && !self.is_shared);
+            let path = match self.is_shared {
+                true => bridge::path(number),
+                false => Service::Relay(own.map_or_else(&mut draw, Ok)?).room(self.pattern.as_str())?.path,
+            };
             let mut channel = Channel { senders: Vec::new(), sent: 0, got: 0 };
             for client in 0..self.senders + self.receivers {
                 let sends = client < self.senders;
-                let path = if sends { format!("{}&pull=false", room.path) } else { room.path.clone() };
+                let path = if sends { format!("{path}&pull=false") } else { path.clone() };
                 if sends {
                     channel.senders.push(conns.len());
                 }
-                let address = own.map_or_else(&mut draw, Ok)?;
+                let first = addresses.first().copied().filter(|_| self.is_shared && sends);
+                let address = own.or(first).map_or_else(&mut draw, Ok)?;
                 let conn = Conn::open(&Room::plain(address, path), conns.len(), poll)?;
                 conns.push((conn, number));
             }

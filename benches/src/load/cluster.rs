@@ -20,6 +20,8 @@ pub struct Cluster {
     pub nodes: Vec<Server>,
     /// Whether they are one service.
     pub joined: bool,
+    /// The NATS or Redis server of their bridges.
+    broker: Option<Server>,
     /// Below the nodes: a group is removed when its process has ended.
     quotas: Vec<Quota>,
 }
@@ -43,13 +45,21 @@ impl Cluster {
             environment.push(("WRS_MAX_STARTUP_DELAY".to_owned(), "0".to_owned()));
             let node = Server::start(command, core, true, &environment)?;
             if let Some(first) = nodes.first().filter(|_| joined) {
-                let path = format!("/cluster/join/127.0.0.1:{}", first.node_port);
+                let token = environment.iter().find(|(name, _)| name == "WRS_AUTH_TOKEN");
+                let query = token.map(|(_, token)| format!("?auth={token}")).unwrap_or_default();
+                let path = format!("/cluster/join/127.0.0.1:{}{query}", first.node_port);
                 call(&mut TcpStream::connect(node.address)?, node.address, "POST", &path, "")?;
             }
             nodes.push(node);
         }
         nodes.iter().try_for_each(|node| wait_until_ready(node.address))?;
-        Ok(Self { nodes, joined, quotas: Vec::new() })
+        Ok(Self { nodes, joined, broker: None, quotas: Vec::new() })
+    }
+
+    /// Makes a broker end with the nodes, and count towards their CPU time.
+    #[must_use]
+    pub fn with_broker(self, broker: Option<Server>) -> Self {
+        Self { broker, ..self }
     }
 
     /// Where each listens for clients.
@@ -70,12 +80,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// CPU time of each of them so far.
+    /// CPU time of each of them so far, and then of the broker.
     ///
     /// # Errors
     /// One has ended.
     pub fn cpu(&self) -> io::Result<Vec<Duration>> {
-        self.nodes.iter().map(|node| node.process().cpu()).collect()
+        self.nodes.iter().chain(&self.broker).map(|node| node.process().cpu()).collect()
     }
 }
 
