@@ -86,6 +86,7 @@ pub static SECTIONS: &[Section] = &[
             page!("persistence", starts_server: true),
             page!("cluster", starts_server: true),
             page!("cluster-operations"),
+            page!("bridge", starts_server: true),
             page!("monitoring"),
             page!("troubleshooting"),
             page!("console"),
