@@ -134,7 +134,7 @@ fn invalid_messages_are_dropped_with_a_gap_and_few_log_lines() {
     link.on_message(SUBJECT, Headers::default(), b"next");
     let next = batch(None, MetaRef::default(), &[(OpCode::Text, b"next")]);
     assert_eq!(for_owner(&mut link), [BridgeMessage::Subscribed(name()), next]);
-    let line = |reason, count| format!("bridge-dropped reason={reason} count={count} channel=room:a.b");
+    let line = |reason, count| format!("warn bridge-dropped reason={reason} count={count} channel=room:a.b");
     let unquoted = |lines: Vec<String>| lines.iter().map(|line| line.replace('"', "")).collect::<Vec<_>>();
     assert_eq!(unquoted(log(&mut link, NOW)), [line("too-large", 1), line("malformed", 5)]);
     link.on_message(SUBJECT, Headers::read([("WRS-Type", "x")]), b"");
