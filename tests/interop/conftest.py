@@ -1,10 +1,12 @@
 """Servers for the tests here: each test gets its own, on a port of the system's choice, and it is killed when the test ends."""
 
+import contextlib
 import os
 import pathlib
 import re
 import subprocess
 
+import gateways
 import pytest
 import trustme
 
@@ -28,6 +30,42 @@ def binary():
     subprocess.run(["cargo", "build", "--quiet", "--package", "wrs"], cwd=ROOT, check=True)
     target = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
     return str(target / "debug" / "wrs")
+
+
+@pytest.fixture(scope="module", params=["smol", "glommio"])
+def each_binary(request, binary):
+    """Both servers."""
+    path = binary if request.param == "smol" else os.environ.get("WRS_BIN_GLOMMIO")
+    return path or pytest.skip("WRS_BIN_GLOMMIO is not set")
+
+
+@pytest.fixture
+def stack():
+    """Ends what a test has started."""
+    with contextlib.ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture(scope="module")
+def node(each_binary):
+    """A server with every gateway, which the tests of a module share."""
+    with contextlib.ExitStack() as stack:
+        node = gateways.Node(stack, each_binary)
+        yield node
+        assert "panicked" not in "".join(node.lines)
+
+
+@pytest.fixture
+def tls_settings(tmp_path):
+    """The settings for TLS. `tmp_path / "ca.pem"` is the certificate that vouches for it."""
+    authority = trustme.CA()
+    issued = authority.issue_cert("localhost", "127.0.0.1")
+    key, chain = tmp_path / "key.pem", tmp_path / "cert.pem"
+    issued.private_key_pem.write_to_path(key)
+    for blob in issued.cert_chain_pems:
+        blob.write_to_path(chain, append=True)
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    return {"WRS_SSL": "true", "WRS_SSL_CERT_PATH": str(chain), "WRS_SSL_KEY_PATH": str(key)}
 
 
 class Server:
@@ -82,15 +120,8 @@ def server(start):
 
 
 @pytest.fixture
-def tls_server(start, tmp_path):
+def tls_server(start, tls_settings, tmp_path):
     """A server with TLS; `ca` is the file with the certificate that vouches for it."""
-    authority = trustme.CA()
-    issued = authority.issue_cert("localhost")
-    key, chain, ca = tmp_path / "key.pem", tmp_path / "cert.pem", tmp_path / "ca.pem"
-    issued.private_key_pem.write_to_path(key)
-    for blob in issued.cert_chain_pems:
-        blob.write_to_path(chain, append=True)
-    authority.cert_pem.write_to_path(ca)
-    server = start(WRS_SSL="true", WRS_SSL_CERT_PATH=str(chain), WRS_SSL_KEY_PATH=str(key))
-    server.ca = str(ca)
+    server = start(**tls_settings)
+    server.ca = str(tmp_path / "ca.pem")
     return server

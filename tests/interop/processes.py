@@ -1,0 +1,88 @@
+"""Programs that a test starts: any command with its output, and a NATS or Redis server."""
+
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+
+import pytest
+
+PATIENCE = 60
+
+
+def installed(program: str) -> str:
+    path = shutil.which(program, path=os.environ["PATH"] + ":/usr/sbin")
+    if path is None:
+        pytest.skip(f"{program} is not installed")
+    return path
+
+
+def eventually(condition: Callable[[], object], describe: Callable[[], object]) -> None:
+    deadline = time.monotonic() + PATIENCE
+    while not condition():
+        assert time.monotonic() < deadline, describe()
+        time.sleep(0.03)
+
+
+class Process:
+    """A program that ends with the test, and the lines of its output."""
+
+    def __init__(self, stack: ExitStack, command: list[str], settings: Mapping[str, str] | None = None) -> None:
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("WRS_")}
+        self.lines: list[str] = []
+        self.process = subprocess.Popen(
+            command,
+            env=inherited | dict(settings or {}),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            start_new_session=True,
+        )
+        self.reader = threading.Thread(target=self.read)
+        self.reader.start()
+        stack.callback(self.stop)
+
+    def read(self) -> None:
+        assert self.process.stdout
+        with self.process.stdout as output:
+            for line in output:
+                self.lines.append(line)
+
+    def logged(self, pattern: str) -> re.Match[str]:
+        eventually(lambda: re.search(pattern, "".join(self.lines)), lambda: f"no {pattern} in {self.lines}")
+        found = re.search(pattern, "".join(self.lines))
+        assert found
+        return found
+
+    def stop(self, how: int = signal.SIGKILL) -> None:
+        if self.process.poll() is None:
+            os.killpg(self.process.pid, how)
+        self.process.wait(PATIENCE)
+        self.reader.join()
+
+
+class Broker:
+    """A NATS or Redis server that keeps its port across restarts."""
+
+    def __init__(self, stack: ExitStack, system: str, *arguments: str) -> None:
+        # While it is bound, no outgoing connection takes the port. It does not listen, so the server can bind it too.
+        reservation = stack.enter_context(socket.socket())
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind(("127.0.0.1", 0))
+        self.stack, self.port = stack, str(reservation.getsockname()[1])
+        self.url = f"{system}://127.0.0.1:{self.port}"
+        own = ["--addr", "127.0.0.1"] if system == "nats" else ["--bind", "127.0.0.1", "--save", ""]
+        more = [argument.replace("PORT", self.port) for argument in arguments]
+        self.command = [installed(f"{system}-server"), *own, "--port", self.port, *more]
+        self.start()
+
+    def start(self) -> None:
+        self.server = Process(self.stack, self.command)
+        self.server.logged("Server is ready|Ready to accept connections")
