@@ -133,7 +133,7 @@ describe('SocketCluster', { timeout: 4 * PATIENCE }, () => {
     assert.equal((await ended)[1].channel, 'private');
     await assert.rejects(socket.invokePublish('private', 1), { name: 'token-missing' });
     const closed = socket.listener('disconnect').once();
-    await manage('DELETE', `/connections/${socket.id}`);
+    await manage('DELETE', `/connections/${socket.id}?reconnect=false`);
     assert.deepEqual([(await closed).code, socket.pendingReconnect], [4500, false]);
   });
 });
@@ -168,6 +168,7 @@ describe('axon', { timeout: 4 * PATIENCE }, () => {
     jobs.forEach((job) => push.send(job));
     await untilClients('jobs:mail', 0);
     const pull = axon.socket('pull').connect(ports['axon-pull'], '127.0.0.1');
+    t.after(() => pull.close());
     const next = inbox(pull);
     for (const job of jobs) assert.deepEqual(await next(), [job]);
     const producer = await websocket(t, 'jobs:mail', '&pull=false');

@@ -19,8 +19,8 @@ from websockets.sync.client import connect
 
 OPERATIONS = [
     {"op": "token", "token": user_token()},
-    {"op": "subscribe", "channel": "live:tcp"},
-    {"op": "publish", "id": 1, "channel": "live:tcp", "data": "héllo"},
+    {"op": "subscribe", "channel": "room:tcp", "echo": False},
+    {"op": "publish", "id": 1, "channel": "room:tcp", "data": "héllo"},
 ]
 SCRIPT = "".join(json.dumps(operation, ensure_ascii=False) + "\n" for operation in OPERATIONS).encode()
 
@@ -42,9 +42,11 @@ def exchange(node, *parts):
 def test_nc_gets_all_responses_before_the_close(node):
     command = [installed("nc"), "-N", "127.0.0.1", str(node.port("json"))]
     lines = subprocess.run(command, input=SCRIPT, capture_output=True, timeout=PATIENCE, check=True).stdout.splitlines()
-    assert summary(lines) == ["close", "hello", "héllo", "ok", "open"]
+    assert summary(lines) == ["close", "hello", "ok", "open"]
     assert json.loads(lines[-1])["code"] == 1000
     assert summary(exchange(node, *(bytes([byte]) for byte in SCRIPT))) == summary(lines)
+    history = node.request("GET", "/channels/room:tcp/messages?since=all").json()["data"]
+    assert [message["data"] for message in history] == ["héllo"] * 2
 
 
 def test_bad_input_gets_a_reason(node):
@@ -106,7 +108,8 @@ def test_redis_gets_a_command_that_is_split_over_two_frames(tunnels, subprotocol
 def test_a_client_needs_both_rights_and_a_listed_name(tunnels):
     def status(name, query):
         try:
-            connect(f"{tunnels.node.ws}/tunnels/{name}?{query}", open_timeout=PATIENCE).close()
+            with connect(f"{tunnels.node.ws}/tunnels/{name}?{query}", open_timeout=PATIENCE):
+                pass
         except InvalidStatus as refused:
             assert str(tunnels.closed_port).encode() not in refused.response.body
             return refused.response.status_code

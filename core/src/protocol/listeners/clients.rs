@@ -34,7 +34,7 @@ pub(super) struct Client {
     pub(super) sender: Sender,
     pub(super) grant: Grant,
     listener: usize,
-    protocol: Protocol,
+    pub(super) protocol: Protocol,
     splitter: Splitter,
     /// Its input is not read while this is set.
     pub(super) handover: Option<Box<Handover>>,

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use super::{ID, Listeners};
 use crate::broker::interface::{Key, Tag};
-use crate::broker::publishes::Publisher;
+use crate::broker::publishes::{BatchOptions, Publisher};
 use crate::broker::router::NewMessage;
 use crate::client_memory::{Charge, Exhausted};
+use crate::config::{AxonSocket, Protocol};
 use crate::model::refusal::{PublishError, Refusal};
 use crate::protocol::io::Io;
 use crate::rest::Problem;
@@ -44,10 +45,16 @@ impl Listeners {
         let Some(handover) = &mut client.handover else { return };
         let (tag, conn) = (Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) }, client.sender.conn);
         let Outgoing { kind, ref payload, name } = handover.message;
-        let message = NewMessage { kind, payload, meta: MetaRef { user: None, name } };
+        let (meta, publisher) = (MetaRef { user: None, name }, Publisher { tag, grant: client.grant.clone(), conn });
         io.conns().hold_input(conn);
-        io.broker.publish_as(&mut io.cx, tag, &client.sender, None, message);
-        handover.attempt = Some(Publisher { tag, grant: client.grant.clone(), conn });
+        if client.protocol == Protocol::Axon(AxonSocket::Req) {
+            io.broker.publish_as(&mut io.cx, tag, &client.sender, None, NewMessage { kind, payload, meta });
+        } else {
+            // Without a worker, this is refused like a POST. A client's own job would be returned to it, and lost.
+            let messages = std::iter::once((kind, &payload[..]));
+            io.broker.publish_batch(&mut io.cx, &publisher, BatchOptions::default(), meta, messages);
+        }
+        handover.attempt = Some(publisher);
         client.set_timer(io, Some(io.cx.now + RECEIPT_TIMEOUT));
         self.receipts.insert(tag.key, key);
     }
