@@ -12,8 +12,8 @@ use crate::wire::http::{FieldName, Fields, Query, RequestHead};
 use crate::wire::message::document_bytes_max;
 use crate::wire::sockjs::{Receiver, parse_messages};
 
-/// What the client adds to the query of the base URL: a timestamp, and the callback.
-const OWN_PARAMETERS: [&str; 2] = ["t", "c"];
+/// What the client adds to the query of the base URL: a timestamp, the callback, and the id of the frame that posts a form.
+const OWN_PARAMETERS: [&str; 3] = ["t", "c", "i"];
 const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -39,9 +39,18 @@ pub(super) struct Attached {
     timer: Option<Time>,
 }
 
+/// Some browsers cache the responses to POSTs.
+fn no_store() -> Vec<(&'static str, std::borrow::Cow<'static, str>)> {
+    vec![("Cache-Control", "no-store".into())]
+}
+
 fn poll_response(receiver: &Receiver, lines: Bytes) -> Answer {
     let response = Answer::body("application/javascript; charset=UTF-8", receiver.encode(lines));
-    if matches!(receiver, Receiver::Jsonp(_)) { response.as_script() } else { response }
+    if matches!(receiver, Receiver::Jsonp(_)) {
+        response.as_script()
+    } else {
+        Answer { fields: no_store(), ..response }
+    }
 }
 
 /// Returns whether the session exists, or `None` if the request is parked until the inbox's directory has said so.
@@ -91,7 +100,7 @@ pub(in crate::protocol) fn send(
             session::on_inbox(owner, io, inbox, message);
         }
     }
-    Ok(Some(Answer { status: StatusCode::NO_CONTENT, content_type: None, fields: Vec::new(), body: Bytes::new() }))
+    Ok(Some(Answer { status: StatusCode::NO_CONTENT, content_type: None, fields: no_store(), body: Bytes::new() }))
 }
 
 fn tell_session(owner: &mut impl Owner, io: &mut Io, inbox: ChannelId, message: Whisper) {

@@ -13,7 +13,7 @@ use crate::base::time::Time;
 use crate::broker::interface::Key;
 use crate::client_memory::{Charge, Exhausted};
 use crate::protocol::io::Io;
-use crate::protocol::request::HttpRequest;
+use crate::protocol::request::{HttpRequest, SHUTTING_DOWN};
 use crate::protocol::sessions::session;
 use crate::rest::sockjs::Route;
 use crate::rest::{ErrorBody, Problem};
@@ -106,6 +106,10 @@ impl SockJs {
 
     /// Ends the emulated connection.
     pub(super) fn disconnect(&mut self, io: &mut Io, key: Key) {
+        // The drain may end the client's transport first, which is not logged.
+        if io.cx.is_draining() {
+            self.record_close(io, key, CloseCode::GOING_AWAY, SHUTTING_DOWN);
+        }
         let Some(link) = self.links.get_mut(&key) else { return };
         if let Some(conn) = link.conn() {
             self.by_conn.remove(&conn);
