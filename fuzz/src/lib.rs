@@ -7,10 +7,14 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 pub mod access;
+pub mod axon;
 pub mod batch;
 pub mod bridge;
 pub mod frame;
+mod gateway;
+pub mod grpc;
 pub mod http;
+pub mod json_lines;
 pub mod line;
 pub mod lines;
 pub mod link;
@@ -21,3 +25,5 @@ pub mod raft;
 pub mod reach;
 pub mod session;
 pub mod shard;
+pub mod socketcluster;
+pub mod sockjs;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use wrs_core::id::ConnId;
 
-use crate::node::{Node, upgrade};
+use crate::node::{Node, text_frame, upgrade};
 
 const SHARDS: u16 = 2;
 const CONN: ConnId = ConnId { index: 0, generation: 0 };
@@ -58,7 +58,7 @@ pub fn run(data: &[u8]) {
             [b'+', ..] => node.drip(here, CONN, usize::MAX / 2),
             [b'!', n, ..] => request(&mut node, format!("DELETE /channels/{}", channels[usize::from(*n) % 48 % 5].0)),
             [b'?', ..] => request(&mut node, format!("GET /events{line}")),
-            text => node.receive(here, CONN, &frame(text)),
+            text => node.receive(here, CONN, &text_frame(text)),
         }
         // Steps of clients with the second bit set overlap with the next.
         if client & 2 == 0 {
@@ -79,15 +79,6 @@ pub fn run(data: &[u8]) {
     let list = String::from_utf8_lossy(&node.sent[&(0, conn)]).into_owned();
     assert_eq!(list.matches("\"clients\":").count(), list.matches("\"clients\":0").count(), "{list}");
     node.stop(step);
-}
-
-fn frame(text: &[u8]) -> Vec<u8> {
-    let length = if text.len() < 126 {
-        vec![0x80 | text.len() as u8]
-    } else {
-        [&[0xFE], &(text.len() as u16).to_be_bytes()[..]].concat()
-    };
-    [&[0x81][..], &length, &[0; 4], text].concat()
 }
 
 /// Checks what a client has received.

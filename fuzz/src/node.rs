@@ -281,3 +281,13 @@ pub fn upgrade(target: &str, fields: &str) -> Vec<u8> {
     )
     .into_bytes()
 }
+
+/// A client's text frame of at most 64 KiB.
+pub fn text_frame(text: &[u8]) -> Vec<u8> {
+    let length = if text.len() < 126 {
+        vec![0x80 | text.len() as u8]
+    } else {
+        [&[0xFE], &(text.len() as u16).to_be_bytes()[..]].concat()
+    };
+    [&[0x81][..], &length, &[0; 4], text].concat()
+}

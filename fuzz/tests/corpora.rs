@@ -9,12 +9,15 @@ use std::path::Path;
 type Target = fn(&[u8]);
 
 /// Each target and its name.
-const TARGETS: [(&str, Target); 14] = [
+const TARGETS: [(&str, Target); 19] = [
     ("access", wrs_fuzz::access::run),
+    ("axon", wrs_fuzz::axon::run),
     ("batch", wrs_fuzz::batch::run),
     ("bridge", wrs_fuzz::bridge::run),
     ("frame", wrs_fuzz::frame::run),
+    ("grpc", wrs_fuzz::grpc::run),
     ("http", wrs_fuzz::http::run),
+    ("json_lines", wrs_fuzz::json_lines::run),
     ("line", wrs_fuzz::line::run),
     ("lines", wrs_fuzz::lines::run),
     ("link", wrs_fuzz::link::run),
@@ -24,6 +27,8 @@ const TARGETS: [(&str, Target); 14] = [
     ("reach", wrs_fuzz::reach::run),
     ("session", wrs_fuzz::session::run),
     ("shard", wrs_fuzz::shard::run),
+    ("socketcluster", wrs_fuzz::socketcluster::run),
+    ("sockjs", wrs_fuzz::sockjs::run),
 ];
 
 fn replay(name: &str, target: Target) {

@@ -1,0 +1,14 @@
+//! The packets of a SocketCluster client.
+
+use crate::gateway::{CLIENT, Run};
+use crate::node::{text_frame, upgrade};
+
+/// Each line is sent as a frame.
+pub fn run(data: &[u8]) {
+    Run::check(data, |run, input| {
+        run.node.open(0, CLIENT);
+        let request = run.fill(&upgrade("/socketcluster/?token=%0", ""));
+        assert!(run.send(CLIENT, &request).starts_with(b"HTTP/1.1 101"));
+        input.split(|byte| *byte == b'\n').take(64).for_each(|line| _ = run.send(CLIENT, &text_frame(line)));
+    });
+}
