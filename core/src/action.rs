@@ -254,6 +254,20 @@ impl Actions {
         messages.filter_map(|extra| if let Extra::Storage(message) = extra { Some(message) } else { None })
     }
 
+    /// Removes and returns the attempts and addresses for [`Host::connect`](crate::host::Host::connect). Call it before
+    /// [`drain`](Self::drain), which discards them.
+    pub fn drain_connects(&mut self) -> impl Iterator<Item = (u64, NodeAddress)> + '_ {
+        let connects = self.extra.extract_if(.., |extra| matches!(extra, Extra::Connect(..)));
+        connects.filter_map(|extra| if let Extra::Connect(attempt, to, _) = extra { Some((attempt, to)) } else { None })
+    }
+
+    /// Removes and returns the fields for [`Host::trailers`](crate::host::Host::trailers). Call it before [`drain`](Self::drain),
+    /// which discards them.
+    pub fn drain_trailers(&mut self) -> impl Iterator<Item = (ConnId, http::HeaderMap)> + '_ {
+        let trailers = self.extra.extract_if(.., |extra| matches!(extra, Extra::Trailers(..)));
+        trailers.filter_map(|extra| if let Extra::Trailers(stream, it) = extra { Some((stream, *it)) } else { None })
+    }
+
     /// Removes and returns the actions on the connections that `is_wanted` selects.
     pub(crate) fn extract(&mut self, is_wanted: impl Fn(ConnId) -> bool) -> Vec<Action> {
         let is_on_wanted = |action: &mut Action| match *action {

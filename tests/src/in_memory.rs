@@ -12,7 +12,7 @@ use wrs_core::client_memory::ClientMemory;
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::event::Level;
 use wrs_core::hooks::{CallId, UrlAnswer, UrlRequest};
-use wrs_core::host::{Accepted, Machine, address_storage_output};
+use wrs_core::host::{Accepted, Http2Event, Machine, address_storage_output};
 use wrs_core::id::{ConnId, ShardId};
 use wrs_core::input::Input;
 use wrs_core::peer::PeerMessage;
@@ -55,6 +55,19 @@ struct Socket {
     is_finished: bool,
     is_closed: bool,
     is_paused: bool,
+    /// The connection of an HTTP/2 stream. A stream ends with its response, and a connection not before its streams.
+    parent: Option<Conn>,
+    /// The stream's trailers as header lines.
+    trailers: String,
+}
+
+/// A TCP connection that a shard wants to open.
+#[derive(Debug)]
+pub struct Dial {
+    shard: usize,
+    attempt: u64,
+    /// The host and the port.
+    pub address: String,
 }
 
 /// An outgoing HTTP request, such as a webhook's.
@@ -87,6 +100,8 @@ pub struct Node {
     pub key_requests: usize,
     /// The outgoing HTTP requests that have no response yet, oldest first.
     pub calls: VecDeque<Call>,
+    /// The outgoing TCP connections that have no outcome yet, oldest first.
+    pub dials: VecDeque<Dial>,
     /// The number of shards that have stopped.
     pub stopped: usize,
 }
@@ -119,6 +134,7 @@ impl Node {
             lines: Vec::new(),
             key_requests: 0,
             calls,
+            dials: VecDeque::new(),
             stopped: 0,
             log,
         };
@@ -180,6 +196,50 @@ impl Node {
         self.shards[conn.shard()].accepted(self.now, accepted, &mut actions);
         self.perform(conn.shard(), actions);
         self.settle();
+        conn
+    }
+
+    /// Adds a socket on the given shard.
+    fn add_on(&mut self, shard: usize, socket: Socket) -> Conn {
+        while self.sockets.len() % SHARDS != shard {
+            self.sockets.push(Socket::default());
+        }
+        self.sockets.push(socket);
+        Conn(self.sockets.len() - 1)
+    }
+
+    fn call(&mut self, shard: usize, call: impl FnOnce(&mut Shard, Time, &mut Actions)) {
+        let mut actions = Actions::new();
+        call(&mut self.shards[shard], self.now, &mut actions);
+        self.perform(shard, actions);
+        self.settle();
+    }
+
+    /// A connection sends the preface of HTTP/2.
+    pub fn start_http2(&mut self, conn: Conn) {
+        self.call(conn.shard(), |shard, now, out| shard.http2(now, Http2Event::Connected { conn: conn.id() }, out));
+    }
+
+    /// Opens a stream on an HTTP/2 connection. Send its body with [`Node::write`] and [`Node::end_input`].
+    pub fn open_stream(&mut self, conn: Conn, head: &http::request::Parts, has_body: bool) -> Conn {
+        let stream = self.add_on(conn.shard(), Socket { parent: Some(conn), ..Socket::default() });
+        let event = Http2Event::Stream { conn: conn.id(), stream: stream.id(), head, has_body };
+        self.call(conn.shard(), |shard, now, out| shard.http2(now, event, out));
+        stream
+    }
+
+    /// The client ends its sending side.
+    pub fn end_input(&mut self, conn: Conn) {
+        if !self.sockets[conn.0].is_closed {
+            self.call(conn.shard(), |shard, now, out| shard.handle(now, Input::Ended { conn: conn.id() }, out));
+        }
+    }
+
+    /// Accepts an outgoing connection that was taken from [`Node::dials`], and returns the other end.
+    pub fn accept_dial(&mut self, dial: &Dial) -> Conn {
+        let conn = self.add_on(dial.shard, Socket::default());
+        let result = Ok((conn.id(), IpAddr::from([192, 0, 2, 99])));
+        self.call(dial.shard, |shard, now, out| shard.connected(now, dial.attempt, result, out));
         conn
     }
 
@@ -246,7 +306,7 @@ impl Node {
 
     /// Everything that the node has sent on a connection.
     pub fn text(&self, conn: Conn) -> String {
-        String::from_utf8_lossy(&self.sockets[conn.0].received).into_owned()
+        String::from_utf8_lossy(&self.sockets[conn.0].received).into_owned() + &self.sockets[conn.0].trailers
     }
 
     /// The complete responses and WebSocket frames that the node has sent on a connection.
@@ -279,6 +339,15 @@ impl Node {
         self.storage_inputs.extend(
             actions.drain_storage().map(|input| protocol::decode(&input).unwrap()).collect::<Vec<protocol::Input>>(),
         );
+        self.dials.extend(actions.drain_connects().map(|(attempt, to)| Dial {
+            shard,
+            attempt,
+            address: to.to_string(),
+        }));
+        for (stream, trailers) in actions.drain_trailers() {
+            let lines = trailers.iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().unwrap()));
+            self.sockets[stream.index as usize].trailers = lines.collect();
+        }
         for action in actions.drain() {
             match action {
                 Action::Send { conn, bytes } => {
@@ -321,13 +390,22 @@ impl Node {
                 let (unsent, hangs_up) = (socket.unread.unwrap_or(0), socket.is_finished && socket.unread.is_none());
                 self.handle(conn.shard(), Input::Flushed { conn: conn.id(), unsent });
                 if hangs_up && !self.sockets[index].is_closed {
-                    self.handle(conn.shard(), Input::Ended { conn: conn.id() });
+                    self.hang_up(conn);
                 }
             } else if let Some(shard) = self.shards.iter().position(|s| s.deadline().is_some_and(|at| at <= now)) {
                 self.handle(shard, Input::Timeout);
             } else if !self.step_storage() {
                 return;
             }
+        }
+    }
+
+    fn hang_up(&mut self, conn: Conn) {
+        if let Some(parent) = self.sockets[conn.0].parent {
+            (self.sockets[conn.0].is_closed, self.sockets[parent.0].needs_flush) = (true, true);
+            self.handle(conn.shard(), Input::Closed { conn: conn.id() });
+        } else if !self.sockets.iter().any(|socket| socket.parent == Some(conn) && !socket.is_closed) {
+            self.handle(conn.shard(), Input::Ended { conn: conn.id() });
         }
     }
 

@@ -144,9 +144,8 @@ fn no_adapter_imports_another() {
         protocol.keys().map(|path| module(path)).filter(|name| !SHARED.contains(&&**name)).collect();
     adapters.dedup();
     assert!(adapters.len() >= 7, "{adapters:?}");
-    for (path, text) in protocol
-        .iter()
-        .filter(|(path, _)| !is_test(path) && *path != "protocol/mod.rs" && module(path) != "routing")
+    for (path, text) in
+        protocol.iter().filter(|(path, _)| !is_test(path) && *path != "protocol/mod.rs" && module(path) != "routing")
     {
         let up = "super::".repeat(path.matches('/').count() - usize::from(path.ends_with("/mod.rs")));
         let others = adapters.iter().filter(|name| **name != module(path));

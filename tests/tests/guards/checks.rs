@@ -4,50 +4,51 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::gateway::{Gateway, Via};
 use crate::transport::Transport;
 use crate::world::{API_TOKEN, Client, Identity, OWNER, World};
 use crate::{Guard, Sign};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-pub fn check(guard: Guard, transport: Transport, sign: Sign) {
+pub fn check(guard: Guard, via: Via, sign: Sign) {
     match guard {
         Guard::ApiToken => {
-            let world = World::new(transport, &["WRS_AUTH=true", &format!("WRS_AUTH_TOKEN={API_TOKEN}")]);
+            let world = World::new(via, &["WRS_AUTH=true", &format!("WRS_AUTH_TOKEN={API_TOKEN}")]);
             let intruders = ["", "wrong"].map(|api_token| Identity { api_token, ..world.identity() });
             admission(world, None, &intruders, sign);
         }
-        Guard::Token => token(transport, sign),
-        Guard::MayReceive => permission(transport, "receive", sign),
-        Guard::MayPublish => permission(transport, "send", sign),
-        Guard::Revocation => token_end(transport, sign, |world, path| drop(world.manage("DELETE", path, ""))),
-        Guard::Expiry => token_end(transport, sign, |world, _| world.wait(2 * SECOND)),
-        Guard::AllowedOrigins => origins(transport, "WRS_ALLOWED_ORIGINS", sign),
-        Guard::CorsOrigins => origins(transport, "WRS_CORS_ORIGINS", sign),
+        Guard::Token => token(via, sign),
+        Guard::MayReceive => permission(via, "receive", sign),
+        Guard::MayPublish => permission(via, "send", sign),
+        Guard::Revocation => token_end(via, sign, |world, path| drop(world.manage("DELETE", path, ""))),
+        Guard::Expiry => token_end(via, sign, |world, _| world.wait(2 * SECOND)),
+        Guard::AllowedOrigins => origins(via, "WRS_ALLOWED_ORIGINS", sign),
+        Guard::CorsOrigins => origins(via, "WRS_CORS_ORIGINS", sign),
         Guard::SourceAddress => {
-            let world = World::new(transport, &[]);
+            let world = World::new(via, &[]);
             let outsider = Identity { from: [198, 51, 100, 1].into(), ..world.identity() };
             admission(world, None, &[outsider], sign);
         }
         // The owner is a client too, at another address.
-        Guard::NodeClients => client_limit(World::new(transport, &["WRS_MAX_CLIENTS=2"]), sign),
+        Guard::NodeClients => client_limit(World::new(via, &["WRS_MAX_CLIENTS=2"]), sign),
         // The owner of a work queue is a producer, which does not count towards the channel's limit.
-        Guard::ChannelClients if transport == Transport::Worker => {
-            client_limit(World::with_client_limit(transport, &[], 1), sign)
+        Guard::ChannelClients if via.transport == Transport::Worker => {
+            client_limit(World::with_client_limit(via, &[], 1), sign)
         }
-        Guard::ChannelClients => client_limit(World::with_client_limit(transport, &[], 2), sign),
-        Guard::AddressClients => client_limit(World::new(transport, &["WRS_MAX_CLIENTS_PER_ADDRESS=1"]), sign),
+        Guard::ChannelClients => client_limit(World::with_client_limit(via, &[], 2), sign),
+        Guard::AddressClients => client_limit(World::new(via, &["WRS_MAX_CLIENTS_PER_ADDRESS=1"]), sign),
         Guard::OpenFiles => {
-            let world = World::new(transport, &[]);
+            let world = World::new(via, &[]);
             let last = Identity { is_last: true, ..world.identity() };
             admission(world, None, &[last], sign);
         }
-        Guard::MessageRate => message_rate(transport, sign),
-        Guard::MessageSize => message_size(transport, sign),
-        Guard::SendBuffer => send_buffer(transport, sign),
-        Guard::ChannelDeletion => channel_deletion(transport, sign),
-        Guard::Drain => drain(transport, sign),
-        Guard::ArrivalDuringDrain => arrival_during_drain(transport, sign),
+        Guard::MessageRate => message_rate(via, sign),
+        Guard::MessageSize => message_size(via, sign),
+        Guard::SendBuffer => send_buffer(via, sign),
+        Guard::ChannelDeletion => channel_deletion(via, sign),
+        Guard::Drain => drain(via, sign),
+        Guard::ArrivalDuringDrain => arrival_during_drain(via, sign),
     }
 }
 
@@ -55,7 +56,7 @@ pub fn check(guard: Guard, transport: Transport, sign: Sign) {
 fn assert_sign(world: &World, client: Client, sign: Sign) {
     let (told, codes) = (world.told(client), world.codes(client));
     let is_shown = match sign {
-        Sign::Code(code) => codes.contains(&code),
+        Sign::Code(code) => codes.contains(&world.via.translate(code)),
         Sign::Error(text) => told.contains(text),
         Sign::Hidden => !codes.is_empty() && !told.contains("Access-Control-Allow-Origin"),
         Sign::Disconnected => world.node.has_ended(world.conn(client)),
@@ -77,6 +78,10 @@ fn assert_sign(world: &World, client: Client, sign: Sign) {
 #[track_caller]
 fn admitted(world: &mut World, identity: &Identity) -> Client {
     let client = world.connect(identity);
+    if matches!(world.via.gateway, Some(Gateway::Json | Gateway::SocketCluster)) {
+        // Its first operations count towards the message rate.
+        world.wait(SECOND);
+    }
     assert!(!world.directions(client).contains(&false), "a permitted client is blocked:\n{}", world.told(client));
     client
 }
@@ -107,19 +112,20 @@ fn admission(mut world: World, permitted: Option<Identity>, intruders: &[Identit
     assert!(!matches!(sign, Sign::Hidden) || world.told(client).contains("Access-Control-Allow-Origin"));
 }
 
-fn token(transport: Transport, sign: Sign) {
-    let mut world = World::new(transport, &[]);
+fn token(via: Via, sign: Sign) {
+    let mut world = World::new(via, &[]);
     let of_another_channel = world.manage("POST", "/channels", r#"{"pattern":"pub-sub"}"#).text("token").unwrap();
-    let tokens = if transport.is_pusher() { vec!["3:other:secret"] } else { vec!["", "wrong", &of_another_channel] };
+    let tokens =
+        if via.transport.is_pusher() { vec!["3:other:secret"] } else { vec!["", "wrong", &of_another_channel] };
     let intruders: Vec<_> =
         tokens.iter().map(|token| Identity { token: (*token).into(), ..world.identity() }).collect();
     admission(world, None, &intruders, sign);
 }
 
 /// `right` is `receive` or `send`. On Pusher both come from a signature with the app's secret.
-fn permission(transport: Transport, right: &str, sign: Sign) {
-    let mut world = World::new(transport, &[]);
-    let (without, with) = if transport.is_pusher() {
+fn permission(via: Via, right: &str, sign: Sign) {
+    let mut world = World::new(via, &[]);
+    let (without, with) = if via.transport.is_pusher() {
         (Identity { token: "3:key:guessed".into(), ..world.identity() }, world.identity())
     } else {
         let other = if right == "send" { "receive" } else { "send" };
@@ -141,14 +147,16 @@ const SLOW_RATE: &str = "WRS_MAX_MESSAGE_RATE=2";
 fn leave_waiting(world: &mut World, client: Client) -> Option<String> {
     world.owner_replies = false;
     let text = world.fresh();
-    if world.transport == Transport::Post {
+    if world.via.gateway == Some(Gateway::GrpcPublish) {
+        (0..62).for_each(|_| world.publish(client, "x"));
+    } else if world.transport == Transport::Post {
         let batch =
             world.native(client, "POST", "messages?", "Content-Type: application/x-ndjson\r\n", &"x\n".repeat(62));
-        world.node.write(world.conn(client), &batch);
+        world.send_request(client, &batch);
     }
     if world.transport == Transport::Batch {
         let batch = world.batch(client, "x", 62);
-        world.node.write(world.conn(client), &batch);
+        world.send_request(client, &batch);
     }
     if matches!(world.transport, Transport::Post | Transport::Batch | Transport::Request) {
         world.publish(client, &text);
@@ -165,8 +173,8 @@ fn await_batch(world: &mut World) {
 }
 
 /// `end` revokes the token at a path, or waits until it expires.
-fn token_end(transport: Transport, sign: Sign, end: impl Fn(&mut World, &str)) {
-    let mut world = World::new(transport, &[SLOW_RATE]);
+fn token_end(via: Via, sign: Sign, end: impl Fn(&mut World, &str)) {
+    let mut world = World::new(via, &[SLOW_RATE]);
     let (identity, path) = world.scoped(&json!({"may": ["receive", "send"], "ttl": "2s"}));
     let client = admitted(&mut world, &identity);
     let delayed = leave_waiting(&mut world, client);
@@ -176,13 +184,14 @@ fn token_end(transport: Transport, sign: Sign, end: impl Fn(&mut World, &str)) {
     assert_blocked(&mut world, client);
     let returning = world.connect(&identity);
     assert_blocked(&mut world, returning);
-    assert_sign(&world, returning, Sign::Code(401));
+    let has_statuses = via.gateway != Some(Gateway::SocketCluster);
+    assert_sign(&world, returning, if has_statuses { Sign::Code(401) } else { Sign::Error("token-invalid") });
     world.wait(35 * SECOND);
     assert!(delayed.is_none_or(|text| !world.told(OWNER).contains(&text)), "the delayed message was published");
 }
 
-fn origins(transport: Transport, setting: &str, sign: Sign) {
-    let world = World::new(transport, &[&format!("{setting}=https://good.example")]);
+fn origins(via: Via, setting: &str, sign: Sign) {
+    let world = World::new(via, &[&format!("{setting}=https://good.example")]);
     let from = |origin| Identity { origin: Some(origin), ..world.identity() };
     let (good, evil) = (from("https://good.example"), from("https://evil.example"));
     admission(world, Some(good), &[evil], sign);
@@ -193,7 +202,9 @@ fn client_limit(mut world: World, sign: Sign) {
     let identity = world.identity();
     admitted(&mut world, &identity);
     let excess = world.connect(&identity);
-    if world.transport == Transport::Connect && world.told(excess).contains("\"event\":\"hello\"") {
+    if world.transport == Transport::Connect
+        && ["\"event\":\"hello\"", "pingTimeout"].iter().any(|greeting| world.told(excess).contains(greeting))
+    {
         // Only its subscription was refused. It may still publish, like a POST.
         assert!(!world.delivers(OWNER, excess), "a message got past the guard:\n{}", world.told(excess));
     } else {
@@ -202,8 +213,8 @@ fn client_limit(mut world: World, sign: Sign) {
     assert_sign(&world, excess, sign);
 }
 
-fn message_rate(transport: Transport, sign: Sign) {
-    let mut world = World::new(transport, &["WRS_MAX_MESSAGE_RATE=5"]);
+fn message_rate(via: Via, sign: Sign) {
+    let mut world = World::new(via, &["WRS_MAX_MESSAGE_RATE=5"]);
     let client = world.connect(&world.identity());
     world.wait(SECOND);
     (0..20).for_each(|_| world.publish(client, "<flood>"));
@@ -214,11 +225,12 @@ fn message_rate(transport: Transport, sign: Sign) {
     assert_sign(&world, client, sign);
 }
 
-fn message_size(transport: Transport, sign: Sign) {
-    let mut world = World::new(transport, &["WRS_MAX_MESSAGE_SIZE=1024"]);
+fn message_size(via: Via, sign: Sign) {
+    let mut world = World::new(via, &["WRS_MAX_MESSAGE_SIZE=1024"]);
     let client = world.connect(&world.identity());
-    // Pusher's envelope counts towards the limit.
-    let largest = "a".repeat(if transport.is_pusher() { 900 } else { 1024 });
+    // Pusher's envelope counts towards the limit, and so do the quotes of SocketCluster's JSON.
+    let largest =
+        "a".repeat(if via.transport.is_pusher() || via.gateway == Some(Gateway::SocketCluster) { 900 } else { 1024 });
     for (text, fits) in [(largest, true), ("b".repeat(1025), false)] {
         world.publish(client, &text);
         world.wait(SECOND);
@@ -227,21 +239,25 @@ fn message_size(transport: Transport, sign: Sign) {
     }
 }
 
-fn send_buffer(transport: Transport, sign: Sign) {
-    let mut world = World::new(transport, &["WRS_MAX_MESSAGE_SIZE=1024", "WRS_SEND_BUFFER=8192"]);
+fn send_buffer(via: Via, sign: Sign) {
+    let mut world = World::new(via, &["WRS_MAX_MESSAGE_SIZE=1024", "WRS_SEND_BUFFER=8192"]);
     let identity = world.identity();
     let (slow, fast) = (admitted(&mut world, &identity), admitted(&mut world, &identity));
     world.stall(slow);
-    (0..20).for_each(|_| world.publish(OWNER, &"a".repeat(900)));
+    // SockJS first fills the current response, which ends after 128 KiB.
+    for _ in 0..if via.gateway == Some(Gateway::SockJsStreaming) { 170 } else { 20 } {
+        world.publish(OWNER, &"a".repeat(900));
+        world.react();
+    }
     assert!(!world.delivers(OWNER, slow) && world.delivers(OWNER, fast));
     world.resume_polling(slow);
     assert_sign(&world, slow, sign);
 }
 
-fn channel_deletion(transport: Transport, sign: Sign) {
-    let mut world = World::new(transport, &[SLOW_RATE]);
+fn channel_deletion(via: Via, sign: Sign) {
+    let mut world = World::new(via, &[SLOW_RATE]);
     // A client of `/connect` that has not subscribed has nothing that could end.
-    let right = if transport.publishes() && transport != Transport::Connect { "send" } else { "receive" };
+    let right = if via.publishes() && via.transport != Transport::Connect { "send" } else { "receive" };
     let (scoped, _) = world.scoped(&json!({"may": [right]}));
     let clients = [world.identity(), scoped].map(|identity| world.connect(&identity));
     for client in clients {
@@ -263,13 +279,13 @@ fn assert_drains(world: &mut World) {
     );
 }
 
-fn drain(transport: Transport, sign: Sign) {
-    let mut world = World::new(transport, &[SLOW_RATE]);
+fn drain(via: Via, sign: Sign) {
+    let mut world = World::new(via, &[SLOW_RATE]);
     let identity = world.identity();
     let client = admitted(&mut world, &identity);
     leave_waiting(&mut world, client);
     world.node.drain();
-    if transport.receives() {
+    if via.receives() {
         world.wait(SECOND);
         assert_sign(&world, client, sign);
     }
@@ -277,24 +293,35 @@ fn drain(transport: Transport, sign: Sign) {
     assert_sign(&world, client, sign);
 }
 
-fn arrival_during_drain(transport: Transport, sign: Sign) {
-    let mut world = World::new(transport, &[]);
-    if transport == Transport::Lines {
+fn arrival_during_drain(via: Via, sign: Sign) {
+    let mut world = World::new(via, &[]);
+    if via.is_listener() {
         // There is no request: the client arrives with its connection.
         world.node.drain();
         let client = world.connect(&world.identity());
         assert_sign(&world, client, sign);
         return assert_drains(&mut world);
     }
-    let client = world.add(transport, world.identity());
-    // The request's first byte arrives before the drain, so the connection is not idle.
-    world.node.delay_after_first_byte(world.conn(client));
-    world.subscribe(client);
-    if !transport.receives() {
-        world.publish(client, "late");
+    let client = world.add(via, world.identity());
+    let arrive = |world: &mut World| {
+        world.subscribe(client);
+        if !via.receives() {
+            world.publish(client, "late");
+        }
+    };
+    if via.gateway.is_some_and(Gateway::is_http2) {
+        // The request crosses the node's GOAWAY.
+        let earlier = world.keep_busy(client);
+        world.node.drain();
+        arrive(&mut world);
+        world.node.end_input(earlier);
+    } else {
+        // The request's first byte arrives before the drain, so the connection is not idle.
+        world.node.delay_after_first_byte(world.conn(client));
+        arrive(&mut world);
+        world.node.drain();
+        world.node.release(world.conn(client));
     }
-    world.node.drain();
-    world.node.release(world.conn(client));
     world.wait(SECOND);
     assert!(!world.codes(client).is_empty(), "the request was not answered");
     assert_sign(&world, client, sign);

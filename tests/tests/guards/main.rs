@@ -21,15 +21,19 @@ macro_rules! enumerate {
 }
 
 mod checks;
+mod gateway;
+mod gateway_clients;
 mod lines;
 mod operator;
 mod regressions;
 mod transport;
+mod tunnels;
 mod world;
 
 use Cell::*;
 use Guard::*;
 use Sign::*;
+use gateway::{Gateway, Via};
 use transport::Transport::{self, *};
 
 enumerate! {
@@ -266,22 +270,32 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
     }
 }
 
-#[test]
 #[allow(clippy::print_stdout, reason = "`--nocapture` shows the table")]
-fn every_guard_holds_on_every_transport() {
+fn check_columns(columns: &[impl Into<Via> + Copy + std::fmt::Debug]) {
     let mut failed = Vec::new();
     for &guard in Guard::ALL {
-        for &transport in Transport::ALL {
-            match cell(guard, transport) {
-                NotApplicable(why) => println!("{guard:?} on {transport:?}: not applicable: {why}"),
+        for &column in columns {
+            let via: Via = column.into();
+            match via.gateway.and_then(|it| gateway::cell(guard, it)).unwrap_or(cell(guard, via.transport)) {
+                NotApplicable(why) => println!("{guard:?} on {column:?}: not applicable: {why}"),
                 Enforced(sign) => {
-                    println!("{guard:?} on {transport:?}: {sign:?}");
-                    if std::panic::catch_unwind(|| checks::check(guard, transport, sign)).is_err() {
-                        failed.push((guard, transport));
+                    println!("{guard:?} on {column:?}: {sign:?}");
+                    if std::panic::catch_unwind(|| checks::check(guard, via, sign)).is_err() {
+                        failed.push((guard, column));
                     }
                 }
             }
         }
     }
-    assert_eq!(failed, [], "these cells failed");
+    assert!(failed.is_empty(), "these cells failed: {failed:?}");
+}
+
+#[test]
+fn every_guard_holds_on_every_transport() {
+    check_columns(Transport::ALL);
+}
+
+#[test]
+fn every_guard_holds_on_every_gateway() {
+    check_columns(Gateway::ALL);
 }

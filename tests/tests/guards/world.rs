@@ -9,13 +9,15 @@ use wrs_core::config::PusherApp;
 use wrs_core::pusher::sign;
 use wrs_tests::wire::{Piece, Response};
 
+use crate::gateway::{Gateway, Via};
+use crate::gateway_clients::grpc_codes;
 use crate::transport::Transport::{self, *};
 use wrs_tests::in_memory::{Conn, Node, START};
 
 pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const APP: &str = "3:key:secret";
 const ROOM: &str = "private-room";
-const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
+pub const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
                        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 /// The permissions of each listener.
 const LISTENERS: [&str; 3] = ["send,receive", "send", "receive"];
@@ -37,14 +39,17 @@ pub struct Identity {
 
 /// A client of a [`World`].
 #[derive(Clone, Copy)]
-pub struct Client(usize);
+pub struct Client(pub usize);
 
 struct State {
     transport: Transport,
+    gateway: Option<Gateway>,
     identity: Identity,
-    /// The connection on which it receives or publishes.
+    /// The connection or HTTP/2 stream on which it receives or publishes.
     conn: Conn,
-    /// Its connections of `xhr_send`.
+    /// The connection that it opened first.
+    socket: Conn,
+    /// Its connections of `xhr_send`, and its earlier streams.
     senders: Vec<Conn>,
     /// The number of long polls that it has sent.
     polls: usize,
@@ -56,6 +61,8 @@ struct State {
 pub struct World {
     pub node: Node,
     pub transport: Transport,
+    pub via: Via,
+    pub has_api_token: bool,
     /// `/channels/{id}`.
     pub channel: String,
     token: String,
@@ -73,26 +80,33 @@ pub fn request(method: &str, target: &str, fields: &str, body: &str) -> Vec<u8> 
 }
 
 /// `WRS_LISTEN` for the channel that a world with these settings creates. Its id is the same each time, because the node's key is.
-fn listeners(settings: &[&str], limit: i64) -> String {
+fn listeners(via: Via, settings: &[&str], limit: i64) -> String {
     let id = World::with_client_limit(WebSocket, settings, limit).channel.replace("/channels/", "");
-    format!(
-        "WRS_LISTEN={}",
-        LISTENERS.map(|may| format!("lines://0.0.0.0:0/{id}?may={may}&from=192.0.2.0/24")).join(" ")
-    )
+    let url = |may| match via.gateway {
+        Some(Gateway::Json) => "json://0.0.0.0:0?".to_owned(),
+        Some(Gateway::AxonPub) => format!("axon-pub://0.0.0.0:0/{id}?"),
+        Some(Gateway::AxonSub) => format!("axon-sub://0.0.0.0:0/{id}?"),
+        _ => format!("lines://0.0.0.0:0/{id}?may={may}&"),
+    };
+    format!("WRS_LISTEN={}", LISTENERS.map(|may| url(may) + "from=192.0.2.0/24").join(" "))
 }
 
 impl World {
-    pub fn new(transport: Transport, settings: &[&str]) -> World {
-        World::with_client_limit(transport, settings, -1)
+    pub fn new(via: impl Into<Via>, settings: &[&str]) -> World {
+        World::with_client_limit(via, settings, -1)
     }
 
-    pub fn with_client_limit(transport: Transport, settings: &[&str], limit: i64) -> World {
+    pub fn with_client_limit(via: impl Into<Via>, settings: &[&str], limit: i64) -> World {
+        let via @ Via { transport, gateway } = via.into();
         let app = format!("WRS_PUSHER_APP={APP}");
-        let listen = if transport == Lines { listeners(settings, limit) } else { "WRS_LISTEN=".to_owned() };
+        let listen = if via.is_listener() { listeners(via, settings, limit) } else { "WRS_LISTEN=".to_owned() };
         let storage = if matches!(transport, Worker | Lease) { "WRS_DATA_DIR=data" } else { "WRS_DATA_DIR=" };
-        let node = Node::start(&[settings, &[&app, &listen, storage]].concat());
+        let node =
+            Node::start(&[settings, &[&app, &listen, storage], gateway.and_then(Gateway::setting).as_slice()].concat());
         let (channel, token, clients) = Default::default();
-        let mut world = World { node, transport, channel, token, clients, owner_replies: true, messages: 0 };
+        let has_api_token = settings.contains(&"WRS_AUTH=true");
+        let mut world =
+            World { node, transport, via, has_api_token, channel, token, clients, owner_replies: true, messages: 0 };
         let pattern = match transport {
             QueuePoll => "push-pull",
             Worker | Lease => "work-queue",
@@ -143,18 +157,24 @@ impl World {
 
     /// Connects a client and subscribes it, as far as the node allows.
     pub fn connect(&mut self, identity: &Identity) -> Client {
-        let client = self.add(self.transport, identity.clone());
+        let client = self.add(self.via, identity.clone());
         self.subscribe(client);
         client
     }
 
     /// Opens the connection of a client without sending anything.
-    pub fn add(&mut self, transport: Transport, identity: Identity) -> Client {
-        let conn = match transport {
-            Lines => self.node.accept(identity.listener, identity.from, identity.is_last),
-            _ => self.node.open(identity.from, identity.is_last),
+    pub fn add(&mut self, via: impl Into<Via>, identity: Identity) -> Client {
+        let via @ Via { transport, gateway } = via.into();
+        let conn = if via.is_listener() {
+            self.node.accept(identity.listener, identity.from, identity.is_last)
+        } else {
+            self.node.open(identity.from, identity.is_last)
         };
-        let state = State { transport, identity, conn, senders: Vec::new(), polls: 0, replies: 0, is_stalled: false };
+        if gateway.is_some_and(Gateway::is_http2) {
+            self.node.start_http2(conn);
+        }
+        let (senders, polls, replies, is_stalled) = Default::default();
+        let state = State { transport, gateway, identity, conn, socket: conn, senders, polls, replies, is_stalled };
         self.clients.push(state);
         Client(self.clients.len() - 1)
     }
@@ -169,8 +189,38 @@ impl World {
         self.clients[client.0].conn
     }
 
+    pub fn socket(&self, client: Client) -> Conn {
+        self.clients[client.0].socket
+    }
+
+    pub fn via_of(&self, client: Client) -> Via {
+        Via { transport: self.clients[client.0].transport, gateway: self.clients[client.0].gateway }
+    }
+
+    pub fn identity_of(&self, client: Client) -> &Identity {
+        &self.clients[client.0].identity
+    }
+
+    /// The client continues on another stream.
+    pub fn move_to(&mut self, client: Client, stream: Conn) {
+        let state = &mut self.clients[client.0];
+        state.senders.push(std::mem::replace(&mut state.conn, stream));
+    }
+
+    /// Sends a request on a new connection, because the limits must apply to the client's session.
+    pub fn send_beside(&mut self, client: Client, request: &[u8]) {
+        let Identity { from, is_last, .. } = self.clients[client.0].identity;
+        let conn = self.node.open(from, is_last);
+        self.clients[client.0].senders.push(conn);
+        self.node.write(conn, request);
+    }
+
     /// Sends the request by which a client receives.
     fn receive(&mut self, client: Client) {
+        if let Some(gateway) = self.clients[client.0].gateway {
+            self.clients[client.0].polls += 1;
+            return self.gateway_receive(client, gateway);
+        }
         let bytes = match self.clients[client.0].transport {
             WebSocket if client.0 == OWNER.0 => self.native(client, "GET", "connect?pull=false", UPGRADE, ""),
             WebSocket => self.native(client, "GET", "connect?echo=false", UPGRADE, ""),
@@ -206,6 +256,10 @@ impl World {
     }
 
     pub fn publish(&mut self, client: Client, text: &str) {
+        if let Some(gateway) = self.clients[client.0].gateway {
+            self.gateway_publish(client, gateway, text);
+            return self.react();
+        }
         let conn = self.conn(client);
         let bytes = match self.clients[client.0].transport {
             WebSocket => return self.node.write_text(conn, text),
@@ -231,14 +285,10 @@ impl World {
 
     /// Sends a message of Pusher's protocol.
     fn command(&mut self, client: Client, message: &Value) {
-        let State { transport, identity, conn, .. } = &self.clients[client.0];
-        if *transport == PusherSocket {
-            self.node.write_text(*conn, &message.to_string());
+        if self.clients[client.0].transport == PusherSocket {
+            self.node.write_text(self.conn(client), &message.to_string());
         } else {
-            // A new connection each time: the limits must apply to the session.
-            let conn = self.node.open(identity.from, identity.is_last);
-            self.clients[client.0].senders.push(conn);
-            self.node.write(conn, &self.fallback(client, "xhr_send", &json!([message.to_string()]).to_string()));
+            self.send_beside(client, &self.fallback(client, "xhr_send", &json!([message.to_string()]).to_string()));
         }
         self.react();
     }
@@ -247,7 +297,7 @@ impl World {
         PusherApp::parse(&self.clients[client.0].identity.token).unwrap()
     }
 
-    fn build(&self, client: Client, method: &str, target: &str, fields: &str, body: &str) -> Vec<u8> {
+    pub fn build(&self, client: Client, method: &str, target: &str, fields: &str, body: &str) -> Vec<u8> {
         let origin = self.clients[client.0].identity.origin.map(|origin| format!("Origin: {origin}\r\n"));
         request(method, target, &(origin.unwrap_or_default() + fields), body)
     }
@@ -271,11 +321,11 @@ impl World {
         self.build(client, "POST", &format!("/messages?token={token}&auth={api_token}"), "", &body.to_string())
     }
 
-    fn id(&self) -> &str {
+    pub fn id(&self) -> &str {
         self.channel.trim_start_matches("/channels/")
     }
 
-    fn may_only_send(&self, client: Client) -> bool {
+    pub fn may_only_send(&self, client: Client) -> bool {
         LISTENERS[self.clients[client.0].identity.listener] == "send"
     }
 
@@ -296,7 +346,7 @@ impl World {
     /// The client stops reading and polling.
     pub fn stall(&mut self, client: Client) {
         self.clients[client.0].is_stalled = true;
-        if self.transport != PusherPolling {
+        if self.transport != PusherPolling && self.via.gateway != Some(Gateway::SockJsPolling) {
             self.node.stall(self.conn(client));
         }
     }
@@ -308,7 +358,7 @@ impl World {
     }
 
     /// Lets clients do what they do on their own: poll again after a successful poll, and reply to requests.
-    fn react(&mut self) {
+    pub fn react(&mut self) {
         for client in (0..self.clients.len()).map(Client) {
             while self.should_poll(client) {
                 self.receive(client);
@@ -323,11 +373,15 @@ impl World {
     }
 
     fn should_poll(&self, client: Client) -> bool {
-        let State { transport, conn, polls, is_stalled, .. } = self.clients[client.0];
-        matches!(transport, HistoryPoll | QueuePoll | Lease | PusherPolling)
+        let State { transport, gateway, conn, polls, is_stalled, .. } = self.clients[client.0];
+        let responses = || match gateway {
+            Some(Gateway::SockJsStreaming) => self.node.text(conn).matches("\r\n0\r\n\r\n").count(),
+            _ => self.node.pieces(conn).len(),
+        };
+        (matches!(transport, HistoryPoll | QueuePoll | Lease | PusherPolling) || matches!(gateway, Some(Gateway::SockJsPolling | Gateway::SockJsStreaming)))
             && !is_stalled
             && polls > 0
-            && self.node.pieces(conn).len() == polls
+            && responses() == polls
             && !self.node.has_ended(conn)
             // A rejected subscription is reported with error 4009, but only a close frame ends the session.
             && self.codes(client).iter().all(|code| *code < 300 || (*code == 4009 && !self.told(client).contains("c[4009")))
@@ -354,18 +408,22 @@ impl World {
         let told = self.told(client).replace('\\', "");
         let after = |prefix| told.split(prefix).skip(1);
         let number = |text: &str| text.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();
-        let closes = self.node.pieces(self.conn(client)).into_iter().filter_map(|piece| match piece {
+        let via = self.via_of(client);
+        let is_http1 = !via.is_listener() && !via.gateway.is_some_and(Gateway::is_http2);
+        let pieces = if is_http1 { self.node.pieces(self.conn(client)) } else { Vec::new() };
+        let closes = pieces.into_iter().filter_map(|piece| match piece {
             Piece::Frame(0x88, payload) => payload.first_chunk().copied().map(u16::from_be_bytes),
             _ => None,
         });
         // These report errors inside a successful response. An HTTP problem's status would count twice.
-        let has_inner_status = matches!(self.clients[client.0].transport, Connect | Batch);
+        let has_inner_status = matches!(via.transport, Connect | Batch) || via.gateway == Some(Gateway::Jsonp);
         after("HTTP/1.1 ")
             .chain(after("\"code\":"))
             .chain(after("\"status\":").filter(|_| has_inner_status))
             .chain(after("c["))
             .filter_map(number)
             .chain(closes)
+            .chain(grpc_codes(via, &told))
             .collect()
     }
 
@@ -378,7 +436,7 @@ impl World {
     /// Whether a message that `from` publishes now reaches `to`.
     pub fn delivers(&mut self, from: Client, to: Client) -> bool {
         if self.clients[to.0].transport == Connect && self.may_only_send(to) {
-            self.node.write_text(self.conn(to), &json!({"op": "subscribe", "channel": self.id()}).to_string());
+            self.send_subscribe(to, self.clients[to.0].gateway);
         }
         let text = self.fresh();
         self.publish(from, &text);
@@ -388,8 +446,8 @@ impl World {
 
     /// For each direction that the transport has, whether a message gets through.
     pub fn directions(&mut self, client: Client) -> Vec<bool> {
-        let receives = self.transport.receives().then(|| self.delivers(OWNER, client));
-        let publishes = self.transport.publishes().then(|| self.delivers(client, OWNER));
+        let receives = self.via.receives().then(|| self.delivers(OWNER, client));
+        let publishes = self.via.publishes().then(|| self.delivers(client, OWNER));
         receives.into_iter().chain(publishes).collect()
     }
 }
