@@ -2,14 +2,12 @@
 // Runs on WRS_BIN, and at the same time on WRS_BIN_GLOMMIO if that is set.
 
 import assert from 'node:assert/strict';
-import { once } from 'node:events';
-import { createServer } from 'node:net';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as pause } from 'node:timers/promises';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { openGate } from './gate.mjs';
-import { BINARY, startNode } from './node_of_wrs.mjs';
-import { PATIENCE_MS, SETTINGS, call, manage, openClient, openHost, sign } from './users.mjs';
+import { BINARY } from './node_of_wrs.mjs';
+import { PATIENCE_MS, call, manage, openClient, openHost, sign, startCluster } from './users.mjs';
 
 const ROOMS = Array.from({ length: 20 }, (_, index) => `room:${index}`);
 // The rooms in which the users publish too.
@@ -24,21 +22,6 @@ const PUBLISH_MS = 500;
 
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 const numbered = (prefix, count) => Array.from({ length: count }, (_, index) => `${prefix} ${index}`);
-
-async function startCluster(t, binary) {
-  const listeners = [0, 1, 2].map(() => createServer().listen(0, '127.0.0.1'));
-  await Promise.all(listeners.map((listener) => once(listener, 'listening')));
-  const ports = listeners.map((listener) => listener.address().port);
-  await Promise.all(listeners.map((listener) => once(listener.close(), 'close')));
-  const seeds = ports.map((port) => `127.0.0.1:${port}`).join();
-  const nodes = await Promise.all(ports.map(async (port) => {
-    const node = await startNode({ ...SETTINGS, WRS_JWT_LEEWAY: LEEWAY, WRS_NODE_PORT: String(port), WRS_SEEDS: seeds }, binary);
-    t.after(() => node.stop());
-    return node;
-  }));
-  await soon(() => Promise.all(nodes.map(async (node) => (await call(node, 'GET', '/readyz')).status)), [200, 200, 200]);
-  return nodes;
-}
 
 // Publishes numbered messages to each channel until the returned function is called. That resolves to their count per channel.
 function startBackend(t, node, channels) {
@@ -100,7 +83,7 @@ describe('21 channels over one connection', { skip: withoutChromium, concurrency
     const skip = !binary && !process.env.WRS_REQUIRE_GLOMMIO && 'set WRS_BIN_GLOMMIO';
     test(`${server}: a token refresh and a killed node lose and duplicate nothing`, { skip, timeout: 5 * PATIENCE_MS }, async (t) => {
       assert.ok(binary, 'WRS_BIN_GLOMMIO is not set');
-      const nodes = await startCluster(t, binary);
+      const nodes = await startCluster(t, { WRS_JWT_LEEWAY: LEEWAY }, binary);
       const [victim, survivor] = nodes;
       const users = await Promise.all(USERS.map(async ({ name, transport, blocked }) => {
         const gates = await Promise.all(nodes.map((node) => openGate(node, blocked)));

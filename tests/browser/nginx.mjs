@@ -1,11 +1,12 @@
 // A real nginx in front of a node, set up by deploy/nginx.conf: at the root of a name or below a path, with and without TLS.
 
-import { execFileSync, spawn, spawnSync } from 'node:child_process';
+import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { connect, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { createCertificate } from './certificate.mjs';
 
 const SAMPLE = new URL('../../deploy/nginx.conf', import.meta.url);
 const START_MS_MAX = 10000;
@@ -31,10 +32,7 @@ export async function startNginx(node, path, { tls = false } = {}) {
   const port = await freePort();
   const lines = [`listen 127.0.0.1:${port}${tls ? ' ssl' : ''};`];
   if (tls) {
-    const [key, certificate] = [join(folder, 'key.pem'), join(folder, 'cert.pem')];
-    const subject = ['-subj', '/CN=localhost', '-addext', 'subjectAltName=IP:127.0.0.1'];
-    const made = ['-x509', '-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:P-256', '-nodes', '-keyout', key, '-out', certificate];
-    execFileSync('openssl', ['req', ...made, ...subject], { stdio: 'ignore' });
+    const { key, certificate } = createCertificate(folder);
     lines.push(`ssl_certificate ${certificate};`, `ssl_certificate_key ${key};`);
   }
   const site = readFileSync(SAMPLE, 'utf8')

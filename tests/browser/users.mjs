@@ -5,6 +5,8 @@ import { createHmac } from 'node:crypto';
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { createServer } from 'node:http';
+import { eventually } from './browser.mjs';
+import { startNode } from './node_of_wrs.mjs';
 
 const SECRET = 'a secret of at least thirty-two bytes';
 const API_TOKEN = 'not-for-users';
@@ -46,6 +48,22 @@ export async function manage(...request) {
   const text = await response.text();
   assert.ok(response.ok, text);
   return JSON.parse(text).data;
+}
+
+// Starts three nodes and waits until they are ready. `t.after` stops them.
+export async function startCluster(t, settings, binary) {
+  const listeners = [0, 1, 2].map(() => createServer().listen(0, '127.0.0.1'));
+  await Promise.all(listeners.map((listener) => once(listener, 'listening')));
+  const ports = listeners.map((listener) => listener.address().port);
+  await Promise.all(listeners.map((listener) => once(listener.close(), 'close')));
+  const seeds = ports.map((port) => `127.0.0.1:${port}`).join();
+  const nodes = await Promise.all(ports.map(async (port) => {
+    const node = await startNode({ ...SETTINGS, ...settings, WRS_NODE_PORT: String(port), WRS_SEEDS: seeds }, binary);
+    t.after(() => node.stop());
+    return node;
+  }));
+  await eventually(() => Promise.all(nodes.map(async (node) => (await call(node, 'GET', '/readyz')).status)), [200, 200, 200], PATIENCE_MS);
+  return nodes;
 }
 
 // The client as servers embed it.
