@@ -9,7 +9,8 @@ use crate::base::cursor::{Cursor, Resume, Since};
 use crate::model::presence::Member;
 use crate::rest::{Problem, default_code};
 use crate::wire::events::escape_line_separators;
-use crate::wire::frame::{self, OpCode};
+use crate::wire::frame::{self, CloseCode, OpCode};
+use crate::wire::socketcluster;
 
 /// Who a connection is.
 #[derive(Serialize)]
@@ -179,7 +180,7 @@ impl Event<'_> {
     /// Appends the event in the framing of a format.
     pub(super) fn put(&self, out: &mut BytesMut, format: Format) {
         if format == Format::SocketCluster {
-            return super::socketcluster::put_event(out, self);
+            return put_packet(out, self);
         }
         let mut json = BytesMut::with_capacity(160);
         let written = serde_json::to_writer((&mut json).writer(), self);
@@ -211,4 +212,26 @@ impl Event<'_> {
         self.put(&mut out, format);
         out.freeze()
     }
+}
+
+/// Appends SocketCluster's packet for an event, if the protocol has one.
+fn put_packet(out: &mut BytesMut, event: &Event) {
+    let packet = match event {
+        Event::Open { id: Some(id), .. } | Event::Ok { id } | Event::Receipt { id, .. } => {
+            serde_json::json!({"rid": id})
+        }
+        Event::Error { id: Some(id), failure, .. } => {
+            serde_json::json!({"rid": id, "error": socketcluster::error(failure.code(), failure.message())})
+        }
+        Event::Unsubscribed { channel, code } => {
+            let message = match CloseCode(*code) {
+                CloseCode::TOKEN_OVER | CloseCode::FORBIDDEN => "The token no longer allows the channel.",
+                CloseCode::STREAM_CLOSED => "The stream is closed.",
+                _ => "The channel was deleted or has expired.",
+            };
+            serde_json::json!({"event": "#kickOut", "data": {"channel": channel, "message": message}})
+        }
+        _ => return,
+    };
+    frame::encode(out, OpCode::Text, packet.to_string().as_bytes());
 }

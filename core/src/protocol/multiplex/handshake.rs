@@ -11,9 +11,9 @@ use super::format::Format;
 use super::opening::StreamRequest;
 use super::operation::{ChannelAction, ChannelOperation, Reply};
 use super::query::{self, Listed};
-use super::raw::{Framing, RawInput};
+use super::raw_input::{Framing, RawInput};
 use super::session::{Client, Ending, Session};
-use super::{ID, Multiplex, socketcluster};
+use super::{ID, Multiplex, socketcluster_state};
 use crate::access::Principal;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{Admitted, Key, Sink, Tag};
@@ -47,7 +47,7 @@ pub(super) struct Requested {
     channels: Vec<Listed>,
     heartbeat_events: bool,
     is_partial: bool,
-    socketcluster: Option<Box<socketcluster::State>>,
+    socketcluster: Option<Box<socketcluster_state::State>>,
 }
 
 impl Multiplex {
@@ -131,7 +131,7 @@ impl Multiplex {
             channels: Vec::new(),
             heartbeat_events: false,
             is_partial: false,
-            socketcluster: Some(socketcluster::State::new(namespaces)),
+            socketcluster: Some(socketcluster_state::State::new(namespaces)),
         };
         self.admit(io, request.from, Handshake { stream: request.stream, event_source: None, options });
         Ok(())

@@ -10,10 +10,10 @@ use super::operation::{ChannelOperation, OperationId, Reply};
 use super::output::Positions;
 use super::query::Listed;
 use super::queue::Queue;
-use super::raw::RawInput;
+use super::raw_input::RawInput;
 use super::subscriptions::Subscriptions;
 use super::unsent::Unsent;
-use super::{ID, label, socketcluster};
+use super::{ID, label, socketcluster_state};
 use crate::access::Principal;
 use crate::base::allowance::{Allowance, next_iteration};
 use crate::base::dense::DenseMap;
@@ -54,7 +54,7 @@ pub(super) struct Client {
     pub(super) opening: Option<Box<Opening>>,
     /// Set if its operations do not arrive in WebSocket frames.
     pub(super) raw: Option<Box<RawInput>>,
-    pub(super) socketcluster: Option<Box<socketcluster::State>>,
+    pub(super) socketcluster: Option<Box<socketcluster_state::State>>,
     pub(super) unsent: Unsent,
     /// The channel that was the last to get a turn for catching up.
     pub(super) last_turn: Option<ChannelId>,

@@ -2,16 +2,14 @@
 //!
 //! Unlike other clients, one of SocketCluster stays connected when its token ends, and may log in again.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
-use super::event::Event;
 use super::operation::{ChannelAction, ChannelOperation, Invalid, Operation, OperationId, Options, Reply};
 use super::session::Session;
+use super::socketcluster_state::Handshake;
 use super::{ID, parse_channel};
 use crate::base::cursor::Since;
 use crate::base::id::ChannelId;
@@ -20,7 +18,7 @@ use crate::model::name::ChannelRef;
 use crate::protocol::io::AdapterTimer;
 use crate::rest::Problem;
 use crate::rest::json_message::{JsonMessage, malformed};
-use crate::wire::frame::{self, CloseCode, OpCode, text_frame};
+use crate::wire::frame::{CloseCode, text_frame};
 use crate::wire::message::Kind;
 use crate::wire::socketcluster::{self, Packet};
 
@@ -32,48 +30,8 @@ const BEFORE_HANDSHAKE: CloseCode = CloseCode(4009);
 /// The client does not reconnect after this code.
 const FINAL: CloseCode = CloseCode(4500);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Handshake {
-    Missing,
-    /// Its token is being verified.
-    Started,
-    Complete,
-}
-
-#[derive(Debug)]
-pub(super) struct State {
-    namespaces: Arc<DefaultNamespaces>,
-    handshake: Handshake,
-}
-
-impl State {
-    pub(super) fn new(namespaces: Arc<DefaultNamespaces>) -> Box<Self> {
-        Box::new(State { namespaces, handshake: Handshake::Missing })
-    }
-}
-
 pub(super) fn close_code(code: CloseCode) -> CloseCode {
     if code == CloseCode::FORBIDDEN { FINAL } else { code }
-}
-
-/// Appends the packet for an event, if the protocol has one.
-pub(super) fn put_event(out: &mut BytesMut, event: &Event) {
-    let packet = match event {
-        Event::Open { id: Some(id), .. } | Event::Ok { id } | Event::Receipt { id, .. } => json!({"rid": id}),
-        Event::Error { id: Some(id), failure, .. } => {
-            json!({"rid": id, "error": socketcluster::error(failure.code(), failure.message())})
-        }
-        Event::Unsubscribed { channel, code } => {
-            let message = match CloseCode(*code) {
-                CloseCode::TOKEN_OVER | CloseCode::FORBIDDEN => "The token no longer allows the channel.",
-                CloseCode::STREAM_CLOSED => "The stream is closed.",
-                _ => "The channel was deleted or has expired.",
-            };
-            json!({"event": "#kickOut", "data": {"channel": channel, "message": message}})
-        }
-        _ => return,
-    };
-    frame::encode(out, OpCode::Text, packet.to_string().as_bytes());
 }
 
 fn token_error(problem: &Problem) -> Value {

@@ -10,7 +10,7 @@ use super::format::Format;
 use super::opening::{Opening, StreamRequest};
 use super::output::{Piece, Positions, encode};
 use super::query::Listed;
-use super::raw::{Framing, RawInput};
+use super::raw_input::{Framing, RawInput};
 use super::session::{Ending, Session};
 use crate::action::Action;
 use crate::base::cursor::Cursor;
