@@ -589,7 +589,7 @@ impl Directory for Adapters {
     fn scan(&mut self, io: &Io, position: &mut ScanPosition) -> Option<ClientInfo> {
         let (next, client) = match *position {
             ScanPosition::Connection(index) => match io.transport.client_at(index) {
-                Some(client) => (ScanPosition::Connection(index + 1), client),
+                Some((index, client)) => (ScanPosition::Connection(index + 1), client),
                 None => (ScanPosition::Detached(AdapterId(0), Key(0)), None),
             },
             ScanPosition::Detached(id, after) => match self.get(id).map(|adapter| adapter.next_detached(io, after)) {

@@ -93,7 +93,7 @@ impl Connections<'_> {
                 client.resume = None;
                 self.emit(TransportEvent::RateAllows(session.conn));
             }
-            Phase::Client(_) if !session.is_raw => self.ping(session, has_stalled),
+            Phase::Client(_) if !session.framing.is_raw() => self.ping(session, has_stalled),
             Phase::Client(_) | Phase::Stream(_) => self.heartbeat(session, has_stalled),
             Phase::Asked => {}
             Phase::Head { idle: true, .. } | Phase::Listing(..) | Phase::Discarding(_) | Phase::Closing(_) => {

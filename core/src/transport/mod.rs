@@ -47,7 +47,7 @@ use intake::Intake;
 use overload::Overload;
 use response_options::ResponseOptions;
 pub(crate) use response_options::Translation;
-use session::{Client, InputState, Phase, Role, Session};
+use session::{Client, Framing, InputState, Phase, Role, Session};
 use table::Sessions;
 
 /// A client on a WebSocket or a streaming response.
@@ -179,9 +179,9 @@ impl Transport {
         client_of(self.sessions.get(conn)?)
     }
 
-    /// The client at an index of the table of connections. Returns `None` after the end of the table.
-    pub(crate) fn client_at(&self, index: usize) -> Option<Option<ClientInfo>> {
-        self.sessions.at(index).map(|session| session.and_then(client_of))
+    /// The first slot of the table of connections from `index` on: its index and its client. Returns `None` after the last.
+    pub(crate) fn client_at(&self, index: usize) -> Option<(usize, Option<ClientInfo>)> {
+        self.sessions.at(index).map(|(index, session)| (index, session.and_then(client_of)))
     }
 
     pub(crate) fn connection_state(&self, conn: ConnId) -> Option<ConnectionState> {
@@ -328,7 +328,7 @@ impl<'a> Connections<'a> {
             _ if session.role == Role::Http2Connection => false,
             Phase::Asked => !is_polling,
             Phase::Listing(..) => true,
-            Phase::Client(_) if session.is_raw => {
+            Phase::Client(_) if session.framing.is_raw() => {
                 self.report_end_of_file(&session);
                 true
             }
@@ -444,7 +444,7 @@ impl<'a> Connections<'a> {
             let mut client = Box::new(Client::new(this.cx.now, info.sender, options.inflates));
             (client.only, client.beats) = (options.only, options.heartbeat_events);
             (session.adapter, session.from, session.is_steady) = (info.adapter, info.from, true);
-            session.sends_documents = options.sends_documents;
+            session.framing = Framing::new(false, options.sends_documents);
             if options.is_stream {
                 this.state.http2.release_charge(conn);
                 session.heartbeat_seconds = this.state.response_options.timing(conn).heartbeat_seconds;

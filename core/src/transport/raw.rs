@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 
-use super::session::{Client, Phase, Session};
+use super::session::{Client, Framing, Phase, Session};
 use super::{ClientInfo, ClientOptions, Connections, TransportEvent};
 use crate::action::Action;
 use crate::base::id::ConnId;
@@ -41,7 +41,8 @@ impl Connections<'_> {
     /// limit that wait.
     pub(crate) fn opened_raw(&mut self, conn: ConnId, from: IpAddr) -> bool {
         self.opened(conn, from);
-        self.with(conn, |_, session| (session.phase, session.is_raw) = (Phase::Asked, true)).is_some()
+        self.with(conn, |_, session| (session.phase, session.framing) = (Phase::Asked, Framing::new(true, false)))
+            .is_some()
     }
 
     /// Makes a raw connection or an HTTP/2 stream a client, and starts passing its input to the adapter. Of the options, only
@@ -51,7 +52,7 @@ impl Connections<'_> {
             let client = Client { beats: options.heartbeat_events, ..Client::new(this.cx.now, info.sender, false) };
             session.phase = Phase::Client(Box::new(client));
             (session.adapter, session.from, session.is_steady) = (info.adapter, info.from, true);
-            (session.is_raw, session.sends_documents) = (true, options.sends_documents);
+            session.framing = Framing::new(true, options.sends_documents);
             this.state.http2.release_charge(session.conn);
             this.continue_input(session);
         });
@@ -121,7 +122,11 @@ impl Connections<'_> {
 
     /// Reports a raw client's end of file, unless input still waits to be offered to its adapter.
     pub(super) fn report_end_of_file(&mut self, session: &Session) {
-        if session.is_raw && session.is_at_end_of_file() && session.client().is_some() && !session.pauses.any() {
+        if session.framing.is_raw()
+            && session.is_at_end_of_file()
+            && session.client().is_some()
+            && !session.pauses.any()
+        {
             self.emit(TransportEvent::Close(session.conn, CloseCode::NORMAL, ""));
         }
     }

@@ -215,6 +215,29 @@ pub(crate) enum Role {
     Emulated,
 }
 
+/// How a client delimits its messages. It takes one byte, because every connection has it.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Framing(u8);
+
+impl Framing {
+    const RAW: u8 = 1;
+    const DOCUMENTS: u8 = 2;
+
+    pub(crate) fn new(is_raw: bool, has_documents: bool) -> Self {
+        Framing(u8::from(is_raw) * Self::RAW + u8::from(has_documents) * Self::DOCUMENTS)
+    }
+
+    /// Whether it is a byte stream without HTTP or WebSocket framing.
+    pub(crate) fn is_raw(self) -> bool {
+        self.0 & Self::RAW != 0
+    }
+
+    /// Whether messages are wrapped in JSON documents, which have a higher size limit.
+    fn has_documents(self) -> bool {
+        self.0 & Self::DOCUMENTS != 0
+    }
+}
+
 /// One connection.
 #[derive(Debug)]
 pub struct Session {
@@ -248,12 +271,9 @@ pub struct Session {
     pub(crate) role: Role,
     /// The adapter of its client, if it has one.
     pub(crate) adapter: AdapterId,
-    /// Whether it is a byte stream without HTTP or WebSocket framing.
-    pub(crate) is_raw: bool,
+    pub(crate) framing: Framing,
     /// When it was opened, or when its client started, in seconds since 1970.
     pub(crate) connected: u32,
-    /// Whether its client wraps messages in JSON documents, which have a higher size limit.
-    pub(crate) sends_documents: bool,
     /// The interval between the heartbeats of a stream, if its client has chosen one.
     pub(crate) heartbeat_seconds: Option<NonZeroU8>,
 }
@@ -278,9 +298,8 @@ impl Session {
             input: InputState::Untracked,
             role: Role::Socket,
             adapter: AdapterId::default(),
-            is_raw: false,
+            framing: Framing::default(),
             connected: 0,
-            sends_documents: false,
             heartbeat_seconds: None,
         }
     }
@@ -298,13 +317,16 @@ impl Session {
 
     /// Returns whether this is a raw client whose held input is the start of one message.
     pub(crate) fn has_partial_raw_message(&self) -> bool {
-        self.is_raw && self.client().is_some() && !self.held.is_empty() && !self.pauses.any()
+        self.framing.is_raw() && self.client().is_some() && !self.held.is_empty() && !self.pauses.any()
     }
 
     /// Measures the buffered input.
     pub(crate) fn buffered(&self, message_bytes_max: usize) -> Buffered {
-        let limit =
-            if self.sends_documents { message::document_bytes_max(message_bytes_max) } else { message_bytes_max };
+        let limit = if self.framing.has_documents() {
+            message::document_bytes_max(message_bytes_max)
+        } else {
+            message_bytes_max
+        };
         if self.has_partial_raw_message() {
             // Its length is not known in advance.
             return Buffered { held: self.held.capacity(), arrived: self.held.len(), needed: Some(limit) };
@@ -326,7 +348,7 @@ impl Session {
     pub(crate) fn shrink_buffers(&mut self) {
         match &mut self.phase {
             Phase::Body(arriving) => arriving.body.shrink_to_fit(),
-            Phase::Client(_) if self.is_raw => self.held.shrink_to_fit(),
+            Phase::Client(_) if self.framing.is_raw() => self.held.shrink_to_fit(),
             Phase::Client(client) => client.reader.shrink_to_fit(),
             _ => {}
         }
@@ -555,7 +577,7 @@ impl Session {
             Phase::Asked => None,
             Phase::Discarding(Some(until)) => return Some(*until),
             Phase::Closing(closing) => return Some(if self.is_over() { Time::ZERO } else { closing.until }),
-            Phase::Client(client) if self.is_raw => {
+            Phase::Client(client) if self.framing.is_raw() => {
                 return client.deadline(client.beats.then_some(config.beat_interval));
             }
             Phase::Client(client) => return client.deadline(config.ping_interval),

@@ -45,11 +45,13 @@ impl Sessions {
         self.slot(conn)?.as_deref_mut().filter(|session| session.conn == conn)
     }
 
-    /// Returns `None` after the last slot. Sockets and emulated connections alternate, so that a position keeps its meaning while
-    /// either table grows.
-    pub(super) fn at(&self, position: usize) -> Option<Option<&Session>> {
-        let table = if position.is_multiple_of(2) { &self.slots } else { &self.emulated };
-        (position / 2 < self.slots.len().max(self.emulated.len())).then(|| table.get(position / 2)?.as_deref())
+    /// Returns the first slot from `index` on with its own index, or `None` after the last. Emulated connections come last.
+    pub(super) fn at(&self, index: usize) -> Option<(usize, Option<&Session>)> {
+        if let Some(slot) = self.slots.get(index) {
+            return Some((index, slot.as_deref()));
+        }
+        let index = index.max(FIRST_EMULATED as usize);
+        Some((index, self.emulated.get(index - FIRST_EMULATED as usize)?.as_deref()))
     }
 
     pub(super) fn take(&mut self, conn: ConnId) -> Option<Box<Session>> {

@@ -203,7 +203,7 @@ impl Connections<'_> {
             .state
             .sessions
             .get(conn)
-            .is_some_and(|session| matches!(session.phase, Phase::Client(_)) && !session.is_raw)
+            .is_some_and(|session| matches!(session.phase, Phase::Client(_)) && !session.framing.is_raw())
         {
             self.cx.out.push(Action::Truncate { conn });
         }
