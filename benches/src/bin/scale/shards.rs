@@ -58,8 +58,8 @@ fn fill(relay: &Relay) -> io::Result<(Vec<Channel>, f64)> {
         sleep(MEMORY_DELAY);
         relay.processes().iter().map(|process| Ok(process.memory()?.anonymous)).sum::<io::Result<u64>>()
     };
-    // The first channels make every shard allocate its buffers.
-    relay.create(CHANNELS, PUB_SUB)?;
+    // The first channels make every shard touch all its receive buffers, of which glommio has 128 per shard.
+    relay.create(MANY_CHANNELS, PUB_SUB)?;
     let (before, channels) = (memory()?, relay.create(MANY_CHANNELS, PUB_SUB)?);
     Ok((channels, memory()?.saturating_sub(before) as f64 / MANY_CHANNELS as f64))
 }
