@@ -108,4 +108,5 @@ fn on_fifteen_nodes() {
 #[ignore = "long: scripts/test-long"]
 fn on_fifteen_nodes_with_many_shards() {
     assert_eq!(measure(15, 16), with_many_shards(15));
+    assert_eq!(measure(15, 64), with_many_shards(15));
 }
