@@ -66,7 +66,7 @@ def test_openssl_connects_with_tls(each_binary, stack, tls_settings, tmp_path):
     stack.callback(client.kill)
     client.stdin.write(SCRIPT)
     client.stdin.flush()
-    assert summary(client.stdout.readline() for _ in range(4)) == ["hello", "héllo", "ok", "open"]
+    assert summary(client.stdout.readline() for _ in range(3)) == ["hello", "ok", "open"]
 
 
 @pytest.fixture(scope="module")

@@ -335,7 +335,7 @@ mod tests {
     fn a_bad_url_is_refused_with_the_reason() {
         let good = "lines://127.0.0.1:9001/D679-05F5?may=send";
         for (urls, reason) in [
-            ("json://0.0.0.0:9000", "json:// is not supported"),
+            ("mqtt://0.0.0.0:9000", "mqtt:// is not supported"),
             ("9001", "expected a URL"),
             ("lines://localhost:9001/D679-05F5?may=send", "an IP address and a port"),
             ("lines://127.0.0.1/D679-05F5?may=send", "an IP address and a port"),

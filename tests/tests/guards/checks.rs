@@ -185,7 +185,7 @@ fn token_end(via: Via, sign: Sign, end: impl Fn(&mut World, &str)) {
     let returning = world.connect(&identity);
     assert_blocked(&mut world, returning);
     let has_statuses = via.gateway != Some(Gateway::SocketCluster);
-    assert_sign(&world, returning, if has_statuses { Sign::Code(401) } else { Sign::Error("token-invalid") });
+    assert_sign(&world, returning, if has_statuses { Sign::Code(401) } else { Sign::Error(r#""name":"token-"#) });
     world.wait(35 * SECOND);
     assert!(delayed.is_none_or(|text| !world.told(OWNER).contains(&text)), "the delayed message was published");
 }

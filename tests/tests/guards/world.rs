@@ -201,7 +201,7 @@ impl World {
         &self.clients[client.0].identity
     }
 
-    /// The client continues on another stream.
+    /// The client continues on another stream or connection.
     pub fn move_to(&mut self, client: Client, stream: Conn) {
         let state = &mut self.clients[client.0];
         state.senders.push(std::mem::replace(&mut state.conn, stream));
@@ -218,6 +218,10 @@ impl World {
     /// Sends the request by which a client receives.
     fn receive(&mut self, client: Client) {
         if let Some(gateway) = self.clients[client.0].gateway {
+            if self.node.has_ended(self.conn(client)) && self.clients[client.0].polls > 0 {
+                let conn = self.node.open(self.identity_of(client).from, false);
+                self.move_to(client, conn);
+            }
             self.clients[client.0].polls += 1;
             return self.gateway_receive(client, gateway);
         }
@@ -375,14 +379,14 @@ impl World {
     fn should_poll(&self, client: Client) -> bool {
         let State { transport, gateway, conn, polls, is_stalled, .. } = self.clients[client.0];
         let responses = || match gateway {
-            Some(Gateway::SockJsStreaming) => self.node.text(conn).matches("\r\n0\r\n\r\n").count(),
+            Some(Gateway::SockJsStreaming) => self.told(client).matches("\r\n0\r\n\r\n").count(),
             _ => self.node.pieces(conn).len(),
         };
         (matches!(transport, HistoryPoll | QueuePoll | Lease | PusherPolling) || matches!(gateway, Some(Gateway::SockJsPolling | Gateway::SockJsStreaming)))
             && !is_stalled
             && polls > 0
             && responses() == polls
-            && !self.node.has_ended(conn)
+            && (!self.node.has_ended(conn) || gateway == Some(Gateway::SockJsStreaming))
             // A rejected subscription is reported with error 4009, but only a close frame ends the session.
             && self.codes(client).iter().all(|code| *code < 300 || (*code == 4009 && !self.told(client).contains("c[4009")))
     }
