@@ -9,6 +9,7 @@
 //! | `crossing` | throughput and latency across the nodes of a cluster |
 //! | `durable` | durable channels and work queues, compared with Valkey and NATS JetStream |
 //! | `scale` | many small channels that a backend publishes to, on many shards and nodes, compared with Valkey |
+//! | `gateways` | fan-out over HTTP/2 and gRPC, compared with HTTP/1.1, and tunnels, compared with websockify |
 //! | `load` | one workload against a server that is already running |
 //!
 //! # `micro`
@@ -199,6 +200,29 @@
 //! | `--cells NAME,…` | all | name prefixes of the cells to run |
 //! | `--rounds`, `--seconds` | 9, 0.2 | number of rounds, seconds of each measurement |
 //! | `--server-core`, `--load-core` | 0, 1 | CPU affinity; `none` disables it |
+//!
+//! # `gateways`
+//! Measures work per CPU-second of the server and its child processes. Each measurement starts a new server, and each round rotates
+//! the order of the compared variants. The program fails if a message or a byte is lost, duplicated or reordered.
+//! ```sh
+//! cargo build --release -p wrs -p wrs-benches
+//! target/release/gateways
+//! ```
+//!
+//! | Cell | Workload |
+//! |---|---|
+//! | `fanout` | One publisher writes 1 or 32 messages of 64 B, then waits until 500 subscribers have them. |
+//! | `tunnel` | One tunnel carries bytes to the client, or to the target in messages of 64 KiB or 1 KiB. |
+//!
+//! Subscribers use SSE over HTTP/1.1, SSE over HTTP/2 or gRPC. An HTTP/2 connection has 1 or 50 streams. `tunnel` needs
+//! `websockify` in `PATH`. Install it with NumPy, without which it unmasks slowly.
+//!
+//! | Option | Default | Meaning |
+//! |---|---|---|
+//! | `--server COMMAND` | `target/release/wrs` | the server |
+//! | `--cells NAME,…` | `fanout,tunnel` | the cells to run |
+//! | `--rounds`, `--seconds` | 3, 1 | number of rounds, seconds of each measurement |
+//! | `--server-core`, `--load-core` | 0, 1 | CPU affinity |
 //!
 //! # `load`
 //! Runs one workload against a running server. Every dimension is an option; run it without arguments to list them.
