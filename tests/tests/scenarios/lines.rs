@@ -280,8 +280,8 @@ pub fn tls_is_per_listener_and_never_falls_back_to_plaintext(runtime: &Runtime) 
 }
 
 pub fn a_listener_that_cannot_work_stops_the_start(runtime: &Runtime) {
-    let (code, _, error) = exit_of(*runtime, &["WRS_LISTEN=json://127.0.0.1:0"]);
-    assert!(code == Some(2) && error.contains("json:// is not supported"), "{code:?} {error}");
+    let (code, _, error) = exit_of(*runtime, &["WRS_LISTEN=mqtt://127.0.0.1:0"]);
+    assert!(code == Some(2) && error.contains("mqtt:// is not supported"), "{code:?} {error}");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let setting = format!("WRS_LISTEN=lines://{}/0000-0000?may=send", taken.local_addr().unwrap());
     let (code, _, error) = exit_of(*runtime, &[&setting, "WRS_API_PORT=0", "WRS_NODE_PORT=0"]);
