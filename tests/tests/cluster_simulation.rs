@@ -157,6 +157,12 @@ fn an_earlier_id_of_a_voter_does_not_start_a_recovery() {
     replay::side_by_side(&replay::seeds(0..3, 0..20), races::a_new_voter_is_cut_off);
 }
 
+/// Without their credit, the window between two nodes stays full and publishers stay paused.
+#[test]
+fn messages_that_a_link_cannot_carry_return_their_credit() {
+    replay::all("cluster_simulation", &[645], TWICE_EVERY, EVENTS_MIN, cluster_sim::run);
+}
+
 #[test]
 fn every_promise_holds_for_every_seed() {
     let seeds: Vec<u64> = replay::seeds(QUICK, LONG).collect();

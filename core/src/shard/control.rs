@@ -19,7 +19,7 @@ use crate::config::NodeAddress;
 use crate::gate::{Gate, Heard};
 use crate::input::Input;
 use crate::model::catalogue::AppState;
-use crate::peer::{Order, PeerId};
+use crate::peer::{Mail, Order, PeerId};
 use crate::protocol::io::Io;
 use crate::telemetry::event::{Event, ExtraEvent};
 use crate::telemetry::metrics::{Counter, Gauge};
@@ -292,18 +292,23 @@ impl Control {
         false
     }
 
-    /// Writes the broker's messages for other nodes to the links, unless they wait for the end of the iteration.
-    pub(super) fn send_mail(&mut self, io: &mut Io) {
+    /// Writes the broker's messages for other nodes to the links, unless they wait for the end of the iteration. Returns
+    /// whether one could not be written, in which case the broker may have new events.
+    pub(super) fn send_mail(&mut self, io: &mut Io) -> bool {
         let count = io.broker.outbox().len();
         if count == 0 || self.is_batching && count < BATCH_MAX {
             self.has_batch |= count > 0;
-            return;
+            return false;
         }
         let mut unsent = None;
         while let Some((node, mail)) = io.broker.outbox().pop_front() {
             if !self.gate.mail(io.cx.now, node, &mail) && io.broker.members().node_of(node).is_some() {
                 io.broker.metrics_mut().add(Counter::Unmailed, 1);
                 unsent = Some(node);
+                // The node will give no credit for it, and the window would shrink for good.
+                if let Some(bytes) = mail.data() {
+                    io.broker.on_mail(&mut io.cx, PeerId::Node(node), Mail::Credit { bytes });
+                }
             }
         }
         if let Some(life) = unsent {
@@ -311,6 +316,7 @@ impl Control {
         }
         self.gate.flush(io.cx.now, io.cx.out);
         self.update_deadline();
+        unsent.is_some()
     }
 
     /// Responds to requests to join a cluster that are complete or have timed out. Returns whether there were any.

@@ -181,12 +181,11 @@ impl Dispatcher<'_> {
             }
             // The last batch may be for this shard.
             io.broker.flush(&mut io.cx);
-            if io.broker.is_idle() && !self.control.as_mut().is_some_and(|control| control.answer_joins(io)) {
-                break;
+            if io.broker.is_idle()
+                && !self.control.as_mut().is_some_and(|control| control.answer_joins(io) || control.send_mail(io))
+            {
+                return;
             }
-        }
-        if let Some(control) = &mut self.control {
-            control.send_mail(&mut self.io);
         }
     }
 
