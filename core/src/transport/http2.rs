@@ -52,7 +52,7 @@ pub enum Http2Event<'a> {
         /// The socket.
         conn: ConnId,
     },
-    /// The client has opened a stream, which now stands in for a socket in all inputs and actions.
+    /// The client has opened a stream, which all inputs and actions now treat as a socket.
     ///
     /// `Received` and `Send` carry the bodies, `Ended` and `Finish` are END_STREAM, `Close` resets the stream, and `Pause` withholds
     /// window updates. Report `Closed` after a reset, and once the response is complete. The response starts with its head in the
