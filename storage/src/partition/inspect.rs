@@ -7,6 +7,8 @@ pub(crate) struct Inspection {
     pub(crate) identity: (u64, u64),
     /// The identities in the last checkpoint, and whether each votes.
     pub(crate) members: Vec<((u64, u64), bool)>,
+    /// The nodes that vote now.
+    pub(crate) voters: Vec<u64>,
     pub(crate) applied: u64,
 }
 
@@ -19,6 +21,7 @@ impl Partition {
         Some(Inspection {
             identity: (checkpoint.node, checkpoint.incarnation),
             members: members.collect(),
+            voters: replica.voters(),
             applied: replica.applied(),
         })
     }

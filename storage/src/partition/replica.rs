@@ -162,15 +162,20 @@ impl Replica {
         self.service.as_ref().map(Service::leadership)
     }
 
+    /// Each member's node, and whether it votes. A change counts once it is in a checkpoint, but a removed member stops voting at
+    /// once, so that an operator is never told of more voters than there are.
+    pub(super) fn members(&self) -> impl Iterator<Item = (u64, bool)> {
+        let members = self.checkpoint.position.members.iter();
+        members.map(|member| (member.node, member.is_voter && self.raft.conf().is_voter(NodeId(member.node))))
+    }
+
     pub(super) fn describe(&self, status: &mut Status) {
         let lag = |node| {
             let progress = self.raft.progress().get(NodeId(node)).filter(|_| self.supervisor.is_some());
             progress.map_or(0, |progress| self.raft.log().committed().saturating_sub(progress.matched))
         };
-        let members = self.checkpoint.position.members.iter();
-        status.replicas = members
-            .map(|member| protocol::Replica { node: member.node, is_voter: member.is_voter, lag: lag(member.node) })
-            .collect();
+        status.replicas =
+            self.members().map(|(node, is_voter)| protocol::Replica { node, is_voter, lag: lag(node) }).collect();
         let totals = self.machine.totals();
         (status.bytes, status.channels, status.tasks) = (totals.bytes, totals.channels, totals.tasks);
     }
@@ -529,6 +534,10 @@ impl Replica {
 impl Replica {
     pub(super) fn applied(&self) -> u64 {
         self.applied
+    }
+
+    pub(super) fn voters(&self) -> Vec<u64> {
+        self.raft.conf().voters.iter().map(|node| node.0).collect()
     }
 
     pub(super) fn rows(&mut self) -> Result<Vec<[Vec<u8>; 2]>, StoreError> {

@@ -4,7 +4,7 @@ use super::context::Context;
 use super::lifecycle::Lifecycle;
 use crate::protocol::{Output, Status};
 
-/// How often changes other than those of the health and the leadership are reported.
+/// How often changes other than those of the health, the leadership and the members are reported.
 const INTERVAL_MS: u64 = 1_000;
 
 #[derive(Default)]
@@ -17,7 +17,10 @@ impl Reporter {
     pub(super) fn report(&mut self, cx: &mut Context<'_>, lifecycle: &Lifecycle) {
         let (health, replica) = (lifecycle.health(), lifecycle.open_replica());
         let leadership = replica.and_then(|replica| replica.leadership());
-        if (health, leadership) == (self.reported.health, self.reported.leadership) && cx.now < self.next_at {
+        let reported_members = self.reported.replicas.iter().map(|replica| (replica.node, replica.is_voter));
+        let is_unchanged = (health, leadership) == (self.reported.health, self.reported.leadership)
+            && replica.is_none_or(|replica| replica.members().eq(reported_members));
+        if is_unchanged && cx.now < self.next_at {
             return;
         }
         let mut status = Status { health, leadership, syncs: cx.directory.sync_count(), ..Status::default() };

@@ -165,6 +165,35 @@ fn a_stale_and_a_wiped_node_wait_for_the_third() {
     world.verify();
 }
 
+/// An operator who restarts the nodes one by one relies on the reported voters.
+#[test]
+fn the_leader_can_be_stopped_as_soon_as_a_rebuilt_replica_is_reported_as_a_voter() {
+    for (seed, delay) in (0..).zip((890..940).step_by(10)) {
+        let mut world = World::new(seed, 3);
+        world.wait_for_write(5_000);
+        world.wait_for_full_group();
+        world.clients.load = Load::Idle;
+        world.background_percent = 10;
+        (1..=3).for_each(|id| world.stop(id));
+        wipe(&mut world, 2);
+        [1, 3].into_iter().for_each(|id| world.start(id));
+        world.run_until("a node leads", 10_000, |world| world.leader().is_some());
+        // The leader's periodic report must be able to fall between the removal of the old replica and its checkpoint.
+        world.run_for(delay);
+        world.start(2);
+        world.run_until("the leader reports three current voters", 20_000, |world| {
+            let Some(leader) = world.leader().and_then(|id| world.process(id)) else { return false };
+            let current = leader.status.replicas.iter().filter(|replica| replica.is_voter && replica.lag == 0);
+            current.count() == 3
+        });
+        // The report reaches an operator through the same links as the leader's earlier messages.
+        world.run_for(world.network.delay_max);
+        world.stop(world.leader().unwrap());
+        world.clients.load = Load::Mixed;
+        world.wait_for_write(10_000);
+    }
+}
+
 #[test]
 pub(super) fn a_founder_without_files_waits_for_the_operator() {
     let mut world = World::new(6, 1);

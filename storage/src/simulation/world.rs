@@ -392,7 +392,16 @@ impl World {
                 self.deliver_arrivals();
                 self.crash(id, trip);
             }
-            Some(Trip::SyncFailure) | None => {}
+            Some(Trip::SyncFailure) => {}
+            None => self.check_reported_voters(id),
+        }
+    }
+
+    fn check_reported_voters(&self, id: u64) {
+        let Some(process) = self.process(id) else { return };
+        let Some(inspection) = process.partition.inspect() else { return };
+        for replica in process.status.replicas.iter().filter(|replica| replica.is_voter) {
+            assert!(inspection.voters.contains(&replica.node), "node {id} reports {replica:?}, which does not vote");
         }
     }
 
