@@ -53,8 +53,8 @@ pub(super) struct Control {
     has_work: bool,
     /// Whether the control plane has had an input since it last ran. Most iterations only relay messages, and must not pay for Raft.
     has_cluster_work: bool,
-    /// Whether their output waits for the end of the iteration, so that all its inputs share one message per node and one disk write.
-    is_batching: bool,
+    /// Whether their output may wait for the end of the iteration, so that all its inputs share one message per node and one disk write.
+    wants_batching: bool,
     /// Whether something does wait.
     has_batch: bool,
     /// Their next deadline, which is cached because hosts ask for it in every iteration.
@@ -102,7 +102,7 @@ impl Control {
             is_leaving: false,
             has_work: true,
             has_cluster_work: true,
-            is_batching: false,
+            wants_batching: false,
             has_batch: false,
             due: None,
             cluster_due: None,
@@ -119,10 +119,14 @@ impl Control {
         self.has_work || broker.has_outgoing_mail() || self.operators.has_joins()
     }
 
-    /// A node that is alone has nobody to batch for, and responds at once.
     #[inline]
     pub(super) fn set_batching(&mut self, is_wanted: bool) {
-        self.is_batching = is_wanted && !self.cluster.is_alone();
+        self.wants_batching = is_wanted;
+    }
+
+    /// A node that is alone has nobody to batch for, and responds at once.
+    fn is_batching(&self) -> bool {
+        self.wants_batching && !self.cluster.is_alone()
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
@@ -276,8 +280,8 @@ impl Control {
             self.on_link_event(io, event);
             return true;
         }
-        self.has_batch = self.is_batching && self.has_cluster_work;
-        if self.has_cluster_work && !self.is_batching {
+        self.has_batch = self.has_cluster_work && self.is_batching();
+        if self.has_cluster_work && !self.has_batch {
             if let Some(work) = self.cluster.next_work() {
                 self.perform_work(io, work);
                 return true;
@@ -296,7 +300,7 @@ impl Control {
     /// whether one could not be written, in which case the broker may have new events.
     pub(super) fn send_mail(&mut self, io: &mut Io) -> bool {
         let count = io.broker.outbox().len();
-        if count == 0 || self.is_batching && count < BATCH_MAX {
+        if count == 0 || count < BATCH_MAX && self.is_batching() {
             self.has_batch |= count > 0;
             return false;
         }
@@ -442,7 +446,7 @@ impl Control {
     /// This shard has drained. It leaves the cluster once its siblings have too, and once the other nodes have its histories or
     /// the time `is_up`. Returns whether it has just started to.
     pub(super) fn leave_if_ready(&mut self, io: &mut Io, is_up: bool) -> bool {
-        self.is_batching = false;
+        self.wants_batching = false;
         let has_handed_over = self.cluster.has_handed_over();
         let leaves = self.drained >= self.applied.len() && !self.is_leaving && (is_up || has_handed_over);
         if leaves {

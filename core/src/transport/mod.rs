@@ -221,7 +221,7 @@ impl Transport {
     #[inline(always)]
     pub(crate) fn flushed_steadily(&mut self, conn: ConnId, unsent: usize) -> bool {
         let session =
-            self.sessions.get_mut(conn).filter(|session| session.is_steady && unsent <= self.steady_unsent_max);
+            self.sessions.get_hosted(conn).filter(|session| session.is_steady && unsent <= self.steady_unsent_max);
         session.map(|session| session.unsent = unsent).is_some()
     }
 

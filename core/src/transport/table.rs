@@ -45,6 +45,12 @@ impl Sessions {
         self.slot(conn)?.as_deref_mut().filter(|session| session.conn == conn)
     }
 
+    /// Like [`Sessions::get_mut`], but faster because it does not find emulated connections.
+    #[inline(always)]
+    pub(super) fn get_hosted(&mut self, conn: ConnId) -> Option<&mut Session> {
+        self.slots.get_mut(conn.index as usize)?.as_deref_mut().filter(|session| session.conn == conn)
+    }
+
     /// Returns the first slot from `index` on with its own index, or `None` after the last. Emulated connections come last.
     pub(super) fn at(&self, index: usize) -> Option<(usize, Option<&Session>)> {
         if let Some(slot) = self.slots.get(index) {

@@ -487,7 +487,9 @@ impl Router {
     /// Sends a peer message to every other shard in the cluster with subscribers. This shard must know the route. Pauses
     /// `source` if a window is full.
     pub fn send_out(&mut self, slot: SlotIndex, message: impl Fn() -> Mail, source: Option<ConnId>, out: &mut Actions) {
-        let Some(local) = self.roster.at(slot) else { return };
+        let Some(local) = self.roster.at(slot).filter(|local| local.abroad || !local.elsewhere.is_empty()) else {
+            return;
+        };
         let channel = local.id;
         // Moved out instead of cloned. Forwarding does not modify the set.
         let siblings = std::mem::take(&mut local.elsewhere);
