@@ -76,6 +76,19 @@ pub(crate) struct SubscribeNamed<'a> {
     pub(crate) bytes: usize,
 }
 
+impl<'a> SubscribeNamed<'a> {
+    /// A subscription to a channel that an adapter uses internally. It is never refused.
+    pub(crate) fn internal(
+        client: ClientId,
+        adapter: AdapterId,
+        sink: Sink,
+        channel: ChannelId,
+        namespace: &'a Arc<str>,
+    ) -> Self {
+        SubscribeNamed { client, adapter, sink, channel, namespace, name: "", member: None, encoding: None, bytes: 0 }
+    }
+}
+
 /// A text message for the subscribers of a named channel.
 pub(crate) struct NamedMessage<'a> {
     pub(crate) channel: ChannelId,

@@ -102,17 +102,7 @@ impl Pusher {
         let (sender, _) = io.broker.activate(&mut io.cx, ID, admitted, sink);
         let client = ClientInfo { adapter: ID, sender, from };
         io.conns().start_client(conn, client, ClientOptions { is_stream: true, ..Default::default() });
-        let subscription = SubscribeNamed {
-            client: id,
-            adapter: ID,
-            sink,
-            channel: request.tap,
-            namespace,
-            name: "",
-            member: None,
-            encoding: None,
-            bytes: 0,
-        };
+        let subscription = SubscribeNamed::internal(id, ID, sink, request.tap, namespace);
         let result = io.broker.subscribe_named(&mut io.cx, subscription);
         debug_assert!(result.is_ok(), "internal channels are not limited");
         self.watchers.0.insert(Key::of(id), Watcher { request, conn });

@@ -139,17 +139,7 @@ pub(in crate::protocol) fn open<O: Owner>(
     namespace: &Arc<str>,
     client: ClientInfo,
 ) {
-    let subscription = SubscribeNamed {
-        client: client.sender.client,
-        adapter: O::ID,
-        sink: Sink::Adapter(None),
-        channel: inbox,
-        namespace,
-        name: "",
-        member: None,
-        encoding: None,
-        bytes: 0,
-    };
+    let subscription = SubscribeNamed::internal(client.sender.client, O::ID, Sink::Adapter(None), inbox, namespace);
     let result = io.broker.subscribe_named(&mut io.cx, subscription);
     debug_assert!(result.is_ok(), "internal channels are not limited");
     let (memory, key) = (&io.cx.env.memory, Key::of(client.sender.client));
