@@ -35,6 +35,7 @@ use crate::rest::{
 };
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Limit};
+use crate::transport::Translation;
 use crate::transport::http1::StreamId;
 use crate::transport::http2::Http2Event;
 use crate::transport::session::{Request, Step};
@@ -167,8 +168,12 @@ impl Adapters {
             None => Step::More,
             Some(Err(fault)) => Step::Refused(fault),
             Some(Ok(mut head)) => {
-                if self.grpc_call(&head).is_some_and(rest::grpc::Call::is_duplex) {
-                    head.body = BodyKind::None;
+                if let Some(call) = self.grpc_call(&head) {
+                    // The transport may have to respond before the body is complete.
+                    io.transport.response_options().set_translation(stream, Translation::Grpc(call));
+                    if call.is_duplex() {
+                        head.body = BodyKind::None;
+                    }
                 }
                 let has_body = head.body != BodyKind::None;
                 let body_max = if has_body { self.transfer_max(io.cx.config, io.broker, &head) } else { 0 };

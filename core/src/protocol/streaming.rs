@@ -97,7 +97,7 @@ pub(super) fn end(io: &mut Io, conn: ConnId, form: Form, code: CloseCode) {
 pub(super) fn end_call(io: &mut Io, conn: ConnId, form: Form, code: CloseCode, reason: &str) {
     let status = Status::of_close(code, reason);
     match form.grpc_variant() {
-        _ if code == CloseCode::TOO_SLOW => return io.conns().abort_stream(conn),
+        _ if code == CloseCode::TOO_SLOW && io.conns().has_backlog(conn) => return io.conns().abort_stream(conn),
         Some(Variant::Native) | None => io.cx.out.set_trailers(conn, status.trailers()),
         Some(variant) => io.conns().send(conn, form.piece(0, |out| variant.put_trailers(out, &status))),
     }

@@ -164,6 +164,11 @@ impl Connections<'_> {
         self.with(conn, |this, session| this.end_response(session, keep_alive));
     }
 
+    /// Whether the last write has left bytes that a close reason would have to wait behind.
+    pub(crate) fn has_backlog(&self, conn: ConnId) -> bool {
+        self.state.sessions.get(conn).is_some_and(|session| session.unsent > 0)
+    }
+
     /// Closes a streaming response at its next deadline, without sending what is queued.
     pub(crate) fn abort_stream(&mut self, conn: ConnId) {
         self.with(conn, |this, session| {

@@ -295,7 +295,9 @@ fn close_connection(io: &mut Io, client: &Client, code: CloseCode, reason: &str)
         Format::SocketCluster => {
             io.conns().close_websocket(client.conn(), socketcluster::close_code(code), reason, false)
         }
-        Format::Tcp if code == CloseCode::TOO_SLOW => io.conns().abort_stream(client.conn()),
+        Format::Tcp if code == CloseCode::TOO_SLOW && io.conns().has_backlog(client.conn()) => {
+            io.conns().abort_stream(client.conn())
+        }
         Format::Tcp => {
             io.conns().send(client.conn(), Event::Close { code: code.0, reason }.encode(Format::Tcp));
             io.conns().finish_raw(client.conn(), code);

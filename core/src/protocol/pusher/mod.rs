@@ -405,7 +405,7 @@ impl Adapter for Pusher {
         if form.is_stream() {
             return match self.watchers.release(io, client, Some(code)) {
                 true => streaming::end(io, conn, form, code),
-                false => requests::close_stream(self, io, Key::of(client.sender.client), code),
+                false => requests::close_stream(self, io, Key::of(client.sender.client), code, reason),
             };
         }
         self.release(io, client, Some(code));

@@ -140,7 +140,7 @@ pub(in crate::protocol) fn attach<O: Owner>(
     owner.sessions().attached.insert(key, attached);
     tell_session(owner, io, inbox, Whisper::Takes(id, form.is_some()));
     if client.is_some() && io.transport.has_ended(conn) {
-        close_stream(owner, io, key, CloseCode::GOING_AWAY);
+        close_stream(owner, io, key, CloseCode::GOING_AWAY, SHUTTING_DOWN);
     }
 }
 
@@ -171,9 +171,10 @@ pub(in crate::protocol) fn time_out(owner: &mut impl Owner, io: &mut Io, key: Ke
 }
 
 /// Ends a streaming response for a reason of this node.
-pub(in crate::protocol) fn close_stream(owner: &mut impl Owner, io: &mut Io, key: Key, code: CloseCode) {
+pub(in crate::protocol) fn close_stream(owner: &mut impl Owner, io: &mut Io, key: Key, code: CloseCode, reason: &str) {
     let Some(Attached { conn, receiver, stream: Some(form), .. }) = take(owner, io, key, true) else { return };
     if code == CloseCode::TOO_SLOW {
+        io.transport.client(conn).into_iter().for_each(|client| io.record_close(client, code, reason));
         return io.conns().abort_stream(conn);
     }
     send_part(io, conn, form, receiver.encode(close_line(code, "")));

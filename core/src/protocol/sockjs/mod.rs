@@ -185,10 +185,13 @@ impl Adapter for SockJs {
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
         let key = Key::of(client.sender.client);
         if client.sender.form.is_stream() {
-            requests::close_stream(self, io, key, code)
-        } else {
-            self.close_link(io, key, code, reason)
+            return requests::close_stream(self, io, key, code, reason);
         }
+        // The end of the emulated connection records a drain.
+        if !io.cx.is_draining() {
+            self.record_close(io, key, code, reason);
+        }
+        self.close_link(io, key, code, reason);
     }
 
     fn on_disconnected(&mut self, io: &mut Io, client: ClientInfo) {
