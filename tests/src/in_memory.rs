@@ -8,6 +8,7 @@ use std::time::Duration;
 use wrs_core::access::Reload;
 use wrs_core::action::{Action, Actions};
 use wrs_core::boot::Boot;
+use wrs_core::bridge;
 use wrs_core::client_memory::ClientMemory;
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::event::Level;
@@ -55,6 +56,8 @@ struct Socket {
     is_finished: bool,
     is_closed: bool,
     is_paused: bool,
+    /// The node has discarded what was queued.
+    is_truncated: bool,
     /// The connection of an HTTP/2 stream. A stream ends with its response, and a connection not before its streams.
     parent: Option<Conn>,
     /// The stream's trailers as header lines.
@@ -87,6 +90,10 @@ pub struct Node {
     mail: VecDeque<(usize, ShardId, PeerMessage)>,
     /// Whether messages between the shards are held back.
     pub holds_mail: bool,
+    /// Whether clients stop before the last byte of each write, and never end their input.
+    pub truncates_writes: bool,
+    /// The budget of `WRS_CLIENT_MEMORY`.
+    pub memory: ClientMemory,
     partition: Partition,
     storage_inputs: Vec<protocol::Input>,
     /// Whether the store of the durable channels stands still, as if its disk hung.
@@ -102,6 +109,8 @@ pub struct Node {
     pub calls: VecDeque<Call>,
     /// The outgoing TCP connections that have no outcome yet, oldest first.
     pub dials: VecDeque<Dial>,
+    /// What the shards have sent to the bridge.
+    pub bridge_commands: Vec<bridge::Command>,
     /// The number of shards that have stopped.
     pub stopped: usize,
 }
@@ -127,6 +136,8 @@ impl Node {
             sockets,
             mail,
             holds_mail: false,
+            truncates_writes: false,
+            memory,
             partition: Partition::new(MemoryDisk::default(), 7),
             storage_inputs: Vec::new(),
             holds_storage: false,
@@ -135,6 +146,7 @@ impl Node {
             key_requests: 0,
             calls,
             dials: VecDeque::new(),
+            bridge_commands: Vec::new(),
             stopped: 0,
             log,
         };
@@ -230,7 +242,7 @@ impl Node {
 
     /// The client ends its sending side.
     pub fn end_input(&mut self, conn: Conn) {
-        if !self.sockets[conn.0].is_closed {
+        if !self.sockets[conn.0].is_closed && !self.truncates_writes {
             self.call(conn.shard(), |shard, now, out| shard.handle(now, Input::Ended { conn: conn.id() }, out));
         }
     }
@@ -245,7 +257,7 @@ impl Node {
 
     /// Sends bytes to the node.
     pub fn write(&mut self, conn: Conn, bytes: &[u8]) {
-        let mut bytes = bytes;
+        let mut bytes = &bytes[..bytes.len() - usize::from(self.truncates_writes)];
         if let Some(delayed) = &mut self.sockets[conn.0].delayed {
             let arriving = usize::from(delayed.is_empty());
             delayed.extend_from_slice(bytes);
@@ -283,6 +295,23 @@ impl Node {
     /// The client reads again.
     pub fn resume_reading(&mut self, conn: Conn) {
         (self.sockets[conn.0].unread, self.sockets[conn.0].needs_flush) = (None, true);
+        self.settle();
+    }
+
+    /// Tells the shards how much the stalled clients have not read, as a host does after its writes.
+    pub fn report_backlogs(&mut self) {
+        let mut unsent = [0; SHARDS];
+        for (index, socket) in self.sockets.iter().enumerate().filter(|(_, it)| !it.is_closed && !it.is_truncated) {
+            unsent[Conn(index).shard()] += socket.unread.unwrap_or(0);
+        }
+        let (most, node) = (unsent.into_iter().max().unwrap_or(0), unsent.into_iter().sum());
+        (0..SHARDS).for_each(|index| self.handle(index, Input::Backlog { shard: unsent[index], most, node }));
+        self.settle();
+    }
+
+    /// Passes a message from the bridge to a shard.
+    pub fn send_from_bridge(&mut self, shard: ShardId, message: PeerMessage) {
+        self.mail.push_back((shard.0.into(), shard, message));
         self.settle();
     }
 
@@ -344,6 +373,7 @@ impl Node {
             attempt,
             address: to.to_string(),
         }));
+        self.bridge_commands.extend(actions.drain_bridge());
         for (stream, trailers) in actions.drain_trailers() {
             let lines = trailers.iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().unwrap()));
             self.sockets[stream.index as usize].trailers = lines.collect();
@@ -360,6 +390,7 @@ impl Node {
                     let socket = &mut self.sockets[conn.index as usize];
                     (socket.is_finished, socket.needs_flush) = (true, true);
                 }
+                Action::Truncate { conn } => self.sockets[conn.index as usize].is_truncated = true,
                 Action::Close { conn } => self.sockets[conn.index as usize].is_closed = true,
                 Action::Pause { conn } => self.sockets[conn.index as usize].is_paused = true,
                 Action::Resume { conn } => self.sockets[conn.index as usize].is_paused = false,

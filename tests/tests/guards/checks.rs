@@ -46,6 +46,8 @@ pub fn check(guard: Guard, via: Via, sign: Sign) {
         Guard::MessageRate => message_rate(via, sign),
         Guard::MessageSize => message_size(via, sign),
         Guard::SendBuffer => send_buffer(via, sign),
+        Guard::NodeUnsent => node_unsent(via, sign),
+        Guard::ClientMemory => client_memory(via, sign),
         Guard::ChannelDeletion => channel_deletion(via, sign),
         Guard::Drain => drain(via, sign),
         Guard::ArrivalDuringDrain => arrival_during_drain(via, sign),
@@ -252,6 +254,40 @@ fn send_buffer(via: Via, sign: Sign) {
     assert!(!world.delivers(OWNER, slow) && world.delivers(OWNER, fast));
     world.resume_polling(slow);
     assert_sign(&world, slow, sign);
+}
+
+/// Neither of two stalled clients reaches its own limit, but together they exceed the node's.
+fn node_unsent(via: Via, sign: Sign) {
+    let mut world = World::new(via, &["WRS_MAX_MESSAGE_SIZE=1024", "WRS_SEND_BUFFER=16KiB", "WRS_MAX_UNSENT=16KiB"]);
+    let identity = world.identity();
+    let [slowest, slow, fast] = [(); 3].map(|()| admitted(&mut world, &identity));
+    for (stalled, count) in [(slowest, 5), (slow, 7)] {
+        world.stall(stalled);
+        (0..count).for_each(|_| world.publish(OWNER, &"a".repeat(900)));
+    }
+    assert!(world.delivers(OWNER, slowest));
+    world.node.report_backlogs();
+    assert_eq!([slowest, slow, fast].map(|client| world.delivers(OWNER, client)), [false, true, true]);
+    assert_sign(&world, slowest, sign);
+}
+
+fn client_memory(via: Via, sign: Sign) {
+    let mut world = World::new(via, &["WRS_MAX_MESSAGE_SIZE=64KiB", "WRS_CLIENT_MEMORY=1MiB"]);
+    let (identity, text) = (world.identity(), "a".repeat(60_000));
+    let clients = [(); 20].map(|()| world.connect(&identity));
+    let before = world.node.memory.used();
+    world.node.truncates_writes = true;
+    for client in clients {
+        world.publish(client, &text);
+        assert!((before + text.len()..=world.node.memory.limit()).contains(&world.node.memory.used()));
+    }
+    world.node.truncates_writes = false;
+    assert_sign(&world, clients[0], Sign::Silent);
+    assert_sign(&world, clients[19], sign);
+    clients.into_iter().for_each(|client| world.disconnect(client));
+    world.wait(SECOND);
+    assert!(world.node.memory.used() <= before, "memory has leaked");
+    admitted(&mut world, &identity);
 }
 
 fn channel_deletion(via: Via, sign: Sign) {

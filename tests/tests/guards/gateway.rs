@@ -8,7 +8,8 @@ use crate::transport::Transport;
 use Gateway::*;
 
 enumerate! {
-    /// A way to publish or receive that is off by default. Tunnels have no channel, and are in [`crate::tunnels`].
+    /// A way to publish or receive that is off by default. Tunnels and the bridge have no clients of a channel, and are in
+    /// [`crate::tunnels`] and [`crate::bridge`].
     Gateway {
         Http2Sse,
         Http2Post,
@@ -133,15 +134,19 @@ pub fn cell(guard: Guard, gateway: Gateway) -> Option<Cell> {
         }
         (SourceAddress, Json) => Enforced(Disconnected),
         (MayReceive | MayPublish, AxonPub | AxonSub) => NotApplicable("the port's socket type has one direction"),
-        (MessageRate | MessageSize, AxonSub) => NotApplicable("the socket cannot publish"),
-        (SendBuffer, AxonPub) => NotApplicable("the socket cannot subscribe"),
+        (MessageRate | MessageSize | ClientMemory, AxonSub) => NotApplicable("the socket cannot publish"),
+        (SendBuffer | NodeUnsent, AxonPub) => NotApplicable("the socket cannot subscribe"),
+        (NodeUnsent, SockJsPolling) => NotApplicable("a session's queue counts towards WRS_CLIENT_MEMORY"),
         (ChannelClients, AxonPub) => NotApplicable("a client that only publishes does not count"),
-        (OpenFiles | ArrivalDuringDrain, Json) | (SendBuffer, Json | GrpcJoin) => Enforced(Disconnected),
+        (OpenFiles | ArrivalDuringDrain, Json) | (SendBuffer | NodeUnsent, Json | GrpcJoin) => Enforced(Disconnected),
+        (ClientMemory, Json) => Enforced(Error(r#""event":"close","code":1013"#)),
+        (NodeUnsent, SockJsStreaming) => Enforced(Disconnected),
         (MayReceive, GrpcJoin) => Enforced(Silent),
         (MessageSize, GrpcJoin | SocketCluster) => Enforced(Error("too-large")),
         // These refuse the request itself, and not the WebSocket that it emulates.
         (AllowedOrigins, SockJsSocket | SockJsStreaming | SockJsPolling) => Enforced(Error("HTTP/1.1 403")),
         (CorsOrigins, SockJsStreaming | SockJsPolling) => Enforced(Error("HTTP/1.1 403")),
+        (ClientMemory, SockJsStreaming | SockJsPolling) => Enforced(Error("HTTP/1.1 503")),
         (MessageSize, SockJsStreaming | SockJsPolling) => Enforced(Error("HTTP/1.1 413")),
         (OpenFiles | ArrivalDuringDrain, SockJsSocket | SockJsStreaming | SockJsPolling) => {
             Enforced(Error("HTTP/1.1 503"))

@@ -9,11 +9,12 @@ use crate::world::{Client, Identity, UPGRADE, World, request};
 
 /// A protobuf field of text.
 fn field(number: u8, text: &str) -> Vec<u8> {
-    let length = match text.len() {
-        length @ ..128 => vec![length as u8],
-        length => vec![length as u8 | 0x80, u8::try_from(length >> 7).unwrap()],
-    };
-    [&[number << 3 | 2], &length[..], text.as_bytes()].concat()
+    let (mut field, mut length) = (vec![number << 3 | 2], text.len());
+    while length >= 0x80 {
+        field.push(length as u8 | 0x80);
+        length >>= 7;
+    }
+    [&field[..], &[length as u8], text.as_bytes()].concat()
 }
 
 fn grpc_frame(message: &[u8]) -> Vec<u8> {

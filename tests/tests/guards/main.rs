@@ -20,6 +20,7 @@ macro_rules! enumerate {
     };
 }
 
+mod bridge;
 mod checks;
 mod gateway;
 mod gateway_clients;
@@ -67,6 +68,10 @@ enumerate! {
         MessageSize,
         /// `WRS_SEND_BUFFER`.
         SendBuffer,
+        /// `WRS_MAX_UNSENT`.
+        NodeUnsent,
+        /// `WRS_CLIENT_MEMORY`, against messages that are never completed.
+        ClientMemory,
         ChannelDeletion,
         /// The node starts to shut down while the client is connected or its request waits.
         Drain,
@@ -237,6 +242,20 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             Lines => Enforced(Disconnected),
             Worker => NotApplicable("a worker without room gets no tasks, which apps::queues tests"),
             Lease => NotApplicable("nothing is queued for a client between two requests"),
+        },
+        NodeUnsent => match transport {
+            PusherPolling => NotApplicable("a session's queue counts towards WRS_CLIENT_MEMORY"),
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Batch
+            | Request | PusherSocket | PusherStreaming | PusherBackend | Lines | Worker | Lease => {
+                cell(SendBuffer, transport)
+            }
+        },
+        ClientMemory => match transport {
+            WebSocket | Connect | PusherSocket => code(1013),
+            Post | Batch | Request | PusherStreaming | PusherPolling | PusherBackend => code(503),
+            Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
+            Lines => Enforced(Disconnected),
+            Worker | Lease => RECEIVES_ONLY,
         },
         ChannelDeletion => match transport {
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream => code(4404),

@@ -34,7 +34,7 @@ fn assert_refused(node: &Node, conn: Conn, status: u16) {
     assert!(node.dials.is_empty(), "the target is contacted for a refused client");
 }
 
-fn close_code(node: &Node, conn: Conn) -> Option<u16> {
+pub fn close_code(node: &Node, conn: Conn) -> Option<u16> {
     node.pieces(conn).into_iter().find_map(|piece| match piece {
         Piece::Frame(0x88, payload) => payload.first_chunk().copied().map(u16::from_be_bytes),
         _ => None,
@@ -109,6 +109,32 @@ fn a_stalled_side_pauses_the_other() {
         node.resume_reading(reader);
         assert!(!node.is_paused(writer));
     }
+}
+
+#[test]
+fn a_stalled_side_counts_towards_the_unsent_bytes_of_the_node() {
+    let mut node = start(&["WRS_MAX_MESSAGE_SIZE=1024", "WRS_SEND_BUFFER=16KiB", "WRS_MAX_UNSENT=16KiB"]);
+    let [to_client, to_target, idle] = [(); 3].map(|()| open(&mut node));
+    node.stall(to_client.0);
+    node.stall(to_target.1);
+    for _ in 0..20 {
+        node.write(to_client.1, &[b'a'; 1000]);
+        node.write_text(to_target.0, &"a".repeat(1000));
+    }
+    (0..2).for_each(|_| node.report_backlogs());
+    assert_eq!([to_client.1, to_target.0, idle.0].map(|conn| node.has_ended(conn)), [true, true, false]);
+}
+
+#[test]
+fn incomplete_messages_count_towards_client_memory() {
+    let mut node = start(&["WRS_MAX_MESSAGE_SIZE=64KiB", "WRS_CLIENT_MEMORY=1MiB"]);
+    let tunnels = [(); 20].map(|()| open(&mut node));
+    node.truncates_writes = true;
+    for (client, _) in tunnels {
+        node.write_text(client, &"a".repeat(60_000));
+        assert!((60_000..=node.memory.limit()).contains(&node.memory.used()));
+    }
+    assert_eq!([tunnels[0].0, tunnels[19].0].map(|client| close_code(&node, client)), [None, Some(1013)]);
 }
 
 #[test]

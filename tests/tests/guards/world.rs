@@ -355,6 +355,13 @@ impl World {
         }
     }
 
+    /// All connections of the client break.
+    pub fn disconnect(&mut self, client: Client) {
+        let state = &mut self.clients[client.0];
+        state.is_stalled = true;
+        [state.conn].iter().chain(&state.senders).for_each(|conn| self.node.disconnect(*conn));
+    }
+
     /// The client polls again.
     pub fn resume_polling(&mut self, client: Client) {
         self.clients[client.0].is_stalled = false;
