@@ -132,12 +132,20 @@ def test_a_stalled_stream_is_reset_and_the_others_continue(node, stack):
 
 def test_a_stream_that_is_reset_ends_its_subscription(node, stack):
     client = Client(stack, node)
-    stream = client.request("GET", "/channels/live:reset/stream")
+    stream = client.request("GET", "/channels/live:reset/stream?heartbeat=60s")
     client.until(lambda: client.data[stream])
-    assert node.publish("live:reset", "one")["clients"] == 1
+    for text in ("one", "two", "three"):
+        assert node.publish("live:reset", text)["clients"] == 1
+        client.until(lambda text=text: text.encode() in client.data[stream])
+
+    def subscribers():
+        return len(node.request("GET", "/connections?channel=live:reset").json()["data"])
+
+    assert subscribers() == 1
     client.h2.reset_stream(stream)
     client.flush()
-    eventually(lambda: node.publish("live:reset", "two")["clients"] == 0, lambda: node.lines)
+    # Another write would also find the reset, so there is no further message or heartbeat.
+    eventually(lambda: subscribers() == 0, lambda: node.lines)
 
 
 def test_malformed_frames_close_only_their_connection(node, stack):

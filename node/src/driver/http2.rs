@@ -56,7 +56,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             let Some(connection) = self.connection(id) else { return };
             connection.push_input(slice);
             while self.accept_stream(now, id).is_some() {}
-            self.serve_woken(now, id);
+            self.serve_woken(now, id, true);
         }
         self.hands.mark(id);
     }
@@ -72,11 +72,17 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     }
 
     /// Passes the input and the resets of streams to the shard, and schedules those that may write again.
-    fn serve_woken(&mut self, now: Time, id: ConnId) {
+    fn serve_woken(&mut self, now: Time, id: ConnId, has_input: bool) {
         let Some(connection) = self.connection(id) else { return };
         let mut holds_input = connection.reported_input() > 0;
         for stream in connection.take_woken() {
-            holds_input |= self.serve_stream(now, stream) == Some(true);
+            // `h2` wakes a stream whenever it writes. Without new input there is no reset or request to find.
+            if !has_input && self.hands.http2.streams.get(stream).is_some_and(|state| state.is_only_sending()) {
+                self.hands.http2.schedule_unsent(stream);
+                self.connection(id).into_iter().for_each(|connection| connection.defer(stream));
+            } else {
+                holds_input |= self.serve_stream(now, stream) == Some(true);
+            }
         }
         if holds_input {
             let bytes = self.hands.http2.held_input(id);
@@ -98,12 +104,8 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         if self.hands.http2.streams.get(id)?.take_end() {
             self.tell(now, Input::Ended { conn: id });
         }
-        let stream = self.hands.http2.streams.get(id)?;
-        let holds_input = stream.holds_input();
-        if stream.unsent() > 0 {
-            self.hands.http2.update(id, |_| ());
-        }
-        Some(holds_input)
+        self.hands.http2.schedule_unsent(id);
+        Some(self.hands.http2.streams.get(id)?.holds_input())
     }
 
     fn end_stream(&mut self, now: Time, id: ConnId) {
@@ -116,7 +118,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Writes the output of a connection's streams until the socket takes no more.
     #[inline(never)]
     pub(super) fn write_http2(&mut self, now: Time, id: ConnId) {
-        self.serve_woken(now, id);
+        self.serve_woken(now, id, false);
         let mut served = Vec::new();
         if self.flush_streams(now, id, &mut served).is_none() {
             return self.lose(now, id);

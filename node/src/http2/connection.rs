@@ -39,6 +39,8 @@ pub(crate) struct Connection {
     pipe: Pipe,
     streams: Vec<ConnId>,
     woken: Woken,
+    /// Woken streams that have nothing to do before the next input. Their wakers are not registered.
+    deferred: Vec<ConnId>,
     /// The streams with output, in the order of their turns.
     writable: VecDeque<ConnId>,
     /// Why the client's frames were rejected, until that is reported.
@@ -64,6 +66,7 @@ impl Connection {
             pipe,
             streams,
             woken,
+            deferred: Vec::new(),
             writable,
             error: None,
             reported_input: 0,
@@ -74,6 +77,7 @@ impl Connection {
     pub(crate) fn push_input(&mut self, bytes: &[u8]) {
         if !self.is_closed() {
             self.pipe.push_input(bytes);
+            self.woken.lock().unwrap_or_else(PoisonError::into_inner).append(&mut self.deferred);
         }
     }
 
@@ -141,6 +145,7 @@ impl Connection {
     pub(super) fn remove_stream(&mut self, stream: ConnId) {
         self.streams.retain(|other| *other != stream);
         self.writable.retain(|other| *other != stream);
+        self.deferred.retain(|other| *other != stream);
     }
 
     pub(crate) fn streams(&self) -> &[ConnId] {
@@ -149,6 +154,13 @@ impl Connection {
 
     pub(crate) fn take_woken(&mut self) -> Vec<ConnId> {
         std::mem::take(&mut self.woken.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Wakes a stream again at the next input.
+    pub(crate) fn defer(&mut self, stream: ConnId) {
+        if !self.deferred.contains(&stream) {
+            self.deferred.push(stream);
+        }
     }
 
     pub(crate) fn push_writable(&mut self, stream: ConnId) {

@@ -61,6 +61,13 @@ impl Http2 {
         Some(stream.socket())
     }
 
+    /// Schedules a stream for the next write if it has queued bytes.
+    pub(crate) fn schedule_unsent(&mut self, id: ConnId) {
+        if self.streams.get(id).is_some_and(|stream| stream.unsent() > 0) {
+            self.update(id, |_| ());
+        }
+    }
+
     /// Forgets a stream, which resets it unless it is complete. Returns its socket.
     pub(crate) fn remove_stream(&mut self, id: ConnId) -> Option<ConnId> {
         let stream = self.streams.remove(id)?;

@@ -131,6 +131,11 @@ impl Stream {
         !self.input.is_empty()
     }
 
+    /// Whether its response has begun, and it has nothing for the shard.
+    pub(crate) fn is_only_sending(&self) -> bool {
+        matches!(self.output, Output::Body(_)) && !self.holds_input()
+    }
+
     pub(crate) fn set_paused(&mut self, is_paused: bool) {
         if std::mem::replace(&mut self.is_paused, is_paused) && !is_paused {
             self.waker.wake_by_ref();
