@@ -380,6 +380,12 @@ impl Copy {
         let size = |range: &std::ops::Range<usize>| range.end - range.start;
         let mut frames = Vec::with_capacity(end.saturating_sub(start).min(CHUNK_MESSAGES) as usize);
         for batch in self.runs_behind(start).take_while(|batch| batch.first <= end) {
+            if batch.first == batch.last {
+                // Reading its header would wait for memory that is rarely in the CPU's cache.
+                debug_assert_eq!(frame::count(&batch.frames), 1);
+                frames.push((batch, (0..batch.frames.len(), batch.first)));
+                continue;
+            }
             for (range, offset) in frame::ranges(&batch.frames).zip(batch.first..=batch.last.min(end)) {
                 if offset > start {
                     frames.push((batch, (range, offset)));
