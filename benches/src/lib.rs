@@ -182,7 +182,7 @@
 //!
 //! | Cell | Workload |
 //! |---|---|
-//! | `memory` | Growth of `RssAnon` from 10,000 to 20,000 channels. |
+//! | `memory` | Growth of `RssAnon` from 40,000 to 50,000 channels. |
 //! | `subscribe` | 192 Pusher or `/connect` clients each subscribe to 8 channels without subscribers, and leave 8 others. |
 //! | `connect` | 1,000 WebSockets open and close at once, each on its own channel or all on one that every shard has. |
 //! | `balance` | 256 backends POST to three nodes of 16 shards. It reports the share of each node's busiest thread. |

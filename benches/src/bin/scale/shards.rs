@@ -19,6 +19,8 @@ use crate::workload::Workload;
 const SHARDS: usize = 64;
 /// Enough channels that their memory is large beside the allocator's slack.
 const MANY_CHANNELS: usize = 10_000;
+/// Each opens new connections, and those of one miss about a fifth of 64 shards.
+const WARM_UPS: usize = 4;
 /// How long a server is left alone before its memory is read.
 const MEMORY_DELAY: Duration = Duration::from_millis(1_500);
 const CLIENTS: usize = 192;
@@ -59,7 +61,7 @@ fn fill(relay: &Relay) -> io::Result<(Vec<Channel>, f64)> {
         relay.processes().iter().map(|process| Ok(process.memory()?.anonymous)).sum::<io::Result<u64>>()
     };
     // The first channels make every shard touch all its receive buffers, of which glommio has 128 per shard.
-    relay.create(MANY_CHANNELS, PUB_SUB)?;
+    (0..WARM_UPS).try_for_each(|_| relay.create(MANY_CHANNELS, PUB_SUB).map(drop))?;
     let (before, channels) = (memory()?, relay.create(MANY_CHANNELS, PUB_SUB)?);
     Ok((channels, memory()?.saturating_sub(before) as f64 / MANY_CHANNELS as f64))
 }
