@@ -15,8 +15,9 @@ const QUICK: Range<u64> = 0..8;
 const LONG: Range<u64> = 0..200;
 
 /// Seeds that once failed, and what they had found.
-const ONCE_FAILED: [(u64, &str); 3] = [
+const ONCE_FAILED: [(u64, &str); 4] = [
     (365, "a home that was cut off went on calling a receiver that the next one had called"),
+    (1358, "the check for lost messages did not wait for a publisher's queued operations"),
     (4499, "a node that had kept marks without their copy sent what a receiver had long had"),
     (8632, "a home without a lease for long missed that its heir had everything, and never served"),
 ];

@@ -170,6 +170,12 @@ impl Kept {
         Ok(())
     }
 
+    /// The messages that readers must get: those of connected senders, if the run allows no loss.
+    fn due_messages(&self) -> Vec<u64> {
+        let senders = self.conns.values().filter(|conn| matches!(conn.who, Who::Sender | Who::Publisher));
+        senders.flat_map(|conn| conn.sent.iter().copied()).filter(|_| self.is_careful && self.gaps == 0).collect()
+    }
+
     /// A reader gets a message.
     fn give(&mut self, reader: usize, at: Place, text: &str) -> Result<(), String> {
         let message = number(text).ok_or_else(|| format!("reader {reader} gets {text}"))?;
@@ -648,7 +654,7 @@ impl World {
         if let Some(kept) = &mut self.state.kept {
             kept.receiver.is_good = true;
         }
-        let until = self.state.now() + REST;
+        let (until, mut due) = (self.state.now() + REST, None);
         while !self.is_broken() {
             self.pass(100 * MILLI);
             if self.state.kept.as_ref().is_some_and(|kept| kept.is_over) {
@@ -669,8 +675,17 @@ impl World {
             let end = shown.and_then(|answer| answer.text("cursor")).as_deref().and_then(place);
             let Some(kept) = &self.state.kept else { return };
             let all = kept.readers.iter().all(|reader| reader.reaches() == end) && kept.open.is_empty();
-            if all && end.is_some() {
-                return self.look_for_lost();
+            if let Some((edition, _)) = end.as_ref().filter(|_| all) {
+                // A sender that is disconnected later does not excuse a loss.
+                let due = due.get_or_insert_with(|| kept.due_messages());
+                match due.iter().find(|message| !kept.places.contains_key(&(edition.clone(), **message))) {
+                    None => return,
+                    Some(lost) if self.state.now() > until => {
+                        return self.state.model.break_off(format!("message {lost} of a connected sender is lost"));
+                    }
+                    // `/connect` may still be working through the sender's operations.
+                    Some(_) => continue,
+                }
             }
             if self.state.now() > until {
                 let at: Vec<_> = kept.readers.iter().map(|reader| (reader.at.clone(), reader.conn)).collect();
@@ -678,24 +693,6 @@ impl World {
                     format!("the history ends at {end:?}, readers stand at {at:?}, posts {:?} are open", kept.open);
                 return self.state.model.break_off(what);
             }
-        }
-    }
-
-    /// Messages of senders that live are in the history, unless it is another one.
-    fn look_for_lost(&mut self) {
-        let Some(kept) = &self.state.kept else { return };
-        let Some((edition, _)) = kept.readers.first().and_then(|reader| reader.at.clone()) else { return };
-        // Where nothing has gone by the limits, somebody has got each message.
-        if !kept.is_careful || kept.gaps > 0 {
-            return;
-        }
-        let living = kept
-            .conns
-            .values()
-            .filter(|conn| matches!(conn.who, Who::Sender | Who::Publisher))
-            .flat_map(|conn| conn.sent.iter());
-        if let Some(lost) = living.copied().find(|message| !kept.places.contains_key(&(edition.clone(), *message))) {
-            self.state.model.break_off(format!("message {lost} of a sender that lives is nowhere"));
         }
     }
 }
