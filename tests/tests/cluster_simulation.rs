@@ -153,6 +153,11 @@ fn a_post_does_not_withdraw_the_interest_of_a_pending_subscription() {
 }
 
 #[test]
+fn a_subscription_waits_for_the_shards_that_publish_on_other_nodes() {
+    replay::side_by_side(&replay::seeds(0..3, 0..20), races::a_publisher_hangs_during_a_subscription);
+}
+
+#[test]
 fn an_earlier_id_of_a_voter_does_not_start_a_recovery() {
     replay::side_by_side(&replay::seeds(0..3, 0..20), races::a_new_voter_is_cut_off);
 }

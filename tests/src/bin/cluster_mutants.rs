@@ -48,6 +48,7 @@ fn faults() -> Vec<Fault> {
                 Mutant::TakesOldLifeForNew => |seed| races::an_evicted_node_returns(seed).err(),
                 Mutant::AnswersForTheDead => |seed| races::a_decision_is_for_a_failed_node(seed).err(),
                 Mutant::TrustsOldMeetings => |seed| races::a_new_voter_is_cut_off(seed).err(),
+                Mutant::NotesInterestEarly => |seed| races::a_publisher_hangs_during_a_subscription(seed).err(),
                 _ => run,
             },
         }));

@@ -217,3 +217,20 @@ pub fn a_backend_publishes_during_a_subscription(seed: u64) -> Result<(), String
     let has_arrived = world.pass_until(PATIENCE, |world| world.state.model.messages[message].got.len() == 2);
     world.require(has_arrived, "a subscriber misses a message")
 }
+
+/// A publisher's shard hangs while a client subscribes on another node. The publisher sends as soon as that is confirmed.
+///
+/// # Errors
+/// The subscriber misses the message.
+pub fn a_publisher_hangs_during_a_subscription(seed: u64) -> Result<(), String> {
+    let (mut world, node, other) = (cluster(seed, 3), seed as usize % 3, (seed as usize + 1) % 3);
+    let channel = probes::create(&mut world, Pattern::PubSub, None, None).ok_or("no channel is created")?;
+    let publisher = world.ask_on(other, SIBLING, channel)?;
+    world.status_of(publisher);
+    let until = world.state.now() + 200 * MILLI;
+    world.hang_until(other, SIBLING, until);
+    world.subscribe_on(node, 0, channel)?;
+    let message = world.state.send_message(publisher).ok_or("the publisher is not subscribed")?;
+    let has_arrived = world.pass_until(PATIENCE, |world| world.state.model.messages[message].got.len() == 2);
+    world.require(has_arrived, "a subscriber misses a message")
+}
