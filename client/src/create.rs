@@ -15,7 +15,7 @@ use crate::stdio::Output;
 pub const GRAMMAR: Grammar = Grammar {
     usage: "create PATTERN [--name NAME] [--history] [--timeout MS] [--json]",
     about: "Creates a channel and prints ID TOKEN (or NAME TOKEN) for the other commands. PATTERN is \
-            {{patterns: ,}} or work-queue.",
+            {{patterns: or}}.",
     flags: &[
         flag("--name", "NAME", "a name such as room:42, which works like the id"),
         flag("--client-limit", "N", "maximum connected clients; -1 is unlimited (default: -1)"),
@@ -33,7 +33,7 @@ pub const GRAMMAR: Grammar = Grammar {
         flag("--json", "", "print the full JSON response").unlisted(),
     ],
     positionals: 1..=1,
-    choices: "{{patterns: |}}|work-queue",
+    choices: "{{patterns: |}}",
     ..Grammar::PLAIN
 };
 

@@ -9,7 +9,8 @@ use bytes::Bytes;
 
 use crate::base::id::{ConnId, DialId, ShardId};
 use crate::bridge;
-use crate::peer_message::{PeerMessage, Ticket};
+use crate::input::PeerMessage;
+use crate::peer_message::Ticket;
 use crate::settings::NodeAddress;
 use crate::telemetry::event::{Event, LogEvent};
 use crate::webhook::{CallId, UrlRequest};

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use crate::base::id::{ConnId, DialId, ShardId};
 use crate::base::time::Time;
 use crate::boot::Boot;
+pub use crate::compat::carrier::PeerMessage;
+use crate::compat::catalogue::{self, Command};
 use crate::compat::config::{Config, Options};
 use crate::compat::event::Event;
 use crate::effect::{Actions, Effect, Over, Store};
 use crate::input::Input;
-use crate::model::catalogue::Command;
-use crate::peer_message::{Message, Order};
-pub use crate::peer_message::{PeerMessage, Ticket};
+pub use crate::peer_message::Ticket;
 use crate::settings::NodeAddress;
 use crate::shard::Shard;
 use crate::telemetry::event::LogEvent;
@@ -272,10 +272,7 @@ pub fn address_storage_output(output: &wrs_storage::protocol::Output) -> (ShardI
 /// For simulators: the commands that a message from shard 0 reports as applied, with their numbers in the log. The differences to
 /// a snapshot have the number 0.
 #[doc(hidden)]
+#[deprecated = "this is internal, and leaks the commands that it returns"]
 pub fn applied_commands(message: &PeerMessage) -> Vec<(u64, &Command)> {
-    match (message, message.carried()) {
-        (_, Some(Message::Catalogue(_, update))) => update.commands().collect(),
-        (PeerMessage::Order(Order::Apply(number, command)), _) => vec![(*number, command)],
-        _ => Vec::new(),
-    }
+    catalogue::applied_commands(message).leak().iter().map(|(number, command)| (*number, command)).collect()
 }

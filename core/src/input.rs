@@ -6,7 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use crate::base::id::{ConnId, DialId, ShardId};
-use crate::peer_message::{PeerMessage, Ticket};
+pub(crate) use crate::compat::carrier::PeerMessage;
+use crate::peer_message::Ticket;
 use crate::telemetry::metrics::Usage;
 use crate::webhook::{CallId, UrlAnswer};
 

@@ -12,7 +12,6 @@ macro_rules! export {
 
 export! {
     admission = auth::admission;
-    catalogue = model::catalogue;
     control_plane = control_plane;
     cursor = base::cursor;
     link = link;
@@ -30,6 +29,27 @@ export! {
 pub mod api {
     pub use crate::api::*;
     pub use crate::compat::routes::ROUTES;
+}
+
+pub mod catalogue {
+    use crate::base::id::ChannelId;
+    use crate::base::time::Time;
+    pub use crate::compat::catalogue::{Command, Outcome, Removal, Retention, applied_commands};
+    use crate::model::{catalogue, channel::Channel, pattern::Pattern};
+
+    /// The engine's catalogue, for benchmarks.
+    #[derive(Debug, Default)]
+    pub struct Catalogue(catalogue::Catalogue);
+
+    impl Catalogue {
+        pub fn create(&mut self, id: ChannelId) -> Outcome {
+            self.0.apply(Time::ZERO, 0, &catalogue::Command::create(id, Channel::new(Pattern::PubSub))).0
+        }
+
+        pub fn delete(&mut self, id: ChannelId) -> Outcome {
+            self.0.apply(Time::ZERO, 0, &catalogue::Command::Delete { id, why: Removal::Deleted }).0
+        }
+    }
 }
 
 pub mod metrics {
@@ -53,7 +73,8 @@ pub mod id {
 }
 
 pub mod peer_message {
-    pub use crate::peer_message::{Mail, Order};
+    pub use crate::compat::order::Order;
+    pub use crate::peer_message::Mail;
 }
 
 pub mod settings {

@@ -24,7 +24,7 @@ pub fn run(data: &[u8]) {
 
 fn answer(how: u8, stream: &[u8], step: usize) -> Vec<u8> {
     let mut node = Node::new(1);
-    let channel = Pattern::ALL
+    let channel = Pattern::IN_MEMORY
         .get(usize::from(how & 7))
         .and_then(|pattern| node.create(&format!("{{\"pattern\":\"{}\"}}", pattern.as_str())));
     node.open(0, CONN);

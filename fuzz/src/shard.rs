@@ -30,7 +30,7 @@ pub fn run(data: &[u8]) {
         let conn = ConnId { index: index.into(), generation: generations[usize::from(index)] };
         match what % 16 {
             0 => {
-                let pattern = Pattern::ALL[usize::from(*whose) % Pattern::ALL.len()].as_str();
+                let pattern = Pattern::IN_MEMORY[usize::from(*whose) % Pattern::IN_MEMORY.len()].as_str();
                 let limit = if whose & 0x80 != 0 { "2" } else { "-1" };
                 let timeout = ["-1", "0", "1000"][usize::from(whose >> 5) % 3];
                 let body = format!("{{\"pattern\":\"{pattern}\",\"clientLimit\":{limit},\"timeout\":{timeout}}}");

@@ -84,6 +84,7 @@ pub fn promise(pattern: Pattern) -> Promise {
         Pattern::PushPull => one(|client| !client.own && client.pull).or(Otherwise::Back),
         Pattern::ReqRepl => all(|client| !client.own).of_requests(),
         Pattern::FanInOut => one(|client| !client.own && client.pull).of_requests(),
+        other => unreachable!("{other:?} is not among the patterns in memory"),
     }
 }
 

@@ -4,14 +4,11 @@ use std::hint::black_box;
 
 use bytes::{Bytes, BytesMut};
 use wrs_core::id::ShardId;
-use wrs_core::time::Time;
-use wrs_core::unstable::admission::TokenHash;
-use wrs_core::unstable::catalogue::{Catalogue, Channel, Command, Outcome, Removal};
+use wrs_core::unstable::catalogue::{Catalogue, Outcome};
 use wrs_core::unstable::codec::frame::{self, OpCode};
 use wrs_core::unstable::codec::http::{HeadScan, Limits};
 use wrs_core::unstable::codec::message::{self, Input, Item, Kind, Reader};
 use wrs_core::unstable::id::{ChannelId, ClientId, Life};
-use wrs_core::unstable::pattern::Pattern;
 use wrs_core::unstable::pattern::envelope::{self, Envelope};
 use wrs_core::wire::line::Line;
 
@@ -135,26 +132,16 @@ fn encrypt(bytes: usize) -> Result<Turn, Failure> {
 }
 
 fn apply(channels: u64) -> Result<Turn, Failure> {
-    let channel = Channel {
-        pattern: Pattern::PubSub,
-        client_limit: None,
-        timeout_ms: None,
-        token: TokenHash::of("secret"),
-        history: None,
-    };
-    let mut catalogue = Catalogue::new();
+    let mut catalogue = Catalogue::default();
     // An odd factor spreads the ids over all of them, none twice.
     let id = |n: u64| ChannelId::from_bits(u128::from(n.wrapping_mul(0x9E37_79B1) & 0xFFFF_FFFF), 4);
     for n in 1..channels {
-        catalogue.apply(Time::ZERO, &Command::Create { id: id(n), channel: channel.clone() }, |_, _| ());
+        catalogue.create(id(n));
     }
     let mut n = channels;
     Ok(Box::new(move || {
         n += 1;
-        let create = Command::Create { id: id(n), channel: channel.clone() };
-        let delete = Command::Delete { id: id(n), why: Removal::Deleted };
-        let created = catalogue.apply(Time::ZERO, black_box(&create), |_, _| ());
-        let deleted = catalogue.apply(Time::ZERO, black_box(&delete), |_, _| ());
+        let (created, deleted) = (catalogue.create(black_box(id(n))), catalogue.delete(black_box(id(n))));
         u64::from((created, deleted) == (Outcome::Created, Outcome::Deleted))
     }))
 }

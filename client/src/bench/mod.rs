@@ -84,7 +84,7 @@ pub struct Plan {
 impl Plan {
     fn read(arguments: &Arguments) -> Result<Plan, Failure> {
         let pattern = arguments.text("--pattern").map_or(Some(Pattern::PubSub), Pattern::parse);
-        let Some(pattern) = pattern.filter(|pattern| !pattern.has_requests()) else {
+        let Some(pattern) = pattern.filter(|pattern| !pattern.has_requests() && *pattern != Pattern::WorkQueue) else {
             return Err(Failure::usage(words::fill("--pattern must be {{patterns without requests: or}}", "")));
         };
         let comes_back = reach(pattern) == To::Sender;

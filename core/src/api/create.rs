@@ -7,17 +7,13 @@ use super::problem::Problem;
 use crate::base::text::shorten;
 use crate::codec::http::{FieldName, Fields, Query};
 use crate::codec::members;
-use crate::model::catalogue::Retention;
-use crate::model::pattern::Pattern;
-use crate::model::settings::{self, ChannelSettings, PartialSettings};
+use crate::model::channel::Channel;
+use crate::model::settings::{self, PartialSettings};
 
 /// The known fields of a body. `auth` is read with the credentials, and is listed here only to reject a duplicate.
-const MEMBERS: [&str; 5] = ["pattern", "clientLimit", "timeout", "history", "auth"];
-/// The known query parameters. `auth` is not listed, because a query may have several tokens of which one is valid.
-const PARAMETERS: [&str; 4] = ["pattern", "clientLimit", "timeout", "history"];
-/// Like [`MEMBERS`], with the settings that [`CreateChannel`] cannot represent.
 pub(super) const POST_FIELDS: [&str; 10] =
     ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer", "closable", "durable", "queue", "auth"];
+/// `auth` is not listed, because a query may have several tokens of which one is valid.
 pub(super) const QUERY_FIELDS: [&str; 9] =
     ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer", "closable", "durable", "queue"];
 /// Only a named channel has `presence`.
@@ -40,65 +36,26 @@ pub const MILLIS_OR_CLIENTS_MAX: u64 = settings::NUMBER_MAX;
 /// The default timeout in milliseconds, which is one day.
 pub const TIMEOUT_MS_DEFAULT: u64 = settings::TIMEOUT_MS_DEFAULT;
 
-/// The requested settings of a new channel.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct CreateChannel {
-    /// The messaging pattern.
-    pub pattern: Pattern,
-    /// The client limit, if any. It is at most [`MILLIS_OR_CLIENTS_MAX`].
-    pub client_limit: Option<u64>,
-    /// Milliseconds without a message after which it is deleted, at most [`MILLIS_OR_CLIENTS_MAX`]; `None` for never.
-    pub timeout_ms: Option<u64>,
-    /// The limits of the history, if any. Each is at most [`MILLIS_OR_CLIENTS_MAX`].
-    pub history: Option<Retention>,
-}
-
-impl CreateChannel {
-    pub(crate) fn of_body(body: &[u8], may_be_form: bool) -> Result<Self, Problem> {
-        let [pattern, client_limit, timeout, history, _] = members::read(body, may_be_form, MEMBERS)?;
-        CreateChannel::new([pattern, client_limit, timeout, history])
-    }
-
-    /// Reads the parameters of `GET /channels/create`. An empty value counts as missing, because forms send unused inputs
-    /// that way.
-    pub(crate) fn of_query(query: Query<'_>) -> Result<Self, Problem> {
-        CreateChannel::new(members::of_fields(query, PARAMETERS)?)
-    }
-
-    fn new([pattern, client_limit, timeout, history]: [Option<String>; 4]) -> Result<Self, Problem> {
-        let ChannelSettings { pattern, client_limit, timeout_ms, history, extras } =
-            unnamed_settings([pattern, client_limit, timeout, history, None, None, None, None, None], usize::MAX)?;
-        if extras.queue().is_some() {
-            return Err(Problem::bad_request("The pattern work-queue is not supported here."));
-        }
-        Ok(CreateChannel { pattern, client_limit, timeout_ms, history })
-    }
-}
-
 pub(crate) fn is_form(headers: &impl Fields) -> Result<bool, Problem> {
     check_content_type(headers)?;
     Ok(headers.all(FieldName::ContentType).any(|value| essence(value) == FORM))
 }
 
 /// Parses the texts of [`QUERY_FIELDS`].
-fn unnamed_settings(fields: [Option<String>; 9], send_buffer_max: usize) -> Result<ChannelSettings, Problem> {
+pub(crate) fn unnamed_settings(fields: [Option<String>; 9], send_buffer_max: usize) -> Result<Channel, Problem> {
     let [pattern, client_limit, timeout, history, slow, send_buffer, closable, durable, queue] = fields;
     let fields = [pattern, client_limit, timeout, history, None, slow, send_buffer, closable, durable, queue];
     PartialSettings::parse(fields, send_buffer_max).and_then(|given| given.complete(None)).map_err(Problem::bad_request)
 }
 
 /// Reads the body of `POST /channels`.
-pub(crate) fn post_settings(
-    headers: &impl Fields,
-    body: &[u8],
-    send_buffer_max: usize,
-) -> Result<ChannelSettings, Problem> {
+pub(crate) fn post_settings(headers: &impl Fields, body: &[u8], send_buffer_max: usize) -> Result<Channel, Problem> {
     let [fields @ .., _] = members::read(body, is_form(headers)?, POST_FIELDS)?;
     unnamed_settings(fields, send_buffer_max)
 }
 
 /// Reads the parameters of `GET /channels/create`.
-pub(crate) fn query_settings(query: Query<'_>, send_buffer_max: usize) -> Result<ChannelSettings, Problem> {
+pub(crate) fn query_settings(query: Query<'_>, send_buffer_max: usize) -> Result<Channel, Problem> {
     unnamed_settings(members::of_fields(query, QUERY_FIELDS)?, send_buffer_max)
 }
 
@@ -146,6 +103,9 @@ mod tests {
     use http::header::CONTENT_TYPE;
 
     use super::*;
+    use crate::compat::channel_view::CreateChannel;
+    use crate::model::channel::Retention;
+    use crate::model::pattern::Routing as Pattern;
     use proptest::prelude::*;
 
     fn body(text: &str) -> Result<CreateChannel, String> {

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 
 use super::problem::Problem;
 use crate::base::text::{self, is_same_name, shorten};
-use crate::webhook::{BasicAuth, BodyFormat, Headers, Hook, HookOptions};
+use crate::webhook::{BasicAuth, BodyFormat, Headers, Hook, RequestOptions};
 
 /// What a request says about a webhook's options. `None` leaves one unchanged.
 #[derive(Debug)]
@@ -71,10 +71,11 @@ impl WantedOptions {
         })
     }
 
-    /// Returns the options of `hook`, which had the options `old`.
+    /// Returns the new options of `hook`.
     ///
     /// Stored credentials never follow a webhook to another URL, because they could be read there.
-    pub(crate) fn apply(self, old: &HookOptions, hook: &Hook, has_moved: bool) -> Result<HookOptions, Problem> {
+    pub(crate) fn apply(self, hook: &Hook, has_moved: bool) -> Result<RequestOptions, Problem> {
+        let old = &hook.options;
         let required = "is required when the URL changes. Pass it again, or pass false to remove it";
         if has_moved && self.headers.is_none() && old.headers != Headers::default() {
             return Err(invalid("headers", required));
@@ -82,7 +83,7 @@ impl WantedOptions {
         if has_moved && self.basic_auth.is_none() && old.basic_auth.is_some() {
             return Err(invalid("basicAuth", required));
         }
-        let options = HookOptions {
+        let options = RequestOptions {
             headers: self.headers.unwrap_or_else(|| old.headers.clone()),
             basic_auth: self.basic_auth.unwrap_or_else(|| old.basic_auth.clone()),
             format: self.format.unwrap_or(old.format),

@@ -16,7 +16,7 @@ use crate::base::text::{self, shorten};
 use crate::codec::http::Fields;
 use crate::codec::members;
 use crate::model::settings::millis;
-use crate::webhook::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookId, HookOptions, Url};
+use crate::webhook::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookId, Url};
 
 /// The fields of `POST` and `PUT`.
 pub(super) const FIELDS: [&str; 9] =
@@ -148,32 +148,26 @@ struct BatchView {
 }
 
 impl HookView {
-    pub(crate) fn with_options(self, options: &HookOptions) -> Self {
-        let headers = options.headers.iter().map(|(name, _)| name.to_owned()).collect();
-        HookView { format: options.format.as_str(), headers, basic_auth: options.basic_auth.is_some(), ..self }
-    }
-}
-
-/// Builds the webhook object.
-pub fn show_hook(id: HookId, hook: &Hook, progress: &Progress) -> HookView {
-    let state = match (hook.is_disabled, progress.reason.is_empty()) {
-        (true, _) => "disabled",
-        (false, true) => "active",
-        (false, false) => "failing",
-    };
-    HookView {
-        id: id.to_string(),
-        url: hook.url.to_string(),
-        batch: hook.batch.map(|batch| BatchView { size: batch.size, delay: batch.delay_ms }),
-        format: HookOptions::DEFAULT.format.as_str(),
-        headers: Vec::new(),
-        basic_auth: false,
-        state,
-        cursor: progress.at.to_string(),
-        lag: progress.lag,
-        last_status: progress.status,
-        last_error: Some(&progress.reason).filter(|reason| !reason.is_empty()).cloned(),
-        next_attempt: progress.next,
+    pub(crate) fn new(id: HookId, hook: &Hook, progress: &Progress) -> Self {
+        let state = match (hook.is_disabled, progress.reason.is_empty()) {
+            (true, _) => "disabled",
+            (false, true) => "active",
+            (false, false) => "failing",
+        };
+        HookView {
+            id: id.to_string(),
+            url: hook.url.to_string(),
+            batch: hook.batch.map(|batch| BatchView { size: batch.size, delay: batch.delay_ms }),
+            format: hook.options.format.as_str(),
+            headers: hook.options.headers.iter().map(|(name, _)| name.to_owned()).collect(),
+            basic_auth: hook.options.basic_auth.is_some(),
+            state,
+            cursor: progress.at.to_string(),
+            lag: progress.lag,
+            last_status: progress.status,
+            last_error: Some(&progress.reason).filter(|reason| !reason.is_empty()).cloned(),
+            next_attempt: progress.next,
+        }
     }
 }
 
@@ -253,15 +247,25 @@ mod tests {
         let at = Cursor { edition: Edition::of_bits(1), offset: 4 };
         let key = Key([9; KEY_BYTES]);
         let url = Url::parse("https://a.example").unwrap();
-        let hook = Hook { url, key, old_key: None, batch: None, start: at, version: 0, turn: 0, is_disabled: false };
+        let hook = Hook {
+            url,
+            key,
+            old_key: None,
+            batch: None,
+            start: at,
+            version: 0,
+            turn: 0,
+            is_disabled: false,
+            options: Default::default(),
+        };
         let progress = Progress { at, lag: Some(2), status: Some(500), reason: "why".to_owned(), next: Some(7) };
-        let shown = show_hook(HookId(3), &hook, &progress);
+        let shown = HookView::new(HookId(3), &hook, &progress);
         assert_eq!((shown.state, shown.lag, shown.last_error.as_deref()), ("failing", Some(2), Some("why")));
         let answer = Answer::hook(StatusCode::CREATED, "x", HookId(3), Some("whsec_x"), &shown);
         let answer: Value = serde_json::from_slice(&answer.body).unwrap();
         assert_eq!((&answer["id"], &answer["secret"]), (&"0000000000000003".into(), &"whsec_x".into()));
         assert!(answer["data"]["nextAttempt"] == 7 && !answer.to_string().contains(&key.shown()));
         let hook = Hook { is_disabled: true, ..hook };
-        assert_eq!(show_hook(HookId(3), &hook, &progress).state, "disabled");
+        assert_eq!(HookView::new(HookId(3), &hook, &progress).state, "disabled");
     }
 }

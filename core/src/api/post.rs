@@ -18,7 +18,7 @@ use crate::codec::events::{escape_line_separators, put_cursor};
 use crate::codec::http::{FieldName, Fields, Query, ascii, put_decimal};
 use crate::codec::message::Kind;
 use crate::model::pattern::envelope::{self, Envelope, Malformed};
-use crate::model::refusal::Refusal;
+use crate::model::refusal::PublishError;
 
 /// The most messages in one request.
 pub const POSTED_MAX: usize = 4_096;
@@ -131,7 +131,7 @@ pub(crate) fn check_reply(payload: &[u8]) -> Result<(), Problem> {
                           /channels/{id}/requests.";
             Err(Problem::bad_request(detail).coded("malformed"))
         }
-        Err(malformed) => Err(Problem::refused(Refusal::Malformed(malformed))),
+        Err(malformed) => Err(Problem::from(PublishError::Malformed(malformed))),
     }
 }
 

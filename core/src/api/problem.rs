@@ -11,7 +11,7 @@ use super::{Allow, Answer, Field};
 use crate::client_memory::Exhausted;
 use crate::codec::http::{HttpFault, Limits};
 use crate::codec::members::BodyFault;
-use crate::model::refusal::{PublishError, Refusal};
+use crate::model::refusal::PublishError;
 use crate::model::storage::StorageError;
 
 /// The `Retry-After` value in seconds when a limit is reached or the cluster has no leader.
@@ -180,18 +180,6 @@ impl Problem {
         .coded("no-reply")
     }
 
-    /// The error for a message that could not be delivered.
-    pub(crate) fn refused(refusal: Refusal) -> Self {
-        let status = match refusal {
-            Refusal::Malformed(_) => StatusCode::BAD_REQUEST,
-            Refusal::NoRecipient => StatusCode::SERVICE_UNAVAILABLE,
-            Refusal::OriginGone => StatusCode::GONE,
-            Refusal::MayNotSend => StatusCode::FORBIDDEN,
-        };
-        let problem = Problem::not_published(status, refusal.into());
-        if refusal == Refusal::NoRecipient { problem.with("Retry-After", RETRY_AFTER.to_string()) } else { problem }
-    }
-
     fn not_published(status: StatusCode, error: PublishError) -> Self {
         let reason = error.reason();
         let (first, rest) = reason.split_at(reason.chars().next().map_or(0, char::len_utf8));
@@ -255,12 +243,19 @@ impl From<HttpFault> for Problem {
 
 impl From<PublishError> for Problem {
     fn from(error: PublishError) -> Self {
-        match error {
-            PublishError::Undeliverable(refusal) => Problem::refused(refusal),
-            PublishError::Closed => Problem::not_published(StatusCode::CONFLICT, error),
-            PublishError::Storage(error) => Problem::storage(error),
-            PublishError::TooLargeForBridge => Problem::not_published(StatusCode::PAYLOAD_TOO_LARGE, error),
-        }
+        let status = match error {
+            PublishError::Malformed(_) => StatusCode::BAD_REQUEST,
+            PublishError::NoRecipient => {
+                let problem = Problem::not_published(StatusCode::SERVICE_UNAVAILABLE, error);
+                return problem.with("Retry-After", RETRY_AFTER.to_string());
+            }
+            PublishError::OriginGone => StatusCode::GONE,
+            PublishError::MayNotSend => StatusCode::FORBIDDEN,
+            PublishError::Closed => StatusCode::CONFLICT,
+            PublishError::Storage(error) => return Problem::storage(error),
+            PublishError::TooLargeForBridge => StatusCode::PAYLOAD_TOO_LARGE,
+        };
+        Problem::not_published(status, error)
     }
 }
 
@@ -312,8 +307,8 @@ mod tests {
     #[test]
     fn an_ambiguous_status_has_an_error_code() {
         for (problem, status, code) in [
-            (Problem::refused(Refusal::NoRecipient), 503, "no-recipient"),
-            (Problem::refused(Refusal::OriginGone), 410, "origin-gone"),
+            (Problem::from(PublishError::NoRecipient), 503, "no-recipient"),
+            (Problem::from(PublishError::OriginGone), 410, "origin-gone"),
             (Problem::no_reply(), 504, "no-reply"),
             (Problem::needs_history("x"), 409, "needs-history"),
         ] {

@@ -12,8 +12,9 @@ use crate::base::time::Time;
 use crate::codec::frame;
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
+use crate::input::PeerMessage;
+use crate::peer_message::Message;
 use crate::peer_message::bridge::{BridgeMessage, weight};
-use crate::peer_message::{Message, PeerMessage};
 
 /// The weight of the batches that the shards have not credited yet. Beyond it the link stops reading.
 pub(crate) const WINDOW_BYTES: usize = 4 << 20;

@@ -10,8 +10,9 @@ use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::codec::frame::{self, OpCode};
 use crate::codec::meta::MetaRef;
+use crate::input::PeerMessage;
+use crate::peer_message::Message;
 use crate::peer_message::bridge::{BridgeMessage, weight};
-use crate::peer_message::{Message, PeerMessage};
 use crate::settings::{Config, HostFacts, parse};
 
 const NOW: Time = Time::from_millis(1_000);

@@ -5,11 +5,13 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
+use super::authority::Authority;
 use super::flow_control::Credit;
 use super::interface::{
     AdapterId, Batch, BrokerEvent, ControlRequest, Description, Key, Notification, ShardAddr, Sink, SourceId,
     SourceRequest, Tag,
 };
+use super::membership::Membership;
 use super::page::StoredBatch;
 use super::router::{Router, Sender};
 use super::table::{Local, Receiver, SlotIndex};
@@ -24,14 +26,16 @@ use crate::codec::frame::OpCode;
 use crate::codec::object::Label;
 use crate::context::{Cx, Env};
 use crate::effect::{Actions, Effect};
-use crate::model::catalogue::{Catalogue, Retention};
+use crate::model::catalogue::Catalogue;
+use crate::model::channel::Retention;
+use crate::model::members::Members;
 use crate::model::pattern::envelope;
-use crate::model::refusal::{PublishError, Refusal};
+use crate::model::refusal::PublishError;
 use crate::peer_message::directory::DirectoryMessage;
-use crate::peer_message::{Broadcast, Mail, Message, Order, Parcel, PeerId, PeerMessage, Ticket, Unicast};
+use crate::peer_message::{Broadcast, Mail, Message, Order, Parcel, PeerId, Ticket, Unicast};
 use crate::settings::Config;
 use crate::telemetry::event::Event;
-use crate::telemetry::metrics::{Counter, Limit};
+use crate::telemetry::metrics::{Counter, Limit, Metrics};
 use crate::users::authenticator::Current;
 use crate::webhook::HookId;
 
@@ -196,7 +200,7 @@ pub(super) struct Bus<'a> {
 
 impl<'a> Bus<'a> {
     pub(super) fn current(&self) -> Current<'a> {
-        Current { now: self.now, millis: self.router.scribe.millis(), catalogue: self.catalogue }
+        Current { now: self.now, millis: self.millis(), catalogue: self.catalogue }
     }
 
     pub(super) fn emit(&mut self, event: BrokerEvent) {
@@ -228,8 +232,38 @@ impl<'a> Bus<'a> {
             .limit_reached(&mut self.router.metrics, limit);
     }
 
+    pub(super) fn metrics(&mut self) -> &mut Metrics {
+        &mut self.router.metrics
+    }
+
+    /// The Unix time in milliseconds, or 0 if the host does not report it.
+    pub(super) fn millis(&self) -> u64 {
+        self.router.scribe.millis()
+    }
+
+    pub(super) fn membership(&self) -> &Membership {
+        &self.router.membership
+    }
+
+    pub(super) fn authority(&self) -> &Authority {
+        &self.router.authority
+    }
+
+    pub(super) fn members(&self) -> &Members {
+        self.membership().members()
+    }
+
+    /// The node's current session.
+    pub(super) fn life(&self) -> Life {
+        self.membership().life()
+    }
+
     pub(super) fn shard(&self) -> ShardId {
-        self.router.shard()
+        self.membership().shard()
+    }
+
+    pub(super) fn is_gate(&self) -> bool {
+        self.membership().is_gate()
     }
 
     pub(super) fn shards(&self) -> u16 {
@@ -249,25 +283,25 @@ impl<'a> Bus<'a> {
     }
 
     pub(super) fn addr(&self) -> ShardAddr {
-        (self.router.life, self.shard())
+        (self.life(), self.shard())
     }
 
     pub(super) fn epoch(&self) -> u64 {
-        self.router.members.epoch()
+        self.membership().epoch()
     }
 
     /// Whether owners accept requests of the current epoch.
     pub(super) fn is_epoch_open(&self) -> bool {
-        self.router.opened > 0 && self.router.opened == self.epoch()
+        self.authority().is_open(self.epoch())
     }
 
     /// Whether a message about replicas is older than this shard's last report about them.
     pub(super) fn is_stale(&self, epoch: u64) -> bool {
-        epoch < self.router.sealed
+        epoch < self.authority().sealed()
     }
 
     pub(super) fn client(&self, key: Key) -> ClientId {
-        ClientId { life: self.router.life, shard: self.shard(), serial: key.0 }
+        ClientId { life: self.life(), shard: self.shard(), serial: key.0 }
     }
 
     pub(super) fn next_client(&mut self) -> ClientId {
@@ -320,7 +354,7 @@ impl<'a> Bus<'a> {
     /// because they record its last use.
     pub(super) fn remove_if_idle(&mut self, channel: ChannelId) {
         let is_named = self.is_named(channel) && self.catalogue.get(channel).is_none();
-        if (is_named || !self.router.tracks_route(channel))
+        if (is_named || !self.membership().tracks_route(channel))
             && self.router.roster.get(channel).is_some_and(Local::is_unused)
         {
             self.router.roster.remove(channel);
@@ -331,14 +365,14 @@ impl<'a> Bus<'a> {
     /// Like [`Bus::slot`], and keeps the entry until [`Bus::end_request`].
     pub(super) fn begin_request(&mut self, channel: ChannelId, key: Key) -> Option<SlotIndex> {
         let slot = self.slot(channel)?;
-        if !self.router.tracks_route(channel) {
+        if !self.membership().tracks_route(channel) {
             self.router.roster.at(slot)?.add_request(key.0);
         }
         Some(slot)
     }
 
     pub(super) fn end_request(&mut self, channel: ChannelId, key: Key) {
-        if !self.router.tracks_route(channel) {
+        if !self.membership().tracks_route(channel) {
             self.local(channel).into_iter().for_each(|local| local.remove_request(key.0));
             self.remove_if_idle(channel);
         }
@@ -365,11 +399,11 @@ impl<'a> Bus<'a> {
     }
 
     pub(super) fn send_to_directory(&mut self, channel: ChannelId, message: impl Into<Message>) {
-        self.send_to_shard(self.router.directory(channel), message);
+        self.send_to_shard(self.membership().directory(channel), message);
     }
 
     pub(super) fn send_to_siblings<M: Into<Message>>(&mut self, mut message: impl FnMut() -> M) {
-        for shard in self.router.others() {
+        for shard in self.membership().siblings() {
             self.send_to_shard(shard, message());
         }
     }
@@ -381,7 +415,7 @@ impl<'a> Bus<'a> {
 
     /// Sends a message to one shard of any node, which may be this one. Pauses `source` while the peer's window is full.
     pub(super) fn unicast(&mut self, source: Option<ConnId>, to: ShardAddr, body: impl Into<Unicast>) {
-        let next = self.router.toward(to.0, to.1).unwrap_or(PeerId::Shard(self.shard()));
+        let next = self.membership().toward(to.0, to.1).unwrap_or(PeerId::Shard(self.shard()));
         let message = Message::Unicast { to, from: self.addr(), body: body.into() };
         self.router.send_message(next, message, source, self.out);
     }
@@ -422,8 +456,8 @@ impl<'a> Bus<'a> {
     }
 
     /// Closes the flow control windows of some nodes, and resumes whatever waited for them.
-    pub(super) fn remove_windows(&mut self, is_gone: impl Fn(&Router, Life) -> bool) {
-        for node in self.router.windows.nodes().filter(|node| is_gone(self.router, *node)).collect::<Vec<_>>() {
+    pub(super) fn remove_windows(&mut self, is_gone: impl Fn(&Members, Life) -> bool) {
+        for node in self.router.windows.nodes().filter(|node| is_gone(self.members(), *node)).collect::<Vec<_>>() {
             let (resumed, credits) = self.router.windows.remove_node(node);
             self.unthrottle(resumed);
             self.give_credit(credits);
@@ -431,7 +465,7 @@ impl<'a> Bus<'a> {
     }
 
     pub(super) fn remove_windows_of_ended_nodes(&mut self) {
-        self.remove_windows(|router, node| router.members.node_of(node).is_none());
+        self.remove_windows(|members, node| members.node_of(node).is_none());
     }
 
     /// Sends the batch that the router is gathering, and reports refused messages.
@@ -454,7 +488,7 @@ impl<'a> Bus<'a> {
 
     /// Reports the result of a publish. A publisher hears about its messages in the order in which it sent them.
     #[cold]
-    pub(super) fn report_in_order(&mut self, publisher: ClientId, result: Result<(), Refusal>) {
+    pub(super) fn report_in_order(&mut self, publisher: ClientId, result: Result<(), PublishError>) {
         self.report_refusals();
         if let Err(refusal) = result {
             self.flush();
@@ -464,9 +498,8 @@ impl<'a> Bus<'a> {
 
     /// Tells a client of this shard that one of its messages reached nobody.
     #[cold]
-    pub(super) fn refuse(&mut self, publisher: ClientId, refusal: impl Into<PublishError>) {
-        let refusal = refusal.into();
-        self.router.metrics.increase(Counter::MessagesRefused, 1);
+    pub(super) fn refuse(&mut self, publisher: ClientId, refusal: PublishError) {
+        self.metrics().increase(Counter::MessagesRefused, 1);
         let key = Key::of(publisher);
         let (conn, form) = match (self.common.recipients.get(&key).copied(), self.router.roster.receiver(key.0)) {
             (
@@ -494,8 +527,8 @@ impl<'a> Bus<'a> {
             }
             Some(Recipient { adapter, sink: Sink::Adapter(_), .. }) => {
                 // The router queues the recipients of a batch one after another.
-                let is_repeated = matches!(self.router.inbox.front(), Some(PeerMessage::Order(Order::Caught(_, next))) if std::ptr::eq(&next[..], &frames[..]));
-                let batch = Batch { frames, before: None, time: self.router.scribe.millis(), is_repeated };
+                let is_repeated = matches!(self.router.inbox.front(), Some(Message::Order(Order::Caught(_, next))) if std::ptr::eq(&next[..], &frames[..]));
+                let batch = Batch { frames, before: None, time: self.millis(), is_repeated };
                 self.notify(Tag { adapter, key }, Notification::Messages(batch));
             }
             None => {}

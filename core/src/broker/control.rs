@@ -8,11 +8,10 @@ use super::interface::{ControlRequest, Notification, Tag};
 use crate::auth::admission::CreateRates;
 use crate::base::id::{ChannelId, GATE, ShardId};
 use crate::effect::Effect;
-use crate::model::catalogue::{AppCommand, Command, Outcome};
+use crate::model::catalogue::{Command, Outcome};
 use crate::model::name::ChannelName;
 use crate::model::operator::{Operation, Refused, Standing};
-use crate::peer_message::catalogue::Change;
-use crate::peer_message::{Message, Order, Ticket};
+use crate::peer_message::{Order, Ticket};
 use crate::settings::Config;
 use crate::telemetry::metrics::{Limit, Metrics};
 use crate::webhook::HookId;
@@ -42,7 +41,7 @@ pub(super) enum Proposer {
 pub(super) struct Proposal {
     pub(super) from: ShardId,
     pub(super) ticket: Ticket,
-    pub(super) change: Change,
+    pub(super) command: Box<Command>,
     /// The address that a new channel counts towards.
     pub(super) address: Option<IpAddr>,
 }
@@ -81,30 +80,38 @@ impl ControlRequests {
     pub(super) fn propose(&mut self, bus: &mut Bus, proposer: Proposer, command: Command, from: Option<IpAddr>) {
         let ticket = bus.next_ticket();
         self.proposals.insert(ticket, proposer);
-        bus.send_to_shard(GATE, Order::Propose(ticket, command, from));
+        bus.send_to_shard(GATE, Order::Propose(ticket, Box::new(command), from));
     }
 
     /// On shard 0: passes a proposal to the control plane if the limits allow it. Applying a change checks no configured limit,
-    /// because every node must reach the same result.
-    pub(super) fn submit(&mut self, bus: &mut Bus, Proposal { from, ticket, change, address }: Proposal) {
-        match change {
-            Change::Released(command) => self.on_proposal(bus, from, ticket, command, address),
-            Change::App(command) => self.on_app_proposal(bus, from, ticket, command, address),
+    /// because every node must reach the same result. Concurrent creations of one name share a log entry.
+    pub(super) fn submit(&mut self, bus: &mut Bus, Proposal { mut from, mut ticket, command, address }: Proposal) {
+        let name = if let Command::Create { channel, .. } = &*command { channel.name.as_ref() } else { None };
+        if let Some(waiting) = name.and_then(|name| self.shared.get_mut(name)) {
+            return waiting.push((from, ticket));
         }
-    }
-
-    fn on_proposal(&mut self, bus: &mut Bus, from: ShardId, ticket: Ticket, command: Command, address: Option<IpAddr>) {
-        let refusal = match &command {
-            Command::Create { .. } => self.check_creation(bus, address),
-            Command::Admit { .. } if bus.catalogue.passes().count() as u64 >= bus.config.channels_max => {
+        let refusal = match (&*command, name) {
+            (_, Some(name)) if bus.catalogue.find(name.as_str()).is_some() => Some(Outcome::Taken),
+            (Command::Create { namespace_max, .. }, Some(name))
+                if bus.catalogue.namespace_len(name.namespace()) >= *namespace_max =>
+            {
+                Some(Outcome::Full)
+            }
+            (Command::Create { .. }, _) => self.check_creation(bus, address),
+            (Command::Admit { .. }, _) if bus.catalogue.passes().count() as u64 >= bus.config.channels_max => {
                 Some(Outcome::Full)
             }
             _ => None,
         };
-        match refusal {
-            Some(refusal) => bus.send_to_shard(from, Order::Settled(ticket, refusal)),
-            None => bus.request_control(ControlRequest::Propose { from, ticket, command }),
+        if let Some(refusal) = refusal {
+            return bus.send_to_shard(from, Order::Settled(ticket, refusal));
         }
+        if let Some(name) = name {
+            self.shared.insert(name.clone(), vec![(from, ticket)]);
+            (from, ticket) = (GATE, bus.next_ticket());
+            self.proposals.insert(ticket, Proposer::Shared(name.clone()));
+        }
+        bus.request_control(ControlRequest::Propose { from, ticket, command });
     }
 
     /// Returns the refusal if a new channel exceeds a limit of the node.
@@ -116,44 +123,6 @@ impl ControlRequests {
         self.create_rates.take(bus.now, address?).err()?;
         bus.limit_reached(Limit::CreateRate);
         Some(Outcome::TooOften)
-    }
-
-    /// Like [`ControlRequests::propose`].
-    pub(super) fn propose_app(&mut self, bus: &mut Bus, proposer: Proposer, command: AppCommand, from: Option<IpAddr>) {
-        let ticket = bus.next_ticket();
-        self.proposals.insert(ticket, proposer);
-        bus.send_to_shard(GATE, Message::Propose(ticket, Box::new(command), from));
-    }
-
-    /// Concurrent creations of one name share a log entry.
-    fn on_app_proposal(
-        &mut self,
-        bus: &mut Bus,
-        mut from: ShardId,
-        mut ticket: Ticket,
-        command: AppCommand,
-        address: Option<IpAddr>,
-    ) {
-        if let AppCommand::Create { attributes, namespace_max, .. } = &command {
-            let name = attributes.name.as_ref();
-            if let Some(waiting) = name.and_then(|name| self.shared.get_mut(name)) {
-                return waiting.push((from, ticket));
-            }
-            let refusal = match name {
-                Some(name) if bus.catalogue.find(name.as_str()).is_some() => Some(Outcome::Taken),
-                Some(name) if bus.catalogue.namespace_len(name.namespace()) >= *namespace_max => Some(Outcome::Full),
-                _ => self.check_creation(bus, address),
-            };
-            if let Some(refusal) = refusal {
-                return bus.send_to_shard(from, Order::Settled(ticket, refusal));
-            }
-            if let Some(name) = name {
-                self.shared.insert(name.clone(), vec![(from, ticket)]);
-                (from, ticket) = (GATE, bus.next_ticket());
-                self.proposals.insert(ticket, Proposer::Shared(name.clone()));
-            }
-        }
-        bus.request_control(ControlRequest::ProposeApp { from, ticket, command: Box::new(command) });
     }
 
     /// Passes on the outcome of a [`Proposer::Shared`]. Only the first proposal has created the channel.

@@ -10,15 +10,14 @@ use std::time::Duration;
 use super::bus::{Bus, Timer};
 use super::control::{ControlRequests, Proposer};
 use super::interface::{CreateError, Notification, Tag};
-use crate::auth::admission::TokenHash;
 use crate::base::allowance::{Allowance, next_iteration};
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::model::aliases::Attributes;
-use crate::model::catalogue::{AppCommand, Catalogue, Channel, Outcome};
+use crate::model::catalogue::{Catalogue, Command, Outcome};
+use crate::model::channel::Channel;
 use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
-use crate::model::settings::{ChannelSettings, PartialSettings};
+use crate::model::settings::PartialSettings;
 use crate::users::namespaces::Namespaces;
 
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -26,8 +25,6 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const PROPOSALS_MAX: usize = 256;
 /// How often a name is proposed. Another attempt is needed if the random id is in use.
 const ATTEMPTS_MAX: u32 = 16;
-/// No token has this hash.
-const NO_TOKEN: [u8; 32] = [0; 32];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
@@ -60,13 +57,9 @@ pub(super) struct Creations {
 }
 
 /// The settings with which first use creates a channel, and the limit of its namespace.
-fn settings_on_use(namespaces: &Namespaces, name: &ChannelName) -> Option<(ChannelSettings, u64)> {
+fn settings_on_use(namespaces: &Namespaces, name: &ChannelName) -> Option<(Channel, u64)> {
     let namespace = namespaces.get(name.namespace())?;
     Some((PartialSettings::default().complete(Some(&namespace.settings)).ok()?, namespace.max_channels))
-}
-
-pub(super) fn is_created_on_use(channel: &Channel) -> bool {
-    *channel.token.as_bytes() == NO_TOKEN
 }
 
 /// Whether the channel does not exist, and a new one would have neither subscribers nor a history for a message.
@@ -166,26 +159,21 @@ impl Creations {
         if self.follow_catalogue(bus.catalogue, &name) {
             return;
         }
-        let Some((settings, namespace_max)) = settings_on_use(namespaces, &name) else {
+        let Some((mut channel, namespace_max)) = settings_on_use(namespaces, &name) else {
             return self.finish(&name, Err(CreateError::NoChannel));
         };
-        if settings.extras.storage.is_some() && !bus.router.members.have_data_dirs(bus.config) {
+        if channel.is_durable() && !bus.members().have_data_dirs(bus.config) {
             return self.finish(&name, Err(CreateError::NeedsDataDir));
         }
         let Some(pending) = self.pending.get_mut(&name) else { return };
         let Some(&(_, from)) = pending.waiters.first() else { return debug_assert!(false, "nobody waits for {name}") };
         (pending.stage, pending.attempts) = (Stage::Proposed, pending.attempts + 1);
         self.proposals += 1;
-        let command = AppCommand::Create {
-            id: ChannelId::from_bits(bus.env.random.bits128(), bus.config.id_length),
-            channel: settings.channel(TokenHash::from_bytes(NO_TOKEN)),
-            attributes: Attributes {
-                name: Some(name.clone()),
-                extras: settings.extras.with_storage_key(&mut bus.env.random),
-            },
-            namespace_max,
-        };
-        control.propose_app(bus, Proposer::FirstUse(name, from), command, Some(from));
+        let id = ChannelId::from_bits(bus.env.random.bits128(), bus.config.id_length);
+        channel.name = Some(name.clone());
+        channel.draw_storage_key(&mut bus.env.random);
+        let command = Command::Create { id, channel, namespace_max };
+        control.propose(bus, Proposer::FirstUse(name, from), command, Some(from));
     }
 
     /// Finishes or waits for the confirmation if the channel exists. Returns whether it does.

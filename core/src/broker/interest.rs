@@ -18,7 +18,7 @@ fn is_routed_everywhere(bus: &Bus, channel: ChannelId) -> bool {
 
 /// Whether this shard is the channel's directory, and other shards may have copies of its route.
 fn updates_copies(bus: &Bus, channel: ChannelId) -> bool {
-    bus.shards() > 1 && bus.router.is_directory(channel) && !is_routed_everywhere(bus, channel)
+    bus.shards() > 1 && bus.membership().is_directory(channel) && !is_routed_everywhere(bus, channel)
 }
 
 /// The number of acknowledgements that an announcement of this shard needs. Shard 0 gives one for all other nodes.
@@ -26,13 +26,13 @@ pub(super) fn acknowledgements_needed(bus: &Bus, channel: ChannelId) -> usize {
     let siblings = usize::from(bus.shards()) - 1;
     let on_this_node = match siblings == 0 || is_routed_everywhere(bus, channel) {
         true => siblings,
-        false => 1 + usize::from(!bus.router.is_gate()),
+        false => 1 + usize::from(!bus.is_gate()),
     };
     on_this_node + usize::from(speaks_to_nodes(bus))
 }
 
 fn speaks_to_nodes(bus: &Bus) -> bool {
-    bus.router.is_gate() && !bus.common.known_nodes.is_empty()
+    bus.is_gate() && !bus.common.known_nodes.is_empty()
 }
 
 fn send_to_nodes(bus: &mut Bus, mail: impl Fn() -> Mail) {
@@ -46,7 +46,7 @@ fn send_to_shards(bus: &mut Bus, channel: ChannelId, has_subscribers: bool, mail
     if bus.shards() == 1 || is_routed_everywhere(bus, channel) {
         return bus.send_to_siblings(mail);
     }
-    let (here, directory) = (bus.shard(), bus.router.directory(channel));
+    let (here, directory) = (bus.shard(), bus.membership().directory(channel));
     if here != GATE {
         bus.send_to_shard(GATE, mail());
     }
@@ -71,7 +71,7 @@ pub(super) fn withdraw(bus: &mut Bus, channel: ChannelId) {
     let active = restart_countdown(bus, channel).unwrap_or(active);
     send_to_shards(bus, channel, false, || Mail::Disinterest { channel, active });
     withdraw_from_nodes(bus, channel);
-    if !bus.router.tracks_route(channel)
+    if !bus.membership().tracks_route(channel)
         && let Some(local) = bus.local(channel).filter(|local| !local.is_routed_everywhere())
     {
         // The directory no longer updates this copy.
@@ -99,17 +99,17 @@ pub(super) fn on_interest(bus: &mut Bus, peer: PeerId, channel: ChannelId) {
     match peer {
         PeerId::Shard(shard) => {
             let exists = bus.local_or_insert(channel).map(|local| local.elsewhere.insert(shard)).is_some();
-            if bus.router.is_directory(channel) {
+            if bus.membership().is_directory(channel) {
                 counts::on_node_change(bus, channel);
             }
             // Shard 0 acknowledges twice if it is also the directory.
             if updates_copies(bus, channel) {
                 directory::publish_change(bus, channel, Change::Shard(shard, true));
-                if !bus.router.is_gate() {
+                if !bus.is_gate() {
                     return;
                 }
             }
-            if exists && bus.router.is_gate() {
+            if exists && bus.is_gate() {
                 return announce_to_nodes(bus, shard, channel);
             }
         }
@@ -185,7 +185,7 @@ pub(super) fn on_disinterest(bus: &mut Bus, peer: PeerId, channel: ChannelId, ac
     match peer {
         PeerId::Shard(shard) => {
             local.elsewhere.remove(&shard);
-            if bus.router.is_directory(channel) {
+            if bus.membership().is_directory(channel) {
                 counts::on_shard_count(bus, shard, channel, 0);
             }
             if updates_copies(bus, channel) {
@@ -205,7 +205,7 @@ pub(super) fn on_disinterest(bus: &mut Bus, peer: PeerId, channel: ChannelId, ac
 }
 
 fn withdraw_from_nodes(bus: &mut Bus, channel: ChannelId) {
-    if bus.router.is_gate()
+    if bus.is_gate()
         && let Some(local) = bus.local(channel)
         && !local.is_wanted_here()
         && let Some(nodes) = local.nodes.as_mut().filter(|nodes| nodes.told == Told::Yes)
@@ -233,7 +233,7 @@ fn send_remote_interest(bus: &mut Bus, channel: ChannelId, is_interested: bool) 
         bus.send_to_siblings(|| Order::Abroad(channel, is_interested));
         return usize::from(bus.shards()) - 1;
     }
-    match bus.router.is_directory(channel) {
+    match bus.membership().is_directory(channel) {
         true => directory::publish_change(bus, channel, Change::Remote(is_interested)),
         false => bus.send_to_directory(channel, Order::Abroad(channel, is_interested)),
     }

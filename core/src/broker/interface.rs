@@ -19,7 +19,7 @@ use crate::client_memory::Charge;
 use crate::codec::encoding::Form;
 use crate::codec::frame;
 use crate::codec::object::{self, Message};
-use crate::model::catalogue::{AppCommand, Catalogue, Command, Outcome, Removal};
+use crate::model::catalogue::{Catalogue, Command, Outcome, Removal};
 use crate::model::name::ChannelName;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::presence::{PresenceChange, PresencePage};
@@ -423,12 +423,7 @@ pub(crate) enum ControlRequest {
     Propose {
         from: ShardId,
         ticket: Ticket,
-        command: Command,
-    },
-    ProposeApp {
-        from: ShardId,
-        ticket: Ticket,
-        command: Box<AppCommand>,
+        command: Box<Command>,
     },
     /// A shard has applied all changes up to this number.
     Applied(ShardId, u64),

@@ -7,6 +7,7 @@
 mod acknowledgements;
 mod api;
 pub mod assignments;
+pub(crate) mod authority;
 mod barrier;
 mod bridge;
 mod bus;
@@ -28,6 +29,7 @@ pub(crate) mod interface;
 mod key_waiters;
 mod lifecycle;
 mod member_list;
+pub(crate) mod membership;
 pub(crate) mod named;
 pub mod owner;
 pub(crate) mod page;
@@ -168,9 +170,9 @@ pub(crate) struct Broker {
 impl Broker {
     /// A router whose epoch is open belongs to a node that is alone from the start.
     pub(crate) fn new(router: Router, config: &Config, capabilities: Capabilities) -> Self {
-        let is_alone = router.opened > 0;
+        let is_alone = router.authority.opened() > 0;
         Broker {
-            subscriptions: Subscriptions::new(router.shard(), config),
+            subscriptions: Subscriptions::new(router.membership.shard(), config),
             shared: Shared { router, catalogue: Catalogue::new(), common: Common::new(capabilities.named_channels) },
             authenticator: Box::new(Authenticator::new(config, &JwtSettings::default())),
             namespaces: Arc::default(),
@@ -223,7 +225,7 @@ impl Broker {
     }
 
     pub(crate) fn members(&self) -> &Members {
-        &self.shared.router.members
+        self.shared.router.membership.members()
     }
 
     pub(crate) fn named(&self) -> &NamedChannels {
@@ -257,7 +259,7 @@ impl Broker {
     }
 
     pub(crate) fn addr(&self) -> ShardAddr {
-        (self.shared.router.life, self.shared.router.shard())
+        (self.shared.router.membership.life(), self.shared.router.membership.shard())
     }
 
     /// The id of a client of this shard. No client has the key 0.

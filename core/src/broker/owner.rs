@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::id::{ChannelId, ClientId, ShardId};
 use crate::base::time::Time;
-use crate::model::catalogue::Channel;
+use crate::model::channel::Channel;
 use crate::model::pattern::queue::Queue;
 use crate::peer_message::Seat;
 
@@ -24,7 +24,7 @@ pub fn home_of(id: ChannelId, shards: u16) -> ShardId {
 
 /// Returns whether a subscription needs the owner's approval: the channel has a client limit, or the client joins its
 /// round-robin queue.
-pub fn is_asked_for_seats(channel: &Channel, pull: bool) -> bool {
+pub(crate) fn needs_approval(channel: &Channel, pull: bool) -> bool {
     channel.client_limit.is_some() || (pull && channel.pattern.has_queue())
 }
 
@@ -46,7 +46,7 @@ pub struct Home {
 impl Home {
     /// Admits a client and, if it pulls, appends it to the queue and returns its position. A client that is already
     /// admitted stays admitted. Fails with [`Full`] at the client limit.
-    pub fn seat(&mut self, channel: &Channel, client: ClientId, pull: bool) -> Result<Option<u64>, Full> {
+    pub(crate) fn admit(&mut self, channel: &Channel, client: ClientId, pull: bool) -> Result<Option<u64>, Full> {
         let is_full = channel.client_limit.is_some_and(|limit| self.clients.len() as u64 >= limit);
         if is_full && !self.clients.contains(&client) {
             return Err(Full);
@@ -102,21 +102,15 @@ mod tests {
 
     #[test]
     fn full_channel_admits_no_client_until_one_leaves() {
-        let channel = Channel {
-            pattern: Pattern::PushPull,
-            client_limit: Some(1),
-            timeout_ms: None,
-            token: TokenHash::of("t"),
-            history: None,
-        };
+        let channel = Channel { client_limit: Some(1), token: TokenHash::of("t"), ..Channel::new(Pattern::PushPull) };
         let client = |serial| ClientId { life: Life(0), shard: ShardId(0), serial };
         let mut owner = Home::default();
-        assert_eq!(owner.seat(&channel, client(1), true), Ok(Some(0)));
-        assert_eq!(owner.seat(&channel, client(1), true), Ok(Some(1)), "an admitted client stays admitted");
-        assert_eq!(owner.seat(&channel, client(2), true), Err(Full));
+        assert_eq!(owner.admit(&channel, client(1), true), Ok(Some(0)));
+        assert_eq!(owner.admit(&channel, client(1), true), Ok(Some(1)), "an admitted client stays admitted");
+        assert_eq!(owner.admit(&channel, client(2), true), Err(Full));
         owner.leave(client(1));
         owner.leave(client(1));
-        assert_eq!(owner.seat(&channel, client(2), false), Ok(None));
+        assert_eq!(owner.admit(&channel, client(2), false), Ok(None));
         assert!(owner.queue.is_empty(), "a client that does not pull is not queued");
         assert_eq!(owner.seated(), 1);
     }

@@ -145,7 +145,7 @@ impl Publishes {
         let rate = self.rates.entry(conn).or_default();
         let until = rate.wait(bus.now, limit);
         (0..messages()).for_each(|_| rate.count(until.unwrap_or(bus.now), limit));
-        bus.router.metrics.increase(Counter::RateLimited, u64::from(until.is_some()));
+        bus.metrics().increase(Counter::RateLimited, u64::from(until.is_some()));
         until
     }
 
@@ -168,7 +168,8 @@ impl Publishes {
             return None;
         }
         let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta });
-        if options.is_receipt_first && way == Way::Plain(To::Everyone) && bus.router.is_directory(sender.channel) {
+        if options.is_receipt_first && way == Way::Plain(To::Everyone) && bus.membership().is_directory(sender.channel)
+        {
             // The backend can prepare its next request while this shard writes to the subscribers.
             counts::on_use(bus, sender.channel, bus.now);
             let (frames, count) = bus.router.encode_batch(bus.now, sender.slot, messages, bus.out)?;
@@ -191,12 +192,15 @@ impl Publishes {
         if exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone()) {
             return;
         }
-        debug_assert!(way == Way::Kept && bus.catalogue.extras(sender.channel).closable, "the channel is not closable");
+        debug_assert!(
+            way == Way::Kept && bus.catalogue.is(sender.channel, |it| it.closable),
+            "the channel is not closable"
+        );
         bus.flush();
         let Some(pattern) = bus.router.roster.at(sender.slot).map(|local| local.pattern) else { return };
         let mut frames = BytesMut::new();
         for (kind, payload) in messages {
-            bus.router.metrics.message_in(pattern, payload.len());
+            bus.metrics().message_in(pattern, payload.len());
             meta.encode(&mut frames, kind.opcode(), payload);
         }
         frames.extend_from_slice(END_FRAME);
@@ -242,7 +246,7 @@ impl Publishes {
         let (mut origins, is_subscriber) = (BTreeSet::new(), Key::of(sender.client) != tag.key);
         let (channel, has_envelopes) = (sender.channel, matches!(way, Way::Envelopes(_)));
         // The directory needs the previous use, which publishing replaces.
-        let count = bus.router.is_directory(channel).then(|| Count::request(bus, channel, tag.key));
+        let count = bus.membership().is_directory(channel).then(|| Count::request(bus, channel, tag.key));
         if has_envelopes || is_subscriber && way != Way::Kept {
             for message in messages {
                 let result = bus.router.publish_message(bus.now, &sender, message, bus.out);
@@ -346,7 +350,7 @@ impl Publishes {
         let Some((publisher, key)) = self.confirm(bus, channel, number) else { return };
         match self.pending.remove(&key) {
             Some(Pending { adapter, .. }) => {
-                bus.router.metrics.increase(Counter::MessagesRefused, 1);
+                bus.metrics().increase(Counter::MessagesRefused, 1);
                 bus.notify(Tag { adapter, key }, Notification::Refused(error));
             }
             None => (0..messages).for_each(|_| bus.refuse(publisher, error)),

@@ -18,7 +18,7 @@ use super::table::{Receiver, SlotIndex};
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::ChannelId;
 use crate::effect::Effect;
-use crate::model::extras::Slow;
+use crate::model::channel::Slow;
 use crate::model::storage::{StorageError, StorageResponse};
 use crate::peer_message::{Live, Mail, Page, PeerId, Question, Ticket, Wanted};
 use crate::telemetry::metrics::Counter;
@@ -272,7 +272,7 @@ impl Readers {
         epoch: u64,
         page: Box<Page>,
     ) -> Option<(Reader, Box<Page>)> {
-        if epoch != bus.router.opened {
+        if epoch != bus.authority().opened() {
             // The query is repeated in the new epoch.
             return None;
         }
@@ -301,7 +301,7 @@ impl Readers {
             bus.send_to(peer, Mail::Live { channel, epoch, live });
             full = bus.router.windows.is_full(peer).then_some(peer).or(full);
         }
-        if live.shards.contains(&here) && epoch == bus.router.opened {
+        if live.shards.contains(&here) && epoch == bus.authority().opened() {
             self.deliver_live(bus, channel, live);
         }
         full
@@ -499,7 +499,7 @@ impl Readers {
             }
             (None, Some(at)) if is_behind => {
                 reading.apart.insert(key.0, Apart { at, standing: Standing::Slow });
-                bus.router.metrics.increase(Counter::FellBehind, 1);
+                bus.metrics().increase(Counter::FellBehind, 1);
                 self.unfollow_if_idle(bus, channel);
                 return Backlog::FellBehind;
             }
@@ -514,7 +514,7 @@ impl Readers {
         if reading.is_idle(subscribers) && reading.followed != Ticket(0) {
             let ticket = std::mem::replace(&mut reading.followed, Ticket(0));
             (reading.at, reading.follows, reading.asked) = (None, false, None);
-            bus.send(Mail::Unfollow { channel, from: bus.addr(), epoch: bus.router.opened, ticket });
+            bus.send(Mail::Unfollow { channel, from: bus.addr(), epoch: bus.authority().opened(), ticket });
             self.unpark(bus, channel);
         }
     }
@@ -545,7 +545,7 @@ pub(super) fn send_gap(
     at: Option<Cursor>,
     lost: Option<u64>,
 ) -> bool {
-    bus.router.metrics.increase(Counter::Gaps, 1);
+    bus.metrics().increase(Counter::Gaps, 1);
     if let Some(bytes) = bus.router.scribe.gap(channel, subscriber.form, at, lost) {
         bus.out.emit(Effect::Send { conn: subscriber.conn, bytes });
     } else if let Some(&Recipient { adapter, added_to: Some(_), .. }) = bus.common.recipients.get(&key) {
@@ -566,10 +566,10 @@ fn report_gap(
     at: Cursor,
     lost: Option<u64>,
 ) -> bool {
-    let skips = bus.catalogue.extras(channel).slow == Slow::Skip;
+    let skips = bus.catalogue.is(channel, |it| it.slow == Slow::Skip);
     if let Some(lost) = lost.filter(|_| skips) {
         bus.router.skipping.add_to_total(subscriber.conn, lost);
-        bus.router.metrics.increase(Counter::MessagesSkipped, lost);
+        bus.metrics().increase(Counter::MessagesSkipped, lost);
     }
     if send_gap(bus, channel, key, subscriber, Some(at), lost) || skips {
         return true;

@@ -46,7 +46,7 @@ impl Rebalance {
 
 /// Resets the owner's state of a channel: empty if this shard owns it, none otherwise.
 fn assign(bus: &mut Bus, channel: ChannelId) {
-    if !bus.router.is_home(channel) {
+    if !bus.membership().is_owner(channel) {
         return expiry::disown(bus, channel);
     }
     let owner = bus.router.homes.entry(channel).or_default();

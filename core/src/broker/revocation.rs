@@ -83,7 +83,7 @@ impl TokenUsers {
     }
 
     fn arm(&mut self, bus: &mut Bus, channel: ChannelId, token: PassId) {
-        let (now, millis) = (bus.now, bus.router.scribe.millis());
+        let (now, millis) = (bus.now, bus.millis());
         let at = match bus.catalogue.passes().get(channel, token) {
             Some(token) => token.until.map(|until| now + Duration::from_millis(until.saturating_sub(millis))),
             None => Some(now),
@@ -99,7 +99,7 @@ impl TokenUsers {
         }
         match bus.catalogue.passes().get(channel, token) {
             // The wall clock has been set back.
-            Some(known) if !known.is_over(bus.router.scribe.millis()) => self.arm(bus, channel, token),
+            Some(known) if !known.is_over(bus.millis()) => self.arm(bus, channel, token),
             _ => _ = self.end(bus, channel, token),
         }
     }

@@ -7,7 +7,7 @@ use super::router::{Missed, Sender};
 use super::table::Receiver;
 use crate::codec::encoding::Form;
 use crate::effect::Effect;
-use crate::model::extras::{ChannelExtras, Slow};
+use crate::model::channel::{Channel, Slow};
 
 /// A client's connection has `unsent` bytes left after a write.
 pub(super) fn subscriber_flushed(bus: &mut Bus, readers: &mut Readers, sender: &Sender, unsent: usize) -> Backlog {
@@ -16,9 +16,10 @@ pub(super) fn subscriber_flushed(bus: &mut Bus, readers: &mut Readers, sender: &
     let subscriber = local.and_then(|local| local.receivers.get(&serial)).copied();
     let has_history = local.is_some_and(|local| local.reading.is_some());
     // The settings do not apply to a client that only publishes.
-    let extras = subscriber.map(|_| bus.catalogue.extras(channel)).unwrap_or_default();
-    let limits = limits(extras, bus.config.send_buffer_bytes_max);
-    let Some(subscriber) = subscriber.filter(|_| extras.slow == Slow::Skip && !has_history) else {
+    let settings = subscriber.and_then(|_| bus.catalogue.channel(channel));
+    let limits = limits(settings, bus.config.send_buffer_bytes_max);
+    let Some(subscriber) = subscriber.filter(|_| settings.is_some_and(|it| it.slow == Slow::Skip) && !has_history)
+    else {
         return readers.subscriber_flushed(bus, sender, unsent, limits);
     };
     if unsent > limits.slow_above {
@@ -34,8 +35,8 @@ pub(super) fn subscriber_flushed(bus: &mut Bus, readers: &mut Readers, sender: &
     }
 }
 
-fn limits(extras: ChannelExtras, node_max: usize) -> SendLimits {
-    let slow_above = extras.send_buffer_bytes(node_max);
+fn limits(channel: Option<&Channel>, node_max: usize) -> SendLimits {
+    let slow_above = channel.map_or(node_max, |channel| channel.send_buffer_bytes(node_max));
     let next_page_below = if slow_above < node_max { CATCH_UP_BELOW.min(slow_above / 2) } else { CATCH_UP_BELOW };
     SendLimits { slow_above, next_page_below }
 }
@@ -49,7 +50,7 @@ fn resume(bus: &mut Bus, sender: &Sender, subscriber: Receiver, Missed { lost, n
     if lost > 0 {
         send_gap(bus, channel, key, subscriber, None, Some(lost));
     }
-    bus.router.metrics.messages_out(1, frames.len());
+    bus.metrics().messages_out(1, frames.len());
     if subscriber.form != Form::Held {
         bus.router.scribe.write_delayed(&channel, &mut frames, subscriber.form, time);
         bus.out.emit(Effect::Send { conn: subscriber.conn, bytes: frames });

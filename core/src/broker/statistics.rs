@@ -59,7 +59,7 @@ pub(super) struct Statistics {
 
 /// A channel lists a node that has left until `departures` reaches it.
 fn is_live(bus: &Bus, node: Life) -> bool {
-    bus.router.members.node_of(node).is_some()
+    bus.members().node_of(node).is_some()
 }
 
 /// What this shard knows about a channel.
@@ -81,7 +81,7 @@ fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap
     let nodes = match purpose {
         Purpose::Expire(_) if mutant!(ExpiresByOwnClockAlone) => return BTreeMap::new(),
         _ if channels.is_empty() => return BTreeMap::new(),
-        _ if !bus.router.is_gate() => return [(PeerId::Shard(GATE), (0..channels.len()).collect())].into(),
+        _ if !bus.is_gate() => return [(PeerId::Shard(GATE), (0..channels.len()).collect())].into(),
         Purpose::Peer { peer: PeerId::Node(_), .. } => false,
         Purpose::Expire(_) | Purpose::Inspect(_) => true,
         Purpose::Describe(_) | Purpose::Receipt(..) | Purpose::Peer { .. } => !mutant!(CountsOnlyHere),
@@ -91,7 +91,7 @@ fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap
     let mut peers: BTreeMap<PeerId, Vec<usize>> = BTreeMap::new();
     for (index, channel) in channels.iter().enumerate() {
         let mut ask = |peer| peers.entry(peer).or_default().push(index);
-        let (local, directory) = (bus.router.roster.get(*channel), bus.router.directory(*channel));
+        let (local, directory) = (bus.router.roster.get(*channel), bus.membership().directory(*channel));
         // The directory records the activity of shards without subscribers.
         let shards = local.iter().flat_map(|local| &local.elsewhere).copied().filter(|shard| *shard != directory);
         shards.chain((directory != GATE).then_some(directory)).for_each(|shard| ask(PeerId::Shard(shard)));
@@ -113,7 +113,7 @@ fn report(bus: &mut Bus, purpose: Purpose, description: Description) {
 impl Statistics {
     pub(super) fn query(&mut self, bus: &mut Bus, readers: &mut Readers, purpose: Purpose, channels: Vec<ChannelId>) {
         // Shard 0 includes the subscribers of the sibling that asks it.
-        let own = |count: Tally| if bus.router.is_gate() { count } else { Tally { clients: 0, ..count } };
+        let own = |count: Tally| if bus.is_gate() { count } else { Tally { clients: 0, ..count } };
         let counts = channels.iter().map(|channel| own(local_count(bus, *channel))).collect();
         let query = Query { purpose, counts, missing: peers_to_ask(bus, purpose, &channels), channels };
         if query.missing.is_empty() {
@@ -136,7 +136,7 @@ impl Statistics {
         ticket: Ticket,
         channels: Vec<ChannelId>,
     ) {
-        if bus.router.is_gate() {
+        if bus.is_gate() {
             return self.query(bus, readers, Purpose::Peer { peer, ticket }, channels);
         }
         let tallies = channels.into_iter().map(|channel| local_count(bus, channel)).collect();
@@ -168,7 +168,7 @@ impl Statistics {
     /// Stops waiting for nodes that have left, or for all other nodes.
     pub(super) fn forget_nodes(&mut self, bus: &mut Bus, readers: &mut Readers, all: bool) {
         let is_gone =
-            |peer: &PeerId| matches!(peer, PeerId::Node(node) if all || bus.router.members.node_of(*node).is_none());
+            |peer: &PeerId| matches!(peer, PeerId::Node(node) if all || bus.members().node_of(*node).is_none());
         let asked = self.queries.iter().flat_map(|(ticket, query)| query.missing.keys().map(|peer| (*ticket, *peer)));
         for (ticket, peer) in asked.filter(|(_, peer)| is_gone(peer)).collect::<Vec<_>>() {
             // The node had subscribers, which need time to reconnect before a named channel expires.

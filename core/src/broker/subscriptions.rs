@@ -14,7 +14,7 @@ use super::interest;
 use super::interface::{
     AdapterId, Admitted, Key, Notification, Rejection, Replay, Role, Sink, Subscribe, Subscribing, Tag,
 };
-use super::owner::is_asked_for_seats;
+use super::owner::needs_approval;
 use super::readers::{Reader, Readers, following};
 use super::router::Sender;
 use super::table::{Entry, Receiver, SlotIndex, Way};
@@ -102,7 +102,7 @@ pub(super) struct Subscriptions {
 }
 
 fn is_decided_by_owner(bus: &Bus, channel: ChannelId, pull: bool) -> bool {
-    bus.catalogue.get(channel).is_some_and(|entry| is_asked_for_seats(&entry.channel, pull))
+    bus.catalogue.get(channel).is_some_and(|entry| needs_approval(&entry.channel, pull))
 }
 
 fn has_history(bus: &mut Bus, slot: SlotIndex) -> bool {
@@ -248,7 +248,7 @@ impl Subscriptions {
         let CountRequest { client, channel, from, pull, is_subscriber, epoch } = request;
         debug_assert!(self.count.is_some(), "only shard 0 counts clients");
         let counted = self.count.as_mut().map_or(Ok(()), |count| count.enter(from));
-        if client.life != bus.router.life && !mutant!(HearsEarlierLives) {
+        if client.life != bus.life() && !mutant!(HearsEarlierLives) {
             // Its shard rejects it when it handles the node's eviction.
             return;
         }
@@ -256,7 +256,7 @@ impl Subscriptions {
             (Err(verdict), _) => verdict,
             (Ok(()), None) if bus.is_named(channel) || channel == ChannelId::NONE => Verdict::Seated,
             (Ok(()), None) => Verdict::Absent,
-            (Ok(()), Some(entry)) if !(is_subscriber && is_asked_for_seats(&entry.channel, pull)) => Verdict::Seated,
+            (Ok(()), Some(entry)) if !(is_subscriber && needs_approval(&entry.channel, pull)) => Verdict::Seated,
             // Its shard asks the owner itself when the new epoch opens.
             (Ok(()), Some(_)) if epoch < bus.epoch() => return,
             (Ok(()), Some(_)) => return bus.send(Mail::Seat { client, channel, pull, epoch }),
@@ -273,12 +273,12 @@ impl Subscriptions {
     /// At the owner: decides on a subscription.
     pub(super) fn decide(bus: &mut Bus, client: ClientId, channel: ChannelId, pull: bool, epoch: u64) {
         // Clients of a node that has left may still be connected, and count towards the limit.
-        let is_uncertain = bus.router.members.lingering().next().is_some() && !mutant!(IgnoresLingering);
+        let is_uncertain = bus.members().lingering().next().is_some() && !mutant!(IgnoresLingering);
         let (verdict, stamp) = match (bus.catalogue.get(channel), bus.router.homes.get_mut(&channel)) {
             (Some(entry), Some(_)) if entry.channel.client_limit.is_some() && is_uncertain => {
                 (Verdict::Undecided, None)
             }
-            (Some(entry), Some(owner)) => match owner.seat(&entry.channel, client, pull) {
+            (Some(entry), Some(owner)) => match owner.admit(&entry.channel, client, pull) {
                 Ok(position) => (Verdict::Seated, position),
                 Err(_) => (Verdict::ChannelFull, None),
             },
@@ -335,7 +335,7 @@ impl Subscriptions {
                 // The workers of a queue lease their tasks instead.
                 let needs_page = pending.is_subscriber()
                     && pending.slot.is_some_and(|slot| has_history(bus, slot))
-                    && bus.catalogue.extras(channel).queue().is_none();
+                    && !bus.catalogue.is(channel, |it| it.pattern == Pattern::WorkQueue);
                 let Some(adapter) = pending.adapter.filter(|_| needs_page) else {
                     return admit(bus, pending, decision.position, None);
                 };
@@ -383,7 +383,7 @@ impl Subscriptions {
     /// Removes a pending subscription, and rejects it if its token has ended in the meantime.
     fn take(&mut self, bus: &mut Bus, key: Key) -> Option<Pending> {
         let mut pending = self.pending.remove(&key)?;
-        let (grant, millis) = (&pending.request.grant, bus.router.scribe.millis());
+        let (grant, millis) = (&pending.request.grant, bus.millis());
         if let Some(token) = grant.token()
             && bus.catalogue.get(grant.channel()).is_some()
             && bus.catalogue.passes().get(grant.channel(), token).is_none_or(|token| token.is_over(millis))
@@ -426,7 +426,7 @@ impl Subscriptions {
 
     /// Removes a client from its channel, here and at the owner, and from the node's count.
     pub(super) fn disconnect(&mut self, bus: &mut Bus, readers: &mut Readers, sender: &Sender, from: IpAddr) {
-        bus.router.metrics.left();
+        bus.metrics().left();
         match &mut self.count {
             // Messages that this shard has sent to itself must not be overtaken.
             Some(count) if bus.router.inbox.is_empty() => count.leave(from),
@@ -523,13 +523,13 @@ pub(super) fn activate(
     let Admitted { client, request, slot, position, page, role } = admitted;
     let (channel, key, is_subscriber) = (request.grant.channel(), Key::of(client), request.grant.permissions().receive);
     if role == Role::Client {
-        bus.router.metrics.joined();
+        bus.metrics().joined();
     }
     bus.report(Event::ClientJoined { channel, client });
     // The adapter of an added subscription reports its refusals, which plain pub-sub has only with a bridge.
     let may_be_refused = || {
         bus.catalogue.get(channel).is_some_and(|entry| entry.channel.pattern != Pattern::PubSub)
-            || bus.catalogue.extras(channel).has_storage_settings()
+            || bus.catalogue.is(channel, |it| it.has_storage_settings())
             || bus.router.exports.is_some()
     };
     if matches!(sink, Sink::Adapter(_)) || !is_subscriber || role == Role::Added && may_be_refused() {

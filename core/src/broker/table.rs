@@ -12,8 +12,8 @@ use crate::base::time::Time;
 use crate::broker::history::Reading;
 use crate::broker::registrations::Registrations;
 use crate::codec::encoding::Form;
-use crate::model::catalogue::Channel;
-use crate::model::pattern::{Messages, Pattern, To};
+use crate::model::channel::Channel;
+use crate::model::pattern::{Messages, Routing, To};
 
 /// A local subscriber of a channel.
 #[derive(Clone, Copy, Debug)]
@@ -79,7 +79,7 @@ pub enum Way {
 
 impl Way {
     /// Returns the routing of a channel.
-    pub fn of(channel: &Channel) -> Self {
+    pub(crate) fn for_channel(channel: &Channel) -> Self {
         match channel.pattern.rules().messages {
             _ if channel.history.is_some() => Way::Kept,
             Messages::Plain(to) => Way::Plain(to),
@@ -93,8 +93,8 @@ impl Way {
 pub struct Local {
     /// The channel's id.
     pub id: ChannelId,
-    /// The messaging pattern.
-    pub pattern: Pattern,
+    /// The pattern under which its messages are counted.
+    pub pattern: Routing,
     /// The first routing step for its messages.
     pub way: Way,
     /// The subscribers' positions, if the channel has a history.
@@ -272,18 +272,19 @@ impl Roster {
     }
 
     /// Returns a channel's slot, allocating one if necessary.
-    pub fn place(&mut self, id: ChannelId, channel: &Channel, since: Time) -> SlotIndex {
+    pub(crate) fn find_or_insert(&mut self, id: ChannelId, channel: &Channel, since: Time) -> SlotIndex {
         let has_history = channel.history.is_some();
-        self.find(id).unwrap_or_else(|| self.open(id, channel.pattern, Way::of(channel), has_history, since))
+        self.find(id)
+            .unwrap_or_else(|| self.open(id, channel.pattern.routing(), Way::for_channel(channel), has_history, since))
     }
 
     /// Like [`Roster::place`], for a broadcast channel that is not in the catalogue.
     pub fn place_named(&mut self, id: ChannelId) -> SlotIndex {
-        let (pattern, way) = (Pattern::PubSub, Way::Plain(To::Everyone));
+        let (pattern, way) = (Routing::PubSub, Way::Plain(To::Everyone));
         self.find(id).unwrap_or_else(|| self.open(id, pattern, way, false, Time::ZERO))
     }
 
-    fn open(&mut self, id: ChannelId, pattern: Pattern, way: Way, has_history: bool, since: Time) -> SlotIndex {
+    fn open(&mut self, id: ChannelId, pattern: Routing, way: Way, has_history: bool, since: Time) -> SlotIndex {
         let local = Local {
             id,
             pattern,
@@ -432,8 +433,10 @@ mod tests {
     use super::*;
     use crate::auth::admission::TokenHash;
 
+    use crate::model::pattern::Pattern;
+
     fn channel(pattern: Pattern) -> Channel {
-        Channel { pattern, client_limit: None, timeout_ms: None, token: TokenHash::of("t"), history: None }
+        Channel { token: TokenHash::of("t"), ..Channel::new(pattern) }
     }
 
     fn receiver() -> Receiver {
@@ -445,7 +448,7 @@ mod tests {
     fn subscriptions_wait_until_all_shards_acknowledge_the_interest() {
         let id = ChannelId::from_bits(1, 4);
         let mut table = Roster::new();
-        let slot = table.place(id, &channel(Pattern::PubSub), Time::ZERO);
+        let slot = table.find_or_insert(id, &channel(Pattern::PubSub), Time::ZERO);
         assert_eq!(table.enter(slot, 1, 2), Entry::Announce);
         assert_eq!(table.enter(slot, 2, 2), Entry::Wait);
         assert_eq!(table.noted(id), [0u64; 0]);
@@ -457,7 +460,7 @@ mod tests {
     fn last_subscriber_withdraws_the_interest_once() {
         let id = ChannelId::from_bits(1, 4);
         let mut table = Roster::new();
-        let slot = table.place(id, &channel(Pattern::PubSub), Time::ZERO);
+        let slot = table.find_or_insert(id, &channel(Pattern::PubSub), Time::ZERO);
         for serial in [1, 2, 3] {
             assert_eq!(table.enter(slot, serial, 0), Entry::Ready);
         }
@@ -473,10 +476,10 @@ mod tests {
     fn slot_is_reused_after_its_channel_is_removed() {
         let mut table = Roster::new();
         let (a, b) = (ChannelId::from_bits(1, 4), ChannelId::from_bits(2, 4));
-        let slot = table.place(a, &channel(Pattern::Echo), Time::ZERO);
+        let slot = table.find_or_insert(a, &channel(Pattern::Echo), Time::ZERO);
         assert!(table.remove(a).is_some());
         assert!(table.remove(a).is_none());
-        assert_eq!(table.place(b, &channel(Pattern::Echo), Time::ZERO), slot);
+        assert_eq!(table.find_or_insert(b, &channel(Pattern::Echo), Time::ZERO), slot);
         assert!(table.get(a).is_none());
     }
 }

@@ -9,7 +9,9 @@ mod updates;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::authority::Authority;
 use super::interface::{Notification, Rejection};
+use super::membership::Membership;
 use super::*;
 use crate::auth::admission::TokenHash;
 use crate::auth::grant::Grant;
@@ -30,11 +32,12 @@ use crate::codec::meta::MetaRef;
 use crate::codec::payload::Payload;
 use crate::context::Env;
 use crate::effect::{Actions, Effect};
-use crate::model::catalogue::{AppCommand, Channel, Command, Removal, Retention};
+use crate::model::catalogue::{Command, Removal};
+use crate::model::channel::{Channel, Retention};
 use crate::model::members::{Member, NodeChange};
 use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::PublishError;
 use crate::settings::NodeAddress;
 
 const ADAPTER: AdapterId = AdapterId(9);
@@ -72,7 +75,7 @@ impl Rig {
 
     fn of_shard(here: ShardId, shards: u16, nodes: u64) -> Self {
         let config = Config { shards, ..Config::default() };
-        let mut router = Router::with_config(here, Life(1), &config);
+        let mut router = Router::new(Membership::new(here, config.shards, Life(1), Default::default()), &config);
         let member = Member {
             incarnation: 1,
             address: NodeAddress::parse("127.0.0.1:4000").unwrap(),
@@ -81,10 +84,10 @@ impl Rig {
             life: None,
         };
         for n in 1..=nodes {
-            router.members.apply(&NodeChange::Join { node: NodeId(n), member: member.clone() });
-            router.members.apply(&NodeChange::Live { node: NodeId(n), life: Life(n) });
+            router.membership.apply(&NodeChange::Join { node: NodeId(n), member: member.clone() });
+            router.membership.apply(&NodeChange::Live { node: NodeId(n), life: Life(n) });
         }
-        (router.opened, router.lease) = (router.members.epoch(), Time::MAX);
+        router.authority = Authority::unlimited(router.membership.epoch());
         let env = Env::new(Random::stream([7; 32], 0), ClientMemory::new(1 << 20));
         Rig {
             broker: Broker::new(router, &config, Capabilities::default()),
@@ -120,12 +123,22 @@ impl Rig {
             .collect()
     }
 
+    /// Applies a committed change on this shard alone.
+    fn apply(&mut self, command: Command) {
+        self.call(|broker, cx| match command {
+            Command::Node(change) => broker.change_members(cx, &change),
+            command => _ = broker.change_catalogue(cx, 0, command),
+        });
+    }
+
     /// Creates a channel that this node owns.
     fn create(&mut self, pattern: Pattern, client_limit: Option<u64>, history: Option<Retention>) -> Grant {
-        let id =
-            (1..).map(|bits| ChannelId::from_bits(bits, 4)).find(|id| self.broker.shared.router.is_home(*id)).unwrap();
-        let channel = Channel { pattern, client_limit, timeout_ms: None, token: TokenHash::of("secret"), history };
-        self.call(|broker, cx| broker.apply(cx, &Command::Create { id, channel }));
+        let id = (1..)
+            .map(|bits| ChannelId::from_bits(bits, 4))
+            .find(|id| self.broker.shared.router.membership.is_owner(*id))
+            .unwrap();
+        let channel = Channel { client_limit, token: TokenHash::of("secret"), history, ..Channel::new(pattern) };
+        self.apply(Command::create(id, channel));
         Grant::configured(id, May::ALL)
     }
 
@@ -239,7 +252,7 @@ fn an_adapter_gets_its_echo_and_a_client_that_may_only_receive_is_refused() {
     };
     assert_eq!(messages(&publish(None)), [b"hi"]);
     assert!(
-        matches!(publish(Some(Only::Receives))[..], [Notification::Refused(error)] if error == Refusal::MayNotSend.into())
+        matches!(publish(Some(Only::Receives))[..], [Notification::Refused(error)] if error == PublishError::MayNotSend)
     );
 }
 
@@ -260,7 +273,7 @@ fn a_removed_channel_reports_its_subscribers_and_its_publishers() {
     rig.subscribe(grant.clone(), Sink::Adapter(Some(conn(1)))).unwrap();
     rig.subscribe(Grant::configured(grant.channel(), May { receive: false, send: true }), Sink::Adapter(Some(conn(2))))
         .unwrap();
-    rig.call(|broker, cx| broker.apply(cx, &Command::Delete { id: grant.channel(), why: Removal::Deleted }));
+    rig.apply(Command::Delete { id: grant.channel(), why: Removal::Deleted });
     assert!(matches!(rig.next_event(), Some(BrokerEvent::ChannelRemoved { conns, .. }) if conns == [conn(2), conn(1)]));
 }
 

@@ -61,6 +61,6 @@ pub(super) fn record_change(bus: &mut Bus, channel: ChannelId, id: HookId, chang
     bus.out.log(match change {
         HookChange::Gone(_) => Event::WebhookDeleted { channel, hook, reason: "the endpoint responded with 410" },
         HookChange::Disable(_) => Event::WebhookDisabled { channel, hook, reason: "requests have failed for a day" },
-        HookChange::Create(_) | HookChange::Replace(_) | HookChange::Delete => return,
+        HookChange::Create(_) | HookChange::Replace { .. } | HookChange::Delete => return,
     });
 }

@@ -53,7 +53,7 @@ fn encode_position(bus: &Bus, hook: &Hook, delivery: &Delivery, has_retry_after:
         Contents::Gap(lost) => (store_cursor(end), StoredContents::Gap(lost)),
     });
     let until = delivery.next_try().filter(|_| has_retry_after);
-    let until = until.map(|until| bus.router.scribe.millis() + until.since(bus.now).as_millis() as u64);
+    let until = until.map(|until| bus.millis() + until.since(bus.now).as_millis() as u64);
     let wait = delivery.last.status.zip(until);
     Blob(encode(&Position { version: hook.version, turn, at: store_cursor(at), next, failing_since, wait }))
 }
@@ -61,7 +61,7 @@ fn encode_position(bus: &Bus, hook: &Hook, delivery: &Delivery, has_retry_after:
 /// Continues a webhook from its stored position, if it has one.
 pub(super) fn resume(bus: &Bus, hook: &Hook, stored: Option<&Blob>) -> Delivery {
     let Some(position) = stored.and_then(|stored| decode::<Position>(&stored.0)) else {
-        return Delivery::new(hook, None);
+        return Delivery::resume(hook, None);
     };
     let is_current = position.version == hook.version;
     let next = position.next.map(|(end, what)| match what {
@@ -70,9 +70,9 @@ pub(super) fn resume(bus: &Bus, hook: &Hook, stored: Option<&Blob>) -> Delivery 
     });
     let failing_since = if is_current { position.failing_since } else { 0 };
     let mut delivery =
-        Delivery::new(hook, Some(Mark { turn: position.turn, at: load_cursor(position.at), next, failing_since }));
+        Delivery::resume(hook, Some(Mark { turn: position.turn, at: load_cursor(position.at), next, failing_since }));
     if let Some((status, until)) = position.wait.filter(|_| is_current)
-        && let Some(left) = until.checked_sub(bus.router.scribe.millis())
+        && let Some(left) = until.checked_sub(bus.millis())
     {
         delivery.resume_wait(bus.now + Duration::from_millis(left).min(RETRY_AFTER_MAX), status);
     }

@@ -28,8 +28,8 @@ use crate::model::catalogue::Command;
 use crate::peer_message::{HookState, Mail, MarkAt, Page, REASON_BYTES_MAX, Ticket, Wanted};
 use crate::telemetry::metrics::{Counter, Gauge};
 use crate::webhook::{
-    Ahead, Answered, BodyFormat, CALL_TIMEOUT, CallId, Contents, Delivery, Hook, HookChange, HookId, HookOptions, Mark,
-    Parcel, Step, UrlAnswer, UrlRequest, put_closed, put_gap, put_messages, raw_content_type, retry_after, signature,
+    Ahead, Answered, BodyFormat, CALL_TIMEOUT, CallId, Contents, Delivery, Hook, HookChange, HookId, Mark, Parcel,
+    Step, UrlAnswer, UrlRequest, put_closed, put_gap, put_messages, raw_content_type, retry_after, signature,
 };
 
 /// The pause before a webhook is checked again that found no free request or no lease, or that the cluster failed to end.
@@ -63,15 +63,8 @@ fn send_query(bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
 }
 
 /// The signed request for some messages or a gap. Returns `None` if the webhook's format has no request for it.
-fn build_request(
-    hook: &Hook,
-    options: &HookOptions,
-    name: String,
-    parcel: &Parcel,
-    page: &Page,
-    millis: u64,
-) -> Option<UrlRequest> {
-    let raw = match (options.format, parcel.what) {
+fn build_request(hook: &Hook, name: String, parcel: &Parcel, page: &Page, millis: u64) -> Option<UrlRequest> {
+    let raw = match (hook.options.format, parcel.what) {
         (BodyFormat::Json, _) => None,
         (BodyFormat::Raw, Contents::Messages) if !is_end(&page.frames) => Some(frame::annotated(&page.frames).next()?),
         (BodyFormat::Raw, _) => return None,
@@ -98,7 +91,7 @@ fn build_request(
         request.set_header("Content-Type", raw_content_type(opcode, payload));
         request.set_header("WRS-Cursor", &parcel.end.to_string());
     }
-    Some(options.apply_to(request))
+    Some(hook.options.apply_to(request))
 }
 
 impl Webhooks {
@@ -137,7 +130,7 @@ impl Webhooks {
         let Some(mut last) = self.resuming else { return };
         let mut channels = bus.catalogue.hooks().channels(last);
         for channel in channels.by_ref().take(bus.step_size()) {
-            if bus.router.is_home(channel) {
+            if bus.membership().is_owner(channel) {
                 self.open(bus, replication, channel);
             }
             last = Some(channel);
@@ -149,7 +142,7 @@ impl Webhooks {
     pub(super) fn on_history_opened(&mut self, bus: &mut Bus, replication: &mut Replication, channel: ChannelId) {
         if bus.config.hooks && replication.served(channel).is_some() {
             for (id, hook) in bus.catalogue.hooks().of(channel) {
-                let mut delivery = Delivery::new(hook, replication.offset(channel, id));
+                let mut delivery = Delivery::resume(hook, replication.offset(channel, id));
                 if let Some(wait) = replication.retry_afters().get(channel, id)
                     && wait.version == hook.version
                     && wait.until > bus.now
@@ -177,13 +170,13 @@ impl Webhooks {
             replication.set_offset(channel, id, forget_failures(offset));
         }
         // In the other cases it starts when its history opens.
-        if bus.config.hooks && bus.router.is_home(channel) && replication.is_current(bus, bus.epoch()) {
+        if bus.config.hooks && bus.membership().is_owner(channel) && replication.is_current(bus, bus.epoch()) {
             if !self.open(bus, replication, channel) {
                 return;
             }
             let old = self.deliveries.get(&(channel, id));
             let offset = old.map(|old| forget_failures(old.mark)).or(replication.offset(channel, id));
-            let mut delivery = Delivery::new(hook, offset);
+            let mut delivery = Delivery::resume(hook, offset);
             // A disabled webhook still shows why its requests failed.
             delivery.last = old.filter(|_| hook.is_disabled).map(|old| old.last.clone()).unwrap_or_default();
             self.start(bus, replication, (channel, id), delivery);
@@ -193,14 +186,14 @@ impl Webhooks {
     fn start(&mut self, bus: &mut Bus, replication: &mut Replication, webhook: WebhookId, delivery: Delivery) {
         self.stop(bus, webhook);
         self.deliveries.insert(webhook, delivery);
-        bus.router.metrics.set_gauge(Gauge::Hooks, self.deliveries.len() as u64);
+        bus.metrics().set_gauge(Gauge::Hooks, self.deliveries.len() as u64);
         self.advance(bus, replication, webhook);
     }
 
     /// Cancels a request in progress. Whoever continues sends it again.
     fn stop(&mut self, bus: &mut Bus, webhook: WebhookId) {
         let Some(delivery) = self.deliveries.remove(&webhook) else { return };
-        bus.router.metrics.set_gauge(Gauge::Hooks, self.deliveries.len() as u64);
+        bus.metrics().set_gauge(Gauge::Hooks, self.deliveries.len() as u64);
         self.cancel(bus, webhook, delivery);
     }
 
@@ -217,7 +210,7 @@ impl Webhooks {
         self.sources.close_all();
         self.resuming = None;
         self.stopping.extend(Some(std::mem::take(&mut self.deliveries)).filter(|all| !all.is_empty()));
-        bus.router.metrics.set_gauge(Gauge::Hooks, 0);
+        bus.metrics().set_gauge(Gauge::Hooks, 0);
         self.continue_stopping(bus);
     }
 
@@ -272,7 +265,7 @@ impl Webhooks {
                 // Another node may be the primary by now.
                 break Some(now + RECHECK_AFTER);
             }
-            let wanted = Wanted { limit: delivery.reach(hook), ..position_of(Since::Cursor(delivery.mark.at)) };
+            let wanted = Wanted { limit: delivery.lookahead(hook), ..position_of(Since::Cursor(delivery.mark.at)) };
             let (page, replica) = match (replication.served(channel), replication.log(channel)) {
                 (Some(primary), Some(log)) => (Some(log.page(Ticket(0), &wanted, primary.released, now)), primary.heir),
                 _ => (self.sources.page(bus, channel, id, wanted), None),
@@ -285,7 +278,7 @@ impl Webhooks {
                 end: after(page.before, &page.frames),
                 more: page.more,
             };
-            match delivery.look(now, hook, &ahead) {
+            match delivery.next_step(now, hook, &ahead) {
                 Step::Rest(until) => break until,
                 Step::Mark if self.sources.has(channel) => {
                     return self.sources.store(bus, channel, id, delivery, false);
@@ -303,9 +296,8 @@ impl Webhooks {
                     break Some(now + RECHECK_AFTER);
                 }
                 Step::Call(parcel) => {
-                    let (options, name) = (bus.catalogue.hooks().options(channel, id), delivery.mark.name(id, &parcel));
-                    let Some(request) = build_request(hook, options, name, &parcel, &page, bus.router.scribe.millis())
-                    else {
+                    let name = delivery.mark.name(id, &parcel);
+                    let Some(request) = build_request(hook, name, &parcel, &page, bus.millis()) else {
                         if let Contents::Gap(lost) = parcel.what {
                             self.log.record(bus, channel, id, DeliveryEvent::Gap(lost));
                         }
@@ -313,7 +305,7 @@ impl Webhooks {
                         continue;
                     };
                     delivery.call = Some(self.calls.start(bus.out, Caller::Webhook(channel, id), request));
-                    bus.router.metrics.increase(Counter::HookCalls, 1);
+                    bus.metrics().increase(Counter::HookCalls, 1);
                     break Some(now + CALL_TIMEOUT + RECHECK_AFTER);
                 }
                 Step::Delete | Step::Disable => return,
@@ -382,7 +374,7 @@ impl Webhooks {
             }
             None => return,
         };
-        let (millis, jitter) = (bus.router.scribe.millis(), bus.env.random.bits());
+        let (millis, jitter) = (bus.millis(), bus.env.random.bits());
         let result = match response {
             Ok(response) => {
                 Answered::Status(response.status, response.retry_after.and_then(|text| retry_after(&text, millis)))
@@ -398,7 +390,7 @@ impl Webhooks {
             let event = delivery.last.error.clone().map_or(DeliveryEvent::Recovered, DeliveryEvent::Failed);
             self.log.record(bus, channel, id, event);
         }
-        bus.router.metrics.increase(Counter::HookFailures, u64::from(delivery.last.error.is_some()));
+        bus.metrics().increase(Counter::HookFailures, u64::from(delivery.last.error.is_some()));
         let version = bus.catalogue.hooks().get(channel, id).map_or(0, |hook| hook.version);
         if has_retry_after && self.sources.has(channel) {
             self.sources.store(bus, channel, id, delivery, true);

@@ -6,25 +6,51 @@
 
 use std::sync::Arc;
 
+use super::order::Order;
 use crate::base::id::{GATE, Life};
-use crate::peer_message::{Carried, Mail, Message, PeerMessage, Taken, Turns};
+use crate::peer_message::{self, Carried, Mail, Message, Taken, Turns};
+
+/// A message from one shard to another. It is opaque to the host that carries it.
+#[derive(Debug)]
+pub enum PeerMessage {
+    /// A peer message, which can cross nodes.
+    Mail(Mail),
+    /// A command within one node.
+    Order(Order),
+}
+
+impl From<Mail> for PeerMessage {
+    fn from(mail: Mail) -> Self {
+        PeerMessage::Mail(mail)
+    }
+}
+
+impl From<Order> for PeerMessage {
+    fn from(order: Order) -> Self {
+        PeerMessage::Order(order)
+    }
+}
+
+impl From<peer_message::Order> for PeerMessage {
+    #[inline]
+    fn from(order: peer_message::Order) -> Self {
+        Order::of(order).map_or_else(|order| carrier(Message::Order(order)), PeerMessage::Order)
+    }
+}
+
+fn carrier(message: Message) -> PeerMessage {
+    let mut carrier = Taken::default();
+    carrier.carried = Some(Carried(Arc::new(message)));
+    PeerMessage::Mail(Mail::Turns { to: (Life(0), GATE), number: 0, epoch: 0, turns: Turns::Taken(carrier) })
+}
 
 impl From<Message> for PeerMessage {
     #[inline]
     fn from(message: Message) -> Self {
         match message {
             Message::Mail(mail) => PeerMessage::Mail(mail),
-            Message::Order(order) => PeerMessage::Order(order),
-            message => {
-                let mut carrier = Taken::default();
-                carrier.carried = Some(Carried(Arc::new(message)));
-                PeerMessage::Mail(Mail::Turns {
-                    to: (Life(0), GATE),
-                    number: 0,
-                    epoch: 0,
-                    turns: Turns::Taken(carrier),
-                })
-            }
+            Message::Order(order) => order.into(),
+            message => carrier(message),
         }
     }
 }
@@ -38,7 +64,7 @@ impl From<PeerMessage> for Message {
                 Arc::unwrap_or_clone(carried.0)
             }
             PeerMessage::Mail(mail) => Message::Mail(mail),
-            PeerMessage::Order(order) => Message::Order(order),
+            PeerMessage::Order(order) => Message::Order(order.into_engine()),
         }
     }
 }
@@ -82,11 +108,14 @@ mod tests {
 
     #[test]
     fn a_carrier_survives_cloning_and_is_never_written_to_a_link() {
-        let PeerMessage::Mail(carrier) = Message::Confirmed(7).into() else { panic!("not a carrier") };
+        let PeerMessage::Mail(carrier) = peer_message::Order::Confirmed(7).into() else { panic!("not a carrier") };
         assert!(carrier.encode(Time::ZERO, VERSION, &mut BytesMut::new()).is_none());
         assert_eq!(carrier.clone(), carrier);
         for copy in [carrier.clone(), carrier] {
-            assert!(matches!(Message::from(PeerMessage::Mail(copy)), Message::Confirmed(7)));
+            assert!(matches!(
+                Message::from(PeerMessage::Mail(copy)),
+                Message::Order(peer_message::Order::Confirmed(7))
+            ));
         }
     }
 

@@ -2,17 +2,20 @@
 
 use bytes::Bytes;
 
+use super::catalogue::{Catalogue, Channel, Command, Outcome};
 use super::event::Event;
-use crate::base::id::{DialId, Life, ShardId};
+use super::webhook::Hook;
+use crate::auth::tokens::Pass;
+use crate::base::id::{ChannelId, DialId, Life, ShardId};
 use crate::base::time::Time;
-use crate::control_plane::{Cluster, Directive, State};
+use crate::control_plane::{self, Cluster, Directive};
 use crate::effect::Store;
 use crate::link::Introduction;
-use crate::model::catalogue::{AppState, Command, Outcome};
 use crate::model::operator::{DiskTrouble, Done, Refused};
 use crate::peer_message::Ticket;
 use crate::settings::NodeAddress;
 use crate::telemetry::event::LogEvent;
+use crate::webhook::HookId;
 
 /// A command from the control plane.
 #[derive(Debug)]
@@ -40,7 +43,43 @@ pub enum Deed {
     Left,
 }
 
+/// The complete replicated state as of one change.
+#[derive(Debug)]
+#[allow(missing_docs)]
+pub struct State {
+    pub number: u64,
+    pub channels: Vec<(ChannelId, Channel)>,
+    pub hooks: Vec<(ChannelId, HookId, Hook)>,
+    pub passes: Vec<(ChannelId, Pass)>,
+    pub left: bool,
+}
+
+impl State {
+    fn of(state: control_plane::State) -> Option<Self> {
+        let control_plane::State { number, channels, hooks, passes, revocations, storage, left } = state;
+        let channels =
+            channels.iter().map(|(id, channel)| Some((*id, Channel::of(channel)?))).collect::<Option<_>>()?;
+        let hooks =
+            hooks.iter().map(|(channel, id, hook)| Some((*channel, *id, Hook::of(hook)?))).collect::<Option<_>>()?;
+        (revocations.is_empty() && !storage.is_in_use()).then_some(State { number, channels, hooks, passes, left })
+    }
+}
+
 impl Cluster {
+    /// Proposes a change on behalf of a shard. Exactly one [`Deed::Settle`] reports the outcome.
+    pub fn propose(&mut self, now: Time, from: ShardId, ticket: Ticket, command: Command) {
+        self.submit(now, from, ticket, command.to_engine());
+    }
+
+    /// Completes a [`Deed::Slice`]: writes the next slice of the snapshot from the current catalogue.
+    pub fn slice(&mut self, catalogue: &Catalogue) {
+        self.write_slice(&catalogue.engine);
+    }
+
+    fn fail_as_unsupported(&mut self) {
+        self.fail("the log contains channel names or revocations, which need a whole shard".to_owned());
+    }
+
     /// Returns the next command to execute, or `None` if the queue is empty.
     ///
     /// A [`Deed`] cannot represent channel names and revocations, so a log that contains them causes a [`Deed::Fail`].
@@ -48,7 +87,13 @@ impl Cluster {
     pub fn next_deed(&mut self) -> Option<Deed> {
         loop {
             return Some(match self.next_directive()? {
-                Directive::Apply { number, command, own } => Deed::Apply { number, command, own },
+                Directive::Apply { number, command, own } => match Command::of(&command) {
+                    Some(command) => Deed::Apply { number, command, own },
+                    None => {
+                        self.fail_as_unsupported();
+                        continue;
+                    }
+                },
                 Directive::Settle { shard, ticket, outcome } => Deed::Settle { shard, ticket, outcome },
                 Directive::Post { life, bytes } => Deed::Post { life, bytes },
                 Directive::Expect(peers) => Deed::Expect(peers),
@@ -66,16 +111,18 @@ impl Cluster {
                 Directive::Disk(trouble) => Deed::Disk(trouble),
                 Directive::Fail(why) => Deed::Fail(why),
                 Directive::Left => Deed::Left,
-                Directive::Restore(state, apps) if apps == AppState::default() => Deed::Restore(state),
+                Directive::Restore(state) => match State::of(*state) {
+                    Some(state) => Deed::Restore(Box::new(state)),
+                    None => {
+                        self.fail_as_unsupported();
+                        continue;
+                    }
+                },
                 Directive::Log(event) => match Event::from_engine(LogEvent(event)) {
                     Ok(event) => Deed::Report(event),
                     Err(_) => continue,
                 },
                 Directive::Confirmed(_) => continue,
-                Directive::ApplyApp { .. } | Directive::Restore(..) => {
-                    self.fail("the log contains channel names or revocations, which need a whole shard".to_owned());
-                    continue;
-                }
             });
         }
     }

@@ -8,7 +8,7 @@ use super::config::Config;
 use super::metrics::Limit;
 use crate::base::id::{ChannelId, ClientId, Life, NodeId};
 use crate::base::time::Time;
-use crate::model::pattern::Pattern;
+use crate::model::pattern::Routing as Pattern;
 use crate::telemetry::event::{Event as Engine, Level, LimitLog, LogEvent, Plain};
 
 /// A log event with public fields, as [`Host::report`](crate::host::Host::report) receives it. Later events exist only as
@@ -61,6 +61,9 @@ macro_rules! conversions {
                 LogEvent(match event {
                     $(Event::$variant $({ $($field),* })? => Engine::$variant $({ $($field),* })?,)*
                     Event::LimitReached { limit, times } => Engine::LimitReached { limit: limit.to_engine(), times },
+                    Event::ChannelCreated { channel, pattern } => {
+                        Engine::ChannelCreated { channel, pattern: pattern.pattern() }
+                    }
                     Event::LeaderChanged { leader: Some(leader), term } => Engine::LeaderChanged { leader, term },
                     Event::LeaderChanged { leader: None, term } => Engine::leader_lost(term),
                     Event::ClusterEntered { cluster, node } => Engine::ClusterEntered { cluster: Plain(cluster), node },
@@ -78,6 +81,9 @@ macro_rules! conversions {
                     Engine::LimitReached { limit, times } => {
                         Event::LimitReached { limit: Limit::from_engine(limit).ok_or(event)?, times }
                     }
+                    Engine::ChannelCreated { channel, pattern } => {
+                        Event::ChannelCreated { channel, pattern: pattern.routing() }
+                    }
                     Engine::LeaderChanged { leader, term } => Event::LeaderChanged { leader: Some(leader), term },
                     Engine::LeaderLost { term, .. } => Event::LeaderChanged { leader: None, term },
                     Engine::ClusterEntered { cluster, node } => Event::ClusterEntered { cluster: cluster.0, node },
@@ -91,6 +97,7 @@ macro_rules! conversions {
                 match event.0 {
                     Engine::LimitReached { limit, .. } => Limit::from_engine(limit).is_some(),
                     $(Engine::$variant { .. })|*
+                    | Engine::ChannelCreated { .. }
                     | Engine::LeaderChanged { .. }
                     | Engine::LeaderLost { .. }
                     | Engine::ClusterEntered { .. }
@@ -110,7 +117,6 @@ conversions! {
     ClientLeft { channel, client, code }
     ClientRefused { from, status }
     SlowClient { channel, client }
-    ChannelCreated { channel, pattern }
     ChannelDeleted { channel, timed_out }
     AllChannelsDeleted { channels }
     HttpFault { from, status, why }

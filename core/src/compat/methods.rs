@@ -1,12 +1,8 @@
 //! Released methods of engine types that the engine no longer has.
 
-use crate::base::id::ClientId;
 use crate::base::time::Time;
-use crate::broker::router::Router;
 use crate::broker::table::{Receiver, Roster};
 use crate::codec::http::Limits;
-use crate::effect::Actions;
-use crate::model::refusal::Refusal;
 use crate::transport::session::{Request, Session, Step};
 
 impl Roster {
@@ -31,13 +27,5 @@ impl Session {
             },
         };
         (used, step)
-    }
-}
-
-impl Router {
-    /// Refuses a reply whose requester has gone, on the shard of its sender.
-    #[deprecated = "use `refused`"]
-    pub fn origin_gone(&mut self, client: ClientId, _: &mut Actions) {
-        self.refused.push((client, Refusal::OriginGone));
     }
 }

@@ -21,18 +21,26 @@
 //! | `Gate` | the links to other nodes | `Deed` | command of the control plane |
 
 pub(crate) mod action;
-mod carrier;
+pub(crate) mod carrier;
+pub(crate) mod catalogue;
+pub(crate) mod channel_view;
 pub(crate) mod commands;
 pub(crate) mod config;
 pub(crate) mod deed;
 pub(crate) mod event;
+pub(crate) mod log_entry;
 mod methods;
 pub(crate) mod metrics;
 #[cfg(feature = "mutants")]
 mod mutant;
+pub(crate) mod order;
 pub(crate) mod paths;
+mod pattern;
 pub mod peer_bytes;
 mod problem;
 mod pusher_messages;
+pub(crate) mod refusal;
+pub(crate) mod router;
 pub(crate) mod routes;
 mod signatures;
+pub(crate) mod webhook;

@@ -23,32 +23,43 @@ pub mod mutant {
 released! {
     admission = auth::admission;
     asks = broker::assignments;
-    catalogue = model::catalogue;
     cursor = base::cursor;
     dense = base::dense;
     form = codec::encoding;
     gate = link;
     history = broker::history;
-    home = broker::owner;
-    hooks = webhook;
+    home = broker::owner {
+        pub use crate::compat::catalogue::is_asked_for_seats;
+    };
+    hooks = webhook {
+        pub use crate::compat::webhook::{Hook, HookChange, Hooks};
+    };
     members = model::members;
     mutation = base::mutation;
     openapi = web::openapi;
     operator = model::operator;
     pages = web;
     passes = auth::tokens;
-    pattern = model::pattern;
+    pattern = model::pattern {
+        pub use crate::model::pattern::Routing as Pattern;
+    };
     probe = control_plane::probe;
     pusher = protocol::pusher::codec;
     random = base::random;
-    refusal = model::refusal;
-    router = broker::router;
+    refusal = compat::refusal;
+    catalogue = compat::catalogue;
+    router = broker::router {
+        pub use crate::compat::router::Router;
+    };
     session = transport::session;
     text = base::text;
     timers = base::timers;
     windows = broker::flow_control;
     cluster = control_plane {
-        pub use crate::compat::deed::Deed;
+        pub use crate::compat::deed::{Deed, State};
+        pub mod codec {
+            pub use crate::compat::log_entry::*;
+        }
         pub use crate::model::operator::{Done, JoinRefusal, Refused};
         pub mod wire {
             pub use crate::control_plane::wire::*;
@@ -63,9 +74,12 @@ released! {
     };
     peer = peer_message {
         pub use crate::auth::admission::Verdict;
+        pub use crate::compat::{carrier::PeerMessage, order::Order};
         pub use crate::model::operator::{Operation, Standing};
     };
     rest = api {
+        pub use crate::compat::channel_view::{ChannelView, CreateChannel, put_list_channel};
+        pub use crate::compat::webhook::show_hook;
         pub use crate::compat::problem::{Problem, check_content_type, since, switch, whole};
         pub use crate::compat::routes::{Call, ROUTES, Resources, Route, check_origin, guarded_as};
         pub use crate::model::operator::{ClusterView, LinkView, NodeView};

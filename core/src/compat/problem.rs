@@ -6,15 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::StatusCode;
 
+use super::channel_view::CreateChannel;
+use super::refusal::Refusal;
 use crate::api::{
-    Allow, Answer, AskWorker, CreateChannel, CreatePass, Field, Posted, ReadHistory, StreamWishes, WantedHook, create,
-    parameters, problem, since_at,
+    Allow, Answer, AskWorker, CreatePass, Field, Posted, ReadHistory, StreamWishes, WantedHook, create, parameters,
+    problem, since_at,
 };
 use crate::auth::tokens::PassId;
 use crate::base::cursor::Since;
 use crate::codec::http::{Fields, HttpFault, Limits, Query};
 use crate::codec::members::BodyFault;
-use crate::model::refusal::Refusal;
 
 /// Why a request is refused. The detail says what was wrong with the request, and never what a token should have been.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -138,7 +139,7 @@ impl Problem {
 
     /// The error for a message that could not be delivered.
     pub fn refused(refusal: Refusal) -> Self {
-        problem::Problem::refused(refusal).into()
+        problem::Problem::from(refusal.to_engine()).into()
     }
 
     /// The error for an unreadable request. It names the limit that was exceeded, if any.

@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use super::config::Config;
-use crate::base::id::{Life, ShardId};
 use crate::base::random::Random;
 use crate::base::time::Time;
 use crate::bridge::Link;
-use crate::broker::router::Router;
 use crate::client_memory::ClientMemory;
 use crate::control_plane::{Cluster, Start, StartError};
 use crate::link::{Gate, Introduction};
@@ -33,13 +31,6 @@ impl Link {
     /// Creates the link of a node with this configuration.
     pub fn new(settings: &BridgeSettings, config: &Config) -> Self {
         Link::with_config(settings, &config.to_engine())
-    }
-}
-
-impl Router {
-    /// Creates the router of shard `here`.
-    pub fn new(here: ShardId, life: Life, config: &Config) -> Self {
-        Router::with_config(here, life, &config.to_engine())
     }
 }
 

@@ -1,19 +1,28 @@
 //! The encoding of log entries. An entry holds a change, the session that proposed it, and its sequence number.
 //!
 //! Every change has exactly one encoding, and an entry that does not decode is rejected as a whole. An entry starts
-//! with the protocol version required to read it. [`encode`] rejects a change that an older member could not read, and
+//! with the protocol version required to read it. `encode` rejects a change that an older member could not read, and
 //! the leader checks this again when it appends (see the module `versions`).
+
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::fields::{Reader, put_member, put_option};
-use super::hooks;
+use super::channel_codec::{
+    base_version, put_attributes, put_channel, put_storage_settings, read_attributes, read_channel, read_id,
+    read_storage_settings,
+};
+use super::fields::{Reader, put_blob, put_member, put_option};
+use super::{hook_options, hooks, storage_codec};
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{May, Pass, PassId};
 use crate::base::id::{ChannelId, Life};
-use crate::model::catalogue::{Channel, Command, Removal, Retention};
+use crate::model::catalogue::{Command, Removal};
+pub(crate) use crate::model::channel::{APPS_SINCE, STORAGE_SINCE};
 use crate::model::members::NodeChange;
-use crate::model::pattern::Pattern;
+use crate::model::revocations::{Revocation, is_user};
+use crate::model::storage::StorageCommand;
+use crate::webhook::HookChange;
 
 pub use crate::settings::{PROTOCOL as VERSION, PROTOCOL_MIN as VERSION_MIN};
 
@@ -28,13 +37,15 @@ const CLOSED: u8 = 8;
 const HOOK: u8 = 9;
 const ADMIT: u8 = 16;
 const REVOKE: u8 = 17;
+// `handover` uses 18, and `storage_codec` those from 0x70.
+const CREATE_WITH_ATTRIBUTES: u8 = 19;
+const REVOKE_USER: u8 = 20;
+const LIFT_REVOCATION: u8 = 21;
+const CREATE_WITH_STORAGE: u8 = 22;
+const HOOK_WITH_OPTIONS: u8 = 0x60;
 
 /// The version that introduced scoped tokens.
 pub const PASSES_SINCE: u8 = 2;
-/// The version that introduced channel names, extra settings and revocations.
-pub(crate) const APPS_SINCE: u8 = 5;
-/// The version that introduced closable and durable channels.
-pub(crate) const STORAGE_SINCE: u8 = 6;
 /// The version that introduced the key for the leases of work queues.
 pub(crate) const LEASE_KEY_SINCE: u8 = 7;
 
@@ -47,31 +58,31 @@ pub struct Unspoken {
 
 /// A decoded log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Logged {
+pub(crate) struct Logged {
     /// The proposing session and its sequence number. `None` for membership changes, which the leader proposes itself
     /// and which are idempotent.
-    pub from: Option<(Life, u64)>,
+    pub(crate) from: Option<(Life, u64)>,
     /// The change.
-    pub command: Command,
+    pub(crate) command: Command,
 }
 
 impl Logged {
     /// Whether this is a catalogue change, which a shard proposes, rather than a membership change from the leader.
     pub(super) fn is_catalogue_change(&self) -> bool {
-        match self.command {
-            Command::Create { .. } | Command::Delete { .. } | Command::Reset => true,
-            Command::Admit { .. } | Command::Revoke { .. } | Command::Hook { .. } => true,
-            Command::Node(_) => false,
-        }
+        !matches!(self.command, Command::Node(_))
     }
 
     /// Returns the protocol version required to read this entry.
     pub(super) fn since(&self) -> u8 {
         match &self.command {
             Command::Create { channel, .. } => channel.since(),
-            Command::Hook { .. } => hooks::SINCE,
             Command::Delete { .. } | Command::Reset | Command::Node(_) => 1,
+            Command::Hook { change, .. } if change.sets_options() => STORAGE_SINCE,
+            Command::Hook { .. } => hooks::SINCE,
             Command::Admit { .. } | Command::Revoke { .. } => PASSES_SINCE,
+            Command::RevokeUser { .. } | Command::LiftRevocation { .. } => APPS_SINCE,
+            Command::Storage(StorageCommand::LeaseKeyOffered) => LEASE_KEY_SINCE,
+            Command::Storage(_) => STORAGE_SINCE,
         }
     }
 }
@@ -80,12 +91,12 @@ impl Logged {
 ///
 /// # Errors
 /// The change requires a newer version.
-pub fn encode(logged: &Logged, version: u8) -> Result<Bytes, Unspoken> {
+pub(crate) fn encode(logged: &Logged, version: u8) -> Result<Bytes, Unspoken> {
     let since = logged.since();
     if since > version {
         return Err(Unspoken { since });
     }
-    let mut out = BytesMut::with_capacity(96);
+    let mut out = BytesMut::with_capacity(192);
     let (life, seq) = logged.from.map_or((0, 0), |(life, seq)| (life.0, seq));
     out.put_u8(since);
     out.put_u64_le(life);
@@ -95,7 +106,7 @@ pub fn encode(logged: &Logged, version: u8) -> Result<Bytes, Unspoken> {
 }
 
 /// Decodes a log entry. Returns `None` if the bytes are invalid or of an unknown kind.
-pub fn decode(bytes: &Bytes) -> Option<Logged> {
+pub(crate) fn decode(bytes: &Bytes) -> Option<Logged> {
     let mut reader = Reader::new(bytes.clone());
     let (version, life, seq) = (reader.u8()?, reader.u64()?, reader.u64()?);
     let from = match (life, seq) {
@@ -112,9 +123,22 @@ pub fn decode(bytes: &Bytes) -> Option<Logged> {
 
 fn put_command(out: &mut BytesMut, command: &Command) {
     match command {
-        Command::Create { id, channel } => {
+        Command::Create { id, channel, .. } if channel.is_basic() => {
             out.put_u8(CREATE);
             put_channel(out, *id, channel);
+        }
+        Command::Create { id, channel, namespace_max } => {
+            let has_storage = channel.has_storage_settings();
+            out.put_slice(&[
+                if has_storage { CREATE_WITH_STORAGE } else { CREATE_WITH_ATTRIBUTES },
+                base_version(channel),
+            ]);
+            put_channel(out, *id, channel);
+            put_attributes(out, channel);
+            out.put_u64_le(*namespace_max);
+            if has_storage {
+                put_storage_settings(out, channel);
+            }
         }
         Command::Delete { id, why } => {
             out.put_u8(DELETE);
@@ -126,9 +150,14 @@ fn put_command(out: &mut BytesMut, command: &Command) {
         }
         Command::Reset => out.put_u8(RESET),
         Command::Hook { channel, id, change } => {
-            out.put_u8(HOOK);
+            out.put_u8(if change.sets_options() { HOOK_WITH_OPTIONS } else { HOOK });
             out.put_u128_le(channel.bits());
             hooks::put_change(out, *id, change);
+            if let HookChange::Create(hook) | HookChange::Replace { hook, .. } = change
+                && change.sets_options()
+            {
+                hook_options::put_options(out, &hook.options);
+            }
         }
         Command::Admit { channel, pass, at } => {
             out.put_u8(ADMIT);
@@ -140,6 +169,16 @@ fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u128_le(channel.bits());
             out.put_u64_le(pass.0);
         }
+        Command::RevokeUser { user, revocation, at } => {
+            out.put_u8(REVOKE_USER);
+            put_revocation(out, user, *revocation);
+            out.put_u64_le(*at);
+        }
+        Command::LiftRevocation { user } => {
+            out.put_u8(LIFT_REVOCATION);
+            put_blob(out, user.as_bytes());
+        }
+        Command::Storage(command) => storage_codec::put_command(out, command),
         Command::Node(NodeChange::Join { node, member }) => {
             out.put_u8(JOIN);
             out.put_u64_le(node.0);
@@ -170,7 +209,17 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
     Some(match reader.u8()? {
         CREATE => {
             let (id, channel) = read_channel(reader, version)?;
-            Command::Create { id, channel }
+            Command::create(id, channel)
+        }
+        kind @ (CREATE_WITH_ATTRIBUTES | CREATE_WITH_STORAGE) => {
+            let since = reader.u8()?;
+            let (id, mut channel) = read_channel(reader, since)?;
+            read_attributes(reader, &mut channel)?;
+            let namespace_max = reader.u64()?;
+            if kind == CREATE_WITH_STORAGE {
+                read_storage_settings(reader, &mut channel)?;
+            }
+            (!channel.is_basic()).then_some(Command::Create { id, channel, namespace_max })?
         }
         DELETE => {
             let id = read_id(reader)?;
@@ -178,9 +227,12 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             Command::Delete { id, why }
         }
         RESET => Command::Reset,
-        HOOK => {
+        kind @ (HOOK | HOOK_WITH_OPTIONS) => {
             let channel = read_id(reader)?;
-            let (id, change) = hooks::read_change(reader)?;
+            let (id, mut change) = hooks::read_change(reader)?;
+            if kind == HOOK_WITH_OPTIONS {
+                read_hook_options(reader, &mut change)?;
+            }
             Command::Hook { channel, id, change }
         }
         ADMIT => {
@@ -188,6 +240,14 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             Command::Admit { channel, pass, at: reader.u64()? }
         }
         REVOKE => Command::Revoke { channel: read_id(reader)?, pass: PassId(reader.u64()?) },
+        REVOKE_USER => {
+            let (user, revocation) = read_revocation(reader)?;
+            Command::RevokeUser { user, revocation, at: reader.u64()? }
+        }
+        LIFT_REVOCATION => Command::LiftRevocation { user: read_user(reader)? },
+        kind @ storage_codec::FOUND..=storage_codec::LEASE_KEY_OFFERED => {
+            Command::Storage(storage_codec::read_command(kind, reader)?)
+        }
         JOIN => Command::Node(NodeChange::Join { node: reader.node()?, member: reader.member()? }),
         LEAVE => Command::Node(NodeChange::Leave(reader.node()?)),
         LIVE => Command::Node(NodeChange::Live { node: reader.node()?, life: reader.life()? }),
@@ -197,45 +257,28 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
     })
 }
 
-fn read_id(reader: &mut Reader) -> Option<ChannelId> {
-    Some(ChannelId::from_bits(reader.u128()?, ChannelId::GROUP_DIGITS_MAX))
-}
-
-/// Writes a channel in the format of protocol version 1. If the channel needs a later version, all settings of that
-/// version follow, whether used or not. So a channel that an older version can represent keeps its encoding.
-pub(super) fn put_channel(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
-    out.put_u128_le(id.bits());
-    out.put_u8(channel.pattern.rules().code);
-    put_option(out, channel.client_limit);
-    put_option(out, channel.timeout_ms);
-    out.put_slice(channel.token.as_bytes());
-    if channel.since() > 1 {
-        put_retention(out, channel.history);
+fn read_hook_options(reader: &mut Reader, change: &mut HookChange) -> Option<()> {
+    let options = hook_options::read_options(reader)?;
+    match change {
+        HookChange::Create(hook) if !options.is_default() => hook.options = options,
+        HookChange::Replace { hook, sets_options } => (hook.options, *sets_options) = (options, true),
+        _ => return None,
     }
+    Some(())
 }
 
-/// Writes the limits of a history, or zeros if there is none.
-fn put_retention(out: &mut BytesMut, history: Option<Retention>) {
-    let limits = history.map_or([0; 3], |Retention { size, ttl_ms, bytes }| [size, ttl_ms, bytes]);
-    limits.into_iter().for_each(|limit| out.put_u64_le(limit));
+pub(super) fn put_revocation(out: &mut BytesMut, user: &str, Revocation { not_before, expires }: Revocation) {
+    put_blob(out, user.as_bytes());
+    out.put_u64_le(not_before);
+    out.put_u64_le(expires);
 }
 
-fn read_retention(reader: &mut Reader) -> Option<Option<Retention>> {
-    match (reader.u64()?, reader.u64()?, reader.u64()?) {
-        (0, 0, 0) => Some(None),
-        (size @ 1.., ttl_ms @ 1.., bytes @ 1..) => Some(Some(Retention { size, ttl_ms, bytes })),
-        _ => None,
-    }
+pub(super) fn read_revocation(reader: &mut Reader) -> Option<(Arc<str>, Revocation)> {
+    Some((read_user(reader)?, Revocation { not_before: reader.u64()?, expires: reader.u64()? }))
 }
 
-/// Reads a channel in the format of `since`, the protocol version that its newest setting requires.
-pub(super) fn read_channel(reader: &mut Reader, since: u8) -> Option<(ChannelId, Channel)> {
-    let id = read_id(reader)?;
-    let pattern = Pattern::of_code(reader.u8()?)?;
-    let (client_limit, timeout_ms) = (reader.option()?, reader.option()?);
-    let token = TokenHash::from_bytes(reader.array()?);
-    let history = if since > 1 { read_retention(reader)? } else { None };
-    Some((id, Channel { pattern, client_limit, timeout_ms, token, history }))
+fn read_user(reader: &mut Reader) -> Option<Arc<str>> {
+    std::str::from_utf8(&reader.blob()?).ok().filter(|user| is_user(user)).map(Arc::from)
 }
 
 /// Writes a scoped token.
@@ -262,9 +305,12 @@ pub(super) mod tests {
 
     use super::*;
     use crate::base::id::NodeId;
+    use crate::model::channel::{Channel, QueueSettings, Retention, Slow, Storage};
     use crate::model::members::Member;
+    use crate::model::name::ChannelName;
+    use crate::model::pattern::Pattern;
     use crate::settings::NodeAddress;
-    use crate::webhook::HookId;
+    use crate::webhook::{BasicAuth, BodyFormat, Headers, Hook, HookId, RequestOptions};
 
     pub(in crate::control_plane) fn address() -> impl Strategy<Value = NodeAddress> {
         let host = prop_oneof!["[a-z][a-z0-9.-]{0,30}", Just("10.0.0.1".to_owned()), Just("2001:db8::1".to_owned())];
@@ -285,13 +331,7 @@ pub(super) mod tests {
 
     /// The simplest channel.
     pub(in crate::control_plane) fn echo() -> Channel {
-        Channel {
-            pattern: Pattern::Echo,
-            client_limit: None,
-            timeout_ms: None,
-            token: TokenHash::of("x"),
-            history: None,
-        }
+        Channel { token: TokenHash::of("x"), ..Channel::new(Pattern::Echo) }
     }
 
     /// A channel that version 1 of the protocol cannot read.
@@ -303,14 +343,14 @@ pub(super) mod tests {
         let number = || proptest::option::of(any::<u64>());
         let limit = || 1..=u64::MAX;
         let history = (limit(), limit(), limit()).prop_map(|(size, ttl_ms, bytes)| Retention { size, ttl_ms, bytes });
-        let pattern = proptest::sample::select(&Pattern::ALL[..]);
+        let pattern = proptest::sample::select(&Pattern::IN_MEMORY[..]);
         (pattern, number(), number(), any::<[u8; 32]>(), proptest::option::weighted(0.3, history)).prop_map(
             |(pattern, client_limit, timeout_ms, token, history)| Channel {
-                pattern,
                 client_limit,
                 timeout_ms,
                 token: TokenHash::from_bytes(token),
                 history,
+                ..Channel::new(pattern)
             },
         )
     }
@@ -331,7 +371,7 @@ pub(super) mod tests {
         let node = || (1..u64::MAX).prop_map(NodeId);
         let life = || (1..u64::MAX).prop_map(Life);
         prop_oneof![
-            (id(), channel()).prop_map(|(id, channel)| Command::Create { id, channel }),
+            (id(), channel()).prop_map(|(id, channel)| Command::create(id, channel)),
             (id(), any::<bool>()).prop_map(|(id, late)| Command::Delete {
                 id,
                 why: if late { Removal::TimedOut } else { Removal::Deleted }
@@ -375,14 +415,47 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_channel_of_a_later_version_may_have_a_history_or_none() {
-        let half = Retention { bytes: 0, ..Retention::default() };
-        for (history, read) in
-            [(None, Some(None)), (Some(Retention::default()), Some(Some(Retention::default()))), (Some(half), None)]
-        {
-            let mut out = BytesMut::new();
-            put_retention(&mut out, history);
-            assert_eq!(read_retention(&mut Reader::new(out.freeze())), read);
+    fn a_damaged_entry_is_refused_or_is_the_only_encoding_of_another() {
+        let (id, name) = (ChannelId::from_bits(7, 16), ChannelName::parse("room:42").ok());
+        let create = |pattern, closable, storage: Option<Storage>| {
+            let (name, storage, slow) = (name.clone(), storage.map(Arc::new), Slow::Skip);
+            let channel = Channel {
+                name,
+                pattern,
+                presence: true,
+                slow,
+                send_buffer: Some(8_192),
+                closable,
+                storage,
+                ..newest()
+            };
+            Command::Create { id, channel, namespace_max: 9 }
+        };
+        let queue = Some(QueueSettings { lease_ms: 30_000, attempts: Some(5), backoff_ms: 0 });
+        let options = RequestOptions {
+            headers: Headers::new(vec![("X-Key".into(), "k".into())]).unwrap(),
+            basic_auth: BasicAuth::new("ada", "a:b").ok(),
+            format: BodyFormat::Raw,
+        };
+        let hook = |change| Command::Hook { channel: id, id: HookId(3), change };
+        for command in [
+            create(Pattern::PubSub, false, None),
+            create(Pattern::PubSub, true, None),
+            create(Pattern::PubSub, true, Some(Storage { key: 1, partition: 0, queue: None })),
+            create(Pattern::WorkQueue, false, Some(Storage { key: u64::MAX, partition: 2, queue })),
+            Command::RevokeUser { user: "ada".into(), revocation: Revocation { not_before: 5, expires: 8 }, at: 4 },
+            Command::LiftRevocation { user: "ada".into() },
+            hook(HookChange::Create(Box::new(Hook { options, ..Hook::for_tests() }))),
+            hook(HookChange::Replace { hook: Box::new(Hook::for_tests()), sets_options: true }),
+        ] {
+            let logged = Logged { from: Some((Life(3), 1)), command };
+            let entry = encode(&logged, VERSION).unwrap();
+            assert_eq!(decode(&entry), Some(logged));
+            for (index, byte) in (0..entry.len()).flat_map(|index| [0, 1, 2, 0xFF].map(|byte| (index, byte))) {
+                assert_eq!(decode(&entry.slice(..index)), None);
+                let damaged = Bytes::from([&entry[..index], &[byte], &entry[index + 1..]].concat());
+                assert!(decode(&damaged).is_none_or(|other| encode(&other, VERSION).unwrap() == damaged));
+            }
         }
     }
 
@@ -390,7 +463,7 @@ pub(super) mod tests {
     fn a_change_that_some_member_cannot_read_is_not_proposed() {
         let logged = Logged { from: None, command: Command::Reset };
         assert_eq!(encode(&logged, 0), Err(Unspoken { since: 1 }));
-        let command = Command::Create { id: ChannelId::from_bits(1, 16), channel: newest() };
+        let command = Command::create(ChannelId::from_bits(1, 16), newest());
         let logged = Logged { from: None, command };
         let since = newest().since();
         assert_eq!(encode(&logged, since - 1), Err(Unspoken { since }));

@@ -1,6 +1,8 @@
 //! The commands that the control plane issues, and the other types in its interface.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -9,8 +11,11 @@ use crate::base::id::{ChannelId, DialId, Life, ShardId};
 use crate::base::time::Time;
 use crate::effect::Store;
 use crate::link::Introduction;
-use crate::model::catalogue::{AppCommand, AppState, Channel, Command, Outcome};
+use crate::model::catalogue::{Command, Outcome};
+use crate::model::channel::Channel;
 use crate::model::operator::{DiskTrouble, Done, Refused};
+use crate::model::revocations::Revocation;
+use crate::model::storage::StorageState;
 use crate::peer_message::Ticket;
 use crate::settings::NodeAddress;
 use crate::telemetry::event::Event;
@@ -30,13 +35,11 @@ pub(crate) enum Directive {
         /// The shard and request id of the proposal, if this node proposed it.
         own: Option<(ShardId, Ticket)>,
     },
-    /// Like `Apply`, for a change of names, revocations, webhook options or the storage.
-    ApplyApp { number: u64, command: AppCommand },
     /// Every live node has applied the changes up to this number.
     Confirmed(u64),
     /// Replace all channels and members with this state on every shard. Then call
     /// [`Cluster::applied`](super::Cluster::applied) with its number.
-    Restore(Box<State>, AppState),
+    Restore(Box<State>),
     /// Report the outcome of a proposal to its shard. It is issued once per proposal.
     Settle {
         /// The shard that proposed the change.
@@ -87,7 +90,7 @@ pub(crate) enum Directive {
         /// The result.
         answer: Result<Done, Refused>,
     },
-    /// Call [`Cluster::slice`](super::Cluster::slice) with the catalogue, after applying every earlier `Apply`.
+    /// Call [`Cluster::write_slice`](super::Cluster::write_slice) with the catalogue, after applying every earlier `Apply`.
     Slice,
     /// Perform this operation on the data directory.
     Store(Store),
@@ -105,32 +108,32 @@ pub(crate) enum Directive {
 impl Directive {
     /// Whether it is a log entry that changes the catalogue.
     pub(crate) fn is_catalogue_change(&self) -> bool {
-        match self {
-            Directive::Apply { command, .. } => !matches!(command, Command::Node(_)),
-            other => matches!(other, Directive::ApplyApp { .. }),
-        }
+        matches!(self, Directive::Apply { command, .. } if !matches!(command, Command::Node(_)))
     }
 
     /// Whether the log has applied it, and the shards have yet to.
     pub(super) fn changes_state(&self) -> bool {
-        matches!(self, Directive::Apply { .. } | Directive::ApplyApp { .. } | Directive::Restore(..))
+        matches!(self, Directive::Apply { .. } | Directive::Restore(..))
     }
 }
 
 /// The complete replicated state as of one change.
-#[derive(Debug)]
-pub struct State {
+#[derive(Debug, Default)]
+pub(crate) struct State {
     /// The number of the last change in it.
-    pub number: u64,
+    pub(crate) number: u64,
     /// All channels, by id.
-    pub channels: Vec<(ChannelId, Channel)>,
+    pub(crate) channels: Vec<(ChannelId, Channel)>,
     /// The channels' webhooks.
-    pub hooks: Vec<(ChannelId, HookId, Hook)>,
+    pub(crate) hooks: Vec<(ChannelId, HookId, Hook)>,
     /// The channels' scoped tokens.
-    pub passes: Vec<(ChannelId, Pass)>,
+    pub(crate) passes: Vec<(ChannelId, Pass)>,
+    /// By user.
+    pub(crate) revocations: BTreeMap<Arc<str>, Revocation>,
+    pub(crate) storage: StorageState,
     /// Whether this node has left its cluster. Its previous state then belongs to another cluster and is not an older
     /// version of this state. The nodes of that cluster are still live, and may be encountered again.
-    pub left: bool,
+    pub(crate) left: bool,
 }
 
 /// The reason why a node cannot start. It is shown to the operator as one line, with exit status 1.

@@ -7,7 +7,7 @@ use wrs_raft::{
 
 use super::convert::{raft_id, raft_time};
 use super::wire::{ControlMessage, Refusal};
-use super::{Cluster, Directive, Founders, Leadership, StartError, Transfers, app_codec, codec, draw, handover};
+use super::{Cluster, Directive, Founders, Leadership, StartError, Transfers, codec, draw, handover};
 use crate::base::id::{Life, NodeId};
 use crate::model::catalogue::Command;
 use crate::model::members::{Member, NodeChange};
@@ -213,9 +213,6 @@ impl Cluster {
         if let Some(life) = handover::decode(payload) {
             return self.apply_stopping(index, life);
         }
-        if let Some((origin, command)) = app_codec::decode_entry(payload) {
-            return self.apply_app_entry(index, origin, command);
-        }
         let number = self.base + index;
         let logged = codec::decode(payload);
         if !self.require_version(logged.as_ref().map_or(u8::MAX, codec::Logged::since)) {
@@ -233,8 +230,10 @@ impl Cluster {
             }
         }
         self.dispatched = index;
-        if let Command::Node(change) = &logged.command {
-            self.apply_node_change(change);
+        match &logged.command {
+            Command::Node(change) => self.apply_node_change(change),
+            Command::Create { channel, .. } => self.catalogue.note_channel(number, channel),
+            _ => {}
         }
         self.output.push_back(Directive::Apply { number, command: logged.command, own });
     }
@@ -317,9 +316,6 @@ impl Cluster {
         }
         // Accept only changes whose encoded origin matches the sender's session and their sequence number.
         let since = |(seq, bytes): &(u64, Bytes)| {
-            if let Some((origin, command)) = app_codec::decode_entry(bytes) {
-                return (origin == (from, *seq)).then(|| app_codec::since(&command));
-            }
             let logged = codec::decode(bytes)?;
             (logged.from == Some((from, *seq)) && logged.is_catalogue_change()).then(|| logged.since())
         };

@@ -27,9 +27,11 @@ pub(super) use disk::DiskMode;
 use super::codec::tests::{echo, newest};
 use super::*;
 use crate::base::id::{ChannelId, DialId};
-use crate::compat::deed::Deed;
+use crate::compat::catalogue::Catalogue;
+use crate::compat::catalogue::Command;
+use crate::compat::deed::{Deed, State};
 use crate::compat::event::Event;
-use crate::model::catalogue::{Catalogue, Channel};
+use crate::model::channel::Channel;
 use crate::model::operator::{Done, Refused};
 
 /// A simulated node: its control plane and the state of its shards.
@@ -348,7 +350,7 @@ impl Sim {
             self.last_ticket += 1;
             let (ticket, id) = (self.last_ticket, ChannelId::from_bits(self.random.bits128(), 16));
             self.proposed.insert(ticket, id);
-            let command = Command::Create { id, channel: channel.clone() };
+            let command = Command::Create { id, channel: crate::compat::catalogue::Channel::of(channel).unwrap() };
             peer.cluster.propose(now, ShardId(0), Ticket(ticket), command);
         }
         self.perform(n);

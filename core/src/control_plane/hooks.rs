@@ -22,7 +22,7 @@ pub(super) fn put_change(out: &mut BytesMut, id: HookId, change: &HookChange) {
             out.put_u8(CREATE);
             put_hook(out, hook);
         }
-        HookChange::Replace(hook) => {
+        HookChange::Replace { hook, .. } => {
             out.put_u8(REPLACE);
             put_hook(out, hook);
         }
@@ -42,7 +42,7 @@ pub(super) fn read_change(reader: &mut Reader) -> Option<(HookId, HookChange)> {
     let id = HookId(reader.u64()?);
     let change = match reader.u8()? {
         CREATE => HookChange::Create(Box::new(read_hook(reader)?)),
-        REPLACE => HookChange::Replace(Box::new(read_hook(reader)?)),
+        REPLACE => HookChange::Replace { hook: Box::new(read_hook(reader)?), sets_options: false },
         DELETE => HookChange::Delete,
         GONE => HookChange::Gone(reader.u64()?),
         DISABLE => HookChange::Disable(reader.u64()?),
@@ -51,6 +51,7 @@ pub(super) fn read_change(reader: &mut Reader) -> Option<(HookId, HookChange)> {
     Some((id, change))
 }
 
+/// Writes everything but the options, which a later version added.
 pub(super) fn put_hook(out: &mut BytesMut, hook: &Hook) {
     put_blob(out, hook.url.as_str().as_bytes());
     out.put_slice(&hook.key.0);
@@ -93,6 +94,7 @@ pub(super) fn read_hook(reader: &mut Reader) -> Option<Hook> {
         version: reader.u64()?,
         turn: reader.u64()?,
         is_disabled: reader.flag()?,
+        options: Default::default(),
     })
 }
 
@@ -119,6 +121,7 @@ pub(super) mod tests {
                 version,
                 turn,
                 is_disabled,
+                options: Default::default(),
             },
         )
     }
@@ -126,7 +129,7 @@ pub(super) mod tests {
     pub(in crate::control_plane) fn change() -> impl Strategy<Value = HookChange> {
         prop_oneof![
             3 => hook().prop_map(|hook| HookChange::Create(Box::new(hook))),
-            1 => hook().prop_map(|hook| HookChange::Replace(Box::new(hook))),
+            1 => hook().prop_map(|hook| HookChange::Replace { hook: Box::new(hook), sets_options: false }),
             1 => Just(HookChange::Delete),
             1 => any::<u64>().prop_map(HookChange::Gone),
             1 => any::<u64>().prop_map(HookChange::Disable),

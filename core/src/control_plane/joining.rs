@@ -274,16 +274,11 @@ impl Cluster {
         // Clear the catalogue after ending the session, so that clients are closed because of that and not because
         // their channels were deleted.
         if had_group {
-            self.output.push_back(Directive::Restore(
-                Box::new(State {
-                    number: self.base,
-                    channels: Vec::new(),
-                    hooks: Vec::new(),
-                    passes: Vec::new(),
-                    left: true,
-                }),
-                Default::default(),
-            ));
+            self.output.push_back(Directive::Restore(Box::new(State {
+                number: self.base,
+                left: true,
+                ..State::default()
+            })));
         }
     }
 

@@ -113,7 +113,7 @@ impl Cluster {
             Some(JoinRefusal::IdLength)
         } else if newest < VERSION_MIN || oldest > self.config.protocol || !self.is_log_readable_in(newest) {
             Some(JoinRefusal::Version)
-        } else if self.apps.has_storage() && !is_persistent(request.incarnation) {
+        } else if self.catalogue.has_storage() && !is_persistent(request.incarnation) {
             // The released `JoinRefusal` has no variant for this, so the text of `Version` names both causes.
             Some(JoinRefusal::Version)
         } else if self.config.cluster_secret.is_none() && !loopback {

@@ -24,10 +24,10 @@
 //! message and one write.
 
 mod accessors;
-pub(crate) mod app_codec;
-mod apps;
 mod bootstrap;
-pub mod codec;
+mod catalogue_status;
+mod channel_codec;
+pub(crate) mod codec;
 mod contact;
 mod convert;
 mod directive;
@@ -93,8 +93,8 @@ use crate::peer_message::Ticket;
 use crate::settings::{Config, NodeAddress};
 use crate::telemetry::event::Event;
 
-use apps::Apps;
 use bootstrap::Bootstrap;
+use catalogue_status::CatalogueStatus;
 use codec::Logged;
 use disk::Disk;
 use disk_health::DiskHealth;
@@ -113,7 +113,8 @@ use transfer::Transfers;
 pub(crate) use codec::{APPS_SINCE, LEASE_KEY_SINCE, STORAGE_SINCE};
 pub use codec::{PASSES_SINCE, Unspoken, VERSION, VERSION_MIN};
 pub(crate) use directive::Directive;
-pub use directive::{NotReady, Part, StartError, State};
+pub(crate) use directive::State;
+pub use directive::{NotReady, Part, StartError};
 pub(crate) use handover::{HISTORIES_SINCE, SINCE as HANDOVER_SINCE};
 pub use membership::VOTERS_MAX;
 pub use wire::{ControlMessage, Greeting, JoinRequest, Refusal};
@@ -189,7 +190,7 @@ pub struct Cluster {
     /// Live nodes that this node has no link to.
     unlinked: Since<Life>,
     output: VecDeque<Directive>,
-    apps: Apps,
+    catalogue: CatalogueStatus,
     bootstrap: Bootstrap,
     joining: Option<Joining>,
     removing: Vec<Removing>,
@@ -288,7 +289,7 @@ impl Cluster {
             expected: Vec::new(),
             unlinked: Since::default(),
             output: VecDeque::new(),
-            apps: Apps::default(),
+            catalogue: CatalogueStatus::default(),
             bootstrap: Bootstrap::default(),
             joining: None,
             removing: Vec::new(),
@@ -343,7 +344,7 @@ impl Cluster {
     // Inputs.
 
     /// Proposes a change on behalf of a shard. Exactly one `Directive::Settle` reports the outcome.
-    pub fn propose(&mut self, now: Time, from: ShardId, ticket: Ticket, command: Command) {
+    pub(crate) fn submit(&mut self, now: Time, from: ShardId, ticket: Ticket, command: Command) {
         let asker = (from, ticket);
         let Some(seq) = self.next_proposal_seq(now, asker) else { return };
         let logged = Logged { from: Some((self.me.life, seq)), command };
@@ -500,10 +501,8 @@ impl Cluster {
             self.process();
         }
         let directive = self.output.pop_front();
-        match &directive {
-            Some(Directive::Apply { command, .. }) => self.snapshots.note(command),
-            Some(Directive::ApplyApp { command, .. }) => self.snapshots.note_app(command),
-            _ => {}
+        if let Some(Directive::Apply { command, .. }) = &directive {
+            self.snapshots.note(command);
         }
         directive
     }

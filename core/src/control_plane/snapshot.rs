@@ -30,17 +30,21 @@ use bytes::{BufMut, Bytes, BytesMut};
 use wrs_raft::{Input, SnapshotMeta};
 
 use super::HANDOVER_SINCE;
-use super::app_codec::{
-    put_attributes, put_revocation, put_storage_settings, read_attributes, read_revocation, read_storage_settings,
+use super::channel_codec::{
+    base_version, put_attributes, put_channel, put_storage_settings, read_attributes, read_channel,
+    read_storage_settings,
 };
-use super::codec::{APPS_SINCE, PASSES_SINCE, STORAGE_SINCE, VERSION, put_channel, put_pass, read_channel, read_pass};
+use super::codec::{
+    APPS_SINCE, PASSES_SINCE, STORAGE_SINCE, VERSION, put_pass, put_revocation, read_pass, read_revocation,
+};
 use super::fields::{Reader, put_count, put_member};
 use super::{Cluster, Directive, State, hook_options, hooks, storage_codec};
 use crate::auth::tokens::Pass;
 use crate::base::id::{ChannelId, Life};
-use crate::model::catalogue::{AppCommand, AppState, Catalogue, Channel, Command};
+use crate::model::catalogue::{Catalogue, Command};
+use crate::model::channel::Channel;
 use crate::model::members::Members;
-use crate::webhook::{Hook, HookId, HookOptions};
+use crate::webhook::{Hook, HookId};
 
 /// The version that introduced this layout. It can read channels without newer settings.
 const FIRST: u8 = 1;
@@ -100,7 +104,8 @@ impl Builder {
             | Command::Admit { channel: id, .. }
             | Command::Revoke { channel: id, .. } => self.note_channel(*id),
             Command::Reset => *self = Builder::new(),
-            Command::Node(_) => {}
+            // These are written after the last slice.
+            Command::RevokeUser { .. } | Command::LiftRevocation { .. } | Command::Storage(_) | Command::Node(_) => {}
         }
     }
 
@@ -132,7 +137,6 @@ impl Builder {
             let mut channels = catalogue.range(self.cursor);
             while let Some((id, entry)) = if room > 0 { channels.next() } else { None } {
                 put_item(&mut self.out, id, Some(&entry.channel));
-                put_attributes_item(&mut self.out, id, catalogue);
                 room = room.saturating_sub(
                     1 + put_tokens(&mut self.out, id, catalogue) + put_hooks(&mut self.out, id, catalogue),
                 );
@@ -142,7 +146,6 @@ impl Builder {
         }
         while let Some(id) = if room > 0 { self.dirty.pop_first() } else { None } {
             put_item(&mut self.out, id, catalogue.get(id).map(|entry| &entry.channel));
-            put_attributes_item(&mut self.out, id, catalogue);
             room = room
                 .saturating_sub(1 + put_tokens(&mut self.out, id, catalogue) + put_hooks(&mut self.out, id, catalogue));
         }
@@ -153,27 +156,23 @@ impl Builder {
 fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
     match channel {
         Some(channel) => {
-            match channel.since() {
+            match base_version(channel) {
                 FIRST => out.put_u8(CHANNEL),
                 since => out.put_slice(&[NEWER_CHANNEL, since]),
             }
             put_channel(out, id, channel);
+            if !channel.is_basic() && !mutant!(SnapshotLacksNames) {
+                out.put_u8(ATTRIBUTES);
+                put_attributes(out, channel);
+                if channel.has_storage_settings() {
+                    out.put_u8(STORAGE_SETTINGS);
+                    put_storage_settings(out, channel);
+                }
+            }
         }
         None => {
             out.put_u8(DELETED_CHANNEL);
             out.put_u128_le(id.bits());
-        }
-    }
-}
-
-/// Writes the name and extra settings of the channel that was written just before, if it has any.
-fn put_attributes_item(out: &mut BytesMut, id: ChannelId, catalogue: &Catalogue) {
-    if let Some(attributes) = catalogue.attributes(id).filter(|_| !mutant!(SnapshotLacksNames)) {
-        out.put_u8(ATTRIBUTES);
-        put_attributes(out, attributes);
-        if attributes.extras.has_storage_settings() {
-            out.put_u8(STORAGE_SETTINGS);
-            put_storage_settings(out, &attributes.extras);
         }
     }
 }
@@ -185,11 +184,10 @@ fn put_hooks(out: &mut BytesMut, channel: ChannelId, catalogue: &Catalogue) -> u
         out.put_u8(HOOK);
         out.put_u64_le(id.0);
         hooks::put_hook(out, hook);
-        let options = catalogue.hooks().options(channel, id);
-        if options != HookOptions::DEFAULT {
+        if !hook.options.is_default() {
             out.put_u8(HOOK_OPTIONS);
             out.put_u64_le(id.0);
-            hook_options::put_options(out, options);
+            hook_options::put_options(out, &hook.options);
         }
         count += 1;
     }
@@ -229,11 +227,8 @@ fn put_trailer(out: &mut BytesMut, members: &Members, seen: &BTreeMap<Life, u64>
 pub(super) struct Decoded {
     /// The protocol version required to read the log up to this snapshot.
     pub(super) log_version: u8,
-    pub(super) channels: Vec<(ChannelId, Channel)>,
-    pub(super) hooks: Vec<(ChannelId, HookId, Hook)>,
-    /// The channels' scoped tokens.
-    pub(super) passes: Vec<(ChannelId, Pass)>,
-    pub(super) apps: AppState,
+    /// Its number is not set.
+    pub(super) state: State,
     pub(super) members: Members,
     pub(super) seen: BTreeMap<Life, u64>,
 }
@@ -242,41 +237,38 @@ pub(super) struct Decoded {
 pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
     let mut reader = Reader::new(bytes.clone());
     let log_version = reader.u8().filter(|version| (FIRST..=VERSION).contains(version))?;
-    let (mut channels, mut hooks_by_channel) = (BTreeMap::new(), BTreeMap::new());
+    let mut channels = BTreeMap::new();
+    let mut hooks_by_channel: BTreeMap<ChannelId, BTreeMap<HookId, Hook>> = BTreeMap::new();
     let mut last = None;
-    let mut apps = AppState::default();
+    let mut state = State::default();
     let mut passes: BTreeMap<ChannelId, Vec<Pass>> = BTreeMap::new();
     loop {
         match reader.u8()? {
             kind @ (CHANNEL | NEWER_CHANNEL) => {
                 let since = if kind == CHANNEL { FIRST } else { reader.u8()? };
                 let (id, channel) = read_channel(&mut reader, since)?;
-                if channel.since() != since || since > log_version {
+                if since > log_version {
                     return None;
                 }
                 channels.insert(id, channel);
-                apps.attributes.remove(&id);
                 hooks_by_channel.remove(&id);
-                apps.hook_options.remove(&id);
                 last = Some(id);
                 passes.remove(&id);
             }
             DELETED_CHANNEL => {
                 let id = ChannelId::from_bits(reader.u128()?, ChannelId::GROUP_DIGITS_MAX);
                 channels.remove(&id);
-                apps.attributes.remove(&id);
                 hooks_by_channel.remove(&id);
-                apps.hook_options.remove(&id);
                 passes.remove(&id);
                 last = None;
             }
             HOOK if log_version >= hooks::SINCE => {
-                let of: &mut BTreeMap<HookId, Hook> = hooks_by_channel.entry(last?).or_default();
+                let of = hooks_by_channel.entry(last?).or_default();
                 of.insert(HookId(reader.u64()?), hooks::read_hook(&mut reader)?);
             }
             HOOK_OPTIONS if log_version >= STORAGE_SINCE => {
-                let options = apps.hook_options.entry(last?).or_default();
-                options.insert(HookId(reader.u64()?), hook_options::read_options(&mut reader)?);
+                let hook = hooks_by_channel.get_mut(&last?)?.get_mut(&HookId(reader.u64()?))?;
+                hook.options = hook_options::read_options(&mut reader)?;
             }
             PASS => {
                 let (id, pass) = read_pass(&mut reader)?;
@@ -285,12 +277,12 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
                 }
                 passes.entry(id).or_default().push(pass);
             }
-            ATTRIBUTES if log_version >= APPS_SINCE => _ = apps.attributes.insert(last?, read_attributes(&mut reader)?),
-            REVOCATION if log_version >= APPS_SINCE => apps.revocations.extend([read_revocation(&mut reader)?]),
+            ATTRIBUTES if log_version >= APPS_SINCE => read_attributes(&mut reader, channels.get_mut(&last?)?)?,
+            REVOCATION if log_version >= APPS_SINCE => state.revocations.extend([read_revocation(&mut reader)?]),
             STORAGE_SETTINGS if log_version >= STORAGE_SINCE => {
-                read_storage_settings(&mut reader, &mut apps.attributes.get_mut(&last?)?.extras)?;
+                read_storage_settings(&mut reader, channels.get_mut(&last?)?)?;
             }
-            STORAGE if log_version >= STORAGE_SINCE => apps.storage = storage_codec::read_state(&mut reader)?,
+            STORAGE if log_version >= STORAGE_SINCE => state.storage = storage_codec::read_state(&mut reader)?,
             TRAILER => break,
             _ => return None,
         }
@@ -302,13 +294,13 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
     let members = Members::restore(epoch, nodes.into_iter().collect(), lingering.into_iter().collect());
     let stopping = if log_version >= HANDOVER_SINCE { reader.list(8, Reader::life)? } else { Vec::new() };
     let members = members.with_stopping(stopping.into_iter().collect())?;
-    let channels = channels.into_iter().collect();
+    state.channels = channels.into_iter().collect();
     let of = |(channel, hooks): (ChannelId, BTreeMap<HookId, Hook>)| {
         hooks.into_iter().map(move |(id, hook)| (channel, id, hook))
     };
-    let hooks = hooks_by_channel.into_iter().flat_map(of).collect();
-    let passes = passes.into_iter().flat_map(|(id, passes)| passes.into_iter().map(move |pass| (id, pass))).collect();
-    reader.end(Decoded { log_version, channels, hooks, passes, apps, members, seen: seen.into_iter().collect() })
+    state.hooks = hooks_by_channel.into_iter().flat_map(of).collect();
+    state.passes = passes.into_iter().flat_map(|(id, passes)| passes.into_iter().map(move |pass| (id, pass))).collect();
+    reader.end(Decoded { log_version, state, members, seen: seen.into_iter().collect() })
 }
 
 /// The latest snapshot, and the one under construction.
@@ -348,19 +340,11 @@ impl Snapshots {
             builder.note(command);
         }
     }
-
-    pub(super) fn note_app(&mut self, command: &AppCommand) {
-        if let (Some(builder), AppCommand::Create { id, .. } | AppCommand::Hook { channel: id, .. }) =
-            (&mut self.builder, command)
-        {
-            builder.note_channel(*id);
-        }
-    }
 }
 
 impl Cluster {
     /// Completes a [`Directive::Slice`]: writes the next slice of the snapshot from the current catalogue.
-    pub fn slice(&mut self, catalogue: &Catalogue) {
+    pub(crate) fn write_slice(&mut self, catalogue: &Catalogue) {
         // The snapshot cannot finish while changes are queued for the shard, because it would miss them.
         let is_current = !self.output.iter().any(Directive::changes_state);
         let Some(builder) = &mut self.snapshots.builder else { return };
@@ -430,21 +414,18 @@ impl Cluster {
 
     /// Replaces this node's state with a snapshot's.
     pub(super) fn restore(&mut self, index: u64, decoded: Decoded) {
-        let Decoded { log_version, channels, hooks, passes, apps, members, seen } = decoded;
+        let Decoded { log_version, mut state, members, seen } = decoded;
         if !self.require_version(log_version) {
             return;
         }
         let was_live = self.is_live();
         self.proposals.restored(seen, self.me.life);
         self.members = members;
-        self.channels = channels.len() as u64;
+        self.channels = state.channels.len() as u64;
         self.dispatched = index;
-        let number = self.base + index;
-        let state = Box::new(State { number, channels, hooks, passes, left: false });
-        match apps == AppState::default() {
-            true => self.output.push_back(Directive::Restore(state, apps)),
-            false => self.restore_with_apps(state, apps),
-        }
+        state.number = self.base + index;
+        state.channels.iter().for_each(|(_, channel)| self.catalogue.note_channel(state.number, channel));
+        self.output.push_back(Directive::Restore(Box::new(state)));
         if was_live && !self.is_live() {
             self.proposals.session_abandoned();
             self.start_session();
@@ -504,14 +485,14 @@ pub(super) mod tests {
             let id = |n| ChannelId::from_bits(n, 16);
             let mut catalogue = Catalogue::new();
             for (n, channel) in before {
-                catalogue.apply(Time::ZERO, &Command::Create { id: id(n), channel }, |_, _| ());
+                catalogue.apply(Time::ZERO, 0, &Command::create(id(n), channel));
             }
             let mut builder = Builder::new();
             let mut passes = passes.into_iter();
             for (turn, changes) in rounds.into_iter().enumerate() {
                 builder.slice(&catalogue);
                 let mut commands: Vec<Command> = changes.into_iter().map(|(n, channel)| match channel {
-                    Some(channel) => Command::Create { id: id(n), channel },
+                    Some(channel) => Command::create(id(n), channel),
                     None => Command::Delete { id: id(n), why: crate::model::catalogue::Removal::Deleted },
                 }).collect();
                 // Add and remove webhooks and tokens on existing channels, both written and not yet written.
@@ -532,7 +513,7 @@ pub(super) mod tests {
                 }
                 for command in commands {
                     builder.note(&command);
-                    catalogue.apply(Time::ZERO, &command, |_, _| ());
+                    catalogue.apply(Time::ZERO, 0, &command);
                 }
             }
             while !builder.slice(&catalogue) {}
@@ -542,12 +523,12 @@ pub(super) mod tests {
             let decoded = read(&builder.finish(VERSION, &members, &seen)).unwrap();
             prop_assert_eq!(decoded.log_version, VERSION);
             let expected: Vec<_> = catalogue.range(None).map(|(id, entry)| (id, entry.channel.clone())).collect();
-            prop_assert_eq!(decoded.channels, expected);
+            prop_assert_eq!(decoded.state.channels, expected);
             let expected: Vec<_> =
                 catalogue.hooks().all().map(|(channel, id, hook)| (channel, id, hook.clone())).collect();
-            prop_assert_eq!(decoded.hooks, expected);
+            prop_assert_eq!(decoded.state.hooks, expected);
             let expected: Vec<_> = catalogue.passes().iter().map(|(id, pass)| (id, *pass)).collect();
-            prop_assert_eq!(decoded.passes, expected);
+            prop_assert_eq!(decoded.state.passes, expected);
             prop_assert_eq!(decoded.members, members);
             prop_assert_eq!(decoded.seen, seen);
         }
@@ -561,7 +542,7 @@ pub(super) mod tests {
             kind in HOOK + 1..,
         ) {
             let valid = snapshot_of(&Members::restore(9, nodes, BTreeSet::new()), count);
-            prop_assert_eq!(read(&valid).map(|decoded| decoded.channels.len() as u128), Some(count));
+            prop_assert_eq!(read(&valid).map(|decoded| decoded.state.channels.len() as u128), Some(count));
             for length in 0..valid.len() {
                 prop_assert!(read(&valid.slice(..length)).is_none(), "truncated to {length} bytes");
             }

@@ -1,9 +1,9 @@
 //! The data that all parts agree on: channels, messaging patterns, cluster membership and presence.
 
-pub(crate) mod aliases;
 pub mod catalogue;
-pub(crate) mod extras;
+pub(crate) mod channel;
 pub mod members;
+mod names;
 pub mod operator;
 pub mod pattern;
 pub(crate) mod presence;

@@ -1,4 +1,4 @@
-//! Errors for messages that cannot be delivered.
+//! Errors for messages that cannot be published.
 //!
 //! The publisher's adapter reports the error in its own format, such as a WebSocket text message. The connection stays
 //! open.
@@ -6,9 +6,9 @@
 use crate::model::pattern::envelope::Malformed;
 use crate::model::storage::StorageError;
 
-/// Why a message was not delivered.
+/// Why a message was not published.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refusal {
+pub(crate) enum PublishError {
     /// The pattern requires a request or a reply, and the message is neither.
     Malformed(Malformed),
     /// No client is available to receive the request.
@@ -17,36 +17,6 @@ pub enum Refusal {
     OriginGone,
     /// The publisher's token is receive-only.
     MayNotSend,
-}
-
-impl Refusal {
-    /// Returns the machine-readable error code.
-    pub fn code(self) -> &'static str {
-        match self {
-            Refusal::Malformed(_) => "malformed",
-            Refusal::NoRecipient => "no-recipient",
-            Refusal::OriginGone => "origin-gone",
-            Refusal::MayNotSend => "may-not-send",
-        }
-    }
-
-    /// Returns the human-readable error message.
-    pub fn reason(self) -> &'static str {
-        match self {
-            Refusal::Malformed(malformed) => malformed.reason(),
-            Refusal::NoRecipient => {
-                "no other client is connected to receive the request; retry when a worker is connected"
-            }
-            Refusal::OriginGone => "the client named in \"origin\" has disconnected or is not on this channel",
-            Refusal::MayNotSend => "the message was not published because this token lacks the \"send\" permission",
-        }
-    }
-}
-
-/// Why a message was not published. It extends the released [`Refusal`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum PublishError {
-    Undeliverable(Refusal),
     /// The stream is closed.
     Closed,
     Storage(StorageError),
@@ -63,17 +33,14 @@ impl From<StorageError> for PublishError {
     }
 }
 
-impl From<Refusal> for PublishError {
-    fn from(refusal: Refusal) -> Self {
-        PublishError::Undeliverable(refusal)
-    }
-}
-
 impl PublishError {
     /// Returns the machine-readable error code.
     pub(crate) fn code(self) -> &'static str {
         match self {
-            PublishError::Undeliverable(refusal) => refusal.code(),
+            PublishError::Malformed(_) => "malformed",
+            PublishError::NoRecipient => "no-recipient",
+            PublishError::OriginGone => "origin-gone",
+            PublishError::MayNotSend => "may-not-send",
             PublishError::Closed => "closed",
             PublishError::Storage(error) => error.code(),
             PublishError::TooLargeForBridge => "too-large",
@@ -83,7 +50,14 @@ impl PublishError {
     /// Returns the human-readable error message.
     pub(crate) fn reason(self) -> &'static str {
         match self {
-            PublishError::Undeliverable(refusal) => refusal.reason(),
+            PublishError::Malformed(malformed) => malformed.reason(),
+            PublishError::NoRecipient => {
+                "no other client is connected to receive the request; retry when a worker is connected"
+            }
+            PublishError::OriginGone => "the client named in \"origin\" has disconnected or is not on this channel",
+            PublishError::MayNotSend => {
+                "the message was not published because this token lacks the \"send\" permission"
+            }
             PublishError::Closed => "the message was not published because the stream is closed",
             PublishError::Storage(error) => error.reason(),
             PublishError::TooLargeForBridge => "the message was not published because it is too large for the bridge",

@@ -3,13 +3,12 @@
 //! Errors are sentences for the client. They name the field, its value and the allowed values.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::catalogue::{Channel, Retention};
-use super::extras::{ChannelExtras, QueueSettings, SEND_BUFFER_MIN, Slow, Storage, WORK_QUEUE};
+use super::channel::{Channel, QueueSettings, Retention, SEND_BUFFER_MIN, Slow, Storage};
 use super::pattern::Pattern;
-use crate::auth::admission::TokenHash;
-use crate::base::text::{self, is_same_name, shorten};
+use crate::base::text::{self, shorten};
 use crate::codec::members;
 
 /// The largest timeout, client limit or history limit. A JSON number represents it exactly.
@@ -68,8 +67,6 @@ impl Default for Queue {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct PartialSettings {
     pub(crate) pattern: Option<Pattern>,
-    /// Whether the pattern was given as `work-queue`. `pattern` is then pub-sub.
-    pub(crate) is_work_queue: bool,
     pub(crate) client_limit: Option<Option<u64>>,
     pub(crate) timeout_ms: Option<Option<u64>>,
     pub(crate) history: Option<Option<PartialRetention>>,
@@ -79,16 +76,6 @@ pub(crate) struct PartialSettings {
     pub(crate) closable: Option<bool>,
     pub(crate) durable: Option<bool>,
     pub(crate) queue: Option<Queue>,
-}
-
-/// The complete and consistent settings of a channel.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct ChannelSettings {
-    pub(crate) pattern: Pattern,
-    pub(crate) client_limit: Option<u64>,
-    pub(crate) timeout_ms: Option<u64>,
-    pub(crate) history: Option<Retention>,
-    pub(crate) extras: ChannelExtras,
 }
 
 impl PartialSettings {
@@ -114,11 +101,8 @@ impl PartialSettings {
         let switch = |field, given: Option<&str>| {
             given.map(|text| text::switch(text).ok_or_else(|| invalid(field, text, "true or false"))).transpose()
         };
-        let is_work_queue = pattern.is_some_and(|text| is_same_name(WORK_QUEUE, text));
-        let stored_pattern = |text| if is_work_queue { Some(Pattern::PubSub) } else { Pattern::parse(text) };
         Ok(PartialSettings {
-            pattern: pattern.map(|text| stored_pattern(text).ok_or_else(|| invalid_pattern(Some(text)))).transpose()?,
-            is_work_queue,
+            pattern: pattern.map(|text| Pattern::parse(text).ok_or_else(|| invalid_pattern(Some(text)))).transpose()?,
             client_limit: client_limit
                 .map(|text| limit("clientLimit", text, text::whole, "a whole number"))
                 .transpose()?,
@@ -135,28 +119,31 @@ impl PartialSettings {
         })
     }
 
-    /// Takes omitted settings from the channel's namespace if it has one, and otherwise from the defaults.
-    pub(crate) fn complete(self, namespace: Option<&PartialSettings>) -> Result<ChannelSettings, String> {
+    /// Takes omitted settings from the channel's namespace if it has one, and otherwise from the defaults. The result has no name
+    /// and no token yet.
+    pub(crate) fn complete(self, namespace: Option<&PartialSettings>) -> Result<Channel, String> {
         let inherited = namespace.copied().unwrap_or_default();
         let pattern = self.pattern.or(inherited.pattern).ok_or_else(|| invalid_pattern(None))?;
-        let is_work_queue = if self.pattern.is_some() { self.is_work_queue } else { inherited.is_work_queue };
+        let is_work_queue = pattern == Pattern::WorkQueue;
         let queue = is_work_queue.then(|| self.queue.or(inherited.queue).unwrap_or_default());
         let is_durable = self.durable.or(inherited.durable).unwrap_or(is_work_queue);
         let storage = Storage { queue: queue.map(|queue| queue.settings), ..Storage::default() };
-        let extras = ChannelExtras {
+        let channel = Channel {
+            client_limit: self.client_limit.or(inherited.client_limit).flatten(),
             presence: self.presence.or(inherited.presence).unwrap_or_default(),
             slow: self.slow.or(inherited.slow).unwrap_or_default(),
             send_buffer: self.send_buffer.or(inherited.send_buffer),
             closable: self.closable.or(inherited.closable).unwrap_or_default(),
-            storage: (is_durable || is_work_queue).then_some(storage),
+            storage: (is_durable || is_work_queue).then(|| Arc::new(storage)),
+            ..Channel::new(pattern)
         };
         let given_history = self.history.or(inherited.history);
         let remedy = |value: &str, is_inherited: bool| match is_inherited {
             true => format!("override the namespace with {value}"),
             false => "remove the field".into(),
         };
-        let is_pub_sub = pattern == Pattern::PubSub && !is_work_queue;
-        let keeps_history = pattern.keeps_history() && !is_work_queue;
+        let is_pub_sub = pattern == Pattern::PubSub;
+        let keeps_history = pattern.keeps_history();
         for (is_unsupported, what, value, is_inherited) in [
             (
                 given_history.flatten().is_some() && !keeps_history,
@@ -164,14 +151,19 @@ impl PartialSettings {
                 "\"history\":false",
                 self.history.is_none(),
             ),
-            (extras.slow == Slow::Skip && !is_pub_sub, "\"slow\":\"skip\"", "\"slow\":\"close\"", self.slow.is_none()),
-            (is_durable && !pattern.keeps_history(), "\"durable\"", "\"durable\":false", self.durable.is_none()),
+            (channel.slow == Slow::Skip && !is_pub_sub, "\"slow\":\"skip\"", "\"slow\":\"close\"", self.slow.is_none()),
+            (
+                is_durable && !keeps_history && !is_work_queue,
+                "\"durable\"",
+                "\"durable\":false",
+                self.durable.is_none(),
+            ),
             (!is_durable && is_work_queue, "\"durable\":false", "\"durable\":true", self.durable.is_none()),
-            (extras.closable && !keeps_history, "\"closable\"", "\"closable\":false", self.closable.is_none()),
-            (extras.presence && is_work_queue, "\"presence\"", "\"presence\":false", self.presence.is_none()),
+            (channel.closable && !keeps_history, "\"closable\"", "\"closable\":false", self.closable.is_none()),
+            (channel.presence && is_work_queue, "\"presence\"", "\"presence\":false", self.presence.is_none()),
         ] {
             if is_unsupported {
-                let (name, remedy) = (extras.pattern_name(pattern), remedy(value, is_inherited));
+                let (name, remedy) = (pattern.as_str(), remedy(value, is_inherited));
                 return Err(format!("The pattern {name} does not support {what}. Use pub-sub, or {remedy}."));
             }
         }
@@ -190,7 +182,7 @@ impl PartialSettings {
             (None, limits) if is_durable => Some(limits.flatten().unwrap_or_default().or(DURABLE_RETENTION)),
             (None, limits) => limits.flatten().map(|limits| limits.or(Retention::default())),
         };
-        if extras.closable && history.is_none() {
+        if channel.closable && history.is_none() {
             let remedy = remedy("\"closable\":false", self.closable.is_none());
             return Err(format!(
                 "The field \"closable\" needs a history. Set \"history\" or \"durable\", or {remedy}."
@@ -201,42 +193,26 @@ impl PartialSettings {
             Some(_) => Some(NAMESPACE_TIMEOUT_MS_DEFAULT.max(history.map_or(0, |history| history.ttl_ms))),
             None => Some(TIMEOUT_MS_DEFAULT),
         };
-        Ok(ChannelSettings {
-            pattern,
-            client_limit: self.client_limit.or(inherited.client_limit).flatten(),
-            timeout_ms: self.timeout_ms.or(inherited.timeout_ms).unwrap_or(default_timeout),
-            history,
-            extras,
-        })
+        let timeout_ms = self.timeout_ms.or(inherited.timeout_ms).unwrap_or(default_timeout);
+        Ok(Channel { timeout_ms, history, ..channel })
     }
 }
 
-impl ChannelSettings {
-    pub(crate) fn of(channel: &Channel, extras: ChannelExtras) -> Self {
-        let Channel { pattern, client_limit, timeout_ms, history, token: _ } = *channel;
-        ChannelSettings { pattern, client_limit, timeout_ms, history, extras }
-    }
-
-    /// The catalogue's record, without the extras.
-    pub(crate) fn channel(&self, token: TokenHash) -> Channel {
-        let ChannelSettings { pattern, client_limit, timeout_ms, history, extras: _ } = *self;
-        Channel { pattern, client_limit, timeout_ms, token, history }
-    }
-
-    /// The names of the fields in which two settings differ.
-    pub(crate) fn differences(&self, other: &ChannelSettings) -> Vec<&'static str> {
-        let history = |settings: &Self| settings.history.filter(|_| settings.extras.queue().is_none());
-        let queue = |settings: &Self| settings.extras.queue().zip(settings.history);
+impl Channel {
+    /// The names of the settings in which two channels differ on a node whose `WRS_SEND_BUFFER` is `send_buffer_max`.
+    pub(crate) fn differences(&self, other: &Channel, send_buffer_max: usize) -> Vec<&'static str> {
+        let history = |channel: &Self| channel.history.filter(|_| channel.queue().is_none());
+        let queue = |channel: &Self| channel.queue().zip(channel.history);
         let differs = [
-            self.extras.pattern_name(self.pattern) != other.extras.pattern_name(other.pattern),
+            self.pattern != other.pattern,
             self.client_limit != other.client_limit,
             self.timeout_ms != other.timeout_ms,
             history(self) != history(other),
-            self.extras.presence != other.extras.presence,
-            self.extras.slow != other.extras.slow,
-            self.extras.send_buffer != other.extras.send_buffer,
-            self.extras.closable != other.extras.closable,
-            self.extras.storage.is_some() != other.extras.storage.is_some(),
+            self.presence != other.presence,
+            self.slow != other.slow,
+            self.send_buffer_bytes(send_buffer_max) != other.send_buffer_bytes(send_buffer_max),
+            self.closable != other.closable,
+            self.is_durable() != other.is_durable(),
             queue(self) != queue(other),
         ];
         PartialSettings::FIELDS
@@ -253,7 +229,6 @@ fn invalid(field: &str, given: &str, allowed: &str) -> String {
 
 fn invalid_pattern(given: Option<&str>) -> String {
     let names = Pattern::ALL.map(|pattern| format!("\"{}\"", pattern.as_str())).join(", ");
-    let names = format!("{names}, \"{WORK_QUEUE}\"");
     match given {
         Some(text) => invalid("pattern", text, &format!("one of {names}")),
         None => format!("The field \"pattern\" is missing; it must be one of {names}."),

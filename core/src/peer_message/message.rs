@@ -1,21 +1,16 @@
 //! The one type in which the engine sends and receives peer messages.
 
-use std::net::IpAddr;
-use std::sync::Arc;
-
 use super::bridge::BridgeMessage;
-use super::catalogue::Update;
 use super::directory::DirectoryMessage;
 use super::field::Tagged;
 use super::storage::StorageMessage;
 use super::table::{Broadcast, Unicast};
-use super::{Mail, Order, Ticket};
+use super::{Mail, Order};
 use crate::base::id::{ChannelId, ClientId, Life, ShardId};
-use crate::model::catalogue::AppCommand;
 
 /// A message from one shard to another.
 ///
-/// A new message that stays within a node is a new variant. One that can cross nodes is a new row in `table`.
+/// A new message that stays within a node is a new variant of [`Order`]. One that can cross nodes is a new row in `table`.
 #[derive(Clone, Debug)]
 pub(crate) enum Message {
     /// The released messages that can cross nodes.
@@ -33,14 +28,7 @@ pub(crate) enum Message {
         body: Broadcast,
     },
 
-    /// The released commands within a node.
     Order(Order),
-    /// Like [`Order::Propose`].
-    Propose(Ticket, Box<AppCommand>, Option<IpAddr>),
-    /// From shard 0: a new version of the catalogue. The shard acknowledges it with this number.
-    Catalogue(u64, Arc<Update>),
-    /// From shard 0: every live node has applied the changes up to this number.
-    Confirmed(u64),
     Directory(DirectoryMessage),
     Bridge(BridgeMessage),
     Storage(StorageMessage),
@@ -62,7 +50,7 @@ impl Message {
     pub(crate) fn ends_with_session(&self) -> bool {
         match self {
             Message::Mail(mail) => mail.is_of_a_life(),
-            Message::Order(order) => order.is_of_a_life(),
+            Message::Order(order) => order.ends_with_session(),
             Message::Directory(message) => message.ends_with_session(),
             Message::Unicast { .. } | Message::Broadcast { .. } => true,
             _ => false,

@@ -1,8 +1,8 @@
 //! Messages between shards, on one node or across nodes.
 //!
 //! The engine sends and receives one type, `Message`. Within a node it is a value, which a host moves in an opaque
-//! [`PeerMessage`]. It is encoded only for a link, with the tags in `table`. The released [`Mail`], which can cross nodes,
-//! and [`Order`], which cannot, are two of its variants.
+//! `PeerMessage`. It is encoded only for a link, with the tags in `table`. [`Mail`], which can cross nodes, and `Order`, which
+//! cannot, are two of its variants.
 //!
 //! A shard that plays both roles sends the same messages to itself, so behaviour does not depend on the number of
 //! shards or nodes. Messages between nodes pass through the *gate* of each: shard 0, which has the links.
@@ -43,7 +43,7 @@ pub(crate) use webhooks::WebhookWait;
 
 pub use history::{CopyAt, CopyRun, Key, Live, Page, PageRun, Piece, Put, Question, SeenAt, Wanted};
 pub use mail::{Address, Mail, Payload};
-pub use order::Order;
+pub(crate) use order::Order;
 pub use parts::{Count, Handed, LIST_MAX, Ledger, Parcel, Seat, Step, Taken, Tally, Turns, Wish};
 pub use webhooks::{HookState, MarkAt, REASON_BYTES_MAX};
 
@@ -59,27 +59,6 @@ pub enum PeerId {
 /// A request id, unique on the requesting shard. Exactly one response repeats it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Ticket(pub u64);
-
-/// A message from one shard to another. It is opaque to the host that carries it.
-#[derive(Debug)]
-pub enum PeerMessage {
-    /// A peer message, which can cross nodes.
-    Mail(Mail),
-    /// A command within one node.
-    Order(Order),
-}
-
-impl From<Mail> for PeerMessage {
-    fn from(mail: Mail) -> Self {
-        PeerMessage::Mail(mail)
-    }
-}
-
-impl From<Order> for PeerMessage {
-    fn from(order: Order) -> Self {
-        PeerMessage::Order(order)
-    }
-}
 
 /// A [`Message`] inside a released type. Only `compat/carrier.rs` uses this.
 #[derive(Clone, Debug)]

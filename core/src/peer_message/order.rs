@@ -1,24 +1,30 @@
 //! Commands between the shards of one node.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::catalogue::Update;
 use super::{Ledger, Step, Ticket};
 use crate::base::id::{ChannelId, ClientId, Life};
 use crate::base::time::Time;
 use crate::model::catalogue::{Command, Outcome};
-use crate::model::members::Members;
+use crate::model::members::{Members, NodeChange};
 use crate::model::operator::{DiskTrouble, Operation, Refused, Standing};
 use crate::telemetry::metrics::Metrics;
 
 /// A command within one node. The *gate* is shard 0, which has the control plane and the links to other nodes.
 #[derive(Clone, Debug)]
-pub enum Order {
+pub(crate) enum Order {
     /// To the gate: proposes a change for a client address. `Settled` follows once every shard has applied it.
-    Propose(Ticket, Command, Option<IpAddr>),
+    Propose(Ticket, Box<Command>, Option<IpAddr>),
     /// From the gate: applies the membership change with this index.
-    Apply(u64, Command),
+    Apply(u64, NodeChange),
+    /// From the gate: a new version of the catalogue. The shard acknowledges it with this number.
+    Catalogue(u64, Arc<Update>),
+    /// From the gate: every live node has applied the changes up to this number.
+    Confirmed(u64),
     /// To the gate: the shard has applied all changes up to this index.
     Applied(u64),
     /// From the gate: the outcome of a proposal.
@@ -78,8 +84,6 @@ pub enum Order {
     /// From the gate: all nodes have reported, so owners may serve. Carries the state for this shard's channels.
     Opened(u64, Box<Ledger>),
 
-    /// No longer sent.
-    Errand(u64),
     /// To the same shard: messages for the client with this serial number, whose adapter encodes them.
     Caught(u64, Bytes),
 
@@ -91,7 +95,7 @@ pub enum Order {
 
 impl Order {
     /// Returns whether the command is void once the node's session ends.
-    pub fn is_of_a_life(&self) -> bool {
+    pub(crate) fn ends_with_session(&self) -> bool {
         matches!(
             self,
             Order::Abroad(..)

@@ -144,7 +144,7 @@ impl Batch {
         };
         let BatchEntry { kind, ref payload, key, delay_ms, .. } = *pair.entry;
         check_delay(io.broker, grant.channel(), delay_ms)?;
-        match Way::of(channel(io.broker, grant.channel())?) {
+        match Way::for_channel(channel(io.broker, grant.channel())?) {
             Way::Plain(To::Sender) => {
                 io.broker.record_use(&mut io.cx, &grant);
                 return Ok(Started::Done(NOBODY));

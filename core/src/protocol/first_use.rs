@@ -12,6 +12,7 @@ use crate::broker::Broker;
 use crate::broker::interface::CreateError;
 use crate::codec::http::RequestHead;
 use crate::model::name::{ChannelName, ChannelRef};
+use crate::model::pattern::Pattern;
 use crate::users::Access;
 
 impl From<CreateError> for Problem {
@@ -56,7 +57,10 @@ pub(super) fn check_publisher(broker: &mut Broker, head: &RequestHead, channel: 
 
 /// Whether the first use of a name creates a work queue.
 pub(super) fn creates_queue(broker: &Broker, name: &ChannelName) -> bool {
-    broker.namespaces().get(name.namespace()).is_some_and(|namespace| namespace.settings.is_work_queue)
+    broker
+        .namespaces()
+        .get(name.namespace())
+        .is_some_and(|namespace| namespace.settings.pattern == Some(Pattern::WorkQueue))
 }
 
 /// Returns `None` if the request is parked until the channel can be used.

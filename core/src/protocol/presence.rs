@@ -53,7 +53,7 @@ impl PresenceApi {
             Access::Create(name) => return first_use::wait(io, parked, request, &name, !request.is_head()),
         };
         let channel = grant.channel();
-        if !io.broker.catalogue().extras(channel).presence {
+        if !io.broker.catalogue().is(channel, |it| it.presence) {
             return Err(Problem::needs_presence());
         }
         let after = request.query().first("after").map(|user| user.into_owned());

@@ -69,7 +69,7 @@ struct Pending {
 
 impl Pending {
     fn is_durable(&self, io: &Io) -> bool {
-        io.broker.catalogue().extras(self.publisher.grant.channel()).storage.is_some()
+        io.broker.catalogue().is(self.publisher.grant.channel(), |it| it.is_durable())
     }
 }
 
@@ -95,11 +95,11 @@ impl Publishers {
     ) -> Result<Option<Answer>, Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
         let meta = request.message_meta(io, grant.identity())?;
-        if closes && !io.broker.catalogue().extras(id).closable {
+        if closes && !io.broker.catalogue().is(id, |it| it.closable) {
             return Err(Problem::not_closable());
         }
         let mut posted = Posted::read_for(closes, &request.head.headers, request.body.clone())?;
-        match Way::of(channel(io.broker, id)?) {
+        match Way::for_channel(channel(io.broker, id)?) {
             Way::Plain(To::Sender) => {
                 io.broker.record_use(&mut io.cx, &grant);
                 return Ok(Some(Answer::echoed(&posted)));

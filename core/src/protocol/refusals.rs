@@ -30,7 +30,10 @@ pub(super) const TOKEN_EXPIRED: &str = "token expired";
 pub(super) const TOKEN_REVOKED: &str = "token revoked";
 /// The close reason for a subscriber whose encoding cannot report a gap.
 pub(super) const MESSAGES_MISSED: &str = "messages were missed; reconnect";
+pub(super) const BEFORE_HANDSHAKE: &str = "a packet was sent before the handshake";
+pub(super) const TERMINATED_BY_APP: &str = "connection terminated by the app";
 
+/// The label of a close in logs and metrics. Causes that share a close code each have a constant above.
 fn close_reason(code: CloseCode, text: &str) -> &'static str {
     match (code.0, text) {
         (_, CLOSED_BY_OPERATOR) => "disconnected",
@@ -45,8 +48,8 @@ fn close_reason(code: CloseCode, text: &str) -> &'static str {
         (1012, _) => "unavailable",
         (1013, _) => "slow-reader",
         (4001, _) => "unknown-app",
-        (4009, _) if text.contains("handshake") => "protocol-error",
-        (4009, _) if text.contains("terminated") => "disconnected",
+        (_, BEFORE_HANDSHAKE) => "protocol-error",
+        (_, TERMINATED_BY_APP) => "disconnected",
         (4009 | 4401, _) => "token-invalid",
         (4100, _) => "rate-limit",
         (4403, _) => "may-not-receive",

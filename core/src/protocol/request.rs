@@ -25,7 +25,7 @@ use crate::codec::handshake::Upgrade;
 use crate::codec::http::{FieldName, Fields, Query, RequestHead, ascii};
 use crate::codec::meta::MessageMeta;
 use crate::context::Cx;
-use crate::model::catalogue::Channel;
+use crate::model::channel::Channel;
 use crate::settings::{Config, Secret};
 use crate::transport::http1::StreamId;
 use crate::users::Principal;
@@ -192,7 +192,7 @@ pub(super) fn channel(broker: &Broker, id: ChannelId) -> Result<&Channel, Proble
 
 #[inline]
 pub(super) fn is_queue(broker: &Broker, id: ChannelId) -> bool {
-    broker.catalogue().extras(id).queue().is_some()
+    broker.catalogue().is(id, |it| it.queue().is_some())
 }
 
 /// Refuses a reader, a request or a webhook on a work queue.

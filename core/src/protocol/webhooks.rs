@@ -19,18 +19,17 @@ use super::request::{
 };
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
-use crate::api::{Answer, HookCall, Progress, RETRY_AFTER, WantedHook, show_hook};
+use crate::api::{Answer, HookCall, HookView, Progress, RETRY_AFTER, WantedHook};
 use crate::auth::grant::{Grant, Intent};
-use crate::base::cursor::{Cursor, Edition, Since};
+use crate::base::cursor::{Cursor, Since};
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{AdapterId, Key, Notification, Tag};
 use crate::broker::readers::position_of;
-use crate::model::catalogue::{AppCommand, Command, Outcome};
+use crate::model::catalogue::{Command, Outcome};
 use crate::peer_message::HookState;
 use crate::webhook;
 use crate::webhook::{
-    CALL_TIMEOUT, CallId, HOOKS_PER_CHANNEL_MAX, Hook, HookChange, HookId, HookOptions, OLD_KEY_MS, UrlAnswer,
-    UrlRequest,
+    CALL_TIMEOUT, CallId, HOOKS_PER_CHANNEL_MAX, Hook, HookChange, HookId, OLD_KEY_MS, UrlAnswer, UrlRequest,
 };
 
 pub(super) const ID: AdapterId = AdapterId(5);
@@ -57,8 +56,8 @@ struct Pending {
     id: HookId,
     /// The webhook as it is to be.
     hook: Option<Box<Hook>>,
-    /// Its options, if the request changes them.
-    options: Option<HookOptions>,
+    /// Whether the request changes its options.
+    sets_options: bool,
     /// Its new start position.
     since: Option<Since>,
     /// Whether its secret is new, and therefore shown.
@@ -89,8 +88,7 @@ fn build(io: &mut Io, old: Option<Box<Hook>>, wanted: WantedHook) -> Result<Box<
         let url = wanted.url.ok_or(Problem::bad_request(
             "The field \"url\" is missing; it must be the URL that receives the messages.",
         ))?;
-        let (batch, start) = (wanted.batch.flatten(), Cursor { edition: Edition::of_bits(0), offset: 0 });
-        return Ok(Box::new(Hook { url, key, old_key: None, batch, start, version: 0, turn: 0, is_disabled: false }));
+        return Ok(Box::new(Hook { batch: wanted.batch.flatten(), ..Hook::new(url, key) }));
     };
     if wanted.rotates {
         (hook.old_key, hook.key) = (Some((hook.key, io.broker.millis() + OLD_KEY_MS)), key);
@@ -123,7 +121,7 @@ impl WebhookApi {
         if !matches!(call, HookCall::List | HookCall::Get(_)) {
             check_disk(io.broker)?;
         }
-        let (mut since, mut needs_challenge, mut is_secret_new, mut options) = (None, false, false, None);
+        let (mut since, mut needs_challenge, mut is_secret_new, mut sets_options) = (None, false, false, false);
         match call {
             HookCall::Create | HookCall::Replace(_) => {
                 let (wanted, wanted_options) =
@@ -135,9 +133,9 @@ impl WebhookApi {
                 is_secret_new = hook.is_none() || wanted.rotates;
                 needs_challenge = wanted.url.is_some() && !wanted_options.skips_challenge;
                 let has_moved = hook.as_ref().zip(wanted.url.as_ref()).is_some_and(|(old, url)| old.url != *url);
-                let new = build(io, hook, wanted)?;
-                let old = io.broker.catalogue().hooks().options(channel_id, id);
-                options = Some(wanted_options.apply(old, &new, has_moved)?).filter(|options| options != old);
+                let mut new = build(io, hook, wanted)?;
+                let options = wanted_options.apply(&new, has_moved)?;
+                (sets_options, new.options) = (options != new.options, options);
                 hook = Some(new);
             }
             HookCall::Replay(_) => {
@@ -159,7 +157,7 @@ impl WebhookApi {
             call,
             id,
             hook,
-            options,
+            sets_options,
             since,
             is_secret_new,
             stage: Stage::Position,
@@ -197,8 +195,7 @@ impl Pending {
     fn challenge(&mut self, io: &mut Io) {
         let text = io.cx.env.random.hex(CHALLENGE_DIGITS);
         if let Some(hook) = &self.hook {
-            let stored = io.broker.catalogue().hooks().options(self.grant.channel(), self.id);
-            let request = self.options.as_ref().unwrap_or(stored).apply_to(UrlRequest::challenge(&hook.url, &text));
+            let request = hook.options.apply_to(UrlRequest::challenge(&hook.url, &text));
             let call = io.broker.call_url(&mut io.cx, self.tag, request);
             self.stage = Stage::Challenge(call, text);
         }
@@ -223,7 +220,7 @@ impl Pending {
             if start.is_some() {
                 hook.turn = hook.version;
             }
-            HookChange::Replace(hook.clone())
+            HookChange::Replace { hook: hook.clone(), sets_options: self.sets_options }
         };
         self.propose(io, change);
     }
@@ -231,12 +228,7 @@ impl Pending {
     fn propose(&mut self, io: &mut Io, change: HookChange) {
         self.stage = Stage::Commit;
         let (channel, id) = (self.grant.channel(), self.id);
-        match self.options.clone() {
-            Some(options) => {
-                io.broker.propose_app(&mut io.cx, self.tag, AppCommand::Hook { channel, id, change, options }, None)
-            }
-            None => io.broker.propose(&mut io.cx, self.tag, Command::Hook { channel, id, change }, None),
-        }
+        io.broker.propose(&mut io.cx, self.tag, Command::Hook { channel, id, change }, None);
     }
 
     fn query_state(&mut self, io: &mut Io) {
@@ -259,7 +251,7 @@ impl Pending {
                 return Some(Ok(Answer::message("Success: the webhook was deleted.")));
             }
             (Notification::Changed(Outcome::Hooked), _) => self.query_state(io),
-            (Notification::Changed(Outcome::TooNew), _) if self.options.is_some() => {
+            (Notification::Changed(Outcome::TooNew), _) if self.sets_options => {
                 let detail = "A node of the cluster runs an older version without the webhook fields \"headers\", \"basicAuth\" \
                               and \"format\". Retry after all nodes have been upgraded.";
                 return Some(Err(Problem::unavailable(detail, RETRY_AFTER)));
@@ -282,8 +274,7 @@ impl Pending {
                 reason: state.map(|state| state.reason.clone()).unwrap_or_default(),
                 next: state.and_then(|state| state.next_ms).map(|next| millis.saturating_add(next)),
             };
-            let stored = io.broker.catalogue().hooks().options(channel, id);
-            show_hook(id, hook, &progress).with_options(self.options.as_ref().unwrap_or(stored))
+            HookView::new(id, hook, &progress)
         };
         let all = io.broker.catalogue().hooks();
         if self.call == HookCall::List {

@@ -16,8 +16,7 @@ use crate::control_plane::{Cluster, Directive, Start, State};
 use crate::effect::{Effect, Over};
 use crate::input::Input;
 use crate::link::{Gate, Heard};
-use crate::model::catalogue::{AppState, Command};
-use crate::peer_message::catalogue::Change;
+use crate::model::catalogue::Command;
 use crate::peer_message::{Mail, Order, PeerId};
 use crate::protocol::io::Io;
 use crate::settings::{Config, NodeAddress};
@@ -67,14 +66,6 @@ pub(super) struct Control {
 pub(super) fn fail(io: &mut Io, why: String) {
     io.cx.out.emit(Effect::Fail { why });
     io.broker.send_order_to_all(&mut io.cx, || Order::Fail);
-}
-
-fn into_change(directive: Directive) -> Option<(u64, Change)> {
-    match directive {
-        Directive::Apply { number, command, own: _ } => Some((number, Change::Released(command))),
-        Directive::ApplyApp { number, command } => Some((number, Change::App(command))),
-        _ => None,
-    }
 }
 
 impl Control {
@@ -234,10 +225,7 @@ impl Control {
     pub(super) fn on_request(&mut self, io: &mut Io, request: ControlRequest) {
         let now = io.cx.now;
         match request {
-            ControlRequest::Propose { from, ticket, command } => self.cluster.propose(now, from, ticket, command),
-            ControlRequest::ProposeApp { from, ticket, command } => {
-                self.cluster.propose_app(now, from, ticket, &command)
-            }
+            ControlRequest::Propose { from, ticket, command } => self.cluster.submit(now, from, ticket, *command),
             ControlRequest::Applied(GATE, number) => {
                 self.applied_here = number.max(self.applied_here);
                 self.report_applied(now);
@@ -362,8 +350,8 @@ impl Control {
     /// Applies a change and those that directly follow it, and sends the siblings one version of the catalogue.
     fn change_catalogue(&mut self, io: &mut Io, first: Directive) {
         let (mut next, mut last) = (Some(first), 0);
-        while let Some((number, change)) = next.and_then(into_change) {
-            let outcome = io.broker.change_catalogue(&mut io.cx, number, change);
+        while let Some(Directive::Apply { number, command, own: _ }) = next {
+            let outcome = io.broker.change_catalogue(&mut io.cx, number, command);
             self.cluster.outcome(number, outcome);
             (next, last) = (self.cluster.next_catalogue_change(), number);
         }
@@ -371,9 +359,9 @@ impl Control {
         self.on_applied(io, last);
     }
 
-    fn restore(&mut self, io: &mut Io, state: State, apps: AppState) {
+    fn restore(&mut self, io: &mut Io, state: State) {
         let (number, left, Io { cx, broker, .. }) = (state.number, state.left, &mut *io);
-        broker.restore(cx, state, apps);
+        broker.restore(cx, state);
         // This comes last and has the snapshot's number, so that its acknowledgement covers everything.
         let members = self.cluster.members().clone();
         broker.send_order_to_siblings(cx, || Order::Members(number, Box::new(members.clone())));
@@ -394,14 +382,13 @@ impl Control {
         let (now, Io { cx, broker, .. }) = (io.cx.now, &mut *io);
         match directive {
             // Each shard has its own membership table.
-            Directive::Apply { number, command: command @ Command::Node(_), own: _ } => {
-                let outcome = broker.apply(cx, &command);
-                broker.send_order_to_siblings(cx, || Order::Apply(number, command.clone()));
-                self.cluster.outcome(number, outcome);
+            Directive::Apply { number, command: Command::Node(change), own: _ } => {
+                broker.change_members(cx, &change);
+                broker.send_order_to_siblings(cx, || Order::Apply(number, change.clone()));
                 self.on_applied(io, number);
             }
-            Directive::Apply { .. } | Directive::ApplyApp { .. } => self.change_catalogue(io, directive),
-            Directive::Restore(state, apps) => self.restore(io, *state, apps),
+            Directive::Apply { .. } => self.change_catalogue(io, directive),
+            Directive::Restore(state) => self.restore(io, *state),
             Directive::Confirmed(number) => broker.confirm_everywhere(cx, number),
             Directive::Settle { shard, ticket, outcome } => {
                 broker.send_order(cx, shard, Order::Settled(ticket, outcome))
@@ -432,7 +419,7 @@ impl Control {
             Directive::Answer { ticket, answer } => {
                 self.operators.on_result(io, &self.cluster, &self.gate, ticket, answer)
             }
-            Directive::Slice => self.cluster.slice(broker.catalogue()),
+            Directive::Slice => self.cluster.write_slice(broker.catalogue()),
             Directive::Store(store) => cx.out.emit(Effect::Store(store)),
             Directive::Disk(trouble) => {
                 broker.metrics_mut().set_gauge(Gauge::DiskPaused, trouble.is_some().into());

@@ -7,10 +7,10 @@ use crate::base::time::{Time, earlier};
 use crate::broker::Broker;
 use crate::broker::interface::ControlRequest;
 use crate::effect::Effect;
-use crate::input::Input;
+use crate::input::{Input, PeerMessage};
 use crate::model::catalogue::Outcome;
 use crate::model::operator::Refused;
-use crate::peer_message::{Mail, Order, PeerId, PeerMessage};
+use crate::peer_message::{Mail, Order, PeerId};
 use crate::protocol::Adapters;
 use crate::protocol::adapter::NodeEvent;
 use crate::protocol::io::{Io, Services};
@@ -199,7 +199,7 @@ impl Dispatcher<'_> {
             (request, Some(control)) => control.on_request(&mut self.io, request),
             (ControlRequest::Measure { from, ticket }, None) => operator::send_metrics(&mut self.io, from, ticket),
             // Shard 0 has no control plane if the node could not start.
-            (ControlRequest::Propose { from, ticket, .. } | ControlRequest::ProposeApp { from, ticket, .. }, None) => {
+            (ControlRequest::Propose { from, ticket, .. }, None) => {
                 self.io.broker.send_order(&mut self.io.cx, from, Order::Settled(ticket, Outcome::NoLeader));
             }
             (ControlRequest::Operate { from, ticket, .. }, None) => {

@@ -19,6 +19,8 @@ use crate::base::random::Random;
 use crate::base::time::{Time, earlier};
 use crate::boot::Boot;
 use crate::broker::Broker;
+use crate::broker::authority::Authority;
+use crate::broker::membership::Membership;
 use crate::broker::router::Router;
 use crate::client_memory::ClientMemory;
 use crate::context::{Cx, Env};
@@ -218,18 +220,17 @@ impl Shard {
 /// The router of a node that has just started. A node that bootstraps a cluster on its own is live at once.
 fn first_router(here: ShardId, key: [u8; 32], config: &Config, founders: Option<Founders>) -> Router {
     let (node, life) = first_names(&mut Random::stream(key, CONTROL_STREAM));
-    let mut router = Router::with_config(here, life, config);
+    let members = founders.as_ref().map(Founders::table).unwrap_or_default();
+    let mut router = Router::new(Membership::new(here, config.shards, life, members), config);
     if here == GATE {
         router.metrics.set_gauge(Gauge::HistoryLimitBytes, config.history_bytes_max as u64);
     }
-    if let Some(founders) = founders {
-        router.members = founders.table();
-    } else if config.seeds.is_empty() && config.data_dir.is_none() {
+    if founders.is_none() && config.seeds.is_empty() && config.data_dir.is_none() {
         let address = NodeAddress { host: "127.0.0.1".to_owned(), port: Some(config.node_port) };
         let member = members::Member { incarnation: 0, address, shards: config.shards, version: VERSION, life: None };
-        router.members.apply(&NodeChange::Join { node, member });
-        router.members.apply(&NodeChange::Live { node, life });
-        (router.opened, router.lease) = (router.members.epoch(), Time::MAX);
+        router.membership.apply(&NodeChange::Join { node, member });
+        router.membership.apply(&NodeChange::Live { node, life });
+        router.authority = Authority::unlimited(router.membership.epoch());
     }
     router
 }

@@ -38,7 +38,7 @@ use crate::codec::http;
 use crate::codec::http::Date;
 use crate::context::Cx;
 use crate::effect::Effect;
-use crate::model::extras::SEND_BUFFER_MIN;
+use crate::model::channel::SEND_BUFFER_MIN;
 use crate::settings::Config;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Gauge, Metrics};

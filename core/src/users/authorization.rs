@@ -111,8 +111,8 @@ mod tests {
     use crate::auth::identity::TokenError;
     use crate::auth::tokens::{Pass, PassId};
     use crate::base::time::Time;
-    use crate::model::aliases::Attributes;
-    use crate::model::catalogue::{AppCommand, Catalogue, Channel, Command};
+    use crate::model::catalogue::{Catalogue, Command};
+    use crate::model::channel::Channel;
     use crate::model::pattern::Pattern;
     use crate::settings::Config;
     use crate::users::fixtures::{NOW, after, identity, revoke};
@@ -144,14 +144,15 @@ mod tests {
         let mut catalogue = Catalogue::new();
         for (number, (text, name)) in (1..).zip(CHANNELS) {
             let (id, token) = (ChannelId::parse(text, 4).unwrap(), TokenHash::of(text));
-            let channel =
-                Channel { pattern: Pattern::PubSub, client_limit: None, timeout_ms: None, token, history: None };
-            let attributes =
-                Attributes { name: name.map(|name| ChannelName::parse(name).unwrap()), ..Attributes::default() };
-            catalogue.apply_app(Time::ZERO, number, &AppCommand::Create { id, channel, attributes, namespace_max: 9 });
+            let name = name.map(|name| ChannelName::parse(name).unwrap());
+            catalogue.apply(
+                Time::ZERO,
+                number,
+                &Command::create(id, Channel { name, token, ..Channel::new(Pattern::PubSub) }),
+            );
             for (serial, token, until) in [(1, "receive", None), (2, "expired", Some(NOW * 1_000))] {
                 let pass = Pass { id: PassId(serial), token: TokenHash::of(token), may: RECEIVE, until };
-                catalogue.apply(Time::ZERO, &Command::Admit { channel: id, pass, at: 0 }, |_, _| ());
+                catalogue.apply(Time::ZERO, 0, &Command::Admit { channel: id, pass, at: 0 });
             }
         }
         catalogue.confirm(4);

@@ -15,7 +15,7 @@ use super::claims::ClaimsReader;
 use super::key_set::KeySet;
 use crate::auth::identity::{Identity, TokenError};
 use crate::base::time::Time;
-use crate::model::catalogue::{AppCommand, Catalogue};
+use crate::model::catalogue::{Catalogue, Command};
 use crate::model::revocations::Revocation;
 use crate::settings::{JwtSettings, KeySource, Secret};
 
@@ -84,7 +84,7 @@ pub(super) fn after(millis: u64, catalogue: &Catalogue) -> Current<'_> {
 
 pub(super) fn revoke(catalogue: &mut Catalogue, user: &str, not_before: u64) {
     let revocation = Revocation { not_before, expires: not_before + 86_400 };
-    catalogue.apply_app(Time::ZERO, 0, &AppCommand::RevokeUser { user: user.into(), revocation, at: NOW });
+    catalogue.apply(Time::ZERO, 0, &Command::RevokeUser { user: user.into(), revocation, at: NOW });
 }
 
 /// Asserts that a token is invalid, and that the reason names `check`.

@@ -23,7 +23,7 @@ pub(crate) struct Directions {
 
 impl Directions {
     fn parse(node: &Node, settings: &PartialSettings) -> Result<Self, String> {
-        if settings.pattern != Some(Pattern::PubSub) || settings.is_work_queue {
+        if settings.pattern != Some(Pattern::PubSub) {
             return Err(node.error("requires \"pattern\":\"pub-sub\""));
         }
         node.read("\"in\", \"out\" or \"both\"", |text| {
@@ -62,9 +62,9 @@ impl Namespace {
         let texts = settings.map(|field| field.map(|field| field.text()));
         let settings = PartialSettings::parse(texts, config.send_buffer_bytes_max).map_err(|why| node.error(why))?;
         // Without a pattern, the other settings can only be checked against the pattern of each channel.
-        let pattern = settings.pattern.or(Some(Pattern::PubSub));
-        let is_work_queue = settings.is_work_queue || (settings.pattern.is_none() && settings.queue.is_some());
-        PartialSettings { pattern, is_work_queue, ..settings }.complete(None).map_err(|why| node.error(why))?;
+        let pattern =
+            settings.pattern.or(Some(if settings.queue.is_some() { Pattern::WorkQueue } else { Pattern::PubSub }));
+        PartialSettings { pattern, ..settings }.complete(None).map_err(|why| node.error(why))?;
         let count = |node: Node| node.read("a whole number of at least 1", |it| text::whole(it).filter(|n| *n > 0));
         Ok(Namespace {
             bridge: bridge.map_or(Ok(Directions::default()), |bridge| Directions::parse(&bridge, &settings))?,

@@ -65,7 +65,7 @@ mod tests {
     fn every_pattern_is_listed_with_what_it_does() {
         let document = parsed();
         let schema = &document["components"]["schemas"]["Pattern"];
-        let names = [&Pattern::ALL.map(Pattern::as_str)[..], &[crate::model::extras::WORK_QUEUE]].concat();
+        let names = Pattern::ALL.map(Pattern::as_str).to_vec();
         assert_eq!(schema["enum"], serde_json::json!(names));
         for pattern in Pattern::ALL {
             assert!(schema["description"].as_str().unwrap().contains(&format!("`{}`: ", pattern.as_str())));

@@ -1,28 +1,39 @@
-//! The hooks of all channels: a part of the catalogue, which changes in the same order everywhere.
+//! The webhooks of all channels, as a part of the catalogue.
 //!
-//! Whoever changes a hook says which version of it was meant, so that of two changes at once the later one is refused instead of
-//! undoing the first.
+//! A change names the version that it is based on, so the later of two concurrent changes is refused instead of undoing the first.
 
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::{HOOKS_PER_CHANNEL_MAX, Hook, HookId, HookOptions};
+use super::{HOOKS_PER_CHANNEL_MAX, Hook, HookId};
 use crate::base::id::ChannelId;
 use crate::base::shared_map::SharedMap;
 
-/// A change of one hook.
+/// A change of one webhook.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HookChange {
-    /// Add it.
+pub(crate) enum HookChange {
     Create(Box<Hook>),
-    /// Put this in its place, if it is of the version before.
-    Replace(Box<Hook>),
-    /// Remove it, whatever its version.
+    /// Replaces the previous version. Without `sets_options` it keeps its options, and older nodes can read the change.
+    Replace {
+        hook: Box<Hook>,
+        sets_options: bool,
+    },
+    /// Removes it, whatever its version.
     Delete,
-    /// Remove it if it is of this version: its receiver wants no more.
+    /// Removes this version, because its endpoint has responded with 410.
     Gone(u64),
-    /// Call it no more if it is of this version: nothing but failures came of that.
+    /// Disables this version, because its requests keep failing.
     Disable(u64),
+}
+
+impl HookChange {
+    pub(crate) fn sets_options(&self) -> bool {
+        match self {
+            HookChange::Create(hook) => !hook.options.is_default(),
+            HookChange::Replace { sets_options, .. } => *sets_options,
+            HookChange::Delete | HookChange::Gone(_) | HookChange::Disable(_) => false,
+        }
+    }
 }
 
 /// Why a change has changed nothing.
@@ -38,10 +49,8 @@ pub enum Unchanged {
 
 /// All hooks.
 #[derive(Clone, Debug, Default)]
-pub struct Hooks {
+pub(crate) struct Hooks {
     hooks: SharedMap<(ChannelId, HookId), Arc<Hook>>,
-    /// Only those that differ from the default.
-    options: SharedMap<(ChannelId, HookId), Arc<HookOptions>>,
 }
 
 impl Hooks {
@@ -57,8 +66,9 @@ impl Hooks {
             return Ok(());
         };
         match change {
-            HookChange::Replace(new) if new.version == hook.version + 1 => {
-                self.hooks.insert(key, Arc::new((**new).clone()));
+            HookChange::Replace { hook: new, sets_options } if new.version == hook.version + 1 => {
+                let options = if *sets_options { new.options.clone() } else { hook.options.clone() };
+                self.hooks.insert(key, Arc::new(Hook { options, ..(**new).clone() }));
             }
             HookChange::Disable(version) if *version == hook.version => {
                 let disabled = Hook { is_disabled: true, version: hook.version + 1, ..hook.clone() };
@@ -67,23 +77,10 @@ impl Hooks {
             HookChange::Gone(version) if *version != hook.version => return Err(Unchanged::Late),
             HookChange::Delete | HookChange::Gone(_) => {
                 self.hooks.remove(&key);
-                self.options.remove(&key);
             }
-            HookChange::Create(_) | HookChange::Replace(_) | HookChange::Disable(_) => return Err(Unchanged::Late),
+            HookChange::Create(_) | HookChange::Replace { .. } | HookChange::Disable(_) => return Err(Unchanged::Late),
         }
         Ok(())
-    }
-
-    /// Replaces the options of a webhook that exists.
-    pub(crate) fn set_options(&mut self, channel: ChannelId, id: HookId, options: &HookOptions) {
-        match options == HookOptions::DEFAULT || self.get(channel, id).is_none() {
-            true => self.options.remove(&(channel, id)),
-            false => self.options.insert((channel, id), Arc::new(options.clone())),
-        };
-    }
-
-    pub(crate) fn options(&self, channel: ChannelId, id: HookId) -> &HookOptions {
-        self.options.get(&(channel, id)).map_or(HookOptions::DEFAULT, Arc::as_ref)
     }
 
     /// A channel has gone, and its hooks with it.
@@ -93,18 +90,17 @@ impl Hooks {
             let gone: Vec<HookId> = self.of(channel).map(|(id, _)| id).collect();
             for id in gone {
                 self.hooks.remove(&(channel, id));
-                self.options.remove(&(channel, id));
             }
         }
     }
 
     /// One hook.
-    pub fn get(&self, channel: ChannelId, id: HookId) -> Option<&Hook> {
+    pub(crate) fn get(&self, channel: ChannelId, id: HookId) -> Option<&Hook> {
         self.hooks.get(&(channel, id)).map(Arc::as_ref)
     }
 
     /// The hooks of a channel, by id.
-    pub fn of(&self, channel: ChannelId) -> impl Iterator<Item = (HookId, &Hook)> {
+    pub(crate) fn of(&self, channel: ChannelId) -> impl Iterator<Item = (HookId, &Hook)> {
         let hooks = self.hooks.iter_from(Bound::Included(&(channel, HookId(0))));
         hooks.map_while(move |((other, id), hook)| (*other == channel).then_some((*id, &**hook)))
     }
@@ -119,38 +115,25 @@ impl Hooks {
     }
 
     /// All hooks of all channels.
-    pub fn all(&self) -> impl Iterator<Item = (ChannelId, HookId, &Hook)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (ChannelId, HookId, &Hook)> {
         self.hooks.iter().map(|((channel, id), hook)| (*channel, *id, &**hook))
     }
 
-    /// Whether there is none: then nothing needs to be looked at.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.hooks.is_empty()
-    }
-
-    /// How many there are.
-    pub fn len(&self) -> usize {
-        self.hooks.len()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::cursor::{Cursor, Edition};
-    use crate::webhook::{KEY_BYTES, Key, Url};
 
     fn hook(version: u64) -> Box<Hook> {
-        Box::new(Hook {
-            url: Url::parse("http://a/b").unwrap(),
-            key: Key([1; KEY_BYTES]),
-            old_key: None,
-            batch: None,
-            start: Cursor { edition: Edition::of_bits(1), offset: 0 },
-            version,
-            turn: 0,
-            is_disabled: false,
-        })
+        Box::new(Hook { version, ..Hook::for_tests() })
+    }
+
+    fn replace(hook: Box<Hook>) -> HookChange {
+        HookChange::Replace { hook, sets_options: false }
     }
 
     #[test]
@@ -158,11 +141,11 @@ mod tests {
         let (channel, id) = (ChannelId::from_bits(1, 4), HookId(5));
         let mut hooks = Hooks::default();
         let mut apply = |change| hooks.apply(channel, id, &change);
-        assert_eq!(apply(HookChange::Replace(hook(1))), Err(Unchanged::Absent));
+        assert_eq!(apply(replace(hook(1))), Err(Unchanged::Absent));
         assert_eq!(apply(HookChange::Create(hook(0))), Ok(()));
         assert_eq!(apply(HookChange::Create(hook(0))), Err(Unchanged::Late));
-        assert_eq!(apply(HookChange::Replace(hook(1))), Ok(()));
-        assert_eq!(apply(HookChange::Replace(hook(1))), Err(Unchanged::Late), "somebody was faster");
+        assert_eq!(apply(replace(hook(1))), Ok(()));
+        assert_eq!(apply(replace(hook(1))), Err(Unchanged::Late), "somebody was faster");
         assert_eq!(apply(HookChange::Gone(0)), Err(Unchanged::Late), "it leads elsewhere by now");
         assert_eq!(apply(HookChange::Disable(0)), Err(Unchanged::Late));
         assert_eq!(apply(HookChange::Disable(1)), Ok(()));

@@ -108,8 +108,8 @@ pub struct Delivery {
 
 impl Delivery {
     /// Goes on from a mark. One that was made before the hook was given a new place to begin at is void.
-    pub fn new(hook: &Hook, mark: Option<Mark>) -> Self {
-        let mut mark = mark.filter(|mark| mark.turn == hook.turn).unwrap_or_else(|| Mark::start(hook));
+    pub(crate) fn resume(hook: &Hook, mark: Option<Mark>) -> Self {
+        let mut mark = mark.filter(|mark| mark.turn == hook.turn).unwrap_or_else(|| Mark::initial(hook));
         // A request that was planned before the batch size was lowered is planned again.
         let size = hook.batch.map_or(1, |batch| batch.size);
         mark.next = mark.next.filter(|parcel| message_count(mark.at, parcel) <= size);
@@ -128,7 +128,7 @@ impl Delivery {
     }
 
     /// How many messages behind its place are to be looked at.
-    pub fn reach(&self, hook: &Hook) -> u64 {
+    pub(crate) fn lookahead(&self, hook: &Hook) -> u64 {
         match self.mark.next.filter(|_| !mutant!(PlansAnew)) {
             Some(Parcel { end, what: Contents::Messages }) => end.offset.saturating_sub(self.mark.at.offset),
             _ => hook.batch.map_or(1, |batch| batch.size.min(self.size_limit)),
@@ -150,7 +150,7 @@ impl Delivery {
         self.mark.failing_since > 0
     }
 
-    /// Whether [`Delivery::look`] can come to anything now that there are messages up to this number: it costs a look into the history.
+    /// Whether `next_step` can come to anything now that there are messages up to this number: it costs a look into the history.
     pub fn is_curious(&self, now: Time, last: u64) -> bool {
         match self.stage {
             Stage::Idle => true,
@@ -161,8 +161,8 @@ impl Delivery {
     }
 
     /// Says what comes next, when something has happened or a time has come. `ahead` is what lies behind [`Mark::at`], as many messages
-    /// as [`Delivery::reach`] says.
-    pub fn look(&mut self, now: Time, hook: &Hook, ahead: &Ahead) -> Step {
+    /// as [`Delivery::lookahead`] says.
+    pub(crate) fn next_step(&mut self, now: Time, hook: &Hook, ahead: &Ahead) -> Step {
         match self.stage {
             _ if hook.is_disabled => return Step::Rest(None),
             Stage::Marking | Stage::Calling | Stage::Over => return Step::Rest(None),
@@ -180,7 +180,7 @@ impl Delivery {
             }
             Ok(parcel) => self.mark.next = Some(parcel),
             Err(until) if self.is_marked => {
-                let full = ahead.before.offset + self.reach(hook);
+                let full = ahead.before.offset + self.lookahead(hook);
                 self.stage = until.map_or(Stage::Idle, |until| Stage::Gathering(until, full));
                 return Step::Rest(until);
             }

@@ -14,6 +14,7 @@ fn hook(batch: Option<Batch>) -> Hook {
         version: 0,
         turn: 0,
         is_disabled: false,
+        options: Default::default(),
     }
 }
 
@@ -37,14 +38,14 @@ impl History {
         let place = delivery.mark.at.offset;
         let lost = self.gone.saturating_sub(place);
         let resume = if lost > 0 { Resume::Gap(Some(lost)) } else { Resume::Exact };
-        let (before, reach) = (place + lost, delivery.reach(hook));
+        let (before, reach) = (place + lost, delivery.lookahead(hook));
         let end = self.last.min(before + reach);
         Ahead { resume, before: at(before), end: at(end), more: end < self.last }
     }
 
     fn look(self, now: Time, delivery: &mut Delivery, hook: &Hook) -> Step {
         let ahead = self.ahead(delivery, hook);
-        delivery.look(now, hook, &ahead)
+        delivery.next_step(now, hook, &ahead)
     }
 
     /// Looks with an heir that answers at once.
@@ -65,7 +66,7 @@ fn messages(end: u64) -> Step {
 #[test]
 fn one_message_after_another_each_once_the_heir_knows_of_it() {
     let (hook, now) = (hook(None), secs(1));
-    let mut delivery = Delivery::new(&hook, None);
+    let mut delivery = Delivery::resume(&hook, None);
     let history = History { gone: 0, last: 2 };
     assert_eq!(history.look(now, &mut delivery, &hook), Step::Mark);
     assert_eq!(history.look(now, &mut delivery, &hook), Step::Rest(None), "the heir has not answered");
@@ -85,7 +86,7 @@ fn one_message_after_another_each_once_the_heir_knows_of_it() {
 #[test]
 fn a_failure_is_tried_again_later_and_later_until_it_is_a_day_old() {
     let hook = hook(None);
-    let mut delivery = Delivery::new(&hook, None);
+    let mut delivery = Delivery::resume(&hook, None);
     let history = History { gone: 0, last: 1 };
     let (mut now, mut waits) = (secs(0), Vec::new());
     let began = 5_000_000;
@@ -119,7 +120,7 @@ fn chance_moves_a_wait_by_a_fifth_at_most() {
 fn a_receiver_may_ask_for_time_and_for_the_end() {
     let (hook, now) = (hook(None), secs(10));
     let history = History { gone: 0, last: 1 };
-    let mut delivery = Delivery::new(&hook, None);
+    let mut delivery = Delivery::resume(&hook, None);
     history.step(now, &mut delivery, &hook);
     let wait = |seconds| Answered::Status(429, Some(Duration::from_secs(seconds)));
     assert_eq!(delivery.answered(now, 1, wait(60), 20), Step::Rest(Some(secs(70))));
@@ -135,7 +136,7 @@ fn a_receiver_may_ask_for_time_and_for_the_end() {
 #[test]
 fn a_redirect_is_a_failure() {
     let (hook, now) = (hook(None), secs(10));
-    let mut delivery = Delivery::new(&hook, None);
+    let mut delivery = Delivery::resume(&hook, None);
     History { gone: 0, last: 1 }.step(now, &mut delivery, &hook);
     assert!(matches!(delivery.answered(now, 1, Answered::Status(307, None), 0), Step::Rest(Some(_))));
     assert_eq!(delivery.last.status, Some(307));
@@ -145,7 +146,7 @@ fn a_redirect_is_a_failure() {
 #[test]
 fn a_batch_waits_for_its_delay_or_until_it_is_full() {
     let hook = hook(Some(Batch { size: 3, delay_ms: 2_000 }));
-    let mut delivery = Delivery::new(&hook, None);
+    let mut delivery = Delivery::resume(&hook, None);
     let few = History { gone: 0, last: 2 };
     assert_eq!(few.step(secs(1), &mut delivery, &hook), Step::Rest(Some(secs(3))));
     assert_eq!(few.step(secs(2), &mut delivery, &hook), Step::Rest(Some(secs(3))), "from the first message on");
@@ -159,20 +160,20 @@ fn a_batch_waits_for_its_delay_or_until_it_is_full() {
 #[test]
 fn a_parcel_stays_what_it_is_whatever_comes_meanwhile() {
     let hook = hook(Some(Batch { size: 10, delay_ms: 0 }));
-    let mut delivery = Delivery::new(&hook, None);
+    let mut delivery = Delivery::resume(&hook, None);
     assert_eq!(History { gone: 0, last: 2 }.step(secs(1), &mut delivery, &hook), messages(2));
     delivery.answered(secs(1), 1, Answered::Nothing("no answer".to_owned()), 20);
     let more = History { gone: 0, last: 9 };
     assert_eq!(more.step(secs(2), &mut delivery, &hook), messages(2));
     // The home dies, and its heir goes on.
-    let mut heir = Delivery::new(&hook, Some(delivery.mark));
+    let mut heir = Delivery::resume(&hook, Some(delivery.mark));
     assert_eq!(more.step(secs(2), &mut heir, &hook), messages(2));
 }
 
 #[test]
 fn what_the_history_has_let_go_is_told_as_a_gap() {
     let hook = hook(None);
-    let mut delivery = Delivery::new(&hook, None);
+    let mut delivery = Delivery::resume(&hook, None);
     History { gone: 0, last: 2 }.step(secs(1), &mut delivery, &hook);
     delivery.answered(secs(1), 1, Answered::Status(500, None), 20);
     let gap = Step::Call(Parcel { end: at(5), what: Contents::Gap(Some(5)) });
@@ -187,12 +188,12 @@ fn what_the_history_has_let_go_is_told_as_a_gap() {
 #[test]
 fn a_new_place_to_begin_at_voids_what_was_marked() {
     let mut hook = hook(None);
-    let mark = Mark { at: at(5), ..Mark::start(&hook) };
-    assert_eq!(Delivery::new(&hook, Some(mark)).mark.at, at(5));
+    let mark = Mark { at: at(5), ..Mark::initial(&hook) };
+    assert_eq!(Delivery::resume(&hook, Some(mark)).mark.at, at(5));
     (hook.turn, hook.start) = (1, at(2));
-    assert_eq!(Delivery::new(&hook, Some(mark)).mark.at, at(2));
+    assert_eq!(Delivery::resume(&hook, Some(mark)).mark.at, at(2));
     hook.is_disabled = true;
-    let step = History { gone: 0, last: 9 }.step(secs(1), &mut Delivery::new(&hook, None), &hook);
+    let step = History { gone: 0, last: 9 }.step(secs(1), &mut Delivery::resume(&hook, None), &hook);
     assert_eq!(step, Step::Rest(None));
 }
 
@@ -230,7 +231,7 @@ proptest! {
         events in prop::collection::vec(event(), 1..120), size in 0..4u64,
     ) {
         let hook = hook((size > 0).then_some(Batch { size, delay_ms: 500 }));
-        let (mut delivery, mut history, mut now) = (Delivery::new(&hook, None), History::default(), secs(1));
+        let (mut delivery, mut history, mut now) = (Delivery::resume(&hook, None), History::default(), secs(1));
         // What the heir has, and what is on its way there.
         let (mut heir, mut sent) = (delivery.mark, None);
         // What the receiver knows, up to which message, and the last request.
@@ -261,7 +262,7 @@ proptest! {
                 },
                 Event::Die(arrives) => {
                     heir = sent.take().filter(|_| arrives).unwrap_or(heir);
-                    (delivery, calling) = (Delivery::new(&hook, Some(heir)), None);
+                    (delivery, calling) = (Delivery::resume(&hook, Some(heir)), None);
                 }
                 Event::Time => {
                     now = now + Duration::from_secs(301);

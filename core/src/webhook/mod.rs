@@ -15,7 +15,7 @@
 //! | `body`, `request` | what is sent |
 //! | `delivery`, `retry` | one hook's way: what is sent next, when, and when again |
 //!
-//! **The way of the data.** The catalogue holds what all nodes have agreed on, a [`Hook`]: where it leads, how it signs, and the place
+//! **The way of the data.** The catalogue holds what all nodes have agreed on, a `Hook`: where it leads, how it signs, and the place
 //! that it begins at. The channel's *home* delivers, as it has the history. How far it has come is a [`Mark`], which lies beside the two
 //! copies of the history: the home writes down which messages it is about to send, and sends them once its heir knows. So whichever
 //! node dies, the next home sends just these again, under the same `webhook-id`, or goes on behind them.
@@ -44,16 +44,17 @@ mod url;
 
 use std::fmt;
 
-use crate::base::cursor::Cursor;
+use crate::base::cursor::{Cursor, Edition};
 
 pub use address::is_public;
-pub use agreed::{HookChange, Hooks, Unchanged};
+pub use agreed::Unchanged;
+pub(crate) use agreed::{HookChange, Hooks};
 pub(crate) use body::put_closed;
 pub(crate) use body::raw_content_type;
 pub use body::{put_gap, put_messages};
 pub use delivery::{Ahead, Answered, Delivery, LastTry, Step};
 pub(crate) use delivery::{RETRY_AFTER_MAX, describe_status};
-pub(crate) use options::{BasicAuth, BodyFormat, Headers, HookOptions};
+pub(crate) use options::{BasicAuth, BodyFormat, Headers, RequestOptions};
 pub(crate) use pusher_urls::pusher_urls;
 pub use request::{ANSWER_BYTES_MAX, CALL_TIMEOUT, CallId, Callable, UrlAnswer, UrlRequest};
 pub use retry::retry_after;
@@ -97,31 +98,44 @@ pub struct Batch {
     pub delay_ms: u64,
 }
 
-/// A hook as all nodes have agreed on it.
+/// A webhook's record in the catalogue.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Hook {
-    /// Where its messages go.
-    pub url: Url,
-    /// What signs them.
-    pub key: Key,
-    /// The key before that, and until when it signs as well, in milliseconds since 1970.
-    pub old_key: Option<(Key, u64)>,
-    /// How many messages go at once; `None` for one at a time, which then is no list.
-    pub batch: Option<Batch>,
-    /// The place that it begins at.
-    pub start: Cursor,
+pub(crate) struct Hook {
+    pub(crate) url: Url,
+    /// The key that signs its requests.
+    pub(crate) key: Key,
+    /// The previous key, and the Unix time in milliseconds until which it signs too.
+    pub(crate) old_key: Option<(Key, u64)>,
+    /// `None` sends one message per request, which is then not in a list.
+    pub(crate) batch: Option<Batch>,
+    /// The cursor after which delivery starts.
+    pub(crate) start: Cursor,
     /// Counts its changes.
-    pub version: u64,
-    /// The version in which it was given the place to begin at. A [`Mark`] of another turn is void.
-    pub turn: u64,
-    /// Whether it is called no more, since nothing but failures came of it for a day.
-    pub is_disabled: bool,
+    pub(crate) version: u64,
+    /// The version that last set `start`. A [`Mark`] from before that is void.
+    pub(crate) turn: u64,
+    /// Whether it is no longer called, because every request has failed for a day.
+    pub(crate) is_disabled: bool,
+    pub(crate) options: RequestOptions,
+}
+
+impl Hook {
+    /// A new webhook with the default settings. Its start is set later.
+    pub(crate) fn new(url: Url, key: Key) -> Self {
+        let (start, options) = (Cursor { edition: Edition::of_bits(0), offset: 0 }, Default::default());
+        Hook { url, key, old_key: None, batch: None, start, version: 0, turn: 0, is_disabled: false, options }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn for_tests() -> Self {
+        Hook::new(Url::parse("http://a/b").unwrap(), Key([1; KEY_BYTES]))
+    }
 }
 
 /// How far a hook has come. It lies beside both copies of the channel's history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mark {
-    /// [`Hook::turn`] when it was made.
+    /// The webhook's `turn` when it was made.
     pub turn: u64,
     /// The receiver has all up to here.
     pub at: Cursor,
@@ -151,7 +165,7 @@ pub enum Contents {
 
 impl Mark {
     /// The mark of a hook that has sent nothing yet.
-    pub fn start(hook: &Hook) -> Self {
+    pub(crate) fn initial(hook: &Hook) -> Self {
         Mark { turn: hook.turn, at: hook.start, next: None, failing_since: 0 }
     }
 

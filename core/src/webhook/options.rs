@@ -1,4 +1,4 @@
-//! The settings of a webhook that the released [`Hook`](super::Hook) has no fields for: headers, Basic auth and the body format.
+//! The custom headers, Basic auth and body format of a webhook's requests.
 
 use std::fmt;
 
@@ -121,15 +121,16 @@ impl fmt::Debug for BasicAuth {
 
 /// The default is a webhook as nodes of every version know it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(crate) struct HookOptions {
+pub(crate) struct RequestOptions {
     pub(crate) headers: Headers,
     pub(crate) basic_auth: Option<BasicAuth>,
     pub(crate) format: BodyFormat,
 }
 
-impl HookOptions {
-    pub(crate) const DEFAULT: &'static HookOptions =
-        &HookOptions { headers: Headers(Vec::new()), basic_auth: None, format: BodyFormat::Json };
+impl RequestOptions {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == RequestOptions::default()
+    }
 
     /// Adds the headers and credentials to a request.
     pub(crate) fn apply_to(&self, mut request: UrlRequest) -> UrlRequest {

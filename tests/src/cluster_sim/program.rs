@@ -322,7 +322,7 @@ fn user_acts(world: &mut World, number: usize, channels: &[usize]) {
     let creates = channels.len() < world.state.plan.channels_max;
     match (world.state.random.below(40), some) {
         (0..=14, _) if creates => {
-            let pattern = Pattern::ALL[world.state.random.below(Pattern::ALL.len() as u64) as usize];
+            let pattern = Pattern::IN_MEMORY[world.state.random.below(Pattern::IN_MEMORY.len() as u64) as usize];
             let limit = (world.state.random.below(3) == 0).then(|| 1 + world.state.random.below(4));
             let newer = world.state.plan.aim.upgrade && world.state.random.below(3) == 0;
             let pattern = if newer { Pattern::PubSub } else { pattern };

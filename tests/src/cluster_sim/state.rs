@@ -11,7 +11,7 @@ use wrs_core::host::{CallId, Host, PeerMessage, UrlAnswer, UrlRequest};
 use wrs_core::id::{ConnId, DialId, ShardId};
 use wrs_core::input::Input;
 use wrs_core::time::Time;
-use wrs_core::unstable::catalogue::Command;
+use wrs_core::unstable::catalogue::{Command, applied_commands};
 use wrs_core::unstable::codec::deflate::Inflate;
 use wrs_core::unstable::id::ChannelId;
 use wrs_core::wire::backlog::{Backlog, Held};
@@ -641,8 +641,8 @@ impl Host for Hands<'_> {
         if to == from || to >= self.state.nodes[self.slot].desks.len() {
             return self.state.model.break_off(format!("shard {from} of node {} forwards to {to}", self.slot));
         }
-        for (number, command) in wrs_core::host::applied_commands(&message) {
-            self.applied(number, to, command);
+        for (number, command) in applied_commands(&message) {
+            self.applied(number, to, &command);
             if matches!(command, Command::Node(_)) {
                 self.state.rush();
             }

@@ -261,7 +261,7 @@ proptest! {
 
     #[test]
     fn every_pattern_keeps_its_promise(shards in 1u16..=3, steps in proptest::collection::vec(step(), 1..60)) {
-        for pattern in Pattern::ALL {
+        for pattern in Pattern::IN_MEMORY {
             run(pattern, shards, &steps)?;
         }
     }

@@ -69,7 +69,7 @@ fn the_broker_and_its_tests_know_no_protocol() {
 }
 
 /// The modules that convert between released types and the engine's.
-const BOUNDARY: [&str; 6] = ["boot.rs", "compat", "front_page.rs", "host.rs", "lib.rs", "unstable.rs"];
+const BOUNDARY: [&str; 7] = ["boot.rs", "compat", "front_page.rs", "host.rs", "input.rs", "lib.rs", "unstable.rs"];
 
 /// The first segment of each path that starts with `crate::`.
 fn crate_modules(code: &str) -> impl Iterator<Item = &str> {

@@ -71,7 +71,7 @@ pub fn text_that_is_not_utf_8_is_1007(runtime: &Runtime) {
 
 pub fn a_deleted_channel_closes_with_4404(runtime: &Runtime) {
     let server = runtime.start(&[]);
-    for pattern in Pattern::ALL.map(Pattern::as_str) {
+    for pattern in Pattern::IN_MEMORY.map(Pattern::as_str) {
         let channel = server.channel(pattern);
         let mut clients: Vec<_> = (0..5).map(|_| server.join(&channel)).collect();
         assert_eq!(server.delete(&channel.resource()).status, 200);
@@ -80,7 +80,7 @@ pub fn a_deleted_channel_closes_with_4404(runtime: &Runtime) {
         }
     }
     until("the figures follow", || (server.metric("wrs_clients") == 0).then_some(()));
-    let all = 5 * Pattern::ALL.len() as u64;
+    let all = 5 * Pattern::IN_MEMORY.len() as u64;
     assert_eq!(server.metric("wrs_clients_closed_total{code=\"4404\"}"), all);
 }
 

@@ -39,7 +39,8 @@ impl Broker {
 
     /// The unsent bytes above which a subscriber of this channel is slow.
     pub(crate) fn send_buffer(&self, cx: &Cx, channel: ChannelId) -> usize {
-        self.catalogue().extras(channel).send_buffer_bytes(cx.config.send_buffer_bytes_max)
+        let node_max = cx.config.send_buffer_bytes_max;
+        self.catalogue().channel(channel).map_or(node_max, |channel| channel.send_buffer_bytes(node_max))
     }
 
     /// The number of messages that channels with `"slow":"skip"` have skipped for a connection.

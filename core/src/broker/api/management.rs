@@ -9,7 +9,7 @@ use crate::broker::control::Proposer;
 use crate::broker::interface::{Key, Tag};
 use crate::broker::statistics::Purpose;
 use crate::context::Cx;
-use crate::model::catalogue::{AppCommand, Command};
+use crate::model::catalogue::Command;
 use crate::model::operator::Operation;
 use crate::peer_message::Tally;
 use crate::webhook::{CallId, UrlRequest};
@@ -18,11 +18,6 @@ impl Broker {
     /// [`Notification::Changed`] follows. `from` is the address that a new channel counts towards.
     pub(crate) fn propose(&mut self, cx: &mut Cx, tag: Tag, command: Command, from: Option<IpAddr>) {
         self.control.propose(&mut self.shared.bus(cx), Proposer::Adapter(tag), command, from);
-    }
-
-    /// Like [`Broker::propose`].
-    pub(crate) fn propose_app(&mut self, cx: &mut Cx, tag: Tag, command: AppCommand, from: Option<IpAddr>) {
-        self.control.propose_app(&mut self.shared.bus(cx), Proposer::Adapter(tag), command, from);
     }
 
     /// [`Notification::Described`] follows.

@@ -13,7 +13,7 @@ use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
 use crate::codec::payload::Payload;
 use crate::context::Cx;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::PublishError;
 
 impl Broker {
     /// Publishes a message of an active client whose permissions are `only`. Call [`Broker::flush`] at the end of the read.
@@ -29,7 +29,7 @@ impl Broker {
         payload: Payload,
     ) -> bool {
         let result = match only {
-            Some(Only::Receives) => Err(Refusal::MayNotSend),
+            Some(Only::Receives) => Err(PublishError::MayNotSend),
             _ => self.shared.router.take_over(cx.now, sender, kind, payload, cx.out),
         };
         if result.is_err() || !self.shared.router.refused.is_empty() {
@@ -47,7 +47,7 @@ impl Broker {
         message: NewMessage,
     ) -> bool {
         let result = match only {
-            Some(Only::Receives) => Err(Refusal::MayNotSend),
+            Some(Only::Receives) => Err(PublishError::MayNotSend),
             _ => self.shared.router.publish_message(cx.now, sender, message, cx.out),
         };
         self.shared.bus(cx).report_in_order(sender.client, result);

@@ -10,7 +10,7 @@ use crate::broker::router::export::{BRIDGE, export};
 use crate::broker::stream_end::take_end_of_batch;
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
-use crate::model::pattern::Pattern;
+use crate::model::pattern::Routing;
 use crate::model::refusal::PublishError;
 use crate::telemetry::metrics::Counter;
 
@@ -26,7 +26,7 @@ pub(in crate::broker) fn refuse_oversized<'m>(
         messages.any(|(_, payload)| !exports.fits(payload)) && exports.exported(bus.catalogue, channel).is_some()
     });
     if is_refused {
-        bus.router.metrics.increase(Counter::MessagesRefused, 1);
+        bus.metrics().increase(Counter::MessagesRefused, 1);
         bus.notify(tag, Notification::Refused(PublishError::TooLargeForBridge));
     }
     is_refused
@@ -55,12 +55,12 @@ pub(in crate::broker) fn publish_absent<'m>(
 ) -> Result<(), PublishError> {
     let Some(exports) = bus.router.exports.as_ref().filter(|exports| exports.is_exported(name)) else { return Ok(()) };
     if !messages.clone().all(|(_, payload)| exports.fits(payload)) {
-        bus.router.metrics.increase(Counter::MessagesRefused, 1);
+        bus.metrics().increase(Counter::MessagesRefused, 1);
         return Err(PublishError::TooLargeForBridge);
     }
     let mut frames = BytesMut::new();
     for (kind, payload) in messages {
-        bus.router.metrics.message_in(Pattern::PubSub, payload.len());
+        bus.metrics().message_in(Routing::PubSub, payload.len());
         meta.encode(&mut frames, kind.opcode(), payload);
     }
     export(name, None, &frames, bus.out);

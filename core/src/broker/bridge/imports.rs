@@ -23,7 +23,7 @@ use crate::broker::router::Sender;
 use crate::broker::router::export::BRIDGE;
 use crate::codec::encoding::Form;
 use crate::codec::frame;
-use crate::model::pattern::Pattern;
+use crate::model::pattern::Routing;
 use crate::peer_message::bridge::weight;
 use crate::peer_message::{Broadcast, Unicast};
 
@@ -64,7 +64,7 @@ fn report_gap(bus: &mut Bus, channel: ChannelId) {
 }
 
 fn send_ready(bus: &mut Bus, to: ShardAddr, name: &ChannelName) {
-    if bus.router.toward(to.0, to.1).is_some() {
+    if bus.membership().toward(to.0, to.1).is_some() {
         bus.unicast(None, to, Unicast::BridgeReady(name.clone()));
     }
 }
@@ -73,7 +73,7 @@ impl Imports {
     /// Subscribes or unsubscribes if a channel's owner or namespace has changed.
     pub(in crate::broker) fn review(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some(exports) = bus.router.exports.as_ref().filter(|_| bus.is_epoch_open()) else { return };
-        let Some(name) = exports.imported(bus.catalogue, channel).filter(|_| bus.router.is_home(channel)) else {
+        let Some(name) = exports.imported(bus.catalogue, channel).filter(|_| bus.membership().is_owner(channel)) else {
             return self.remove(bus, channel);
         };
         match self.channels.get_mut(&channel) {
@@ -177,7 +177,7 @@ impl Imports {
         self.owed += weight(&frames);
         match self.find(bus, name) {
             None | Some((_, State::Requested(..))) => {}
-            Some((channel, state)) if bus.router.opened == 0 || !bus.router.is_home(channel) => {
+            Some((channel, state)) if bus.authority().opened() == 0 || !bus.membership().is_owner(channel) => {
                 *state = State::Interrupted
             }
             Some((channel, state)) => {
@@ -196,9 +196,9 @@ fn publish(bus: &mut Bus, channel: ChannelId, key: Option<u128>, frames: Bytes) 
     bus.flush();
     let sender = Sender { client: bus.client(Key(BRIDGE)), conn: LINK, channel, slot, form: Form::Frames };
     let (count, bytes) = frame::own(&frames).fold((0, 0), |(count, bytes), (_, it)| (count + 1, bytes + it.len()));
-    bus.router.metrics.messages_in(Pattern::PubSub, count as u64, bytes);
+    bus.metrics().messages_in(Routing::PubSub, count as u64, bytes);
     match bus.retention(channel) {
-        Some(_) => bus.router.keep(sender, key, frames, bus.out),
+        Some(_) => bus.router.store(sender, key, 0, frames, bus.out),
         None => bus.router.publish_in_cluster(sender, &frames, count, true, bus.out),
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn on_message(bus: &mut Bus, imports: &mut Imports, message: BridgeMe
             bus.router.exports.iter_mut().for_each(|exports| exports.set_payload_max(bytes as usize))
         }
         BridgeMessage::Metrics(LinkMetrics { is_connected, sent, received, dropped }) => {
-            let metrics = &mut bus.router.metrics;
+            let metrics = bus.metrics();
             metrics.set_gauge(Gauge::BridgeConnected, is_connected.into());
             metrics.increase(Counter::BridgeSent, sent);
             metrics.increase(Counter::BridgeReceived, received);

@@ -40,7 +40,7 @@ impl Waits {
         self.channels.insert(channel, (deadline, vec![key]));
         self.deadlines.insert((deadline, channel));
         self.set_timer(bus);
-        let members = &bus.router.members;
+        let members = bus.members();
         let owner = named::nodes(members).find(|(node, _)| Some(*node) == members.home(channel));
         if let Some((node, shards)) = owner {
             bus.unicast(None, (node, home_of(channel, shards)), Unicast::BridgeQuery(name.clone()));

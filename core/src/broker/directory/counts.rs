@@ -21,17 +21,17 @@ const REPORT_DELAY: Duration = Duration::from_millis(100);
 const EXPIRY_DIVISOR: u32 = 20;
 
 fn is_alone(bus: &Bus) -> bool {
-    bus.router.members.lives().nth(1).is_none()
+    bus.members().lives().nth(1).is_none()
 }
 
 fn reports_counts(bus: &Bus, node: Life) -> bool {
-    let members = &bus.router.members;
+    let members = bus.members();
     members.node_of(node).and_then(|node| members.get(node)).is_some_and(|member| member.version >= USAGE_SINCE)
 }
 
 /// Whether all live nodes report their counts. During an upgrade they do not.
 pub(in crate::broker) fn are_reported(bus: &Bus) -> bool {
-    is_alone(bus) || bus.router.members.iter().all(|(_, it)| it.life.is_none() || it.version >= USAGE_SINCE)
+    is_alone(bus) || bus.members().iter().all(|(_, it)| it.life.is_none() || it.version >= USAGE_SINCE)
 }
 
 fn on_this_node(local: &Local) -> u64 {
@@ -51,7 +51,7 @@ pub(in crate::broker) fn total(bus: &Bus, channel: ChannelId) -> u64 {
 /// A subscriber of a channel in the catalogue has come or gone. Before or after that, this shard had `most`.
 #[inline]
 pub(in crate::broker) fn on_local_change(bus: &mut Bus, channel: ChannelId, most: usize) {
-    if bus.router.is_directory(channel) {
+    if bus.membership().is_directory(channel) {
         on_node_change(bus, channel);
     } else if most > 1 {
         let count = bus.subscriber_count(channel) as u64;
@@ -84,7 +84,7 @@ pub(in crate::broker) fn on_node_change(bus: &mut Bus, channel: ChannelId) {
 /// directory. Returns whether it does.
 pub(in crate::broker) fn record_use(bus: &mut Bus, channel: ChannelId, receipt: Option<Key>) -> bool {
     let now = bus.now;
-    if bus.router.is_directory(channel) {
+    if bus.membership().is_directory(channel) {
         on_use(bus, channel, now);
         return false;
     }
@@ -200,7 +200,7 @@ pub(in crate::broker) fn on_node_report(bus: &mut Bus, node: Life, list: Vec<Usa
 
 /// On shard 0: tells the directory if the number of subscribers on other nodes has changed.
 pub(in crate::broker) fn update_remote(bus: &mut Bus, channel: ChannelId) {
-    let (is_counted, is_directory) = (bus.catalogue.get(channel).is_some(), bus.router.is_directory(channel));
+    let (is_counted, is_directory) = (bus.catalogue.get(channel).is_some(), bus.membership().is_directory(channel));
     let Some(local) = bus.local(channel).filter(|_| is_counted) else { return };
     let on_node = |node: &Life| 1 + local.registrations().map_or(0, |it| it.additional_on(*node));
     let count = local.nodes.iter().flat_map(|nodes| &nodes.interested).map(on_node).sum();

@@ -96,7 +96,7 @@ pub(super) fn on_changed(bus: &mut Bus, channel: ChannelId, change: Change) {
 pub(super) fn known_route(bus: &Bus, channel: ChannelId) -> Option<Route> {
     let local = bus.router.roster.get(channel);
     let route = |local: &Local| Route { shards: local.elsewhere.iter().copied().collect(), has_remote: local.abroad };
-    (bus.router.tracks_route(channel) || local.is_some_and(Local::is_acknowledged))
+    (bus.membership().tracks_route(channel) || local.is_some_and(Local::is_acknowledged))
         .then(|| local.map(route).unwrap_or_default())
 }
 

@@ -4,7 +4,7 @@ use crate::base::id::{GATE, ShardId};
 use crate::broker::bus::Bus;
 use crate::broker::interface::{BrokerEvent, NamedEvent};
 use crate::codec::frame;
-use crate::model::pattern::Pattern;
+use crate::model::pattern::Routing;
 use crate::peer_message::directory::{Relay, Relayed};
 use crate::peer_message::{Mail, PeerId};
 
@@ -25,7 +25,7 @@ pub(in crate::broker) fn forward(bus: &mut Bus, origin: ShardId, relay: Relay) -
         Relayed::Frames(frames) | Relayed::FramesForOthers(frames) => {
             if !is_for_others {
                 // The sender did not know whether the channel exists.
-                frame::own(&frames).for_each(|(_, text)| bus.router.metrics.message_in(Pattern::PubSub, text.len()));
+                frame::own(&frames).for_each(|(_, text)| bus.metrics().message_in(Routing::PubSub, text.len()));
             }
             bus.router.fan_out(slot, &frames, frame::count(&frames), from, true, bus.out);
             let publish = || Mail::Publish { channel, from, back: true, frames: frames.clone() };

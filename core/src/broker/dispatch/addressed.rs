@@ -19,13 +19,13 @@ impl Broker {
         body: Unicast,
     ) -> Handled {
         let router = &mut self.shared.router;
-        match router.toward(to.0, to.1).filter(|next| *next != PeerId::Shard(router.shard())) {
-            Some(next) if router.is_gate() => {
+        match router.membership.toward(to.0, to.1).filter(|next| *next != PeerId::Shard(router.membership.shard())) {
+            Some(next) if router.membership.is_gate() => {
                 router.send_message(next, Message::Unicast { to, from, body }, None, cx.out);
                 return router.windows.is_full(next).then_some(next).into();
             }
             Some(_) => {}
-            None if to.0 != router.life && !mutant!(AnswersForTheDead) => {}
+            None if to.0 != router.membership.life() && !mutant!(AnswersForTheDead) => {}
             None => self.on_unicast(cx, peer, from, body),
         }
         Handled::Done

@@ -9,14 +9,14 @@ use crate::broker::router::WayBill;
 use crate::broker::subscriptions::{Decision, Subscriptions};
 use crate::broker::{Broker, interest};
 use crate::context::Cx;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::PublishError;
 use crate::peer_message::field::Tagged;
 use crate::peer_message::{Address, Broadcast, Handed, Mail, MarkAt, PeerId, Unicast};
 
 impl Broker {
     /// Handles a message from any peer, and gives credit for its data.
     pub(crate) fn on_mail(&mut self, cx: &mut Cx, peer: PeerId, mail: Mail) {
-        let data = mail.data().filter(|_| peer != PeerId::Shard(self.shared.router.shard()));
+        let data = mail.data().filter(|_| peer != PeerId::Shard(self.shared.router.membership.shard()));
         let is_stale = mail.is_of_a_life() && self.status.is_behind(peer);
         let handled = if is_stale { Handled::Done } else { self.route(cx, peer, mail) };
         self.give_credit(cx, peer, data, handled);
@@ -31,13 +31,15 @@ impl Broker {
     /// Drops, postpones, relays or handles a message.
     fn route(&mut self, cx: &mut Cx, peer: PeerId, mail: Mail) -> Handled {
         let router = &mut self.shared.router;
-        let (epoch, next) = (router.members.epoch(), router.next_hop(&mail));
+        let (epoch, next) = (router.membership.members().epoch(), router.next_hop(&mail));
         let must_wait = match (mail.asked_in(), &mail) {
             // Its sender repeats it in the new epoch.
             (Some(asked), _) if asked < epoch => return Handled::Done,
             (Some(asked), _) => asked > epoch || next.is_none() && !router.may_decide(cx.now),
             // It must not overtake the subscription that it ends.
-            (None, Mail::Leave { .. }) => next.is_none() && (router.opened != epoch || !self.postponed.is_empty()),
+            (None, Mail::Leave { .. }) => {
+                next.is_none() && (router.authority.opened() != epoch || !self.postponed.is_empty())
+            }
             // The payload is decoded where it enters the node. One from a later version is dropped.
             (None, &Mail::Word { to, from, ref note }) => {
                 return Unicast::from_bytes(note)
@@ -56,9 +58,10 @@ impl Broker {
         if matches!(mail, Mail::Piece { .. }) {
             self.replication.record_transfer(cx.now);
         }
-        let is_for_ended_node = || matches!(mail.address(), Some(Address::Shard(node, _)) if node != router.life);
+        let is_for_ended_node =
+            || matches!(mail.address(), Some(Address::Shard(node, _)) if node != router.membership.life());
         match next {
-            Some(next) if router.is_gate() => {
+            Some(next) if router.membership.is_gate() => {
                 router.forward(next, mail, None, cx.out);
                 router.windows.is_full(next).then_some(next).into()
             }
@@ -123,7 +126,7 @@ impl Broker {
                     deliver(bus, channel, from, to, parcel);
                 }
             }
-            Mail::OriginGone { client } => bus.refuse(client, Refusal::OriginGone),
+            Mail::OriginGone { client } => bus.refuse(client, PublishError::OriginGone),
             Mail::Trip { to, home, ticket } if to != home => bus.send(Mail::Trip { to: home, home, ticket }),
             Mail::Trip { ticket, .. } => {
                 let sent = self.publishes.on_round_trip(ticket);

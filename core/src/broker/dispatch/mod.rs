@@ -12,12 +12,10 @@ use std::collections::VecDeque;
 
 use crate::base::id::{ChannelId, ClientId, Life, ShardId};
 use crate::broker::bus::Bus;
-use crate::broker::control::Proposal;
 use crate::broker::interface::{BrokerEvent, ShardAddr};
 use crate::broker::unused::{Parts, UnusedChannels};
 use crate::broker::{Broker, bridge};
 use crate::context::Cx;
-use crate::peer_message::catalogue::Change;
 use crate::peer_message::field::Tagged;
 use crate::peer_message::{Mail, Message, Order, Parcel, PeerId};
 
@@ -57,7 +55,7 @@ impl Broker {
     /// Handles one message that this shard has sent to itself. Returns false if there is none.
     pub(crate) fn run_inbox(&mut self, cx: &mut Cx) -> bool {
         let Some(message) = self.shared.router.inbox.pop_front() else { return false };
-        self.on_message(cx, self.shared.router.shard(), message.into());
+        self.on_message(cx, self.shared.router.membership.shard(), message);
         true
     }
 
@@ -109,19 +107,11 @@ impl Broker {
                 self.give_credit(cx, peer, weight, handled);
             }
 
-            Message::Order(order) if order.is_of_a_life() && self.status.is_behind(peer) => {}
+            Message::Order(order) if order.ends_with_session() && self.status.is_behind(peer) => {}
             Message::Order(order) => self.on_order(cx, from, order),
-            Message::Propose(ticket, command, address) => {
-                self.submit(cx, Proposal { from, ticket, change: Change::App(*command), address })
-            }
-            Message::Catalogue(number, update) => {
-                self.on_update(cx, &update);
-                self.acknowledge(cx, number);
-            }
-            Message::Confirmed(number) => self.confirm(cx, number),
             Message::Directory(message) => self.on_directory_message(cx, from, message),
             Message::Bridge(message) => bridge::on_message(&mut self.shared.bus(cx), &mut self.imports, message),
-            Message::Storage(message) => self.on_storage_message(cx, self.shared.router.life, message),
+            Message::Storage(message) => self.on_storage_message(cx, self.shared.router.membership.life(), message),
         }
     }
 
@@ -132,7 +122,7 @@ impl Broker {
 
     /// Returns a message's weight, unless this shard has sent it to itself.
     fn weight_from(&self, peer: PeerId, weight: impl FnOnce() -> usize) -> Option<usize> {
-        (peer != PeerId::Shard(self.shared.router.shard())).then(weight)
+        (peer != PeerId::Shard(self.shared.router.membership.shard())).then(weight)
     }
 
     #[inline(always)]

@@ -8,7 +8,6 @@ use crate::broker::subscriptions::CountRequest;
 use crate::broker::{Broker, expiry, interest};
 use crate::context::Cx;
 use crate::model::catalogue::Outcome;
-use crate::peer_message::catalogue::Change;
 use crate::peer_message::{Order, Ticket};
 use crate::telemetry::metrics::Metrics;
 
@@ -21,13 +20,16 @@ impl Broker {
     pub(super) fn on_order(&mut self, cx: &mut Cx, from: ShardId, order: Order) {
         let bus = &mut self.shared.bus(cx);
         match order {
-            Order::Propose(ticket, command, address) => {
-                self.submit(cx, Proposal { from, ticket, change: Change::Released(command), address })
-            }
-            Order::Apply(number, command) => {
-                self.apply(cx, &command);
+            Order::Propose(ticket, command, address) => self.submit(cx, Proposal { from, ticket, command, address }),
+            Order::Apply(number, change) => {
+                self.change_members(cx, &change);
                 self.acknowledge(cx, number);
             }
+            Order::Catalogue(number, update) => {
+                self.on_update(cx, &update);
+                self.acknowledge(cx, number);
+            }
+            Order::Confirmed(number) => self.confirm(cx, number),
             Order::Members(number, members) => {
                 self.set_members(cx, *members, false);
                 self.acknowledge(cx, number);
@@ -64,7 +66,7 @@ impl Broker {
             Order::AbroadNoted(channel) => interest::on_remote_interest_acknowledged(bus, channel),
             Order::Lease(until) => self.on_lease(cx, until),
             Order::Out(evictions) => self.on_evicted(cx, from, evictions),
-            Order::Life(life) => bus.router.life = life,
+            Order::Life(life) => bus.router.membership.start_session(life),
             Order::Disk(trouble) => self.status.set_disk_trouble(trouble),
             Order::Serves => _ = self.status.set_serving(from),
             Order::Drained => bus.request_control(ControlRequest::SiblingDrained),
@@ -85,8 +87,6 @@ impl Broker {
             Order::Caught(serial, frames) => bus.deliver(Key(serial), frames),
             Order::Measure(ticket) => bus.request_control(ControlRequest::Measure { from, ticket }),
             Order::Measured(ticket, metrics) => self.control.on_measured(bus, ticket, &metrics),
-            // A released variant that is never sent.
-            Order::Errand(_) => {}
         }
     }
 

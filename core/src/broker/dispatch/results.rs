@@ -67,7 +67,7 @@ impl Broker {
     pub(super) fn complete_durable(&mut self, cx: &mut Cx) {
         while let Some(completion) = self.durable.next_completion(&mut self.shared.bus(cx)) {
             let bus = &mut self.shared.bus(cx);
-            let epoch = bus.router.opened;
+            let epoch = bus.authority().opened();
             match completion {
                 Completion::Stored { channel, number, result: Ok(end) } => {
                     let sent = self.publishes.on_stored(bus, channel, number, end);

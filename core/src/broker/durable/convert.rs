@@ -9,12 +9,13 @@ use crate::base::time::Time;
 use crate::codec::end::has_end;
 use crate::codec::frame;
 use crate::model::catalogue::Catalogue;
-use crate::model::extras::QueueSettings;
+use crate::model::channel::QueueSettings;
 use crate::peer_message::{Page, PageRun, Put, Ticket, Wanted};
 
 /// The key and the settings of a durable channel.
 pub(super) fn channel(catalogue: &Catalogue, id: ChannelId) -> Option<(ChannelKey, Settings)> {
-    let (storage, limits) = (catalogue.extras(id).storage?, catalogue.get(id)?.channel.history?);
+    let (storage, limits) =
+        catalogue.channel(id).and_then(|channel| channel.storage.as_deref().zip(channel.history))?;
     let kind = match storage.queue {
         Some(QueueSettings { lease_ms, attempts, backoff_ms }) => Kind::Queue { lease_ms, attempts, backoff_ms },
         None => Kind::History { ttl_ms: limits.ttl_ms },

@@ -16,7 +16,7 @@ use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::control::{ControlRequests, Proposer};
 use crate::context::Phase;
-use crate::model::catalogue::AppCommand;
+use crate::model::catalogue::Command;
 use crate::model::storage::{Overview, StorageCommand};
 use crate::peer_message::storage::StorageNotice;
 use crate::telemetry::event::Event;
@@ -46,16 +46,16 @@ pub(super) struct Coordinator {
 }
 
 fn own_node(bus: &Bus) -> Option<u64> {
-    bus.router.members.node_of(bus.router.life).map(|node| node.0)
+    bus.members().node_of(bus.life()).map(|node| node.0)
 }
 
 fn other_nodes(bus: &Bus) -> Vec<Life> {
-    bus.router.members.lives().filter(|node| *node != bus.router.life).collect()
+    bus.members().lives().filter(|node| *node != bus.life()).collect()
 }
 
 /// Makes every node mark a member as leaving, so that any leader takes it out of the partition.
 pub(super) fn announce_removal(bus: &mut Bus, node: u64) {
-    for to in other_nodes(bus).into_iter().chain([bus.router.life]) {
+    for to in other_nodes(bus).into_iter().chain([bus.life()]) {
         messages::send_notice(bus, (to, GATE), StorageNotice::Removing(node));
     }
 }
@@ -107,7 +107,7 @@ impl Coordinator {
 
     /// Gives the thread the current view, which starts it if necessary.
     pub(super) fn update_view(&mut self, bus: &mut Bus, bytes_max: u64) {
-        let (now, members, session) = (bus.now, &bus.router.members, bus.router.life);
+        let (now, members, session) = (bus.now, bus.members(), bus.life());
         let own = own_node(bus);
         // Before this node is live, its catalogue may be outdated. A node that joins another cluster gets a new id.
         let previous = self.view.as_ref().map(|view| view.node).filter(|node| members.get(NodeId(*node)).is_some());
@@ -123,7 +123,7 @@ impl Coordinator {
             is_stopping: member.life.is_some_and(|life| members.stopping().contains(&life)),
             is_leaving: self.removing.contains_key(&id.0),
         });
-        let is_serving = own.is_some() && now < bus.router.lease && bus.env.phase == Phase::Serving;
+        let is_serving = own.is_some() && now < bus.authority().lease() && bus.env.phase == Phase::Serving;
         let founding = bus.catalogue.storage().founding;
         let view = View { node, session: session.0, is_serving, members: listed.collect(), founding, bytes_max };
         if self.view.as_ref() != Some(&view) {
@@ -142,7 +142,7 @@ impl Coordinator {
 
     pub(super) fn on_local_status(&mut self, bus: &mut Bus, status: Status, bytes_max: u64) {
         let before = std::mem::replace(&mut self.overview.local, status.clone());
-        bus.router.metrics.increase(Counter::StorageSyncs, status.syncs.saturating_sub(before.syncs));
+        bus.metrics().increase(Counter::StorageSyncs, status.syncs.saturating_sub(before.syncs));
         let known = (bus.router.durable.len() + bus.catalogue.storage().tombstones.len()) as u64;
         if status.leadership.is_some() && status.leadership != before.leadership && status.channels > known {
             bus.out.log(Event::StorageOrphans { channels: status.channels - known });
@@ -163,7 +163,7 @@ impl Coordinator {
     /// A deposed leader's report can arrive after its successor's.
     fn record_leader(&mut self, bus: &Bus, from: Life, status: Status) {
         let current = &mut self.overview.leader;
-        let known = current.leadership.filter(|known| bus.router.members.node_of(Life(known.session)).is_some());
+        let known = current.leadership.filter(|known| bus.members().node_of(Life(known.session)).is_some());
         match (status.leadership, known) {
             (Some(new), Some(known)) if (new.generation, new.term) < (known.generation, known.term) => {}
             (Some(_), _) => *current = status,
@@ -191,8 +191,8 @@ impl Coordinator {
 
     /// Updates the siblings and the metrics.
     fn publish(&self, bus: &mut Bus, bytes_max: u64) {
-        for shard in bus.router.others() {
-            messages::send_notice(bus, (bus.router.life, shard), StorageNotice::Overview(self.overview.clone()));
+        for shard in bus.membership().siblings() {
+            messages::send_notice(bus, (bus.life(), shard), StorageNotice::Overview(self.overview.clone()));
         }
         monitor::update_gauges(bus, &self.overview, bytes_max);
     }
@@ -218,7 +218,7 @@ impl Coordinator {
 
     /// Proposes what the control log lacks, one change at a time.
     pub(super) fn propose(&mut self, bus: &mut Bus, control: &mut ControlRequests) {
-        let is_foreign = |founding: &Founding| bus.router.members.get(NodeId(founding.node)).is_none();
+        let is_foreign = |founding: &Founding| bus.members().get(NodeId(founding.node)).is_none();
         let generation = bus.catalogue.storage().generation();
         self.founded.take_if(|founding| founding.generation <= generation || is_foreign(founding));
         let command = match self.founded {
@@ -230,7 +230,7 @@ impl Coordinator {
             None => return,
         };
         self.is_proposing = true;
-        control.propose_app(bus, Proposer::Storage, AppCommand::Storage(command), None);
+        control.propose(bus, Proposer::Storage, Command::Storage(command), None);
     }
 
     pub(super) fn on_settled(&mut self) {

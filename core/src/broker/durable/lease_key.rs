@@ -8,7 +8,7 @@ use wrs_storage::protocol::{LeaseKey, Request};
 use crate::broker::bus::Bus;
 use crate::broker::control::{ControlRequests, Proposer};
 use crate::control_plane::LEASE_KEY_SINCE;
-use crate::model::catalogue::AppCommand;
+use crate::model::catalogue::Command;
 use crate::model::storage::StorageCommand;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -31,7 +31,7 @@ pub(super) struct KeyOffers {
 impl KeyOffers {
     /// Returns the request that must reach the leader before this shard's takes, if there is one.
     pub(super) fn next(&mut self, bus: &mut Bus) -> Option<Request> {
-        if self.is_offered || bus.router.members.iter().any(|(_, member)| member.version < LEASE_KEY_SINCE) {
+        if self.is_offered || bus.members().iter().any(|(_, member)| member.version < LEASE_KEY_SINCE) {
             return None;
         }
         self.is_offered = true;
@@ -50,7 +50,7 @@ impl KeyOffers {
     pub(super) fn propose_record(&mut self, bus: &mut Bus, control: &mut ControlRequests) {
         if self.record == Record::Needed {
             self.record = Record::Proposed;
-            control.propose_app(bus, Proposer::LeaseKey, AppCommand::Storage(StorageCommand::LeaseKeyOffered), None);
+            control.propose(bus, Proposer::LeaseKey, Command::Storage(StorageCommand::LeaseKeyOffered), None);
         }
     }
 

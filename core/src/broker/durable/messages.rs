@@ -10,7 +10,7 @@ use crate::peer_message::{Message, Unicast};
 
 /// Passes an input to the storage thread of a node.
 pub(super) fn send_input(bus: &mut Bus, to: Life, input: &Input) {
-    match to == bus.router.life {
+    match to == bus.life() {
         true => bus.out.send_to_storage(stored::encode(input)),
         false => send(bus, (to, GATE), StorageMessage::Input(stored::encode(input))),
     }
@@ -18,7 +18,7 @@ pub(super) fn send_input(bus: &mut Bus, to: Life, input: &Input) {
 
 /// Like [`send_input`] for another node, but ahead of the messages that wait for it. Only shard 0 can do that.
 pub(super) fn send_input_urgently(bus: &mut Bus, to: Life, input: &Input) {
-    if bus.router.members.node_of(to).is_some() {
+    if bus.members().node_of(to).is_some() {
         let mail = Unicast::Storage(StorageMessage::Input(stored::encode(input))).to_mail((to, GATE), bus.addr());
         bus.request_control(ControlRequest::SendUrgently(to, Box::new(mail)));
     }
@@ -30,9 +30,9 @@ pub(super) fn send_notice(bus: &mut Bus, to: (Life, ShardId), notice: StorageNot
 
 /// Within the node, the message is outside flow control and outlives the node's session.
 pub(super) fn send(bus: &mut Bus, to: (Life, ShardId), message: StorageMessage) {
-    if to.0 == bus.router.life {
+    if to.0 == bus.life() {
         bus.send_to_shard(to.1, Message::Storage(message));
-    } else if bus.router.toward(to.0, to.1).is_some() {
+    } else if bus.membership().toward(to.0, to.1).is_some() {
         bus.unicast(None, to, message);
     }
 }

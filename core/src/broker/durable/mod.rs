@@ -179,7 +179,7 @@ impl Durable {
         if !is_in_use(bus) {
             return;
         }
-        if bus.router.is_gate() {
+        if bus.is_gate() {
             self.coordinator.update_view(bus, self.bytes_max);
             self.coordinator.on_epoch_opened(bus, self.bytes_max);
         }
@@ -192,7 +192,7 @@ impl Durable {
     }
 
     fn follow_leader(&mut self, bus: &mut Bus) {
-        let leader = self.overview().leadership(&bus.router.members);
+        let leader = self.overview().leadership(bus.members());
         if leader != self.session.leader() {
             self.following.interrupt();
             self.session.set_leader(bus, leader);
@@ -210,7 +210,7 @@ impl Durable {
         self.timer = None;
         self.log_undecodable(bus);
         self.session.key_offers().propose_record(bus, control);
-        let is_coordinating = bus.router.is_gate() && is_in_use(bus);
+        let is_coordinating = bus.is_gate() && is_in_use(bus);
         if is_coordinating {
             self.coordinator.update_view(bus, self.bytes_max);
             self.coordinator.check_thread(bus, self.bytes_max);
@@ -323,10 +323,10 @@ impl Durable {
                 self.responses.extend(responses.into_iter().map(|it| (leadership, it)))
             }
             Output::Peer { session, message } => {
-                messages::send_input(bus, Life(session), &Input::Peer { session: bus.router.life.0, message })
+                messages::send_input(bus, Life(session), &Input::Peer { session: bus.life().0, message })
             }
             Output::UrgentPeer { session, message } => {
-                messages::send_input_urgently(bus, Life(session), &Input::Peer { session: bus.router.life.0, message })
+                messages::send_input_urgently(bus, Life(session), &Input::Peer { session: bus.life().0, message })
             }
             Output::Undecodable(reason) => self.drop_undecodable(bus, reason),
             Output::Founded(founding) => {

@@ -24,7 +24,7 @@ impl Monitor {
     pub(super) fn on_disk(&mut self, bus: &mut Bus, disk: DiskStatus) {
         self.silence = Duration::ZERO;
         let before = std::mem::replace(&mut self.sync_micros, disk.sync_micros);
-        let metrics = &mut bus.router.metrics;
+        let metrics = bus.metrics();
         metrics.increase(Counter::StorageSyncMicros, disk.sync_micros.saturating_sub(before));
         metrics.set_gauge(Gauge::StorageFreeBytes, disk.free_bytes.unwrap_or(0));
         metrics.set_gauge(Gauge::StorageDiskLow, disk.is_low.into());
@@ -41,7 +41,7 @@ impl Monitor {
 }
 
 pub(super) fn update_gauges(bus: &mut Bus, overview: &Overview, bytes_max: u64) {
-    let (local, members) = (&overview.local, &bus.router.members);
+    let (local, members) = (&overview.local, bus.members());
     let is_available = overview.leadership(members).is_some() && !(overview.is_stalled && local.leadership.is_some());
     let voters = overview.replicas(members).filter(|replica| replica.is_voter).count();
     let lag = overview.replicas(members).map(|replica| replica.lag).max().unwrap_or(0);
@@ -59,6 +59,6 @@ pub(super) fn update_gauges(bus: &mut Bus, overview: &Overview, bytes_max: u64) 
         (Gauge::TasksLeased, tasks.leased),
         (Gauge::TasksDead, tasks.dead),
     ] {
-        bus.router.metrics.set_gauge(gauge, value);
+        bus.metrics().set_gauge(gauge, value);
     }
 }

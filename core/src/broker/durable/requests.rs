@@ -44,7 +44,7 @@ impl Durable {
             && is_pending
             && self.batches.insert(put.number)
         {
-            let append = convert::append(put, settings, bus.router.scribe.millis(), delay_ms);
+            let append = convert::append(put, settings, bus.millis(), delay_ms);
             let purpose = WriteFor::Batch(channel, put.number);
             if append.messages.iter().map(|message| u64::from(message.size)).sum::<u64>() > APPEND_BYTES_MAX {
                 return self.finish_write(bus, purpose, Err(StorageError::TooLargeToReplicate));
@@ -154,7 +154,7 @@ impl Durable {
     pub(in crate::broker) fn recover(&mut self, bus: &mut Bus, tag: Tag, discards_data: bool) {
         let ticket = messages::recovery_ticket(bus.shard(), bus.next_ticket().0);
         self.recoveries.insert(ticket, tag);
-        messages::send_input(bus, bus.router.life, &Input::Recover { ticket, discards_data });
+        messages::send_input(bus, bus.life(), &Input::Recover { ticket, discards_data });
     }
 
     pub(in crate::broker) fn remove_replica(bus: &mut Bus, node: u64) {

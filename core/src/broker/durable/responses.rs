@@ -85,7 +85,7 @@ impl Durable {
             }
             Response::Live { channel: key, before, batch } => {
                 let Some((channel, _)) = self.following.get(key) else { return };
-                let (to, shards, before) = (bus.router.life, vec![bus.shard()], convert::cursor(before));
+                let (to, shards, before) = (bus.life(), vec![bus.shard()], convert::cursor(before));
                 let (time, from, frames) = (batch.time, convert::client(batch.publisher), batch.frames.0);
                 let live = Live { to, shards, before, time, from, frames };
                 self.completions.push_back(Completion::Live { channel, live });

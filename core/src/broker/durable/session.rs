@@ -75,7 +75,7 @@ impl<W, Q> Default for Session<W, Q> {
 
 fn send(bus: &mut Bus, leader: Option<Leadership>, request: Request) {
     if let Some(leadership) = leader {
-        let from = ShardAddr { session: bus.router.life.0, shard: bus.shard().0 };
+        let from = ShardAddr { session: bus.life().0, shard: bus.shard().0 };
         messages::send_input(bus, Life(leadership.session), &Input::Request { from, leadership, request });
     }
 }

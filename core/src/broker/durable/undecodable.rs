@@ -15,7 +15,7 @@ pub(super) struct Undecodable {
 
 impl Undecodable {
     pub(super) fn add(&mut self, bus: &mut Bus, reason: String) {
-        bus.router.metrics.increase(Counter::StorageUndecodable, 1);
+        bus.metrics().increase(Counter::StorageUndecodable, 1);
         self.unlogged = Some((self.unlogged.as_ref().map_or(0, |(times, _)| *times) + 1, reason));
     }
 

@@ -88,7 +88,7 @@ fn by_owner<K: Ord>(ledger: Ledger, owner: impl Fn(ChannelId) -> K) -> BTreeMap<
 }
 
 fn position(bus: &Bus) -> Position {
-    Position { node: bus.router.life, epoch: bus.epoch() }
+    Position { node: bus.life(), epoch: bus.epoch() }
 }
 
 /// Announces that this shard has reached a barrier.
@@ -114,7 +114,8 @@ impl Epochs {
 
     /// Starts to collect this shard's subscriptions and logs for shard 0.
     pub(super) fn seal(&mut self, bus: &mut Bus, replication: &Replication) {
-        (bus.router.sealed, self.sealing) = (bus.epoch(), Some(Sealing::default()));
+        bus.router.authority.seal(bus.epoch());
+        self.sealing = Some(Sealing::default());
         self.continue_sealing(bus, replication);
     }
 
@@ -142,17 +143,17 @@ impl Epochs {
         let (own, barrier) = (position(bus), self.barriers.of(step));
         match peer {
             PeerId::Shard(shard) => barrier.shard_reached(shard, reached),
-            PeerId::Node(node) => barrier.node_reached(node, reached.epoch, &bus.router.members),
+            PeerId::Node(node) => barrier.node_reached(node, reached.epoch, bus.members()),
         }
-        if !bus.router.is_gate() {
+        if !bus.is_gate() {
             return;
         }
         if barrier.take_node_report(own, bus.shards()) {
-            for node in bus.router.members.lives().filter(|node| *node != own.node).collect::<Vec<_>>() {
+            for node in bus.members().lives().filter(|node| *node != own.node).collect::<Vec<_>>() {
                 bus.send_to(PeerId::Node(node), Mail::Held { step, life: own.node, epoch: own.epoch });
             }
         }
-        if barrier.take_cluster_report(own, &bus.router.members) {
+        if barrier.take_cluster_report(own, bus.members()) {
             bus.send_to_all_shards(|| Order::HeldAbroad(step, own.node, own.epoch));
         }
     }
@@ -167,12 +168,11 @@ impl Epochs {
         let (own, shards) = (position(bus), bus.shards());
         let mut is_passed = |step| self.barriers.of(step).is_passed(own, shards) || mutant!(SealsAtOnce);
         let (decided, sent) = (is_passed(Step::Decide), is_passed(Step::Send));
-        if decided && bus.router.spent < own.epoch {
-            // All assignments by live owners have arrived and were used.
-            bus.router.spent = own.epoch;
+        if decided && bus.authority().spent() < own.epoch {
+            bus.router.authority.spend(own.epoch);
             announce(bus, Step::Send);
         }
-        decided && sent && bus.router.sealed < own.epoch
+        decided && sent && bus.authority().sealed() < own.epoch
     }
 
     /// On shard 0: a shard has sealed an epoch. Once all have, the node reports.
@@ -186,8 +186,9 @@ impl Epochs {
         if self.sealed.len() < usize::from(bus.shards()) {
             return;
         }
-        self.newcomers.retain(|node| bus.router.members.node_of(*node).is_some());
-        for node in bus.router.members.lives().filter(|node| *node != bus.router.life) {
+        self.newcomers.retain(|node| bus.members().node_of(*node).is_some());
+        let membership = &bus.router.membership;
+        for node in membership.members().lives().filter(|node| *node != membership.life()) {
             if bus.common.known_nodes.insert(node) && !mutant!(HidesInterestFromNewcomers) {
                 self.newcomers.insert(node);
             }
@@ -201,13 +202,13 @@ impl Epochs {
         let Some(reporting) = &mut self.reporting else { return };
         let (mut all, more) = reporting.next_part(bus, !self.newcomers.is_empty());
         let interests = std::mem::take(&mut all.interests);
-        let mut parts = by_owner(all, |channel| bus.router.members.home(channel));
-        for node in bus.router.members.lives().collect::<Vec<_>>() {
+        let mut parts = by_owner(all, |channel| bus.members().home(channel));
+        for node in bus.members().lives().collect::<Vec<_>>() {
             let mut part = parts.remove(&Some(node)).unwrap_or_default();
             if self.newcomers.contains(&node) {
                 part.interests.clone_from(&interests);
             }
-            if node == bus.router.life {
+            if node == bus.life() {
                 let reports = self.reports.entry(bus.epoch()).or_default();
                 reports.add(bus, part);
                 reports.complete.extend((!more).then_some(node));
@@ -259,7 +260,7 @@ impl Epochs {
         self.reports.retain(|of, _| *of >= epoch);
         let is_complete = |reports: &Reports| {
             mutant!(OpensEarly) && reports.complete.len() > 1
-                || bus.router.members.lives().all(|node| reports.complete.contains(&node))
+                || bus.members().lives().all(|node| reports.complete.contains(&node))
         };
         if self.unsynced == 0
             && self.reports.get(&epoch).is_some_and(is_complete)

@@ -16,7 +16,7 @@ use crate::base::id::{ClientId, Life};
 use crate::base::time::{Time, earlier};
 use crate::codec::end::{END_BYTES, END_FRAME, has_end, is_end};
 use crate::codec::frame;
-use crate::model::catalogue::Retention;
+use crate::model::channel::Retention;
 use crate::peer_message::{Key, Page, PageRun, Piece, SeenAt, Ticket, Wanted};
 
 /// How long an idempotency key is remembered.

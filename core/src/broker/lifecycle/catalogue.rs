@@ -2,33 +2,26 @@
 
 use std::sync::Arc;
 
-use crate::base::id::{ChannelId, GATE, Life};
-use crate::broker::bus::Bus;
+use crate::base::id::{ChannelId, GATE};
 use crate::broker::interface::BrokerEvent;
 use crate::broker::{Broker, changes, expiry};
 use crate::context::Cx;
 use crate::control_plane::State;
-use crate::model::catalogue::{AppCommand, AppState, Command, Outcome};
+use crate::model::catalogue::{Command, Outcome, Removed};
+use crate::model::channel::Channel;
 use crate::model::storage::StorageCommand;
-use crate::peer_message::catalogue::{Applied, Change, Removed, Update};
-use crate::peer_message::{Message, Order};
+use crate::peer_message::Order;
+use crate::peer_message::catalogue::{Applied, Update};
 
 impl Broker {
-    /// Applies a committed change on this shard alone. Every shard does so with membership changes.
-    pub(crate) fn apply(&mut self, cx: &mut Cx, command: &Command) -> Outcome {
-        let applied = Applied::new(&mut self.shared.catalogue, cx.now, 0, Change::Released(command.clone()));
-        self.on_applied(cx, &applied);
-        applied.outcome
-    }
-
     /// On shard 0: applies a committed change of the catalogue. Call [`Broker::share_catalogue`] before handling anything else.
-    pub(crate) fn change_catalogue(&mut self, cx: &mut Cx, number: u64, change: Change) -> Outcome {
-        if self.unshared.must_precede(&change) {
+    pub(crate) fn change_catalogue(&mut self, cx: &mut Cx, number: u64, command: Command) -> Outcome {
+        if self.unshared.must_precede(&command) {
             self.share_catalogue(cx, 0);
         }
-        let applied = Applied::new(&mut self.shared.catalogue, cx.now, number, change);
+        let (outcome, removed) = self.shared.catalogue.apply(cx.now, number, &command);
+        let applied = Applied { number, command, outcome, removed };
         self.on_applied(cx, &applied);
-        let outcome = applied.outcome;
         if cx.config.shards > 1 {
             self.unshared.push(applied);
         }
@@ -37,32 +30,32 @@ impl Broker {
 
     /// On shard 0: sends the catalogue to the siblings if it has changed. They acknowledge it with `number`.
     pub(crate) fn share_catalogue(&mut self, cx: &mut Cx, number: u64) {
+        self.share_durable_index();
         let changes = self.unshared.take();
         if !changes.is_empty() {
-            let durable = self.removals.is_empty().then(|| self.shared.router.durable.clone());
-            let update = Arc::new(Update { catalogue: self.catalogue().clone(), durable, changes });
-            self.shared.bus(cx).send_to_siblings(|| Message::Catalogue(number, Arc::clone(&update)));
+            let update = Arc::new(Update { catalogue: self.catalogue().clone(), changes });
+            self.shared.bus(cx).send_to_siblings(|| Order::Catalogue(number, Arc::clone(&update)));
         }
     }
 
     pub(in crate::broker) fn on_update(&mut self, cx: &mut Cx, update: &Update) {
         self.shared.catalogue = update.catalogue.clone();
         update.changes.iter().for_each(|applied| self.on_applied(cx, applied));
-        if let Some(durable) = update.durable.as_ref().filter(|_| self.removals.is_empty()) {
-            debug_assert_eq!(durable.len(), self.shared.router.durable.len(), "both have seen the same changes");
-            self.shared.router.durable = durable.clone();
+        self.share_durable_index();
+    }
+
+    /// Lets the router's index of durable channels share the catalogue's memory, unless it still needs deleted ones.
+    fn share_durable_index(&mut self) {
+        if self.removals.is_empty() {
+            let (index, current) = (&mut self.shared.router.durable, self.shared.catalogue.storage_keys());
+            debug_assert_eq!(index.len(), current.len(), "both have seen the same changes");
+            index.clone_from(current);
         }
     }
 
     /// Adjusts this shard to a change. On a sibling, the catalogue may already include later changes.
     fn on_applied(&mut self, cx: &mut Cx, applied: &Applied) {
-        match &applied.change {
-            Change::Released(command) => self.on_command_applied(cx, command, applied.outcome, &applied.removed),
-            Change::App(command) => self.on_app_command_applied(cx, command, applied.outcome),
-        }
-    }
-
-    fn on_command_applied(&mut self, cx: &mut Cx, command: &Command, outcome: Outcome, removed: &Removed) {
+        let &Applied { ref command, outcome, ref removed, .. } = applied;
         let (name, deleted) = match removed {
             Removed::Nothing => (None, 0),
             Removed::Name(name) => (Some(name), 0),
@@ -73,10 +66,7 @@ impl Broker {
         };
         let bus = &mut self.shared.bus(cx);
         match (command, outcome) {
-            (Command::Create { id, .. }, Outcome::Created) => {
-                self.complete_removal(cx, *id);
-                own_new_channel(&mut self.shared.bus(cx), *id);
-            }
+            (Command::Create { id, channel, .. }, Outcome::Created) => self.on_created(cx, *id, channel),
             (Command::Delete { id, why }, Outcome::Deleted) => self.remove_channel(cx, *id, name.cloned(), *why),
             (Command::Hook { channel, id, .. }, Outcome::Hooked) => {
                 self.webhooks.on_changed(bus, &mut self.replication, *channel, *id)
@@ -85,47 +75,32 @@ impl Broker {
                 self.acknowledgements.begin_revocation();
                 bus.emit(BrokerEvent::RevocationReported);
             }
-            (Command::Node(change), _) => {
-                let before: Vec<Life> = bus.router.members.lives().collect();
-                if bus.router.members.apply(change) {
-                    self.begin_epoch(cx, &before);
-                }
-                self.replication.check_cluster(&mut self.shared.bus(cx));
+            (Command::RevokeUser { user, .. }, Outcome::Noted) if self.users.on_revoked(bus, user) => {
+                self.acknowledgements.begin_revocation();
+                bus.emit(BrokerEvent::RevocationReported);
             }
+            (Command::Storage(_), _) => self.durable.on_control_change(bus),
             _ => {}
         }
-        if self.shared.router.is_gate() {
+        if self.shared.router.membership.is_gate() {
             changes::report(&mut self.shared.bus(cx), command, outcome, deleted);
         }
     }
 
-    fn on_app_command_applied(&mut self, cx: &mut Cx, command: &AppCommand, outcome: Outcome) {
-        if let (AppCommand::Create { id, .. }, Outcome::Created) = (command, outcome) {
-            self.complete_removal(cx, *id);
-        }
+    fn on_created(&mut self, cx: &mut Cx, id: ChannelId, channel: &Channel) {
+        self.complete_removal(cx, id);
         let bus = &mut self.shared.bus(cx);
-        match (command, outcome) {
-            (AppCommand::Storage(_), _) => self.durable.on_control_change(bus),
-            (AppCommand::Create { id, channel, attributes, .. }, Outcome::Created) => {
-                if let Some(storage) = attributes.extras.storage {
-                    bus.router.durable.insert(*id, storage.key);
-                    self.durable.on_control_change(bus);
-                    self.unused.add_durable(bus, *id, channel);
-                }
-                own_new_channel(bus, *id);
-                self.imports.review(bus, *id);
-                if bus.router.is_gate() {
-                    changes::report(bus, &Command::Create { id: *id, channel: channel.clone() }, outcome, 0);
-                }
-            }
-            (AppCommand::Hook { channel, id, .. }, Outcome::Hooked) => {
-                self.webhooks.on_changed(bus, &mut self.replication, *channel, *id)
-            }
-            (AppCommand::RevokeUser { user, .. }, Outcome::Noted) if self.users.on_revoked(bus, user) => {
-                self.acknowledgements.begin_revocation();
-                bus.emit(BrokerEvent::RevocationReported);
-            }
-            _ => {}
+        if let Some(storage) = &channel.storage {
+            bus.router.durable.insert(id, storage.key);
+            self.durable.on_control_change(bus);
+            self.unused.add_durable(bus, id, channel);
+        }
+        if bus.membership().is_owner(id) {
+            bus.router.homes.insert(id, Default::default());
+            expiry::start(bus, id);
+        }
+        if channel.name.is_some() {
+            self.imports.review(bus, id);
         }
     }
 
@@ -150,47 +125,34 @@ impl Broker {
 
     /// On shard 0: like [`Broker::confirm`], for all shards.
     pub(crate) fn confirm_everywhere(&mut self, cx: &mut Cx, number: u64) {
-        self.shared.bus(cx).send_to_siblings(|| Message::Confirmed(number));
+        self.shared.bus(cx).send_to_siblings(|| Order::Confirmed(number));
         self.confirm(cx, number);
     }
 
     /// On shard 0: replaces the catalogue with a snapshot's, by applying the differences.
-    pub(crate) fn restore(&mut self, cx: &mut Cx, state: State, apps: AppState) {
-        let State { number, channels, hooks, passes, .. } = state;
-        let (commands, app_commands) = changes::channel_changes(self.catalogue(), channels, &apps);
-        let revocations = changes::revocation_changes(self.catalogue(), &apps);
-        self.apply_differences(cx, number, commands, app_commands.into_iter().chain(revocations));
-        let storage =
-            (*self.catalogue().storage() != apps.storage).then(|| StorageCommand::Replace(apps.storage.clone()));
-        self.apply_differences(cx, number, Vec::new(), storage.map(AppCommand::Storage));
-        let (commands, app_commands) = changes::webhook_changes(self.catalogue(), hooks, &apps);
-        self.apply_differences(cx, number, commands, app_commands);
-        self.apply_differences(cx, number, changes::token_changes(self.catalogue(), passes), None);
+    pub(crate) fn restore(&mut self, cx: &mut Cx, state: State) {
+        let State { number, channels, hooks, passes, revocations, storage, left: _ } = state;
+        let mut commands = changes::channel_changes(self.catalogue(), channels);
+        commands.extend(changes::revocation_changes(self.catalogue(), &revocations));
+        self.apply_differences(cx, number, commands);
+        if *self.catalogue().storage() != storage {
+            self.apply_differences(cx, number, vec![Command::Storage(StorageCommand::Replace(storage))]);
+        }
+        self.apply_differences(cx, number, changes::webhook_changes(self.catalogue(), hooks));
+        self.apply_differences(cx, number, changes::token_changes(self.catalogue(), passes));
     }
 
     /// The deletions come first and get a version of their own, because the siblings must see that a replaced webhook was absent.
-    fn apply_differences(
-        &mut self,
-        cx: &mut Cx,
-        number: u64,
-        commands: Vec<Command>,
-        app_commands: impl IntoIterator<Item = AppCommand>,
-    ) {
+    fn apply_differences(&mut self, cx: &mut Cx, number: u64, commands: Vec<Command>) {
         let mut commands = commands.into_iter().peekable();
         while let Some(deletion) = commands.next_if(changes::is_deletion) {
-            self.change_catalogue(cx, 0, Change::Released(deletion));
+            self.change_catalogue(cx, 0, deletion);
         }
         self.share_catalogue(cx, 0);
-        commands.for_each(|command| _ = self.change_catalogue(cx, 0, Change::Released(command)));
-        app_commands.into_iter().for_each(|command| _ = self.change_catalogue(cx, number, Change::App(command)));
+        for command in commands {
+            let needs_confirmation = matches!(&command, Command::Create { channel, .. } if !channel.is_basic());
+            self.change_catalogue(cx, if needs_confirmation { number } else { 0 }, command);
+        }
         self.share_catalogue(cx, 0);
-    }
-}
-
-/// Starts the owner's state of a new channel, if this shard is its owner.
-fn own_new_channel(bus: &mut Bus, channel: ChannelId) {
-    if bus.router.is_home(channel) {
-        bus.router.homes.insert(channel, Default::default());
-        expiry::start(bus, channel);
     }
 }

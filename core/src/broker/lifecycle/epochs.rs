@@ -3,16 +3,24 @@
 use crate::base::id::{GATE, Life};
 use crate::broker::directory::counts;
 use crate::broker::interface::BrokerEvent;
-use crate::broker::router::Router;
 use crate::broker::{Broker, epochs};
 use crate::context::Cx;
-use crate::model::members::Members;
+use crate::model::members::{Members, NodeChange};
 use crate::peer_message::{Ledger, Order, Step};
 
 impl Broker {
+    /// Applies a committed membership change to this shard's table.
+    pub(crate) fn change_members(&mut self, cx: &mut Cx, change: &NodeChange) {
+        let before: Vec<Life> = self.members().lives().collect();
+        if self.shared.router.membership.apply(change) {
+            self.begin_epoch(cx, &before);
+        }
+        self.replication.check_cluster(&mut self.shared.bus(cx));
+    }
+
     /// Takes the members from a snapshot. If that is of another cluster, which this node has `switched` to, nobody has ended.
     pub(crate) fn set_members(&mut self, cx: &mut Cx, members: Members, switched: bool) {
-        let previous = std::mem::replace(&mut self.shared.router.members, members);
+        let previous = self.shared.router.membership.replace_members(members);
         // Another cluster's epochs have the same numbers.
         if self.members().epoch() != previous.epoch() || !self.members().lives().eq(previous.lives()) {
             self.begin_epoch(cx, &previous.lives().filter(|_| !switched).collect::<Vec<_>>());
@@ -21,21 +29,20 @@ impl Broker {
     }
 
     /// The set of live nodes is no longer `before`, and this shard decides nothing more in the old epoch.
-    pub(super) fn begin_epoch(&mut self, cx: &mut Cx, before: &[Life]) {
+    fn begin_epoch(&mut self, cx: &mut Cx, before: &[Life]) {
         let bus = &mut self.shared.bus(cx);
-        let is_live = |router: &Router, node: Life| router.members.node_of(node).is_some();
-        let ended: Vec<Life> =
-            before.iter().copied().filter(|node| *node != bus.router.life && !is_live(bus.router, *node)).collect();
+        let ended: Vec<Life> = before
+            .iter()
+            .copied()
+            .filter(|node| *node != bus.life() && bus.members().node_of(*node).is_none())
+            .collect();
         bus.router.outbox.retain(|(to, _)| !ended.contains(to));
         ended.iter().for_each(|node| bus.emit(BrokerEvent::NodeEnded(*node)));
         self.presence.end_nodes(bus, &ended);
         if bus.common.allows_named() {
             self.named.on_membership_changed(bus, &ended);
         }
-        if bus.epoch() <= bus.router.sealed {
-            // Another cluster counts its epochs from the start.
-            (bus.router.sealed, bus.router.spent) = (0, 0);
-        }
+        bus.router.authority.begin(bus.epoch());
         bus.router.asks.hold(true);
         self.epochs.abandon_steps();
         self.replication.hold(&mut self.retired);
@@ -45,7 +52,7 @@ impl Broker {
         self.retry_postponed(cx);
         let bus = &mut self.shared.bus(cx);
         bus.remove_windows_of_ended_nodes();
-        if bus.router.is_gate() {
+        if bus.is_gate() {
             self.departures.start(bus, &ended);
         }
         self.statistics.forget_nodes(bus, &mut self.readers, false);
@@ -77,7 +84,7 @@ impl Broker {
     pub(super) fn continue_opening(&mut self, cx: &mut Cx) {
         let bus = &mut self.shared.bus(cx);
         let Some(logs) = self.epochs.continue_opening(bus) else { return };
-        bus.router.opened = bus.epoch();
+        bus.router.authority.open(bus.epoch());
         self.durable.on_epoch(bus);
         self.replication.open_epoch(bus, logs);
         self.subscriptions.request_again(bus, &mut self.readers);
@@ -98,7 +105,7 @@ impl Broker {
     }
 
     pub(super) fn report_serving(&mut self, cx: &mut Cx) {
-        if self.is_serving(cx.now) && self.status.set_serving(self.shared.router.shard()) {
+        if self.is_serving(cx.now) && self.status.set_serving(self.shared.router.membership.shard()) {
             self.send_order(cx, GATE, Order::Serves);
         }
     }

@@ -10,12 +10,12 @@ use crate::peer_message::{Order, PeerId};
 
 impl Broker {
     pub(in crate::broker) fn on_lease(&mut self, cx: &mut Cx, until: Time) {
-        self.shared.router.lease = until;
+        self.shared.router.authority.set_lease(until);
         if cx.now < until && !mutant!(StaysClosed) {
             // The lease can come back just after this shard has given up on it.
             let suspended = self.replication.replace_suspended_epoch(0);
             if suspended > 0 && suspended == self.members().epoch() {
-                self.shared.router.opened = suspended;
+                self.shared.router.authority.open(suspended);
                 self.resume_histories(cx);
             }
         }
@@ -29,16 +29,8 @@ impl Broker {
     /// reconnect. The control plane reports an eviction too, but after a pause of the process client input can come first.
     #[inline]
     pub(crate) fn check_lease(&mut self, cx: &Cx) -> bool {
-        let router = &mut self.shared.router;
-        // An epoch may open before the first lease.
-        let is_lost = cx.now >= router.lease
-            && router.lease > Time::ZERO
-            && router.opened > 0
-            && cx.now >= router.lease + cx.config.out_after();
-        if is_lost {
-            self.replication.replace_suspended_epoch(std::mem::take(&mut router.opened));
-        }
-        is_lost
+        let suspended = self.shared.router.authority.suspend_if_expired(cx.now, || cx.config.out_after());
+        suspended.map(|epoch| self.replication.replace_suspended_epoch(epoch)).is_some()
     }
 
     /// Shard 0, or a sibling that has heard of it sooner, reports the node's eviction with this number.
@@ -85,7 +77,7 @@ impl Broker {
         router.outbox.clear();
         self.retired.add(std::mem::take(&mut router.roster).into_entries());
         self.retired.add(router.scribe.take_labels());
-        (router.opened, router.sealed, router.spent, router.lease) = (0, 0, 0, Time::ZERO);
+        router.authority = Default::default();
         self.departures = Default::default();
         self.retired.step(bus);
         self.rebalance.start(bus, &mut self.replication);

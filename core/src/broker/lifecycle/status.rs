@@ -14,8 +14,7 @@ impl Broker {
 
     /// Whether the node is in a cluster and has a lease.
     pub(crate) fn is_serving(&self, now: Time) -> bool {
-        let router = &self.shared.router;
-        router.opened > 0 && !self.has_left() && (now < router.lease || mutant!(ServesWithoutLease))
+        self.shared.router.authority.is_serving(now) && !self.has_left()
     }
 
     /// On shard 0: whether all shards of the node serve.
@@ -35,7 +34,7 @@ impl Broker {
 
     /// This node's id, while it is live.
     pub(crate) fn own_node(&self) -> Option<NodeId> {
-        self.members().node_of(self.shared.router.life)
+        self.members().node_of(self.shared.router.membership.life())
     }
 
     /// Whether every member understands names, users and their peer messages. False while an older node is a member.

@@ -142,7 +142,7 @@ impl NamedChannels {
         else {
             return;
         };
-        let previous = std::mem::replace(&mut named.owner, notes::owner_of(&bus.router.members, channel));
+        let previous = std::mem::replace(&mut named.owner, notes::owner_of(bus.members(), channel));
         let Some(owner) = named.owner.filter(|_| named.owner != previous) else { return };
         let is_known = previous.is_some();
         bus.unicast(None, owner, Word::Occupies(channel, is_known, named.namespace.to_string(), named.name.clone()));

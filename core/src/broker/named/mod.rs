@@ -216,12 +216,11 @@ fn send_frames(bus: &mut Bus, to: &Waiting, frames: &Bytes) {
     bus.flush();
     match to.sink {
         Sink::Direct { conn, form } => {
-            bus.router.metrics.increase(Counter::BytesOut, frames.len() as u64);
+            bus.metrics().increase(Counter::BytesOut, frames.len() as u64);
             bus.write(conn, None, form, frames.clone());
         }
         Sink::Adapter(_) => {
-            let batch =
-                Batch { frames: frames.clone(), before: None, time: bus.router.scribe.millis(), is_repeated: false };
+            let batch = Batch { frames: frames.clone(), before: None, time: bus.millis(), is_repeated: false };
             bus.notify(Tag { adapter: to.adapter, key: Key::of(to.client) }, Notification::Messages(batch));
         }
     }
@@ -395,7 +394,7 @@ impl NamedChannels {
 
     pub(super) fn publish(&mut self, bus: &mut Bus, message: NamedMessage) {
         let NamedMessage { channel, from, text, source, is_direct } = message;
-        if !is_direct && !bus.router.is_directory(channel) {
+        if !is_direct && !bus.membership().is_directory(channel) {
             // The directory also delivers to this shard, so the messages of all backends on this node keep their order.
             let relay = Relay { channel, from, payload: Relayed::Frames(text_frame(text)) };
             return bus.router.relay(relay, source, bus.out);

@@ -24,7 +24,7 @@ pub(crate) fn shards(members: &Members) -> impl Iterator<Item = ShardAddr> {
 
 /// The other shards that may have subscribers according to a route, on the nodes of version `since` or later.
 pub(in crate::broker) fn shards_in(bus: &Bus, route: &Route, since: u8) -> Vec<ShardAddr> {
-    let (members, here) = (&bus.router.members, bus.router.life);
+    let (members, here) = (bus.members(), bus.life());
     let version = |node: Life| Some(members.get(members.node_of(node)?)?.version);
     let others = nodes(members).filter(|(node, _)| route.has_remote && *node != here && version(*node) >= Some(since));
     let remote = others.flat_map(|(node, shards)| (0..shards).map(move |shard| (node, ShardId(shard))));
@@ -43,7 +43,7 @@ pub(in crate::broker) fn broadcast_through_directory(
     channel: ChannelId,
     message: &Whisper,
 ) -> bool {
-    let (from, is_directory) = (bus.client(Key(0)), bus.router.is_directory(channel));
+    let (from, is_directory) = (bus.client(Key(0)), bus.membership().is_directory(channel));
     if is_directory {
         bus.broadcast(source, channel, from, message.clone());
     } else {

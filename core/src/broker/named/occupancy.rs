@@ -157,8 +157,7 @@ impl Occupancy {
         else {
             return 0;
         };
-        if std::mem::replace(&mut occupied.has_moved, notes::owner_of(&bus.router.members, channel) != Some(bus.addr()))
-        {
+        if std::mem::replace(&mut occupied.has_moved, notes::owner_of(bus.members(), channel) != Some(bus.addr())) {
             self.channels.remove(&channel);
             return 0;
         }

@@ -78,7 +78,7 @@ pub(super) struct Presence {
 }
 
 fn has_presence(bus: &Bus, channel: ChannelId) -> bool {
-    bus.catalogue.extras(channel).presence
+    bus.catalogue.is(channel, |it| it.presence)
 }
 
 /// The user as which a subscription counts on a channel with presence. Polls and publishers do not count.
@@ -229,7 +229,7 @@ impl Presence {
     pub(super) fn on_broadcast(&mut self, bus: &mut Bus, id: ChannelId, client: ClientId, message: PresenceBroadcast) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
         match message {
-            PresenceBroadcast::Joined(_) if has_ended(&bus.router.members, bus.router.life, client.life) => {}
+            PresenceBroadcast::Joined(_) if has_ended(bus.members(), bus.life(), client.life) => {}
             PresenceBroadcast::Joined(attendee) => channel.on_joined(client, attendee),
             PresenceBroadcast::Left => {
                 if channel.on_left(client) {
@@ -248,7 +248,7 @@ impl Presence {
                 let response = MembersResponse { id, channel, members, more };
                 bus.unicast(None, from, PresenceUnicast::Response(response));
             }
-            PresenceUnicast::Response(_) if has_ended(&bus.router.members, bus.router.life, from.0) => {}
+            PresenceUnicast::Response(_) if has_ended(bus.members(), bus.life(), from.0) => {}
             PresenceUnicast::Response(response) => {
                 let id = response.channel;
                 match self.channels.get_mut(&id).filter(|channel| channel.sync_id() == response.id) {
@@ -342,7 +342,7 @@ impl Presence {
                 work
             }
             (Some(channel), Task::EndNodes(_)) => {
-                let work = channel.end_nodes(|node| has_ended(&bus.router.members, bus.router.life, node));
+                let work = channel.end_nodes(|node| has_ended(bus.members(), bus.life(), node));
                 self.defer(id);
                 work
             }

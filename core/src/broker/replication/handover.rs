@@ -14,7 +14,7 @@ use crate::peer_message::{Mail, MarkAt, Piece};
 
 /// The primary of a channel's history, and its replica.
 fn placement(bus: &Bus, channel: ChannelId) -> Option<(ShardAddr, Option<ShardAddr>)> {
-    let members = &bus.router.members;
+    let members = bus.members();
     let addr = |node: Life| {
         let shards = members.node_of(node).and_then(|node| members.get(node)).map_or(1, |member| member.shards);
         (node, home_of(channel, shards))
@@ -129,7 +129,7 @@ impl Replication {
     /// Sends the queued logs piece by piece while the windows have room.
     pub(super) fn send_logs(&mut self, bus: &mut Bus) {
         while let Some(Move { to, channel, sent }) = self.histories.moving.front().copied() {
-            let (Some(hop), Some(log)) = (bus.router.toward(to.0, to.1), self.histories.copy(channel)) else {
+            let (Some(hop), Some(log)) = (bus.membership().toward(to.0, to.1), self.histories.copy(channel)) else {
                 self.histories.moving.pop_front();
                 continue;
             };

@@ -54,15 +54,15 @@ impl Replication {
 
     /// Evicts what exceeds this shard's limit.
     pub(super) fn evict(&mut self, bus: &mut Bus) {
-        bus.router.metrics.increase(Counter::HistoryEvicted, self.histories.make_room());
-        bus.router.metrics.increase(Counter::IdempotencyKeysEvicted, self.histories.take_evicted_keys());
+        bus.metrics().increase(Counter::HistoryEvicted, self.histories.make_room());
+        bus.metrics().increase(Counter::IdempotencyKeysEvicted, self.histories.take_evicted_keys());
         self.record_usage(bus);
     }
 
     /// The histories have grown or shrunk. If shard 0 has to know, it gets a report at the end of this iteration.
     pub(super) fn record_usage(&mut self, bus: &mut Bus) {
         let bytes = self.histories.bytes();
-        bus.router.metrics.set_gauge(Gauge::History, bytes as u64);
+        bus.metrics().set_gauge(Gauge::History, bytes as u64);
         if self.budget.is_report_due(bytes) {
             self.schedule(bus, Time::ZERO);
         }
@@ -75,7 +75,7 @@ impl Replication {
 
     /// On shard 0: warns when the failure of another node would evict messages here.
     pub(super) fn check_headroom(&mut self, bus: &mut Bus) {
-        let nodes = bus.router.members.owners().count();
+        let nodes = bus.members().owners().count();
         if self.budget.check_headroom(nodes) {
             let (used, limit) = (self.budget.used() as u64, bus.config.history_bytes_max as u64);
             bus.out.log(Event::HistoryMemoryLow { used: used.min(limit), limit, nodes: nodes as u64 });
@@ -84,10 +84,12 @@ impl Replication {
 
     /// Updates the gauges that are computed on demand.
     pub(in crate::broker) fn update_gauges(&self, router: &mut Router) {
-        let has_no_replica = router.members.owners().count() < 2 && router.members.iter().count() > 1;
+        let has_no_replica =
+            router.membership.members().owners().count() < 2 && router.membership.members().iter().count() > 1;
         let single = if has_no_replica { self.histories.keepers.len() } else { self.shard.single_copies() };
         router.metrics.set_gauge(Gauge::HistoriesSingleCopy, single as u64);
-        let is_replicating = router.is_gate() && !self.cluster.is_complete(router.members.epoch());
+        let is_replicating =
+            router.membership.is_gate() && !self.cluster.is_complete(router.membership.members().epoch());
         router.metrics.set_gauge(Gauge::HistoriesReplicating, is_replicating.into());
         router.metrics.set_gauge(Gauge::HistoryHeadroomLow, self.budget.is_headroom_low().into());
     }

@@ -70,7 +70,7 @@ impl Replication {
 
     /// Whether primaries serve in this epoch, or will as soon as there is a lease again.
     pub(super) fn is_current(&self, bus: &Bus, epoch: u64) -> bool {
-        epoch == bus.router.opened.max(self.suspended_epoch) && epoch == bus.epoch()
+        epoch == bus.authority().opened().max(self.suspended_epoch) && epoch == bus.epoch()
     }
 
     pub(super) fn log(&self, channel: ChannelId) -> Option<&Copy> {
@@ -167,7 +167,7 @@ impl Replication {
 
     /// Drops a log's sequence numbers of publishers on nodes that have left.
     pub(super) fn forget_ended_publishers(&mut self, bus: &Bus, channel: ChannelId) {
-        self.histories.change(channel, |log| log.forget_ended(|node| bus.router.members.node_of(node).is_some()));
+        self.histories.change(channel, |log| log.forget_ended(|node| bus.members().node_of(node).is_some()));
     }
 
     /// A peer's window has room again.

@@ -92,7 +92,7 @@ impl Replication {
                 return bus.set_timer(&mut self.pages.timer, Timer::PageRequests, at);
             };
             // After a membership change the reader asks again, unless its node has left.
-            let is_current = epoch == bus.epoch() && bus.router.toward(request.from.0, request.from.1).is_some();
+            let is_current = epoch == bus.epoch() && bus.membership().toward(request.from.0, request.from.1).is_some();
             allowance.spend(now, if is_current { self.serve_page(bus, channel, epoch, request) } else { 0 });
         }
         self.pages.schedule(bus);

@@ -52,7 +52,7 @@ impl Replication {
                 return bus.send(Mail::Kept { to: origin.place, channel, number: origin.number, end });
             }
         }
-        let (born, time) = (bus.now, bus.router.scribe.millis());
+        let (born, time) = (bus.now, bus.millis());
         let append = |log: &mut Copy| Some((log.append(&origin, put.from, &put.frames, born, time)?.last, log.first()));
         let appended = self.histories.change(channel, append).flatten();
         let (Some((last, first)), Some(primary)) = (appended, self.histories.keepers.get_mut(&channel)) else {
@@ -158,7 +158,7 @@ impl Replication {
             nodes.entry(*node).or_default().push(*shard);
         }
         for (to, shards) in nodes {
-            for shards in shards.chunks(if to == bus.router.life { 1 } else { shards.len().max(1) }) {
+            for shards in shards.chunks(if to == bus.life() { 1 } else { shards.len().max(1) }) {
                 let (shards, before, frames) = (shards.to_vec(), log.at(before), batch.frames.clone());
                 let live = Box::new(Live { to, shards, before, time: batch.time, from: batch.from, frames });
                 bus.send(Mail::Live { channel, epoch: bus.epoch(), live });

@@ -38,7 +38,7 @@ impl Replication {
     pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus) {
         self.timer = None;
         self.start_next(bus);
-        let gate = (bus.router.life, GATE);
+        let gate = (bus.life(), GATE);
         if let Some(epoch) = self.shard.take_report() {
             bus.unicast(None, gate, HistoryNotice::ShardReplicated(epoch));
         }
@@ -81,7 +81,7 @@ impl Replication {
         let (node, shard) = from;
         match notice {
             HistoryNotice::NodeReplicated(epoch) => self.cluster.node_reported(node, epoch),
-            _ if node != bus.router.life => return,
+            _ if node != bus.life() => return,
             HistoryNotice::ShardReplicated(epoch) => self.cluster.shard_reported(shard, epoch),
             HistoryNotice::Limit(bytes) => return self.set_limit(bus, bytes),
             HistoryNotice::Usage(bytes) => {
@@ -97,16 +97,16 @@ impl Replication {
 
     /// On shard 0: reports to the other nodes when this one is done, and to the control plane when all are.
     pub(in crate::broker) fn check_cluster(&mut self, bus: &mut Bus) {
-        let (own, epoch) = (bus.router.life, bus.epoch());
-        if !bus.router.is_gate() || !self.cluster.is_node_done(epoch, bus.shards()) {
+        let (own, epoch) = (bus.life(), bus.epoch());
+        if !bus.is_gate() || !self.cluster.is_node_done(epoch, bus.shards()) {
             return;
         }
         let mut done_at = Some(bus.now);
         if bus.config.protocol >= HANDOVER_SINCE {
-            for node in self.cluster.take_untold(own, &bus.router.members) {
+            for node in self.cluster.take_untold(own, bus.members()) {
                 bus.unicast(None, (node, GATE), HistoryNotice::NodeReplicated(epoch));
             }
-            done_at = self.cluster.others_done_at(own, &bus.router.members);
+            done_at = self.cluster.others_done_at(own, bus.members());
         }
         match done_at {
             Some(at) if at <= bus.now => {

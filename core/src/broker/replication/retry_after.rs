@@ -68,7 +68,7 @@ impl RetryAfters {
 }
 
 fn send(bus: &mut Bus, to: ShardAddr, channel: ChannelId, hook: HookId, wait: RetryAfter) {
-    let members = &bus.router.members;
+    let members = bus.members();
     let member = members.node_of(to.0).and_then(|node| members.get(node));
     if wait.until <= bus.now || member.is_none_or(|member| member.version < STORAGE_SINCE) {
         return;

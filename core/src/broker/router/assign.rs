@@ -12,7 +12,7 @@ use crate::broker::assignments::{Awaited, Run};
 use crate::codec::frame;
 use crate::effect::{Actions, Effect};
 use crate::model::pattern::queue::Queue;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::PublishError;
 use crate::peer_message::{Count, Mail, Taken, Turns, Wish};
 use crate::telemetry::metrics::Counter;
 
@@ -29,10 +29,11 @@ impl Router {
     ) {
         let Sender { client: from, conn, channel, .. } = sender;
         let batch = Run { channel, from, awaited: Awaited::Turns(kind), frames };
-        if self.is_home(channel) && self.may_decide(now) && !self.asks.is_held() && !self.asks.has_of(from) {
+        if self.membership.is_owner(channel) && self.may_decide(now) && !self.asks.is_held() && !self.asks.has_of(from)
+        {
             let memory = std::mem::take(&mut self.assignments);
             let turns = self.next_assignments(channel, kind, from, count, memory);
-            self.deliver_assigned(&batch, &turns, self.opened, out);
+            self.deliver_assigned(&batch, &turns, self.authority.opened(), out);
             if let Turns::Taken(taken) = turns {
                 self.assignments = taken;
             }
@@ -50,14 +51,14 @@ impl Router {
         let pending = self.asks.turns(number);
         debug_assert!(pending.is_some(), "batch {number} is not awaiting assignment");
         let Some((batch, kind, count)) = pending else { return };
-        let (channel, from, epoch) = (batch.channel, batch.from, self.members.epoch());
-        if let Some(owner) = self.home(channel) {
+        let (channel, from, epoch) = (batch.channel, batch.from, self.membership.members().epoch());
+        if let Some(owner) = self.membership.owner(channel) {
             self.forward(owner, Mail::Ask { channel, from, wish: kind, count: Count(count), number, epoch }, None, out);
         }
     }
 
     /// Resends all pending assignment requests in order. Call this when a new epoch opens.
-    pub fn ask_again(&mut self, out: &mut Actions) {
+    pub(crate) fn ask_again(&mut self, out: &mut Actions) {
         self.asks.hold(false);
         if mutant!(AsksNothingAgain) {
             return;
@@ -68,7 +69,7 @@ impl Router {
     }
 
     /// On the owner, assigns the next `count` messages and sends the result to the shard of `from`, which holds them.
-    pub fn ask(
+    pub(crate) fn ask(
         &mut self,
         (channel, kind): (ChannelId, Wish),
         from: ClientId,
@@ -77,7 +78,7 @@ impl Router {
         out: &mut Actions,
     ) {
         let turns = self.next_assignments(channel, kind, from, count, Taken::default());
-        if let Some(requester) = self.toward(from.life, from.shard) {
+        if let Some(requester) = self.membership.toward(from.life, from.shard) {
             let to = (from.life, from.shard);
             self.forward(requester, Mail::Turns { to, number, epoch, turns }, None, out);
         }
@@ -99,9 +100,9 @@ impl Router {
 
     /// Handles the owner's response to an assignment request. A failed owner's response can arrive while the queue is
     /// being handed over to the next owner. It is then ignored, and the request is repeated.
-    pub fn taken(&mut self, number: u64, epoch: u64, turns: &Turns, out: &mut Actions) {
+    pub(crate) fn taken(&mut self, number: u64, epoch: u64, turns: &Turns, out: &mut Actions) {
         let is_leaving = mutant!(SpendsNoTurns) && self.asks.is_held();
-        if epoch < self.spent || is_leaving {
+        if epoch < self.authority.spent() || is_leaving {
             return;
         }
         for batch in self.asks.take(number) {
@@ -125,7 +126,7 @@ impl Router {
                 self.deliver_local(address, None, frames.clone(), frame::count(frames), out);
             }
             Turns::Nobody => {
-                let refused = std::iter::repeat_n((from, Refusal::NoRecipient), frame::count(frames));
+                let refused = std::iter::repeat_n((from, PublishError::NoRecipient), frame::count(frames));
                 self.refused.extend(refused);
             }
             // The channel was deleted. Its clients are about to be disconnected with a close code.
@@ -195,13 +196,15 @@ mod tests {
     use super::*;
     use crate::auth::admission::TokenHash;
     use crate::base::id::{Life, ShardId};
+    use crate::broker::membership::Membership;
     use crate::broker::table::Receiver;
     use crate::codec::encoding::Form;
     use crate::codec::frame::OpCode;
-    use crate::model::catalogue::Channel;
+    use crate::input::PeerMessage;
+    use crate::model::channel::Channel;
     use crate::model::pattern::Pattern;
     use crate::model::pattern::queue::Turn;
-    use crate::peer_message::{Handed, PeerMessage};
+    use crate::peer_message::Handed;
     use crate::settings::Config;
 
     fn channel() -> ChannelId {
@@ -211,15 +214,15 @@ mod tests {
     /// Returns a shard in epoch 3 with one push-pull subscriber at queue position 5.
     fn router() -> (Router, ClientId) {
         let life = Life(1);
-        let mut router = Router::with_config(ShardId(0), life, &Config::default());
+        let mut router = Router::new(Membership::new(ShardId(0), 1, life, Default::default()), &Config::default());
         let client = ClientId { life, shard: ShardId(0), serial: 2 };
         let (pattern, token) = (Pattern::PushPull, TokenHash::of("t"));
-        let entry = Channel { pattern, client_limit: None, timeout_ms: None, token, history: None };
-        let slot = router.roster.place(channel(), &entry, Time::ZERO);
+        let entry = Channel { token, ..Channel::new(pattern) };
+        let slot = router.roster.find_or_insert(channel(), &entry, Time::ZERO);
         let conn = ConnId { index: 0, generation: 0 };
         let receiver = Receiver { conn, echo: true, form: Form::Frames, seated: true, stamp: Some(5) };
         router.roster.seat(slot, client.serial, receiver);
-        router.sealed = 3;
+        router.authority.seal(3);
         (router, client)
     }
 
@@ -292,7 +295,8 @@ mod tests {
 
     /// Returns one of three shards, subscribed to by those of `clients` that belong to it.
     fn shard(here: u16, clients: &[ClientId]) -> Router {
-        let mut router = Router::with_config(ShardId(here), Life(1), &Config { shards: 3, ..Config::default() });
+        let mut router =
+            Router::new(Membership::new(ShardId(here), 3, Life(1), Default::default()), &Config::default());
         let slot = router.roster.place_named(channel());
         for client in clients.iter().filter(|client| client.shard.0 == here) {
             let conn = ConnId { index: client.serial as u32, generation: 0 };
@@ -376,7 +380,7 @@ mod tests {
             "the owner assigned it before stopping"
         );
         let number = ask(&mut router);
-        router.spent = 3;
+        router.authority.spend(3);
         router.taken(number, 2, &Turns::Back, &mut out);
         assert!(
             out.drain_effects().next().is_none() && router.asks.open() == [number],

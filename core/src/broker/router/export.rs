@@ -34,8 +34,7 @@ pub(crate) struct Exports {
 
 /// The name of a pub-sub channel. A channel that was created with another pattern is not bridged, whatever its namespace says.
 fn bridgeable_name(catalogue: &Catalogue, channel: ChannelId) -> Option<&ChannelName> {
-    let is_pub_sub =
-        catalogue.get(channel)?.channel.pattern == Pattern::PubSub && catalogue.extras(channel).queue().is_none();
+    let is_pub_sub = catalogue.get(channel)?.channel.pattern == Pattern::PubSub;
     catalogue.name_of(channel).filter(|_| is_pub_sub)
 }
 
@@ -100,7 +99,7 @@ impl Router {
     #[inline]
     pub(in crate::broker) fn place(&mut self, catalogue: &Catalogue, channel: ChannelId, entry: &Entry) -> SlotIndex {
         self.roster.find(channel).unwrap_or_else(|| {
-            let slot = self.roster.place(channel, &entry.channel, entry.since);
+            let slot = self.roster.find_or_insert(channel, &entry.channel, entry.since);
             self.exports.iter_mut().for_each(|exports| exports.set_slot(slot, catalogue, channel));
             slot
         })
@@ -126,7 +125,7 @@ impl Router {
             match frame::own(message).all(|(_, payload)| exports.fits(payload)) {
                 true => accepted.extend_from_slice(message),
                 // `Router::refused` has a released type, which cannot express this reason.
-                false => self.inbox.push_back(Message::Bridge(BridgeMessage::TooLarge(sender.client.serial)).into()),
+                false => self.inbox.push_back(Message::Bridge(BridgeMessage::TooLarge(sender.client.serial))),
             }
         }
         (!accepted.is_empty()).then(|| accepted.freeze())

@@ -10,16 +10,12 @@ use crate::broker::table::SlotIndex;
 use crate::codec::encoding::{Form, Place};
 use crate::codec::{frame, meta};
 use crate::effect::{Actions, Effect};
-use crate::peer_message::{Mail, Order, Put};
+use crate::peer_message::{Mail, Put};
 use crate::telemetry::metrics::Counter;
 
 impl Router {
     /// Sends a batch to the channel's primary, and retains it until the primary confirms it.
-    pub fn keep(&mut self, sender: Sender, key: Option<u128>, frames: Bytes, out: &mut Actions) {
-        self.store(sender, key, 0, frames, out);
-    }
-
-    /// Like [`Router::keep`]. In a work queue, the batch's tasks become available after `delay_ms`.
+    /// In a work queue, its tasks become available after `delay_ms`.
     pub(crate) fn store(&mut self, sender: Sender, key: Option<u128>, delay_ms: u64, frames: Bytes, out: &mut Actions) {
         let accepted = if self.exports.is_some() { self.without_oversized(&sender, frames) } else { Some(frames) };
         let (Some(frames), Sender { client: from, conn, channel, .. }) = (accepted, sender) else { return };
@@ -28,14 +24,14 @@ impl Router {
             self.metrics.increase(Counter::Paused, 1);
             out.emit(Effect::Pause { conn });
         }
-        if self.opened > 0 && self.opened == self.members.epoch() {
+        if self.authority.is_open(self.membership.epoch()) {
             self.send_to_primary(channel, number, Some(conn), out);
         }
     }
 
     /// Sends an unconfirmed batch to its primary in the current epoch.
     fn send_to_primary(&mut self, channel: ChannelId, number: u64, source: Option<ConnId>, out: &mut Actions) {
-        let (epoch, primary) = (self.members.epoch(), self.primary(channel));
+        let (epoch, primary) = (self.membership.members().epoch(), self.primary(channel));
         let batch = self.outgoing.get(channel, number);
         debug_assert!(batch.is_some(), "batch {number} is not awaiting confirmation");
         let (Some((Batch { from, key, frames }, heard)), Some(primary)) = (batch, primary) else {
@@ -46,26 +42,12 @@ impl Router {
     }
 
     /// Resends all unconfirmed batches in order. Call this when a new epoch opens.
-    pub fn put_out_again(&mut self, out: &mut Actions) {
+    pub(crate) fn put_out_again(&mut self, out: &mut Actions) {
         if mutant!(KeepsWhatIsNotConfirmed) {
             return;
         }
         for (channel, number) in self.outgoing.open() {
             self.send_to_primary(channel, number, None, out);
-        }
-    }
-
-    /// Delivers a committed batch to the local subscribers that are not catching up.
-    pub fn spread(
-        &mut self,
-        slot: SlotIndex,
-        position: (Cursor, u64),
-        from: ClientId,
-        frames: &Bytes,
-        out: &mut Actions,
-    ) {
-        for serial in self.deliver_committed(slot, position, from, frames, out) {
-            self.inbox.push_back(Order::Caught(serial, frames.clone()).into());
         }
     }
 
@@ -79,7 +61,7 @@ impl Router {
         out: &mut Actions,
     ) -> Vec<u64> {
         let mut held = Vec::new();
-        let own = (from.life == self.life && from.shard == self.here).then_some(from.serial);
+        let own = (from.life == self.membership.life() && from.shard == self.membership.shard()).then_some(from.serial);
         let Some(local) = self.roster.at(slot) else { return held };
         let Some(reading) = local.reading.as_deref() else { return held };
         let stripped;

@@ -7,7 +7,7 @@ use crate::codec::frame;
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
 use crate::effect::Actions;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::PublishError;
 
 /// A message that is about to be published.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ impl Router {
         sender: &Sender,
         message: NewMessage<'_>,
         out: &mut Actions,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), PublishError> {
         let NewMessage { kind, payload, meta } = message;
         let is_same_sender =
             self.batch.is_some_and(|open| (open.sender.client, open.sender.slot) == (sender.client, sender.slot));
@@ -57,6 +57,7 @@ mod tests {
     use crate::base::cursor::{Cursor, Edition, Since};
     use crate::base::id::{ChannelId, ClientId, GATE, Life, NodeId};
     use crate::broker::history::{Copy, Origin};
+    use crate::broker::membership::Membership;
     use crate::codec::frame::OpCode;
     use crate::control_plane::APPS_SINCE;
     use crate::model::members::{Member, NodeChange};
@@ -97,13 +98,17 @@ mod tests {
 
     /// Returns the message as a node of this version decodes it.
     fn send(mail: Mail, version: u8) -> Mail {
-        let (mut router, node, life) = (Router::with_config(GATE, Life(1), &Config::default()), NodeId(2), Life(2));
+        let (mut router, node, life) = (
+            Router::new(Membership::new(GATE, 1, Life(1), Default::default()), &Config::default()),
+            NodeId(2),
+            Life(2),
+        );
         let address = NodeAddress::parse("127.0.0.1:4000").unwrap();
-        router.members.apply(&NodeChange::Join {
+        router.membership.apply(&NodeChange::Join {
             node,
             member: Member { incarnation: 1, address, shards: 1, version, life: None },
         });
-        router.members.apply(&NodeChange::Live { node, life });
+        router.membership.apply(&NodeChange::Live { node, life });
         router.forward(PeerId::Node(life), mail, None, &mut Actions::new());
         let (sent, mut bytes) = (router.outbox.pop_front().unwrap().1, BytesMut::new());
         let payload = sent.encode(Time::ZERO, version, &mut bytes).unwrap();

@@ -7,7 +7,7 @@
 //! nodes passes through the gate shard of each.
 //!
 //! Messages from one read with the same route form a batch, so a subscriber costs one reference per batch. A batch is
-//! encoded once per [`Form`]. The router sends clients no messages of its own. It returns a [`Refusal`] for an
+//! encoded once per [`Form`]. The router sends clients no messages of its own. It returns a [`PublishError`] for an
 //! undeliverable message, which the caller reports to the publisher.
 
 mod assign;
@@ -28,9 +28,11 @@ use crate::base::id::{ChannelId, ClientId, ConnId, GATE, Life, ShardId};
 use crate::base::shared_map::SharedMap;
 use crate::base::time::Time;
 use crate::broker::assignments::Asks;
+use crate::broker::authority::Authority;
 use crate::broker::flow_control::Windows;
 use crate::broker::history::Outgoing;
-use crate::broker::owner::{Homes, home_of};
+use crate::broker::membership::Membership;
+use crate::broker::owner::Homes;
 use crate::broker::table::{Local, Roster, SlotIndex, Way};
 use crate::codec::encoding::{Form, Place, Scribe};
 use crate::codec::frame;
@@ -39,11 +41,10 @@ use crate::codec::meta::strip;
 use crate::codec::payload::{Gathered, Payload};
 use crate::control_plane::APPS_SINCE;
 use crate::effect::{Actions, Effect};
-use crate::model::members::Members;
 use crate::model::pattern::To;
 use crate::model::pattern::envelope::{self, Envelope};
-use crate::model::refusal::Refusal;
-use crate::peer_message::{Address, Mail, Order, PeerId, PeerMessage, Taken, Wish};
+use crate::model::refusal::PublishError;
+use crate::peer_message::{Mail, Message, Order, PeerId, Taken, Wish};
 use crate::settings::Config;
 use crate::telemetry::metrics::{Counter, Metrics};
 
@@ -107,42 +108,30 @@ struct OpenBatch {
 }
 
 /// The data plane of one shard.
-pub struct Router {
-    here: ShardId,
-    shards: u16,
-    /// The node's current session.
-    pub life: Life,
-    /// Cluster membership.
-    pub members: Members,
-    /// The epoch in which this shard is serving the channels it owns, or 0.
-    pub opened: u64,
-    /// The latest epoch for whose handover this shard has reported its state, or 0.
-    pub sealed: u64,
-    /// Assignments from epochs before this one are ignored. Initially 0.
-    pub spent: u64,
-    /// When this node's lease to act as a channel owner expires.
-    pub lease: Time,
+pub(crate) struct Router {
+    pub(crate) membership: Membership,
+    pub(crate) authority: Authority,
     /// The subscription table.
-    pub roster: Roster,
+    pub(crate) roster: Roster,
     /// The channels that this shard owns.
-    pub homes: Homes,
+    pub(crate) homes: Homes,
     /// Flow control windows to other shards and nodes.
-    pub windows: Windows,
+    pub(crate) windows: Windows,
     /// Locally published messages that await a round-robin assignment.
-    pub asks: Asks,
+    pub(crate) asks: Asks,
     /// Locally published messages that their primaries have not confirmed.
-    pub outgoing: Outgoing,
+    pub(crate) outgoing: Outgoing,
     /// Peer messages that this shard has addressed to itself.
-    pub inbox: VecDeque<PeerMessage>,
+    pub(crate) inbox: VecDeque<Message>,
     /// Peer messages for other nodes. Used on the gate shard only.
-    pub outbox: VecDeque<(Life, Mail)>,
+    pub(crate) outbox: VecDeque<(Life, Mail)>,
     /// This shard's metrics.
-    pub metrics: Metrics,
+    pub(crate) metrics: Metrics,
     /// Encodes batches for subscribers.
-    pub scribe: Scribe,
+    pub(crate) scribe: Scribe,
     /// Local publishers of undeliverable messages. The caller drains this list. A call adds at most one entry per
     /// message in the batches it handles.
-    pub refused: Vec<(ClientId, Refusal)>,
+    pub(crate) refused: Vec<(ClientId, PublishError)>,
     /// The durable channels and their storage keys. Requests for their primary go to this shard.
     pub(crate) durable: SharedMap<ChannelId, u64>,
     /// Subscribers for which messages are skipped.
@@ -167,24 +156,19 @@ pub struct Router {
 
 impl std::fmt::Debug for Router {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Router").field("here", &self.here).field("table", &self.roster).finish_non_exhaustive()
+        f.debug_struct("Router")
+            .field("here", &self.membership.shard())
+            .field("table", &self.roster)
+            .finish_non_exhaustive()
     }
 }
 
 impl Router {
-    /// Creates the router of shard `here` for the node's first session.
-    pub(crate) fn with_config(here: ShardId, life: Life, config: &Config) -> Self {
-        let shards = config.shards.max(1);
-        let window = config.peer_window_bytes;
+    pub(crate) fn new(membership: Membership, config: &Config) -> Self {
+        let (shards, window) = (membership.shards(), config.peer_window_bytes);
         Router {
-            here,
-            shards,
-            life,
-            members: Members::new(),
-            opened: 0,
-            sealed: 0,
-            spent: 0,
-            lease: Time::ZERO,
+            membership,
+            authority: Authority::default(),
             roster: Roster::new(),
             homes: Homes::new(),
             windows: Windows::new(shards, window),
@@ -209,41 +193,10 @@ impl Router {
         }
     }
 
-    #[inline]
-    pub(crate) fn shard(&self) -> ShardId {
-        self.here
-    }
-
-    /// Returns whether this is the gate shard, which has the links to other nodes.
-    pub fn is_gate(&self) -> bool {
-        self.here == GATE
-    }
-
     /// Returns whether this shard may act as a channel owner: the current epoch is open and the lease is valid.
-    pub fn may_decide(&self, now: Time) -> bool {
-        let is_open = self.opened == self.members.epoch() || mutant!(DecidesInSealedEpoch);
-        let has_lease = now < self.lease || mutant!(ServesWithoutLease);
-        self.opened > 0 && is_open && has_lease
-    }
-
-    /// Returns the next hop to a shard of a live node, or `None` if that node session has ended.
-    pub fn toward(&self, life: Life, shard: ShardId) -> Option<PeerId> {
-        if life == self.life {
-            return (shard.0 < self.shards).then_some(PeerId::Shard(shard));
-        }
-        self.members.node_of(life)?;
-        Some(if self.is_gate() { PeerId::Node(life) } else { PeerId::Shard(GATE) })
-    }
-
-    /// Returns the next hop to a channel's owner, or `None` while no node is live.
-    pub fn home(&self, channel: ChannelId) -> Option<PeerId> {
-        let life = self.members.home(channel)?;
-        self.toward(life, home_of(channel, self.shards))
-    }
-
-    /// Returns the next hop of a request to write or read a history.
-    fn primary(&self, channel: ChannelId) -> Option<PeerId> {
-        if self.is_durable(channel) { Some(PeerId::Shard(self.here)) } else { self.home(channel) }
+    #[inline]
+    pub(crate) fn may_decide(&self, now: Time) -> bool {
+        self.authority.may_decide(now, self.membership.epoch())
     }
 
     #[inline]
@@ -251,33 +204,25 @@ impl Router {
         !self.durable.is_empty() && self.durable.contains_key(&channel)
     }
 
-    /// Returns whether this shard owns the channel.
-    pub fn is_home(&self, channel: ChannelId) -> bool {
-        self.home(channel) == Some(PeerId::Shard(self.here))
-    }
-
-    /// Iterates over the other shards of this node.
-    pub fn others(&self) -> impl Iterator<Item = ShardId> + use<> {
-        let here = self.here;
-        (0..self.shards).map(ShardId).filter(move |shard| *shard != here)
-    }
-
-    /// Returns the next hop of a peer message to a client's shard or a channel's owner, or `None` if it has arrived or
-    /// its destination no longer exists.
-    pub fn next_hop(&self, message: &Mail) -> Option<PeerId> {
-        if mutant!(DropsLeave) && matches!(message, Mail::Leave { client, .. } if client.life == self.life) {
-            return None;
-        }
-        let hop = match message.address()? {
-            Address::Home(channel)
-                if matches!(message, Mail::Put { .. } | Mail::Read { .. } | Mail::Unfollow { .. }) =>
+    /// Like [`Membership::next_hop`]. Every shard takes the place of a durable channel's primary.
+    pub(crate) fn next_hop(&self, message: &Mail) -> Option<PeerId> {
+        match message {
+            Mail::Put { channel, .. } | Mail::Read { channel, .. } | Mail::Unfollow { channel, .. }
+                if self.is_durable(*channel) =>
             {
-                self.primary(channel)
+                None
             }
-            Address::Home(channel) => self.home(channel),
-            Address::Shard(life, shard) => self.toward(life, shard),
-        };
-        hop.filter(|peer| *peer != PeerId::Shard(self.here))
+            _ => self.membership.next_hop(message),
+        }
+    }
+
+    /// Returns the next hop of a request to write or read a history.
+    fn primary(&self, channel: ChannelId) -> Option<PeerId> {
+        if self.is_durable(channel) {
+            Some(PeerId::Shard(self.membership.shard()))
+        } else {
+            self.membership.owner(channel)
+        }
     }
 
     /// Publishes a message from a local client. After the last message of a read, call [`Router::flush`] and then drain
@@ -286,14 +231,14 @@ impl Router {
     /// # Errors
     /// The message is undeliverable. Report this to the publisher after the outcomes of its earlier messages.
     #[inline(always)]
-    pub fn take_in(
+    pub(crate) fn take_in(
         &mut self,
         now: Time,
         sender: &Sender,
         kind: Kind,
         payload: &[u8],
         out: &mut Actions,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), PublishError> {
         let Some(local) = self.roster.at(sender.slot) else { return Ok(()) };
         local.active = now;
         let (pattern, way) = (local.pattern, local.way);
@@ -311,7 +256,7 @@ impl Router {
     }
 
     #[inline(always)]
-    fn route_of(&mut self, sender: &Sender, way: Way, payload: &[u8]) -> Result<Route, Refusal> {
+    fn route_of(&mut self, sender: &Sender, way: Way, payload: &[u8]) -> Result<Route, PublishError> {
         Ok(match way {
             Way::Plain(to) => Route::To(to),
             Way::Envelopes(requests) => self.read_envelope(sender, requests, payload)?,
@@ -328,7 +273,7 @@ impl Router {
         kind: Kind,
         payload: Payload<'_>,
         out: &mut Actions,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), PublishError> {
         match payload {
             Payload::Borrowed(payload) => self.take_in(now, sender, kind, payload, out),
             Payload::Gathered(payload) => self.publish_gathered(now, sender, kind, payload, out),
@@ -343,7 +288,7 @@ impl Router {
         kind: Kind,
         payload: Gathered,
         out: &mut Actions,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), PublishError> {
         let Some(local) = self.roster.at(sender.slot) else { return Ok(()) };
         let route = match (local.way, payload.len()) {
             (Way::Envelopes(_), _) | (_, ..BUFFER) => return self.take_in(now, sender, kind, &payload, out),
@@ -360,7 +305,7 @@ impl Router {
     /// Appends more messages from the last publisher to the open batch, if their route does not depend on their
     /// content. May stop before `next` is exhausted. Pass the remaining messages to [`Router::take_in`].
     #[inline(never)]
-    pub fn extend_run<'m>(&mut self, mut next: impl FnMut() -> Option<(Kind, &'m [u8])>, out: &mut Actions) {
+    pub(crate) fn extend_run<'m>(&mut self, mut next: impl FnMut() -> Option<(Kind, &'m [u8])>, out: &mut Actions) {
         let local = self.batch.as_ref().and_then(|batch| self.roster.at(batch.sender.slot));
         let Some(&mut Local { pattern, way: Way::Plain(_) | Way::Kept, .. }) = local else { return };
         let (before, mut bytes) = (self.messages, 0);
@@ -382,19 +327,19 @@ impl Router {
     }
 
     /// Parses a request or reply and returns its route. A request is rewritten with its publisher as the origin.
-    fn read_envelope(&mut self, sender: &Sender, requests: To, payload: &[u8]) -> Result<Route, Refusal> {
+    fn read_envelope(&mut self, sender: &Sender, requests: To, payload: &[u8]) -> Result<Route, PublishError> {
         match envelope::parse(payload) {
-            Err(malformed) => Err(Refusal::Malformed(malformed)),
+            Err(malformed) => Err(PublishError::Malformed(malformed)),
             Ok(Envelope::Reply(reply)) => {
                 // An open batch with another route is flushed before this message and does not touch `origins`.
-                self.origins.push(ClientId::parse(reply.origin()).ok_or(Refusal::OriginGone)?);
+                self.origins.push(ClientId::parse(reply.origin()).ok_or(PublishError::OriginGone)?);
                 Ok(Route::Origins)
             }
             Ok(Envelope::Request(request)) => {
-                let here = self.here;
+                let here = self.membership.shard();
                 let has_others = |local: &mut Local| local.has_others(sender.client, here);
                 if requests == To::Others && !self.roster.at(sender.slot).is_some_and(has_others) {
-                    return Err(Refusal::NoRecipient);
+                    return Err(PublishError::NoRecipient);
                 }
                 self.request.clear();
                 envelope::write_request(&mut self.request, payload, &request, sender.client);
@@ -418,7 +363,7 @@ impl Router {
     /// Sends the open batch. Call this at the end of every read, and before sending anything else to a socket that may
     /// be among the recipients.
     #[inline]
-    pub fn flush(&mut self, out: &mut Actions) {
+    pub(crate) fn flush(&mut self, out: &mut Actions) {
         if let Some(batch) = self.batch.take() {
             self.send(batch, out);
         }
@@ -440,7 +385,7 @@ impl Router {
     fn send_frames(&mut self, batch: OpenBatch, mut frames: Bytes, messages: usize, out: &mut Actions) {
         let OpenBatch { sender, route, since } = batch;
         match route {
-            Route::Primary => self.keep(sender, None, frames, out),
+            Route::Primary => self.store(sender, None, 0, frames, out),
             Route::Origins => self.reply(sender, frames, out),
             Route::To(To::Next) => self.assign(since, sender, Wish::Pull, frames, messages, out),
             Route::To(To::NextOther) => self.assign(since, sender, Wish::Request, frames, messages, out),
@@ -487,7 +432,13 @@ impl Router {
 
     /// Sends a peer message to every other shard in the cluster with subscribers. This shard must know the route. Pauses
     /// `source` if a window is full.
-    pub fn send_out(&mut self, slot: SlotIndex, message: impl Fn() -> Mail, source: Option<ConnId>, out: &mut Actions) {
+    pub(crate) fn send_out(
+        &mut self,
+        slot: SlotIndex,
+        message: impl Fn() -> Mail,
+        source: Option<ConnId>,
+        out: &mut Actions,
+    ) {
         let to_sibling = |router: &mut Router, shard: ShardId, out: &mut Actions| {
             router.forward(PeerId::Shard(shard), message(), source, out)
         };
@@ -513,7 +464,7 @@ impl Router {
         for shard in &siblings {
             to_sibling(self, *shard, out);
         }
-        if has_remote && self.is_gate() {
+        if has_remote && self.membership.is_gate() {
             self.forward_to_nodes(channel, for_nodes, source, out);
         } else if has_remote && !siblings.contains(&GATE) {
             to_sibling(self, GATE, out);
@@ -524,7 +475,7 @@ impl Router {
     }
 
     /// Sends a batch to all local subscribers. The publisher is included only if it has echo on and `back` is set.
-    pub fn fan_out(
+    pub(crate) fn fan_out(
         &mut self,
         slot: SlotIndex,
         frames: &Bytes,
@@ -551,7 +502,7 @@ impl Router {
         out: &mut Actions,
         mut holds_back: impl FnMut(u64, ConnId) -> bool,
     ) {
-        let own = (from.life == self.life && from.shard == self.here).then_some(from.serial);
+        let own = (from.life == self.membership.life() && from.shard == self.membership.shard()).then_some(from.serial);
         let Some(local) = self.roster.at(slot) else { return };
         let stripped;
         let plain = if frame::is_annotated(frames) {
@@ -611,7 +562,7 @@ impl Router {
 
     /// Delivers a batch from another shard or node. The gate shard also relays it, as [`Router::hand_on`] describes.
     /// Returns a peer whose window is now full, if any.
-    pub fn land(
+    pub(crate) fn land(
         &mut self,
         channel: ChannelId,
         frames: &Bytes,
@@ -627,7 +578,7 @@ impl Router {
 
     /// On the gate shard, relays a channel's traffic from a sibling to other nodes, or from another node to the
     /// siblings. Returns a peer whose window is now full, if any.
-    pub fn hand_on(
+    pub(crate) fn hand_on(
         &mut self,
         slot: SlotIndex,
         from: Life,
@@ -649,11 +600,11 @@ impl Router {
         for_nodes: impl Fn() -> Mail,
         out: &mut Actions,
     ) -> Option<PeerId> {
-        if !self.is_gate() {
+        if !self.membership.is_gate() {
             return None;
         }
         let local = self.roster.at(slot)?;
-        if from == self.life {
+        if from == self.membership.life() {
             let channel = local.id;
             return self.forward_to_nodes(channel, for_nodes, None, out);
         }
@@ -677,8 +628,9 @@ impl Router {
         out: &mut Actions,
     ) {
         let WayBill { slot, to, .. } = address;
-        let local =
-            slot.filter(|_| to.shard == self.here && to.life == self.life).and_then(|slot| self.roster.at(slot));
+        let local = slot
+            .filter(|_| to.shard == self.membership.shard() && to.life == self.membership.life())
+            .and_then(|slot| self.roster.at(slot));
         let receiver = local.and_then(|local| local.receivers.get_mut(&to.serial)).map(|receiver| {
             receiver.stamp = receiver.stamp.max(stamp);
             *receiver
@@ -702,10 +654,12 @@ impl Router {
     }
 
     /// Handles a message whose recipient has disconnected.
-    pub fn miss(&mut self, address: WayBill, out: &mut Actions) {
+    pub(crate) fn miss(&mut self, address: WayBill, out: &mut Actions) {
         let WayBill { from, tell, .. } = address;
-        match self.toward(from.life, from.shard).filter(|_| tell) {
-            Some(PeerId::Shard(shard)) if shard == self.here => self.refused.push((from, Refusal::OriginGone)),
+        match self.membership.toward(from.life, from.shard).filter(|_| tell) {
+            Some(PeerId::Shard(shard)) if shard == self.membership.shard() => {
+                self.refused.push((from, PublishError::OriginGone))
+            }
             Some(peer) => self.forward(peer, Mail::OriginGone { client: from }, None, out),
             // The publisher's node is gone too.
             None if tell => {}
@@ -714,8 +668,8 @@ impl Router {
     }
 
     /// Sends a message to a peer, which may be this shard. Pauses `source` if the peer's window is full.
-    pub fn forward(&mut self, peer: PeerId, mut message: Mail, source: Option<ConnId>, out: &mut Actions) {
-        if peer == PeerId::Shard(self.here) {
+    pub(crate) fn forward(&mut self, peer: PeerId, mut message: Mail, source: Option<ConnId>, out: &mut Actions) {
+        if peer == PeerId::Shard(self.membership.shard()) {
             return self.inbox.push_back(message.into());
         }
         if let PeerId::Node(life) = peer
@@ -742,27 +696,18 @@ impl Router {
 
     /// Returns whether a node is known to support message metadata.
     fn reads_meta(&self, life: Life) -> bool {
-        let member = self.members.node_of(life).and_then(|node| self.members.get(node));
+        let member = self.membership.members().node_of(life).and_then(|node| self.membership.members().get(node));
         member.is_some_and(|member| member.version >= APPS_SINCE)
     }
 
-    /// Sends a command to a shard of this node, which may be this shard.
-    pub fn order(&mut self, shard: ShardId, order: Order, out: &mut Actions) {
-        if shard == self.here {
-            return self.inbox.push_back(order.into());
-        }
-        self.metrics.increase(Counter::PeerMessages, 1);
-        out.emit(Effect::Forward { peer: shard, message: order.into() });
-    }
-
     /// Returns whether a connection is paused because too much of its data is in flight.
-    pub fn is_paused(&self, conn: ConnId) -> bool {
+    pub(crate) fn is_paused(&self, conn: ConnId) -> bool {
         self.windows.is_paused(conn) || self.asks.is_paused(conn) || self.outgoing.is_paused(conn)
     }
 
     /// Returns whether the window of the next hop to a shard has capacity.
     pub(crate) fn has_room_toward(&self, (life, shard): (Life, ShardId)) -> bool {
-        self.toward(life, shard).is_none_or(|hop| !self.windows.is_full(hop))
+        self.membership.toward(life, shard).is_none_or(|hop| !self.windows.is_full(hop))
     }
 
     /// Returns the bytes of published messages that wait for another shard or node.
@@ -772,7 +717,7 @@ impl Router {
     }
 
     /// Removes a closed connection from all pause lists.
-    pub fn forget(&mut self, conn: ConnId) {
+    pub(crate) fn forget(&mut self, conn: ConnId) {
         self.windows.forget(conn);
         self.asks.forget(conn);
         self.outgoing.forget(conn);

@@ -30,8 +30,8 @@ impl Router {
         source: Option<ConnId>,
         out: &mut Actions,
     ) {
-        if shard == self.here {
-            return self.inbox.push_back(message.into());
+        if shard == self.membership.shard() {
+            return self.inbox.push_back(message);
         }
         let weight = message.weight();
         self.metrics.increase(Counter::PeerMessages, 1);

@@ -8,22 +8,20 @@ use super::{NewMessage, Router, Sender, WayBill};
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::table::{SlotIndex, Way};
-use crate::codec::message::Kind;
-use crate::codec::meta::MetaRef;
 use crate::effect::Actions;
 use crate::model::pattern::To;
 use crate::peer_message::Wish;
 
 impl Router {
     /// Registers a publish-only client that waits for replies.
-    pub fn admit(&mut self, slot: SlotIndex, serial: u64) {
+    pub(crate) fn admit(&mut self, slot: SlotIndex, serial: u64) {
         if let Some(local) = self.roster.at(slot) {
             local.guests.get_or_insert_default().insert(serial);
         }
     }
 
     /// Unregisters a publish-only client.
-    pub fn dismiss(&mut self, channel: ChannelId, serial: u64) {
+    pub(crate) fn dismiss(&mut self, channel: ChannelId, serial: u64) {
         if let Some(local) = self.roster.find(channel).and_then(|slot| self.roster.at(slot))
             && let Some(publishers) = &mut local.guests
         {
@@ -36,27 +34,13 @@ impl Router {
 
     /// Returns whether the recipient is a publish-only client of this shard.
     pub(super) fn is_publish_only(&mut self, address: WayBill) -> bool {
-        let is_here = (address.to.life, address.to.shard) == (self.life, self.here);
+        let is_here = (address.to.life, address.to.shard) == (self.membership.life(), self.membership.shard());
         let local = address.slot.filter(|_| is_here).and_then(|slot| self.roster.at(slot));
         local.and_then(|local| local.guests.as_ref()).is_some_and(|publishers| publishers.contains(&address.to.serial))
     }
 
     /// Publishes the messages of one request as one batch. On a round-robin channel they are assigned like requests,
     /// because the publisher is not in the queue and must not get them back.
-    pub fn post<'m>(
-        &mut self,
-        now: Time,
-        sender: Sender,
-        way: Way,
-        key: Option<u128>,
-        messages: impl Iterator<Item = (Kind, &'m [u8])>,
-        out: &mut Actions,
-    ) {
-        let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta: MetaRef::default() });
-        self.post_messages(now, sender, way, (key, 0), messages, out);
-    }
-
-    /// Like [`Router::post`]. Either all messages have metadata, or none has.
     pub(crate) fn post_messages<'m>(
         &mut self,
         now: Time,

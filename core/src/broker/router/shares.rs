@@ -141,7 +141,7 @@ impl Router {
             let Some(&to) = same.first() else { continue };
             let part = |Range { start, end }| Handed { serial: to.serial, stamp: 0, start, end };
             let parts = ranges.by_ref().take(same.len()).map(part);
-            match self.toward(to.life, to.shard) {
+            match self.membership.toward(to.life, to.shard) {
                 Some(_) => self.share(to, parts, same.len()),
                 None => parts.for_each(|_| self.miss(WayBill { slot, from, to, tell: true }, out)),
             }
@@ -152,7 +152,7 @@ impl Router {
     /// Adds frames to the share of the recipient's shard.
     #[inline]
     fn share(&mut self, to: ClientId, parts: impl Iterator<Item = Handed>, expected: usize) {
-        if (to.life, to.shard) == (self.life, self.here) {
+        if (to.life, to.shard) == (self.membership.life(), self.membership.shard()) {
             self.shares.own.extend(parts);
         } else {
             self.shares.add((to.life, to.shard), parts, expected);
@@ -169,7 +169,7 @@ impl Router {
         out: &mut Actions,
     ) {
         let mut own = std::mem::take(&mut self.shares.own);
-        let to = ClientId { life: self.life, shard: self.here, serial: 0 };
+        let to = ClientId { life: self.membership.life(), shard: self.membership.shard(), serial: 0 };
         self.deliver_share(WayBill { slot, from, to, tell: epoch.is_none() }, epoch.is_some(), &own, frames, out);
         own.clear();
         self.shares.own = own;
@@ -179,7 +179,7 @@ impl Router {
         let source = source.or_else(|| Some(self.roster.receiver(from.serial)?.conn));
         let mut others = std::mem::take(&mut self.shares.others);
         for Share { to, handed, .. } in others.drain(..) {
-            let Some(peer) = self.toward(to.0, to.1) else {
+            let Some(peer) = self.membership.toward(to.0, to.1) else {
                 self.metrics.increase(Counter::Undelivered, handed.len() as u64);
                 continue;
             };
@@ -190,7 +190,7 @@ impl Router {
     }
 
     /// Delivers a share that has reached its recipients' shard.
-    pub fn deliver(
+    pub(crate) fn deliver(
         &mut self,
         (channel, from): (ChannelId, ClientId),
         epoch: Option<u64>,
@@ -200,7 +200,7 @@ impl Router {
     ) {
         let (slot, to) = (self.roster.find(channel), ClientId { life, shard, serial: 0 });
         // Ignore queue positions from an epoch whose state this shard has already handed over.
-        let moves = epoch.is_some_and(|epoch| epoch >= self.sealed);
+        let moves = epoch.is_some_and(|epoch| epoch >= self.authority.sealed());
         self.deliver_share(WayBill { slot, from, to, tell: epoch.is_none() }, moves, &handed, frames, out);
     }
 

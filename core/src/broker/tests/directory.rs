@@ -11,10 +11,10 @@ const DIRECTORY: ShardId = ShardId(2);
 fn shard_with_channel(history: Option<Retention>) -> (Rig, Grant) {
     let mut rig = Rig::of_shard(HERE, 4, 1);
     let mut ids = (1..).map(|bits| ChannelId::from_bits(bits, 4));
-    let id = ids.find(|id| rig.broker.shared.router.directory(*id) == DIRECTORY).unwrap();
+    let id = ids.find(|id| rig.broker.shared.router.membership.directory(*id) == DIRECTORY).unwrap();
     let token = TokenHash::of("secret");
-    let channel = Channel { pattern: Pattern::PubSub, client_limit: None, timeout_ms: None, token, history };
-    rig.call(|broker, cx| broker.apply(cx, &Command::Create { id, channel }));
+    let channel = Channel { token, history, ..Channel::new(Pattern::PubSub) };
+    rig.apply(Command::create(id, channel));
     (rig, Grant::configured(id, May::ALL))
 }
 

@@ -6,9 +6,8 @@ use super::*;
 use crate::auth::identity::{Rights, Validity};
 use crate::base::scheduler::{STEP_INTERVAL, STEP_WORK};
 use crate::broker::member_list::MEMBERS_MAX;
-use crate::model::aliases::Attributes;
-use crate::model::catalogue::AppCommand;
-use crate::model::extras::{ChannelExtras, Slow};
+use crate::model::catalogue::Command;
+use crate::model::channel::Slow;
 use crate::model::presence::{self, Attendee};
 use crate::peer_message::presence::PresenceBroadcast;
 
@@ -16,13 +15,9 @@ fn channel_id() -> ChannelId {
     ChannelId::from_bits(1, 4)
 }
 
-fn rig_with(extras: ChannelExtras) -> Rig {
+fn rig_with(channel: Channel) -> Rig {
     let mut rig = Rig::new(2);
-    let (pattern, token) = (Pattern::PubSub, TokenHash::of("secret"));
-    let channel = Channel { pattern, client_limit: None, timeout_ms: None, token, history: None };
-    let attributes = Attributes { name: None, extras };
-    let command = AppCommand::Create { id: channel_id(), channel, attributes, namespace_max: u64::MAX };
-    rig.broker.shared.catalogue.apply_app(rig.now, 0, &command);
+    rig.broker.shared.catalogue.apply(rig.now, 0, &Command::create(channel_id(), channel));
     rig
 }
 
@@ -38,7 +33,7 @@ fn signed_in() -> Grant {
 
 /// A channel with presence and this many live watchers.
 fn watched_by(watchers: u32) -> Rig {
-    let mut rig = rig_with(ChannelExtras { presence: true, ..ChannelExtras::default() });
+    let mut rig = rig_with(Channel { presence: true, ..Channel::new(Pattern::PubSub) });
     for index in 0..watchers {
         let (sender, _) = rig.subscribe(anonymous(), Sink::Adapter(Some(conn(index)))).unwrap();
         rig.call(|broker, cx| {
@@ -102,7 +97,7 @@ fn a_full_channel_refuses_further_members_until_one_leaves() {
 
 #[test]
 fn skipping_starts_above_the_buffer_and_ends_at_half_of_it() {
-    let mut rig = rig_with(ChannelExtras { slow: Slow::Skip, send_buffer: Some(8_000), ..ChannelExtras::default() });
+    let mut rig = rig_with(Channel { slow: Slow::Skip, send_buffer: Some(8_000), ..Channel::new(Pattern::PubSub) });
     let (sender, _) = rig.subscribe(anonymous(), Sink::Adapter(Some(conn(1)))).unwrap();
     let flushed = |rig: &mut Rig, unsent| rig.call(|broker, cx| broker.subscriber_flushed(cx, &sender, unsent));
     assert_eq!(flushed(&mut rig, 8_000), Backlog::Accepted);

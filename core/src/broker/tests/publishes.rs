@@ -9,10 +9,13 @@ fn an_assignment_looks_only_at_the_receipts_of_its_publisher() {
     const PUBLISHERS: usize = 200;
     let mut rig = Rig::new(2);
     // The other node owns the channel, so every publish waits for its assignment.
-    let id = (1..).map(|bits| ChannelId::from_bits(bits, 4)).find(|id| !rig.broker.shared.router.is_home(*id)).unwrap();
+    let id = (1..)
+        .map(|bits| ChannelId::from_bits(bits, 4))
+        .find(|id| !rig.broker.shared.router.membership.is_owner(*id))
+        .unwrap();
     let (pattern, token) = (Pattern::PushPull, TokenHash::of("secret"));
-    let channel = Channel { pattern, client_limit: None, timeout_ms: None, token, history: None };
-    rig.call(|broker, cx| broker.apply(cx, &Command::Create { id, channel }));
+    let channel = Channel { token, ..Channel::new(pattern) };
+    rig.apply(Command::create(id, channel));
     for _ in 0..PUBLISHERS {
         assert!(rig.publish(Grant::configured(id, May::ALL), "task").is_empty());
     }

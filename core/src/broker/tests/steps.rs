@@ -16,10 +16,10 @@ impl Rig {
     }
 
     fn create_many(&mut self, pattern: Pattern, history: Option<Retention>) -> Vec<Grant> {
-        let channel = Channel { pattern, client_limit: None, timeout_ms: None, token: TokenHash::of("t"), history };
+        let channel = Channel { token: TokenHash::of("t"), history, ..Channel::new(pattern) };
         let create = |bits| {
             let id = ChannelId::from_bits(bits, 4);
-            self.change(Command::Create { id, channel: channel.clone() });
+            self.change(Command::create(id, channel.clone()));
             Grant::configured(id, May::ALL)
         };
         (1..=MANY as u128).map(create).collect()
@@ -33,7 +33,7 @@ impl Rig {
     }
 
     fn change(&mut self, command: Command) {
-        self.call(|broker, cx| broker.apply(cx, &command));
+        self.apply(command);
     }
 
     fn receive(&mut self, peer: PeerId, mail: Mail) {
@@ -107,7 +107,7 @@ impl Rig {
     }
 
     fn owned_by_other(&self, grants: &[Grant]) -> usize {
-        grants.iter().filter(|grant| !self.broker.shared.router.is_home(grant.channel())).count()
+        grants.iter().filter(|grant| !self.broker.shared.router.membership.is_owner(grant.channel())).count()
     }
 }
 
@@ -117,7 +117,7 @@ fn the_subscribers_of_one_channel_are_sealed_in_steps() {
     let grant = rig.create(Pattern::PushPull, None, None);
     rig.subscribe_each(&vec![grant; MANY]);
     rig.add_node(2);
-    rig.iterations_until(|rig| rig.broker.shared.router.sealed == rig.broker.members().epoch());
+    rig.iterations_until(|rig| rig.broker.shared.router.authority.sealed() == rig.broker.members().epoch());
     assert_eq!(rig.iterations_until(|rig| rig.reports(Life(2)).next().is_some()), MANY / STEP);
 }
 
@@ -177,17 +177,18 @@ fn an_owner_is_restored_in_steps_and_in_the_order_of_its_queue() {
     let grants = rig.create_many(Pattern::PushPull, None);
     rig.add_node(2);
     rig.iterations_until(|rig| rig.has_reported(Life(2)));
-    let channel = grants.iter().map(Grant::channel).find(|id| rig.broker.shared.router.is_home(*id)).unwrap();
+    let channel =
+        grants.iter().map(Grant::channel).find(|id| rig.broker.shared.router.membership.is_owner(*id)).unwrap();
     let client = |serial| ClientId { life: Life(2), shard: ShardId(0), serial };
     let seats = (1..=MANY as u64).map(|serial| Seat { client: client(serial), channel, stamp: Some(1_000 - serial) });
     let (epoch, ledger) = (rig.broker.members().epoch(), Ledger { seats: seats.collect(), ..Ledger::default() });
     rig.receive(OTHER, Mail::Reported { epoch, ledger: Box::new(ledger), more: false });
     rig.finish_in_steps(MANY, |rig, _| {
         let restored = rig.broker.shared.router.homes[&channel].queue.len();
-        assert!(restored == MANY || rig.broker.shared.router.opened < epoch, "the epoch opens early");
+        assert!(restored == MANY || rig.broker.shared.router.authority.opened() < epoch, "the epoch opens early");
         restored
     });
-    rig.iterations_until(|rig| rig.broker.shared.router.opened == epoch);
+    rig.iterations_until(|rig| rig.broker.shared.router.authority.opened() == epoch);
     let queue = &mut rig.broker.shared.router.homes.get_mut(&channel).unwrap().queue;
     assert_eq!(queue.choose(client(0)).unwrap().client, client(MANY as u64));
 }
@@ -283,9 +284,9 @@ fn deleting_all_channels_runs_in_steps_and_spares_a_new_channel_with_an_old_id()
     let reused = grants.last().unwrap();
     let channel = rig.broker.catalogue().get(reused.channel()).unwrap().channel.clone();
     rig.change(Command::Reset);
-    assert!(rig.broker.catalogue().is_empty() && rig.broker.hold_acknowledgement(1));
+    assert!(rig.broker.catalogue().len() == 0 && rig.broker.hold_acknowledgement(1));
     assert_eq!(rig.broker.locals().count(), MANY - STEP);
-    rig.change(Command::Create { id: reused.channel(), channel });
+    rig.change(Command::create(reused.channel(), channel));
     rig.subscribe_each(std::slice::from_ref(reused));
     rig.finish_in_steps(MANY - 1, |rig, _| MANY - rig.broker.locals().count());
     assert_eq!(messages(&rig.publish(reused.clone(), "hi")), [b"hi"]);

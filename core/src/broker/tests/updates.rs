@@ -3,12 +3,9 @@
 use super::*;
 use crate::auth::identity::{Rights, Validity};
 use crate::control_plane::State;
-use crate::model::aliases::Attributes;
-use crate::model::catalogue::AppState;
-use crate::model::extras::{ChannelExtras, Storage};
+use crate::model::channel::Storage;
 use crate::model::revocations::Revocation;
-use crate::peer_message::Message;
-use crate::peer_message::catalogue::Change;
+use crate::peer_message::{Message, Order};
 
 /// The two shards of a node.
 struct Pair {
@@ -22,21 +19,23 @@ fn id(number: u64) -> ChannelId {
 
 fn channel() -> Channel {
     let (pattern, token) = (Pattern::PubSub, TokenHash::of("secret"));
-    Channel { pattern, client_limit: None, timeout_ms: None, token, history: HISTORY }
+    Channel { token, history: HISTORY, ..Channel::new(pattern) }
 }
 
-fn create(number: u64) -> Change {
-    Change::Released(Command::Create { id: id(number), channel: channel() })
+fn create(number: u64) -> Command {
+    Command::create(id(number), channel())
 }
 
-fn delete(number: u64) -> Change {
-    Change::Released(Command::Delete { id: id(number), why: Removal::Deleted })
+fn delete(number: u64) -> Command {
+    Command::Delete { id: id(number), why: Removal::Deleted }
 }
 
-fn create_durable(number: u64) -> Change {
-    let extras = ChannelExtras { storage: Some(Storage { key: number, ..Storage::default() }), ..Default::default() };
-    let attributes = Attributes { name: ChannelName::parse(&format!("job:{number}")).ok(), extras };
-    Change::App(AppCommand::Create { id: id(number), channel: channel(), attributes, namespace_max: u64::MAX })
+fn create_durable(number: u64) -> Command {
+    let storage = Some(Arc::new(Storage { key: number, ..Storage::default() }));
+    Command::create(
+        id(number),
+        Channel { name: ChannelName::parse(&format!("job:{number}")).ok(), storage, ..channel() },
+    )
 }
 
 impl Pair {
@@ -45,7 +44,7 @@ impl Pair {
     }
 
     /// Applies a run of changes. Returns the number of versions that the sibling has received.
-    fn change(&mut self, changes: impl IntoIterator<Item = Change>) -> usize {
+    fn change(&mut self, changes: impl IntoIterator<Item = Command>) -> usize {
         self.gate.call(|broker, cx| {
             changes.into_iter().for_each(|change| _ = broker.change_catalogue(cx, 1, change));
             broker.share_catalogue(cx, 1);
@@ -55,8 +54,8 @@ impl Pair {
 
     fn restore(&mut self, numbers: std::ops::Range<u64>) -> usize {
         let channels = numbers.map(|number| (id(number), channel())).collect();
-        let state = State { number: 1, channels, hooks: Vec::new(), passes: Vec::new(), left: false };
-        self.gate.call(|broker, cx| broker.restore(cx, state, AppState::default()));
+        let state = State { number: 1, channels, ..State::default() };
+        self.gate.call(|broker, cx| broker.restore(cx, state));
         self.forward()
     }
 
@@ -65,7 +64,7 @@ impl Pair {
         for action in self.gate.out.drain_effects() {
             if let Effect::Forward { message, .. } = action {
                 let message = Message::from(message);
-                versions += usize::from(matches!(message, Message::Catalogue(..)));
+                versions += usize::from(matches!(message, Message::Order(Order::Catalogue(..))));
                 self.sibling.call(|broker, cx| broker.on_message(cx, ShardId(0), message));
             }
         }
@@ -115,7 +114,7 @@ fn the_index_of_durable_channels_is_shared_and_keeps_a_channel_until_its_removal
 
     // Shard 0 removes all channels in one step, and its sibling needs several.
     pair.sibling.config.list_chunk = 8;
-    pair.change([Change::Released(Command::Reset), create_durable(199)]);
+    pair.change([Command::Reset, create_durable(199)]);
     assert!(pair.sibling.broker.shared.router.is_durable(id(200)));
     while !pair.sibling.broker.removals.is_empty() {
         pair.sibling.call(|broker, cx| broker.run_steps(cx));
@@ -133,7 +132,7 @@ fn a_revocation_ends_connections_even_if_it_is_lifted_at_once() {
     pair.sibling.call(|broker, cx| broker.watch_user(cx, conn(1), &Arc::new(identity)));
     assert!(pair.sibling.next_event().is_none());
     let revocation = Revocation { not_before: 1, expires: 1_000 };
-    let revoke = AppCommand::RevokeUser { user: user.clone(), revocation, at: 0 };
-    pair.change([revoke, AppCommand::LiftRevocation { user }].map(Change::App));
+    let revoke = Command::RevokeUser { user: user.clone(), revocation, at: 0 };
+    pair.change([revoke, Command::LiftRevocation { user }]);
     assert!(matches!(pair.sibling.next_event(), Some(BrokerEvent::IdentityEnded(..))));
 }

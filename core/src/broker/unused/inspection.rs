@@ -11,7 +11,6 @@ use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::control::Proposer;
-use crate::broker::creations::is_created_on_use;
 use crate::broker::interface::Description;
 use crate::broker::statistics::{Purpose, local_count};
 use crate::control_plane::LEASE_KEY_SINCE;
@@ -48,14 +47,14 @@ pub(super) struct Inspection {
 pub(super) fn is_candidate(bus: &Bus, namespaces: &Namespaces, channel: ChannelId, idle_min: Duration) -> bool {
     let catalogue = bus.catalogue;
     let namespace = || namespaces.get(catalogue.name_of(channel)?.namespace());
-    catalogue.get(channel).is_some_and(|entry| is_created_on_use(&entry.channel))
+    catalogue.get(channel).is_some_and(|entry| entry.channel.is_created_on_use())
         && !bus.router.roster.get(channel).is_some_and(|local| local.is_wanted_here() || local.abroad)
         && bus.now.since(local_count(bus, channel).active) >= idle_min
         && catalogue.is_confirmed(channel)
         && namespace().is_some_and(|namespace| namespace.settings.pattern.is_some())
         && catalogue.hooks().of(channel).next().is_none()
         && catalogue.passes().of(channel).next().is_none()
-        && (!bus.router.is_durable(channel) || bus.router.members.iter().all(|(_, it)| it.version >= LEASE_KEY_SINCE))
+        && (!bus.router.is_durable(channel) || bus.members().iter().all(|(_, it)| it.version >= LEASE_KEY_SINCE))
 }
 
 pub(super) fn delete(bus: &mut Bus, parts: &mut Parts, inspection: Ticket, id: ChannelId) {

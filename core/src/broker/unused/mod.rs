@@ -12,16 +12,15 @@ use std::collections::BTreeMap;
 
 use super::bus::{Bus, Timer};
 use super::control::{ControlRequests, Proposal};
-use super::creations::is_created_on_use;
 use super::durable::Durable;
 use super::interface::Description;
 use super::readers::Readers;
 use super::statistics::Statistics;
 use crate::base::id::ChannelId;
 use crate::base::time::{Time, earlier};
-use crate::model::catalogue::{AppCommand, Channel, Command};
+use crate::model::catalogue::Command;
+use crate::model::channel::Channel;
 use crate::peer_message::Ticket;
-use crate::peer_message::catalogue::Change;
 use crate::users::namespaces::Namespaces;
 use inspection::Inspection;
 use search::Search;
@@ -46,8 +45,8 @@ pub(super) struct UnusedChannels {
 
 /// Whether a creation would be refused for the limit of a namespace, or with `None` for that of the cluster.
 fn is_at_limit(bus: &Bus, namespace: Option<&str>, proposal: &Proposal) -> bool {
-    match (namespace, &proposal.change) {
-        (Some(namespace), Change::App(AppCommand::Create { namespace_max, .. })) => {
+    match (namespace, &*proposal.command) {
+        (Some(namespace), Command::Create { namespace_max, .. }) => {
             bus.catalogue.namespace_len(namespace) >= *namespace_max
         }
         _ => bus.catalogue.len() as u64 >= bus.config.channels_max,
@@ -57,11 +56,8 @@ fn is_at_limit(bus: &Bus, namespace: Option<&str>, proposal: &Proposal) -> bool 
 impl UnusedChannels {
     /// Passes a proposal on, unless it is a creation that must wait for room.
     pub(super) fn submit(&mut self, bus: &mut Bus, parts: &mut Parts, proposal: Proposal) {
-        let name = match &proposal.change {
-            Change::Released(Command::Create { .. }) => None,
-            Change::App(AppCommand::Create { attributes, .. }) => attributes.name.as_ref(),
-            Change::Released(_) | Change::App(_) => return parts.control.submit(bus, proposal),
-        };
+        let Command::Create { channel, .. } = &*proposal.command else { return parts.control.submit(bus, proposal) };
+        let name = channel.name.as_ref();
         // A new proposal must not take the room that was made for those that wait.
         let must_wait = |namespace: &Option<&str>| {
             is_at_limit(bus, *namespace, &proposal)
@@ -78,7 +74,7 @@ impl UnusedChannels {
 
     /// A durable channel was created, or was read from a snapshot.
     pub(super) fn add_durable(&mut self, bus: &mut Bus, id: ChannelId, channel: &Channel) {
-        if bus.router.is_gate() && is_created_on_use(channel) && channel.timeout_ms.is_none() {
+        if bus.is_gate() && channel.is_created_on_use() && channel.timeout_ms.is_none() {
             let at = earlier(self.timer, Some(self.sweep.add(bus.now, id)));
             bus.set_timer(&mut self.timer, Timer::UnusedChannels, at);
         }

@@ -6,9 +6,11 @@
 
 pub mod envelope;
 pub mod queue;
+mod routing;
 pub mod words;
 
 use crate::base::text::is_same_name;
+pub use routing::Routing;
 
 /// The recipients of a message, ordered from most to fewest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -71,6 +73,7 @@ macro_rules! patterns {
     ($($pattern:ident { name: $name:literal, about: $about:literal, $($field:ident: $value:expr,)* })*) => {
         /// A channel's messaging pattern.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+        #[non_exhaustive]
         pub enum Pattern {
             $(#[doc = concat!("`", $name, "`: ", $about, ".")] $pattern,)*
         }
@@ -135,9 +138,23 @@ patterns! {
         landing: "Each request goes to one worker, round-robin. The reply goes to the requester.",
         client: "Each request goes to one worker, round-robin. The reply goes to the requester.",
     }
+    WorkQueue {
+        name: "work-queue",
+        about: "each message is a task that is stored until a worker acknowledges it",
+        // It is stored as pub-sub, followed by the settings of its queue.
+        code: 1,
+        since: 6,
+        messages: Messages::Plain(To::Next),
+        landing: "Each task is stored on disk until a worker acknowledges it. Failed tasks are retried.",
+        client: "Each message is a task that is stored until a worker acknowledges it.",
+    }
 }
 
 impl Pattern {
+    /// The patterns that need no data directory.
+    pub const IN_MEMORY: [Pattern; 5] =
+        [Pattern::Echo, Pattern::PubSub, Pattern::PushPull, Pattern::ReqRepl, Pattern::FanInOut];
+
     /// Returns the name used in the REST API.
     pub const fn as_str(self) -> &'static str {
         self.rules().name
@@ -148,9 +165,9 @@ impl Pattern {
         self.rules().since
     }
 
-    /// Returns whether messages are distributed round-robin.
+    /// Returns whether the channel's owner distributes messages round-robin. In a work queue, the store leases them.
     pub const fn has_queue(self) -> bool {
-        matches!(self.rules().messages.to(), To::Next | To::NextOther)
+        matches!(self.rules().messages.to(), To::Next | To::NextOther) && !matches!(self, Pattern::WorkQueue)
     }
 
     /// Returns whether a channel can have a history, which requires that all clients receive the same messages.
@@ -191,7 +208,7 @@ mod tests {
     fn names_parse_in_any_spelling() {
         for pattern in Pattern::ALL {
             assert_eq!(Pattern::parse(pattern.as_str()), Some(pattern));
-            assert_eq!(Pattern::of_code(pattern.rules().code), Some(pattern));
+            assert_eq!(Pattern::of_code(pattern.rules().code), Some(pattern.routing().pattern()));
         }
         for same in ["pub_sub", "PubSub", "pubsub", "PUB-SUB"] {
             assert_eq!(Pattern::parse(same), Some(Pattern::PubSub), "{same}");
@@ -205,7 +222,7 @@ mod tests {
     fn names_and_codes_are_unique() {
         let names: BTreeSet<&str> = Pattern::ALL.map(Pattern::as_str).into();
         let codes: BTreeSet<u8> = Pattern::ALL.map(|pattern| pattern.rules().code).into();
-        assert_eq!((names.len(), codes.len()), (Pattern::ALL.len(), Pattern::ALL.len()));
+        assert_eq!((names.len(), codes.len()), (Pattern::ALL.len(), Routing::ALL.len()));
         assert!(Pattern::ALL.iter().all(|pattern| (1..=PROTOCOL).contains(&pattern.rules().since)));
     }
 

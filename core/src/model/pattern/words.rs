@@ -3,7 +3,7 @@
 //! In a placeholder like `{{patterns with a queue: and}}`, the part before the colon selects the patterns and the part
 //! after it selects the separator. The text therefore stays in sync with the pattern table.
 
-use super::{Messages, Pattern};
+use super::Pattern;
 
 /// A selector, and the function that returns its patterns.
 type Selector = (&'static str, fn() -> Vec<Pattern>);
@@ -16,7 +16,7 @@ const SELECTORS: [Selector; 7] = [
     ("patterns with history", || matching(Pattern::keeps_history)),
     ("patterns with requests", || matching(Pattern::has_requests)),
     ("patterns without requests", || {
-        let mut plain = matching(|pattern| matches!(pattern.rules().messages, Messages::Plain(_)));
+        let mut plain = matching(|pattern| !pattern.has_requests() && pattern != Pattern::WorkQueue);
         plain.sort_by_key(|pattern| pattern.rules().messages.to());
         plain
     }),

@@ -13,7 +13,7 @@ use crate::client_memory::{Charge, Exhausted};
 use crate::codec::axon::Outgoing;
 use crate::codec::frame::{CloseCode, Fault};
 use crate::codec::meta::MetaRef;
-use crate::model::refusal::{PublishError, Refusal};
+use crate::model::refusal::PublishError;
 use crate::protocol::io::Io;
 use crate::settings::{AxonSocket, Protocol};
 
@@ -85,7 +85,7 @@ impl Listeners {
     }
 
     pub(super) fn on_handover_refused(&mut self, io: &mut Io, key: Key, refusal: PublishError) {
-        if refusal != Refusal::NoRecipient.into() && !Problem::from(refusal).is_temporary() {
+        if refusal != PublishError::NoRecipient && !Problem::from(refusal).is_temporary() {
             return self.end_handover(io, key, Some(refusal.into()));
         }
         self.end_attempt(io, key);

@@ -9,17 +9,14 @@ use super::{Management, Pending, too_new};
 use crate::api;
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
-use crate::api::{Answer, ChannelObject, ChannelView, RETRY_AFTER};
+use crate::api::{Answer, ChannelObject, RETRY_AFTER};
 use crate::auth::admission::TokenHash;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{CreateError, Description};
 use crate::codec::http::{Dated, Terms};
-use crate::control_plane::{APPS_SINCE, STORAGE_SINCE};
-use crate::model::aliases::Attributes;
-use crate::model::catalogue::{AppCommand, Channel, Command, Outcome, Removal};
-use crate::model::extras::ChannelExtras;
+use crate::model::catalogue::{Command, Outcome, Removal};
+use crate::model::channel::Channel;
 use crate::model::name::ChannelName;
-use crate::model::settings::ChannelSettings;
 use crate::peer_message::Tally;
 use crate::protocol::io::Io;
 use crate::protocol::request::{HttpRequest, channel, check_disk, shutting_down};
@@ -32,8 +29,7 @@ const ID_ATTEMPTS: u32 = 16;
 #[derive(Debug)]
 pub(super) struct NewChannel {
     id: ChannelId,
-    settings: Channel,
-    attributes: Attributes,
+    channel: Channel,
     /// The limit of channels in its namespace.
     namespace_max: u64,
     token: String,
@@ -41,37 +37,23 @@ pub(super) struct NewChannel {
     attempts: u32,
 }
 
-impl NewChannel {
-    /// `None` for a channel that older nodes can represent.
-    fn attributes(&self) -> Option<&Attributes> {
-        Some(&self.attributes).filter(|attributes| **attributes != Attributes::default())
-    }
-}
-
 fn object<'a>(
     io: &Io,
     id: ChannelId,
-    settings: &Channel,
-    attributes: Option<&'a Attributes>,
+    channel: &'a Channel,
     count: Tally,
     description: &Description,
 ) -> ChannelObject<'a> {
-    let is_stopped = count.clients > 0 && attributes.is_some_and(|attributes| attributes.name.is_some());
+    let is_stopped = count.clients > 0 && channel.name.is_some();
     let idle =
         if is_stopped { 0 } else { u64::try_from(io.cx.now.since(count.active).as_millis()).unwrap_or(u64::MAX) };
-    let view = ChannelView {
-        id,
-        pattern: settings.pattern,
-        timeout_ms: settings.timeout_ms,
-        countdown_ms: settings.timeout_ms.map(|timeout| timeout.saturating_sub(idle)),
-        client_limit: settings.client_limit,
-        clients: count.clients,
-        history: settings.history.map(|retention| (retention, description.ends.get(&id).copied())),
-    };
     ChannelObject {
+        id,
+        channel,
+        countdown_ms: channel.timeout_ms.map(|timeout| timeout.saturating_sub(idle)),
+        clients: count.clients,
+        cursor: description.ends.get(&id).copied(),
         tasks: description.queues.get(&id).copied(),
-        view,
-        attributes,
         is_closed: description.closed.contains(&id),
         send_buffer_max: io.cx.config.send_buffer_bytes_max,
     }
@@ -80,19 +62,16 @@ fn object<'a>(
 /// The described channels that still exist.
 fn objects<'a>(io: &'a Io, description: &'a Description) -> impl Iterator<Item = ChannelObject<'a>> + 'a {
     let catalogue = io.broker.catalogue();
-    description.channels.iter().zip(&description.counts).filter_map(move |(id, count)| {
-        Some(object(io, *id, &catalogue.get(*id)?.channel, catalogue.attributes(*id), *count, description))
-    })
+    description
+        .channels
+        .iter()
+        .zip(&description.counts)
+        .filter_map(move |(id, count)| Some(object(io, *id, catalogue.channel(*id)?, *count, description)))
 }
 
 /// Checks that the channel with this id has the settings of `new`.
 fn check_same_settings(io: &Io, id: ChannelId, new: &NewChannel) -> Result<(), Problem> {
-    let settings = |channel: &Channel, mut extras: ChannelExtras| {
-        extras.send_buffer = Some(extras.send_buffer_bytes(io.cx.config.send_buffer_bytes_max));
-        ChannelSettings::of(channel, extras)
-    };
-    let existing = settings(channel(io.broker, id)?, io.broker.catalogue().extras(id));
-    match existing.differences(&settings(&new.settings, new.attributes.extras)).join(", ") {
+    match channel(io.broker, id)?.differences(&new.channel, io.cx.config.send_buffer_bytes_max).join(", ") {
         fields if fields.is_empty() => Ok(()),
         fields => {
             let detail = format!("The channel exists with other settings: {fields}. Delete it first to change them.");
@@ -128,27 +107,22 @@ impl Management {
         &mut self,
         io: &mut Io,
         request: &HttpRequest,
-        wanted: ChannelSettings,
+        wanted: Channel,
         name: Option<ChannelName>,
     ) -> Result<(), Problem> {
         if io.cx.is_draining() {
             return Err(shutting_down());
         }
         check_disk(io.broker)?;
-        if wanted.extras.storage.is_some() && !io.broker.members().have_data_dirs(io.cx.config) {
+        if wanted.is_durable() && !io.broker.members().have_data_dirs(io.cx.config) {
             return Err(CreateError::NeedsDataDir.into());
         }
         let token = io.cx.env.random.hex(io.cx.config.token_length);
         let namespace = name.as_ref().and_then(|name| io.broker.namespaces().get(name.namespace()));
-        let new = NewChannel {
-            namespace_max: namespace.map_or(u64::MAX, |namespace| namespace.max_channels),
-            id: random_id(io),
-            settings: wanted.channel(TokenHash::of(&token)),
-            attributes: Attributes { name, extras: wanted.extras.with_storage_key(&mut io.cx.env.random) },
-            token,
-            from: request.from,
-            attempts: 1,
-        };
+        let namespace_max = namespace.map_or(u64::MAX, |namespace| namespace.max_channels);
+        let (id, mut channel) = (random_id(io), Channel { name, token: TokenHash::of(&token), ..wanted });
+        channel.draw_storage_key(&mut io.cx.env.random);
+        let new = NewChannel { id, channel, namespace_max, token, from: request.from, attempts: 1 };
         self.propose_channel(io, request.stream, new);
         Ok(())
     }
@@ -156,7 +130,7 @@ impl Management {
     /// Proposes a channel, unless its name is in use.
     fn propose_channel(&mut self, io: &mut Io, stream: StreamId, new: NewChannel) {
         let catalogue = io.broker.catalogue();
-        if let Some(name) = new.attributes.name.clone()
+        if let Some(name) = new.channel.name.clone()
             && let Some(id) = catalogue.find(name.as_str())
         {
             let from = new.from;
@@ -171,18 +145,9 @@ impl Management {
         if new.attempts > ID_ATTEMPTS {
             return io.respond(stream, Err(CreateError::NoFreeId.into()));
         }
-        let (id, channel, namespace_max) = (new.id, new.settings.clone(), new.namespace_max);
-        let (attributes, from) = (new.attributes().cloned(), Some(new.from).filter(|_| new.attempts == 1));
-        let tag = self.wait(stream, Pending::Create(new));
-        match attributes {
-            Some(attributes) => io.broker.propose_app(
-                &mut io.cx,
-                tag,
-                AppCommand::Create { id, channel, attributes, namespace_max },
-                from,
-            ),
-            None => io.broker.propose(&mut io.cx, tag, Command::Create { id, channel }, from),
-        }
+        let command = Command::Create { id: new.id, channel: new.channel.clone(), namespace_max: new.namespace_max };
+        let from = Some(new.from).filter(|_| new.attempts == 1);
+        io.broker.propose(&mut io.cx, self.wait(stream, Pending::Create(new)), command, from);
     }
 
     pub(super) fn retry_channel(&mut self, io: &mut Io, stream: StreamId, new: NewChannel) {
@@ -192,7 +157,7 @@ impl Management {
 
     pub(super) fn on_created(&mut self, io: &mut Io, stream: StreamId, new: NewChannel, outcome: Outcome) {
         let problem = match outcome {
-            Outcome::Created if new.settings.history.is_none() => {
+            Outcome::Created if new.channel.history.is_none() => {
                 return self.on_described(io, stream, Pending::Created(new), &Description::default());
             }
             Outcome::Created => {
@@ -201,15 +166,11 @@ impl Management {
             }
             Outcome::Taken => return self.retry_channel(io, stream, new),
             Outcome::TooOften => CreateError::TooOften.into(),
-            Outcome::TooNew if new.attributes.extras.has_storage_settings() => {
-                too_new(io.broker, STORAGE_SINCE, "closable or durable channels")
+            Outcome::TooNew if new.channel.has_storage_settings() => {
+                too_new(io.broker, new.channel.since(), "closable or durable channels")
             }
-            Outcome::TooNew => too_new(
-                io.broker,
-                new.attributes().map_or(new.settings.since(), |_| APPS_SINCE),
-                "this kind of channel",
-            ),
-            _ if new.attributes.name.is_some() => CreateError::full(io.broker.catalogue(), io.cx.config).into(),
+            Outcome::TooNew => too_new(io.broker, new.channel.since(), "this kind of channel"),
+            _ if new.channel.name.is_some() => CreateError::full(io.broker.catalogue(), io.cx.config).into(),
             _ => Problem::unavailable("Too many channels (WRS_MAX_CHANNELS). Delete unused ones.", RETRY_AFTER)
                 .because(Reason::TooManyChannels),
         };
@@ -264,7 +225,7 @@ impl Management {
         match pending {
             Pending::Created(new) => {
                 let count = Tally { clients: 0, active: io.cx.now };
-                let object = object(io, new.id, &new.settings, new.attributes(), count, description);
+                let object = object(io, new.id, &new.channel, count, description);
                 io.respond(stream, Ok(object.response(Some(&new.token), self.rendering)));
             }
             Pending::Get => {

@@ -11,7 +11,7 @@ use crate::api::revocations::{RevocationCall, RevocationList, RevocationRow, Rev
 use crate::api::{Answer, RETRY_AFTER};
 use crate::base::time::Time;
 use crate::control_plane::APPS_SINCE;
-use crate::model::catalogue::{AppCommand, Outcome};
+use crate::model::catalogue::{Command, Outcome};
 use crate::model::revocations::{FOREVER, REVOCATIONS_MAX, Revocation};
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::protocol::request::{HttpRequest, check_disk};
@@ -64,11 +64,11 @@ impl Management {
             RevocationCall::List => return list(io, request).map(Some),
             RevocationCall::Revoke => revoke(io, request)?,
             RevocationCall::Lift => {
-                (Pending::LiftRevocation, AppCommand::LiftRevocation { user: lifted_user(request.query())? })
+                (Pending::LiftRevocation, Command::LiftRevocation { user: lifted_user(request.query())? })
             }
         };
         check_disk(io.broker)?;
-        io.broker.propose_app(&mut io.cx, self.wait(request.stream, pending), command, None);
+        io.broker.propose(&mut io.cx, self.wait(request.stream, pending), command, None);
         Ok(None)
     }
 
@@ -92,7 +92,7 @@ impl Management {
     }
 }
 
-fn revoke(io: &Io, request: &HttpRequest) -> Result<(Pending, AppCommand), Problem> {
+fn revoke(io: &Io, request: &HttpRequest) -> Result<(Pending, Command), Problem> {
     check_content_type(&request.head.headers)?;
     let RevokeUser { user, ban } = RevokeUser::read(request.body)?;
     let millis = io.broker.millis();
@@ -104,7 +104,7 @@ fn revoke(io: &Io, request: &HttpRequest) -> Result<(Pending, AppCommand), Probl
     let revocation = Revocation { not_before, expires: not_before.saturating_add(io.broker.token_lifetime_max()) };
     let respond_at = io.cx.now + Duration::from_millis(1_000 - millis % 1_000);
     let revoking = Revoking { user: Arc::clone(&user), not_before, respond_at };
-    Ok((Pending::Revoke(revoking), AppCommand::RevokeUser { user, revocation, at }))
+    Ok((Pending::Revoke(revoking), Command::RevokeUser { user, revocation, at }))
 }
 
 pub(super) fn lifted(io: &Io, outcome: Outcome) -> Result<Answer, Problem> {

@@ -21,7 +21,7 @@ use crate::broker::router::NewMessage;
 use crate::codec::meta::{MessageMeta, MetaRef};
 use crate::model::name::ChannelRef;
 use crate::model::pattern::Pattern;
-use crate::model::refusal::{PublishError, Refusal};
+use crate::model::refusal::PublishError;
 use crate::protocol::request::{check_delay, message_meta};
 use crate::users::Access;
 
@@ -94,7 +94,7 @@ impl Session<'_, '_> {
                     self.client.principal.identity().filter(|_| matches!(operation.channel, ChannelRef::Name(_)));
                 Ok(Access::Granted(grant.clone().with_identity(identity.cloned())))
             }
-            Some(_) => self.authorize(operation, Intent::Publish).map_err(|_| Problem::refused(Refusal::MayNotSend)),
+            Some(_) => self.authorize(operation, Intent::Publish).map_err(|_| Problem::from(PublishError::MayNotSend)),
             None => Ok(self.authorize(operation, Intent::Publish)?),
         }
     }

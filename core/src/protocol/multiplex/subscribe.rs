@@ -121,7 +121,7 @@ impl Session<'_, '_> {
         let has_logged_out =
             grant.identity().is_some() && user(grant.identity()) != user(self.client.principal.identity());
         // Even with a channel token, the subscription would make its earlier user present.
-        if !has_token || has_logged_out && self.io.broker.catalogue().extras(grant.channel()).presence {
+        if !has_token || has_logged_out && self.io.broker.catalogue().is(grant.channel(), |it| it.presence) {
             match if has_logged_out { Err(Denied::MissingForName) } else { self.still_allowed(channel, permissions) } {
                 Ok(allowed) => permissions = allowed,
                 Err(denied) => {

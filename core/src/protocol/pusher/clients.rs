@@ -21,6 +21,7 @@ use crate::model::presence::{Crowd, Member};
 use crate::protocol::adapter::Adapter;
 use crate::protocol::frames;
 use crate::protocol::io::Io;
+use crate::protocol::refusals;
 use crate::protocol::request::SHUTTING_DOWN;
 use crate::protocol::sessions::outbound;
 use crate::protocol::tasks::Task;
@@ -38,7 +39,7 @@ const UNAUTHORIZED: u16 = 4009;
 
 /// Clients do not reconnect after these.
 const UNKNOWN_APP: Closure = Closure { code: CloseCode(4001), reason: "unknown app key" };
-const TERMINATED: Closure = Closure { code: CloseCode(4009), reason: "connection terminated by the app" };
+const TERMINATED: Closure = Closure { code: CloseCode(4009), reason: refusals::TERMINATED_BY_APP };
 
 #[derive(Debug)]
 pub(super) struct Subscription {

@@ -9,7 +9,7 @@ mod usage;
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
-use crate::model::pattern::Pattern;
+use crate::model::pattern::Routing;
 
 use table::{COUNTERS, GAUGES, LIMITS, Series};
 pub(crate) use table::{Counter, Gauge, Limit};
@@ -42,7 +42,7 @@ const COMMON_REASONS: [&str; 9] = [
 pub struct Metrics {
     counters: [u64; COUNTERS.len()],
     gauges: [u64; GAUGES.len()],
-    messages_in: [u64; Pattern::ALL.len()],
+    messages_in: [u64; Routing::ALL.len()],
     closed: [u64; CODES.len() + 1],
     refused: [u64; REFUSED_STATUSES.len() + 1],
     responses: [u64; STATUS_CLASSES.len()],
@@ -102,12 +102,12 @@ impl Metrics {
     }
 
     /// Counts a published message with a payload of `bytes`.
-    pub fn message_in(&mut self, pattern: Pattern, bytes: usize) {
+    pub fn message_in(&mut self, pattern: Routing, bytes: usize) {
         self.messages_in(pattern, 1, bytes);
     }
 
     /// Counts published messages. `bytes` is the total size of their payloads.
-    pub fn messages_in(&mut self, pattern: Pattern, messages: u64, bytes: usize) {
+    pub fn messages_in(&mut self, pattern: Routing, messages: u64, bytes: usize) {
         add_at(&mut self.messages_in, pattern as usize, messages);
         self.increase(Counter::MessageBytesIn, bytes as u64);
     }
@@ -183,7 +183,7 @@ impl Metrics {
         text.sample("wrs_build_info", concat!("version=\"", env!("CARGO_PKG_VERSION"), "\""), 1);
         text.table(GAUGES, "gauge", &self.gauges);
         text.table(COUNTERS, "counter", &self.counters);
-        let patterns = Pattern::ALL.iter().map(|pattern| pattern.as_str()).zip(self.messages_in);
+        let patterns = Routing::ALL.iter().map(|pattern| pattern.pattern().as_str()).zip(self.messages_in);
         text.counters("wrs_messages_received_total", "Messages received from publishers.", "pattern", patterns);
         let codes = with_other(&CODES).zip(self.closed);
         text.counters("wrs_clients_closed_total", "Client connections closed, by close code.", "code", codes);
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn patterns_are_listed_in_the_order_of_their_enum() {
-        for (place, pattern) in Pattern::ALL.iter().enumerate() {
+        for (place, pattern) in Routing::ALL.iter().enumerate() {
             assert_eq!(*pattern as usize, place);
         }
     }
@@ -269,8 +269,8 @@ mod tests {
     fn what_is_counted_is_what_is_written() {
         let mut metrics = Metrics::default();
         metrics.increase(Counter::RateLimited, 3);
-        metrics.message_in(Pattern::PushPull, 10);
-        metrics.message_in(Pattern::PushPull, 5);
+        metrics.message_in(Routing::PushPull, 10);
+        metrics.message_in(Routing::PushPull, 5);
         metrics.messages_out(4, 100);
         metrics.joined();
         metrics.joined();
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn merging_adds_every_value() {
         let mut one = Metrics::default();
-        one.message_in(Pattern::Echo, 7);
+        one.message_in(Routing::Echo, 7);
         one.joined();
         one.count_refusal("slow-reader");
         one.closed(1000);

@@ -30,6 +30,7 @@ use crate::protocol::multiplex::operation::{
 use crate::protocol::multiplex::session::{Behavior, Client, Format, Frame, MayWait, Session, TransportKind};
 use crate::protocol::multiplex::socketcluster_state::{Handshake, State};
 use crate::protocol::multiplex::{Multiplex, parse_channel};
+use crate::protocol::refusals;
 use crate::protocol::request::{HttpRequest, authenticate};
 use crate::settings::{Config, DefaultNamespaces};
 
@@ -183,7 +184,7 @@ impl Session<'_, '_> {
                     None => self.respond_to_token(&id, Ok(())),
                 }
             }
-            (_, Handshake::Missing) => self.close_with(BEFORE_HANDSHAKE, "a packet was sent before the handshake"),
+            (_, Handshake::Missing) => self.close_with(BEFORE_HANDSHAKE, refusals::BEFORE_HANDSHAKE),
             ("#authenticate", _) => self.set_token(id, packet.string().unwrap_or_default(), may_wait),
             ("#removeAuthToken", _) => self.drop_identity(),
             _ => {
@@ -297,7 +298,8 @@ impl Session<'_, '_> {
         }
         self.client.principal = std::mem::take(&mut self.client.principal).without_identity();
         let catalogue = self.io.broker.catalogue();
-        let present = self.client.subscriptions.iter().map(|it| it.channel).filter(|id| catalogue.extras(*id).presence);
+        let present =
+            self.client.subscriptions.iter().map(|it| it.channel).filter(|id| catalogue.is(*id, |it| it.presence));
         for channel in present.collect::<Vec<_>>() {
             self.end_subscription(channel, CloseCode::TOKEN_OVER, "the user has logged out");
         }

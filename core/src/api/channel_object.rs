@@ -1,0 +1,199 @@
+//! The channel object in responses, and the error for an invalid name.
+
+use bytes::{BufMut, BytesMut};
+use http::StatusCode;
+use wrs_storage::protocol::QueueCounts;
+
+use super::answer::{CHANNEL_BYTES, put_json_text, put_message};
+use super::problem::Problem;
+use super::{Answer, Rendering};
+use crate::base::cursor::Cursor;
+use crate::base::id::ChannelId;
+use crate::base::name::BadName;
+use crate::codec::http::put_decimal;
+use crate::model::channel::{Channel, QueueSettings, Retention};
+
+impl From<BadName> for Problem {
+    fn from(error: BadName) -> Self {
+        Problem::bad_request(error.to_string()).coded("bad-name")
+    }
+}
+
+/// A channel with its current state.
+#[derive(Debug)]
+pub(crate) struct ChannelObject<'a> {
+    pub(crate) id: ChannelId,
+    pub(crate) channel: &'a Channel,
+    /// The milliseconds until it expires, if it has a timeout.
+    pub(crate) countdown_ms: Option<u64>,
+    pub(crate) clients: u64,
+    /// The latest cursor of its history, if known.
+    pub(crate) cursor: Option<Cursor>,
+    /// Whether its stream has ended.
+    pub(crate) is_closed: bool,
+    /// `WRS_SEND_BUFFER`.
+    pub(crate) send_buffer_max: usize,
+    /// The tasks of a work queue, unless the store is unavailable.
+    pub(crate) tasks: Option<QueueCounts>,
+}
+
+fn put_history(out: &mut BytesMut, Retention { size, ttl_ms, bytes }: Retention, cursor: Option<Cursor>) {
+    for (name, limit) in [(",\"history\":{\"size\":", size), (",\"ttl\":", ttl_ms), (",\"bytes\":", bytes)] {
+        out.put_slice(name.as_bytes());
+        put_decimal(out, limit);
+    }
+    out.put_slice(b"},\"cursor\":");
+    match cursor {
+        Some(cursor) => put_json_text(out, &cursor.to_string()),
+        None => out.put_slice(b"null"),
+    }
+}
+
+/// A number, or -1 for none.
+fn put_bound(out: &mut BytesMut, bound: Option<u64>) {
+    match bound {
+        Some(number) => put_decimal(out, number),
+        None => out.put_slice(b"-1"),
+    }
+}
+
+/// Writes the same text as [`ChannelId::display`], but faster than `format!`.
+fn put_id(out: &mut BytesMut, id: ChannelId, length: usize) {
+    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
+    let length = length.min(ChannelId::GROUP_DIGITS_MAX);
+    let mut text = [b'-'; 2 * ChannelId::GROUP_DIGITS_MAX + 1];
+    let mut bits = id.bits();
+    let (high, low) = text.split_at_mut(length);
+    let places = low.iter_mut().skip(1).take(length).rev().chain(high.iter_mut().rev());
+    for place in places {
+        *place = DIGITS.get((bits & 0xF) as usize).copied().unwrap_or_default();
+        bits >>= 4;
+    }
+    out.put_slice(text.get(..2 * length + 1).unwrap_or_default());
+}
+
+fn put_queue(out: &mut BytesMut, queue: QueueSettings, limits: Retention) {
+    for (name, value) in [
+        (",\"queue\":{\"lease\":", Some(queue.lease_ms)),
+        (",\"attempts\":", queue.attempts.map(u64::from)),
+        (",\"backoff\":", Some(queue.backoff_ms)),
+        (",\"size\":", Some(limits.size)),
+        (",\"bytes\":", Some(limits.bytes)),
+    ] {
+        out.put_slice(name.as_bytes());
+        put_bound(out, value);
+    }
+    out.put_u8(b'}');
+}
+
+fn put_task_counts(out: &mut BytesMut, tasks: Option<QueueCounts>) {
+    let Some(QueueCounts { ready, delayed, leased, dead }) = tasks else {
+        return out.put_slice(br#","ready":null,"delayed":null,"leased":null,"dead":null"#);
+    };
+    for (name, count) in
+        [(",\"ready\":", ready), (",\"delayed\":", delayed), (",\"leased\":", leased), (",\"dead\":", dead)]
+    {
+        out.put_slice(name.as_bytes());
+        put_decimal(out, count);
+    }
+}
+
+impl ChannelObject<'_> {
+    pub(crate) fn put_list_item(&self, out: &mut BytesMut, is_first: bool, rendering: Rendering) {
+        if !is_first {
+            out.put_u8(b',');
+        }
+        self.put(out, rendering);
+    }
+
+    /// This avoids serde, because a list of a million channels is written on the thread that relays messages.
+    fn put(&self, out: &mut BytesMut, rendering: Rendering) {
+        let channel = self.channel;
+        out.put_slice(b"{\"id\":\"");
+        put_id(out, self.id, rendering.id_length);
+        out.put_slice(b"\",\"port\":");
+        put_decimal(out, u64::from(rendering.port));
+        out.put_slice(b",\"pattern\":\"");
+        out.put_slice(channel.pattern.as_str().as_bytes());
+        out.put_slice(b"\",\"timeout\":");
+        put_bound(out, channel.timeout_ms);
+        out.put_slice(b",\"countdown\":");
+        put_bound(out, self.countdown_ms);
+        out.put_slice(b",\"clientLimit\":");
+        put_bound(out, channel.client_limit);
+        out.put_slice(b",\"clients\":");
+        put_decimal(out, self.clients);
+        // A work queue's limits are shown in `queue`.
+        if let (Some(retention), None) = (channel.history, channel.queue()) {
+            put_history(out, retention, self.cursor);
+        }
+        if let Some(name) = &channel.name {
+            out.put_slice(b",\"name\":");
+            put_json_text(out, name.as_str());
+        }
+        if !channel.is_basic() {
+            out.put_slice(if channel.presence { b",\"presence\":true" } else { b",\"presence\":false" });
+            out.put_slice(b",\"slow\":");
+            put_json_text(out, channel.slow.as_str());
+            out.put_slice(b",\"sendBuffer\":");
+            put_decimal(out, channel.send_buffer_bytes(self.send_buffer_max) as u64);
+        }
+        if channel.closable {
+            out.put_slice(b",\"closable\":true");
+        }
+        if self.is_closed {
+            out.put_slice(b",\"closed\":true");
+        }
+        if channel.is_durable() {
+            out.put_slice(b",\"durable\":true");
+        }
+        if let Some((queue, limits)) = channel.queue().zip(channel.history) {
+            put_queue(out, queue, limits);
+            put_task_counts(out, self.tasks);
+        }
+        out.put_u8(b'}');
+    }
+
+    /// 201 with the token if the channel was just created, and otherwise 200.
+    pub(crate) fn response(&self, token: Option<&str>, rendering: Rendering) -> Answer {
+        let mut body = BytesMut::with_capacity(CHANNEL_BYTES + token.map_or(0, str::len));
+        put_message(
+            &mut body,
+            if token.is_some() { "Success: the channel was created." } else { "Success: the channel." },
+        );
+        if let Some(token) = token {
+            body.put_slice(b",\"token\":");
+            put_json_text(&mut body, token);
+        }
+        body.put_slice(b",\"data\":");
+        self.put(&mut body, rendering);
+        body.put_u8(b'}');
+        if token.is_none() {
+            return Answer::json(StatusCode::OK, body);
+        }
+        let location = match &self.channel.name {
+            Some(name) => format!("/channels/{}", name.as_str().replace('|', "%7C")),
+            None => format!("/channels/{}", self.id.display(rendering.id_length)),
+        };
+        let mut response = Answer::json(StatusCode::CREATED, body);
+        response.fields.push(("Location", location.into()));
+        response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn an_id_is_written_as_it_is_read(bits in any::<u128>(), length in 1usize..=16) {
+            let id = ChannelId::from_bits(bits, length);
+            let mut out = BytesMut::new();
+            put_id(&mut out, id, length);
+            prop_assert_eq!(out, id.display(length).to_string());
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Whether a shard may act as the owner of its channels: the node's lease, and the shard's progress from one epoch to the next.
+
+use std::time::Duration;
+
+use crate::base::time::Time;
+
+/// The default is that of a new node session, which has no lease and no open epoch.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Authority {
+    lease: Time,
+    opened: u64,
+    sealed: u64,
+    spent: u64,
+}
+
+impl Authority {
+    /// For a node that is alone from the start, and therefore needs no lease.
+    pub(crate) fn unlimited(epoch: u64) -> Self {
+        Authority { lease: Time::MAX, opened: epoch, sealed: 0, spent: 0 }
+    }
+
+    /// When the node's lease expires.
+    pub(crate) fn lease(&self) -> Time {
+        self.lease
+    }
+
+    /// The epoch in which this shard serves the channels it owns, or 0.
+    #[inline]
+    pub(crate) fn opened(&self) -> u64 {
+        self.opened
+    }
+
+    /// The latest epoch for whose handover this shard has reported its state, or 0.
+    #[inline]
+    pub(crate) fn sealed(&self) -> u64 {
+        self.sealed
+    }
+
+    /// Assignments from epochs before this one are ignored.
+    #[inline]
+    pub(crate) fn spent(&self) -> u64 {
+        self.spent
+    }
+
+    #[inline]
+    pub(crate) fn is_open(&self, epoch: u64) -> bool {
+        self.opened > 0 && self.opened == epoch
+    }
+
+    /// Whether an epoch has opened and the lease is valid.
+    #[inline]
+    pub(crate) fn is_serving(&self, now: Time) -> bool {
+        self.opened > 0 && (now < self.lease || mutant!(ServesWithoutLease))
+    }
+
+    /// Whether owners may decide, given the current epoch.
+    #[inline]
+    pub(crate) fn may_decide(&self, now: Time, epoch: u64) -> bool {
+        (self.opened == epoch || mutant!(DecidesInSealedEpoch)) && self.is_serving(now)
+    }
+
+    pub(crate) fn set_lease(&mut self, until: Time) {
+        self.lease = until;
+    }
+
+    /// Closes the open epoch and returns it, if the lease expired at least `grace()` ago.
+    #[inline]
+    pub(crate) fn suspend_if_expired(&mut self, now: Time, grace: impl FnOnce() -> Duration) -> Option<u64> {
+        // An epoch may open before the first lease.
+        let is_lost = now >= self.lease && self.lease > Time::ZERO && self.opened > 0 && now >= self.lease + grace();
+        is_lost.then(|| std::mem::take(&mut self.opened))
+    }
+
+    /// A new epoch has begun. One that is not newer belongs to another cluster, which counts its epochs from the start.
+    pub(crate) fn begin(&mut self, epoch: u64) {
+        if epoch <= self.sealed {
+            (self.sealed, self.spent) = (0, 0);
+        }
+    }
+
+    /// All assignments from before this epoch have arrived and were used.
+    pub(crate) fn spend(&mut self, epoch: u64) {
+        self.spent = epoch;
+    }
+
+    pub(crate) fn seal(&mut self, epoch: u64) {
+        self.sealed = epoch;
+    }
+
+    pub(crate) fn open(&mut self, epoch: u64) {
+        self.opened = epoch;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn serving() -> Authority {
+        let mut authority = Authority::default();
+        authority.open(3);
+        authority.set_lease(Time::from_millis(100));
+        authority
+    }
+
+    #[test]
+    fn owners_decide_only_in_the_open_epoch_and_with_a_lease() {
+        let decides = |ms, epoch| serving().may_decide(Time::from_millis(ms), epoch);
+        assert_eq!([decides(99, 3), decides(100, 3), decides(99, 4)], [true, false, false]);
+        assert!(!Authority::default().may_decide(Time::ZERO, 0));
+    }
+
+    #[test]
+    fn an_epoch_is_suspended_once_after_the_grace_period() {
+        let mut authority = serving();
+        let mut suspend = |ms| authority.suspend_if_expired(Time::from_millis(ms), || Duration::from_millis(50));
+        assert_eq!([suspend(149), suspend(150), suspend(151)], [None, Some(3), None]);
+    }
+}

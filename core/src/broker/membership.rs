@@ -1,0 +1,128 @@
+//! A shard's view of the cluster: its own address, the live nodes, and which shard is responsible for a channel.
+
+use super::owner::home_of;
+use crate::base::id::{ChannelId, GATE, Life, ShardId};
+use crate::model::members::{Members, NodeChange};
+use crate::peer_message::{Address, Mail, PeerId};
+
+/// Every shard has its own copy, and changes it when shard 0 reports a committed change.
+#[derive(Clone, Debug)]
+pub(crate) struct Membership {
+    here: ShardId,
+    shards: u16,
+    /// The node's current session.
+    life: Life,
+    members: Members,
+}
+
+impl Membership {
+    pub(crate) fn new(here: ShardId, shards: u16, life: Life, members: Members) -> Self {
+        Membership { here, shards: shards.max(1), life, members }
+    }
+
+    #[inline]
+    pub(crate) fn shard(&self) -> ShardId {
+        self.here
+    }
+
+    #[inline]
+    pub(crate) fn shards(&self) -> u16 {
+        self.shards
+    }
+
+    #[inline]
+    pub(crate) fn life(&self) -> Life {
+        self.life
+    }
+
+    #[inline]
+    pub(crate) fn members(&self) -> &Members {
+        &self.members
+    }
+
+    #[inline]
+    pub(crate) fn epoch(&self) -> u64 {
+        self.members.epoch()
+    }
+
+    pub(crate) fn start_session(&mut self, life: Life) {
+        self.life = life;
+    }
+
+    /// Returns whether the change starts a new epoch.
+    pub(crate) fn apply(&mut self, change: &NodeChange) -> bool {
+        self.members.apply(change)
+    }
+
+    /// Returns the previous members.
+    pub(crate) fn replace_members(&mut self, members: Members) -> Members {
+        std::mem::replace(&mut self.members, members)
+    }
+
+    /// Whether this is shard 0, which has the links to other nodes.
+    #[inline]
+    pub(crate) fn is_gate(&self) -> bool {
+        self.here == GATE
+    }
+
+    /// The other shards of this node.
+    pub(crate) fn siblings(&self) -> impl Iterator<Item = ShardId> + use<> {
+        let here = self.here;
+        (0..self.shards).map(ShardId).filter(move |shard| *shard != here)
+    }
+
+    /// The next hop to a shard of a live node, or `None` if that node session has ended.
+    #[inline]
+    pub(crate) fn toward(&self, life: Life, shard: ShardId) -> Option<PeerId> {
+        if life == self.life {
+            return (shard.0 < self.shards).then_some(PeerId::Shard(shard));
+        }
+        self.members.node_of(life)?;
+        Some(if self.is_gate() { PeerId::Node(life) } else { PeerId::Shard(GATE) })
+    }
+
+    /// The next hop to a channel's owner, or `None` while no node is live.
+    pub(crate) fn owner(&self, channel: ChannelId) -> Option<PeerId> {
+        self.toward(self.members.home(channel)?, home_of(channel, self.shards))
+    }
+
+    pub(crate) fn is_owner(&self, channel: ChannelId) -> bool {
+        self.owner(channel) == Some(PeerId::Shard(self.here))
+    }
+
+    /// The next hop of a peer message to a client's shard or a channel's owner. `None` if it has arrived, or its destination no
+    /// longer exists.
+    #[inline]
+    pub(crate) fn next_hop(&self, message: &Mail) -> Option<PeerId> {
+        if mutant!(DropsLeave) && matches!(message, Mail::Leave { client, .. } if client.life == self.life) {
+            return None;
+        }
+        let hop = match message.address()? {
+            Address::Home(channel) => self.owner(channel),
+            Address::Shard(life, shard) => self.toward(life, shard),
+        };
+        hop.filter(|peer| *peer != PeerId::Shard(self.here))
+    }
+
+    /// The shard of this node that knows where a channel has subscribers. On the owner's node it is the owner.
+    #[inline]
+    pub(crate) fn directory(&self, channel: ChannelId) -> ShardId {
+        if self.shards == 1 {
+            return GATE;
+        }
+        // An adapter may pair two named channels by the last bit of their ids. A message to both then wakes only one shard.
+        let bits = if channel.is_named() { channel.bits() & !1 } else { channel.bits() };
+        home_of(ChannelId::from_bits(bits, ChannelId::GROUP_DIGITS_MAX), self.shards)
+    }
+
+    #[inline]
+    pub(crate) fn is_directory(&self, channel: ChannelId) -> bool {
+        self.directory(channel) == self.here
+    }
+
+    /// Whether this shard knows a channel's route even without subscribers of its own.
+    #[inline]
+    pub(crate) fn tracks_route(&self, channel: ChannelId) -> bool {
+        self.is_gate() || self.is_directory(channel)
+    }
+}

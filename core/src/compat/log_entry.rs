@@ -1,0 +1,30 @@
+//! The released codec of log entries, for the released [`Command`].
+
+use bytes::Bytes;
+
+use super::catalogue::Command;
+use crate::base::id::Life;
+use crate::control_plane::codec;
+pub use crate::control_plane::codec::{PASSES_SINCE, Unspoken, VERSION, VERSION_MIN};
+
+/// A decoded log entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct Logged {
+    pub from: Option<(Life, u64)>,
+    pub command: Command,
+}
+
+/// Encodes a change for a log whose readers all support `version`.
+///
+/// # Errors
+/// The change requires a newer version.
+pub fn encode(logged: &Logged, version: u8) -> Result<Bytes, Unspoken> {
+    codec::encode(&codec::Logged { from: logged.from, command: logged.command.to_engine() }, version)
+}
+
+/// Decodes a log entry. Returns `None` if the bytes are invalid, or if [`Command`] cannot represent them.
+pub fn decode(bytes: &Bytes) -> Option<Logged> {
+    let codec::Logged { from, command } = codec::decode(bytes)?;
+    Some(Logged { from, command: Command::of(&command)? })
+}

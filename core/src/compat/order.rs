@@ -1,0 +1,94 @@
+//! The released [`Order`], in which hosts move the commands between the shards of a node.
+
+use std::net::IpAddr;
+
+use bytes::Bytes;
+
+use super::catalogue::Command;
+use crate::base::id::{ChannelId, ClientId, Life};
+use crate::base::time::Time;
+use crate::model::catalogue::Outcome;
+use crate::model::members::Members;
+use crate::model::operator::{DiskTrouble, Operation, Refused, Standing};
+use crate::peer_message::{self, Ledger, Step, Ticket};
+use crate::telemetry::metrics::Metrics;
+
+/// Defines the enum and both conversions, given the variants that the engine's enum has too.
+macro_rules! orders {
+    ($($name:ident $(($($value:ident: $type:ty),*))? $({ $($field:ident: $field_type:ty),* })?,)*) => {
+        /// A command within one node.
+        #[derive(Clone, Debug)]
+        #[allow(missing_docs)]
+        pub enum Order {
+            Propose(Ticket, Command, Option<IpAddr>),
+            Apply(u64, Command),
+            $($name $(($($type),*))? $({ $($field: $field_type),* })?,)*
+            Errand(u64),
+        }
+
+        impl Order {
+            /// Returns the command itself if it has no released variant.
+            #[inline]
+            pub(super) fn of(order: peer_message::Order) -> Result<Self, peer_message::Order> {
+                Ok(match order {
+                    peer_message::Order::Propose(ticket, command, from) => match Command::of(&command) {
+                        Some(command) => Order::Propose(ticket, command, from),
+                        None => return Err(peer_message::Order::Propose(ticket, command, from)),
+                    },
+                    peer_message::Order::Apply(number, change) => Order::Apply(number, Command::Node(change)),
+                    $(peer_message::Order::$name $(($($value),*))? $({ $($field),* })? => {
+                        Order::$name $(($($value),*))? $({ $($field),* })?
+                    })*
+                    other => return Err(other),
+                })
+            }
+
+            #[inline]
+            pub(super) fn into_engine(self) -> peer_message::Order {
+                match self {
+                    Order::Propose(ticket, command, from) => {
+                        peer_message::Order::Propose(ticket, Box::new(command.to_engine()), from)
+                    }
+                    Order::Apply(number, Command::Node(change)) => peer_message::Order::Apply(number, change),
+                    $(Order::$name $(($($value),*))? $({ $($field),* })? => {
+                        peer_message::Order::$name $(($($value),*))? $({ $($field),* })?
+                    })*
+                    // No shard sends these. They have no effect, because no client has the serial number 0.
+                    Order::Apply(..) | Order::Errand(_) => peer_message::Order::Caught(0, Bytes::new()),
+                }
+            }
+        }
+    };
+}
+
+orders! {
+    Applied(number: u64),
+    Settled(ticket: Ticket, outcome: Outcome),
+    Count { client: ClientId, channel: ChannelId, from: IpAddr, pull: bool, sits: bool, epoch: u64 },
+    Uncount(address: IpAddr),
+    Abroad(channel: ChannelId, is_interested: bool),
+    AbroadNoted(channel: ChannelId),
+    Lease(until: Time),
+    Out(evictions: u64),
+    Life(life: Life),
+    Disk(trouble: Option<DiskTrouble>),
+    Members(number: u64, members: Box<Members>),
+    Serves,
+    Drained,
+    Fail,
+    Operate(ticket: Ticket, operation: Operation),
+    Operated(ticket: Ticket, result: Result<Box<Standing>, Refused>),
+    HeldAbroad(step: Step, life: Life, epoch: u64),
+    Sealed(epoch: u64, ledger: Box<Ledger>),
+    Opened(epoch: u64, ledger: Box<Ledger>),
+    Caught(serial: u64, frames: Bytes),
+    Measure(ticket: Ticket),
+    Measured(ticket: Ticket, metrics: Box<Metrics>),
+}
+
+impl Order {
+    /// Returns whether the command is void once the node's session ends.
+    pub fn is_of_a_life(&self) -> bool {
+        self.clone().into_engine().ends_with_session()
+    }
+}

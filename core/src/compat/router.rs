@@ -1,0 +1,292 @@
+//! The released [`Router`], whose state is in public fields. Each call lends that state to the engine's router.
+
+use std::collections::VecDeque;
+use std::mem::{swap, take};
+
+use bytes::Bytes;
+
+use super::carrier::PeerMessage;
+use super::config::Config;
+use super::order::Order;
+use super::refusal::Refusal;
+use crate::base::cursor::Cursor;
+use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::base::time::Time;
+use crate::broker::assignments::Asks;
+use crate::broker::authority::Authority;
+use crate::broker::flow_control::Windows;
+use crate::broker::history::Outgoing;
+use crate::broker::membership::Membership;
+use crate::broker::owner::Homes;
+use crate::broker::router::{self, NewMessage, Sender, WayBill};
+use crate::broker::table::{Roster, SlotIndex, Way};
+use crate::codec::encoding::Scribe;
+use crate::codec::message::Kind;
+use crate::codec::meta::MetaRef;
+use crate::effect::{Actions, Effect};
+use crate::model::members::Members;
+use crate::peer_message::{self, Handed, Mail, PeerId, Turns, Wish};
+use crate::telemetry::metrics::{Counter, Metrics};
+
+/// The data plane of one shard.
+#[allow(missing_docs)]
+pub struct Router {
+    pub life: Life,
+    pub members: Members,
+    pub opened: u64,
+    pub sealed: u64,
+    pub spent: u64,
+    pub lease: Time,
+    pub roster: Roster,
+    pub homes: Homes,
+    pub windows: Windows,
+    pub asks: Asks,
+    pub outgoing: Outgoing,
+    pub inbox: VecDeque<PeerMessage>,
+    pub outbox: VecDeque<(Life, Mail)>,
+    pub metrics: Metrics,
+    pub scribe: Scribe,
+    pub refused: Vec<(ClientId, Refusal)>,
+    /// Between calls, it has only placeholders for the state above.
+    engine: Box<router::Router>,
+}
+
+impl std::fmt::Debug for Router {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let here = self.engine.membership.shard();
+        f.debug_struct("Router").field("here", &here).field("table", &self.roster).finish_non_exhaustive()
+    }
+}
+
+/// Defines methods that call the engine's method of the same name.
+macro_rules! forward {
+    ($(fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
+        $(pub fn $name(&mut self, $($argument: $type),*) $(-> $result)? {
+            self.lend(|engine| engine.$name($($argument),*))
+        })*
+    };
+}
+
+#[allow(missing_docs, clippy::missing_errors_doc)]
+impl Router {
+    pub fn new(here: ShardId, life: Life, config: &Config) -> Self {
+        let config = config.to_engine();
+        let new = || router::Router::new(Membership::new(here, config.shards, life, Members::new()), &config);
+        let router::Router { roster, homes, windows, asks, outgoing, outbox, metrics, scribe, .. } = new();
+        Router {
+            life,
+            members: Members::new(),
+            opened: 0,
+            sealed: 0,
+            spent: 0,
+            lease: Time::ZERO,
+            roster,
+            homes,
+            windows,
+            asks,
+            outgoing,
+            inbox: VecDeque::new(),
+            outbox,
+            metrics,
+            scribe,
+            refused: Vec::new(),
+            engine: Box::new(new()),
+        }
+    }
+
+    fn membership(&self) -> Membership {
+        let own = &self.engine.membership;
+        Membership::new(own.shard(), own.shards(), self.life, self.members.clone())
+    }
+
+    fn authority(&self) -> Authority {
+        let mut authority = Authority::default();
+        authority.set_lease(self.lease);
+        authority.spend(self.spent);
+        authority.seal(self.sealed);
+        authority.open(self.opened);
+        authority
+    }
+
+    fn swap_state(&mut self) {
+        let engine = &mut *self.engine;
+        self.members = engine.membership.replace_members(take(&mut self.members));
+        swap(&mut self.roster, &mut engine.roster);
+        swap(&mut self.homes, &mut engine.homes);
+        swap(&mut self.windows, &mut engine.windows);
+        swap(&mut self.asks, &mut engine.asks);
+        swap(&mut self.outgoing, &mut engine.outgoing);
+        swap(&mut self.outbox, &mut engine.outbox);
+        swap(&mut self.metrics, &mut engine.metrics);
+        swap(&mut self.scribe, &mut engine.scribe);
+    }
+
+    fn lend<R>(&mut self, call: impl FnOnce(&mut router::Router) -> R) -> R {
+        self.engine.membership.start_session(self.life);
+        self.engine.authority = self.authority();
+        self.swap_state();
+        let result = call(&mut self.engine);
+        self.swap_state();
+        self.inbox.extend(self.engine.inbox.drain(..).map(PeerMessage::from));
+        self.refused.extend(self.engine.refused.drain(..).map(|(client, error)| (client, Refusal::of(error))));
+        result
+    }
+
+    forward! {
+        fn flush(out: &mut Actions);
+        fn send_out(slot: SlotIndex, message: impl Fn() -> Mail, source: Option<ConnId>, out: &mut Actions);
+        fn fan_out(slot: SlotIndex, frames: &Bytes, messages: usize, from: ClientId, back: bool, out: &mut Actions);
+        fn land(channel: ChannelId, frames: &Bytes, from: ClientId, back: bool, out: &mut Actions) -> Option<PeerId>;
+        fn hand_on(slot: SlotIndex, from: Life, message: impl Fn() -> Mail, out: &mut Actions) -> Option<PeerId>;
+        fn miss(address: WayBill, out: &mut Actions);
+        fn forward(peer: PeerId, message: Mail, source: Option<ConnId>, out: &mut Actions);
+        fn forget(conn: ConnId);
+        fn ask_again(out: &mut Actions);
+        fn ask(wish: (ChannelId, Wish), from: ClientId, count: usize, request: (u64, u64), out: &mut Actions);
+        fn taken(number: u64, epoch: u64, turns: &Turns, out: &mut Actions);
+        fn put_out_again(out: &mut Actions);
+        fn admit(slot: SlotIndex, serial: u64);
+        fn dismiss(channel: ChannelId, serial: u64);
+        fn deliver(
+            source: (ChannelId, ClientId), epoch: Option<u64>, share: ((Life, ShardId), Vec<Handed>), frames: &Bytes,
+            out: &mut Actions
+        );
+    }
+
+    pub fn take_in(
+        &mut self,
+        now: Time,
+        sender: &Sender,
+        kind: Kind,
+        payload: &[u8],
+        out: &mut Actions,
+    ) -> Result<(), Refusal> {
+        self.lend(|engine| engine.take_in(now, sender, kind, payload, out)).map_err(Refusal::of)
+    }
+
+    pub fn extend_run<'m>(&mut self, next: impl FnMut() -> Option<(Kind, &'m [u8])>, out: &mut Actions) {
+        self.lend(|engine| engine.extend_run(next, out));
+    }
+
+    pub fn keep(&mut self, sender: Sender, key: Option<u128>, frames: Bytes, out: &mut Actions) {
+        self.lend(|engine| engine.store(sender, key, 0, frames, out));
+    }
+
+    pub fn post<'m>(
+        &mut self,
+        now: Time,
+        sender: Sender,
+        way: Way,
+        key: Option<u128>,
+        messages: impl Iterator<Item = (Kind, &'m [u8])>,
+        out: &mut Actions,
+    ) {
+        let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta: MetaRef::default() });
+        self.lend(|engine| engine.post_messages(now, sender, way, (key, 0), messages, out));
+    }
+
+    pub fn spread(
+        &mut self,
+        slot: SlotIndex,
+        position: (Cursor, u64),
+        from: ClientId,
+        frames: &Bytes,
+        out: &mut Actions,
+    ) {
+        for serial in self.lend(|engine| engine.deliver_committed(slot, position, from, frames, out)) {
+            self.inbox.push_back(peer_message::Order::Caught(serial, frames.clone()).into());
+        }
+    }
+
+    pub fn order(&mut self, shard: ShardId, order: Order, out: &mut Actions) {
+        if shard == self.engine.membership.shard() {
+            return self.inbox.push_back(order.into());
+        }
+        self.metrics.increase(Counter::PeerMessages, 1);
+        out.emit(Effect::Forward { peer: shard, message: order.into() });
+    }
+
+    #[deprecated = "use `refused`"]
+    pub fn origin_gone(&mut self, client: ClientId, _: &mut Actions) {
+        self.refused.push((client, Refusal::OriginGone));
+    }
+
+    pub fn is_gate(&self) -> bool {
+        self.engine.membership.is_gate()
+    }
+
+    pub fn others(&self) -> impl Iterator<Item = ShardId> + use<> {
+        self.engine.membership.siblings()
+    }
+
+    pub fn may_decide(&self, now: Time) -> bool {
+        self.authority().may_decide(now, self.members.epoch())
+    }
+
+    pub fn toward(&self, life: Life, shard: ShardId) -> Option<PeerId> {
+        self.membership().toward(life, shard)
+    }
+
+    pub fn home(&self, channel: ChannelId) -> Option<PeerId> {
+        self.membership().owner(channel)
+    }
+
+    pub fn is_home(&self, channel: ChannelId) -> bool {
+        self.membership().is_owner(channel)
+    }
+
+    pub fn next_hop(&self, message: &Mail) -> Option<PeerId> {
+        self.membership().next_hop(message)
+    }
+
+    pub fn is_paused(&self, conn: ConnId) -> bool {
+        self.windows.is_paused(conn) || self.asks.is_paused(conn) || self.outgoing.is_paused(conn)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::admission::TokenHash;
+    use crate::broker::table::Receiver;
+    use crate::codec::encoding::Form;
+    use crate::compat::catalogue::Channel;
+    use crate::model::pattern::Routing;
+
+    /// A router with one client on a channel, both placed through the public fields.
+    fn with_client(pattern: Routing, form: Form) -> (Router, Sender) {
+        let (shard, life, channel) = (ShardId(0), Life(1), ChannelId::from_bits(1, 4));
+        let mut router = Router::new(shard, life, &Config::default());
+        let settings =
+            Channel { pattern, client_limit: None, timeout_ms: None, token: TokenHash::of("t"), history: None };
+        let (slot, conn) = (router.roster.place(channel, &settings, Time::ZERO), ConnId { index: 4, generation: 0 });
+        router.roster.seat(slot, 9, Receiver { conn, echo: true, form, seated: false, stamp: None });
+        (router, Sender { client: ClientId { life, shard, serial: 9 }, conn, channel, slot, form })
+    }
+
+    #[test]
+    fn a_batch_stays_open_between_calls_and_reaches_the_subscribers_in_the_public_table() {
+        let ((mut router, sender), mut out) = (with_client(Routing::PubSub, Form::Frames), Actions::new());
+        for text in [b"a", b"b"] {
+            router.take_in(Time::ZERO, &sender, Kind::Text, text, &mut out).unwrap();
+        }
+        router.flush(&mut out);
+        let effects: Vec<_> = out.drain_effects().collect();
+        assert!(
+            matches!(&effects[..], [Effect::Send { bytes, .. }] if bytes[..] == *b"\x81\x01a\x81\x01b"),
+            "{effects:?}"
+        );
+        assert!(router.roster.get(sender.channel).is_some());
+    }
+
+    #[test]
+    fn refusals_and_messages_to_the_own_shard_appear_in_the_public_fields() {
+        let ((mut router, sender), mut out) = (with_client(Routing::ReqRepl, Form::Held), Actions::new());
+        let refusal = router.take_in(Time::ZERO, &sender, Kind::Text, br#"{"type":"request"}"#, &mut out);
+        assert_eq!(refusal, Err(Refusal::NoRecipient));
+        router.miss(WayBill { slot: None, from: sender.client, to: sender.client, tell: true }, &mut out);
+        assert_eq!(router.refused, [(sender.client, Refusal::OriginGone)]);
+        router.fan_out(sender.slot, &Bytes::from_static(b"\x81\x01a"), 1, sender.client, true, &mut out);
+        assert!(matches!(router.inbox.pop_front(), Some(PeerMessage::Order(Order::Caught(9, _)))));
+    }
+}

@@ -1,0 +1,128 @@
+//! The encoding of a channel in the log and in snapshots.
+//!
+//! It has one part for each protocol version that added settings. A part is written only if the channel needs it, so a channel that
+//! an older version can represent keeps its encoding.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, BytesMut};
+
+use super::fields::{Reader, put_blob, put_option};
+use crate::auth::admission::TokenHash;
+use crate::base::id::ChannelId;
+use crate::model::channel::{Channel, QueueSettings, Retention, Slow, Storage};
+use crate::model::name::ChannelName;
+use crate::model::pattern::Pattern;
+
+pub(super) fn read_id(reader: &mut Reader) -> Option<ChannelId> {
+    Some(ChannelId::from_bits(reader.u128()?, ChannelId::GROUP_DIGITS_MAX))
+}
+
+/// The version of what [`put_channel`] writes.
+pub(super) fn base_version(channel: &Channel) -> u8 {
+    if channel.history.is_some() { 2 } else { 1 }
+}
+
+/// Writes the settings of versions 1 and 2.
+pub(super) fn put_channel(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
+    out.put_u128_le(id.bits());
+    out.put_u8(channel.pattern.rules().code);
+    put_option(out, channel.client_limit);
+    put_option(out, channel.timeout_ms);
+    out.put_slice(channel.token.as_bytes());
+    if base_version(channel) > 1 {
+        put_retention(out, channel.history);
+    }
+}
+
+/// Writes the limits of a history, or zeros if there is none.
+fn put_retention(out: &mut BytesMut, history: Option<Retention>) {
+    let limits = history.map_or([0; 3], |Retention { size, ttl_ms, bytes }| [size, ttl_ms, bytes]);
+    limits.into_iter().for_each(|limit| out.put_u64_le(limit));
+}
+
+fn read_retention(reader: &mut Reader) -> Option<Option<Retention>> {
+    match (reader.u64()?, reader.u64()?, reader.u64()?) {
+        (0, 0, 0) => Some(None),
+        (size @ 1.., ttl_ms @ 1.., bytes @ 1..) => Some(Some(Retention { size, ttl_ms, bytes })),
+        _ => None,
+    }
+}
+
+/// Reads what [`put_channel`] wrote for a channel whose [`base_version`] is `since`.
+pub(super) fn read_channel(reader: &mut Reader, since: u8) -> Option<(ChannelId, Channel)> {
+    let id = read_id(reader)?;
+    let pattern = Pattern::of_code(reader.u8()?)?;
+    let (client_limit, timeout_ms) = (reader.option()?, reader.option()?);
+    let token = TokenHash::from_bytes(reader.array()?);
+    let history = if since > 1 { read_retention(reader)? } else { None };
+    let channel = Channel { client_limit, timeout_ms, token, history, ..Channel::new(pattern) };
+    (base_version(&channel) == since).then_some((id, channel))
+}
+
+/// Writes the name and the settings of version 5.
+pub(super) fn put_attributes(out: &mut BytesMut, channel: &Channel) {
+    put_blob(out, channel.name.as_ref().map_or("", ChannelName::as_str).as_bytes());
+    out.put_slice(&[u8::from(channel.presence), u8::from(channel.slow == Slow::Skip)]);
+    put_option(out, channel.send_buffer.map(|bytes| bytes as u64));
+}
+
+pub(super) fn read_attributes(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
+    channel.name = match std::str::from_utf8(&reader.blob()?).ok()? {
+        "" => None,
+        text => Some(ChannelName::parse(text).ok()?),
+    };
+    (channel.presence, channel.slow) = (reader.flag()?, if reader.flag()? { Slow::Skip } else { Slow::Close });
+    channel.send_buffer = reader.option()?.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+    Some(())
+}
+
+/// Writes the settings of version 6.
+pub(super) fn put_storage_settings(out: &mut BytesMut, channel: &Channel) {
+    out.put_slice(&[u8::from(channel.closable), u8::from(channel.is_durable())]);
+    let Some(&Storage { key, partition, queue }) = channel.storage.as_deref() else { return };
+    debug_assert_ne!(key, 0, "the storage key has not been drawn");
+    out.put_u64_le(key);
+    out.put_u16_le(partition);
+    out.put_u8(u8::from(queue.is_some()));
+    if let Some(QueueSettings { lease_ms, attempts, backoff_ms }) = queue {
+        out.put_u64_le(lease_ms);
+        out.put_u32_le(attempts.unwrap_or(0));
+        out.put_u64_le(backoff_ms);
+    }
+}
+
+pub(super) fn read_storage_settings(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
+    channel.closable = reader.flag()?;
+    if reader.flag()? {
+        let (key, partition) = (reader.u64().filter(|key| *key != 0)?, u16::from_le_bytes(reader.array()?));
+        let queue = if reader.flag()? { Some(read_queue(reader)?) } else { None };
+        if queue.is_some() {
+            channel.pattern = (channel.pattern == Pattern::PubSub).then_some(Pattern::WorkQueue)?;
+        }
+        channel.storage = Some(Arc::new(Storage { key, partition, queue }));
+    }
+    channel.has_storage_settings().then_some(())
+}
+
+fn read_queue(reader: &mut Reader) -> Option<QueueSettings> {
+    let (lease_ms, attempts) = (reader.u64()?, u32::from_le_bytes(reader.array()?));
+    Some(QueueSettings { lease_ms, attempts: (attempts > 0).then_some(attempts), backoff_ms: reader.u64()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_channel_of_a_later_version_may_have_a_history_or_none() {
+        let half = Retention { bytes: 0, ..Retention::default() };
+        for (history, read) in
+            [(None, Some(None)), (Some(Retention::default()), Some(Some(Retention::default()))), (Some(half), None)]
+        {
+            let mut out = BytesMut::new();
+            put_retention(&mut out, history);
+            assert_eq!(read_retention(&mut Reader::new(out.freeze())), read);
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! A channel's record in the catalogue.
+
+use std::sync::Arc;
+
+use super::name::ChannelName;
+use super::pattern::Pattern;
+use crate::auth::admission::TokenHash;
+use crate::base::random::Random;
+
+/// The cluster protocol version that introduced histories.
+const HISTORY_SINCE: u8 = 2;
+/// The version that introduced channel names, `presence`, `slow`, `sendBuffer` and revocations.
+pub(crate) const APPS_SINCE: u8 = 5;
+/// The version that introduced closable and durable channels.
+pub(crate) const STORAGE_SINCE: u8 = 6;
+/// In place of a token's hash. No token has this hash.
+const NO_TOKEN: [u8; 32] = [0; 32];
+/// The smallest `sendBuffer` in bytes.
+pub(crate) const SEND_BUFFER_MIN: usize = 4 << 10;
+/// The default `sendBuffer` of a channel that skips messages.
+const SKIP_BUFFER_DEFAULT: usize = 64 << 10;
+
+/// What happens to a subscriber that exceeds the channel's send buffer.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) enum Slow {
+    /// It continues from the history, or is closed if there is none.
+    #[default]
+    Close,
+    /// Only the newest message is held for it.
+    Skip,
+}
+
+impl Slow {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Slow::Close => "close",
+            Slow::Skip => "skip",
+        }
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        [Slow::Close, Slow::Skip].into_iter().find(|slow| slow.as_str().eq_ignore_ascii_case(text))
+    }
+}
+
+/// The limits of a history. The oldest messages are removed when any limit is exceeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retention {
+    /// The maximum number of messages, at least 1.
+    pub size: u64,
+    /// The maximum age in milliseconds, at least 1.
+    pub ttl_ms: u64,
+    /// The maximum total payload size in bytes, at least 1.
+    pub bytes: u64,
+}
+
+impl Default for Retention {
+    /// 100 messages, five minutes and 1 MiB.
+    fn default() -> Self {
+        Retention { size: 100, ttl_ms: 300_000, bytes: 1 << 20 }
+    }
+}
+
+/// How a work queue leases and retries its tasks. Its `size` and `bytes` are those of the channel's history.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct QueueSettings {
+    pub(crate) lease_ms: u64,
+    /// The number of failed attempts after which a task is a dead letter, or `None` for no limit.
+    pub(crate) attempts: Option<u32>,
+    pub(crate) backoff_ms: u64,
+}
+
+/// Where a durable channel's data is stored.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct Storage {
+    /// Identifies the data, because channel ids are reused. It is 0 only before [`Channel::draw_storage_key`].
+    pub(crate) key: u64,
+    pub(crate) partition: u16,
+    /// `None` for a durable history.
+    pub(crate) queue: Option<QueueSettings>,
+}
+
+/// A channel's name, token and settings, which are the same on all nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Channel {
+    pub(crate) name: Option<ChannelName>,
+    /// The SHA-256 hash of the channel's own token.
+    pub(crate) token: TokenHash,
+    pub(crate) pattern: Pattern,
+    /// The maximum number of concurrent clients, or `None` for no limit.
+    pub(crate) client_limit: Option<u64>,
+    /// The idle time in milliseconds after which the channel is deleted, or `None` for no timeout.
+    pub(crate) timeout_ms: Option<u64>,
+    /// The limits of its history, or of a work queue's tasks.
+    pub(crate) history: Option<Retention>,
+    pub(crate) presence: bool,
+    pub(crate) slow: Slow,
+    /// In bytes, or `None` for the default.
+    pub(crate) send_buffer: Option<usize>,
+    pub(crate) closable: bool,
+    /// `None` unless the channel is durable. Other channels pay only for the pointer.
+    pub(crate) storage: Option<Arc<Storage>>,
+}
+
+impl Channel {
+    /// A channel without a name, a token, limits or optional features.
+    pub(crate) fn new(pattern: Pattern) -> Self {
+        Channel {
+            name: None,
+            token: TokenHash::from_bytes(NO_TOKEN),
+            pattern,
+            client_limit: None,
+            timeout_ms: None,
+            history: None,
+            presence: false,
+            slow: Slow::Close,
+            send_buffer: None,
+            closable: false,
+            storage: None,
+        }
+    }
+
+    /// The lowest cluster protocol version that can represent this channel. The channel is appended to the Raft log only if every
+    /// member supports that version.
+    ///
+    /// Add each new setting here: any value but its default needs the version that introduced it.
+    pub(crate) fn since(&self) -> u8 {
+        let needs = [
+            (self.history.is_some(), HISTORY_SINCE),
+            (
+                self.name.is_some() || self.presence || self.slow != Slow::Close || self.send_buffer.is_some(),
+                APPS_SINCE,
+            ),
+            (self.has_storage_settings(), STORAGE_SINCE),
+        ];
+        needs.into_iter().filter_map(|(is_used, since)| is_used.then_some(since)).fold(self.pattern.since(), u8::max)
+    }
+
+    /// Whether it has no name, and no settings but a client limit, a timeout and a history in memory.
+    pub(crate) fn is_basic(&self) -> bool {
+        self.since() <= HISTORY_SINCE
+    }
+
+    /// Whether the channel is closable or durable.
+    pub(crate) fn has_storage_settings(&self) -> bool {
+        self.closable || self.is_durable()
+    }
+
+    pub(crate) fn is_durable(&self) -> bool {
+        self.storage.is_some()
+    }
+
+    /// A channel that first use has created has no token of its own.
+    pub(crate) fn is_created_on_use(&self) -> bool {
+        *self.token.as_bytes() == NO_TOKEN
+    }
+
+    /// `None` unless the channel is a work queue.
+    pub(crate) fn queue(&self) -> Option<QueueSettings> {
+        self.storage.as_ref()?.queue
+    }
+
+    /// Draws the storage key of a new durable channel.
+    pub(crate) fn draw_storage_key(&mut self, random: &mut Random) {
+        if let Some(storage) = &mut self.storage {
+            Arc::make_mut(storage).key = random.bits().max(1);
+        }
+    }
+
+    /// The send buffer that applies on a node whose `WRS_SEND_BUFFER` is `node_max`.
+    pub(crate) fn send_buffer_bytes(&self, node_max: usize) -> usize {
+        let default = if self.slow == Slow::Skip { SKIP_BUFFER_DEFAULT } else { node_max };
+        self.send_buffer.unwrap_or(default).min(node_max)
+    }
+}
