@@ -65,6 +65,16 @@ class Comparison:
                 checked = []
         return sorted(set(self._breaks))
 
+    def exhaustive_additions(self) -> list[str]:
+        """Returns the new public types that could not grow after a release. Call it after `breaks`."""
+        found = {}
+        for (path, _), item in sorted(self._new.public_paths(EXEMPT).items(), key=lambda entry: entry[0], reverse=True):
+            if item.kind not in ("struct", "enum") or item.is_external or item in self._labels or item.is_non_exhaustive:
+                continue
+            if item.kind == "enum" or is_exhaustive(self._new, item):
+                found[item] = f"{path}: is new, and needs #[non_exhaustive] or a private field"
+        return sorted(found.values())
+
     def _report(self, path: str, change: str) -> None:
         self._breaks.append(f"{path}: {change}")
 
@@ -295,11 +305,15 @@ def main() -> int:
     parser.add_argument("old", type=Path, help="directory with the rustdoc JSON of each released crate")
     parser.add_argument("new", type=Path, help="the same for the current crates")
     parser.add_argument("--macro-uses", type=Path, help="Rust file that must use every macro that the release exports")
+    parser.add_argument("--latest", action="store_true", help="this is the latest release, so all newer types must be able to grow")
     arguments = parser.parse_args()
     # Parsing creates millions of objects and no cycles.
     gc.disable()
     old = Version(arguments.old)
-    breaks = Comparison(old, Version(arguments.new)).breaks()
+    comparison = Comparison(old, Version(arguments.new))
+    breaks = comparison.breaks()
+    if arguments.latest:
+        breaks += comparison.exhaustive_additions()
     if arguments.macro_uses:
         breaks += unused_macros(old, arguments.macro_uses.read_text(encoding="utf-8"))
     for text in breaks:

@@ -227,6 +227,15 @@ def test_moves_and_changes_to_unstable_are_not_reported(moved: list[Path]) -> No
     assert Comparison(Version(moved[0]), Version(moved[1])).breaks() == []
 
 
+def test_only_new_types_that_cannot_grow_are_reported(tmp_path: Path) -> None:
+    old = "pub enum Old { A }"
+    new = """pub enum Renamed { A } pub use Renamed as Old; pub enum Closed { A } pub struct Plain { pub a: u8 }
+        #[non_exhaustive] pub enum Open { A } pub struct Private(u8); pub mod unstable { pub enum Exempt { A } }"""
+    comparison = Comparison(*(Version(describe(tmp_path / name, source, "")) for name, source in [("old", old), ("new", new)]))
+    assert comparison.breaks() == []
+    assert [report.split(": ")[0] for report in comparison.exhaustive_additions()] == ["wrs_core::Closed", "wrs_core::Plain"]
+
+
 def test_every_exported_macro_needs_a_use(moved: list[Path]) -> None:
     assert len(unused_macros(Version(moved[0]), "")) == 1
     assert unused_macros(Version(moved[0]), "wrs_core::exported!();") == []

@@ -32,7 +32,7 @@ macro_rules! trials {
             if let ::core::result::Result::Err(error) = $available() {
                 #[allow(unused_imports)]
                 use $crate::trial::DescribeWithDebug as _;
-                panic!("the server cannot run on this machine: {}", $crate::trial::Unavailable(error).describe());
+                panic!("the server cannot run on this machine: {}", $crate::trial::Unavailable::new(error).describe());
             }
             $crate::trial::$name($serve);
         })*
@@ -43,7 +43,14 @@ macro_rules! trials {
 }
 
 /// The error of `available`. `81942de` accepted any error with `Display`, and `c2d0500` any with `Debug` and `PartialEq`.
-pub struct Unavailable<E>(pub E);
+pub struct Unavailable<E>(E);
+
+impl<E> Unavailable<E> {
+    /// Wraps the error.
+    pub fn new(error: E) -> Self {
+        Unavailable(error)
+    }
+}
 
 impl<E: std::fmt::Display> Unavailable<E> {
     /// Formats the error. Method resolution falls back to [`DescribeWithDebug`] if it does not implement `Display`.
