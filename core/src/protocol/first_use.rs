@@ -48,8 +48,9 @@ impl From<CreateError> for Problem {
 /// Checks that a request may publish to a channel. A name must be absent or unconfirmed.
 pub(super) fn check_publisher(broker: &mut Broker, head: &RequestHead, channel: &ChannelRef) -> Result<(), Problem> {
     match channel {
-        ChannelRef::Name(name) => {
-            Ok(broker.check_name(name, &Credentials::of(head.target.query(), &head.headers), Intent::Publish)?)
+        ChannelRef::Name(_) => {
+            let credentials = Credentials::of(head.target.query(), &head.headers);
+            Ok(broker.authorizer().access(channel, &credentials, Intent::Publish).map(drop)?)
         }
         ChannelRef::Id(id) => authorize(broker, head, *id, Intent::Publish).map(drop),
     }

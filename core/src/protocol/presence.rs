@@ -66,7 +66,7 @@ impl PresenceApi {
     }
 
     fn finish(&mut self, io: &mut Io, key: Key, response: Result<Answer, Problem>) {
-        io.broker.cancel_presence_query(key);
+        io.broker.cancel(key);
         if let Some(conn) = self.pending.remove(&key) {
             io.complete(conn, response);
         }
@@ -118,7 +118,7 @@ impl Adapter for PresenceApi {
     }
 
     fn on_request_cancelled(&mut self, io: &mut Io, key: Key) {
-        io.broker.cancel_presence_query(key);
+        io.broker.cancel(key);
         self.pending.remove(&key);
     }
 }

@@ -104,8 +104,8 @@ impl Io<'_> {
     /// The user of a request's JWT, if its signature is valid. The token may have failed another check.
     pub(super) fn user_of(&mut self, head: &RequestHead) -> Option<Arc<str>> {
         let credentials = Credentials::of(head.target.query(), &head.headers);
-        let token = self.broker.find_jwt(&credentials).ok()??;
-        match self.broker.verify_token(token) {
+        let token = self.broker.authenticator().find_jwt(&credentials).ok()??;
+        match self.broker.authorizer().verify_token(token) {
             Ok(identity) => Some(identity.user().clone()),
             Err(error) => error.user().cloned(),
         }

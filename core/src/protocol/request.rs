@@ -51,18 +51,18 @@ pub(super) fn authorize(
     channel: ChannelId,
     intent: Intent,
 ) -> Result<Grant, Problem> {
-    Ok(broker.authorize(channel, &Credentials::of(head.target.query(), &head.headers), intent)?)
+    Ok(broker.authorizer().grant(channel, &Credentials::of(head.target.query(), &head.headers), intent)?)
 }
 
 /// Verifies the API token and the JWT of a request, and collects its channel tokens.
 pub(super) fn authenticate(io: &mut Io, head: &RequestHead) -> Result<Principal, Problem> {
-    Ok(io.broker.authenticate(&Credentials::of(head.target.query(), &head.headers))?)
+    Ok(io.broker.authorizer().authenticate(&Credentials::of(head.target.query(), &head.headers))?)
 }
 
 /// The work of verifying a request's JWT, if this iteration has no time left for it.
 #[cold]
 pub(super) fn deferred_cost(broker: &Broker, now: Time, head: &RequestHead) -> Option<usize> {
-    broker.deferred_cost(now, broker.find_jwt(&Credentials::of(head.target.query(), &head.headers)).ok()??)
+    broker.deferred_cost(now, broker.authenticator().find_jwt(&Credentials::of(head.target.query(), &head.headers)).ok()??)
 }
 
 /// Decides the metadata of a message. The user is the verified `identity`, unless a client with the API token requests another.

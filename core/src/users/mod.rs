@@ -6,6 +6,7 @@
 mod audience;
 pub(crate) mod authenticator;
 pub(crate) mod authorization;
+mod authorizer;
 mod claims;
 mod crypto;
 #[cfg(test)]
@@ -24,6 +25,7 @@ mod startup;
 mod verifier;
 
 pub(crate) use authorization::Access;
+pub(crate) use authorizer::Authorizer;
 pub use key_cache::{KEY_RELOAD_INTERVAL, KEY_REQUEST_INTERVAL};
 pub use key_set::KEY_SET_BYTES_MAX;
 pub use namespaces::NAMESPACES_BYTES_MAX;

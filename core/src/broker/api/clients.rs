@@ -2,41 +2,16 @@
 
 use std::net::IpAddr;
 
-use crate::auth::admission::Credentials;
-use crate::auth::grant::{ChannelTokens, Denied, Grant, Intent};
+use crate::auth::grant::Grant;
 use crate::base::id::ChannelId;
 use crate::broker::interface::{AdapterId, Admitted, Key, Replay, Role, Sink, Subscribe, Subscribing, Tag};
 use crate::broker::router::Sender;
 use crate::broker::subscriptions::{self, Subscriptions};
 use crate::broker::{Broker, presence};
 use crate::context::Cx;
-use crate::model::name::ChannelRef;
 use crate::peer_message::Mail;
-use crate::users::Access;
 
 impl Broker {
-    /// Authorizes a request about an existing channel.
-    pub(crate) fn authorize(
-        &mut self,
-        channel: ChannelId,
-        credentials: &Credentials,
-        intent: Intent,
-    ) -> Result<Grant, Denied> {
-        if self.catalogue().name_of(channel).is_some() {
-            let principal = self.authenticate(credentials).map_err(Denied::Token)?;
-            return match self.authorize_as(&principal, &ChannelRef::Id(channel), intent)? {
-                Access::Granted(grant) => Ok(grant),
-                Access::Create(_) => Err(Denied::NoNamedChannel),
-            };
-        }
-        let own = &self.catalogue().get(channel).ok_or(Denied::NoChannel)?.channel.token;
-        Grant::authorize(
-            ChannelTokens { channel, own, scoped: self.catalogue().passes(), millis: self.millis() },
-            credentials,
-            intent,
-        )
-    }
-
     /// A key for a request that no other client or request of this shard has.
     pub(crate) fn next_key(&mut self, cx: &mut Cx) -> Key {
         Key::of(self.shared.bus(cx).next_client())
@@ -84,9 +59,10 @@ impl Broker {
         self.subscriptions.request(key)
     }
 
-    /// Gives up a pending subscription. No notification follows.
+    /// Gives up a pending subscription or presence query. No notification follows.
     pub(crate) fn cancel(&mut self, key: Key) {
         self.subscriptions.cancel(key);
+        self.presence.cancel_query(key);
     }
 
     /// Starts a client. Returns its handle, and on a channel with a history the page that must be sent to it first.

@@ -21,8 +21,8 @@ impl Broker {
     }
 
     /// [`Notification::Described`] follows.
-    pub(crate) fn describe(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId) {
-        self.statistics.query(&mut self.shared.bus(cx), &mut self.readers, Purpose::Describe(tag), vec![channel]);
+    pub(crate) fn describe(&mut self, cx: &mut Cx, tag: Tag, channels: Vec<ChannelId>) {
+        self.statistics.query(&mut self.shared.bus(cx), &mut self.readers, Purpose::Describe(tag), channels);
     }
 
     /// Like [`Broker::describe`], for a channel that was just created and has no subscribers.
@@ -35,11 +35,6 @@ impl Broker {
             vec![channel],
             vec![count],
         );
-    }
-
-    /// Like [`Broker::describe`], for several channels.
-    pub(crate) fn describe_many(&mut self, cx: &mut Cx, tag: Tag, channels: Vec<ChannelId>) {
-        self.statistics.query(&mut self.shared.bus(cx), &mut self.readers, Purpose::Describe(tag), channels);
     }
 
     /// [`Notification::Operated`] follows.

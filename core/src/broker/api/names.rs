@@ -2,25 +2,12 @@
 
 use std::net::IpAddr;
 
-use crate::auth::admission::Credentials;
-use crate::auth::grant::{Denied, Intent};
 use crate::broker::interface::Tag;
 use crate::broker::{Broker, creations};
 use crate::context::Cx;
-use crate::model::name::{ChannelName, ChannelRef};
+use crate::model::name::ChannelName;
 
 impl Broker {
-    /// Checks credentials for a name, whether or not its channel exists.
-    pub(crate) fn check_name(
-        &mut self,
-        name: &ChannelName,
-        credentials: &Credentials,
-        intent: Intent,
-    ) -> Result<(), Denied> {
-        let principal = self.authenticate(credentials).map_err(Denied::Token)?;
-        self.authorize_as(&principal, &ChannelRef::Name(name.clone()), intent).map(drop)
-    }
-
     /// After [`Access::Create`]: creates the channel if it is absent. [`Notification::Created`] follows once every node knows it.
     /// `from` is the address that the creation counts towards.
     pub(crate) fn create_on_use(&mut self, cx: &mut Cx, tag: Tag, name: &ChannelName, from: IpAddr) {

@@ -3,7 +3,7 @@
 use crate::auth::grant::Grant;
 use crate::auth::identity::Identity;
 use crate::broker::Broker;
-use crate::broker::interface::{Key, Tag};
+use crate::broker::interface::Tag;
 use crate::broker::presence::PresencePart;
 use crate::broker::router::Sender;
 use crate::context::Cx;
@@ -33,9 +33,5 @@ impl Broker {
     pub(crate) fn query_presence(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, after: Option<String>, limit: usize) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
         self.presence.query(&mut self.shared.bus(cx), tag, grant.channel(), after, limit);
-    }
-
-    pub(crate) fn cancel_presence_query(&mut self, key: Key) {
-        self.presence.cancel_query(key);
     }
 }

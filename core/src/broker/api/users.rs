@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::auth::admission::Credentials;
+use crate::users::authenticator::Authenticator;
 use crate::auth::grant::{Denied, Grant, Intent};
-use crate::auth::identity::{Identity, TokenError};
+use crate::auth::identity::Identity;
 use crate::auth::tokens::May;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
@@ -14,28 +14,23 @@ use crate::broker::router::Sender;
 use crate::context::Cx;
 use crate::model::name::ChannelRef;
 use crate::users::namespaces::Namespaces;
-use crate::users::{Access, Principal, authorization};
+use crate::users::{Access, Authorizer, Principal, authorization};
 
 impl Broker {
     pub(crate) fn namespaces(&self) -> &Namespaces {
         &self.namespaces
     }
 
-    /// Verifies the credentials of a request.
-    pub(crate) fn authenticate(&mut self, credentials: &Credentials) -> Result<Principal, TokenError> {
-        self.authenticator.authenticate(credentials, self.shared.current())
+    pub(crate) fn authenticator(&self) -> &Authenticator {
+        &self.authenticator
     }
 
-    /// Returns the text of the JWT among the credentials, without verifying it.
-    pub(crate) fn find_jwt<'c>(&self, credentials: &'c Credentials) -> Result<Option<&'c str>, TokenError> {
-        self.authenticator.find_jwt(credentials)
+    #[inline]
+    pub(crate) fn authorizer(&mut self) -> Authorizer<'_> {
+        Authorizer::new(&mut self.authenticator, &self.namespaces, self.shared.current())
     }
 
-    pub(crate) fn verify_token(&mut self, token: &str) -> Result<Arc<Identity>, TokenError> {
-        self.authenticator.verify(token, self.shared.current())
-    }
-
-    /// After [`TokenError::KeysPending`]. [`Notification::VerifyToken`] follows within five seconds.
+    /// After `TokenError::KeysPending`. [`Notification::VerifyToken`] follows within five seconds.
     pub(crate) fn await_keys(&mut self, cx: &mut Cx, tag: Tag) {
         let until = self.authenticator.wait_for_keys(cx.now, cx.out);
         self.key_waiters.add(&mut self.shared.bus(cx), tag, until);
@@ -87,11 +82,6 @@ impl Broker {
     /// The connections of a user on this shard, including those with a pending request.
     pub(crate) fn connections_of(&self, user: &Arc<str>) -> Vec<ConnId> {
         self.users.of(user).collect()
-    }
-
-    /// For how many seconds after its `iat` a JWT can be valid.
-    pub(crate) fn token_lifetime_max(&self) -> u64 {
-        self.authenticator.lifetime_max()
     }
 
     /// Reports [`BrokerEvent::TokenEnded`] for a pending request when its token ends.

@@ -138,7 +138,7 @@ impl Management {
                 _ if !catalogue.is_confirmed(id) => {
                     io.broker.create_on_use(&mut io.cx, self.wait(stream, Pending::Existing(new)), &name, from)
                 }
-                Ok(()) => io.broker.describe(&mut io.cx, self.wait(stream, Pending::Get), id),
+                Ok(()) => io.broker.describe(&mut io.cx, self.wait(stream, Pending::Get), vec![id]),
                 Err(problem) => io.respond(stream, Err(problem)),
             };
         }
@@ -179,7 +179,7 @@ impl Management {
 
     pub(in crate::protocol) fn get(&mut self, io: &mut Io, stream: StreamId, id: ChannelId) -> Result<(), Problem> {
         channel(io.broker, id)?;
-        io.broker.describe(&mut io.cx, self.wait(stream, Pending::Get), id);
+        io.broker.describe(&mut io.cx, self.wait(stream, Pending::Get), vec![id]);
         Ok(())
     }
 
@@ -213,7 +213,7 @@ impl Management {
         if !channels.is_empty() {
             // The head is sent, so the terms no longer matter.
             let tag = self.wait(StreamId::new(conn, Terms::UNREADABLE), Pending::List);
-            return io.broker.describe_many(&mut io.cx, tag, channels);
+            return io.broker.describe(&mut io.cx, tag, channels);
         }
         let mut bytes = BytesMut::new();
         chunk(&listing, &mut bytes, api::put_list_end);

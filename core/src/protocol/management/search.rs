@@ -65,7 +65,7 @@ impl Management {
         match search.step(io.broker.catalogue(), io.cx.config.id_length) {
             None => io.spawn(Task::Adapter(self.wait(stream, Pending::Search(search)))),
             Some(found) if found.is_empty() => io.respond(stream, Ok(Answer::data("Success: the channels.", &[(); 0]))),
-            Some(found) => io.broker.describe_many(&mut io.cx, self.wait(stream, Pending::Found), found),
+            Some(found) => io.broker.describe(&mut io.cx, self.wait(stream, Pending::Found), found),
         }
         STEP_WORK
     }

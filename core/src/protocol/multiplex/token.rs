@@ -46,7 +46,7 @@ impl Session<'_, '_> {
             let tag = self.pause_for_token(id, token, MayWait::ForKeys);
             return self.io.broker.defer_verification(&mut self.io.cx, tag, cost);
         }
-        let result = match self.io.broker.verify_token(&token) {
+        let result = match self.io.broker.authorizer().verify_token(&token) {
             Err(TokenError::KeysPending) if may_wait != MayWait::No => {
                 let tag = self.pause_for_token(id, token, MayWait::No);
                 return self.io.broker.await_keys(&mut self.io.cx, tag);

@@ -116,8 +116,8 @@ fn verified_jwt(io: &mut Io, request: &HttpRequest) -> Result<String, Problem> {
     let credentials = Credentials::of(request.query(), &request.head.headers);
     let missing =
         || Problem::unauthorized("Pass the new JWT as \"Authorization: Bearer TOKEN\".").coded("token-missing");
-    let token = io.broker.find_jwt(&credentials)?.ok_or_else(missing)?;
-    io.broker.verify_token(token)?;
+    let token = io.broker.authenticator().find_jwt(&credentials)?.ok_or_else(missing)?;
+    io.broker.authorizer().verify_token(token)?;
     Ok(token.to_owned())
 }
 

@@ -29,7 +29,7 @@ pub(super) struct Refreshes {
 
 impl Refreshes {
     pub(super) fn start(&mut self, io: &mut Io, clients: &mut dyn Directory, refresh: Refresh) {
-        let identity = match io.broker.verify_token(&refresh.token) {
+        let identity = match io.broker.authorizer().verify_token(&refresh.token) {
             Err(TokenError::KeysPending) if self.waiting.len() < WAITING_MAX => {
                 let key = io.broker.next_key(&mut io.cx);
                 self.waiting.insert(key, refresh);
