@@ -12,6 +12,7 @@ use crate::{
 pub fn grammar(command: Subcommand) -> Grammar {
     match command {
         Subcommand::Create => create::GRAMMAR,
+        Subcommand::Update => crate::update::GRAMMAR,
         Subcommand::List => list::GRAMMAR,
         Subcommand::Delete => delete::GRAMMAR,
         Subcommand::Token => token::GRAMMAR,

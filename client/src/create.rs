@@ -22,7 +22,7 @@ pub const GRAMMAR: Grammar = Grammar {
         flag("--timeout", "MS", "expire when idle, such as 10m; -1 is never (default: 1d)"),
         flag("--history", "", "store up to 100 messages, for 5 minutes, at most 1M"),
         flag("--history-size", "N", "maximum number of stored messages"),
-        flag("--history-ttl", "MS", "maximum age of stored messages"),
+        flag("--history-ttl", "MS", "maximum age of stored messages; -1 is unlimited"),
         flag("--history-bytes", "N", "maximum total size of stored messages, such as 64K"),
         flag("--durable", "", "store the history on disk (default: 1M messages, 7 days)"),
         flag("--closable", "", "allow the history to be ended with the command close"),
@@ -42,7 +42,10 @@ const LARGEST: i64 = 1 << 53;
 
 /// What the channel is to keep, if anything. Limits that are not given are the node's to choose.
 fn history(arguments: &Arguments) -> Result<Option<Value>, Failure> {
-    let millis = arguments.millis_field("--history-ttl", 1..=LARGEST as u64)?;
+    let millis = match arguments.text("--history-ttl") {
+        Some("-1") => Some(Value::from(-1)),
+        _ => arguments.millis_field("--history-ttl", 1..=LARGEST as u64)?,
+    };
     let limits = [
         ("size", arguments.number("--history-size", 1..=LARGEST as u64)?.map(Value::from)),
         ("ttl", millis),
@@ -83,13 +86,9 @@ async fn check_settings(arguments: &Arguments, node: &Node, answer: &Value, chan
     Err(Failure::refused(format!("the node does not support {flag} and must be upgraded; {outcome}")))
 }
 
-/// Creates a channel.
-pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
+/// Reads the flags for the settings that `update` can change later.
+pub fn changeable_settings(arguments: &Arguments) -> Result<Map<String, Value>, Failure> {
     let mut wanted = Map::new();
-    let pattern = arguments.next().unwrap_or_default();
-    // What is none, the node names together with those that there are.
-    let pattern = Pattern::parse(text::value(&pattern)).map_or(pattern, |pattern| pattern.as_str().to_owned());
-    wanted.insert("pattern".to_owned(), Value::from(pattern));
     if let Some(limit) = arguments.number("--client-limit", -1..=LARGEST)? {
         wanted.insert("clientLimit".to_owned(), Value::from(limit));
     }
@@ -100,16 +99,26 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
             .map_err(|_| arguments.wrong("--timeout", "a duration such as 500ms, 10s or 5m, or -1 for no expiry"))?,
     };
     wanted.extend(timeout.map(|timeout| ("timeout".to_owned(), timeout)));
-    wanted.extend(history(&arguments)?.map(|history| ("history".to_owned(), history)));
+    wanted.extend(history(arguments)?.map(|history| ("history".to_owned(), history)));
     wanted.extend(arguments.text("--slow").map(|slow| ("slow".to_owned(), slow.into())));
     wanted.extend(
         arguments.size("--send-buffer", 1..=LARGEST as usize)?.map(|size| ("sendBuffer".to_owned(), size.into())),
     );
+    wanted.extend(queue(arguments)?.map(|queue| ("queue".to_owned(), queue)));
+    Ok(wanted)
+}
+
+/// Creates a channel.
+pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
+    let mut wanted = changeable_settings(&arguments)?;
+    let pattern = arguments.next().unwrap_or_default();
+    // What is none, the node names together with those that there are.
+    let pattern = Pattern::parse(text::value(&pattern)).map_or(pattern, |pattern| pattern.as_str().to_owned());
+    wanted.insert("pattern".to_owned(), Value::from(pattern));
     wanted.extend(arguments.has("--presence").then(|| ("presence".to_owned(), true.into())));
     for (field, flag) in CONFIRMED_SETTINGS {
         wanted.extend(arguments.has(flag).then(|| (field.to_owned(), true.into())));
     }
-    wanted.extend(queue(&arguments)?.map(|queue| ("queue".to_owned(), queue)));
     let (method, path) = match arguments.text("--name") {
         Some(name) if is_name(name) => ("PUT", format!("/channels/{name}")),
         Some(_) => return Err(arguments.wrong("--name", "a channel name such as room:42")),

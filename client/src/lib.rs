@@ -79,6 +79,7 @@ mod stream;
 mod subscribe;
 mod token;
 mod trust;
+mod update;
 mod utf16;
 mod work;
 
@@ -142,6 +143,7 @@ async fn dispatch(
         Subcommand::Reply => reply::run(arguments, config, &interrupt).await,
         Subcommand::Echo => echo::run(arguments, config, &interrupt).await,
         Subcommand::Token => interrupt.unless(token::run(arguments, config)).await,
+        Subcommand::Update => interrupt.unless(update::run(arguments, config)).await,
         Subcommand::Delete => interrupt.unless(delete::run(arguments, config)).await,
         Subcommand::Hook => interrupt.unless(hook::run(arguments, config)).await,
         Subcommand::History => interrupt.unless(recall::run(arguments, config)).await,

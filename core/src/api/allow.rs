@@ -5,8 +5,8 @@
 pub struct Allow(u8);
 
 impl Allow {
-    const NAMES: [&'static str; 6] = ["GET", "HEAD", "POST", "DELETE", "OPTIONS", "PUT"];
-    /// The response to `OPTIONS *`. It lacks `PUT`, which depends on the node's settings.
+    const NAMES: [&'static str; 7] = ["GET", "HEAD", "POST", "DELETE", "OPTIONS", "PUT", "PATCH"];
+    /// The response to `OPTIONS *`. It lacks `PUT` and `PATCH`, which depend on the path or the node's settings.
     pub const ALL: Allow = Allow(0b1_1111);
 
     /// Adds a route's method. `GET` includes `HEAD`, and every method includes `OPTIONS`.
@@ -16,6 +16,7 @@ impl Allow {
             "POST" => 0b1_0100,
             "DELETE" => 0b1_1000,
             "PUT" => 0b11_0000,
+            "PATCH" => 0b101_0000,
             _ => 0,
         };
         Allow(self.0 | bits)

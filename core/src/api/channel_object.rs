@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 use http::StatusCode;
-use wrs_storage::protocol::QueueCounts;
+use wrs_storage::protocol::{QueueCounts, Size};
 
 use super::answer::{CHANNEL_BYTES, put_json_text, put_message};
 use super::problem::Problem;
@@ -11,7 +11,7 @@ use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::base::name::BadName;
 use crate::codec::http::put_decimal;
-use crate::model::channel::{Channel, QueueSettings, Retention};
+use crate::model::channel::{Channel, QueueSettings, Retention, TTL_NEVER};
 
 impl From<BadName> for Problem {
     fn from(error: BadName) -> Self {
@@ -35,12 +35,14 @@ pub(crate) struct ChannelObject<'a> {
     pub(crate) send_buffer_max: usize,
     /// The tasks of a work queue, unless the store is unavailable.
     pub(crate) tasks: Option<QueueCounts>,
+    /// What its history or queue stores, if known.
+    pub(crate) size: Option<Size>,
 }
 
 fn put_history(out: &mut BytesMut, Retention { size, ttl_ms, bytes }: Retention, cursor: Option<Cursor>) {
     for (name, limit) in [(",\"history\":{\"size\":", size), (",\"ttl\":", ttl_ms), (",\"bytes\":", bytes)] {
         out.put_slice(name.as_bytes());
-        put_decimal(out, limit);
+        put_bound(out, Some(limit).filter(|limit| *limit != TTL_NEVER));
     }
     out.put_slice(b"},\"cursor\":");
     match cursor {
@@ -150,6 +152,13 @@ impl ChannelObject<'_> {
         if let Some((queue, limits)) = channel.queue().zip(channel.history) {
             put_queue(out, queue, limits);
             put_task_counts(out, self.tasks);
+        }
+        if let Some(Size { messages, bytes }) = self.size {
+            out.put_slice(b",\"stored\":{\"messages\":");
+            put_decimal(out, messages);
+            out.put_slice(b",\"bytes\":");
+            put_decimal(out, bytes);
+            out.put_u8(b'}');
         }
         out.put_u8(b'}');
     }

@@ -4,7 +4,7 @@
 //! and the allowed values.
 
 use super::problem::Problem;
-use crate::base::text::shorten;
+use crate::base::text::{self, shorten};
 use crate::codec::http::{FieldName, Fields, Query};
 use crate::codec::members;
 use crate::model::channel::Channel;
@@ -28,6 +28,20 @@ pub(super) const PUT_FIELDS: [&str; 11] = [
     "closable",
     "durable",
     "queue",
+    "auth",
+];
+pub(super) const PATCH_FIELDS: [&str; 12] = [
+    "pattern",
+    "clientLimit",
+    "timeout",
+    "history",
+    "presence",
+    "slow",
+    "sendBuffer",
+    "closable",
+    "durable",
+    "queue",
+    "inherit",
     "auth",
 ];
 
@@ -67,6 +81,18 @@ pub(crate) fn put_settings(
 ) -> Result<PartialSettings, Problem> {
     let [fields @ .., _] = members::read(body, is_form(headers)?, PUT_FIELDS)?;
     PartialSettings::parse(fields, send_buffer_max).map_err(Problem::bad_request)
+}
+
+/// Reads the body of `PATCH /channels/{id}`, and its field `inherit`.
+pub(crate) fn patch_settings(
+    headers: &impl Fields,
+    body: &[u8],
+    send_buffer_max: usize,
+) -> Result<(PartialSettings, bool), Problem> {
+    let [fields @ .., inherit, _] = members::read(body, is_form(headers)?, PATCH_FIELDS)?;
+    let inherits = inherit.map_or(Some(false), |given| text::switch(text::value(&given)));
+    let inherits = inherits.ok_or(Problem::bad_request("The field \"inherit\" must be true or false."))?;
+    Ok((PartialSettings::parse(fields, send_buffer_max).map_err(Problem::bad_request)?, inherits))
 }
 
 /// The content type of HTML forms, and curl's default for any body.

@@ -66,6 +66,13 @@ pub(crate) fn is_request_guarded(config: &Config, catalogue: &Catalogue, method:
     if method == Method::PUT && rest.is_empty() && is_guarded(&Method::POST, "/channels") {
         return ChannelId::parse(channel, id_length).is_none();
     }
+    // `PATCH` counts as both creating and deleting the channel.
+    if method == Method::PATCH && rest.is_empty() {
+        let performs = |method| is_request_guarded(config, catalogue, method, path);
+        if is_guarded(&Method::POST, "/channels") || performs(&Method::PUT) || performs(&Method::DELETE) {
+            return true;
+        }
+    }
     let alias = match ChannelId::parse(channel, id_length) {
         Some(id) => catalogue.name_of(id).map(ChannelName::to_string),
         // The response must not depend on whether the channel exists.

@@ -40,6 +40,8 @@ impl SearchText {
 pub(crate) struct ChannelFilter {
     pub(crate) text: SearchText,
     pub(crate) needs_webhooks: bool,
+    /// Whether it asks for the durable channels that store the most bytes.
+    pub(crate) wants_largest: bool,
     pub(crate) limit: usize,
 }
 
@@ -47,9 +49,13 @@ impl ChannelFilter {
     /// Returns `None` if the request asks for all channels.
     pub(crate) fn read(query: Query<'_>) -> Result<Option<Self>, Problem> {
         let (text, needs_webhooks) = (SearchText::read(query)?, switch(query, "hooks")?.unwrap_or(false));
-        if text.0.is_empty() && !needs_webhooks {
+        let wants_largest = switch(query, "largest")?.unwrap_or(false);
+        if wants_largest && (!text.0.is_empty() || needs_webhooks || filter_text(query, "after")?.is_some()) {
+            return Err(Problem::bad_request("The parameter \"largest\" can be combined only with \"limit\"."));
+        }
+        if text.0.is_empty() && !needs_webhooks && !wants_largest {
             return Ok(None);
         }
-        Ok(Some(ChannelFilter { text, needs_webhooks, limit: row_limit(query)? }))
+        Ok(Some(ChannelFilter { text, needs_webhooks, wants_largest, limit: row_limit(query)? }))
     }
 }

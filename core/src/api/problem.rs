@@ -197,9 +197,8 @@ impl Problem {
             StorageError::Refused(Refusal::TooLarge) | StorageError::TooLargeToReplicate => {
                 StatusCode::PAYLOAD_TOO_LARGE
             }
-            StorageError::Refused(Refusal::QueueFull | Refusal::StorageFull) | StorageError::Unavailable => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+            StorageError::Refused(Refusal::QueueFull | Refusal::StorageFull | Refusal::GroupFull)
+            | StorageError::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         };
         let problem = Problem::not_published(status, PublishError::Storage(error));
         if problem.is_temporary() { problem.with("Retry-After", RETRY_AFTER.to_string()) } else { problem }
@@ -253,7 +252,11 @@ impl From<PublishError> for Problem {
             PublishError::MayNotSend => StatusCode::FORBIDDEN,
             PublishError::Closed => StatusCode::CONFLICT,
             PublishError::Storage(error) => return Problem::storage(error),
-            PublishError::TooLargeForBridge => StatusCode::PAYLOAD_TOO_LARGE,
+            PublishError::RateLimited => {
+                let problem = Problem::not_published(StatusCode::TOO_MANY_REQUESTS, error);
+                return problem.with("Retry-After", "1");
+            }
+            PublishError::TooLargeForBridge | PublishError::TooLargeForNamespace => StatusCode::PAYLOAD_TOO_LARGE,
         };
         Problem::not_published(status, error)
     }

@@ -143,6 +143,9 @@ impl Warnings {
         let mut warnings = Warnings::default();
         match route {
             Route::PutChannel(_) => warnings.check_body(body, &Schema { names: &create::PUT_FIELDS, ..CHANNEL }),
+            Route::Channel(_, ChannelCall::Update) => {
+                warnings.check_body(body, &Schema { names: &create::PATCH_FIELDS, ..CHANNEL })
+            }
             Route::CreateChannel => warnings.check_body(body, &CHANNEL),
             Route::CreateChannelByGet => {
                 warnings.check_query(query, &Schema { names: &create::QUERY_FIELDS, ..CHANNEL })

@@ -59,6 +59,7 @@ pub(crate) enum Route<'p> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ChannelCall {
     Get,
+    Update,
     Delete,
     DeleteByGet,
     Connect,

@@ -1,10 +1,12 @@
 //! Authorization: credentials in, a [`Grant`] out. Publishing and subscribing on a channel of the catalogue require one.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::admission::{Credentials, TokenHash};
 use super::identity::{Identity, TokenError};
 use super::tokens::{May, Pass, PassId, Passes};
+use crate::auth::account::Account;
 use crate::base::id::ChannelId;
 
 /// What a client wants to do on a channel.
@@ -57,17 +59,28 @@ pub(crate) struct Grant {
     token: Option<PassId>,
     identity: Option<Arc<Identity>>,
     is_by_rights: bool,
+    has_api_token: bool,
 }
 
 impl Grant {
     /// Permissions that the operator has configured, and that need no token.
     pub(crate) fn configured(channel: ChannelId, permissions: May) -> Self {
-        Grant { channel, permissions, token: None, identity: None, is_by_rights: false }
+        Grant { channel, permissions, token: None, identity: None, is_by_rights: false, has_api_token: false }
     }
 
     /// Permissions that come from the claims of a JWT or the rules of a namespace.
     pub(crate) fn by_rights(channel: ChannelId, permissions: May) -> Self {
         Grant { is_by_rights: true, ..Grant::configured(channel, permissions) }
+    }
+
+    /// All permissions, and no limits per user.
+    pub(crate) fn by_api_token(channel: ChannelId) -> Self {
+        Grant { has_api_token: true, ..Grant::configured(channel, May::ALL) }
+    }
+
+    /// `None` if no limits per user apply.
+    pub(crate) fn account(&self, from: IpAddr) -> Option<Account> {
+        (!self.has_api_token).then(|| Account::new(self.identity(), from))
     }
 
     pub(crate) fn with_identity(self, identity: Option<Arc<Identity>>) -> Self {

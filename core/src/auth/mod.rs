@@ -1,5 +1,6 @@
 //! Authentication and admission limits.
 
+pub(crate) mod account;
 pub mod admission;
 pub(crate) mod channel_pattern;
 pub(crate) mod grant;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
@@ -13,6 +14,7 @@ use super::interface::{
 };
 use super::membership::Membership;
 use super::page::StoredBatch;
+use super::quota_state::Quotas;
 use super::router::{Router, Sender};
 use super::table::{Local, Receiver, SlotIndex};
 use crate::auth::tokens::PassId;
@@ -72,6 +74,8 @@ pub(super) enum Timer {
     UsageReport,
     Imports,
     BridgeWait,
+    Recounts,
+    MessageRates,
 }
 
 /// Work that runs once all earlier events have been handled.
@@ -110,6 +114,11 @@ pub(super) enum Deferred {
     },
     /// The statistics query of this inspection of unused channels is complete.
     Inspected(Ticket, Box<Description>),
+    /// Ask the partition for the sizes in the description with this id.
+    Sizes(Ticket, Vec<ChannelId>),
+    /// Tell shard 0 about a connection that counts towards `WRS_MAX_CLIENTS_PER_USER`.
+    UserJoined(Arc<str>, ConnId),
+    UserLeft(Arc<str>, ConnId),
     /// The clients are gone after the node's eviction with this number.
     Reset(u64),
 }
@@ -140,6 +149,7 @@ pub(super) struct Common {
     /// At a directory: the channels that other nodes must be told about, and whether their count has changed.
     pub(super) unreported: BTreeMap<ChannelId, bool>,
     pub(super) report_timer: Option<Time>,
+    pub(super) quotas: Quotas,
     /// Whether the node has left its cluster for good.
     pub(super) has_left: bool,
 }
@@ -172,6 +182,10 @@ impl Common {
 
     pub(super) fn next_deferred(&mut self) -> Option<Deferred> {
         self.deferred.pop_front()
+    }
+
+    pub(super) fn defer(&mut self, step: Deferred) {
+        self.deferred.push_back(step);
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
@@ -298,6 +312,11 @@ impl<'a> Bus<'a> {
     /// Whether a message about replicas is older than this shard's last report about them.
     pub(super) fn is_stale(&self, epoch: u64) -> bool {
         epoch < self.authority().sealed()
+    }
+
+    /// Whether every member supports a protocol version.
+    pub(super) fn all_support(&self, version: u8) -> bool {
+        self.members().iter().all(|(_, member)| member.version >= version)
     }
 
     pub(super) fn client(&self, key: Key) -> ClientId {

@@ -17,10 +17,15 @@ use crate::webhook::{Hook, HookChange, HookId};
 /// The changes that turn the catalogue's channels into `wanted`. The deletions come first, because they free the names.
 pub(super) fn channel_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, Channel)>) -> Vec<Command> {
     let wanted: BTreeMap<_, _> = wanted.into_iter().collect();
-    let removed = catalogue.range(None).filter(|(id, entry)| wanted.get(id) != Some(&entry.channel));
+    let is_kept = |id: &ChannelId, old: &Channel| wanted.get(id).is_some_and(|new| new.is_same_channel(old));
+    let removed = catalogue.range(None).filter(|(id, entry)| !is_kept(id, &entry.channel));
     let mut changes: Vec<_> = removed.map(|(id, _)| Command::Delete { id, why: Removal::Deleted }).collect();
-    let added = wanted.into_iter().filter(|(id, channel)| catalogue.channel(*id) != Some(channel));
-    changes.extend(added.map(|(id, channel)| Command::create(id, channel)));
+    changes.extend(wanted.into_iter().filter_map(|(id, channel)| match catalogue.channel(id) {
+        Some(old) if *old == channel => None,
+        // Deleting it would delete its data and close its clients.
+        Some(old) if old.is_same_channel(&channel) => Some(Command::Update { id, base: old.revision, channel }),
+        _ => Some(Command::create(id, channel)),
+    }));
     changes
 }
 
@@ -89,6 +94,7 @@ pub(super) fn report(bus: &mut Bus, command: &Command, outcome: Outcome, before:
             let counter = if timed_out { Counter::ChannelsTimedOut } else { Counter::ChannelsDeleted };
             (counter, 1, Event::ChannelDeleted { channel: *id, timed_out })
         }
+        (Command::Update { id, .. }, Outcome::Noted) => return bus.report(Event::ChannelUpdated { channel: *id }),
         (Command::Reset, _) => {
             (Counter::ChannelsDeleted, before as u64, Event::AllChannelsDeleted { channels: before as u64 })
         }

@@ -92,8 +92,8 @@ impl ControlRequests {
         }
         let refusal = match (&*command, name) {
             (_, Some(name)) if bus.catalogue.find(name.as_str()).is_some() => Some(Outcome::Taken),
-            (Command::Create { namespace_max, .. }, Some(name))
-                if bus.catalogue.namespace_len(name.namespace()) >= *namespace_max =>
+            (Command::Create { limits, .. }, Some(name))
+                if bus.catalogue.namespace_len(name.namespace()) >= limits.total =>
             {
                 Some(Outcome::Full)
             }

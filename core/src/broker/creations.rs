@@ -10,14 +10,17 @@ use std::time::Duration;
 use super::bus::{Bus, Timer};
 use super::control::{ControlRequests, Proposer};
 use super::interface::{CreateError, Notification, Tag};
+use crate::auth::account::Account;
 use crate::base::allowance::{Allowance, next_iteration};
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::model::catalogue::{Catalogue, Command, Outcome};
+use crate::model::catalogue::{Catalogue, Command, CreationLimits, Outcome};
 use crate::model::channel::Channel;
+use crate::model::channel::UPDATES_SINCE;
 use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
 use crate::model::settings::PartialSettings;
+use crate::telemetry::metrics::Limit;
 use crate::users::namespaces::Namespaces;
 
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -34,10 +37,18 @@ enum Stage {
     Unconfirmed(u64, ChannelId),
 }
 
+/// A request that waits for a creation.
+#[derive(Debug)]
+pub(super) struct Waiter {
+    pub(super) tag: Tag,
+    /// The address and the user that the creation counts towards.
+    pub(super) from: IpAddr,
+    pub(super) account: Option<Account>,
+}
+
 #[derive(Debug)]
 struct Pending {
-    /// With the address that the creation counts towards.
-    waiters: Vec<(Tag, IpAddr)>,
+    waiters: Vec<Waiter>,
     stage: Stage,
     attempts: u32,
     deadline: Time,
@@ -71,12 +82,12 @@ pub(super) fn is_publish_dropped(catalogue: &Catalogue, namespaces: &Namespaces,
 
 impl Creations {
     /// Call [`Creations::advance`] after this and the following methods.
-    pub(super) fn add(&mut self, bus: &Bus, tag: Tag, name: &ChannelName, from: IpAddr) {
+    pub(super) fn add(&mut self, bus: &Bus, name: &ChannelName, waiter: Waiter) {
         if let Some(pending) = self.pending.get_mut(name) {
-            return pending.waiters.push((tag, from));
+            return pending.waiters.push(waiter);
         }
         let deadline = bus.now + WAIT_MAX;
-        let pending = Pending { waiters: vec![(tag, from)], stage: Stage::Queued, attempts: 0, deadline };
+        let pending = Pending { waiters: vec![waiter], stage: Stage::Queued, attempts: 0, deadline };
         self.pending.insert(name.clone(), pending);
         self.deadlines.insert((deadline, name.clone()));
         if !self.follow_catalogue(bus.catalogue, name) {
@@ -94,8 +105,8 @@ impl Creations {
         let Some(pending) = self.pending.get_mut(name) else { return };
         let error = match outcome {
             Outcome::TooOften => {
-                let refused = pending.waiters.extract_if(.., |(_, address)| *address == from);
-                self.results.extend(refused.map(|(tag, _)| (tag, Err(CreateError::TooOften))));
+                let refused = pending.waiters.extract_if(.., |waiter| waiter.from == from);
+                self.results.extend(refused.map(|waiter| (waiter.tag, Err(CreateError::TooOften))));
                 pending.waiters.is_empty().then_some(CreateError::TooOften)
             }
             Outcome::Created | Outcome::Taken => (pending.attempts >= ATTEMPTS_MAX).then_some(CreateError::NoFreeId),
@@ -166,13 +177,26 @@ impl Creations {
             return self.finish(&name, Err(CreateError::NeedsDataDir));
         }
         let Some(pending) = self.pending.get_mut(&name) else { return };
-        let Some(&(_, from)) = pending.waiters.first() else { return debug_assert!(false, "nobody waits for {name}") };
+        // Older nodes cannot record a creator.
+        let per_user = namespaces.get(name.namespace()).and_then(|namespace| namespace.limits.channels_per_user);
+        let per_user = per_user.filter(|_| bus.all_support(UPDATES_SINCE));
+        let per_creator = per_user.unwrap_or(u64::MAX);
+        let creator = |waiter: &Waiter| per_user.and(waiter.account.as_ref()).map(Account::digest);
+        let catalogue = bus.catalogue;
+        let has_room =
+            |waiter| creator(waiter).is_none_or(|it| catalogue.created_by(name.namespace(), it) < per_creator);
+        let Some(waiter) = pending.waiters.iter().find(|waiter| has_room(waiter)) else {
+            bus.limit_reached(Limit::ChannelsPerUser);
+            return self.finish(&name, Err(CreateError::UserFull));
+        };
+        let from = waiter.from;
+        channel.creator = creator(waiter);
         (pending.stage, pending.attempts) = (Stage::Proposed, pending.attempts + 1);
         self.proposals += 1;
         let id = ChannelId::from_bits(bus.env.random.bits128(), bus.config.id_length);
         channel.name = Some(name.clone());
         channel.draw_storage_key(&mut bus.env.random);
-        let command = Command::Create { id, channel, namespace_max };
+        let command = Command::Create { id, channel, limits: CreationLimits { total: namespace_max, per_creator } };
         control.propose(bus, Proposer::FirstUse(name, from), command, Some(from));
     }
 
@@ -199,6 +223,6 @@ impl Creations {
             Stage::Unconfirmed(number, _) => _ = self.unconfirmed.remove(&(number, name.clone())),
             Stage::Proposed => {}
         }
-        self.results.extend(waiters.into_iter().map(|(tag, _)| (tag, result)));
+        self.results.extend(waiters.into_iter().map(|waiter| (waiter.tag, result)));
     }
 }

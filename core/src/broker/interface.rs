@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wrs_storage::protocol::{Blob, QueueCounts};
+use wrs_storage::protocol::{Blob, QueueCounts, Size};
 
 use super::page::{StoredBatch, batches};
 use super::router::Sender;
@@ -182,6 +182,8 @@ pub(crate) enum CreateError {
     /// Its namespace does not create channels on first use.
     NoChannel,
     NamespaceFull,
+    /// The user has reached the namespace's `maxChannelsPerUser`.
+    UserFull,
     CatalogueFull,
     /// The client's address has exceeded its creation rate.
     TooOften,
@@ -281,6 +283,8 @@ pub(crate) struct Description {
     pub(crate) closed: BTreeSet<ChannelId>,
     /// The tasks of each work queue.
     pub(crate) queues: BTreeMap<ChannelId, QueueCounts>,
+    /// What each history or work queue stores, if that is known.
+    pub(crate) sizes: BTreeMap<ChannelId, Size>,
 }
 
 /// A batch of changes of a channel's users.
@@ -460,6 +464,8 @@ pub(crate) enum BrokerEvent {
     Unthrottled(ConnId),
     /// The broker has told the client on a connection that one of its messages reached nobody.
     MessageRefused(ConnId, PublishError),
+    /// The connection's user exceeds `WRS_MAX_CLIENTS_PER_USER`, so it must be closed.
+    UserLimit(ConnId),
     /// A subscriber has missed messages, and its encoding cannot say so.
     Gap(ConnId),
     /// A subscriber has been given every message of a closed stream, and receives nothing more. `end` is the end's cursor.

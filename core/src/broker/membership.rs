@@ -86,6 +86,14 @@ impl Membership {
         self.toward(self.members.home(channel)?, home_of(channel, self.shards))
     }
 
+    /// The address of a channel's owner, whose node may have another number of shards.
+    pub(crate) fn owner_address(&self, channel: ChannelId) -> Option<(Life, ShardId)> {
+        let life = self.members.home(channel)?;
+        let shards =
+            if life == self.life { self.shards } else { self.members.get(self.members.node_of(life)?)?.shards };
+        Some((life, home_of(channel, shards)))
+    }
+
     pub(crate) fn is_owner(&self, channel: ChannelId) -> bool {
         self.owner(channel) == Some(PeerId::Shard(self.here))
     }

@@ -35,8 +35,11 @@ pub mod owner;
 pub(crate) mod page;
 pub(crate) mod presence;
 pub(crate) mod publishes;
+mod quota_state;
+mod quotas;
 pub(crate) mod readers;
 mod rebalance;
+mod recounts;
 mod registrations;
 mod removals;
 mod replication;
@@ -90,6 +93,7 @@ use presence::Presence;
 use publishes::Publishes;
 use readers::Readers;
 use rebalance::Rebalance;
+use recounts::Recounts;
 use removals::Removals;
 use replication::Replication;
 use retired::Retired;
@@ -158,6 +162,7 @@ pub(crate) struct Broker {
     epochs: Epochs,
     rebalance: Rebalance,
     departures: Departures,
+    recounts: Recounts,
     removals: Removals,
     unshared: Unshared,
     retired: Retired,
@@ -197,6 +202,7 @@ impl Broker {
             epochs: Epochs::default(),
             rebalance: Rebalance::default(),
             departures: Departures::default(),
+            recounts: Recounts::default(),
             removals: Removals::default(),
             unshared: Unshared::default(),
             retired: Retired::default(),
@@ -209,6 +215,7 @@ impl Broker {
     pub(crate) fn configure(&mut self, config: &Config) {
         *self.authenticator = Authenticator::new(config, &config.jwt);
         self.namespaces = Arc::new(Namespaces::of(config));
+        self.shared.common.quotas.set_namespaces(&self.namespaces);
         *self.durable = Durable::new(config.storage_max);
         self.configure_bridge(config);
     }
@@ -218,6 +225,9 @@ impl Broker {
             self.key_waiters.on_loaded(&mut self.shared.bus(cx));
         }
         self.update_bridged_namespaces(cx);
+        if self.shared.common.quotas.set_namespaces(&self.namespaces) {
+            self.durable.on_namespaces_changed(&mut self.shared.bus(cx));
+        }
     }
 
     pub(crate) fn catalogue(&self) -> &Catalogue {

@@ -4,6 +4,7 @@
 //! count of a receipt comes from the channel's directory on this node, which is asked while the batch is on its way.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use bytes::BytesMut;
 
@@ -11,6 +12,7 @@ use super::bridge::exports;
 use super::bus::{Bus, Deferred, Recipient};
 use super::directory::counts;
 use super::interface::{AdapterId, Key, Notification, Sink, Tag};
+use super::quotas;
 use super::router::{NewMessage, Sender};
 use super::stream_end::REFUSED_OFFSET;
 use super::table::Way;
@@ -38,6 +40,24 @@ pub(crate) struct Publisher {
     pub(crate) grant: Grant,
     /// The connection to pause while peers cannot keep up.
     pub(crate) conn: ConnId,
+    pub(crate) from: IpAddr,
+}
+
+impl Publisher {
+    fn check_quotas(&self, bus: &mut Bus, sizes: impl Iterator<Item = usize>) -> Result<(), PublishError> {
+        quotas::check(bus, self.grant.channel(), |_| self.grant.account(self.from), sizes)
+    }
+
+    /// Returns false after it has reported a refusal.
+    fn is_within_quotas<'m>(&self, bus: &mut Bus, messages: impl Iterator<Item = (Kind, &'m [u8])>) -> bool {
+        let result = self.check_quotas(bus, messages.map(|(_, payload)| payload.len()));
+        result.map_err(|error| refuse(bus, self.tag, error)).is_ok()
+    }
+}
+
+fn refuse(bus: &mut Bus, tag: Tag, error: PublishError) {
+    bus.metrics().increase(Counter::MessagesRefused, 1);
+    bus.notify(tag, Notification::Refused(error));
 }
 
 /// What a receipt waits for.
@@ -110,7 +130,7 @@ pub(super) struct Publishes {
 }
 
 fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, Way)> {
-    let Publisher { tag, ref grant, conn } = *publisher;
+    let Publisher { tag, ref grant, conn, .. } = *publisher;
     debug_assert!(grant.permissions().send, "the grant was not requested for publishing");
     let channel = grant.channel();
     let slot = bus.begin_request(channel, tag.key)?;
@@ -129,7 +149,9 @@ pub(super) fn send_request(bus: &mut Bus, publisher: &Publisher, meta: MetaRef, 
         counts::record_use(bus, sender.channel, None);
         bus.router.admit(sender.slot, sender.client.serial);
         let message = NewMessage { kind: Kind::Text, payload: request, meta };
-        let result = bus.router.publish_message(bus.now, &sender, message, bus.out);
+        let result = publisher
+            .check_quotas(bus, std::iter::once(request.len()))
+            .and_then(|()| bus.router.publish_message(bus.now, &sender, message, bus.out));
         bus.report_in_order(sender.client, result);
         bus.flush();
     }
@@ -164,6 +186,7 @@ impl Publishes {
         let (sender, way) = open(bus, publisher)?;
         if bus.router.exports.is_some()
             && exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
+            || !publisher.is_within_quotas(bus, messages.clone())
         {
             return None;
         }
@@ -189,7 +212,9 @@ impl Publishes {
         messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
     ) {
         let Some((sender, way)) = open(bus, publisher) else { return };
-        if exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone()) {
+        if exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
+            || !publisher.is_within_quotas(bus, messages.clone())
+        {
             return;
         }
         debug_assert!(
@@ -220,6 +245,10 @@ impl Publishes {
         message: NewMessage,
     ) -> Option<Sent> {
         let way = bus.router.roster.at(sender.slot)?.way;
+        if let Err(error) = quotas::check_subscriber(bus, sender, message.payload.len()) {
+            refuse(bus, tag, error);
+            return None;
+        }
         let messages = std::iter::once((message.kind, message.payload));
         if bus.router.exports.is_some() && exports::refuse_oversized(bus, tag, sender.channel, messages) {
             return None;

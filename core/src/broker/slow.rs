@@ -18,8 +18,9 @@ pub(super) fn subscriber_flushed(bus: &mut Bus, readers: &mut Readers, sender: &
     // The settings do not apply to a client that only publishes.
     let settings = subscriber.and_then(|_| bus.catalogue.channel(channel));
     let limits = limits(settings, bus.config.send_buffer_bytes_max);
-    let Some(subscriber) = subscriber.filter(|_| settings.is_some_and(|it| it.slow == Slow::Skip) && !has_history)
-    else {
+    // A subscriber that is being skipped catches up even if the setting has changed since.
+    let skips = settings.is_some_and(|it| it.slow == Slow::Skip) || bus.router.skipping.contains(channel, serial);
+    let Some(subscriber) = subscriber.filter(|_| skips && !has_history) else {
         return readers.subscriber_flushed(bus, sender, unsent, limits);
     };
     if unsent > limits.slow_above {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use wrs_storage::protocol::QueueCounts;
+use wrs_storage::protocol::{QueueCounts, Size};
 
 use super::bus::{Bus, Deferred};
 use super::interface::{Description, Notification, Tag};
@@ -14,7 +14,8 @@ use crate::base::cursor::{Cursor, Since};
 use crate::base::id::{ChannelId, GATE, Life};
 use crate::base::time::Time;
 use crate::codec::end::has_end;
-use crate::peer_message::{Mail, Page, PeerId, Tally, Ticket};
+use crate::model::channel::UPDATES_SINCE;
+use crate::peer_message::{Mail, Page, PeerId, Tally, Ticket, Unicast};
 
 /// Whom a query is for.
 #[derive(Clone, Copy, Debug)]
@@ -218,8 +219,24 @@ impl Statistics {
         }
         let ticket = bus.next_ticket();
         self.incomplete.insert(ticket, Incomplete { purpose, description, missing: histories.len() });
-        for channel in histories {
+        // The sizes are requested first and take the same path, so they arrive before the ends or not at all.
+        let (durable, in_memory): (Vec<_>, Vec<_>) = histories.into_iter().partition(|it| bus.router.is_durable(*it));
+        let has_sizes = bus.all_support(UPDATES_SINCE);
+        if has_sizes && !durable.is_empty() {
+            bus.defer(Deferred::Sizes(ticket, durable.clone()));
+        }
+        for channel in in_memory.into_iter().chain(durable) {
+            let has_primary = has_sizes && !bus.router.is_durable(channel);
+            if let Some(primary) = bus.membership().owner_address(channel).filter(|_| has_primary) {
+                bus.unicast(None, primary, Unicast::HistorySizeQuery(ticket.0, channel));
+            }
             readers.query(bus, channel, Reader::Statistics(ticket), position_of(Since::Now));
+        }
+    }
+
+    pub(super) fn on_sizes(&mut self, ticket: Ticket, sizes: impl IntoIterator<Item = (ChannelId, Size)>) {
+        if let Some(incomplete) = self.incomplete.get_mut(&ticket) {
+            incomplete.description.sizes.extend(sizes);
         }
     }
 

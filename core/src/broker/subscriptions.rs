@@ -439,6 +439,7 @@ impl Subscriptions {
     #[inline]
     pub(super) fn unsubscribe(bus: &mut Bus, readers: &mut Readers, sender: &Sender) {
         let Sender { client, channel, slot, .. } = *sender;
+        bus.common.quotas.remove_account(client.serial);
         if !bus.common.recipients.is_empty() && bus.common.recipients.remove(&Key::of(client)).is_some() {
             bus.router.dismiss(channel, client.serial);
             counts::record_named_use(bus, channel);
@@ -526,11 +527,12 @@ pub(super) fn activate(
         bus.metrics().joined();
     }
     bus.report(Event::ClientJoined { channel, client });
-    // The adapter of an added subscription reports its refusals, which plain pub-sub has only with a bridge.
+    // The adapter of an added subscription reports its refusals, which plain pub-sub has only with a bridge or quotas.
     let may_be_refused = || {
         bus.catalogue.get(channel).is_some_and(|entry| entry.channel.pattern != Pattern::PubSub)
             || bus.catalogue.is(channel, |it| it.has_storage_settings())
             || bus.router.exports.is_some()
+            || bus.common.quotas.of(bus.catalogue, channel).is_some()
     };
     if matches!(sink, Sink::Adapter(_)) || !is_subscriber || role == Role::Added && may_be_refused() {
         let added_to = (role == Role::Added).then_some(channel);

@@ -165,8 +165,12 @@ impl Rig {
 
     fn publish(&mut self, grant: Grant, text: &str) -> Vec<Notification> {
         self.call(|broker, cx| {
-            let publisher =
-                Publisher { tag: Tag { adapter: ADAPTER, key: broker.next_key(cx) }, grant, conn: conn(99) };
+            let publisher = Publisher {
+                tag: Tag { adapter: ADAPTER, key: broker.next_key(cx) },
+                grant,
+                conn: conn(99),
+                from: FROM,
+            };
             broker.publish_batch(
                 cx,
                 &publisher,

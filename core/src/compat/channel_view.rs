@@ -85,6 +85,7 @@ impl ChannelView {
             is_closed: false,
             send_buffer_max: 0,
             tasks: None,
+            size: None,
         })
     }
 }

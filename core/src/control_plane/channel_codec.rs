@@ -3,6 +3,7 @@
 //! It has one part for each protocol version that added settings. A part is written only if the channel needs it, so a channel that
 //! an older version can represent keeps its encoding.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
@@ -103,6 +104,39 @@ pub(super) fn read_storage_settings(reader: &mut Reader, channel: &mut Channel) 
         channel.storage = Some(Arc::new(Storage { key, partition, queue }));
     }
     channel.has_storage_settings().then_some(())
+}
+
+/// Writes the fields of version 7.
+pub(super) fn put_revision(out: &mut BytesMut, channel: &Channel) {
+    out.put_u32_le(channel.revision);
+    out.put_u64_le(channel.creator.map_or(0, NonZeroU64::get));
+}
+
+pub(super) fn read_revision(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
+    (channel.revision, channel.creator) = (u32::from_le_bytes(reader.array()?), NonZeroU64::new(reader.u64()?));
+    Some(())
+}
+
+/// Writes all parts, for entries that only version 7 can read.
+pub(super) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
+    out.put_slice(&[base_version(channel), u8::from(channel.has_storage_settings())]);
+    put_channel(out, id, channel);
+    put_attributes(out, channel);
+    if channel.has_storage_settings() {
+        put_storage_settings(out, channel);
+    }
+    put_revision(out, channel);
+}
+
+pub(super) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
+    let (since, has_storage_settings) = (reader.u8()?, reader.flag()?);
+    let (id, mut channel) = read_channel(reader, since)?;
+    read_attributes(reader, &mut channel)?;
+    if has_storage_settings {
+        read_storage_settings(reader, &mut channel)?;
+    }
+    read_revision(reader, &mut channel)?;
+    Some((id, channel))
 }
 
 fn read_queue(reader: &mut Reader) -> Option<QueueSettings> {

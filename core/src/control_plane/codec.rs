@@ -9,16 +9,16 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::channel_codec::{
-    base_version, put_attributes, put_channel, put_storage_settings, read_attributes, read_channel, read_id,
-    read_storage_settings,
+    base_version, put_attributes, put_channel, put_storage_settings, put_whole, read_attributes, read_channel, read_id,
+    read_storage_settings, read_whole,
 };
 use super::fields::{Reader, put_blob, put_member, put_option};
 use super::{hook_options, hooks, storage_codec};
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{May, Pass, PassId};
 use crate::base::id::{ChannelId, Life};
-use crate::model::catalogue::{Command, Removal};
-pub(crate) use crate::model::channel::{APPS_SINCE, STORAGE_SINCE};
+use crate::model::catalogue::{Command, CreationLimits, Removal};
+pub(crate) use crate::model::channel::{APPS_SINCE, STORAGE_SINCE, UPDATES_SINCE};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
 use crate::model::storage::StorageCommand;
@@ -42,6 +42,8 @@ const CREATE_WITH_ATTRIBUTES: u8 = 19;
 const REVOKE_USER: u8 = 20;
 const LIFT_REVOCATION: u8 = 21;
 const CREATE_WITH_STORAGE: u8 = 22;
+const UPDATE: u8 = 23;
+const CREATE_WITH_CREATOR: u8 = 24;
 const HOOK_WITH_OPTIONS: u8 = 0x60;
 
 /// The version that introduced scoped tokens.
@@ -76,6 +78,7 @@ impl Logged {
     pub(super) fn since(&self) -> u8 {
         match &self.command {
             Command::Create { channel, .. } => channel.since(),
+            Command::Update { .. } => UPDATES_SINCE,
             Command::Delete { .. } | Command::Reset | Command::Node(_) => 1,
             Command::Hook { change, .. } if change.sets_options() => STORAGE_SINCE,
             Command::Hook { .. } => hooks::SINCE,
@@ -127,7 +130,18 @@ fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u8(CREATE);
             put_channel(out, *id, channel);
         }
-        Command::Create { id, channel, namespace_max } => {
+        Command::Create { id, channel, limits } if channel.creator.is_some() => {
+            out.put_u8(CREATE_WITH_CREATOR);
+            put_whole(out, *id, channel);
+            out.put_u64_le(limits.total);
+            out.put_u64_le(limits.per_creator);
+        }
+        Command::Update { id, base, channel } => {
+            out.put_u8(UPDATE);
+            put_whole(out, *id, channel);
+            out.put_u32_le(*base);
+        }
+        Command::Create { id, channel, limits } => {
             let has_storage = channel.has_storage_settings();
             out.put_slice(&[
                 if has_storage { CREATE_WITH_STORAGE } else { CREATE_WITH_ATTRIBUTES },
@@ -135,7 +149,7 @@ fn put_command(out: &mut BytesMut, command: &Command) {
             ]);
             put_channel(out, *id, channel);
             put_attributes(out, channel);
-            out.put_u64_le(*namespace_max);
+            out.put_u64_le(limits.total);
             if has_storage {
                 put_storage_settings(out, channel);
             }
@@ -215,11 +229,19 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             let since = reader.u8()?;
             let (id, mut channel) = read_channel(reader, since)?;
             read_attributes(reader, &mut channel)?;
-            let namespace_max = reader.u64()?;
+            let limits = CreationLimits::total(reader.u64()?);
             if kind == CREATE_WITH_STORAGE {
                 read_storage_settings(reader, &mut channel)?;
             }
-            (!channel.is_basic()).then_some(Command::Create { id, channel, namespace_max })?
+            (!channel.is_basic()).then_some(Command::Create { id, channel, limits })?
+        }
+        CREATE_WITH_CREATOR => {
+            let (id, channel) = read_whole(reader).filter(|(_, channel)| channel.creator.is_some())?;
+            Command::Create { id, channel, limits: CreationLimits { total: reader.u64()?, per_creator: reader.u64()? } }
+        }
+        UPDATE => {
+            let (id, channel) = read_whole(reader)?;
+            Command::Update { id, channel, base: u32::from_le_bytes(reader.array()?) }
         }
         DELETE => {
             let id = read_id(reader)?;
@@ -429,7 +451,7 @@ pub(super) mod tests {
                 storage,
                 ..newest()
             };
-            Command::Create { id, channel, namespace_max: 9 }
+            Command::Create { id, channel, limits: CreationLimits::total(9) }
         };
         let queue = Some(QueueSettings { lease_ms: 30_000, attempts: Some(5), backoff_ms: 0 });
         let options = RequestOptions {
@@ -440,6 +462,12 @@ pub(super) mod tests {
         let hook = |change| Command::Hook { channel: id, id: HookId(3), change };
         for command in [
             create(Pattern::PubSub, false, None),
+            Command::Update { id, base: 2, channel: Channel { revision: 3, closable: true, ..newest() } },
+            Command::Create {
+                id,
+                channel: Channel { name: name.clone(), creator: std::num::NonZeroU64::new(5), ..echo() },
+                limits: CreationLimits { total: 9, per_creator: 2 },
+            },
             create(Pattern::PubSub, true, None),
             create(Pattern::PubSub, true, Some(Storage { key: 1, partition: 0, queue: None })),
             create(Pattern::WorkQueue, false, Some(Storage { key: u64::MAX, partition: 2, queue })),

@@ -19,6 +19,7 @@
 //! - 6: the name and extra settings of the preceding channel
 //! - 7: a revocation
 //! - 8: the storage settings of the preceding channel
+//! - 9: the revision and the creator of the preceding channel
 //! - 0x60: the options of a webhook of the preceding channel
 //! - 0x70: the record of the partition
 //! - 0: the trailer, with the epoch, the members, the ended sessions whose clients may still be connected, the last
@@ -31,11 +32,12 @@ use wrs_raft::{Input, SnapshotMeta};
 
 use super::HANDOVER_SINCE;
 use super::channel_codec::{
-    base_version, put_attributes, put_channel, put_storage_settings, read_attributes, read_channel,
-    read_storage_settings,
+    base_version, put_attributes, put_channel, put_revision, put_storage_settings, read_attributes, read_channel,
+    read_revision, read_storage_settings,
 };
 use super::codec::{
-    APPS_SINCE, PASSES_SINCE, STORAGE_SINCE, VERSION, put_pass, put_revocation, read_pass, read_revocation,
+    APPS_SINCE, PASSES_SINCE, STORAGE_SINCE, UPDATES_SINCE, VERSION, put_pass, put_revocation, read_pass,
+    read_revocation,
 };
 use super::fields::{Reader, put_count, put_member};
 use super::{Cluster, Directive, State, hook_options, hooks, storage_codec};
@@ -57,6 +59,7 @@ const HOOK: u8 = 5;
 const ATTRIBUTES: u8 = 6;
 const REVOCATION: u8 = 7;
 const STORAGE_SETTINGS: u8 = 8;
+const REVISION: u8 = 9;
 /// The options of a webhook of the preceding channel.
 const HOOK_OPTIONS: u8 = 0x60;
 const STORAGE: u8 = 0x70;
@@ -99,6 +102,7 @@ impl Builder {
     fn note(&mut self, command: &Command) {
         match command {
             Command::Create { id, .. }
+            | Command::Update { id, .. }
             | Command::Delete { id, .. }
             | Command::Hook { channel: id, .. }
             | Command::Admit { channel: id, .. }
@@ -168,6 +172,10 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
                     out.put_u8(STORAGE_SETTINGS);
                     put_storage_settings(out, channel);
                 }
+            }
+            if channel.revision > 0 || channel.creator.is_some() {
+                out.put_u8(REVISION);
+                put_revision(out, channel);
             }
         }
         None => {
@@ -282,6 +290,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
             STORAGE_SETTINGS if log_version >= STORAGE_SINCE => {
                 read_storage_settings(&mut reader, channels.get_mut(&last?)?)?;
             }
+            REVISION if log_version >= UPDATES_SINCE => read_revision(&mut reader, channels.get_mut(&last?)?)?,
             STORAGE if log_version >= STORAGE_SINCE => state.storage = storage_codec::read_state(&mut reader)?,
             TRAILER => break,
             _ => return None,
@@ -467,6 +476,20 @@ pub(super) mod tests {
         let (older, newer) = (written(HANDOVER_SINCE - 1), written(HANDOVER_SINCE));
         assert_eq!(newer[1..], [&older[1..], &[1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0]].concat());
         assert_eq!(read(&newer).unwrap().members, members);
+    }
+
+    #[test]
+    fn a_channel_that_changes_after_its_slice_is_stored_with_its_revision() {
+        let (id, mut catalogue, mut builder) = (ChannelId::from_bits(1, 16), Catalogue::new(), Builder::new());
+        catalogue.apply(Time::ZERO, 1, &Command::create(id, echo()));
+        builder.slice(&catalogue);
+        let channel = Channel { revision: 1, send_buffer: Some(8_192), ..echo() };
+        let update = Command::Update { id, base: 0, channel: channel.clone() };
+        builder.note(&update);
+        catalogue.apply(Time::ZERO, 2, &update);
+        assert!(builder.slice(&catalogue));
+        let decoded = read(&builder.finish(VERSION, &Members::new(), &BTreeMap::new())).unwrap();
+        assert_eq!(decoded.state.channels, [(id, channel)]);
     }
 
     proptest! {

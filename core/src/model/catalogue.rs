@@ -6,6 +6,7 @@
 //!
 //! All its collections are `SharedMap`s, so the shards of a node read clones of one catalogue that shard 0 changes.
 
+use std::num::NonZeroU64;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -25,11 +26,17 @@ use crate::webhook::{HookChange, HookId, Hooks, Unchanged};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     /// Adds a channel with a random id that the proposer has chosen. The outcome is [`Outcome::Taken`] if the id or the name is in
-    /// use, and [`Outcome::Full`] if the namespace already has `namespace_max` channels.
+    /// use, and [`Outcome::Full`] if the namespace has reached one of the limits.
     Create {
         id: ChannelId,
         channel: Channel,
-        namespace_max: u64,
+        limits: CreationLimits,
+    },
+    /// Replaces the revision `base` of a channel. The outcome is [`Outcome::Taken`] if it has another one.
+    Update {
+        id: ChannelId,
+        base: u32,
+        channel: Channel,
     },
     Delete {
         id: ChannelId,
@@ -67,10 +74,24 @@ pub(crate) enum Command {
     Node(NodeChange),
 }
 
+/// The most channels in a new channel's namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CreationLimits {
+    pub(crate) total: u64,
+    /// Those with the same creator.
+    pub(crate) per_creator: u64,
+}
+
+impl CreationLimits {
+    pub(crate) const fn total(total: u64) -> Self {
+        CreationLimits { total, per_creator: u64::MAX }
+    }
+}
+
 impl Command {
     /// Adds a channel without checking the limit of a namespace.
     pub(crate) fn create(id: ChannelId, channel: Channel) -> Self {
-        Command::Create { id, channel, namespace_max: u64::MAX }
+        Command::Create { id, channel, limits: CreationLimits::total(u64::MAX) }
     }
 }
 
@@ -124,7 +145,7 @@ pub enum Outcome {
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) channel: Channel,
-    /// When this node applied the creation. It differs between nodes and affects no replicated state.
+    /// When this node applied the creation or the last update. It differs between nodes and affects no replicated state.
     pub(crate) since: Time,
     /// The number of the change that created the channel, or 0 if it needs no confirmation.
     created: u64,
@@ -153,7 +174,8 @@ impl Catalogue {
     pub(crate) fn apply(&mut self, now: Time, number: u64, command: &Command) -> (Outcome, Removed) {
         let noted_or = |is_applied: bool, otherwise| if is_applied { Outcome::Noted } else { otherwise };
         let outcome = match command {
-            Command::Create { id, channel, namespace_max } => self.create(now, number, *id, channel, *namespace_max),
+            Command::Create { id, channel, limits } => self.create(now, number, *id, channel, *limits),
+            Command::Update { id, base, channel } => self.update(now, *id, *base, channel),
             Command::Delete { id, .. } => return self.delete(*id),
             Command::Reset => return (Outcome::Emptied, Removed::All(Box::new(self.take_channels()))),
             Command::Hook { channel, .. } | Command::Admit { channel, .. } if !self.channels.contains_key(channel) => {
@@ -182,16 +204,20 @@ impl Catalogue {
         (outcome, Removed::Nothing)
     }
 
-    fn create(&mut self, now: Time, number: u64, id: ChannelId, channel: &Channel, namespace_max: u64) -> Outcome {
+    fn create(&mut self, now: Time, number: u64, id: ChannelId, channel: &Channel, limits: CreationLimits) -> Outcome {
         let name = channel.name.as_ref();
         if self.channels.contains_key(&id) || name.is_some_and(|name| self.find(name.as_str()).is_some()) {
             return Outcome::Taken;
         }
         if let Some(name) = name {
-            if self.namespace_len(name.namespace()) >= namespace_max {
+            if self.namespace_len(name.namespace()) >= limits.total
+                || channel
+                    .creator
+                    .is_some_and(|creator| self.created_by(name.namespace(), creator) >= limits.per_creator)
+            {
                 return Outcome::Full;
             }
-            self.names.insert(name, id);
+            self.names.insert(name, id, channel.creator);
         }
         if let Some(storage) = &channel.storage {
             self.durable.insert(id, storage.key);
@@ -199,6 +225,17 @@ impl Catalogue {
         let created = if channel.is_basic() { 0 } else { number };
         self.channels.insert(id, Entry { channel: channel.clone(), since: now, created });
         Outcome::Created
+    }
+
+    fn update(&mut self, now: Time, id: ChannelId, base: u32, channel: &Channel) -> Outcome {
+        match self.channels.get(&id) {
+            Some(old) if old.channel.revision == base && old.channel.is_same_channel(channel) => {
+                self.channels.insert(id, Entry { channel: channel.clone(), since: now, created: old.created });
+                Outcome::Noted
+            }
+            Some(_) => Outcome::Taken,
+            None => Outcome::Absent,
+        }
     }
 
     fn delete(&mut self, id: ChannelId) -> (Outcome, Removed) {
@@ -209,7 +246,7 @@ impl Catalogue {
             self.durable.remove(&id);
             self.storage.tombstones.extend([storage.key]);
         }
-        channel.name.iter().for_each(|name| self.names.remove(name));
+        channel.name.iter().for_each(|name| self.names.remove(name, channel.creator));
         (Outcome::Deleted, channel.name.map_or(Removed::Nothing, Removed::Name))
     }
 
@@ -263,6 +300,11 @@ impl Catalogue {
     /// Returns the number of channels in a namespace.
     pub(crate) fn namespace_len(&self, namespace: &str) -> u64 {
         self.names.count(namespace)
+    }
+
+    /// Returns how many of them have this creator.
+    pub(crate) fn created_by(&self, namespace: &str, creator: NonZeroU64) -> u64 {
+        self.names.created_by(namespace, creator)
     }
 
     /// Returns the number of names in a namespace, or with `None` in all.
@@ -371,7 +413,7 @@ mod tests {
         Command::Create {
             id: id(n),
             channel: Channel { name, storage, ..Channel::new(Pattern::PubSub) },
-            namespace_max: 2,
+            limits: CreationLimits::total(2),
         }
     }
 
@@ -396,6 +438,19 @@ mod tests {
         assert!(catalogue.storage().tombstones.iter().eq(&[2]) && catalogue.find("a:2").is_none());
         catalogue.apply(Time::ZERO, 4, &Command::Reset);
         assert!(catalogue.storage().tombstones.iter().eq(&[1, 2]) && catalogue.namespace_len("a") == 0);
+    }
+
+    #[test]
+    fn an_update_applies_only_to_the_revision_and_the_channel_that_it_is_based_on() {
+        let mut catalogue = Catalogue::new();
+        catalogue.apply(Time::ZERO, 1, &create(1, "a:1"));
+        let new = Channel { revision: 1, client_limit: Some(3), ..catalogue.channel(id(1)).unwrap().clone() };
+        let other = Channel { storage: Some(Arc::new(Storage { key: 9, ..Storage::default() })), ..new.clone() };
+        let outcomes = [(1, &other), (1, &new), (1, &new), (2, &new)].map(|(n, channel)| {
+            catalogue.apply(Time::ZERO, 2, &Command::Update { id: id(n), base: 0, channel: channel.clone() }).0
+        });
+        assert_eq!(outcomes, [Outcome::Taken, Outcome::Noted, Outcome::Taken, Outcome::Absent]);
+        assert_eq!(catalogue.channel(id(1)), Some(&new));
     }
 
     #[test]

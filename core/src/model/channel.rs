@@ -1,5 +1,6 @@
 //! A channel's record in the catalogue.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use super::name::ChannelName;
@@ -13,6 +14,10 @@ const HISTORY_SINCE: u8 = 2;
 pub(crate) const APPS_SINCE: u8 = 5;
 /// The version that introduced closable and durable channels.
 pub(crate) const STORAGE_SINCE: u8 = 6;
+/// The version that introduced changes of settings, and quotas.
+pub(crate) const UPDATES_SINCE: u8 = 7;
+/// The `ttl` of a history whose messages never expire.
+pub(crate) const TTL_NEVER: u64 = u64::MAX;
 /// In place of a token's hash. No token has this hash.
 const NO_TOKEN: [u8; 32] = [0; 32];
 /// The smallest `sendBuffer` in bytes.
@@ -100,6 +105,10 @@ pub(crate) struct Channel {
     pub(crate) closable: bool,
     /// `None` unless the channel is durable. Other channels pay only for the pointer.
     pub(crate) storage: Option<Arc<Storage>>,
+    /// Counts the changes of its settings.
+    pub(crate) revision: u32,
+    /// A digest of the user who created it by first use, if its namespace limits the channels per user.
+    pub(crate) creator: Option<NonZeroU64>,
 }
 
 impl Channel {
@@ -117,6 +126,8 @@ impl Channel {
             send_buffer: None,
             closable: false,
             storage: None,
+            revision: 0,
+            creator: None,
         }
     }
 
@@ -132,6 +143,7 @@ impl Channel {
                 APPS_SINCE,
             ),
             (self.has_storage_settings(), STORAGE_SINCE),
+            (self.creator.is_some(), UPDATES_SINCE),
         ];
         needs.into_iter().filter_map(|(is_used, since)| is_used.then_some(since)).fold(self.pattern.since(), u8::max)
     }
@@ -139,6 +151,13 @@ impl Channel {
     /// Whether it has no name, and no settings but a client limit, a timeout and a history in memory.
     pub(crate) fn is_basic(&self) -> bool {
         self.since() <= HISTORY_SINCE
+    }
+
+    /// Whether both are revisions of one channel. An id alone does not show that, because ids are reused.
+    pub(crate) fn is_same_channel(&self, other: &Channel) -> bool {
+        let key = |channel: &Channel| channel.storage.as_ref().map(|storage| storage.key);
+        let fixed = |it: &Channel| (it.token, it.pattern, it.history.is_some(), it.presence, it.closable, it.creator);
+        self.name == other.name && fixed(self) == fixed(other) && key(self) == key(other)
     }
 
     /// Whether the channel is closable or durable.

@@ -1,5 +1,6 @@
 //! The catalogue's index from names to channels.
 
+use std::num::NonZeroU64;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -12,6 +13,8 @@ pub(super) struct Names {
     ids: SharedMap<ChannelName, ChannelId>,
     /// The number of channels in each namespace.
     counts: SharedMap<Arc<str>, u64>,
+    /// The same for each creator.
+    created: SharedMap<(NonZeroU64, Arc<str>), u64>,
 }
 
 impl Names {
@@ -21,6 +24,10 @@ impl Names {
 
     pub(super) fn count(&self, namespace: &str) -> u64 {
         self.counts.get(namespace).copied().unwrap_or(0)
+    }
+
+    pub(super) fn created_by(&self, namespace: &str, creator: NonZeroU64) -> u64 {
+        self.created.get(&(creator, namespace.into())).copied().unwrap_or(0)
     }
 
     pub(super) fn count_all(&self) -> usize {
@@ -37,13 +44,23 @@ impl Names {
         names.take_while(move |(name, _)| name.as_str().starts_with(&prefix)).map(|(name, id)| (name, *id))
     }
 
-    pub(super) fn insert(&mut self, name: &ChannelName, id: ChannelId) {
+    pub(super) fn insert(&mut self, name: &ChannelName, id: ChannelId, creator: Option<NonZeroU64>) {
+        if let Some(creator) = creator {
+            self.created.insert((creator, name.namespace().into()), self.created_by(name.namespace(), creator) + 1);
+        }
         let previous = self.ids.insert(name.clone(), id);
         debug_assert!(previous.is_none(), "{name} is in use");
         self.counts.insert(name.namespace().into(), self.count(name.namespace()) + 1);
     }
 
-    pub(super) fn remove(&mut self, name: &ChannelName) {
+    pub(super) fn remove(&mut self, name: &ChannelName, creator: Option<NonZeroU64>) {
+        if let Some(creator) = creator {
+            let key = (creator, name.namespace().into());
+            match self.created_by(name.namespace(), creator) {
+                0 | 1 => self.created.remove(&key),
+                count => self.created.insert(key, count - 1),
+            };
+        }
         self.ids.remove(name);
         match self.count(name.namespace()) {
             0 | 1 => self.counts.remove(name.namespace()),
@@ -57,5 +74,6 @@ impl Names {
     pub(super) fn discard_one(&mut self) {
         self.ids.remove_first();
         self.counts.remove_first();
+        self.created.remove_first();
     }
 }

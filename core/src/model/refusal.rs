@@ -22,6 +22,10 @@ pub(crate) enum PublishError {
     Storage(StorageError),
     /// The channel is bridged, and the external broker would not accept the message.
     TooLargeForBridge,
+    /// The message exceeds its namespace's `maxMessageSize`.
+    TooLargeForNamespace,
+    /// The publisher exceeds its namespace's `maxMessageRate`.
+    RateLimited,
 }
 
 impl From<StorageError> for PublishError {
@@ -43,7 +47,8 @@ impl PublishError {
             PublishError::MayNotSend => "may-not-send",
             PublishError::Closed => "closed",
             PublishError::Storage(error) => error.code(),
-            PublishError::TooLargeForBridge => "too-large",
+            PublishError::TooLargeForBridge | PublishError::TooLargeForNamespace => "too-large",
+            PublishError::RateLimited => "rate-limit",
         }
     }
 
@@ -60,6 +65,12 @@ impl PublishError {
             }
             PublishError::Closed => "the message was not published because the stream is closed",
             PublishError::Storage(error) => error.reason(),
+            PublishError::TooLargeForNamespace => {
+                "the message was not published because it exceeds the namespace's \"maxMessageSize\""
+            }
+            PublishError::RateLimited => {
+                "the message was not published because it exceeds the namespace's \"maxMessageRate\"; retry later"
+            }
             PublishError::TooLargeForBridge => "the message was not published because it is too large for the bridge",
         }
     }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::channel::{Channel, QueueSettings, Retention, SEND_BUFFER_MIN, Slow, Storage};
+use super::channel::{Channel, QueueSettings, Retention, SEND_BUFFER_MIN, Slow, Storage, TTL_NEVER};
 use super::pattern::Pattern;
 use crate::base::text::{self, shorten};
 use crate::codec::members;
@@ -27,6 +27,9 @@ pub(crate) const LEASE_MS: RangeInclusive<u64> = 1_000..=12 * 3_600_000;
 pub(crate) const BACKOFF_MS_MAX: u64 = 15 * 60_000;
 /// The default limits of a durable history.
 const DURABLE_RETENTION: Retention = Retention { size: 1_000_000, ttl_ms: 7 * 86_400_000, bytes: 256 << 20 };
+const QUEUE_DEFAULT: QueueSettings = QueueSettings { lease_ms: 30_000, attempts: Some(5), backoff_ms: 1_000 };
+/// Tasks never expire, so the age limit is the largest possible.
+const QUEUE_RETENTION: Retention = Retention { ttl_ms: NUMBER_MAX, ..DURABLE_RETENTION };
 
 /// The limits of a history, whose defaults depend on whether it is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -46,20 +49,23 @@ impl PartialRetention {
     }
 }
 
-/// The field `queue`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Queue {
-    settings: QueueSettings,
-    /// Tasks never expire, so the age limit is the largest possible.
-    limits: Retention,
+/// The field `queue`. An inner `None` stands for no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct PartialQueue {
+    lease_ms: Option<u64>,
+    attempts: Option<Option<u32>>,
+    backoff_ms: Option<u64>,
+    limits: PartialRetention,
 }
 
-impl Default for Queue {
-    fn default() -> Self {
-        Queue {
-            settings: QueueSettings { lease_ms: 30_000, attempts: Some(5), backoff_ms: 1_000 },
-            limits: Retention { ttl_ms: NUMBER_MAX, ..DURABLE_RETENTION },
-        }
+impl PartialQueue {
+    fn or(self, settings: QueueSettings, limits: Retention) -> (QueueSettings, Retention) {
+        let settings = QueueSettings {
+            lease_ms: self.lease_ms.unwrap_or(settings.lease_ms),
+            attempts: self.attempts.unwrap_or(settings.attempts),
+            backoff_ms: self.backoff_ms.unwrap_or(settings.backoff_ms),
+        };
+        (settings, self.limits.or(limits))
     }
 }
 
@@ -75,7 +81,7 @@ pub(crate) struct PartialSettings {
     pub(crate) send_buffer: Option<usize>,
     pub(crate) closable: Option<bool>,
     pub(crate) durable: Option<bool>,
-    pub(crate) queue: Option<Queue>,
+    pub(crate) queue: Option<PartialQueue>,
 }
 
 impl PartialSettings {
@@ -125,9 +131,10 @@ impl PartialSettings {
         let inherited = namespace.copied().unwrap_or_default();
         let pattern = self.pattern.or(inherited.pattern).ok_or_else(|| invalid_pattern(None))?;
         let is_work_queue = pattern == Pattern::WorkQueue;
-        let queue = is_work_queue.then(|| self.queue.or(inherited.queue).unwrap_or_default());
+        let queue = is_work_queue
+            .then(|| self.queue.or(inherited.queue).unwrap_or_default().or(QUEUE_DEFAULT, QUEUE_RETENTION));
         let is_durable = self.durable.or(inherited.durable).unwrap_or(is_work_queue);
-        let storage = Storage { queue: queue.map(|queue| queue.settings), ..Storage::default() };
+        let storage = Storage { queue: queue.map(|(settings, _)| settings), ..Storage::default() };
         let channel = Channel {
             client_limit: self.client_limit.or(inherited.client_limit).flatten(),
             presence: self.presence.or(inherited.presence).unwrap_or_default(),
@@ -172,7 +179,7 @@ impl PartialSettings {
             return Err(format!("The pattern {name} does not support \"queue\". Use work-queue, or remove the field."));
         }
         let history = match (queue, given_history) {
-            (Some(queue), _) => Some(queue.limits),
+            (Some((_, limits)), _) => Some(limits),
             (None, Some(None)) if is_durable => {
                 let remedy = remedy("\"history\":true", self.history.is_none());
                 return Err(format!(
@@ -190,11 +197,94 @@ impl PartialSettings {
         }
         let default_timeout = match namespace {
             _ if is_durable => None,
+            Some(_) if history.is_some_and(|history| history.ttl_ms == TTL_NEVER) => None,
             Some(_) => Some(NAMESPACE_TIMEOUT_MS_DEFAULT.max(history.map_or(0, |history| history.ttl_ms))),
             None => Some(TIMEOUT_MS_DEFAULT),
         };
         let timeout_ms = self.timeout_ms.or(inherited.timeout_ms).unwrap_or(default_timeout);
         Ok(Channel { timeout_ms, history, ..channel })
+    }
+}
+
+/// Why a channel cannot get new settings.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum UpdateError {
+    /// The settings are inconsistent.
+    Invalid(String),
+    /// These fields would change, but are fixed.
+    Fixed(Vec<&'static str>),
+}
+
+impl From<Retention> for PartialRetention {
+    fn from(Retention { size, ttl_ms, bytes }: Retention) -> Self {
+        PartialRetention { size: Some(size), ttl_ms: Some(ttl_ms), bytes: Some(bytes) }
+    }
+}
+
+impl PartialSettings {
+    /// Takes omitted settings from an existing channel.
+    fn over(self, old: &Channel) -> Self {
+        let history = old.history.filter(|_| old.queue().is_none());
+        let queue = old.queue().zip(old.history).map(|(settings, limits)| {
+            let (QueueSettings { lease_ms, attempts, backoff_ms }, limits) =
+                self.queue.unwrap_or_default().or(settings, limits);
+            PartialQueue {
+                lease_ms: Some(lease_ms),
+                attempts: Some(attempts),
+                backoff_ms: Some(backoff_ms),
+                limits: limits.into(),
+            }
+        });
+        PartialSettings {
+            pattern: self.pattern.or(Some(old.pattern)),
+            client_limit: self.client_limit.or(Some(old.client_limit)),
+            timeout_ms: self.timeout_ms.or(Some(old.timeout_ms)),
+            history: history.map(|limits| Some(self.history.flatten().unwrap_or_default().or(limits).into())),
+            presence: self.presence.or(Some(old.presence)),
+            slow: self.slow.or(Some(old.slow)),
+            send_buffer: self.send_buffer.or(old.send_buffer),
+            closable: self.closable.or(Some(old.closable)),
+            durable: self.durable.or(Some(old.is_durable())),
+            queue: queue.or(self.queue),
+        }
+    }
+
+    /// The given fields that differ from a channel's, and that cannot change.
+    fn fixed_differences(&self, old: &Channel) -> Vec<&'static str> {
+        let has_history = old.history.is_some() && old.queue().is_none();
+        let fields = [
+            ("pattern", self.pattern.is_some_and(|pattern| pattern != old.pattern)),
+            ("history", self.history.is_some_and(|history| history.is_some() != has_history)),
+            ("presence", self.presence.is_some_and(|presence| presence != old.presence)),
+            ("closable", self.closable.is_some_and(|closable| closable != old.closable)),
+            ("durable", self.durable.is_some_and(|durable| durable != old.is_durable())),
+        ];
+        fields.into_iter().filter_map(|(field, differs)| differs.then_some(field)).collect()
+    }
+
+    /// Returns the next revision of a channel. Omitted settings are those that a new channel would get in `namespace` if that is
+    /// given, and otherwise stay as they are.
+    pub(crate) fn update(self, old: &Channel, namespace: Option<&PartialSettings>) -> Result<Channel, UpdateError> {
+        let check = |given: &PartialSettings| match given.fixed_differences(old) {
+            fields if fields.is_empty() => Ok(()),
+            fields => Err(UpdateError::Fixed(fields)),
+        };
+        check(&self)?;
+        let base = match namespace {
+            Some(namespace) => {
+                check(namespace)?;
+                // What cannot change stays as it is, also if the namespace does not mention it.
+                let PartialSettings { pattern, presence, closable, durable, history, .. } = Self::default().over(old);
+                let history = history.map(|_| Some(namespace.history.flatten().unwrap_or_default()));
+                let fixed = PartialSettings { pattern, presence, closable, durable, history, ..Self::default() };
+                &fixed.complete(Some(namespace)).map_err(UpdateError::Invalid)?
+            }
+            None => old,
+        };
+        let new = self.over(base).complete(None).map_err(UpdateError::Invalid)?;
+        let storage = old.storage.as_deref().map(|storage| Arc::new(Storage { queue: new.queue(), ..*storage }));
+        let (name, revision) = (old.name.clone(), old.revision.saturating_add(1));
+        Ok(Channel { name, token: old.token, storage, revision, creator: old.creator, ..new })
     }
 }
 
@@ -251,12 +341,15 @@ fn retention(text: &str) -> Result<Option<PartialRetention>, String> {
     }
     Ok(Some(PartialRetention {
         size: storage_limit("history", "size", size, text::whole)?,
-        ttl_ms: storage_limit("history", "ttl", ttl, millis)?,
+        ttl_ms: match ttl.as_deref().map(text::value) {
+            Some("-1") => Some(TTL_NEVER),
+            _ => storage_limit("history", "ttl", ttl, millis)?,
+        },
         bytes: storage_limit("history", "bytes", bytes, text::size)?,
     }))
 }
 
-fn parse_queue(text: &str) -> Result<Queue, String> {
+fn parse_queue(text: &str) -> Result<PartialQueue, String> {
     if !text.starts_with('{') {
         return Err(invalid("queue", text, "an object such as {\"lease\":\"30s\",\"attempts\":5}"));
     }
@@ -270,16 +363,16 @@ fn parse_queue(text: &str) -> Result<Queue, String> {
         None => u32::try_from(text::whole(text)?).ok().filter(|count| *count > 0).map(Some),
     };
     let counts = format!("a whole number from 1 to {}, or -1 for no limit", u32::MAX);
-    let Queue { settings, limits } = Queue::default();
-    let settings = QueueSettings {
-        lease_ms: duration("lease", lease, LEASE_MS, "a duration from \"1s\" to \"12h\"")?.unwrap_or(settings.lease_ms),
-        attempts: nested("queue", "attempts", attempts, &counts, parse_attempts)?.unwrap_or(settings.attempts),
-        backoff_ms: duration("backoff", backoff, 0..=BACKOFF_MS_MAX, "a duration from 0 to \"15m\"")?
-            .unwrap_or(settings.backoff_ms),
-    };
-    let size = storage_limit("queue", "size", size, text::whole)?;
-    let bytes = storage_limit("queue", "bytes", bytes, text::size)?;
-    Ok(Queue { settings, limits: PartialRetention { size, ttl_ms: None, bytes }.or(limits) })
+    Ok(PartialQueue {
+        lease_ms: duration("lease", lease, LEASE_MS, "a duration from \"1s\" to \"12h\"")?,
+        attempts: nested("queue", "attempts", attempts, &counts, parse_attempts)?,
+        backoff_ms: duration("backoff", backoff, 0..=BACKOFF_MS_MAX, "a duration from 0 to \"15m\"")?,
+        limits: PartialRetention {
+            size: storage_limit("queue", "size", size, text::whole)?,
+            ttl_ms: None,
+            bytes: storage_limit("queue", "bytes", bytes, text::size)?,
+        },
+    })
 }
 
 /// Parses a limit of `history` or `queue`.

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{
-    Cursor, DeadLetter, Founding, Health, Leadership, Operation, Refusal, Status, Task, Written,
+    Cursor, DeadLetter, Founding, Health, Leadership, Operation, Refusal, Size, Status, Task, Written,
 };
 
 use super::members::Members;
-use crate::base::id::{Life, NodeId};
+use crate::base::id::{ChannelId, Life, NodeId};
 use crate::base::shared_map::SharedSet;
 
 /// How many replicas the partition has in a cluster that is large enough.
@@ -117,6 +117,10 @@ pub(crate) enum StorageRequest {
         after: Option<Cursor>,
         limit: u32,
     },
+    /// Gives the partition the channel's current settings.
+    Configure,
+    /// Asks what these durable channels store.
+    Sizes(Vec<ChannelId>),
 }
 
 #[derive(Debug)]
@@ -124,6 +128,7 @@ pub(crate) enum StorageResponse {
     Tasks(Vec<Task>),
     Written(Written),
     DeadLetters { letters: Vec<DeadLetter>, more: bool },
+    Sizes(Vec<Size>),
     Failed(StorageError),
 }
 
@@ -145,7 +150,7 @@ impl StorageError {
             StorageError::TooLargeToReplicate => "too-large",
             StorageError::Refused(Refusal::Closed) => "closed",
             StorageError::Refused(Refusal::QueueFull) => "queue-full",
-            StorageError::Refused(Refusal::StorageFull) => "storage-full",
+            StorageError::Refused(Refusal::StorageFull | Refusal::GroupFull) => "storage-full",
             StorageError::Refused(Refusal::TooLarge) => "task-too-large",
             StorageError::Refused(Refusal::LeaseLost) => "lease-lost",
             StorageError::Refused(Refusal::Foreign) => "unknown-task",
@@ -170,6 +175,9 @@ impl StorageError {
             }
             StorageError::Refused(Refusal::StorageFull) => {
                 "the storage has reached WRS_MAX_STORAGE, or its disk is nearly full; nothing was written"
+            }
+            StorageError::Refused(Refusal::GroupFull) => {
+                "the namespace has reached its \"maxStorage\"; nothing was written"
             }
             StorageError::Refused(Refusal::TooLarge) => "the task is larger than the queue's \"bytes\"",
             StorageError::Refused(Refusal::LeaseLost) => "the lease has ended, and another worker may have the task",

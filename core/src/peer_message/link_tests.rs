@@ -267,6 +267,9 @@ fn unicasts_keep_their_bytes() {
         ("unicast BridgeQuery", Unicast::BridgeQuery(name.clone())),
         ("unicast BridgeReady", Unicast::BridgeReady(name)),
         ("unicast ChannelUsage", Unicast::Usage(usage)),
+        ("unicast Subscribers", Unicast::Subscribers(channel, 200, vec![CLIENT])),
+        ("unicast HistorySizeQuery", Unicast::HistorySizeQuery(id, channel)),
+        ("unicast HistorySize", Unicast::HistorySize(id, channel, 5, 70_000)),
         ("unicast RetryAfter", Unicast::RetryAfter(wait)),
     ];
     samples.extend(named_unicasts().into_iter().map(|(name, message)| (name, message.into())));

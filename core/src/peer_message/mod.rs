@@ -43,7 +43,7 @@ pub(crate) use webhooks::WebhookWait;
 
 pub use history::{CopyAt, CopyRun, Key, Live, Page, PageRun, Piece, Put, Question, SeenAt, Wanted};
 pub use mail::{Address, Mail, Payload};
-pub(crate) use order::Order;
+pub(crate) use order::{Order, RateUse};
 pub use parts::{Count, Handed, LIST_MAX, Ledger, Parcel, Seat, Step, Taken, Tally, Turns, Wish};
 pub use webhooks::{HookState, MarkAt, REASON_BYTES_MAX};
 

@@ -2,17 +2,28 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::catalogue::Update;
 use super::{Ledger, Step, Ticket};
-use crate::base::id::{ChannelId, ClientId, Life};
+use crate::auth::account::Account;
+use crate::base::id::{ChannelId, ClientId, ConnId, Life};
 use crate::base::time::Time;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::members::{Members, NodeChange};
 use crate::model::operator::{DiskTrouble, Operation, Refused, Standing};
 use crate::telemetry::metrics::Metrics;
+
+/// The part of its message rate that an account has used on one shard.
+#[derive(Debug)]
+pub(crate) struct RateUse {
+    pub(crate) namespace: Arc<str>,
+    pub(crate) account: Account,
+    /// How long the account takes to earn it back.
+    pub(crate) cost: Duration,
+}
 
 /// A command within one node. The *gate* is shard 0, which has the control plane and the links to other nodes.
 #[derive(Clone, Debug)]
@@ -47,6 +58,12 @@ pub(crate) enum Order {
     },
     /// To the gate: a counted client with this address has disconnected or was rejected.
     Uncount(IpAddr),
+    /// To the gate: counts a connection towards `WRS_MAX_CLIENTS_PER_USER`. `UserRefused` follows if it exceeds that.
+    UserJoined(Arc<str>, ConnId),
+    UserLeft(Arc<str>, ConnId),
+    UserRefused(Arc<str>, ConnId),
+    /// To the siblings: messages that count towards a namespace's `maxMessageRate`.
+    RateUsed(Arc<RateUse>),
     /// From the gate, to a channel's directory, or on a req-repl channel to every shard: whether remote nodes have subscribers.
     /// If so, the shard sends `AbroadNoted`.
     Abroad(ChannelId, bool),

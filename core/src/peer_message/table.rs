@@ -80,6 +80,11 @@ table! {
         [0xB0, 6] BridgeReady(name: ChannelName)
         /// To shard 0 of the other nodes: the subscriber counts and last uses of some channels.
         [0xD0, 1] Usage(list: Vec<Usage>)
+        /// To a channel's owner: subscribers that count towards a new client limit.
+        [0xD0, 2] Subscribers(channel: ChannelId, epoch: u64, clients: Vec<ClientId>)
+        /// To a history's primary: asks for `HistorySize`.
+        [0xD0, 3] HistorySizeQuery(ticket: u64, channel: ChannelId)
+        [0xD0, 4] HistorySize(ticket: u64, channel: ChannelId, messages: u64, bytes: u64)
     } groups {
         Named(Word) {
             [0x01] AskWho(id, channel)

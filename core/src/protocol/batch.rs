@@ -112,7 +112,7 @@ impl Batch {
 
     /// Checks a pair like a single POST, and publishes it.
     fn start(&self, io: &mut Io, pair: &BatchPair) -> Result<Started, Problem> {
-        let (Client { conn, principal, .. }, catalogue) = (&self.client, io.broker.catalogue());
+        let (Client { conn, from, principal }, catalogue) = (&self.client, io.broker.catalogue());
         // Pairs by name and by id must keep their order.
         let target = match ChannelRef::parse(&pair.channel, io.cx.config.id_length)? {
             ChannelRef::Id(id) => catalogue.name_of(id).cloned().map_or(ChannelRef::Id(id), ChannelRef::Name),
@@ -153,7 +153,7 @@ impl Batch {
             Way::Plain(_) | Way::Kept => {}
         }
         let key = key.map(|key| scope_key(key, &grant));
-        let publisher = Publisher { tag: new_tag(io), grant, conn: *conn };
+        let publisher = Publisher { tag: new_tag(io), grant, conn: *conn, from: *from };
         let options = BatchOptions { idempotency_key: key, delay_ms, ..BatchOptions::default() };
         io.broker.publish_batch(
             &mut io.cx,
@@ -234,7 +234,13 @@ impl Batches {
                 }
                 None => {
                     let tag = new_tag(io);
-                    io.broker.create_on_use(&mut io.cx, tag, &name, batch.client.from);
+                    io.broker.create_on_use(
+                        &mut io.cx,
+                        tag,
+                        &name,
+                        batch.client.from,
+                        batch.client.principal.account(batch.client.from),
+                    );
                     batch.absent.insert(name.clone(), Ok(vec![index]));
                     self.requests.insert(tag.key, (key, Purpose::Creation(name)));
                 }

@@ -24,6 +24,11 @@ impl From<CreateError> for Problem {
                 unavailable("The namespace has too many channels (\"maxChannels\" in WRS_NAMESPACES).")
                     .coded("too-many-channels")
             }
+            CreateError::UserFull => Problem::too_many(
+                "This user has created too many channels in the namespace (\"maxChannelsPerUser\" in WRS_NAMESPACES).",
+                RETRY_AFTER,
+            )
+            .coded("too-many-channels"),
             CreateError::CatalogueFull => {
                 unavailable("Too many channels (WRS_MAX_CHANNELS). Delete unused ones.").coded("too-many-channels")
             }
@@ -139,6 +144,7 @@ pub(super) fn wait(
         _ => {}
     }
     let tag = parked.park(io, request.stream, request.head, request.body)?;
-    io.broker.create_on_use(&mut io.cx, tag, name, request.from);
+    let principal = authenticate(io, request.head).unwrap_or_default();
+    io.broker.create_on_use(&mut io.cx, tag, name, request.from, principal.account(request.from));
     Ok(())
 }

@@ -346,6 +346,7 @@ impl Adapters {
             }
             BrokerEvent::Unthrottled(conn) => resume(io, conn),
             BrokerEvent::MessageRefused(conn, refusal) => io.record_refusal(conn, None, &refusal.into()),
+            BrokerEvent::UserLimit(conn) => self.close(io, conn, CloseCode::TOO_SLOW, refusals::USER_LIMIT),
             BrokerEvent::Gap(conn) => self.close(io, conn, CloseCode::TOO_SLOW, MESSAGES_MISSED),
             BrokerEvent::StreamEnded { conn, subscriber, end } => io.spawn(Task::EndStream(conn, subscriber, end)),
             BrokerEvent::TokenEnded(conn) => {

@@ -109,8 +109,12 @@ impl Publishers {
         }
         let task_delay = if is_queue(io.broker, id) { task_delay(io, request)? } else { 0 };
         posted.key = posted.key.map(|key| scope_key(if closes { close_key(key) } else { key }, &grant));
-        let publisher =
-            Publisher { tag: Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) }, grant, conn: request.conn() };
+        let publisher = Publisher {
+            tag: Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) },
+            grant,
+            conn: request.conn(),
+            from: request.from,
+        };
         let delay = io.delay_publish(request.conn(), || posted.messages().count().max(1));
         let charge = delay
             .map(|_| io.cx.env.memory.try_charge(posted.as_sent().1.len()))
@@ -138,7 +142,7 @@ impl Publishers {
             return Err(Problem::no_requests());
         }
         let key = io.broker.next_requester(&mut io.cx, &grant).ok_or_else(Problem::no_channel)?;
-        let publisher = Publisher { tag: Tag { adapter: ID, key }, grant, conn: request.conn() };
+        let publisher = Publisher { tag: Tag { adapter: ID, key }, grant, conn: request.conn(), from: request.from };
         let delay = io.delay_publish(request.conn(), || 1);
         let charge = io
             .cx

@@ -30,6 +30,7 @@ pub(super) const TOKEN_EXPIRED: &str = "token expired";
 pub(super) const TOKEN_REVOKED: &str = "token revoked";
 /// The close reason for a subscriber whose encoding cannot report a gap.
 pub(super) const MESSAGES_MISSED: &str = "messages were missed; reconnect";
+pub(super) const USER_LIMIT: &str = "the user has too many connections (WRS_MAX_CLIENTS_PER_USER)";
 pub(super) const BEFORE_HANDSHAKE: &str = "a packet was sent before the handshake";
 pub(super) const TERMINATED_BY_APP: &str = "connection terminated by the app";
 
@@ -37,6 +38,7 @@ pub(super) const TERMINATED_BY_APP: &str = "connection terminated by the app";
 fn close_reason(code: CloseCode, text: &str) -> &'static str {
     match (code.0, text) {
         (_, CLOSED_BY_OPERATOR) => "disconnected",
+        (_, USER_LIMIT) => "client-limit",
         (_, MESSAGES_MISSED) => "messages-missed",
         (_, Exhausted::REASON) => "memory-limit",
         (4401, TOKEN_EXPIRED) => "token-expired",

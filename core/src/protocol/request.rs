@@ -62,7 +62,10 @@ pub(super) fn authenticate(io: &mut Io, head: &RequestHead) -> Result<Principal,
 /// The work of verifying a request's JWT, if this iteration has no time left for it.
 #[cold]
 pub(super) fn deferred_cost(broker: &Broker, now: Time, head: &RequestHead) -> Option<usize> {
-    broker.deferred_cost(now, broker.authenticator().find_jwt(&Credentials::of(head.target.query(), &head.headers)).ok()??)
+    broker.deferred_cost(
+        now,
+        broker.authenticator().find_jwt(&Credentials::of(head.target.query(), &head.headers)).ok()??,
+    )
 }
 
 /// Decides the metadata of a message. The user is the verified `identity`, unless a client with the API token requests another.

@@ -412,6 +412,7 @@ impl Adapters {
             }
             Route::PutChannel(name) => management.put(io, request, name)?,
             Route::ListChannels { after, limit } => match ChannelFilter::read(request.query())? {
+                Some(filter) if filter.wants_largest => management.list_largest(io, stream, filter)?,
                 Some(filter) => management.search(io, stream, filter, after),
                 None => Management::list(io, stream, after, limit),
             },
@@ -469,6 +470,7 @@ impl Adapters {
                 }
                 management.get(io, stream, id)?
             }
+            ChannelCall::Update => management.update(io, request, id)?,
             ChannelCall::Delete => management.delete(io, stream, id)?,
             ChannelCall::DeleteByGet => refuse_head(request).and_then(|()| management.delete(io, stream, id))?,
             ChannelCall::CreateToken => management.create_token(io, request, id)?,

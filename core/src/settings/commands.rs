@@ -13,6 +13,7 @@ pub enum Subcommand {
     Work,
     Dead,
     Create,
+    Update,
     List,
     Delete,
     Token,
@@ -36,6 +37,7 @@ impl Subcommand {
     /// Each command with its name and description, as `--help` lists them.
     pub const TABLE: &[(Subcommand, &'static str, &'static str)] = &[
         (Subcommand::Create, "create", "create a channel"),
+        (Subcommand::Update, "update", "change the settings of a channel or namespace"),
         (Subcommand::List, "list", "list channels"),
         (Subcommand::Delete, "delete", "delete a channel"),
         (Subcommand::Token, "token", "create, list or revoke scoped tokens"),

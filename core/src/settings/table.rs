@@ -392,6 +392,13 @@ const LIMITS: &[Variable] = &[
         |d, t| put(&mut d.config.clients_per_address_max, v::whole(t, 0, COUNT_MAX)),
     ),
     value(
+        "WRS_MAX_CLIENTS_PER_USER",
+        "COUNT",
+        "0 (off)",
+        "Maximum number of connections and streams of one user on this node.",
+        |d, t| put(&mut d.config.clients_per_user_max, v::whole(t, 0, COUNT_MAX)),
+    ),
+    value(
         "WRS_TRUSTED_PROXIES",
         "ADDRESSES",
         "none",

@@ -91,6 +91,8 @@ pub(crate) struct Config {
     pub(crate) create_rate_max: u64,
     /// `WRS_MAX_CLIENTS_PER_ADDRESS`. 0 is no limit.
     pub(crate) clients_per_address_max: u64,
+    /// `WRS_MAX_CLIENTS_PER_USER`, or 0 for no limit.
+    pub(crate) clients_per_user_max: u64,
     /// `WRS_TRUSTED_PROXIES`.
     pub(crate) trusted_proxies: Vec<AddressBlock>,
     /// `WRS_PING_INTERVAL`. `None` sends no pings.
@@ -218,6 +220,7 @@ impl Default for Config {
             message_rate_max: 0,
             create_rate_max: 0,
             clients_per_address_max: 0,
+            clients_per_user_max: 0,
             trusted_proxies: Vec::new(),
             ping_interval: Some(Duration::from_millis(30_000)),
             handshake_timeout: Duration::from_millis(10_000),

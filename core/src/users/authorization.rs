@@ -66,7 +66,7 @@ pub(crate) fn authorize(
         _ => Ok(Access::Granted(grant.with_identity(identity.cloned()))),
     };
     if principal.has_api_token {
-        return id.map_or_else(|| absent(true), |id| granted(Grant::configured(id, May::ALL)));
+        return id.map_or_else(|| absent(true), |id| granted(Grant::by_api_token(id)));
     }
     let has_tokens = !principal.channel_tokens.is_empty();
     let by_token = id.filter(|_| has_tokens).map(|id| by_channel_token(current, principal, id, intent));

@@ -33,12 +33,25 @@ impl Directions {
     }
 }
 
+/// The quotas of a namespace. `None` is no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct NamespaceLimits {
+    /// The channels that one user has created by first use.
+    pub(crate) channels_per_user: Option<u64>,
+    /// The bytes of its durable channels, as `WRS_MAX_STORAGE` counts them.
+    pub(crate) storage: Option<u64>,
+    pub(crate) message_size: Option<u64>,
+    /// One user's messages per second on a node.
+    pub(crate) message_rate: Option<u64>,
+}
+
 /// One namespace.
 #[derive(Clone, Debug)]
 pub(crate) struct Namespace {
     /// The defaults of its channels. With a pattern, they are created on first use.
     pub(crate) settings: PartialSettings,
     pub(crate) max_channels: u64,
+    pub(crate) limits: NamespaceLimits,
     pub(super) rules: Rules,
     bridge: Directions,
 }
@@ -46,8 +59,27 @@ pub(crate) struct Namespace {
 impl Namespace {
     fn parse(name: &str, node: &Node, config: &Config) -> Result<Self, String> {
         let [a, b, c, d, e, f, g, h, i, j] = PartialSettings::FIELDS;
-        let fields = node.fields([a, b, c, d, e, f, g, h, i, j, "maxChannels", "allow", "bridge"])?;
-        let [settings @ .., max_channels, allow, bridge] = fields.map(|field| field.and_then(Node::non_null));
+        let fields = node.fields([
+            a,
+            b,
+            c,
+            d,
+            e,
+            f,
+            g,
+            h,
+            i,
+            j,
+            "maxChannels",
+            "allow",
+            "bridge",
+            "maxChannelsPerUser",
+            "maxStorage",
+            "maxMessageSize",
+            "maxMessageRate",
+        ])?;
+        let [settings @ .., max_channels, allow, bridge, per_user, storage, message_size, message_rate] =
+            fields.map(|field| field.and_then(Node::non_null));
         // A request may have unknown fields in `history`, but a misspelled limit in a file must not go unnoticed.
         if let [_, _, _, Some(history), ..] = &settings
             && history.is_object()
@@ -66,7 +98,14 @@ impl Namespace {
             settings.pattern.or(Some(if settings.queue.is_some() { Pattern::WorkQueue } else { Pattern::PubSub }));
         PartialSettings { pattern, ..settings }.complete(None).map_err(|why| node.error(why))?;
         let count = |node: Node| node.read("a whole number of at least 1", |it| text::whole(it).filter(|n| *n > 0));
+        let size = |node: Node| node.read("a size such as \"64KiB\"", |it| text::size(it).filter(|n| *n > 0));
         Ok(Namespace {
+            limits: NamespaceLimits {
+                channels_per_user: per_user.map(count).transpose()?,
+                storage: storage.map(size).transpose()?,
+                message_size: message_size.map(size).transpose()?,
+                message_rate: message_rate.map(count).transpose()?,
+            },
             bridge: bridge.map_or(Ok(Directions::default()), |bridge| Directions::parse(&bridge, &settings))?,
             settings,
             max_channels: max_channels.map_or(Ok(MAX_CHANNELS_DEFAULT), count)?,
@@ -80,6 +119,10 @@ impl Namespace {
 pub(crate) struct Namespaces(BTreeMap<String, Namespace>);
 
 impl Namespaces {
+    pub(crate) fn limits(&self) -> impl Iterator<Item = (&str, NamespaceLimits)> {
+        self.0.iter().map(|(name, namespace)| (name.as_str(), namespace.limits))
+    }
+
     /// The namespaces at start-up. [`prepare`](super::prepare) reports errors in them. Here, an error allows nothing.
     pub(crate) fn of(config: &Config) -> Self {
         let json = config.namespaces.json.as_ref();

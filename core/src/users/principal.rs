@@ -1,7 +1,9 @@
 //! Who makes a request: the credentials of a request after verification.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
+use crate::auth::account::Account;
 use crate::auth::admission::TokenHash;
 use crate::auth::identity::Identity;
 
@@ -22,6 +24,11 @@ impl Principal {
 
     pub(crate) fn identity(&self) -> Option<&Arc<Identity>> {
         self.identity.as_ref()
+    }
+
+    /// `None` if no limits per user apply.
+    pub(crate) fn account(&self, from: IpAddr) -> Option<Account> {
+        (!self.has_api_token).then(|| Account::new(self.identity(), from))
     }
 
     /// For a request or connection with several channels: a token of one channel does not rule out anonymous access to another.

@@ -36,7 +36,9 @@ pub(super) struct Proposals {
 fn bytes(command: &Command) -> usize {
     let Command::Write { write, .. } = command else { return COMMAND_BYTES };
     let content = match &write.operation {
-        Operation::Append(append) => append.messages.iter().map(|message| MESSAGE_BYTES + message.frame.0.len()).sum(),
+        Operation::Append(append) | Operation::AppendWithin(append, _) => {
+            append.messages.iter().map(|message| MESSAGE_BYTES + message.frame.0.len()).sum()
+        }
         Operation::Release(leases) => leases.len() * (MESSAGE_BYTES + size_of::<Lease>()),
         Operation::SetOffset { offset: Some(offset), .. } => offset.0.len(),
         _ => 0,

@@ -22,6 +22,8 @@ pub(super) enum Query {
         limit: u32,
     },
     Describe,
+    /// Of these channels, in place of the read's own.
+    Sizes(Vec<ChannelKey>),
     Offsets,
     /// Ends a take that does not wait, unless it has been served.
     EndTake,

@@ -10,7 +10,7 @@ use super::reads::{Query, Read, Reads};
 use super::sessions::Sessions;
 use super::takes::{Take, Takes};
 use crate::machine::{Command, Effect, Machine, Map, StoreError};
-use crate::protocol::{Batch, Operation, Request, Response, ShardAddr};
+use crate::protocol::{Batch, ChannelKey, Request, Response, ShardAddr};
 
 /// The most reads of one shard that a poll serves.
 const READS_PER_POLL: usize = 64;
@@ -83,7 +83,7 @@ impl Leader {
         let mut read = |ticket, channel, query| self.reads.push(from, Read { ticket, channel, query });
         match request {
             Request::Write(write) => {
-                if let Operation::Append(append) = &write.operation {
+                if let Some(append) = write.operation.append() {
                     self.takes.expect(write.channel, append);
                 }
                 self.proposals.push(Command::Write { from, write });
@@ -94,6 +94,7 @@ impl Leader {
                 read(ticket, channel, Query::DeadLetters { after, limit })
             }
             Request::Describe { ticket, channel } => read(ticket, channel, Query::Describe),
+            Request::Sizes { ticket, channels } => read(ticket, ChannelKey(0), Query::Sizes(channels)),
             Request::ListOffsets { ticket, channel } => read(ticket, channel, Query::Offsets),
             Request::Take { ticket, limit: 0, .. } => {
                 self.outbox.send(from, Response::Tasks { ticket, tasks: Vec::new() })
@@ -178,6 +179,10 @@ impl Leader {
                 Response::DeadLetters { ticket, letters, more }
             }
             Query::Describe => Response::Described { ticket, description: machine.describe(map, channel)? },
+            Query::Sizes(channels) => {
+                let sizes = channels.into_iter().map(|channel| machine.size(map, channel)).collect::<Result<_, _>>()?;
+                Response::Sizes { ticket, sizes }
+            }
             Query::Offsets => Response::Offsets { ticket, offsets: machine.offsets(map, channel)? },
             Query::EndTake => {
                 let backlog = machine.backlog(map, channel, time)?;

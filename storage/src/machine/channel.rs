@@ -7,11 +7,11 @@ use super::history::MESSAGE_CHARGE;
 use super::idempotency::KEY_CHARGE;
 use super::keys::{Key, Space};
 use super::map::{Direction, Result};
-use super::offsets;
 use super::queue::{Sweep, TASK_CHARGE};
 use super::sessions::Outcome;
 use super::update::{Update, effort};
-use crate::protocol::{Append, Operation, Publisher, Refusal, ShardAddr, Written};
+use super::{groups, offsets};
+use crate::protocol::{Append, Operation, Publisher, Quota, Refusal, ShardAddr, Written};
 
 /// How long writes to a deleted channel are refused. By then, no shard has any left.
 pub(super) const DELETED_MS: u64 = 3_600_000;
@@ -42,6 +42,20 @@ impl Header {
         let done = |()| Ok(Written::Done);
         match operation {
             Operation::Append(append) => self.append(update, append, origin),
+            Operation::AppendWithin(append, quota) => self.append_within(update, append, quota, origin),
+            Operation::Configure { revision, settings } => {
+                if revision > self.revision() {
+                    self.extension.get_or_insert_default().revision = revision;
+                    self.content.configure(settings);
+                    // The timer trims a history in steps.
+                    update.wake_at(update.now.time);
+                }
+                Ok(Ok(Written::Done))
+            }
+            Operation::JoinGroup(group) => {
+                self.join(group);
+                Ok(Ok(Written::Done))
+            }
             Operation::Ack(lease) => queue.ack(update, lease),
             Operation::Nack { lease, delay_ms, is_dead } => queue.nack(update, lease, delay_ms, is_dead),
             Operation::Extend { lease, lease_ms } => queue.extend(update, lease, lease_ms),
@@ -49,15 +63,31 @@ impl Header {
             Operation::Retry(task) => queue.sweep(update, Sweep::Retry, task),
             Operation::Discard(task) => queue.sweep(update, Sweep::Discard, task),
             Operation::SetOffset { consumer, offset } => offsets::set(update, consumer, offset.as_ref()).map(done),
-            Operation::CloseIfEmpty if self.has_data() => Ok(Err(Refusal::NotEmpty)),
+            Operation::CloseIfEmpty if self.has_data() && !self.is_only_configured() => Ok(Err(Refusal::NotEmpty)),
             Operation::Delete | Operation::CloseIfEmpty => {
                 let duration = if operation == Operation::Delete { DELETED_MS } else { CLOSED_MS };
                 self.content = Content::Deleted { until: after(update.now.time, duration) };
-                (self.keys, update.charged) = (KeyWindow::default(), 0);
+                (self.keys, self.extension, update.charged) = (KeyWindow::default(), None, 0);
                 update.wake_at(update.now.time);
                 Ok(Ok(Written::Done))
             }
         }
+    }
+
+    fn join(&mut self, group: u64) {
+        if self.has_data() {
+            self.extension.get_or_insert_default().group = group;
+        }
+    }
+
+    fn append_within(&mut self, update: &mut Update, append: Append, quota: Quota, origin: Origin) -> Result<Outcome> {
+        let joining = if self.group() == quota.group { 0 } else { self.total_charge() };
+        let room = quota.bytes_max.saturating_sub(groups::charge(update.map, quota.group)? + joining);
+        let is_limit = room < origin.room;
+        let outcome = self.append(update, append, Origin { room: room.min(origin.room), ..origin })?;
+        self.join(quota.group);
+        Ok(outcome
+            .map_err(|refusal| if refusal == Refusal::StorageFull && is_limit { Refusal::GroupFull } else { refusal }))
     }
 
     fn append(&mut self, update: &mut Update, append: Append, origin: Origin) -> Result<Outcome> {

@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::clock::Moment;
-use crate::protocol::{Kind, QueueCounts, Settings};
+use super::rows;
+use crate::protocol::{Kind, QueueCounts, Settings, Size};
 
 /// What a channel is charged for its header and its timer.
 const CHANNEL_CHARGE: u64 = 192;
@@ -16,6 +17,17 @@ pub(super) struct Header {
     pub(super) timer: Option<Moment>,
     pub(super) keys: KeyWindow,
     pub(super) content: Content,
+    /// Versions without it can read the header as long as it is absent.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "rows::trailing")]
+    pub(super) extension: Option<Extension>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) struct Extension {
+    /// The revision of the settings, or 0 for those of the first append.
+    pub(super) revision: u32,
+    /// The group that the channel's charge counts towards, or 0.
+    pub(super) group: u64,
 }
 
 /// The sequence numbers of the stored idempotency keys.
@@ -76,6 +88,23 @@ pub(super) struct Queue {
 }
 
 impl Content {
+    /// Keeps the data. A history cannot become a queue, or the reverse.
+    pub(super) fn configure(&mut self, settings: Settings) {
+        match (&mut *self, Content::new(settings)) {
+            (Content::Empty, new) => *self = new,
+            (Content::History(old), Content::History(History { size_max, bytes_max, ttl_ms, .. })) => {
+                *old = History { size_max, bytes_max, ttl_ms, ..*old };
+            }
+            (
+                Content::Queue(old),
+                Content::Queue(Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, .. }),
+            ) => {
+                *old = Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, ..*old };
+            }
+            _ => {}
+        }
+    }
+
     pub(super) fn new(settings: Settings) -> Self {
         let Settings { size: size_max, bytes: bytes_max, kind } = settings;
         match kind {
@@ -93,6 +122,30 @@ impl Header {
             Content::Empty => self.charged > 0,
             Content::History(_) | Content::Queue(_) => true,
             Content::Deleted { .. } => false,
+        }
+    }
+
+    /// Whether it has nothing but settings.
+    pub(super) fn is_only_configured(&self) -> bool {
+        self.revision() > 0 && self.last() == 0 && self.charged == 0
+    }
+
+    pub(super) fn revision(&self) -> u32 {
+        self.extension.unwrap_or_default().revision
+    }
+
+    pub(super) fn group(&self) -> u64 {
+        self.extension.unwrap_or_default().group
+    }
+
+    pub(super) fn size(&self) -> Size {
+        match self.content {
+            Content::History(history) => Size {
+                messages: history.removable_end() - 1 - history.trimmed,
+                bytes: history.bytes_appended - history.bytes_trimmed,
+            },
+            Content::Queue(queue) => Size { messages: queue.size, bytes: queue.bytes },
+            Content::Empty | Content::Deleted { .. } => Size::default(),
         }
     }
 

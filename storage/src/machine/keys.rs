@@ -15,6 +15,7 @@ pub(super) enum Space {
     Headers = 3,
     Timers = 4,
     Data = 5,
+    Groups = 6,
 }
 
 /// The kinds of rows that belong to a channel.

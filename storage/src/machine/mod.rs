@@ -42,6 +42,7 @@ mod cache;
 mod channel;
 mod clock;
 mod entry;
+mod groups;
 mod header;
 mod history;
 mod idempotency;

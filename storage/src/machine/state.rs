@@ -15,10 +15,10 @@ use super::serials::Serials;
 use super::sessions::{Admission, Sessions};
 use super::timers::Timers;
 use super::update::{STEP_ROWS, Update};
-use super::{offsets, queue, rows};
+use super::{groups, offsets, queue, rows};
 use crate::protocol::{
-    self, Blob, ChannelKey, Cursor, DeadLetter, Description, LeaseKey, Page, QueueCounts, Refusal, ShardAddr, Wanted,
-    Write, Written,
+    self, Blob, ChannelKey, Cursor, DeadLetter, Description, LeaseKey, Page, QueueCounts, Refusal, ShardAddr, Size,
+    Wanted, Write, Written,
 };
 
 /// The version of the storage format.
@@ -224,6 +224,7 @@ impl Machine {
         if new != old {
             self.timers.replace(map, channel, old.timer, new.timer)?;
             self.totals.replace(&old, &new);
+            groups::replace(map, &old, &new)?;
             self.headers.set(map, channel, new)?;
         }
         if new.counts().ready > old.counts().ready {
@@ -272,6 +273,10 @@ impl Machine {
         let header = self.headers.get(map, channel)?;
         let is_closed = matches!(header.content, Content::History(History { is_closed: true, .. }));
         Ok(Description { end: self.now.cursor(channel, header.last()), is_closed, counts: header.counts() })
+    }
+
+    pub(crate) fn size(&self, map: &dyn Map, channel: ChannelKey) -> Result<Size> {
+        Ok(self.headers.get(map, channel)?.size())
     }
 
     pub(crate) fn backlog(&self, map: &dyn Map, channel: ChannelKey, time: u64) -> Result<Backlog> {

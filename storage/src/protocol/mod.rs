@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 
 pub use blob::Blob;
 pub use node::{DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View};
-pub use request::{Append, Message, Operation, Request, Start, Wanted, Write};
+pub use request::{Append, Message, Operation, Quota, Request, Start, Wanted, Write};
 pub use response::{
-    Batch, DeadLetter, DeadReason, Description, Page, QueueCounts, Refusal, Response, Resume, Task, Written,
+    Batch, DeadLetter, DeadReason, Description, Page, QueueCounts, Refusal, Response, Resume, Size, Task, Written,
 };
 
 /// A shard in one node session.
@@ -70,7 +70,7 @@ impl std::fmt::Debug for LeaseKey {
 /// message of 64 MiB, together with the entries before it.
 pub const APPEND_BYTES_MAX: u64 = 63 << 20;
 
-/// The settings of a channel. They never change.
+/// The settings of a channel. Only [`Operation::Configure`] changes them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Settings {
     /// The most messages or tasks.

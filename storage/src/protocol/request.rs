@@ -30,6 +30,8 @@ pub enum Request {
     Credit { bytes: u64 },
     /// The partition adopts this key for all later leases, unless it has one. Every replica must support that.
     OfferLeaseKey(LeaseKey),
+    /// `Response::Sizes` follows, in the same order. The leader must support that.
+    Sizes { ticket: u64, channels: Vec<ChannelKey> },
 }
 
 /// A change. It takes effect once, however often it is sent, and every repetition gets the first result.
@@ -72,9 +74,33 @@ pub enum Operation {
     /// Refuses writes for a few minutes if the channel has never had any, so that it can be deleted without losing one. Every
     /// replica must support that.
     CloseIfEmpty,
+    /// Replaces the channel's settings, unless it has this revision or a later one. Every replica must support that.
+    Configure {
+        revision: u32,
+        settings: Settings,
+    },
+    /// Makes the channel's data count towards a [`Quota`], if it has any. Every replica must support that.
+    JoinGroup(u64),
+    /// Like `Append`, and refused if the channel's group has no room. Every replica must support that.
+    AppendWithin(Append, Quota),
+}
+
+/// The limit for what all channels of a group are charged.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Quota {
+    /// Any number but 0.
+    pub group: u64,
+    pub bytes_max: u64,
 }
 
 impl Operation {
+    pub fn append(&self) -> Option<&Append> {
+        match self {
+            Operation::Append(append) | Operation::AppendWithin(append, _) => Some(append),
+            _ => None,
+        }
+    }
+
     /// The lease that an ack, a nack or an extension refers to.
     pub fn lease(&self) -> Option<Lease> {
         match self {

@@ -42,6 +42,18 @@ pub enum Response {
         ticket: u64,
         offsets: Vec<(u64, Blob)>,
     },
+    Sizes {
+        ticket: u64,
+        sizes: Vec<Size>,
+    },
+}
+
+/// What a channel stores. A history's rows are deleted in batches, so it may slightly exceed its limits.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Size {
+    pub messages: u64,
+    /// As [`Settings::bytes`](super::Settings::bytes) counts them.
+    pub bytes: u64,
 }
 
 impl Response {
@@ -56,6 +68,7 @@ impl Response {
             Response::Live { batch, .. } => batch.frames.0.len(),
             Response::Tasks { tasks, .. } => tasks.iter().map(|task| task.frame.0.len()).sum(),
             Response::DeadLetters { letters, .. } => letters.iter().map(|letter| letter.frame.0.len()).sum(),
+            Response::Sizes { sizes, .. } => size_of_val(&sizes[..]),
             Response::Written { .. }
             | Response::Behind { .. }
             | Response::Described { .. }
@@ -89,6 +102,8 @@ pub enum Refusal {
     NotDead,
     Deleted,
     NotEmpty,
+    /// The append exceeds its `Quota`.
+    GroupFull,
 }
 
 /// Consecutive messages that were published together.

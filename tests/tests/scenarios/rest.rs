@@ -358,7 +358,7 @@ pub fn another_method_is_405_with_allow(runtime: &Runtime) {
         ("PUT", "/channels", "GET, HEAD, POST, OPTIONS"),
         ("DELETE", "/channels", "GET, HEAD, POST, OPTIONS"),
         ("POST", &channel.resource(), "GET, HEAD, DELETE, OPTIONS"),
-        ("PATCH", &channel.resource(), "GET, HEAD, DELETE, OPTIONS"),
+        ("POST", &channel.resource(), "GET, HEAD, DELETE, OPTIONS, PATCH"),
         ("POST", &connect, "GET, HEAD, OPTIONS"),
         ("GET", "/reset", "DELETE, OPTIONS"),
         ("POST", "/cluster", "GET, HEAD, OPTIONS"),

@@ -3,7 +3,7 @@
 use super::row::Feature::{self, BrowserOnly, Hooks};
 use super::row::Guard::{self, Extends, Performs};
 use super::row::Needs::{self, Connection, Lease, LeaseForChange, Nothing, Operator};
-use super::row::Verb::{self, Delete, Get, Post, Put};
+use super::row::Verb::{self, Delete, Get, Patch, Post, Put};
 use super::row::{Parser, Row};
 use crate::api::batch::BATCH_PATH;
 use crate::api::inspection::PusherInspection;
@@ -72,6 +72,7 @@ pub(crate) static TABLE: &[Row] = &[
     // Channels and their tokens.
     row(Get, "/channels", Lease, |p| p.list_channels()),
     row(Put, "/channels/{name}", LeaseForChange, |p| p.put_channel()),
+    row(Patch, "/channels/{id}", LeaseForChange, |p| p.channel(ChannelCall::Update)),
     row(Delete, "/channels/{id}", LeaseForChange, |p| p.channel(ChannelCall::Delete)),
     row(Post, "/channels/{id}/close", Lease, |p| p.channel(ChannelCall::Close))
         .guard(Performs(Post, "/channels/{id}/messages")),

@@ -2,9 +2,11 @@
 
 use std::net::IpAddr;
 
+use crate::auth::account::Account;
 use crate::auth::grant::Grant;
 use crate::base::id::ChannelId;
 use crate::broker::interface::{AdapterId, Admitted, Key, Replay, Role, Sink, Subscribe, Subscribing, Tag};
+use crate::broker::quotas;
 use crate::broker::router::Sender;
 use crate::broker::subscriptions::{self, Subscriptions};
 use crate::broker::{Broker, presence};
@@ -85,7 +87,13 @@ impl Broker {
         } else if let Some(conn) = sink.conn() {
             self.token_users.watch(bus, conn, &admitted.request.grant);
             self.users.watch_grant(bus, conn, &admitted.request.grant);
+            if bus.config.clients_per_user_max > 0
+                && let Some(Account::User(user)) = admitted.request.grant.account(admitted.request.from)
+            {
+                quotas::add_user(bus, conn, &user);
+            }
         }
+        quotas::add_subscription(bus, admitted.client.serial, &admitted.request.grant, admitted.request.from);
         let identity = presence::identity_of(&admitted.request).cloned();
         let activated = subscriptions::activate(bus, &mut self.readers, adapter, admitted, sink);
         if let Some(identity) = identity {

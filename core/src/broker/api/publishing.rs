@@ -4,11 +4,11 @@ use crate::auth::grant::Grant;
 use crate::auth::tokens::Only;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
-use crate::broker::Broker;
 use crate::broker::directory::counts;
 use crate::broker::interface::{Key, Tag};
 use crate::broker::publishes::{self, BatchOptions, Publisher};
 use crate::broker::router::{NewMessage, Sender};
+use crate::broker::{Broker, quotas};
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
 use crate::codec::payload::Payload;
@@ -30,12 +30,25 @@ impl Broker {
     ) -> bool {
         let result = match only {
             Some(Only::Receives) => Err(PublishError::MayNotSend),
+            _ if self.shared.common.quotas.limits_messages() => self.publish_within_quotas(cx, sender, kind, payload),
             _ => self.shared.router.take_over(cx.now, sender, kind, payload, cx.out),
         };
         if result.is_err() || !self.shared.router.refused.is_empty() {
             self.shared.bus(cx).report_in_order(sender.client, result);
         }
         result.is_ok()
+    }
+
+    #[inline(never)]
+    fn publish_within_quotas(
+        &mut self,
+        cx: &mut Cx,
+        sender: &Sender,
+        kind: Kind,
+        payload: Payload,
+    ) -> Result<(), PublishError> {
+        quotas::check_subscriber(&mut self.shared.bus(cx), sender, payload.len())?;
+        self.shared.router.take_over(cx.now, sender, kind, payload, cx.out)
     }
 
     /// Like [`Broker::publish`], with metadata, which may be empty. The connection may alternate between several senders.
@@ -48,7 +61,8 @@ impl Broker {
     ) -> bool {
         let result = match only {
             Some(Only::Receives) => Err(PublishError::MayNotSend),
-            _ => self.shared.router.publish_message(cx.now, sender, message, cx.out),
+            _ => quotas::check_subscriber(&mut self.shared.bus(cx), sender, message.payload.len())
+                .and_then(|()| self.shared.router.publish_message(cx.now, sender, message, cx.out)),
         };
         self.shared.bus(cx).report_in_order(sender.client, result);
         result.is_ok()
@@ -57,6 +71,10 @@ impl Broker {
     /// Adds further messages to one that was just accepted. It may stop before `next` has run out.
     #[inline]
     pub(crate) fn publish_more<'m>(&mut self, cx: &mut Cx, next: impl FnMut() -> Option<(Kind, &'m [u8])>) {
+        // Quotas are checked for each message, in `publish`.
+        if self.shared.common.quotas.limits_messages() {
+            return;
+        }
         self.shared.router.extend_run(next, cx.out);
         if !self.shared.router.refused.is_empty() {
             self.shared.bus(cx).report_refusals();

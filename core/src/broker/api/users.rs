@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use crate::users::authenticator::Authenticator;
 use crate::auth::grant::{Denied, Grant, Intent};
 use crate::auth::identity::Identity;
 use crate::auth::tokens::May;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
-use crate::broker::Broker;
 use crate::broker::interface::Tag;
 use crate::broker::router::Sender;
+use crate::broker::{Broker, quotas};
 use crate::context::Cx;
 use crate::model::name::ChannelRef;
+use crate::users::authenticator::Authenticator;
 use crate::users::namespaces::Namespaces;
 use crate::users::{Access, Authorizer, Principal, authorization};
 
@@ -70,6 +70,7 @@ impl Broker {
     /// Reports [`BrokerEvent::IdentityEnded`] when the JWT expires or is revoked. It replaces the connection's earlier one, and
     /// applies until [`Broker::unwatch_token`].
     pub(crate) fn watch_user(&mut self, cx: &mut Cx, conn: ConnId, identity: &Arc<Identity>) {
+        quotas::add_user(&mut self.shared.bus(cx), conn, identity.user());
         let is_by_rights = self.users.is_by_rights(conn);
         self.users.watch(&mut self.shared.bus(cx), conn, identity, is_by_rights);
     }
@@ -100,5 +101,6 @@ impl Broker {
     pub(crate) fn unwatch_token(&mut self, conn: ConnId) {
         self.token_users.unwatch(&mut self.shared.common, conn);
         self.users.unwatch(&mut self.shared.common, conn);
+        quotas::remove_user(&mut self.shared.common, conn);
     }
 }

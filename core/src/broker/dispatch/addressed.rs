@@ -1,12 +1,14 @@
 //! Routes and handles unicasts and broadcasts.
 
+use wrs_storage::protocol::Size;
+
 use super::Handled;
 use crate::base::id::{ChannelId, ClientId};
 use crate::broker::directory::counts;
 use crate::broker::interface::{BrokerEvent, NamedEvent, ShardAddr};
-use crate::broker::{Broker, bridge};
+use crate::broker::{Broker, bridge, recounts};
 use crate::context::Cx;
-use crate::peer_message::{Broadcast, Message, PeerId, Unicast};
+use crate::peer_message::{Broadcast, Message, PeerId, Ticket, Unicast};
 
 impl Broker {
     /// Relays a unicast, or handles it if it is for this shard.
@@ -47,6 +49,14 @@ impl Broker {
                 if let Some(channel) = bus.catalogue.find(name.as_str()) {
                     self.subscriptions.on_bridge_ready(bus, channel);
                 }
+            }
+            Unicast::Subscribers(channel, epoch, clients) => recounts::on_report(bus, channel, epoch, clients),
+            Unicast::HistorySizeQuery(ticket, channel) => {
+                let Size { messages, bytes } = self.replication.size(channel);
+                bus.unicast(None, from, Unicast::HistorySize(ticket, channel, messages, bytes));
+            }
+            Unicast::HistorySize(ticket, channel, messages, bytes) => {
+                self.statistics.on_sizes(Ticket(ticket), [(channel, Size { messages, bytes })])
             }
             Unicast::Usage(list) => {
                 if let PeerId::Node(node) = peer {

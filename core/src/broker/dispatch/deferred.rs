@@ -46,6 +46,9 @@ impl Broker {
             Deferred::Inspected(id, description) => {
                 self.with_unused(cx, |unused, bus, parts| unused.on_described(bus, parts, id, &description))
             }
+            Deferred::Sizes(ticket, channels) => self.durable.query_sizes(bus, ticket, channels),
+            Deferred::UserJoined(user, conn) => bus.send_to_shard(GATE, Order::UserJoined(user, conn)),
+            Deferred::UserLeft(user, conn) => bus.send_to_shard(GATE, Order::UserLeft(user, conn)),
             Deferred::Reset(evictions) => self.reset(cx, evictions),
         }
         true

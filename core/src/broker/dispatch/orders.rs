@@ -5,7 +5,7 @@ use crate::broker::barrier::Position;
 use crate::broker::control::{Proposal, Proposer};
 use crate::broker::interface::{ControlRequest, Key, Notification};
 use crate::broker::subscriptions::CountRequest;
-use crate::broker::{Broker, expiry, interest};
+use crate::broker::{Broker, expiry, interest, quotas};
 use crate::context::Cx;
 use crate::model::catalogue::Outcome;
 use crate::peer_message::{Order, Ticket};
@@ -61,6 +61,10 @@ impl Broker {
             Order::Count { client, channel, from, pull, sits, epoch } => {
                 self.subscriptions.count(bus, CountRequest { client, channel, from, pull, is_subscriber: sits, epoch });
             }
+            Order::UserJoined(user, conn) => quotas::on_user_joined(bus, from, user, conn),
+            Order::UserLeft(user, conn) => bus.common.quotas.leave(&user, (from, conn)),
+            Order::UserRefused(user, conn) => quotas::on_user_refused(bus, &user, conn),
+            Order::RateUsed(used) => quotas::on_rate_used(bus, &used),
             Order::Uncount(address) => self.subscriptions.uncount(address),
             Order::Abroad(channel, is_interested) => interest::on_remote_interest(bus, channel, is_interested),
             Order::AbroadNoted(channel) => interest::on_remote_interest_acknowledged(bus, channel),

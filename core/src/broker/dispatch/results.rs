@@ -103,6 +103,7 @@ impl Broker {
                     let closed = is_closed.then_some(channel);
                     self.with_unused(cx, |unused, bus, parts| unused.on_inspected(bus, parts, inspection, closed))
                 }
+                Completion::Sizes(ticket, sizes) => self.statistics.on_sizes(ticket, sizes),
                 Completion::ReadFailed(ticket) => {
                     if let Some((channel, reader)) = self.readers.fail_query(bus, ticket) {
                         self.on_query_dropped(cx, channel, reader, Verdict::Undecided);

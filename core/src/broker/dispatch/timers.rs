@@ -1,11 +1,11 @@
 //! Runs the broker's timers.
 
 use crate::base::time::Time;
-use crate::broker::Broker;
 use crate::broker::bus::Timer;
 use crate::broker::directory::counts;
 use crate::broker::statistics::Purpose;
 use crate::broker::unused::UnusedChannels;
+use crate::broker::{Broker, quotas};
 use crate::context::Cx;
 
 impl Broker {
@@ -37,7 +37,7 @@ impl Broker {
                 self.creations.advance(bus, &mut self.control, &self.namespaces);
             }
             Timer::UnusedChannels => self.with_unused(cx, UnusedChannels::on_timer),
-            Timer::History(channel) => self.replication.expire(bus, channel),
+            Timer::History(channel) => self.replication.apply_limits(bus, channel),
             Timer::Steps => self.run_steps(cx),
             Timer::Replication => self.replication.on_timer(bus),
             Timer::Webhook(channel, id) => {
@@ -49,6 +49,8 @@ impl Broker {
                 self.durable.on_timer(bus, &mut self.control, &self.readers, self.webhooks.sources());
                 self.complete_durable(cx);
             }
+            Timer::Recounts => self.recounts.on_timer(bus),
+            Timer::MessageRates => quotas::on_timer(bus),
             Timer::Presence => self.presence.on_timer(bus),
             Timer::Imports => self.imports.on_timer(bus),
             Timer::BridgeWait => self.subscriptions.on_bridge_timer(bus),

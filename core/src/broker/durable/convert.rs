@@ -1,15 +1,19 @@
 //! Converts between the broker's types and those of the partition.
 
 use bytes::BytesMut;
-use wrs_storage::protocol::{self as stored, Append, Blob, ChannelKey, Kind, Message, Settings, Start};
+use wrs_storage::protocol::{
+    self as stored, Append, Blob, ChannelKey, Kind, Message, Operation, Quota, Settings, Start,
+};
 
+use crate::auth::account::digest;
 use crate::base::cursor::{Cursor, Edition, Resume, Since};
 use crate::base::id::{ChannelId, ClientId, Life, ShardId};
 use crate::base::time::Time;
+use crate::broker::bus::Bus;
 use crate::codec::end::has_end;
 use crate::codec::frame;
 use crate::model::catalogue::Catalogue;
-use crate::model::channel::QueueSettings;
+use crate::model::channel::{QueueSettings, UPDATES_SINCE};
 use crate::peer_message::{Page, PageRun, Put, Ticket, Wanted};
 
 /// The key and the settings of a durable channel.
@@ -21,6 +25,19 @@ pub(super) fn channel(catalogue: &Catalogue, id: ChannelId) -> Option<(ChannelKe
         None => Kind::History { ttl_ms: limits.ttl_ms },
     };
     Some((ChannelKey(storage.key), Settings { size: limits.size, bytes: limits.bytes, kind }))
+}
+
+/// The write that gives the partition a channel's settings, if they have ever changed.
+pub(super) fn configuration(catalogue: &Catalogue, id: ChannelId) -> Option<Operation> {
+    let revision = Some(catalogue.channel(id)?.revision).filter(|revision| *revision > 0)?;
+    Some(Operation::Configure { revision, settings: channel(catalogue, id)?.1 })
+}
+
+/// The `maxStorage` of a channel's namespace, once every node can apply it.
+pub(super) fn quota(bus: &Bus, id: ChannelId) -> Option<Quota> {
+    let (namespace, limits) = bus.common.quotas.of(bus.catalogue, id)?;
+    let bytes_max = limits.storage.filter(|_| bus.all_support(UPDATES_SINCE))?;
+    Some(Quota { group: digest(namespace).get(), bytes_max })
 }
 
 pub(super) fn cursor(cursor: stored::Cursor) -> Cursor {

@@ -12,6 +12,7 @@
 //! | `monitor` | on shard 0: a stalled storage thread, and the metrics |
 //! | `messages` | messages between shards, nodes and storage threads |
 //! | `lease_key` | the key that makes leases unguessable |
+//! | `settings_sync` | on shard 0: changed settings, and the groups of quotas |
 //! | `undecodable` | the count and the log of dropped messages |
 //! | `convert` | the partition's types |
 
@@ -24,12 +25,13 @@ mod monitor;
 mod requests;
 mod responses;
 mod session;
+mod settings_sync;
 mod undecodable;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Output, QueueCounts, Response};
+use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Output, QueueCounts, Response, Size};
 
 use super::bus::{Bus, Timer};
 use super::control::ControlRequests;
@@ -48,6 +50,7 @@ use crate::telemetry::event::Event;
 use coordinator::Coordinator;
 use following::Following;
 use session::Session;
+use settings_sync::SettingsSync;
 use undecodable::Undecodable;
 
 /// How often timeouts and the view are checked.
@@ -61,14 +64,17 @@ enum WriteFor {
     Batch(ChannelId, u64),
     Adapter(Tag),
     Tombstone(u64),
+    Settings(ChannelId),
     /// The inspection of unused channels with this id.
     Inspection(Ticket, ChannelId),
     Webhooks(SourceId, SourceRequest),
     Nobody,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum QueryFor {
+    /// The description with this id.
+    Sizes(Ticket, Vec<ChannelId>),
     /// With what it has asked for, until that is adapted to a closed stream.
     Reader(ChannelId, ChannelKey, Option<Wanted>),
     Webhooks(SourceId, ChannelKey, SourceQuery),
@@ -95,6 +101,7 @@ pub(super) enum Completion {
     /// The leader no longer sends the channel's messages to this shard.
     Unfollowed(ChannelId),
     ReadFailed(Ticket),
+    Sizes(Ticket, Vec<(ChannelId, Size)>),
     /// The result of [`Durable::close_if_empty`].
     Inspected {
         inspection: Ticket,
@@ -125,6 +132,7 @@ pub(super) struct Durable {
     /// The rest of one output of the leader. It is empty between two inputs of the shard.
     responses: VecDeque<(Leadership, Response)>,
     completions: VecDeque<Completion>,
+    settings_sync: SettingsSync,
     undecodable: Undecodable,
     timer: Option<Time>,
 }
@@ -173,6 +181,18 @@ impl Durable {
         }
     }
 
+    /// A channel's settings have changed.
+    pub(super) fn on_updated(&mut self, bus: &Bus, channel: ChannelId) {
+        if bus.router.is_durable(channel) {
+            self.settings_sync.add(channel);
+        }
+    }
+
+    pub(super) fn on_namespaces_changed(&mut self, bus: &mut Bus) {
+        self.settings_sync.restart();
+        self.on_control_change(bus);
+    }
+
     /// The live nodes have changed. The storage thread must know a new node before its first request.
     pub(super) fn on_epoch(&mut self, bus: &mut Bus) {
         self.coordinator.check_readiness(bus);
@@ -184,6 +204,10 @@ impl Durable {
             self.coordinator.on_epoch_opened(bus, self.bytes_max);
         }
         self.follow_leader(bus);
+        if bus.common.quotas.limits_storage() {
+            // The last node may have been upgraded.
+            self.settings_sync.restart();
+        }
         // The last node may have been upgraded while takes were waiting.
         if !self.takes.is_empty() {
             self.session.offer_lease_key(bus);
@@ -218,6 +242,9 @@ impl Durable {
             for key in self.coordinator.next_deletions(bus) {
                 self.write(bus, ChannelKey(key), Operation::Delete, WriteFor::Tombstone(key));
             }
+            for (id, key, operation) in self.settings_sync.step(bus, self.coordinator.overview().local.leadership) {
+                self.write_newer(bus, key, operation, WriteFor::Settings(id));
+            }
         }
         for purpose in self.session.expire_writes(bus.now) {
             match purpose {
@@ -230,7 +257,7 @@ impl Durable {
         // Established subscribers and webhooks wait for as long as it takes.
         let persists = |ticket, purpose: &QueryFor| match *purpose {
             QueryFor::Reader(..) => readers.is_for_subscribers(Ticket(ticket)),
-            QueryFor::Adapter(..) | QueryFor::Webhooks(.., SourceQuery::Extent { .. }) => false,
+            QueryFor::Adapter(..) | QueryFor::Sizes(..) | QueryFor::Webhooks(.., SourceQuery::Extent { .. }) => false,
             QueryFor::Webhooks(source, ..) => sources.is_current(source),
         };
         for (ticket, purpose) in self.session.expire_queries(bus.now, persists) {
@@ -238,7 +265,7 @@ impl Durable {
         }
         let channels = std::iter::from_fn(|| self.following.next_interrupted()).take(RESTARTS_PER_ITERATION);
         self.completions.extend(channels.map(Completion::Unfollowed));
-        if self.following.has_interrupted() {
+        if self.following.has_interrupted() || self.settings_sync.has_work() {
             self.wake_at(bus, next_iteration(bus.now));
         } else if is_coordinating || self.session.is_waiting() {
             self.wake_at(bus, bus.now + CHECK_INTERVAL);
@@ -274,6 +301,7 @@ impl Durable {
     pub(super) fn reset(&mut self) {
         self.session.reset();
         self.coordinator.reset();
+        self.settings_sync = SettingsSync::default();
         self.batches.clear();
         self.requests.clear();
         self.takes.clear();

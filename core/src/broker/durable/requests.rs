@@ -1,6 +1,6 @@
 //! Turns what the router, the readers, the webhooks and the adapters ask for into requests to the leader.
 
-use wrs_storage::protocol::{APPEND_BYTES_MAX, ChannelKey, Input, Kind, Operation, Refusal, Request};
+use wrs_storage::protocol::{APPEND_BYTES_MAX, ChannelKey, Input, Kind, Operation, Refusal, Request, Written};
 
 use super::{CHECK_INTERVAL, Completion, Durable, QueryFor, WriteFor, convert, coordinator, messages};
 use crate::base::cursor::Since;
@@ -10,6 +10,12 @@ use crate::broker::interface::{SourceId, SourceQuery, SourceRequest, Tag};
 use crate::broker::readers::position_of;
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::peer_message::{Put, Question, Ticket};
+
+/// A channel that has been deleted gets the key 0, which has no data.
+fn sizes_request(bus: &Bus, ticket: u64, channels: &[ChannelId]) -> Request {
+    let key = |id| ChannelKey(bus.catalogue.storage_keys().get(id).copied().unwrap_or(0));
+    Request::Sizes { ticket, channels: channels.iter().map(key).collect() }
+}
 
 impl Durable {
     /// Only the writes of clients can be refused for their number. The others are few, and nobody would repeat them.
@@ -21,6 +27,19 @@ impl Durable {
         if self.session.is_waiting() {
             self.wake_at(bus, bus.now + CHECK_INTERVAL);
         }
+    }
+
+    /// For an operation of protocol version 7. The record of the lease key keeps out the older nodes that cannot apply it.
+    pub(super) fn write_newer(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: WriteFor) {
+        self.session.offer_lease_key(bus);
+        self.write(bus, channel, operation, purpose);
+    }
+
+    /// [`Completion::Sizes`] follows, unless the partition is unavailable.
+    pub(in crate::broker) fn query_sizes(&mut self, bus: &mut Bus, description: Ticket, channels: Vec<ChannelId>) {
+        let ticket = bus.next_ticket().0;
+        let request = sizes_request(bus, ticket, &channels);
+        self.try_query(bus, ticket, request, QueryFor::Sizes(description, channels));
     }
 
     pub(super) fn query(&mut self, bus: &mut Bus, ticket: u64, request: Request, purpose: QueryFor) {
@@ -49,7 +68,10 @@ impl Durable {
             if append.messages.iter().map(|message| u64::from(message.size)).sum::<u64>() > APPEND_BYTES_MAX {
                 return self.finish_write(bus, purpose, Err(StorageError::TooLargeToReplicate));
             }
-            self.write(bus, key, Operation::Append(append), purpose);
+            match convert::quota(bus, channel) {
+                Some(quota) => self.write_newer(bus, key, Operation::AppendWithin(append, quota), purpose),
+                None => self.write(bus, key, Operation::Append(append), purpose),
+            }
         }
     }
 
@@ -58,9 +80,7 @@ impl Durable {
         let Some((key, _)) = convert::channel(bus.catalogue, channel) else {
             return self.completions.push_back(Completion::Inspected { inspection, channel, is_closed: false });
         };
-        // The record of the key also keeps out the older nodes that cannot apply this operation.
-        self.session.offer_lease_key(bus);
-        self.write(bus, key, Operation::CloseIfEmpty, WriteFor::Inspection(inspection, channel));
+        self.write_newer(bus, key, Operation::CloseIfEmpty, WriteFor::Inspection(inspection, channel));
     }
 
     /// Handles `Mail::Read`. An established subscriber is never refused, because nothing would repeat its request.
@@ -127,6 +147,13 @@ impl Durable {
         let ticket = bus.next_ticket().0;
         let request = match request {
             StorageRequest::Write(operation) => return self.write(bus, channel, operation, WriteFor::Adapter(tag)),
+            StorageRequest::Configure => {
+                return match convert::configuration(bus.catalogue, id) {
+                    Some(operation) => self.write_newer(bus, channel, operation, WriteFor::Adapter(tag)),
+                    None => self.respond(bus, tag, StorageResponse::Written(Written::Done)),
+                };
+            }
+            StorageRequest::Sizes(channels) => sizes_request(bus, ticket, &channels),
             StorageRequest::Take { limit, lease_ms, waits } => {
                 self.takes.insert((tag, ticket));
                 self.session.offer_lease_key(bus);

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use wrs_storage::protocol::{ChannelKey, Leadership, Operation, Page as StoredPage, Request, Response, Written};
+use wrs_storage::protocol::{
+    ChannelKey, Leadership, Operation, Page as StoredPage, Refusal, Request, Response, Written,
+};
 
 use super::{Completion, Durable, QueryFor, WriteFor, convert};
 use crate::base::id::ChannelId;
@@ -11,6 +13,7 @@ use crate::broker::interface::{Notification, SourceQuery, SourceRequest, SourceR
 use crate::broker::stream_end::wanted_when_closed;
 use crate::model::storage::{StorageError, StorageResponse};
 use crate::peer_message::{Live, Page, Ticket, Wanted};
+use crate::telemetry::metrics::Limit;
 use crate::webhook::HookId;
 
 /// What a reader needs instead of this page, if its stream is closed and the page does not show that properly.
@@ -36,6 +39,9 @@ impl Durable {
         match purpose {
             WriteFor::Batch(channel, number) => {
                 self.batches.remove(&number);
+                if result == Err(StorageError::Refused(Refusal::GroupFull)) {
+                    bus.limit_reached(Limit::NamespaceStorage);
+                }
                 let result = result.and_then(|written| match written {
                     Written::Appended(end) => Ok(convert::cursor(end)),
                     Written::Count(_) | Written::Done => Err(StorageError::Unavailable),
@@ -48,6 +54,9 @@ impl Durable {
             WriteFor::Tombstone(key) => {
                 self.coordinator.on_deleted(key, result != Err(StorageError::Unavailable));
                 self.on_control_change(bus);
+            }
+            WriteFor::Settings(channel) => {
+                self.settings_sync.on_written(channel, result != Err(StorageError::Unavailable))
             }
             WriteFor::Inspection(inspection, channel) => {
                 self.completions.push_back(Completion::Inspected { inspection, channel, is_closed: result.is_ok() })
@@ -68,7 +77,7 @@ impl Durable {
                 self.respond(bus, tag, StorageResponse::Failed(StorageError::Unavailable));
             }
             // The source is closed, or a client's request times out.
-            QueryFor::Webhooks(..) => {}
+            QueryFor::Webhooks(..) | QueryFor::Sizes(..) => {}
         }
     }
 
@@ -98,6 +107,7 @@ impl Durable {
             | Response::Described { ticket, .. }
             | Response::Tasks { ticket, .. }
             | Response::DeadLetters { ticket, .. }
+            | Response::Sizes { ticket, .. }
             | Response::Offsets { ticket, .. } => {
                 if let Some(purpose) = self.session.finish_query(ticket) {
                     self.finish_query(bus, ticket, purpose, response);
@@ -157,6 +167,12 @@ impl Durable {
             }
             (QueryFor::Adapter(tag, _), Response::DeadLetters { letters, more, .. }) => {
                 return self.respond(bus, tag, StorageResponse::DeadLetters { letters, more });
+            }
+            (QueryFor::Adapter(tag, _), Response::Sizes { sizes, .. }) => {
+                return self.respond(bus, tag, StorageResponse::Sizes(sizes));
+            }
+            (QueryFor::Sizes(description, channels), Response::Sizes { sizes, .. }) => {
+                Completion::Sizes(description, channels.into_iter().zip(sizes).collect())
             }
             (purpose, response) => return debug_assert!(false, "{response:?} is no response for {purpose:?}"),
         };

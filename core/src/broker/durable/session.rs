@@ -37,7 +37,9 @@ struct PendingWrite<W> {
 impl<W> PendingWrite<W> {
     fn bytes(&self) -> usize {
         match &self.operation {
-            Operation::Append(append) => append.messages.iter().map(|message| message.frame.0.len()).sum(),
+            Operation::Append(append) | Operation::AppendWithin(append, _) => {
+                append.messages.iter().map(|message| message.frame.0.len()).sum()
+            }
             _ => 0,
         }
     }

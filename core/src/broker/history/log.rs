@@ -287,13 +287,33 @@ impl Copy {
 
     /// Removes the oldest messages until `limits` are met. Messages after `committed` remain, as subscribers need them.
     pub fn trim(&mut self, limits: Retention, now: Time, committed: u64) {
-        self.expire(limits.ttl_ms, now, committed);
+        self.trim_some(limits, now, committed, usize::MAX);
+    }
+
+    /// Like `trim`, but removes at most `budget` messages. Returns whether it has used that up.
+    pub(crate) fn trim_some(&mut self, limits: Retention, now: Time, committed: u64, mut budget: usize) -> bool {
+        let ttl = Duration::from_millis(limits.ttl_ms);
         // The end of a stream counts towards no limit.
         let (size, bytes) = match self.closed_at() {
             Some(_) => (limits.size.saturating_add(1), limits.bytes.saturating_add(END_BYTES)),
             None => (limits.size, limits.bytes),
         };
-        while (self.last + 1 - self.first() > size || self.payload > bytes) && self.pop(committed) {}
+        let is_over = |log: &Self| {
+            log.last + 1 - log.first() > size
+                || log.payload > bytes
+                || log.batches.front().is_some_and(|batch| now.since(batch.born) >= ttl)
+        };
+        while budget > 0 && is_over(self) && self.pop(committed) {
+            budget -= 1;
+        }
+        self.expire_keys(now);
+        budget == 0
+    }
+
+    /// The number of stored messages, and their bytes as the limit counts them.
+    pub(crate) fn size(&self) -> (u64, u64) {
+        let end = self.closed_at().map_or((0, 0), |_| (1, END_BYTES));
+        ((self.last + 1 - self.first()).saturating_sub(end.0), self.payload.saturating_sub(end.1))
     }
 
     /// Removes expired messages up to `committed`, and expired idempotency keys.

@@ -3,6 +3,7 @@
 use crate::bridge::Control;
 use crate::broker::Broker;
 use crate::broker::bridge::exports;
+use crate::broker::quotas;
 use crate::broker::router::export::Exports;
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
@@ -42,6 +43,9 @@ impl Broker {
         meta: MetaRef,
         messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
     ) -> Result<(), PublishError> {
-        exports::publish_absent(&mut self.shared.bus(cx), name, meta, messages)
+        let limit = self.namespaces.get(name.namespace()).and_then(|namespace| namespace.limits.message_size);
+        let bus = &mut self.shared.bus(cx);
+        quotas::check_size(bus, limit, messages.clone().map(|(_, payload)| payload.len()).max().unwrap_or(0))?;
+        exports::publish_absent(bus, name, meta, messages)
     }
 }

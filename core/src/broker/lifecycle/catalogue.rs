@@ -67,6 +67,7 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         match (command, outcome) {
             (Command::Create { id, channel, .. }, Outcome::Created) => self.on_created(cx, *id, channel),
+            (Command::Update { id, .. }, Outcome::Noted) => self.on_updated(cx, *id),
             (Command::Delete { id, why }, Outcome::Deleted) => self.remove_channel(cx, *id, name.cloned(), *why),
             (Command::Hook { channel, id, .. }, Outcome::Hooked) => {
                 self.webhooks.on_changed(bus, &mut self.replication, *channel, *id)
@@ -102,6 +103,18 @@ impl Broker {
         if channel.name.is_some() {
             self.imports.review(bus, id);
         }
+    }
+
+    /// The change counts as a use, so a lower timeout does not delete the channel at once.
+    fn on_updated(&mut self, cx: &mut Cx, id: ChannelId) {
+        let bus = &mut self.shared.bus(cx);
+        let now = bus.now;
+        bus.local(id).into_iter().for_each(|local| local.active = now);
+        expiry::set_timer(bus, id, None);
+        expiry::start(bus, id);
+        self.recounts.add(bus, id);
+        self.replication.apply_limits(bus, id);
+        self.durable.on_updated(bus, id);
     }
 
     /// The adapters have closed the connections before a [`BrokerEvent::RevocationReported`].

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use wrs_storage::protocol::Size;
+
 use super::Replication;
+use crate::base::allowance::next_iteration;
 use crate::base::id::ChannelId;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::{Bus, Timer};
@@ -12,6 +15,8 @@ use crate::telemetry::metrics::{Counter, Gauge};
 
 /// The pause before a history is checked again whose expired messages still wait for the replica.
 const RETRY_EXPIRY_AFTER: Duration = Duration::from_millis(100);
+/// The most messages that one iteration removes from a history. It exceeds any batch, so only lowered limits need several steps.
+const TRIM_STEP: usize = 32_768;
 
 impl Replication {
     /// Arms a history's timer for the next message, idempotency key or sender counter that expires.
@@ -26,7 +31,7 @@ impl Replication {
         }
     }
 
-    pub(in crate::broker) fn expire(&mut self, bus: &mut Bus, channel: ChannelId) {
+    fn expire(&mut self, bus: &mut Bus, channel: ChannelId) {
         let now = bus.now;
         let next_message =
             self.histories.expire(channel, bus.retention(channel).map_or(0, |limits| limits.ttl_ms), now);
@@ -44,12 +49,32 @@ impl Replication {
         self.record_usage(bus);
     }
 
-    /// At the primary: applies the limits of the channel and of the node.
-    pub(super) fn trim(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let Some(limits) = bus.retention(channel) else { return };
+    /// At the primary: applies the limits of the channel and of the node. Returns whether a later iteration continues that.
+    pub(super) fn trim(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
+        let Some(limits) = bus.retention(channel) else { return false };
         let committed = self.histories.keepers.get(&channel).map_or(u64::MAX, |primary| primary.released);
-        self.histories.change(channel, |log| log.trim(limits, bus.now, committed));
+        let mut continues = false;
+        self.histories.change(channel, |log| continues = log.trim_some(limits, bus.now, committed, TRIM_STEP));
+        if continues && let Some(log) = self.histories.copies.get_mut(&channel) {
+            bus.set_timer(&mut log.timer, Timer::History(channel), Some(next_iteration(bus.now)));
+        }
         self.evict(bus);
+        continues
+    }
+
+    /// A history's timer has fired, or its limits have changed.
+    pub(in crate::broker) fn apply_limits(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let Some(log) = self.histories.copies.get_mut(&channel) else { return };
+        bus.set_timer(&mut log.timer, Timer::History(channel), None);
+        if !(self.histories.keepers.contains_key(&channel) && self.trim(bus, channel)) {
+            self.expire(bus, channel);
+        }
+    }
+
+    /// What this shard stores of a history.
+    pub(in crate::broker) fn size(&self, channel: ChannelId) -> Size {
+        let (messages, bytes) = self.histories.copies.get(&channel).map_or((0, 0), |log| log.size());
+        Size { messages, bytes }
     }
 
     /// Evicts what exceeds this shard's limit.

@@ -51,6 +51,10 @@ impl Skipping {
         self.channels.is_empty()
     }
 
+    pub(crate) fn contains(&self, channel: ChannelId, serial: u64) -> bool {
+        self.channels.get(&channel).is_some_and(|slow| slow.by_serial.contains_key(&serial))
+    }
+
     pub(crate) fn start(&mut self, channel: ChannelId, serial: u64, memory: &ClientMemory) {
         let new = || SlowSubscribers { by_serial: BTreeMap::new(), memory: memory.clone() };
         self.channels.entry(channel).or_insert_with(new).by_serial.entry(serial).or_default();

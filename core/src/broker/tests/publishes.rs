@@ -37,7 +37,8 @@ fn the_delay_of_a_publish_that_adds_no_batch_does_not_apply_to_another() {
     let deleted = Grant::configured(ChannelId::from_bits(0xDEAD, 4), May::ALL);
     for (grant, delay_ms) in [(grant.clone(), 0), (deleted, 60_000), (grant.clone(), 5)] {
         rig.call(|broker, cx| {
-            let publisher = Publisher { tag: Tag { adapter: ADAPTER, key: broker.next_key(cx) }, grant, conn: conn(1) };
+            let publisher =
+                Publisher { tag: Tag { adapter: ADAPTER, key: broker.next_key(cx) }, grant, conn: conn(1), from: FROM };
             let options = BatchOptions { delay_ms, ..BatchOptions::default() };
             broker.publish_batch(
                 cx,

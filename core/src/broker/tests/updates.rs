@@ -103,6 +103,18 @@ fn a_snapshot_is_one_version_for_its_deletions_and_one_for_its_creations() {
 }
 
 #[test]
+fn a_snapshot_with_a_later_revision_keeps_the_channel_and_its_data() {
+    let mut pair = Pair::new();
+    pair.change([create_durable(1)]);
+    let channel =
+        Channel { revision: 4, client_limit: Some(2), ..pair.gate.broker.catalogue().channel(id(1)).unwrap().clone() };
+    let state = State { number: 2, channels: vec![(id(1), channel.clone())], ..State::default() };
+    pair.gate.call(|broker, cx| broker.restore(cx, state));
+    assert_eq!(pair.forward(), 1, "a deletion would have a version of its own");
+    assert_eq!(pair.sibling.broker.catalogue().channel(id(1)), Some(&channel));
+}
+
+#[test]
 fn the_index_of_durable_channels_is_shared_and_keeps_a_channel_until_its_removal() {
     let mut pair = Pair::new();
     let is_shared = |pair: &Pair, number| {

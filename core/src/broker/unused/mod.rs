@@ -46,9 +46,7 @@ pub(super) struct UnusedChannels {
 /// Whether a creation would be refused for the limit of a namespace, or with `None` for that of the cluster.
 fn is_at_limit(bus: &Bus, namespace: Option<&str>, proposal: &Proposal) -> bool {
     match (namespace, &*proposal.command) {
-        (Some(namespace), Command::Create { namespace_max, .. }) => {
-            bus.catalogue.namespace_len(namespace) >= *namespace_max
-        }
+        (Some(namespace), Command::Create { limits, .. }) => bus.catalogue.namespace_len(namespace) >= limits.total,
         _ => bus.catalogue.len() as u64 >= bus.config.channels_max,
     }
 }

@@ -45,7 +45,9 @@ impl Listeners {
         let Some(handover) = &mut client.handover else { return };
         let (tag, conn) = (Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) }, client.sender.conn);
         let Outgoing { kind, ref payload, name } = handover.message;
-        let (meta, publisher) = (MetaRef { user: None, name }, Publisher { tag, grant: client.grant.clone(), conn });
+        let Some(from) = io.transport.peer_address(conn) else { return };
+        let (meta, publisher) =
+            (MetaRef { user: None, name }, Publisher { tag, grant: client.grant.clone(), conn, from });
         io.conns().hold_input(conn);
         if client.protocol == Protocol::Axon(AxonSocket::Req) {
             io.broker.publish_as(&mut io.cx, tag, &client.sender, None, NewMessage { kind, payload, meta });

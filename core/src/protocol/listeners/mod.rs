@@ -106,7 +106,7 @@ impl Listeners {
             ChannelRef::Name(name) => {
                 let key = io.broker.next_key(&mut io.cx);
                 self.wait(io, key, Pending { conn, listener, timer: None });
-                io.broker.create_on_use(&mut io.cx, Tag { adapter: ID, key }, &name, from);
+                io.broker.create_on_use(&mut io.cx, Tag { adapter: ID, key }, &name, from, None);
             }
         }
     }

@@ -14,7 +14,7 @@ use crate::auth::admission::TokenHash;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{CreateError, Description};
 use crate::codec::http::{Dated, Terms};
-use crate::model::catalogue::{Command, Outcome, Removal};
+use crate::model::catalogue::{Command, CreationLimits, Outcome, Removal};
 use crate::model::channel::Channel;
 use crate::model::name::ChannelName;
 use crate::peer_message::Tally;
@@ -54,6 +54,7 @@ fn object<'a>(
         clients: count.clients,
         cursor: description.ends.get(&id).copied(),
         tasks: description.queues.get(&id).copied(),
+        size: description.sizes.get(&id).copied(),
         is_closed: description.closed.contains(&id),
         send_buffer_max: io.cx.config.send_buffer_bytes_max,
     }
@@ -74,7 +75,9 @@ fn check_same_settings(io: &Io, id: ChannelId, new: &NewChannel) -> Result<(), P
     match channel(io.broker, id)?.differences(&new.channel, io.cx.config.send_buffer_bytes_max).join(", ") {
         fields if fields.is_empty() => Ok(()),
         fields => {
-            let detail = format!("The channel exists with other settings: {fields}. Delete it first to change them.");
+            let detail = format!(
+                "The channel exists with other settings: {fields}. Change them with PATCH, or delete it first."
+            );
             Err(Problem::new(StatusCode::CONFLICT, detail).coded("settings-differ"))
         }
     }
@@ -136,7 +139,7 @@ impl Management {
             let from = new.from;
             return match check_same_settings(io, id, &new) {
                 _ if !catalogue.is_confirmed(id) => {
-                    io.broker.create_on_use(&mut io.cx, self.wait(stream, Pending::Existing(new)), &name, from)
+                    io.broker.create_on_use(&mut io.cx, self.wait(stream, Pending::Existing(new)), &name, from, None)
                 }
                 Ok(()) => io.broker.describe(&mut io.cx, self.wait(stream, Pending::Get), vec![id]),
                 Err(problem) => io.respond(stream, Err(problem)),
@@ -145,7 +148,11 @@ impl Management {
         if new.attempts > ID_ATTEMPTS {
             return io.respond(stream, Err(CreateError::NoFreeId.into()));
         }
-        let command = Command::Create { id: new.id, channel: new.channel.clone(), namespace_max: new.namespace_max };
+        let command = Command::Create {
+            id: new.id,
+            channel: new.channel.clone(),
+            limits: CreationLimits::total(new.namespace_max),
+        };
         let from = Some(new.from).filter(|_| new.attempts == 1);
         io.broker.propose(&mut io.cx, self.wait(stream, Pending::Create(new)), command, from);
     }
@@ -225,7 +232,7 @@ impl Management {
         match pending {
             Pending::Created(new) => {
                 let count = Tally { clients: 0, active: io.cx.now };
-                let object = object(io, new.id, &new.channel, count, description);
+                let object = ChannelObject { size: None, ..object(io, new.id, &new.channel, count, description) };
                 io.respond(stream, Ok(object.response(Some(&new.token), self.rendering)));
             }
             Pending::Get => {

@@ -5,11 +5,13 @@
 mod can_stop;
 mod channels;
 mod cluster;
+mod largest;
 mod removal;
 mod revocations;
 mod search;
 mod storage;
 mod tokens;
+mod updates;
 
 use std::collections::BTreeMap;
 
@@ -51,6 +53,11 @@ enum Pending {
     Search(Search),
     /// The state of the channels that a search has found.
     Found,
+    /// The sizes of the next durable channels.
+    Largest(largest::Ranking),
+    Update(Box<updates::Update>),
+    /// The update is committed, and the partition does not have it yet.
+    StoreUpdate(ChannelId),
     Delete,
     Reset,
     CreateToken {
@@ -113,6 +120,7 @@ impl Management {
             (_, Outcome::NoLeader) => return self.refuse_change(io, stream),
             (_, Outcome::Unknown) => Err(change_unconfirmed()),
             (Pending::Create(new), _) => return self.on_created(io, stream, new, outcome),
+            (Pending::Update(update), _) => return self.on_updated(io, stream, update, outcome),
             (Pending::Revoke(revoking), _) => return self.on_revoked(io, stream, revoking, outcome),
             (Pending::LiftRevocation, _) => revocations::lifted(io, outcome),
             (Pending::Delete, Outcome::Deleted) => Ok(Answer::message("Success: the channel was deleted.")),
@@ -162,6 +170,12 @@ impl Adapter for Management {
             (Notification::Operated(Ok(status)), Pending::CanStop(query)) => {
                 io.respond(stream, query.response(io.broker, &status.view))
             }
+            (Notification::Storage(response), Pending::StoreUpdate(id)) => {
+                self.on_update_stored(io, stream, id, &response)
+            }
+            (Notification::Storage(response), Pending::Largest(ranking)) => {
+                self.on_sizes(io, stream, ranking, response)
+            }
             (Notification::StorageRecovered(result), _) => io.respond(stream, storage::recovered(result)),
             (Notification::Metrics(metrics), _) => {
                 let mut text = String::new();
@@ -183,6 +197,10 @@ impl Adapter for Management {
             Some((stream, Pending::Remove(removal))) => self.check_removal(io, stream, removal),
             Some((stream, Pending::StartRecovery(request))) => self.start_recovery(io, stream, request),
             Some((stream, Pending::RecoverStorage)) => io.respond(stream, Err(change_unconfirmed())),
+            Some((stream, Pending::StoreUpdate(_))) => {
+                io.broker.end_storage_requests(&mut io.cx, Tag { adapter: ID, key });
+                io.respond(stream, Err(updates::not_stored()));
+            }
             Some((_, other)) => debug_assert!(false, "{other:?} has no timer"),
             None => {}
         }
@@ -201,6 +219,8 @@ impl Adapter for Management {
                     continue;
                 }
                 Pending::Create(_)
+                | Pending::Update(_)
+                | Pending::StoreUpdate(_)
                 | Pending::Delete
                 | Pending::Reset
                 | Pending::CreateToken { .. }
@@ -221,7 +241,7 @@ impl Adapter for Management {
                 | Pending::CanStop(_)
                 | Pending::StartRecovery(_)
                 | Pending::Metrics => shutting_down(),
-                Pending::Search(_) | Pending::Found => shutting_down(),
+                Pending::Search(_) | Pending::Largest(_) | Pending::Found => shutting_down(),
             };
             io.respond(stream, Err(problem));
         }

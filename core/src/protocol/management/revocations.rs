@@ -101,7 +101,8 @@ fn revoke(io: &Io, request: &HttpRequest) -> Result<(Pending, Command), Problem>
     }
     let at = millis / 1_000;
     let not_before = (at + 1).saturating_add(ban).min(FOREVER);
-    let revocation = Revocation { not_before, expires: not_before.saturating_add(io.broker.authenticator().lifetime_max()) };
+    let revocation =
+        Revocation { not_before, expires: not_before.saturating_add(io.broker.authenticator().lifetime_max()) };
     let respond_at = io.cx.now + Duration::from_millis(1_000 - millis % 1_000);
     let revoking = Revoking { user: Arc::clone(&user), not_before, respond_at };
     Ok((Pending::Revoke(revoking), Command::RevokeUser { user, revocation, at }))

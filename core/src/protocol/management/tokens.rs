@@ -14,8 +14,8 @@ use crate::model::catalogue::{Command, Outcome};
 use crate::protocol::io::Io;
 use crate::protocol::request::{HttpRequest, authorize, channel, check_disk};
 
-/// Managing tokens requires the channel's own token or the API token.
-fn authorize_manager(io: &mut Io, request: &HttpRequest, id: ChannelId) -> Result<(), Problem> {
+/// Managing tokens and settings requires the channel's own token or the API token.
+pub(super) fn authorize_manager(io: &mut Io, request: &HttpRequest, id: ChannelId) -> Result<(), Problem> {
     channel(io.broker, id)?;
     let mut credentials = Credentials::of(request.query(), &request.head.headers);
     credentials.add_body(request.body);

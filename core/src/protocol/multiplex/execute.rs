@@ -109,7 +109,14 @@ impl Session<'_, '_> {
             Ok(Started::Absent(name)) if attempt != Attempt::AfterCreation => match self.charge(&operation) {
                 Ok(()) => {
                     let tag = self.new_tag();
-                    self.io.broker.create_on_use(&mut self.io.cx, tag, &name, self.client.info.from);
+                    let from = self.client.info.from;
+                    self.io.broker.create_on_use(
+                        &mut self.io.cx,
+                        tag,
+                        &name,
+                        from,
+                        self.client.principal.account(from),
+                    );
                     return self.begin_request(tag.key, Stage::Creating(operation), true, REQUEST_TIMEOUT);
                 }
                 Err(problem) => problem,

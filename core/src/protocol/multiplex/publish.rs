@@ -62,7 +62,12 @@ impl Session<'_, '_> {
             return Ok(Started::Done);
         }
         let sender = sender.filter(|_| !is_pub_sub || subscription.is_some_and(|subscription| !subscription.echo));
-        let publisher = Publisher { tag: self.new_tag(), grant: grant.clone(), conn: self.client.conn() };
+        let publisher = Publisher {
+            tag: self.new_tag(),
+            grant: grant.clone(),
+            conn: self.client.conn(),
+            from: self.client.info.from,
+        };
         match &sender {
             Some(sender) => self.io.broker.publish_as(
                 &mut self.io.cx,

@@ -29,7 +29,8 @@ impl Session<'_, '_> {
         };
         let meta = message_meta(self.io.broker, MessageMeta::default(), grant.identity(), || false)?;
         let key = self.io.broker.next_requester(&mut self.io.cx, &grant).ok_or_else(Problem::no_channel)?;
-        let publisher = Publisher { tag: Tag { adapter: ID, key }, grant, conn: self.client.conn() };
+        let publisher =
+            Publisher { tag: Tag { adapter: ID, key }, grant, conn: self.client.conn(), from: self.client.info.from };
         self.io.broker.send_request(&mut self.io.cx, &publisher, meta.borrowed(), &request.payload);
         let stage =
             Stage::Publishing { reply: Self::take_reply(operation), channel: operation.channel.clone(), publisher };

@@ -119,6 +119,7 @@ impl Requests {
                 io.broker.metrics_mut().messages_out(tasks.len() as u64, 0);
                 Ok(encode::tasks(&tasks))
             }
+            StorageResponse::Sizes(_) => return debug_assert!(false, "no sizes were requested"),
             StorageResponse::DeadLetters { letters, more } => Ok(encode::dead_letters(&letters, more)),
             StorageResponse::Written(Written::Count(count)) => Ok(Answer::data(success, &json!({"count": count}))),
             StorageResponse::Written(_) => Ok(Answer::message(success)),

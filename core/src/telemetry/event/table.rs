@@ -65,6 +65,8 @@ events! {
     Info "slow-client" SlowClient { channel: ChannelId, client: ClientId }
     /// A channel was created.
     Debug "channel-created" ChannelCreated { channel: ChannelId, pattern: Pattern }
+    /// A channel's settings were changed.
+    Debug "channel-updated" ChannelUpdated { channel: ChannelId }
     /// A channel was deleted, by a request or by its timeout.
     Debug "channel-deleted" ChannelDeleted { channel: ChannelId, timed_out: bool }
     /// All channels were deleted.

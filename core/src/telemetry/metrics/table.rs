@@ -129,6 +129,11 @@ table! {
         OpenFiles => "ulimit -n",
         Unsent => "WRS_MAX_UNSENT",
         ClientMemory => "WRS_CLIENT_MEMORY",
+        ClientsPerUser => "WRS_MAX_CLIENTS_PER_USER",
+        ChannelsPerUser => "maxChannelsPerUser",
+        NamespaceStorage => "maxStorage",
+        NamespaceMessageSize => "maxMessageSize",
+        NamespaceMessageRate => "maxMessageRate",
     }
 }
 

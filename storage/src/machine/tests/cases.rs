@@ -510,3 +510,69 @@ fn the_storage_format_is_stable() {
     text += &format!("entry {}\n", hex(&generation_entry(2)));
     assert!(text == include_str!("format-1.txt"), "\n{text}");
 }
+
+fn configure(store: &mut Store, revision: u32, settings: Settings) {
+    assert_eq!(store.write(Operation::Configure { revision, settings }), Ok(Written::Done));
+}
+
+#[test]
+fn lower_history_limits_apply_at_once_and_rows_are_deleted_in_steps() {
+    let mut store = Store::new();
+    let count = 10 * STEP_ROWS;
+    store.append(messages(HISTORY, count, 10)).unwrap();
+    configure(&mut store, 2, Settings { size: 3, ..HISTORY });
+    configure(&mut store, 1, HISTORY);
+    assert_eq!(store.page(wanted(Start::Oldest)).unwrap().before.offset, count as u64 - 3);
+    assert!(store.settle() >= 9);
+    store.machine.flush(&mut store.map).unwrap();
+    store.machine = Machine::open(&store.map).unwrap();
+    configure(&mut store, 1, HISTORY);
+    store.append(messages(HISTORY, 100, 10)).unwrap();
+    assert_eq!(store.machine.size(&store.map, CHANNEL).unwrap(), Size { messages: 3, bytes: 30 });
+}
+
+#[test]
+fn lower_queue_limits_refuse_new_tasks_and_delete_none() {
+    let mut store = Store::new();
+    store.append(messages(QUEUE, 5, 10)).unwrap();
+    let kind = Kind::Queue { lease_ms: 1_000, attempts: Some(1), backoff_ms: 0 };
+    configure(&mut store, 1, Settings { size: 2, kind, ..QUEUE });
+    assert_eq!(store.append(messages(QUEUE, 1, 10)), Err(Refusal::QueueFull));
+    assert_eq!(store.lease(1).len(), 1);
+    store.time += 1_000;
+    store.settle();
+    assert_eq!(store.counts(), [4, 0, 0, 1]);
+}
+
+#[test]
+fn settings_that_precede_the_first_append_override_its_own_and_count_as_empty() {
+    let mut store = Store::new();
+    configure(&mut store, 1, Settings { size: 1, ..QUEUE });
+    assert_eq!(store.append(messages(QUEUE, 2, 10)), Err(Refusal::QueueFull));
+    assert_eq!(store.write(Operation::CloseIfEmpty), Ok(Written::Done));
+    assert_eq!(store.machine.totals().bytes, 0);
+}
+
+#[test]
+fn a_quota_limits_the_channels_of_its_group_together() {
+    let mut store = Store::new();
+    let mut write = |channel, operation| {
+        store.number += 1;
+        let write =
+            Write { number: store.number, confirmed: store.number - 1, channel: ChannelKey(channel), operation };
+        let Some(Effect::Written { result, .. }) = store.apply(Some(Command::Write { from: SHARD, write })) else {
+            panic!()
+        };
+        result.map(drop)
+    };
+    let append = |group| Operation::AppendWithin(messages(HISTORY, 1, 4_000), Quota { group, bytes_max: 10_000 });
+    write(1, Operation::Append(messages(HISTORY, 1, 4_000))).unwrap();
+    write(1, Operation::JoinGroup(7)).unwrap();
+    assert_eq!(
+        [2, 2, 3].map(|channel| write(channel, append(7))),
+        [Ok(()), Err(Refusal::GroupFull), Err(Refusal::GroupFull)]
+    );
+    assert_eq!(write(4, append(8)), Ok(()));
+    write(1, Operation::Delete).unwrap();
+    assert_eq!([3, 3].map(|channel| write(channel, append(7))), [Ok(()), Err(Refusal::GroupFull)]);
+}

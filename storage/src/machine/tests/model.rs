@@ -166,6 +166,9 @@ impl Channel {
             Operation::Retry(task) | Operation::Discard(task) => {
                 return self.sweep(task, matches!(operation, Operation::Retry(_)));
             }
+            Operation::Configure { .. } | Operation::JoinGroup(_) | Operation::AppendWithin(..) => {
+                unreachable!("the cases test these")
+            }
             Operation::SetOffset { consumer, ref offset } => {
                 self.offsets.remove(&consumer);
                 self.offsets.extend(offset.clone().map(|offset| (consumer, offset)));

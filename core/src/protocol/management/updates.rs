@@ -1,0 +1,123 @@
+//! `PATCH /channels/{id}`: changes a channel's settings.
+//!
+//! The cluster commits the next revision. For a durable channel, the response then waits until the partition has it too.
+
+use std::time::Duration;
+
+use ::http::StatusCode;
+
+use super::tokens::authorize_manager;
+use super::{ID, Management, Pending, too_new};
+use crate::api::problem::Problem;
+use crate::api::{self, RETRY_AFTER};
+use crate::base::id::ChannelId;
+use crate::model::catalogue::{Command, Outcome};
+use crate::model::channel::UPDATES_SINCE;
+use crate::model::settings::{PartialSettings, UpdateError};
+use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
+use crate::protocol::io::{AdapterTimer, Io};
+use crate::protocol::request::{HttpRequest, channel};
+use crate::transport::http1::StreamId;
+
+/// How often a change is proposed while others change the same channel.
+const ATTEMPTS_MAX: u32 = 8;
+/// How long the response waits for the partition.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(super) struct Update {
+    id: ChannelId,
+    given: PartialSettings,
+    /// Whether omitted settings come from the namespace.
+    inherits: bool,
+    attempts: u32,
+}
+
+impl From<UpdateError> for Problem {
+    fn from(error: UpdateError) -> Self {
+        match error {
+            UpdateError::Invalid(detail) => Problem::bad_request(detail),
+            UpdateError::Fixed(fields) => {
+                let detail =
+                    format!("These settings cannot change: {}. Create another channel instead.", fields.join(", "));
+                Problem::new(StatusCode::CONFLICT, detail).coded("settings-differ")
+            }
+        }
+    }
+}
+
+pub(super) fn not_stored() -> Problem {
+    let detail = "The settings were changed, and take effect once the storage of durable channels is available again.";
+    Problem::unavailable(detail, RETRY_AFTER).coded(StorageError::Unavailable.code())
+}
+
+impl Management {
+    pub(in crate::protocol) fn update(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        id: ChannelId,
+    ) -> Result<(), Problem> {
+        authorize_manager(io, request, id)?;
+        let (given, inherits) =
+            api::patch_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
+        self.propose_update(io, request.stream, Box::new(Update { id, given, inherits, attempts: 0 }))
+    }
+
+    fn propose_update(&mut self, io: &mut Io, stream: StreamId, mut update: Box<Update>) -> Result<(), Problem> {
+        let (id, old) = (update.id, channel(io.broker, update.id)?);
+        let namespace = match old.name.as_ref().and_then(|name| io.broker.namespaces().get(name.namespace())) {
+            _ if !update.inherits => None,
+            Some(namespace) => Some(&namespace.settings),
+            None => {
+                return Err(Problem::bad_request("The field \"inherit\" needs a channel in a configured namespace."));
+            }
+        };
+        let new = update.given.update(old, namespace)?;
+        if new.differences(old, usize::MAX).is_empty() {
+            self.store_update(io, stream, id);
+            return Ok(());
+        }
+        let command = Command::Update { id, base: old.revision, channel: new };
+        update.attempts += 1;
+        self.propose(io, stream, Pending::Update(update), command)
+    }
+
+    pub(super) fn on_updated(&mut self, io: &mut Io, stream: StreamId, update: Box<Update>, outcome: Outcome) {
+        let problem = match outcome {
+            Outcome::Noted => return self.store_update(io, stream, update.id),
+            Outcome::Taken if update.attempts < ATTEMPTS_MAX => match self.propose_update(io, stream, update) {
+                Ok(()) => return,
+                Err(problem) => problem,
+            },
+            Outcome::Taken => {
+                Problem::unavailable("Other requests keep changing this channel. Retry later.", RETRY_AFTER)
+            }
+            Outcome::TooNew => too_new(io.broker, UPDATES_SINCE, "changes of settings"),
+            _ => Problem::no_channel(),
+        };
+        io.respond(stream, Err(problem));
+    }
+
+    fn store_update(&mut self, io: &mut Io, stream: StreamId, id: ChannelId) {
+        if !io.broker.catalogue().is(id, |channel| channel.is_durable()) {
+            return io.broker.describe(&mut io.cx, self.wait(stream, Pending::Get), vec![id]);
+        }
+        let tag = self.wait(stream, Pending::StoreUpdate(id));
+        io.set_timer(&mut None, ID, AdapterTimer::Client(tag.key), Some(io.cx.now + STORAGE_TIMEOUT));
+        io.broker.storage_request(&mut io.cx, tag, id, StorageRequest::Configure);
+    }
+
+    pub(super) fn on_update_stored(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        id: ChannelId,
+        response: &StorageResponse,
+    ) {
+        match response {
+            StorageResponse::Failed(StorageError::Unavailable) => io.respond(stream, Err(not_stored())),
+            _ => io.broker.describe(&mut io.cx, self.wait(stream, Pending::Get), vec![id]),
+        }
+    }
+}
