@@ -118,6 +118,7 @@ pub use front_page::{access, action, config, event, id, time, wire};
 // The engine.
 mod api;
 mod auth;
+mod backup;
 pub mod bridge;
 mod broker;
 pub mod client_memory;

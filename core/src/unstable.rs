@@ -12,6 +12,7 @@ macro_rules! export {
 
 export! {
     admission = auth::admission;
+    backup = backup;
     control_plane = control_plane;
     cursor = base::cursor;
     link = link;

@@ -112,6 +112,12 @@ mod switch {
         CompactsAtOnce,
         /// The time in which the leader is blocked counts towards leases.
         CountsStalls,
+        /// A backup has the last checkpoint, however old that is.
+        BacksUpLastCheckpoint,
+        /// A backup has what its replica knows to be committed, without asking the leader.
+        BacksUpWithoutLeader,
+        /// A restored group has the generation of its source.
+        RestoreKeepsCursors,
     }
 
     impl Mutant {

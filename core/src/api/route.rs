@@ -45,6 +45,7 @@ pub(crate) enum Route<'p> {
     Recover,
     RecoverStorage,
     CanStop,
+    Backup,
     Page(Page),
     /// The name of a file that the OpenAPI page loads. It may not exist.
     DocsAsset(&'p str),

@@ -329,6 +329,8 @@ pub(crate) enum Notification {
     Storage(StorageResponse),
     /// The result of `Broker::recover_storage`.
     StorageRecovered(Result<(), String>),
+    /// The progress of `Broker::start_backup`.
+    Backup(wrs_storage::protocol::BackupEvent),
     Described(Description),
     Operated(Result<Box<Standing>, Refused>),
     Metrics(Box<Metrics>),

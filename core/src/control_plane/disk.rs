@@ -144,10 +144,7 @@ pub(super) const REMEDY: &str = "start with an empty directory (a cluster member
                      nodes; a single node starts without channels)";
 
 fn unusable(why: impl ToString) -> StartError {
-    StartError::Stored(format!(
-        "{}; restore a complete backup that was taken while the node was stopped, or {REMEDY}",
-        why.to_string()
-    ))
+    StartError::Stored(format!("{}; restore a complete backup with `wrs restore`, or {REMEDY}", why.to_string()))
 }
 
 fn log_error(error: RecoverError) -> StartError {
@@ -230,6 +227,50 @@ fn recover(identity: Identity, mut disk: Disk, files: &BTreeMap<FileName, Bytes>
     });
     (disk.segment, disk.offset, disk.durable) = (recovered.segment, recovered.end, recovered.boot.record);
     Ok(Loaded { identity, disk, log: Some((recovered.boot, decoded, raw)), stores })
+}
+
+/// Reads the log and its snapshot from the files of a data directory, for a restore.
+pub(super) fn read_log(
+    files: Vec<(FileName, Bytes)>,
+    random: &mut Random,
+) -> Result<(Boot, Option<snapshot::Decoded>), String> {
+    match read(files, random).map(|loaded| loaded.log) {
+        Ok(Some((boot, decoded, _))) => Ok((boot, decoded)),
+        Ok(None) => Err("it is not the data directory of a cluster member".to_owned()),
+        // The advice after the cause is for a node that starts.
+        Err(StartError::Stored(why)) => Err(why.split("; restore").next().unwrap_or_default().to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// The files of a new cluster that starts from `snapshot`, and whose only voter is `node`. The identity comes last.
+pub(super) fn new_cluster_files(snapshot: &[u8], node: NodeId, random: &mut Random) -> Vec<(FileName, Bytes)> {
+    // The index 1 stands for the empty state.
+    const INDEX: u64 = 2;
+    let identity = Identity { node, incarnation: draw(random), cluster: draw(random), first: 0 };
+    let segment = Segment {
+        cluster: ClusterId(identity.cluster),
+        node: raft_id(node),
+        incarnation: Incarnation(identity.incarnation),
+        number: 1,
+        salt: random.bits(),
+    };
+    let Boot { hard, snapshot: meta, .. } = Boot::found([raft_id(node)]);
+    let record = Record {
+        id: RecordId(0),
+        sync: true,
+        hard: Some(wrs_raft::HardState { commit: INDEX, ..hard }),
+        snapshot: Some(Box::new(SnapshotMeta { index: INDEX, ..meta })),
+        entries: Default::default(),
+        checkpoint: true,
+    };
+    let mut log = BytesMut::from(&segment.encode()[..]);
+    segment.encode_record(SEGMENT_HEADER_BYTES as u64, RecordId(0), &record, &mut log);
+    vec![
+        (FileName::Segment(segment.number), log.freeze()),
+        (FileName::Snapshot(INDEX), seal(SNAPSHOT_MAGIC, snapshot)),
+        (FileName::Identity, identity.encode()),
+    ]
 }
 
 impl Cluster {

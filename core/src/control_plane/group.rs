@@ -209,7 +209,7 @@ impl Cluster {
     }
 
     /// Applies one entry of the log.
-    fn apply_entry(&mut self, index: u64, payload: &Bytes) {
+    pub(super) fn apply_entry(&mut self, index: u64, payload: &Bytes) {
         if let Some(life) = handover::decode(payload) {
             return self.apply_stopping(index, life);
         }

@@ -44,6 +44,7 @@ mod lease;
 mod links;
 mod membership;
 mod merge;
+pub(crate) mod offline;
 pub(crate) mod probe;
 mod proposals;
 mod recovery;

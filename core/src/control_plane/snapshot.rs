@@ -68,7 +68,7 @@ const SLICE_CHANNELS: usize = 512;
 
 /// A snapshot under construction.
 #[derive(Debug, Default)]
-struct Builder {
+pub(super) struct Builder {
     out: BytesMut,
     /// The last channel that was written. `None` before the first.
     cursor: Option<ChannelId>,
@@ -80,18 +80,32 @@ struct Builder {
 
 impl Builder {
     fn new() -> Self {
+        Builder::streaming(FIRST)
+    }
+
+    /// A snapshot whose version is known in advance, so that its bytes can be taken while it is built.
+    pub(super) fn streaming(log_version: u8) -> Self {
         let mut builder = Builder::default();
-        builder.out.put_u8(FIRST);
+        builder.out.put_u8(log_version);
         builder
     }
 
-    /// Appends the trailer, and sets the protocol version required to read the snapshot.
-    fn finish(mut self, log_version: u8, members: &Members, seen: &BTreeMap<Life, u64>) -> Bytes {
+    /// Removes the bytes that were written so far.
+    pub(super) fn take(&mut self) -> Bytes {
+        self.out.split().freeze()
+    }
+
+    pub(super) fn add_trailer(&mut self, log_version: u8, members: &Members, seen: &BTreeMap<Life, u64>) {
         put_trailer(&mut self.out, members, seen);
         if log_version >= HANDOVER_SINCE {
             put_count(&mut self.out, members.stopping().len());
             members.stopping().iter().for_each(|life| self.out.put_u64_le(life.0));
         }
+    }
+
+    /// Appends the trailer, and sets the protocol version required to read the snapshot.
+    fn finish(mut self, log_version: u8, members: &Members, seen: &BTreeMap<Life, u64>) -> Bytes {
+        self.add_trailer(log_version, members, seen);
         if let Some(version) = self.out.first_mut() {
             *version = log_version;
         }
@@ -120,14 +134,14 @@ impl Builder {
     }
 
     /// Writes all revocations at once, after the last slice. Their number is limited.
-    fn add_revocations(&mut self, catalogue: &Catalogue) {
+    pub(super) fn add_revocations(&mut self, catalogue: &Catalogue) {
         for (user, revocation) in catalogue.revocations().range(None).filter(|_| !mutant!(SnapshotLacksRevocations)) {
             self.out.put_u8(REVOCATION);
             put_revocation(&mut self.out, user, revocation);
         }
     }
 
-    fn add_storage(&mut self, catalogue: &Catalogue) {
+    pub(super) fn add_storage(&mut self, catalogue: &Catalogue) {
         if catalogue.storage().is_in_use() && !mutant!(SnapshotLacksStorage) {
             self.out.put_u8(STORAGE);
             storage_codec::put_state(&mut self.out, catalogue.storage());
@@ -135,7 +149,7 @@ impl Builder {
     }
 
     /// Writes the next slice of channels. Returns true once the snapshot matches the catalogue.
-    fn slice(&mut self, catalogue: &Catalogue) -> bool {
+    pub(super) fn slice(&mut self, catalogue: &Catalogue) -> bool {
         let mut room = SLICE_CHANNELS;
         if !self.is_first_pass_done {
             let mut channels = catalogue.range(self.cursor);

@@ -27,6 +27,10 @@ pub(crate) enum StorageNotice {
     Overview(Overview),
     /// To shard 0 of every node: the operator is removing this node.
     Removing(u64),
+    /// To shard 0 of the same node: a backup with this ticket is requested.
+    StartBackup(u64),
+    /// To shard 0 of the same node: that request has ended.
+    EndBackup(u64),
 }
 
 /// A value, or the bytes from a link that are not a valid one. The destination counts and logs those.

@@ -22,6 +22,7 @@ mod streaming;
 mod tasks;
 
 // The adapters.
+mod backup;
 mod batch;
 mod listeners;
 mod management;
@@ -65,6 +66,7 @@ use crate::transport::raw::Accepted;
 use crate::transport::{ClientInfo, TransportEvent};
 use crate::web::Pages;
 use adapter::{Adapter, NodeEvent};
+use backup::Backups;
 use batch::Batches;
 use clients::{ClientDetails, Directory, ScanPosition};
 use io::{Io, Timer};
@@ -110,6 +112,7 @@ pub(crate) struct Adapters {
     reflection: Reflection,
     tunnels: Tunnels,
     sockjs: SockJs,
+    backups: Backups,
     parked: ParkedRequests,
     routes: Routes,
     gateways: Gateways,
@@ -136,6 +139,7 @@ impl Adapters {
             reflection: Reflection::default(),
             tunnels: Tunnels::default(),
             sockjs: SockJs::default(),
+            backups: Backups::default(),
             parked: ParkedRequests::default(),
             routes: Routes::of(config),
             gateways: Gateways::default(),
@@ -197,6 +201,7 @@ impl Adapters {
             reflection::ID => &mut self.reflection,
             tunnels::ID => &mut self.tunnels,
             sockjs::ID => &mut self.sockjs,
+            backup::ID => &mut self.backups,
             _ => return None,
         })
     }
@@ -307,6 +312,7 @@ impl Adapters {
                     self.close_slow(io, sender.conn);
                 }
             }
+            TransportEvent::ListWritable(conn) if self.backups.streams_to(conn) => self.backups.on_writable(io, conn),
             TransportEvent::ListWritable(conn) => self.management.continue_list(io, conn),
             TransportEvent::Close(conn, code, reason) => self.close(io, conn, code, reason),
             TransportEvent::TooSlow(conn) => self.close_slow(io, conn),
@@ -314,6 +320,7 @@ impl Adapters {
             TransportEvent::Dropped(from, reason, detail) => io.record_dropped(from, reason, &detail),
             TransportEvent::Closed(conn, client) => {
                 self.parked.forget(conn);
+                self.backups.on_closed(io, conn);
                 self.cancel_request(io, conn);
                 if let Some(client) = client {
                     self.with(client.adapter, |adapter| adapter.on_disconnected(io, client));

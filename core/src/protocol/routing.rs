@@ -425,6 +425,7 @@ impl Adapters {
             Route::RemoveNode(id) => management.remove_node(io, stream, id)?,
             Route::Recover => management.operate(io, stream, Operation::Recover),
             Route::RecoverStorage => management.recover_storage(io, stream, request.query())?,
+            Route::Backup => self.backups.start(io, request)?,
             Route::CanStop => management.can_stop(io, stream, request.query())?,
 
             Route::Page(page) => return Ok(Some(Answer::page(&self.pages, self.pages.get(page), headers))),

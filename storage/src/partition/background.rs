@@ -15,7 +15,7 @@ enum State {
 pub(super) struct Background(Arc<Mutex<State>>);
 
 /// redb can panic on a damaged file, so a panic counts as damage.
-pub(super) fn catch_panic(work: impl FnOnce() -> Result<(), StoreError>) -> Result<(), StoreError> {
+pub(super) fn catch_panic<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
         Err(StoreError::Damaged(format!("panic: {}", message.unwrap_or("no message"))))

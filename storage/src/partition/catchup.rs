@@ -165,14 +165,10 @@ impl Catchup {
             return Ok(None);
         };
         let Some(snapshot) = remaining else { return Ok(None) };
-        let (mut rows, mut bytes) = (Vec::new(), 0);
-        while bytes < cx.sizes.message {
-            let Some((key, value)) = snapshot.next_row()? else {
-                *remaining = None;
-                break;
-            };
-            bytes += (key.0.len() + value.0.len()) as u64;
-            rows.push((key, value));
+        let (rows, is_last) = snapshot.next_rows(cx.sizes.message)?;
+        let bytes = rows.iter().map(|(key, value)| (key.0.len() + value.0.len()) as u64).sum();
+        if is_last {
+            *remaining = None;
         }
         let (sequence, position) = (*next_sequence, remaining.is_none().then(|| position.clone()));
         *next_sequence += 1;

@@ -14,6 +14,7 @@
 
 mod aside;
 mod background;
+mod backup;
 mod catchup;
 mod changes;
 mod checkpoint;
@@ -31,6 +32,7 @@ mod readiness;
 mod recovery;
 mod replica;
 mod reporter;
+mod restore;
 mod segment;
 mod service;
 mod sizes;
@@ -47,10 +49,11 @@ use disk::Directory;
 pub use disk::{Disk, File};
 use lifecycle::Lifecycle;
 use reporter::Reporter;
+pub use restore::Restore;
 pub(crate) use sizes::Sizes;
 
 use crate::machine::StoreError;
-use crate::protocol::{DiskStatus, Input, Output, View};
+use crate::protocol::{BackupCommand, BackupError, BackupEvent, DiskStatus, Input, Output, View};
 
 /// How often the free disk space is checked. The partition also steps this often when nothing else is due.
 const DISK_CHECK_INTERVAL_MS: u64 = 1_000;
@@ -135,7 +138,8 @@ impl Partition {
             lifecycle.poll(cx)?;
             lifecycle.replica().map_or(Ok(()), |replica| replica.step(cx))?;
             reporter.report(cx, lifecycle);
-            lifecycle.replica().map_or(Ok(()), |replica| replica.maintain(cx))
+            lifecycle.replica().map_or(Ok(()), |replica| replica.maintain(cx))?;
+            lifecycle.replica().map_or(Ok(()), |replica| replica.offer_checkpoint(cx))
         });
         self.run(now, output, &mut |lifecycle, reporter, cx| {
             reporter.report(cx, lifecycle);
@@ -173,6 +177,16 @@ impl Partition {
                 lifecycle.on_recover(cx, ticket, discards_data);
                 Ok(())
             }),
+            Input::Backup { ticket, command } => {
+                let mut is_handled = false;
+                self.run(now, output, &mut |lifecycle, _, cx| {
+                    is_handled = lifecycle.replica().map_or(Ok(false), |it| it.on_backup(cx, ticket, command))?;
+                    Ok(())
+                });
+                if !is_handled && command != BackupCommand::Cancel {
+                    output(Output::Backup { ticket, event: BackupEvent::Failed(BackupError::NoReplica) });
+                }
+            }
         }
     }
 

@@ -7,6 +7,7 @@ use wrs_raft::{
     SnapshotMeta, Ticket,
 };
 
+use super::backup::Backup;
 use super::catchup::Log;
 use super::checkpoint::{Checkpoint, LogState, Position};
 use super::context::Context;
@@ -18,7 +19,7 @@ use super::store::Store;
 use super::supervisor::Supervisor;
 use super::wal::Wal;
 use crate::machine::{self, Machine, StoreError};
-use crate::protocol::{self, Blob, Founding, Leadership, Request, ShardAddr, Status, View};
+use crate::protocol::{self, BackupCommand, BackupError, Blob, Founding, Leadership, Request, ShardAddr, Status, View};
 
 /// Long enough to wait for a checkpoint on a busy machine. Each node waits up to twice as long.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,6 +48,8 @@ pub(super) struct Replica {
     supervisor: Option<(u64, Supervisor)>,
     /// Present while this node leads and accepts requests.
     service: Option<Service>,
+    /// It reads the store too.
+    backup: Option<Backup>,
     store: Store,
     machine: Machine,
     /// The last durable one.
@@ -97,6 +100,11 @@ fn machine_generation(founding: Founding) -> u64 {
     }
 }
 
+/// The inverse of [`machine_generation`].
+pub(super) fn founding_generation(machine_generation: u64) -> u64 {
+    (machine_generation >> 32).max(1)
+}
+
 impl Replica {
     pub(super) fn open(
         cx: &mut Context<'_>,
@@ -115,6 +123,7 @@ impl Replica {
             wal,
             supervisor: None,
             service: None,
+            backup: None,
             store,
             machine,
             applied: checkpoint.position.index,
@@ -227,6 +236,7 @@ impl Replica {
             self.service.as_ref().and_then(Service::deadline),
             self.next_checkpoint.as_ref().map(|pending| pending.poll_at).or(self.checkpoint_at),
             self.campaign_at,
+            self.backup.as_ref().map(Backup::deadline),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -267,6 +277,29 @@ impl Replica {
         if let Some(service) = self.service.as_mut().filter(|service| service.leadership() == leadership) {
             service.on_request(from, request);
         }
+    }
+
+    /// Returns false if the backup is unknown.
+    pub(super) fn on_backup(
+        &mut self,
+        cx: &mut Context<'_>,
+        ticket: u64,
+        command: BackupCommand,
+    ) -> Result<bool, StoreError> {
+        match (command, self.backup.as_mut().filter(|backup| backup.ticket() == ticket)) {
+            (BackupCommand::Start, _) => self.backup = Some(Backup::start(cx, ticket)),
+            (BackupCommand::Next, Some(backup)) => backup.send_rows(cx, &self.store)?,
+            (BackupCommand::Cancel, Some(_)) => self.backup = None,
+            (_, None) => return Ok(false),
+        }
+        self.backup.take_if(|backup| backup.has_ended());
+        Ok(true)
+    }
+
+    /// Lets a backup read the last checkpoint, if that is recent enough. One follows every applied entry within a second.
+    pub(super) fn offer_checkpoint(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        let Some(backup) = &mut self.backup else { return Ok(()) };
+        backup.try_read(cx, &self.store, self.checkpoint.position.index, self.machine.totals().bytes)
     }
 
     pub(super) fn on_raft_message(&mut self, cx: &mut Context<'_>, encoded: &Blob) {
@@ -345,6 +378,8 @@ impl Replica {
         }
         self.tell_raft(cx, Input::Timeout);
         self.follow_role();
+        self.backup.iter_mut().for_each(|backup| backup.poll(cx, &mut self.raft));
+        self.backup.take_if(|backup| backup.has_ended());
         let wants_compaction = self.wants_compaction(cx);
         if let Some((_, supervisor)) = &mut self.supervisor {
             supervisor.advance_catchups(cx, &Log { raft: &self.raft, wal: &self.wal, checkpoint: &self.checkpoint })?;
@@ -397,6 +432,9 @@ impl Replica {
         self.follow_role();
         let mut has_confirmed_read = false;
         for action in actions.drain(..) {
+            if let (Action::ReadReady { token, index }, Some(backup)) = (&action, &mut self.backup) {
+                backup.on_read_index(*token, *index);
+            }
             match (action, &mut self.service) {
                 (Action::Send(message), _) => cx.send_raft(&super::probe::without_payload(&self.raft, message)),
                 (Action::Persist(record), _) => {
@@ -483,6 +521,9 @@ impl Replica {
         let is_due =
             has_many_changes || self.wal.is_segment_full(cx) || self.checkpoint_at.is_some_and(|at| at <= cx.now);
         if self.takes_turn_to_compact(cx) {
+            if let Some(mut backup) = self.backup.take() {
+                backup.fail(cx, BackupError::DiskLow);
+            }
             self.take_checkpoint(cx)?;
             cx.warn("compacting the store, because the disk has no room for the log".to_owned());
             self.store.compact()?;

@@ -13,6 +13,8 @@ pub(crate) struct Sizes {
     pub(crate) retained_log: u64,
     /// The entries or rows in one message to a peer. A message holds at least one.
     pub(crate) message: u64,
+    /// The rows in one part of a backup. A part holds at least one.
+    pub(crate) backup_part: u64,
     /// redb's page cache.
     pub(crate) cache: usize,
     /// The disk space that appends leave free on the leader. A node with less hands over, gets no new replica and keeps a short log.
@@ -32,6 +34,7 @@ impl Sizes {
         preallocation: 1 << 20,
         retained_log: 1 << 30,
         message: 512 << 10,
+        backup_part: 1 << 20,
         cache: 32 << 20,
         low_disk: 256 << 20,
         follower_reserve: 32 << 20,

@@ -295,7 +295,18 @@ impl Source for &Committed {
 pub(super) struct Snapshot(OwnedRange<&'static [u8], &'static [u8]>);
 
 impl Snapshot {
-    pub(super) fn next_row(&mut self) -> Result<Option<(Blob, Blob)>, StoreError> {
+    /// Reads rows until they have `bytes_min`. Also returns whether no row is left.
+    pub(super) fn next_rows(&mut self, bytes_min: u64) -> Result<(Vec<(Blob, Blob)>, bool), StoreError> {
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        while bytes < bytes_min {
+            let Some((key, value)) = self.next_row()? else { return Ok((rows, true)) };
+            bytes += (key.0.len() + value.0.len()) as u64;
+            rows.push((key, value));
+        }
+        Ok((rows, false))
+    }
+
+    fn next_row(&mut self) -> Result<Option<(Blob, Blob)>, StoreError> {
         let Some((key, value)) = self.0.next().transpose().map_err(store_error)? else { return Ok(None) };
         if !machine::is_intact(key.value(), value.value()) {
             return Err(StoreError::Damaged(format!("{STORE_FILE}: a row has a wrong checksum")));

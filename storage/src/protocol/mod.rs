@@ -13,7 +13,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use blob::Blob;
-pub use node::{DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View};
+pub use node::{
+    BackupCommand, BackupError, BackupEvent, DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View,
+};
 pub use request::{Append, Message, Operation, Quota, Request, Start, Wanted, Write};
 pub use response::{
     Batch, DeadLetter, DeadReason, Description, Page, QueueCounts, Refusal, Response, Resume, Size, Task, Written,

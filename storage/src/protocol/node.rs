@@ -15,6 +15,43 @@ pub enum Input {
     /// The operator wants to continue from what this node can read. Without `discards_data`, that is refused if another member may
     /// have more. [`Output::Recovered`] follows.
     Recover { ticket: u64, discards_data: bool },
+    /// A step of the backup with this ticket. It concerns only this node.
+    Backup { ticket: u64, command: BackupCommand },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum BackupCommand {
+    /// Replaces any earlier backup. [`BackupEvent::Started`] follows once the rows include every write that is confirmed now.
+    Start,
+    /// [`BackupEvent::Rows`] follows.
+    Next,
+    Cancel,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum BackupEvent {
+    /// The rows are fixed. `bytes` is an estimate of their size, or `None` in a cluster without a partition.
+    Started {
+        bytes: Option<u64>,
+    },
+    /// An encoded list of keys and values.
+    Rows {
+        rows: Blob,
+        is_last: bool,
+    },
+    Failed(BackupError),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum BackupError {
+    /// Another backup is in progress.
+    Busy,
+    /// The node has no open replica, or has closed it since the start.
+    NoReplica,
+    /// No rows were requested for too long.
+    Idle,
+    /// The store needs the disk space that the backup keeps it from reusing.
+    DiskLow,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -41,6 +78,8 @@ pub enum Output {
     UrgentPeer { session: u64, message: Blob },
     /// Why a message could not be decoded, and was dropped.
     Undecodable(String),
+    /// The result of an [`Input::Backup`].
+    Backup { ticket: u64, event: BackupEvent },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! Runs whole clusters of [`Partition`](crate::partition::Partition)s, with the real log and the real store, on simulated disks,
 //! links and clocks. A seed replays a run.
 
+mod backup_tests;
 mod checker;
 mod damage_tests;
 mod disk;

@@ -2,7 +2,7 @@
 
 use std::panic::catch_unwind;
 
-use super::{damage_tests, group_tests, operator, operator_tests, power_tests, random, space_tests};
+use super::{backup_tests, damage_tests, group_tests, operator, operator_tests, power_tests, random, space_tests};
 use crate::mutants::{self, Mutant};
 
 fn random_faults() {
@@ -55,4 +55,7 @@ caught! {
     ignoring_the_followers_space: IgnoresFollowerSpace by space_tests::small_followers_keep_room_for_deletes;
     compacting_at_once: CompactsAtOnce by space_tests::replicas_compact_one_at_a_time_and_reads_continue;
     counting_stalls: CountsStalls by space_tests::a_hanging_disk_does_not_shorten_a_lease;
+    backing_up_the_last_checkpoint: BacksUpLastCheckpoint by backup_tests::every_replica_backs_up_what_was_confirmed_while_writes_continue;
+    backing_up_without_the_leader: BacksUpWithoutLeader by backup_tests::a_replica_that_is_cut_off_waits_until_it_has_caught_up;
+    keeping_cursors_after_a_restore: RestoreKeepsCursors by backup_tests::each_restore_has_new_cursors_and_can_grow;
 }

@@ -8,7 +8,7 @@ use super::disk::{SimulatedDisk, Trip};
 use super::network::{self, Network, Packet, Payload};
 use super::shard::{Clients, Load, Shard};
 use crate::partition::{Partition, Sizes};
-use crate::protocol::{DiskStatus, Founding, Health, Input, Member, Output, Status, View};
+use crate::protocol::{BackupEvent, DiskStatus, Founding, Health, Input, Member, Output, Status, View};
 
 pub(super) const SIZES: Sizes = Sizes {
     segment: 12 << 10,
@@ -16,6 +16,7 @@ pub(super) const SIZES: Sizes = Sizes {
     preallocation: 4 << 10,
     retained_log: 96 << 10,
     message: 2 << 10,
+    backup_part: 4 << 10,
     cache: 256 << 10,
     low_disk: 1 << 20,
     follower_reserve: 256 << 10,
@@ -71,6 +72,7 @@ pub(super) struct World {
     pub(super) background_percent: u64,
     pub(super) log: Vec<String>,
     pub(super) recovered: Option<Result<(), String>>,
+    pub(super) backup_event: Option<BackupEvent>,
     sessions: u64,
     highest_id: u64,
     clients_at: u64,
@@ -92,6 +94,7 @@ impl World {
             background_percent: BACKGROUND_PERCENT,
             log: Vec::new(),
             recovered: None,
+            backup_event: None,
             sessions: 0,
             highest_id: 0,
             clients_at: 0,
@@ -459,6 +462,7 @@ impl World {
             }
             Output::Status(status) => self.on_status(id, status),
             Output::Recovered { result, .. } => self.recovered = Some(result),
+            Output::Backup { event, .. } => self.backup_event = Some(event),
             Output::Log { message, .. } => {
                 self.note(&format!("node {id}: {message}"));
                 if message.starts_with("compacting") {

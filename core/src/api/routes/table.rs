@@ -114,6 +114,7 @@ pub(crate) static TABLE: &[Row] = &[
     row(Get, "/revocations", Operator, |_| Ok(Route::Revocations(RevocationCall::List))).unmetered(),
     row(Post, "/revocations", Operator, |_| Ok(Route::Revocations(RevocationCall::Revoke))).unmetered(),
     row(Delete, "/revocations", Operator, |_| Ok(Route::Revocations(RevocationCall::Lift))).unmetered(),
+    row(Get, "/backup", Operator, |_| Ok(Route::Backup)).unmetered(),
     row(Get, "/pusher/apps", Operator, |_| Ok(Route::InspectPusher(PusherInspection::Apps))).unmetered(),
     row(Get, "/pusher/apps/{app}/channels", Operator, |p| {
         Ok(Route::InspectPusher(PusherInspection::Channels { app: p.first() }))

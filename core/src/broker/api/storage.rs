@@ -33,6 +33,20 @@ impl Broker {
         self.durable.recover(&mut self.shared.bus(cx), tag, discards_data);
     }
 
+    /// Asks for the node's only backup. [`Notification::Backup`] follows, and [`Broker::end_backup`] must precede the next call.
+    pub(crate) fn start_backup(&mut self, cx: &mut Cx, tag: Tag) {
+        self.durable.backups().start(&mut self.shared.bus(cx), tag);
+    }
+
+    /// Asks for the next rows of the backup. [`Notification::Backup`] follows.
+    pub(crate) fn request_backup_rows(&mut self, cx: &mut Cx) {
+        self.durable.backups().request_rows(&mut self.shared.bus(cx));
+    }
+
+    pub(crate) fn end_backup(&mut self, cx: &mut Cx) {
+        self.durable.backups().end(&mut self.shared.bus(cx));
+    }
+
     /// Starts to take a node out of the partition. [`Broker::storage_overview`] shows the result.
     pub(crate) fn remove_replica(&mut self, cx: &mut Cx, node: u64) {
         Durable::remove_replica(&mut self.shared.bus(cx), node);

@@ -37,16 +37,20 @@ pub(super) fn send(bus: &mut Bus, to: (Life, ShardId), message: StorageMessage) 
     }
 }
 
-/// The ticket of an [`Input::Recover`], which names the shard that waits for its result.
-pub(super) fn recovery_ticket(shard: ShardId, number: u64) -> u64 {
+/// The ticket of an [`Input::Recover`] or an [`Input::Backup`], which names the shard that waits for its result.
+pub(super) fn shard_ticket(shard: ShardId, number: u64) -> u64 {
     number << u16::BITS | u64::from(shard.0)
+}
+
+pub(super) fn shard_of(ticket: u64) -> ShardId {
+    ShardId(ticket as u16)
 }
 
 /// Addresses a storage thread's output to the shard that handles it.
 pub(crate) fn address(output: &Output) -> (ShardId, Message) {
     let shard = match output {
         Output::Responses { to, leadership, .. } if to.session == leadership.session => ShardId(to.shard),
-        Output::Recovered { ticket, .. } => ShardId(*ticket as u16),
+        Output::Recovered { ticket, .. } | Output::Backup { ticket, .. } => shard_of(*ticket),
         _ => GATE,
     };
     (shard, Message::Storage(StorageMessage::Output(Ok(Box::new(output.clone())))))

@@ -10,12 +10,14 @@
 //! | `session` | this shard's pending requests to the leader |
 //! | `coordinator` | on shard 0: the link between the storage thread and the control plane |
 //! | `monitor` | on shard 0: a stalled storage thread, and the metrics |
+//! | `backups` | the node's one backup, and its requests to the storage thread |
 //! | `messages` | messages between shards, nodes and storage threads |
 //! | `lease_key` | the key that makes leases unguessable |
 //! | `settings_sync` | on shard 0: changed settings, and the groups of quotas |
 //! | `undecodable` | the count and the log of dropped messages |
 //! | `convert` | the partition's types |
 
+mod backups;
 mod convert;
 mod coordinator;
 mod following;
@@ -47,6 +49,7 @@ use crate::peer_message::field::Tagged;
 use crate::peer_message::storage::{StorageMessage, StorageNotice};
 use crate::peer_message::{Live, Page, Ticket, Wanted};
 use crate::telemetry::event::Event;
+use backups::Backups;
 use coordinator::Coordinator;
 use following::Following;
 use session::Session;
@@ -129,6 +132,7 @@ pub(super) struct Durable {
     takes: BTreeSet<(Tag, u64)>,
     following: Following,
     recoveries: BTreeMap<u64, Tag>,
+    backups: Backups,
     /// The rest of one output of the leader. It is empty between two inputs of the shard.
     responses: VecDeque<(Leadership, Response)>,
     completions: VecDeque<Completion>,
@@ -149,6 +153,10 @@ impl Durable {
 
     pub(super) fn overview(&self) -> &Overview {
         if self.coordinator.is_started() { self.coordinator.overview() } else { &self.overview }
+    }
+
+    pub(super) fn backups(&mut self) -> &mut Backups {
+        &mut self.backups
     }
 
     /// On shard 0: whether the replica that this starting node has or needs does not vote yet.
@@ -334,6 +342,10 @@ impl Durable {
                 self.overview = overview;
                 self.follow_leader(bus);
             }
+            StorageNotice::StartBackup(ticket) => {
+                self.backups.on_start(bus, ticket, is_in_use(bus), self.coordinator.is_started())
+            }
+            StorageNotice::EndBackup(ticket) => self.backups.on_end(bus, ticket),
             StorageNotice::Removing(node) => {
                 self.coordinator.on_removing(bus.now, node);
                 self.on_control_change(bus);
@@ -370,6 +382,7 @@ impl Durable {
                     bus.notify(tag, Notification::StorageRecovered(result));
                 }
             }
+            Output::Backup { ticket, event } => self.backups.on_event(bus, ticket, event),
             Output::Log { is_warning: true, message } => bus.out.log(Event::StorageWarning { message }),
             Output::Log { is_warning: false, message } => bus.out.log(Event::StorageInfo { message }),
             Output::Disk(disk) => self.coordinator.on_disk(bus, disk, self.bytes_max),

@@ -179,7 +179,7 @@ impl Durable {
     }
 
     pub(in crate::broker) fn recover(&mut self, bus: &mut Bus, tag: Tag, discards_data: bool) {
-        let ticket = messages::recovery_ticket(bus.shard(), bus.next_ticket().0);
+        let ticket = messages::shard_ticket(bus.shard(), bus.next_ticket().0);
         self.recoveries.insert(ticket, tag);
         messages::send_input(bus, bus.life(), &Input::Recover { ticket, discards_data });
     }

@@ -165,6 +165,12 @@ events! {
     Warn "storage-orphans" StorageOrphans { channels: u64 }
     /// `times` messages of that store were dropped because they could not be decoded, the last for this reason.
     Warn "storage-undecodable" StorageUndecodable { reason: String, times: u64 }
+    /// The node has begun to send a backup to this address.
+    Info "backup-started" BackupStarted { from: IpAddr }
+    /// It has sent the whole backup.
+    Info "backup-finished" BackupFinished { from: IpAddr, bytes: u64 }
+    /// It has abandoned the backup.
+    Warn "backup-failed" BackupFailed { from: IpAddr, reason: String }
     /// The bridge has connected to this server.
     Info "bridge-connected" BridgeConnected { url: String }
     /// It has lost that connection.

@@ -114,6 +114,7 @@ const OTHER_ROUTES: &[&str] = &[
     "/connections/{client}",
     "/connections/{client}/token",
     "/refusals",
+    "/backup",
     "/log-level",
     "/revocations",
     "/pusher/apps",

@@ -1,0 +1,82 @@
+//! Backups: the file format, and the new cluster that a restore creates.
+//!
+//! A backup has the catalogue as a snapshot of the control plane, and the durable channels as the rows of the partition's store.
+//! `protocol/backup` streams it from a running node, and `wrs-node` restores it.
+
+mod file;
+
+use std::fmt;
+
+use bytes::Bytes;
+use wrs_storage::protocol::Founding;
+
+pub(crate) use file::Writer;
+pub use file::{Header, MAGIC, Reader};
+
+use crate::base::id::NodeId;
+use crate::base::random::Random;
+use crate::base::time::Time;
+use crate::control_plane::offline;
+use crate::effect::FileName;
+use crate::model::catalogue::{Catalogue, Command};
+use crate::model::storage::{StorageCommand, StorageState};
+use crate::webhook::HookChange;
+
+/// The channels, tokens, webhooks and revocations of a backup or a data directory.
+#[derive(Debug)]
+pub struct Contents(Catalogue);
+
+impl Contents {
+    /// Reads the files of a data directory. Like a recovery, it includes the changes that are not known to be committed.
+    ///
+    /// # Errors
+    /// Why the files cannot be used.
+    pub fn of_directory(files: Vec<(FileName, Bytes)>) -> Result<Contents, String> {
+        offline::replay(files).map(Contents)
+    }
+
+    /// Whether a durable channel exists or has existed.
+    pub fn has_storage(&self) -> bool {
+        self.0.storage().is_in_use() || self.durable_channels() > 0
+    }
+
+    /// The partition that had the durable channels.
+    pub fn founding(&self) -> Option<Founding> {
+        self.0.storage().founding
+    }
+
+    fn durable_channels(&self) -> usize {
+        self.0.storage_keys().len()
+    }
+
+    /// Disables every webhook until it is updated.
+    pub fn disable_hooks(&mut self) {
+        for (channel, id, hook) in self.0.hooks().clone().all() {
+            let change = HookChange::Disable(hook.version);
+            self.0.apply(Time::ZERO, 0, &Command::Hook { channel, id, change });
+        }
+    }
+
+    /// The data directory of a new cluster whose only member is `node`, and whose partition is `founding`. A node refuses to
+    /// start on it until the last file is written.
+    pub fn into_files(
+        mut self,
+        node: NodeId,
+        founding: Option<Founding>,
+        random: &mut Random,
+    ) -> Vec<(FileName, Bytes)> {
+        let storage = StorageState { founding, ..self.0.storage().clone() };
+        self.0.apply(Time::ZERO, 0, &Command::Storage(StorageCommand::Replace(storage)));
+        offline::bootstrap(self.0, node, random)
+    }
+}
+
+/// One line for each kind of item, with its number.
+impl fmt::Display for Contents {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "channels      {} ({} durable)", self.0.len(), self.durable_channels())?;
+        writeln!(f, "tokens        {}", self.0.passes().count())?;
+        writeln!(f, "webhooks      {}", self.0.hooks().all().count())?;
+        write!(f, "revocations   {}", self.0.revocations().range(None).count())
+    }
+}

@@ -1,0 +1,102 @@
+//! Converts between a catalogue and the control plane's stored formats, for backups. None of this involves a running cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use wrs_raft::EntryKind;
+
+use super::snapshot::{self, Builder};
+use super::{Cluster, Directive, Start, State, VERSION, disk};
+use crate::base::id::NodeId;
+use crate::base::random::Random;
+use crate::base::time::Time;
+use crate::effect::FileName;
+use crate::model::catalogue::{Catalogue, Command};
+use crate::model::members::Members;
+use crate::model::storage::StorageCommand;
+use crate::settings::Config;
+use crate::webhook::HookChange;
+
+/// The snapshot of a catalogue, without members, in parts that each take little time.
+#[derive(Debug)]
+pub(crate) struct Export {
+    catalogue: Catalogue,
+    /// `None` after the last part.
+    builder: Option<Builder>,
+}
+
+impl Export {
+    pub(crate) fn new(catalogue: Catalogue) -> Export {
+        Export { catalogue, builder: Some(Builder::streaming(VERSION)) }
+    }
+}
+
+impl Iterator for Export {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        let builder = self.builder.as_mut()?;
+        if !builder.slice(&self.catalogue) {
+            return Some(builder.take());
+        }
+        builder.add_revocations(&self.catalogue);
+        builder.add_storage(&self.catalogue);
+        builder.add_trailer(VERSION, &Members::new(), &BTreeMap::new());
+        self.builder.take().map(|mut builder| builder.take())
+    }
+}
+
+/// Returns `None` if the bytes are invalid or have an unsupported version.
+pub(crate) fn read_snapshot(bytes: &Bytes) -> Option<Catalogue> {
+    snapshot::read(bytes).map(|decoded| catalogue_of(decoded.state))
+}
+
+fn catalogue_of(state: State) -> Catalogue {
+    let State { channels, hooks, passes, revocations, storage, number: _, left: _ } = state;
+    let mut catalogue = Catalogue::new();
+    let mut apply = |command| _ = catalogue.apply(Time::ZERO, 0, &command);
+    channels.into_iter().for_each(|(id, channel)| apply(Command::create(id, channel)));
+    for (channel, id, hook) in hooks {
+        apply(Command::Hook { channel, id, change: HookChange::Create(Box::new(hook)) });
+    }
+    passes.into_iter().for_each(|(channel, pass)| apply(Command::Admit { channel, pass, at: 0 }));
+    revocations.into_iter().for_each(|(user, revocation)| apply(Command::RevokeUser { user, revocation, at: 0 }));
+    apply(Command::Storage(StorageCommand::Replace(storage)));
+    catalogue
+}
+
+/// The catalogue after every entry in the log of a data directory.
+pub(crate) fn replay(files: Vec<(FileName, Bytes)>) -> Result<Catalogue, String> {
+    // The node below only decodes entries and drops repeated ones, so its random numbers are never used.
+    let mut random = Random::from_key([0; 32]);
+    let (boot, snapshot) = disk::read_log(files, &mut random)?;
+    let start = Start { random, address: None, port: 0, stored: None, founders: None };
+    let mut cluster =
+        Cluster::with_config(&Arc::new(Config::default()), start, Time::ZERO).map_err(|error| error.to_string())?;
+    if let Some(decoded) = snapshot {
+        cluster.restore(boot.snapshot.index, decoded);
+    }
+    for entry in &boot.entries {
+        if entry.index > boot.snapshot.index && entry.kind == EntryKind::Normal && !entry.payload.is_empty() {
+            cluster.apply_entry(entry.index, &entry.payload);
+        }
+    }
+    let mut catalogue = Catalogue::new();
+    for directive in cluster.output {
+        match directive {
+            Directive::Restore(state) => catalogue = catalogue_of(*state),
+            Directive::Apply { command, .. } => _ = catalogue.apply(Time::ZERO, 0, &command),
+            Directive::Fail(why) => return Err(why),
+            _ => {}
+        }
+    }
+    Ok(catalogue)
+}
+
+/// The files of a new cluster with this catalogue, whose only voter is `node`. The identity comes last.
+pub(crate) fn bootstrap(catalogue: Catalogue, node: NodeId, random: &mut Random) -> Vec<(FileName, Bytes)> {
+    let mut snapshot = BytesMut::new();
+    Export::new(catalogue).for_each(|part| snapshot.extend_from_slice(&part));
+    disk::new_cluster_files(&snapshot, node, random)
+}

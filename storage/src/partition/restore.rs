@@ -1,0 +1,124 @@
+//! Creates the files of a new group from a backup or from a copy of a replica's files, while no node runs.
+//!
+//! The group has a later generation than its source, so its first leader changes all cursors and ends all leases before it serves.
+
+use super::background::catch_panic;
+use super::checkpoint::Checkpoint;
+use super::context::{Context, Random};
+use super::disk::{Directory, Disk, File, classify};
+use super::segment::SegmentId;
+use super::store::{STORE_FILE, Store};
+use super::wal::Wal;
+use super::{Sizes, files, replica};
+use crate::machine::{self, Machine, Map, StoreError};
+use crate::protocol::{self, Blob, Founding, View};
+
+/// The log index of a restored store. The index 1 would mark it as unused.
+const FIRST_INDEX: u64 = 2;
+const COPY_BYTES: u64 = 1 << 20;
+
+/// A restore into an empty directory. Its errors are messages for the operator.
+pub struct Restore {
+    /// The store that is being filled with rows.
+    store: Option<Store>,
+    directory: Directory,
+    sizes: Sizes,
+    random: Random,
+}
+
+impl Restore {
+    /// The seed must be different for every restore.
+    pub fn new(disk: impl Disk + 'static, seed: u64) -> Restore {
+        let directory = Directory::new(Box::new(disk));
+        Restore { store: None, directory, sizes: Sizes::DEFAULT, random: Random::new(seed) }
+    }
+
+    /// Adds the rows of one [`BackupEvent::Rows`](protocol::BackupEvent::Rows).
+    pub fn add_rows(&mut self, encoded: &[u8]) -> Result<(), String> {
+        self.run(|cx, store| {
+            let damaged = || StoreError::Damaged("the backup has an invalid row".to_owned());
+            let rows: Vec<(Blob, Blob)> = protocol::decode(encoded).ok_or_else(damaged)?;
+            let store = match store {
+                Some(store) => store,
+                None => store.insert(Store::create(cx)?),
+            };
+            for (key, value) in &rows {
+                if !machine::is_intact(&key.0, &value.0) {
+                    return Err(damaged());
+                }
+                store.rows()?.insert(&key.0, &value.0)?;
+            }
+            if store.changed_bytes() >= cx.sizes.changes { store.commit() } else { Ok(()) }
+        })
+    }
+
+    /// Turns the added rows, if any, into a group whose only member is `node`.
+    pub fn finish(mut self, node: u64) -> Result<Founding, String> {
+        self.run(|cx, store| {
+            let mut store = store.take().map_or_else(|| Store::create(cx), Ok)?;
+            let generation = replica::founding_generation(Machine::open(&store.rows()?)?.generation());
+            let founding = next_founding(cx, generation, node);
+            store.install(cx.directory, &Checkpoint::founded(founding, FIRST_INDEX, 1)).map(|()| founding)
+        })
+    }
+
+    /// Does the same with everything that is readable in a replica's files, which it does not change. `recorded` is the group that
+    /// the control log beside them names.
+    pub fn copy_from(mut self, source: impl Disk + 'static, recorded: Founding, node: u64) -> Result<Founding, String> {
+        let source = Directory::new(Box::new(source));
+        if !source.list().map_err(|error| error.to_string())?.iter().any(|name| name == STORE_FILE) {
+            return Err(format!("it has no {STORE_FILE}; copy the directory of a node that has a replica"));
+        }
+        let founding = self.run(|cx, _| {
+            copy(&source, cx.directory, STORE_FILE)?;
+            for segment in SegmentId::list(&source)? {
+                copy(&source, cx.directory, &segment.name())?;
+            }
+            let (mut store, old) = Store::open(cx)?;
+            // The control log may be older than the files, or may have recorded a recovery that they have not seen yet.
+            let is_current = old.founding == recorded
+                || old.founding.generation > recorded.generation
+                || old.incarnation == recorded.incarnation;
+            if !is_current {
+                return Ok(None);
+            }
+            let founding = next_founding(cx, recorded.generation.max(old.founding.generation), node);
+            files::recover(cx, &mut store, &old, founding)?;
+            Wal::remove_files(cx.directory, 0)?;
+            cx.directory.sync().map(|()| Some(founding))
+        })?;
+        founding.ok_or_else(|| format!("its {STORE_FILE} belongs to another storage than its list of channels"))
+    }
+
+    fn run<T>(
+        &mut self,
+        work: impl FnOnce(&mut Context<'_>, &mut Option<Store>) -> Result<T, StoreError>,
+    ) -> Result<T, String> {
+        let Restore { store, directory, sizes, random } = self;
+        let view = &View { node: 0, session: 0, is_serving: false, members: Vec::new(), founding: None, bytes_max: 0 };
+        let cx = &mut Context { now: 0, view, directory, sizes, free_bytes: u64::MAX, random, output: &mut drop };
+        catch_panic(|| work(cx, store)).map_err(|error| error.to_string())
+    }
+}
+
+fn next_founding(cx: &mut Context<'_>, generation: u64, node: u64) -> Founding {
+    let generation = if mutant!(RestoreKeepsCursors) { generation } else { generation + 1 };
+    Founding { generation, group: cx.random.draw(), node, incarnation: cx.random.draw() }
+}
+
+fn copy(from: &Directory, to: &Directory, name: &str) -> Result<(), StoreError> {
+    let (source, target) = (from.open(name)?, to.create(name)?);
+    let copy_all = || {
+        let (size, mut buffer) = (source.size()?, Vec::new());
+        for offset in (0..size).step_by(COPY_BYTES as usize) {
+            buffer.resize(COPY_BYTES.min(size - offset) as usize, 0);
+            source.read(offset, &mut buffer)?;
+            // The unused end of a store takes no disk space.
+            if buffer.iter().any(|byte| *byte != 0) {
+                target.write(offset, &buffer)?;
+            }
+        }
+        target.set_size(size)
+    };
+    copy_all().map_err(|error| classify(name, &error))
+}
