@@ -35,6 +35,8 @@ pub fn grammar(command: Subcommand) -> Grammar {
         Subcommand::Connections => connections::GRAMMAR,
         Subcommand::Work => work::GRAMMAR,
         Subcommand::Dead => dead::GRAMMAR,
+        Subcommand::Backup => crate::backup::GRAMMAR,
+        Subcommand::Restore => crate::restore::GRAMMAR,
         _ => Grammar::PLAIN,
     }
 }

@@ -228,6 +228,16 @@ impl Opened {
         Ok(Answer { status: self.status, body: self.content })
     }
 
+    /// The next bytes of the body, or `None` after its end.
+    ///
+    /// # Errors
+    /// Why they do not arrive.
+    pub async fn part(&mut self) -> Result<Option<&[u8]>, String> {
+        let has_more = self.more().await?;
+        self.taken = self.content.len();
+        Ok(has_more.then_some(&self.content))
+    }
+
     /// The next line of an answer that may have no end, without its line feed; `None` behind the last.
     ///
     /// # Errors

@@ -32,6 +32,7 @@
 
 mod arguments;
 mod audience;
+mod backup;
 mod bench;
 mod channel;
 mod close;
@@ -72,6 +73,7 @@ mod publish;
 mod recall;
 mod reply;
 mod request;
+mod restore;
 mod rpc;
 mod socket;
 mod stdio;
@@ -96,6 +98,8 @@ use crate::stdio::Output;
 
 pub use crate::framing::{Body, take_head};
 pub use crate::program::{name_program, program};
+#[doc(hidden)]
+pub use crate::restore::{RestoreRequest, run_restore};
 pub use crate::stream::Stream;
 
 /// Runs a command to its end. `arguments` are those after its name. `config` selects the node unless they do.
@@ -175,6 +179,8 @@ async fn dispatch(
             let node = Node::of(&arguments, config)?;
             interrupt.unless(connections::run(arguments, node)).await
         }
+        Subcommand::Backup => interrupt.unless(backup::run(arguments, config)).await,
+        Subcommand::Restore => Err(Failure::usage("restore needs a server binary")),
         _ => Err(Failure::usage("this command requires a newer client")),
     }
 }

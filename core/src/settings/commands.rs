@@ -31,6 +31,8 @@ pub enum Subcommand {
     Reset,
     Completions,
     Man,
+    Backup,
+    Restore,
 }
 
 impl Subcommand {
@@ -60,6 +62,8 @@ impl Subcommand {
         (Subcommand::Dead, "dead", "list, retry or discard the dead letters of a work queue"),
         (Subcommand::Jwt, "jwt", "sign a user's token for development"),
         (Subcommand::Connections, "connections", "list connected clients"),
+        (Subcommand::Backup, "backup", "back up a running node, or check a backup"),
+        (Subcommand::Restore, "restore", "create a data directory from a backup"),
     ];
 
     /// The command with this name, ignoring case.

@@ -57,6 +57,9 @@ pub fn main_with_options(
         Err(error) => Err(Failure::bad_configuration(error.message(std::env::args_os().skip(1)))),
         Ok((Parsed { command, config, mut warnings }, mut options)) => match command {
             Command::Help | Command::Client(..) => match options.subcommand() {
+                Some((wrs_core::config::Subcommand::Restore, arguments)) => {
+                    return wrs_client::run_restore(arguments, &config, crate::services::restore::restore);
+                }
                 Some((command, arguments)) => return wrs_client::run_subcommand(command, arguments, &config, &options),
                 None => print_line(&help_of(program)),
             },

@@ -8,6 +8,7 @@ pub mod completion;
 pub mod dialer;
 pub mod disk;
 pub(crate) mod reload;
+pub(crate) mod restore;
 pub mod storage;
 pub mod usage;
 pub mod webhooks;

@@ -212,7 +212,7 @@ pub fn an_operator_recovers_from_the_last_replica(runtime: &Runtime) {
     cluster.running().for_each(|server| assert_eq!(texts(server, &channel), ["kept", "also", "new"]));
 }
 
-/// The steps of the manual.
+/// The steps in the manual of 0.3.0, which had no `wrs restore`.
 pub fn a_backup_of_one_node_is_restored(runtime: &Runtime) {
     let (dirs, mut cluster) = with_disks(runtime, "durable-backup", 3, &[]);
     let channel = cluster.node(0).create(DURABLE);

@@ -146,6 +146,12 @@ scenarios! {
         every_member_needs_a_data_directory
         #[cfg(target_os = "linux")] a_full_disk_refuses_messages_and_loses_none
     }
+    backup {
+        a_backup_under_load_restores_everything [quick]
+        bad_sources_and_targets_are_refused_and_nothing_is_left [quick]
+        any_replica_is_backed_up_and_the_restored_cluster_grows
+        a_node_among_released_ones_is_backed_up [needs_released]
+    }
     procedures {
         every_node_is_restarted
         every_disk_is_replaced

@@ -11,6 +11,7 @@
 
 mod directory;
 mod files;
+mod offline;
 mod opening;
 mod plan;
 mod reserve;
@@ -27,6 +28,7 @@ use wrs_core::input::Input;
 
 use directory::Cause;
 pub use directory::Directory;
+pub(crate) use offline::{NewDirectory, StoppedDirectory};
 pub(crate) use opening::PARTITION_DIRECTORY;
 pub use opening::{Opened, STORED_BYTES_MAX};
 use plan::{Step, plan};

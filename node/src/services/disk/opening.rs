@@ -21,7 +21,7 @@ const NAMES_MAX: usize = 65_536;
 /// The most unknown files that get a warning of their own.
 const WARNINGS_MAX: usize = 16;
 /// The lock file, which keeps a second process out.
-const LOCK: &str = "lock";
+pub(super) const LOCK: &str = "lock";
 /// The subdirectory with the data of durable channels. The storage thread owns it.
 pub(crate) const PARTITION_DIRECTORY: &str = "partition-0";
 /// Entries that operating systems create at the root of a file system, apart from hidden ones.
@@ -122,11 +122,11 @@ fn is_temporary(name: &str) -> bool {
 }
 
 /// Whether the entry is hidden or belongs to the operating system.
-fn is_system_name(name: &str) -> bool {
+pub(super) fn is_system_name(name: &str) -> bool {
     name.starts_with('.') || SYSTEM_NAMES.contains(&name)
 }
 
-fn read_at_most(path: &Path, left: &mut u64) -> io::Result<Bytes> {
+pub(super) fn read_at_most(path: &Path, left: &mut u64) -> io::Result<Bytes> {
     let too_much = || io::Error::other(format!("the data directory contains more than {STORED_BYTES_MAX} bytes"));
     let file = File::open(path)?;
     if file.metadata()?.len() > *left {

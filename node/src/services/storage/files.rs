@@ -10,10 +10,11 @@ use std::time::Instant;
 use wrs_storage::partition::{Disk, File};
 
 /// The directory is created with its first file.
-pub(super) struct PartitionDirectory {
+pub(in crate::services) struct PartitionDirectory {
     parent: PathBuf,
     path: PathBuf,
     sync_time: SyncTime,
+    is_writable: bool,
 }
 
 /// The microseconds that the syncs of a directory and its files have taken.
@@ -37,12 +38,18 @@ fn create_directory(path: &Path) -> io::Result<()> {
 }
 
 impl PartitionDirectory {
-    pub(super) fn new(data_directory: &Path) -> PartitionDirectory {
+    pub(in crate::services) fn new(data_directory: &Path) -> PartitionDirectory {
         PartitionDirectory {
             parent: data_directory.to_owned(),
             path: data_directory.join(crate::services::disk::PARTITION_DIRECTORY),
             sync_time: SyncTime::default(),
+            is_writable: true,
         }
+    }
+
+    /// Opens its files only for reading.
+    pub(in crate::services) fn read_only(data_directory: &Path) -> PartitionDirectory {
+        PartitionDirectory { is_writable: false, ..PartitionDirectory::new(data_directory) }
     }
 
     /// The disk space that its files take or could still take.
@@ -54,7 +61,10 @@ impl PartitionDirectory {
     fn open_with(&self, name: &str, options: &mut OpenOptions) -> io::Result<Box<dyn File>> {
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);
-        Ok(Box::new(PartitionFile(options.read(true).write(true).open(self.path.join(name))?, self.sync_time.clone())))
+        Ok(Box::new(PartitionFile(
+            options.read(true).write(self.is_writable).open(self.path.join(name))?,
+            self.sync_time.clone(),
+        )))
     }
 }
 

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use files::PartitionDirectory;
+pub(super) use files::PartitionDirectory;
 use wrs_storage::partition::Partition;
 use wrs_storage::protocol::{self, Input, Output};
 
