@@ -10,8 +10,9 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use wrs_tests::jwt;
-use wrs_tests::real::{API_TOKEN, Call, Channel, Kind, Runtime, Server, until};
+use wrs_tests::real::{API_TOKEN, Call, Channel, Kind, Runtime, Scratch, Server, until};
 
+use crate::backup::start_restored;
 use crate::data_81942de::{self as earlier, CALLS, PORTS, is_for, is_signed, items};
 use crate::data_durable::assert_contains;
 use crate::{released, start_copy, text};
@@ -68,6 +69,32 @@ fn opens(kind: Kind) {
         for wanted in channels.iter().filter(|wanted| wanted["name"] == "jobs:mail") {
             let leased = items(&wanted["tasks"]["ready"]).len() + items(&wanted["tasks"]["leased"]).len();
             assert_eq!(node.describe(wanted)["leased"], leased);
+        }
+    }
+}
+
+/// Covers logs with and without a snapshot, a killed node, and a member of a larger cluster.
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn is_restored() {
+    let (folder, runtime) = (released().join(FOLDER), Runtime { kind: Kind::Smol, shards: 2 });
+    let stores: Value = serde_json::from_slice(&std::fs::read(folder.join("channels.json")).unwrap()).unwrap();
+    for store in ["one", "killed", "snapshot", "three"].map(|name| &stores[name]) {
+        let source = Scratch::copy_of(&folder.join("data").join(text(&store["nodes"][0])));
+        let env = store["env"].as_object().unwrap().iter().map(|(name, value)| format!("{name}={}", text(value)));
+        let env: Vec<String> = env.chain([format!("WRS_AUTH_TOKEN={API_TOKEN}")]).collect();
+        let (_target, server) = start_restored(runtime, source.path(), &env);
+        let node = Node { server: &server, env: &store["env"] };
+        node.check_catalogue(store);
+        for wanted in items(&store["channels"]).iter().filter(|wanted| wanted["durable"] == true) {
+            let token =
+                wanted["token"].as_str().map_or_else(|| node.jwt(&json!("a"), &wanted["name"], now()), str::to_owned);
+            let path = Channel { id: text(&wanted["id"]), token }.below("messages", "&since=all&wait=0");
+            if let Some(messages) = wanted.get("messages") {
+                assert_ne!(node.describe(wanted)["cursor"], wanted["cursor"]);
+                let data = |messages: &Value| items(messages).iter().map(|it| it["data"].clone()).collect::<Vec<_>>();
+                assert_eq!(data(&server.get(&path).json()["data"]), data(messages), "{path}");
+            }
         }
     }
 }

@@ -14,6 +14,7 @@
     reason = "see wrs_tests::real"
 )]
 
+mod backup;
 mod data_81942de;
 mod data_c2d0500;
 mod data_durable;
