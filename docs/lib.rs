@@ -92,6 +92,7 @@ pub static SECTIONS: &[Section] = &[
     Section {
         title: "Operations",
         pages: &[
+            page!("configuration", starts_server: true),
             page!("settings", starts_server: true),
             page!("limits"),
             page!("sizing"),

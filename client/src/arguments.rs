@@ -38,6 +38,7 @@ pub struct Arguments {
     literal: usize,
     /// Every value of each flag, in order.
     flags: BTreeMap<&'static str, Vec<String>>,
+    prefers_user: bool,
 }
 
 impl Grammar {
@@ -90,7 +91,7 @@ impl Grammar {
         if positionals.len() > *self.positionals.end() {
             return Err(self.usage("too many arguments"));
         }
-        Ok(Read::Arguments(Arguments { positionals: positionals.into_iter(), literal, flags }))
+        Ok(Read::Arguments(Arguments { positionals: positionals.into_iter(), literal, flags, prefers_user: false }))
     }
 
     fn flag(&self, name: &str) -> Result<Flag, Failure> {
@@ -117,6 +118,16 @@ fn is_flag(argument: &str) -> bool {
 }
 
 impl Arguments {
+    /// Makes a user's JWT replace the configured API token, which would give the command all rights.
+    pub fn prefer_user(&mut self) {
+        self.prefers_user = true;
+    }
+
+    /// Whether [`Arguments::prefer_user`] was called.
+    pub fn prefers_user(&self) -> bool {
+        self.prefers_user
+    }
+
     /// The next argument that is no flag.
     pub fn next(&mut self) -> Option<String> {
         self.positionals.next()

@@ -37,6 +37,9 @@ pub fn grammar(command: Subcommand) -> Grammar {
         Subcommand::Dead => dead::GRAMMAR,
         Subcommand::Backup => crate::backup::GRAMMAR,
         Subcommand::Restore => crate::restore::GRAMMAR,
+        Subcommand::Init => crate::init::GRAMMAR,
+        Subcommand::Check => crate::settings::CHECK,
+        Subcommand::Settings => crate::settings::GRAMMAR,
         _ => Grammar::PLAIN,
     }
 }

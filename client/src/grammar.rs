@@ -41,10 +41,14 @@ impl Flag {
     }
 }
 
+/// The settings parser takes this flag out of a command's arguments. It is here for the help and the completions.
+pub const CONFIG: Flag = flag("--config", "FILE", "configuration file (default: WRS_CONFIG)");
+
 /// What every command understands that talks to a node.
-const OF_NODE: [Flag; 4] = [
+const OF_NODE: [Flag; 5] = [
+    CONFIG.unlisted(),
     flag("--url", "URL", "node URL, http(s)://HOST[:PORT] (default: the local node)"),
-    flag("--auth", "TOKEN", "API token, or @FILE (default: WRS_AUTH_TOKEN)"),
+    flag("--auth", "TOKEN", "API token, or @FILE (default: WRS_AUTH_TOKEN or --config)"),
     flag("--ca", "FILE", "trust only the certificates in this PEM file"),
     flag("--insecure", "", "skip TLS certificate verification"),
 ];

@@ -9,7 +9,7 @@ use wrs_core::unstable::text;
 
 use crate::arguments::Arguments;
 use crate::failure::Failure;
-use crate::grammar::{Grammar, flag};
+use crate::grammar::{CONFIG, Grammar, flag};
 use crate::stdio::Output;
 
 const TTL_DEFAULT: Duration = Duration::from_secs(3_600);
@@ -27,6 +27,7 @@ pub const GRAMMAR: Grammar = Grammar {
         flag("--ttl", "TIME", "lifetime in seconds, or such as 15m (default: 1h)"),
         flag("--info", "JSON", "what presence shows about the user"),
         flag("--claims", "JSON", "an object with further claims, for namespace rules"),
+        CONFIG,
     ],
     positionals: 1..=1,
     needs_node: false,

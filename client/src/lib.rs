@@ -54,6 +54,7 @@ mod help;
 mod hook;
 mod http;
 mod incoming;
+mod init;
 mod interrupt;
 mod jwt;
 mod leases;
@@ -75,6 +76,7 @@ mod reply;
 mod request;
 mod restore;
 mod rpc;
+mod settings;
 mod socket;
 mod stdio;
 mod stream;
@@ -88,6 +90,7 @@ mod work;
 use std::process::ExitCode;
 
 use wrs_core::config::{Config, Options, Subcommand};
+use wrs_core::unstable::settings::config_file;
 
 use crate::arguments::Read;
 use crate::commands::{grammar, table};
@@ -133,7 +136,13 @@ async fn dispatch(
         Read::Help(text) => return Output::new().last(text.as_bytes()).await,
         Read::Arguments(arguments) => arguments,
     };
+    if config_file(options).is_some() {
+        arguments.prefer_user();
+    }
     match command {
+        Subcommand::Init => return init::run(arguments).await,
+        Subcommand::Settings => return settings::run().await,
+        Subcommand::Check => return Err(Failure::usage("only a server binary can check its settings")),
         // Listening for signals would replace their default action, and `work` handles them itself.
         Subcommand::Jwt => return jwt::run(arguments, options).await,
         Subcommand::Work => return work::run(arguments, config).await,

@@ -72,8 +72,9 @@ fn page(program: &str, commands: &[Command]) -> String {
     }
     page.heading("SH", "SETTINGS");
     page.text(
-        "Each setting is an environment variable and a flag. The flag takes precedence, and an empty value is \
-              treated as unset.",
+        "Each setting is a flag, an environment variable, and a key of the configuration file. The key is the long flag \
+         without its dashes. A flag overrides a variable, which overrides the file. An empty value is treated as unset. \
+         Without a unit, MS is in milliseconds and SECONDS is in seconds.",
     );
     let mut last = "";
     for setting in settings() {

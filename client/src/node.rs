@@ -72,9 +72,10 @@ impl Node {
         let place = given.unwrap_or(own);
         let tls = if place.tls { Some(trust.connector()?) } else { None };
         let of_config = || config.api_token.as_ref().map(|token| String::from_utf8_lossy(token.expose()).into_owned());
+        let is_user = arguments.prefers_user() && channel.token.as_deref().is_some_and(is_jwt);
         let auth = match arguments.text("--auth") {
             Some(token) => Some(in_file(token)),
-            None => channel.auth.clone().or_else(|| of_config().filter(|_| !is_foreign)),
+            None => channel.auth.clone().or_else(|| of_config().filter(|_| !is_foreign && !is_user)),
         };
         if auth.as_deref().is_some_and(|token| !is_field_value(token)) {
             return Err(Failure::usage("the API token contains invalid characters; check --auth or WRS_AUTH_TOKEN"));
@@ -155,6 +156,11 @@ fn in_file(token: &str) -> String {
         }
         None => token.to_owned(),
     }
+}
+
+/// Channel tokens contain no dots.
+fn is_jwt(token: &str) -> bool {
+    token.matches('.').count() == 2
 }
 
 /// Whether a header field can carry a token: visible ASCII.

@@ -72,10 +72,11 @@ impl Boot {
             address => address.to_string(),
         };
         let base = format!("{scheme}://{host}:{port}");
+        let header = if self.config.auth.is_some() { "-H 'Authorization: Bearer API-TOKEN' " } else { "" };
         format!(
             "wrs {VERSION} ({runtime}, {} shards, up to {} clients) listening on {base}\n\
              open {base}/client in a browser, or create a channel:\n  \
-             curl -d '{{\"pattern\":\"pub-sub\"}}' {base}/channels\n\
+             curl {header}-d '{{\"pattern\":\"pub-sub\"}}' {base}/channels\n\
              the API guide is at {base}/readme; other nodes join at {}; stop with Ctrl-C",
             self.config.shards,
             self.config.clients_max,

@@ -79,6 +79,9 @@ pub mod peer_message {
 }
 
 pub mod settings {
+    pub use crate::compat::config_file::{Reloaded, config_file, describe, explain, reload};
+    pub use crate::settings::help::settings_help;
+    pub use crate::settings::listing::aliases;
     pub use crate::settings::{
         FIRST_MESSAGE, OPEN_FILES_FOR_VISITORS, PROTOCOL, PROTOCOL_MIN, VERSION, clients_max_by_open_files, help_of,
         settings,

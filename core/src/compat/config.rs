@@ -4,12 +4,13 @@
 use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::commands::{ClientCommand, Command};
 use crate::settings::{
     self as engine, AddressBlock, Auth, BridgeSettings, ConfigError, HostFacts, Invocation, KeySource, Listener,
-    LogFormat, Mode, NodeAddress, Origins, Proxy, PusherApp, Secret, Subcommand, TlsPaths,
+    LogFormat, Mode, NodeAddress, Origins, Proxy, PusherApp, Secret, Sources, Subcommand, TlsPaths,
 };
 
 /// Defines [`Config`] and both conversions.
@@ -247,10 +248,12 @@ pub struct Options {
     /// The host's [`Config`] overrides its fields.
     config: Box<engine::Config>,
     command: Option<(Subcommand, Vec<String>)>,
+    sources: Arc<Sources>,
 }
 
 impl Options {
-    /// Parses the arguments, without the program's name, and the environment. It reads no files.
+    /// Parses the arguments, without the program's name, and the environment. It reads no files, so a setting that names a
+    /// configuration file or a secret file is an error. [`Options::load`] supports them.
     ///
     /// # Errors
     /// The first invalid value, values that conflict, an unknown flag or command, or text that is not UTF-8. Print it and
@@ -260,11 +263,33 @@ impl Options {
         env: impl IntoIterator<Item = (OsString, OsString)>,
         host: &HostFacts,
     ) -> Result<(Parsed, Options), ConfigError> {
-        let Invocation { mode, config, warnings } = engine::parse(args, env, host)?;
+        engine::parse(args, env, host).map(Options::split)
+    }
+
+    /// Like [`Options::parse_os`], and also uses the configuration file and the secret files that the settings name.
+    ///
+    /// `read` returns a file's content. It may stop one byte after the limit that it is given.
+    ///
+    /// # Errors
+    /// The same as [`Options::parse_os`], or a file that is unreadable or invalid.
+    pub fn load(
+        args: impl IntoIterator<Item = OsString>,
+        env: impl IntoIterator<Item = (OsString, OsString)>,
+        host: &HostFacts,
+        read: impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
+    ) -> Result<(Parsed, Options), ConfigError> {
+        engine::load(args, env, host, &read).map(Options::split)
+    }
+
+    fn split(Invocation { mode, config, sources, warnings }: Invocation) -> (Parsed, Options) {
         let parsed =
             Parsed { command: Command::from_engine(&mode), config: Config::from_engine(config.clone()), warnings };
         let command = if let Mode::Run(command, arguments) = mode { Some((command, arguments)) } else { None };
-        Ok((parsed, Options { config: Box::new(config), command }))
+        (parsed, Options { config: Box::new(config), command, sources: Arc::new(sources) })
+    }
+
+    pub(super) fn sources(&self) -> &Sources {
+        &self.sources
     }
 
     /// Returns the whole configuration.
@@ -333,7 +358,10 @@ pub fn prepare(
     read: impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
 ) -> Result<Vec<String>, String> {
     *options.config = options.to_engine(config);
+    let explain = |message: String| options.sources.explain(&message);
     crate::users::prepare(&mut options.config, read)
+        .map(|warnings| warnings.into_iter().map(explain).collect())
+        .map_err(explain)
 }
 
 /// Returns an HS256 token that a node with these options accepts. `now` is the time since 1970, and `claims` is a JSON object

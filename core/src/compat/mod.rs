@@ -26,6 +26,7 @@ pub(crate) mod catalogue;
 pub(crate) mod channel_view;
 pub(crate) mod commands;
 pub(crate) mod config;
+pub(crate) mod config_file;
 pub(crate) mod deed;
 pub(crate) mod event;
 pub(crate) mod log_entry;

@@ -33,11 +33,17 @@ pub enum Subcommand {
     Man,
     Backup,
     Restore,
+    Init,
+    Check,
+    Settings,
 }
 
 impl Subcommand {
     /// Each command with its name and description, as `--help` lists them.
     pub const TABLE: &[(Subcommand, &'static str, &'static str)] = &[
+        (Subcommand::Init, "init", "write a configuration file and its secrets"),
+        (Subcommand::Check, "check", "validate the settings and print their values"),
+        (Subcommand::Settings, "settings", "list every setting with its flag and variable"),
         (Subcommand::Create, "create", "create a channel"),
         (Subcommand::Update, "update", "change the settings of a channel or namespace"),
         (Subcommand::List, "list", "list channels"),
@@ -83,8 +89,8 @@ impl Subcommand {
         }
     }
 
-    /// Whether it uses the settings. The others only print text, even if the settings are invalid.
+    /// Whether it uses the settings. The others work even if the settings are invalid.
     pub const fn uses_settings(self) -> bool {
-        !matches!(self, Subcommand::Completions | Subcommand::Man)
+        !matches!(self, Subcommand::Completions | Subcommand::Man | Subcommand::Init | Subcommand::Settings)
     }
 }

@@ -1,14 +1,23 @@
-//! The text of `--help`, out of the table that the parser reads.
+//! The texts of `--help` and `wrs settings`.
 
 use std::fmt::Write;
 
 use super::commands::Subcommand;
-use super::listing::{Setting, settings};
+use super::listing::{Setting, aliases, settings};
 
 /// The maximum width of the help.
 const COLUMNS: usize = 100;
 /// The indentation of a setting's description.
 const INDENT: &str = "      ";
+
+/// The flags that `--help` shows.
+const COMMON_FLAGS: [(&str, &str); 5] = [
+    ("--config PATH", "configuration file, for the server and for client commands"),
+    ("-p, --port PORT", "port for clients (default: 8080)"),
+    ("--bind ADDRESS", "IP address to listen on (default: 127.0.0.1)"),
+    ("--data-dir PATH", "directory for channels and durable data (default: none)"),
+    ("-V, --version", "print the version"),
+];
 
 /// This version of wrs.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -22,7 +31,7 @@ pub fn help() -> String {
     help_of("wrs")
 }
 
-/// The text of `--help` of a program with this name, at most 100 columns wide: what it can do, then each setting of a node.
+/// The text of `--help` of a program with this name: its commands and its most common flags, in at most 48 lines of 80 columns.
 pub fn help_of(program: &str) -> String {
     let mut out = format!(
         "{program} {VERSION}: a real-time message relay for WebSocket and HTTP clients\n\n\
@@ -33,18 +42,26 @@ pub fn help_of(program: &str) -> String {
         let names = command.alias().map_or_else(|| name.to_owned(), |alias| format!("{name}, {alias}"));
         line(&mut out, format_args!("  {names:<14}  {meaning}"));
     }
-    out.push_str("\nexample, with a node running in another terminal:\n");
-    for example in FIRST_MESSAGE {
-        line(&mut out, format_args!("  {}", example.replacen("wrs", program, 1)));
+    out.push_str("\ncommon flags:\n");
+    for (flag, meaning) in COMMON_FLAGS {
+        line(&mut out, format_args!("  {flag:<15}  {meaning}"));
     }
-    out.push_str(
-        "\nflags:\n  -h, --help      print this help; for a command, use COMMAND --help or help COMMAND\n\
-         \x20 -V, --version   print the version\n\n\
-         Each setting below is an environment variable and a flag. The flag takes precedence, and an empty\n\
-         value is treated as unset. BYTES accepts units (64KiB, 64K, 10MB). MS is in milliseconds unless it\n\
-         has a unit (500ms, 10s, 5m, 2h, 1d). Separate list items with spaces or commas. Flags shown without\n\
-         a value are booleans and also accept true/false, yes/no, on/off or 1/0.\n",
-    );
+    out + &format!(
+        "\nTo get started, run \"{program} init\". \"{program} settings\" lists all flags,\n\
+         and \"{program} COMMAND --help\" describes a command."
+    )
+}
+
+/// The text of `wrs settings`: every setting, at most 100 columns wide.
+pub fn settings_help() -> String {
+    let mut out =
+        "Each setting is a flag, an environment variable, and a key of the configuration file. The key is the\n\
+         long flag without its dashes. A flag overrides a variable, which overrides the file. An empty value\n\
+         is treated as unset. BYTES accepts units (64KiB, 64K, 10MB). A duration accepts units (500ms, 10s,\n\
+         5m, 2h, 1d). Without a unit, MS is in milliseconds and SECONDS is in seconds. Separate list items\n\
+         with spaces or commas. Flags shown without a value are booleans and also accept true/false, yes/no,\n\
+         on/off or 1/0.\n"
+            .to_owned();
     let mut last = "";
     for Setting { heading, variables, flags, placeholder, default, meaning } in settings() {
         if heading != last {
@@ -56,6 +73,10 @@ pub fn help_of(program: &str) -> String {
         line(&mut out, format_args!("      {}{space}{placeholder}", flags.join(", ")));
         let default = format!("Default: {default}");
         wrap(&mut out, meaning.split(' ').chain([default.as_str()]));
+    }
+    out.push_str("\nAliases\n");
+    for (alias, name) in aliases() {
+        line(&mut out, format_args!("  {alias:<26}{name}"));
     }
     out
 }
@@ -81,29 +102,31 @@ fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::table::rows;
 
     #[test]
-    fn help_lists_every_variable_flag_and_command_and_is_not_too_wide() {
-        let text = help();
+    fn help_lists_every_command_on_two_screens() {
+        let text = help_of("wrs-glommio");
+        assert!(Subcommand::TABLE.iter().all(|(_, name, _)| text.contains(&format!("\n  {name}"))));
+        assert!(text.contains("pub, publish") && text.contains("sub, subscribe"), "{text}");
+        assert!(text.lines().count() < 48 && text.lines().all(|line| line.len() <= 80), "{text}");
+        assert!(text.contains("usage: wrs-glommio [serve]") && text.contains("wrs-glommio settings"), "{text}");
+        assert!(!text.contains("wrs "), "{text}");
+    }
+
+    #[test]
+    fn the_full_list_has_every_setting_and_each_alias_once() {
+        let text = settings_help();
         let unwrapped = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        for row in crate::settings::table::rows() {
+        for row in rows() {
             assert!(text.contains(row.name) && unwrapped.contains(row.meaning) && text.contains(row.default));
             assert!(row.meaning.ends_with('.'), "{} must be described in whole sentences", row.name);
             assert!(row.all_flags().all(|flag| text.contains(&flag)), "{}", row.name);
         }
-        assert!(Subcommand::TABLE.iter().all(|(_, name, _)| text.contains(name)));
-        assert!(text.contains("pub, publish") && text.contains("sub, subscribe"), "{text}");
-        let places = ["commands:", FIRST_MESSAGE[0], "WRS_API_PORT"].map(|part| text.find(part));
-        assert!(places.is_sorted() && places[0].is_some(), "what most people look for comes first: {text}");
-        for line in text.lines() {
-            assert!(line.chars().count() <= 100, "{line}");
+        for alias in ["LENGHT", "RESSOURCES", "--portAPI"] {
+            assert_eq!(text.matches(alias).count(), 1, "{alias}");
+            assert!(text.find(alias) > text.find("\nAliases\n"), "{alias}");
         }
-    }
-
-    #[test]
-    fn a_program_of_another_name_says_its_own() {
-        let text = help_of("wrs-glommio");
-        assert!(text.contains("usage: wrs-glommio [serve]") && text.contains("wrs-glommio create pub-sub"), "{text}");
-        assert!(!text.contains("wrs "), "{text}");
+        assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
     }
 }

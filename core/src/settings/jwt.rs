@@ -1,9 +1,11 @@
 //! The settings for users and namespaces: `WRS_JWT_*` and `WRS_NAMESPACES`.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Secret;
+use super::toml_json::KeyLines;
 use super::value::{self, Read};
 use crate::base::text;
 
@@ -64,6 +66,19 @@ impl JwtSettings {
 pub(crate) struct NamespaceSource {
     pub(crate) path: Option<PathBuf>,
     pub(crate) json: Option<String>,
+    /// Present if `json` was converted from tables of the configuration file.
+    pub(super) lines: Option<Arc<KeyLines>>,
+}
+
+impl NamespaceSource {
+    /// Adds the variable, or the file and line, to an error in the namespaces.
+    pub(crate) fn locate(&self, why: &str) -> String {
+        match (&self.lines, &self.path) {
+            (Some(lines), _) => lines.locate(why),
+            (None, Some(path)) => format!("WRS_NAMESPACES={path:?}: {why}"),
+            (None, None) => format!("WRS_NAMESPACES: {why}"),
+        }
+    }
 }
 
 pub(super) fn secret(text: &str) -> Read<Option<Secret>> {
@@ -91,9 +106,9 @@ pub(super) fn key_source(text: &str) -> Read<Option<KeySource>> {
 
 pub(super) fn namespaces(text: &str) -> Read<NamespaceSource> {
     if text.starts_with(['{', '[']) {
-        return Ok(NamespaceSource { path: None, json: Some(text.to_owned()) });
+        return Ok(NamespaceSource { json: Some(text.to_owned()), ..NamespaceSource::default() });
     }
-    Ok(NamespaceSource { path: value::path(text)?, json: None })
+    Ok(NamespaceSource { path: value::path(text)?, ..NamespaceSource::default() })
 }
 
 pub(super) fn claims(text: &str) -> Read<Vec<String>> {

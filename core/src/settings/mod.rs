@@ -1,4 +1,4 @@
-//! Turns the command line and the environment into one checked [`Config`].
+//! Turns the command line, the environment and the configuration file into one checked [`Config`].
 //!
 //! Nothing here reads a file, the environment or the machine. The host passes in text and [`HostFacts`], and reads the files that
 //! settings name. Every limit of the node has a name and a unit here. No error or warning shows a token.
@@ -7,17 +7,25 @@ mod address;
 mod bridge;
 mod commands;
 mod draft;
+mod effective;
+mod error;
+mod file;
+#[cfg(test)]
+mod file_tests;
 mod gateways;
-mod help;
+pub(crate) mod help;
 mod jwt;
 mod listener;
-mod listing;
+pub(crate) mod listing;
 mod parse;
 mod proxy;
 mod pusher_app;
 mod rules;
 mod secret;
+mod secret_file;
+mod sources;
 mod table;
+mod toml_json;
 mod value;
 mod values;
 
@@ -27,6 +35,8 @@ pub(crate) use address::is_host_name;
 pub use address::{AddressBlock, NodeAddress, Origin, Origins};
 pub use bridge::{BridgeServer, BridgeSettings, BridgeSystem};
 pub use commands::Subcommand;
+pub(crate) use effective::describe;
+pub use error::ConfigError;
 pub(crate) use gateways::{DefaultNamespaces, Gateways, Tunnel};
 pub use help::{FIRST_MESSAGE, VERSION, help, help_of};
 pub use jwt::KeySource;
@@ -34,12 +44,12 @@ pub(crate) use jwt::{JWT_SECRET_BYTES_MIN, JwtSettings, NamespaceSource};
 pub use listener::Listener;
 pub(crate) use listener::{AxonSocket, Protocol};
 pub use listing::{Setting, settings};
-pub use parse::ConfigError;
-pub(crate) use parse::{Invocation, Mode, parse};
+pub(crate) use parse::{Invocation, Mode, load, parse};
 pub use proxy::Proxy;
 pub use pusher_app::PusherApp;
 pub use rules::{RULE_REGEX_BYTES_MAX, RULE_REGEX_DEPTH_MAX, RULES_MAX, Rule, RuleError, Rules};
 pub use secret::Secret;
+pub(crate) use sources::Sources;
 pub(crate) use values::Config;
 
 /// Bytes in a KiB.

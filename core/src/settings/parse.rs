@@ -5,17 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::fmt;
 
 use super::commands::Subcommand;
-use super::draft::{Conflict, Draft};
+use super::error::ConfigError;
+use super::secret_file::ReadFile;
+use super::sources::{Sources, Texts};
 use super::table::{self, Variable};
 use super::{Config, HostFacts};
 use crate::base::spelling::nearest;
 use crate::base::text::{self, is_same_name, shorten};
-
-/// The longest unknown command that an error quotes.
-const COMMAND_BYTES_MAX: usize = 12;
 
 /// What the command line asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,146 +46,39 @@ pub(crate) struct Invocation {
     pub(crate) mode: Mode,
     /// The defaults if the mode only prints text.
     pub(crate) config: Config,
+    pub(crate) sources: Sources,
     /// Lines for the log.
     pub(crate) warnings: Vec<String>,
 }
 
-/// Why there is no configuration. One line; the program prints it on stderr and exits with 2.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ConfigError {
-    /// A value that its variable does not allow.
-    Value {
-        /// The variable.
-        name: &'static str,
-        /// What was given, shortened; `None` for a secret.
-        value: Option<String>,
-        /// What is allowed.
-        allowed: String,
-    },
-    /// Values that are legal alone but not together, or a value that another one needs and that is missing.
-    Conflict(String),
-    /// A flag without its value.
-    MissingValue {
-        /// The flag.
-        flag: String,
-    },
-    /// A flag that nobody knows.
-    UnknownFlag {
-        /// The flag without its value.
-        flag: String,
-        /// The nearest known flag, if one is near.
-        meant: Option<String>,
-    },
-    /// An argument that is no command. It may be a stray token, so that only its place is shown.
-    UnknownCommand {
-        /// Counted from 1.
-        position: usize,
-        /// The nearest command, if one is near.
-        meant: Option<String>,
-    },
-    /// An argument behind a flag that does not take it, and no command: most often the rest of a value with spaces.
-    Stray {
-        /// Counted from 1.
-        position: usize,
-        /// The flag.
-        flag: String,
-        /// What the flag takes.
-        takes: &'static str,
-    },
-    /// Bytes that are not UTF-8 where a text is needed.
-    NotText {
-        /// The variable, the flag or the argument's place.
-        name: String,
-    },
-}
-
-impl ConfigError {
-    /// The message for a user who typed `args` (without the program's name). Unlike `Display`, it quotes an unknown command,
-    /// unless that argument could be a token.
-    pub fn message(&self, args: impl IntoIterator<Item = OsString>) -> String {
-        let ConfigError::UnknownCommand { position, meant } = self else { return self.to_string() };
-        let typed = args.into_iter().nth(position.saturating_sub(1)).and_then(|arg| arg.into_string().ok());
-        match typed.filter(|typed| looks_like_command(typed)) {
-            Some(typed) if meant.as_ref().is_some_and(|meant| is_same_name(meant, &typed)) => {
-                format!("Unexpected command {typed:?} after \"serve\". Give only one command.")
-            }
-            Some(typed) => format!("Unknown command {typed:?}. {}", hint(meant.as_deref(), "commands")),
-            None => self.to_string(),
-        }
-    }
-}
-
-/// Whether an argument is a short lowercase word. Channel tokens and URLs never are.
-fn looks_like_command(arg: &str) -> bool {
-    arg.len() <= COMMAND_BYTES_MAX && arg.bytes().all(|b| b.is_ascii_lowercase() || b == b'-')
-}
-
-/// The sentence that follows "Unknown command" or "Unknown flag".
-fn hint(meant: Option<&str>, kind: &str) -> String {
-    match meant {
-        Some(meant) => format!("Did you mean {meant:?}?"),
-        None => format!("Use --help to list the {kind}."),
-    }
-}
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConfigError::Value { name, value: Some(value), allowed } => write!(f, "{name}={value:?}: {allowed}"),
-            ConfigError::Value { name, value: None, allowed } => write!(f, "{name}: {allowed}"),
-            ConfigError::Conflict(why) => f.write_str(why),
-            ConfigError::MissingValue { flag } => write!(f, "{flag} requires a value"),
-            ConfigError::UnknownFlag { flag, meant } => {
-                write!(f, "Unknown flag {flag:?}. {}", hint(meant.as_deref(), "flags"))
-            }
-            ConfigError::UnknownCommand { position, meant } => {
-                write!(f, "Unknown command in argument {position}. {}", hint(meant.as_deref(), "commands"))
-            }
-            ConfigError::Stray { position, flag, takes } => {
-                write!(f, "Unexpected argument {position}: it is not a command, and {flag} takes {takes}.")
-            }
-            ConfigError::NotText { name } => write!(f, "{name} is not UTF-8 text"),
-        }
-    }
-}
-
-impl std::error::Error for ConfigError {}
-
-impl From<Conflict> for ConfigError {
-    fn from(Conflict(why): Conflict) -> Self {
-        ConfigError::Conflict(why)
-    }
-}
-
-/// The texts by variable, as they were written, those of the flags over those of the environment; there is a value in each.
-type Texts = BTreeMap<&'static str, String>;
-
-/// Parses the arguments, without the program's name, and the environment. It reads no files.
+/// Like [`load`], for a host that reads no files.
 pub(crate) fn parse(
     args: impl IntoIterator<Item = OsString>,
     env: impl IntoIterator<Item = (OsString, OsString)>,
     host: &HostFacts,
 ) -> Result<Invocation, ConfigError> {
+    load(args, env, host, &|_, _| Err("this program does not read settings from files".to_owned()))
+}
+
+/// Parses the arguments, without the program's name, the environment, and the configuration and secret files that they name.
+pub(crate) fn load(
+    args: impl IntoIterator<Item = OsString>,
+    env: impl IntoIterator<Item = (OsString, OsString)>,
+    host: &HostFacts,
+    read: ReadFile<'_>,
+) -> Result<Invocation, ConfigError> {
     let mut flags = Texts::new();
     let mode = read_args(texts_of(args)?, &mut flags)?;
     let mut warnings = Vec::new();
+    if matches!(mode, Mode::Run(Subcommand::Init, _)) && !flags.is_empty() {
+        return Err(ConfigError::Conflict("init takes no settings. Run it first, and then edit wrs.toml.".to_owned()));
+    }
     if mode.prints_text() {
-        return Ok(Invocation { mode, config: Config::default(), warnings });
+        return Ok(Invocation { mode, config: Config::default(), sources: Sources::default(), warnings });
     }
-    let mut texts = read_env(env, &mut warnings)?;
-    texts.extend(flags);
-    let mut draft = Draft::new();
-    for row in table::rows() {
-        let Some(text) = texts.get(row.name) else { continue };
-        let text = if row.verbatim { text } else { text::value(text) };
-        (row.set)(&mut draft, text).map_err(|allowed| ConfigError::Value {
-            name: row.name,
-            value: (!row.secret).then(|| shorten(text)),
-            allowed,
-        })?;
-    }
-    let config = draft.finish(host, &mut warnings)?;
-    Ok(Invocation { mode, config, warnings })
+    let sources = Sources::read(flags, read_env(env, &mut warnings)?, *host, read, &mut warnings)?;
+    let config = sources.config(&mut warnings)?;
+    Ok(Invocation { mode, config, sources, warnings })
 }
 
 /// The arguments as texts. One that is none is named by the flag that it belongs to, or by its place.
@@ -211,13 +102,19 @@ fn texts_of(args: impl IntoIterator<Item = OsString>) -> Result<Vec<String>, Con
 /// Reads flags into `texts` up to a client command, whose arguments are its own.
 fn read_args(args: Vec<String>, texts: &mut Texts) -> Result<Mode, ConfigError> {
     let mut args = args.into_iter().zip(1..).peekable();
-    let mut serve_seen = false;
+    // `serve` or `check`, which take the settings' flags on either side.
+    let mut node_command: Option<Mode> = None;
     let mut flag_before: Option<&Variable> = None;
     while let Some((arg, position)) = args.next() {
         match arg.as_str() {
             // What a shell makes of "$OPTIONS" when there are none.
             "" => {}
-            "--help" | "-h" => return Ok(Mode::Help),
+            "--help" | "-h" => {
+                return Ok(match node_command {
+                    Some(Mode::Run(command, _)) => Mode::Run(command, vec![arg]),
+                    _ => Mode::Help,
+                });
+            }
             "--version" | "-V" => return Ok(Mode::Version),
             flag if flag.starts_with('-') => {
                 let (row, given) = read_flag(flag)?;
@@ -234,19 +131,45 @@ fn read_args(args: Vec<String>, texts: &mut Texts) -> Result<Mode, ConfigError> 
                 flag_before = Some(row);
                 continue;
             }
-            name if !serve_seen && is_same_name(name, "serve") => serve_seen = true,
-            name if !serve_seen && is_same_name(name, "help") => {
+            name if name.ends_with(".toml") => {
+                return Err(ConfigError::Conflict(format!(
+                    "Unexpected argument {position}: put --config before the file."
+                )));
+            }
+            name if node_command.is_some() => return Err(no_command(name, position, flag_before)),
+            name if is_same_name(name, "serve") => node_command = Some(Mode::Serve),
+            name if is_same_name(name, "help") => {
                 return help_of(args.next().map(|(name, _)| name), position + 1);
             }
-            name if !serve_seen && is_same_name(name, "version") => return Ok(Mode::Version),
-            name => match Subcommand::named(name).filter(|_| !serve_seen) {
+            name if is_same_name(name, "version") => return Ok(Mode::Version),
+            name => match Subcommand::named(name) {
+                Some(Subcommand::Check) => node_command = Some(Mode::Run(Subcommand::Check, Vec::new())),
+                Some(command) if command.uses_settings() => {
+                    return Ok(Mode::Run(command, take_config(args.map(|(arg, _)| arg), texts)?));
+                }
                 Some(command) => return Ok(Mode::Run(command, args.map(|(arg, _)| arg).collect())),
                 None => return Err(no_command(name, position, flag_before)),
             },
         }
         flag_before = None;
     }
-    Ok(Mode::Serve)
+    Ok(node_command.unwrap_or(Mode::Serve))
+}
+
+/// Moves `--config` from a client command's arguments into `texts`, and returns the other arguments.
+fn take_config(mut args: impl Iterator<Item = String>, texts: &mut Texts) -> Result<Vec<String>, ConfigError> {
+    let mut rest = Vec::new();
+    while let Some(arg) = args.next() {
+        match read_flag(&arg) {
+            _ if arg == "--" => rest.extend(std::iter::once(arg).chain(args.by_ref())),
+            Ok((row, given)) if row.name == table::CONFIG => {
+                let path = given.or_else(|| args.next()).ok_or(ConfigError::MissingValue { flag: row.flag() })?;
+                keep(texts, row, &path);
+            }
+            _ => rest.push(arg),
+        }
+    }
+    Ok(rest)
 }
 
 /// What to say of an argument that is no command: it may be misspelt, or belong to the flag before it.
@@ -274,6 +197,7 @@ fn help_of(name: Option<String>, position: usize) -> Result<Mode, ConfigError> {
         None | Some("serve" | "help" | "version") => Ok(Mode::Help),
         Some(flag) if flag.starts_with('-') => Ok(Mode::Help),
         Some(name) => match Subcommand::named(name) {
+            Some(Subcommand::Settings) => Ok(Mode::Run(Subcommand::Settings, Vec::new())),
             Some(command) => Ok(Mode::Run(command, vec!["--help".to_owned()])),
             None => Err(unknown_command(name, position)),
         },

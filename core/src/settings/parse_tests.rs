@@ -353,7 +353,10 @@ fn what_does_not_fit_together_is_refused() {
 #[test]
 fn an_unknown_flag_or_command_is_refused_with_a_hint() {
     assert_eq!(refusal(&["--prot-api", "1"], &[]), r#"Unknown flag "--prot-api". Did you mean "--port-api"?"#);
-    assert_eq!(refusal(&["--frobnicate"], &[]), r#"Unknown flag "--frobnicate". Use --help to list the flags."#);
+    assert_eq!(
+        refusal(&["--frobnicate"], &[]),
+        r#"Unknown flag "--frobnicate". The command "settings" lists the flags."#
+    );
     assert_eq!(refusal(&["creat"], &[]), r#"Unknown command "creat". Did you mean "create"?"#);
     assert_eq!(refusal(&["pbu"], &[]), r#"Unknown command "pbu". Did you mean "pub"?"#);
     assert_eq!(refusal(&["publsh"], &[]), r#"Unknown command "publsh". Did you mean "publish"?"#);

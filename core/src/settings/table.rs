@@ -1,6 +1,6 @@
 //! Every variable once: its names, flags, default and meaning, and how its text enters the [`Draft`].
 //!
-//! Parser and `--help` both read this table, so that neither can know a variable which the other does not.
+//! The command line, the environment, the configuration file and the help all use this table.
 
 use super::draft::Draft;
 use super::jwt;
@@ -27,9 +27,36 @@ pub(super) struct Variable {
     pub secret: bool,
     /// Whether `set` gets the text as it was written, with what stands around the value.
     pub verbatim: bool,
+    /// What the configuration file may have in place of a single value.
+    pub shape: Shape,
+    /// The secret whose file this variable names.
+    pub file_of: Option<&'static str>,
     /// Reads a text into the draft.
     pub set: fn(&mut Draft, &str) -> Read<()>,
 }
+
+/// How a TOML array or table becomes the text of a variable.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Shape {
+    /// Neither is allowed.
+    Single,
+    /// The items of an array are joined with `separator`. An array without items stands for `empty`.
+    List { separator: &'static str, empty: &'static str },
+    /// Both are converted to JSON.
+    Json,
+}
+
+/// The variable that selects the configuration file.
+pub(super) const CONFIG: &str = "WRS_CONFIG";
+/// The variable with the namespaces, which is the only one that a running node can change.
+pub(super) const NAMESPACES: &str = "WRS_NAMESPACES";
+
+/// Flags that are still accepted for the flag beside them, because names are compared without case and hyphens.
+pub(super) const FLAG_ALIASES: [(&str, &str); 2] = [("--portAPI", "--port-api"), ("--portNode", "--port-node")];
+
+const LIST: Shape = Shape::List { separator: " ", empty: "" };
+/// An empty list must not fall back to the default, which allows every origin.
+const ORIGINS: Shape = Shape::List { separator: " ", empty: "none" };
 
 impl Variable {
     const fn flags(mut self, flags: &'static [&'static str]) -> Self {
@@ -50,6 +77,27 @@ impl Variable {
     const fn verbatim(mut self) -> Self {
         self.verbatim = true;
         self
+    }
+
+    const fn shape(mut self, shape: Shape) -> Self {
+        self.shape = shape;
+        self
+    }
+
+    /// Whether `text` is a path, and not JSON or a URL in its place.
+    pub(super) fn is_path(&self, text: &str) -> bool {
+        let is_other = self.placeholder != "PATH" && (text.starts_with(['{', '[', '-']) || text.contains("://"));
+        self.placeholder.ends_with("PATH") && !is_other
+    }
+
+    /// The key in the configuration file.
+    pub(super) fn key(&self) -> String {
+        self.flag().split_off("--".len())
+    }
+
+    /// Whether `key` is one of its long flags, without the dashes.
+    pub(super) fn has_key(&self, key: &str) -> bool {
+        self.all_flags().any(|flag| flag.starts_with("--") && is_same_name(&flag, key))
     }
 
     /// Whether a flag may stand without a value.
@@ -75,7 +123,7 @@ impl Variable {
 }
 
 /// `WRS_MAX_BODY_SIZE` → `--max-body-size`.
-fn derived_flag(name: &str) -> String {
+pub(super) fn derived_flag(name: &str) -> String {
     format!("--{}", name.trim_start_matches("WRS_").to_ascii_lowercase().replace('_', "-"))
 }
 
@@ -87,7 +135,31 @@ const fn value(
     meaning: &'static str,
     set: fn(&mut Draft, &str) -> Read<()>,
 ) -> Variable {
-    Variable { name, aliases: &[], flags: &[], placeholder, default, meaning, secret: false, verbatim: false, set }
+    Variable {
+        name,
+        aliases: &[],
+        flags: &[],
+        placeholder,
+        default,
+        meaning,
+        secret: false,
+        verbatim: false,
+        shape: Shape::Single,
+        file_of: None,
+        set,
+    }
+}
+
+/// The row that names the file with the value of a secret. The file is read before any row is set.
+macro_rules! secret_file {
+    ($secret:literal) => {
+        Variable {
+            file_of: Some($secret),
+            ..value(concat!($secret, "_FILE"), "PATH", "none", concat!("File that contains ", $secret, "."), |_, _| {
+                Ok(())
+            })
+        }
+    };
 }
 
 /// A row that is true or false, and false by default.
@@ -127,13 +199,20 @@ pub(super) const TABLE: &[(&str, &[Variable])] = &[
 
 const SERVICE: &[Variable] = &[
     value(
+        CONFIG,
+        "PATH",
+        "none",
+        "Configuration file in TOML format. Its keys are the long flags. Variables and flags override it.",
+        |_, _| Ok(()),
+    ),
+    value(
         "WRS_API_PORT",
         "PORT",
         "8080, 8443 with TLS",
         "Port for HTTP and WebSocket clients. 0 picks a free port.",
         |d, t| put(&mut d.api_port, v::port(t).map(Some)),
     )
-    .flags(&["-p", "--port", "--port-api", "--portAPI"]),
+    .flags(&["-p", "--port", "--port-api"]),
     value(
         "WRS_BIND",
         "ADDRESS",
@@ -194,6 +273,7 @@ const AUTHENTICATION: &[Variable] = &[
     )
     .flags(&["-t", "--token"])
     .secret(),
+    secret_file!("WRS_AUTH_TOKEN"),
     value(
         "WRS_AUTH_RESOURCES",
         "RULES",
@@ -202,18 +282,20 @@ const AUTHENTICATION: &[Variable] = &[
          preset manage covers creating, listing and deleting channels, /reset, /cluster and /metrics.",
         |d, t| put(&mut d.auth_rules, Rules::parse(t).map(Some).map_err(|error| error.to_string())),
     )
-    .aliases(&["WRS_AUTH_RESSOURCES"]),
+    .aliases(&["WRS_AUTH_RESSOURCES"])
+    .shape(LIST),
 ];
 
 const USERS: &[Variable] = &[
     value(
-        "WRS_NAMESPACES",
+        NAMESPACES,
         "JSON|PATH",
         "none",
         "Settings and access rules for named channels, as JSON or the path of a JSON file. A file is reloaded on \
          SIGHUP. Must be the same on all nodes. Requires WRS_AUTH.",
         |d, t| put(&mut d.config.namespaces, jwt::namespaces(t)),
-    ),
+    )
+    .shape(Shape::Json),
     value(
         "WRS_JWT_SECRET",
         "SECRET",
@@ -223,6 +305,7 @@ const USERS: &[Variable] = &[
         |d, t| put(&mut d.config.jwt.secret, jwt::secret(t)),
     )
     .secret(),
+    secret_file!("WRS_JWT_SECRET"),
     value(
         "WRS_JWT_SECRET_OLD",
         "SECRET",
@@ -231,6 +314,7 @@ const USERS: &[Variable] = &[
         |d, t| put(&mut d.config.jwt.old_secret, jwt::secret(t)),
     )
     .secret(),
+    secret_file!("WRS_JWT_SECRET_OLD"),
     value(
         "WRS_JWT_KEYS",
         "URL|PATH",
@@ -250,7 +334,8 @@ const USERS: &[Variable] = &[
         "Value that the claim aud of every token must equal or contain. A JSON array lists several values, and a JSON \
          object names other claims, such as azp. If unset, tokens with aud are refused.",
         |d, t| put(&mut d.config.jwt.audience, Ok(Some(t.to_owned()))),
-    ),
+    )
+    .shape(Shape::Json),
     value("WRS_JWT_USER", "CLAIM", "sub", "Claim that identifies the user, as a name or a JSON pointer.", |d, t| {
         put(&mut d.config.jwt.user_claim, Ok(t.to_owned()))
     }),
@@ -260,17 +345,18 @@ const USERS: &[Variable] = &[
         "none",
         "Claims that presence shows for a token without wrs.info. Separate them with spaces or commas.",
         |d, t| put(&mut d.config.jwt.info_claims, jwt::claims(t)),
-    ),
+    )
+    .shape(LIST),
     value(
         "WRS_JWT_MAX_TTL",
-        "DURATION",
+        "SECONDS",
         "7d",
         "Maximum lifetime of a token (exp minus iat). A bare number is in seconds.",
         |d, t| put(&mut d.config.jwt.max_ttl, jwt::duration(t, 1, 3_650)),
     ),
     value(
         "WRS_JWT_LEEWAY",
-        "DURATION",
+        "SECONDS",
         "5s",
         "Tolerance for clock differences when checking exp, nbf and iat. A bare number is in seconds.",
         |d, t| put(&mut d.config.jwt.leeway, jwt::duration(t, 0, 1)),
@@ -405,7 +491,8 @@ const LIMITS: &[Variable] = &[
         "Proxies whose X-Forwarded-For header is trusted. Takes IP addresses or CIDR ranges, such as 10.0.0.0/8 or \
          ::1.",
         |d, t| put(&mut d.config.trusted_proxies, v::blocks(t)),
-    ),
+    )
+    .shape(LIST),
 ];
 
 const TIMES: &[Variable] = &[
@@ -456,14 +543,16 @@ const WEB: &[Variable] = &[
         "*",
         "Web origins that may connect to channels. Takes origins such as https://app.example or https://*.app.example, * for all, or none.",
         |d, t| put(&mut d.config.allowed_origins, v::origins(t)),
-    ),
+    )
+    .shape(ORIGINS),
     value(
         "WRS_CORS_ORIGINS",
         "ORIGINS",
         "*",
         "Web origins that may call the REST API (CORS). Takes origins, * for all, or none.",
         |d, t| put(&mut d.config.cors_origins, v::origins(t)),
-    ),
+    )
+    .shape(ORIGINS),
     switch(
         "WRS_HOOKS",
         "Enable webhooks for channels that have a history. Set it on every node of a cluster.",
@@ -476,7 +565,8 @@ const WEB: &[Variable] = &[
         "Private IP addresses or CIDR ranges that webhooks may call, such as 10.0.0.0/8. Otherwise only public \
          addresses are allowed.",
         |d, t| put(&mut d.config.hooks_allow, v::blocks(t)),
-    ),
+    )
+    .shape(LIST),
     value(
         "WRS_HOOKS_PROXY",
         "URL",
@@ -485,13 +575,15 @@ const WEB: &[Variable] = &[
         |d, t| put(&mut d.config.hooks_proxy, super::Proxy::read(t).map(Some)),
     )
     .secret(),
+    secret_file!("WRS_HOOKS_PROXY"),
     value(
         "WRS_HOOKS_NO_PROXY",
         "ADDRESSES",
         "none",
         "IP addresses or CIDR ranges that webhooks call directly, without WRS_HOOKS_PROXY.",
         |d, t| put(&mut d.config.hooks_no_proxy, v::blocks(t)),
-    ),
+    )
+    .shape(LIST),
     value(
         "WRS_PUSHER_APP",
         "ID:KEY:SECRET",
@@ -499,7 +591,9 @@ const WEB: &[Variable] = &[
         "Enable the Pusher protocol for these apps. Separate several apps with spaces.",
         |d, t| put(&mut d.config.pusher, v::pusher_apps(t)),
     )
-    .secret(),
+    .secret()
+    .shape(LIST),
+    secret_file!("WRS_PUSHER_APP"),
     value(
         "WRS_PUSHER_HOOK",
         "URL",
@@ -507,7 +601,8 @@ const WEB: &[Variable] = &[
         "URL that receives Pusher webhooks, such as channel_occupied and member_added. Add ID:URL, after a space, \
          for each app with its own URL.",
         |d, t| put(&mut d.config.pusher_hook, v::url(t).map(Some)),
-    ),
+    )
+    .shape(LIST),
     value("WRS_PUSHER_CLIENT_EVENTS", "", "true", "Allow Pusher clients to send client events.", |d, t| {
         put(&mut d.config.pusher_client_events, v::switch(t))
     }),
@@ -519,7 +614,9 @@ const WEB: &[Variable] = &[
          URLs are tried in turn.",
         |d, t| put(&mut d.config.bridge, super::BridgeSettings::read(t).map(Some)),
     )
-    .secret(),
+    .secret()
+    .shape(LIST),
+    secret_file!("WRS_BRIDGE"),
     value(
         "WRS_LISTEN",
         "URLS",
@@ -528,7 +625,8 @@ const WEB: &[Variable] = &[
          axon-push://127.0.0.1:9002/CHANNEL.",
         // WRS_ID_LENGTH comes earlier in the table, so it has been read.
         |d, t| put(&mut d.config.listeners, super::listener::parse_list(t, d.config.id_length)),
-    ),
+    )
+    .shape(LIST),
     switch("WRS_DEFLATE", "Enable WebSocket compression (permessage-deflate).", |d, t| {
         put(&mut d.config.deflate, v::switch(t))
     }),
@@ -547,7 +645,8 @@ const GATEWAYS: &[Variable] = &[
         "none",
         "TCP servers that WebSocket clients may reach at /tunnels/NAME, such as vnc=127.0.0.1:5900.",
         |d, t| put(&mut d.config.gateways.tunnels, super::gateways::parse_tunnels(t)),
-    ),
+    )
+    .shape(LIST),
     switch("WRS_SOCKJS", "Serve SockJS at /sockjs and /channels/CHANNEL/sockjs.", |d, t| {
         put(&mut d.config.gateways.sockjs, v::switch(t))
     }),
@@ -561,7 +660,8 @@ const GATEWAYS: &[Variable] = &[
         "Serve SocketCluster's protocol at /socketcluster/. The value is the namespace of its channels and that of its \
          procedures, such as chat,rpc.",
         |d, t| put(&mut d.config.gateways.socketcluster, super::gateways::parse_namespaces(t)),
-    ),
+    )
+    .shape(Shape::List { separator: ",", empty: "" }),
 ];
 
 const MACHINE: &[Variable] = &[
@@ -583,7 +683,7 @@ const CLUSTER: &[Variable] = &[
         "Port for connections between nodes (the cluster port). 0 picks a free port.",
         |d, t| put(&mut d.config.node_port, v::port(t)),
     )
-    .flags(&["-n", "--port-node", "--portNode"]),
+    .flags(&["-n", "--port-node"]),
     value(
         "WRS_NODE_HEARTBEAT",
         "MS",
@@ -648,7 +748,8 @@ const CLUSTER: &[Variable] = &[
         "Nodes to form a cluster with. Takes the host:port of each node, or one DNS name that resolves to all of \
          them. Setting it turns off polling of WRS_DOMAIN.",
         |d, t| put(&mut d.config.seeds, v::nodes(t)),
-    ),
+    )
+    .shape(LIST),
     value(
         "WRS_CLUSTER_SIZE",
         "COUNT",
@@ -668,6 +769,7 @@ const CLUSTER: &[Variable] = &[
     )
     .secret()
     .verbatim(),
+    secret_file!("WRS_CLUSTER_SECRET"),
     value(
         "WRS_CLUSTER_SECRET_OLD",
         "SECRET",
@@ -676,15 +778,27 @@ const CLUSTER: &[Variable] = &[
         |d, t| put(&mut d.config.cluster_secret_old, v::secret(t)),
     )
     .secret(),
+    secret_file!("WRS_CLUSTER_SECRET_OLD"),
     value(
         "WRS_DATA_DIR",
         "PATH",
         "none",
-        "Directory for the Raft log and snapshots, which persists channels across restarts. If unset, all state is \
-         kept in memory.",
+        "Directory for everything that survives a restart: channels, tokens, webhooks, revocations, cluster \
+         membership, durable histories and work queues. Durable channels require it. If unset, all state is kept in \
+         memory.",
         |d, t| put(&mut d.config.data_dir, v::path(t)),
     ),
 ];
+
+/// The row of a variable's own name.
+pub(super) fn row(name: &str) -> Option<&'static Variable> {
+    rows().find(|row| row.name == name)
+}
+
+/// The row that names the file of a secret.
+pub(super) fn file_row(secret: &Variable) -> Option<&'static Variable> {
+    rows().find(|row| row.file_of == Some(secret.name))
+}
 
 /// Every row.
 pub(super) fn rows() -> impl Iterator<Item = &'static Variable> {
@@ -707,6 +821,14 @@ mod tests {
                 assert!(seen.insert(spelling.clone()), "{spelling}");
             }
         }
+    }
+
+    #[test]
+    fn every_secret_can_come_from_a_file() {
+        // This one takes a path itself. It is hidden because its URL may contain a password.
+        let without: Vec<_> = rows().filter(|row| row.secret && file_row(row).is_none()).map(|row| row.name).collect();
+        assert_eq!(without, ["WRS_JWT_KEYS"]);
+        assert!(rows().filter_map(|row| row.file_of).all(|name| row(name).is_some_and(|row| row.secret)));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use crate::base::spelling::nearest;
 use crate::base::text::{is_same_name, shorten};
 
 /// The fields of an object in their order, including repeated ones.
@@ -114,8 +115,11 @@ impl<'j> Node<'j> {
         let mut fields = [const { None }; N];
         for (name, node) in self.entries()? {
             let Some((_, slot)) = names.iter().zip(&mut fields).find(|(known, _)| is_same_name(known, &name)) else {
-                let (name, known) = (shorten(&name), names.join(", "));
-                return Err(self.error(format_args!("unknown field {name:?}; the fields are {known}")));
+                let hint = match nearest(&name, names.into_iter().map(str::to_owned)) {
+                    Some(meant) => format!("did you mean {meant:?}?"),
+                    None => format!("the fields are {}", names.join(", ")),
+                };
+                return Err(self.error(format_args!("unknown field {:?}; {hint}", shorten(&name))));
             };
             if slot.replace(node).is_some() {
                 return Err(self.repeated(&name));

@@ -63,14 +63,12 @@ pub(crate) fn prepare(
         });
         config.jwt.keys_json = Some(json.map_err(|why| format!("WRS_JWT_KEYS={path:?}: {why}"))?);
     }
-    let path = &config.namespaces.path;
-    let label = path.as_ref().map_or("WRS_NAMESPACES".to_owned(), |path| format!("WRS_NAMESPACES={path:?}"));
-    if let Some(path) = path {
-        config.namespaces.json = Some(load(path, NAMESPACES_BYTES_MAX).map_err(|why| format!("{label}: {why}"))?);
+    if let Some(path) = &config.namespaces.path {
+        config.namespaces.json = Some(load(path, NAMESPACES_BYTES_MAX).map_err(|why| config.namespaces.locate(&why))?);
     }
     if let Some(json) = &config.namespaces.json {
-        let namespaces = Namespaces::parse(json.as_bytes(), config).map_err(|why| format!("{label}: {why}"))?;
-        namespaces.check_bridge(bridge).map_err(|why| format!("{label}: {why}"))?;
+        let namespaces = Namespaces::parse(json.as_bytes(), config).map_err(|why| config.namespaces.locate(&why))?;
+        namespaces.check_bridge(bridge).map_err(|why| config.namespaces.locate(&why))?;
         match (bridge, namespaces.is_any_bridged()) {
             (Some(_), false) => warnings.push("WRS_BRIDGE is set, but no namespace has \"bridge\"".into()),
             (None, true) => warnings.push("\"bridge\" in WRS_NAMESPACES is ignored without WRS_BRIDGE".into()),

@@ -14,8 +14,8 @@ const EXAMPLE_HTTP: &str = "http://127.0.0.1:8080";
 const EXAMPLE_WS: &str = "ws://127.0.0.1:8080";
 
 /// Anchors of the single-page guide of versions 0.1 and 0.2, each with the heading that it leads to now. `channels`,
-/// `patterns`, `errors` and `limits` are page names and need no entry.
-const RELEASED_ANCHORS: [(&str, &str); 21] = [
+/// `patterns`, `errors`, `limits` and `configuration` are page names and need no entry.
+const RELEASED_ANCHORS: [(&str, &str); 20] = [
     ("api-guide", "quickstart/quick-start"),
     ("in-one-minute", "quickstart/create-a-channel"),
     ("connecting", "websocket/websocket"),
@@ -36,7 +36,6 @@ const RELEASED_ANCHORS: [(&str, &str); 21] = [
     ("operating-a-node", "api/operations"),
     ("behind-a-proxy", "proxies/reverse-proxies"),
     ("several-nodes", "cluster/clustering"),
-    ("configuration", "settings/settings"),
 ];
 
 /// Renders every page and the navigation. `http` and `ws` are the public address of the service, for the examples.

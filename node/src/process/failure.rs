@@ -34,6 +34,11 @@ impl Failure {
         move |error| Failure::cannot_run(format!("{what}: {error}"))
     }
 
+    /// Rewrites the message.
+    pub(crate) fn map_why(self, rewrite: impl FnOnce(&str) -> String) -> Self {
+        Failure { why: rewrite(&self.why), ..self }
+    }
+
     /// Returns the message.
     pub fn why(&self) -> &str {
         &self.why

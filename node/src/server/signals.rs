@@ -1,5 +1,5 @@
 //! Handles signals. SIGTERM and SIGINT start a drain, and a second one exits immediately. SIGHUP reloads the
-//! certificates, the namespaces and the JWT keys.
+//! configuration file, the certificates, the namespaces and the JWT keys.
 //!
 //! The runtime receives the signals and calls the [`SignalHandler`].
 
@@ -34,7 +34,7 @@ impl SignalHandler {
         self.mesh.broadcast(|| Envelope::Drain);
     }
 
-    /// Handles SIGHUP: reloads the certificates for new connections, `WRS_NAMESPACES` and `WRS_JWT_KEYS`. An invalid
+    /// Handles SIGHUP: reloads the configuration file, the certificates for new connections, `WRS_NAMESPACES` and `WRS_JWT_KEYS`. An invalid
     /// file leaves the previous values in place. This blocks on the disk.
     pub fn reload(&self) {
         if let Some(reloader) = self.mesh.reloader() {

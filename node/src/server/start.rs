@@ -1,23 +1,16 @@
 //! Startup: runs the command line, and prepares everything that a node needs before its shards start.
 
-use std::borrow::Cow;
-use std::fmt::Display;
-use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use socket2::Socket;
 use wrs_core::access;
-use wrs_core::boot::{Boot, check_rules, check_urls};
-use wrs_core::config::Options;
-use wrs_core::config::{Command, Config, HostFacts, Listener, LogFormat, Parsed};
+use wrs_core::boot::Boot;
+use wrs_core::config::{Command, Config, HostFacts, Listener, LogFormat, Options, Parsed, Subcommand};
 use wrs_core::event::{Event, LogEvent};
-use wrs_core::unstable::settings::{VERSION, help_of};
-use wrs_core::unstable::text;
-use wrs_core::unstable::web::MARKDOWN_BYTES_MAX;
+use wrs_core::unstable::settings::{VERSION, config_file, describe, explain, help_of};
 use wrs_core::unstable::webhook::Callable;
 
 use crate::net::certificates::Certificates;
@@ -27,14 +20,12 @@ use crate::process::failure::Failure;
 use crate::process::limits::{open_files_max, raise_open_files_max};
 use crate::process::log::Log;
 use crate::process::output;
+use crate::server::check::{Checked, check, check_data_directory};
 use crate::services::disk::Directory;
 use crate::services::reload::read_file;
 use crate::services::storage::capacity_warning;
 use crate::services::usage::Meter;
 use crate::services::webhooks::{WebhookSender, trust_warnings};
-
-/// The size limit for the file in `WRS_README_PATH`.
-const README_BYTES_MAX: usize = 64 << 20;
 
 /// Runs the command line. `program` is the binary's name. To start a server, it calls `serve` with the configuration,
 /// its warnings and the log. `serve` returns when the server has stopped.
@@ -53,32 +44,51 @@ pub fn main_with_options(
         parallelism: std::thread::available_parallelism().map_or(1, usize::from),
         open_files_limit: open_files_max(),
     };
-    let done = match Options::parse_os(std::env::args_os().skip(1), std::env::vars_os(), &host) {
+    let done = match Options::load(std::env::args_os().skip(1), std::env::vars_os(), &host, read_file) {
         Err(error) => Err(Failure::bad_configuration(error.message(std::env::args_os().skip(1)))),
-        Ok((Parsed { command, config, mut warnings }, mut options)) => match command {
+        Ok((Parsed { command, config, warnings }, mut options)) => match command {
             Command::Help | Command::Client(..) => match options.subcommand() {
                 Some((wrs_core::config::Subcommand::Restore, arguments)) => {
                     return wrs_client::run_restore(arguments, &config, crate::services::restore::restore);
                 }
+                Some((Subcommand::Check, [])) => print_check(&config, options, warnings),
                 Some((command, arguments)) => return wrs_client::run_subcommand(command, arguments, &config, &options),
                 None => print_line(&help_of(program)),
             },
             Command::Version => print_line(&format!("{program} {VERSION}")),
-            Command::Serve => match access::prepare(&mut options, &config, read_file) {
-                Ok(more) => {
-                    warnings.extend(more);
-                    let data_directory = config.data_dir.as_deref();
-                    warnings.extend(data_directory.and_then(|path| capacity_warning(path, options.storage_max())));
-                    serve_and_flush(config, &warnings, |config, warnings, log| serve(config, &options, warnings, log))
-                }
-                Err(why) => Err(Failure::bad_configuration(why)),
-            },
+            Command::Serve => prepare_options(&config, &mut options, warnings).and_then(|warnings| {
+                serve_and_flush(config, &warnings, |config, warnings, log| serve(config, &options, warnings, log))
+                    .map_err(|failure| failure.map_why(|why| explain(&options, why)))
+            }),
         },
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }
+}
+
+/// Loads the namespaces and keys into `options`. Returns `warnings` with those that it adds.
+fn prepare_options(config: &Config, options: &mut Options, mut warnings: Vec<String>) -> Result<Vec<String>, Failure> {
+    warnings.extend(access::prepare(options, config, read_file).map_err(Failure::bad_configuration)?);
+    let capacity = config.data_dir.as_deref().and_then(|path| capacity_warning(path, options.storage_max()));
+    warnings.extend(capacity.map(|warning| explain(options, &warning)));
+    Ok(warnings)
+}
+
+/// Runs `wrs check`.
+fn print_check(config: &Config, mut options: Options, warnings: Vec<String>) -> Result<(), Failure> {
+    let mut warnings = prepare_options(config, &mut options, warnings)?;
+    let checked = check_data_directory(config).and_then(|()| check(config));
+    let checked = checked.map_err(|why| Failure::bad_configuration(explain(&options, &why)))?;
+    warnings.extend(checked.warnings.iter().map(|warning| explain(&options, warning)));
+    let note = if config_file(&options).is_some() { "" } else { " No configuration file was given with --config." };
+    print_line(&format!("{}\n\nThe settings are valid.{note}", describe(&options, config)))?;
+    let program = wrs_client::program();
+    let mut lines = warnings.iter();
+    lines
+        .try_for_each(|warning| writeln!(io::stderr(), "{program}: warning: {warning}"))
+        .map_err(Failure::cannot("cannot write to standard error"))
 }
 
 /// Prints the result of a command. It may block, because the process has nothing else to do.
@@ -138,11 +148,8 @@ impl Node {
     /// A file is invalid, a port is in use, or another process has locked the data directory.
     pub fn prepare(config: Config, warnings: &[String], log: Log) -> Result<Self, Failure> {
         let config = Arc::new(config);
-        check_rules(&config).map_err(Failure::bad_configuration)?;
-        check_urls(&config).map_err(Failure::bad_configuration)?;
-        let certificates = Certificates::read(&config).map_err(Failure::bad_configuration)?;
-        let readme = config.readme_path.as_deref().map(read_readme).transpose().map_err(Failure::bad_configuration)?;
-        let is_long = readme.as_ref().is_some_and(|text| text.len() > MARKDOWN_BYTES_MAX);
+        let Checked { certificates, readme, warnings: mut startup_warnings } =
+            check(&config).map_err(Failure::bad_configuration)?;
         let clients = open_port(SocketAddr::new(config.bind, config.api_port), "")?;
         let link_address = SocketAddr::new(config.node_bind(), config.node_port);
         let links = open_port(link_address, " for other nodes (WRS_NODE_PORT)")?;
@@ -158,7 +165,7 @@ impl Node {
         let callable = Callable { allowed: config.hooks_allow.clone(), own_ports };
         let calls = (config.hooks || config.pusher_hook.is_some()).then(|| WebhookSender::start(callable)).transpose();
         let calls = calls.map_err(Failure::cannot("cannot start the webhook sender"))?;
-        let (mut directory, mut startup_warnings) = (None, Vec::new());
+        let mut directory = None;
         if let Some(path) = &config.data_dir {
             // Log the path first, because a hung disk blocks the startup here.
             let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
@@ -166,16 +173,12 @@ impl Node {
             let opened = Directory::open(&path).map_err(Failure::cannot_run)?;
             directory = Some(opened.directory);
             boot.stored = Some(opened.stored);
-            startup_warnings = opened.warnings;
+            startup_warnings.extend(opened.warnings);
         }
         if calls.is_some() {
             startup_warnings.extend(trust_warnings());
         }
-        if is_long {
-            let shown = "/readme will show it as plain text";
-            startup_warnings.push(format!("WRS_README_PATH is larger than {MARKDOWN_BYTES_MAX} bytes: {shown}"));
-        }
-        for why in warnings.iter().cloned().chain(boot.warnings()).chain(startup_warnings) {
+        for why in warnings.iter().cloned().chain(startup_warnings) {
             log.write(&Event::ConfigDoubtful { why });
         }
         let (control, listeners, listener_sockets) =
@@ -249,19 +252,6 @@ impl Greeting {
         }
         self.listeners.iter().for_each(|event| self.log.write_event(event));
     }
-}
-
-/// Reads the Markdown file of `WRS_README_PATH`. An error names the variable.
-fn read_readme(path: &Path) -> Result<String, String> {
-    let refuse = |why: &dyn Display| format!("WRS_README_PATH={:?}: {why}", path.display().to_string());
-    let file = File::open(path).map_err(|error| refuse(&error))?;
-    let mut bytes = Vec::new();
-    // Read one byte more than the limit to detect a file that is too long.
-    file.take(README_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(|error| refuse(&error))?;
-    if bytes.len() > README_BYTES_MAX {
-        return Err(refuse(&format_args!("the file exceeds the limit of {README_BYTES_MAX} bytes")));
-    }
-    text::decode(&bytes).map(Cow::into_owned).map_err(|why| refuse(&why))
 }
 
 fn open_port(address: SocketAddr, purpose: &str) -> Result<Socket, Failure> {

@@ -1,15 +1,16 @@
-//! Loads `WRS_NAMESPACES` and `WRS_JWT_KEYS` while the node runs, and passes the results to the shards.
+//! Loads the configuration file, `WRS_NAMESPACES` and `WRS_JWT_KEYS` while the node runs, and passes the results to the shards.
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use wrs_core::access::{KEY_RELOAD_INTERVAL, KEY_REQUEST_INTERVAL, KEY_SET_BYTES_MAX, NAMESPACES_BYTES_MAX, Reload};
-use wrs_core::config::{BridgeSettings, BridgeSystem, Config, KeySource, Options};
+use wrs_core::config::{BridgeSettings, Config, KeySource, Options};
+use wrs_core::unstable::settings::{self, config_file};
 
 use crate::process::log::Log;
 use crate::services::webhooks::download;
@@ -32,8 +33,8 @@ pub(crate) struct Reloader {
     config: Arc<Config>,
     log: Log,
     publish: Publish,
-    namespaces: Option<PathBuf>,
-    bridge: Option<BridgeSystem>,
+    /// The settings that the node started with.
+    options: Options,
     /// Each shard sends at most one request in [`KEY_REQUEST_INTERVAL`].
     keys: Option<Sender<Cause>>,
 }
@@ -49,18 +50,22 @@ impl Reloader {
                 .spawn(move || load_keys(&source, &causes, &log, &publish))?;
             keys = Some(sender);
         }
-        let (namespaces, bridge) =
-            (options.namespaces_path().map(Path::to_owned), options.bridge().map(BridgeSettings::system));
-        Ok(Reloader { config, log, publish, namespaces, bridge, keys })
+        Ok(Reloader { config, log, publish, options: options.clone(), keys })
     }
 
     /// Handles SIGHUP. It waits for the disk.
     pub(crate) fn reload_all(&self) {
         self.send(Cause::Signal);
-        if let Some(path) = &self.namespaces {
+        let reloaded = settings::reload(&self.options, &self.config, read_file);
+        if let Some(namespaces) = &reloaded.namespaces {
+            (self.publish)(namespaces);
+        }
+        reloaded.events.iter().for_each(|event| self.log.write_event(event));
+        // With a configuration file, the namespaces were reloaded above, from the path that applies now.
+        if let Some(path) = self.options.namespaces_path().filter(|_| config_file(&self.options).is_none()) {
+            let bridge = self.options.bridge().map(BridgeSettings::system);
             let loaded = read_file(path, NAMESPACES_BYTES_MAX);
-            let reload =
-                Reload::namespaces(loaded.as_deref().map_err(String::clone), &self.config).for_bridge(self.bridge);
+            let reload = Reload::namespaces(loaded.as_deref().map_err(String::clone), &self.config).for_bridge(bridge);
             (self.publish)(&reload);
             self.log.write_event(&reload.event());
         }

@@ -50,7 +50,7 @@ fn bash_completes_commands_flags_and_values() {
         "complete -o default -F _wrs wrs",
         "create",
         "pub-sub push-pull",
-        "--count",
+        "--count --config",
         "hex base64 raw",
         "pub-sub push-pull echo",
         "join",

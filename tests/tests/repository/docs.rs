@@ -8,16 +8,17 @@
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-use wrs_core::unstable::settings::settings;
+use wrs_core::unstable::settings::{aliases, settings};
 
 const SETTINGS_INTRODUCTION: &str = "# Settings
 
-Each setting is an environment variable and a flag. The flag takes precedence, and an empty value is treated as unset. No setting is
-required. If a value is invalid, the program prints a one-line error and exits with code 2.
+Each setting is a flag, an environment variable, and a key of the [configuration file](configuration.md). The key is the long flag without
+its dashes. A flag overrides a variable, which overrides the file. An empty value is treated as unset, and no setting is required. If a value
+is invalid, the program prints a one-line error and exits with code 2. `wrs settings` prints this list.
 
-Whitespace and quotes around a value are ignored. BYTES accepts units (`64KiB`, `64K`, `10MB`). MS is in milliseconds unless it has a unit
-(`500ms`, `10s`, `5m`, `2h`, `1d`). Separate list items with spaces or commas. Flags shown without a value are booleans, and also accept
-`true`/`false`, `yes`/`no`, `on`/`off` or `1`/`0`.
+Whitespace and quotes around a value are ignored. BYTES accepts units (`64KiB`, `64K`, `10MB`). Durations accept units too (`500ms`, `10s`,
+`5m`, `2h`, `1d`). **Without a unit, MS is in milliseconds and SECONDS is in seconds.** Separate list items with spaces or commas. Flags shown
+without a value are booleans, and also accept `true`/`false`, `yes`/`no`, `on`/`off` or `1`/`0`.
 ";
 
 fn root() -> PathBuf {
@@ -43,6 +44,10 @@ fn settings_page() -> String {
             setting.meaning.to_owned(),
         ];
         writeln!(page, "| {} |", row.map(|cell| cell.replace('|', "\\|").replace('*', "\\*")).join(" | ")).unwrap();
+    }
+    page += "\n## Aliases\n\nThese spellings are also accepted.\n\n| Alias | Same as |\n|---|---|\n";
+    for (alias, name) in aliases() {
+        writeln!(page, "| `{alias}` | `{name}` |").unwrap();
     }
     page
 }

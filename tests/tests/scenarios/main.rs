@@ -307,6 +307,17 @@ scenarios! {
         #[cfg(unix)] a_request_under_way_is_answered
         #[cfg(unix)] a_client_that_never_reads_cannot_hold_up_the_exit
     }
+    configuration {
+        #[cfg(unix)]
+        the_commands_that_init_prints_work
+        the_generated_file_keeps_users_out_of_jobs_and_management
+        init_writes_private_secrets_and_overwrites_nothing
+        check_prints_sources_and_finds_what_would_stop_a_node
+        #[cfg(unix)]
+        sighup_reloads_namespaces_and_reports_other_changes
+        #[cfg(unix)]
+        sighup_adds_no_namespaces_to_a_node_without_authentication
+    }
     start {
         the_node_says_where_it_listens
         #[cfg(unix)] the_file_limit_is_raised_and_the_client_limit_is_logged

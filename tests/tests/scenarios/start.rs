@@ -176,6 +176,9 @@ pub fn flags_override_variables(runtime: &Runtime) {
 pub fn help_and_version_are_printed(runtime: &Runtime) {
     let (code, out, err) = exit_of(*runtime, &["--help"]);
     assert_eq!((code, err.as_str()), (Some(0), ""));
+    assert!(out.lines().count() < 48 && out.contains("--config") && out.contains(" settings\" lists all"), "{out}");
+    let (code, out, err) = exit_of(*runtime, &["settings"]);
+    assert_eq!((code, err.as_str()), (Some(0), ""));
     for name in ["WRS_API_PORT", "--port-api", "8080", "WRS_AUTH_RESOURCES", "WRS_MAX_MESSAGE_SIZE", "WRS_DATA_DIR"] {
         assert!(out.contains(name), "{name}");
     }

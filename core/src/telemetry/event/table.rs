@@ -55,6 +55,12 @@ events! {
     Info "data-directory" DataDirectory { path: String }
     /// The configuration is valid, but probably not what was meant.
     Warn "config-doubtful" ConfigDoubtful { why: String }
+    /// These settings have changed in their files, and apply only after a restart.
+    Warn "config-needs-restart" ConfigNeedsRestart { keys: String }
+    /// The configuration file or a secret file could not be reloaded. The previous settings stay in use.
+    Warn "config-reload-failed" ConfigReloadFailed { reason: String }
+    /// The configuration file was reloaded.
+    Info "config-reloaded" ConfigReloaded { path: String }
     /// A client has connected to a channel.
     Debug "client-joined" ClientJoined { channel: ChannelId, client: ClientId }
     /// A client has disconnected. `code` is the close code, or 1006 if there was no close frame.

@@ -1,0 +1,121 @@
+//! `wrs init`: writes a configuration file and its secret files. It never overwrites a file.
+
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, Write};
+#[cfg(unix)]
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use crate::arguments::Arguments;
+use crate::failure::Failure;
+use crate::grammar::Grammar;
+use crate::program::program;
+use crate::stdio::Output;
+
+const TEMPLATE: &str = include_str!("init.toml");
+/// The random bytes in each secret.
+const SECRET_BYTES: usize = 32;
+
+/// The grammar of `init`.
+pub const GRAMMAR: Grammar = Grammar {
+    usage: "init [DIRECTORY]",
+    about: "Writes the configuration file wrs.toml, and a random API token and JWT secret in secrets/. The file enables \
+            authentication, a data directory, limits, and namespaces for rooms, users and jobs. DIRECTORY defaults to \
+            the current one. If one of the files exists, nothing is written.",
+    positionals: 0..=1,
+    needs_node: false,
+    ..Grammar::PLAIN
+};
+
+struct NewFile {
+    path: PathBuf,
+    content: String,
+    #[cfg_attr(not(unix), expect(dead_code))]
+    mode: u32,
+}
+
+/// Writes the files, and prints the next commands.
+pub async fn run(mut arguments: Arguments) -> Result<(), Failure> {
+    let directory = PathBuf::from(arguments.next().unwrap_or_default());
+    if directory.extension().is_some_and(|extension| extension == "toml") {
+        return Err(Failure::usage("init takes a directory, and writes wrs.toml into it"));
+    }
+    let (config, secrets) = (directory.join("wrs.toml"), directory.join("secrets"));
+    let mut files = vec![
+        NewFile { path: config.clone(), content: TEMPLATE.to_owned(), mode: 0o644 },
+        NewFile { path: secrets.join("api-token"), content: random_secret()?, mode: 0o600 },
+        NewFile { path: secrets.join("jwt"), content: random_secret()?, mode: 0o600 },
+    ];
+    if let Some(file) = files.iter().find(|file| file.path.symlink_metadata().is_ok()) {
+        let path = file.path.display();
+        return Err(Failure::refused(format!("{path} already exists; remove it, or choose another directory")));
+    }
+    let names: Vec<_> = files.iter().map(|file| file.path.display().to_string()).collect();
+    if !secrets.is_dir() {
+        create_private_directory(&directory, &secrets).map_err(|error| cannot_create(&secrets, &error))?;
+        files.push(NewFile { path: secrets.join(".gitignore"), content: "*\n".to_owned(), mode: 0o600 });
+    }
+    write_all(&files)?;
+    Output::new().last(format!("Created {}.\n\n{}", names.join(", "), next_commands(&config)).as_bytes()).await
+}
+
+fn random_secret() -> Result<String, Failure> {
+    let mut bytes = [0; SECRET_BYTES];
+    getrandom::fill(&mut bytes).map_err(|error| Failure::refused(format!("cannot get random bytes: {error}")))?;
+    // No final line break, so that a backend gets the same secret whether or not it trims the file.
+    Ok(bytes.map(|byte| format!("{byte:02x}")).concat())
+}
+
+fn create_private_directory(parent: &Path, path: &Path) -> io::Result<()> {
+    fs::create_dir_all(parent)?;
+    let builder = &mut DirBuilder::new();
+    #[cfg(unix)]
+    builder.mode(0o700);
+    builder.create(path)
+}
+
+/// Writes all files. After an error, it removes those that it has created.
+fn write_all(files: &[NewFile]) -> Result<(), Failure> {
+    let mut created = Vec::new();
+    for file in files {
+        let mut options = OpenOptions::new();
+        #[cfg(unix)]
+        options.mode(file.mode);
+        let written = options.write(true).create_new(true).open(&file.path).and_then(|mut output| {
+            created.push(&file.path);
+            output.write_all(file.content.as_bytes()).and_then(|()| output.sync_all())
+        });
+        if let Err(error) = written {
+            // The first error is the one to report.
+            created.into_iter().for_each(|path| drop(fs::remove_file(path)));
+            return Err(cannot_create(&file.path, &error));
+        }
+    }
+    Ok(())
+}
+
+fn cannot_create(path: &Path, error: &io::Error) -> Failure {
+    Failure::refused(format!("cannot create {}: {error}", path.display()))
+}
+
+fn next_commands(config: &Path) -> String {
+    // A program that was started by its path is probably not in PATH.
+    let invoked = std::env::args_os().next().and_then(|name| name.into_string().ok());
+    let wrs =
+        format!("{} --config {}", quoted(invoked.as_deref().unwrap_or(program())), quoted(&config.to_string_lossy()));
+    format!(
+        "Start the server:\n\n  {wrs}\n\n\
+         In another terminal, publish and subscribe as the user ada:\n\n  \
+         token=$({wrs} jwt ada)\n  \
+         {wrs} pub room:lobby \"$token\" hello\n  \
+         {wrs} sub room:lobby \"$token\" --since all"
+    )
+}
+
+/// Quotes a word for a POSIX shell, if it needs that.
+fn quoted(word: &str) -> String {
+    match word.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}

@@ -1,0 +1,71 @@
+//! What this project's servers need for `wrs check`, and to reload the configuration file.
+
+use std::path::Path;
+
+use super::config::{Config, Options};
+use crate::settings::{self as engine, BridgeSettings};
+use crate::telemetry::event::{Event, LogEvent};
+use crate::users::{self, Reload};
+
+/// Returns the path of the configuration file.
+pub fn config_file(options: &Options) -> Option<&Path> {
+    options.sources().file()
+}
+
+/// Returns a table of the effective settings and their sources, without secrets.
+pub fn describe(options: &Options, config: &Config) -> String {
+    engine::describe(options.sources(), &options.to_engine(config))
+}
+
+/// Adds the line of the configuration file to a message about a setting, and replaces the names of variables with keys.
+pub fn explain(options: &Options, message: &str) -> String {
+    options.sources().explain(message)
+}
+
+/// The result of [`reload`].
+#[derive(Default, Debug)]
+#[non_exhaustive]
+pub struct Reloaded {
+    /// The namespaces for every shard. Present if there is a configuration file and it is valid.
+    pub namespaces: Option<Reload>,
+    /// The events to log.
+    pub events: Vec<LogEvent>,
+}
+
+/// Reads the configuration file and the secret files of a running node again. `options` and `config` are those that it started with.
+pub fn reload(options: &Options, config: &Config, read: impl Fn(&Path, usize) -> Result<Vec<u8>, String>) -> Reloaded {
+    if !options.sources().has_files() {
+        return Reloaded::default();
+    }
+    try_reload(options, options.to_engine(config), &read).unwrap_or_else(|reason| Reloaded {
+        namespaces: None,
+        events: vec![LogEvent(Event::ConfigReloadFailed { reason })],
+    })
+}
+
+fn try_reload(
+    options: &Options,
+    running: engine::Config,
+    read: &impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
+) -> Result<Reloaded, String> {
+    let (sources, mut new) = options.sources().reread(read).map_err(|error| error.to_string())?;
+    let keys = options.sources().needing_restart(&sources).join(", ");
+    let mut reloaded = Reloaded::default();
+    if let Some(path) = sources.file() {
+        users::prepare(&mut new, read).map_err(|why| sources.explain(&why))?;
+        // The other settings stay as they are, so the namespaces must be valid and safe with those too.
+        let mut next = engine::Config { namespaces: new.namespaces, ..running };
+        users::prepare(&mut next, read)
+            .map_err(|why| format!("the namespaces need a restart, because the running settings differ: {why}"))?;
+        let json = next.namespaces.json.as_deref().unwrap_or("{}");
+        let bridge = next.bridge.as_ref().map(BridgeSettings::system);
+        let namespaces = Reload::parse_namespaces(Ok(json.as_bytes()), &next).for_bridge(bridge);
+        reloaded.events =
+            vec![namespaces.event(), LogEvent(Event::ConfigReloaded { path: path.display().to_string() })];
+        reloaded.namespaces = Some(namespaces);
+    }
+    if !keys.is_empty() {
+        reloaded.events.push(LogEvent(Event::ConfigNeedsRestart { keys }));
+    }
+    Ok(reloaded)
+}

@@ -1,0 +1,239 @@
+//! Tests of the configuration file and the secret files, from the command line to the startup checks.
+
+use std::path::Path;
+
+use proptest::prelude::*;
+
+use super::{Config, HostFacts, Invocation, Mode, Subcommand, describe, load, table};
+
+const SECRET: &str = "s3cr3t-0123456789abcdef0123456789";
+const GUARDED: &str = "auth = true\nauth-resources = 'manage'\nauth-token = 's3cr3t'\n";
+
+type Pairs<'a> = &'a [(&'a str, &'a str)];
+
+/// Starts with these arguments, variables and files.
+fn start(args: &str, env: Pairs<'_>, files: &[(&str, &[u8])]) -> Result<Invocation, String> {
+    let read = |path: &Path, _| {
+        let file = files.iter().find(|(name, _)| Path::new(name) == path);
+        file.map(|(_, content)| content.to_vec()).ok_or("not found".to_owned())
+    };
+    let env = env.iter().map(|(name, value)| (name.into(), value.into()));
+    let mut started =
+        load(args.split(' ').map(Into::into), env, &HostFacts::default(), &read).map_err(|error| error.to_string())?;
+    crate::users::prepare(&mut started.config, read).map_err(|why| started.sources.explain(&why))?;
+    Ok(started)
+}
+
+fn with_file(toml: &str) -> Result<Config, String> {
+    start("--config etc/wrs.toml", &[], &[("etc/wrs.toml", toml.as_bytes())]).map(|started| started.config)
+}
+
+#[track_caller]
+fn assert_refused<T>(result: Result<T, String>, expected: &str) {
+    let why = result.err().unwrap_or_else(|| panic!("accepted, but expected {expected}"));
+    assert!(why.contains(expected) && !why.contains("s3cr3t") && !why.contains('\n'), "{why}\nexpected: {expected}");
+}
+
+#[test]
+fn the_file_gives_the_same_configuration_as_the_variables() {
+    let toml = r#"
+        port = 0x50
+        max_message_size = "2MiB"
+        maxChannels = 1_000
+        ping-interval = 5000.0
+        deflate = true
+        trusted-proxies = []
+        seeds = ["a:1", "b:2"]
+        socketcluster = ["chat", "rpc"]
+        jwt-audience = ["a", "b"]
+        allowed-origins = []
+        data-dir = "data"
+        readme-path = "/readme.md"
+    "#;
+    let env = [
+        ("WRS_API_PORT", "80"),
+        ("WRS_MAX_MESSAGE_SIZE", "2MiB"),
+        ("WRS_MAX_CHANNELS", "1000"),
+        ("WRS_PING_INTERVAL", "5s"),
+        ("WRS_DEFLATE", "true"),
+        ("WRS_SEEDS", "a:1 b:2"),
+        ("WRS_SOCKETCLUSTER", "chat,rpc"),
+        ("WRS_JWT_AUDIENCE", r#"["a","b"]"#),
+        ("WRS_ALLOWED_ORIGINS", "none"),
+        ("WRS_DATA_DIR", "etc/data"),
+        ("WRS_README_PATH", "/readme.md"),
+    ];
+    assert_eq!(format!("{:#?}", with_file(toml).unwrap()), format!("{:#?}", start("", &env, &[]).unwrap().config));
+}
+
+#[test]
+fn a_flag_overrides_a_variable_which_overrides_the_file() {
+    let files = [("a.toml", &b"port = 1\nshards = 1\nnode-port = 11"[..]), ("wrs.toml", b"port = 9")];
+    let env = [("WRS_CONFIG", "a.toml"), ("WRS_API_PORT", "2"), ("WRS_SHARDS", "2"), ("WRS_NODE_PORT", "")];
+    let config = start("--port 3", &env, &files).unwrap().config;
+    assert_eq!((config.api_port, config.shards, config.node_port), (3, 2, 11));
+    assert_eq!(start("--config wrs.toml", &env[..1], &files).unwrap().config.api_port, 9);
+    assert_eq!(start("", &[], &files).unwrap().config.api_port, 8080, "no file is read by default");
+    assert_eq!(start("--config a", &[], &[("a", b"")]).unwrap().warnings, ["a contains no settings"]);
+}
+
+#[test]
+fn commands_take_the_file_on_either_side() {
+    let files = [("wrs.toml", &b"port = 9"[..])];
+    for (args, command, rest) in [
+        ("--config wrs.toml list", Subcommand::List, ""),
+        ("pub a:b --config=wrs.toml x", Subcommand::Pub, "a:b x"),
+        ("work --config wrs.toml a:b -- run --config other", Subcommand::Work, "a:b -- run --config other"),
+        ("check --shards 2 --config wrs.toml", Subcommand::Check, ""),
+    ] {
+        let Invocation { mode, config, .. } = start(args, &[], &files).unwrap();
+        assert_eq!((mode, config.api_port), (Mode::Run(command, rest.split_whitespace().map(Into::into).collect()), 9));
+    }
+    assert_refused(start("check wrs.toml", &[], &files), "put --config before the file");
+    assert_refused(start("list --config", &[], &files), "--config requires a value");
+    assert_refused(start("--config other.toml init", &[], &files), "init takes no settings");
+    assert_refused(start("--config other.toml", &[], &files), "other.toml: not found");
+}
+
+#[test]
+fn an_error_has_its_line_and_cause() {
+    for (toml, expected) in [
+        ("data-dri = 'x'", r#"unknown key "data-dri"; did you mean "data-dir"?"#),
+        ("WRS_BIND = '::'", r#"unknown key "WRS_BIND"; did you mean "bind"?"#),
+        ("tls-cert-file = 'x'", r#"unknown key "tls-cert-file"; did you mean "ssl-cert-path"?"#),
+        ("[jwt]\nsecret = 's3cr3t'", r#"unknown key "jwt"; write "jwt-secret" without a table"#),
+        ("[namespace.room]", r#"unknown key "namespace"; did you mean "namespaces"?"#),
+        ("config = 'x'", "a configuration file cannot include"),
+        ("port = 'http'", r#"api-port = "http": must be a whole number"#),
+        ("port = [1]", "port: expected a single value, but found an array"),
+        ("port = 99999999999999999999", "port: the number is too large"),
+        ("allowed-origins = ['']", "allowed-origins: the string is empty"),
+        ("data-dir = ' '", "data-dir: the string is empty"),
+        ("data-dir = '~/data'", "data-dir: ~ and variables are not expanded"),
+        ("jwt-secret = 's3cr3t'", "jwt-secret: must be at least 32 bytes"),
+        ("jwt-secret = s3cr3t", "invalid TOML"),
+        ("auth-token = 's3cr3t'\nauth = false", "auth-token has no effect without auth = true"),
+        ("auth-token-file = 'x'", "auth-token-file has no effect without auth = true"),
+        ("ssl-cert-path = 'x'", "ssl-cert-path has no effect without ssl = true"),
+        ("auth = true", "auth=true requires auth-token"),
+        ("cluster-secret-file = 's3cr3t'", "cluster-secret-file: not found"),
+    ] {
+        assert_refused(with_file(&format!("# wrs\r\n\r\n{toml}")), &format!("etc/wrs.toml:3: {expected}"));
+    }
+    assert_refused(with_file("port = 1\napi-port = 2"), ":2: api-port repeats the setting in line 1");
+    assert_refused(with_file("bridge = 's3cr3t'\nbridge-file = 'x'"), ":2: bridge-file repeats the setting in line 1");
+    assert_refused(with_file("ping-interval = 10s"), "need quotes");
+    assert_refused(with_file("bind = “::”"), "typographic quotes");
+    assert_refused(start("--config a", &[], &[("a", b"#\n# caf\xe9")]), "a: line 2 is not UTF-8");
+}
+
+#[test]
+fn a_switch_may_come_from_outside_the_file() {
+    let files = [("token", &b"auth-token = 'x'"[..]), ("guarded", GUARDED.as_bytes())];
+    assert!(start("--config token --auth", &[], &files).unwrap().config.auth.is_some());
+    let off = start("--config guarded --auth false", &[], &files).unwrap();
+    assert!(off.config.auth.is_none());
+    assert_eq!(off.warnings[0], "guarded:3: auth-token protects nothing because WRS_AUTH is not true");
+}
+
+#[test]
+fn an_error_in_a_namespace_has_its_line() {
+    for (fields, expected) in [
+        ("presense = true", r#":7: namespaces.room: unknown field "presense"; did you mean "presence"?"#),
+        ("history = { sise = 1 }", r#":7: namespaces.room.history: unknown field "sise""#),
+        ("slow = 'never'", ":7: namespaces.room: "),
+        ("allow = [\n{ channels = 'room:*', may = 'send' },\n{ channels = 'room:*', may = ['read'] }]", ":9: "),
+        ("[[namespaces.room.allow]]\nmay = 'send'\nchannels = 'user:*'", ":9: namespaces.room.allow[0].channels: "),
+        ("data-dir = 'data'", ":7: data-dir is a setting of the node"),
+        ("timeout = 1979-05-27", ":7: namespaces: expected a string, but found a date"),
+        ("[namespaces.'a b']", r#":7: namespaces: invalid namespace "a b""#),
+    ] {
+        let toml = format!("{GUARDED}[namespaces.r]\n[namespaces.room]\npattern = 'pub-sub'\n{fields}");
+        assert_refused(with_file(&toml), &format!("etc/wrs.toml{expected}"));
+    }
+}
+
+#[test]
+fn a_secret_file_gives_the_same_value_as_the_variable() {
+    let needed = [("WRS_JWT_SECRET", SECRET), ("WRS_CLUSTER_SECRET", "a")];
+    for (file_row, name) in table::rows().filter_map(|row| Some((row, row.file_of?))) {
+        let value = match name {
+            "WRS_HOOKS_PROXY" => "http://u:s3cr3t@proxy:1",
+            "WRS_PUSHER_APP" => "1:a:s3cr3t\n2:b:s3cr3t",
+            "WRS_BRIDGE" => "nats://s3cr3t@nats",
+            _ => SECRET,
+        };
+        let env = needed.iter().copied().filter(|(other, _)| *other != name);
+        let env = env.chain([(file_row.name, "secret")]).map(|(name, value)| (name.into(), value.into()));
+        let loaded = load([], env, &HostFacts::default(), &|_, _| Ok(format!("{value}\n").into())).unwrap();
+        assert_eq!(loaded.sources.text(table::row(name).unwrap()), Some(value));
+        let shown = format!("{loaded:?} {}", describe(&loaded.sources, &loaded.config));
+        assert!(shown.contains(&format!("{}, in secret", file_row.name)) && !shown.contains("s3cr3t"), "{shown}");
+    }
+}
+
+#[test]
+fn a_secret_file_has_one_line_in_any_encoding() {
+    let token = |content: &[u8]| start("--auth-token-file t", &[], &[("t", content)]).map(|it| it.config.api_token);
+    for content in [&b"ab"[..], b"ab\n", b"ab\r\n", b"\xEF\xBB\xBFab\r\n", b"\xFF\xFEa\0b\0\r\0\n\0"] {
+        assert!(token(content).unwrap().unwrap().matches(b"ab"), "{content:?}");
+    }
+    for (content, expected) in [
+        (&b"\n"[..], "the file is empty"),
+        (b"s3cr3t\n\n", "the file has a line 2"),
+        (b"s3cr3t \n", "line 1 starts or ends with whitespace"),
+        (b"\"s3cr3t\"", "line 1 has quotes"),
+        (b"WRS_AUTH_TOKEN=s3cr3t", "line 1 starts with the name of a variable"),
+        (b"a\0b\0", "line 1 contains a control character"),
+        (b"s3cr3t\xff", "line 1 is not UTF-8"),
+        (b"s3cr3t s3cr3t", "the secret in line 1 must be"),
+    ] {
+        assert_refused(token(content), &format!("--auth-token-file: t: {expected}"));
+    }
+}
+
+#[test]
+fn a_secret_and_its_file_are_one_setting() {
+    let files = [("wrs.toml", &b"auth = true\nauth-token-file = 'missing'"[..]), ("t", b"file")];
+    let (value, file) = (("WRS_AUTH_TOKEN", "value"), ("WRS_AUTH_TOKEN_FILE", "t"));
+    for (args, env, expected, warnings) in [
+        ("--config wrs.toml", &[value][..], "value", 0),
+        ("--config wrs.toml", &[file], "file", 0),
+        ("--auth --auth-token-file t", &[value], "file", 0),
+        ("--auth", &[value, file], "value", 1),
+    ] {
+        let started = start(args, env, &files).unwrap();
+        assert!(started.config.api_token.unwrap().matches(expected.as_bytes()), "{args} {env:?}");
+        assert_eq!(started.warnings.len(), warnings);
+    }
+}
+
+#[test]
+fn a_secret_that_names_a_file_stays_literal_with_a_warning() {
+    let files = [("s3cr3t", &b"other"[..])];
+    let started = start("--cluster-secret @s3cr3t", &[], &files).unwrap();
+    assert!(started.config.cluster_secret.unwrap().matches(b"@s3cr3t"));
+    assert_refused::<()>(Err(started.warnings.concat()), "to read the file, use --cluster-secret-file");
+    assert!(start("--cluster-secret @missing", &[], &files).unwrap().warnings.is_empty());
+    assert_refused(start("", &[("WRS_JWT_SECRET", "@s3cr3t")], &files), "but WRS_JWT_SECRET_FILE does");
+}
+
+#[test]
+fn deep_nesting_is_refused() {
+    for deep in ["[".repeat(100_000), "{a=".repeat(100_000), format!("{{{}a=1}}", "a.".repeat(100_000))] {
+        assert_refused(with_file(&format!("namespaces = {deep}")), "invalid TOML");
+    }
+}
+
+proptest! {
+    #[test]
+    fn no_file_panics(
+        lines in proptest::collection::vec((any::<prop::sample::Index>(), r#"[\[\]{}"'a1=.,é\\ \n]{0,10}"#), 0..4),
+    ) {
+        let keys: Vec<_> = table::rows().map(table::Variable::key).collect();
+        let toml: String = lines.iter().map(|(key, value)| format!("{} = {value}\n", key.get(&keys))).collect();
+        if let Err(why) = with_file(&toml) {
+            prop_assert!(!why.contains('\n'), "{}", why);
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Merges the flags, the environment and the configuration file, and remembers where each value came from.
+//!
+//! A flag overrides a variable, which overrides the file. A secret and the path of its file count as one setting, and only the file
+//! that takes effect is read.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::draft::{Conflict, Draft};
+use super::error::ConfigError;
+use super::secret_file::{CONFIG_BYTES_MAX, ReadFile, read_secret, read_text};
+use super::table::{self, Variable};
+use super::toml_json::KeyLines;
+use super::{Config, HostFacts, file};
+use crate::base::text::{self, shorten};
+
+/// Settings that have no effect without the switch beside them. In the file that is an error, and elsewhere a warning.
+const NEEDS_SWITCH: [(&str, &str); 4] = [
+    ("WRS_AUTH_TOKEN", "WRS_AUTH"),
+    ("WRS_AUTH_RESOURCES", "WRS_AUTH"),
+    ("WRS_SSL_CERT_PATH", "WRS_SSL"),
+    ("WRS_SSL_KEY_PATH", "WRS_SSL"),
+];
+
+/// The texts of flags or variables, by the variable's name. None is empty.
+pub(super) type Texts = BTreeMap<&'static str, String>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    File { line: usize },
+    Variable,
+    Flag,
+}
+
+/// The text of one setting.
+#[derive(Clone)]
+struct Given {
+    /// The row that was set. For a secret, it may be that of its file.
+    row: &'static Variable,
+    text: String,
+    source: Source,
+    /// The file that `text` was read from.
+    secret_file: Option<String>,
+    lines: Option<Arc<KeyLines>>,
+}
+
+/// The settings that are set, each with its source.
+#[derive(Clone, Default)]
+pub(crate) struct Sources {
+    flags: Texts,
+    variables: Texts,
+    host: HostFacts,
+    file: Option<PathBuf>,
+    given: BTreeMap<&'static str, Given>,
+}
+
+/// Shows no values, because some are secrets.
+impl fmt::Debug for Sources {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.given.keys()).finish()
+    }
+}
+
+impl Sources {
+    /// Reads the configuration file and the secret files, and merges them with the flags and variables.
+    pub(super) fn read(
+        flags: Texts,
+        variables: Texts,
+        host: HostFacts,
+        read: ReadFile<'_>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, ConfigError> {
+        let file = flags.get(table::CONFIG).or(variables.get(table::CONFIG)).map(|path| text::value(path).into());
+        let mut sources = Sources { file, host, ..Sources::default() };
+        sources.add_file(read).map_err(ConfigError::Conflict)?;
+        if sources.file.is_some() && sources.given.is_empty() {
+            warnings.push(format!("{} contains no settings", sources.file_name()));
+        }
+        sources.add(&variables, Source::Variable, warnings);
+        sources.add(&flags, Source::Flag, warnings);
+        sources.check_switches().map_err(ConfigError::Conflict)?;
+        warnings.extend(sources.given.values().filter_map(|given| sources.literal_path_warning(given, read)));
+        sources.read_secrets(read).map_err(ConfigError::Conflict)?;
+        Ok(Sources { flags, variables, ..sources })
+    }
+
+    /// Reads the files again, with the same flags and variables.
+    pub(crate) fn reread(&self, read: ReadFile<'_>) -> Result<(Self, Config), ConfigError> {
+        let sources = Sources::read(self.flags.clone(), self.variables.clone(), self.host, read, &mut Vec::new())?;
+        let config = sources.config(&mut Vec::new())?;
+        Ok((sources, config))
+    }
+
+    fn add_file(&mut self, read: ReadFile<'_>) -> Result<(), String> {
+        let Some(path) = &self.file else { return Ok(()) };
+        let content = read_text(path, CONFIG_BYTES_MAX, read).map_err(|why| format!("{}: {why}", self.file_name()))?;
+        for file::Entry { row, text, line, lines } in file::parse(path, &content)? {
+            let given = Given { row, text, source: Source::File { line }, secret_file: None, lines };
+            self.given.insert(row.file_of.unwrap_or(row.name), given);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, texts: &Texts, source: Source, warnings: &mut Vec<String>) {
+        for (row, text) in table::rows().filter_map(|row| Some((row, texts.get(row.name)?.clone()))) {
+            // A wrapper script may have read the file into the secret's own variable.
+            if let Some(secret) = row.file_of.filter(|secret| texts.contains_key(secret)) {
+                warnings.push(format!("{} is ignored because {secret} is also set", row.name));
+            } else {
+                let given = Given { row, text, source, secret_file: None, lines: None };
+                self.given.insert(row.file_of.unwrap_or(row.name), given);
+            }
+        }
+    }
+
+    fn check_switches(&self) -> Result<(), String> {
+        for (name, switch) in NEEDS_SWITCH {
+            let Some(given) = self.given.get(name).filter(|given| given.is_in_file()) else { continue };
+            // A flag or a variable may turn the switch off for one run.
+            if self.given.get(switch).is_none_or(|it| it.is_in_file() && text::switch(&it.text) == Some(false)) {
+                let switch = table::row(switch).map(Variable::key).unwrap_or_default();
+                return Err(format!("{} has no effect without {switch} = true", self.label(given)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Client commands read `@path` as a file, so users expect the same of a secret.
+    fn literal_path_warning(&self, given: &Given, read: ReadFile<'_>) -> Option<String> {
+        let (file_row, path) = (table::file_row(given.row)?, text::value(&given.text).strip_prefix('@')?);
+        let path = match &self.file {
+            Some(file) if given.is_in_file() => file::beside(file, path).ok()?,
+            _ => path.to_owned(),
+        };
+        read(Path::new(&path), 0).ok()?;
+        Some(format!(
+            "{} is @ and the path of a file, but that text itself is the secret; to read the file, use {}",
+            self.label(given),
+            given.source.name(file_row)
+        ))
+    }
+
+    fn read_secrets(&mut self, read: ReadFile<'_>) -> Result<(), String> {
+        for row in table::rows() {
+            let Some(given) = self.given.get(row.name).filter(|given| given.row.file_of.is_some()) else { continue };
+            let path = text::value(&given.text).to_owned();
+            // The path is not shown if it is unreadable, because it may be the secret itself in the wrong setting.
+            let text = read_secret(row, Path::new(&path), read).map_err(|why| match read(Path::new(&path), 0) {
+                Ok(_) => format!("{}: {path}: {why}", self.label(given)),
+                Err(_) => format!("{}: {why}", self.label(given)),
+            })?;
+            self.given.insert(row.name, Given { text, secret_file: Some(path), ..given.clone() });
+        }
+        Ok(())
+    }
+
+    /// Checks every value, and fills in the defaults.
+    pub(super) fn config(&self, warnings: &mut Vec<String>) -> Result<Config, ConfigError> {
+        let mut draft = Draft::new();
+        for row in table::rows() {
+            let Some(given) = self.given.get(row.name) else { continue };
+            let text = if row.verbatim { &given.text } else { text::value(&given.text) };
+            (row.set)(&mut draft, text).map_err(|allowed| self.value_error(row, given, text, allowed))?;
+        }
+        draft.config.namespaces.lines = self.given.get(table::NAMESPACES).and_then(|given| given.lines.clone());
+        let mut more = Vec::new();
+        let config = draft.finish(&self.host, &mut more);
+        warnings.extend(more.iter().map(|warning| self.explain(warning)));
+        config.map_err(|Conflict(why)| ConfigError::Conflict(self.explain(&why)))
+    }
+
+    fn value_error(&self, row: &Variable, given: &Given, text: &str, mut allowed: String) -> ConfigError {
+        if let Some(file_row) = table::file_row(given.row).filter(|_| text.starts_with('@')) {
+            allowed += &format!("; @ does not read a file, but {} does", given.source.name(file_row));
+        }
+        let (label, value) = (self.label(given), (!row.secret).then(|| shorten(text)));
+        ConfigError::Conflict(match (&given.secret_file, value) {
+            (Some(path), _) if text.contains('\n') => format!("{label}: {path}: {allowed}"),
+            (Some(path), _) => format!("{label}: {path}: the secret in line 1 {allowed}"),
+            (None, value) if !given.is_in_file() => return ConfigError::Value { name: row.name, value, allowed },
+            (None, Some(value)) => format!("{label} = {value:?}: {allowed}"),
+            (None, None) => format!("{label}: {allowed}"),
+        })
+    }
+
+    /// Adapts a message that names variables to a user of the configuration file. It gets the line of the first setting that is in
+    /// the file, and names keys, except for settings that a flag or a variable has set.
+    pub(crate) fn explain(&self, message: &str) -> String {
+        if self.file.is_none() {
+            return message.to_owned();
+        }
+        let is_name = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
+        let (mut explained, mut place) = (String::new(), None);
+        for piece in message.split_inclusive(|c| !is_name(c)) {
+            let name = piece.trim_end_matches(|c| !is_name(c));
+            match (table::row(name), self.given.get(name)) {
+                (Some(row), given) if given.is_none_or(Given::is_in_file) => {
+                    explained += &piece.replacen(name, &row.key(), 1);
+                    place = place.or(given.map(|given| self.source_of(given)));
+                }
+                _ => explained += piece,
+            }
+        }
+        match place.filter(|_| !message.starts_with(&format!("{}:", self.file_name()))) {
+            Some(place) => format!("{place}: {explained}"),
+            None => explained,
+        }
+    }
+
+    /// The configuration file.
+    pub(crate) fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
+    /// Whether any setting comes from the configuration file or a secret file.
+    pub(crate) fn has_files(&self) -> bool {
+        self.file.is_some() || self.given.values().any(|given| given.secret_file.is_some())
+    }
+
+    /// The keys that have another value in `newer`, and that a running node cannot change.
+    pub(crate) fn needing_restart(&self, newer: &Sources) -> Vec<String> {
+        let is_changed = |row: &&Variable| self.text(row) != newer.text(row);
+        table::rows().filter(|row| row.name != table::NAMESPACES).filter(is_changed).map(Variable::key).collect()
+    }
+
+    /// The value of a setting as it was written. It may be a secret.
+    pub(super) fn text(&self, row: &Variable) -> Option<&str> {
+        self.given.get(row.name).map(|given| text::value(&given.text))
+    }
+
+    /// Where a setting was set, such as `wrs.toml:3` or `WRS_BIND`.
+    pub(super) fn source(&self, row: &Variable) -> Option<String> {
+        let given = self.given.get(row.name)?;
+        let secret_file = given.secret_file.as_ref().map(|path| format!(", in {path}"));
+        Some(self.source_of(given) + &secret_file.unwrap_or_default())
+    }
+
+    fn source_of(&self, given: &Given) -> String {
+        match given.source {
+            Source::File { line } => format!("{}:{line}", self.file_name()),
+            other => other.name(given.row),
+        }
+    }
+
+    /// How a message about a setting starts, such as `wrs.toml:3: bind` or `WRS_BIND`.
+    fn label(&self, given: &Given) -> String {
+        match given.is_in_file() {
+            true => format!("{}: {}", self.source_of(given), given.row.key()),
+            false => self.source_of(given),
+        }
+    }
+
+    fn file_name(&self) -> String {
+        self.file.as_ref().map(|path| path.display().to_string().replace(char::is_control, " ")).unwrap_or_default()
+    }
+}
+
+impl Given {
+    fn is_in_file(&self) -> bool {
+        matches!(self.source, Source::File { .. })
+    }
+}
+
+impl Source {
+    /// The name of a setting in this source.
+    fn name(self, row: &Variable) -> String {
+        match self {
+            Source::File { .. } => row.key(),
+            Source::Variable => row.name.to_owned(),
+            Source::Flag => row.flag(),
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Converts TOML values to the JSON that `WRS_NAMESPACES` and `WRS_JWT_AUDIENCE` take, and maps errors in that JSON back to lines.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Number, Value};
+use toml::Spanned;
+use toml::de::DeValue;
+
+use crate::base::text::{is_same_name, shorten};
+
+/// Finds the line of a byte offset.
+pub(super) struct LineIndex(Vec<usize>);
+
+impl LineIndex {
+    pub(super) fn new(text: &str) -> Self {
+        LineIndex(text.match_indices('\n').map(|(offset, _)| offset).collect())
+    }
+
+    /// The first line is 1.
+    pub(super) fn line(&self, offset: usize) -> usize {
+        self.0.partition_point(|newline| *newline < offset) + 1
+    }
+}
+
+/// Converts a string, a number or a boolean.
+pub(super) fn scalar(value: &DeValue<'_>) -> Result<Value, &'static str> {
+    match value {
+        DeValue::String(text) => Ok(Value::from(&**text)),
+        DeValue::Boolean(value) => Ok(Value::from(*value)),
+        DeValue::Integer(number) => {
+            i64::from_str_radix(number.as_str(), number.radix()).map(Value::from).map_err(|_| "the number is too large")
+        }
+        DeValue::Float(number) => {
+            let number = number.as_str().parse().ok().and_then(Number::from_f64);
+            number.map(Value::from).ok_or("the number must be finite")
+        }
+        DeValue::Datetime(_) => Err("expected a string, but found a date or time; put it in quotes"),
+        DeValue::Array(_) => Err("expected a single value, but found an array"),
+        DeValue::Table(_) => Err("expected a single value, but found a table"),
+    }
+}
+
+/// The line of a value, and the lines of its fields or elements.
+#[derive(Default, Debug)]
+struct Lines {
+    line: usize,
+    /// By key, or by `[index]`.
+    children: BTreeMap<String, Lines>,
+}
+
+/// Converts a value. An error has its line. The TOML parser limits the depth.
+fn convert(value: &Spanned<DeValue<'_>>, index: &LineIndex) -> Result<(Value, Lines), (usize, &'static str)> {
+    let mut lines = Lines { line: index.line(value.span().start), children: BTreeMap::new() };
+    let json = match value.get_ref() {
+        DeValue::Table(table) => {
+            let mut object = Map::new();
+            for (key, value) in table {
+                let (json, child) = convert(value, index)?;
+                object.insert(key.get_ref().to_string(), json);
+                lines.children.insert(key.get_ref().to_string(), Lines { line: index.line(key.span().start), ..child });
+            }
+            Value::Object(object)
+        }
+        DeValue::Array(array) => {
+            let mut elements = Vec::new();
+            for value in array.iter() {
+                let (json, child) = convert(value, index)?;
+                lines.children.insert(format!("[{}]", elements.len()), child);
+                elements.push(json);
+            }
+            Value::Array(elements)
+        }
+        other => scalar(other).map_err(|why| (lines.line, why))?,
+    };
+    Ok((json, lines))
+}
+
+/// The lines of the keys in a TOML value that was converted to JSON.
+#[derive(Debug)]
+pub(super) struct KeyLines {
+    file: String,
+    root: Lines,
+    /// Whether a key is that of a setting.
+    is_setting: fn(&str) -> bool,
+}
+
+impl KeyLines {
+    /// Returns the JSON of a value in `file`, and the lines of its keys. An error has its line.
+    pub(super) fn convert(
+        value: &Spanned<DeValue<'_>>,
+        file: &str,
+        index: &LineIndex,
+        is_setting: fn(&str) -> bool,
+    ) -> Result<(String, Self), (usize, &'static str)> {
+        let (json, root) = convert(value, index)?;
+        Ok((json.to_string(), KeyLines { file: file.to_owned(), root, is_setting }))
+    }
+
+    /// Adds the file and line to an error in the namespaces. Such an error starts with a path, as in `room.allow[0]: …`, and may
+    /// then name one of the fields there.
+    pub(super) fn locate(&self, error: &str) -> String {
+        let (parent, rest) = self.root.follow(error);
+        let is_root = rest.len() == error.len();
+        let named = parent.children.iter().find(|(key, _)| rest.contains(&format!("{:?}", shorten(key))));
+        let mut words = rest.split(|c: char| !c.is_alphanumeric());
+        let field =
+            named.or_else(|| words.find_map(|word| parent.children.iter().find(|(key, _)| is_same_name(key, word))));
+        let place = format!("{}:{}", self.file, field.map_or(parent.line, |(_, field)| field.line));
+        let misplaced = parent
+            .children
+            .iter()
+            .find(|(key, _)| rest.contains(&format!("unknown field {key:?}")) && (self.is_setting)(key));
+        match misplaced {
+            Some((key, Lines { line, .. })) => format!(
+                "{}:{line}: {key} is a setting of the node, but it is below a [namespaces] heading; move it to the top of the file",
+                self.file
+            ),
+            None if is_root => format!("{place}: namespaces: {error}"),
+            None => format!("{place}: namespaces.{error}"),
+        }
+    }
+}
+
+impl Lines {
+    /// Follows the path at the start of `text`. Returns the value there and the rest of the text.
+    fn follow<'t>(&self, text: &'t str) -> (&Lines, &'t str) {
+        let steps = self.children.iter().filter_map(|(key, child)| {
+            let rest = text.strip_prefix('.').unwrap_or(text).strip_prefix(key.as_str())?;
+            rest.starts_with(['.', '[', ':', ' ']).then_some((child, rest))
+        });
+        steps.min_by_key(|(_, rest)| rest.len()).map_or((self, text), |(child, rest)| child.follow(rest))
+    }
+}

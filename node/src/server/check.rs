@@ -1,0 +1,59 @@
+//! The checks of the files and rules that the settings name. They open no port and write nothing, so `wrs check` runs them too.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use wrs_core::boot::{check_rules, check_urls};
+use wrs_core::config::Config;
+use wrs_core::unstable::text;
+use wrs_core::unstable::web::MARKDOWN_BYTES_MAX;
+
+use crate::net::certificates::Certificates;
+
+/// The size limit for the file in `WRS_README_PATH`.
+const README_BYTES_MAX: usize = 64 << 20;
+
+/// What a node reads at startup, besides its data directory.
+pub(super) struct Checked {
+    pub(super) certificates: Certificates,
+    pub(super) readme: Option<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// Checks the access rules and URLs, and reads the certificates and the readme. An error names its variable.
+pub(super) fn check(config: &Config) -> Result<Checked, String> {
+    let mut warnings = check_rules(config)?;
+    check_urls(config)?;
+    let certificates = Certificates::read(config)?;
+    let readme = config.readme_path.as_deref().map(read_readme).transpose()?;
+    if readme.as_ref().is_some_and(|text| text.len() > MARKDOWN_BYTES_MAX) {
+        let shown = "/readme will show it as plain text";
+        warnings.push(format!("WRS_README_PATH is larger than {MARKDOWN_BYTES_MAX} bytes: {shown}"));
+    }
+    Ok(Checked { certificates, readme, warnings })
+}
+
+/// Checks that the data directory is a directory, or does not exist yet.
+pub(super) fn check_data_directory(config: &Config) -> Result<(), String> {
+    let Some(path) = &config.data_dir else { return Ok(()) };
+    match path.ancestors().find(|ancestor| ancestor.exists()) {
+        Some(file) if !file.is_dir() => Err(format!("WRS_DATA_DIR={path:?}: {} is not a directory", file.display())),
+        _ => Ok(()),
+    }
+}
+
+/// Reads the Markdown file of `WRS_README_PATH`. An error names the variable.
+fn read_readme(path: &Path) -> Result<String, String> {
+    let refuse = |why: &dyn Display| format!("WRS_README_PATH={:?}: {why}", path.display().to_string());
+    let file = File::open(path).map_err(|error| refuse(&error))?;
+    let mut bytes = Vec::new();
+    // Read one byte more than the limit to detect a file that is too long.
+    file.take(README_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(|error| refuse(&error))?;
+    if bytes.len() > README_BYTES_MAX {
+        return Err(refuse(&format_args!("the file exceeds the limit of {README_BYTES_MAX} bytes")));
+    }
+    text::decode(&bytes).map(Cow::into_owned).map_err(|why| refuse(&why))
+}

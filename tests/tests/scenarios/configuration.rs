@@ -1,0 +1,163 @@
+//! The configuration file: `wrs init`, `wrs check`, client commands and SIGHUP.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::Value;
+use wrs_tests::real::{Runtime, Scratch, Server, exit_of, until};
+
+/// A directory with the files from `wrs init`.
+struct Project {
+    directory: Scratch,
+    runtime: Runtime,
+    config: String,
+    /// What `wrs init` printed.
+    instructions: String,
+}
+
+impl Project {
+    fn new(runtime: &Runtime) -> Self {
+        let directory = Scratch::new();
+        let (code, instructions, err) = exit_of(*runtime, &["init", directory.path().to_str().unwrap()]);
+        assert_eq!(code, Some(0), "{err}");
+        let config = directory.path().join("wrs.toml").to_str().unwrap().to_owned();
+        Project { directory, runtime: *runtime, config, instructions }
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.directory.path().join(name)).unwrap()
+    }
+
+    fn write(&self, name: &str, content: &str) {
+        fs::write(self.directory.path().join(name), content).unwrap();
+    }
+
+    fn start(&self) -> Server {
+        self.runtime.start(&["--config", &self.config])
+    }
+
+    /// Runs a command with `--config` after it. Returns its output, or its error.
+    fn run(&self, server: &Server, command: &[&str]) -> Result<String, String> {
+        let port = format!("WRS_API_PORT={}", server.port);
+        let (code, out, err) = exit_of(self.runtime, &[&[&*port], command, &["--config", &self.config]].concat());
+        if code == Some(0) { Ok(out.trim().to_owned()) } else { Err(err) }
+    }
+}
+
+#[cfg(unix)]
+pub fn the_commands_that_init_prints_work(runtime: &Runtime) {
+    let project = Project::new(runtime);
+    let commands: Vec<_> = project.instructions.lines().filter(|line| line.starts_with("  ")).collect();
+    assert!(commands[0].ends_with(&format!(" --config {}", project.config)), "{commands:?}");
+    let server = project.start();
+    let mut shell = Command::new("sh");
+    shell.env_clear().env("WRS_API_PORT", server.port.to_string());
+    let output = shell.args(["-ec", &(commands[1..].join("\n") + " --count 1")]).output().unwrap();
+    assert!(output.status.success() && output.stdout == b"hello\n", "{output:?}");
+    let token = project.read("secrets/api-token");
+    let history = server.get(&format!("/channels/room:lobby/messages?since=all&auth={token}"));
+    let history: Value = serde_json::from_slice(&history.body).unwrap();
+    assert_eq!(history["data"][0]["user"], "ada", "{history}");
+    assert!(project.directory.path().join("data").is_dir());
+}
+
+pub fn the_generated_file_keeps_users_out_of_jobs_and_management(runtime: &Runtime) {
+    let project = Project::new(runtime);
+    let server = project.start();
+    server.get("/channels").problem(401);
+    let ada = project.run(&server, &["jwt", "ada"]).unwrap();
+    for channel in ["user:ada", "user:bob", "jobs:email"] {
+        project.run(&server, &["pub", channel, "hi"]).unwrap();
+        assert!(project.run(&server, &["pub", channel, &ada, "hi"]).is_err(), "{channel}");
+    }
+    assert_eq!(project.run(&server, &["history", "user:ada", &ada]).unwrap(), "hi");
+    assert!(project.run(&server, &["history", "user:bob", &ada]).unwrap_err().contains("403"));
+    server.post(&format!("/channels/jobs:email/leases?token={ada}"), "").problem(403);
+    assert!(project.run(&server, &["list"]).unwrap().contains("jobs:email"));
+}
+
+pub fn init_writes_private_secrets_and_overwrites_nothing(runtime: &Runtime) {
+    let project = Project::new(runtime);
+    let (token, path) = (project.read("secrets/api-token"), project.directory.path());
+    assert!(token.len() == 64 && token != project.read("secrets/jwt") && !project.instructions.contains(&token));
+    #[cfg(unix)]
+    for name in ["secrets/api-token", "secrets/jwt"] {
+        use std::os::unix::fs::PermissionsExt;
+        assert_eq!(fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+    fs::remove_file(&project.config).unwrap();
+    let (code, _, err) = exit_of(*runtime, &["init", path.to_str().unwrap()]);
+    assert!(code == Some(1) && err.contains("api-token already exists"), "{err}");
+    assert!(project.read("secrets/api-token") == token && !path.join("wrs.toml").exists());
+}
+
+pub fn check_prints_sources_and_finds_what_would_stop_a_node(runtime: &Runtime) {
+    let project = Project::new(runtime);
+    let check = |more: &[&str]| exit_of(*runtime, &[&["check", "--config", &project.config], more].concat());
+    let taken = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
+    let port = taken.local_addr().unwrap().port().to_string();
+    let (code, out, err) = check(&["--port", &port, "WRS_DEFLATE=true"]);
+    assert_eq!(code, Some(0), "{err}");
+    let words = out.split_whitespace().collect::<Vec<_>>().join(" ");
+    for row in [
+        format!("api-port {port} --api-port"),
+        "deflate true WRS_DEFLATE".to_owned(),
+        "send-buffer 4MiB default".to_owned(),
+        format!("auth true {}:8", project.config),
+        "namespaces jobs, room, user".to_owned(),
+    ] {
+        assert!(words.contains(&row), "{row}: {out}");
+    }
+    assert!(!out.contains(&project.read("secrets/api-token")) && !out.contains(&project.read("secrets/jwt")));
+    assert!(!project.directory.path().join("data").exists());
+    let valid = project.read("wrs.toml");
+    for (line, expected) in [
+        ("ssl-cert-path = 'wrs.toml'\nssl-key-path = 'wrs.toml'\nssl = true", ":1: ssl-cert-path="),
+        ("jwt-keys = 'secrets/jwt'", ":1: jwt-keys="),
+        ("prot = 1", ":1: unknown key \"prot\""),
+    ] {
+        project.write("wrs.toml", &format!("{line}\n{valid}"));
+        for (code, _, err) in [check(&[]), exit_of(*runtime, &["--config", &project.config, "-p", &port])] {
+            assert!(code == Some(2) && err.contains(expected), "{line}: {err}");
+        }
+    }
+}
+
+#[cfg(unix)]
+pub fn sighup_reloads_namespaces_and_reports_other_changes(runtime: &Runtime) {
+    let project = Project::new(runtime);
+    let (server, first, token) = (project.start(), project.read("wrs.toml"), project.read("secrets/api-token"));
+    let with_namespace = |name: &str| {
+        format!("{first}\n[namespaces.{name}]\npattern = 'pub-sub'\nallow = [{{ channels = '{name}:a', may = 'send', anonymous = true }}]\n")
+    };
+    let is_open = |name: &str| server.post(&format!("/channels/{name}:a/messages"), "x").status < 300;
+    assert!(!is_open("news"));
+
+    project.write("wrs.toml", &format!("deflate = true\n{}", with_namespace("news")));
+    project.write("secrets/api-token", "changed");
+    server.signal("HUP");
+    let line = server.logged("config-needs-restart");
+    assert!(line.contains("auth-token, deflate") && !line.contains("changed"), "{line}");
+    until("the new namespace applies", || is_open("news").then_some(()));
+    assert_eq!(server.get(&format!("/channels?auth={token}")).status, 200);
+
+    project.write("wrs.toml", &format!("prot = 1\n{}", with_namespace("sports")));
+    server.signal("HUP");
+    assert!(server.logged("config-reload-failed").contains("wrs.toml:1: unknown key"));
+    assert!(is_open("news") && !is_open("sports"));
+
+    project.write("wrs.toml", &first);
+    server.signal("HUP");
+    until("the namespace is removed", || (!is_open("news")).then_some(()));
+}
+
+#[cfg(unix)]
+pub fn sighup_adds_no_namespaces_to_a_node_without_authentication(runtime: &Runtime) {
+    let project = Project::new(runtime);
+    let guarded = project.read("wrs.toml");
+    project.write("wrs.toml", "");
+    let server = project.start();
+    project.write("wrs.toml", &guarded);
+    server.signal("HUP");
+    assert!(server.logged("config-reload-failed").contains("the namespaces need a restart"));
+}
