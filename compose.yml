@@ -1,18 +1,20 @@
 # A three-node cluster behind HAProxy, at http://localhost:8080.
 #
 #   scripts/build-image && docker load --input target/wrs-image.tar
-#   echo "WRS_CLUSTER_SECRET=$(openssl rand -hex 32)" >>.env
+#   mkdir -m 700 deploy/secrets && for name in api-token jwt-secret cluster-secret; do
+#     openssl rand -hex 32 >deploy/secrets/$name && chmod 644 deploy/secrets/$name
+#   done
 #   docker compose up
 #
-# State is in memory, so a restarted node joins as a new member. To keep channels when all three nodes stop, give each
-# a volume at /data and set WRS_DATA_DIR=/data.
+# The nodes run as user 65532, which must be able to read the secret files. Their directory keeps them private on the host.
 
 x-node: &node
   image: ${WRS_IMAGE:-wrs:0.3.0}
   restart: unless-stopped
   environment: &environment
     WRS_SEEDS: wrs-1:4000 wrs-2:4000 wrs-3:4000
-    WRS_CLUSTER_SECRET: ${WRS_CLUSTER_SECRET:?set it in .env, for example to the output of openssl rand -hex 32}
+    WRS_DATA_DIR: /data
+    WRS_CLUSTER_SECRET_FILE: /run/secrets/cluster-secret
     # The previous secret, during a rotation.
     WRS_CLUSTER_SECRET_OLD: ${WRS_CLUSTER_SECRET_OLD:-}
     WRS_PUBLIC_API_PORT: ${WRS_PUBLIC_API_PORT:-8080}
@@ -22,10 +24,13 @@ x-node: &node
     # On shutdown, keep serving until the load balancer has seen two failed readiness checks.
     WRS_DRAIN_DELAY: "3000"
     WRS_DRAIN_TIMEOUT: "10000"
-    # Authentication is off by default, so anyone can delete channels. See docs/access.md before you expose the service.
-    WRS_AUTH: ${WRS_AUTH:-}
-    WRS_AUTH_TOKEN: ${WRS_AUTH_TOKEN:-}
-    WRS_AUTH_RESOURCES: ${WRS_AUTH_RESOURCES:-}
+    # Managing channels and the cluster requires the API token. Users connect with a JWT.
+    WRS_AUTH: "true"
+    WRS_AUTH_RESOURCES: ${WRS_AUTH_RESOURCES:-manage}
+    WRS_AUTH_TOKEN_FILE: /run/secrets/api-token
+    WRS_JWT_SECRET_FILE: /run/secrets/jwt-secret
+    WRS_NAMESPACES: ${WRS_NAMESPACES:-}
+  secrets: [api-token, jwt-secret, cluster-secret]
   # Must exceed WRS_DRAIN_DELAY plus WRS_DRAIN_TIMEOUT.
   stop_grace_period: 20s
   # Liveness only. A node that has lost its majority recovers without a restart, but Swarm would kill it if this check
@@ -42,18 +47,21 @@ services:
   wrs-1:
     <<: *node
     hostname: wrs-1
+    volumes: ["data-1:/data"]
     environment:
       <<: *environment
       WRS_NODE_ADDRESS: wrs-1:4000
   wrs-2:
     <<: *node
     hostname: wrs-2
+    volumes: ["data-2:/data"]
     environment:
       <<: *environment
       WRS_NODE_ADDRESS: wrs-2:4000
   wrs-3:
     <<: *node
     hostname: wrs-3
+    volumes: ["data-3:/data"]
     environment:
       <<: *environment
       WRS_NODE_ADDRESS: wrs-3:4000
@@ -64,3 +72,16 @@ services:
     depends_on: [wrs-1, wrs-2, wrs-3]
     ports: ["${WRS_PUBLIC_API_PORT:-8080}:8080"]
     volumes: ["./deploy/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
+
+volumes:
+  data-1:
+  data-2:
+  data-3:
+
+secrets:
+  api-token:
+    file: ./deploy/secrets/api-token
+  jwt-secret:
+    file: ./deploy/secrets/jwt-secret
+  cluster-secret:
+    file: ./deploy/secrets/cluster-secret

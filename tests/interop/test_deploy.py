@@ -10,6 +10,8 @@ import socket
 import subprocess
 import tarfile
 import time
+import urllib.error
+import urllib.request
 
 import pytest
 import websockets.sync.client
@@ -90,9 +92,84 @@ def kustomize():
     return pytest.mark.skip(reason="there is no kubectl that builds these manifests")
 
 
+def shell_block(page, containing):
+    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL)
+    return next(block for block in blocks if containing in block)
+
+
+def create(node, pattern, token=None):
+    """The status of a request that creates a channel."""
+    headers = {"Authorization": f"Bearer {token}"} if token else {}
+    request = urllib.request.Request(f"{node.http}/channels", f"pattern={pattern}".encode(), headers)
+    try:
+        with urllib.request.urlopen(request, timeout=PATIENCE) as response:
+            return response.status
+    except urllib.error.HTTPError as refused:
+        with refused:
+            return refused.code
+
+
+def check_recipe(binary, start, settings, mounts, token, pattern="work-queue"):
+    """Checks a recipe's variables, and runs one node with them on loopback. `mounts` maps the recipe's paths to local ones."""
+
+    def mounted(value):
+        mount = next((path for path in mounts if value.startswith(path)), None)
+        assert mount or not value.startswith("/"), f"nothing is mounted at {value}"
+        return value.replace(mount, str(mounts[mount]), 1) if mount else value
+
+    settings = {name: mounted(value) for name, value in settings.items()}
+    checked = subprocess.run([binary, "check"], env=settings, capture_output=True, text=True, check=False)
+    assert checked.returncode == 0, checked.stderr
+    # The size of this machine's disk is not the recipe's fault.
+    assert [line for line in checked.stderr.splitlines() if "but the disk of" not in line] == []
+    others = {"WRS_SEEDS", "WRS_CLUSTER_SIZE", "WRS_NODE_ADDRESS", "WRS_DOMAIN", "WRS_PUBLIC_API_PORT", "WRS_LOG_FORMAT"}
+    node = start(**{name: value for name, value in settings.items() if name not in others})
+    end = time.monotonic() + PATIENCE
+    # The node responds with 503 until it has elected itself.
+    while (status := create(node, pattern, token)) == 503 and time.monotonic() < end:
+        time.sleep(0.05)
+    assert (status, create(node, pattern)) == (201, 401)
+    with urllib.request.urlopen(f"{node.http}/healthz", timeout=PATIENCE) as probe:
+        assert probe.status == 200
+
+
+@needs("openssl")
+def test_compose_requires_the_api_token_and_stores_data(binary, start, tmp_path):
+    (tmp_path / "deploy").mkdir()
+    subprocess.run(["sh", "-ec", shell_block("container.md", "mkdir -m 700")], cwd=tmp_path, check=True)
+    compose = yaml.safe_load(re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", (ROOT / "compose.yml").read_text()))
+    nodes = [service for name, service in compose["services"].items() if name.startswith("wrs-")]
+    volumes = [node["volumes"][0].split(":") for node in nodes]
+    assert [name for name, _ in volumes] == list(compose["volumes"]) and len(volumes) == 3
+    mounts = {f"/run/secrets/{name}": tmp_path / compose["secrets"][name]["file"] for name in nodes[0]["secrets"]}
+    assert all(path.stat().st_mode & 0o004 and not path.parent.stat().st_mode & 0o077 for path in mounts.values())
+    settings = {name: str(value or "") for name, value in nodes[0]["environment"].items()}
+    token = (tmp_path / "deploy/secrets/api-token").read_text().strip()
+    check_recipe(binary, start, settings, mounts | {volumes[0][1]: tmp_path / "data"}, token)
+
+
+def test_the_systemd_unit_requires_the_api_token_and_stores_data(binary, start, tmp_path):
+    etc, credentials = tmp_path / "etc", tmp_path / "credentials"
+    command = shell_block("service.md", "wrs init").replace("/etc/wrs", str(etc)).split()
+    subprocess.run([binary, *command[1:]], capture_output=True, check=True)
+    unit = (ROOT / "docs/service.md").read_text().split("```ini")[1].split("```")[0]
+    credentials.mkdir()
+    for name, path in re.findall(r"^LoadCredential=([\w-]+):/etc/wrs/(.+)$", unit, re.MULTILINE):
+        shutil.copy(etc / path, credentials / name)
+    # The service's user cannot read the originals.
+    shutil.rmtree(etc / "secrets")
+    settings = dict(re.findall(r"^Environment=(\w+)=(.+)$", unit, re.MULTILINE))
+    settings["WRS_CONFIG"] = re.search(r"^ExecStart=\S+ --config (\S+)$", unit, re.MULTILINE)[1]
+    state = re.search(r"^StateDirectory=(.+)$", unit, re.MULTILINE)[1]
+    mounts = {"/etc/wrs": etc, "%d": credentials, f"%S/{state}": tmp_path / "state"}
+    check_recipe(binary, start, settings, mounts, (credentials / "api-token").read_text())
+    assert any((tmp_path / "state").iterdir()) and not (etc / "data").exists()
+
+
 @kustomize()
-@pytest.mark.parametrize("overlay, durable", [("deploy/kubernetes", False), ("deploy/kubernetes/durable", True)])
-def test_kubernetes_manifests_build(overlay, durable):
+@pytest.mark.parametrize("overlay, durable", [("", True), ("durable", True), ("base", False)])
+def test_kubernetes_manifests_require_the_api_token(binary, start, tmp_path, overlay, durable):
+    overlay = ROOT / "deploy/kubernetes" / overlay
     built = subprocess.run(["kubectl", "kustomize", overlay], cwd=ROOT, capture_output=True, text=True, check=False)
     assert built.returncode == 0, built.stderr
     objects = {(each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(built.stdout)}
@@ -100,10 +177,17 @@ def test_kubernetes_manifests_build(overlay, durable):
     assert set(objects) == kinds
     nodes = objects["StatefulSet", "wrs"]["spec"]
     container = nodes["template"]["spec"]["containers"][0]
-    names = {each["name"] for each in container["env"]}
+    settings = {each["name"]: each["value"].replace("$(POD_NAME)", "wrs-0") for each in container["env"] if "value" in each}
     assert re.fullmatch(r"wrs:\d+\.\d+\.\d+", container["image"])
-    assert {"WRS_SEEDS", "WRS_CLUSTER_SECRET"} <= names
-    assert ("WRS_DATA_DIR" in names, "volumeClaimTemplates" in nodes, "volumeMounts" in container) == (durable,) * 3
+    assert {"WRS_SEEDS", "WRS_CLUSTER_SECRET_FILE"} <= set(settings)
+    assert ("WRS_DATA_DIR" in settings, "volumeClaimTemplates" in nodes) == (durable,) * 2
+    (secrets,) = nodes["template"]["spec"]["volumes"]
+    command = shell_block("kubernetes.md", f"create secret generic {secrets['secret']['secretName']} ")
+    (tmp_path / secrets["name"]).mkdir()
+    for key in re.findall(r"--from-literal=([\w-]+)=", command):
+        (tmp_path / secrets["name"] / key).write_text(key * 8)
+    mounts = {each["mountPath"]: tmp_path / each["name"] for each in container["volumeMounts"]}
+    check_recipe(binary, start, settings, mounts, "api-token" * 8, "work-queue" if durable else "pub-sub")
 
 
 @needs("buildah", "setcap", "cc")

@@ -1,4 +1,4 @@
-# Shared base. Apply deploy/kubernetes or deploy/kubernetes/durable.
+# The cluster without volumes, which keeps all state in memory. deploy/kubernetes adds them.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

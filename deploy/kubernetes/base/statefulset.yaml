@@ -19,6 +19,7 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: wrs
+      # The scrape job must send the API token.
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "8080"
@@ -41,6 +42,12 @@ spec:
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: wrs
+      volumes:
+        - name: secrets
+          secret:
+            secretName: wrs
+            # 0440. The group is fsGroup.
+            defaultMode: 288
       containers:
         - name: wrs
           image: wrs
@@ -49,6 +56,10 @@ spec:
               containerPort: 8080
             - name: cluster
               containerPort: 4000
+          volumeMounts:
+            - name: secrets
+              mountPath: /etc/wrs/secrets
+              readOnly: true
           env:
             - name: POD_NAME
               valueFrom:
@@ -69,12 +80,18 @@ spec:
             # A stable name lets the cluster recognize a restarted pod whose IP address has changed.
             - name: WRS_NODE_ADDRESS
               value: $(POD_NAME).wrs-nodes:4000
-            - name: WRS_CLUSTER_SECRET
-              valueFrom:
-                secretKeyRef:
-                  name: wrs
-                  key: cluster-secret
-            # The previous secret, during a rotation.
+            # Managing channels and the cluster requires the API token. Users connect with a JWT.
+            - name: WRS_AUTH
+              value: "true"
+            - name: WRS_AUTH_RESOURCES
+              value: manage
+            - name: WRS_AUTH_TOKEN_FILE
+              value: /etc/wrs/secrets/api-token
+            - name: WRS_JWT_SECRET_FILE
+              value: /etc/wrs/secrets/jwt-secret
+            - name: WRS_CLUSTER_SECRET_FILE
+              value: /etc/wrs/secrets/cluster-secret
+            # The previous secret, during a rotation. It is a variable, because a secret file cannot be optional.
             - name: WRS_CLUSTER_SECRET_OLD
               valueFrom:
                 secretKeyRef:
