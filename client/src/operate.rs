@@ -170,8 +170,13 @@ fn describe(cluster: &Value) -> String {
         let _ = writeln!(out, "{id:<a$}  {role:<b$}  {live:<c$}  {applied:>d$}  {link:<e$}  {address}");
     }
     let members = cluster.as_object().into_iter().flatten();
-    for (member, _) in members.filter(|(name, _)| !["nodes", "links", "storage"].contains(&name.as_str())) {
+    for (member, _) in members.filter(|(name, _)| !["nodes", "links", "settings", "storage"].contains(&name.as_str())) {
         let _ = write!(out, "\n{:<9} {}", printable(member), word(cluster, member));
+    }
+    for settings in elements(cluster, "settings") {
+        let differs: Vec<_> = elements(settings, "differs").filter_map(Value::as_str).map(printable).collect();
+        let note = if differs.is_empty() { String::new() } else { format!(", differs in {}", differs.join(" and ")) };
+        let _ = write!(out, "\nrelease   {} {}{note}", word(settings, "node"), word(settings, "release"));
     }
     if let Some(storage) = cluster.get("storage") {
         describe_storage(&mut out, storage);
@@ -226,6 +231,16 @@ mod tests {
         let text = describe(&json!({"storage": {"state": "ready", "leader": "0a", "bytes": 9, "replicas": replicas}}));
         let lines = "storage   ready, leader 0a, 9 bytes\nreplica   0a voter, lag 0\nreplica   2c learner, lag 7";
         assert!(text.ends_with(lines), "{text}");
+    }
+
+    #[test]
+    fn releases_are_shown_with_the_settings_that_differ() {
+        let settings = json!([
+            {"node": "0a", "release": "1.2.3", "differs": ["namespaces", "jwt"]},
+            {"node": "2c", "release": null, "differs": null}
+        ]);
+        let text = describe(&json!({"settings": settings}));
+        assert!(text.ends_with("release   0a 1.2.3, differs in namespaces and jwt\nrelease   2c -"), "{text}");
     }
 
     #[test]

@@ -32,6 +32,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has discovered a second cluster"
           action: "GET /cluster identifies it. With durable channels, follow \"Two clusters instead of one\" in the manual. Otherwise choose one to keep, and run `wrs cluster join HOST:PORT --force` on the nodes of the other."
+      - alert: WrsSettingsDiffer
+        expr: wrs_nodes_with_other_settings > 0
+        for: 30m
+        annotations:
+          summary: "Other nodes have different namespaces or JWT settings than {{ $labels.instance }}"
+          action: "`wrs cluster` shows which. Give all nodes the same settings, and reload or restart them."
       - alert: WrsDiskPaused
         expr: wrs_disk_paused == 1
         for: 1m

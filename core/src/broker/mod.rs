@@ -51,6 +51,7 @@ mod statistics;
 mod status;
 pub(crate) mod stream_end;
 mod subscriptions;
+mod summaries;
 pub mod table;
 #[cfg(test)]
 mod tests;
@@ -74,9 +75,9 @@ use crate::model::operator::DiskTrouble;
 use crate::peer_message::{Mail, PeerId};
 use crate::settings::{Config, JwtSettings};
 use crate::telemetry::metrics::Metrics;
-use crate::users::Reload;
 use crate::users::authenticator::{Authenticator, Current};
 use crate::users::namespaces::Namespaces;
+use crate::users::{Reload, digest};
 use acknowledgements::Acknowledgements;
 use bus::{Bus, Common};
 use control::ControlRequests;
@@ -102,6 +103,7 @@ use router::Router;
 use statistics::Statistics;
 use status::Status;
 use subscriptions::Subscriptions;
+use summaries::Summaries;
 use table::Local;
 use unused::UnusedChannels;
 use updates::Unshared;
@@ -168,6 +170,7 @@ pub(crate) struct Broker {
     retired: Retired,
     step_timer: Option<Time>,
     status: Status,
+    summaries: Summaries,
     /// Peer messages for owners that may not decide yet.
     postponed: VecDeque<(PeerId, Mail)>,
 }
@@ -208,6 +211,7 @@ impl Broker {
             retired: Retired::default(),
             step_timer: None,
             status: Status::new(is_alone, config.shards),
+            summaries: Summaries::new(0, 0),
             postponed: VecDeque::new(),
         }
     }
@@ -216,6 +220,7 @@ impl Broker {
         *self.authenticator = Authenticator::new(config, &config.jwt);
         self.namespaces = Arc::new(Namespaces::of(config));
         self.shared.common.quotas.set_namespaces(&self.namespaces);
+        self.summaries = Summaries::new(self.namespaces.digest(), digest::of_jwt(&config.jwt));
         *self.durable = Durable::new(config.storage_max);
         self.configure_bridge(config);
     }
@@ -228,6 +233,7 @@ impl Broker {
         if self.shared.common.quotas.set_namespaces(&self.namespaces) {
             self.durable.on_namespaces_changed(&mut self.shared.bus(cx));
         }
+        self.summaries.set_namespaces(&mut self.shared.bus(cx), self.namespaces.digest());
     }
 
     pub(crate) fn catalogue(&self) -> &Catalogue {

@@ -270,6 +270,10 @@ fn unicasts_keep_their_bytes() {
         ("unicast Subscribers", Unicast::Subscribers(channel, 200, vec![CLIENT])),
         ("unicast HistorySizeQuery", Unicast::HistorySizeQuery(id, channel)),
         ("unicast HistorySize", Unicast::HistorySize(id, channel, 5, 70_000)),
+        (
+            "unicast Summary",
+            Unicast::Summary(super::summary::NodeSummary { release: "1.2.3".into(), namespaces: 300, jwt: 0 }),
+        ),
         ("unicast RetryAfter", Unicast::RetryAfter(wait)),
     ];
     samples.extend(named_unicasts().into_iter().map(|(name, message)| (name, message.into())));

@@ -29,6 +29,7 @@ mod order;
 mod parts;
 pub(crate) mod presence;
 pub(crate) mod storage;
+pub(crate) mod summary;
 mod table;
 mod webhooks;
 

@@ -18,6 +18,7 @@ use super::named::{CacheMiss, Whisper, Word};
 use super::operator::OperatorMessage;
 use super::presence::{PresenceBroadcast, PresenceUnicast};
 use super::storage::StorageMessage;
+use super::summary::NodeSummary;
 use super::webhooks::WebhookWait;
 use crate::base::id::{ChannelId, ClientId, Life, ShardId};
 use crate::base::name::ChannelName;
@@ -85,6 +86,8 @@ table! {
         /// To a history's primary: asks for `HistorySize`.
         [0xD0, 3] HistorySizeQuery(ticket: u64, channel: ChannelId)
         [0xD0, 4] HistorySize(ticket: u64, channel: ChannelId, messages: u64, bytes: u64)
+        /// To shard 0 of the other nodes, which passes it on to its siblings.
+        [0xE0] Summary(summary: NodeSummary)
     } groups {
         Named(Word) {
             [0x01] AskWho(id, channel)

@@ -9,6 +9,7 @@ pub(crate) mod authorization;
 mod authorizer;
 mod claims;
 mod crypto;
+pub(crate) mod digest;
 #[cfg(test)]
 mod fixtures;
 mod json;

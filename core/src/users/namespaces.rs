@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::digest;
 use super::json::Node;
 use super::rules::Rules;
 use crate::base::text::{self, shorten};
@@ -116,7 +117,10 @@ impl Namespace {
 
 /// All namespaces of a node.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct Namespaces(BTreeMap<String, Namespace>);
+pub(crate) struct Namespaces {
+    by_name: BTreeMap<String, Namespace>,
+    digest: u64,
+}
 
 impl Namespaces {
     pub(crate) fn limits(&self) -> impl Iterator<Item = (&str, NamespaceLimits)> {
@@ -147,11 +151,16 @@ impl Namespaces {
             let namespace = Namespace::parse(&name, &node, config)?;
             namespaces.insert(name, namespace);
         }
-        Ok(Namespaces(namespaces))
+        Ok(Namespaces { by_name: namespaces, digest: digest::of_namespaces(&json) })
+    }
+
+    /// The digest by which nodes compare their namespaces.
+    pub(crate) fn digest(&self) -> u64 {
+        self.digest
     }
 
     pub(crate) fn get(&self, namespace: &str) -> Option<&Namespace> {
-        self.0.get(namespace)
+        self.by_name.get(namespace)
     }
 
     pub(crate) fn bridge(&self, name: &ChannelName) -> Directions {
@@ -159,7 +168,7 @@ impl Namespaces {
     }
 
     pub(super) fn is_any_bridged(&self) -> bool {
-        self.0.values().any(|namespace| namespace.bridge != Directions::default())
+        self.by_name.values().any(|namespace| namespace.bridge != Directions::default())
     }
 
     /// Redis returns a node's own messages without a mark, so a channel with both directions would get them twice.
@@ -173,7 +182,7 @@ impl Namespaces {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Namespace)> {
-        self.0.iter().map(|(name, namespace)| (name.as_str(), namespace))
+        self.by_name.iter().map(|(name, namespace)| (name.as_str(), namespace))
     }
 }
 

@@ -71,6 +71,9 @@ scenarios! {
         a_node_with_a_disk_comes_back_as_itself
         an_operator_recovers_who_is_left_of_a_lost_majority
     }
+    settings {
+        nodes_with_other_namespaces_or_jwt_settings_are_reported [quick]
+    }
     disks {
         #[cfg(target_os = "linux")] a_full_disk_costs_the_leader_its_lead_and_nobody_else_anything
         #[cfg(target_os = "linux")] a_full_disk_costs_a_follower_its_place_until_it_has_room

@@ -58,6 +58,7 @@ impl Broker {
             Unicast::HistorySize(ticket, channel, messages, bytes) => {
                 self.statistics.on_sizes(Ticket(ticket), [(channel, Size { messages, bytes })])
             }
+            Unicast::Summary(summary) => self.summaries.on_summary(bus, from.0, summary),
             Unicast::Usage(list) => {
                 if let PeerId::Node(node) = peer {
                     counts::on_node_report(bus, node, list);

@@ -84,6 +84,7 @@ impl Broker {
     pub(super) fn continue_opening(&mut self, cx: &mut Cx) {
         let bus = &mut self.shared.bus(cx);
         let Some(logs) = self.epochs.continue_opening(bus) else { return };
+        self.summaries.on_epoch_opened(bus);
         bus.router.authority.open(bus.epoch());
         self.durable.on_epoch(bus);
         self.replication.open_epoch(bus, logs);

@@ -37,6 +37,13 @@ impl Broker {
         self.members().node_of(self.shared.router.membership.life())
     }
 
+    /// A live node's release, and the settings in which it differs from this node. `None` if it has not reported them.
+    pub(crate) fn release_and_differences(&self, node: NodeId) -> Option<(&str, Vec<&'static str>)> {
+        let (life, own) = (self.members().get(node)?.life?, self.summaries.own());
+        let summary = if life == self.addr().0 { own } else { self.summaries.of(life)? };
+        Some((&summary.release, own.differences(summary)))
+    }
+
     /// Whether every member understands names, users and their peer messages. False while an older node is a member.
     pub(crate) fn supports_apps(&self) -> bool {
         self.members().iter().all(|(_, member)| member.version >= APPS_SINCE)

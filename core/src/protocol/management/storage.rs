@@ -50,11 +50,20 @@ struct StorageView {
     replicas: Vec<ReplicaView>,
 }
 
+/// A member's release and settings. Both are unknown while it is not live, or if it runs an older release.
+#[derive(Serialize)]
+struct SettingsView<'a> {
+    node: String,
+    release: Option<&'a str>,
+    differs: Option<Vec<&'static str>>,
+}
+
 /// The body of `GET /cluster`.
 #[derive(Serialize)]
 struct Body<'a> {
     #[serde(flatten)]
     cluster: &'a ClusterView,
+    settings: Vec<SettingsView<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     storage: Option<StorageView>,
 }
@@ -82,7 +91,12 @@ fn view(broker: &Broker) -> StorageView {
 }
 
 pub(super) fn cluster_response(broker: &Broker, cluster: &ClusterView) -> Answer {
-    Answer::data("Success: the cluster.", &Body { cluster, storage: broker.has_storage().then(|| view(broker)) })
+    let settings = broker.members().iter().map(|(node, _)| {
+        let (release, differs) = broker.release_and_differences(node).unzip();
+        SettingsView { node: node.to_string(), release, differs }
+    });
+    let storage = broker.has_storage().then(|| view(broker));
+    Answer::data("Success: the cluster.", &Body { cluster, settings: settings.collect(), storage })
 }
 
 /// The response to a removal, which must not hide that there are now fewer replicas.

@@ -163,6 +163,10 @@ events! {
     Info "namespaces-reloaded" NamespacesReloaded { namespaces: u64 }
     /// `WRS_NAMESPACES` could not be reloaded. The previous namespaces stay in use.
     Warn "namespaces-reload-failed" NamespacesReloadFailed { reason: String }
+    /// Another node has other namespaces or JWT settings than this one.
+    Warn "node-settings-differ" NodeSettingsDiffer { node: NodeId, settings: String }
+    /// It has the same ones again.
+    Info "node-settings-agree" NodeSettingsAgree { node: NodeId }
     /// The store for durable channels has opened, or its leader or replicas have changed.
     Info "storage" StorageInfo { message: String }
     /// That store has a problem.

@@ -94,6 +94,7 @@ table! {
         HistoriesReplicating => series("wrs_histories_replicating", "1 while histories move or are copied anywhere in the cluster, after a node has started or stopped."),
         HistoryLimitBytes => series("wrs_history_limit_bytes", "The memory limit for histories (WRS_HISTORY_MEMORY)."),
         HistoryHeadroomLow => series("wrs_history_headroom_low", "1 while this node could not take its share of a failed node's histories."),
+        NodesWithOtherSettings => series("wrs_nodes_with_other_settings", "Live nodes whose namespaces or JWT settings differ from this node's."),
         StorageUnavailable => series("wrs_storage_unavailable", "1 while durable channels have no leader."),
         StorageFaulty => series("wrs_storage_faulty", "1 while this node's replica of the durable channels is damaged, inaccessible, stalled or out of disk space."),
         StorageVoters => series("wrs_storage_voters", "Replicas of the durable channels that are running, current and voting."),
