@@ -16,6 +16,13 @@ const USER = `eve ${MARKUP} #?&user=ada`;
 const ROOM = 'room:a+b=c|d@e~.';
 const SETTINGS = {
   WRS_AUTH: 'true', WRS_AUTH_TOKEN: API_TOKEN, WRS_AUTH_RESOURCES: 'manage', WRS_JWT_SECRET: SECRET,
+  WRS_NAMESPACES: JSON.stringify({
+    news: { pattern: 'pub-sub', history: true, maxChannels: 5, allow: [
+      { channels: 'news:top', may: 'receive', anonymous: true },
+      { channels: ['news:{sub}', 'news:all:*'], may: ['receive', 'send'], if: { role: MARKUP } },
+    ] },
+    plain: {},
+  }),
   WRS_PUSHER_APP: '3:key:secret', WRS_HOOKS: 'true', WRS_HOOKS_ALLOW: '127.0.0.0/8',
 };
 
@@ -130,6 +137,18 @@ describe('console', { skip: withoutChromium }, () => {
     await page.getByText('The token is not valid for this channel.').waitFor();
     await paste(unnamed.token);
     await eventually(messages, ['private']);
+
+    // The namespaces. The count follows a creation, and the name leads to the channels.
+    await open('Namespaces');
+    await eventually(() => cells('Namespaces', 'Namespace'), ['news', 'plain']);
+    assert.deepEqual([await cells('Namespaces', 'Pattern'), await cells('Namespaces', 'Features')], [['pub-sub', '–'], ['history', '–']]);
+    assert.deepEqual(await page.locator('.rules li').allTextContents(),
+      ['Anyone may receive on news:top', `Users with role = ${JSON.stringify(MARKUP)} may receive and send on news:{sub}, news:all:*`]);
+    await call('POST', 'channels/news:top/messages', API_TOKEN, 'first use');
+    await eventually(() => cells('Namespaces', 'Channels'), ['1 of 5', '0 of 100,000']);
+    await showsOnlyText();
+    await page.getByRole('link', { name: 'news', exact: true }).click();
+    await eventually(() => cells('Channels', 'Channel'), ['news:top']);
 
     // A Pusher channel.
     const member = JSON.stringify({ user_id: USER });

@@ -169,6 +169,7 @@ impl Warnings {
             }
             Route::Operator(OperatorCall::Connections | OperatorCall::Refusals)
             | Route::Revocations(RevocationCall::List)
+            | Route::ListNamespaces
             | Route::Presence(_) => warnings.check_count(query, "limit", 1..=operator::ROWS_MAX as u64),
             Route::RecoverStorage => warnings.check_query(query, &Schema::of(&["discardData"])),
             Route::Queue(call) => {

@@ -34,6 +34,7 @@ pub(crate) enum Route<'p> {
     InspectPusher(PusherInspection<'p>),
     Operator(OperatorCall),
     Revocations(RevocationCall),
+    ListNamespaces,
     Cluster,
     Join {
         address: NodeAddress,

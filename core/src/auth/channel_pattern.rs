@@ -1,5 +1,7 @@
 //! Patterns for channel names, as they appear in tokens and in the rules of a namespace.
 
+use std::fmt;
+
 use serde_json::Value;
 
 /// The most segments of a channel name.
@@ -19,6 +21,10 @@ pub(crate) struct ClaimPath(Box<str>);
 impl ClaimPath {
     pub(crate) fn new(text: &str) -> Self {
         ClaimPath(text.into())
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
     }
 
     pub(crate) fn get<'c>(&self, claims: &'c Value) -> Option<&'c Value> {
@@ -119,5 +125,19 @@ impl ChannelPattern {
         let mut actual = name.split(':');
         self.0.iter().all(|segment| actual.next().is_some_and(|actual| segment.matches(actual, claims)))
             && (actual.next().is_none() || self.0.last() == Some(&Segment::Wildcard))
+    }
+}
+
+impl fmt::Display for ChannelPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, segment) in self.0.iter().enumerate() {
+            f.write_str(if index == 0 { "" } else { ":" })?;
+            match segment {
+                Segment::Literal(text) => f.write_str(text)?,
+                Segment::Wildcard => f.write_str("*")?,
+                Segment::Claim(claim) => write!(f, "{{{}}}", claim.as_str())?,
+            }
+        }
+        Ok(())
     }
 }

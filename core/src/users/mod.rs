@@ -23,6 +23,7 @@ mod rules;
 mod secret;
 mod sign;
 mod startup;
+mod summary;
 mod verifier;
 
 pub(crate) use authorization::Access;
@@ -35,3 +36,4 @@ pub(crate) use public_key::SIGNATURE_COST;
 pub use reload::Reload;
 pub(crate) use sign::sign;
 pub(crate) use startup::prepare;
+pub(crate) use summary::NamespaceSummary;

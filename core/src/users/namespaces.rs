@@ -54,7 +54,7 @@ pub(crate) struct Namespace {
     pub(crate) max_channels: u64,
     pub(crate) limits: NamespaceLimits,
     pub(super) rules: Rules,
-    bridge: Directions,
+    pub(super) bridge: Directions,
 }
 
 impl Namespace {

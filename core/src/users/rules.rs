@@ -1,6 +1,7 @@
 //! The `allow` rules of a namespace.
 
-use serde_json::Value;
+use serde::ser::{Serialize, SerializeMap, Serializer};
+use serde_json::{Map, Value};
 
 use super::json::Node;
 use crate::auth::channel_pattern::{ChannelPattern, ClaimPath};
@@ -24,7 +25,7 @@ struct Rule {
     is_anonymous: bool,
 }
 
-#[derive(Clone, Default, Debug)]
+#[derive(Clone, Default, Debug, serde::Serialize)]
 pub(super) struct Rules(Vec<Rule>);
 
 impl Rules {
@@ -80,6 +81,21 @@ impl Rule {
         let Some(claims) = claims.or(self.is_anonymous.then_some(&Value::Null)) else { return false };
         self.channels.iter().any(|pattern| pattern.matches(name, claims))
             && self.conditions.iter().all(|(path, wanted)| path.any(claims, |claim| claim == wanted))
+    }
+}
+
+/// Writes the fields that [`Rule::parse`] reads.
+impl Serialize for Rule {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut rule = serializer.serialize_map(None)?;
+        rule.serialize_entry("channels", &self.channels.iter().map(ChannelPattern::to_string).collect::<Vec<_>>())?;
+        rule.serialize_entry("may", &self.may.words())?;
+        if !self.conditions.is_empty() {
+            let conditions = self.conditions.iter().map(|(claim, value)| (claim.as_str().to_owned(), value.clone()));
+            rule.serialize_entry("if", &conditions.collect::<Map<_, _>>())?;
+        }
+        rule.serialize_entry("anonymous", &self.is_anonymous)?;
+        rule.end()
     }
 }
 

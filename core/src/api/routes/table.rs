@@ -115,6 +115,7 @@ pub(crate) static TABLE: &[Row] = &[
     row(Post, "/revocations", Operator, |_| Ok(Route::Revocations(RevocationCall::Revoke))).unmetered(),
     row(Delete, "/revocations", Operator, |_| Ok(Route::Revocations(RevocationCall::Lift))).unmetered(),
     row(Get, "/backup", Operator, |_| Ok(Route::Backup)).unmetered(),
+    row(Get, "/namespaces", Operator, |_| Ok(Route::ListNamespaces)).unmetered(),
     row(Get, "/pusher/apps", Operator, |_| Ok(Route::InspectPusher(PusherInspection::Apps))).unmetered(),
     row(Get, "/pusher/apps/{app}/channels", Operator, |p| {
         Ok(Route::InspectPusher(PusherInspection::Channels { app: p.first() }))

@@ -6,6 +6,7 @@ mod can_stop;
 mod channels;
 mod cluster;
 mod largest;
+mod namespaces;
 mod removal;
 mod revocations;
 mod search;

@@ -8,6 +8,7 @@ import { showConnections } from './connections.js';
 import { byId, html } from './dom.js';
 import { showHome } from './home.js';
 import { onSample, startSampling } from './metrics.js';
+import { showNamespaces } from './namespaces.js';
 import { showNodes } from './nodes.js';
 import { showOverview } from './overview.js';
 import { showPusherChannel } from './pusher_channel.js';
@@ -24,6 +25,7 @@ const VIEWS = [
   { name: 'channels', title: 'Channels', show: showChannels },
   { name: 'channel', title: 'Channel', show: showChannel, tab: 'channels' },
   { name: 'pusher-channel', title: 'Pusher channel', show: showPusherChannel, tab: 'channels', needsToken: true },
+  { name: 'namespaces', title: 'Namespaces', show: showNamespaces, needsToken: true },
   { name: 'connections', title: 'Connections', show: showConnections, needsToken: true },
   { name: 'refusals', title: 'Refusals', show: showRefusals, needsToken: true },
   { name: 'bans', title: 'Bans', show: showBans, needsToken: true },

@@ -17,6 +17,7 @@ mod gateways;
 mod growth;
 mod meta;
 mod names;
+mod namespace_list;
 mod presence;
 mod providers;
 mod pusher;

@@ -117,6 +117,7 @@ const OTHER_ROUTES: &[&str] = &[
     "/backup",
     "/log-level",
     "/revocations",
+    "/namespaces",
     "/pusher/apps",
     "/pusher/apps/{app}/channels",
     "/pusher/apps/{app}/channels/{name}/presence",

@@ -1,0 +1,53 @@
+//! What an operator is shown of a namespace.
+
+use serde::Serialize;
+
+use super::namespaces::{Directions, Namespace};
+use super::rules::Rules;
+use crate::model::catalogue::Catalogue;
+use crate::model::pattern::Pattern;
+
+/// A row of `GET /namespaces`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct NamespaceSummary<'a> {
+    name: &'a str,
+    /// Without a pattern, channels are not created on first use.
+    pattern: Option<&'static str>,
+    history: bool,
+    durable: bool,
+    closable: bool,
+    presence: bool,
+    bridge: Option<&'static str>,
+    channels: u64,
+    max_channels: u64,
+    allow: &'a Rules,
+}
+
+impl<'a> NamespaceSummary<'a> {
+    pub(crate) fn new(name: &'a str, namespace: &'a Namespace, catalogue: &Catalogue) -> Self {
+        let settings = &namespace.settings;
+        let is_work_queue = settings.pattern == Some(Pattern::WorkQueue);
+        let is_durable = settings.durable.unwrap_or(is_work_queue);
+        NamespaceSummary {
+            name,
+            pattern: settings.pattern.map(Pattern::as_str),
+            history: !is_work_queue && (is_durable || settings.history.flatten().is_some()),
+            durable: is_durable,
+            closable: settings.closable.unwrap_or_default(),
+            presence: settings.presence.unwrap_or_default(),
+            bridge: match namespace.bridge {
+                Directions { is_in: true, is_out: true } => Some("both"),
+                Directions { is_in: true, .. } => Some("in"),
+                Directions { is_out, .. } => is_out.then_some("out"),
+            },
+            channels: catalogue.namespace_len(name),
+            max_channels: namespace.max_channels,
+            allow: &namespace.rules,
+        }
+    }
+
+    pub(crate) fn name(&self) -> &'a str {
+        self.name
+    }
+}
