@@ -6,13 +6,15 @@ import { buildSync, transformSync } from 'esbuild';
 
 const pages = new URL('../../core/src/web/', import.meta.url);
 const options = { minify: true, target: 'es2022' };
-const entryPoints = [fileURLToPath(new URL('console/main.js', pages))];
+const bundle = (entry, globalName) => (
+  buildSync({ ...options, entryPoints: [fileURLToPath(new URL(entry, pages))], globalName, bundle: true, format: 'iife', write: false }).outputFiles[0].text);
 // The exports keep their names inside the module too, for programs that append their own code to the script.
 const withNamedExports = (code) => code.replace(/export\{([^}]*)\};\n$/, (_, list) => `export const ${list.replace(/([\w$]+) as (\w+)/g, '$2=$1')};\n`);
 const outputs = {
   'wrs.min.js': withNamedExports(transformSync(readFileSync(new URL('wrs.js', pages), 'utf8'), { ...options, format: 'esm' }).code),
   // The page's content security policy allows a single script.
-  'console.min.js': buildSync({ ...options, entryPoints, bundle: true, format: 'iife', write: false }).outputFiles[0].text,
+  'console.min.js': bundle('console/main.js'),
+  'session.min.js': bundle('console/shared_session.js', 'session'),
 };
 
 for (const [name, code] of Object.entries(outputs)) {

@@ -234,8 +234,8 @@ describe('test client', { skip: withoutChromium }, () => {
   test('a message is ten key strokes away, and what the page says of it is in sight', async () => {
     for (const [width, height] of [[1280, 900], [390, 740]]) {
       const { page, leave } = await visit(browser, node.origin, '/client', { width, height });
-      // Past the header, the API token and the pattern, which is chosen already; Enter creates, and the cursor is where the message goes.
-      for (const key of ['Tab', 'Enter', 'Tab', 'Tab', 'Tab', 'Enter']) await page.keyboard.press(key);
+      // Past the header and the pattern, which is chosen already; Enter creates, and the cursor is where the message goes.
+      for (const key of ['Tab', 'Enter', 'Tab', 'Tab', 'Enter']) await page.keyboard.press(key);
       await eventually(() => page.evaluate(() => document.activeElement.id), 'body-A');
       const isCovered = () => page.evaluate(() => {
         const { top, bottom } = document.getElementById('notice').getBoundingClientRect();
@@ -394,7 +394,10 @@ describe('test client', { skip: withoutChromium }, () => {
       await page.selectOption('#pattern', 'echo');
       await page.getByRole('button', { name: 'Create channel' }).click();
       await eventually(async () => (await page.textContent('#notice')).slice(0, 4), '401:');
+      assert.match(await page.textContent('#notice'), /Sign in at the top/);
       await page.fill('#api-token', 'sesame');
+      await page.keyboard.press('Enter');
+      await page.getByText('Signed in with the API token.').waitFor();
       await create(page, 'echo', 1);
       await send(page, 'A', 'open');
       await eventually(() => words(page, 'A').allTextContents(), ['open']);

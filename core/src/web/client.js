@@ -3,17 +3,26 @@
 const CLIENTS_MAX = 26;
 const HUES = 8;
 const ASK_MS = 2000;
+// Where a client starts that joins a channel with a history: the last 20 messages.
+const RECENT = '-20';
 const place = (id) => document.getElementById(id);
-const apiToken = () => place('api-token').value.trim();
+const asOperator = () => ({ apiToken: session.apiToken() });
+const credentialsOf = ({ token, usesApiToken }) => ({ token, ...usesApiToken && asOperator() });
 
 let channel;
 let asked = 0;
+// Polling stops after a 4xx, because each repetition would appear among the refusals.
+let isPolling = false;
 const cards = [];
 const stale = new Set();
 
 function say(words, bad = false) {
   place('notice').textContent = words;
   place('notice').classList.toggle('bad', bad);
+}
+
+function report(error) {
+  say(lacksApiToken(error) && session.isSignedOut() ? `${error.message} Sign in at the top of this page.` : error.message, true);
 }
 
 // Cards that changed are drawn together in the next frame.
@@ -56,12 +65,14 @@ function addCard(options = {}) {
   const taken = new Set(cards.map((card) => card.letter));
   const number = Array.from({ length: CLIENTS_MAX }, (_, n) => n).find((n) => !taken.has(String.fromCharCode(65 + n)));
   const hue = number % HUES;
-  const card = new Card(channel, String.fromCharCode(65 + number), hue, { apiToken, draw, changed: askSoon, remove: removeCard, hasRoom });
+  const credentials = () => credentialsOf(channel);
+  const card = new Card(channel, String.fromCharCode(65 + number), hue, { credentials, draw, changed: askSoon, remove: removeCard, hasRoom });
   card.share = share(card, hue);
   card.part('pull').checked = options.pull ?? true;
   card.part('auto').checked = options.auto ?? false;
   card.part('by').value = options.way ?? 'socket';
   card.chooseWay();
+  if (channel.history && !channel.isOwn) card.cursor = RECENT;
   cards.push(card);
   place('cards').append(card.element);
   place('spread').append(card.share);
@@ -96,6 +107,22 @@ function removeCard(card) {
   drawSpread();
 }
 
+function showCredential({ token }) {
+  const kind = isJwt(token) ? 'User' : token ? 'Token' : 'Joined';
+  const texts = { User: subjectOf(token) ?? 'unknown', Token: token, Joined: session.apiToken() ? 'with the API token' : 'anonymously' };
+  place('channel-credential').textContent = kind;
+  place('channel-token').textContent = texts[kind];
+  place('copy-token').hidden = !token;
+  // A JWT cannot create scoped tokens.
+  place('copy-listener').hidden = kind !== 'Token' && !session.apiToken();
+}
+
+// The options of a further client. On a work queue that this page has not created, it must not take tasks unasked.
+function workerOptions() {
+  const { envelope, tasks } = PATTERNS[channel.pattern] ?? {};
+  return tasks ? { pull: channel.isOwn, auto: channel.isOwn } : { auto: Boolean(envelope) };
+}
+
 // Shows a channel, and as many clients as make its pattern visible.
 function open(next, crew) {
   for (const card of [...cards]) { card.disconnect(); card.element.remove(); card.share.remove(); }
@@ -103,19 +130,17 @@ function open(next, crew) {
   channel = next;
   const kind = PATTERNS[channel.pattern];
   place('channel').hidden = place('stage').hidden = false;
-  place('channel').classList.remove('gone');
-  place('delete').disabled = false;
   place('channel-id').textContent = channel.id;
   place('channel-pattern').textContent = channel.pattern;
   place('channel-says').textContent = kind?.says ?? '';
-  place('channel-token').textContent = channel.token;
+  showCredential(channel);
   place('spread-title').textContent = kind?.counted ?? 'Messages received';
   showState(channel);
   for (let n = 0; n < crew; n += 1) {
     const way = channel.history ? SHOWN_WAYS[n] : 'socket';
-    addCard({ pull: !(kind?.to === 'next' && crew > 1 && n === 0), auto: Boolean(kind?.envelope) && n > 0, way });
+    addCard({ way, ...n > 0 ? workerOptions() : { pull: !(kind?.to === 'next' && (crew > 1 || kind.tasks)) } });
   }
-  keepChannel(channel);
+  if (channel.token && !isJwt(channel.token)) keepChannel(channel);
   place('notice').scrollIntoView({ block: 'start', behavior: 'smooth' });
   // The next thing to type is a message. Where that would bring up a keyboard on the screen, it waits for a tap.
   const first = cards[0]?.part('body');
@@ -135,6 +160,11 @@ let seen = '';
 function showState(state) {
   seen = new Date().toLocaleTimeString();
   showStale('');
+  isPolling = true;
+  place('channel').classList.remove('gone');
+  place('delete').disabled = false;
+  place('channel-tasks').hidden = !state.queue;
+  place('channel-tasks').lastElementChild.textContent = ['ready', 'delayed', 'leased', 'dead'].map((name) => `${state[name] ?? '–'} ${name}`).join(', ');
   const limit = state.clientLimit >= 0 ? ` of ${state.clientLimit}` : '';
   place('channel-clients').textContent = `${state.clients}${limit}`;
   place('channel-countdown').textContent = span(state.countdown);
@@ -142,6 +172,7 @@ function showState(state) {
 
 function showGone() {
   showStale('');
+  isPolling = false;
   forgetChannel(channel.id);
   place('channel').classList.add('gone');
   place('delete').disabled = true;
@@ -150,14 +181,16 @@ function showGone() {
 }
 
 async function ask() {
-  if (!channel || place('channel').classList.contains('gone')) return;
+  // A deleted channel can come back only under a name.
+  if (!channel || (place('channel').classList.contains('gone') && !isName(channel.id))) return;
   asked = performance.now();
   const of = channel;
   try {
-    const { data } = await call('GET', `channels/${encodeURIComponent(channel.id)}`, apiToken());
+    const { data } = await call('GET', pathOf(channel.id), credentialsOf(channel));
     if (of === channel) showState(data);
   } catch (error) {
     if (of !== channel) return;
+    isPolling = ![401, 403].includes(error.status);
     if (error.status === 404) showGone();
     else showStale(seen);
   }
@@ -167,7 +200,7 @@ function askSoon() {
   setTimeout(ask, 100);
 }
 
-setInterval(() => { if (!document.hidden && performance.now() - asked >= ASK_MS - 100) ask(); }, ASK_MS);
+setInterval(() => { if (isPolling && !document.hidden && performance.now() - asked >= ASK_MS - 100) ask(); }, ASK_MS);
 
 // Numbers go as numbers; what is none goes as it is, so that the node says what is wrong with it.
 function wanted(id) {
@@ -181,68 +214,84 @@ place('create').onsubmit = async (event) => {
   const body = { pattern: place('pattern').value, clientLimit: wanted('client-limit'), timeout: wanted('timeout') };
   if (PATTERNS[body.pattern].history && place('history').checked) body.history = true;
   try {
-    const { data, token } = await call('POST', 'channels', apiToken(), body);
+    const { data, token } = await call('POST', 'channels', asOperator(), body);
     say(`Created ${data.id}. Its token is shown below and saved in this browser.`);
     const room = data.clientLimit >= 0 ? data.clientLimit : Infinity;
-    open({ ...data, token }, Math.min(PATTERNS[data.pattern]?.crew ?? 1, room));
+    open({ ...data, token, usesApiToken: true, isOwn: true }, Math.min(PATTERNS[data.pattern]?.crew ?? 1, room));
   } catch (error) {
-    say(error.message, true);
+    report(error);
   }
 };
 
+// The API token has every right on a named channel, and would hide what a user's token may do there. It is therefore added to
+// such a token only if an access rule asks for it.
+async function lookUp(id, token, usesApiToken = !isName(id) || !token) {
+  try {
+    const data = await findChannel(id, credentialsOf({ token, usesApiToken }));
+    return data.name && data.name !== id ? lookUp(data.name, token) : { ...data, id: data.name ?? data.id, token, usesApiToken, isOwn: false };
+  } catch (error) {
+    if (usesApiToken || !lacksApiToken(error) || !session.apiToken()) throw error;
+    return lookUp(id, token, true);
+  }
+}
+
 async function joinChannel(id, token) {
   try {
-    const { data } = await call('GET', `channels/${encodeURIComponent(id)}`, apiToken());
-    say(`Joined ${data.id}.`);
-    open({ ...data, token }, 1);
+    const found = await lookUp(id, token);
+    if (!token && !found.name) throw new Error('A channel without a name needs its token.');
+    say(`Joined ${found.id}.${found.queue ? ' Select “Accept work” to lease its tasks.' : ''}`);
+    open(found, 1);
   } catch (error) {
     if (error.status === 404) forgetChannel(id);
-    say(error.message, true);
+    report(error);
   }
 }
 
 place('join').onsubmit = (event) => {
   event.preventDefault();
-  joinChannel(place('join-id').value.trim().toUpperCase(), place('join-token').value.trim());
+  const id = place('join-id').value.trim();
+  joinChannel(isName(id) ? id : id.toUpperCase(), place('join-token').value.trim());
 };
 
 // A link carries id and token behind the #, which no browser sends to a server; it is taken out of the address bar at once.
 function fromLink() {
   const given = new URLSearchParams(location.hash.slice(1));
-  const [id, token] = [given.get('id'), given.get('token')];
-  if (!id || !token) return;
+  const [id, token] = [given.get('id'), given.get('token') ?? ''];
+  if (!id) return;
   history.replaceState(null, '', location.pathname + location.search);
   place('join-id').value = id;
   place('join-token').value = token;
-  joinChannel(id, token);
+  // A link without a token only fills in the form, so that it cannot use the reader's API token.
+  if (token) joinChannel(id, token);
+  else place('join-token').focus();
 }
 
 place('copy-token').onclick = (event) => copyText(channel.token, event.currentTarget);
 place('copy-link').onclick = (event) => {
-  const fragment = new URLSearchParams({ id: channel.id, token: channel.token });
+  const fragment = new URLSearchParams({ id: channel.id, ...channel.token && { token: channel.token } });
   copyText(`${service.http}/client#${fragment}`, event.currentTarget);
 };
 place('copy-listener').onclick = async ({ currentTarget }) => {
   try {
-    const { token } = await call('POST', `channels/${encodeURIComponent(channel.id)}/tokens`, channel.token, { may: ['receive'], auth: apiToken() || undefined });
+    const { token } = await call('POST', `${pathOf(channel.id)}/tokens`, { token: channel.token, ...asOperator() }, { may: ['receive'] });
     copyText(`${service.http}/client#${new URLSearchParams({ id: channel.id, token })}`, currentTarget);
   } catch (error) {
-    say(error.message, true);
+    report(error);
   }
 };
 place('delete').onclick = () => { place('sure').returnValue = ''; place('sure').showModal(); };
 place('sure').onclose = async () => {
   if (place('sure').returnValue !== 'yes') return;
   try {
-    await call('DELETE', `channels/${encodeURIComponent(channel.id)}`, apiToken());
+    await call('DELETE', pathOf(channel.id), asOperator());
     say(`Deleted ${channel.id}.`);
     showGone();
   } catch (error) {
-    say(error.message, true);
+    report(error);
     if (error.status === 404) showGone();
   }
 };
-place('add').onclick = () => addCard({ auto: Boolean(PATTERNS[channel.pattern]?.envelope) });
+place('add').onclick = () => addCard(workerOptions());
 place('connect-all').onclick = () => cards.forEach((card) => card.connect());
 place('disconnect-all').onclick = () => cards.forEach((card) => card.disconnect());
 place('clear').onclick = () => cards.forEach((card) => card.reset());
@@ -251,12 +300,17 @@ function describe() {
   const kind = PATTERNS[place('pattern').value];
   place('pattern-help').textContent = kind.says;
   place('history-field').hidden = !kind.history;
+  place('timeout').placeholder = kind.tasks ? 'never' : '1d';
 }
 place('pattern').onchange = describe;
 describe();
-// Where everything is guarded, this page was asked for with the API token in its address.
-// A `+` that nobody encoded comes out as a space, which no token holds.
-place('api-token').value = (new URLSearchParams(location.search).get('auth') ?? '').replaceAll(' ', '+');
+session.onSessionChange(() => {
+  if (!channel) return;
+  // Without a token of their own, the clients have the rights of the previous session.
+  if (!channel.token) for (const card of cards) card.disconnect(session.apiToken() ? 'signed in' : 'signed out');
+  showCredential(channel);
+  askSoon();
+});
 // The landing page leads here to show all ways side by side.
 if (location.hash === '#ways') place('history').checked = true;
 showKept();

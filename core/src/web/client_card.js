@@ -46,9 +46,10 @@ class Card {
       this.part(`${field}-label`).htmlFor = id;
     }
     // Nobody but the sender hears an echo, and polling needs a history or a queue to stand in.
-    this.part('for-way').hidden = this.kind.to === 'sender';
+    this.part('for-way').hidden = this.kind.to === 'sender' || this.kind.tasks;
     if (this.kind.to === 'everyone' && !this.channel.history) this.part('by').querySelector('[value=polls]').remove();
-    this.part('for-auto').hidden = !this.kind.envelope;
+    this.part('for-auto').hidden = !this.kind.envelope && !this.kind.tasks;
+    if (this.kind.tasks) this.part('for-auto').lastElementChild.textContent = 'Auto-ack';
     if (!this.kind.envelope) this.part('kind').querySelector('[value=request]').remove();
     this.part('body').value = `hello from ${this.letter}`;
   }
@@ -110,19 +111,19 @@ class Card {
     if (!this.part('for-echo').hidden && !this.part('echo').checked) query.set('echo', 'false');
     if (!this.part('for-pull').hidden && !this.part('pull').checked) query.set('pull', 'false');
     const options = query.size ? `?${query}` : '';
-    const at = { channel: this.channel, envelope: this.kind.envelope, apiToken: this.settings.apiToken(), cursor: this.cursor, query };
+    const at = { channel: this.channel, envelope: this.kind.envelope, credentials: this.settings.credentials(), cursor: this.cursor, query };
     let line;
     // What a line says that was left is not heard.
     const heard = (listen) => (...told) => { if (line && this.line === line) listen(...told); };
     const hears = {
       opened: heard((how) => this.opened(how, options)),
-      message: heard((data, cursor) => this.take(data, cursor)),
+      message: heard((data, cursor, task) => this.take(data, cursor, task)),
       gap: heard((gap) => this.note('bad', howItResumes({ resume: 'gap', ...gap }))),
       failed: heard((words) => this.note('bad', words)),
       ended: heard((end) => this.ended(end)),
     };
     try {
-      line = new WAYS[this.way](at, hears);
+      line = new (this.kind.tasks ? QueueWay : WAYS[this.way])(at, hears);
     } catch {
       this.note('bad', 'A token contains characters that are not allowed in a WebSocket subprotocol.');
       return;
@@ -201,6 +202,14 @@ class Card {
     this.send(JSON.stringify({ type: 'reply', origin: request.origin, id: request.id, body: `from ${this.letter}: ${shorten(String(request.body ?? ''))}` }));
   }
 
+  // `command` is `ack` or `nack`. Returns whether it was sent.
+  settle(command, task) {
+    if (this.element.dataset.state !== 'open') return false;
+    this.line.settle(command, task);
+    this.note('info', `sent ${command}`);
+    return true;
+  }
+
   // `id` is set on a request: its reply is known by it. Where a message comes back to its sender, it is known by what it says.
   send(data, id) {
     if (this.element.dataset.state !== 'open') return;
@@ -220,9 +229,9 @@ class Card {
     return this.kind.to === 'sender' || (this.kind.to === 'everyone' && (this.way !== 'socket' || this.part('echo').checked));
   }
 
-  take(data, cursor) {
+  take(data, cursor, task) {
     const now = performance.now();
-    this.cursor = cursor ?? this.cursor;
+    if (!task) this.cursor = cursor ?? this.cursor;
     const text = typeof data === 'string' ? data : undefined;
     const bytes = text === undefined ? data.length : bytesOf(text).length;
     const json = this.kind.envelope && text !== undefined ? envelope(text) : undefined;
@@ -231,9 +240,17 @@ class Card {
     if (!this.kind.envelope || json?.type === 'request') this.counted += 1;
     const trip = this.tripOf(json ? json.type === 'reply' && json.id : keyOf(data), now);
     const failed = json?.type === 'error';
-    this.log(failed ? 'bad' : 'in', data, bytes, { trip, json, cursor });
-    if (json?.type === 'request' && this.part('auto').checked) this.reply(json);
+    const responses = Object.entries(this.responsesTo(json, task));
+    const isAutomatic = this.part('auto').checked;
+    this.log(failed ? 'bad' : 'in', data, bytes, { trip, cursor, attempt: task?.attempt, responses: isAutomatic ? [] : responses });
+    if (isAutomatic) responses[0]?.[1]();
     this.changed();
+  }
+
+  // The possible responses to a message, by label. The first is the automatic one. Each returns false if it could not be sent.
+  responsesTo(json, task) {
+    if (task) return { Ack: () => this.settle('ack', task), Nack: () => this.settle('nack', task) };
+    return json?.type === 'request' ? { Reply: () => this.reply(json) } : {};
   }
 
   tripOf(key, now) {
@@ -281,7 +298,7 @@ class Card {
   }
 
   // What came from outside becomes text nodes, never markup.
-  entry({ way, kind, bytes, trip, json, cursor, words, at }) {
+  entry({ way, kind, bytes, trip, cursor, attempt, responses = [], words, at }) {
     const item = document.createElement('li');
     item.className = way;
     const add = (name, text) => {
@@ -293,16 +310,18 @@ class Card {
     add('time', at.toLocaleTimeString('en-GB') + '.' + String(at.getMilliseconds()).padStart(3, '0'));
     if (kind) {
       add('way', way === 'out' ? '↑ sent' : '↓ received');
-      add('meta', [kind, size(bytes), ...cursor ? [`no. ${cursor.split('-').at(-1)}`] : []].join(' · '));
+      add('meta', [kind, size(bytes), cursor && `no. ${cursor.split('-').at(-1)}`, attempt && `attempt ${attempt}`].filter(Boolean).join(' · '));
     }
     if (trip !== undefined) add('meta trip-time', millis(trip));
     add('words', words);
-    if (json?.type === 'request' && !this.part('auto').checked) {
+    for (const [label, respond] of responses) {
       const button = document.createElement('button');
       button.type = 'button';
-      button.className = 'reply';
-      button.textContent = 'Reply';
-      button.onclick = () => { this.reply(json); button.disabled = true; };
+      button.textContent = label;
+      button.onclick = () => {
+        if (respond() === false) return;
+        for (const other of item.querySelectorAll('button')) other.disabled = true;
+      };
       item.append(button);
     }
     return item;

@@ -5,11 +5,11 @@ const POLL_WAIT = '25s';
 const ASK_WAIT = '20s';
 
 class SocketWay {
-  constructor({ channel, apiToken, cursor, query }, hears) {
+  constructor({ channel, credentials, cursor, query }, hears) {
     // With its cursors first, so that it is the one which the node confirms.
-    const protocols = [...channel.history ? ['wrs.cursor'] : [], `wrs.token.${channel.token}`, ...apiToken ? [`wrs.auth.${apiToken}`] : []];
+    const protocols = [...channel.history ? ['wrs.cursor'] : [], ...protocolsOf(credentials)];
     if (cursor) query.set('since', cursor);
-    const socket = new WebSocket(`${service.ws}/channels/${encodeURIComponent(channel.id)}/connect${query.size ? `?${query}` : ''}`, protocols);
+    const socket = new WebSocket(`${service.ws}/${pathOf(channel.id)}/connect${query.size ? `?${query}` : ''}`, protocols);
     socket.binaryType = 'arraybuffer';
     let open = false;
     const opened = (how) => { open = true; hears.opened(how); };
@@ -25,7 +25,7 @@ class SocketWay {
       const place = bytes ? new TextDecoder().decode(bytes.subarray(0, end)) : data.slice(0, end);
       hears.message(bytes ? bytes.subarray(end + 1) : data.slice(end + 1), place);
     };
-    socket.onclose = async ({ code, reason }) => hears.ended(open ? { code, reason } : { refused: await whyRefused(channel, apiToken) });
+    socket.onclose = async ({ code, reason }) => hears.ended(open ? { code, reason } : { refused: await whyRefused(channel.id, credentials, query) });
     this.socket = socket;
   }
 
@@ -44,10 +44,9 @@ class RequestWay {
   }
 
   async ask(path, init = {}) {
-    const { channel, apiToken } = this.at;
-    const headers = { Authorization: `Bearer ${channel.token}`, ...apiToken && { Authentification: `Bearer ${apiToken}` }, ...init.headers };
-    const address = `channels/${encodeURIComponent(channel.id)}/${path}`;
-    const response = await fetch(address, { cache: 'no-store', signal: this.stop.signal, ...init, headers });
+    const { channel, credentials } = this.at;
+    const headers = { ...headersOf(credentials), ...init.headers };
+    const response = await fetch(`${pathOf(channel.id)}/${path}`, { cache: 'no-store', signal: this.stop.signal, ...init, headers });
     if (response.ok) return response;
     const why = await response.json().catch(() => ({}));
     throw Object.assign(new Error(`${response.status}: ${why.detail ?? response.statusText}`), { status: response.status });
@@ -67,8 +66,9 @@ class RequestWay {
   }
 
   // A message as every plain way shows it.
-  tell({ type, data, cursor }) {
-    this.hears.message(type === 'binary' ? Uint8Array.from(atob(data), (letter) => letter.charCodeAt(0)) : data, cursor ?? undefined);
+  tell({ type, data, cursor, lease, attempt }) {
+    const content = type === 'binary' ? Uint8Array.from(atob(data), (letter) => letter.charCodeAt(0)) : data;
+    this.hears.message(content, cursor ?? undefined, lease && { lease, attempt });
   }
 
   close() { this.stop.abort(); }
@@ -114,6 +114,27 @@ class PollsWay extends RequestWay {
       since = page.cursor ?? since;
       wait = `&wait=${POLL_WAIT}`;
     }
+  }
+}
+
+// A client of a work queue. A worker's WebSocket takes only commands, so tasks are added by POST.
+class QueueWay extends RequestWay {
+  async listen() {
+    if (!this.at.query.has('pull')) this.at.query.set('confirm', 'true');
+    const message = (text) => {
+      const frame = JSON.parse(text);
+      if (frame.lease) this.tell(frame);
+      else if (frame.type === 'error') this.hears.failed(frame.message);
+    };
+    this.socket = new SocketWay(this.at, { ...this.hears, message });
+  }
+
+  // `command` is `ack` or `nack`.
+  settle(command, { lease }) { this.socket.send(JSON.stringify({ [command]: lease })); }
+
+  close() {
+    super.close();
+    this.socket?.close();
   }
 }
 

@@ -3,15 +3,15 @@
 // The relay puts a table in front of this script: PATTERNS, by name. How many clients show what a pattern does, and what is counted:
 for (const kind of Object.values(PATTERNS)) {
   kind.crew = kind.to === 'sender' ? 1 : 3;
-  kind.counted = `${kind.envelope ? 'Requests' : kind.to === 'next' ? 'Work' : 'Messages'} received`;
+  kind.counted = `${kind.tasks ? 'Tasks' : kind.envelope ? 'Requests' : kind.to === 'next' ? 'Work' : 'Messages'} received`;
 }
 
 const CLOSE_CODES = {
   1000: 'closed normally', 1001: 'the node is shutting down', 1002: 'protocol error', 1005: 'closed without a code',
   1006: 'connection lost', 1007: 'invalid UTF-8', 1008: 'ping timeout',
   1009: 'message too big', 1011: 'internal server error', 1012: 'the node left its cluster, reconnect',
-  1013: 'client too slow', 4401: 'token revoked or expired', 4404: 'channel deleted', 4408: 'channel timed out',
-  4410: 'stream closed',
+  1013: 'client too slow', 4401: 'token revoked or expired', 4403: 'access withdrawn', 4404: 'channel deleted',
+  4408: 'channel timed out', 4410: 'stream closed',
 };
 
 const bytesOf = (text) => new TextEncoder().encode(text);
@@ -57,12 +57,39 @@ function envelope(text) {
   }
 }
 
+const isName = (id) => id.includes(':');
+
+// Channel tokens are hexadecimal, and a JWT always contains dots.
+const isJwt = (token) => token.includes('.');
+
+// The `sub` claim of a JWT, for display only.
+function subjectOf(jwt) {
+  try {
+    const claims = atob(jwt.split('.')[1].replaceAll('-', '+').replaceAll('_', '/'));
+    return JSON.parse(new TextDecoder().decode(Uint8Array.from(claims, (letter) => letter.charCodeAt(0)))).sub;
+  } catch {
+    return undefined;
+  }
+}
+
+const pathOf = (id) => `channels/${encodeURIComponent(id)}`;
+
+// Credentials are a JWT or channel `token` and an `apiToken`. Either may be empty.
+function headersOf({ token, apiToken }) {
+  const [first, second] = [token, apiToken].filter(Boolean).map((secret) => `Bearer ${secret}`);
+  return { ...first && { Authorization: first }, ...second && { Authentification: second } };
+}
+
+function protocolsOf({ token, apiToken }) {
+  return [token && `wrs.token.${token}`, apiToken && `wrs.auth.${apiToken}`].filter(Boolean);
+}
+
 const CALL_MS_MAX = 15000;
 
 // One REST call. Throws what the node says is wrong.
-async function call(method, path, apiToken, body) {
-  const headers = {};
-  if (apiToken) headers.Authorization = `Bearer ${apiToken}`;
+async function call(method, path, credentials, body) {
+  const headers = headersOf(credentials);
+  if (Object.values(headers).some((value) => /[^ -~]/.test(value))) throw new Error('The token contains characters that no token has. Copy it again.');
   if (body) headers['Content-Type'] = 'application/json';
   let response;
   try {
@@ -73,21 +100,44 @@ async function call(method, path, apiToken, body) {
   const answer = await response.json().catch(() => ({}));
   if (response.ok) return answer;
   const why = answer.detail ?? answer.message ?? answer.title ?? response.statusText;
-  throw Object.assign(new Error(`${response.status}: ${why}`), { status: response.status });
+  throw Object.assign(new Error(`${response.status}: ${why}`), { status: response.status, code: answer.code });
+}
+
+// Whether an access rule has refused a request. Refusals of a JWT or channel token have a code.
+const lacksApiToken = (error) => error.status === 401 && !error.code;
+
+// A handshake without an upgrade. It returns an error with status 426 if the credentials may connect.
+const probe = (id, credentials, query = '') => call('GET', `${pathOf(id)}/connect?${query}`, credentials).catch((error) => error);
+
+// Returns a channel's state. If a namespace would create the channel on first use, a short connection does so.
+async function findChannel(id, credentials) {
+  const read = async () => (await call('GET', pathOf(id), credentials)).data;
+  try {
+    return await read();
+  } catch (error) {
+    if (error.status !== 404 || !isName(id)) throw error;
+  }
+  const refusal = await probe(id, credentials);
+  if (refusal.status === 404) refusal.message = `404: ${id} does not exist, and its namespace does not create it on first use.`;
+  if (refusal.status !== 426) throw refusal;
+  const socket = new WebSocket(`${service.ws}/${pathOf(id)}/connect`, protocolsOf(credentials));
+  const { type } = await new Promise((done) => { socket.onopen = socket.onclose = done; });
+  socket.close(1000);
+  if (type === 'close') throw new Error(`The node refused to create ${id}. The console lists the reason under Refusals.`);
+  return read();
 }
 
 // A browser is not told why a handshake was refused, so this asks the node in ways that a page can read.
-async function whyRefused(channel, apiToken) {
+async function whyRefused(id, credentials, query) {
   let state;
   try {
-    state = (await call('GET', `channels/${encodeURIComponent(channel.id)}`, apiToken)).data;
+    state = (await call('GET', pathOf(id), credentials)).data;
   } catch (error) {
     return error.status === 404 ? 'channel not found' : error.message;
   }
-  const headers = { Authorization: `Bearer ${channel.token}` };
-  if (apiToken) headers.Authentification = `Bearer ${apiToken}`;
-  const probe = await fetch(`channels/${encodeURIComponent(state.id)}/connect`, { headers, cache: 'no-store' }).catch(() => undefined);
-  if (probe?.status === 401) return 'invalid token';
+  const refusal = await probe(id, credentials, query);
+  if (refusal.status === 401) return 'invalid token';
+  if (refusal.status !== 426) return refusal.message;
   if (state.clientLimit >= 0 && state.clients >= state.clientLimit) return `the channel is full (${state.clientLimit})`;
   return 'the node has reached its client limit, or this page\'s origin is not allowed';
 }

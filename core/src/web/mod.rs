@@ -30,6 +30,7 @@ const SHELL: &str = include_str!("shell.html");
 const BASE_STYLE: &str = include_str!("base.css");
 const PLACE_SCRIPT: &str = include_str!("place.js");
 const COPY_SCRIPT: &str = include_str!("copy.js");
+const SIGN_OUT: &str = include_str!("console/sign_out.html");
 
 const HTML: &str = "text/html; charset=utf-8";
 const JSON: &str = "application/json; charset=utf-8";
@@ -56,7 +57,7 @@ pub struct PageContext {
     pub domain: String,
     /// The port as seen outside (`WRS_PUBLIC_API_PORT`).
     pub public_port: u16,
-    /// The node asks for an API token (`WRS_AUTH`): the test client and the console then show a field for it.
+    /// The node asks for an API token (`WRS_AUTH`): the test client and the console then show the sign-in form.
     pub auth: bool,
     /// The node listens beyond loopback without `WRS_AUTH`: the landing page warns of it.
     pub exposed_without_auth: bool,
@@ -207,16 +208,21 @@ impl Pages {
     }
 }
 
+/// The form that asks for the API token. The console and the test client share it, and the token that it stores.
+fn sign_in(title: &str, purpose: &str) -> String {
+    fill(include_str!("console/sign_in.html"), &[("title", title), ("purpose", purpose)])
+}
+
 fn landing(context: &PageContext) -> Asset {
     let (http, ws) = context.bases();
     let browser_only = if context.browser_only { include_str!("landing_browser_only.html") } else { "" };
     let (sign_in, sign_out) = match context.auth {
-        true => (include_str!("console/sign_in.html"), include_str!("console/sign_out.html")),
-        false => ("", ""),
+        true => (sign_in("Sign in to the console", "See live charts, channels, connections and refusals."), SIGN_OUT),
+        false => Default::default(),
     };
     let main = include_str!("landing.html")
         .replace("{{console}}", include_str!("console/console.html"))
-        .replace("{{sign in}}", sign_in)
+        .replace("{{sign in}}", &sign_in)
         .replace("{{sign out}}", sign_out)
         .replace("{{browser_only}}", browser_only)
         .replace("{{pattern count}}", &patterns::count())
@@ -247,15 +253,20 @@ fn landing(context: &PageContext) -> Asset {
 }
 
 fn client(context: &PageContext) -> Asset {
-    let open = if context.auth { "open" } else { "" };
-    let main = include_str!("client.html").replace("{{pattern options}}", &patterns::options());
+    let session = context.auth.then(|| {
+        let form = sign_in("Sign in to manage channels", "You can join a channel without signing in.");
+        Template(include_str!("client_session.html")).with(&[("sign in", &form), ("sign out", SIGN_OUT)])
+    });
+    let main = Template(include_str!("client.html"))
+        .with(&[("session", &session.unwrap_or_default()), ("pattern options", &patterns::options())]);
     Sheet {
         title: "Test client · wrs",
         class: "tester",
         style: &[BASE_STYLE, include_str!("client.css")],
-        main: &fill(&main, &[("auth_open", open)]),
+        main: &main,
         script: &[
             COPY_SCRIPT,
+            include_str!("session.min.js"),
             &patterns::table(),
             include_str!("client_wire.js"),
             include_str!("client_ways.js"),
@@ -545,13 +556,13 @@ mod tests {
     }
 
     #[test]
-    fn the_test_client_shows_the_token_field_and_the_landing_page_the_address_bar_where_they_serve() {
+    fn the_test_client_shows_the_sign_in_and_the_landing_page_the_address_bar_where_they_serve() {
         let mut context = context();
-        assert!(text(&context, Page::Client).contains("<details class=\"api\" >"));
+        assert!(!text(&context, Page::Client).contains("id=\"sign-in\""));
         assert!(!text(&context, Page::Landing).contains("/channels/create"));
         context.auth = true;
         context.browser_only = true;
-        assert!(text(&context, Page::Client).contains("<details class=\"api\" open>"));
+        assert!(text(&context, Page::Client).contains("id=\"sign-in\""));
         assert!(text(&context, Page::Landing).contains("/channels/create"));
     }
 

@@ -42,7 +42,8 @@ pub(super) fn table() -> String {
             To::Sender => "sender",
         };
         let (envelope, history) = (pattern.has_requests(), pattern.keeps_history());
-        let row = json!({ "says": pattern.rules().client, "to": to, "envelope": envelope, "history": history });
+        let (says, tasks) = (pattern.rules().client, pattern == Pattern::WorkQueue);
+        let row = json!({ "says": says, "to": to, "envelope": envelope, "history": history, "tasks": tasks });
         out.push_str(&format!("  '{}': {row},\n", pattern.as_str()));
     }
     out + "};\n"

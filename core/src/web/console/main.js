@@ -84,6 +84,7 @@ function startSession() {
 
 if (requiresToken()) setUpSignIn();
 onSessionChange(() => {
+  if (!isSignedOut() && !currentRoute().view) history.pushState(null, '', address('overview'));
   startSession();
   render(true);
 });

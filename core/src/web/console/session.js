@@ -1,7 +1,7 @@
 // The tokens that the operator has entered.
 
-// Several services may share an origin below different paths.
-const STORAGE_KEY = `wrs.api-token:${location.pathname}`;
+// All pages of a service share the token, but several services may share an origin below different paths.
+const STORAGE_KEY = `wrs.api-token:${new URL('.', location.href).pathname}`;
 
 /** Channel tokens by the channel's name, or its id if it has none. They are forgotten on reload. @type {Map<string, string>} */
 export const channelTokens = new Map();
@@ -18,8 +18,8 @@ function storage() {
   }
 }
 
-// If the access rules protect this page, the token is in its address.
-let token = new URLSearchParams(location.search).get('auth') || storage()?.getItem(STORAGE_KEY) || null;
+// If the access rules protect this page, the token is in its address. A space there is a `+` that was not encoded.
+let token = new URLSearchParams(location.search).get('auth')?.replaceAll(' ', '+') || storage()?.getItem(STORAGE_KEY) || null;
 
 export const apiToken = () => token;
 

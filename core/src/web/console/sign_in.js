@@ -2,7 +2,6 @@
 
 import { describe, hasStatus, request } from './api.js';
 import { byId } from './dom.js';
-import { address, currentRoute } from './route.js';
 import { setApiToken } from './session.js';
 
 /** @param {Event} event */
@@ -21,7 +20,6 @@ async function signIn(event) {
     return;
   }
   input.value = '';
-  if (!currentRoute().view) history.pushState(null, '', address('overview'));
   setApiToken(token);
 }
 
