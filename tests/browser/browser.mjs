@@ -50,6 +50,14 @@ export async function visit(browser, origin, path, { width = 1280, height = 900,
   };
 }
 
+// Runs code as the developer console does: with top-level await, and under the page's content security policy.
+export async function runInConsole(page, expression) {
+  const tools = await page.context().newCDPSession(page);
+  const { result, exceptionDetails } = await tools.send('Runtime.evaluate', { expression, replMode: true, awaitPromise: true });
+  if (exceptionDetails) throw new Error(exceptionDetails.exception.description);
+  return result.value;
+}
+
 export function noSidewaysScroll(page) {
   return page.evaluate(() => document.documentElement.scrollWidth <= document.documentElement.clientWidth);
 }

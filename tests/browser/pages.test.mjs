@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { after, before, describe, test } from 'node:test';
-import { eventually, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
+import { eventually, noSidewaysScroll, runInConsole, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
 
 describe('pages', { skip: withoutChromium }, () => {
@@ -197,6 +197,26 @@ describe('pages', { skip: withoutChromium }, () => {
       assert.equal(headers['referrer-policy'], 'no-referrer', path);
       const names = (await response.headersArray()).map(({ name }) => name.toLowerCase());
       assert.equal(new Set(names).size, names.length, `${path} gives a header twice: ${names}`);
+      await leave();
+    }
+  });
+
+  test('the developer console can import wrs.js on every page', async () => {
+    for (const path of ['/', '/client', '/readme', '/readme/', '/docs']) {
+      const { page, leave } = await visit(browser, node.origin, path);
+      assert.equal(await runInConsole(page, `typeof (await import('${node.origin}/wrs.js')).connect`), 'function', path);
+      await leave();
+    }
+  });
+
+  test('the policy allows no other script of the node', async () => {
+    for (const path of ['/', '/client', '/readme']) {
+      const { page, leave } = await visit(browser, node.origin, path, { allowed: /Content Security Policy/ });
+      const violation = await runInConsole(page, `await new Promise((done) => {
+        document.addEventListener('securitypolicyviolation', ({ blockedURI }) => done(blockedURI));
+        import('./docs/swagger-ui-bundle.js').then(() => done('loaded'), () => {});
+      })`);
+      assert.equal(violation, `${node.origin}/docs/swagger-ui-bundle.js`, path);
       await leave();
     }
   });

@@ -3,7 +3,7 @@
 
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
-import { eventually, startBrowser, visit, withoutChromium } from './browser.mjs';
+import { eventually, runInConsole, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { openGate } from './gate.mjs';
 import { startNginx, withoutNginx } from './nginx.mjs';
 import { startNode } from './node_of_wrs.mjs';
@@ -46,6 +46,7 @@ describe('pages behind nginx', { skip: withoutChromium || withoutNginx }, () => 
         const { id, token } = await node.create('pub-sub');
         const script = (await page.textContent('#s-js')).replace('ID', id).replace('TOKEN', token);
         assert.equal(await page.evaluate(`new Promise((done) => { ${script.replace('console.log', 'done')} })`), 'hello');
+        assert.equal(await runInConsole(page, `typeof (await import('${service}/wrs.js')).connect`), 'function');
         await leave();
       });
 

@@ -3,8 +3,9 @@
 //!
 //! Each is assembled once, on its first request; serving it again clones a [`Bytes`]. A page never asks for anything beyond
 //! its own node: styles and scripts stand in the page and are allowed by their hash alone (`Content-Security-Policy`),
-//! so that text which slips into a page cannot run. Nothing here knows a token, and no page can show one. Every address in a
-//! page is relative, because a proxy may show the service below a path of its own.
+//! so that text which slips into a page cannot run. `wrs.js` is allowed by its hash too, so that the manual's examples run in a
+//! browser's developer console. Nothing here knows a token, and no page can show one. Every address in a page is relative,
+//! because a proxy may show the service below a path of its own.
 
 mod guide;
 mod gzip;
@@ -330,14 +331,25 @@ fn file(content_type: &'static str, which: SwaggerUiStaticFile) -> Asset {
 
 /// The JavaScript client, as `clients/js/build.mjs` has minified it.
 fn module(context: &PageContext) -> Asset {
-    let script = format!("// wrs {}, MIT OR Apache-2.0\n{}", context.version, include_str!("wrs.min.js"));
-    Asset::new(SCRIPT, Bytes::from(script), CACHE_PAGE, None)
+    Asset::new(SCRIPT, Bytes::from(module_text(context)), CACHE_PAGE, None)
+}
+
+fn module_text(context: &PageContext) -> String {
+    format!("// wrs {}, MIT OR Apache-2.0\n{}", context.version, include_str!("wrs.min.js"))
+}
+
+/// An import map that gives `import()` the digest of `wrs.js`, which the policy can then allow by hash. `'self'` would also allow
+/// JSONP responses, and a URL cannot be listed because a proxy's path is unknown. The second entry is for a page whose address
+/// has a trailing slash.
+fn import_map(module: &str) -> String {
+    let digest = digest(module);
+    format!(r#"{{"integrity":{{"./wrs.js":"{digest}","../wrs.js":"{digest}"}}}}"#)
 }
 
 /// What a page may load.
 #[derive(Clone, Copy)]
 enum Policy {
-    /// Nothing but what stands in it, and calls to its own node.
+    /// Nothing but what stands in it, `wrs.js`, and calls to its own node.
     Strict,
     /// The files below `/docs/` too.
     Docs,
@@ -367,15 +379,22 @@ impl Sheet<'_> {
         }
         let shell = fill(&shell, &[("title", self.title), ("class", self.class), ("version", context.version)]);
         // The parts with text of their own come last, so that nothing in them is taken for a gap to fill.
-        let html = Template(&shell).with(&[("style", &style), ("main", self.main), ("script", &script)]);
-        Asset::new(HTML, Bytes::from(html), CACHE_PAGE, Some(self.policy.header(&style, &script)))
+        let module = module_text(context);
+        let imports = import_map(&module);
+        let html = Template(&shell).with(&[
+            ("imports", &imports),
+            ("style", &style),
+            ("main", self.main),
+            ("script", &script),
+        ]);
+        Asset::new(HTML, Bytes::from(html), CACHE_PAGE, Some(self.policy.header(&style, [&script, &imports, &module])))
     }
 }
 
 impl Policy {
-    /// The `Content-Security-Policy` of a page with this inline style and script (CSP 3, section 2.3.1: hash sources).
-    fn header(self, style: &str, script: &str) -> String {
-        let script = hash_source(script);
+    /// The `Content-Security-Policy` of a page with this inline style and these scripts (CSP 3, section 2.3.1: hash sources).
+    fn header(self, style: &str, scripts: [&str; 3]) -> String {
+        let script = scripts.map(hash_source).join(" ");
         let style = hash_source(style);
         let files = match self {
             Policy::Strict => "",
@@ -389,7 +408,11 @@ impl Policy {
 }
 
 fn hash_source(text: &str) -> String {
-    format!("'sha256-{}'", STANDARD.encode(Sha256::digest(text.as_bytes())))
+    format!("'{}'", digest(text))
+}
+
+fn digest(text: &str) -> String {
+    format!("sha256-{}", STANDARD.encode(Sha256::digest(text.as_bytes())))
 }
 
 /// Markup with gaps, `{{name}}`. A gap that is not named stays as it is.
@@ -479,9 +502,14 @@ mod tests {
             assert!(csp.starts_with("default-src 'none'; script-src "), "{csp}");
             assert!(csp.contains(&hash_source(between(html, "<script type=\"module\">", "</script>"))), "{page:?}");
             assert!(csp.contains(&hash_source(between(html, "<style>", "</style>"))), "{page:?}");
+            let (imports, module) =
+                (between(html, "<script type=\"importmap\">", "</script>"), text(&context(), Page::Module));
+            assert!(csp.contains(&hash_source(imports)) && csp.contains(&hash_source(&module)), "{page:?}");
+            assert!(imports.contains(&digest(&module)), "{page:?}");
             assert!(!csp.contains("unsafe"), "{csp}");
             if page != Page::Docs {
-                assert_eq!(html.matches("<script").count(), 1, "{page:?}");
+                assert!(!between(csp, "script-src", ";").contains("'self'"), "{csp}");
+                assert_eq!(html.matches("<script").count(), 2, "{page:?}");
             }
             assert_eq!(html.matches("<style").count(), 1, "{page:?}");
             assert!(!html.contains(" style=") && !html.contains(" onclick="), "{page:?}: the policy forbids it");
@@ -571,9 +599,9 @@ mod tests {
         let mut context = context();
         context.domain = "<script>x</script>{{version}}\"'".to_owned();
         let html = text(&context, Page::Landing);
-        assert_eq!(html.matches("<script").count(), 1);
+        assert_eq!(html.matches("<script").count(), 2);
         assert!(html.contains("&lt;script&gt;x&lt;/script&gt;{{version}}&quot;&#39;"));
-        assert_eq!(text(&context, Page::Readme).matches("<script").count(), 1);
+        assert_eq!(text(&context, Page::Readme).matches("<script").count(), 2);
     }
 
     #[test]
@@ -584,7 +612,7 @@ mod tests {
         let html = text(&context, Page::Readme);
         assert!(html.contains("<h1 id=\"ours\">Ours</h1>") && html.contains("http://127.0.0.1:8080 {{script}}"));
         assert!(html.contains("<a href=\"#text\">{{text}}</a>"));
-        assert_eq!(html.matches("<script").count(), 1);
+        assert_eq!(html.matches("<script").count(), 2);
     }
 
     #[test]
