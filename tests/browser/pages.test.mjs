@@ -127,7 +127,7 @@ describe('pages', { skip: withoutChromium }, () => {
     })`);
     assert.equal(await streamed, '<i>streamed</i>');
     assert.deepEqual((await (await fetch(read)).json()).data.map((message) => message.data), ['hello', '<i>streamed</i>']);
-    assert.equal(await page.getAttribute('.steps a', 'href'), 'client#ways');
+    assert.equal(await page.getByRole('link', { name: 'Compare the transports' }).getAttribute('href'), 'client#ways');
     await page.click('[data-copy=s-delete]');
     await eventually(() => page.textContent('[data-copy=s-delete]'), 'Copied');
     assert.equal(await page.evaluate(() => navigator.clipboard.readText()), `curl -X DELETE ${node.origin}/channels/ID`);

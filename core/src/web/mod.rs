@@ -240,6 +240,10 @@ fn landing(context: &PageContext) -> Asset {
             ("version", context.version),
             ("authorization", &creation),
             ("deletion", &deletion),
+            (
+                "token note",
+                if context.auth { " On this server, first set WRS_AUTH_TOKEN to the API token." } else { "" },
+            ),
         ],
     );
     Sheet {

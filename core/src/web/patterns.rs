@@ -15,7 +15,7 @@ pub(super) fn count() -> String {
 /// A list item for each pattern: a drawing, its name, and what it does.
 pub(super) fn panels() -> String {
     let panel = |pattern: Pattern| {
-        let (drawing, text) = (drawing(pattern.rules().messages), escape(pattern.rules().landing));
+        let (drawing, text) = (drawing(pattern), escape(pattern.rules().landing));
         let name = pattern.as_str();
         format!("<li class=\"panel\">\n      {drawing}\n      <h3>{name}</h3><p>{text}</p>\n    </li>")
     };
@@ -57,13 +57,23 @@ const DOWN: [(&str, &str); 3] =
 /// The way to the relay, and the way back from it to where the message came from.
 const ROUND: [&str; 2] = ["M30 46C54 22 70 22 90 38", "M90 54C70 70 54 70 30 46"];
 
+/// The tasks that wait in the relay.
+const STORED_TASKS: &str = "<path class=\"tasks\" d=\"M84 40H96M84 46H96M84 52H96\"/>";
+
 /// A client, the relay and those whom it passes messages on to, with what moves between them. The classes are the style sheet's:
 /// each is a time in the round at which something moves.
-fn drawing(messages: Messages) -> String {
+fn drawing(pattern: Pattern) -> String {
+    let messages = pattern.rules().messages;
     let in_turn = matches!(messages.to(), To::Next | To::NextOther);
     let others = DOWN.iter().zip([16, 46, 76]).map(|(_, y)| format!("<circle cx=\"150\" cy=\"{y}\" r=\"9\"/>"));
     let lines: Vec<&str> = std::iter::once(UP).chain(DOWN).map(|(there, _)| there).collect();
     match messages {
+        // One worker gets the task, and its acknowledgement ends at the relay.
+        _ if pattern == Pattern::WorkQueue => {
+            let [_, (lease, ack), _] = DOWN;
+            let flows = [("flow", vec![(UP.0, "q"), (lease, "q b")]), ("flow back", vec![(ack, "q c")])];
+            canvas(&lines, &flows, &(others.collect::<String>() + STORED_TASKS))
+        }
         Messages::Plain(To::Sender) | Messages::Envelopes { requests: To::Sender } => {
             let flow = ROUND.into_iter().zip(["", "b"]).collect();
             canvas(&ROUND, &[("flow", flow)], "<circle cx=\"150\" cy=\"46\" r=\"9\" class=\"idle\"/>")

@@ -39,7 +39,7 @@ let session = new AbortController();
 
 /** @param {string} title */
 function tokenNotSet(title) {
-  const text = 'This view shows data about users, so it needs an API token. Start the server with WRS_AUTH=true, WRS_AUTH_TOKEN and WRS_AUTH_RESOURCES=manage. ';
+  const text = 'This view is only for operators, so it needs an API token. Run wrs init, and start the server with --config wrs.toml. ';
   return [heading(title, null), html('div', { class: 'panel card' }, html('p', { class: 'empty' }, text, html('a', { href: 'readme#access' }, 'Read about authentication'), '.'))];
 }
 

@@ -15,7 +15,7 @@ async function signIn(event) {
   if (error && !hasStatus(error, 503)) {
     // A header cannot carry other characters, so the request was not even sent.
     const isInvalid = hasStatus(error, 401, 403) || /[^ -~]/.test(token);
-    byId('sign-in-error').textContent = isInvalid ? 'This is not the API token. Check WRS_AUTH_TOKEN.' : describe(error);
+    byId('sign-in-error').textContent = isInvalid ? 'This is not the API token. Check the file secrets/api-token, or WRS_AUTH_TOKEN.' : describe(error);
     input.select();
     return;
   }
