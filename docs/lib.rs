@@ -41,34 +41,29 @@ pub static SECTIONS: &[Section] = &[
         pages: &[
             page!("quickstart"),
             page!("install", starts_server: true),
-            page!("examples", starts_server: true),
-            page!("chat", starts_server: true),
+            page!("patterns"),
             page!("backend", starts_server: true),
+            page!("examples", starts_server: true),
         ],
     },
     Section {
         title: "Concepts",
         pages: &[
             page!("channels"),
-            page!("namespaces"),
-            page!("patterns"),
-            page!("history"),
-            page!("closing"),
-            page!("queues", starts_server: true),
-            page!("presence"),
-            page!("reconnect"),
-            page!("guarantees"),
-            page!("access"),
             page!("users", starts_server: true),
-            page!("providers"),
+            page!("access"),
+            page!("history"),
+            page!("presence"),
+            page!("queues", starts_server: true),
+            page!("durability", starts_server: true),
         ],
     },
     Section {
         title: "API",
         pages: &[
             page!("api"),
-            page!("websocket"),
             page!("connect"),
+            page!("websocket"),
             page!("publish"),
             page!("subscribe"),
             page!("webhooks"),
@@ -76,41 +71,39 @@ pub static SECTIONS: &[Section] = &[
         ],
     },
     Section {
-        title: "Other protocols",
+        title: "Clients and protocols",
         pages: &[
+            page!("javascript"),
+            page!("clients"),
+            page!("commands"),
+            page!("pusher"),
             page!("protocols", starts_server: true),
-            page!("http2", starts_server: true),
-            page!("grpc", starts_server: true),
             page!("tcp", starts_server: true),
-            page!("tunnels", starts_server: true),
-            page!("sockjs", starts_server: true),
-            page!("socketcluster", starts_server: true),
-            page!("axon", starts_server: true),
+            page!("bridge", starts_server: true),
         ],
     },
-    Section { title: "Clients", pages: &[page!("javascript"), page!("clients"), page!("commands"), page!("pusher")] },
     Section {
         title: "Operations",
         pages: &[
             page!("settings", starts_server: true),
             page!("limits"),
-            page!("sizing"),
-            page!("durability", starts_server: true),
-            page!("persistence", starts_server: true),
             page!("cluster", starts_server: true),
-            page!("cluster-operations"),
             page!("recovery"),
-            page!("bridge", starts_server: true),
             page!("monitoring"),
             page!("troubleshooting"),
-            page!("console"),
             page!("proxies", starts_server: true),
             page!("service", starts_server: true),
             page!("container", starts_server: true),
             page!("kubernetes", starts_server: true),
-            page!("glommio", starts_server: true),
             page!("performance", starts_server: true),
         ],
     },
     Section { title: "Library", pages: &[page!("embedding", starts_server: true)] },
 ];
+
+/// The other anchors that lead to `heading`, which has the form `page/heading`. They keep links to merged pages and
+/// renamed headings working.
+pub fn former_anchors(heading: &str) -> impl Iterator<Item = &'static str> {
+    let mut lines = include_str!("moved.txt").lines().filter_map(|line| line.split_once(' '));
+    lines.find(|(target, _)| *target == heading).map_or("", |(_, anchors)| anchors).split_whitespace()
+}

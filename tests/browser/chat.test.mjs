@@ -17,6 +17,7 @@ const root = fileURLToPath(new URL('../../', import.meta.url));
 const PORT = 10000 + process.pid % 1000 * 3;
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 const read = (path) => readFileSync(join(root, path), 'utf8');
+const chatGuide = () => read('docs/examples.md').split(/^## /m).find((part) => part.startsWith('A team chat\n'));
 const blocks = (markdown) => [...markdown.matchAll(/^```(\w+)\n([^]*?)^```/gm)].map(([, language, text]) => ({ language, text }));
 
 // Runs commands with `wrs` installed, and stops everything they have started when the test ends. Returns a function for their output.
@@ -47,13 +48,13 @@ describe('applications with users', { skip: withoutChromium, concurrency: true }
 
   test('the code in the chat guide is that of the example', () => {
     const source = ['start', 'namespaces.json', 'backend.py', 'app.js'].map((file) => read(`examples/chat/${file}`)).join('\n');
-    const excerpts = blocks(read('docs/chat.md')).slice(1);
+    const excerpts = blocks(chatGuide()).slice(1);
     assert.ok(excerpts.length > 3);
     for (const line of excerpts.flatMap(({ text }) => text.split('\n'))) assert.ok(source.includes(line.trim()), line);
   });
 
   test('the chat has login, rooms, history, presence, a personal feed and bans', async (t) => {
-    const printed = shell(t, blocks(read('docs/chat.md'))[0].text, { CHAT_PORT: String(PORT) });
+    const printed = shell(t, blocks(chatGuide())[0].text, { CHAT_PORT: String(PORT) });
     const [, address] = await printed(/Open the chat at (\S+)/);
     const uncaught = [];
     async function logIn(name, { withoutWebSocket = false, ...options } = {}) {

@@ -222,7 +222,7 @@ describe('examples', () => {
   });
 
   test('the reconnect example resumes without a gap or a duplicate', { skip: withoutChromium }, async (t) => {
-    const [{ text }] = snippets('docs/reconnect.md');
+    const [{ text }] = snippets('docs/history.md', 'Resume a WebSocket');
     const { id, token } = await node.create('pub-sub', { history: true });
     const publish = (body) => fetch(`${node.origin}/channels/${id}/messages?token=${token}`, { method: 'POST', body });
     const browser = await startBrowser();

@@ -34,7 +34,8 @@ describe('the manual', { skip: withoutChromium }, () => {
   });
 
   test('opens the anchors of earlier versions', async () => {
-    for (const [anchor, name] of [['hooks', 'webhooks'], ['close-codes', 'websocket'], ['several-nodes', 'cluster']]) {
+    const moved = { hooks: 'webhooks', 'several-nodes': 'cluster', sizing: 'limits', 'reconnect/resume-a-websocket': 'history' };
+    for (const [anchor, name] of Object.entries(moved)) {
       const { page, leave } = await visit(browser, node.origin, `/readme#${anchor}`);
       assert.deepEqual(await shown(page), [name]);
       await eventually(() => isNearTop(page, anchor), true);
@@ -45,7 +46,7 @@ describe('the manual', { skip: withoutChromium }, () => {
   test('ranks the right page first in a search', async () => {
     const { page, leave } = await visit(browser, node.origin, '/readme');
     const expected = {
-      reconnect: 'reconnect', expire: 'channels', persist: 'persistence', SSE: 'subscribe', webhook: 'webhooks', publish: 'publish', subscribe: 'subscribe',
+      reconnect: 'history', expire: 'channels', persist: 'durability', SSE: 'subscribe', webhook: 'webhooks', publish: 'publish', subscribe: 'subscribe',
     };
     for (const [word, name] of Object.entries(expected)) {
       await page.fill('#search', word);

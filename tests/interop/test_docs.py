@@ -40,9 +40,11 @@ CLIENTS = {
 }
 
 
-def examples(page, language):
-    """The code blocks of a page in one language, in order."""
+def examples(page, language, heading=None):
+    """The code blocks of a page, or of one of its main sections, in one language and in order."""
     text = (DOCS / page).read_text(encoding="utf-8")
+    if heading:
+        [text] = [section for section in text.split("\n## ") if section.startswith(f"{heading}\n")]
     return re.findall(rf"^```{re.escape(language)}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
 
 

@@ -118,7 +118,7 @@ def test_a_client_of_every_protocol_shares_one_channel_on_three_nodes(each_binar
 def sample_server(binary):
     """The server of protocols.md on free ports, and what to replace in the samples for it."""
     with ExitStack() as stack:
-        [script] = examples("protocols.md", "sh")
+        [script] = examples("protocols.md", "sh", "Try the samples")
         environment = subprocess.run(["bash", "-c", script.replace("\nwrs\n", "\nenv\n")], capture_output=True, text=True, check=True)
         settings = dict(re.findall(r"^(WRS_(?!BIN|CI|REQUIRE)\w+)=(.*)$", environment.stdout, re.MULTILINE))
         settings["WRS_LISTEN"] = re.sub(r":900\d", ":0", settings["WRS_LISTEN"])
@@ -130,25 +130,25 @@ def sample_server(binary):
 
 
 @pytest.mark.parametrize(
-    ("page", "expected"),
+    ("page", "heading", "expected"),
     [
-        ("http2.md", ['"cursor"']),
-        ("grpc.md", ['"cursor"', "\nhello\n"]),
-        ("tcp.md", ['{"event":"ok","id":1,"cursor":"', '"code":1000']),
-        ("tunnels.md", ["+PONG"]),
-        ("sockjs.md", ["hello\n", '/**/show({"', '"data":"hello"']),
-        ("socketcluster.md", ["hello\n"]),
-        ("axon.md", ["welcome ada\n"]),
+        ("protocols.md", "HTTP/2", ['"cursor"']),
+        ("protocols.md", "gRPC", ['"cursor"', "\nhello\n"]),
+        ("tcp.md", "JSON lines", ['{"event":"ok","id":1,"cursor":"', '"code":1000']),
+        ("protocols.md", "Tunnels", ["+PONG"]),
+        ("protocols.md", "SockJS", ["hello\n"]),
+        ("protocols.md", "JSONP", ['/**/show({"', '"data":"hello"']),
+        ("protocols.md", "SocketCluster", ["hello\n"]),
+        ("tcp.md", "axon", ["welcome ada\n"]),
     ],
 )
-def test_the_samples_of_a_page_work(sample_server, page, expected, tmp_path):
+def test_the_samples_of_a_page_work(sample_server, page, heading, expected, tmp_path):
     installed("grpcurl")
     (tmp_path / "node_modules").symlink_to(HERE / "node_modules")
     runners = {"js": ["node", "--input-type=module", "-e"], "sh": ["bash", "-ec"], "python": [sys.executable, "-c"]}
-    samples = [(runners[language], sample) for language in runners for sample in examples(page, language)]
+    samples = [(runners[language], sample) for language in runners for sample in examples(page, language, heading)]
     output = ""
-    # The other samples of tcp.md have a server of their own.
-    for runner, sample in samples[-1:] if page == "tcp.md" else samples:
+    for runner, sample in samples:
         sample = re.sub("|".join(map(re.escape, sample_server)), lambda found: sample_server[found[0]], sample)
         sample = sample.replace("python -m", f"{sys.executable} -m")
         output += subprocess.run([*runner, sample], cwd=tmp_path, stdout=subprocess.PIPE, text=True, timeout=PATIENCE, check=True).stdout

@@ -4,7 +4,7 @@
 //! page at a time. A single document needs no further routes, works below any proxy path, and can be searched in the browser.
 
 use pulldown_cmark::{CowStr, Event, Tag, TagEnd};
-use wrs_manual::{Page, SECTIONS};
+use wrs_manual::{Page, SECTIONS, former_anchors};
 
 use super::escape;
 use super::guide::{self, Guide};
@@ -12,32 +12,6 @@ use super::guide::{self, Guide};
 /// The address that the examples are written for.
 const EXAMPLE_HTTP: &str = "http://127.0.0.1:8080";
 const EXAMPLE_WS: &str = "ws://127.0.0.1:8080";
-
-/// Anchors of the single-page guide of versions 0.1 and 0.2, each with the heading that it leads to now. `channels`,
-/// `patterns`, `errors` and `limits` are page names and need no entry.
-const RELEASED_ANCHORS: [(&str, &str); 21] = [
-    ("api-guide", "quickstart/quick-start"),
-    ("in-one-minute", "quickstart/create-a-channel"),
-    ("connecting", "websocket/websocket"),
-    ("histories", "history/message-history"),
-    ("listening-without-a-websocket", "subscribe/subscribe-over-http"),
-    ("sending-without-a-websocket", "publish/publish-over-http"),
-    ("questions-over-http", "publish/request-and-reply"),
-    ("hooks", "webhooks/webhooks"),
-    ("echo", "patterns/echo"),
-    ("pub-sub", "patterns/pub-sub"),
-    ("push-pull", "patterns/push-pull"),
-    ("req-repl", "patterns/req-repl"),
-    ("fan-in-out", "patterns/fan-in-out"),
-    ("when-a-request-or-a-reply-finds-nobody", "patterns/undeliverable-requests-and-replies"),
-    ("close-codes", "websocket/close-codes"),
-    ("authentication", "access/authentication"),
-    ("tokens-that-only-listen-or-only-send", "access/scoped-tokens"),
-    ("operating-a-node", "api/operations"),
-    ("behind-a-proxy", "proxies/reverse-proxies"),
-    ("several-nodes", "cluster/clustering"),
-    ("configuration", "settings/settings"),
-];
 
 /// Renders every page and the navigation. `http` and `ws` are the public address of the service, for the examples.
 pub(super) fn render(http: &str, ws: &str) -> Guide {
@@ -77,8 +51,8 @@ fn render_page(page: &Page, http: &str, ws: &str) -> Guide {
     for mut event in events {
         match &mut event {
             Event::Start(Tag::Heading { id: Some(id), .. }) => {
-                let released = RELEASED_ANCHORS.iter().filter(|(_, heading)| *heading == &**id);
-                rendered.extend(released.map(|(old, _)| Event::Html(format!("<span id=\"{old}\"></span>").into())));
+                let spans = former_anchors(id).map(|old| format!("<span id=\"{old}\"></span>"));
+                rendered.extend(spans.map(|span| Event::Html(span.into())));
             }
             Event::Start(Tag::Link { dest_url, .. }) => match served_target(page, dest_url) {
                 Some(target) => *dest_url = CowStr::from(target),
@@ -113,23 +87,8 @@ fn served_target(from: &Page, target: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn values<'a>(html: &'a str, opening: &'a str) -> impl Iterator<Item = &'a str> {
-        html.split(opening).skip(1).map(|rest| rest.split('"').next().unwrap())
-    }
-
     fn page<'a>(html: &'a str, name: &str) -> &'a str {
         html.split_once(&format!("class=\"page\" id=\"{name}\"")).unwrap().1.split_once("</section>").unwrap().0
-    }
-
-    #[test]
-    fn every_link_and_every_released_anchor_has_exactly_one_target() {
-        let Guide { contents, text } = render(EXAMPLE_HTTP, EXAMPLE_WS);
-        let links = values(&contents, "href=\"#").chain(values(&text, "href=\"#"));
-        let released = RELEASED_ANCHORS.iter().map(|(old, _)| *old).chain(["channels", "patterns", "errors", "limits"]);
-        let ids: Vec<&str> = values(&text, " id=\"").collect();
-        for anchor in links.chain(released) {
-            assert_eq!(ids.iter().filter(|id| **id == anchor).count(), 1, "#{anchor}");
-        }
     }
 
     #[test]

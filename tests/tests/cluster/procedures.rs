@@ -1,4 +1,4 @@
-//! The procedures of `docs/cluster-operations.md`, run from its text while durable messages are published.
+//! The procedures of `docs/cluster.md`, run from its text while durable messages are published.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Output};
@@ -14,7 +14,7 @@ use crate::durable::{DURABLE, partition, publish, texts, with_disks};
 
 /// The lines of the first shell example after a heading.
 fn procedure(heading: &str) -> Vec<&'static str> {
-    let (_, section) = include_str!("../../../docs/cluster-operations.md").split_once(&format!("# {heading}\n")).unwrap();
+    let (_, section) = include_str!("../../../docs/cluster.md").split_once(&format!("# {heading}\n")).unwrap();
     section.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0.lines().collect()
 }
 

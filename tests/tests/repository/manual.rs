@@ -8,6 +8,7 @@ use std::path::Path;
 
 use wrs_core::unstable::pattern::Pattern;
 use wrs_core::unstable::settings::settings;
+use wrs_core::unstable::web::{self, PageContext, Pages};
 use wrs_manual::{Page, SECTIONS};
 
 const README: &str = include_str!("../../../README.md");
@@ -28,9 +29,9 @@ fn count(text: &str, term: &str) -> usize {
 #[test]
 fn common_search_terms_find_the_right_page() {
     for (term, name) in [
-        ("reconnect", "reconnect"),
+        ("reconnect", "history"),
         ("expire", "channels"),
-        ("persist", "persistence"),
+        ("persist", "durability"),
         ("sse", "subscribe"),
         ("webhook", "webhooks"),
         ("publish", "publish"),
@@ -61,6 +62,28 @@ fn every_page_is_served_and_listed_in_the_readme() {
         assert!(markdown.starts_with("# "), "{name}.md has no title");
         assert!(README.contains(&format!("(docs/{name}.md)")), "the README does not link to {name}.md");
     }
+}
+
+#[test]
+fn every_link_and_every_released_anchor_has_exactly_one_target() {
+    let context = PageContext {
+        tls: false,
+        domain: "relay.example".to_owned(),
+        public_port: 8080,
+        auth: false,
+        exposed_without_auth: false,
+        browser_only: false,
+        readme_markdown: None,
+        version: "1.2.3",
+    };
+    let html = String::from_utf8(Pages::new(&context).get(web::Page::Readme).body.to_vec()).unwrap();
+    let values = |opening| html.split(opening).skip(1).map(|rest| rest.split('"').next().unwrap());
+    let ids: Vec<&str> = values(" id=\"").collect();
+    let released = include_str!("../../released/c2d0500/anchors.txt").lines();
+    let moved = include_str!("../../../docs/moved.txt").lines().filter(|line| !line.starts_with('#'));
+    let anchors = values("href=\"#").chain(released).chain(moved.flat_map(str::split_whitespace));
+    let broken: BTreeSet<&str> = anchors.filter(|anchor| ids.iter().filter(|id| *id == anchor).count() != 1).collect();
+    assert!(broken.is_empty(), "fix these links, or update docs/moved.txt: {broken:#?}");
 }
 
 #[test]
