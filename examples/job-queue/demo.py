@@ -1,4 +1,4 @@
-"""Adds jobs to a work queue, replaces workers that crash, and reports what became of each job. Usage: demo.py WRS_URL FOLDER"""
+"""Adds tasks to a work queue, replaces workers that crash, and reports what became of each task. Usage: demo.py WRS_URL FOLDER"""
 
 import contextlib
 import json
@@ -10,14 +10,14 @@ import time
 
 from workqueue import Queue, request
 
-JOBS = 20
+TASKS = 20
 WORKERS = 3
-# A short lease, so that the demo need not wait long for the job of a crashed worker.
+# A short lease, so that the demo need not wait long for the task of a crashed worker.
 SETTINGS = {"pattern": "work-queue", "queue": {"lease": "1s", "attempts": 3, "backoff": "100ms"}}
 
 
 def supervise(queue: Queue, results: pathlib.Path) -> int:
-    """Keeps the workers running until no job is left. Returns the number of crashes."""
+    """Keeps the workers running until no task is left. Returns the number of crashes."""
     script = pathlib.Path(__file__).with_name("worker.py")
     workers: list[subprocess.Popen[bytes]] = []
     try:
@@ -36,15 +36,15 @@ def supervise(queue: Queue, results: pathlib.Path) -> int:
 def main(relay: str, results: pathlib.Path) -> None:
     created = request(f"{relay}/channels", body=json.dumps(SETTINGS))
     queue = Queue(f"{relay}/channels/{created['data']['id']}", created["token"])
-    # The first job crashes every worker that takes it.
+    # The first task crashes every worker that takes it.
     queue.add(json.dumps({"id": 0, "limit": -1}))
-    for number in range(1, JOBS + 1):
+    for number in range(1, TASKS + 1):
         queue.add(json.dumps({"id": number, "limit": number * 1000}))
-    print(f"Added {JOBS} jobs, and one that crashes every worker.", flush=True)
+    print(f"Added {TASKS} tasks, and one that crashes every worker.", flush=True)
 
     crashes = supervise(queue, results)
-    done = len(list(results.glob("job-*")))
-    print(f"\n{done} of {JOBS} jobs are done, although workers crashed {crashes} times.")
+    done = len(list(results.glob("task-*")))
+    print(f"\n{done} of {TASKS} tasks are done, although workers crashed {crashes} times.")
     for letter in queue.dead_letters():
         print(f"Dead letter after {letter['attempts']} attempts ({letter['reason']}): {letter['data']}")
 

@@ -1,4 +1,4 @@
-"""Counts the primes below a limit for each job, and crashes now and then. Usage: QUEUE_TOKEN=… worker.py NAME QUEUE_URL FOLDER"""
+"""Counts the primes below a limit for each task, and crashes now and then. Usage: QUEUE_TOKEN=… worker.py NAME QUEUE_URL FOLDER"""
 
 import contextlib
 import json
@@ -17,16 +17,16 @@ def count_primes(limit: int) -> int:
 def work(name: str, queue: Queue, results: pathlib.Path) -> None:
     while True:
         task = queue.lease()
-        job = json.loads(task.data)
-        label = f"{name}: job {job['id']}, attempt {task.attempt}"
-        if job["limit"] < 0 or (job["id"] % 7 == 0 and task.attempt == 1):
+        work = json.loads(task.data)
+        label = f"{name}: task {work['id']}, attempt {task.attempt}"
+        if work["limit"] < 0 or (work["id"] % 7 == 0 and task.attempt == 1):
             say(f"{label}: crashed")
-            # No cleanup and no nack, as after a segmentation fault. The job returns to the queue when its lease expires.
+            # No cleanup and no nack, as after a segmentation fault. The task returns to the queue when its lease expires.
             os._exit(1)
-        primes = count_primes(job["limit"])
-        # A job can run twice, so writing its result must be safe to repeat. Ack only after that.
-        (results / f"job-{job['id']}").write_text(str(primes))
-        say(f"{label}: {primes} primes below {job['limit']}")
+        primes = count_primes(work["limit"])
+        # A task can run twice, so writing its result must be safe to repeat. Ack only after that.
+        (results / f"task-{work['id']}").write_text(str(primes))
+        say(f"{label}: {primes} primes below {work['limit']}")
         queue.ack(task)
 
 

@@ -29,11 +29,11 @@ describe('work queues and durable channels', { concurrency: true }, () => {
   before(async () => { if (!withoutChromium) browser = await startBrowser(); });
   after(async () => { await browser?.close(); });
 
-  test('the job queue example finishes every job although its workers crash', async () => {
+  test('the work queue example finishes every task although its workers crash', async () => {
     const { stdout } = await promisify(execFile)(example('job-queue/start'), { env: environment(), timeout: 4 * PATIENCE_MS });
-    assert.match(stdout, /job 20, attempt \d: 2262 primes below 20000/);
-    assert.match(stdout, /job 0, attempt 1: crashed/);
-    assert.match(stdout, /\n20 of 20 jobs are done, although workers crashed \d+ times\.\nDead letter after 3 attempts \(expired\): \{"id": 0,.*\n$/);
+    assert.match(stdout, /task 20, attempt \d: 2262 primes below 20000/);
+    assert.match(stdout, /task 0, attempt 1: crashed/);
+    assert.match(stdout, /\n20 of 20 tasks are done, although workers crashed \d+ times\.\nDead letter after 3 attempts \(expired\): \{"id": 0,.*\n$/);
   });
 
   test('the token stream example survives a crash and a reload, and then ends', { skip: withoutChromium }, async (t) => {

@@ -48,7 +48,7 @@ macro_rules! example_scenarios {
     };
 }
 
-// All five patterns, and what a host must guarantee according to docs/embedding.md.
+// The patterns without storage, and what a host must guarantee according to docs/embedding.md.
 example_scenarios! {
     patterns {
         echo_gives_a_message_back_to_its_sender_alone

@@ -1,4 +1,4 @@
-//! The five patterns and each of their rules.
+//! The patterns without storage, and each of their rules.
 //!
 //! That somebody gets nothing is shown by what the same sender sends next: order per sender is kept, so that what comes
 //! first is all there was.
