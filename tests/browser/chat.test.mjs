@@ -1,4 +1,4 @@
-// Runs examples/chat as its guide says, and the quick start's recipe for users.
+// Runs examples/chat as its guide says.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -13,8 +13,8 @@ import { BINARY } from './node_of_wrs.mjs';
 import { PATIENCE_MS } from './users.mjs';
 
 const root = fileURLToPath(new URL('../../', import.meta.url));
-// Three ports of its own for each process that runs this, below those that systems give to connections.
-const PORT = 10000 + process.pid % 1000 * 3;
+// Two ports of its own for each process that runs this, below those that systems give to connections.
+const PORT = 10000 + process.pid % 1000 * 2;
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 const read = (path) => readFileSync(join(root, path), 'utf8');
 const chatGuide = () => read('docs/examples.md').split(/^## /m).find((part) => part.startsWith('A team chat\n'));
@@ -103,20 +103,5 @@ describe('applications with users', { skip: withoutChromium, concurrency: true }
     assert.deepEqual([await readFeed('bob'), (await asBob('login', 'bob')).status], [401, 403]);
     await admin.shows('online', ['admin (moderator)']);
     assert.deepEqual(uncaught, []);
-  });
-
-  test('the quick start leads from nothing to a user in a named room', async (t) => {
-    const section = read('docs/quickstart.md').split(/^## /m).find((part) => part.startsWith('Add users and named channels\n'));
-    const steps = blocks(section.replaceAll('127.0.0.1:8080', `127.0.0.1:${PORT + 2}`));
-    const of = (wanted) => steps.filter(({ language }) => language === wanted).map(({ text }) => text).join('');
-    const printed = shell(t, `${of('sh')}wait`, { WRS_API_PORT: String(PORT + 2), WRS_NODE_PORT: '0' });
-    await printed(/the message was sent/);
-    const [token] = await printed(/^eyJ\S+$/m);
-    const page = await browser.newPage();
-    const logged = [];
-    page.on('console', (message) => logged.push(message.text()));
-    await page.goto(`http://127.0.0.1:${PORT + 2}/wrs.js`);
-    await page.addScriptTag({ type: 'module', content: of('js').replace('JWT', token) });
-    await soon(() => logged.filter((line) => line.includes('ada')).sort(), ['ada: hello', 'ada: hello from the browser', 'online: ada']);
   });
 });

@@ -23,11 +23,10 @@ function snippets(file, heading) {
   return [...section.matchAll(/^```(\w+)\n([^]*?)^```/gm)].map(([, language, text]) => ({ language, text }));
 }
 
-// Stands in for the README's three cargo commands, which would rebuild the server and rerun the tests. CI runs them itself.
+// Stands in for the README's cargo commands, which would rebuild the server. CI runs them itself.
 const CARGO = `#!/bin/sh
 case "$*" in
   'run --release') exec "$WRS_BIN" ;;
-  'test --workspace') ;;
   'install --locked --path '*) grep -qx 'name = "wrs"' "${root}$4/Cargo.toml" ;;
   *) echo "unexpected: cargo $*" >&2; exit 1 ;;
 esac
@@ -70,46 +69,73 @@ async function run(commands) {
   return running.heard.out;
 }
 
+// Waits for a pattern in the output of a shell, and returns the match.
+function printedBy({ heard }, pattern) {
+  return eventually(() => pattern.test(heard.out), true, 20000)
+    .then(() => pattern.exec(heard.out), () => assert.fail(`no ${pattern} in ${heard.out}${heard.err}`));
+}
+
+// Runs a script in a page of the server at `origin`, and waits until it has logged these lines in any order.
+async function expectInBrowser(t, origin, script, lines) {
+  const browser = await startBrowser();
+  t.after(() => browser.close());
+  const page = await browser.newPage();
+  const logged = new Set();
+  page.on('console', (message) => logged.add(message.text()));
+  await page.goto(`${origin}/wrs.js`);
+  await page.addScriptTag({ type: 'module', content: script.replaceAll('127.0.0.1:8080', new URL(origin).host) });
+  await eventually(() => lines.filter((line) => logged.has(line)), lines, 20000);
+}
+
+const inLanguage = (wanted, blocks) => blocks.filter(({ language }) => language === wanted).map(({ text }) => text).join('');
+const BOB_JOINS = ['ada: hello', 'bob: hello from the browser', 'online: bob'];
+
 describe('examples', () => {
   let node;
   before(async () => { node = await startNode(); });
   after(async () => { await node?.stop(); });
 
-  test('the examples of the README work in order, as printed', { skip: withoutChromium }, async (t) => {
-    const [{ text: start }, ...blocks] = snippets('README.md');
-    const server = shell(start, { WRS_API_PORT: '0', WRS_NODE_PORT: '0' });
-    t.after(() => server.stop());
-    const listening = () => /http:\/\/127\.0\.0\.1:(\d+)/.exec(server.heard.out);
-    await eventually(() => server.heard.err || listening() !== null, true, 20000);
-    const [origin, port] = listening();
-    await eventually(async () => (await fetch(`${origin}/readyz`)).status, 200, 20000);
-    const terminal = shell('exec bash --norc -eu -o pipefail', { WRS_API_PORT: port });
+  test('the README leads to a user in a named room, as printed', { skip: withoutChromium }, async (t) => {
+    const blocks = snippets('README.md', 'Get started');
+    assert.equal(blocks.length + snippets('README.md', 'Run without setup').length, snippets('README.md').length, 'every block is tested');
+    const port = String(TICKER_PORT + 7);
+    const terminal = shell(`${inLanguage('sh', blocks)}wait`, { WRS_API_PORT: port, WRS_NODE_PORT: '0' });
     t.after(() => terminal.stop());
-    const printed = (pattern) => eventually(() => pattern.test(terminal.heard.out), true, 20000)
-      .then(() => pattern.exec(terminal.heard.out), () => assert.fail(`no ${pattern} in ${terminal.heard.out}${terminal.heard.err}`));
-    const browser = await startBrowser();
-    t.after(() => browser.close());
+    // Only the cursor and the time differ from run to run.
+    const message = inLanguage('json', blocks).trim().replace(/[{}]/g, '\\$&').replace(/"\w+-1"/, '"[^"]+-1"').replace(/\d{13}/, '\\d+');
+    await printedBy(terminal, new RegExp(message));
+    const [token] = await printedBy(terminal, /eyJ\S+/);
+    await expectInBrowser(t, `http://127.0.0.1:${port}`, inLanguage('js', blocks).replace('JWT', token), BOB_JOINS);
+  });
 
-    assert.deepEqual(new Set(blocks.map(({ language }) => language)), new Set(['sh', 'json', 'js']));
-    for (const [at, { language, text }] of blocks.entries()) {
-      if (language === 'sh') {
-        terminal.type(`${text}echo "block ${at} done"\n`);
-        await printed(new RegExp(`block ${at} done`));
-      } else if (language === 'json') {
-        // Only the cursor and the time differ from run to run.
-        await printed(new RegExp(text.trim().replace(/[{}]/g, '\\$&').replace(/"\w+-1"/, '"[^"]+-1"').replace(/\d{13}/, '\\d+')));
-        terminal.type('kill $!\n');
-      } else {
-        const [, id, token] = await printed(/^([0-9A-F-]+) ([0-9A-F]+)$/m);
-        const page = await browser.newPage();
-        const logged = [];
-        page.on('console', (message) => logged.push(message.text()));
-        await page.goto(`${origin}/wrs.js`);
-        await page.addScriptTag({ type: 'module', content: text.replaceAll('http://127.0.0.1:8080', origin).replace('/ID', `/${id}`).replace('TOKEN', token) });
-        await eventually(() => logged.filter((line) => line.startsWith('hello')), ['hello', 'hello from the browser'], 20000);
-      }
-    }
-    await printed(/^hello, world$/m);
+  test('the README runs a server without setup, as printed', async (t) => {
+    const [start, use] = snippets('README.md', 'Run without setup');
+    const server = shell(start.text, { WRS_API_PORT: '0', WRS_NODE_PORT: '0' });
+    t.after(() => server.stop());
+    const [origin, port] = await printedBy(server, /http:\/\/127\.0\.0\.1:(\d+)/);
+    await eventually(async () => (await fetch(`${origin}/readyz`)).status, 200, 20000);
+    const terminal = shell(`${use.text}wait`, { WRS_API_PORT: port });
+    t.after(() => terminal.stop());
+    await printedBy(terminal, /^hello, world$/m);
+  });
+
+  test('the quick start leads to a user in a named room, as printed', { skip: withoutChromium }, async (t) => {
+    const blocks = ['Publish as a user', 'Subscribe'].flatMap((heading) => snippets('docs/quickstart.md', heading));
+    const port = String(TICKER_PORT + 8);
+    const terminal = shell(inLanguage('sh', blocks), { WRS_API_PORT: port, WRS_NODE_PORT: '0' });
+    t.after(() => terminal.stop());
+    await printedBy(terminal, /"data":"hello","user":"ada"/);
+    const [token] = await printedBy(terminal, /eyJ\S+/);
+    await expectInBrowser(t, `http://127.0.0.1:${port}`, inLanguage('js', blocks).replace('JWT', token), BOB_JOINS);
+    await printedBy(terminal, /"data":"hello from the browser","user":"bob"/);
+  });
+
+  test('the quick start gives a client a scoped token', { skip: withoutChromium }, async (t) => {
+    const here = (text) => text.replaceAll('http://127.0.0.1:8080', node.origin);
+    const { token, data: { id } } = JSON.parse(await run(here(snippets('docs/quickstart.md', 'Create a channel')[0].text)));
+    const [scope, connect] = snippets('docs/quickstart.md', 'Connect with a WebSocket').map(({ text }) => text.replace('/ID', `/${id}`));
+    const scoped = JSON.parse(await run(here(scope).replace('TOKEN', token)));
+    await expectInBrowser(t, node.origin, connect.replace('SCOPED', scoped.token), ['hello']);
   });
 
   test('the news ticker goes on when its node is killed', { skip: withoutChromium }, async () => {
@@ -151,74 +177,6 @@ describe('examples', () => {
     const promised = JSON.parse(/# (\{.*\})/.exec(text)[1]);
     assert.ok(origin);
     assert.deepEqual({ origin: promised.origin, ...reply }, promised);
-  });
-
-  test('a backend creates channels, and its users hold tokens', { skip: withoutChromium }, async () => {
-    const [{ text: settings }, { text: backend }, { text: page }, { text: revoke }] = snippets('docs/backend.md');
-    const port = String(TICKER_PORT + 9);
-    // The relay runs as the page says, but on a port of its own, and the backend knows the token from the same variable.
-    const [, rules] = /(WRS_AUTH_RESOURCES)=manage/.exec(settings);
-    const guarded = await startNode({ WRS_AUTH: 'true', WRS_AUTH_TOKEN: 'not-for-users', [rules]: 'manage' });
-    const here = (text) => text.replaceAll('http://127.0.0.1:8080', guarded.origin)
-      .replaceAll('ws://127.0.0.1:8080', guarded.origin.replace('http', 'ws')).replaceAll('8000', port);
-    const env = { WRS_AUTH_TOKEN: 'not-for-users' };
-    const serving = shell(`exec python3 - <<'END'\n${here(backend)}\nEND`, env);
-    const browser = await startBrowser();
-    try {
-      await eventually(() => fetch(`http://127.0.0.1:${port}/lobby`).then((answer) => answer.status, () => 0), 200);
-      const users = await Promise.all(['ada', 'bob'].map(async (user) => {
-        const tab = await browser.newPage();
-        const heard = [];
-        tab.on('console', (message) => heard.push(message.text()));
-        await tab.goto(`http://127.0.0.1:${port}/lobby`);
-        return { heard, join: () => tab.evaluate(`(async () => { ${here(page).replace('user=ada', `user=${user}`)}; window.ws = ws; ws.onclose = (event) => console.log(event.code); })()`) };
-      }));
-      const [ada, bob] = users;
-      await bob.join();
-      await eventually(() => bob.heard.some((line) => line.includes('may-not-send')), true);
-      await ada.join();
-      await eventually(() => [ada.heard.at(-1), bob.heard.at(-1)], ['hello', 'hello']);
-      const { id } = await (await fetch(`http://127.0.0.1:${port}/lobby`)).json();
-      const headers = { Authorization: 'Bearer not-for-users' };
-      const { data } = await (await fetch(`${guarded.origin}/channels/${id}/tokens`, { headers })).json();
-      const speaker = data.find((token) => token.may.includes('send'));
-      const put = shell(here(revoke).replace('TOKEN-ID', speaker.id).replace('/ID/', `/${id}/`), env);
-      await put.ended;
-      await put.stop();
-      await eventually(() => ada.heard.at(-1), '4401');
-      assert.equal(bob.heard.at(-1), 'hello');
-    } finally {
-      await browser.close();
-      await serving.stop();
-      await guarded.stop();
-    }
-  });
-
-  test('the backend keeps a room working when it restarts, and when wrs restarts', async (t) => {
-    const [, { text: backend }] = snippets('docs/backend.md');
-    const [port, relayPort] = [String(TICKER_PORT + 8), String(TICKER_PORT + 7)];
-    const settings = { WRS_API_PORT: relayPort, WRS_AUTH: 'true', WRS_AUTH_TOKEN: 'not-for-users', WRS_AUTH_RESOURCES: 'manage' };
-    let relay = await startNode(settings);
-    t.after(() => relay.stop());
-    // Each line of input restarts the backend.
-    const script = `cat >backend.py <<'END'\n${backend.replace('8080', relayPort).replace('8000', port)}END\n`;
-    const serving = shell(`${script}while true; do python3 backend.py & read -r; kill $!; wait $! || echo stopped; done`, settings);
-    t.after(() => serving.stop());
-    const enter = async () => {
-      let room;
-      await eventually(() => fetch(`http://127.0.0.1:${port}/lobby?user=ada`).then(async (response) => {
-        room = await response.json();
-        return (await fetch(`${relay.origin}/channels/${room.id}/messages?token=${room.token}`, { method: 'POST', body: 'hi' })).ok;
-      }, () => false), true, 20000);
-      return room;
-    };
-    const first = await enter();
-    serving.type('\n');
-    await eventually(() => serving.heard.out, 'stopped\n');
-    assert.deepEqual(await enter(), first);
-    await relay.stop();
-    relay = await startNode(settings);
-    assert.notEqual((await enter()).id, first.id);
   });
 
   test('the reconnect example resumes without a gap or a duplicate', { skip: withoutChromium }, async (t) => {

@@ -17,6 +17,7 @@ import time
 import pytest
 import requests
 import trustme
+from gateways import API_TOKEN, BEARER, SECRET, user_token
 from websockets.sync.client import connect
 
 HERE = pathlib.Path(__file__).resolve().parent
@@ -72,8 +73,8 @@ def run(tmp_path):
         process.wait()
 
 
-def prepare(folder, language, port, channel, token):
-    """The example in a folder, ready to run, on this channel: its command."""
+def prepare(folder, language, port, token):
+    """Builds the example in a folder, and returns its command."""
     file, build, command, is_at_hand = CLIENTS[language]
     if not is_at_hand:
         pytest.skip(f"nothing here runs {language}")
@@ -82,8 +83,7 @@ def prepare(folder, language, port, channel, token):
             subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=HERE, check=True)
         (folder / "node_modules").symlink_to(HERE / "node_modules")
     [example] = examples("clients.md", language)
-    example = example.replace("127.0.0.1:8080", f"127.0.0.1:{port}")
-    example = example.replace("channels/ID/", f"channels/{channel}/").replace("TOKEN", token)
+    example = example.replace("127.0.0.1:8080", f"127.0.0.1:{port}").replace("TOKEN", token)
     (folder / file).write_text(example, encoding="utf-8")
     if build:
         environment = os.environ | GO | {"GOCACHE": str(folder / "cache")}
@@ -91,29 +91,22 @@ def prepare(folder, language, port, channel, token):
     return command
 
 
-@pytest.mark.parametrize("language", CLIENTS)
-def test_a_client_says_hello_and_prints_what_it_hears(server, run, tmp_path, language):
-    channel, token = create(server.http)
-    command = prepare(tmp_path, language, server.port, channel, token)
-    with connect(f"{server.ws}/channels/{channel}/connect?token={token}&echo=false") as other:
-        client = run(*command, stdout=subprocess.PIPE, text=True)
-        assert other.recv(timeout=SOON) == "hello"
-        other.send("and hello to you")
-        assert [client.stdout.readline(), client.stdout.readline()] == ["hello\n", "and hello to you\n"]
-
-
 class Line:
     """A way to a server that can be cut, as when a node dies."""
 
     def __init__(self, port):
         self.target, self.ends = port, []
+        self.is_up = threading.Event()
+        self.is_up.set()
         self.door = socket.create_server(("127.0.0.1", 0))
         self.port = self.door.getsockname()[1]
         threading.Thread(target=self.admit, daemon=True).start()
 
     def admit(self):
         while True:
-            pair = [self.door.accept()[0], socket.create_connection(("127.0.0.1", self.target))]
+            client = self.door.accept()[0]
+            self.is_up.wait()
+            pair = [client, socket.create_connection(("127.0.0.1", self.target))]
             self.ends += pair
             for one, other in (pair, pair[::-1]):
                 threading.Thread(target=self.carry, args=(one, other), daemon=True).start()
@@ -126,27 +119,35 @@ class Line:
             other.shutdown(socket.SHUT_WR)
 
     def cut(self):
+        """Ends all connections. New ones wait until `is_up` is set."""
+        self.is_up.clear()
         for end in self.ends:
             with contextlib.suppress(OSError):
                 end.shutdown(socket.SHUT_RDWR)
 
 
-@pytest.mark.parametrize("language", ["python", "mjs"])
-@pytest.mark.parametrize("how", ["deleted", "revoked"])
-def test_a_client_connects_again_until_it_is_closed_for_good(server, run, tmp_path, language, how):
-    channel, owner = create(server.http)
-    head = {"Authorization": f"Bearer {owner}"}
-    address = f"{server.http}/channels/{channel}"
-    given = requests.post(f"{address}/tokens", json={"may": ["receive", "send"]}, headers=head, timeout=SOON).json()
+@pytest.mark.parametrize(("language", "end"), [*((language, "revoked") for language in CLIENTS), ("python", "deleted"), ("mjs", "deleted")])
+def test_a_client_resumes_from_its_cursor_until_it_is_closed_for_good(start, run, tmp_path, language, end):
+    namespaces = json.dumps({"room": {"pattern": "pub-sub", "history": True}})
+    server = start(WRS_AUTH="true", WRS_AUTH_RESOURCES="manage", WRS_AUTH_TOKEN=API_TOKEN, WRS_JWT_SECRET=SECRET, WRS_NAMESPACES=namespaces)
+
+    def call(method, path, body=None):
+        requests.request(method, server.http + path, data=body, headers=BEARER, timeout=SOON).raise_for_status()
+
     line = Line(server.port)
-    command = prepare(tmp_path, language, line.port, channel, given["token"])
-    client = run(*command, stdout=subprocess.PIPE, text=True)
+    client = run(*prepare(tmp_path, language, line.port, user_token()), stdout=subprocess.PIPE, text=True)
     assert client.stdout.readline() == "hello\n"
     line.cut()
-    assert client.stdout.readline() == "hello\n"
-    gone = address if how == "deleted" else f"{address}/tokens/{given['data']['id']}"
-    assert requests.delete(gone, headers=head, timeout=SOON).status_code == 200
-    assert client.wait(SOON) == 0
+    # Longer than the read buffer of any example.
+    missed = "while away " * 1000
+    call("POST", "/channels/room:lobby/messages", missed)
+    line.is_up.set()
+    assert [client.stdout.readline(), client.stdout.readline()] == [f"{missed}\n", "hello\n"]
+    if end == "revoked":
+        call("POST", "/revocations", '{"user":"ada"}')
+    else:
+        call("DELETE", "/channels/room:lobby")
+    assert (client.wait(SOON), client.stdout.read()) == (0, "")
 
 
 def free_port():
