@@ -47,7 +47,7 @@
 //! |---|---|---|
 //! | `--server NAME=COMMAND` | `wrs=target/release/wrs` | a wrs server, which gets its port in `WRS_API_PORT`; repeatable |
 //! | `--peer NAME=COMMAND` | | a peer that serves `/echo` and `/pub`; `{port}` is replaced with its port |
-//! | `--peer-binary NAME=PATH` | | a peer that also supports many channels, TLS and compression; see `docs/performance.md` |
+//! | `--peer-binary NAME=PATH` | | a peer that also supports many channels, TLS and compression; see `benches/PEERS.md` |
 //! | `--without NAME,…` | | skip peers from `benches/peers` |
 //! | `--cells NAME,…` | `fanout,echo` | name prefixes of the cells to run |
 //! | `--rounds`, `--seconds`, `--warm-up` | 5, 1, 0.3 | number of rounds, measured seconds, warm-up seconds |

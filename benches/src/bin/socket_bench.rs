@@ -143,7 +143,7 @@ mod linux {
         if entrants.is_empty() { Err("no server to measure: build one, or name one".into()) } else { Ok(entrants) }
     }
 
-    /// A peer that was built elsewhere, from `NAME=PATH`. `docs/performance.md` says what it must do.
+    /// A peer that was built elsewhere, from `NAME=PATH`. `benches/PEERS.md` says what it must do.
     fn peer_binary(pair: &str) -> Result<Entrant, String> {
         let (name, path) = pair.split_once('=').ok_or_else(|| format!("--peer-binary {pair}: expected NAME=PATH"))?;
         let path = std::fs::canonicalize(path).map_err(|error| format!("--peer-binary {pair}: {error}"))?;
