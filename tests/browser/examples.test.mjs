@@ -75,15 +75,15 @@ function printedBy({ heard }, pattern) {
     .then(() => pattern.exec(heard.out), () => assert.fail(`no ${pattern} in ${heard.out}${heard.err}`));
 }
 
-// Runs a script in a page of the server at `origin`, and waits until it has logged these lines in any order.
+// Runs a script as in the developer console of the server's test client, and waits until it has logged these lines in any order.
 async function expectInBrowser(t, origin, script, lines) {
   const browser = await startBrowser();
   t.after(() => browser.close());
   const page = await browser.newPage();
   const logged = new Set();
   page.on('console', (message) => logged.add(message.text()));
-  await page.goto(`${origin}/wrs.js`);
-  await page.addScriptTag({ type: 'module', content: script.replaceAll('127.0.0.1:8080', new URL(origin).host) });
+  await page.goto(`${origin}/client`);
+  await page.evaluate(`(async () => { ${script.replaceAll('127.0.0.1:8080', new URL(origin).host)} })()`);
   await eventually(() => lines.filter((line) => logged.has(line)), lines, 20000);
 }
 
