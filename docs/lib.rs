@@ -85,6 +85,8 @@ pub static SECTIONS: &[Section] = &[
     Section {
         title: "Operations",
         pages: &[
+            page!("production", starts_server: true),
+            page!("configuration", starts_server: true),
             page!("settings", starts_server: true),
             page!("limits"),
             page!("cluster", starts_server: true),

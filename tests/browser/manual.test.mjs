@@ -68,7 +68,7 @@ describe('the manual', { skip: withoutChromium }, () => {
     const { page, leave } = await visit(browser, node.origin, '/readme');
     assert.deepEqual(await page.locator('pre code').allTextContents(), source);
     const languages = (selector) => page.$$eval(selector, (all) => [...new Set(all.map(({ dataset }) => dataset.language))].filter(Boolean).sort());
-    assert.deepEqual(await languages('pre code:has(span)'), await languages('pre code'));
+    assert.deepEqual(await languages('pre code:has(span)'), (await languages('pre code')).filter((language) => language !== 'text'));
     await leave();
   });
 

@@ -23,8 +23,8 @@ def installed(program: str) -> str:
     return path
 
 
-def eventually(condition: Callable[[], object], describe: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE
+def eventually(condition: Callable[[], object], describe: Callable[[], object], patience: float = PATIENCE) -> None:
+    deadline = time.monotonic() + patience
     while not condition():
         assert time.monotonic() < deadline, describe()
         time.sleep(0.03)
@@ -55,8 +55,8 @@ class Process:
             for line in output:
                 self.lines.append(line)
 
-    def logged(self, pattern: str) -> re.Match[str]:
-        eventually(lambda: re.search(pattern, "".join(self.lines)), lambda: f"no {pattern} in {self.lines}")
+    def logged(self, pattern: str, patience: float = PATIENCE) -> re.Match[str]:
+        eventually(lambda: re.search(pattern, "".join(self.lines)), lambda: f"no {pattern} in {self.lines}", patience)
         found = re.search(pattern, "".join(self.lines))
         assert found
         return found

@@ -20,7 +20,7 @@ const GRAMMARS = new Map([
   ['python', { comment: HASH_COMMENT, string: STRING, keyword: keywords('None as async await break class def else except for from if import in raise return try with'), number: NUMBER }],
   ['http', { keyword: /^[A-Z]+(?= )/, name: /^[\w-]+(?=:)/ }],
   ...['js', 'mjs', 'tsx', 'html', 'go', 'csharp', 'cpp'].map((language) => [language, C_LIKE]),
-  ...['yaml', 'ini', 'nginx', 'caddy', 'haproxy'].map((language) => [language, CONFIG]),
+  ...['yaml', 'toml', 'ini', 'nginx', 'caddy', 'haproxy'].map((language) => [language, CONFIG]),
 ]);
 
 /** @param {HTMLElement} code A code block with `data-language`. */
