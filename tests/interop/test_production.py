@@ -5,7 +5,7 @@ import sys
 
 import requests
 import trustme
-from processes import PATIENCE, Process
+from processes import PATIENCE, Process, eventually
 from test_docs import DOCS, HERE, examples, free_port
 
 HOSTS = {"one.example": "127.0.0.2", "two.example": "127.0.0.3", "three.example": "127.0.0.4"}
@@ -26,7 +26,7 @@ def commands():
     return script
 
 
-def test_the_production_page_leads_to_a_cluster_that_is_backed_up_and_upgraded(binary, stack, tmp_path):
+def test_the_production_page_leads_to_a_cluster_that_is_backed_up_and_upgraded(binary, stack, start, tmp_path):
     (tmp_path / "bin").mkdir()
     programs = {"wrs": binary} | {name: f"{sys.executable} {HERE}/machines.py {tmp_path} {name}" for name in ("ssh", "scp", "systemctl")}
     for name, command in programs.items():
@@ -50,13 +50,16 @@ def test_the_production_page_leads_to_a_cluster_that_is_backed_up_and_upgraded(b
     terminal = Process(stack, ["bash", "--norc", "-c", script], settings)
     assert terminal.logged(r"exit code (\d+)\n", patience=5 * PATIENCE)[1] == "0", "".join(terminal.lines)
 
-    bearer = {"Authorization": f"Bearer {(tmp_path / 'relay/secrets/api-token').read_text()}"}
+    token = (tmp_path / "relay/secrets/api-token").read_text()
+    bearer = {"Authorization": f"Bearer {token}"}
     for host in HOSTS.values():
         url = f"https://{host}:{port}"
         assert len((tmp_path / host / "pids").read_text().split()) >= 2, "the upgrade has restarted the node"
         assert requests.get(f"{url}/channels", verify=ca, timeout=PATIENCE).status_code == 401
         cluster = requests.get(f"{url}/cluster", headers=bearer, verify=ca, timeout=PATIENCE).json()["data"]
         assert len(cluster["storage"]["replicas"]) == 3
-    leased = requests.post(f"{url}/channels/jobs:test/leases?wait=30s", headers=bearer, verify=ca, timeout=PATIENCE)
-    assert [task["data"] for task in leased.json()["data"]] == ["first task"]
-    assert b"jobs:test" in (tmp_path / "wrs-data.tar").read_bytes()
+    restored = start(WRS_DATA_DIR=str(tmp_path / "restored"), WRS_AUTH="true", WRS_AUTH_TOKEN=token)
+    eventually(lambda: requests.get(f"{restored.http}/readyz", timeout=PATIENCE).ok, lambda: "the restored node is not ready")
+    for server in (url, restored.http):
+        leased = requests.post(f"{server}/channels/jobs:test/leases?wait=30s", headers=bearer, verify=ca, timeout=PATIENCE)
+        assert [task["data"] for task in leased.json()["data"]] == ["first task"]
