@@ -37,7 +37,7 @@ impl Summaries {
     }
 
     pub(super) fn on_epoch_opened(&mut self, bus: &mut Bus) {
-        let members = &bus.router.members;
+        let members = bus.members();
         self.others.retain(|node, _| members.node_of(*node).is_some());
         self.logged.retain(|node, _| members.node_of(*node).is_some());
         self.announce(bus);
@@ -51,7 +51,7 @@ impl Summaries {
 
     pub(super) fn on_summary(&mut self, bus: &mut Bus, node: Life, summary: NodeSummary) {
         if bus.shard() == GATE {
-            for shard in bus.router.others() {
+            for shard in bus.membership().siblings() {
                 let (to, body) = ((bus.addr().0, shard), Unicast::Summary(summary.clone()));
                 bus.send_to_shard(shard, Message::Unicast { to, from: (node, GATE), body });
             }
@@ -61,7 +61,7 @@ impl Summaries {
     }
 
     fn announce(&mut self, bus: &mut Bus) {
-        let members = bus.router.members.iter().filter(|(_, member)| member.version >= SUMMARY_SINCE);
+        let members = bus.members().iter().filter(|(_, member)| member.version >= SUMMARY_SINCE);
         let (own, nodes): (Vec<Life>, Vec<Life>) =
             members.filter_map(|(_, member)| member.life).partition(|node| *node == bus.addr().0);
         if bus.shard() == GATE && !own.is_empty() {
@@ -78,7 +78,7 @@ impl Summaries {
             return;
         }
         for (life, summary) in &self.others {
-            let Some(node) = bus.router.members.node_of(*life) else { continue };
+            let Some(node) = bus.members().node_of(*life) else { continue };
             let differences = self.own.differences(summary);
             if differences.is_empty() {
                 if self.logged.remove(life).is_some() {
@@ -89,6 +89,6 @@ impl Summaries {
                 self.logged.insert(*life, differences);
             }
         }
-        bus.router.metrics.set_gauge(Gauge::NodesWithOtherSettings, self.logged.len() as u64);
+        bus.metrics().set_gauge(Gauge::NodesWithOtherSettings, self.logged.len() as u64);
     }
 }

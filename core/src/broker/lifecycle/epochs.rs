@@ -84,8 +84,8 @@ impl Broker {
     pub(super) fn continue_opening(&mut self, cx: &mut Cx) {
         let bus = &mut self.shared.bus(cx);
         let Some(logs) = self.epochs.continue_opening(bus) else { return };
-        self.summaries.on_epoch_opened(bus);
         bus.router.authority.open(bus.epoch());
+        self.summaries.on_epoch_opened(bus);
         self.durable.on_epoch(bus);
         self.replication.open_epoch(bus, logs);
         self.subscriptions.request_again(bus, &mut self.readers);
