@@ -269,6 +269,20 @@ pub fn a_channel_ends_on_all_nodes(runtime: &Runtime) {
     }
 }
 
+pub fn a_client_limit_that_is_set_later_counts_the_clients_of_all_nodes(runtime: &Runtime) {
+    let cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);
+    let channel = cluster.node(0).channel("pub-sub");
+    let mut clients: Vec<_> = cluster.running().flat_map(|server| [(); 2].map(|()| server.join(&channel))).collect();
+    let target = format!("{}?token={}", channel.resource(), channel.token);
+    assert_eq!(cluster.node(1).send("PATCH", &target, &[], r#"{"clientLimit":6}"#).status, 200);
+    let status = |index: usize| cluster.node(index).ask(&channel.path(""), &[]).status;
+    // The limit is 6, so this needs the reports of all three nodes.
+    until("the owner has counted them", || (status(0) == 429).then_some(()));
+    assert_eq!([status(1), status(2)], [429; 2]);
+    drop(clients.pop());
+    until("the owner has heard of the departure", || (status(0) == 101).then_some(()));
+}
+
 pub fn a_client_limit_is_exact_over_nodes(runtime: &Runtime) {
     const LIMIT: usize = 20;
     let cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);

@@ -99,6 +99,7 @@ scenarios! {
         a_post_prolongs_a_channel_on_all_nodes
         a_channel_ends_on_all_nodes
         a_client_limit_is_exact_over_nodes
+        a_client_limit_that_is_set_later_counts_the_clients_of_all_nodes
         messages_cross_links_that_have_tls_and_a_secret [quick]
     }
     faults {

@@ -80,6 +80,11 @@ impl DurableTraffic {
         for (server, lease) in cluster.running().flat_map(|server| self.leases.iter().map(move |it| (server, it))) {
             insist(server.port, &self.held.below(&format!("leases/{lease}/extend"), ""), "");
         }
+        for server in cluster.running() {
+            // An upgraded node refuses the change, and an older one does not know the method.
+            let status = self.change_history(server, 1);
+            assert!(matches!(status, 405 | 503), "{status}");
+        }
         let ports = [1, 2].map(|step| cluster.node((replaced + step) % 3).port);
         let (history, jobs, mut confirmed) =
             (self.history.clone(), self.jobs.clone(), std::mem::take(&mut self.confirmed));
@@ -96,6 +101,11 @@ impl DurableTraffic {
             confirmed
         });
         self.client = Some((stop, client));
+    }
+
+    fn change_history(&self, server: &Server, size: u64) -> u16 {
+        let target = format!("{}?token={}", self.history.resource(), self.history.token);
+        server.send("PATCH", &target, &[], &format!(r#"{{"history":{{"size":{size}}}}}"#)).status
     }
 
     fn end_client(&mut self) {
@@ -129,6 +139,8 @@ impl DurableTraffic {
             insist(server.port, &self.held.below(&format!("leases/{lease}/ack"), ""), "");
         }
         assert_eq!(server.look(&self.held).unwrap()["leased"], 0);
+        assert_eq!(self.change_history(server, 2), 200);
+        assert!(cluster.running().all(|server| texts(server, &self.history).len() == 2));
         await_voters(cluster, 3);
         assert!(cluster.running().all(|server| server.metric("wrs_storage_undecodable_total") == 0));
     }
