@@ -124,7 +124,7 @@ pub(crate) struct Namespaces {
 
 impl Namespaces {
     pub(crate) fn limits(&self) -> impl Iterator<Item = (&str, NamespaceLimits)> {
-        self.0.iter().map(|(name, namespace)| (name.as_str(), namespace.limits))
+        self.by_name.iter().map(|(name, namespace)| (name.as_str(), namespace.limits))
     }
 
     /// The namespaces at start-up. [`prepare`](super::prepare) reports errors in them. Here, an error allows nothing.

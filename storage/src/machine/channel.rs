@@ -44,7 +44,7 @@ impl Header {
             Operation::Append(append) => self.append(update, append, origin),
             Operation::AppendWithin(append, quota) => self.append_within(update, append, quota, origin),
             Operation::Configure { revision, settings } => {
-                if revision > self.revision() {
+                if revision >= self.revision() {
                     self.extension.get_or_insert_default().revision = revision;
                     self.content.configure(settings);
                     // The timer trims a history in steps.

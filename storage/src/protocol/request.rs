@@ -74,7 +74,7 @@ pub enum Operation {
     /// Refuses writes for a few minutes if the channel has never had any, so that it can be deleted without losing one. Every
     /// replica must support that.
     CloseIfEmpty,
-    /// Replaces the channel's settings, unless it has this revision or a later one. Every replica must support that.
+    /// Replaces the channel's settings, unless it has a later revision. Every replica must support that.
     Configure {
         revision: u32,
         settings: Settings,
