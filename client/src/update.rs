@@ -16,7 +16,7 @@ use crate::stdio::{Input, Output};
 /// The grammar of `update`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "update (CHANNEL [TOKEN] | --namespace NAME) [--timeout MS] [...]",
-    about: "Changes a channel's settings, and keeps its data and clients. It needs the channel's own token or the API token.",
+    about: "Changes a channel's settings, and keeps its data and clients.",
     flags: &[
         flag("--namespace", "NAME", "give all its channels the namespace's current settings"),
         flag("--client-limit", "N", "maximum connected clients; -1 is unlimited"),

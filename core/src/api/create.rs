@@ -254,7 +254,7 @@ mod tests {
             ("5", "\"history\" is \"5\"; it must be true, false"),
             ("[]", "\"history\""),
             (r#"{"size":0}"#, "\"size\" of \"history\" is \"0\""),
-            (r#"{"ttl":-1}"#, "\"ttl\""),
+            (r#"{"ttl":-2}"#, "\"ttl\""),
             (r#"{"bytes":"lots"}"#, "\"bytes\""),
             (r#"{"size":1,"size":1}"#, "size"),
         ] {

@@ -99,6 +99,7 @@ faults! {
         SkipsGroupRestart, "live groups are not restarted after a change of the leader";
         SnapshotLacksStorage, "a snapshot has no storage record";
         PurgesWithoutDeleting, "tombstones are removed although their data was not deleted";
+        SkipsSettingsSync, "only the node that changes a channel gives the partition its settings";
         RefusesSentWrites, "an evicted node responds with 503 to publishes that a leader may have";
     }
 

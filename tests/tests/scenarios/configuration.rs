@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::Value;
-use wrs_tests::real::{Runtime, Scratch, Server, exit_of, until};
+use wrs_tests::real::{Response, Runtime, Scratch, Server, exit_of, until};
 
 /// A directory with the files from `wrs init`.
 struct Project {
@@ -59,6 +59,56 @@ pub fn the_commands_that_init_prints_work(runtime: &Runtime) {
     let history: Value = serde_json::from_slice(&history.body).unwrap();
     assert_eq!(history["data"][0]["user"], "ada", "{history}");
     assert!(project.directory.path().join("data").is_dir());
+}
+
+pub fn with_the_generated_file_a_user_at_every_quota_does_not_affect_another(runtime: &Runtime) {
+    let project = Project::new(runtime);
+    // The users share an address here, and jobs are not among the things that they can fill.
+    project.write("wrs.toml", &project.read("wrs.toml").replace("max-create-rate = 100", "").replace("2GiB", "1MiB"));
+    let server = project.start();
+    let [ada, bob] = ["ada", "bob"].map(|user| project.run(&server, &["jwt", user]).unwrap());
+    let post = |channel: &str, credential: &str, body: &str| {
+        server.send("POST", &format!("/channels/{channel}/messages?{credential}"), &[], body)
+    };
+    let (as_ada, as_bob) = (format!("token={ada}"), format!("token={bob}"));
+    let as_backend = format!("auth={}", project.read("secrets/api-token"));
+    let names_limit = |response: Response, limit: &str| String::from_utf8_lossy(&response.body).contains(limit);
+
+    let _connections: Vec<_> = (0..21).map(|_| server.connect(&format!("/connect?{as_ada}"), &[])).collect();
+    server.logged("WRS_MAX_CLIENTS_PER_USER");
+    let read = |room: u32| server.get(&format!("/channels/room:{room}/messages?{as_ada}"));
+    assert!((0..100).all(|room| read(room).status == 200) && names_limit(read(100), "maxChannelsPerUser"));
+    assert!(names_limit(post("room:0", &as_ada, &"x".repeat(65 << 10)), "maxMessageSize"));
+    let flood = [("Content-Type", "application/x-ndjson")];
+    let target = format!("/channels/room:0/messages?{as_ada}");
+    assert_eq!(server.send("POST", &target, &flood, &"1\n".repeat(1_000)).status, 200);
+    assert!((0..100).any(|_| names_limit(post("room:0", &as_ada, "more"), "maxMessageRate")));
+    assert!((0..3).any(|_| names_limit(post("jobs:a", &as_backend, &"x".repeat(600_000)), "maxStorage")));
+
+    let _other = server.connect(&format!("/connect?{as_bob}"), &[]);
+    assert_eq!([post("room:0", &as_bob, "hello").status, post("room:new", &as_bob, "hello").status], [200; 2]);
+    assert_eq!(post("user:bob", &as_backend, "hello").status, 200);
+    let connections = server.get(&format!("/connections?user=bob&{as_backend}")).json();
+    assert_eq!(connections["data"].as_array().unwrap().len(), 1, "{connections}");
+}
+
+pub fn update_changes_a_channel_or_a_namespace(runtime: &Runtime) {
+    let project = Project::new(runtime);
+    let server = project.start();
+    let run = |command: &str| project.run(&server, &command.split(' ').collect::<Vec<_>>());
+    for name in ["room:a", "room:b", "user:a"] {
+        run(&format!("create pub-sub --name {name} --history-size 5")).unwrap();
+    }
+    let size = |name: &str| {
+        let shown = server.get(&format!("/channels/{name}?auth={}", project.read("secrets/api-token")));
+        shown.json()["data"]["history"]["size"].as_u64().unwrap()
+    };
+    run("update room:a --history-size 7 --history-ttl -1").unwrap();
+    assert_eq!(["room:a", "room:b"].map(size), [7, 5]);
+    assert_eq!(run("update --namespace room").unwrap(), "channels updated in room: 2");
+    assert_eq!(["room:a", "room:b", "user:a"].map(size), [100, 100, 5]);
+    assert!(run("update room:a").unwrap_err().contains("nothing to change"));
+    assert!(run("update room:a --queue attempts=1").unwrap_err().contains("does not support"));
 }
 
 pub fn the_generated_file_keeps_users_out_of_jobs_and_management(runtime: &Runtime) {

@@ -311,6 +311,8 @@ scenarios! {
         #[cfg(unix)]
         the_commands_that_init_prints_work
         the_generated_file_keeps_users_out_of_jobs_and_management
+        with_the_generated_file_a_user_at_every_quota_does_not_affect_another
+        update_changes_a_channel_or_a_namespace
         init_writes_private_secrets_and_overwrites_nothing
         check_prints_sources_and_finds_what_would_stop_a_node
         #[cfg(unix)]

@@ -339,7 +339,7 @@ pub fn options_say_what_a_resource_has(runtime: &Runtime) {
     let channel = server.channel("echo");
     for (path, wanted) in [
         ("/channels", "GET, HEAD, POST, OPTIONS"),
-        (channel.resource().as_str(), "GET, HEAD, DELETE, OPTIONS"),
+        (channel.resource().as_str(), "GET, HEAD, DELETE, OPTIONS, PATCH"),
         ("/reset", "DELETE, OPTIONS"),
         ("/", "GET, HEAD, OPTIONS"),
         ("*", "GET, HEAD, POST, DELETE, OPTIONS"),
@@ -357,7 +357,7 @@ pub fn another_method_is_405_with_allow(runtime: &Runtime) {
     for (method, path, wanted) in [
         ("PUT", "/channels", "GET, HEAD, POST, OPTIONS"),
         ("DELETE", "/channels", "GET, HEAD, POST, OPTIONS"),
-        ("POST", &channel.resource(), "GET, HEAD, DELETE, OPTIONS"),
+        ("PUT", &channel.resource(), "GET, HEAD, DELETE, OPTIONS, PATCH"),
         ("POST", &channel.resource(), "GET, HEAD, DELETE, OPTIONS, PATCH"),
         ("POST", &connect, "GET, HEAD, OPTIONS"),
         ("GET", "/reset", "DELETE, OPTIONS"),

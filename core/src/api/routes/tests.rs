@@ -52,7 +52,7 @@ fn the_openapi_document_has_the_same_routes() {
     let document: serde_json::Value = serde_json::from_slice(&crate::web::openapi::document("0")).unwrap();
     let mut described = BTreeSet::new();
     for (path, item) in document["paths"].as_object().unwrap() {
-        let methods = ["get", "post", "put", "delete"].into_iter().filter(|method| item.get(method).is_some());
+        let methods = ["get", "post", "put", "patch", "delete"].into_iter().filter(|method| item.get(method).is_some());
         described.extend(methods.map(|method| shape(method, path)));
     }
     // Pusher documents its own routes, and the files of the OpenAPI page are not part of the API.
@@ -63,8 +63,8 @@ fn the_openapi_document_has_the_same_routes() {
 #[test]
 fn allow_lists_the_methods_of_all_rows_with_the_path() {
     for (request, allow) in [
-        ("POST /channels/room:1", "GET, HEAD, DELETE, OPTIONS, PUT"),
-        ("PUT /channels/D679-05F5", "GET, HEAD, DELETE, OPTIONS"),
+        ("POST /channels/room:1", "GET, HEAD, DELETE, OPTIONS, PUT, PATCH"),
+        ("PUT /channels/D679-05F5", "GET, HEAD, DELETE, OPTIONS, PATCH"),
         ("GET /channels/room:1/close", "POST, OPTIONS"),
         ("PUT /revocations", "GET, HEAD, POST, DELETE, OPTIONS"),
         ("DELETE /cluster/can-stop", "GET, HEAD, OPTIONS"),

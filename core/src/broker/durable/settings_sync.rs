@@ -63,6 +63,9 @@ impl SettingsSync {
             channels.extend(next.take(room - channels.len()));
             self.pass = channels.last().filter(|_| channels.len() == room).map(|last| Bound::Excluded(*last));
         }
+        if mutant!(SkipsSettingsSync) {
+            channels.clear();
+        }
         let mut writes = Vec::new();
         for id in channels {
             let Some(&key) = bus.catalogue.storage_keys().get(&id) else { continue };

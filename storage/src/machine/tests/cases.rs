@@ -539,7 +539,7 @@ fn lower_queue_limits_refuse_new_tasks_and_delete_none() {
     configure(&mut store, 1, Settings { size: 2, kind, ..QUEUE });
     assert_eq!(store.append(messages(QUEUE, 1, 10)), Err(Refusal::QueueFull));
     assert_eq!(store.lease(1).len(), 1);
-    store.time += 1_000;
+    store.time += 1_001;
     store.settle();
     assert_eq!(store.counts(), [4, 0, 0, 1]);
 }

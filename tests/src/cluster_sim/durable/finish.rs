@@ -9,12 +9,13 @@ use super::driver::Driver;
 use super::faults;
 use super::readers::Position;
 use super::tasks::ATTEMPTS;
+use super::updates::Updated;
 use crate::sim::SECOND;
 
 const HEALING_TIMEOUT: u64 = 90 * SECOND;
 
 /// `temporary` are the channels that must be deleted. Returns the number of dead letters.
-pub(super) fn finish(driver: &mut Driver, temporary: &[Channel]) -> Result<usize, String> {
+pub(super) fn finish(driver: &mut Driver, updated: &Updated, temporary: &[Channel]) -> Result<usize, String> {
     driver.cx.phase = Phase::Settling;
     driver.eventually(|driver| {
         faults::heal(&mut driver.cx.world);
@@ -26,7 +27,8 @@ pub(super) fn finish(driver: &mut Driver, temporary: &[Channel]) -> Result<usize
     driver.wait_for_clients()?;
     // A shard's writes complete in order, so no earlier one is pending afterwards.
     driver.check_recovery()?;
-    for channel in temporary {
+    updated.check(driver)?;
+    for channel in temporary.iter().chain([&updated.channel]) {
         driver.request(None, &format!("DELETE {}", channel.path("")), "")?;
     }
     let line = format!("POST {}", driver.cx.path(Kind::Closable, "/close"));

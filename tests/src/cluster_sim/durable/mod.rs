@@ -7,6 +7,7 @@
 //! | `ledger`, `tasks` | what clients have seen, and the promises that it must keep |
 //! | `publishers`, `readers`, `workers` | the clients |
 //! | `connection`, `context`, `driver` | their sockets, their shared state, and the loop that polls them |
+//! | `updates` | a history whose settings change |
 //! | `faults` | what goes wrong |
 //! | `finish` | the checks on the healed cluster |
 //! | `narrow` | a run of its own, with saturated links |
@@ -30,6 +31,7 @@ pub mod narrow;
 mod publishers;
 mod readers;
 mod tasks;
+mod updates;
 mod workers;
 
 use serde_json::{Value, json};
@@ -43,6 +45,7 @@ use driver::Driver;
 use faults::Fault;
 use publishers::{Post, SocketPublisher};
 use readers::Subscriber;
+use updates::Updated;
 use workers::SocketWorker;
 
 const ROUNDS: u64 = 4;
@@ -108,7 +111,13 @@ fn delete_before_snapshot(driver: &mut Driver, channel: &Channel) -> Result<(), 
 }
 
 /// Returns the channel that the round has tried to delete.
-fn round(driver: &mut Driver, fault: Fault, closes: bool, moves_clocks: bool) -> Result<Channel, String> {
+fn round(
+    driver: &mut Driver,
+    updated: &Updated,
+    fault: Fault,
+    closes: bool,
+    moves_clocks: bool,
+) -> Result<Channel, String> {
     let kind = driver.cx.pick(&[Kind::Complete, Kind::Queue]);
     let temporary = create(driver, kind)?;
     driver.pass(300 * MILLI)?;
@@ -132,6 +141,9 @@ fn round(driver: &mut Driver, fault: Fault, closes: bool, moves_clocks: bool) ->
                 let request = driver.cx.request(&line, "", if line.starts_with("POST") { "late" } else { "" });
                 driver.add(request);
             }
+        }
+        if racer % 3 == deletes_at % 3 {
+            updated.change(driver);
         }
         if racer == closes_at && closes {
             let close = Post::new(&mut driver.cx, Kind::Closable, true);
@@ -163,14 +175,15 @@ fn plan(seed: u64, root: &Random) -> Plan {
 
 fn play(driver: &mut Driver) -> Result<Report, String> {
     start_clients(driver)?;
+    let updated = Updated::create(driver)?;
     let (closes_in, moves_clocks) = (1 + driver.cx.below(ROUNDS - 1), driver.cx.below(2) == 0);
     let mut temporary = Vec::new();
     for number in 0..ROUNDS {
         // Only this fault changes the leader without a new epoch, in which all subscriptions restart anyway.
         let fault = if number == 0 { Fault::HangStorage } else { driver.cx.pick(&Fault::ALL) };
-        temporary.push(round(driver, fault, number == closes_in, moves_clocks)?);
+        temporary.push(round(driver, &updated, fault, number == closes_in, moves_clocks)?);
     }
-    let dead_letters = finish::finish(driver, &temporary)?;
+    let dead_letters = finish::finish(driver, &updated, &temporary)?;
     let messages = Kind::ALL.into_iter().map(|kind| driver.cx.ledger(kind).newest()).sum();
     let state = &driver.cx.world.state;
     let evictions = state.nodes.iter().map(|node| node.evictions).sum();

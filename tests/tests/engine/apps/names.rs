@@ -150,7 +150,7 @@ fn invalid_names_are_refused() {
     assert_eq!(status(&mut app, "GET", "/channels/room", API_TOKEN), 404);
     assert_eq!(status(&mut app, "GET", "/channels/a:b/other", API_TOKEN), 404);
     let allowed = app.request("POST", "/channels/a:b", API_TOKEN, "", "");
-    assert_eq!((allowed.status, allowed.field("Allow")), (405, Some("GET, HEAD, DELETE, OPTIONS, PUT")));
+    assert_eq!((allowed.status, allowed.field("Allow")), (405, Some("GET, HEAD, DELETE, OPTIONS, PUT, PATCH")));
 }
 
 #[test]

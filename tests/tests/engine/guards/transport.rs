@@ -172,7 +172,8 @@ fn every_route_of_the_openapi_document_exists() {
             path.replace("/channels/{id}", if path == "/channels/{id}" { "/channels/room:1" } else { &world.channel });
         let target = target.split('/').map(example).collect::<Vec<_>>().join("/");
         let response = world.manage("OPTIONS", &target, "");
-        for method in ["get", "post", "put", "delete"].into_iter().filter(|method| item.get(method).is_some()) {
+        for method in ["get", "post", "put", "patch", "delete"].into_iter().filter(|method| item.get(method).is_some())
+        {
             assert!(response.field("Allow").unwrap().contains(&method.to_uppercase()), "{method} {path}");
         }
     }
