@@ -52,7 +52,7 @@ pub const TIMEOUT_MS_DEFAULT: u64 = settings::TIMEOUT_MS_DEFAULT;
 
 pub(crate) fn is_form(headers: &impl Fields) -> Result<bool, Problem> {
     check_content_type(headers)?;
-    Ok(headers.all(FieldName::ContentType).any(|value| essence(value) == FORM))
+    Ok(headers.all(FieldName::ContentType).any(|value| media_type(value).eq_ignore_ascii_case(FORM)))
 }
 
 /// Parses the texts of [`QUERY_FIELDS`].

@@ -99,7 +99,8 @@ pub(crate) fn encode(logged: &Logged, version: u8) -> Result<Bytes, Unspoken> {
     if since > version {
         return Err(Unspoken { since });
     }
-    let mut out = BytesMut::with_capacity(192);
+    // The log keeps this buffer, so it is only as large as the creation of a basic channel.
+    let mut out = BytesMut::with_capacity(96);
     let (life, seq) = logged.from.map_or((0, 0), |(life, seq)| (life.0, seq));
     out.put_u8(since);
     out.put_u64_le(life);
