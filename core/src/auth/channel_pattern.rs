@@ -87,6 +87,15 @@ impl Segment {
     }
 }
 
+/// What a pattern has at one position, in the order in which a `PatternSet` sorts it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Token<'a> {
+    End,
+    Wildcard,
+    Literal(&'a str),
+    Placeholder,
+}
+
 /// A pattern such as `room:{org_id}:*`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ChannelPattern(Box<[Segment]>);
@@ -108,8 +117,26 @@ impl ChannelPattern {
         }
     }
 
+    #[inline]
+    pub(super) fn token(&self, depth: usize) -> Token<'_> {
+        match self.0.get(depth) {
+            None => Token::End,
+            Some(Segment::Wildcard) => Token::Wildcard,
+            Some(Segment::Literal(text)) => Token::Literal(text),
+            Some(Segment::Claim(_)) => Token::Placeholder,
+        }
+    }
+
+    pub(super) fn tokens(&self) -> impl Iterator<Item = Token<'_>> {
+        (0..self.0.len()).map(|depth| self.token(depth))
+    }
+
+    pub(crate) fn namespace(&self) -> &str {
+        if let Token::Literal(namespace) = self.token(0) { namespace } else { "" }
+    }
+
     pub(crate) fn is_in(&self, namespace: &str) -> bool {
-        matches!(self.0.first(), Some(Segment::Literal(own)) if **own == *namespace)
+        self.namespace() == namespace
     }
 
     pub(crate) fn has_wildcard(&self) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::channel_pattern::ChannelPattern;
+use super::pattern_set::PatternSet;
 
 /// Why a JWT is refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,7 +40,7 @@ impl TokenError {
 #[derive(Debug)]
 pub(crate) enum Rights {
     /// The claims `wrs.receive` and `wrs.send`.
-    Listed { receive: Box<[ChannelPattern]>, send: Box<[ChannelPattern]> },
+    Listed { receive: PatternSet, send: PatternSet },
     /// The rules of the namespaces, applied to these claims. They are kept because the rules can be reloaded.
     Rules(Value),
 }

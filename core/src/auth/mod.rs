@@ -5,4 +5,5 @@ pub mod admission;
 pub(crate) mod channel_pattern;
 pub(crate) mod grant;
 pub(crate) mod identity;
+pub(crate) mod pattern_set;
 pub mod tokens;

@@ -2,15 +2,13 @@
 //!
 //! Names can be guessed, so rights are checked first: a client without them cannot tell whether a named channel exists.
 
-use serde_json::Value;
-
 use super::authenticator::Current;
 use super::namespaces::Namespaces;
 use super::principal::Principal;
 use super::rules::{NOTHING, union};
-use crate::auth::channel_pattern::ChannelPattern;
 use crate::auth::grant::{ChannelTokens, Denied, Grant, Intent};
 use crate::auth::identity::{Identity, Rights};
+use crate::auth::pattern_set::PatternSet;
 use crate::auth::tokens::May;
 use crate::base::id::ChannelId;
 use crate::model::name::{ChannelName, ChannelRef};
@@ -26,7 +24,7 @@ pub(crate) enum Access {
 
 /// What a user, or an anonymous client, may do on a named channel.
 pub(crate) fn permissions(namespaces: &Namespaces, identity: Option<&Identity>, name: &ChannelName) -> May {
-    let is_listed = |patterns: &[ChannelPattern]| patterns.iter().any(|it| it.matches(name.as_str(), &Value::Null));
+    let is_listed = |patterns: &PatternSet| patterns.covers(name.as_str());
     let (listed, claims) = match identity.map(Identity::rights) {
         Some(Rights::Listed { receive, send }) => (May { receive: is_listed(receive), send: is_listed(send) }, None),
         Some(Rights::Rules(claims)) => (NOTHING, Some(claims)),
@@ -103,7 +101,7 @@ fn by_channel_token(current: Current, principal: &Principal, id: ChannelId, inte
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::auth::admission::TokenHash;

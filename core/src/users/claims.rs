@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use crate::auth::channel_pattern::{ChannelPattern, ClaimPath};
 use crate::auth::identity::TokenError::{self, Invalid};
 use crate::auth::identity::{Identity, Rights, Validity};
+use crate::auth::pattern_set::PatternSet;
 use crate::settings::JwtSettings;
 
 const USER_BYTES_MAX: usize = 255;
@@ -115,12 +116,12 @@ impl ClaimsReader {
     }
 }
 
-fn patterns(claim: Option<&Value>) -> Result<Box<[ChannelPattern]>, TokenError> {
+fn patterns(claim: Option<&Value>) -> Result<PatternSet, TokenError> {
     const MALFORMED: TokenError =
         Invalid("The token's claims \"wrs.receive\" and \"wrs.send\" must be arrays of patterns such as \"room:*\".");
     let parse = |text: &Value| ChannelPattern::parse(text.as_str()?).ok().filter(|it| !it.has_placeholder());
     match claim {
-        None | Some(Value::Null) => Ok(Box::default()),
+        None | Some(Value::Null) => Ok(PatternSet::default()),
         Some(Value::Array(texts)) => texts.iter().map(parse).collect::<Option<_>>().ok_or(MALFORMED),
         Some(_) => Err(MALFORMED),
     }
