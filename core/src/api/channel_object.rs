@@ -12,6 +12,7 @@ use crate::base::id::ChannelId;
 use crate::base::name::BadName;
 use crate::codec::http::put_decimal;
 use crate::model::channel::{Channel, QueueSettings, Retention, TTL_NEVER};
+use crate::model::feed::Feed;
 
 impl From<BadName> for Problem {
     fn from(error: BadName) -> Self {
@@ -88,6 +89,13 @@ fn put_queue(out: &mut BytesMut, queue: QueueSettings, limits: Retention) {
     out.put_u8(b'}');
 }
 
+fn put_feed(out: &mut BytesMut, feed: &Feed) {
+    let channels: Vec<_> = feed.channels.iter().map(ToString::to_string).collect();
+    let events: Vec<_> = feed.events.names().collect();
+    out.put_slice(b",\"feed\":");
+    out.put_slice(serde_json::json!({"channels": channels, "events": events}).to_string().as_bytes());
+}
+
 fn put_task_counts(out: &mut BytesMut, tasks: Option<QueueCounts>) {
     let Some(QueueCounts { ready, delayed, leased, dead }) = tasks else {
         return out.put_slice(br#","ready":null,"delayed":null,"leased":null,"dead":null"#);
@@ -152,6 +160,9 @@ impl ChannelObject<'_> {
         if let Some((queue, limits)) = channel.queue().zip(channel.history) {
             put_queue(out, queue, limits);
             put_task_counts(out, self.tasks);
+        }
+        if let Some(feed) = &channel.feed {
+            put_feed(out, feed);
         }
         if let Some(Size { messages, bytes }) = self.size {
             out.put_slice(b",\"stored\":{\"messages\":");

@@ -3,6 +3,7 @@
 //! Unknown fields are ignored, and a field that is `null` or empty counts as missing. An error names the field, its value
 //! and the allowed values.
 
+use super::feed::needs_name;
 use super::problem::Problem;
 use crate::base::text::{self, shorten};
 use crate::codec::http::{FieldName, Fields, Query};
@@ -11,26 +12,24 @@ use crate::model::channel::Channel;
 use crate::model::settings::{self, PartialSettings};
 
 /// The known fields of a body. `auth` is read with the credentials, and is listed here only to reject a duplicate.
-pub(super) const POST_FIELDS: [&str; 10] =
-    ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer", "closable", "durable", "queue", "auth"];
-/// `auth` is not listed, because a query may have several tokens of which one is valid.
-pub(super) const QUERY_FIELDS: [&str; 9] =
-    ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer", "closable", "durable", "queue"];
-/// Only a named channel has `presence`.
-pub(super) const PUT_FIELDS: [&str; 11] = [
+pub(super) const POST_FIELDS: [&str; 11] = [
     "pattern",
     "clientLimit",
     "timeout",
     "history",
-    "presence",
     "slow",
     "sendBuffer",
     "closable",
     "durable",
     "queue",
+    "feed",
     "auth",
 ];
-pub(super) const PATCH_FIELDS: [&str; 12] = [
+/// `auth` is not listed, because a query may have several tokens of which one is valid.
+pub(super) const QUERY_FIELDS: [&str; 10] =
+    ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer", "closable", "durable", "queue", "feed"];
+/// Only a named channel has `presence`.
+pub(super) const PUT_FIELDS: [&str; 12] = [
     "pattern",
     "clientLimit",
     "timeout",
@@ -41,6 +40,21 @@ pub(super) const PATCH_FIELDS: [&str; 12] = [
     "closable",
     "durable",
     "queue",
+    "feed",
+    "auth",
+];
+pub(super) const PATCH_FIELDS: [&str; 13] = [
+    "pattern",
+    "clientLimit",
+    "timeout",
+    "history",
+    "presence",
+    "slow",
+    "sendBuffer",
+    "closable",
+    "durable",
+    "queue",
+    "feed",
     "inherit",
     "auth",
 ];
@@ -55,7 +69,7 @@ pub(crate) fn is_form(headers: &impl Fields) -> Result<bool, Problem> {
     Ok(headers.all(FieldName::ContentType).any(|value| media_type(value).eq_ignore_ascii_case(FORM)))
 }
 
-/// Parses the texts of [`QUERY_FIELDS`].
+/// Parses the texts of [`QUERY_FIELDS`] without `feed`.
 pub(crate) fn unnamed_settings(fields: [Option<String>; 9], send_buffer_max: usize) -> Result<Channel, Problem> {
     let [pattern, client_limit, timeout, history, slow, send_buffer, closable, durable, queue] = fields;
     let fields = [pattern, client_limit, timeout, history, None, slow, send_buffer, closable, durable, queue];
@@ -64,35 +78,36 @@ pub(crate) fn unnamed_settings(fields: [Option<String>; 9], send_buffer_max: usi
 
 /// Reads the body of `POST /channels`.
 pub(crate) fn post_settings(headers: &impl Fields, body: &[u8], send_buffer_max: usize) -> Result<Channel, Problem> {
-    let [fields @ .., _] = members::read(body, is_form(headers)?, POST_FIELDS)?;
-    unnamed_settings(fields, send_buffer_max)
+    let [fields @ .., feed, _] = members::read(body, is_form(headers)?, POST_FIELDS)?;
+    feed.map_or_else(|| unnamed_settings(fields, send_buffer_max), |_| Err(needs_name()))
 }
 
 /// Reads the parameters of `GET /channels/create`.
 pub(crate) fn query_settings(query: Query<'_>, send_buffer_max: usize) -> Result<Channel, Problem> {
-    unnamed_settings(members::of_fields(query, QUERY_FIELDS)?, send_buffer_max)
+    let [fields @ .., feed] = members::of_fields(query, QUERY_FIELDS)?;
+    feed.map_or_else(|| unnamed_settings(fields, send_buffer_max), |_| Err(needs_name()))
 }
 
-/// Reads the body of `PUT /channels/{name}`.
+/// Reads the body of `PUT /channels/{name}`, and the text of its field `feed`.
 pub(crate) fn put_settings(
     headers: &impl Fields,
     body: &[u8],
     send_buffer_max: usize,
-) -> Result<PartialSettings, Problem> {
-    let [fields @ .., _] = members::read(body, is_form(headers)?, PUT_FIELDS)?;
-    PartialSettings::parse(fields, send_buffer_max).map_err(Problem::bad_request)
+) -> Result<(PartialSettings, Option<String>), Problem> {
+    let [fields @ .., feed, _] = members::read(body, is_form(headers)?, PUT_FIELDS)?;
+    Ok((PartialSettings::parse(fields, send_buffer_max).map_err(Problem::bad_request)?, feed))
 }
 
-/// Reads the body of `PATCH /channels/{id}`, and its field `inherit`.
+/// Reads the body of `PATCH /channels/{id}`, and its fields `feed` and `inherit`.
 pub(crate) fn patch_settings(
     headers: &impl Fields,
     body: &[u8],
     send_buffer_max: usize,
-) -> Result<(PartialSettings, bool), Problem> {
-    let [fields @ .., inherit, _] = members::read(body, is_form(headers)?, PATCH_FIELDS)?;
+) -> Result<(PartialSettings, Option<String>, bool), Problem> {
+    let [fields @ .., feed, inherit, _] = members::read(body, is_form(headers)?, PATCH_FIELDS)?;
     let inherits = inherit.map_or(Some(false), |given| text::switch(text::value(&given)));
     let inherits = inherits.ok_or(Problem::bad_request("The field \"inherit\" must be true or false."))?;
-    Ok((PartialSettings::parse(fields, send_buffer_max).map_err(Problem::bad_request)?, inherits))
+    Ok((PartialSettings::parse(fields, send_buffer_max).map_err(Problem::bad_request)?, feed, inherits))
 }
 
 /// The content type of HTML forms, and curl's default for any body.

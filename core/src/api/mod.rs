@@ -15,6 +15,7 @@ pub(crate) mod create;
 mod cross_origin;
 mod denied;
 mod error_body;
+pub(crate) mod feed;
 pub(crate) mod grpc;
 mod guarded;
 mod hook_options;

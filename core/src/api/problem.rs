@@ -250,7 +250,7 @@ impl From<PublishError> for Problem {
             }
             PublishError::OriginGone => StatusCode::GONE,
             PublishError::MayNotSend => StatusCode::FORBIDDEN,
-            PublishError::Closed => StatusCode::CONFLICT,
+            PublishError::Closed | PublishError::Feed => StatusCode::CONFLICT,
             PublishError::Storage(error) => return Problem::storage(error),
             PublishError::RateLimited => {
                 let problem = Problem::not_published(StatusCode::TOO_MANY_REQUESTS, error);

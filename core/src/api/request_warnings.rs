@@ -13,6 +13,7 @@ use super::stream_timing::{HEARTBEAT_RANGE, RETRY_RANGE};
 use super::warnings::{Hint, Scale, Schema, Warnings};
 use super::{HookCall, create, hooks, passes, post, read};
 use crate::codec::http::Query;
+use crate::model::feed::FEED_FIELDS;
 use crate::model::settings::{HISTORY_FIELDS, QUEUE_FIELDS};
 
 const HISTORY: Schema = Schema {
@@ -34,10 +35,15 @@ const QUEUE: Schema = Schema {
     ..Schema::of(&QUEUE_FIELDS)
 };
 
+const FEED: Schema = Schema {
+    hints: &[("sources patterns pattern names", Hint::Use("channels")), ("types", Hint::Use("events"))],
+    ..Schema::of(&FEED_FIELDS)
+};
+
 const CHANNEL: Schema = Schema {
     names: &create::POST_FIELDS,
     durations: &[("timeout", Scale::Long)],
-    objects: &[("history", HISTORY), ("queue", QUEUE)],
+    objects: &[("history", HISTORY), ("queue", QUEUE), ("feed", FEED)],
     hints: &[
         ("ttl expires expiresIn expiry lifetime idleTimeout", Hint::Use("timeout")),
         ("limit clients maxClients maxConnections", Hint::Use("clientLimit")),
@@ -170,6 +176,7 @@ impl Warnings {
             Route::Operator(OperatorCall::Connections | OperatorCall::Refusals)
             | Route::Revocations(RevocationCall::List)
             | Route::ListNamespaces
+            | Route::Occupancy(_)
             | Route::Presence(_) => warnings.check_count(query, "limit", 1..=operator::ROWS_MAX as u64),
             Route::RecoverStorage => warnings.check_query(query, &Schema::of(&["discardData"])),
             Route::Queue(call) => {

@@ -29,6 +29,8 @@ pub(crate) enum Route<'p> {
     Batch,
     /// The channel's id or name, as it was sent.
     Presence(&'p str),
+    /// Likewise for a feed.
+    Occupancy(&'p str),
     Queue(QueueCall<'p>),
     Pusher(PusherCall),
     InspectPusher(PusherInspection<'p>),

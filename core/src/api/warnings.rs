@@ -128,7 +128,7 @@ impl Warnings {
         end.freeze()
     }
 
-    fn push(&mut self, sentence: String) {
+    pub(crate) fn push(&mut self, sentence: String) {
         if self.sentences.len() < WARNINGS_MAX && !self.sentences.contains(&sentence) {
             self.sentences.push(sentence);
         }

@@ -103,6 +103,21 @@ faults! {
         RefusesSentWrites, "an evicted node responds with 503 to publishes that a leader may have";
     }
 
+    /// Faults of feeds, with their descriptions.
+    OF_FEEDS {
+        KeepsPositionFromReplica, "a source's replica does not get the feed's first position";
+        ForgetsWaitingSources, "a new primary does not look for messages that wait for a feed";
+        DropsRefusedRecords, "records that the feed has refused are not sent again";
+        AdvancesBeforeStored, "a position advances before the feed has stored the copies";
+        ExpiresAwaitedSource, "a source expires while its messages wait for a feed";
+        SnapshotLacksFeeds, "a snapshot has no feeds";
+        SkipsResync, "a feed gets no resync after a change of the live nodes";
+        KeepsEvictedSubscribers, "the subscribers of an evicted node stay in a feed's occupancy";
+        HasNoStandby, "only a feed's primary knows its occupancy";
+        KeepsChangesFromSuccessor, "a new primary of a feed does not get the standby's recent changes";
+        VacatesAtOnce, "a source is vacated as soon as its last subscriber leaves";
+    }
+
     /// Faults of channel names and revocations, with their descriptions.
     OF_NAMES {
         UsesUnconfirmedName, "clients use a name before every node has applied its creation";

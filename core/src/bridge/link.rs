@@ -48,7 +48,7 @@ impl Publication {
         let text = |bytes| str::from_utf8(bytes).ok().filter(|text| !text.is_empty());
         let all = frame::annotated(&self.frames).enumerate();
         all.filter(|(_, (.., payload))| payload.len() <= self.payload_max).map(
-            move |(index, ([user, name], opcode, payload))| {
+            move |(index, ([user, name, _], opcode, payload))| {
                 let quoted_user = self.quoted_users.get(&index).map(String::as_str);
                 let headers = Headers {
                     cluster: Some(&self.cluster),
@@ -234,7 +234,7 @@ impl Link {
             key.iter().flat_map(|key| (0..count as u128).map(|index| format!("{:032x}", key.wrapping_add(index))));
         let users = frame::annotated(&frames).enumerate().take(if frame::is_annotated(&frames) { count } else { 0 });
         let quoted_users =
-            users.filter_map(|(index, ([user, _], ..))| Some((index, quote(str::from_utf8(user).ok()?)?))).collect();
+            users.filter_map(|(index, ([user, _, _], ..))| Some((index, quote(str::from_utf8(user).ok()?)?))).collect();
         let publication = Publication {
             subject: subject(&self.settings, &name),
             cluster: self.cluster.clone().unwrap_or_default(),

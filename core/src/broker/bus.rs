@@ -76,6 +76,7 @@ pub(super) enum Timer {
     BridgeWait,
     Recounts,
     MessageRates,
+    Feeds,
 }
 
 /// Work that runs once all earlier events have been handled.
@@ -102,10 +103,12 @@ pub(super) enum Deferred {
     Acknowledge(u64),
     Report(Box<Event>),
     UnfollowIfIdle(ChannelId),
-    /// This shard has started to serve a history that has webhooks.
+    /// This shard has started to serve a history that has webhooks or feeds.
     HistoryOpened(ChannelId),
-    /// Messages were committed to such a history.
+    /// Messages were committed to a history that may have webhooks.
     Committed(ChannelId),
+    /// A batch was committed to a history that may have feeds.
+    SourceCommitted(ChannelId, Box<StoredBatch>),
     /// A channel was last used at `active`, as far as the cluster knew at `asked`.
     Expire {
         channel: ChannelId,

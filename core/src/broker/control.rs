@@ -97,6 +97,9 @@ impl ControlRequests {
             {
                 Some(Outcome::Full)
             }
+            (Command::Create { channel, .. }, _) if channel.feed.is_some() && bus.catalogue.feeds().is_full() => {
+                Some(Outcome::Full)
+            }
             (Command::Create { .. }, _) => self.check_creation(bus, address),
             (Command::Admit { .. }, _) if bus.catalogue.passes().count() as u64 >= bus.config.channels_max => {
                 Some(Outcome::Full)

@@ -21,6 +21,7 @@ use crate::codec::frame;
 use crate::codec::object::{self, Message};
 use crate::model::catalogue::{Catalogue, Command, Outcome, Removal};
 use crate::model::name::ChannelName;
+use crate::model::occupancy::OccupancyPage;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::presence::{PresenceChange, PresencePage};
 use crate::model::refusal::PublishError;
@@ -349,6 +350,7 @@ pub(crate) enum Notification {
     /// For all watchers of one adapter. The key of its tag means nothing.
     PresenceChanged(Box<PresenceUpdate>),
     PresencePage(PresencePage),
+    Occupancy(OccupancyPage),
 }
 
 /// One period in which this shard delivers the webhooks of a durable channel.

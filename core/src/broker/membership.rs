@@ -1,5 +1,6 @@
 //! A shard's view of the cluster: its own address, the live nodes, and which shard is responsible for a channel.
 
+use super::interface::ShardAddr;
 use super::owner::home_of;
 use crate::base::id::{ChannelId, GATE, Life, ShardId};
 use crate::model::members::{Members, NodeChange};
@@ -96,6 +97,16 @@ impl Membership {
 
     pub(crate) fn is_owner(&self, channel: ChannelId) -> bool {
         self.owner(channel) == Some(PeerId::Shard(self.here))
+    }
+
+    /// The primary of a channel's history, and its replica.
+    pub(crate) fn placement(&self, channel: ChannelId) -> Option<(ShardAddr, Option<ShardAddr>)> {
+        let addr = |node: Life| {
+            let member = self.members.node_of(node).and_then(|node| self.members.get(node));
+            (node, home_of(channel, member.map_or(1, |member| member.shards)))
+        };
+        let (primary, replica) = self.members.pair(channel)?;
+        Some((addr(primary), replica.map(addr)))
     }
 
     /// The next hop of a peer message to a client's shard or a channel's owner. `None` if it has arrived, or its destination no

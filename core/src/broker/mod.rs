@@ -22,6 +22,7 @@ mod dispatch;
 pub(crate) mod durable;
 mod epochs;
 mod expiry;
+mod feeds;
 pub mod flow_control;
 pub mod history;
 mod interest;
@@ -87,6 +88,7 @@ use departures::Departures;
 use durable::Durable;
 use epochs::Epochs;
 use expiry::Expiries;
+use feeds::Feeds;
 use interface::{Key, ShardAddr};
 use key_waiters::KeyWaiters;
 use named::NamedChannels;
@@ -152,6 +154,7 @@ pub(crate) struct Broker {
     replication: Replication,
     durable: Box<Durable>,
     webhooks: Webhooks,
+    feeds: Feeds,
     imports: bridge::Imports,
     named: NamedChannels,
     presence: Presence,
@@ -193,6 +196,7 @@ impl Broker {
             replication: Replication::new(config, is_alone),
             durable: Box::new(Durable::new(config.storage_max)),
             webhooks: Webhooks::default(),
+            feeds: Feeds::default(),
             imports: Default::default(),
             named: NamedChannels::new(capabilities.occupancy),
             presence: Presence::default(),

@@ -9,6 +9,7 @@ use crate::codec::object::{self, Message};
 use crate::peer_message::Page;
 
 /// Messages of one publisher that were stored together.
+#[derive(Debug)]
 pub(crate) struct StoredBatch {
     /// The cursor before its first message.
     pub(crate) before: Cursor,

@@ -362,7 +362,8 @@ impl Publishes {
     /// Handles `Mail::Kept`.
     pub(super) fn on_stored(&mut self, bus: &mut Bus, channel: ChannelId, number: u64, end: Cursor) -> Option<Sent> {
         if end.offset == REFUSED_OFFSET {
-            self.on_refused(bus, channel, number, PublishError::Closed);
+            let error = if bus.catalogue.feeds().is_feed(channel) { PublishError::Feed } else { PublishError::Closed };
+            self.on_refused(bus, channel, number, error);
             return None;
         }
         if bus.router.exports.is_some() {

@@ -12,7 +12,7 @@ use crate::base::cursor::{Cursor, Since};
 use crate::codec::end::{END_FRAME, has_end, is_end};
 use crate::peer_message::{Page, Wanted};
 
-/// The offset in a confirmation that refuses a batch because the stream is closed. No stored batch ends there.
+/// The offset in a confirmation that refuses a batch because the stream is closed or the channel is a feed. No stored batch ends there.
 pub(super) const REFUSED_OFFSET: u64 = 0;
 
 /// What a primary confirms for a new batch once `end` is committed. Closing again without a message gets the first receipt.

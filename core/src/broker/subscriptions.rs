@@ -530,7 +530,7 @@ pub(super) fn activate(
     // The adapter of an added subscription reports its refusals, which plain pub-sub has only with a bridge or quotas.
     let may_be_refused = || {
         bus.catalogue.get(channel).is_some_and(|entry| entry.channel.pattern != Pattern::PubSub)
-            || bus.catalogue.is(channel, |it| it.has_storage_settings())
+            || bus.catalogue.is(channel, |it| it.has_storage_settings() || it.feed.is_some())
             || bus.router.exports.is_some()
             || bus.common.quotas.of(bus.catalogue, channel).is_some()
     };

@@ -3,6 +3,7 @@
 use super::bus::Bus;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
+use crate::model::catalogue::Removal;
 use crate::telemetry::event::{Event, LIMIT_SILENCE};
 use crate::webhook::{HookChange, HookId};
 
@@ -63,4 +64,15 @@ pub(super) fn record_change(bus: &mut Bus, channel: ChannelId, id: HookId, chang
         HookChange::Disable(_) => Event::WebhookDisabled { channel, hook, reason: "requests have failed for a day" },
         HookChange::Create(_) | HookChange::Replace { .. } | HookChange::Delete => return,
     });
+}
+
+/// Logs the webhooks of a channel that is about to be removed.
+pub(super) fn record_removal(bus: &mut Bus, channel: ChannelId, why: Removal) {
+    let reason = match why {
+        Removal::Deleted => "its channel was deleted",
+        Removal::TimedOut => "its channel has expired",
+    };
+    for (id, _) in bus.catalogue.hooks().of(channel) {
+        bus.out.log(Event::WebhookDeleted { channel: label(bus, channel), hook: id.to_string(), reason });
+    }
 }

@@ -23,6 +23,7 @@ use crate::base::cursor::{Cursor, Since};
 use crate::base::id::ChannelId;
 use crate::codec::end::is_end;
 use crate::codec::frame;
+use crate::codec::source::Source;
 use crate::effect::Effect;
 use crate::model::catalogue::Command;
 use crate::peer_message::{HookState, Mail, MarkAt, Page, REASON_BYTES_MAX, Ticket, Wanted};
@@ -87,7 +88,13 @@ fn build_request(hook: &Hook, name: String, parcel: &Parcel, page: &Page, millis
     }
     let headers = [("webhook-id", name), ("webhook-timestamp", seconds.to_string()), ("webhook-signature", signed)];
     let mut request = UrlRequest::post(&hook.url, &headers, body);
-    if let Some((_, opcode, payload)) = raw {
+    if let Some(([_, name, source], opcode, payload)) = raw {
+        let source = Source::decode(source);
+        if source.is_some() || name.starts_with(b"wrs.feed.") {
+            let name = std::str::from_utf8(name).ok().filter(|name| !name.is_empty());
+            name.into_iter().for_each(|name| request.set_header("WRS-Name", name));
+            source.into_iter().for_each(|source| request.set_header("WRS-Source", source.channel));
+        }
         request.set_header("Content-Type", raw_content_type(opcode, payload));
         request.set_header("WRS-Cursor", &parcel.end.to_string());
     }

@@ -7,8 +7,10 @@ use super::frame;
 
 /// An annotated frame without a user, with the name `wrs.end`, and with an empty text.
 pub(crate) const END_FRAME: &[u8] = b"\x83\x0b\x00\x07wrs.end\x81\x00";
+/// The name in its annotation.
+pub(crate) const END_NAME: &[u8] = b"wrs.end";
 /// What the frame would count towards a history's `bytes`, if it were a message.
-pub(crate) const END_BYTES: u64 = 7;
+pub(crate) const END_BYTES: u64 = END_NAME.len() as u64;
 
 /// Returns whether `frame` is the end and nothing else.
 #[inline]
@@ -38,7 +40,7 @@ mod tests {
     #[test]
     fn the_end_is_an_annotated_frame_that_no_message_can_imitate() {
         let mut frames = BytesMut::new();
-        frame::encode_annotated(&mut frames, [b"", b"wrs.end"], OpCode::Text, b"");
+        frame::encode_annotated(&mut frames, [b"", b"wrs.end", b""], OpCode::Text, b"");
         assert!(is_end(&frames) && has_end(&frames));
         frames.clear();
         frame::encode(&mut frames, OpCode::Binary, END_FRAME);

@@ -327,27 +327,36 @@ pub fn own(bytes: &[u8]) -> impl Iterator<Item = (OpCode, &[u8])> {
     annotated(bytes).map(|(_, opcode, payload)| (opcode, payload))
 }
 
-/// Two values of at most 255 bytes each that accompany a message inside the relay. Both are empty for a plain frame.
-pub(crate) type Annotation<'a> = [&'a [u8]; 2];
+/// Values of at most 255 bytes each that accompany a message inside the relay. All are empty for a plain frame.
+pub(crate) type Annotation<'a> = [&'a [u8]; 3];
 
-/// Appends an annotated frame. Its payload is each value after a length byte, and then the message as a plain frame.
+/// Precedes the third value of an annotation. No plain frame starts with it.
+const THIRD_VALUE: u8 = 0;
+
+/// Appends an annotated frame. Its payload is each value after a length byte, and then the message as a plain frame. The third
+/// value is left out if it is empty, and only nodes with feeds can read it.
 pub(crate) fn encode_annotated(out: &mut BytesMut, annotation: Annotation<'_>, opcode: OpCode, payload: &[u8]) {
-    let annotation = annotation.map(|value| value.get(..usize::from(u8::MAX)).unwrap_or(value));
+    let [first, second, third] = annotation.map(|value| value.get(..usize::from(u8::MAX)).unwrap_or(value));
     let header = match payload.len() {
         0..=CONTROL_BYTES_MAX => 2,
         length if u16::try_from(length).is_ok() => 4,
         _ => 10,
     };
-    let length = annotation.iter().map(|value| 1 + value.len()).sum::<usize>() + header + payload.len();
+    let third_bytes = if third.is_empty() { 0 } else { 2 + third.len() };
+    let length = 2 + first.len() + second.len() + third_bytes + header + payload.len();
     out.reserve(2 * HEADER_BYTES_MAX + length);
     let start = out.len();
     encode_header(out, opcode, false, length);
     if let Some(first) = out.get_mut(start) {
         *first = ANNOTATED;
     }
-    for value in annotation {
+    for value in [first, second] {
         out.put_u8(value.len() as u8);
         out.put_slice(value);
+    }
+    if !third.is_empty() {
+        out.put_slice(&[THIRD_VALUE, third.len() as u8]);
+        out.put_slice(third);
     }
     encode(out, opcode, payload);
 }
@@ -364,8 +373,12 @@ fn split_annotated(frame: &[u8]) -> Option<(Annotation<'_>, &[u8])> {
     let (length, rest) = frame.get(own_header_bytes(frame)..)?.split_first()?;
     let (first, rest) = rest.split_at_checked(usize::from(*length))?;
     let (length, rest) = rest.split_first()?;
-    let (second, plain) = rest.split_at_checked(usize::from(*length))?;
-    Some(([first, second], plain))
+    let (second, rest) = rest.split_at_checked(usize::from(*length))?;
+    let (third, plain) = match rest {
+        [THIRD_VALUE, length, rest @ ..] => rest.split_at_checked(usize::from(*length))?,
+        plain => (&[][..], plain),
+    };
+    Some(([first, second, third], plain))
 }
 
 /// Returns the plain frame within one frame that may be annotated.

@@ -50,11 +50,11 @@ impl<'a> MetaRef<'a> {
         }
         debug_assert!(self.user.is_none_or(is_valid_user) && self.name.is_none_or(is_valid_name), "{self:?}");
         let (user, name) = (self.user.unwrap_or_default(), self.name.unwrap_or_default());
-        frame::encode_annotated(out, [user.as_bytes(), name.as_bytes()], opcode, payload);
+        frame::encode_annotated(out, [user.as_bytes(), name.as_bytes(), &[]], opcode, payload);
     }
 
     #[inline]
-    pub(super) fn decode([user, name]: frame::Annotation<'a>) -> Self {
+    pub(super) fn decode([user, name, _]: frame::Annotation<'a>) -> Self {
         let text = |bytes: &'a [u8]| if bytes.is_empty() { None } else { std::str::from_utf8(bytes).ok() };
         MetaRef { user: text(user), name: text(name) }
     }

@@ -24,6 +24,7 @@ pub(crate) mod payload;
 pub mod pem;
 pub(crate) mod socketcluster;
 pub(crate) mod sockjs;
+pub(crate) mod source;
 pub mod tls;
 pub(crate) mod value;
 

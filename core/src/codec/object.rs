@@ -8,6 +8,7 @@ use bytes::{BufMut, BytesMut};
 use super::events::{Told, escape_line_separators};
 use super::frame::{self, OpCode};
 use super::meta::MetaRef;
+use super::source::Source;
 use crate::base::cursor::Cursor;
 
 /// How a message object refers to its channel: by name, or else by id. Neither has characters that JSON escapes.
@@ -39,6 +40,8 @@ pub(crate) struct Message<'m> {
     /// Its cursor, time, type and payload.
     pub(crate) body: Told<'m>,
     pub(crate) meta: MetaRef<'m>,
+    /// The encoded [`Source`] of a feed's record, and otherwise empty.
+    pub(crate) source: &'m [u8],
 }
 
 /// Iterates over the messages of a batch. `before` is the cursor before the first, if the channel has a history.
@@ -49,7 +52,11 @@ pub(crate) fn messages(frames: &[u8], before: Option<Cursor>, time: u64) -> impl
         if let Some(cursor) = &mut cursor {
             cursor.offset += 1;
         }
-        Message { body: Told { cursor, time, opcode, payload }, meta: MetaRef::decode(annotation) }
+        Message {
+            body: Told { cursor, time, opcode, payload },
+            meta: MetaRef::decode(annotation),
+            source: annotation[2],
+        }
     })
 }
 
@@ -65,8 +72,13 @@ pub(crate) fn stored_messages<'m>(
     })
 }
 
-impl Message<'_> {
-    /// Appends `{"cursor","time","type","data","user","name"}`.
+impl<'m> Message<'m> {
+    #[inline]
+    pub(crate) fn source(&self) -> Option<Source<'m>> {
+        Source::decode(self.source)
+    }
+
+    /// Appends `{"cursor","time","type","data","user","name","source"}`.
     pub(crate) fn put_object(&self, out: &mut BytesMut) {
         out.put_u8(b'{');
         self.put_rest(out);
@@ -84,6 +96,9 @@ impl Message<'_> {
     pub(crate) fn put_rest(&self, out: &mut BytesMut) {
         self.body.put_members(out);
         self.meta.put_members(out);
+        if let Some(source) = self.source() {
+            source.put_member(out);
+        }
         out.put_u8(b'}');
     }
 
@@ -119,7 +134,7 @@ impl Message<'_> {
     pub(crate) fn put_text_event(&self, out: &mut BytesMut, is_named: bool) {
         let normalized = self.body.needs_json().then(|| normalize_line_ends(self.body.payload));
         let payload = normalized.as_deref().unwrap_or(self.body.payload);
-        let message = Message { body: Told { payload, ..self.body }, meta: self.meta };
+        let message = Message { body: Told { payload, ..self.body }, ..*self };
         if is_named { message.put_named_event(out) } else { message.put_event(out, false) }
     }
 }

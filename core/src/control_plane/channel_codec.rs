@@ -10,8 +10,10 @@ use bytes::{BufMut, BytesMut};
 
 use super::fields::{Reader, put_blob, put_option};
 use crate::auth::admission::TokenHash;
+use crate::auth::channel_pattern::ChannelPattern;
 use crate::base::id::ChannelId;
 use crate::model::channel::{Channel, QueueSettings, Retention, Slow, Storage};
+use crate::model::feed::{Events, Feed, FeedKey, PATTERNS_MAX};
 use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
 
@@ -117,6 +119,24 @@ pub(super) fn read_revision(reader: &mut Reader, channel: &mut Channel) -> Optio
     Some(())
 }
 
+/// Writes the settings of a feed, which needs version 7.
+pub(super) fn put_feed(out: &mut BytesMut, feed: &Feed) {
+    let Events { message, occupancy, presence } = feed.events;
+    out.put_u64_le(feed.key.0);
+    out.put_slice(&[message.into(), occupancy.into(), presence.into(), feed.channels.len() as u8]);
+    feed.channels.iter().for_each(|pattern| put_blob(out, pattern.to_string().as_bytes()));
+}
+
+pub(super) fn read_feed(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
+    let key = FeedKey(reader.u64()?);
+    let events = Events { message: reader.flag()?, occupancy: reader.flag()?, presence: reader.flag()? };
+    let count = Some(usize::from(reader.u8()?)).filter(|count| (1..=PATTERNS_MAX).contains(count))?;
+    let pattern =
+        |_| ChannelPattern::parse(str::from_utf8(&reader.blob()?).ok()?).ok().filter(|it| !it.has_placeholder());
+    channel.feed = Some(Arc::new(Feed { key, channels: (0..count).map(pattern).collect::<Option<_>>()?, events }));
+    Some(())
+}
+
 /// Writes all parts, for entries that only version 7 can read.
 pub(super) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
     out.put_slice(&[base_version(channel), u8::from(channel.has_storage_settings())]);
@@ -126,6 +146,8 @@ pub(super) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
         put_storage_settings(out, channel);
     }
     put_revision(out, channel);
+    out.put_u8(channel.feed.is_some().into());
+    channel.feed.iter().for_each(|feed| put_feed(out, feed));
 }
 
 pub(super) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
@@ -136,6 +158,9 @@ pub(super) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
         read_storage_settings(reader, &mut channel)?;
     }
     read_revision(reader, &mut channel)?;
+    if reader.flag()? {
+        read_feed(reader, &mut channel)?;
+    }
     Some((id, channel))
 }
 

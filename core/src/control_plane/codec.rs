@@ -43,7 +43,7 @@ const REVOKE_USER: u8 = 20;
 const LIFT_REVOCATION: u8 = 21;
 const CREATE_WITH_STORAGE: u8 = 22;
 const UPDATE: u8 = 23;
-const CREATE_WITH_CREATOR: u8 = 24;
+const CREATE_WHOLE: u8 = 24;
 const HOOK_WITH_OPTIONS: u8 = 0x60;
 
 /// The version that introduced scoped tokens.
@@ -131,8 +131,8 @@ fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u8(CREATE);
             put_channel(out, *id, channel);
         }
-        Command::Create { id, channel, limits } if channel.creator.is_some() => {
-            out.put_u8(CREATE_WITH_CREATOR);
+        Command::Create { id, channel, limits } if channel.since() >= UPDATES_SINCE => {
+            out.put_u8(CREATE_WHOLE);
             put_whole(out, *id, channel);
             out.put_u64_le(limits.total);
             out.put_u64_le(limits.per_creator);
@@ -236,8 +236,8 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             }
             (!channel.is_basic()).then_some(Command::Create { id, channel, limits })?
         }
-        CREATE_WITH_CREATOR => {
-            let (id, channel) = read_whole(reader).filter(|(_, channel)| channel.creator.is_some())?;
+        CREATE_WHOLE => {
+            let (id, channel) = read_whole(reader).filter(|(_, channel)| channel.since() >= UPDATES_SINCE)?;
             Command::Create { id, channel, limits: CreationLimits { total: reader.u64()?, per_creator: reader.u64()? } }
         }
         UPDATE => {

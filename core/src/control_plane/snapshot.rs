@@ -32,8 +32,8 @@ use wrs_raft::{Input, SnapshotMeta};
 
 use super::HANDOVER_SINCE;
 use super::channel_codec::{
-    base_version, put_attributes, put_channel, put_revision, put_storage_settings, read_attributes, read_channel,
-    read_revision, read_storage_settings,
+    base_version, put_attributes, put_channel, put_feed, put_revision, put_storage_settings, read_attributes,
+    read_channel, read_feed, read_revision, read_storage_settings,
 };
 use super::codec::{
     APPS_SINCE, PASSES_SINCE, STORAGE_SINCE, UPDATES_SINCE, VERSION, put_pass, put_revocation, read_pass,
@@ -60,6 +60,7 @@ const ATTRIBUTES: u8 = 6;
 const REVOCATION: u8 = 7;
 const STORAGE_SETTINGS: u8 = 8;
 const REVISION: u8 = 9;
+const FEED: u8 = 0x50;
 /// The options of a webhook of the preceding channel.
 const HOOK_OPTIONS: u8 = 0x60;
 const STORAGE: u8 = 0x70;
@@ -191,6 +192,10 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
                 out.put_u8(REVISION);
                 put_revision(out, channel);
             }
+            if let Some(feed) = channel.feed.as_ref().filter(|_| !mutant!(SnapshotLacksFeeds)) {
+                out.put_u8(FEED);
+                put_feed(out, feed);
+            }
         }
         None => {
             out.put_u8(DELETED_CHANNEL);
@@ -305,6 +310,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
                 read_storage_settings(&mut reader, channels.get_mut(&last?)?)?;
             }
             REVISION if log_version >= UPDATES_SINCE => read_revision(&mut reader, channels.get_mut(&last?)?)?,
+            FEED if log_version >= UPDATES_SINCE => read_feed(&mut reader, channels.get_mut(&last?)?)?,
             STORAGE if log_version >= STORAGE_SINCE => state.storage = storage_codec::read_state(&mut reader)?,
             TRAILER => break,
             _ => return None,

@@ -11,6 +11,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::channel::Channel;
+use super::feed::{Feed, Feeds};
 use super::members::NodeChange;
 use super::name::ChannelName;
 use super::names::Names;
@@ -26,7 +27,7 @@ use crate::webhook::{HookChange, HookId, Hooks, Unchanged};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     /// Adds a channel with a random id that the proposer has chosen. The outcome is [`Outcome::Taken`] if the id or the name is in
-    /// use, and [`Outcome::Full`] if the namespace has reached one of the limits.
+    /// use, and [`Outcome::Full`] if the namespace has reached one of the limits, or the cluster that of feeds.
     Create {
         id: ChannelId,
         channel: Channel,
@@ -161,6 +162,7 @@ pub(crate) struct Catalogue {
     revocations: Revocations,
     storage: StorageState,
     durable: SharedMap<ChannelId, u64>,
+    feeds: Feeds,
     /// Every live node has applied the changes up to this number.
     confirmed: u64,
 }
@@ -209,6 +211,9 @@ impl Catalogue {
         if self.channels.contains_key(&id) || name.is_some_and(|name| self.find(name.as_str()).is_some()) {
             return Outcome::Taken;
         }
+        if channel.feed.is_some() && self.feeds.is_full() {
+            return Outcome::Full;
+        }
         if let Some(name) = name {
             if self.namespace_len(name.namespace()) >= limits.total
                 || channel
@@ -222,6 +227,7 @@ impl Catalogue {
         if let Some(storage) = &channel.storage {
             self.durable.insert(id, storage.key);
         }
+        channel.feed.iter().for_each(|feed| self.feeds.insert(id, feed));
         let created = if channel.is_basic() { 0 } else { number };
         self.channels.insert(id, Entry { channel: channel.clone(), since: now, created });
         Outcome::Created
@@ -246,13 +252,25 @@ impl Catalogue {
             self.durable.remove(&id);
             self.storage.tombstones.extend([storage.key]);
         }
+        if let Some(feed) = &channel.feed {
+            self.feeds.remove(id);
+            self.delete_positions(feed);
+        }
         channel.name.iter().for_each(|name| self.names.remove(name, channel.creator));
         (Outcome::Deleted, channel.name.map_or(Removed::Nothing, Removed::Name))
+    }
+
+    /// The partition has a feed's positions in durable sources, and deletes them like the data of a channel.
+    fn delete_positions(&mut self, feed: &Feed) {
+        if self.storage.is_in_use() || !self.durable.is_empty() {
+            self.storage.tombstones.extend([feed.key.0]);
+        }
     }
 
     /// Removes all channels, with their names, webhooks and tokens.
     fn take_channels(&mut self) -> DeletedChannels {
         self.storage.tombstones.extend(std::mem::take(&mut self.durable).iter().map(|(_, key)| *key));
+        std::mem::take(&mut self.feeds).all().iter().for_each(|(_, feed)| self.delete_positions(feed));
         DeletedChannels {
             channels: std::mem::take(&mut self.channels),
             hooks: std::mem::take(&mut self.hooks),
@@ -337,6 +355,17 @@ impl Catalogue {
 
     pub(crate) fn storage(&self) -> &StorageState {
         &self.storage
+    }
+
+    #[inline]
+    pub(crate) fn feeds(&self) -> &Feeds {
+        &self.feeds
+    }
+
+    /// The feeds whose source a channel is, each with the channel's name.
+    pub(crate) fn feeds_of(&self, id: ChannelId) -> impl Iterator<Item = (&ChannelName, &Feed)> {
+        let channel = if self.feeds.is_empty() { None } else { self.channel(id) };
+        channel.into_iter().flat_map(|channel| self.feeds.of(channel))
     }
 
     /// Looks up a channel.

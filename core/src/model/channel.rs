@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
+use super::feed::Feed;
 use super::name::ChannelName;
 use super::pattern::Pattern;
 use crate::auth::admission::TokenHash;
@@ -14,7 +15,7 @@ const HISTORY_SINCE: u8 = 2;
 pub(crate) const APPS_SINCE: u8 = 5;
 /// The version that introduced closable and durable channels.
 pub(crate) const STORAGE_SINCE: u8 = 6;
-/// The version that introduced changes of settings, and quotas.
+/// The version that introduced changes of settings, quotas and feeds.
 pub(crate) const UPDATES_SINCE: u8 = 7;
 /// The `ttl` of a history whose messages never expire.
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
@@ -109,6 +110,8 @@ pub(crate) struct Channel {
     pub(crate) revision: u32,
     /// A digest of the user who created it by first use, if its namespace limits the channels per user.
     pub(crate) creator: Option<NonZeroU64>,
+    /// `None` unless the channel is a feed.
+    pub(crate) feed: Option<Arc<Feed>>,
 }
 
 impl Channel {
@@ -128,6 +131,7 @@ impl Channel {
             storage: None,
             revision: 0,
             creator: None,
+            feed: None,
         }
     }
 
@@ -143,7 +147,7 @@ impl Channel {
                 APPS_SINCE,
             ),
             (self.has_storage_settings(), STORAGE_SINCE),
-            (self.creator.is_some(), UPDATES_SINCE),
+            (self.creator.is_some() || self.feed.is_some(), UPDATES_SINCE),
         ];
         needs.into_iter().filter_map(|(is_used, since)| is_used.then_some(since)).fold(self.pattern.since(), u8::max)
     }
@@ -157,7 +161,7 @@ impl Channel {
     pub(crate) fn is_same_channel(&self, other: &Channel) -> bool {
         let key = |channel: &Channel| channel.storage.as_ref().map(|storage| storage.key);
         let fixed = |it: &Channel| (it.token, it.pattern, it.history.is_some(), it.presence, it.closable, it.creator);
-        self.name == other.name && fixed(self) == fixed(other) && key(self) == key(other)
+        self.name == other.name && fixed(self) == fixed(other) && key(self) == key(other) && self.feed == other.feed
     }
 
     /// Whether the channel is closable or durable.

@@ -2,8 +2,10 @@
 
 pub mod catalogue;
 pub(crate) mod channel;
+pub(crate) mod feed;
 pub mod members;
 mod names;
+pub(crate) mod occupancy;
 pub mod operator;
 pub mod pattern;
 pub(crate) mod presence;

@@ -19,6 +19,8 @@ pub(crate) enum PublishError {
     MayNotSend,
     /// The stream is closed.
     Closed,
+    /// The channel is a feed, which only the relay writes.
+    Feed,
     Storage(StorageError),
     /// The channel is bridged, and the external broker would not accept the message.
     TooLargeForBridge,
@@ -46,6 +48,7 @@ impl PublishError {
             PublishError::OriginGone => "origin-gone",
             PublishError::MayNotSend => "may-not-send",
             PublishError::Closed => "closed",
+            PublishError::Feed => "feed",
             PublishError::Storage(error) => error.code(),
             PublishError::TooLargeForBridge | PublishError::TooLargeForNamespace => "too-large",
             PublishError::RateLimited => "rate-limit",
@@ -64,6 +67,9 @@ impl PublishError {
                 "the message was not published because this token lacks the \"send\" permission"
             }
             PublishError::Closed => "the message was not published because the stream is closed",
+            PublishError::Feed => {
+                "the message was not published because the channel is a feed; publish to one of its sources"
+            }
             PublishError::Storage(error) => error.reason(),
             PublishError::TooLargeForNamespace => {
                 "the message was not published because it exceeds the namespace's \"maxMessageSize\""

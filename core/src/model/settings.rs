@@ -281,10 +281,12 @@ impl PartialSettings {
             }
             None => old,
         };
-        let new = self.over(base).complete(None).map_err(UpdateError::Invalid)?;
+        // A feed does not inherit a timeout.
+        let timeout_ms = self.timeout_ms.or(old.feed.as_ref().map(|_| old.timeout_ms));
+        let new = PartialSettings { timeout_ms, ..self }.over(base).complete(None).map_err(UpdateError::Invalid)?;
         let storage = old.storage.as_deref().map(|storage| Arc::new(Storage { queue: new.queue(), ..*storage }));
         let (name, revision) = (old.name.clone(), old.revision.saturating_add(1));
-        Ok(Channel { name, token: old.token, storage, revision, creator: old.creator, ..new })
+        Ok(Channel { name, token: old.token, storage, revision, creator: old.creator, feed: old.feed.clone(), ..new })
     }
 }
 
@@ -305,9 +307,14 @@ impl Channel {
             self.is_durable() != other.is_durable(),
             queue(self) != queue(other),
         ];
+        let is_same_feed = match (&self.feed, &other.feed) {
+            (Some(one), Some(other)) => one.has_same_settings(other),
+            (one, other) => one.is_none() && other.is_none(),
+        };
         PartialSettings::FIELDS
             .into_iter()
             .zip(differs)
+            .chain([("feed", !is_same_feed)])
             .filter_map(|(field, differs)| differs.then_some(field))
             .collect()
     }

@@ -173,6 +173,27 @@ impl Field for String {
     }
 }
 
+impl Field for Arc<str> {
+    fn write(&self, out: &mut impl Sink) {
+        write_text(self, out);
+    }
+
+    fn read(reader: &mut Reader) -> Option<Self> {
+        let length = reader.size()?;
+        str::from_utf8(&reader.bytes(length)?).ok().map(Arc::from)
+    }
+}
+
+impl<T: Field> Field for Box<T> {
+    fn write(&self, out: &mut impl Sink) {
+        T::write(self, out);
+    }
+
+    fn read(reader: &mut Reader) -> Option<Self> {
+        T::read(reader).map(Box::new)
+    }
+}
+
 /// The length of a name takes exactly one byte.
 impl Field for ChannelName {
     fn write(&self, out: &mut impl Sink) {

@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use super::Mail;
 use super::codec::Part;
 use super::directory::Usage;
+use super::feeds::FeedMessage;
 use super::field::{Field, Sink, Tagged, read_after_tag};
 use super::history::HistoryNotice;
 use super::macros::{table, tagged};
@@ -118,6 +119,15 @@ table! {
             [0x81] Limit(bytes)
             [0x82] ShardReplicated(epoch)
             [0x83] NodeReplicated(epoch)
+        }
+        Feed(FeedMessage) {
+            [0xF0, 1] Positions(feed, positions)
+            [0xF0, 2] Watch(feed, watch)
+            [0xF0, 3] Report(feed, report)
+            [0xF0, 4] Overflow(feed, round)
+            [0xF0, 5] Changed(feed, rows)
+            [0xF0, 6] List(feed, ticket, after, limit)
+            [0xF0, 7] Listed(ticket, rows, more)
         }
     }
 

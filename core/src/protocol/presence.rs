@@ -1,4 +1,4 @@
-//! `GET /channels/{id}/presence`: one page of a channel's users.
+//! `GET /channels/{id}/presence` and `/occupancy`: one page of a channel's users, or of those who are on a feed's sources.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use super::parked::ParkedRequests;
 use super::request::{HttpRequest, authenticate, shutting_down};
 use crate::api::operator::row_limit;
 use crate::api::problem::Problem;
-use crate::api::{Answer, RETRY_AFTER};
+use crate::api::{Answer, RETRY_AFTER, feed};
 use crate::auth::grant::Intent;
 use crate::base::id::ConnId;
 use crate::broker::interface::{AdapterId, Key, Notification, Tag};
+use crate::model::channel::Channel;
 use crate::model::name::ChannelRef;
 use crate::model::presence::PresencePage;
 use crate::users::Access;
@@ -25,6 +26,12 @@ pub(super) const ID: AdapterId = AdapterId(10);
 
 /// How long the other shards and nodes may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum List {
+    Users,
+    Occupancy,
+}
 
 /// The requests that wait for their page.
 #[derive(Debug, Default)]
@@ -40,6 +47,7 @@ impl PresenceApi {
         parked: &mut ParkedRequests,
         request: &HttpRequest,
         channel: &str,
+        list: List,
     ) -> Result<(), Problem> {
         let channel = match ChannelRef::parse(channel, io.cx.config.id_length) {
             Err(_) if !channel.contains(':') => return Err(Problem::not_a_channel()),
@@ -50,18 +58,29 @@ impl PresenceApi {
         let limit = row_limit(request.query())?;
         let grant = match access {
             Access::Granted(grant) => grant,
-            Access::Create(name) => return first_use::wait(io, parked, request, &name, !request.is_head()),
+            Access::Create(name) => {
+                return first_use::wait(io, parked, request, &name, list == List::Users && !request.is_head());
+            }
         };
         let channel = grant.channel();
-        if !io.broker.catalogue().is(channel, |it| it.presence) {
-            return Err(Problem::needs_presence());
-        }
-        let after = request.query().first("after").map(|user| user.into_owned());
+        let has_occupancy = |it: &Channel| it.feed.as_ref().is_some_and(|feed| feed.events.follows_subscribers());
+        let after_row = match list {
+            List::Users if io.broker.catalogue().is(channel, |it| it.presence) => None,
+            List::Users => return Err(Problem::needs_presence()),
+            List::Occupancy if io.broker.catalogue().is(channel, has_occupancy) => feed::after(request.query())?,
+            List::Occupancy => return Err(feed::needs_feed()),
+        };
         let tag = Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) };
         self.pending.insert(tag.key, request.conn());
         io.defer(request.stream, tag, channel, io.cx.now + TIMEOUT);
         io.broker.watch_token(&mut io.cx, request.conn(), &grant);
-        io.broker.query_presence(&mut io.cx, tag, &grant, after, limit);
+        match list {
+            List::Users => {
+                let after = request.query().first("after").map(|user| user.into_owned());
+                io.broker.query_presence(&mut io.cx, tag, &grant, after, limit)
+            }
+            List::Occupancy => io.broker.query_occupancy(&mut io.cx, tag, &grant, after_row, limit),
+        }
         Ok(())
     }
 
@@ -100,6 +119,7 @@ impl Adapter for PresenceApi {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match notification {
             Notification::PresencePage(page) => self.finish(io, key, Ok(response(&page))),
+            Notification::Occupancy(page) => self.finish(io, key, Ok(feed::occupancy(&page))),
             other => debug_assert!(false, "{other:?} is not a page of users"),
         }
     }

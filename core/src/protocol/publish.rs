@@ -22,6 +22,7 @@ use crate::broker::table::Way;
 use crate::client_memory::Charge;
 use crate::codec::meta::MessageMeta;
 use crate::model::pattern::To;
+use crate::model::refusal::PublishError;
 
 pub(super) const ID: AdapterId = AdapterId(3);
 
@@ -95,6 +96,9 @@ impl Publishers {
     ) -> Result<Option<Answer>, Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
         let meta = request.message_meta(io, grant.identity())?;
+        if io.broker.catalogue().feeds().is_feed(id) {
+            return Err(PublishError::Feed.into());
+        }
         if closes && !io.broker.catalogue().is(id, |it| it.closable) {
             return Err(Problem::not_closable());
         }

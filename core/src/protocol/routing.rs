@@ -13,6 +13,7 @@ use self::bodies::body_max;
 use super::first_use::{self, check_publisher};
 use super::io::Io;
 use super::management::Management;
+use super::presence::List;
 use super::queue::Role;
 use super::refusal_state::Caller;
 use super::request::{
@@ -395,7 +396,8 @@ impl Adapters {
             }
             Route::Multiplexed(transport) => return self.multiplex.connect(io, request, transport),
             Route::Batch => self.batches.publish(io, request)?,
-            Route::Presence(channel) => self.presence.list(io, &mut self.parked, request, channel)?,
+            Route::Presence(channel) => self.presence.list(io, &mut self.parked, request, channel, List::Users)?,
+            Route::Occupancy(feed) => self.presence.list(io, &mut self.parked, request, feed, List::Occupancy)?,
             Route::Queue(call) => self.queues.serve(io, &mut self.parked, request, call)?,
             Route::Pusher(call) => return self.pusher.serve(io, &mut self.parked, request, call),
             Route::InspectPusher(call) => return self.pusher.inspect(io, request, call),

@@ -34,6 +34,9 @@ use crate::webhook::{
 
 pub(super) const ID: AdapterId = AdapterId(5);
 
+const EXPIRES_WITH_CHANNEL: &str = "This channel expires when it is unused, and its webhooks are deleted with it. Set its \"timeout\" \
+                                    to -1, or put the webhook on a feed.";
+
 /// How long the cluster and the primary may take for their steps.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
 const CHALLENGE_DIGITS: usize = 32;
@@ -148,6 +151,9 @@ impl WebhookApi {
         }
         if needs_challenge && !io.broker.can_call_url() {
             return Err(Problem::unavailable("Too many webhook requests are in progress. Retry later.", RETRY_AFTER));
+        }
+        if call == HookCall::Create && io.broker.catalogue().is(channel_id, |it| it.timeout_ms.is_some()) {
+            io.transport.response_options().add_warning(request.conn(), EXPIRES_WITH_CHANNEL.to_owned());
         }
         let tag = Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) };
         let mut pending = Pending {

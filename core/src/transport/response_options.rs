@@ -37,6 +37,10 @@ impl ResponseOptions {
         }
     }
 
+    pub(crate) fn add_warning(&mut self, conn: ConnId, sentence: String) {
+        self.entries.entry(conn).or_default().warnings.push(sentence);
+    }
+
     pub(crate) fn take_warnings(&mut self, conn: ConnId) -> Warnings {
         self.entries.get_mut(&conn).map(|entry| std::mem::take(&mut entry.warnings)).unwrap_or_default()
     }

@@ -36,12 +36,13 @@ pub(super) struct Proposals {
 fn bytes(command: &Command) -> usize {
     let Command::Write { write, .. } = command else { return COMMAND_BYTES };
     let content = match &write.operation {
-        Operation::Append(append) | Operation::AppendWithin(append, _) => {
-            append.messages.iter().map(|message| MESSAGE_BYTES + message.frame.0.len()).sum()
-        }
+        Operation::Copied(sources) => sources.len() * MESSAGE_BYTES,
         Operation::Release(leases) => leases.len() * (MESSAGE_BYTES + size_of::<Lease>()),
         Operation::SetOffset { offset: Some(offset), .. } => offset.0.len(),
-        _ => 0,
+        operation => {
+            let messages = operation.append().into_iter().flat_map(|append| &append.messages);
+            messages.map(|message| MESSAGE_BYTES + message.frame.0.len()).sum()
+        }
     };
     COMMAND_BYTES + content
 }

@@ -25,6 +25,12 @@ pub(super) enum Query {
     /// Of these channels, in place of the read's own.
     Sizes(Vec<ChannelKey>),
     Offsets,
+    /// The read's channel is a feed's key.
+    Waiting {
+        after: ChannelKey,
+        limit: u32,
+    },
+    IsAwaited(Vec<ChannelKey>),
     /// Ends a take that does not wait, unless it has been served.
     EndTake,
     /// It reads nothing, but must not overtake the read that it undoes.
@@ -41,6 +47,8 @@ pub(super) struct Reads {
     confirmed: u64,
     is_round_open: bool,
     is_over_limit: bool,
+    /// The requests for a feed's waiting messages that have found none.
+    parked: BTreeMap<(ChannelKey, ShardAddr), Read>,
 }
 
 impl Reads {
@@ -51,6 +59,22 @@ impl Reads {
         let queue = self.queues.entry(shard).or_default();
         queue.push_back((round, read));
         self.is_over_limit |= queue.len() > READS_MAX;
+    }
+
+    /// Keeps a read until [`Reads::wake`], in place of the shard's earlier one.
+    pub(super) fn park(&mut self, shard: ShardAddr, read: Read) {
+        self.parked.insert((read.channel, shard), read);
+    }
+
+    pub(super) fn cancel_parked(&mut self, shard: ShardAddr, feed: ChannelKey) {
+        self.parked.remove(&(feed, shard));
+    }
+
+    /// Messages wait for a feed.
+    pub(super) fn wake(&mut self, feed: ChannelKey) {
+        for ((_, shard), read) in self.parked.extract_if(.., |(of, _), _| *of == feed).collect::<Vec<_>>() {
+            self.push(shard, read);
+        }
     }
 
     pub(super) fn start_round(&mut self) -> Option<u64> {
@@ -94,5 +118,6 @@ impl Reads {
 
     pub(super) fn forget(&mut self, session: u64) {
         self.queues.retain(|shard, _| shard.session != session);
+        self.parked.retain(|(_, shard), _| shard.session != session);
     }
 }

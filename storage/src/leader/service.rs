@@ -95,6 +95,8 @@ impl Leader {
             }
             Request::Describe { ticket, channel } => read(ticket, channel, Query::Describe),
             Request::Sizes { ticket, channels } => read(ticket, ChannelKey(0), Query::Sizes(channels)),
+            Request::Waiting { ticket, feed, after, limit } => read(ticket, feed, Query::Waiting { after, limit }),
+            Request::IsAwaited { ticket, channel, feeds } => read(ticket, channel, Query::IsAwaited(feeds)),
             Request::ListOffsets { ticket, channel } => read(ticket, channel, Query::Offsets),
             Request::Take { ticket, limit: 0, .. } => {
                 self.outbox.send(from, Response::Tasks { ticket, tasks: Vec::new() })
@@ -133,6 +135,7 @@ impl Leader {
                 Effect::Written { to, number, result } => self.outbox.send(to, Response::Written { number, result }),
                 Effect::Leased { id, tasks } => self.takes.on_leased(id, tasks, &mut self.outbox),
                 Effect::Ready(channel) => self.takes.wake(channel),
+                Effect::Waiting(feed) => self.reads.wake(feed),
             }
         }
         Ok(())
@@ -184,6 +187,16 @@ impl Leader {
                 Response::Sizes { ticket, sizes }
             }
             Query::Offsets => Response::Offsets { ticket, offsets: machine.offsets(map, channel)? },
+            Query::Waiting { after, limit } => match Machine::lag(map, channel)? {
+                0 => {
+                    self.reads.park(shard, Read { ticket, channel, query });
+                    return Ok(());
+                }
+                lag => Response::Waiting { ticket, sources: machine.waiting(map, channel, after, limit, time)?, lag },
+            },
+            Query::IsAwaited(feeds) => {
+                Response::IsAwaited { ticket, is_awaited: machine.is_awaited(map, channel, &feeds, time)? }
+            }
             Query::EndTake => {
                 let backlog = machine.backlog(map, channel, time)?;
                 self.takes.end(shard, ticket, backlog, &mut self.outbox, &mut self.proposals);
@@ -191,6 +204,7 @@ impl Leader {
             }
             Query::Unfollow => {
                 self.followers.unfollow(shard, channel, ticket);
+                self.reads.cancel_parked(shard, channel);
                 return Ok(());
             }
         };

@@ -10,7 +10,7 @@ use super::map::{Direction, Result};
 use super::queue::{Sweep, TASK_CHARGE};
 use super::sessions::Outcome;
 use super::update::{Update, effort};
-use super::{groups, offsets};
+use super::{feeds, groups, offsets};
 use crate::protocol::{Append, Operation, Publisher, Quota, Refusal, ShardAddr, Written};
 
 /// How long writes to a deleted channel are refused. By then, no shard has any left.
@@ -43,6 +43,16 @@ impl Header {
         match operation {
             Operation::Append(append) => self.append(update, append, origin),
             Operation::AppendWithin(append, quota) => self.append_within(update, append, quota, origin),
+            Operation::AppendForFeeds(append, quota, feeds) => {
+                let (before, Origin { shard, room, effects }) = (self.last(), origin);
+                let outcome = match quota {
+                    Some(quota) => self.append_within(update, append, quota, Origin { shard, room, effects })?,
+                    None => self.append(update, append, Origin { shard, room, effects })?,
+                };
+                feeds::add(update, &feeds, before..self.last(), effects)?;
+                Ok(outcome)
+            }
+            Operation::Copied(copied) => feeds::advance(update, &copied).map(done),
             Operation::Configure { revision, settings } => {
                 if revision >= self.revision() {
                     self.extension.get_or_insert_default().revision = revision;

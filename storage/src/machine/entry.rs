@@ -60,6 +60,8 @@ pub(crate) enum Effect {
     },
     /// A queue has more ready tasks than before.
     Ready(ChannelKey),
+    /// Messages wait for a feed that had none waiting.
+    Waiting(ChannelKey),
 }
 
 /// Returns the entry with which a recovery starts: all channels get new log ids, and all leases end.

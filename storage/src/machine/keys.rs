@@ -32,6 +32,8 @@ pub(super) enum Table {
     Leased = 8,
     Dead = 9,
     Sweeps = 10,
+    FeedPositions = 32,
+    FeedLag = 33,
 }
 
 /// A key, or a prefix of keys.

@@ -32,6 +32,8 @@
 //! | 5, channel, 8, generation, deadline, offset | offset: leased tasks | |
 //! | 5, channel, 9, epoch, offset | offset: dead letters | |
 //! | 5, channel, 10, epoch | `queue::dead::Sweep`: an unfinished retry or discard of all dead letters | |
+//! | 5, feed, 32, channel | `feeds::Position`: a source with waiting messages | its name |
+//! | 5, feed, 33 | the number of waiting messages | |
 //!
 //! The rows that start with 1, 2 and 3 change with almost every write, so they are kept in memory and written by `flush`.
 //!
@@ -42,6 +44,7 @@ mod cache;
 mod channel;
 mod clock;
 mod entry;
+mod feeds;
 mod groups;
 mod header;
 mod history;

@@ -9,16 +9,16 @@ use super::entry::{Command, Effect, Entry};
 use super::header::{Content, Header, History};
 use super::keys::{Key, Space};
 use super::map::{Map, Result, StoreError};
-use super::page::Reader;
+use super::page::{PAGE_BYTES, Reader};
 use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Sessions};
 use super::timers::Timers;
 use super::update::{STEP_ROWS, Update};
-use super::{groups, offsets, queue, rows};
+use super::{feeds, groups, offsets, queue, rows};
 use crate::protocol::{
     self, Blob, ChannelKey, Cursor, DeadLetter, Description, LeaseKey, Page, QueueCounts, Refusal, ShardAddr, Size,
-    Wanted, Write, Written,
+    Start, Waiting, Wanted, Write, Written,
 };
 
 /// The version of the storage format.
@@ -29,6 +29,8 @@ const FORMAT_WITHOUT_KEY: u32 = 1;
 const SESSION_CHECK_MS: u64 = 60_000;
 /// What firing a timer takes from a step's budget: it reads and writes a header and the timer index.
 const TIMER_ROWS: usize = 4;
+/// The most waiting messages of one source that a feed gets at a time, so that its other sources have their turn.
+const WAITING_PER_SOURCE: u64 = 1_024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Totals {
@@ -267,6 +269,56 @@ impl Machine {
             _ => History::default(),
         };
         Reader { map, channel, history, now: self.now.at(time.max(self.now.time)) }.page(wanted)
+    }
+
+    /// Returns how many messages wait for a feed.
+    pub(crate) fn lag(map: &dyn Map, feed: ChannelKey) -> Result<u64> {
+        feeds::lag(map, feed)
+    }
+
+    /// Reads the messages that wait for a feed from up to `limit` sources, until they fill about a page.
+    pub(crate) fn waiting(
+        &self,
+        map: &dyn Map,
+        feed: ChannelKey,
+        after: ChannelKey,
+        limit: u32,
+        time: u64,
+    ) -> Result<Vec<Waiting>> {
+        let (mut all, mut bytes) = (Vec::new(), 0);
+        for (source, feeds::Position { copied, last }, name) in feeds::sources(map, feed, after, limit as usize)? {
+            let is_deleted = !matches!(self.headers.get(map, source)?.content, Content::History(_));
+            let (before, batches) = if is_deleted {
+                (self.now.cursor(source, last), Vec::new())
+            } else {
+                let start = Start::After(self.now.cursor(source, copied));
+                let wanted = Wanted { start, before: None, limit: WAITING_PER_SOURCE, newest: false, follow: false };
+                self.page(map, source, &wanted, time).map(|page| (page.before, page.batches))?
+            };
+            let waiting =
+                Waiting { source, name, lost: before.offset.saturating_sub(copied), is_deleted, before, batches };
+            bytes += waiting.bytes();
+            all.push(waiting);
+            if bytes >= PAGE_BYTES {
+                break;
+            }
+        }
+        Ok(all)
+    }
+
+    /// Returns whether a history stores a message that waits for one of the feeds.
+    pub(crate) fn is_awaited(
+        &self,
+        map: &dyn Map,
+        channel: ChannelKey,
+        keys: &[ChannelKey],
+        time: u64,
+    ) -> Result<bool> {
+        let nothing = Wanted { start: Start::Now, before: None, limit: 0, newest: false, follow: false };
+        let first = self.page(map, channel, &nothing, time)?.first;
+        keys.iter().try_fold(false, |is_awaited, feed| {
+            Ok(is_awaited || feeds::position(map, *feed, channel)?.is_some_and(|position| position.last >= first))
+        })
     }
 
     pub(crate) fn describe(&self, map: &dyn Map, channel: ChannelKey) -> Result<Description> {

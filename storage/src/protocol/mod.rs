@@ -16,9 +16,10 @@ pub use blob::Blob;
 pub use node::{
     BackupCommand, BackupError, BackupEvent, DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View,
 };
-pub use request::{Append, Message, Operation, Quota, Request, Start, Wanted, Write};
+pub use request::{Append, Feeds, Message, Operation, Quota, Request, Start, Wanted, Write};
 pub use response::{
-    Batch, DeadLetter, DeadReason, Description, Page, QueueCounts, Refusal, Response, Resume, Size, Task, Written,
+    Batch, DeadLetter, DeadReason, Description, Page, QueueCounts, Refusal, Response, Resume, Size, Task, Waiting,
+    Written,
 };
 
 /// A shard in one node session.

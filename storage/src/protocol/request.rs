@@ -32,6 +32,11 @@ pub enum Request {
     OfferLeaseKey(LeaseKey),
     /// `Response::Sizes` follows, in the same order. The leader must support that.
     Sizes { ticket: u64, channels: Vec<ChannelKey> },
+    /// `Response::Waiting` follows once any message waits for the feed. It has up to `limit` sources, starting after `after`. A
+    /// later request of the shard for the same feed replaces this one, and `Unfollow` with the feed's key cancels it.
+    Waiting { ticket: u64, feed: ChannelKey, after: ChannelKey, limit: u32 },
+    /// `Response::IsAwaited` follows: whether the channel stores a message that waits for one of these feeds.
+    IsAwaited { ticket: u64, channel: ChannelKey, feeds: Vec<ChannelKey> },
 }
 
 /// A change. It takes effect once, however often it is sent, and every repetition gets the first result.
@@ -83,6 +88,18 @@ pub enum Operation {
     JoinGroup(u64),
     /// Like `Append`, and refused if the channel's group has no room. Every replica must support that.
     AppendWithin(Append, Quota),
+    /// Like `Append` or `AppendWithin`, and the messages wait until each feed has copied them. Every replica must support that.
+    AppendForFeeds(Append, Option<Quota>, Feeds),
+    /// With a feed's key in place of a channel's: the feed has the messages of these sources up to these cursors.
+    Copied(Vec<(ChannelKey, Cursor)>),
+}
+
+/// The feeds of a source.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Feeds {
+    /// The source's name.
+    pub name: String,
+    pub keys: Vec<ChannelKey>,
 }
 
 /// The limit for what all channels of a group are charged.
@@ -96,7 +113,9 @@ pub struct Quota {
 impl Operation {
     pub fn append(&self) -> Option<&Append> {
         match self {
-            Operation::Append(append) | Operation::AppendWithin(append, _) => Some(append),
+            Operation::Append(append) | Operation::AppendWithin(append, _) | Operation::AppendForFeeds(append, ..) => {
+                Some(append)
+            }
             _ => None,
         }
     }

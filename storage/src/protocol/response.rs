@@ -46,6 +46,36 @@ pub enum Response {
         ticket: u64,
         sizes: Vec<Size>,
     },
+    Waiting {
+        ticket: u64,
+        sources: Vec<Waiting>,
+        /// How many messages of all sources wait for the feed.
+        lag: u64,
+    },
+    IsAwaited {
+        ticket: u64,
+        is_awaited: bool,
+    },
+}
+
+/// The oldest messages of one source that wait for a feed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Waiting {
+    pub source: ChannelKey,
+    pub name: String,
+    /// How many waiting messages before these are no longer stored.
+    pub lost: u64,
+    /// Whether that is because the source was deleted.
+    pub is_deleted: bool,
+    /// The cursor before the first message.
+    pub before: Cursor,
+    pub batches: Vec<Batch>,
+}
+
+impl Waiting {
+    pub fn bytes(&self) -> usize {
+        self.name.len() + self.batches.iter().map(|batch| batch.frames.0.len()).sum::<usize>()
+    }
 }
 
 /// What a channel stores. A history's rows are deleted in batches, so it may slightly exceed its limits.
@@ -69,7 +99,9 @@ impl Response {
             Response::Tasks { tasks, .. } => tasks.iter().map(|task| task.frame.0.len()).sum(),
             Response::DeadLetters { letters, .. } => letters.iter().map(|letter| letter.frame.0.len()).sum(),
             Response::Sizes { sizes, .. } => size_of_val(&sizes[..]),
+            Response::Waiting { sources, .. } => sources.iter().map(|source| OVERHEAD + source.bytes()).sum(),
             Response::Written { .. }
+            | Response::IsAwaited { .. }
             | Response::Behind { .. }
             | Response::Described { .. }
             | Response::Offsets { .. } => 0,

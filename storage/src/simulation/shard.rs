@@ -276,7 +276,10 @@ impl Shard {
                 letters.iter().for_each(|letter| checker.on_dead_letter(letter.attempts, &letter.frame.0));
                 self.has_listed_dead = self.pending.remove(&ticket).is_some() && !more;
             }
-            Response::Offsets { .. } | Response::Sizes { .. } => panic!("unrequested response"),
+            Response::Offsets { .. }
+            | Response::Sizes { .. }
+            | Response::Waiting { .. }
+            | Response::IsAwaited { .. } => panic!("unrequested response"),
         }
     }
 

@@ -22,12 +22,13 @@ fn faults() -> Vec<Fault> {
         self, attendance, closing, durable, kept, names, present, races, retention, straggler,
     };
     type Run = fn(u64) -> Option<String>;
-    let lists: [(&[(Mutation, &str)], Run); 9] = [
+    let lists: [(&[(Mutation, &str)], Run); 10] = [
         (mutation::OF_CLUSTER, |seed| cluster_sim::run(seed).err()),
         (mutation::OF_HISTORIES, |seed| kept::run(seed).err()),
         (mutation::OF_PRESENCE, |seed| present::run(seed).err()),
         (mutation::OF_DIRECTORY, |seed| cluster_sim::run(seed).err()),
         (mutation::OF_DURABLE, |seed| durable::run(seed).err()),
+        (mutation::OF_FEEDS, |seed| durable::feeds::run(seed).err()),
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),
         (mutation::OF_NAMES, |seed| names::run(seed).err()),
         (mutation::OF_RETENTION, |seed| retention::run(seed).err()),

@@ -3,6 +3,7 @@
 mod closing_simulation;
 mod cluster_simulation;
 mod durable_simulation;
+mod feed_simulation;
 mod history_simulation;
 mod names_simulation;
 mod node_simulation;

@@ -77,6 +77,7 @@ pub(crate) static TABLE: &[Row] = &[
     row(Post, "/channels/{id}/close", Lease, |p| p.channel(ChannelCall::Close))
         .guard(Performs(Post, "/channels/{id}/messages")),
     row(Get, "/channels/{id}/presence", Lease, |p| Ok(Route::Presence(p.first()))).unmetered(),
+    row(Get, "/channels/{id}/occupancy", Lease, |p| Ok(Route::Occupancy(p.first()))).unmetered(),
     row(Post, "/channels/{id}/tokens", LeaseForChange, |p| p.channel(ChannelCall::CreateToken)),
     row(Get, "/channels/{id}/tokens", Lease, |p| p.channel(ChannelCall::ListTokens)),
     row(Delete, "/channels/{id}/tokens/{token}", LeaseForChange, |p| p.revoke_token()),

@@ -47,6 +47,7 @@ impl Broker {
         bus.flush();
         self.token_users.unwatch_subscription(bus, Key::of(sender.client));
         self.presence.unsubscribe(bus, sender);
+        self.feeds.remove_subscriber(bus, sender);
         Subscriptions::unsubscribe(bus, &mut self.readers, sender);
     }
 
@@ -61,10 +62,11 @@ impl Broker {
         self.subscriptions.request(key)
     }
 
-    /// Gives up a pending subscription or presence query. No notification follows.
+    /// Gives up a pending subscription, or a query of presence or occupancy. No notification follows.
     pub(crate) fn cancel(&mut self, key: Key) {
         self.subscriptions.cancel(key);
         self.presence.cancel_query(key);
+        self.feeds.cancel_listing(key);
     }
 
     /// Starts a client. Returns its handle, and on a channel with a history the page that must be sent to it first.
@@ -96,8 +98,11 @@ impl Broker {
         quotas::add_subscription(bus, admitted.client.serial, &admitted.request.grant, admitted.request.from);
         let identity = presence::identity_of(&admitted.request).cloned();
         let activated = subscriptions::activate(bus, &mut self.readers, adapter, admitted, sink);
-        if let Some(identity) = identity {
-            self.presence.join(bus, &activated.0, &identity);
+        if let Some(identity) = &identity {
+            self.presence.join(bus, &activated.0, identity);
+        }
+        if !self.feeds.is_empty() {
+            self.feeds.add_subscriber(bus, &activated.0, identity.as_deref());
         }
         if let Some(channel) = publishes_to {
             self.publisher_reports.report(bus, channel);
@@ -115,6 +120,7 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         bus.flush();
         self.presence.unsubscribe(bus, sender);
+        self.feeds.remove_subscriber(bus, sender);
         self.subscriptions.disconnect(bus, &mut self.readers, sender, from);
     }
 

@@ -7,11 +7,16 @@ use crate::broker::interface::Tag;
 use crate::broker::presence::PresencePart;
 use crate::broker::router::Sender;
 use crate::context::Cx;
+use crate::model::occupancy::Row;
 
 impl Broker {
     /// A subscriber has a new token, or its first.
     pub(crate) fn refresh_presence(&mut self, cx: &mut Cx, sender: &Sender, identity: &Identity) {
-        self.presence.join(&mut self.shared.bus(cx), sender, identity);
+        let bus = &mut self.shared.bus(cx);
+        self.presence.join(bus, sender, identity);
+        if !self.feeds.is_empty() {
+            self.feeds.add_subscriber(bus, sender, Some(identity));
+        }
     }
 
     /// [`Notification::PresenceReady`] follows if the subscriber's channel has presence.
@@ -33,5 +38,11 @@ impl Broker {
     pub(crate) fn query_presence(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, after: Option<String>, limit: usize) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
         self.presence.query(&mut self.shared.bus(cx), tag, grant.channel(), after, limit);
+    }
+
+    /// [`Notification::Occupancy`] follows with up to `limit` rows of a feed. The key is from [`Broker::next_key`].
+    pub(crate) fn query_occupancy(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, after: Option<Row>, limit: usize) {
+        debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
+        self.feeds.list(&mut self.shared.bus(cx), tag, grant.channel(), after, limit);
     }
 }

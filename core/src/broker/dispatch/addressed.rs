@@ -40,6 +40,7 @@ impl Broker {
             Unicast::Presence(message) => self.presence.on_unicast(bus, from, message),
             Unicast::Storage(message) => self.on_storage_message(cx, from.0, message),
             Unicast::History(notice) => self.replication.on_notice(bus, from, notice),
+            Unicast::Feed(message) => self.feeds.on_message(bus, &mut self.replication, from, message),
             Unicast::TerminateUser(user) => bus.emit(BrokerEvent::Named(NamedEvent::TerminateUser(user))),
             Unicast::Operator(message) => bus.emit(BrokerEvent::Operator(from, message)),
             Unicast::RetryAfter(wait) => self.replication.retry_afters().on_message(bus, wait),

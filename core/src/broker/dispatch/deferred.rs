@@ -2,11 +2,9 @@
 
 use super::deliver;
 use crate::base::id::GATE;
+use crate::broker::Broker;
 use crate::broker::bus::Deferred;
-use crate::broker::control::Proposer;
-use crate::broker::{Broker, expiry};
 use crate::context::Cx;
-use crate::model::catalogue::{Command, Removal};
 use crate::peer_message::Order;
 
 impl Broker {
@@ -28,21 +26,15 @@ impl Broker {
                 self.readers.unfollow_if_idle(bus, channel);
                 bus.remove_if_idle(channel);
             }
-            Deferred::HistoryOpened(channel) => self.webhooks.on_history_opened(bus, &mut self.replication, channel),
-            Deferred::Committed(channel) => self.webhooks.on_committed(bus, &mut self.replication, channel),
-            // If the timeout had not passed when the peers were asked, the channel may have been used since.
-            Deferred::Expire { channel, asked, active } => {
-                if expiry::check(bus, channel, asked, active) {
-                    self.control.propose(
-                        bus,
-                        Proposer::Expiry(channel),
-                        Command::Delete { id: channel, why: Removal::TimedOut },
-                        None,
-                    );
-                } else {
-                    self.expiries.finish(bus, channel);
-                }
+            Deferred::HistoryOpened(channel) => {
+                self.webhooks.on_history_opened(bus, &mut self.replication, channel);
+                self.feeds.on_history_opened(bus, &self.replication, channel);
             }
+            Deferred::SourceCommitted(channel, batch) => {
+                self.feeds.on_committed(bus, &self.replication, channel, &batch)
+            }
+            Deferred::Committed(channel) => self.webhooks.on_committed(bus, &mut self.replication, channel),
+            Deferred::Expire { channel, asked, active } => self.expire(cx, channel, asked, active),
             Deferred::Inspected(id, description) => {
                 self.with_unused(cx, |unused, bus, parts| unused.on_described(bus, parts, id, &description))
             }

@@ -1,11 +1,14 @@
 //! Routes and handles the messages about subscriptions, publishing, epochs and histories.
 
 use super::{Handled, deliver};
+use crate::base::cursor::{Cursor, Edition};
 use crate::base::id::ClientId;
 use crate::broker::barrier::Position;
 use crate::broker::bus::Deferred;
+use crate::broker::feeds::WRITER;
 use crate::broker::interface::Key;
 use crate::broker::router::WayBill;
+use crate::broker::stream_end::REFUSED_OFFSET;
 use crate::broker::subscriptions::{Decision, Subscriptions};
 use crate::broker::{Broker, interest};
 use crate::context::Cx;
@@ -145,6 +148,15 @@ impl Broker {
             Mail::Reported { epoch, ledger, more } => self.epochs.on_report(bus, peer, epoch, *ledger, more),
             Mail::Copies { epoch, copies } => self.epochs.on_logs_reported(bus, epoch, copies),
 
+            // Feeds, to which no client can publish.
+            Mail::Put { channel, put, .. } if bus.catalogue.feeds().is_feed(channel) && Key::of(put.from) != WRITER => {
+                let end = Cursor { edition: Edition::of_bits(0), offset: REFUSED_OFFSET };
+                bus.send(Mail::Kept { to: (put.from.life, put.from.shard), channel, number: put.number, end });
+            }
+            Mail::Kept { number, .. } if self.feeds.is_sending(number) => {
+                self.with_feeds(cx, |feeds, bus, parts| feeds.on_stored(bus, parts, number, Ok(())))
+            }
+
             // Durable histories, whose requests a shard sends to itself.
             Mail::Put { channel, put, .. } if bus.router.is_durable(channel) => {
                 self.durable.append(bus, channel, &put);
@@ -188,7 +200,7 @@ impl Broker {
             Mail::Drop { home, channel, epoch, .. } => replication.on_drop(bus, home, channel, epoch),
             Mail::Dropped { from, channel, .. } => replication.on_dropped(bus, from, channel),
 
-            // Webhooks.
+            // Webhooks, and the first position of a feed.
             Mail::Marks { channel, marks, .. } => replication.replace_offsets(channel, marks),
             Mail::Mark { home, channel, epoch, mark: MarkAt { hook, mark }, .. } => {
                 if bus.retention(channel).is_some() {

@@ -69,6 +69,14 @@ impl Broker {
             let bus = &mut self.shared.bus(cx);
             let epoch = bus.authority().opened();
             match completion {
+                Completion::Stored { number, result, .. } if self.feeds.is_sending(number) => {
+                    self.with_feeds(cx, |feeds, bus, parts| feeds.on_stored(bus, parts, number, result.map(drop)))
+                }
+                Completion::Waiting { feed, sources, lag } => self.feeds.on_waiting(bus, feed, &sources, lag),
+                Completion::Copied { feed, is_written } => self.feeds.on_positions_written(bus, feed, is_written),
+                Completion::Awaited { channel, asked, is_awaited } => {
+                    self.finish_expiry(cx, channel, asked, is_awaited)
+                }
                 Completion::Stored { channel, number, result: Ok(end) } => {
                     let sent = self.publishes.on_stored(bus, channel, number, end);
                     self.send_receipts(cx, sent);

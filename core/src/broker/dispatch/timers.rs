@@ -3,6 +3,7 @@
 use crate::base::time::Time;
 use crate::broker::bus::Timer;
 use crate::broker::directory::counts;
+use crate::broker::feeds::Feeds;
 use crate::broker::statistics::Purpose;
 use crate::broker::unused::UnusedChannels;
 use crate::broker::{Broker, quotas};
@@ -49,6 +50,7 @@ impl Broker {
                 self.durable.on_timer(bus, &mut self.control, &self.readers, self.webhooks.sources());
                 self.complete_durable(cx);
             }
+            Timer::Feeds => self.with_feeds(cx, Feeds::on_timer),
             Timer::Recounts => self.recounts.on_timer(bus),
             Timer::MessageRates => quotas::on_timer(bus),
             Timer::Presence => self.presence.on_timer(bus),

@@ -40,7 +40,14 @@ pub(super) fn quota(bus: &Bus, id: ChannelId) -> Option<Quota> {
     Some(Quota { group: digest(namespace).get(), bytes_max })
 }
 
-pub(super) fn cursor(cursor: stored::Cursor) -> Cursor {
+/// The feeds that copy a channel's messages, if there are any.
+pub(super) fn feeds(catalogue: &Catalogue, id: ChannelId) -> Option<stored::Feeds> {
+    let mut feeds = catalogue.feeds_of(id).filter(|(_, feed)| feed.events.message).peekable();
+    let name = feeds.peek()?.0.to_string();
+    Some(stored::Feeds { name, keys: feeds.map(|(_, feed)| ChannelKey(feed.key.0)).collect() })
+}
+
+pub(in crate::broker) fn cursor(cursor: stored::Cursor) -> Cursor {
     Cursor { edition: Edition::of_bits(cursor.log), offset: cursor.offset }
 }
 
@@ -56,7 +63,7 @@ pub(super) fn append(put: &Put, settings: Settings, time: u64, delay_ms: u64) ->
     let message = |range| {
         let frame = put.frames.slice(range);
         let size: usize =
-            frame::annotated(&frame).map(|([user, name], _, payload)| user.len() + name.len() + payload.len()).sum();
+            frame::annotated(&frame).map(|([user, name, _], _, payload)| user.len() + name.len() + payload.len()).sum();
         Message { size: u32::try_from(size).unwrap_or(u32::MAX), frame: Blob(frame) }
     };
     let messages = frame::ranges(&put.frames).map(message).collect();

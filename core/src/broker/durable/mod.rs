@@ -6,6 +6,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `requests`, `responses` | what the other parts ask for, and what becomes of the leader's responses |
+//! | `feeds` | what feeds ask for |
 //! | `following` | the channels whose new messages the leader sends here |
 //! | `session` | this shard's pending requests to the leader |
 //! | `coordinator` | on shard 0: the link between the storage thread and the control plane |
@@ -18,8 +19,9 @@
 //! | `convert` | the partition's types |
 
 mod backups;
-mod convert;
+pub(super) mod convert;
 mod coordinator;
+mod feeds;
 mod following;
 mod lease_key;
 pub(crate) mod messages;
@@ -33,7 +35,7 @@ mod undecodable;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Output, QueueCounts, Response, Size};
+use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Output, QueueCounts, Response, Size, Waiting};
 
 use super::bus::{Bus, Timer};
 use super::control::ControlRequests;
@@ -44,6 +46,7 @@ use crate::base::allowance::next_iteration;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, Life, NodeId, ShardId};
 use crate::base::time::{Time, earlier};
+use crate::model::feed::FeedKey;
 use crate::model::storage::{Overview, StorageError};
 use crate::peer_message::field::Tagged;
 use crate::peer_message::storage::{StorageMessage, StorageNotice};
@@ -71,6 +74,7 @@ enum WriteFor {
     /// The inspection of unused channels with this id.
     Inspection(Ticket, ChannelId),
     Webhooks(SourceId, SourceRequest),
+    Feed(FeedKey),
     Nobody,
 }
 
@@ -82,6 +86,9 @@ enum QueryFor {
     Reader(ChannelId, ChannelKey, Option<Wanted>),
     Webhooks(SourceId, ChannelKey, SourceQuery),
     Adapter(Tag, ChannelKey),
+    Feed(FeedKey),
+    /// Of a source that was found to be unused at this time.
+    Expiry(ChannelId, Time),
 }
 
 /// A result that another part of the broker has to handle.
@@ -112,6 +119,23 @@ pub(super) enum Completion {
         is_closed: bool,
     },
     Webhooks(SourceId, SourceResponse),
+    /// The result of [`Durable::read_waiting`].
+    Waiting {
+        feed: FeedKey,
+        sources: Vec<Waiting>,
+        lag: u64,
+    },
+    /// The result of [`Durable::write_copied`].
+    Copied {
+        feed: FeedKey,
+        is_written: bool,
+    },
+    /// The result of [`Durable::query_awaited`]. It is true if the partition is unavailable.
+    Awaited {
+        channel: ChannelId,
+        asked: Time,
+        is_awaited: bool,
+    },
 }
 
 /// The durable channels of one shard.
@@ -262,10 +286,14 @@ impl Durable {
                 purpose => self.finish_write(bus, purpose, Err(StorageError::Unavailable)),
             }
         }
-        // Established subscribers and webhooks wait for as long as it takes.
+        // Established subscribers, webhooks and feeds wait for as long as it takes.
         let persists = |ticket, purpose: &QueryFor| match *purpose {
             QueryFor::Reader(..) => readers.is_for_subscribers(Ticket(ticket)),
-            QueryFor::Adapter(..) | QueryFor::Sizes(..) | QueryFor::Webhooks(.., SourceQuery::Extent { .. }) => false,
+            QueryFor::Feed(_) => true,
+            QueryFor::Expiry(..)
+            | QueryFor::Adapter(..)
+            | QueryFor::Sizes(..)
+            | QueryFor::Webhooks(.., SourceQuery::Extent { .. }) => false,
             QueryFor::Webhooks(source, ..) => sources.is_current(source),
         };
         for (ticket, purpose) in self.session.expire_queries(bus.now, persists) {

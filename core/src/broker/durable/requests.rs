@@ -68,9 +68,12 @@ impl Durable {
             if append.messages.iter().map(|message| u64::from(message.size)).sum::<u64>() > APPEND_BYTES_MAX {
                 return self.finish_write(bus, purpose, Err(StorageError::TooLargeToReplicate));
             }
-            match convert::quota(bus, channel) {
-                Some(quota) => self.write_newer(bus, key, Operation::AppendWithin(append, quota), purpose),
-                None => self.write(bus, key, Operation::Append(append), purpose),
+            match (convert::quota(bus, channel), convert::feeds(bus.catalogue, channel)) {
+                (quota, Some(feeds)) => {
+                    self.write_newer(bus, key, Operation::AppendForFeeds(append, quota, feeds), purpose)
+                }
+                (Some(quota), None) => self.write_newer(bus, key, Operation::AppendWithin(append, quota), purpose),
+                (None, None) => self.write(bus, key, Operation::Append(append), purpose),
             }
         }
     }

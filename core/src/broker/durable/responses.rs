@@ -61,6 +61,9 @@ impl Durable {
             WriteFor::Inspection(inspection, channel) => {
                 self.completions.push_back(Completion::Inspected { inspection, channel, is_closed: result.is_ok() })
             }
+            WriteFor::Feed(feed) => self
+                .completions
+                .push_back(Completion::Copied { feed, is_written: result != Err(StorageError::Unavailable) }),
             // A position is refused only if its channel is deleted.
             WriteFor::Webhooks(source, SourceRequest::Store { hook, number, .. }) if result.is_ok() => {
                 self.completions.push_back(Completion::Webhooks(source, SourceResponse::Stored { hook, number }))
@@ -76,8 +79,11 @@ impl Durable {
                 self.takes.remove(&(tag, ticket));
                 self.respond(bus, tag, StorageResponse::Failed(StorageError::Unavailable));
             }
-            // The source is closed, or a client's request times out.
-            QueryFor::Webhooks(..) | QueryFor::Sizes(..) => {}
+            QueryFor::Expiry(channel, asked) => {
+                self.completions.push_back(Completion::Awaited { channel, asked, is_awaited: true })
+            }
+            // The source is closed, or a client's request times out. A feed's read never fails.
+            QueryFor::Webhooks(..) | QueryFor::Sizes(..) | QueryFor::Feed(_) => {}
         }
     }
 
@@ -108,6 +114,8 @@ impl Durable {
             | Response::Tasks { ticket, .. }
             | Response::DeadLetters { ticket, .. }
             | Response::Sizes { ticket, .. }
+            | Response::Waiting { ticket, .. }
+            | Response::IsAwaited { ticket, .. }
             | Response::Offsets { ticket, .. } => {
                 if let Some(purpose) = self.session.finish_query(ticket) {
                     self.finish_query(bus, ticket, purpose, response);
@@ -173,6 +181,12 @@ impl Durable {
             }
             (QueryFor::Sizes(description, channels), Response::Sizes { sizes, .. }) => {
                 Completion::Sizes(description, channels.into_iter().zip(sizes).collect())
+            }
+            (QueryFor::Feed(feed), Response::Waiting { sources, lag, .. }) => {
+                Completion::Waiting { feed, sources, lag }
+            }
+            (QueryFor::Expiry(channel, asked), Response::IsAwaited { is_awaited, .. }) => {
+                Completion::Awaited { channel, asked, is_awaited }
             }
             (purpose, response) => return debug_assert!(false, "{response:?} is no response for {purpose:?}"),
         };

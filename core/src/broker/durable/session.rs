@@ -36,12 +36,7 @@ struct PendingWrite<W> {
 
 impl<W> PendingWrite<W> {
     fn bytes(&self) -> usize {
-        match &self.operation {
-            Operation::Append(append) | Operation::AppendWithin(append, _) => {
-                append.messages.iter().map(|message| message.frame.0.len()).sum()
-            }
-            _ => 0,
-        }
+        self.operation.append().map_or(0, |append| append.messages.iter().map(|message| message.frame.0.len()).sum())
     }
 }
 

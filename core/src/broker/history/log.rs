@@ -90,7 +90,7 @@ impl Run {
     #[inline]
     fn sizes(&self) -> impl Iterator<Item = u64> {
         frame::annotated(&self.frames)
-            .map(|([user, name], _, payload)| (user.len() + name.len() + payload.len()) as u64)
+            .map(|([user, name, _], _, payload)| (user.len() + name.len() + payload.len()) as u64)
     }
 }
 

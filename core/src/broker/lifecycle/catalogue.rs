@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::base::id::{ChannelId, GATE};
 use crate::broker::interface::BrokerEvent;
-use crate::broker::{Broker, changes, expiry};
+use crate::broker::{Broker, changes, expiry, webhook_log};
 use crate::context::Cx;
 use crate::control_plane::State;
 use crate::model::catalogue::{Command, Outcome, Removed};
@@ -18,6 +18,9 @@ impl Broker {
     pub(crate) fn change_catalogue(&mut self, cx: &mut Cx, number: u64, command: Command) -> Outcome {
         if self.unshared.must_precede(&command) {
             self.share_catalogue(cx, 0);
+        }
+        if let Command::Delete { id, why } = command {
+            webhook_log::record_removal(&mut self.shared.bus(cx), id, why);
         }
         let (outcome, removed) = self.shared.catalogue.apply(cx.now, number, &command);
         let applied = Applied { number, command, outcome, removed };
@@ -82,6 +85,9 @@ impl Broker {
             }
             (Command::Storage(_), _) => self.durable.on_control_change(bus),
             _ => {}
+        }
+        if matches!(outcome, Outcome::Created | Outcome::Deleted | Outcome::Emptied) {
+            self.update_feeds(cx);
         }
         if self.shared.router.membership.is_gate() {
             changes::report(&mut self.shared.bus(cx), command, outcome, deleted);

@@ -49,6 +49,7 @@ impl Broker {
         self.retired.step(bus);
         self.rebalance.start(bus, &mut self.replication);
         self.webhooks.stop_all(bus);
+        self.feeds.on_epoch_ended();
         self.retry_postponed(cx);
         let bus = &mut self.shared.bus(cx);
         bus.remove_windows_of_ended_nodes();
@@ -102,6 +103,7 @@ impl Broker {
         self.readers.resume(bus, |key| self.subscriptions.is_granted(key));
         self.webhooks.resume(bus, &mut self.replication);
         self.imports.review_all(bus);
+        self.update_feeds(cx);
         self.schedule_steps(cx);
     }
 

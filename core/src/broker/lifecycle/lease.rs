@@ -66,6 +66,7 @@ impl Broker {
         self.replication.reset(bus, &mut self.retired);
         bus.remove_windows(|_, _| true);
         self.durable.reset();
+        self.feeds.reset(&mut self.retired);
         self.imports.reset(bus, &mut self.retired);
         self.named.reset(&mut self.retired);
         self.presence.reset(&mut self.retired);

@@ -3,6 +3,8 @@
 mod bridge;
 mod catalogue;
 mod epochs;
+mod expiry;
+mod feeds;
 mod lease;
 mod removals;
 mod status;

@@ -50,6 +50,7 @@ impl Broker {
             self.unused.remove_durable(channel);
         }
         self.publisher_reports.remove_channel(bus, channel);
+        self.feeds.remove_source(&self.replication, channel);
         self.replication.remove_channel(bus, channel);
         self.webhooks.remove_channel(bus, channel);
         self.presence.remove_channel(channel);

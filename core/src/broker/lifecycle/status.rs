@@ -76,5 +76,6 @@ impl Broker {
     /// Updates the gauges that are computed on demand.
     pub(crate) fn update_gauges(&mut self) {
         self.replication.update_gauges(&mut self.shared.router);
+        self.feeds.update_metrics(&self.replication, &mut self.shared.router.metrics);
     }
 }

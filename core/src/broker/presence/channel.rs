@@ -80,6 +80,10 @@ impl PresenceChannel {
         bus.unicast(None, to, PresenceUnicast::Request(request));
     }
 
+    pub(super) fn own_member(&self, key: Key) -> Option<&Attendee> {
+        self.own.get(key)
+    }
+
     pub(super) fn own_members(&self, after: &Position, limit: usize) -> (Vec<(u64, Attendee)>, bool) {
         self.own.page(after, limit)
     }

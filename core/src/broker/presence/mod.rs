@@ -87,7 +87,7 @@ pub(super) fn identity_of(request: &Subscribe) -> Option<&Arc<Identity>> {
     request.grant.identity().filter(|_| request.grant.permissions().receive && !request.once)
 }
 
-fn attendee(identity: &Identity) -> Attendee {
+pub(super) fn attendee(identity: &Identity) -> Attendee {
     let info = Some(identity.info().to_string()).filter(|info| info != "null");
     Attendee { member: Arc::new(Member { user: identity.user().to_string(), info }), issued: identity.issued() }
 }
@@ -152,6 +152,11 @@ impl Presence {
         channel.join_here(sender.client, attendee.clone());
         bus.broadcast(None, sender.channel, sender.client, PresenceBroadcast::Joined(attendee));
         self.schedule(bus, sender.channel);
+    }
+
+    /// The data of a subscription of this shard, if it is a member.
+    pub(super) fn own_member(&self, channel: ChannelId, key: Key) -> Option<&Attendee> {
+        self.channels.get(&channel)?.own_member(key)
     }
 
     pub(super) fn watch(&mut self, bus: &mut Bus, tag: Tag, sender: &Sender) {

@@ -33,6 +33,10 @@ impl OwnMembers {
         self.by_key.is_empty()
     }
 
+    pub(super) fn get(&self, key: Key) -> Option<&Attendee> {
+        self.by_position.get(&position(key, self.by_key.get(&key)?))
+    }
+
     /// Adds a member, or replaces its data.
     pub(super) fn insert(&mut self, key: Key, attendee: Attendee) {
         self.remove(key);

@@ -3,25 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::Replication;
+use super::consumers::has_consumers;
 use crate::base::cursor::Edition;
-use crate::base::id::{ChannelId, Life};
+use crate::base::id::ChannelId;
 use crate::broker::bus::{Bus, Deferred};
 use crate::broker::history::{Copy, Keeper, Move, Stage};
 use crate::broker::interface::ShardAddr;
-use crate::broker::owner::home_of;
 use crate::codec::frame;
-use crate::peer_message::{Mail, MarkAt, Piece};
-
-/// The primary of a channel's history, and its replica.
-fn placement(bus: &Bus, channel: ChannelId) -> Option<(ShardAddr, Option<ShardAddr>)> {
-    let members = bus.members();
-    let addr = |node: Life| {
-        let shards = members.node_of(node).and_then(|node| members.get(node)).map_or(1, |member| member.shards);
-        (node, home_of(channel, shards))
-    };
-    let (primary, replica) = members.pair(channel)?;
-    Some((addr(primary), replica.map(addr)))
-}
+use crate::peer_message::{Mail, Piece};
 
 impl Replication {
     /// Starts a history from the logs that were reported for it, if this shard is its primary and has not started it yet.
@@ -33,7 +22,9 @@ impl Replication {
             return;
         }
         let here = bus.addr();
-        let Some((_, replica)) = placement(bus, channel).filter(|(primary, _)| *primary == here) else { return };
+        let Some((_, replica)) = bus.membership().placement(channel).filter(|(primary, _)| *primary == here) else {
+            return;
+        };
         let logs = self.shard.copies(channel);
         let (count, source) = (logs.len(), logs.keys().next().copied());
         let has_log = logs.contains_key(&here) && self.log(channel).is_some();
@@ -85,7 +76,7 @@ impl Replication {
     /// Handles `Mail::Drop`.
     pub(in crate::broker) fn on_drop(&mut self, bus: &mut Bus, primary: ShardAddr, channel: ChannelId, epoch: u64) {
         self.remove_log(bus, channel);
-        self.offsets.remove(&channel);
+        self.remove_offsets(channel);
         self.retry_afters.remove_channel(channel);
         bus.send(Mail::Dropped { to: primary, from: bus.addr(), channel, epoch });
     }
@@ -108,7 +99,7 @@ impl Replication {
         (primary.stage, primary.released, primary.copied) = (Stage::Open, last, last);
         let requests = std::mem::take(&mut primary.waiting);
         self.finish_move(bus, channel);
-        if bus.catalogue.hooks().of(channel).next().is_some() {
+        if has_consumers(bus, channel) {
             bus.defer(Deferred::HistoryOpened(channel));
         }
         for request in requests {
@@ -137,9 +128,9 @@ impl Replication {
                 return;
             }
             let (piece, epoch) = (Box::new(log.piece(sent)), bus.epoch());
-            if sent.is_none() && bus.catalogue.hooks().of(channel).next().is_some() {
-                let offsets = self.offsets.get(&channel).filter(|_| !mutant!(ForgetsMarks)).into_iter().flatten();
-                let marks = offsets.map(|(hook, mark)| MarkAt { hook: *hook, mark: *mark }).collect();
+            if sent.is_none()
+                && let Some(marks) = self.offsets_to_send(bus, channel)
+            {
                 bus.send(Mail::Marks { to, channel, epoch, marks });
                 self.retry_afters.send_all(bus, to, channel);
             }

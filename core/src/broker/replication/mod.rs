@@ -5,6 +5,7 @@
 //! - No reader or publisher learns of a message that the replica does not have.
 //! - A primary stops at once when the set of live nodes changes. The publishers' shards send uncommitted messages again.
 
+mod consumers;
 mod handover;
 mod memory;
 mod pages;
@@ -21,7 +22,7 @@ use super::interface::ControlRequest;
 use super::retired::Retired;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::peer_message::{CopyAt, Mail, MarkAt};
+use crate::peer_message::{CopyAt, Mail};
 use crate::settings::Config;
 use crate::webhook::{HookId, Mark};
 use pages::PageRequests;
@@ -32,7 +33,7 @@ pub(super) use retry_after::{RetryAfter, RetryAfters};
 pub(super) struct Replication {
     histories: Histories,
     /// The offsets of consumers, which are stored and moved with each log.
-    offsets: BTreeMap<ChannelId, BTreeMap<HookId, Mark>>,
+    offsets: BTreeMap<(ChannelId, HookId), Mark>,
     retry_afters: RetryAfters,
     /// This shard's part in the node's memory budget.
     budget: Budget,
@@ -98,28 +99,8 @@ impl Replication {
         (!primary.is_open()).then_some(&mut primary.waiting)
     }
 
-    pub(super) fn offset(&self, channel: ChannelId, consumer: HookId) -> Option<Mark> {
-        self.offsets.get(&channel)?.get(&consumer).copied()
-    }
-
-    pub(super) fn set_offset(&mut self, channel: ChannelId, consumer: HookId, offset: Mark) {
-        self.offsets.entry(channel).or_default().insert(consumer, offset);
-    }
-
     pub(super) fn retry_afters(&mut self) -> &mut RetryAfters {
         &mut self.retry_afters
-    }
-
-    pub(super) fn remove_offset(&mut self, channel: ChannelId, consumer: HookId) {
-        self.retry_afters.remove(channel, consumer);
-        if let Some(offsets) = self.offsets.get_mut(&channel) {
-            offsets.remove(&consumer);
-        }
-    }
-
-    /// Handles `Mail::Marks`, which precedes a log.
-    pub(super) fn replace_offsets(&mut self, channel: ChannelId, offsets: Vec<MarkAt>) {
-        self.offsets.insert(channel, offsets.into_iter().map(|MarkAt { hook, mark }| (hook, mark)).collect());
     }
 
     fn insert_log(&mut self, bus: &mut Bus, channel: ChannelId, mut log: Copy) {
@@ -138,7 +119,7 @@ impl Replication {
 
     pub(super) fn remove_channel(&mut self, bus: &mut Bus, channel: ChannelId) {
         self.remove_log(bus, channel);
-        self.offsets.remove(&channel);
+        self.remove_offsets(channel);
         self.retry_afters.remove_channel(channel);
         self.histories.keepers.remove(&channel);
         self.histories.arriving.remove(&channel);

@@ -52,6 +52,9 @@ impl Replication {
                 return bus.send(Mail::Kept { to: origin.place, channel, number: origin.number, end });
             }
         }
+        if !bus.catalogue.feeds().is_empty() {
+            self.start_feeds(bus, channel, before);
+        }
         let (born, time) = (bus.now, bus.millis());
         let append = |log: &mut Copy| Some((log.append(&origin, put.from, &put.frames, born, time)?.last, log.first()));
         let appended = self.histories.change(channel, append).flatten();
@@ -126,6 +129,9 @@ impl Replication {
             let Some(batch) = primary.open.pop_front() else { break };
             let before = std::mem::replace(&mut primary.released, batch.last);
             self.send_to_followers(bus, channel, before);
+            if !bus.catalogue.feeds().is_empty() {
+                self.offer_to_feeds(bus, channel, before);
+            }
             if !mutant!(ConfirmsEarly) {
                 confirm(bus, &self.histories, channel, batch);
             }

@@ -32,9 +32,9 @@ pub(crate) struct Exports {
     payload_max: usize,
 }
 
-/// The name of a pub-sub channel. A channel that was created with another pattern is not bridged, whatever its namespace says.
+/// The name of a pub-sub channel. A channel that was created with another pattern is not bridged, whatever its namespace says. Nor is a feed.
 fn bridgeable_name(catalogue: &Catalogue, channel: ChannelId) -> Option<&ChannelName> {
-    let is_pub_sub = catalogue.get(channel)?.channel.pattern == Pattern::PubSub;
+    let is_pub_sub = catalogue.is(channel, |it| it.pattern == Pattern::PubSub && it.feed.is_none());
     catalogue.name_of(channel).filter(|_| is_pub_sub)
 }
 

@@ -29,6 +29,15 @@ impl Router {
         }
     }
 
+    /// Like [`Router::store`] for the records of a feed, which have no connection to pause. Returns the batch's number.
+    pub(crate) fn store_records(&mut self, feed: ChannelId, from: ClientId, frames: Bytes, out: &mut Actions) -> u64 {
+        let number = self.outgoing.add(feed, Batch { from, key: None, frames });
+        if self.authority.is_open(self.membership.epoch()) {
+            self.send_to_primary(feed, number, None, out);
+        }
+        number
+    }
+
     /// Sends an unconfirmed batch to its primary in the current epoch.
     fn send_to_primary(&mut self, channel: ChannelId, number: u64, source: Option<ConnId>, out: &mut Actions) {
         let (epoch, primary) = (self.membership.members().epoch(), self.primary(channel));

@@ -30,6 +30,18 @@ pub(crate) struct Message {
     pub(crate) time: u64,
     #[prost(string, tag = "8")]
     pub(crate) user: String,
+    #[prost(message, optional, tag = "9")]
+    pub(crate) source: Option<Source>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Source {
+    #[prost(string, tag = "1")]
+    channel: String,
+    #[prost(string, tag = "2")]
+    cursor: String,
+    #[prost(uint64, tag = "3")]
+    time: u64,
 }
 
 impl Message {
@@ -46,6 +58,11 @@ impl Message {
             cursor: message.body.cursor.map(|cursor| cursor.to_string()).unwrap_or_default(),
             time: message.body.time,
             user: message.meta.user.unwrap_or_default().to_owned(),
+            source: message.source().map(|source| Source {
+                channel: source.channel.to_owned(),
+                cursor: source.cursor.map(|cursor| cursor.to_string()).unwrap_or_default(),
+                time: source.time,
+            }),
         }
     }
 

@@ -7,6 +7,7 @@ use bytes::BytesMut;
 
 use super::{Management, Pending, too_new};
 use crate::api;
+use crate::api::feed::{make_feed, too_many_feeds};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{Answer, ChannelObject, RETRY_AFTER};
@@ -16,10 +17,13 @@ use crate::broker::interface::{CreateError, Description};
 use crate::codec::http::{Dated, Terms};
 use crate::model::catalogue::{Command, CreationLimits, Outcome, Removal};
 use crate::model::channel::Channel;
+use crate::model::feed::{Events, Feed, FeedKey};
 use crate::model::name::ChannelName;
+use crate::model::pattern::Pattern;
+use crate::model::settings::{PartialSettings, UpdateError};
 use crate::peer_message::Tally;
 use crate::protocol::io::Io;
-use crate::protocol::request::{HttpRequest, channel, check_disk, shutting_down};
+use crate::protocol::request::{HttpRequest, channel, check_disk, require_api_token, shutting_down};
 use crate::transport::http1::StreamId;
 use crate::transport::session::Listing;
 
@@ -74,12 +78,35 @@ fn objects<'a>(io: &'a Io, description: &'a Description) -> impl Iterator<Item =
 fn check_same_settings(io: &Io, id: ChannelId, new: &NewChannel) -> Result<(), Problem> {
     match channel(io.broker, id)?.differences(&new.channel, io.cx.config.send_buffer_bytes_max).join(", ") {
         fields if fields.is_empty() => Ok(()),
+        fields if fields.ends_with("feed") => Err(UpdateError::Fixed(vec!["feed"]).into()),
         fields => {
             let detail = format!(
                 "The channel exists with other settings: {fields}. Change them with PATCH, or delete it first."
             );
             Err(Problem::new(StatusCode::CONFLICT, detail).coded("settings-differ"))
         }
+    }
+}
+
+/// A feed shows all its sources to its readers, so only the API token can create one.
+fn parse_feed(io: &mut Io, request: &HttpRequest, text: &str) -> Result<Feed, Problem> {
+    require_api_token(io.cx.config, request)?;
+    Feed::parse(text, FeedKey(io.cx.env.random.bits().max(1))).map_err(Problem::bad_request)
+}
+
+/// Warns about the namespaces whose channels would contribute less than the feed asks for.
+fn warn_about_sources(io: &mut Io, request: &HttpRequest, feed: &Feed) {
+    for name in feed.channels.iter().map(|pattern| pattern.namespace()) {
+        let settings = io.broker.namespaces().get(name).map(|namespace| &namespace.settings);
+        let Some(Ok(source)) = settings.map(|it| PartialSettings::default().complete(Some(it))) else { continue };
+        let lack = match feed.events {
+            _ if source.pattern != Pattern::PubSub => "is not pub-sub, so the feed gets nothing",
+            Events { message: true, .. } if source.history.is_none() => "has no history, so the feed gets no messages",
+            Events { presence: true, .. } if !source.presence => "has no presence, so the feed gets no joins or leaves",
+            _ => continue,
+        };
+        let sentence = format!("The namespace \"{name}\" {lack} from its channels.");
+        io.transport.response_options().add_warning(request.conn(), sentence);
     }
 }
 
@@ -100,9 +127,15 @@ impl Management {
         request: &HttpRequest,
         name: ChannelName,
     ) -> Result<(), Problem> {
-        let given = api::put_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
+        let (given, feed) = api::put_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
+        let feed = feed.map(|text| parse_feed(io, request, &text)).transpose()?;
         let namespace = io.broker.namespaces().get(name.namespace());
-        let settings = given.complete(namespace.map(|namespace| &namespace.settings)).map_err(Problem::bad_request)?;
+        let mut settings =
+            given.complete(namespace.map(|namespace| &namespace.settings)).map_err(Problem::bad_request)?;
+        if let Some(feed) = feed {
+            warn_about_sources(io, request, &feed);
+            settings = make_feed(settings, &name, feed, given.timeout_ms.is_some())?;
+        }
         self.create(io, request, settings, Some(name))
     }
 
@@ -173,6 +206,8 @@ impl Management {
             }
             Outcome::Taken => return self.retry_channel(io, stream, new),
             Outcome::TooOften => CreateError::TooOften.into(),
+            Outcome::TooNew if new.channel.feed.is_some() => too_new(io.broker, new.channel.since(), "feeds"),
+            _ if new.channel.feed.is_some() && io.broker.catalogue().feeds().is_full() => too_many_feeds(),
             Outcome::TooNew if new.channel.has_storage_settings() => {
                 too_new(io.broker, new.channel.since(), "closable or durable channels")
             }

@@ -13,6 +13,7 @@ use crate::api::{self, RETRY_AFTER};
 use crate::base::id::ChannelId;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::channel::UPDATES_SINCE;
+use crate::model::feed::{Feed, FeedKey};
 use crate::model::settings::{PartialSettings, UpdateError};
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::protocol::io::{AdapterTimer, Io};
@@ -59,8 +60,13 @@ impl Management {
         id: ChannelId,
     ) -> Result<(), Problem> {
         authorize_manager(io, request, id)?;
-        let (given, inherits) =
+        let (given, feed, inherits) =
             api::patch_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
+        if let Some(feed) = feed.map(|text| Feed::parse(&text, FeedKey(0))).transpose().map_err(Problem::bad_request)?
+            && !channel(io.broker, id)?.feed.as_ref().is_some_and(|old| old.has_same_settings(&feed))
+        {
+            return Err(UpdateError::Fixed(vec!["feed"]).into());
+        }
         self.propose_update(io, request.stream, Box::new(Update { id, given, inherits, attempts: 0 }))
     }
 

@@ -33,7 +33,7 @@ pub(super) fn cursor(offset: u64) -> Cursor {
 /// The message in the examples of `docs/connect.md`, at any offset.
 pub(super) fn message(offset: u64) -> Message<'static> {
     let body = Told { cursor: Some(cursor(offset)), time: 1_798_190_000_123, opcode: OpCode::Text, payload: b"hi" };
-    Message { body, meta: MetaRef { user: Some("bob"), name: None } }
+    Message { body, meta: MetaRef { user: Some("bob"), name: None }, source: &[] }
 }
 
 pub(super) fn channel_operation(text: &str) -> ChannelOperation {

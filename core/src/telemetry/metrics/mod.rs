@@ -37,6 +37,13 @@ const COMMON_REASONS: [&str; 9] = [
     "token-revoked",
 ];
 
+/// The name, the type and the help text of each value of a feed.
+const FEED_FAMILIES: [(&str, &str, &str); 3] = [
+    ("wrs_feed_records_total", "counter", "Records that this node has stored in a feed."),
+    ("wrs_feed_lost_total", "counter", "Messages that were evicted, deleted or too large before a feed copied them."),
+    ("wrs_feed_lag_messages", "gauge", "Messages that this node has yet to copy to a feed."),
+];
+
 /// The metrics of one shard, or the sum of several.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Metrics {
@@ -49,6 +56,8 @@ pub struct Metrics {
     limits: [u64; LIMITS.len()],
     /// Refusals and forced closes, by reason.
     reasons: BTreeMap<&'static str, u64>,
+    /// By the feed's name: its records, its lost messages, and the messages that wait for it.
+    feeds: BTreeMap<String, [u64; 3]>,
     /// The host reports it once for all shards.
     usage: Option<Usage>,
 }
@@ -64,6 +73,7 @@ impl Default for Metrics {
             responses: [0; _],
             limits: [0; _],
             reasons: BTreeMap::new(),
+            feeds: BTreeMap::new(),
             usage: None,
         }
     }
@@ -154,6 +164,11 @@ impl Metrics {
         *self.reasons.entry(reason).or_default() += 1;
     }
 
+    /// Replaces the values of all feeds: their records, their lost messages, and the messages that wait for them.
+    pub(crate) fn set_feeds(&mut self, feeds: BTreeMap<String, [u64; 3]>) {
+        self.feeds = feeds;
+    }
+
     /// Adds the metrics of another shard.
     pub fn merge(&mut self, other: &Metrics) {
         let pairs: [(&mut [u64], &[u64]); 7] = [
@@ -172,6 +187,10 @@ impl Metrics {
         }
         for (reason, count) in &other.reasons {
             *self.reasons.entry(reason).or_default() += count;
+        }
+        for (feed, theirs) in &other.feeds {
+            let ours = self.feeds.entry(feed.clone()).or_default();
+            theirs.iter().enumerate().for_each(|(index, value)| add_at(ours, index, *value));
         }
         self.usage = self.usage.or(other.usage);
     }
@@ -197,6 +216,12 @@ impl Metrics {
             COMMON_REASONS.iter().filter(|reason| !self.reasons.contains_key(*reason)).map(|reason| (reason, 0));
         let reasons = unseen.chain(self.reasons.iter().map(|(reason, count)| (reason, *count)));
         text.counters("wrs_refusals_total", "Refusals and forced closes, by reason.", "reason", reasons);
+        for (index, (name, kind, help)) in FEED_FAMILIES.into_iter().enumerate().filter(|_| !self.feeds.is_empty()) {
+            text.family(name, kind, help);
+            for (feed, values) in &self.feeds {
+                text.sample(name, &format!("feed=\"{feed}\""), values.get(index).unwrap_or(&0));
+            }
+        }
         if let Some(usage) = &self.usage {
             usage.write(&mut text);
         }

@@ -85,8 +85,12 @@ impl Store {
     }
 
     fn write(&mut self, operation: Operation) -> Outcome {
+        self.write_to(CHANNEL, operation)
+    }
+
+    fn write_to(&mut self, channel: ChannelKey, operation: Operation) -> Outcome {
         self.number += 1;
-        let write = Write { number: self.number, confirmed: self.number - 1, channel: CHANNEL, operation };
+        let write = Write { number: self.number, confirmed: self.number - 1, channel, operation };
         let Some(Effect::Written { result, .. }) = self.apply(Some(Command::Write { from: SHARD, write })) else {
             panic!()
         };
@@ -509,6 +513,45 @@ fn the_storage_format_is_stable() {
     }
     text += &format!("entry {}\n", hex(&generation_entry(2)));
     assert!(text == include_str!("format-1.txt"), "\n{text}");
+}
+
+#[test]
+fn messages_wait_for_a_feed_until_it_has_copied_them() {
+    const FEED: ChannelKey = ChannelKey(77);
+    const OTHER: ChannelKey = ChannelKey(u64::MAX);
+    let (mut store, settings) = (Store::new(), Settings { size: 4, ..HISTORY });
+    let append = |store: &mut Store, channel, count| {
+        let feeds = Feeds { name: "room:a".to_owned(), keys: vec![FEED] };
+        let operation = Operation::AppendForFeeds(messages(settings, count, 10), None, feeds);
+        let Ok(Written::Appended(end)) = store.write_to(channel, operation) else { panic!() };
+        end
+    };
+    // The lag, and for each source what is lost and the offset after which its messages follow.
+    let waiting = |store: &Store, after| {
+        let sources = store.machine.waiting(&store.map, FEED, after, 10, store.time).unwrap();
+        let sources: Vec<_> = sources.iter().map(|it| (it.source, it.lost, it.is_deleted, it.before.offset)).collect();
+        (Machine::lag(&store.map, FEED).unwrap(), sources)
+    };
+    let is_awaited = |store: &Store| store.machine.is_awaited(&store.map, CHANNEL, &[FEED], store.time).unwrap();
+    store.append(messages(settings, 2, 10)).unwrap();
+    assert!(!is_awaited(&store));
+    let end = append(&mut store, CHANNEL, 6);
+    append(&mut store, OTHER, 1);
+    assert_eq!(waiting(&store, OTHER), (7, vec![(CHANNEL, 2, false, 4), (OTHER, 0, false, 0)]));
+    assert_eq!(waiting(&store, CHANNEL).1[0].0, OTHER, "the sources take turns");
+
+    // Neither an older position nor one from another log counts.
+    let cursors = [Cursor { offset: 6, ..end }, Cursor { offset: 5, ..end }, Cursor { log: end.log + 1, ..end }];
+    store.write_to(FEED, Operation::Copied(cursors.map(|cursor| (CHANNEL, cursor)).into())).unwrap();
+    store.write_to(OTHER, Operation::Delete).unwrap();
+    assert_eq!(waiting(&store, OTHER), (3, vec![(CHANNEL, 0, false, 6), (OTHER, 1, true, 1)]));
+    assert!(is_awaited(&store));
+    store.write_to(FEED, Operation::Copied(vec![(CHANNEL, end)])).unwrap();
+    assert!(!is_awaited(&store) && waiting(&store, OTHER).0 == 1);
+
+    store.write_to(FEED, Operation::Delete).unwrap();
+    store.settle();
+    assert_eq!(waiting(&store, OTHER), (0, vec![]));
 }
 
 fn configure(store: &mut Store, revision: u32, settings: Settings) {

@@ -166,7 +166,11 @@ impl Channel {
             Operation::Retry(task) | Operation::Discard(task) => {
                 return self.sweep(task, matches!(operation, Operation::Retry(_)));
             }
-            Operation::Configure { .. } | Operation::JoinGroup(_) | Operation::AppendWithin(..) => {
+            Operation::Configure { .. }
+            | Operation::JoinGroup(_)
+            | Operation::AppendWithin(..)
+            | Operation::AppendForFeeds(..)
+            | Operation::Copied(_) => {
                 unreachable!("the cases test these")
             }
             Operation::SetOffset { consumer, ref offset } => {

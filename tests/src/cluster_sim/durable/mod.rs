@@ -10,6 +10,7 @@
 //! | `updates` | a history whose settings change |
 //! | `faults` | what goes wrong |
 //! | `finish` | the checks on the healed cluster |
+//! | `feeds` | a run of its own, about feeds |
 //! | `narrow` | a run of its own, with saturated links |
 
 /// Returns the formatted message as an error unless the condition holds.
@@ -25,6 +26,7 @@ mod connection;
 mod context;
 mod driver;
 mod faults;
+pub mod feeds;
 mod finish;
 mod ledger;
 pub mod narrow;

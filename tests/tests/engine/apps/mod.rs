@@ -13,6 +13,7 @@ mod connections;
 mod console;
 mod durable;
 mod events;
+mod feeds;
 mod gateways;
 mod growth;
 mod meta;

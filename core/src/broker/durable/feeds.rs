@@ -1,0 +1,47 @@
+//! The requests of feeds to the partition.
+
+use wrs_storage::protocol::{ChannelKey, Cursor, Operation, Request};
+
+use super::{Durable, QueryFor, WriteFor};
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
+use crate::broker::bus::Bus;
+use crate::model::feed::FeedKey;
+
+impl Durable {
+    /// `Completion::Waiting` follows once messages wait for the feed, unless the read with the returned ticket is cancelled.
+    pub(in crate::broker) fn read_waiting(
+        &mut self,
+        bus: &mut Bus,
+        feed: FeedKey,
+        after: ChannelKey,
+        limit: u32,
+    ) -> u64 {
+        let ticket = bus.next_ticket().0;
+        self.query(
+            bus,
+            ticket,
+            Request::Waiting { ticket, feed: ChannelKey(feed.0), after, limit },
+            QueryFor::Feed(feed),
+        );
+        ticket
+    }
+
+    pub(in crate::broker) fn cancel_waiting(&mut self, bus: &mut Bus, feed: FeedKey, ticket: u64) {
+        if self.session.finish_query(ticket).is_some() {
+            self.session.notify(bus, Request::Unfollow { ticket, channel: ChannelKey(feed.0) });
+        }
+    }
+
+    /// `Completion::Copied` follows.
+    pub(in crate::broker) fn write_copied(&mut self, bus: &mut Bus, feed: FeedKey, copied: Vec<(ChannelKey, Cursor)>) {
+        self.write_newer(bus, ChannelKey(feed.0), Operation::Copied(copied), WriteFor::Feed(feed));
+    }
+
+    /// `Completion::Awaited` follows. The channel had timed out at `asked`.
+    pub(in crate::broker) fn query_awaited(&mut self, bus: &mut Bus, id: ChannelId, asked: Time, feeds: &[FeedKey]) {
+        let (ticket, channel) = (bus.next_ticket().0, ChannelKey(bus.router.durable.get(&id).copied().unwrap_or(0)));
+        let feeds = feeds.iter().map(|feed| ChannelKey(feed.0)).collect();
+        self.query(bus, ticket, Request::IsAwaited { ticket, channel, feeds }, QueryFor::Expiry(id, asked));
+    }
+}

@@ -1,0 +1,247 @@
+//! The records of one shard that a feed has not confirmed.
+//!
+//! They are sent in order, one batch at a time, and a refused batch is sent again. The feed therefore never stores a record before
+//! an earlier one of the same shard.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use wrs_storage::protocol::{APPEND_BYTES_MAX, Refusal};
+
+use super::{REPEAT, WRITER, pending_bytes_max};
+use crate::base::cursor::Cursor;
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
+use crate::broker::bus::Bus;
+use crate::client_memory::Charge;
+use crate::codec::end::END_NAME;
+use crate::codec::frame::{self, OpCode};
+use crate::codec::source::Source;
+use crate::model::storage::StorageError;
+
+/// A batch ends once it has this many bytes.
+const BATCH_BYTES: usize = 256 << 10;
+/// The range of the size from which the outbox takes no further records. `WRS_CLIENT_MEMORY` decides within it.
+const CAPACITY_MIN: usize = 16 << 10;
+const CAPACITY_MAX: usize = 1 << 20;
+/// The pause after the feed has refused a single record. It doubles with each refusal.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// What has to know that a record is stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Origin {
+    /// A history in memory, and the position after the record.
+    Memory(ChannelId, Cursor),
+    Durable,
+    /// The record is about occupancy.
+    Change,
+}
+
+#[derive(Debug)]
+struct Record {
+    /// The length of its frame.
+    bytes: usize,
+    /// What it counts towards the feed's `bytes`.
+    size: u64,
+    origin: Origin,
+}
+
+/// The batch that the feed has yet to confirm.
+#[derive(Clone, Copy, Debug)]
+struct Sending {
+    number: u64,
+    records: usize,
+    /// Whether further records did not fit.
+    is_limited: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Outbox {
+    feed: ChannelId,
+    records: VecDeque<Record>,
+    frames: BytesMut,
+    /// How many records have [`Origin::Change`].
+    changes: usize,
+    sending: Option<Sending>,
+    /// The most records in a batch. A queue takes a batch whole or not at all, so a refusal halves this.
+    batch_max: usize,
+    pause: Duration,
+    paused_until: Time,
+    stored: u64,
+    lost: u64,
+    charge: Charge,
+}
+
+impl Outbox {
+    pub(super) fn new(bus: &Bus, feed: ChannelId) -> Self {
+        Outbox {
+            feed,
+            records: VecDeque::new(),
+            frames: BytesMut::new(),
+            changes: 0,
+            sending: None,
+            batch_max: usize::MAX,
+            pause: PAUSE_MIN,
+            paused_until: Time::ZERO,
+            stored: 0,
+            lost: 0,
+            charge: bus.env.memory.empty_charge(),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.frames.len() + self.records.len() * size_of::<Record>()
+    }
+
+    /// Whether it takes another batch or page, of whatever size.
+    pub(super) fn has_room(&self, bus: &Bus) -> bool {
+        let capacity = || pending_bytes_max(bus) / 2 / usize::from(bus.shards());
+        self.bytes() < CAPACITY_MIN || self.bytes() < capacity().min(CAPACITY_MAX)
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        self.changes > 0
+    }
+
+    /// The records that were stored, and the messages that were lost.
+    pub(super) fn totals(&self) -> (u64, u64) {
+        (self.stored, self.lost)
+    }
+
+    pub(super) fn count_lost(&mut self, messages: u64) {
+        self.lost += messages;
+    }
+
+    fn push(
+        &mut self,
+        origin: Origin,
+        source: Option<Source>,
+        [user, name]: [&[u8]; 2],
+        opcode: OpCode,
+        payload: &[u8],
+    ) {
+        let start = self.frames.len();
+        match source {
+            Some(source) => source.encode(&mut self.frames, [user, name], opcode, payload),
+            None => frame::encode_annotated(&mut self.frames, [user, name, &[]], opcode, payload),
+        }
+        let size = (user.len() + name.len() + payload.len()) as u64;
+        self.records.push_back(Record { bytes: self.frames.len() - start, size, origin });
+    }
+
+    /// Adds a record about occupancy.
+    pub(super) fn push_change(&mut self, source: Option<Source>, user: Option<&str>, name: &str, data: &str) {
+        self.changes += 1;
+        let user = user.unwrap_or_default();
+        self.push(Origin::Change, source, [user.as_bytes(), name.as_bytes()], OpCode::Text, data.as_bytes());
+    }
+
+    /// Adds the record for `lost` messages up to the source's cursor.
+    pub(super) fn push_gap(&mut self, origin: Origin, source: Source, lost: u64) {
+        self.lost += lost;
+        self.push(
+            origin,
+            Some(source),
+            [b"", b"wrs.feed.gap"],
+            OpCode::Text,
+            format!("{{\"lost\":{lost}}}").as_bytes(),
+        );
+    }
+
+    /// Adds one record for each message of a stored batch, which follows `before`. Returns the cursor after it.
+    pub(super) fn push_messages(
+        &mut self,
+        bus: &Bus,
+        channel: &str,
+        (before, time): (Cursor, u64),
+        frames: &[u8],
+        origin: impl Fn(Cursor) -> Origin,
+    ) -> Cursor {
+        let size_max = bus.retention(self.feed).map_or(0, |limits| limits.bytes.min(APPEND_BYTES_MAX));
+        let mut cursor = before;
+        for ([user, name, _], opcode, payload) in frame::annotated(frames) {
+            cursor.offset += 1;
+            let source = Source { channel, cursor: Some(cursor), time };
+            if name == END_NAME {
+                self.push(origin(cursor), Some(source), [b"", b"wrs.feed.closed"], OpCode::Text, b"{}");
+            } else if (user.len() + name.len() + payload.len()) as u64 > size_max {
+                self.push_gap(origin(cursor), source, 1);
+            } else {
+                self.push(origin(cursor), Some(source), [user, name], opcode, payload);
+            }
+        }
+        cursor
+    }
+
+    /// Sends the next batch if the previous one is finished. Returns when to try again.
+    pub(super) fn send(&mut self, bus: &mut Bus) -> Option<Time> {
+        self.charge.resize(self.bytes());
+        let limits = bus.retention(self.feed).filter(|_| self.sending.is_none() && !self.records.is_empty())?;
+        if bus.now < self.paused_until {
+            return Some(self.paused_until);
+        }
+        // A primary that does not know the feed yet would ignore the batch.
+        if !bus.catalogue.is_confirmed(self.feed) {
+            return Some(bus.now + REPEAT / 10);
+        }
+        let (mut records, mut bytes, mut size) = (0, 0, 0);
+        let count_max = self.batch_max.min(usize::try_from(limits.size).unwrap_or(usize::MAX));
+        for record in self.records.iter().take(count_max) {
+            if records > 0 && (bytes + record.bytes > BATCH_BYTES || size + record.size > limits.bytes) {
+                break;
+            }
+            (records, bytes, size) = (records + 1, bytes + record.bytes, size + record.size);
+        }
+        let frames = Bytes::copy_from_slice(self.frames.get(..bytes)?);
+        let number = bus.router.store_records(self.feed, bus.client(WRITER), frames, bus.out);
+        self.sending = Some(Sending { number, records, is_limited: records < self.records.len() });
+        None
+    }
+
+    pub(super) fn is_sending(&self, number: u64) -> bool {
+        self.sending.is_some_and(|sending| sending.number == number)
+    }
+
+    /// Handles the result of the batch, and passes the origin of each finished record to `on_finished`. Returns whether the batch
+    /// had left records behind.
+    pub(super) fn finish(
+        &mut self,
+        bus: &mut Bus,
+        result: Result<(), StorageError>,
+        mut on_finished: impl FnMut(Origin),
+    ) -> bool {
+        let Some(Sending { number, records, is_limited }) = self.sending.take() else { return false };
+        bus.router.outgoing.confirm(self.feed, number);
+        let resumed = bus.router.outgoing.resumed(self.feed);
+        bus.unthrottle(resumed);
+        match result {
+            Ok(()) => {
+                self.stored += records as u64;
+                (self.batch_max, self.pause) = (self.batch_max.saturating_mul(2), PAUSE_MIN);
+            }
+            // The feed's `bytes` was lowered since the record was made, or is smaller than a gap record.
+            Err(StorageError::Refused(Refusal::TooLarge)) if records == 1 => self.lost += 1,
+            Err(_) if mutant!(DropsRefusedRecords) => {}
+            Err(_) if records > 1 => {
+                self.batch_max = records / 2;
+                return true;
+            }
+            Err(_) => {
+                (self.batch_max, self.paused_until) = (1, bus.now + self.pause);
+                self.pause = (2 * self.pause).min(PAUSE_MAX);
+                return true;
+            }
+        }
+        for record in self.records.drain(..records) {
+            self.frames.advance(record.bytes);
+            self.changes -= usize::from(record.origin == Origin::Change);
+            on_finished(record.origin);
+        }
+        if self.records.is_empty() {
+            (self.records, self.frames) = Default::default();
+        }
+        is_limited
+    }
+}

@@ -1,0 +1,52 @@
+//! Deletes a channel that has timed out, unless its messages wait for a feed.
+
+use std::time::Duration;
+
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
+use crate::broker::control::Proposer;
+use crate::broker::feeds::expiry::{self as awaited, Verdict};
+use crate::broker::{Broker, expiry};
+use crate::context::Cx;
+use crate::model::catalogue::{Command, Removal};
+
+/// How long the cluster's report that a channel is unused stays valid.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(1);
+/// The pause before a channel whose messages wait is checked again.
+const AWAITED_PAUSE: Duration = Duration::from_secs(3);
+
+impl Broker {
+    /// A channel was last used at `active`, as far as the cluster knew at `asked`. If its timeout had not passed by then, it may have
+    /// been used since.
+    pub(in crate::broker) fn expire(&mut self, cx: &mut Cx, channel: ChannelId, asked: Time, active: Time) {
+        let bus = &mut self.shared.bus(cx);
+        if !expiry::check(bus, channel, asked, active) {
+            return self.expiries.finish(bus, channel);
+        }
+        match awaited::check(bus, &mut self.replication, channel, active) {
+            Verdict::Ask(feeds) => self.durable.query_awaited(bus, channel, bus.now, &feeds),
+            verdict => self.finish_expiry(cx, channel, cx.now, verdict == Verdict::Waits),
+        }
+    }
+
+    /// `checked` is when the channel was found to be unused.
+    pub(in crate::broker) fn finish_expiry(
+        &mut self,
+        cx: &mut Cx,
+        channel: ChannelId,
+        checked: Time,
+        is_awaited: bool,
+    ) {
+        let bus = &mut self.shared.bus(cx);
+        if is_awaited || bus.now.since(checked) > REPORT_AGE_MAX {
+            expiry::set_timer(bus, channel, Some(bus.now + AWAITED_PAUSE));
+            return self.expiries.finish(bus, channel);
+        }
+        self.control.propose(
+            bus,
+            Proposer::Expiry(channel),
+            Command::Delete { id: channel, why: Removal::TimedOut },
+            None,
+        );
+    }
+}

@@ -1,0 +1,22 @@
+//! Lends the feeds the parts that they use.
+
+use crate::broker::Broker;
+use crate::broker::bus::Bus;
+use crate::broker::feeds::{Feeds, Parts};
+use crate::context::Cx;
+
+impl Broker {
+    pub(in crate::broker) fn with_feeds(&mut self, cx: &mut Cx, run: impl FnOnce(&mut Feeds, &mut Bus, &mut Parts)) {
+        let Broker { feeds, shared, replication, durable, presence, retired, .. } = self;
+        run(feeds, &mut shared.bus(cx), &mut Parts { replication, durable, presence, retired });
+        // They may have retired something.
+        self.schedule_steps(cx);
+    }
+
+    /// The catalogue has changed, or an epoch has opened.
+    pub(super) fn update_feeds(&mut self, cx: &mut Cx) {
+        if !(self.feeds.is_empty() && self.catalogue().feeds().is_empty()) {
+            self.with_feeds(cx, Feeds::follow_catalogue);
+        }
+    }
+}

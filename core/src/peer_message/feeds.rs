@@ -1,0 +1,76 @@
+//! Peer messages about feeds.
+
+use super::field::{Field, Sink, struct_fields};
+use crate::base::cursor::{Cursor, Edition};
+use crate::base::id::ChannelId;
+use crate::codec::compact::Reader;
+use crate::model::feed::FeedKey;
+use crate::model::occupancy::{Occupant, Row};
+
+/// Asks a shard to report the subscribers of a feed's sources until its epoch ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Watch {
+    pub(crate) epoch: u64,
+    /// Differs each time that the sender starts over.
+    pub(crate) round: u64,
+    /// Whether the sender writes the feed's records. Otherwise it only stands by.
+    pub(crate) is_primary: bool,
+}
+
+/// The current state of some rows on one shard.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Report {
+    pub(crate) round: u64,
+    /// Rows that have changed. `None` if the shard no longer has the row.
+    pub(crate) changed: Vec<(Row, Option<Occupant>)>,
+    /// Rows that the shard had before the round began.
+    pub(crate) listed: Vec<(Row, Occupant)>,
+    /// Whether the shard has now reported all its rows.
+    pub(crate) is_complete: bool,
+    /// Whether, in addition, the feed has stored all changes that the shard has written as an earlier primary.
+    pub(crate) is_settled: bool,
+}
+
+/// A message to one shard.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum FeedMessage {
+    /// To the replica of some sources: the feed has their messages up to these cursors.
+    Positions(FeedKey, Vec<(ChannelId, Cursor)>),
+    Watch(FeedKey, Watch),
+    Report(FeedKey, Box<Report>),
+    /// The sender has dropped changes in this round.
+    Overflow(FeedKey, u64),
+    /// From the standby to a primary that has just joined: these rows have changed recently.
+    Changed(FeedKey, Vec<Row>),
+    /// To the feed's primary, with a ticket: asks for up to so many rows after one.
+    List(FeedKey, u64, Option<Box<Row>>, usize),
+    /// The response, and whether more rows follow.
+    Listed(u64, Vec<(Row, Occupant)>, bool),
+}
+
+struct_fields! {
+    Watch { epoch, round, is_primary }
+    Report { round, changed, listed, is_complete, is_settled }
+    Row { source, user }
+    Occupant { issued, info }
+}
+
+impl Field for FeedKey {
+    fn write(&self, out: &mut impl Sink) {
+        self.0.write(out);
+    }
+
+    fn read(reader: &mut Reader) -> Option<Self> {
+        u64::read(reader).map(FeedKey)
+    }
+}
+
+impl Field for Cursor {
+    fn write(&self, out: &mut impl Sink) {
+        (self.edition.bits(), self.offset).write(out);
+    }
+
+    fn read(reader: &mut Reader) -> Option<Self> {
+        Field::read(reader).map(|(log, offset)| Cursor { edition: Edition::of_bits(log), offset })
+    }
+}

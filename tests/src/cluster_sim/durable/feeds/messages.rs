@@ -1,0 +1,87 @@
+//! The publishers of a run, and what a feed must have of their messages.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::AUTH;
+use crate::cluster_sim::durable::connection::Connection;
+use crate::cluster_sim::durable::context::{Context, text};
+
+/// Sources of each kind. Most get no message after a fault, so only their stored position can make a feed copy them.
+const SOURCES: u64 = 8;
+
+pub(super) fn offset(cursor: &str) -> Result<u64, String> {
+    cursor.split_once('-').and_then(|(_, offset)| offset.parse().ok()).ok_or_else(|| format!("{cursor:?} is no cursor"))
+}
+
+#[derive(Default)]
+pub(super) struct Messages {
+    /// Each with its source and its text.
+    pending: Vec<(Connection, String, String)>,
+    /// By source and cursor.
+    confirmed: BTreeMap<(String, String), String>,
+}
+
+impl Messages {
+    pub(super) fn publish_any(&mut self, cx: &mut Context) {
+        let (source, message) = (format!("{}:{}", cx.pick(&["memory", "disk"]), cx.below(SOURCES)), cx.new_message());
+        self.pending.push((
+            cx.request(&format!("POST /channels/{source}/messages?{AUTH}"), "", &message),
+            source,
+            message,
+        ));
+    }
+
+    pub(super) fn confirm(&mut self, source: &str, cursor: &str, message: &str) {
+        self.confirmed.insert((source.to_owned(), cursor.to_owned()), message.to_owned());
+    }
+
+    pub(super) fn poll(&mut self, cx: &mut Context) -> Result<(), String> {
+        for (mut connection, source, message) in std::mem::take(&mut self.pending) {
+            match connection.reply(&mut cx.world) {
+                None => self.pending.push((connection, source, message)),
+                Some(reply) if reply.status == 200 => {
+                    self.confirm(&source, &text(&reply.body["data"]["cursor"]), &message)
+                }
+                Some(reply) => ensure!(reply.is_temporary(), "a publish to {source} got {reply:?}"),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub(super) fn memory_sources(&self) -> BTreeSet<String> {
+        self.confirmed.keys().map(|(source, _)| source.clone()).filter(|source| source.starts_with("memory:")).collect()
+    }
+
+    /// Waiting messages are as safe as their source, so those of a history that was reset may be missing.
+    pub(super) fn keep_only(&mut self, source: &str, stored: &Value) {
+        let is_stored =
+            |cursor: &str| stored.as_array().into_iter().flatten().any(|message| message["cursor"] == cursor);
+        self.confirmed.retain(|(of, cursor), _| of != source || is_stored(cursor));
+    }
+
+    /// Every confirmed message has a copy, and the first copies of each log have no hole and are in order. Returns the number of
+    /// confirmed messages.
+    pub(super) fn check(&self, records: &[Value]) -> Result<usize, String> {
+        let (mut copies, mut ends) = (BTreeMap::new(), BTreeMap::new());
+        for record in records.iter().filter(|record| record["source"]["cursor"].is_string()) {
+            ensure!(record["name"].is_null(), "no message was evicted, but the feed has {record}");
+            let (source, cursor) = (text(&record["source"]["channel"]), text(&record["source"]["cursor"]));
+            let end = ends.entry((source.clone(), cursor.split('-').next().map(str::to_owned))).or_insert(0);
+            ensure!(offset(&cursor)? <= *end + 1, "the first copy of {record} follows offset {end}");
+            *end = offset(&cursor)?.max(*end);
+            let first = copies.entry((source, cursor)).or_insert(&record["data"]);
+            ensure!(**first == record["data"], "{record} was first copied as {first}");
+        }
+        for (position, message) in &self.confirmed {
+            let copy = copies.get(position);
+            ensure!(copy.is_some_and(|copy| *copy == message), "the copy of {message:?} at {position:?} is {copy:?}");
+        }
+        Ok(self.confirmed.len())
+    }
+}

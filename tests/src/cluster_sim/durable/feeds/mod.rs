@@ -1,0 +1,284 @@
+//! Feeds, while nodes fail.
+//!
+//! Clients publish to sources in memory and on disk, and subscribe to rooms. One feed is a durable history that a consumer follows
+//! throughout. The other is a small queue that nobody works on until the end, so its messages wait in their sources.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `messages` | the publishers, and the promises about copies |
+//! | `consumer` | a backend that follows the `resync` rule |
+//! | `subscribers` | the clients of the rooms |
+
+mod consumer;
+mod messages;
+mod subscribers;
+
+use serde_json::{Value, json};
+use wrs_core::config::{Auth, HostFacts, Options, Rules, Secret};
+
+use super::context::{Context, text};
+use super::driver::Driver;
+use super::faults::{self, Fault};
+use crate::cluster_sim::world::World;
+use crate::sim::{MILLI, Random, SECOND};
+use consumer::Consumer;
+use messages::Messages;
+use subscribers::{SECRET, Subscribers};
+
+const AUTH: &str = "auth=0123456789abcdef0123456789abcdef";
+const ROUNDS: u64 = 3;
+const TICK: u64 = 20 * MILLI;
+/// How long a healed cluster has for anything that it must eventually do.
+const PATIENCE: u64 = 60 * SECOND;
+/// Longer than a subscriber counts after it has left.
+const LINGERED: u64 = 4 * SECOND;
+const FAULTS: [Fault; 10] = [
+    Fault::Kill,
+    Fault::Kill,
+    Fault::Kill,
+    Fault::KillAll,
+    Fault::Drain,
+    Fault::Pause,
+    Fault::Isolate,
+    Fault::HangStorage,
+    Fault::HangShard,
+    Fault::Others,
+];
+
+/// What a run has covered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Report {
+    /// The messages that had to be in both feeds.
+    pub messages: usize,
+    /// The records in the history.
+    pub records: usize,
+    /// How often a source's only subscriber was on a node that was killed.
+    pub vacated_by_failure: u64,
+}
+
+struct Run {
+    driver: Driver,
+    messages: Messages,
+    subscribers: Subscribers,
+    consumer: Consumer,
+    vacated_by_failure: u64,
+}
+
+impl Run {
+    fn tick(&mut self, span: u64) -> Result<(), String> {
+        let cx = &mut self.driver.cx;
+        self.messages.poll(cx)?;
+        self.subscribers.poll(cx)?;
+        self.consumer.poll(cx)?;
+        self.driver.step(span)
+    }
+
+    /// A client publishes, subscribes or leaves.
+    fn act(&mut self) {
+        let cx = &mut self.driver.cx;
+        if cx.below(2) == 0 { self.messages.publish_any(cx) } else { self.subscribers.change_any(cx) }
+    }
+
+    fn pass(&mut self, span: u64, is_busy: bool) -> Result<(), String> {
+        for _ in 0..span / TICK {
+            if is_busy && self.driver.cx.below(8) == 0 {
+                self.act();
+            }
+            self.tick(TICK)?;
+        }
+        Ok(())
+    }
+
+    fn eventually(&mut self, check: impl Fn(&Run) -> Result<(), String>) -> Result<(), String> {
+        let deadline = self.driver.cx.now() + PATIENCE;
+        while check(self).is_err() && self.driver.cx.now() < deadline {
+            self.tick(5 * TICK)?;
+        }
+        check(self)
+    }
+
+    fn request(&mut self, line: &str, body: &str) -> Result<Value, String> {
+        self.driver.request(None, &format!("{line}{}{AUTH}", if line.contains('?') { '&' } else { '?' }), body)
+    }
+
+    fn converge(&mut self) -> Result<(), String> {
+        self.eventually(|run| {
+            let (known, truth) = (run.consumer.occupancy(), run.subscribers.truth());
+            ensure!(known.is_some() && known == truth.as_ref(), "the consumer knows {known:?} instead of {truth:?}");
+            Ok(())
+        })
+    }
+
+    fn heal(&mut self) -> Result<(), String> {
+        self.driver.eventually(|driver| {
+            faults::heal(&mut driver.cx.world);
+            let is_draining = driver.cx.world.state.nodes.iter().any(|node| node.draining);
+            Ok(if is_draining { Err("a node does not stop".to_owned()) } else { Ok(()) })
+        })?;
+        self.driver.step(0)?;
+        self.driver.cx.world.become_whole(90 * SECOND)
+    }
+
+    /// How often the nodes other than one were evicted or have started.
+    fn disturbances(&self, except: Option<usize>) -> u64 {
+        let nodes = self.driver.cx.world.state.nodes.iter().enumerate();
+        nodes.filter(|(slot, _)| Some(*slot) != except).map(|(_, node)| node.evictions + node.run).sum()
+    }
+
+    fn round(&mut self, number: u64, fault: Fault) -> Result<(), String> {
+        let (name, message) = (format!("brief:{number}"), self.driver.cx.new_message().replace(' ', "-"));
+        let receipt = self.request(&format!("POST /channels/{name}/messages"), &message)?;
+        self.messages.confirm(&name, &text(&receipt["data"]["cursor"]), &message);
+        let (victim, lone) = (faults::choose_victim(&mut self.driver.cx), format!("room:lone{number}"));
+        self.subscribers.add(&mut self.driver.cx, &lone, Some(victim));
+        self.pass(SECOND, true)?;
+        self.converge()?;
+        self.pass(100 * MILLI, false)?;
+        let is_watched =
+            fault == Fault::Kill && self.driver.cx.world.state.up().len() >= 3 && self.subscribers.has(&lone);
+        let (others, records) = (self.disturbances(Some(victim)), self.consumer.records().len());
+
+        let cx = &mut self.driver.cx;
+        let (span, spread) =
+            (cx.pick(&[300, 2_500, 4_000, 7_000, 12_000]) * MILLI, cx.pick(&[MILLI / 4, MILLI, 5 * MILLI]));
+        let fails_at = 5 + cx.below(5);
+        cx.victim = Some(victim);
+        for racer in 0..10 {
+            if racer == fails_at {
+                fault.inject(&mut self.driver.cx.world, victim, span);
+            }
+            self.act();
+            let pause = self.driver.cx.below(spread);
+            self.tick(pause)?;
+        }
+        self.driver.cx.victim = None;
+        self.pass(span, true)?;
+        self.heal()?;
+        self.pass(SECOND, true)?;
+        self.pass(LINGERED, false)?;
+        self.converge()?;
+        if is_watched && others == self.disturbances(Some(victim)) {
+            self.vacated_by_failure += 1;
+            for (name, source) in [("wrs.feed.resync", Value::Null), ("wrs.feed.vacated", lone.into())] {
+                self.eventually(|run| {
+                    let mut new = run.consumer.records().iter().skip(records);
+                    let is_there = new.any(|record| record["name"] == name && record["source"]["channel"] == source);
+                    ensure!(is_there, "the feed has no {name} for {source} after node {victim} was killed");
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A subscriber that comes back within three seconds, to any node, causes no record.
+    fn check_reconnect(&mut self) -> Result<(), String> {
+        const ROOM: &str = "room:reconnects";
+        self.pass(LINGERED, false)?;
+        let disturbances = self.disturbances(None);
+        self.subscribers.add(&mut self.driver.cx, ROOM, None);
+        self.converge()?;
+        let (records, was_there) = (self.consumer.records().len(), self.subscribers.has(ROOM));
+        self.subscribers.remove(&mut self.driver.cx, ROOM);
+        self.pass(SECOND, false)?;
+        self.subscribers.add(&mut self.driver.cx, ROOM, None);
+        self.pass(LINGERED, false)?;
+        let record = self.consumer.records().iter().skip(records).find(|record| record["source"]["channel"] == ROOM);
+        let is_calm = was_there && self.subscribers.has(ROOM) && disturbances == self.disturbances(None);
+        ensure!(record.is_none() || !is_calm, "a reconnect has caused {record:?}");
+        Ok(())
+    }
+
+    /// Works on the queue until it has had a copy of every message. Returns its records in the order in which it stored them.
+    fn empty_queue(&mut self) -> Result<Vec<Value>, String> {
+        let (mut tasks, mut deadline) = (std::collections::BTreeMap::new(), self.driver.cx.now() + PATIENCE);
+        loop {
+            let leased = self.request("POST /channels/feed:queue/leases?limit=8&wait=1s", "")?;
+            for task in leased["data"].as_array().into_iter().flatten() {
+                tasks.insert(messages::offset(&text(&task["cursor"]))?, task.clone());
+                let ack = format!("POST /channels/feed:queue/leases/{}/ack?{AUTH}", text(&task["lease"]));
+                let ack = self.driver.cx.request(&ack, "", "");
+                self.driver.add(ack);
+                deadline = self.driver.cx.now() + PATIENCE;
+            }
+            let records: Vec<_> = tasks.values().cloned().collect();
+            match self.messages.check(&records) {
+                Err(_) if self.driver.cx.now() < deadline => {}
+                result => return result.map(|_| records).map_err(|why| format!("in the queue, {why}")),
+            }
+        }
+    }
+
+    fn play(&mut self) -> Result<Report, String> {
+        // It has subscribed before the feed exists.
+        self.subscribers.add(&mut self.driver.cx, "room:early", None);
+        self.driver.pass(SECOND)?;
+        let feed = json!({"channels": ["memory:*", "disk:*", "brief:*", "room:*"], "events": ["message", "occupancy", "presence"]});
+        self.request(
+            "PUT /channels/feed:log",
+            &json!({"pattern": "pub-sub", "durable": true, "feed": feed}).to_string(),
+        )?;
+        let (queue, feed) = (json!({"size": 8, "lease": "2s", "attempts": -1}), json!({"channels": feed["channels"]}));
+        self.request(
+            "PUT /channels/feed:queue",
+            &json!({"pattern": "work-queue", "queue": queue, "feed": feed}).to_string(),
+        )?;
+        (0..12).for_each(|_| self.messages.publish_any(&mut self.driver.cx));
+        self.pass(SECOND, false)?;
+        for number in 0..ROUNDS {
+            let fault = self.driver.cx.pick(&FAULTS);
+            self.round(number, fault)?;
+        }
+        self.check_reconnect()?;
+        self.eventually(|run| if run.messages.is_idle() { Ok(()) } else { Err("a publish is stuck".to_owned()) })?;
+        for source in self.messages.memory_sources() {
+            let channel = self.request(&format!("GET /channels/{source}/messages?since=all&limit=1000"), "")?;
+            self.messages.keep_only(&source, &channel["data"]);
+        }
+        self.eventually(|run| run.messages.check(run.consumer.records()).map(drop))?;
+        let tasks = self.empty_queue()?;
+        let (messages, records) = (self.messages.check(&tasks)?, self.consumer.records().len());
+        Ok(Report { messages, records, vacated_by_failure: self.vacated_by_failure })
+    }
+}
+
+fn options() -> Result<Options, String> {
+    let history = json!({"size": 1_000, "ttl": "1h"});
+    let allow = json!([{"channels": "room:*", "may": ["receive"]}]);
+    let namespaces = json!({
+        "memory": {"pattern": "pub-sub", "history": history, "timeout": -1},
+        "disk": {"pattern": "pub-sub", "history": history, "durable": true},
+        "brief": {"pattern": "pub-sub", "history": history, "durable": true, "timeout": "10s"},
+        "room": {"pattern": "pub-sub", "presence": true, "timeout": -1, "allow": allow},
+    });
+    let variables = [
+        ("WRS_AUTH", "true"),
+        ("WRS_AUTH_TOKEN", AUTH.trim_start_matches("auth=")),
+        ("WRS_AUTH_RESOURCES", "manage"),
+        ("WRS_JWT_SECRET", SECRET),
+        ("WRS_DATA_DIR", "data"),
+        ("WRS_NAMESPACES", &namespaces.to_string()),
+    ];
+    let parsed =
+        Options::parse_os([], variables.map(|(name, value)| (name.into(), value.into())), &HostFacts::default());
+    parsed.map(|(_, options)| options).map_err(|error| error.to_string())
+}
+
+/// Runs one seed.
+///
+/// # Errors
+/// The first promise that was broken.
+pub fn run(seed: u64) -> Result<Report, String> {
+    let root = Random::new(seed);
+    let mut plan = super::plan(seed, &root);
+    // The simulator's own requests have no token.
+    let rules = Rules::parse("DELETE:/reset").map_err(|error| error.to_string())?;
+    plan.config.auth = Some(Auth { token: Secret::new(AUTH.trim_start_matches("auth=")), rules });
+    plan.options = Some(options()?);
+    let mut world = World::of(plan, &root);
+    world.form();
+    let (messages, subscribers, consumer) = Default::default();
+    let mut run =
+        Run { driver: Driver::new(Context::new(world)), messages, subscribers, consumer, vacated_by_failure: 0 };
+    run.play().map_err(|why| format!("seed {seed} at {:.3} s: {why}", run.driver.cx.now() as f64 / 1e9))
+}

@@ -1,0 +1,401 @@
+//! Feeds on one node. The simulator covers failures.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use wrs_tests::in_memory::Node;
+
+use super::app::{API_TOKEN, App, body, choose_storage, with_durable_histories};
+use super::webhook_options::{header, status};
+
+const FEED: &str = "/channels/feed:app";
+const MOMENT: Duration = Duration::from_millis(600);
+const SECOND: Duration = Duration::from_secs(1);
+
+fn start(mut room: Value, settings: &[&str]) -> App {
+    (room["pattern"], room["allow"]) = ("pub-sub".into(), json!([{"channels": "room:*", "may": ["receive", "send"]}]));
+    let user = json!({"pattern": "pub-sub", "allow": [{"channels": "user:{sub}", "may": ["receive"]}]});
+    let own = ["WRS_PING_INTERVAL=1h", "WRS_HOOKS=true", "WRS_DATA_DIR=data"];
+    App::start(&json!({"room": room, "user": user}), &[settings, &own].concat())
+}
+
+fn create(app: &mut App, feed: &Value) {
+    let mut settings = json!({"pattern": "pub-sub", "history": {"size": 10_000, "ttl": "1d"}, "feed": feed});
+    choose_storage(&mut settings);
+    app.manage("PUT", FEED, &settings.to_string());
+}
+
+fn publish(app: &mut App, source: &str, text: &str) -> Value {
+    app.manage("POST", &format!("/channels/{source}/messages"), text)["cursor"].take()
+}
+
+fn records(app: &mut App) -> Vec<Value> {
+    app.wait(MOMENT);
+    app.manage("GET", &format!("{FEED}/messages?since=all&limit=1000"), "").as_array().unwrap().clone()
+}
+
+/// The source, the name without its prefix, the user and the data, as far as a record has them.
+fn summary(record: &Value) -> String {
+    let parts = [&record["source"]["channel"], &record["name"], &record["user"], &record["data"]];
+    let parts = parts.iter().filter_map(|part| part.as_str()).filter(|part| *part != "{}");
+    parts.map(|part| part.trim_start_matches("wrs.feed.")).collect::<Vec<_>>().join(" ")
+}
+
+fn summaries(app: &mut App) -> Vec<String> {
+    records(app).iter().map(summary).collect()
+}
+
+fn metric(app: &mut App, name: &str) -> u64 {
+    let text = String::from_utf8(app.request("GET", "/metrics", API_TOKEN, "", "").body.to_vec()).unwrap();
+    let value = text.lines().find_map(|line| line.strip_prefix(&format!("{name}{{feed=\"feed:app\"}} ")));
+    value.unwrap_or_else(|| panic!("no {name} in {text}")).parse().unwrap()
+}
+
+/// The status and the error code.
+fn outcome(app: &mut App, method: &str, target: &str, token: &str, text: &str) -> String {
+    let response = app.request(method, target, token, "", text);
+    format!("{} {}", response.status, body(&response)["code"].as_str().unwrap_or_default()).trim().to_owned()
+}
+
+/// Acknowledges the tasks of a feed that is a queue until none comes.
+fn work(app: &mut App) -> Vec<Value> {
+    let mut all = Vec::new();
+    while let Some(task) = app.manage("POST", &format!("{FEED}/leases?wait=3s"), "").get(0).cloned() {
+        app.manage("POST", &format!("{FEED}/leases/{}/ack", task["lease"].as_str().unwrap()), "");
+        all.push(task);
+    }
+    all
+}
+
+#[test]
+fn a_record_is_the_message_with_its_source() {
+    let mut app = start(json!({"history": true, "closable": true}), &[]);
+    publish(&mut app, "room:a", "before the feed");
+    create(&mut app, &json!({"channels": ["room:a", "room:x:*", "user:*"]}));
+    let token = app.jwt("bob", &json!({}));
+    let receipt = body(&app.request("POST", "/channels/room:a/messages", &token, "WRS-Name: chat\r\n", "hi"));
+    let message = app.manage("GET", "/channels/room:a/messages?since=all", "")[1].take();
+    app.wait(MOMENT);
+    for source in ["room:b", "room:x:1:2", "user:ada"] {
+        publish(&mut app, source, "later");
+    }
+    app.wait(MOMENT);
+    app.manage("POST", "/channels/room:a/close", "bye");
+    let all = records(&mut app);
+    assert_eq!(
+        all[0]["source"],
+        json!({"channel": "room:a", "cursor": receipt["data"]["cursor"], "time": message["time"]})
+    );
+    assert_eq!(summaries(&mut app), ["room:a chat bob hi", "room:x:1:2 later", "room:a bye", "room:a closed"]);
+    assert_eq!((metric(&mut app, "wrs_feed_records_total"), metric(&mut app, "wrs_feed_lag_messages")), (4, 0));
+}
+
+#[test]
+fn subscribers_get_the_source_and_a_raw_websocket_only_the_payload() {
+    let mut app = start(json!({"history": true}), &[]);
+    create(&mut app, &json!({"channels": "room:*"}));
+    let mut raw = app.socket(&format!("{FEED}/connect"), API_TOKEN);
+    let mut tagged = app.socket("/connect?channels=feed:app", API_TOKEN);
+    let stream = app.send("GET", &format!("{FEED}/stream"), API_TOKEN, "", "");
+    app.wait(MOMENT);
+    publish(&mut app, "room:a", "hi");
+    app.wait(MOMENT);
+    assert_eq!(app.texts(&mut raw), ["hi"]);
+    assert_eq!(app.frames(&mut tagged).last().unwrap()["source"]["channel"], "room:a");
+    assert!(app.node.text(stream).contains(r#""data":"hi","source":{"channel":"room:a","cursor":""#));
+}
+
+#[test]
+fn no_client_can_publish_to_a_feed() {
+    let mut app = start(json!({"history": true}), &[]);
+    create(&mut app, &json!({"channels": "room:*"}));
+    for path in ["messages", "close"] {
+        assert_eq!(outcome(&mut app, "POST", &format!("{FEED}/{path}"), API_TOKEN, "x"), "409 feed");
+    }
+    let batch =
+        app.request("POST", "/messages", API_TOKEN, "", r#"{"messages":[{"channels":["feed:app"],"data":"x"}]}"#);
+    assert!(body(&batch).to_string().contains(r#""code":"feed""#), "{}", body(&batch));
+    let mut raw = app.socket(&format!("{FEED}/connect"), API_TOKEN);
+    let mut tagged = app.socket("/connect?channels=feed:app", API_TOKEN);
+    app.wait(MOMENT);
+    app.node.write_text(raw.conn, "x");
+    app.frames(&mut tagged);
+    let mut replies = app.call(&mut tagged, &json!({"op": "publish", "channel": "feed:app", "data": "x"}));
+    replies.extend(app.call(&mut tagged, &json!({"op": "publish", "id": 1, "channel": "feed:app", "data": "x"})));
+    app.wait(MOMENT);
+    replies.extend(app.frames(&mut tagged));
+    assert_eq!(replies.iter().map(|reply| &reply["code"]).collect::<Vec<_>>(), ["feed", "feed"], "{replies:?}");
+    assert!(app.texts(&mut raw)[0].contains(r#""feed""#));
+    assert_eq!(summaries(&mut app), [""; 0]);
+}
+
+#[test]
+fn messages_wait_for_a_full_queue_and_keep_their_source_from_expiring() {
+    let mut app = start(json!({"history": {"size": 3, "ttl": "1h"}, "timeout": "2s"}), &["WRS_CLIENT_MEMORY=16MiB"]);
+    let settings =
+        json!({"pattern": "work-queue", "queue": {"size": 1, "bytes": "200KiB"}, "feed": {"channels": "room:*"}});
+    app.manage("PUT", FEED, &settings.to_string());
+    // These fill the queue and the outbox.
+    for _ in 0..4 {
+        publish(&mut app, "room:large", &"x".repeat(150 << 10));
+        app.wait(MOMENT);
+    }
+    (0..5).for_each(|number| _ = publish(&mut app, "room:a", &format!("m{number}")));
+    publish(&mut app, "room:b", &"x".repeat(201 << 10));
+    publish(&mut app, "room:deleted", "never copied");
+    app.manage("DELETE", "/channels/room:deleted", "");
+    app.wait(20 * SECOND);
+    assert_eq!(outcome(&mut app, "GET", "/channels/room:a", API_TOKEN, ""), "200");
+    assert!(metric(&mut app, "wrs_feed_lag_messages") >= 9);
+
+    let tasks = work(&mut app);
+    let of =
+        |source: &str| tasks.iter().filter(|it| it["source"]["channel"] == source).map(summary).collect::<Vec<_>>();
+    assert_eq!(of("room:a"), [r#"room:a gap {"lost":2}"#, "room:a m2", "room:a m3", "room:a m4"]);
+    assert_eq!(of("room:b"), [r#"room:b gap {"lost":1}"#]);
+    assert_eq!((of("room:deleted").len(), tasks.len()), (0, 9));
+    assert_eq!((metric(&mut app, "wrs_feed_lost_total"), metric(&mut app, "wrs_feed_lag_messages")), (4, 0));
+    app.wait(10 * SECOND);
+    assert_eq!(outcome(&mut app, "GET", "/channels/room:a", API_TOKEN, ""), "404 no-channel");
+}
+
+#[test]
+fn a_webhook_gets_the_messages_of_a_source_that_expires_and_is_created_again() {
+    let mut app = start(json!({"history": true, "timeout": "1s"}), &[]);
+    create(&mut app, &json!({"channels": "room:*"}));
+    let hook = json!({"url": "https://receiver.example/", "verify": false, "format": "raw"}).to_string();
+    assert_eq!(body(&app.request("POST", &format!("{FEED}/hooks"), API_TOKEN, "", &hook))["warnings"], Value::Null);
+    let mut cursors = Vec::new();
+    for text in ["first", "second"] {
+        app.request("POST", "/channels/room:a/messages", API_TOKEN, "WRS-Name: chat\r\n", text);
+        app.wait(MOMENT);
+        let call = app.node.calls.pop_front().unwrap();
+        let headers = ["WRS-Source", "WRS-Name"].map(|name| header(&call, name).unwrap());
+        assert_eq!((&call.request.bytes[1][..], headers), (text.as_bytes(), ["room:a".to_owned(), "chat".to_owned()]));
+        app.node.respond(&call, status(200));
+        cursors.push(records(&mut app).pop().unwrap()["source"]["cursor"].take());
+        app.wait(5 * SECOND);
+        assert_eq!(outcome(&mut app, "GET", "/channels/room:a", API_TOKEN, ""), "404 no-channel");
+    }
+    assert_ne!(cursors[0], cursors[1]);
+}
+
+#[test]
+fn a_deleted_feed_leaves_nothing_behind() {
+    let mut app = start(json!({"history": true, "timeout": "2s"}), &[]);
+    let settings = json!({"pattern": "work-queue", "queue": {"size": 1}, "feed": {"channels": "room:*"}});
+    app.manage("PUT", FEED, &settings.to_string());
+    (0..3).for_each(|_| _ = publish(&mut app, "room:a", "old"));
+    app.wait(MOMENT);
+    app.manage("DELETE", FEED, "");
+    create(&mut app, &json!({"channels": "room:*"}));
+    publish(&mut app, "room:a", "new");
+    assert_eq!(summaries(&mut app), ["room:a new"]);
+    app.wait(6 * SECOND);
+    assert_eq!(outcome(&mut app, "GET", "/channels/room:a", API_TOKEN, ""), "404 no-channel");
+}
+
+#[test]
+fn durable_sources_and_feeds_behave_the_same() {
+    with_durable_histories(&[
+        a_record_is_the_message_with_its_source,
+        no_client_can_publish_to_a_feed,
+        messages_wait_for_a_full_queue_and_keep_their_source_from_expiring,
+        a_webhook_gets_the_messages_of_a_source_that_expires_and_is_created_again,
+        a_deleted_feed_leaves_nothing_behind,
+    ]);
+}
+
+#[test]
+fn a_history_of_one_message_loses_none_of_a_batch() {
+    let mut app = start(json!({"history": {"size": 1}}), &[]);
+    create(&mut app, &json!({"channels": "room:*"}));
+    app.request("POST", "/channels/room:a/messages", API_TOKEN, "Content-Type: application/x-ndjson\r\n", "1\n2\n3\n");
+    assert_eq!(summaries(&mut app), ["room:a 1", "room:a 2", "room:a 3"]);
+}
+
+#[test]
+fn a_webhook_on_a_channel_that_can_expire_gets_a_warning_and_its_removal_is_logged() {
+    let mut app = start(json!({"history": true, "timeout": "1s"}), &[]);
+    app.manage("PUT", "/channels/room:a", "");
+    let hook = json!({"url": "https://receiver.example/", "verify": false}).to_string();
+    let created = body(&app.request("POST", "/channels/room:a/hooks", API_TOKEN, "", &hook));
+    assert!(created["warnings"][0].as_str().unwrap().contains("put the webhook on a feed"), "{created}");
+    app.wait(3 * SECOND);
+    let logged = format!("{:?}", app.node.lines);
+    assert!(logged.contains("webhook-deleted") && logged.contains("its channel has expired"), "{logged}");
+}
+
+#[test]
+fn occupancy_and_presence_follow_the_subscribers() {
+    let mut app = start(json!({"presence": true}), &[]);
+    let [ada, bob] = ["ada", "bob"].map(|user| app.jwt(user, &json!({"wrs": {"info": {"name": user}}})));
+    let early = app.socket("/channels/room:early/connect", &bob);
+    app.wait(MOMENT);
+    create(&mut app, &json!({"channels": ["room:*", "user:*"], "events": ["occupancy", "presence"]}));
+    assert_eq!(summaries(&mut app), ["resync"]);
+
+    // Neither a poll nor a publisher is a subscriber.
+    app.send("GET", "/channels/room:polled/messages?wait=10s", &ada, "", "");
+    app.socket("/channels/room:written/connect", &app.jwt("eve", &json!({"wrs": {"send": ["room:*"]}})));
+    let first = app.socket("/connect?channels=room:a", &ada);
+    app.wait(MOMENT);
+    let personal = app.send("GET", "/channels/user:ada/events", &ada, "", "");
+    let mut expected =
+        vec!["resync", "room:a occupied", r#"room:a join ada {"info":{"name":"ada"}}"#, "user:ada occupied"];
+    assert_eq!(summaries(&mut app), expected);
+    let rows = json!([
+        {"channel": "room:a", "user": null}, {"channel": "room:a", "user": "ada", "info": {"name": "ada"}},
+        {"channel": "room:early", "user": null}, {"channel": "room:early", "user": "bob", "info": {"name": "bob"}},
+        {"channel": "user:ada", "user": null},
+    ]);
+
+    app.node.disconnect(first.conn);
+    app.wait(2 * SECOND);
+    assert_eq!(app.manage("GET", &format!("{FEED}/occupancy"), ""), rows, "a user who has just left is listed");
+    let mut second = app.socket("/connect?channels=room:a", &ada);
+    app.wait(4 * SECOND);
+    assert_eq!(summaries(&mut app), expected, "a reconnect causes no record");
+
+    let renamed = app.jwt("ada", &json!({"wrs": {"info": "Lovelace"}}));
+    app.call(&mut second, &json!({"op": "token", "token": renamed}));
+    app.wait(MOMENT);
+    app.manage("DELETE", "/channels/room:a", "");
+    app.wait(MOMENT);
+    app.node.disconnect(early.conn);
+    app.wait(MOMENT);
+    app.node.disconnect(personal);
+    app.wait(3 * SECOND);
+    expected.extend([r#"room:a join ada {"info":"Lovelace"}"#, "room:a leave ada", "room:a vacated"]);
+    expected.extend(["room:early leave bob", "room:early vacated", "user:ada vacated"]);
+    assert_eq!(summaries(&mut app), expected);
+    assert_eq!(app.manage("GET", &format!("{FEED}/occupancy"), ""), json!([]));
+}
+
+#[test]
+fn occupancy_is_listed_in_pages() {
+    let mut app = start(json!({"presence": true}), &[]);
+    create(&mut app, &json!({"channels": "room:*", "events": "presence"}));
+    for user in 0..300 {
+        app.socket(&format!("/channels/room:{}/connect", user % 2), &app.jwt(&format!("u {user:03}"), &json!({})));
+    }
+    app.wait(SECOND);
+    let all = app.manage("GET", &format!("{FEED}/occupancy?limit=1000"), "").as_array().unwrap().clone();
+    assert_eq!((all.len(), &all[151]), (302, &json!({"channel": "room:1", "user": null})));
+    let (mut paged, mut after) = (Vec::new(), json!(""));
+    while let Some(next) = after.as_str() {
+        let mut page = body(&app.request("GET", &format!("{FEED}/occupancy?limit=76&after={next}"), API_TOKEN, "", ""));
+        paged.append(page["data"].as_array_mut().unwrap());
+        after = page["next"].take();
+    }
+    assert_eq!(paged, all);
+    assert_eq!(outcome(&mut app, "GET", &format!("{FEED}/occupancy?after=room:1"), API_TOKEN, ""), "400");
+    assert!(summaries(&mut app).iter().skip(1).all(|record| record.contains(" join ")));
+}
+
+#[test]
+fn while_the_feed_is_full_changes_are_merged_and_beyond_their_limit_replaced_by_a_resync() {
+    let mut app = start(json!({"presence": true}), &["WRS_CLIENT_MEMORY=16MiB"]);
+    let feed = json!({"channels": "room:*", "events": "presence"});
+    app.manage("PUT", FEED, &json!({"pattern": "work-queue", "queue": {"size": 64}, "feed": feed}).to_string());
+    let visit = |app: &mut App, users: &mut dyn Iterator<Item = usize>| {
+        for user in users {
+            let token = app.jwt(&format!("u{user}"), &json!({"wrs": {"info": "x".repeat(500)}}));
+            let socket = app.socket("/channels/room:a/connect", &token);
+            app.node.advance(Duration::from_millis(20));
+            app.node.disconnect(socket.conn);
+        }
+        app.wait(4 * SECOND);
+    };
+    let drain = |app: &mut App| {
+        let mut names = Vec::new();
+        while let tasks @ [_, ..] =
+            &app.manage("POST", &format!("{FEED}/leases?wait=3s&limit=64"), "").as_array().unwrap()[..]
+        {
+            for task in tasks {
+                app.manage("POST", &format!("{FEED}/leases/{}/ack", task["lease"].as_str().unwrap()), "");
+                names.push(summary(task));
+            }
+        }
+        names
+    };
+    visit(&mut app, &mut (0..700));
+    (0..5).for_each(|_| visit(&mut app, &mut (700..701)));
+    let names = drain(&mut app);
+    assert_eq!(names.iter().filter(|name| name.contains("u700")).collect::<Vec<_>>(), ["room:a leave u700"]);
+    assert_eq!(names.iter().filter(|name| *name == "resync").count(), 1);
+    visit(&mut app, &mut (0..2_600));
+    let names = drain(&mut app);
+    assert!(names.iter().any(|name| name == "resync") && names.len() < 2_600, "{}", names.len());
+}
+
+#[test]
+fn a_feed_is_checked_when_it_is_created() {
+    let mut app = start(json!({"history": true}), &[]);
+    let put = |app: &mut App, name: &str, settings: Value| {
+        outcome(app, "PUT", &format!("/channels/{name}"), API_TOKEN, &settings.to_string())
+    };
+    let with = |feed: Value| json!({"pattern": "pub-sub", "history": true, "feed": feed});
+    let invalid = [
+        json!(true),
+        json!({}),
+        json!({"channels": []}),
+        json!({"channels": [1]}),
+        json!({"channels": vec!["room:*"; 17]}),
+    ];
+    let patterns = ["*:a", "room", "room:{sub}", "room:a*", "feed:*"].map(|pattern| json!({"channels": pattern}));
+    let events = [json!([]), json!(["joins"])].map(|events| json!({"channels": "room:*", "events": events}));
+    for feed in invalid.into_iter().chain(patterns).chain(events) {
+        assert_eq!(put(&mut app, "feed:app", with(feed.clone())), "400", "{feed}");
+    }
+    let rooms = json!({"channels": ["room:*", "user:*"]});
+    assert_eq!(outcome(&mut app, "POST", "/channels", API_TOKEN, &with(rooms.clone()).to_string()), "400");
+    assert_eq!(put(&mut app, "feed:app", json!({"pattern": "pub-sub", "feed": rooms})), "409 needs-history");
+
+    let created = body(&app.request("PUT", FEED, API_TOKEN, "", &with(rooms.clone()).to_string()));
+    assert_eq!(created["data"]["feed"], json!({"channels": ["room:*", "user:*"], "events": ["message"]}));
+    assert_eq!(created["data"]["timeout"], -1);
+    assert_eq!(
+        created["warnings"],
+        json!(["The namespace \"user\" has no history, so the feed gets no messages from its channels."])
+    );
+    assert_eq!(put(&mut app, "feed:app", with(json!({"channels": ["user:*", "room:*"]}))), "200");
+    assert_eq!(put(&mut app, "feed:app", with(json!({"channels": "room:*"}))), "409 settings-differ");
+    assert_eq!(outcome(&mut app, "PATCH", FEED, API_TOKEN, r#"{"feed":{"channels":"room:*"}}"#), "409 settings-differ");
+    assert_eq!(app.manage("PATCH", FEED, r#"{"history":{"size":5}}"#)["feed"], created["data"]["feed"]);
+    assert_eq!(outcome(&mut app, "GET", &format!("{FEED}/occupancy"), API_TOKEN, ""), "409 needs-feed");
+    assert_eq!(outcome(&mut app, "GET", "/channels/room:new/occupancy", API_TOKEN, ""), "404 no-channel");
+
+    // A feed is no source.
+    assert_eq!(put(&mut app, "all:feeds", with(json!({"channels": "feed:*"}))), "201");
+    publish(&mut app, "room:a", "once");
+    assert_eq!(summaries(&mut app), ["room:a once"]);
+    assert_eq!(app.manage("GET", "/channels/all:feeds/messages?since=all", ""), json!([]));
+
+    (2..16).for_each(|number| assert_eq!(put(&mut app, &format!("feed:{number}"), with(rooms.clone())), "201"));
+    assert_eq!(put(&mut app, "feed:16", with(rooms.clone())), "503 too-many-feeds");
+    app.manage("DELETE", "/reset", "");
+    assert_eq!(put(&mut app, "feed:16", with(rooms)), "201");
+}
+
+#[test]
+fn a_feed_needs_the_api_token_under_any_rule_and_its_occupancy_the_right_to_receive() {
+    let settings =
+        json!({"pattern": "pub-sub", "history": true, "feed": {"channels": "room:*", "events": "occupancy"}})
+            .to_string();
+    let mut open = App { node: Node::start(&[]) };
+    assert_eq!(outcome(&mut open, "PUT", FEED, "", &settings), "403");
+    let occupancy = format!("{FEED}/occupancy");
+    assert_eq!(outcome(&mut open, "GET", &occupancy, "", ""), "401 token-missing");
+    for (rule, with_right) in [("manage", "200"), ("DELETE:/reset", "200"), ("GET:/channels/feed:app/.*", "401")] {
+        let mut app = start(json!({}), &[&format!("WRS_AUTH_RESOURCES={rule}")]);
+        let [reader, other] = ["feed:app", "room:*"].map(|it| app.jwt("ada", &json!({"wrs": {"receive": [it]}})));
+        for token in ["", &reader] {
+            assert_eq!(outcome(&mut app, "PUT", FEED, token, &settings), "401", "{rule}");
+        }
+        app.manage("PUT", FEED, &settings);
+        let statuses = [API_TOKEN, &reader, &other, ""]
+            .map(|token| app.request("GET", &occupancy, token, "", "").status.to_string());
+        assert_eq!(statuses, ["200", with_right, if with_right == "200" { "403" } else { "401" }, "401"], "{rule}");
+    }
+}

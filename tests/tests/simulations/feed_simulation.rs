@@ -1,0 +1,17 @@
+//! Simulates clusters with feeds, whose nodes are killed, paused, evicted and cut off.
+
+// A test reports what it finds by a panic.
+#![allow(clippy::print_stdout)]
+
+use wrs_tests::cluster_sim::durable::feeds;
+use wrs_tests::cluster_sim::replay;
+
+#[test]
+fn a_feed_has_every_message_in_order_and_its_occupancy_converges() {
+    let runs = replay::side_by_side(&replay::seeds(0..2, 0..30), feeds::run);
+    let messages: usize = runs.iter().map(|run| run.messages).sum();
+    let records: usize = runs.iter().map(|run| run.records).sum();
+    let vacated: u64 = runs.iter().map(|run| run.vacated_by_failure).sum();
+    println!("{} seeds: {messages} messages, {records} records, {vacated} sources vacated by a failure", runs.len());
+    assert!(messages > 0 && records > messages);
+}
