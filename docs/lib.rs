@@ -55,6 +55,7 @@ pub static SECTIONS: &[Section] = &[
             page!("history"),
             page!("presence"),
             page!("queues", starts_server: true),
+            page!("feeds", starts_server: true),
             page!("durability", starts_server: true),
         ],
     },

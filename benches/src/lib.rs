@@ -155,6 +155,7 @@
 //! cc -shared -fPIC -o target/slow_sync.so benches/slow_sync.c
 //! target/release/durable --valkey valkey-server --preload $PWD/target/slow_sync.so   # every sync takes 2 ms
 //! target/release/durable --cells memory
+//! target/release/durable --cells feed
 //! ```
 //!
 //! | Option | Default | Meaning |

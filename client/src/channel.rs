@@ -270,12 +270,12 @@ impl Node {
         Some(shown.ok()??.pointer("/data/queue").is_some())
     }
 
-    /// Whether a channel is closable or durable, as far as can be seen. Such a channel can refuse a message after it has arrived.
+    /// Whether a channel is closable, durable or a feed, as far as can be seen. Such a channel can refuse a message after it has arrived.
     pub async fn needs_receipts(&self, channel: &Channel) -> bool {
         let is_set = |shown: &Value, pointer| shown.pointer(pointer) == Some(&Value::Bool(true));
-        self.shown(channel)
-            .await
-            .is_some_and(|shown| is_set(&shown, "/data/closable") || is_set(&shown, "/data/durable"))
+        self.shown(channel).await.is_some_and(|shown| {
+            is_set(&shown, "/data/closable") || is_set(&shown, "/data/durable") || shown.pointer("/data/feed").is_some()
+        })
     }
 
     /// Makes a channel, lets `work` use it, and deletes it however that ends.

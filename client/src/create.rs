@@ -1,6 +1,6 @@
 //! `wrs create`.
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use wrs_core::unstable::pattern::Pattern;
 use wrs_core::unstable::text;
 
@@ -28,6 +28,8 @@ pub const GRAMMAR: Grammar = Grammar {
         flag("--closable", "", "allow the history to be ended with the command close"),
         flag("--queue", "SETTINGS", "for work-queue, such as lease=1m,attempts=3,backoff=5s"),
         flag("--presence", "", "track which users are connected; requires --name"),
+        flag("--feed", "PATTERNS", "collect from these channels, such as 'room:*,user:*'"),
+        flag("--feed-events", "EVENTS", "any of message (the default), occupancy and presence"),
         flag("--slow", "POLICY", "close (the default) or skip, for slow readers"),
         flag("--send-buffer", "N", "unsent bytes at which a reader is slow, such as 64K"),
         flag("--json", "", "print the full JSON response").unlisted(),
@@ -74,10 +76,26 @@ fn queue(arguments: &Arguments) -> Result<Option<Value>, Failure> {
     fields.map(|fields| Some(Value::Object(fields))).ok_or_else(|| arguments.wrong("--queue", allowed))
 }
 
+/// Reads `--feed` and `--feed-events`. The node checks the values.
+fn feed(arguments: &Arguments) -> Result<Option<Value>, Failure> {
+    let list = |flag| arguments.text(flag).map(|text| text.split(',').map(str::trim).collect::<Vec<_>>());
+    match (list("--feed"), list("--feed-events")) {
+        (None, None) => Ok(None),
+        (None, Some(_)) => Err(Failure::usage("--feed-events requires --feed")),
+        (Some(_), _) if !arguments.has("--name") => Err(Failure::usage("--feed requires --name")),
+        (Some(channels), events) => Ok(Some(json!({"channels": channels, "events": events}))),
+    }
+}
+
 /// Fails if the node has ignored a setting, and deletes the channel if this command has created it.
 async fn check_settings(arguments: &Arguments, node: &Node, answer: &Value, channel: &Channel) -> Result<(), Failure> {
-    let is_set = |field| answer.get("data").and_then(|data| data.get(field)) == Some(&Value::Bool(true));
-    let ignored = CONFIRMED_SETTINGS.into_iter().find(|(field, flag)| arguments.has(flag) && !is_set(*field));
+    let is_set = |field| {
+        answer.get("data").and_then(|data| data.get(field)).is_some_and(|value| *value == true || value.is_object())
+    };
+    let ignored = CONFIRMED_SETTINGS
+        .into_iter()
+        .chain([("feed", "--feed")])
+        .find(|(field, flag)| arguments.has(flag) && !is_set(*field));
     let Some((_, flag)) = ignored else { return Ok(()) };
     let is_deleted = !channel.token.is_empty()
         && node.ask("DELETE", &format!("/channels/{}", channel.id), None).await.is_ok_and(|it| it.status == 200);
@@ -116,6 +134,7 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
     let pattern = Pattern::parse(text::value(&pattern)).map_or(pattern, |pattern| pattern.as_str().to_owned());
     wanted.insert("pattern".to_owned(), Value::from(pattern));
     wanted.extend(arguments.has("--presence").then(|| ("presence".to_owned(), true.into())));
+    wanted.extend(feed(&arguments)?.map(|feed| ("feed".to_owned(), feed)));
     for (field, flag) in CONFIRMED_SETTINGS {
         wanted.extend(arguments.has(flag).then(|| (field.to_owned(), true.into())));
     }

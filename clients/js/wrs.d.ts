@@ -155,6 +155,8 @@ export interface MessageOfSubscription extends MessageOfChannel {
   readonly user: string | undefined;
   /** The event name that the publisher chose. */
   readonly name: string | undefined;
+  /** In a record of a feed: where and when it happened. Every `MessageEvent` has another `source`. */
+  readonly feedSource: { readonly channel: string; readonly cursor: string | null; readonly time: number } | undefined;
   /** When the server received the message, in milliseconds since 1970. */
   readonly time: number;
 }

@@ -53,6 +53,27 @@ pub mod catalogue {
     }
 }
 
+pub mod patterns {
+    use crate::auth::channel_pattern::ChannelPattern;
+    use crate::auth::pattern_set;
+
+    /// The matcher of feeds and rights, for benchmarks.
+    #[derive(Debug)]
+    pub struct PatternSet(pattern_set::PatternSet);
+
+    impl PatternSet {
+        pub fn parse(texts: &[String]) -> Result<Self, &'static str> {
+            texts.iter().map(|text| ChannelPattern::parse(text)).collect::<Result<_, _>>().map(PatternSet)
+        }
+
+        pub fn count_matches(&self, name: &str) -> usize {
+            let mut count = 0;
+            self.0.for_each_match(name, |()| count += 1);
+            count
+        }
+    }
+}
+
 pub mod metrics {
     pub use crate::compat::metrics::{Counter, Gauge};
     pub use crate::telemetry::metrics::Metrics;

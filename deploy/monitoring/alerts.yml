@@ -116,6 +116,18 @@ groups:
         annotations:
           summary: "A replica of the durable channels is missing or far behind"
           action: "Do not stop another node. `wrs cluster` shows the replicas."
+      - alert: WrsFeedLags
+        expr: min_over_time(wrs_feed_lag_messages[5m]) > 1000
+        for: 1m
+        annotations:
+          summary: "Messages keep waiting for a feed"
+          action: "If the feed is a full queue, add workers. Otherwise check the storage. Waiting messages are lost when their source evicts them."
+      - alert: WrsFeedLosesMessages
+        expr: increase(wrs_feed_lost_total[10m]) > 0
+        for: 1m
+        annotations:
+          summary: "Messages were evicted or deleted before a feed copied them"
+          action: "Give the sources a longer history, or make the feed keep up."
       - alert: WrsDeadLetters
         expr: delta(wrs_tasks_dead[10m]) > 0
         for: 1m

@@ -150,6 +150,19 @@ describe('console', { skip: withoutChromium }, () => {
     await page.getByRole('link', { name: 'news', exact: true }).click();
     await eventually(() => cells('Channels', 'Channel'), ['news:top']);
 
+    // A feed.
+    const feed = { channels: ['watched:*'], events: ['message', 'occupancy'] };
+    await call('PUT', 'channels/feed:app', API_TOKEN, JSON.stringify({ pattern: 'pub-sub', history: true, feed }));
+    await call('PUT', 'channels/watched:a', API_TOKEN, '{"pattern":"pub-sub","history":true}');
+    const watcher = await call('GET', 'channels/watched:a/stream', API_TOKEN);
+    await call('POST', 'channels/watched:a/messages', API_TOKEN, MARKUP);
+    await open('Channels');
+    await page.getByRole('link', { name: 'feed:app' }).click();
+    await eventually(() => cells('Occupied sources', 'Source'), ['watched:a']);
+    await page.locator('.messages li', { hasText: MARKUP }).getByText('watched:a').waitFor();
+    await showsOnlyText();
+    await watcher.body.cancel();
+
     // A Pusher channel.
     const member = JSON.stringify({ user_id: USER });
     const socketId = await page.evaluate((address) => new Promise((done) => {

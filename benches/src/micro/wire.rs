@@ -10,6 +10,7 @@ use wrs_core::unstable::codec::http::{HeadScan, Limits};
 use wrs_core::unstable::codec::message::{self, Input, Item, Kind, Reader};
 use wrs_core::unstable::id::{ChannelId, ClientId, Life};
 use wrs_core::unstable::pattern::envelope::{self, Envelope};
+use wrs_core::unstable::patterns::PatternSet;
 use wrs_core::wire::line::Line;
 
 use super::node::{Failure, masked};
@@ -31,6 +32,13 @@ const REQUEST: &[u8] = br#"{"type":"request","id":17,"method":"sum","origin":"me
 pub const CASES: &[Case] = &[
     Case { name: "frame: parse and unmask 64 B", turns: 20_000, allocations_max: 0.0, ..Case::of(|| unframe(64)) },
     Case { name: "frame: parse and unmask 1 KiB", turns: 20_000, allocations_max: 0.0, ..Case::of(|| unframe(1024)) },
+    Case { name: "patterns: match a name, 16 there", turns: 5_000, allocations_max: 0.0, ..Case::of(|| patterns(16)) },
+    Case {
+        name: "patterns: match a name, 100,000 there",
+        turns: 5_000,
+        allocations_max: 0.0,
+        ..Case::of(|| patterns(MANY))
+    },
     Case { name: "frame: encode 64 B", turns: 20_000, allocations_max: 0.0, ..Case::of(|| encode(64)) },
     Case { name: "frame: encode 1 KiB", turns: 20_000, allocations_max: 0.0, ..Case::of(|| encode(1024)) },
     Case { name: "message: read 64 B of text", turns: 20_000, allocations_max: 0.0, ..Case::of(|| read(64)) },
@@ -144,4 +152,12 @@ fn apply(channels: u64) -> Result<Turn, Failure> {
         let (created, deleted) = (catalogue.create(black_box(id(n))), catalogue.delete(black_box(id(n))));
         u64::from((created, deleted) == (Outcome::Created, Outcome::Deleted))
     }))
+}
+
+/// Finds the two patterns that cover a name.
+fn patterns(count: u64) -> Result<Turn, Failure> {
+    let texts: Vec<_> =
+        (1..count).map(|tenant| format!("room:{tenant}:*")).chain(["room:*:lobby".to_owned()]).collect();
+    let set = PatternSet::parse(&texts)?;
+    Ok(Box::new(move || u64::from(set.count_matches(black_box("room:7:lobby")) == 2)))
 }

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use wrs_storage::protocol::{self as stored, Input, Leadership, Output, Refusal, Response, ShardAddr, Status};
 
 use super::directory::Usage;
+use super::feeds::{FeedMessage, Report, Watch};
 use super::field::Tagged;
 use super::named::{RoomView, Rooms, Whisper, Word};
 use super::operator::{ConnectionOrder, Failure, Operation, OperatorMessage, Part, RowFilter};
@@ -23,6 +24,8 @@ use crate::base::time::Time;
 use crate::codec::frame::OpCode;
 use crate::codec::meta::MetaRef;
 use crate::control_plane::VERSION;
+use crate::model::feed::FeedKey;
+use crate::model::occupancy::{Occupant, Row};
 use crate::model::presence::{Attendee, Member};
 use crate::webhook::{self, Contents, HookId, Mark};
 
@@ -280,6 +283,28 @@ fn unicasts_keep_their_bytes() {
     samples.extend(storage_unicasts().into_iter().map(|(name, message)| (name, message.into())));
     samples.extend(operator_unicasts());
     check_tagged(samples);
+}
+
+#[test]
+fn messages_about_feeds_keep_their_bytes() {
+    let (feed, source) = (FeedKey(300), Row::of_source(&ChannelName::parse("room:a").unwrap()));
+    let (user, occupant) =
+        (Row { user: Some("ada".into()), ..source.clone() }, Occupant { issued: 5, info: Some("{}".into()) });
+    let (changed, listed) = (vec![(source.clone(), None)], vec![(user.clone(), occupant)]);
+    let report = Report { round: 9, changed, listed: listed.clone(), is_complete: true, is_settled: false };
+    let samples = [
+        (
+            "feed Positions",
+            FeedMessage::Positions(feed, vec![(channel(), Cursor { edition: Edition::of_bits(5), offset: 7 })]),
+        ),
+        ("feed Watch", FeedMessage::Watch(feed, Watch { epoch: 200, round: 9, is_primary: true })),
+        ("feed Report", FeedMessage::Report(feed, Box::new(report))),
+        ("feed Overflow", FeedMessage::Overflow(feed, 9)),
+        ("feed Changed", FeedMessage::Changed(feed, vec![source])),
+        ("feed List", FeedMessage::List(feed, 9, Some(Box::new(user)), 100)),
+        ("feed Listed", FeedMessage::Listed(9, listed, true)),
+    ];
+    check_tagged(samples.into_iter().map(|(name, message)| (name, Unicast::from(message))).collect());
 }
 
 #[test]

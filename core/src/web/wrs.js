@@ -791,6 +791,7 @@ export const join = (urls, options = {}) => new Channel(urls, options);
  * @property {Set<Subscription>} requested The subscriptions that the server has been asked for.
  * @property {Note[]} [channels] Only on an event stream: the result for each of `requested`.
  * @property {string | null} [user]
+ * @property {object} [source]
  * @property {string | null} [token] Only on a WebSocket: the token that the server has accepted.
  */
 /**
@@ -1002,7 +1003,7 @@ class Subscription extends Emitter {
       this.cursor = cursor ?? this.cursor;
       if (this.#isOwn(note)) return;
       const event = new MessageEvent('message', { data: plain(note).data, lastEventId: this.cursor ?? '' });
-      this.dispatchEvent(Object.assign(event, { user, name: note.name, time: note.time }));
+      this.dispatchEvent(Object.assign(event, { user, name: note.name, time: note.time, feedSource: note.source }));
     } else if (name === 'open') {
       const [next, missing] = resumed(this.cursor, note);
       this.cursor = next ?? null;

@@ -27,6 +27,18 @@ fn a_name_works_wherever_an_id_does() {
 }
 
 #[test]
+fn a_feed_is_created_with_its_patterns_and_events() {
+    let node = Node::start(&[("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", API_TOKEN), ("WRS_AUTH_RESOURCES", "manage")]);
+    let run = |arguments: &[&str]| node.run(&[arguments, &["--auth", API_TOKEN]].concat());
+    let create = ["create", "pub-sub", "--history", "--feed", "room:*, user:*", "--feed-events", "message,occupancy"];
+    assert!(run(&create).failed(2).contains("--name"));
+    run(&[&create[..], &["--name", "feed:app"]].concat()).done();
+    let feed = node.get(&format!("/channels/feed:app?auth={API_TOKEN}"))["data"]["feed"].take();
+    assert_eq!(feed, serde_json::json!({"channels": ["room:*", "user:*"], "events": ["message", "occupancy"]}));
+    assert!(run(&["pub", "feed:app", "hi"]).failed(1).contains("is a feed"));
+}
+
+#[test]
 fn the_api_token_needs_no_channel_token() {
     let node = Node::start(&[
         ("WRS_AUTH", "true"),

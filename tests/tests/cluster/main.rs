@@ -122,6 +122,13 @@ scenarios! {
         a_hook_skips_nothing_while_homes_die
         a_hundred_thousand_messages_and_ten_deaths [load]
     }
+    feeds {
+        one_node_keeps_a_feed_correct_through_kills
+        every_confirmed_message_is_copied_while_each_node_is_killed
+        a_killed_node_vacates_its_sources_and_a_consumer_converges
+        a_feeds_webhook_gets_the_messages_of_a_source_that_is_created_again
+        no_feed_is_created_beside_a_released_node [needs_released]
+    }
     webhook_options {
         retry_after_holds_when_the_primary_changes
         options_come_back_from_the_log_and_from_a_snapshot

@@ -3,6 +3,8 @@
 //! The options are documented in `benches/src/lib.rs`, and the method in `docs/performance.md`.
 
 #[cfg(target_os = "linux")]
+mod feeds;
+#[cfg(target_os = "linux")]
 mod jetstream;
 #[cfg(target_os = "linux")]
 mod memory;
@@ -32,14 +34,19 @@ fn run() -> Result<bool, String> {
 #[cfg(target_os = "linux")]
 fn run() -> Result<bool, String> {
     let setup = setup::Setup::from_arguments()?;
-    let names: Vec<&str> =
-        throughput::CELLS.iter().map(|cell| cell.name).chain(memory::CELLS.map(|cell| cell.0)).collect();
+    let names: Vec<&str> = throughput::CELLS
+        .iter()
+        .map(|cell| cell.name)
+        .chain(memory::CELLS.map(|cell| cell.0))
+        .chain(feeds::CELLS.map(|cell| cell.0))
+        .collect();
     if !names.iter().any(|name| setup.wants(name)) {
         return Err(format!("No cell matches. The cells are: {}.", names.join(", ")));
     }
     let measure = || {
         wrs_benches::load::server::pin(setup.load_core)?;
         throughput::run(&setup)?;
+        feeds::run(&setup)?;
         memory::run(&setup)
     };
     measure().map_err(|error| error.to_string())

@@ -6,7 +6,7 @@ import { html, update } from './dom.js';
 import { NONE, counted, duration, exact } from './format.js';
 import { messageFeed } from './messages.js';
 import { poll } from './poll.js';
-import { presenceCard } from './presence.js';
+import { occupancyCard, presenceCard } from './presence.js';
 import { deadLetterCard } from './queue.js';
 import { address } from './route.js';
 import { canRead, channelTokens, requiresToken } from './session.js';
@@ -35,8 +35,9 @@ function stored({ history, durable, closed, queue, ready, delayed, leased, dead 
 
 /** @param {Channel} channel */
 function facts(channel) {
-  const { id, pattern } = channel;
-  const entries = { Id: code(id), Pattern: pattern, Clients: clientCount(channel), ...stored(channel), 'Expires in': expiry(channel) };
+  const { id, pattern, feed } = channel;
+  const collects = feed && { Sources: feed.channels.join(', '), Events: feed.events.join(', ') };
+  const entries = { Id: code(id), Pattern: pattern, ...collects, Clients: clientCount(channel), ...stored(channel), 'Expires in': expiry(channel) };
   return Object.entries(entries).map(([term, value]) => html('div', {}, html('dt', {}, term), html('dd', {}, value)));
 }
 
@@ -77,6 +78,7 @@ function contents(channel, signal, onRefused) {
     onRefused,
   })];
   if (presence) parts.push(presenceCard(signal, path('channels', id, 'presence'), token));
+  if (channel.feed?.events.some((event) => event !== 'message')) parts.push(occupancyCard(signal, path('channels', id, 'occupancy'), token));
   if (history) parts.push(channelWebhooks(signal, channel));
   return parts;
 }

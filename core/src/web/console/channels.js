@@ -22,6 +22,7 @@ import { badge, card, channelLink, code, heading } from './widgets.js';
  * @property {boolean} [presence]
  * @property {boolean} [durable]
  * @property {boolean} [closed]
+ * @property {{ channels: string[], events: string[] }} [feed]
  * @property {{ lease: number, attempts: number }} [queue]
  * @property {number | null} [ready] Like the next three, only on a work queue, and null while its store is unavailable.
  * @property {number | null} [delayed]
@@ -48,8 +49,8 @@ export const expiry = ({ countdown }) => countdown < 0 ? 'never' : duration(coun
 const byName = (a, b) => Number(!a.name) - Number(!b.name) || (a.name ?? a.id).localeCompare(b.name ?? b.id);
 
 /** @param {Channel} channel */
-function features({ history, presence, durable, closed, ready, dead }) {
-  const badges = [history && badge('history'), durable && badge('durable'), closed && badge('closed'), presence && badge('presence'),
+function features({ feed, history, presence, durable, closed, ready, dead }) {
+  const badges = [feed && badge('feed'), history && badge('history'), durable && badge('durable'), closed && badge('closed'), presence && badge('presence'),
     Boolean(ready) && badge(`${exact(ready ?? 0)} ready`), Boolean(dead) && badge(`${exact(dead ?? 0)} dead`, 'bad')];
   return badges.some(Boolean) ? html('span', { class: 'badges' }, ...badges) : NONE;
 }

@@ -23,15 +23,16 @@ const RECONNECT_MS = 2000;
  * @property {string} [data]
  * @property {string} [user]
  * @property {string} [name]
+ * @property {{ channel: string }} [source]
  * @property {number | null} [lost]
  */
 
 /** @param {Line} line */
-function render({ event, lost, time, type, data = '', user, name, cursor }) {
+function render({ event, lost, time, type, data = '', user, name, cursor, source }) {
   if (event) return html('li', { class: 'gap' }, lost ? `${counted(lost, 'message')} missed` : 'Messages may have been missed');
   const size = type === 'binary' ? atob(data).length : new Blob([data]).size;
   const isLong = data.length > CHARACTERS_MAX;
-  const details = html('div', {}, html('time', {}, clock(time ?? Date.now())), user && code(user), name && badge(name),
+  const details = html('div', {}, html('time', {}, clock(time ?? Date.now())), source && code(source.channel), user && code(user), name && badge(name),
     type === 'binary' && badge('binary, as Base64'), isLong && badge('truncated', 'warn'), html('span', { class: 'size' }, cursor && `${cursor} · `, bytes(size)));
   return html('li', {}, details, html('pre', {}, isLong ? `${data.slice(0, CHARACTERS_MAX)}…` : data));
 }

@@ -1,4 +1,4 @@
-// The users who are present on a channel.
+// The users who are present on a channel, or on the sources of a feed.
 
 import { request } from './api.js';
 import { NONE, exact } from './format.js';
@@ -27,4 +27,35 @@ export function presenceCard(signal, resource, token) {
     empty: () => 'Nobody is present.',
   });
   return card('Presence', list.element);
+}
+
+/** @typedef {{ channel: string, user: string | null, info?: unknown }} Occupant */
+
+/**
+ * @param {AbortSignal} signal
+ * @param {string} resource
+ * @param {string} [token] The feed's token.
+ */
+export function occupancyCard(signal, resource, token) {
+  /** @type {Table<Occupant>} */
+  const table = new Table('Occupied sources', ({ channel, user }) => `${channel} ${user ?? ''}`, [
+    { title: 'Source', cell: ({ channel }) => code(channel) },
+    { title: 'User', cell: ({ user }) => user === null ? NONE : userLink(user) },
+    { title: 'Info', kind: 'wide', cell: ({ info }) => info === null || info === undefined ? NONE : code(JSON.stringify(info)) },
+  ]);
+  /** The position after the page that was loaded last. @type {string | undefined} */
+  let next;
+  const list = liveList(table, signal, {
+    size: 25,
+    async load({ limit, after }, signal) {
+      // The position is opaque, so the page cannot have the extra row that the list asks for.
+      /** @type {{ data: Occupant[], next?: string | null }} */
+      const page = await request(resource, { query: { limit: limit - 1, after, token }, signal });
+      next = page.next ?? undefined;
+      return { data: page.data, isCut: next !== undefined };
+    },
+    after: () => next,
+    empty: () => 'No source has a subscriber.',
+  });
+  return card('Occupied sources', list.element);
 }

@@ -91,6 +91,7 @@ const OTHER_ROUTES: &[&str] = &[
     // Served as `POST /channels/{id}/messages`. `apps::closing` tests its guards.
     "/channels/{id}/close",
     "/channels/{id}/delete",
+    "/channels/{id}/occupancy",
     "/channels/{id}/presence",
     "/channels/{id}/tokens",
     "/channels/{id}/tokens/{token}",
