@@ -51,6 +51,7 @@ pub static SECTIONS: &[Section] = &[
         pages: &[
             page!("channels"),
             page!("users", starts_server: true),
+            page!("authorize", starts_server: true),
             page!("access"),
             page!("history"),
             page!("presence"),

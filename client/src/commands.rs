@@ -33,6 +33,7 @@ pub fn grammar(command: Subcommand) -> Grammar {
         Subcommand::Close => crate::close::GRAMMAR,
         Subcommand::Jwt => jwt::GRAMMAR,
         Subcommand::Connections => connections::GRAMMAR,
+        Subcommand::Recheck => crate::recheck::GRAMMAR,
         Subcommand::Work => work::GRAMMAR,
         Subcommand::Dead => dead::GRAMMAR,
         Subcommand::Backup => crate::backup::GRAMMAR,

@@ -72,6 +72,7 @@ mod process_group;
 mod program;
 mod publish;
 mod recall;
+mod recheck;
 mod reply;
 mod request;
 mod restore;
@@ -187,6 +188,10 @@ async fn dispatch(
         Subcommand::Connections => {
             let node = Node::of(&arguments, config)?;
             interrupt.unless(connections::run(arguments, node)).await
+        }
+        Subcommand::Recheck => {
+            let node = Node::of(&arguments, config)?;
+            interrupt.unless(recheck::run(arguments, node)).await
         }
         Subcommand::Backup => interrupt.unless(backup::run(arguments, config)).await,
         Subcommand::Restore => Err(Failure::usage("restore needs a server binary")),

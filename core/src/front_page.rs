@@ -5,7 +5,7 @@ pub mod access {
 
     pub use crate::compat::config::{prepare, sign};
     pub use crate::users::{
-        KEY_RELOAD_INTERVAL, KEY_REQUEST_INTERVAL, KEY_SET_BYTES_MAX, NAMESPACES_BYTES_MAX, Reload,
+        AUTHORIZE_BYTES_MAX, KEY_RELOAD_INTERVAL, KEY_REQUEST_INTERVAL, KEY_SET_BYTES_MAX, NAMESPACES_BYTES_MAX, Reload,
     };
 }
 

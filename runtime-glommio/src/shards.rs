@@ -43,7 +43,8 @@ const PREEMPT_INTERVAL: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -> Result<(), Failure> {
     probe::check().map_err(Failure::bad_configuration)?;
     let memory = ClientMemory::new(options.client_memory(&config));
-    let node = Node::prepare(config, warnings, log)?.with_proxy(options).with_listeners(options)?;
+    let node =
+        Node::prepare(config, warnings, log)?.with_authorize(options)?.with_proxy(options).with_listeners(options)?;
     let options = options.clone();
     let signals = signals::register().map_err(Failure::cannot("cannot install signal handlers"))?;
     let shards = Shards::prepare(&node.boot.config).map_err(Failure::cannot("cannot wake shards"))?;

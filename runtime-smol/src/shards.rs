@@ -30,7 +30,8 @@ use crate::tasks::Tasks;
 /// Runs a node until it has drained.
 pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -> Result<(), Failure> {
     let memory = ClientMemory::new(options.client_memory(&config));
-    let node = Node::prepare(config, warnings, log)?.with_proxy(options).with_listeners(options)?;
+    let node =
+        Node::prepare(config, warnings, log)?.with_authorize(options)?.with_proxy(options).with_listeners(options)?;
     let options = options.clone();
     let signals = signals::register().map_err(Failure::cannot("cannot install signal handlers"))?;
     let shards = Shards::prepare(&node.boot.config).map_err(Failure::cannot("cannot poll sockets"))?;

@@ -16,12 +16,13 @@ const USER = `eve ${MARKUP} #?&user=ada`;
 const ROOM = 'room:a+b=c|d@e~.';
 const SETTINGS = {
   WRS_AUTH: 'true', WRS_AUTH_TOKEN: API_TOKEN, WRS_AUTH_RESOURCES: 'manage', WRS_JWT_SECRET: SECRET,
+  WRS_AUTHORIZE_SECRET: `whsec_${btoa(SECRET)}`,
   WRS_NAMESPACES: JSON.stringify({
     news: { pattern: 'pub-sub', history: true, maxChannels: 5, allow: [
       { channels: 'news:top', may: 'receive', anonymous: true },
       { channels: ['news:{sub}', 'news:all:*'], may: ['receive', 'send'], if: { role: MARKUP } },
     ] },
-    plain: {},
+    plain: { authorize: { url: 'http://backend.example/rights?key=1' } },
   }),
   WRS_PUSHER_APP: '3:key:secret', WRS_HOOKS: 'true', WRS_HOOKS_ALLOW: '127.0.0.0/8',
 };
@@ -123,6 +124,11 @@ describe('console', { skip: withoutChromium }, () => {
     await confirm('Lift');
     await page.getByText('Nobody is banned.').waitFor();
     assert.ok((await call('POST', `${room}/messages`, token, 'back')).ok);
+    await page.getByLabel('User', { exact: true }).fill(USER);
+    await page.getByRole('button', { name: 'Recheck…' }).press('Enter');
+    await page.getByRole('dialog').getByLabel('Channel').fill('plain:1');
+    await confirm('Recheck');
+    await page.getByText('Subscriptions checked: 0. Ended: 0.').waitFor();
 
     await open('Webhooks');
     await eventually(async () => [await cells('Webhooks', 'Endpoint'), await cells('Webhooks', 'State')], [[url], ['failing']]);
@@ -143,7 +149,8 @@ describe('console', { skip: withoutChromium }, () => {
     await eventually(() => cells('Namespaces', 'Namespace'), ['news', 'plain']);
     assert.deepEqual([await cells('Namespaces', 'Pattern'), await cells('Namespaces', 'Features')], [['pub-sub', '–'], ['history', '–']]);
     assert.deepEqual(await page.locator('.rules li').allTextContents(),
-      ['Anyone may receive on news:top', `Users with role = ${JSON.stringify(MARKUP)} may receive and send on news:{sub}, news:all:*`]);
+      ['Anyone may receive on news:top', `Users with role = ${JSON.stringify(MARKUP)} may receive and send on news:{sub}, news:all:*`,
+        'Users have the rights that http://backend.example/rights grants']);
     await call('POST', 'channels/news:top/messages', API_TOKEN, 'first use');
     await eventually(() => cells('Namespaces', 'Channels'), ['1 of 5', '0 of 100,000']);
     await showsOnlyText();

@@ -3,15 +3,22 @@
 use super::RETRY_AFTER;
 use super::problem::Problem;
 use super::reason::Reason;
+use crate::auth::answer::BackendError;
 use crate::auth::grant::Denied;
 use crate::auth::identity::TokenError;
 
 const KEYS_UNAVAILABLE: &str = "keys-unavailable";
+const AUTHORIZE_UNAVAILABLE: &str = "authorize-unavailable";
 
 impl Problem {
     /// Whether the request should wait for `Broker::await_keys` and then be handled again.
     pub(crate) fn awaits_keys(&self) -> bool {
         self.reason == Reason::KeysPending
+    }
+
+    /// Whether the request should wait for `Broker::ask_backend` and then be handled again.
+    pub(crate) fn awaits_rights(&self) -> bool {
+        self.reason == Reason::RightsPending
     }
 
     pub(crate) fn jwt_expired() -> Self {
@@ -45,6 +52,21 @@ impl From<TokenError> for Problem {
             TokenError::KeysUnavailable => {
                 Problem::unavailable("The node could not load the keys in WRS_JWT_KEYS. Retry later.", RETRY_AFTER)
                     .coded(KEYS_UNAVAILABLE)
+            }
+        }
+    }
+}
+
+impl From<BackendError> for Problem {
+    fn from(error: BackendError) -> Self {
+        match error {
+            BackendError::TooOften => Problem::too_many(
+                "This user causes too many requests for rights to the backend. Retry later.",
+                RETRY_AFTER,
+            ),
+            BackendError::Unavailable { reason, retry_after } => {
+                let detail = format!("The backend could not be asked for the user's rights: {reason}. Retry later.");
+                Problem::unavailable(detail, retry_after.into()).coded(AUTHORIZE_UNAVAILABLE)
             }
         }
     }
@@ -93,6 +115,20 @@ impl From<Denied> for Problem {
             Denied::UserCannotSubscribe => Problem::forbidden(
                 "This user may not receive from the channel. Check the token's claim \"wrs.receive\", or the rules in \
                  WRS_NAMESPACES if it has neither \"wrs.send\" nor \"wrs.receive\".",
+            )
+            .coded("may-not-receive"),
+            Denied::Unanswered => {
+                Problem::unavailable("The user's rights are being checked again. Retry.", RETRY_AFTER)
+                    .coded(AUTHORIZE_UNAVAILABLE)
+                    .because(Reason::RightsPending)
+            }
+            Denied::Backend(error) => error.into(),
+            Denied::BackendRefusesPublish => {
+                Problem::forbidden("This user may not publish to the channel. The backend has not granted \"send\".")
+                    .coded("may-not-send")
+            }
+            Denied::BackendRefusesSubscribe => Problem::forbidden(
+                "This user may not receive from the channel. The backend has not granted \"receive\".",
             )
             .coded("may-not-receive"),
             Denied::UserCannotManage => {

@@ -34,6 +34,7 @@ mod pusher;
 pub(crate) mod queue;
 mod read;
 pub(crate) mod reason;
+pub(crate) mod rechecks;
 mod request_warnings;
 pub(crate) mod revocations;
 pub(crate) mod route;

@@ -23,6 +23,8 @@ pub(crate) enum Reason {
     RateLimit,
     RequestTimeout,
     RequestTooLarge,
+    /// The request should wait for `Broker::ask_backend` and then be handled again.
+    RightsPending,
     ShuttingDown,
     TokenInvalid,
     TokenMissing,
@@ -68,6 +70,7 @@ impl Reason {
             Reason::RateLimit => "rate-limit",
             Reason::RequestTimeout => "request-timeout",
             Reason::RequestTooLarge => "request-too-large",
+            Reason::RightsPending => "authorize-unavailable",
             Reason::ShuttingDown => "shutting-down",
             Reason::TokenInvalid => "token-invalid",
             Reason::TokenMissing => "token-missing",

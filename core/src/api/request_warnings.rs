@@ -170,6 +170,7 @@ impl Warnings {
                 warnings.check_count(query, "replies", 1..=post::REPLIES_MAX);
             }
             Route::Revocations(RevocationCall::Revoke) => warnings.check_body(body, &REVOCATION),
+            Route::Recheck => warnings.check_body(body, &Schema::of(&super::rechecks::FIELDS)),
             Route::Operator(OperatorCall::SetLogLevel) => {
                 warnings.check_body(body, &Schema::of(&operator::LEVEL_FIELDS))
             }

@@ -45,7 +45,7 @@ pub(crate) struct RevocationList<'a> {
     pub(crate) next: Option<&'a str>,
 }
 
-fn user(place: &str, given: Option<&str>) -> Result<Arc<str>, Problem> {
+pub(super) fn user(place: &str, given: Option<&str>) -> Result<Arc<str>, Problem> {
     given.filter(|user| is_user(user)).map(Arc::from).ok_or_else(|| {
         let state = if given.is_some() { "invalid" } else { "missing" };
         Problem::bad_request(format!(

@@ -36,6 +36,7 @@ pub(crate) enum Route<'p> {
     InspectPusher(PusherInspection<'p>),
     Operator(OperatorCall),
     Revocations(RevocationCall),
+    Recheck,
     ListNamespaces,
     Cluster,
     Join {

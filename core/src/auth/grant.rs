@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::admission::{Credentials, TokenHash};
+use super::answer::BackendError;
 use super::identity::{Identity, TokenError};
 use super::tokens::{May, Pass, PassId, Passes};
 use crate::auth::account::Account;
@@ -14,6 +15,8 @@ use crate::base::id::ChannelId;
 pub(crate) enum Intent {
     /// Whatever its token allows.
     Connect,
+    /// Read its settings, for which any one right is enough.
+    Describe,
     Publish,
     Subscribe,
     /// Manage tokens and webhooks, which requires the channel's own token.
@@ -40,6 +43,13 @@ pub(crate) enum Denied {
     UserCannotPublish,
     UserCannotSubscribe,
     UserCannotManage,
+
+    // In a namespace with `authorize`.
+    /// The backend decides, and the shard has no answer. Call `Broker::ask_backend` and authorize again.
+    Unanswered,
+    Backend(BackendError),
+    BackendRefusesPublish,
+    BackendRefusesSubscribe,
 }
 
 /// The tokens that are valid for a channel.
@@ -60,17 +70,41 @@ pub(crate) struct Grant {
     identity: Option<Arc<Identity>>,
     is_by_rights: bool,
     has_api_token: bool,
+    /// The backend's part of the permissions, if it was asked.
+    answer: Option<May>,
+    is_for_publishing: bool,
 }
 
 impl Grant {
     /// Permissions that the operator has configured, and that need no token.
     pub(crate) fn configured(channel: ChannelId, permissions: May) -> Self {
-        Grant { channel, permissions, token: None, identity: None, is_by_rights: false, has_api_token: false }
+        Grant {
+            channel,
+            permissions,
+            token: None,
+            identity: None,
+            is_by_rights: false,
+            has_api_token: false,
+            answer: None,
+            is_for_publishing: false,
+        }
     }
 
     /// Permissions that come from the claims of a JWT or the rules of a namespace.
     pub(crate) fn by_rights(channel: ChannelId, permissions: May) -> Self {
         Grant { is_by_rights: true, ..Grant::configured(channel, permissions) }
+    }
+
+    /// Records the backend's answer to a client that wants to do this.
+    pub(crate) fn with_answer(self, answer: Option<May>, intent: Intent) -> Self {
+        Grant { answer, is_for_publishing: intent == Intent::Publish, ..self }
+    }
+
+    /// The backend's answer, if it was asked, and the right without which the client cannot continue.
+    #[inline]
+    pub(crate) fn answer(&self) -> Option<(May, May)> {
+        let receive = self.permissions.receive && !self.is_for_publishing;
+        Some((self.answer?, May { receive, send: !receive }))
     }
 
     /// All permissions, and no limits per user.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use super::admission::TokenHash;
 use super::pattern_set::PatternSet;
 
 /// Why a JWT is refused.
@@ -56,17 +57,38 @@ pub(crate) struct Validity {
     pub(crate) ends_at: u64,
 }
 
+/// Tells one JWT from all others: the first half of its SHA-256 hash.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub(crate) struct TokenId(u64, u64);
+
 /// The user of a verified JWT.
 pub(crate) struct Identity {
     user: Arc<str>,
     validity: Validity,
     info: Arc<str>,
     rights: Rights,
+    token: TokenId,
+    token_length: usize,
 }
 
 impl Identity {
     pub(crate) fn new(user: Arc<str>, validity: Validity, info: Arc<str>, rights: Rights) -> Self {
-        Identity { user, validity, info, rights }
+        Identity { user, validity, info, rights, token: TokenId::default(), token_length: 0 }
+    }
+
+    /// Records the hash and the length of its JWT.
+    pub(crate) fn with_token(self, hash: &TokenHash, token_length: usize) -> Self {
+        let bits = hash.as_bytes().first_chunk().copied().map_or(0, u128::from_le_bytes);
+        Identity { token: TokenId((bits >> 64) as u64, bits as u64), token_length, ..self }
+    }
+
+    pub(crate) fn token(&self) -> TokenId {
+        self.token
+    }
+
+    /// An estimate of its memory. Parsed claims take several times as much as their text.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Self>() + 4 * self.token_length
     }
 
     pub(crate) fn user(&self) -> &Arc<str> {

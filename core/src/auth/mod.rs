@@ -2,6 +2,7 @@
 
 pub(crate) mod account;
 pub mod admission;
+pub(crate) mod answer;
 pub(crate) mod channel_pattern;
 pub(crate) mod grant;
 pub(crate) mod identity;

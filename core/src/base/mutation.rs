@@ -126,6 +126,16 @@ faults! {
         SnapshotLacksRevocations, "a snapshot has no revocations";
     }
 
+    /// Faults of rights from the backend and their rechecks, with their descriptions.
+    OF_RECHECKS {
+        KeepsAnswersInFlight, "a recheck does not discard the answers that are in flight";
+        KeepsCopiedAnswers, "a recheck does not clear the answers that other shards have copied";
+        KeepsPendingSubscriptions, "a subscription that waits for admission during a recheck is admitted";
+        ConfirmsRecheckEarly, "a shard confirms a recheck before the backend has answered";
+        RechecksOnlyHere, "a recheck does not reach the other nodes";
+        KeepsAnswersWhenEvicted, "an evicted node keeps its cached answers";
+    }
+
     /// Faults of the cluster, with their descriptions.
     OF_CLUSTER {
         DecidesInSealedEpoch, "an owner decides before its epoch is open";

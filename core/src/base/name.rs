@@ -50,6 +50,11 @@ pub(crate) fn is_segment(text: &str) -> bool {
 }
 
 impl ChannelName {
+    /// No channel has this name. It sorts before all others, so it starts a range.
+    pub(crate) fn lowest() -> Self {
+        ChannelName(Arc::default())
+    }
+
     pub(crate) fn parse(text: &str) -> Result<Self, BadName> {
         if text.len() > NAME_BYTES_MAX {
             return Err(BadName::TooLong);

@@ -62,6 +62,7 @@ pub(super) enum Timer {
     /// The JWT of a connection expires.
     User(ConnId),
     Keys,
+    Rights,
     /// The next step of the work that follows a membership change, an eviction or the deletion of all channels.
     Steps,
     Replication,
@@ -101,6 +102,8 @@ pub(super) enum Deferred {
     WebhookSource(SourceId, Box<SourceRequest>),
     /// Acknowledge the change with this number to shard 0.
     Acknowledge(u64),
+    /// Send the questions for the backend to shard 0.
+    AskBackend,
     Report(Box<Event>),
     UnfollowIfIdle(ChannelId),
     /// This shard has started to serve a history that has webhooks or feeds.

@@ -11,8 +11,10 @@ use super::page::{StoredBatch, batches};
 use super::router::Sender;
 use super::stream_end::resumes_at_end;
 use super::table::{Receiver, SlotIndex};
+use crate::auth::answer::{Answers, BackendError};
 use crate::auth::grant::Grant;
 use crate::auth::identity::TokenError;
+use crate::auth::tokens::May;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
 use crate::client_memory::Charge;
@@ -28,6 +30,7 @@ use crate::model::refusal::PublishError;
 use crate::model::storage::StorageResponse;
 use crate::peer_message::named::{CacheMiss, Whisper, Word};
 use crate::peer_message::operator::OperatorMessage;
+use crate::peer_message::rights::RecheckCounts;
 use crate::peer_message::{HookState, Page, Tally, Ticket, Wanted};
 use crate::settings::Config;
 use crate::telemetry::metrics::Metrics;
@@ -297,6 +300,17 @@ pub(crate) struct PresenceUpdate {
     pub(crate) recipients: Vec<Key>,
 }
 
+/// What a recheck has found for one client, subscription or pending request.
+#[derive(Debug)]
+pub(crate) enum RightsChange {
+    /// It continues with these rights.
+    Kept(May),
+    /// It has lost the right to receive, or else to publish, and must end.
+    Lost { is_receiver: bool },
+    /// The backend has not answered, so it must end and try again.
+    Unknown(BackendError),
+}
+
 /// What the broker reports about one client or request.
 #[derive(Debug)]
 pub(crate) enum Notification {
@@ -339,6 +353,10 @@ pub(crate) enum Notification {
     UrlResponse(Result<UrlAnswer, String>),
     /// A token must be verified now: a load of the key set has ended or timed out, or a deferred verification has its turn.
     VerifyToken,
+    /// The result of `Broker::ask_backend`. Authorize again under `Broker::use_answers`.
+    Answered(Arc<Answers>),
+    /// An added subscription was rechecked.
+    RightsChanged(RightsChange),
     /// The result of `Broker::locate`: whether the channel has subscribers anywhere.
     Located(bool),
     /// A subscription to a named channel is confirmed.
@@ -482,6 +500,10 @@ pub(crate) enum BrokerEvent {
     TokenEnded(ConnId),
     /// The same for its JWT.
     IdentityEnded(ConnId, TokenError),
+    /// A connection's own client or pending request was rechecked.
+    RightsChanged(ConnId, RightsChange),
+    /// A node has finished the recheck with this key, or has refused it.
+    Rechecked(Life, Key, Option<RecheckCounts>),
     /// All connections that a revocation ends have been reported. Call `Broker::end_revocation` once they are closed.
     RevocationReported,
     /// A channel no longer exists. `conns` are the connections of its clients.

@@ -46,6 +46,7 @@ mod removals;
 mod replication;
 mod retired;
 mod revocation;
+pub(crate) mod rights;
 pub mod router;
 mod slow;
 mod statistics;
@@ -101,6 +102,7 @@ use removals::Removals;
 use replication::Replication;
 use retired::Retired;
 use revocation::TokenUsers;
+use rights::BackendRights;
 use router::Router;
 use statistics::Statistics;
 use status::Status;
@@ -145,6 +147,7 @@ pub(crate) struct Broker {
     subscriptions: Subscriptions,
     authenticator: Box<Authenticator>,
     namespaces: Arc<Namespaces>,
+    rights: Box<BackendRights>,
     key_waiters: KeyWaiters,
     token_users: TokenUsers,
     users: UserConnections,
@@ -187,6 +190,7 @@ impl Broker {
             shared: Shared { router, catalogue: Catalogue::new(), common: Common::new(capabilities.named_channels) },
             authenticator: Box::new(Authenticator::new(config, &JwtSettings::default())),
             namespaces: Arc::default(),
+            rights: Box::default(),
             key_waiters: KeyWaiters::default(),
             token_users: TokenUsers::default(),
             users: UserConnections::default(),
@@ -230,8 +234,12 @@ impl Broker {
     }
 
     pub(crate) fn reload(&mut self, cx: &mut Cx, reload: Reload) {
+        let before = self.namespaces.clone();
         if reload.apply(cx.now, &mut self.namespaces, &mut self.authenticator) {
             self.key_waiters.on_loaded(&mut self.shared.bus(cx));
+        }
+        if !Arc::ptr_eq(&before, &self.namespaces) {
+            self.rights.clear(&mut self.shared.bus(cx), &self.namespaces);
         }
         self.update_bridged_namespaces(cx);
         if self.shared.common.quotas.set_namespaces(&self.namespaces) {

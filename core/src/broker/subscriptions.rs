@@ -19,6 +19,7 @@ use super::readers::{Reader, Readers, following};
 use super::router::Sender;
 use super::table::{Entry, Receiver, SlotIndex, Way};
 use crate::auth::admission::{Headcount, SerialCipher, Verdict};
+use crate::auth::answer::Scope;
 use crate::auth::grant::Grant;
 use crate::auth::identity::TokenError;
 use crate::auth::tokens::May;
@@ -190,6 +191,20 @@ impl Subscriptions {
     pub(super) fn cancel(&mut self, key: Key) {
         if let Some(pending) = self.pending.get_mut(&key).or_else(|| self.evicted.get_mut(&key)) {
             pending.adapter = None;
+        }
+    }
+
+    /// Rejects the pending subscriptions whose grant rests on an answer that a recheck has withdrawn.
+    pub(super) fn reject_rechecked(&mut self, bus: &mut Bus, scope: &Scope) {
+        for (&key, pending) in self.pending.iter_mut().filter(|_| !mutant!(KeepsPendingSubscriptions)) {
+            let grant = &pending.request.grant;
+            if grant.answer().is_some()
+                && grant.identity().is_some_and(|identity| scope.has_user(identity.user()))
+                && bus.catalogue.name_of(grant.channel()).is_some_and(|name| scope.has_channel(name))
+                && let Some(adapter) = pending.adapter.take()
+            {
+                bus.notify(Tag { adapter, key }, Notification::Rejected(Rejection::Unavailable));
+            }
         }
     }
 

@@ -334,6 +334,12 @@ impl Options {
         self.config.bridge.as_ref()
     }
 
+    /// Returns whether `WRS_AUTHORIZE_SECRET` is set. The host must then perform the requests for which
+    /// [`CallId::is_authorization`](crate::host::CallId::is_authorization) holds.
+    pub fn has_authorize_secret(&self) -> bool {
+        self.config.authorize.current.is_some()
+    }
+
     /// Returns `WRS_JWT_KEYS`.
     pub fn jwt_keys(&self) -> Option<&KeySource> {
         self.config.jwt.keys.as_ref()

@@ -271,6 +271,9 @@ fn unicasts_keep_their_bytes() {
         ("unicast BridgeReady", Unicast::BridgeReady(name)),
         ("unicast ChannelUsage", Unicast::Usage(usage)),
         ("unicast Subscribers", Unicast::Subscribers(channel, 200, vec![CLIENT])),
+        ("unicast Recheck", Unicast::Recheck(id, Some("ada".to_owned()), ChannelName::parse("room:1").ok())),
+        ("unicast Rechecked", Unicast::Rechecked(id, 2, 1)),
+        ("unicast RecheckRefused", Unicast::RecheckRefused(id)),
         ("unicast HistorySizeQuery", Unicast::HistorySizeQuery(id, channel)),
         ("unicast HistorySize", Unicast::HistorySize(id, channel, 5, 70_000)),
         (

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::catalogue::Update;
+use super::rights::RightsMessage;
 use super::{Ledger, Step, Ticket};
 use crate::auth::account::Account;
 use crate::base::id::{ChannelId, ClientId, ConnId, Life};
@@ -64,6 +65,8 @@ pub(crate) enum Order {
     UserRefused(Arc<str>, ConnId),
     /// To the siblings: messages that count towards a namespace's `maxMessageRate`.
     RateUsed(Arc<RateUse>),
+    /// Between the gate and each shard: rights from the backend.
+    Rights(Box<RightsMessage>),
     /// From the gate, to a channel's directory, or on a req-repl channel to every shard: whether remote nodes have subscribers.
     /// If so, the shard sends `AbroadNoted`.
     Abroad(ChannelId, bool),

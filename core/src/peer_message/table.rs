@@ -76,6 +76,11 @@ table! {
         /// To a replica or a new primary.
         [0x60] RetryAfter(wait: WebhookWait)
         [0x61] CacheMiss(miss: CacheMiss)
+        /// To shard 0 of every node: asks the backend again for a user's rights, those on a channel, or both.
+        [0xA0, 1] Recheck(ticket: u64, user: Option<String>, channel: Option<ChannelName>)
+        [0xA0, 2] Rechecked(ticket: u64, checked: u64, ended: u64)
+        /// The node runs too many rechecks.
+        [0xA0, 3] RecheckRefused(ticket: u64)
         /// To a bridged channel's owner: asks for `BridgeReady`.
         [0xB0, 5] BridgeQuery(name: ChannelName)
         /// From the owner: the channel's subscribers need not wait any longer.

@@ -1,6 +1,7 @@
 //! The interface of a protocol adapter.
 
 use super::clients::ClientDetails;
+use crate::auth::grant::Intent;
 use crate::auth::identity::Identity;
 use crate::auth::tokens::{May, Only};
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use crate::base::id::{ChannelId, ConnId, Life};
 use crate::broker::interface::{Key, Notification, Replay};
 use crate::broker::readers::Backlog;
 use crate::codec::frame::CloseCode;
+use crate::model::name::ChannelName;
 use crate::transport::ClientInfo;
 
 /// The reason that goes with [`CloseCode::STREAM_CLOSED`].
@@ -99,19 +101,27 @@ pub(crate) trait Adapter {
         debug_assert!(false, "{client:?} belongs to an adapter without connected clients");
     }
 
-    /// A client has a new JWT of the same user, which the broker already watches. Returns false if the client must be closed.
+    /// The channels that a client uses by the rights of its JWT. The default is for a client of a single channel.
+    fn rights_in_use(&self, io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)> {
+        let intent = if client.sender.form.is_stream() { Intent::Subscribe } else { Intent::Connect };
+        io.broker.channel_by_rights(&client.sender).map(|name| (name.clone(), intent)).into_iter().collect()
+    }
+
+    /// A client has a new JWT of the same user, which the broker already watches. The backend has answered for
+    /// [`Adapter::rights_in_use`]. Returns false if the client must be closed.
     ///
     /// The default is for a client of a single channel, and checks its rights again.
     fn on_refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {
         let conn = client.sender.conn;
-        let Some(may) = io.broker.refreshed_permissions(&client.sender, identity) else { return true };
-        // A client that has only been publishing is not subscribed by a refresh.
+        let Some(channel) = self.rights_in_use(io, client).pop() else { return true };
         let receive = io.transport.restriction(conn) != Some(Only::Sends);
-        io.transport.restrict(conn, May { receive, send: may.send }.only());
+        let needs = May { receive, send: !receive };
+        let Some(may) = io.broker.refresh_rights(conn, identity, channel, needs) else { return false };
+        io.set_may_send(conn, may.send);
         if may.receive {
             io.broker.refresh_presence(&mut io.cx, &client.sender, identity);
         }
-        if receive { may.receive } else { may.send }
+        may.includes(needs)
     }
 
     /// A client's JWT has expired or was revoked. Returns true if the client continues without it instead of being closed.

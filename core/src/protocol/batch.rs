@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::{Method, StatusCode};
@@ -18,7 +19,8 @@ use crate::api::batch::{BatchEntry, BatchPair, Receipt, read_batch};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{Answer, RETRY_AFTER, check_reply, is_guarded, scope_key};
-use crate::auth::grant::Intent;
+use crate::auth::answer::Answers;
+use crate::auth::grant::{Denied, Intent};
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{AdapterId, Key, Notification, Tag};
 use crate::broker::publishes::{BatchOptions, Publisher};
@@ -26,7 +28,7 @@ use crate::broker::table::Way;
 use crate::client_memory::Charge;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::pattern::To;
-use crate::users::{Access, Principal};
+use crate::users::{Access, NOTHING, Principal};
 
 pub(super) const ID: AdapterId = AdapterId(9);
 
@@ -53,6 +55,8 @@ enum Purpose {
     /// The pair with this index.
     Receipt(usize),
     Creation(ChannelName),
+    /// The user's rights on its channels.
+    Rights,
 }
 
 /// What became of a pair that did not fail.
@@ -92,6 +96,7 @@ struct Batch {
     open: usize,
     /// Whether the rate limit delays it.
     is_delayed: bool,
+    answers: Option<Arc<Answers>>,
     _charge: Charge,
 }
 
@@ -113,11 +118,7 @@ impl Batch {
     /// Checks a pair like a single POST, and publishes it.
     fn start(&self, io: &mut Io, pair: &BatchPair) -> Result<Started, Problem> {
         let (Client { conn, from, principal }, catalogue) = (&self.client, io.broker.catalogue());
-        // Pairs by name and by id must keep their order.
-        let target = match ChannelRef::parse(&pair.channel, io.cx.config.id_length)? {
-            ChannelRef::Id(id) => catalogue.name_of(id).cloned().map_or(ChannelRef::Id(id), ChannelRef::Name),
-            name @ ChannelRef::Name(_) => name,
-        };
+        let target = target(io, pair)?;
         if !principal.has_api_token() && is_guarded(io.cx.config, catalogue, &Method::POST, &target, "/messages") {
             return Err(Problem::unauthorized(
                 "Publishing to this channel requires the API token (WRS_AUTH_RESOURCES).",
@@ -166,6 +167,14 @@ impl Batch {
     }
 }
 
+/// Pairs by name and by id must keep their order, so a channel with a name is always addressed by that.
+fn target(io: &Io, pair: &BatchPair) -> Result<ChannelRef, Problem> {
+    Ok(match ChannelRef::parse(&pair.channel, io.cx.config.id_length)? {
+        ChannelRef::Id(id) => io.broker.catalogue().name_of(id).cloned().map_or(ChannelRef::Id(id), ChannelRef::Name),
+        name @ ChannelRef::Name(_) => name,
+    })
+}
+
 fn new_tag(io: &mut Io) -> Tag {
     Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) }
 }
@@ -200,13 +209,35 @@ impl Batches {
             open: pairs.len(),
             pairs: pairs.into_iter().map(|pair| (pair, State::Unsent)).collect(),
             is_delayed: delay.is_some(),
+            answers: None,
             _charge: charge,
         };
         self.batches.insert(tag.key, batch);
         if delay.is_none() {
-            spawn(io, tag.key);
+            self.begin(io, tag.key);
         }
         Ok(())
+    }
+
+    /// Asks the backend about all channels that it decides on, and starts the batch once it has answered.
+    fn begin(&mut self, io: &mut Io, key: Key) {
+        let Some(Batch { client: Client { principal, .. }, pairs, .. }) = self.batches.get(&key) else { return };
+        let asks = || !principal.has_api_token() && io.broker.namespaces().endpoints().next().is_some();
+        let Some(identity) = principal.identity().filter(|_| asks()) else { return spawn(io, key) };
+        let needs_answer = |(pair, _): &(BatchPair, State)| {
+            let own = pair.entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
+            let target = target(io, pair).ok()?;
+            let refused =
+                io.broker.authorize_held(own.as_ref().unwrap_or(principal), &target, Intent::Publish, NOTHING);
+            match (refused, target) {
+                (Err(Denied::BackendRefusesPublish), ChannelRef::Name(name)) => Some(name),
+                _ => None,
+            }
+        };
+        let channels: Vec<ChannelName> = pairs.iter().filter_map(needs_answer).collect();
+        let tag = new_tag(io);
+        self.requests.insert(tag.key, (key, Purpose::Rights));
+        io.broker.ask_backend(&mut io.cx, tag, identity, channels);
     }
 
     /// Starts the next pair of a batch. Returns the work that this took.
@@ -216,7 +247,10 @@ impl Batches {
         if !batch.queue.is_empty() {
             spawn(io, key);
         }
-        let started = batch.start(io, &batch.pairs.get(index)?.0);
+        let pair = &batch.pairs.get(index)?.0;
+        io.broker.use_answers(batch.answers.clone());
+        let started = batch.start(io, pair);
+        io.broker.use_answers(None);
         let (pair, state) = batch.pairs.get_mut(index)?;
         let mut work = pair.entry.payload.len();
         match started {
@@ -325,6 +359,10 @@ impl Adapter for Batches {
             (Purpose::Creation(name), Notification::Created(result)) => {
                 return self.on_created(io, key, name, result.map(|_| ()).map_err(Problem::from));
             }
+            (Purpose::Rights, Notification::Answered(answers)) => {
+                self.batches.entry(key).and_modify(|batch| batch.answers = Some(answers));
+                return spawn(io, key);
+            }
             // A job returns to a publisher only if it is in the queue, and a batch sends no requests that could get replies.
             (purpose, other) => return debug_assert!(false, "{other:?} is no response to {purpose:?}"),
         };
@@ -357,7 +395,7 @@ impl Adapter for Batches {
             Some(batch) if batch.is_delayed => {
                 batch.is_delayed = false;
                 io.set_deadline(batch.client.conn, io.cx.now + BATCH_TIMEOUT);
-                spawn(io, key);
+                self.begin(io, key);
             }
             _ => self.respond(io, key, "The batch was not completed in time.", Reason::Unavailable),
         }

@@ -4,12 +4,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::io::Io;
+use crate::auth::grant::Intent;
 use crate::auth::identity::Identity;
 use crate::base::id::ChannelId;
 use crate::broker::interface::{AdapterId, Key};
 use crate::codec::encoding::Form;
 use crate::codec::frame::CloseCode;
-use crate::model::name::ChannelRef;
+use crate::model::name::{ChannelName, ChannelRef};
 use crate::transport::ClientInfo;
 use crate::transport::emulated::is_emulated;
 
@@ -47,6 +48,9 @@ pub(super) trait Directory {
 
     /// See `Adapter::channels_of`.
     fn channels_of(&mut self, io: &Io, client: ClientInfo) -> Vec<String>;
+
+    /// See `Adapter::rights_in_use`.
+    fn rights_in_use(&mut self, io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)>;
 
     /// Replaces the JWT of a client. Returns false if the client is closing or is not that user's.
     fn refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool;

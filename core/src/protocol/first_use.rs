@@ -50,15 +50,17 @@ impl From<CreateError> for Problem {
     }
 }
 
-/// Checks that a request may publish to a channel. A name must be absent or unconfirmed.
+/// Checks that a request may publish to a channel. A name must be absent or unconfirmed. A user whose backend has not
+/// been asked yet passes, and is checked once the body is complete.
 pub(super) fn check_publisher(broker: &mut Broker, head: &RequestHead, channel: &ChannelRef) -> Result<(), Problem> {
-    match channel {
+    let result = match channel {
         ChannelRef::Name(_) => {
             let credentials = Credentials::of(head.target.query(), &head.headers);
-            Ok(broker.authorizer().access(channel, &credentials, Intent::Publish).map(drop)?)
+            broker.authorizer().access(channel, &credentials, Intent::Publish).map(drop).map_err(Problem::from)
         }
         ChannelRef::Id(id) => authorize(broker, head, *id, Intent::Publish).map(drop),
-    }
+    };
+    result.or_else(|problem| if problem.awaits_rights() { Ok(()) } else { Err(problem) })
 }
 
 /// Whether the first use of a name creates a work queue.
@@ -81,7 +83,7 @@ pub(super) fn serve(
         ChannelCall::Connect => (Some(Intent::Connect), true),
         ChannelCall::Read | ChannelCall::Events | ChannelCall::Stream => (Some(Intent::Subscribe), true),
         ChannelCall::Publish | ChannelCall::Close | ChannelCall::Request => (Some(Intent::Publish), true),
-        ChannelCall::Get => (Some(Intent::Connect), false),
+        ChannelCall::Get => (Some(Intent::Describe), false),
         // Only `WRS_AUTH_RESOURCES` guards a deletion.
         ChannelCall::Delete | ChannelCall::DeleteByGet => (None, false),
         // Management also accepts the API token in the body.

@@ -10,6 +10,7 @@ use super::refusal_state::Refusals;
 use super::tasks::{Task, Tasks};
 use crate::api::Answer;
 use crate::api::problem::Problem;
+use crate::auth::tokens::{May, Only};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::base::timers::Timers;
@@ -178,6 +179,12 @@ impl Io<'_> {
             .client(conn)
             .map(|client| client.adapter)
             .or_else(|| Some(self.services.requests.tag(conn)?.adapter))
+    }
+
+    /// Changes whether the client of a single channel may publish. One that has only been publishing is not subscribed by this.
+    pub(super) fn set_may_send(&mut self, conn: ConnId, send: bool) {
+        let receive = self.transport.restriction(conn) != Some(Only::Sends);
+        self.transport.restrict(conn, May { receive, send }.only());
     }
 
     /// Whether a client that has just been started must be closed again.

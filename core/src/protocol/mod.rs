@@ -33,6 +33,7 @@ mod presence;
 mod publish;
 pub(crate) mod pusher;
 mod queue;
+mod rechecks;
 mod reflection;
 mod sockjs;
 mod sse;
@@ -47,15 +48,17 @@ use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::routes::Routes;
+use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::{Identity, TokenError};
 use crate::base::allowance::{Allowance, next_iteration};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::Capabilities;
-use crate::broker::interface::{AdapterId, BrokerEvent, ControlRequest, Key, Notification};
+use crate::broker::interface::{AdapterId, BrokerEvent, ControlRequest, Key, Notification, RightsChange};
 use crate::broker::router::Sender;
 use crate::codec::frame::CloseCode;
 use crate::model::catalogue::Removal;
+use crate::model::name::ChannelName;
 use crate::settings::{Config, Gateways};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
@@ -80,8 +83,9 @@ use presence::PresenceApi;
 use publish::Publishers;
 use pusher::Pusher;
 use queue::Queues;
+use rechecks::Rechecks;
 use reflection::Reflection;
-use refusals::{MESSAGES_MISSED, TOKEN_EXPIRED, TOKEN_REVOKED};
+use refusals::{MESSAGES_MISSED, RECEIVE_WITHDRAWN, RECHECK_FAILED, SEND_WITHDRAWN, TOKEN_EXPIRED, TOKEN_REVOKED};
 use request::{LEFT_CLUSTER, SHUTTING_DOWN};
 use sockjs::SockJs;
 use sse::Streams;
@@ -113,6 +117,7 @@ pub(crate) struct Adapters {
     tunnels: Tunnels,
     sockjs: SockJs,
     backups: Backups,
+    rechecks: Rechecks,
     parked: ParkedRequests,
     routes: Routes,
     gateways: Gateways,
@@ -140,6 +145,7 @@ impl Adapters {
             tunnels: Tunnels::default(),
             sockjs: SockJs::default(),
             backups: Backups::default(),
+            rechecks: Rechecks::default(),
             parked: ParkedRequests::default(),
             routes: Routes::of(config),
             gateways: Gateways::default(),
@@ -202,6 +208,7 @@ impl Adapters {
             tunnels::ID => &mut self.tunnels,
             sockjs::ID => &mut self.sockjs,
             backup::ID => &mut self.backups,
+            rechecks::ID => &mut self.rechecks,
             _ => return None,
         })
     }
@@ -333,14 +340,15 @@ impl Adapters {
     /// Handles an event of the broker. Returns a request that is for the control plane.
     pub(crate) fn on_broker(&mut self, io: &mut Io, event: BrokerEvent) -> Option<ControlRequest> {
         match event {
-            BrokerEvent::Notify(tag, _) if tag.adapter == operations::ID => {
-                self.with_operations(|operations, clients| operations.on_keys_loaded(io, clients, tag.key))
+            BrokerEvent::Notify(tag, notification) if tag.adapter == operations::ID => {
+                self.with_operations(|operations, clients| operations.on_broker(io, clients, tag.key, notification))
             }
             BrokerEvent::Notify(tag, notification) if tag.adapter == parked::ID => {
                 match notification {
                     Notification::Created(Err(error)) => self.parked.fail(tag.key, error.into()),
                     Notification::Located(has_subscribers) => self.parked.set_located(tag.key, has_subscribers),
                     Notification::VerifyToken => self.parked.give_turn(tag.key),
+                    Notification::Answered(answers) => self.parked.set_answers(tag.key, answers),
                     _ => {}
                 }
                 io.spawn(Task::Adapter(tag));
@@ -368,6 +376,8 @@ impl Adapters {
                 (None, TokenError::Revoked(_)) => Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_REVOKED),
                 (None, _) => Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_EXPIRED),
             }),
+            BrokerEvent::RightsChanged(conn, change) => self.on_rights_changed(io, conn, change),
+            BrokerEvent::Rechecked(node, key, counts) => self.rechecks.on_report(io, node, key, counts),
             BrokerEvent::RevocationReported => io.spawn(Task::EndRevocation),
             BrokerEvent::ChannelRemoved { channel, name, why, conns } => {
                 io.services.removed_names.extend(name.map(|name| (channel, name)));
@@ -540,6 +550,23 @@ impl Adapters {
         true
     }
 
+    /// Applies a recheck to a connection's own client or pending request.
+    #[cold]
+    fn on_rights_changed(&mut self, io: &mut Io, conn: ConnId, change: RightsChange) {
+        let (problem, code, reason): (Problem, _, _) = match change {
+            RightsChange::Kept(may) => return io.set_may_send(conn, may.send),
+            RightsChange::Lost { is_receiver: true } => {
+                (Denied::BackendRefusesSubscribe.into(), CloseCode::FORBIDDEN, RECEIVE_WITHDRAWN)
+            }
+            RightsChange::Lost { .. } => (Denied::BackendRefusesPublish.into(), CloseCode::FORBIDDEN, SEND_WITHDRAWN),
+            RightsChange::Unknown(error) => (error.into(), CloseCode::TOO_SLOW, RECHECK_FAILED),
+        };
+        match self.cancel_request(io, conn) {
+            Some(stream) => io.respond(stream, Err(problem)),
+            None => self.close(io, conn, code, reason),
+        }
+    }
+
     /// Returns whether a connection's client continues without its JWT, which has ended.
     fn logs_out(&mut self, io: &mut Io, conn: ConnId) -> bool {
         io.transport.client(conn).is_some_and(|client| self.with(client.adapter, |adapter| adapter.log_out(io, conn)))
@@ -623,6 +650,10 @@ impl Directory for Adapters {
 
     fn channels_of(&mut self, io: &Io, client: ClientInfo) -> Vec<String> {
         self.with(client.adapter, |adapter| adapter.channels_of(io, client))
+    }
+
+    fn rights_in_use(&mut self, io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)> {
+        self.with(client.adapter, |adapter| adapter.rights_in_use(io, client))
     }
 
     fn refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {

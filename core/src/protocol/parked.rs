@@ -3,24 +3,29 @@
 //! A connection has at most one. Whatever a request waits for must end with a notification within a limited time.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::io::Io;
+use super::request::{HttpRequest, authenticate};
 use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
+use crate::auth::answer::Answers;
+use crate::auth::grant::Denied;
 use crate::base::id::ConnId;
 use crate::broker::interface::{AdapterId, Key, Tag};
 use crate::client_memory::Charge;
 use crate::codec::http::RequestHead;
+use crate::model::name::ChannelName;
 use crate::transport::http1::StreamId;
 use crate::transport::session::Request;
 
 /// Marks the notifications for parked requests. It is not in the adapter table.
 pub(super) const ID: AdapterId = AdapterId(u8::MAX);
 
-/// How often one request may wait: for its turn, for keys, for its channel, and again if that expires at once.
-const WAITS_MAX: u32 = 5;
+/// How often one request may wait: for its turn, for keys, for its rights, for its channel, and again if that expires at once.
+const WAITS_MAX: u32 = 7;
 
 pub(super) struct ParkedRequest {
     pub(super) stream: StreamId,
@@ -28,6 +33,8 @@ pub(super) struct ParkedRequest {
     pub(super) request: Request<RequestHead>,
     /// Why it must fail instead of being routed.
     pub(super) failure: Option<Problem>,
+    /// The backend's answers that it has waited for.
+    pub(super) answers: Option<Arc<Answers>>,
     waits: u32,
     /// Whether it has waited for the verification of its JWT, which must not be deferred again.
     has_turn: bool,
@@ -70,6 +77,7 @@ impl ParkedRequests {
                 stream,
                 request,
                 failure: None,
+                answers: io.broker.answers_in_use(),
                 waits: waits + 1,
                 has_turn: false,
                 located: None,
@@ -79,6 +87,26 @@ impl ParkedRequests {
         let previous = self.by_conn.insert(stream.conn(), key);
         debug_assert!(previous.is_none(), "a connection has two parked requests");
         Ok(Tag { adapter: ID, key })
+    }
+
+    /// Parks a request until the backend has answered about its user's rights on a channel.
+    #[cold]
+    pub(super) fn ask_backend(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        channel: ChannelName,
+    ) -> Result<(), Problem> {
+        let identity = authenticate(io, request.head)?.identity().cloned().ok_or(Denied::MissingForName)?;
+        let tag = self.park(io, request.stream, request.head, request.body)?;
+        io.broker.ask_backend(&mut io.cx, tag, &identity, [channel]);
+        Ok(())
+    }
+
+    pub(super) fn set_answers(&mut self, key: Key, answers: Arc<Answers>) {
+        if let Some(parked) = self.requests.get_mut(&key) {
+            parked.answers = Some(answers);
+        }
     }
 
     pub(super) fn fail(&mut self, key: Key, problem: Problem) {

@@ -31,6 +31,10 @@ pub(super) const TOKEN_REVOKED: &str = "token revoked";
 /// The close reason for a subscriber whose encoding cannot report a gap.
 pub(super) const MESSAGES_MISSED: &str = "messages were missed; reconnect";
 pub(super) const USER_LIMIT: &str = "the user has too many connections (WRS_MAX_CLIENTS_PER_USER)";
+/// The close reasons after a recheck.
+pub(super) const RECEIVE_WITHDRAWN: &str = "the backend no longer allows the channel";
+pub(super) const SEND_WITHDRAWN: &str = "the backend no longer allows publishing to the channel";
+pub(super) const RECHECK_FAILED: &str = "the backend did not confirm the rights; reconnect";
 pub(super) const BEFORE_HANDSHAKE: &str = "a packet was sent before the handshake";
 pub(super) const TERMINATED_BY_APP: &str = "connection terminated by the app";
 
@@ -40,6 +44,8 @@ fn close_reason(code: CloseCode, text: &str) -> &'static str {
         (_, CLOSED_BY_OPERATOR) => "disconnected",
         (_, USER_LIMIT) => "client-limit",
         (_, MESSAGES_MISSED) => "messages-missed",
+        (_, SEND_WITHDRAWN) => "may-not-send",
+        (_, RECHECK_FAILED) => "authorize-unavailable",
         (_, Exhausted::REASON) => "memory-limit",
         (4401, TOKEN_EXPIRED) => "token-expired",
         (4401, TOKEN_REVOKED) => "token-revoked",

@@ -26,6 +26,7 @@ use crate::api;
 use crate::api::batch::body_too_large;
 use crate::api::inspection::ChannelFilter;
 use crate::api::problem::Problem;
+use crate::api::queue::QueueCall;
 use crate::api::reason::Reason;
 use crate::api::route::{ChannelCall, Route};
 use crate::api::routes::{Checks, Needs};
@@ -274,6 +275,7 @@ impl Adapters {
     pub(super) fn route_parked(&mut self, io: &mut Io, key: Key) {
         let Some(parked) = self.parked.resume(key) else { return };
         let (stream, request) = (parked.stream, &parked.request);
+        io.broker.use_answers(parked.answers.clone());
         let result = match parked.failure {
             Some(problem) => Err(problem),
             None => match self.check_and_route(io, stream, request, None) {
@@ -282,6 +284,7 @@ impl Adapters {
                 result => result,
             },
         };
+        io.broker.use_answers(None);
         self.parked.end_resume();
         Self::finish_request(io, stream, &request.head, result);
     }
@@ -368,7 +371,33 @@ impl Adapters {
         if lacks_lease {
             return self.refuse_without_lease(io, stream, checks.needs);
         }
-        self.route(io, request, route)
+        match self.route(io, request, route) {
+            Err(problem) if problem.awaits_rights() => self.await_rights(io, request, problem),
+            result => result,
+        }
+    }
+
+    /// Parks a request about one channel until the backend has answered.
+    #[cold]
+    fn await_rights(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        problem: Problem,
+    ) -> Result<Option<Answer>, Problem> {
+        let (head, catalogue) = (request.head, io.broker.catalogue());
+        let channel = match self.routes.resolve(catalogue, api::effective_method(head), &head.target)?.0 {
+            Route::Channel(channel, _) => channel,
+            Route::Presence(channel) | Route::Queue(QueueCall { channel, .. }) => {
+                ChannelRef::parse(channel, io.cx.config.id_length)?
+            }
+            _ => return Err(problem),
+        };
+        let name = match channel {
+            ChannelRef::Name(name) => name,
+            ChannelRef::Id(id) => catalogue.name_of(id).cloned().ok_or(problem)?,
+        };
+        self.parked.ask_backend(io, request, name).map(|()| None)
     }
 
     #[cold]
@@ -389,7 +418,9 @@ impl Adapters {
                     ChannelRef::Id(id) => self.route_channel(io, request, id, call),
                     ChannelRef::Name(name) => first_use::serve(io, &mut self.parked, request, call, name),
                 };
-                if let (Err(problem), ChannelCall::Connect) = (&result, call) {
+                if let (Err(problem), ChannelCall::Connect) = (&result, call)
+                    && !problem.awaits_rights()
+                {
                     io.count_refusal(stream.conn(), problem.status);
                 }
                 return result;
@@ -420,6 +451,7 @@ impl Adapters {
             },
             Route::Reset => management.reset(io, stream)?,
             Route::Revocations(call) => return management.revocations(io, request, call),
+            Route::Recheck => self.rechecks.start(io, request)?,
             Route::ListNamespaces => return Management::list_namespaces(io, request.query()).map(Some),
             Route::Metrics => management.metrics(io, stream),
             Route::Cluster => management.cluster_status(io, stream),
@@ -470,7 +502,7 @@ impl Adapters {
             ChannelCall::Get => {
                 // Names can be guessed, so any right on the channel is required.
                 if io.broker.catalogue().name_of(id).is_some() {
-                    authorize(io.broker, request.head, id, Intent::Connect)?;
+                    authorize(io.broker, request.head, id, Intent::Describe)?;
                 }
                 management.get(io, stream, id)?
             }

@@ -36,6 +36,7 @@ pub enum Subcommand {
     Init,
     Check,
     Settings,
+    Recheck,
 }
 
 impl Subcommand {
@@ -68,6 +69,7 @@ impl Subcommand {
         (Subcommand::Dead, "dead", "list, retry or discard the dead letters of a work queue"),
         (Subcommand::Jwt, "jwt", "sign a user's token for development"),
         (Subcommand::Connections, "connections", "list connected clients"),
+        (Subcommand::Recheck, "recheck", "ask the backend again for users' rights"),
         (Subcommand::Backup, "backup", "back up a running node, or check a backup"),
         (Subcommand::Restore, "restore", "create a data directory from a backup"),
     ];

@@ -4,6 +4,7 @@
 //! settings name. Every limit of the node has a name and a unit here. No error or warning shows a token.
 
 mod address;
+mod authorize;
 mod bridge;
 mod commands;
 mod draft;
@@ -33,6 +34,7 @@ use std::path::PathBuf;
 
 pub(crate) use address::is_host_name;
 pub use address::{AddressBlock, NodeAddress, Origin, Origins};
+pub(crate) use authorize::AuthorizeSecrets;
 pub use bridge::{BridgeServer, BridgeSettings, BridgeSystem};
 pub use commands::Subcommand;
 pub(crate) use effective::describe;

@@ -297,6 +297,24 @@ const USERS: &[Variable] = &[
     )
     .shape(Shape::Json),
     value(
+        "WRS_AUTHORIZE_SECRET",
+        "SECRET",
+        "none",
+        "Secret that signs the requests of namespaces with authorize: whsec_ and the Base64 of 24 to 64 bytes.",
+        |d, t| put(&mut d.config.authorize.current, super::authorize::secret(t)),
+    )
+    .secret(),
+    secret_file!("WRS_AUTHORIZE_SECRET"),
+    value(
+        "WRS_AUTHORIZE_SECRET_OLD",
+        "SECRET",
+        "none",
+        "Previous secret for authorize. Requests are signed with both while you rotate the secret.",
+        |d, t| put(&mut d.config.authorize.old, super::authorize::secret(t)),
+    )
+    .secret(),
+    secret_file!("WRS_AUTHORIZE_SECRET_OLD"),
+    value(
         "WRS_JWT_SECRET",
         "SECRET",
         "none",

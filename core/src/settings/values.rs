@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::authorize::AuthorizeSecrets;
 use super::{
     AddressBlock, Auth, BridgeSettings, Gateways, HostFacts, JwtSettings, KIB, Listener, LogFormat, MIB,
     NamespaceSource, NodeAddress, Origins, PROTOCOL, Proxy, PusherApp, Secret, TlsPaths, clients_max_by_open_files,
@@ -137,6 +138,8 @@ pub(crate) struct Config {
     pub(crate) gateways: Gateways,
     /// `WRS_JWT_*`.
     pub(crate) jwt: JwtSettings,
+    /// `WRS_AUTHORIZE_SECRET` and `WRS_AUTHORIZE_SECRET_OLD`.
+    pub(crate) authorize: AuthorizeSecrets,
     /// `WRS_NAMESPACES`.
     pub(crate) namespaces: NamespaceSource,
     /// `WRS_BRIDGE`.
@@ -243,6 +246,7 @@ impl Default for Config {
             listeners: Vec::new(),
             gateways: Gateways::default(),
             jwt: JwtSettings::default(),
+            authorize: AuthorizeSecrets::default(),
             namespaces: NamespaceSource::default(),
             bridge: None,
             hooks_proxy: None,

@@ -94,7 +94,8 @@ impl Authenticator {
             Some(last) if last.at == current.now && last.token == hash => last,
             _ => {
                 let claims = self.verifier.verify(token, current.now);
-                let result = claims.and_then(|claims| self.claims.read(claims, current.millis)).map(Arc::new);
+                let result = claims.and_then(|claims| self.claims.read(claims, current.millis));
+                let result = result.map(|identity| Arc::new(identity.with_token(&hash, token.len())));
                 Verified { token: hash, at: current.now, result }
             }
         };

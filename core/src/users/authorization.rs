@@ -6,6 +6,7 @@ use super::authenticator::Current;
 use super::namespaces::Namespaces;
 use super::principal::Principal;
 use super::rules::{NOTHING, union};
+use crate::auth::answer::Answer;
 use crate::auth::grant::{ChannelTokens, Denied, Grant, Intent};
 use crate::auth::identity::{Identity, Rights};
 use crate::auth::pattern_set::PatternSet;
@@ -34,12 +35,47 @@ pub(crate) fn permissions(namespaces: &Namespaces, identity: Option<&Identity>, 
     union(listed, namespace.map_or(NOTHING, |namespace| namespace.rules.permissions(name.as_str(), claims)))
 }
 
+/// The rights of a client on a named channel.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Decision {
+    pub(crate) may: May,
+    /// The backend's part of them, if it was asked.
+    pub(crate) answer: Option<May>,
+}
+
+/// Adds the backend's answer to the [`permissions`], if they are not enough for the intent. `lookup` finds that answer.
+#[inline]
+pub(crate) fn decide(
+    namespaces: &Namespaces,
+    identity: Option<&Identity>,
+    name: &ChannelName,
+    intent: Intent,
+    lookup: impl FnOnce(&Identity, &ChannelName) -> Option<Answer>,
+) -> Result<Decision, Denied> {
+    let may = permissions(namespaces, identity, name);
+    let is_enough = match intent {
+        Intent::Connect => may == May::ALL,
+        Intent::Describe => may != NOTHING,
+        Intent::Publish => may.send,
+        Intent::Subscribe => may.receive,
+        Intent::Manage => true,
+    };
+    let asks = |it: &&Identity| matches!(it.rights(), Rights::Rules(_)) && namespaces.endpoint(name).is_some();
+    let Some(identity) = identity.filter(|_| !is_enough).filter(asks) else {
+        return Ok(Decision { may, answer: None });
+    };
+    let answer = lookup(identity, name).ok_or(Denied::Unanswered)?.map_err(Denied::Backend)?;
+    Ok(Decision { may: union(may, answer), answer: Some(answer) })
+}
+
+/// `lookup` finds the backend's answer, if that is needed.
 pub(crate) fn authorize(
     namespaces: &Namespaces,
     current: Current,
     principal: &Principal,
     channel: &ChannelRef,
     intent: Intent,
+    lookup: impl FnOnce(&Identity, &ChannelName) -> Option<Answer>,
 ) -> Result<Access, Denied> {
     let (name, id) = match channel {
         ChannelRef::Name(name) => (name, current.catalogue.find(name.as_str())),
@@ -76,17 +112,21 @@ pub(crate) fn authorize(
         Some(Err(Denied::InvalidToken)) | None => None,
         Some(Err(denied)) => Some(denied),
     };
-    let may = permissions(namespaces, identity.map(|identity| &**identity), name);
+    let Decision { may, answer } = decide(namespaces, identity.map(|identity| &**identity), name, intent, lookup)?;
+    let (cannot_publish, cannot_subscribe) = match answer {
+        Some(_) => (Denied::BackendRefusesPublish, Denied::BackendRefusesSubscribe),
+        None => (Denied::UserCannotPublish, Denied::UserCannotSubscribe),
+    };
     let missing_right = match intent {
         Intent::Manage => Some(Denied::UserCannotManage),
-        Intent::Publish => (!may.send).then_some(Denied::UserCannotPublish),
-        Intent::Subscribe => (!may.receive).then_some(Denied::UserCannotSubscribe),
-        Intent::Connect => (may == NOTHING).then_some(Denied::UserCannotSubscribe),
+        Intent::Publish => (!may.send).then_some(cannot_publish),
+        Intent::Subscribe => (!may.receive).then_some(cannot_subscribe),
+        Intent::Connect | Intent::Describe => (may == NOTHING).then_some(cannot_subscribe),
     };
     match (missing_right, id) {
         (Some(denied), _) if identity.is_some() => Err(denied),
         (Some(_), _) => Err(refusal.unwrap_or(Denied::MissingForName)),
-        (None, Some(id)) => granted(Grant::by_rights(id, may)),
+        (None, Some(id)) => granted(Grant::by_rights(id, may).with_answer(answer, intent)),
         (None, None) => {
             absent(identity.is_some() || namespace.is_some_and(|it| it.rules.lists_for_anonymous(name.as_str())))
         }
@@ -159,7 +199,7 @@ mod tests {
 
     fn access(current: Current, principal: &Principal, channel: &str, intent: Intent) -> Result<Access, Denied> {
         let namespaces = Namespaces::parse(NAMESPACES.as_bytes(), &Config::default()).unwrap();
-        authorize(&namespaces, current, principal, &ChannelRef::parse(channel, 4).unwrap(), intent)
+        authorize(&namespaces, current, principal, &ChannelRef::parse(channel, 4).unwrap(), intent, |_, _| None)
     }
 
     fn ask(principal: &Principal, channel: &str, intent: Intent) -> Result<Allowed, Denied> {

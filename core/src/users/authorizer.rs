@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::answer_cache::AnswerCache;
 use super::authenticator::{Authenticator, Current};
 use super::authorization::{Access, authorize};
 use super::namespaces::Namespaces;
@@ -16,13 +17,19 @@ use crate::model::name::ChannelRef;
 pub(crate) struct Authorizer<'a> {
     authenticator: &'a mut Authenticator,
     namespaces: &'a Namespaces,
+    answers: &'a AnswerCache,
     current: Current<'a>,
 }
 
 impl<'a> Authorizer<'a> {
     #[inline]
-    pub(crate) fn new(authenticator: &'a mut Authenticator, namespaces: &'a Namespaces, current: Current<'a>) -> Self {
-        Authorizer { authenticator, namespaces, current }
+    pub(crate) fn new(
+        authenticator: &'a mut Authenticator,
+        namespaces: &'a Namespaces,
+        answers: &'a AnswerCache,
+        current: Current<'a>,
+    ) -> Self {
+        Authorizer { authenticator, namespaces, answers, current }
     }
 
     pub(crate) fn authenticate(&mut self, credentials: &Credentials) -> Result<Principal, TokenError> {
@@ -41,7 +48,9 @@ impl<'a> Authorizer<'a> {
         intent: Intent,
     ) -> Result<Access, Denied> {
         let principal = self.authenticate(credentials).map_err(Denied::Token)?;
-        authorize(self.namespaces, self.current, &principal, channel, intent)
+        authorize(self.namespaces, self.current, &principal, channel, intent, |identity, name| {
+            self.answers.get(self.current.now, identity, name)
+        })
     }
 
     /// Authorizes a request about an existing channel.

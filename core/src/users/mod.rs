@@ -3,10 +3,12 @@
 //! A host calls [`prepare`] before it creates its shards. To support SIGHUP and a URL in `WRS_JWT_KEYS`, it also passes each
 //! [`Reload`] to them.
 
+pub(crate) mod answer_cache;
 mod audience;
 pub(crate) mod authenticator;
 pub(crate) mod authorization;
 mod authorizer;
+pub(crate) mod backend;
 mod claims;
 mod crypto;
 pub(crate) mod digest;
@@ -28,12 +30,14 @@ mod verifier;
 
 pub(crate) use authorization::Access;
 pub(crate) use authorizer::Authorizer;
+pub use backend::AUTHORIZE_BYTES_MAX;
 pub use key_cache::{KEY_RELOAD_INTERVAL, KEY_REQUEST_INTERVAL};
 pub use key_set::KEY_SET_BYTES_MAX;
 pub use namespaces::NAMESPACES_BYTES_MAX;
 pub(crate) use principal::Principal;
 pub(crate) use public_key::SIGNATURE_COST;
 pub use reload::Reload;
+pub(crate) use rules::{NOTHING, union};
 pub(crate) use sign::sign;
 pub(crate) use startup::prepare;
 pub(crate) use summary::NamespaceSummary;

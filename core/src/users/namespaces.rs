@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::backend::Endpoint;
 use super::digest;
 use super::json::Node;
 use super::rules::Rules;
@@ -54,6 +55,7 @@ pub(crate) struct Namespace {
     pub(crate) max_channels: u64,
     pub(crate) limits: NamespaceLimits,
     pub(super) rules: Rules,
+    pub(super) authorize: Option<Endpoint>,
     pub(super) bridge: Directions,
 }
 
@@ -73,13 +75,14 @@ impl Namespace {
             j,
             "maxChannels",
             "allow",
+            "authorize",
             "bridge",
             "maxChannelsPerUser",
             "maxStorage",
             "maxMessageSize",
             "maxMessageRate",
         ])?;
-        let [settings @ .., max_channels, allow, bridge, per_user, storage, message_size, message_rate] =
+        let [settings @ .., max_channels, allow, authorize, bridge, per_user, storage, message_size, message_rate] =
             fields.map(|field| field.and_then(Node::non_null));
         // A request may have unknown fields in `history`, but a misspelled limit in a file must not go unnoticed.
         if let [_, _, _, Some(history), ..] = &settings
@@ -111,6 +114,7 @@ impl Namespace {
             settings,
             max_channels: max_channels.map_or(Ok(MAX_CHANNELS_DEFAULT), count)?,
             rules: allow.map_or(Ok(Rules::default()), |allow| Rules::parse(name, &allow))?,
+            authorize: authorize.as_ref().map(Endpoint::parse).transpose()?,
         })
     }
 }
@@ -165,6 +169,25 @@ impl Namespaces {
 
     pub(crate) fn bridge(&self, name: &ChannelName) -> Directions {
         self.get(name.namespace()).map(|namespace| namespace.bridge).unwrap_or_default()
+    }
+
+    /// Where the rights on a channel are asked for.
+    pub(crate) fn endpoint(&self, name: &ChannelName) -> Option<&Endpoint> {
+        self.get(name.namespace())?.authorize.as_ref()
+    }
+
+    /// The namespaces that have `authorize`.
+    pub(crate) fn endpoints(&self) -> impl Iterator<Item = (&str, &Endpoint)> {
+        self.iter().filter_map(|(name, namespace)| Some((name, namespace.authorize.as_ref()?)))
+    }
+
+    pub(super) fn check_authorize(&self, has_secret: bool) -> Result<(), String> {
+        match self.endpoints().next() {
+            Some((name, _)) if !has_secret => Err(format!(
+                "{name}.authorize: requires WRS_AUTHORIZE_SECRET; generate one with: echo whsec_$(openssl rand -base64 32)"
+            )),
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn is_any_bridged(&self) -> bool {

@@ -35,6 +35,15 @@ impl Reload {
         }
     }
 
+    /// Turns namespaces with `authorize` into a failure, unless the node has `WRS_AUTHORIZE_SECRET`.
+    #[must_use]
+    pub fn for_authorize(self, has_secret: bool) -> Self {
+        match self.0 {
+            Content::Namespaces(Ok(all)) => Reload(Content::Namespaces(all.check_authorize(has_secret).map(|()| all))),
+            _ => self,
+        }
+    }
+
     /// Parses the JWK set of `WRS_JWT_KEYS`. `was_requested` marks the response to
     /// [`Host::load_keys`](crate::host::Host::load_keys).
     pub fn keys(loaded: Result<&[u8], String>, was_requested: bool) -> Self {

@@ -11,9 +11,9 @@ use crate::base::text::{self, shorten};
 /// The most rules of a namespace, and the most patterns of a rule.
 const RULES_MAX: usize = 128;
 
-pub(super) const NOTHING: May = May { receive: false, send: false };
+pub(crate) const NOTHING: May = May { receive: false, send: false };
 
-pub(super) fn union(a: May, b: May) -> May {
+pub(crate) fn union(a: May, b: May) -> May {
     May { receive: a.receive || b.receive, send: a.send || b.send }
 }
 

@@ -37,6 +37,9 @@ pub(crate) fn prepare(
     read: impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
 ) -> Result<Vec<String>, String> {
     let mut warnings = check_jwt(&config.jwt)?;
+    if config.authorize.old.is_some() && config.authorize.current.is_none() {
+        return Err("WRS_AUTHORIZE_SECRET_OLD requires WRS_AUTHORIZE_SECRET to be set to the new secret".to_owned());
+    }
     let has_namespaces = config.namespaces.path.is_some() || config.namespaces.json.is_some();
     let bridge = config.bridge.as_ref().map(BridgeSettings::system);
     if bridge.is_some() && !has_namespaces {
@@ -69,12 +72,14 @@ pub(crate) fn prepare(
     if let Some(json) = &config.namespaces.json {
         let namespaces = Namespaces::parse(json.as_bytes(), config).map_err(|why| config.namespaces.locate(&why))?;
         namespaces.check_bridge(bridge).map_err(|why| config.namespaces.locate(&why))?;
+        namespaces.check_authorize(config.authorize.current.is_some()).map_err(|why| config.namespaces.locate(&why))?;
         match (bridge, namespaces.is_any_bridged()) {
             (Some(_), false) => warnings.push("WRS_BRIDGE is set, but no namespace has \"bridge\"".into()),
             (None, true) => warnings.push("\"bridge\" in WRS_NAMESPACES is ignored without WRS_BRIDGE".into()),
             _ => {}
         }
-        if !config.jwt.is_enabled() && namespaces.iter().any(|(_, namespace)| namespace.rules.needs_users()) {
+        let needs_users = namespaces.iter().any(|(_, it)| it.rules.needs_users() || it.authorize.is_some());
+        if !config.jwt.is_enabled() && needs_users {
             warnings
                 .push("WRS_NAMESPACES has rules for users, but neither WRS_JWT_SECRET nor WRS_JWT_KEYS is set".into());
         }

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::backend::{Endpoint, EndpointSummary};
 use super::namespaces::{Directions, Namespace};
 use super::rules::Rules;
 use crate::model::catalogue::Catalogue;
@@ -22,6 +23,7 @@ pub(crate) struct NamespaceSummary<'a> {
     channels: u64,
     max_channels: u64,
     allow: &'a Rules,
+    authorize: Option<EndpointSummary<'a>>,
 }
 
 impl<'a> NamespaceSummary<'a> {
@@ -44,6 +46,7 @@ impl<'a> NamespaceSummary<'a> {
             channels: catalogue.namespace_len(name),
             max_channels: namespace.max_channels,
             allow: &namespace.rules,
+            authorize: namespace.authorize.as_ref().map(Endpoint::summary),
         }
     }
 

@@ -20,6 +20,7 @@ pub struct CallId(pub u64);
 
 impl CallId {
     const CONFIGURED: u64 = 1 << 63;
+    const AUTHORIZATION: u64 = 1 << 62;
 
     /// The id of a request to a URL from the node's settings.
     pub(crate) fn configured(number: u64) -> Self {
@@ -30,6 +31,21 @@ impl CallId {
     /// [`Callable::check_configured`].
     pub fn is_configured(self) -> bool {
         self.0 & CallId::CONFIGURED != 0
+    }
+
+    /// The id of a request for a user's rights.
+    pub(crate) fn authorization(number: u64) -> Self {
+        CallId::configured(number | CallId::AUTHORIZATION)
+    }
+
+    /// Whether the request asks for a user's rights. Clients wait for it, so a host should use no proxy and no connection of a
+    /// webhook. It must read one byte more than [`AUTHORIZE_BYTES_MAX`](crate::access::AUTHORIZE_BYTES_MAX) of the response.
+    pub fn is_authorization(self) -> bool {
+        self.0 & CallId::AUTHORIZATION != 0
+    }
+
+    pub(crate) fn number(self) -> u64 {
+        self.0 & !(CallId::CONFIGURED | CallId::AUTHORIZATION)
     }
 }
 

@@ -122,7 +122,7 @@ pub struct Node {
     pub log: Log,
     /// Measures the resource usage of the process.
     pub meter: Meter,
-    /// Sends webhook requests. Present if webhooks are enabled.
+    /// Sends outgoing HTTP requests. Present if webhooks or `authorize` are enabled.
     pub calls: Option<WebhookSender>,
     port: u16,
     pub(crate) listeners: Vec<Listener>,
@@ -139,6 +139,12 @@ pub struct ControlResources {
     pub links: Socket,
     /// The data directory, if one is configured.
     pub directory: Option<Directory>,
+}
+
+fn start_sender(boot: &Boot, port: u16) -> Result<WebhookSender, Failure> {
+    let own_ports = vec![port, boot.public_port, boot.node_port];
+    WebhookSender::start(Callable { allowed: boot.config.hooks_allow.clone(), own_ports })
+        .map_err(Failure::cannot("cannot start the webhook sender"))
 }
 
 impl Node {
@@ -161,10 +167,7 @@ impl Node {
         let mut boot = Boot::new(config.clone(), key, port, readme);
         boot.node_port = listen::port(&links);
         let meter = Meter::start(log.clone()).map_err(Failure::cannot("cannot start the process metrics thread"))?;
-        let own_ports = vec![port, boot.public_port, boot.node_port];
-        let callable = Callable { allowed: config.hooks_allow.clone(), own_ports };
-        let calls = (config.hooks || config.pusher_hook.is_some()).then(|| WebhookSender::start(callable)).transpose();
-        let calls = calls.map_err(Failure::cannot("cannot start the webhook sender"))?;
+        let calls = (config.hooks || config.pusher_hook.is_some()).then(|| start_sender(&boot, port)).transpose()?;
         let mut directory = None;
         if let Some(path) = &config.data_dir {
             // Log the path first, because a hung disk blocks the startup here.
@@ -193,6 +196,17 @@ impl Node {
     pub fn with_listeners(self, options: &Options) -> Result<Self, Failure> {
         let listener_sockets = handoff::bind(options.listeners())?;
         Ok(Node { listeners: options.listeners().to_vec(), listener_sockets, ..self })
+    }
+
+    /// Lets the shards ask backends for rights, if `WRS_AUTHORIZE_SECRET` is set.
+    ///
+    /// # Errors
+    /// The thread for outgoing requests cannot be started.
+    pub fn with_authorize(mut self, options: &Options) -> Result<Self, Failure> {
+        if self.calls.is_none() && options.has_authorize_secret() {
+            self.calls = Some(start_sender(&self.boot, self.port)?);
+        }
+        Ok(self)
     }
 
     /// Sends webhook requests through `WRS_HOOKS_PROXY`, if it is set.

@@ -86,3 +86,15 @@ fn a_webhook_id_is_not_taken_for_a_token_and_a_bare_word_is_no_channel() {
     assert!(run(&["sub", "lobby"]).failed(2).contains("a name such as room:42"));
     assert!(run(&["pub", "lobby", "hello"]).failed(1).contains("such as room:lobby"));
 }
+
+#[test]
+fn recheck_needs_a_scope_and_the_api_token_and_prints_its_counts() {
+    let node = Node::start(&[("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", API_TOKEN), ("WRS_AUTH_RESOURCES", "manage")]);
+    let run = |words: &[&str]| node.run(&[&["recheck", "--auth", API_TOKEN], words].concat());
+    assert_eq!(run(&["--user", "ada", "--channel", "room:1"]).done(), "checked 0, ended 0\n");
+    assert_eq!(run(&["--channel", "room:1", "--json"]).done(), "{\"checked\":0,\"ended\":0}\n");
+    assert!(run(&[]).failed(2).contains("--user or --channel"));
+    assert!(run(&["--user", "", "--channel", "room:1"]).failed(2).contains("--user"));
+    assert!(run(&["--channel", "lobby"]).failed(1).contains("400"));
+    assert!(node.run(&["recheck", "--user", "ada"]).failed(1).contains("401"));
+}

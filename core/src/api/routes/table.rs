@@ -115,6 +115,7 @@ pub(crate) static TABLE: &[Row] = &[
     row(Get, "/revocations", Operator, |_| Ok(Route::Revocations(RevocationCall::List))).unmetered(),
     row(Post, "/revocations", Operator, |_| Ok(Route::Revocations(RevocationCall::Revoke))).unmetered(),
     row(Delete, "/revocations", Operator, |_| Ok(Route::Revocations(RevocationCall::Lift))).unmetered(),
+    row(Post, "/rechecks", Operator, |_| Ok(Route::Recheck)).unmetered(),
     row(Get, "/backup", Operator, |_| Ok(Route::Backup)).unmetered(),
     row(Get, "/namespaces", Operator, |_| Ok(Route::ListNamespaces)).unmetered(),
     row(Get, "/pusher/apps", Operator, |_| Ok(Route::InspectPusher(PusherInspection::Apps))).unmetered(),

@@ -7,6 +7,7 @@ use crate::auth::grant::Grant;
 use crate::base::id::ChannelId;
 use crate::broker::interface::{AdapterId, Admitted, Key, Replay, Role, Sink, Subscribe, Subscribing, Tag};
 use crate::broker::quotas;
+use crate::broker::rights::{Hold, Holder};
 use crate::broker::router::Sender;
 use crate::broker::subscriptions::{self, Subscriptions};
 use crate::broker::{Broker, presence};
@@ -46,6 +47,7 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         bus.flush();
         self.token_users.unwatch_subscription(bus, Key::of(sender.client));
+        self.rights.holds_mut().remove(sender.conn, Some(Key::of(sender.client)));
         self.presence.unsubscribe(bus, sender);
         self.feeds.remove_subscriber(bus, sender);
         Subscriptions::unsubscribe(bus, &mut self.readers, sender);
@@ -94,6 +96,10 @@ impl Broker {
             {
                 quotas::add_user(bus, conn, &user);
             }
+        }
+        if let (Some(hold), Some(conn)) = (Hold::of(&admitted.request.grant, bus.catalogue), sink.conn()) {
+            let subscription = (admitted.role == Role::Added).then_some(Tag { adapter, key: Key::of(admitted.client) });
+            self.rights.holds_mut().insert(Holder { conn, subscription }, hold);
         }
         quotas::add_subscription(bus, admitted.client.serial, &admitted.request.grant, admitted.request.from);
         let identity = presence::identity_of(&admitted.request).cloned();

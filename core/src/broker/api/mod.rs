@@ -8,5 +8,6 @@ mod named;
 mod names;
 mod presence;
 mod publishing;
+mod rights;
 mod storage;
 mod users;

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use crate::auth::grant::{Denied, Grant, Intent};
 use crate::auth::identity::Identity;
-use crate::auth::tokens::May;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
 use crate::broker::interface::Tag;
+use crate::broker::rights::Hold;
 use crate::broker::router::Sender;
 use crate::broker::{Broker, quotas};
 use crate::context::Cx;
-use crate::model::name::ChannelRef;
+use crate::model::name::{ChannelName, ChannelRef};
 use crate::users::authenticator::Authenticator;
 use crate::users::namespaces::Namespaces;
 use crate::users::{Access, Authorizer, Principal, authorization};
@@ -27,7 +27,7 @@ impl Broker {
 
     #[inline]
     pub(crate) fn authorizer(&mut self) -> Authorizer<'_> {
-        Authorizer::new(&mut self.authenticator, &self.namespaces, self.shared.current())
+        Authorizer::new(&mut self.authenticator, &self.namespaces, self.rights.cache(), self.shared.current())
     }
 
     /// After `TokenError::KeysPending`. [`Notification::VerifyToken`] follows within five seconds.
@@ -58,13 +58,15 @@ impl Broker {
         channel: &ChannelRef,
         intent: Intent,
     ) -> Result<Access, Denied> {
-        authorization::authorize(&self.namespaces, self.shared.current(), principal, channel, intent)
+        let current = self.shared.current();
+        authorization::authorize(&self.namespaces, current, principal, channel, intent, |identity, name| {
+            self.rights.cache().get(current.now, identity, name)
+        })
     }
 
-    /// What the client of a single channel may do with a new JWT. `None` if its access rests on another token.
-    pub(crate) fn refreshed_permissions(&self, sender: &Sender, identity: &Identity) -> Option<May> {
-        let name = self.catalogue().name_of(sender.channel).filter(|_| self.users.is_by_rights(sender.conn))?;
-        Some(authorization::permissions(&self.namespaces, Some(identity), name))
+    /// The channel of a client that has a single one. `None` if its access rests on another token than its JWT.
+    pub(crate) fn channel_by_rights(&self, sender: &Sender) -> Option<&ChannelName> {
+        self.catalogue().name_of(sender.channel).filter(|_| self.users.is_by_rights(sender.conn))
     }
 
     /// Reports [`BrokerEvent::IdentityEnded`] when the JWT expires or is revoked. It replaces the connection's earlier one, and
@@ -90,6 +92,9 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         self.token_users.watch(bus, conn, grant);
         self.users.watch_grant(bus, conn, grant);
+        if let Some(hold) = Hold::of(grant, bus.catalogue) {
+            self.rights.holds_mut().insert(conn.into(), hold);
+        }
     }
 
     /// If the scoped token that a connection uses has ended: whether it was revoked, and has not merely expired.
@@ -101,6 +106,7 @@ impl Broker {
     pub(crate) fn unwatch_token(&mut self, conn: ConnId) {
         self.token_users.unwatch(&mut self.shared.common, conn);
         self.users.unwatch(&mut self.shared.common, conn);
+        self.rights.holds_mut().remove(conn, None);
         quotas::remove_user(&mut self.shared.common, conn);
     }
 }

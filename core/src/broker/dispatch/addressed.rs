@@ -3,11 +3,13 @@
 use wrs_storage::protocol::Size;
 
 use super::Handled;
+use crate::auth::answer::Scope;
 use crate::base::id::{ChannelId, ClientId};
 use crate::broker::directory::counts;
-use crate::broker::interface::{BrokerEvent, NamedEvent, ShardAddr};
+use crate::broker::interface::{BrokerEvent, Key, NamedEvent, ShardAddr};
 use crate::broker::{Broker, bridge, recounts};
 use crate::context::Cx;
+use crate::peer_message::rights::RecheckCounts;
 use crate::peer_message::{Broadcast, Message, PeerId, Ticket, Unicast};
 
 impl Broker {
@@ -45,6 +47,14 @@ impl Broker {
             Unicast::Operator(message) => bus.emit(BrokerEvent::Operator(from, message)),
             Unicast::RetryAfter(wait) => self.replication.retry_afters().on_message(bus, wait),
             Unicast::CacheMiss(miss) => bus.emit(BrokerEvent::Named(NamedEvent::CacheMiss(miss))),
+            Unicast::Recheck(ticket, user, channel) => {
+                let scope = Scope { user: user.map(Into::into), channel };
+                self.rights.on_recheck(bus, &self.namespaces, (from, ticket), scope);
+            }
+            Unicast::Rechecked(ticket, checked, ended) => {
+                bus.emit(BrokerEvent::Rechecked(from.0, Key(ticket), Some(RecheckCounts { checked, ended })));
+            }
+            Unicast::RecheckRefused(ticket) => bus.emit(BrokerEvent::Rechecked(from.0, Key(ticket), None)),
             Unicast::BridgeQuery(name) => self.imports.on_query(bus, from, name),
             Unicast::BridgeReady(name) => {
                 if let Some(channel) = bus.catalogue.find(name.as_str()) {

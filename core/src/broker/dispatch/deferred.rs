@@ -21,6 +21,7 @@ impl Broker {
             Deferred::WebhookSource(source, request) => self.durable.webhook_request(bus, source, *request),
             Deferred::Acknowledge(number) if self.acknowledgements.hold(number) => {}
             Deferred::Acknowledge(number) => bus.send_to_shard(GATE, Order::Applied(number)),
+            Deferred::AskBackend => self.rights.flush(bus),
             Deferred::Report(event) => bus.report(*event),
             Deferred::UnfollowIfIdle(channel) => {
                 self.readers.unfollow_if_idle(bus, channel);

@@ -65,6 +65,11 @@ impl Broker {
             Order::UserLeft(user, conn) => bus.common.quotas.leave(&user, (from, conn)),
             Order::UserRefused(user, conn) => quotas::on_user_refused(bus, &user, conn),
             Order::RateUsed(used) => quotas::on_rate_used(bus, &used),
+            Order::Rights(message) => {
+                if let Some(scope) = self.rights.on_message(bus, (&self.namespaces, &self.users), from, *message) {
+                    self.subscriptions.reject_rechecked(bus, &scope);
+                }
+            }
             Order::Uncount(address) => self.subscriptions.uncount(address),
             Order::Abroad(channel, is_interested) => interest::on_remote_interest(bus, channel, is_interested),
             Order::AbroadNoted(channel) => interest::on_remote_interest_acknowledged(bus, channel),

@@ -19,6 +19,9 @@ use crate::webhook::{CallId, UrlAnswer};
 
 impl Broker {
     pub(crate) fn on_url_response(&mut self, cx: &mut Cx, call: CallId, response: Result<UrlAnswer, String>) {
+        if call.is_authorization() {
+            return self.rights.on_response(&mut self.shared.bus(cx), &self.namespaces, call.number(), response);
+        }
         self.webhooks.on_response(&mut self.shared.bus(cx), &mut self.replication, &mut self.control, call, response);
     }
 

@@ -32,6 +32,7 @@ impl Broker {
             Timer::Token(channel, token) => self.token_users.on_timer(bus, channel, token),
             Timer::User(conn) => self.users.on_timer(bus, conn),
             Timer::Keys => self.key_waiters.on_timer(bus),
+            Timer::Rights => self.rights.on_timer(bus),
             Timer::PublisherReport(channel) => self.publisher_reports.on_timer(bus, channel),
             Timer::Creations => {
                 self.creations.on_timer(bus.now);

@@ -85,6 +85,9 @@ impl Broker {
         self.statistics.forget_nodes(bus, &mut self.readers, true);
         // What this shard sends from now on belongs to the next node session.
         bus.send_to_siblings(|| Order::Out(evictions));
+        if !mutant!(KeepsAnswersWhenEvicted) {
+            self.rights.clear(bus, &self.namespaces);
+        }
         self.drop_history_queries(cx, None);
         self.report_evictions(cx);
         self.schedule_steps(cx);

@@ -5,12 +5,13 @@ use std::time::Duration;
 use ::http::{Method, StatusCode};
 
 use super::operation::{ChannelAction, ChannelOperation, Invalid, Operation, Parsed, Reply};
-use super::session::{MayWait, Session, Stage};
+use super::session::{Attempt, MayWait, Session, Stage};
 use crate::api;
 use crate::api::json_message::malformed;
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::auth::grant::{Denied, Intent};
+use crate::auth::tokens::May;
 use crate::base::allowance::is_overdue;
 use crate::base::id::ChannelId;
 use crate::broker::interface::{Key, Notification, Rejection};
@@ -20,7 +21,7 @@ use crate::protocol::request::{not_serving, shutting_down};
 use crate::protocol::tasks::Task;
 use crate::users::Access;
 
-/// How long a publish, the creation of a channel or the loading of keys may take.
+/// How long a publish, the creation of a channel, the loading of keys or the backend may take.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a subscription may wait for its turn.
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,15 +39,6 @@ pub(super) enum Started {
     Done,
     /// Its channel must be created first.
     Absent(ChannelName),
-}
-
-/// How far an operation has come before it is started.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Attempt {
-    First,
-    /// It has waited for its turn.
-    InTurn,
-    AfterCreation,
 }
 
 impl Session<'_, '_> {
@@ -122,9 +114,25 @@ impl Session<'_, '_> {
                 Err(problem) => problem,
             },
             Ok(Started::Absent(_)) => Problem::no_channel(),
+            Err(problem) if problem.awaits_rights() => return self.ask_backend(operation, attempt, problem),
             Err(problem) => problem,
         };
         self.fail_on(&operation.reply, &operation.channel, problem);
+    }
+
+    /// Lets an operation, and later ones on its channel, wait for the backend's answer.
+    #[cold]
+    fn ask_backend(&mut self, operation: ChannelOperation, attempt: Attempt, problem: Problem) {
+        let (ChannelRef::Name(name), Some(identity)) = (&operation.channel, self.client.principal.identity().cloned())
+        else {
+            return self.fail_on(&operation.reply, &operation.channel, problem);
+        };
+        if let Err(problem) = self.charge(&operation) {
+            return self.fail_on(&operation.reply, &operation.channel, problem);
+        }
+        let tag = self.new_tag();
+        self.io.broker.ask_backend(&mut self.io.cx, tag, &identity, [name.clone()]);
+        self.begin_request(tag.key, Stage::Asking(operation, attempt), true, REQUEST_TIMEOUT);
     }
 
     /// Applies the checks of the single-channel request `{method} /channels/{channel}{resource}` that do not depend on tokens.
@@ -143,13 +151,19 @@ impl Session<'_, '_> {
 
     /// Checks an operation's own channel token, or else the credentials of the connection.
     pub(super) fn authorize(&self, operation: &ChannelOperation, intent: Intent) -> Result<Access, Denied> {
-        let (broker, principal) = (&*self.io.broker, &self.client.principal);
-        match &operation.token {
-            Some(token) => {
-                broker.authorize_as(&principal.clone().with_channel_token(token), &operation.channel, intent)
-            }
-            None => broker.authorize_as(principal, &operation.channel, intent),
+        let (broker, channel) = (&*self.io.broker, &operation.channel);
+        let own = operation.token.as_ref().map(|token| self.client.principal.clone().with_channel_token(token));
+        let principal = own.as_ref().unwrap_or(&self.client.principal);
+        // A subscription's answer also counts for the messages on its channel.
+        match (intent == Intent::Publish && broker.has_holds()).then(|| self.held_answer(channel)).flatten() {
+            Some(answer) => broker.authorize_held(principal, channel, intent, answer),
+            None => broker.authorize_as(principal, channel, intent),
         }
+    }
+
+    fn held_answer(&self, channel: &ChannelRef) -> Option<May> {
+        let subscription = self.client.subscriptions.get(self.find(channel)?)?;
+        self.io.broker.hold(self.client.conn(), Some(subscription.key)).map(|hold| hold.answer)
     }
 
     /// A JWT in the place of a channel token would be ignored without a word.
@@ -188,6 +202,16 @@ impl Session<'_, '_> {
                 self.fail_on(&reply, &channel, refusal.into());
             }
             (Stage::Keys(id, token, may_wait), Notification::VerifyToken) => self.set_token(id, token, may_wait),
+            (stage, Notification::Answered(answers)) => {
+                self.io.broker.use_answers(Some(answers));
+                match stage {
+                    Stage::Asking(operation, attempt) => self.start(operation, attempt),
+                    Stage::Keys(id, token, may_wait) => self.set_token(id, token, may_wait),
+                    other => debug_assert!(false, "{other:?} has not asked the backend"),
+                }
+                self.start_waiting(lane);
+                return self.io.broker.use_answers(None);
+            }
             (stage, notification) => debug_assert!(false, "{notification:?} is no response to {stage:?}"),
         }
         self.start_waiting(lane);
@@ -213,6 +237,7 @@ impl Session<'_, '_> {
         let lane = stage.channel().cloned();
         match stage {
             Stage::Queued(ChannelOperation { reply, channel, .. })
+            | Stage::Asking(ChannelOperation { reply, channel, .. }, _)
             | Stage::Creating(ChannelOperation { reply, channel, .. })
             | Stage::Subscribing { reply, channel, .. } => {
                 self.fail_on(&reply, &channel, Rejection::Unavailable.into());

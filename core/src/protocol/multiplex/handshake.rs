@@ -5,11 +5,10 @@ use std::net::IpAddr;
 use bytes::BytesMut;
 
 use super::event::Event;
-use super::execute::Attempt;
 use super::opening::StreamRequest;
 use super::operation::{ChannelAction, ChannelOperation, Reply};
 use super::query::Listed;
-use super::session::{Client, Ending, Format, Session, TransportKind};
+use super::session::{Attempt, Client, Ending, Format, Session, TransportKind};
 use super::{ID, Multiplex, socketcluster_state};
 use crate::api::problem::Problem;
 use crate::base::id::ChannelId;

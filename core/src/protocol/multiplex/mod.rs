@@ -48,6 +48,7 @@ use super::tasks::Task;
 use super::{frames, streaming};
 use crate::api::Answer;
 use crate::api::problem::Problem;
+use crate::auth::grant::Intent;
 use crate::auth::identity::Identity;
 use crate::base::allowance::Allowance;
 use crate::base::cursor::Cursor;
@@ -56,7 +57,7 @@ use crate::broker::interface::{AdapterId, Batch, Key, Notification, Replay, Tag}
 use crate::broker::presence::PresenceUpdate;
 use crate::broker::router::Sender;
 use crate::codec::frame::CloseCode;
-use crate::model::name::ChannelRef;
+use crate::model::name::{ChannelName, ChannelRef};
 use crate::settings::Config;
 use crate::transport::ClientInfo;
 use crate::transport::websocket::{Incoming, Interrupt};
@@ -291,6 +292,9 @@ impl Adapter for Multiplex {
             }
             Notification::Refused(refusal) => self.with_key(io, key, |session| session.on_refused(key, refusal)),
             Notification::PresenceReady => self.with_key(io, key, |session| session.on_presence_ready(key)),
+            Notification::RightsChanged(change) => {
+                self.with_key(io, key, |session| session.on_rights_changed(key, change))
+            }
             Notification::TokenEnded => _ = self.on_token_ended(io, key),
             // Its connection has ended after the broker's decision.
             Notification::Admitted(admitted) => io.broker.abandon(&mut io.cx, admitted),
@@ -386,6 +390,10 @@ impl Adapter for Multiplex {
 
     fn on_stream_end(&mut self, io: &mut Io, conn: ConnId, subscriber: Key, end: Cursor) {
         self.with(io, conn, |session| session.on_stream_end(subscriber, end));
+    }
+
+    fn rights_in_use(&self, _io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)> {
+        self.clients.get(&client.sender.conn).map(|it| token::rights_in_use(it, &self.index)).unwrap_or_default()
     }
 
     fn on_refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {

@@ -13,7 +13,7 @@ use super::operation::{ChannelAction, ChannelOperation, Reply};
 use super::session::{Session, Stage};
 use crate::api::problem::Problem;
 use crate::api::scope_key;
-use crate::auth::grant::Intent;
+use crate::auth::grant::{Denied, Intent};
 use crate::base::cursor::Cursor;
 use crate::broker::interface::{Key, Notification};
 use crate::broker::publishes::{BatchOptions, Publisher};
@@ -99,7 +99,10 @@ impl Session<'_, '_> {
                     self.client.principal.identity().filter(|_| matches!(operation.channel, ChannelRef::Name(_)));
                 Ok(Access::Granted(grant.clone().with_identity(identity.cloned())))
             }
-            Some(_) => self.authorize(operation, Intent::Publish).map_err(|_| Problem::from(PublishError::MayNotSend)),
+            Some(_) => self.authorize(operation, Intent::Publish).map_err(|denied| match denied {
+                Denied::Unanswered | Denied::Backend(_) => denied.into(),
+                _ => PublishError::MayNotSend.into(),
+            }),
             None => Ok(self.authorize(operation, Intent::Publish)?),
         }
     }

@@ -130,6 +130,8 @@ impl Client {
 pub(super) enum Stage {
     /// Its turn among the subscriptions that are starting on this shard.
     Queued(ChannelOperation),
+    /// The backend's answer about its channel, after which it starts again.
+    Asking(ChannelOperation, Attempt),
     /// The creation of its channel, after which it starts again.
     Creating(ChannelOperation),
     Subscribing {
@@ -144,8 +146,17 @@ pub(super) enum Stage {
         channel: ChannelRef,
         publisher: Publisher,
     },
-    /// The key set or its turn, after which this token is verified.
+    /// The key set, its turn or the backend, after which this token is verified.
     Keys(OperationId, String, MayWait),
+}
+
+/// How far an operation has come before it is started.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Attempt {
+    First,
+    /// It has waited for its turn.
+    InTurn,
+    AfterCreation,
 }
 
 /// What the verification of a token may still wait for.
@@ -161,6 +172,7 @@ impl Stage {
     pub(super) fn channel(&self) -> Option<&ChannelRef> {
         match self {
             Stage::Queued(ChannelOperation { channel, .. })
+            | Stage::Asking(ChannelOperation { channel, .. }, _)
             | Stage::Creating(ChannelOperation { channel, .. })
             | Stage::Subscribing { channel, .. }
             | Stage::Publishing { channel, .. } => Some(channel),
@@ -266,7 +278,9 @@ impl Session<'_, '_> {
         self.io.set_timer(&mut request.timer, ID, AdapterTimer::Handshake(key), None);
         self.queue().end(key, request.stage.channel());
         match &request.stage {
-            Stage::Queued(operation) | Stage::Creating(operation) => self.queue().release(operation),
+            Stage::Queued(operation) | Stage::Asking(operation, _) | Stage::Creating(operation) => {
+                self.queue().release(operation)
+            }
             Stage::Subscribing { .. } => self.io.broker.cancel(key),
             Stage::Publishing { publisher, .. } => self.io.broker.end_publish(&mut self.io.cx, publisher),
             Stage::Keys(..) => self.client.waits_for_keys = false,

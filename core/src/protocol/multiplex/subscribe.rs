@@ -17,13 +17,14 @@ use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
-use crate::broker::interface::{Admitted, Key, Sink, Subscribe, Tag};
+use crate::broker::interface::{Admitted, Key, RightsChange, Sink, Subscribe, Tag};
 use crate::client_memory::Trust;
 use crate::codec::frame::CloseCode;
 use crate::model::name::ChannelRef;
 use crate::model::pattern::{Pattern, To};
 use crate::protocol::adapter::STREAM_CLOSED;
 use crate::protocol::first_use::creates_queue;
+use crate::protocol::refusals::{RECEIVE_WITHDRAWN, RECHECK_FAILED, SEND_WITHDRAWN};
 use crate::protocol::request::refuse_queue;
 use crate::telemetry::refusals::Subject;
 use crate::users::Access;
@@ -38,6 +39,7 @@ impl Session<'_, '_> {
         Self::check_token(operation)?;
         self.check(&operation.channel, &Method::GET, self.client.format.resource)?;
         let access = match (self.authorize_subscription(operation), &operation.reply) {
+            (Err(denied @ (Denied::Unanswered | Denied::Backend(_))), _) => return Err(denied.into()),
             // A duplex response starts even if its client may only publish.
             (Err(_), &Reply::Position(position))
                 if self.client.format.is_duplex && self.authorize(operation, Intent::Publish).is_ok() =>
@@ -87,6 +89,9 @@ impl Session<'_, '_> {
 
     fn authorize_subscription(&self, operation: &ChannelOperation) -> Result<Access, Denied> {
         self.authorize(operation, Intent::Subscribe).or_else(|denied| {
+            if matches!(denied, Denied::Unanswered | Denied::Backend(_)) {
+                return Err(denied);
+            }
             let sends = self.authorize(operation, Intent::Publish).ok().filter(|_| self.client.format.is_duplex);
             sends.filter(|access| self.pattern(access).is_some_and(responds)).ok_or(denied)
         })
@@ -115,15 +120,25 @@ impl Session<'_, '_> {
     ) {
         let (grant, echo, start) = (admitted.request().grant.clone(), admitted.request().echo, admitted.start());
         let (cursor, start) = (start.map(|(cursor, _)| cursor), Start::new(admitted.request().since, start));
-        let mut permissions = grant.permissions();
+        let (mut permissions, mut renewed) = (grant.permissions(), None);
         // The JWT may have been replaced or dropped while the subscription was pending.
         let user = |identity: Option<&Arc<Identity>>| identity.map(|identity| identity.user().clone());
         let has_logged_out =
             grant.identity().is_some() && user(grant.identity()) != user(self.client.principal.identity());
         // Even with a channel token, the subscription would make its earlier user present.
         if !has_token || has_logged_out && self.io.broker.catalogue().is(grant.channel(), |it| it.presence) {
-            match if has_logged_out { Err(Denied::MissingForName) } else { self.still_allowed(channel, permissions) } {
-                Ok(allowed) => permissions = allowed,
+            let token = |identity: Option<&Arc<Identity>>| identity.map(|identity| identity.token());
+            let held = grant.answer().filter(|_| token(grant.identity()) == token(self.client.principal.identity()));
+            let held = held.map(|(answer, _)| answer);
+            match if has_logged_out {
+                Err(Denied::MissingForName)
+            } else {
+                self.still_allowed(channel, permissions, held)
+            } {
+                Ok(current) => {
+                    permissions.send = current.permissions().send;
+                    renewed = Some(current).filter(|current| held.is_none() || current.answer().is_none());
+                }
                 Err(denied) => {
                     self.io.broker.abandon(&mut self.io.cx, admitted);
                     return self.fail_on(&reply, channel, denied.into());
@@ -139,6 +154,7 @@ impl Session<'_, '_> {
             false => Sink::Adapter(Some(conn)),
         };
         let (sender, replay) = self.io.broker.activate(&mut self.io.cx, ID, admitted, sink);
+        renewed.into_iter().for_each(|grant| self.renew_hold(key, &grant));
         let subscription = Subscription {
             channel: sender.channel,
             name: self.io.broker.catalogue().name_of(sender.channel).cloned(),
@@ -208,6 +224,20 @@ impl Session<'_, '_> {
         }
         self.send(&Event::Unsubscribed { channel: &label, code: code.0 });
         self.after_subscription_ended(code, reason);
+    }
+
+    /// Applies a recheck to a subscription. Its messages are authorized one by one, with the answer that the broker holds.
+    pub(super) fn on_rights_changed(&mut self, key: Key, change: RightsChange) {
+        let Some(subscription) = self.client.subscriptions.by_key(key) else { return };
+        let channel = subscription.channel;
+        match change {
+            RightsChange::Kept(may) => subscription.permissions.send = may.send,
+            RightsChange::Lost { is_receiver } => {
+                let reason = if is_receiver { RECEIVE_WITHDRAWN } else { SEND_WITHDRAWN };
+                self.end_subscription(channel, CloseCode::FORBIDDEN, reason);
+            }
+            RightsChange::Unknown(_) => self.close_with(CloseCode::TOO_SLOW, RECHECK_FAILED),
+        }
     }
 
     /// Ends a subscription that has reached the end of a closed stream. An event stream gets the end's cursor in its `id`.

@@ -7,15 +7,16 @@ use super::ID;
 use super::event::{Event, Failure};
 use super::execute::REQUEST_TIMEOUT;
 use super::operation::{OperationId, Reply};
-use super::session::{Ending, MayWait, Session, Stage};
+use super::session::{Client, Ending, Index, MayWait, Session, Stage};
 use crate::api::problem::Problem;
-use crate::auth::grant::{Denied, Intent};
+use crate::auth::grant::{Denied, Grant, Intent};
 use crate::auth::identity::{Identity, TokenError};
 use crate::auth::tokens::May;
-use crate::broker::interface::Tag;
+use crate::broker::interface::{Key, Tag};
+use crate::broker::rights::{Hold, Holder};
 use crate::client_memory::Trust;
 use crate::codec::frame::CloseCode;
-use crate::model::name::ChannelRef;
+use crate::model::name::{ChannelName, ChannelRef};
 use crate::protocol::io::AdapterTimer;
 use crate::protocol::request::wall_clock;
 use crate::settings::Auth;
@@ -28,6 +29,24 @@ const EXPIRING_BEFORE: Duration = Duration::from_secs(60);
 fn expiring_delay(expires: u64, now: Duration) -> Duration {
     let left = Duration::from_secs(expires).saturating_sub(now);
     left.saturating_sub(EXPIRING_BEFORE).max(left / 2)
+}
+
+/// The right that keeps a subscription with these permissions alive.
+fn intent_of(permissions: May) -> Intent {
+    if permissions.receive { Intent::Subscribe } else { Intent::Publish }
+}
+
+/// The active and pending subscriptions that rest on the connection's JWT.
+pub(super) fn rights_in_use(client: &Client, index: &Index) -> Vec<(ChannelName, Intent)> {
+    let active = client.subscriptions.iter().filter(|subscription| subscription.token_grant.is_none());
+    let active = active.filter_map(|it| Some((it.name.clone()?, intent_of(it.permissions))));
+    let pending = client.queue.iter().flat_map(|queue| queue.requests()).filter_map(|key| match index.stage(*key)? {
+        Stage::Subscribing { channel: ChannelRef::Name(name), has_token: false, .. } => {
+            Some((name.clone(), Intent::Subscribe))
+        }
+        _ => None,
+    });
+    active.chain(pending).collect()
 }
 
 impl Session<'_, '_> {
@@ -57,6 +76,18 @@ impl Session<'_, '_> {
             }
             Ok(identity) => Ok(identity),
         };
+        let is_refresh =
+            |new: &&Arc<Identity>| self.client.principal.identity().is_some_and(|it| it.user() == new.user());
+        if let Some(identity) = result.as_ref().ok().filter(is_refresh) {
+            match self.io.broker.channels_to_ask(identity, rights_in_use(self.client, self.index)) {
+                Err(error) => return self.client.format.behavior.on_token(self, id, Err(error.into())),
+                Ok(channels) if channels.is_empty() => {}
+                Ok(channels) => {
+                    let tag = self.pause_for_token(id, token, MayWait::No);
+                    return self.io.broker.ask_backend(&mut self.io.cx, tag, identity, channels);
+                }
+            }
+        }
         self.client.format.behavior.on_token(self, id, result);
     }
 
@@ -107,11 +138,12 @@ impl Session<'_, '_> {
         let by_jwt = self.client.subscriptions.iter().filter(|subscription| subscription.token_grant.is_none());
         let by_jwt: Vec<_> = by_jwt.map(|it| (it.key, it.channel, it.reference(), it.permissions)).collect();
         for (key, id, channel, permissions) in by_jwt {
-            match (self.still_allowed(&channel, permissions), self.client.subscriptions.by_key(key)) {
-                (Ok(allowed), Some(subscription)) => {
-                    subscription.permissions = allowed;
+            match (self.still_allowed(&channel, permissions, None), self.client.subscriptions.by_key(key)) {
+                (Ok(grant), Some(subscription)) => {
+                    subscription.permissions.send = grant.permissions().send;
                     let sender = subscription.sender(&self.client.info.sender);
-                    if let Some(identity) = identity.filter(|_| allowed.receive) {
+                    self.renew_hold(key, &grant);
+                    if let Some(identity) = identity.filter(|_| permissions.receive) {
                         self.io.broker.refresh_presence(&mut self.io.cx, &sender, identity);
                     }
                 }
@@ -127,13 +159,24 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Checks whether the connection's credentials allow a subscription that had these permissions.
-    pub(super) fn still_allowed(&self, channel: &ChannelRef, had: May) -> Result<May, Denied> {
-        let intent = if had.receive { Intent::Subscribe } else { Intent::Publish };
-        match self.io.broker.authorize_as(&self.client.principal, channel, intent)? {
-            Access::Granted(grant) => Ok(May { receive: had.receive, send: grant.permissions().send }),
+    /// Checks whether the connection's credentials allow a subscription that had these permissions. `held` is the backend's answer,
+    /// if the subscription has one for the current JWT.
+    pub(super) fn still_allowed(&self, channel: &ChannelRef, had: May, held: Option<May>) -> Result<Grant, Denied> {
+        let (broker, principal) = (&*self.io.broker, &self.client.principal);
+        let access = match held {
+            Some(answer) => broker.authorize_held(principal, channel, intent_of(had), answer),
+            None => broker.authorize_as(principal, channel, intent_of(had)),
+        };
+        match access? {
+            Access::Granted(grant) => Ok(grant),
             Access::Create(_) => Err(Denied::NoChannel),
         }
+    }
+
+    /// Replaces the backend's answer that a subscription holds with that of a newer grant.
+    pub(super) fn renew_hold(&mut self, key: Key, grant: &Grant) {
+        let holder = Holder { conn: self.client.conn(), subscription: Some(Tag { adapter: ID, key }) };
+        self.io.broker.set_hold(holder, Hold::of(grant, self.io.broker.catalogue()));
     }
 
     pub(super) fn arm_timer(&mut self) {

@@ -10,7 +10,8 @@ use crate::peer_message::operator::{Failure, OperatorMessage};
 use crate::protocol::io::Io;
 
 /// The error codes that a shard can respond with.
-const CODES: [&str; 4] = ["token-invalid", "token-expired", "token-revoked", "keys-unavailable"];
+const CODES: [&str; 5] =
+    ["token-invalid", "token-expired", "token-revoked", "keys-unavailable", "authorize-unavailable"];
 
 impl From<Problem> for Failure {
     fn from(problem: Problem) -> Self {
@@ -22,6 +23,7 @@ impl From<Failure> for Problem {
     fn from(failure: Failure) -> Self {
         let problem = match failure.status {
             401 => Problem::unauthorized(""),
+            429 => Problem::too_many("", RETRY_AFTER),
             503 => Problem::unavailable("", RETRY_AFTER),
             status => Problem::new(StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY), ""),
         };

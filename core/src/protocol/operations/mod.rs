@@ -26,7 +26,7 @@ use crate::api::problem::Problem;
 use crate::auth::admission::Credentials;
 use crate::base::id::{ClientId, NodeId, ShardId};
 use crate::base::time::{Time, earlier};
-use crate::broker::interface::{AdapterId, Key, ShardAddr};
+use crate::broker::interface::{AdapterId, Key, Notification, ShardAddr};
 use crate::peer_message::operator::{Operation, OperatorMessage};
 use crate::telemetry::event::{Event, Level};
 use crate::telemetry::refusals::{Entry, Signal};
@@ -288,8 +288,12 @@ impl Operations {
         self.schedule(io);
     }
 
-    pub(super) fn on_keys_loaded(&mut self, io: &mut Io, clients: &mut dyn Directory, key: Key) {
-        self.refreshes.on_keys_loaded(io, clients, key);
+    pub(super) fn on_broker(&mut self, io: &mut Io, clients: &mut dyn Directory, key: Key, notification: Notification) {
+        if let Notification::Answered(answers) = notification {
+            io.broker.use_answers(Some(answers));
+        }
+        self.refreshes.resume(io, clients, key);
+        io.broker.use_answers(None);
     }
 
     /// The node is about to stop.

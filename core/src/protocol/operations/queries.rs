@@ -22,8 +22,8 @@ use crate::transport::http1::StreamId;
 
 /// A shard that sends nothing for this long is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// The same for a refresh, which may wait five seconds for a key.
-const REFRESH_SILENCE_MAX: Duration = Duration::from_secs(7);
+/// The same for a refresh, which may wait five seconds for a key, or eight for the backend.
+const REFRESH_SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The longest wait, even for shards that report progress.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The most lists that one shard is collecting.

@@ -79,7 +79,7 @@ impl Adapters {
         }
         if let Some(name) = path.strip_prefix("/tunnels/").filter(|_| !self.gateways.tunnels.is_empty()) {
             return Some(self.serve_upgrade(io, stream, head, |adapters, io, request| {
-                adapters.tunnels.open(io, request, &adapters.gateways.tunnels, name)
+                adapters.tunnels.open(io, &mut adapters.parked, request, &adapters.gateways.tunnels, name)
             }));
         }
         if let Some(route) = self.sockjs_route(head) {

@@ -14,15 +14,16 @@ use super::clients::ClientDetails;
 use super::frames;
 use super::io::Io;
 use super::request::shutting_down;
+use crate::auth::grant::Intent;
 use crate::auth::identity::Identity;
 use crate::auth::tokens::May;
 use crate::base::id::ConnId;
 use crate::broker::interface::{AdapterId, Key, Notification};
 use crate::codec::frame::{self, CloseCode, OpCode};
+use crate::model::name::ChannelName;
 use crate::settings;
 use crate::transport::ClientInfo;
 use crate::transport::websocket::{Incoming, Interrupt};
-use crate::users::authorization::permissions;
 use opening::Opening;
 
 pub(super) const ID: AdapterId = AdapterId(13);
@@ -53,10 +54,6 @@ pub(super) struct Tunnels {
     tunnels: BTreeMap<Key, Tunnel>,
     /// Both connections of each tunnel.
     by_conn: BTreeMap<ConnId, Key>,
-}
-
-fn is_allowed(io: &Io, identity: Option<&Identity>, name: &str) -> bool {
-    settings::Tunnel::right(name).is_some_and(|right| permissions(io.broker.namespaces(), identity, &right) == May::ALL)
 }
 
 fn unsent(io: &Io, conn: ConnId) -> usize {
@@ -176,8 +173,16 @@ impl Adapter for Tunnels {
         true
     }
 
+    fn rights_in_use(&self, _io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)> {
+        let tunnel = self.get(client.sender.conn).filter(|tunnel| !tunnel.has_api_token);
+        tunnel.and_then(|it| settings::Tunnel::right(&it.name)).map(|it| (it, Intent::Connect)).into_iter().collect()
+    }
+
     fn on_refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {
-        self.get(client.sender.conn).is_some_and(|it| it.has_api_token || is_allowed(io, Some(identity), &it.name))
+        let right = self.rights_in_use(io, client).pop();
+        right.is_none_or(|right| {
+            io.broker.refresh_rights(client.sender.conn, identity, right, May::ALL) == Some(May::ALL)
+        })
     }
 
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {

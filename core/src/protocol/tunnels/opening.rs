@@ -9,17 +9,21 @@ use std::time::Duration;
 use ::http::StatusCode;
 use bytes::BytesMut;
 
-use super::{ID, Tunnel, Tunnels, is_allowed};
+use super::{ID, Tunnel, Tunnels};
 use crate::api;
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
+use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
+use crate::auth::tokens::May;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{Admitted, Key, Notification, Sink, Subscribing, Tag};
+use crate::broker::rights::Hold;
 use crate::broker::router::Sender;
 use crate::codec::handshake;
 use crate::effect::Effect;
 use crate::protocol::io::Io;
+use crate::protocol::parked::ParkedRequests;
 use crate::protocol::request::{HttpRequest, authenticate, shutting_down};
 use crate::settings;
 use crate::transport::{ClientInfo, ClientOptions};
@@ -49,6 +53,7 @@ impl Tunnels {
     pub(in crate::protocol) fn open(
         &mut self,
         io: &mut Io,
+        parked: &mut ParkedRequests,
         request: &HttpRequest,
         tunnels: &[settings::Tunnel],
         name: &str,
@@ -56,7 +61,17 @@ impl Tunnels {
         let principal = authenticate(io, request.head)?;
         request.check_new_client(&io.cx)?;
         let (identity, has_api_token) = (principal.identity().cloned(), principal.has_api_token());
-        if !has_api_token && !is_allowed(io, identity.as_deref(), name) {
+        let (mut is_allowed, mut hold) = (has_api_token, None);
+        if let Some(right) = settings::Tunnel::right(name).filter(|_| !has_api_token) {
+            let decision = match io.broker.decide(identity.as_deref(), &right, Intent::Connect) {
+                Err(Denied::Unanswered) => return parked.ask_backend(io, request, right),
+                decision => decision?,
+            };
+            is_allowed = decision.may == May::ALL;
+            let held = identity.clone().zip(decision.answer);
+            hold = held.map(|(identity, answer)| Hold { identity, channel: right, answer, needs: May::ALL });
+        }
+        if !is_allowed {
             return Err(match identity {
                 Some(_) => Problem::forbidden("The token lacks the rights to receive and send on \"tunnel:NAME\"."),
                 None => Problem::unauthorized(
@@ -73,6 +88,7 @@ impl Tunnels {
         let (conn, key) = (request.conn(), io.broker.next_key(&mut io.cx));
         io.defer(request.stream, Tag { adapter: ID, key }, ChannelId::NONE, io.cx.now + CONNECT_TIMEOUT);
         identity.iter().for_each(|identity| io.broker.watch_user(&mut io.cx, conn, identity));
+        io.broker.set_hold(conn.into(), hold);
         let opening = Opening {
             conn,
             from: request.from,
@@ -173,8 +189,10 @@ impl Tunnels {
             sender: Sender { conn, ..sender },
             from,
         });
-        // This also ends the watch of the request's token.
+        // This also ends the watch of the request's token and rights.
+        let hold = io.broker.hold(conn, None).cloned();
         io.remove_request(conn);
+        io.broker.set_hold(conn.into(), hold);
         identity.iter().for_each(|identity| io.broker.watch_user(&mut io.cx, conn, identity));
         let mut head = BytesMut::new();
         handshake::encode_response(&mut head, &accept, subprotocol.as_deref(), None, client.sender.client);

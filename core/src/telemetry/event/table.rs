@@ -159,6 +159,10 @@ events! {
     Info "jwt-keys-loaded" KeysLoaded { keys: u64 }
     /// `WRS_JWT_KEYS` could not be loaded. The previous set stays in use.
     Warn "jwt-keys-failed" KeysFailed { reason: String }
+    /// A request to the `authorize` URL of a namespace has failed. Further failures are not logged until it has recovered.
+    Warn "authorize-failed" AuthorizeFailed { host: String, reason: String }
+    /// That backend answers again.
+    Info "authorize-recovered" AuthorizeRecovered { host: String }
     /// `WRS_NAMESPACES` was reloaded.
     Info "namespaces-reloaded" NamespacesReloaded { namespaces: u64 }
     /// `WRS_NAMESPACES` could not be reloaded. The previous namespaces stay in use.

@@ -1,9 +1,9 @@
-// Bans users, lists the bans and lifts them.
+// Bans users, lists the bans and lifts them, and rechecks a user's rights.
 
 import { request } from './api.js';
 import { confirmChange } from './dialog.js';
 import { html } from './dom.js';
-import { date } from './format.js';
+import { date, exact } from './format.js';
 import { liveList } from './list.js';
 import { Table } from './table.js';
 import { badge, code, field, heading, rowButton, select, userLink } from './widgets.js';
@@ -51,6 +51,21 @@ function askToLift(user, onDone) {
   });
 }
 
+/** @param {string} user */
+function askToRecheck(user) {
+  const channel = html('input', { autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false', placeholder: 'All channels' });
+  confirmChange({
+    title: 'Recheck this user\'s rights?',
+    content: [html('p', {}, 'Your backend is asked again about ', code(user), '. Subscriptions that it no longer allows are ended.'), field('Channel', channel)],
+    action: 'Recheck',
+    async run() {
+      /** @type {{ data: { checked: number, ended: number } }} */
+      const { data } = await request('rechecks', { method: 'POST', body: { user, channel: channel.value.trim() || undefined } });
+      return `Subscriptions checked: ${exact(data.checked)}. Ended: ${exact(data.ended)}.`;
+    },
+  });
+}
+
 /** @param {Revocation} revocation */
 function effect({ notBefore }) {
   if (notBefore >= PERMANENT) return badge('banned forever', 'bad');
@@ -80,8 +95,9 @@ export function showBans(root, _params, signal) {
       list.refresh();
     });
   };
+  const recheck = html('button', { type: 'button', click: () => user.reportValidity() && askToRecheck(user.value) }, 'Recheck…');
   root.append(
     heading('Bans', 'Users whose signed tokens are refused. Bans do not apply to channel tokens or Pusher clients.'),
-    html('form', { class: 'inline', submit }, field('User', user), html('button', {}, 'Ban…')),
+    html('form', { class: 'inline', submit }, field('User', user), html('button', {}, 'Ban…'), recheck),
     html('div', { class: 'panel card' }, list.element));
 }

@@ -21,6 +21,7 @@ import { badge, code, heading } from './widgets.js';
  * @property {number} channels
  * @property {number} maxChannels
  * @property {Rule[]} allow
+ * @property {{ url: string } | null} authorize
  */
 
 /** @param {Namespace} namespace */
@@ -45,7 +46,11 @@ function describeRule({ channels, may, anonymous, if: claims = {} }) {
 }
 
 /** @param {Namespace} namespace */
-const rules = ({ allow }) => allow.length ? html('ul', { class: 'rules' }, ...allow.map(describeRule)) : 'None. Only tokens with their own rights have access.';
+function rules({ allow, authorize }) {
+  const items = allow.map(describeRule);
+  if (authorize) items.push(html('li', {}, 'Users have the rights that ', code(authorize.url), ' grants'));
+  return items.length ? html('ul', { class: 'rules' }, ...items) : 'None. Only tokens with their own rights have access.';
+}
 
 /** @type {import('./route.js').View} */
 export function showNamespaces(root, _params, signal) {

@@ -1,4 +1,4 @@
-//! Sends the webhook requests of all shards, on one dedicated thread.
+//! Sends the webhook requests of all shards and the requests for rights, on one dedicated thread.
 //!
 //! `response` decodes HTTP and `tls` configures rustls. A complete HTTP client would bring redirects, cookies and a
 //! second runtime, none of which is wanted here. Invariants: the resolved addresses are checked before anything is
@@ -25,6 +25,7 @@ use smol::io::{AsyncReadExt, AsyncWriteExt};
 use smol::lock::Semaphore;
 use smol::{Async, LocalExecutor, Task, Timer};
 use wrs_client::Stream;
+use wrs_core::access::AUTHORIZE_BYTES_MAX;
 use wrs_core::config::{AddressBlock, Proxy};
 use wrs_core::host::{CALL_TIMEOUT, CallId, UrlAnswer, UrlRequest};
 use wrs_core::id::ShardId;
@@ -77,8 +78,10 @@ impl WebhookSender {
     fn with(callable: Callable, roots: impl FnOnce() -> RootCertStore + Send + 'static) -> io::Result<Self> {
         let (commands, receiver) = unbounded();
         let run = move || {
-            let client = Client::new(callable, roots(), ANSWER_BYTES_MAX);
-            smol::block_on(serve(&receiver, &Rc::new(client)));
+            let roots = roots();
+            let for_rights = Client::new(callable.clone(), roots.clone(), AUTHORIZE_BYTES_MAX + 1);
+            let client = Client::new(callable, roots, ANSWER_BYTES_MAX);
+            smol::block_on(serve(&receiver, &Rc::new(client), &Rc::new(for_rights)));
         };
         thread::Builder::new().name("hooks".to_owned()).spawn(run)?;
         Ok(WebhookSender { commands })
@@ -121,13 +124,15 @@ pub(crate) fn download(url: &str, body_max: usize, timeout: Duration) -> Result<
 /// The requests in flight.
 type Tasks = Rc<RefCell<BTreeMap<(ShardId, CallId), Task<()>>>>;
 
-async fn serve(commands: &Receiver<Command>, client: &Rc<Client>) {
+/// Requests for rights have a client of their own, so they use no proxy and never wait for the lookups of webhooks.
+async fn serve(commands: &Receiver<Command>, client: &Rc<Client>, for_rights: &Rc<Client>) {
     let (executor, tasks) = (LocalExecutor::new(), Tasks::default());
     let receive_commands = async {
         while let Ok(command) = commands.recv().await {
             match command {
                 Command::Send { from, call, request, notifier } => {
-                    let (client, others) = (client.clone(), tasks.clone());
+                    let (client, others) =
+                        (if call.is_authorization() { for_rights } else { client }.clone(), tasks.clone());
                     let task = executor.spawn(async move {
                         let timed_out = async {
                             Timer::after(CALL_TIMEOUT).await;
@@ -148,7 +153,7 @@ async fn serve(commands: &Receiver<Command>, client: &Rc<Client>) {
             }
         }
     };
-    executor.run(or(receive_commands, client.evict_idle())).await;
+    executor.run(or(receive_commands, or(client.evict_idle(), for_rights.evict_idle()))).await;
 }
 
 /// The state that all requests share.

@@ -118,6 +118,7 @@ const OTHER_ROUTES: &[&str] = &[
     "/backup",
     "/log-level",
     "/revocations",
+    "/rechecks",
     "/namespaces",
     "/pusher/apps",
     "/pusher/apps/{app}/channels",

@@ -1,0 +1,136 @@
+//! Asks the application's backend for rights, and rechecks them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::auth::answer::{Answers, BackendError, Scope};
+use crate::auth::grant::{Denied, Intent};
+use crate::auth::identity::Identity;
+use crate::auth::tokens::May;
+use crate::base::id::{ConnId, GATE, Life};
+use crate::broker::Broker;
+use crate::broker::interface::{Key, Tag};
+use crate::broker::rights::{Hold, Holder};
+use crate::context::Cx;
+use crate::model::name::{ChannelName, ChannelRef};
+use crate::peer_message::Unicast;
+use crate::peer_message::rights::RECHECKS_SINCE;
+use crate::telemetry::metrics::Counter;
+use crate::users::authorization::{self, Decision};
+use crate::users::{Access, Principal};
+
+impl Broker {
+    /// After [`Denied::Unanswered`]. [`Notification::Answered`] follows within eight seconds.
+    pub(crate) fn ask_backend(
+        &mut self,
+        cx: &mut Cx,
+        tag: Tag,
+        identity: &Arc<Identity>,
+        channels: impl IntoIterator<Item = ChannelName>,
+    ) {
+        self.rights.ask(&mut self.shared.bus(cx), tag, identity, channels.into_iter().collect());
+    }
+
+    /// Authorizes with these answers before those of the cache, until this is called with `None`.
+    pub(crate) fn use_answers(&mut self, answers: Option<Arc<Answers>>) {
+        self.rights.use_answers(answers);
+    }
+
+    pub(crate) fn answers_in_use(&self) -> Option<Arc<Answers>> {
+        self.rights.cache().current().cloned()
+    }
+
+    /// Whether the backend decides if a user may do this.
+    pub(crate) fn needs_answer(&self, identity: &Identity, channel: &ChannelName, intent: Intent) -> bool {
+        authorization::decide(&self.namespaces, Some(identity), channel, intent, |_, _| None).is_err()
+    }
+
+    /// Before a refresh: the channels to ask about, or none if the new token has an answer wherever it needs one.
+    pub(crate) fn channels_to_ask(
+        &self,
+        identity: &Identity,
+        in_use: Vec<(ChannelName, Intent)>,
+    ) -> Result<BTreeSet<ChannelName>, BackendError> {
+        let needed = in_use.into_iter().filter(|(channel, intent)| self.needs_answer(identity, channel, *intent));
+        let needed: BTreeSet<ChannelName> = needed.map(|(channel, _)| channel).collect();
+        let (now, mut is_complete) = (self.shared.current().now, true);
+        for channel in &needed {
+            is_complete &= self.rights.cache().get(now, identity, channel).transpose()?.is_some();
+        }
+        Ok(if is_complete { BTreeSet::new() } else { needed })
+    }
+
+    /// A user's rights on a name that need not be a channel's.
+    pub(crate) fn decide(
+        &self,
+        identity: Option<&Identity>,
+        name: &ChannelName,
+        intent: Intent,
+    ) -> Result<Decision, Denied> {
+        let cached = |identity: &Identity, name: &ChannelName| {
+            self.rights.cache().get(self.shared.current().now, identity, name)
+        };
+        authorization::decide(&self.namespaces, identity, name, intent, cached)
+    }
+
+    /// Like [`Broker::authorize_as`], with an answer of the backend that the client holds.
+    pub(crate) fn authorize_held(
+        &self,
+        principal: &Principal,
+        channel: &ChannelRef,
+        intent: Intent,
+        answer: May,
+    ) -> Result<Access, Denied> {
+        let held = |_: &Identity, _: &ChannelName| Some(Ok(answer));
+        authorization::authorize(&self.namespaces, self.shared.current(), principal, channel, intent, held)
+    }
+
+    /// Whether any client of this shard holds an answer.
+    #[inline]
+    pub(crate) fn has_holds(&self) -> bool {
+        !self.rights.holds().is_empty()
+    }
+
+    pub(crate) fn hold(&self, conn: ConnId, subscription: Option<Key>) -> Option<&Hold> {
+        self.rights.holds().get(conn, subscription)
+    }
+
+    /// Replaces the answer that a client holds. [`Broker::activate`] and [`Broker::watch_token`] record that of their grant.
+    #[inline]
+    pub(crate) fn set_hold(&mut self, holder: Holder, hold: Option<Hold>) {
+        match hold {
+            Some(hold) => self.rights.holds_mut().insert(holder, hold),
+            None => self.rights.holds_mut().remove(holder.conn, holder.subscription.map(|tag| tag.key)),
+        }
+    }
+
+    /// Checks a connection's own client with a new JWT, and replaces the answer that it holds. Returns its rights.
+    pub(crate) fn refresh_rights(
+        &mut self,
+        conn: ConnId,
+        identity: &Arc<Identity>,
+        (channel, intent): (ChannelName, Intent),
+        needs: May,
+    ) -> Option<May> {
+        let Decision { may, answer } = self.decide(Some(identity), &channel, intent).ok()?;
+        self.set_hold(conn.into(), answer.map(|answer| Hold { identity: identity.clone(), channel, answer, needs }));
+        Some(may)
+    }
+
+    pub(crate) fn supports_rechecks(&self) -> bool {
+        self.members().iter().all(|(_, member)| member.life.is_none() || member.version >= RECHECKS_SINCE)
+    }
+
+    /// Starts a recheck on the live nodes, and returns them. Each responds with [`BrokerEvent::Rechecked`].
+    pub(crate) fn recheck(&mut self, cx: &mut Cx, key: Key, scope: &Scope) -> BTreeSet<Life> {
+        let bus = &mut self.shared.bus(cx);
+        bus.metrics().increase(Counter::Rechecks, 1);
+        let nodes: BTreeSet<Life> =
+            bus.members().lives().filter(|node| *node == bus.life() || !mutant!(RechecksOnlyHere)).collect();
+        for node in &nodes {
+            let user = scope.user.as_deref().map(str::to_owned);
+            bus.unicast(None, (*node, GATE), Unicast::Recheck(key.0, user, scope.channel.clone()));
+        }
+        nodes
+    }
+}

@@ -1,0 +1,55 @@
+//! The messages with which the shards of a node get rights from the backend, and nodes recheck them.
+
+use std::sync::Arc;
+
+use crate::auth::answer::{Answer, Scope};
+use crate::auth::identity::Identity;
+use crate::base::name::ChannelName;
+use crate::base::time::Time;
+
+/// The first protocol version with [`Unicast::Recheck`](super::Unicast::Recheck).
+pub(crate) const RECHECKS_SINCE: u8 = 7;
+
+/// One channel of a question.
+#[derive(Clone, Debug)]
+pub(crate) struct Query {
+    /// The number of the question on its shard.
+    pub(crate) question: u64,
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) channel: ChannelName,
+    /// When its request must have started. A recheck has no deadline.
+    pub(crate) deadline: Option<Time>,
+}
+
+/// The subscriptions that a recheck has asked about, and those of them that it has ended.
+#[derive(Clone, Copy, Default, Debug, serde::Serialize)]
+pub(crate) struct RecheckCounts {
+    pub(crate) checked: u64,
+    pub(crate) ended: u64,
+}
+
+impl std::ops::AddAssign for RecheckCounts {
+    fn add_assign(&mut self, other: Self) {
+        self.checked = self.checked.saturating_add(other.checked);
+        self.ended = self.ended.saturating_add(other.ended);
+    }
+}
+
+/// A message within a node.
+#[derive(Clone, Debug)]
+pub(crate) enum RightsMessage {
+    /// To shard 0. Each query gets exactly one `Answer`.
+    Ask(Vec<Query>),
+    /// The answer may be reused before `until`.
+    Answer {
+        question: u64,
+        channel: ChannelName,
+        answer: Answer,
+        until: Time,
+    },
+    /// From shard 0: the answers that it has sent before this message are void.
+    Forget,
+    /// The same for one scope. The shard asks again for its subscriptions, and then sends `Rechecked` with this number.
+    Recheck(u64, Scope),
+    Rechecked(u64, RecheckCounts),
+}

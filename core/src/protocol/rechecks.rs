@@ -1,0 +1,102 @@
+//! `POST /rechecks`: makes every node ask the backend again, and responds when all of them have finished.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ::http::StatusCode;
+
+use super::adapter::{Adapter, NodeEvent};
+use super::io::Io;
+use super::request::HttpRequest;
+use crate::api::create::check_content_type;
+use crate::api::problem::Problem;
+use crate::api::rechecks::read_scope;
+use crate::api::{Answer, RETRY_AFTER};
+use crate::base::id::{ChannelId, ConnId, Life};
+use crate::broker::interface::{AdapterId, Key, Notification, Tag};
+use crate::peer_message::rights::RecheckCounts;
+
+pub(super) const ID: AdapterId = AdapterId(16);
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+struct Pending {
+    conn: ConnId,
+    /// The nodes that have not finished.
+    nodes: BTreeSet<Life>,
+    counts: RecheckCounts,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Rechecks {
+    pending: BTreeMap<Key, Pending>,
+}
+
+fn unconfirmed() -> Problem {
+    Problem::new(StatusCode::GATEWAY_TIMEOUT, "Not all nodes have confirmed the recheck. It is safe to repeat.")
+}
+
+impl Rechecks {
+    /// The caller has checked the API token, and that the node serves.
+    pub(super) fn start(&mut self, io: &mut Io, request: &HttpRequest) -> Result<(), Problem> {
+        check_content_type(&request.head.headers)?;
+        let scope = read_scope(request.body)?;
+        if !io.broker.supports_rechecks() {
+            let detail = "A node of the cluster runs an older version without rechecks. Retry after all nodes have been \
+                          upgraded.";
+            return Err(Problem::unavailable(detail, RETRY_AFTER));
+        }
+        let key = io.broker.next_key(&mut io.cx);
+        io.defer(request.stream, Tag { adapter: ID, key }, ChannelId::NONE, io.cx.now + TIMEOUT);
+        let nodes = io.broker.recheck(&mut io.cx, key, &scope);
+        self.pending.insert(key, Pending { conn: request.conn(), nodes, counts: RecheckCounts::default() });
+        Ok(())
+    }
+
+    /// A node has finished. Without `counts`, it has refused the recheck.
+    pub(super) fn on_report(&mut self, io: &mut Io, node: Life, key: Key, counts: Option<RecheckCounts>) {
+        let Some(pending) = self.pending.get_mut(&key).filter(|pending| pending.nodes.contains(&node)) else { return };
+        let Some(counts) = counts else {
+            let problem = Problem::unavailable("Too many rechecks are running. Retry later.", RETRY_AFTER);
+            return self.finish(io, key, Err(problem));
+        };
+        pending.nodes.remove(&node);
+        pending.counts += counts;
+        if pending.nodes.is_empty() {
+            let response = Answer::data("Success: the rights were checked again.", &pending.counts);
+            self.finish(io, key, Ok(response));
+        }
+    }
+
+    fn finish(&mut self, io: &mut Io, key: Key, response: Result<Answer, Problem>) {
+        if let Some(pending) = self.pending.remove(&key) {
+            io.complete(pending.conn, response);
+        }
+    }
+}
+
+impl Adapter for Rechecks {
+    fn on_broker(&mut self, _io: &mut Io, _key: Key, notification: Notification) {
+        debug_assert!(false, "{notification:?} was not requested");
+    }
+
+    fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        for key in self.pending.keys().copied().collect::<Vec<_>>() {
+            match event {
+                // An evicted node closes its clients and forgets its answers.
+                NodeEvent::NodeEnded(node) => self.on_report(io, node, key, Some(RecheckCounts::default())),
+                NodeEvent::LastCall | NodeEvent::Evicted => self.finish(io, key, Err(unconfirmed())),
+                NodeEvent::Draining | NodeEvent::Stopped | NodeEvent::Unavailable => return,
+            }
+        }
+    }
+
+    fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
+        self.finish(io, key, Err(unconfirmed()));
+    }
+
+    fn on_request_cancelled(&mut self, _io: &mut Io, key: Key) {
+        self.pending.remove(&key);
+    }
+}

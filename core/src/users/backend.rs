@@ -1,0 +1,126 @@
+//! The field `authorize` of a namespace, and the requests and responses with which its backend is asked for rights.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::json::Node;
+use super::rules::NOTHING;
+use crate::auth::identity::{Identity, Rights};
+use crate::auth::tokens::May;
+use crate::base::text;
+use crate::base::time::rfc_3339;
+use crate::model::name::ChannelName;
+use crate::settings::AuthorizeSecrets;
+use crate::webhook::{Url, UrlAnswer, UrlRequest, signature};
+
+/// The size limit of a backend's response to a request for rights.
+pub const AUTHORIZE_BYTES_MAX: usize = 64 << 10;
+
+const CACHE_DEFAULT: Duration = Duration::from_secs(60);
+const CACHE_MAX: Duration = Duration::from_secs(3_600);
+/// For how long a refusal is reused at most.
+const REFUSAL_CACHE_MAX: Duration = Duration::from_secs(5);
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
+const TIMEOUT_MAX: Duration = Duration::from_secs(5);
+
+/// Where and how a namespace asks for rights.
+#[derive(Clone, Debug)]
+pub(crate) struct Endpoint {
+    pub(crate) url: Url,
+    pub(crate) timeout: Duration,
+    cache: Duration,
+}
+
+/// What an operator is shown of an [`Endpoint`]. Durations are in milliseconds.
+#[derive(Debug, Serialize)]
+pub(super) struct EndpointSummary<'a> {
+    /// Without its query, which may hold a secret.
+    url: &'a str,
+    cache: u64,
+    timeout: u64,
+}
+
+impl Endpoint {
+    pub(super) fn parse(node: &Node) -> Result<Self, String> {
+        let [url, cache, timeout] = node.fields(["url", "cache", "timeout"])?.map(|it| it.and_then(Node::non_null));
+        let url = url.ok_or_else(|| node.error("the field \"url\" is missing"))?;
+        let duration = |node: Option<Node>, default, range: std::ops::RangeInclusive<Duration>, expected| {
+            let parse = |it: &str| text::duration(it, Duration::from_millis(1)).filter(|it| range.contains(it));
+            node.map_or(Ok(default), |node| node.read(expected, parse))
+        };
+        Ok(Endpoint {
+            url: Url::parse(&url.text()).map_err(|why| url.error(why))?,
+            cache: duration(cache, CACHE_DEFAULT, Duration::ZERO..=CACHE_MAX, "a duration from 0 to \"1h\"")?,
+            timeout: duration(
+                timeout,
+                TIMEOUT_DEFAULT,
+                Duration::from_millis(1)..=TIMEOUT_MAX,
+                "a duration from \"1ms\" to \"5s\"",
+            )?,
+        })
+    }
+
+    /// For how long an answer is reused.
+    pub(crate) fn cache_time(&self, answer: May) -> Duration {
+        if answer == NOTHING { self.cache.min(REFUSAL_CACHE_MAX) } else { self.cache }
+    }
+
+    pub(super) fn summary(&self) -> EndpointSummary<'_> {
+        EndpointSummary {
+            url: self.url.as_str().split('?').next().unwrap_or_default(),
+            cache: self.cache.as_millis() as u64,
+            timeout: self.timeout.as_millis() as u64,
+        }
+    }
+}
+
+/// A signed request for a user's rights. `millis` is the Unix time.
+pub(crate) fn request<'a>(
+    url: &Url,
+    secrets: &AuthorizeSecrets,
+    (id, millis): (String, u64),
+    identity: &Identity,
+    channels: impl Iterator<Item = &'a ChannelName>,
+) -> UrlRequest {
+    let claims = if let Rights::Rules(claims) = identity.rights() { claims } else { &Value::Null };
+    let channels: Vec<&str> = channels.map(ChannelName::as_str).collect();
+    let data = json!({"user": &**identity.user(), "claims": claims, "channels": channels});
+    let body = json!({"type": "authorize", "timestamp": rfc_3339(Duration::from_millis(millis)), "data": data});
+    let (body, seconds) = (body.to_string(), millis / 1_000);
+    let signatures: Vec<String> = secrets.keys().map(|key| signature(&key, &id, seconds, body.as_bytes())).collect();
+    let headers =
+        [("webhook-id", id), ("webhook-timestamp", seconds.to_string()), ("webhook-signature", signatures.join(" "))];
+    UrlRequest { wants_body: true, ..UrlRequest::post(url, &headers, body.as_bytes().into()) }
+}
+
+/// Returns the rights on each of the channels. An error never quotes the response, because clients see it.
+pub(crate) fn read_response<'a>(
+    response: &UrlAnswer,
+    channels: impl Iterator<Item = &'a ChannelName>,
+) -> Result<Vec<May>, String> {
+    match response.status {
+        200 if response.body.len() > AUTHORIZE_BYTES_MAX => return Err("the response exceeds 64 KiB".to_owned()),
+        200 => {}
+        status @ 300..400 => return Err(format!("HTTP status {status}; redirects are not followed")),
+        status => return Err(format!("HTTP status {status}")),
+    }
+    let body: Value = serde_json::from_slice(&response.body).map_err(|_| "the response is not JSON")?;
+    // PHP encodes an empty map as an array.
+    let may = body.get("may").filter(|may| may.is_object() || may.as_array().is_some_and(Vec::is_empty));
+    let may = may.ok_or("the response has no object \"may\"")?;
+    let invalid = || "the rights on a channel must be a list of \"receive\" and \"send\"".to_owned();
+    channels.map(|channel| read_rights(may.get(channel.as_str()).unwrap_or(&Value::Null)).ok_or_else(invalid)).collect()
+}
+
+fn read_rights(words: &Value) -> Option<May> {
+    if words.is_null() {
+        return Some(NOTHING);
+    }
+    words.as_array()?.iter().try_fold(NOTHING, |may, word| match word.as_str()? {
+        "receive" => Some(May { receive: true, ..may }),
+        "send" => Some(May { send: true, ..may }),
+        _ => None,
+    })
+}
