@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 #[cfg(unix)]
+mod backend;
 mod balance;
 #[cfg(target_os = "linux")]
 mod before;
@@ -30,6 +31,7 @@ mod ws;
 use std::time::{Duration, Instant};
 
 #[cfg(unix)]
+pub use backend::Backend;
 pub use balance::Balancer;
 #[cfg(target_os = "linux")]
 pub use before::{BrokenDisk, LateRing};

@@ -146,6 +146,10 @@ scenarios! {
     names {
         names_and_revocations_are_agreed_and_come_back_from_disk
     }
+    rechecks {
+        a_recheck_removes_a_user_on_every_node [quick]
+        a_recheck_is_refused_until_a_released_node_is_upgraded [needs_released]
+    }
     durable {
         a_history_survives_a_kill_and_a_stop [quick]
         subscribers_miss_nothing_through_failovers_and_a_full_restart

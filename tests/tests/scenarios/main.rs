@@ -107,6 +107,9 @@ scenarios! {
         ids_never_collide_however_short
         limits_of_size_have_their_statuses
     }
+    authorize {
+        the_backend_allows_and_refuses_users_and_a_recheck_removes_one
+    }
     hooks {
         dead_receivers_slow_neither_messages_nor_other_hooks [long]
     }

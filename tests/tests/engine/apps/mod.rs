@@ -5,6 +5,7 @@
 
 mod app;
 mod auth;
+mod authorize;
 mod backup;
 mod batch;
 mod closing;
@@ -24,6 +25,7 @@ mod providers;
 mod pusher;
 mod queues;
 mod quotas;
+mod rechecks;
 mod revocations;
 mod signatures;
 mod slow;

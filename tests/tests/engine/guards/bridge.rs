@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use wrs_core::bridge::{Headers, Link, Queue};
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::time::Time;
+use wrs_tests::backend::{AUTHORIZE_SECRET, BOTH, Memberships};
 use wrs_tests::in_memory::{Conn, Node, START};
 use wrs_tests::jwt;
 use wrs_tests::wire::upgrade;
@@ -16,7 +17,8 @@ use super::tunnels::close_code;
 use super::world::{API_TOKEN, request};
 
 const SECRET: &str = "a secret of at least thirty-two bytes";
-const NAMESPACES: &str = r#"WRS_NAMESPACES={"room": {"pattern": "pub-sub", "bridge": "both"}}"#;
+const NAMESPACES: &str =
+    r#"WRS_NAMESPACES={"room": {"pattern": "pub-sub", "bridge": "both", "authorize": {"url": "http://backend"}}}"#;
 const SUBJECT: &str = "wrs.room.1";
 const STEP: Duration = Duration::from_millis(100);
 
@@ -28,6 +30,7 @@ struct Bridged {
     now: Time,
     is_subscribed: bool,
     published: Vec<String>,
+    backend: Memberships,
 }
 
 /// The query of a user who has these rights on all rooms for so many seconds.
@@ -41,22 +44,33 @@ fn member() -> String {
     user(&["receive", "send"], 600)
 }
 
+/// The query of a user whose rights the backend decides on. It knows only Ada.
+fn unlisted(user: &str) -> String {
+    format!("token={}", jwt::sign(SECRET, &json!({"sub": user, "iat": START, "exp": START + 600})))
+}
+
 impl Bridged {
     fn start(settings: &[&str]) -> Bridged {
-        let own = ["WRS_BRIDGE=nats://a", NAMESPACES, &format!("WRS_JWT_SECRET={SECRET}")];
+        let secrets = [format!("WRS_JWT_SECRET={SECRET}"), format!("WRS_AUTHORIZE_SECRET={AUTHORIZE_SECRET}")];
+        let own = ["WRS_BRIDGE=nats://a", NAMESPACES, &secrets[0], &secrets[1]];
         let settings = [&own, settings].concat();
         let variables = settings.iter().map(|it| it.split_once('=').unwrap()).map(|(a, b)| (a.into(), b.into()));
         let (parsed, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
         let mut link = Link::new(options.bridge().unwrap(), &Config { shards: 2, ..parsed.config });
         link.on_connected(Time::ZERO, None);
         let (node, queue, published) = (Node::start(&settings), Queue::default(), Vec::new());
-        Bridged { node, link, queue, now: Time::ZERO, is_subscribed: false, published }
+        let mut backend = Memberships::default();
+        backend.set("ada", "room:1", BOTH);
+        Bridged { node, link, queue, now: Time::ZERO, is_subscribed: false, published, backend }
     }
 
     fn wait(&mut self, time: Duration) {
         for _ in 0..time.as_millis() / STEP.as_millis() {
             self.now = self.now + STEP;
             self.node.advance(STEP);
+            while let Some(call) = self.node.calls.pop_front() {
+                self.node.respond(&call, Ok(self.backend.respond(&call.request)));
+            }
             self.run_link();
         }
     }
@@ -186,6 +200,11 @@ fn check(guard: Guard) -> Option<&'static str> {
         }
         Revocation => drop(cuts_off(&member, 4401, |it| it.manage("POST", "/revocations", r#"{"user":"ada"}"#))),
         Expiry => drop(cuts_off(&user(&["receive", "send"], 2), 4401, |it| it.wait(Duration::from_secs(70)))),
+        BackendRights => refuses_publish(&[], (&unlisted("eve"), ""), 403, (&unlisted("ada"), "")),
+        Recheck => drop(cuts_off(&unlisted("ada"), 4403, |it| {
+            it.backend.set("ada", "room:1", &[]);
+            it.manage("POST", "/rechecks", r#"{"user":"ada"}"#);
+        })),
         ChannelDeletion => {
             let bridged = cuts_off(&member, 4404, |it| it.manage("DELETE", "/channels/room:1", ""));
             assert!(!bridged.is_subscribed);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
+use wrs_tests::backend::BOTH;
 
 use super::gateway::{Gateway, Via};
 use super::transport::Transport;
@@ -23,6 +24,12 @@ pub fn check(guard: Guard, via: Via, sign: Sign) {
         Guard::MayPublish => permission(via, "send", sign),
         Guard::Revocation => token_end(via, sign, |world, path| drop(world.manage("DELETE", path, ""))),
         Guard::Expiry => token_end(via, sign, |world, _| world.wait(2 * SECOND)),
+        Guard::BackendRights => {
+            let mut world = World::with_backend(via, &[]);
+            let (member, outsider) = (world.user("ada", BOTH), world.user("eve", &[]));
+            admission(world, Some(member), &[outsider], sign);
+        }
+        Guard::Recheck => recheck(via, sign),
         Guard::AllowedOrigins => origins(via, "WRS_ALLOWED_ORIGINS", sign),
         Guard::CorsOrigins => origins(via, "WRS_CORS_ORIGINS", sign),
         Guard::SourceAddress => {
@@ -188,6 +195,27 @@ fn token_end(via: Via, sign: Sign, end: impl Fn(&mut World, &str)) {
     assert_blocked(&mut world, returning);
     let has_statuses = via.gateway != Some(Gateway::SocketCluster);
     assert_sign(&world, returning, if has_statuses { Sign::Code(401) } else { Sign::Error(r#""name":"token-"#) });
+    world.wait(35 * SECOND);
+    assert!(delayed.is_none_or(|text| !world.told(OWNER).contains(&text)), "the delayed message was published");
+}
+
+fn recheck(via: Via, sign: Sign) {
+    let mut world = World::with_backend(via, &[SLOW_RATE]);
+    let identity = world.user("ada", BOTH);
+    let client = admitted(&mut world, &identity);
+    let scope = json!({"user": "ada", "channel": world.id()}).to_string();
+    world.manage("POST", "/rechecks", &scope);
+    world.wait(2 * SECOND);
+    assert!(!world.directions(client).contains(&false), "a member is blocked:\n{}", world.told(client));
+
+    let delayed = leave_waiting(&mut world, client);
+    world.user("ada", &[]);
+    world.manage("POST", "/rechecks", &scope);
+    await_batch(&mut world);
+    assert_sign(&world, client, sign);
+    assert_blocked(&mut world, client);
+    let returning = world.connect(&identity);
+    assert_blocked(&mut world, returning);
     world.wait(35 * SECOND);
     assert!(delayed.is_none_or(|text| !world.told(OWNER).contains(&text)), "the delayed message was published");
 }

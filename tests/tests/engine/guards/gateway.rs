@@ -93,7 +93,7 @@ fn grpc_status(code: u16) -> u16 {
     match code {
         504 => 4,
         404 | 4404 => 5,
-        403 => 7,
+        403 | 4403 => 7,
         413 | 429 | 1009 | 1013 => 8,
         503 | 1001 => 14,
         401 | 4401 => 16,
@@ -152,9 +152,9 @@ pub fn cell(guard: Guard, gateway: Gateway) -> Option<Cell> {
             Enforced(Error("HTTP/1.1 503"))
         }
         (Token, SocketCluster) => Enforced(Error("token-invalid")),
-        (MayReceive, SocketCluster) => Enforced(Error("may-not-receive")),
+        (MayReceive | BackendRights, SocketCluster) => Enforced(Error("may-not-receive")),
         (ChannelClients, SocketCluster) => Enforced(Error("too-many-clients")),
-        (ChannelDeletion | Revocation | Expiry, SocketCluster) => Enforced(Error("#kickOut")),
+        (ChannelDeletion | Revocation | Expiry | Recheck, SocketCluster) => Enforced(Error("#kickOut")),
         _ => return None,
     })
 }

@@ -75,6 +75,11 @@ impl World {
         self.native(client, method, &format!("sockjs/0/session{}/{resource}?echo=false", client.0), fields, body)
     }
 
+    /// `None` if the client has a JWT instead.
+    fn channel_token(&self, client: Client) -> Option<&String> {
+        Some(&self.identity_of(client).token).filter(|token| !token.contains('.'))
+    }
+
     fn write_line(&mut self, client: Client, line: &Value) {
         self.node.write(self.conn(client), format!("{line}\n").as_bytes());
     }
@@ -88,7 +93,9 @@ impl World {
                 self.grpc_request(client, "Join", &format!("wrs-channel: {}\r\nwrs-echo: false\r\n", self.id()), &[])
             }
             Json => {
-                if self.has_api_token {
+                if self.channel_token(client).is_none() {
+                    self.write_line(client, &json!({"op": "token", "token": self.identity_of(client).token}));
+                } else if self.has_api_token {
                     self.write_line(client, &json!({"op": "token", "token": self.identity_of(client).api_token}));
                 }
                 return self.gateway_subscribe(client, gateway);
@@ -120,7 +127,7 @@ impl World {
         match gateway {
             None => self.node.write_text(self.conn(client), &operation.to_string()),
             Some(Json) => {
-                let token = &self.identity_of(client).token;
+                let token = self.channel_token(client);
                 self.write_line(
                     client,
                     &json!({"op": "subscribe", "channel": self.id(), "token": token, "echo": false}),
@@ -142,7 +149,7 @@ impl World {
             GrpcAsk => self.send_request(client, &self.grpc_request(client, "Ask", "grpc-timeout: 30S\r\n", &message)),
             GrpcJoin => self.node.write(conn, &message),
             Json => {
-                let token = &self.identity_of(client).token;
+                let token = self.channel_token(client);
                 self.write_line(client, &json!({"op": "publish", "channel": self.id(), "token": token, "data": text}));
             }
             AxonPub => {

@@ -48,6 +48,10 @@ enumerate! {
         MayPublish,
         Revocation,
         Expiry,
+        /// `authorize` in a namespace.
+        BackendRights,
+        /// `POST /rechecks`.
+        Recheck,
         /// `WRS_ALLOWED_ORIGINS`.
         AllowedOrigins,
         /// `WRS_CORS_ORIGINS`.
@@ -106,6 +110,7 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
     const NO_CLIENT: Cell = NotApplicable("the request holds no subscription and is not a client; OpenFiles limits it");
     const NO_TOKENS: Cell = NotApplicable("Pusher has no scoped tokens; a backend terminates a user's connections");
     const NO_CATALOGUE: Cell = NotApplicable("Pusher channels are not created, configured or deleted");
+    const NO_JWT: Cell = NotApplicable("a Pusher app's backend signs each subscription, and no JWT is involved");
     const REST: Cell = NotApplicable("it is a REST request, which CorsOrigins covers");
     const LISTENER: Cell = NotApplicable("a listener has no tokens; SourceAddress decides who may connect");
     const NO_BROWSERS: Cell = NotApplicable("a listener closes every connection that starts like a browser's");
@@ -157,6 +162,18 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             Lines => LISTENER,
             Worker => code(4401),
             Lease => code(401),
+        },
+        BackendRights => match transport {
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Batch
+            | Request | Worker | Lease => code(403),
+            PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_JWT,
+            Lines => LISTENER,
+        },
+        Recheck => match transport {
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | Worker => code(4403),
+            HistoryPoll | QueuePoll | Post | Batch | Request | Lease => code(403),
+            PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_JWT,
+            Lines => LISTENER,
         },
         AllowedOrigins => match transport {
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream | QueuePoll | PusherSocket | PusherStreaming

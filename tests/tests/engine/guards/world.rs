@@ -7,6 +7,7 @@ use md5::{Digest, Md5};
 use serde_json::{Value, json};
 use wrs_core::config::PusherApp;
 use wrs_core::unstable::pusher::sign;
+use wrs_tests::backend::{AUTHORIZE_SECRET, Memberships};
 use wrs_tests::wire::{Piece, Response};
 
 use super::gateway::{Gateway, Via};
@@ -16,6 +17,7 @@ use wrs_tests::in_memory::{Conn, Node, START};
 
 pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const APP: &str = "3:key:secret";
+const JWT_SECRET: &str = "a secret of at least thirty-two bytes";
 const ROOM: &str = "private-room";
 pub const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
                        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
@@ -26,7 +28,7 @@ const STEP: Duration = Duration::from_millis(100);
 /// What a client presents.
 #[derive(Clone)]
 pub struct Identity {
-    /// The channel token, or for Pusher the app as `id:key:secret`.
+    /// The channel token or a JWT, or for Pusher the app as `id:key:secret`.
     pub token: String,
     pub api_token: &'static str,
     pub origin: Option<&'static str>,
@@ -71,6 +73,7 @@ pub struct World {
     /// Whether the owner replies to requests.
     pub owner_replies: bool,
     messages: usize,
+    backend: Memberships,
 }
 
 pub const OWNER: Client = Client(0);
@@ -96,6 +99,31 @@ impl World {
         World::with_client_limit(via, settings, -1)
     }
 
+    /// A world whose channel has a name, and whose namespace asks a backend for rights.
+    pub fn with_backend(via: Via, settings: &[&str]) -> World {
+        let own = [
+            format!("WRS_AUTH_TOKEN={API_TOKEN}"),
+            format!("WRS_JWT_SECRET={JWT_SECRET}"),
+            format!("WRS_AUTHORIZE_SECRET={AUTHORIZE_SECRET}"),
+        ];
+        let namespaces = r#"WRS_NAMESPACES={"room": {"authorize": {"url": "http://backend/authorize"}}}"#;
+        let own = own.each_ref().map(String::as_str);
+        World::new(via, &[settings, &own, &["WRS_AUTH=true", "WRS_AUTH_RESOURCES=manage", namespaces]].concat())
+    }
+
+    /// Sets a user's rights at the backend, and returns an identity with only that user's JWT.
+    pub fn user(&mut self, user: &str, rights: &'static [&'static str]) -> Identity {
+        self.backend.set(user, self.channel.trim_start_matches("/channels/"), rights);
+        let token = wrs_tests::jwt::sign(JWT_SECRET, &json!({"sub": user, "iat": START, "exp": START + 3_600}));
+        Identity { token, api_token: "", ..self.identity() }
+    }
+
+    fn answer_for_backend(&mut self) {
+        while let Some(call) = self.node.calls.pop_front_if(|call| call.id.is_authorization()) {
+            self.node.respond(&call, Ok(self.backend.respond(&call.request)));
+        }
+    }
+
     pub fn with_client_limit(via: impl Into<Via>, settings: &[&str], limit: i64) -> World {
         let via @ Via { transport, gateway } = via.into();
         let app = format!("WRS_PUSHER_APP={APP}");
@@ -103,10 +131,20 @@ impl World {
         let storage = if matches!(transport, Worker | Lease) { "WRS_DATA_DIR=data" } else { "WRS_DATA_DIR=" };
         let node =
             Node::start(&[settings, &[&app, &listen, storage], gateway.and_then(Gateway::setting).as_slice()].concat());
-        let (channel, token, clients) = Default::default();
+        let (channel, token, clients, backend) = Default::default();
         let has_api_token = settings.contains(&"WRS_AUTH=true");
-        let mut world =
-            World { node, transport, via, has_api_token, channel, token, clients, owner_replies: true, messages: 0 };
+        let mut world = World {
+            node,
+            transport,
+            via,
+            has_api_token,
+            channel,
+            token,
+            clients,
+            owner_replies: true,
+            messages: 0,
+            backend,
+        };
         let pattern = match transport {
             QueuePoll => "push-pull",
             Worker | Lease => "work-queue",
@@ -114,8 +152,10 @@ impl World {
             _ => "pub-sub",
         };
         let wanted = json!({"pattern": pattern, "history": transport == HistoryPoll, "clientLimit": limit});
-        let created = world.manage("POST", "/channels", &wanted.to_string());
-        world.channel = format!("/channels/{}", created.text("id").unwrap());
+        let is_named = settings.iter().any(|setting| setting.starts_with("WRS_NAMESPACES="));
+        let (method, path) = if is_named { ("PUT", "/channels/room:1") } else { ("POST", "/channels") };
+        let created = world.manage(method, path, &wanted.to_string());
+        world.channel = if is_named { path.to_owned() } else { format!("/channels/{}", created.text("id").unwrap()) };
         world.token = if transport.is_pusher() { APP.to_owned() } else { created.text("token").unwrap() };
         let owner = Identity { from: [192, 0, 2, 1].into(), ..world.identity() };
         world.add(if transport.is_pusher() { PusherSocket } else { WebSocket }, owner);
@@ -131,6 +171,7 @@ impl World {
         self.node.write(conn, &request(method, &target, "Connection: close\r\n", body));
         // The first work queue has to wait for the store to open.
         for _ in 0..100 {
+            self.answer_for_backend();
             if self.node.response(conn).is_none() {
                 self.node.advance(STEP);
             }
@@ -370,6 +411,7 @@ impl World {
 
     /// Lets clients do what they do on their own: poll again after a successful poll, and reply to requests.
     pub fn react(&mut self) {
+        self.answer_for_backend();
         for client in (0..self.clients.len()).map(Client) {
             while self.should_poll(client) {
                 self.receive(client);
