@@ -19,7 +19,7 @@ struct Fault {
 fn faults() -> Vec<Fault> {
     use wrs_core::unstable::mutation::{self, Mutation};
     use wrs_tests::cluster_sim::{
-        self, attendance, closing, durable, kept, names, present, races, retention, straggler,
+        self, attendance, closing, durable, kept, names, present, races, rechecks, retention, straggler,
     };
     type Run = fn(u64) -> Option<String>;
     let lists: [(&[(Mutation, &str)], Run); 10] = [
@@ -31,6 +31,7 @@ fn faults() -> Vec<Fault> {
         (mutation::OF_FEEDS, |seed| durable::feeds::run(seed).err()),
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),
         (mutation::OF_NAMES, |seed| names::run(seed).err()),
+        (mutation::OF_RECHECKS, |seed| rechecks::run(seed).err()),
         (mutation::OF_RETENTION, |seed| retention::run(seed).err()),
         (mutation::OF_CATALOGUE_PRESENCE, |seed| attendance::run(seed).err()),
     ];

@@ -110,8 +110,12 @@ impl Kept {
 impl State {
     /// A shard calls a URL.
     pub(super) fn url_called(&mut self, (slot, shard): (usize, usize), call: CallId, request: &UrlRequest) {
-        let Some(kept) = &mut self.kept else { return self.model.break_off("a URL is called".to_owned()) };
-        match kept.called(request) {
+        let called = match (&self.backend, &mut self.kept) {
+            (Some(backend), _) => Ok(backend.called(&mut self.random, request)),
+            (None, Some(kept)) => kept.called(request),
+            (None, None) => Err("a URL is called".to_owned()),
+        };
+        match called {
             Ok(Some((delay, outcome))) => {
                 let run = self.nodes[slot].run;
                 self.agenda.after(delay, Event::UrlAnswered { slot, run, shard, call, outcome });

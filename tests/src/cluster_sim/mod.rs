@@ -23,6 +23,7 @@
 //! | `kept`, `hooked` | a run whose readers go on from where they were; hooks among them |
 //! | `retention` | many histories through pauses, restarts, scale-down and memory pressure, over slow links |
 //! | `names` | a run about channel names and revocations |
+//! | `rechecks`, `backend` | a run about rights from the backend |
 //! | `present`, `attendance` | runs about presence, on Pusher's channels and on those of the catalogue |
 //! | `durable`, `storage_thread` | runs about durable histories and work queues; the partition on each node |
 //! | `straggler` | a run in which an older node and a newer channel race for the log |
@@ -31,6 +32,7 @@
 pub mod alone;
 pub mod answers;
 pub mod attendance;
+pub mod backend;
 pub mod closing;
 pub mod crossing;
 pub mod durable;
@@ -50,6 +52,7 @@ pub mod present;
 pub mod probes;
 pub mod program;
 pub mod races;
+pub mod rechecks;
 pub mod replay;
 pub mod retention;
 pub mod rush;

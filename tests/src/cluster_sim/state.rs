@@ -17,6 +17,7 @@ use wrs_core::unstable::id::ChannelId;
 use wrs_core::wire::backlog::{Backlog, Held};
 
 use super::attendance::Attendance;
+use super::backend::Backend;
 use super::kept::Kept;
 use super::model::Model;
 use super::net::{Chunk, End, Sock, Wire};
@@ -344,6 +345,8 @@ pub struct State {
     pub bandwidth: Option<u64>,
     /// The history of the run's channel, if it is about one.
     pub kept: Option<Box<Kept>>,
+    /// The backend of a run about rights.
+    pub backend: Option<Backend>,
     /// A presence channel whose clients come and go, in runs that are about that.
     pub present: Option<Box<Present>>,
     /// The users of a run about presence on channels of the catalogue.

@@ -105,6 +105,7 @@ impl World {
                 link_bytes: 0,
                 bandwidth: None,
                 kept: None,
+                backend: None,
                 present: None,
                 attendance: None,
                 recorded: Default::default(),

@@ -10,4 +10,5 @@ mod node_simulation;
 mod presence_simulation;
 mod raft_exhaustive;
 mod raft_simulation;
+mod recheck_simulation;
 mod retention_simulation;

@@ -1,0 +1,299 @@
+//! Rights from the backend that are withdrawn while their users connect, the backend is slow or fails, and a node fails.
+//!
+//! No message that is published after a recheck has succeeded reaches a user whose right it has withdrawn, on an old connection or a
+//! new one. A user who keeps the right is never refused.
+
+use serde_json::{Value, json};
+use wrs_core::config::{Auth, Config, HostFacts, Options, Rules, Secret};
+use wrs_core::unstable::codec::deflate::Inflate;
+
+use super::backend::Backend;
+use super::plan::{Aim, Forming, Nemesis, Plan, UNIX_START, pick};
+use super::world::World;
+use crate::backend::{AUTHORIZE_SECRET, BOTH};
+use crate::jwt;
+use crate::sim::{MILLI, Partition, Random, SECOND};
+use crate::wire::{Piece, Stream, upgrade};
+
+const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
+const JWT_SECRET: &str = "a secret of at least thirty-two bytes";
+const ROUNDS: usize = 3;
+/// The first loses the right, and the second keeps it.
+const USERS: [&str; 2] = ["ada", "bob"];
+/// The clients that connect before a recheck, and those that race with it.
+const EARLY: usize = 6;
+const RACERS: u64 = 16;
+const RESPONSE_TIMEOUT: u64 = 15 * SECOND;
+const HEALING_TIMEOUT: u64 = 60 * SECOND;
+/// How often a request is sent before it must have succeeded.
+const ATTEMPTS_MAX: usize = 100;
+/// The text of the messages that are published after a recheck.
+const SECRET_TEXT: &str = "for members only";
+
+/// A status and its JSON body. The status is 0 if there was no response.
+type Reply = (u16, Value);
+
+struct Client {
+    user: &'static str,
+    conn: usize,
+}
+
+struct Run {
+    world: World,
+    channel: String,
+    clients: Vec<Client>,
+    ended: u64,
+}
+
+fn pieces(world: &World, conn: usize) -> Vec<Piece> {
+    let (mut stream, mut inflate) = (Stream::default(), Inflate::new());
+    stream.feed(&world.state.recorded[&conn]);
+    std::iter::from_fn(|| stream.next(&mut inflate).expect("the node sends valid HTTP and WebSocket")).collect()
+}
+
+impl Run {
+    fn backend(&mut self) -> &mut Backend {
+        self.world.state.backend.as_mut().expect("the run has a backend")
+    }
+
+    fn any_node(&mut self) -> usize {
+        let running = self.world.state.up();
+        pick(&mut self.world.state.random, &running)
+    }
+
+    fn open(&mut self, slot: usize, request: String) -> Option<usize> {
+        let conn = self.world.connect(slot, true)?;
+        self.world.state.recorded.insert(conn, Vec::new());
+        self.world.state.program_sends(conn, request.into_bytes());
+        Some(conn)
+    }
+
+    /// Subscribes over any transport. Tokens with the same `serial` share their answers.
+    fn subscribe(&mut self, slot: usize, user: &'static str, serial: u64) {
+        let claims = json!({"sub": user, "iat": UNIX_START, "exp": UNIX_START + 86_400, "jti": serial});
+        let (token, channel) = (jwt::sign(JWT_SECRET, &claims), &self.channel);
+        let request = match self.world.state.random.below(3) {
+            0 => upgrade(&format!("/channels/{channel}/connect?token={token}"), ""),
+            1 => upgrade(&format!("/connect?channels={channel}&token={token}"), ""),
+            _ => format!("GET /stream?channels={channel}&token={token} HTTP/1.1\r\nHost: a\r\n\r\n"),
+        };
+        let conn = self.open(slot, request);
+        self.clients.extend(conn.map(|conn| Client { user, conn }));
+    }
+
+    fn subscribe_anyone(&mut self, tokens: u64) {
+        let slot = self.any_node();
+        let random = &mut self.world.state.random;
+        let (user, serial) = (USERS[usize::from(random.below(4) == 0)], random.below(tokens));
+        self.subscribe(slot, user, serial);
+    }
+
+    fn post(&mut self, slot: usize, path: &str, body: &str) -> Option<usize> {
+        let length = body.len();
+        self.open(
+            slot,
+            format!("POST {path}?auth={API_TOKEN} HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}"),
+        )
+    }
+
+    fn hang_up(&mut self, conn: usize) {
+        if self.world.state.model.clients[conn].lasts() {
+            self.world.state.hang_up(conn);
+        }
+    }
+
+    fn reply(&mut self, conn: Option<usize>) -> Reply {
+        let Some(conn) = conn else { return (0, Value::Null) };
+        self.world.pass_until(RESPONSE_TIMEOUT, |world| {
+            !world.state.model.clients[conn].lasts() || !pieces(world, conn).is_empty()
+        });
+        self.hang_up(conn);
+        match pieces(&self.world, conn).pop() {
+            Some(Piece::Answer(it)) => (it.status, serde_json::from_slice(&it.body).unwrap_or_default()),
+            _ => (0, Value::Null),
+        }
+    }
+
+    /// Repeats a request on other nodes until it succeeds. Returns the node and the response.
+    fn complete(&mut self, mut sent: (usize, Option<usize>), path: &str, body: &str) -> Result<(usize, Value), String> {
+        for _ in 0..ATTEMPTS_MAX {
+            match self.reply(sent.1) {
+                (200, response) => return Ok((sent.0, response)),
+                (0 | 503 | 504, _) => self.world.pass(500 * MILLI),
+                reply => return Err(format!("POST {path} got {reply:?}")),
+            }
+            let slot = self.any_node();
+            sent = (slot, self.post(slot, path, body));
+        }
+        Err(format!("POST {path} never succeeds"))
+    }
+
+    fn publish(&mut self, slot: usize) -> Result<(), String> {
+        let path = format!("/channels/{}/messages", self.channel);
+        let conn = self.post(slot, &path, SECRET_TEXT);
+        self.complete((slot, conn), &path, SECRET_TEXT).map(drop)
+    }
+
+    fn fail_a_node(&mut self) {
+        let victim = self.any_node();
+        let random = &mut self.world.state.random;
+        let (kind, is_silent, span) = (random.below(6), random.coin(), random.below(8 * SECOND));
+        if kind < 3 {
+            self.world.trouble(&[victim]);
+        }
+        match kind {
+            0 => self.world.state.network.partition(&Partition::Isolate(victim)),
+            1 => self.world.stop(victim, is_silent, is_silent),
+            2 => self.world.pause_for(victim, span),
+            _ => {}
+        }
+    }
+
+    /// Holds up a shard, so that subscriptions wait for their admission.
+    fn delay_a_shard(&mut self) {
+        let slot = self.any_node();
+        let state = &mut self.world.state;
+        let (shard, lag) = (state.random.below(state.nodes[slot].desks.len() as u64), state.random.below(60 * MILLI));
+        self.world.hang_until(slot, shard as usize, self.world.state.now() + lag);
+    }
+
+    /// Withdraws the right among connecting clients. Returns the node that has confirmed that.
+    fn withdraw(&mut self) -> Result<usize, String> {
+        let (channel, random) = (self.channel.clone(), &mut self.world.state.random);
+        let scopes =
+            [json!({"user": USERS[0]}), json!({"channel": channel}), json!({"user": USERS[0], "channel": channel})];
+        let scope = scopes[random.below(3) as usize].to_string();
+        let (withdraws_at, spread) = (random.below(RACERS), pick(random, &[MILLI / 4, MILLI, 10 * MILLI]));
+        let mut sent = (0, None);
+        for number in 0..RACERS {
+            if number + 3 == withdraws_at {
+                self.delay_a_shard();
+            }
+            if number == withdraws_at {
+                self.fail_a_node();
+                self.backend().memberships.set(USERS[0], &channel, &[]);
+                let slot = self.any_node();
+                sent = (slot, self.post(slot, "/rechecks", &scope));
+            }
+            self.subscribe_anyone(4);
+            let pause = self.world.state.random.below(spread);
+            self.world.pass(pause);
+        }
+        let (slot, response) = self.complete(sent, "/rechecks", &scope)?;
+        self.ended += response["data"]["ended"].as_u64().ok_or_else(|| format!("a recheck returns {response}"))?;
+        Ok(slot)
+    }
+
+    fn heal(&mut self) -> Result<(), String> {
+        self.world.state.network.mend();
+        self.world.state.release();
+        for slot in 0..self.world.state.plan.nodes {
+            if !self.world.state.is_up(slot) {
+                self.world.start(slot);
+            }
+        }
+        self.world.become_whole(HEALING_TIMEOUT)
+    }
+
+    fn round(&mut self, round: usize) -> Result<(), String> {
+        let random = &mut self.world.state.random;
+        let channel = format!("{}:{round}", pick(random, &["room", "log"]));
+        let (delay_max, fails) = (pick(random, &[MILLI, 20 * MILLI, 400 * MILLI]), random.below(4) == 0);
+        let backend = self.backend();
+        (backend.delay_max, backend.fails) = (delay_max, fails);
+        USERS.iter().for_each(|user| backend.memberships.set(user, &channel, BOTH));
+        self.channel = channel;
+        (0..EARLY).for_each(|_| self.subscribe_anyone(2));
+        self.world.pass(SECOND);
+
+        let slot = self.withdraw()?;
+        self.publish(slot)?;
+        self.heal()?;
+        (self.backend().delay_max, self.backend().fails) = (MILLI, false);
+        // Requests that the backend has left without a response time out, and each user has its whole burst again.
+        self.world.pass(3 * SECOND);
+        let first_late = self.clients.len();
+        for slot in self.world.state.up() {
+            (0..4).for_each(|serial| self.subscribe(slot, USERS[0], serial));
+            self.subscribe(slot, USERS[1], 0);
+        }
+        self.world.pass(500 * MILLI);
+        let slot = self.any_node();
+        self.publish(slot)?;
+        self.world.pass(500 * MILLI);
+        self.verify(first_late)
+    }
+
+    /// The clients from `first_late` on have connected to a healthy cluster.
+    fn verify(&mut self, first_late: usize) -> Result<(), String> {
+        for (index, Client { user, conn }) in std::mem::take(&mut self.clients).into_iter().enumerate() {
+            let text = String::from_utf8_lossy(&self.world.state.recorded[&conn]).into_owned();
+            let is_refused = ["may-not-", "\"code\":4403", "no longer allows"].iter().any(|sign| text.contains(sign));
+            let why = match (user == USERS[1], text.contains(SECRET_TEXT)) {
+                (false, true) => Some("has received a message after its recheck"),
+                (true, _) if is_refused => Some("was refused although the backend allows it"),
+                (true, false) if index >= first_late => Some("receives nothing"),
+                (false, false) if index >= first_late && !is_refused => Some("is not refused"),
+                _ => None,
+            };
+            if let Some(why) = why {
+                return Err(format!("{user} {why}, on connection {conn}: {text}"));
+            }
+            self.hang_up(conn);
+        }
+        Ok(())
+    }
+}
+
+fn options() -> Result<Options, String> {
+    let authorize = json!({"url": "http://backend/authorize", "cache": "1h"});
+    let namespaces = json!({
+        "room": {"pattern": "pub-sub", "authorize": authorize},
+        "log": {"pattern": "pub-sub", "history": true, "authorize": authorize},
+    });
+    let variables = [
+        ("WRS_AUTH", "true"),
+        ("WRS_AUTH_TOKEN", API_TOKEN),
+        ("WRS_AUTH_RESOURCES", "manage"),
+        ("WRS_JWT_SECRET", JWT_SECRET),
+        ("WRS_AUTHORIZE_SECRET", AUTHORIZE_SECRET),
+        ("WRS_NAMESPACES", &namespaces.to_string()),
+    ];
+    let parsed =
+        Options::parse_os([], variables.map(|(name, value)| (name.into(), value.into())), &HostFacts::default());
+    parsed.map(|(_, options)| options).map_err(|error| error.to_string())
+}
+
+fn plan(seed: u64, root: &Random) -> Result<Plan, String> {
+    let random = &mut root.branch(7);
+    let aim = Aim { lag_us: pick(random, &[0, 0, 4_000]), ..Aim::default() };
+    let mut plan = Plan::of(seed, aim, &mut root.branch(1));
+    plan.nodes = pick(random, &[3, 3, 4]);
+    plan.slots = plan.nodes;
+    plan.shards = (0..plan.slots).map(|_| pick(random, &[1, 2, 3])).collect();
+    plan.drift_ppm = (0..plan.slots).map(|_| random.below(20_001) as i32 - 10_000).collect();
+    (plan.memory, plan.forming, plan.nemesis) = (random.coin(), Forming::Seeds, Nemesis::default());
+    // The simulator's own requests have no token.
+    let rules = Rules::parse("DELETE:/reset").map_err(|error| error.to_string())?;
+    let auth = Some(Auth { token: Secret::new(API_TOKEN), rules });
+    plan.config = Config { auth, channels_max: 1_000, clients_max: 1_000, ..plan.config };
+    plan.options = Some(options()?);
+    Ok(plan)
+}
+
+/// Runs one seed. Returns the number of subscriptions that rechecks have ended.
+///
+/// # Errors
+/// The first promise that was broken.
+pub fn run(seed: u64) -> Result<u64, String> {
+    let root = Random::new(seed);
+    let mut run =
+        Run { world: World::of(plan(seed, &root)?, &root), channel: String::new(), clients: Vec::new(), ended: 0 };
+    run.world.state.backend = Some(Backend::default());
+    run.world.form();
+    let result = (0..ROUNDS).try_for_each(|round| run.round(round));
+    match run.world.state.model.broken.clone().or(result.err()) {
+        Some(why) => Err(format!("seed {seed} at {:.3} s: {why}", run.world.state.now() as f64 / 1e9)),
+        None => Ok(run.ended),
+    }
+}
