@@ -10,6 +10,7 @@ pub mod node;
 pub mod relay;
 pub mod report;
 pub mod rest;
+pub mod rights;
 mod tls;
 pub mod wire;
 
@@ -47,12 +48,15 @@ impl Case {
 
 /// All cases, in the order of the table.
 pub fn cases() -> impl Iterator<Item = &'static Case> {
-    wire::CASES.iter().chain(rest::CASES).chain(backend::CASES).chain(relay::CASES)
+    wire::CASES.iter().chain(rest::CASES).chain(backend::CASES).chain(rights::CASES).chain(relay::CASES)
 }
 
 /// A case, the one that it is compared with, and the most that its instructions may be of the other's.
-pub const RATIOS: &[(&str, &str, f64)] =
-    &[(rest::GET_MANY, rest::GET_ONE, 1.10), (rest::POST_MANY, rest::POST_FEW, 1.10)];
+pub const RATIOS: &[(&str, &str, f64)] = &[
+    (rest::GET_MANY, rest::GET_ONE, 1.10),
+    (rest::POST_MANY, rest::POST_FEW, 1.10),
+    (rights::BY_BACKEND, rights::BY_RULE, 1.10),
+];
 
 /// What a unit of a case took in memory.
 #[derive(Clone, Copy, Debug)]

@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 use wrs_core::action::{Actions, Over, Store};
 use wrs_core::boot::Boot;
 use wrs_core::config::Config;
-use wrs_core::config::NodeAddress;
-use wrs_core::host::{Host, PeerMessage, perform};
+use wrs_core::config::{NodeAddress, Options};
+use wrs_core::host::{CallId, Host, PeerMessage, UrlAnswer, UrlRequest, perform};
 use wrs_core::id::{ConnId, DialId, ShardId};
 use wrs_core::input::Input;
 use wrs_core::shard::Shard;
@@ -72,6 +72,8 @@ struct Hands {
     marked: Vec<bool>,
     mail: VecDeque<(ShardId, PeerMessage)>,
     sends: u64,
+    /// The outgoing requests without a response.
+    calls: Vec<CallId>,
 }
 
 impl Hands {
@@ -128,6 +130,10 @@ impl Host for Hands {
 
     fn resolve(&mut self, _: String) {}
 
+    fn call_url(&mut self, call: CallId, _: UrlRequest) {
+        self.calls.push(call);
+    }
+
     fn store(&mut self, _: Store) {}
 
     fn fail(&mut self, _: String) {}
@@ -157,11 +163,16 @@ impl Node {
 
     /// A node with these settings.
     pub fn of(config: Config) -> Self {
+        Self::with_options(config, None)
+    }
+
+    /// Likewise, with the settings that only options have.
+    pub fn with_options(config: Config, options: Option<&Options>) -> Self {
         let (shards, config) = (config.shards, Arc::new(config));
         let read = vec![0; config.read_buffer_bytes];
         let boot = Boot::new(config, [7; 32], PORT, None);
         let side = |here| Side {
-            shard: Shard::new(ShardId(here), boot.clone()),
+            shard: options.into_iter().fold(Shard::new(ShardId(here), boot.clone()), Shard::with_options),
             actions: Actions::new(),
             hands: Hands::default(),
         };
@@ -206,6 +217,15 @@ impl Node {
         }
         self.tell(shard, Input::Opened { conn: id, from: FROM });
         Conn { shard, id }
+    }
+
+    /// Responds to all outgoing requests of shard 0 with this body.
+    pub fn respond_to_calls(&mut self, body: &str) {
+        while let Some(call) = self.sides.first_mut().and_then(|side| side.hands.calls.pop()) {
+            let answer = Ok(UrlAnswer { status: 200, retry_after: None, body: body.into() });
+            self.tell(0, Input::UrlAnswered { call, answer });
+            self.finish_turn();
+        }
     }
 
     /// The other end is gone.
@@ -402,7 +422,7 @@ pub fn connect_request(channel: &Channel, query: &str, fields: &str) -> Vec<u8> 
     upgrade_request(&format!("/channels/{id}/connect?token={token}{query}"), fields)
 }
 
-fn upgrade_request(target: &str, fields: &str) -> Vec<u8> {
+pub(super) fn upgrade_request(target: &str, fields: &str) -> Vec<u8> {
     format!(
         "GET {target} HTTP/1.1\r\nHost: 127.0.0.1:8080\r\nUpgrade: websocket\r\n\
          Connection: Upgrade\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n{fields}\r\n"
