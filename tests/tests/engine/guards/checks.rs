@@ -22,6 +22,7 @@ pub fn check(guard: Guard, via: Via, sign: Sign) {
         Guard::Token => token(via, sign),
         Guard::MayReceive => permission(via, "receive", sign),
         Guard::MayPublish => permission(via, "send", sign),
+        Guard::Feed => feed(via, sign),
         Guard::Revocation => token_end(via, sign, |world, path| drop(world.manage("DELETE", path, ""))),
         Guard::Expiry => token_end(via, sign, |world, _| world.wait(2 * SECOND)),
         Guard::BackendRights => {
@@ -146,6 +147,17 @@ fn permission(via: Via, right: &str, sign: Sign) {
         assert_eq!(delivered, is_allowed, "{}", world.told(client));
         assert_sign(&world, client, if is_allowed { Sign::Silent } else { sign });
     }
+}
+
+/// A client with every right cannot publish, while the feed's own records reach its subscriber.
+fn feed(via: Via, sign: Sign) {
+    let mut world = World::with_feed(via);
+    let client = world.connect(&world.identity());
+    assert!(!world.delivers(client, OWNER), "{}", world.told(client));
+    assert_sign(&world, client, sign);
+    world.manage("POST", "/channels/source:1/messages", "from a source");
+    world.wait(SECOND);
+    assert!(world.told(OWNER).contains("from a source"));
 }
 
 /// The rate in worlds that use [`leave_waiting`].

@@ -133,7 +133,9 @@ pub fn cell(guard: Guard, gateway: Gateway) -> Option<Cell> {
             NotApplicable("a listener closes a connection that starts like a browser's")
         }
         (SourceAddress, Json) => Enforced(Disconnected),
-        (MayReceive | MayPublish, AxonPub | AxonSub) => NotApplicable("the port's socket type has one direction"),
+        (MayReceive | MayPublish | Feed, AxonPub | AxonSub) => {
+            NotApplicable("the port's socket type has one direction")
+        }
         (MessageRate | MessageSize | ClientMemory, AxonSub) => NotApplicable("the socket cannot publish"),
         (SendBuffer | NodeUnsent, AxonPub) => NotApplicable("the socket cannot subscribe"),
         (NodeUnsent, SockJsPolling) => NotApplicable("a session's queue counts towards WRS_CLIENT_MEMORY"),

@@ -46,6 +46,8 @@ enumerate! {
         Token,
         MayReceive,
         MayPublish,
+        /// The channel is a feed, which only the relay writes.
+        Feed,
         Revocation,
         Expiry,
         /// `authorize` in a namespace.
@@ -154,6 +156,13 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
             Lines => Enforced(Error("may-not-send")),
             Worker | Lease => RECEIVES_ONLY,
+        },
+        Feed => match transport {
+            WebSocket | Connect | Lines => Enforced(Error("is a feed")),
+            Post | Batch => code(409),
+            Request => NotApplicable("a feed takes no requests, because it is a history or a work queue"),
+            PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_CATALOGUE,
+            Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Worker | Lease => RECEIVES_ONLY,
         },
         Revocation | Expiry => match transport {
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream => code(4401),

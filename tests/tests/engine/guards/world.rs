@@ -23,6 +23,7 @@ pub const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebS
                        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 /// The permissions of each listener.
 const LISTENERS: [&str; 3] = ["send,receive", "send", "receive"];
+const SOURCES: &str = r#"WRS_NAMESPACES={"source": {"pattern": "pub-sub", "history": true}}"#;
 const STEP: Duration = Duration::from_millis(100);
 
 /// What a client presents.
@@ -111,6 +112,12 @@ impl World {
         World::new(via, &[settings, &own, &["WRS_AUTH=true", "WRS_AUTH_RESOURCES=manage", namespaces]].concat())
     }
 
+    /// A world whose channel is a feed of the namespace `source`.
+    pub fn with_feed(via: Via) -> World {
+        let token = format!("WRS_AUTH_TOKEN={API_TOKEN}");
+        World::new(via, &["WRS_AUTH=true", "WRS_AUTH_RESOURCES=manage", &token, SOURCES])
+    }
+
     /// Sets a user's rights at the backend, and returns an identity with only that user's JWT.
     pub fn user(&mut self, user: &str, rights: &'static [&'static str]) -> Identity {
         self.backend.set(user, self.channel.trim_start_matches("/channels/"), rights);
@@ -151,7 +158,9 @@ impl World {
             Request => "req-repl",
             _ => "pub-sub",
         };
-        let wanted = json!({"pattern": pattern, "history": transport == HistoryPoll, "clientLimit": limit});
+        let feed = settings.contains(&SOURCES).then(|| json!({"channels": "source:*"}));
+        let has_history = transport == HistoryPoll || feed.is_some();
+        let wanted = json!({"pattern": pattern, "history": has_history, "clientLimit": limit, "feed": feed});
         let is_named = settings.iter().any(|setting| setting.starts_with("WRS_NAMESPACES="));
         let (method, path) = if is_named { ("PUT", "/channels/room:1") } else { ("POST", "/channels") };
         let created = world.manage(method, path, &wanted.to_string());
