@@ -19,5 +19,6 @@ export default [
   { linterOptions: { reportUnusedDisableDirectives: 'error' }, rules },
   { files: ['core/src/web/wrs.js', 'examples/**/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES) } },
   { files: ['core/src/web/console/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES, IN_CONSOLE) } },
+  { files: ['clients/js/backend/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_NODE, ['Request', 'performance']) } },
   { files: ['**/*.mjs', 'eslint.config.mjs'], languageOptions: { globals: globals(EVERYWHERE, IN_PAGES, IN_NODE) } },
 ];

@@ -59,7 +59,8 @@ test('the package of the client is built, installed, and runs without a browser'
   try {
     const npm = (...args) => execFileSync('npm', args, { cwd: folder, encoding: 'utf8', stdio: ['ignore', 'pipe', 'inherit'] });
     const [{ filename, files }] = JSON.parse(npm('pack', '--json', fileURLToPath(new URL('../../clients/js', import.meta.url))));
-    assert.deepEqual(files.map((file) => file.path).sort(), ['LICENSE-APACHE', 'LICENSE-MIT', 'README.md', 'package.json', 'wrs.d.ts', 'wrs.js']);
+    const forBrowsers = files.map((file) => file.path).filter((path) => !path.startsWith('backend/'));
+    assert.deepEqual(forBrowsers.sort(), ['LICENSE-APACHE', 'LICENSE-MIT', 'README.md', 'package.json', 'wrs.d.ts', 'wrs.js']);
     npm('install', '--offline', '--no-audit', '--no-fund', `./${filename}`);
     const script = `import { join } from 'wrs-client';
       const channel = join(process.argv[1]);

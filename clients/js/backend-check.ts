@@ -1,0 +1,5 @@
+// This file is type-checked but never run. It fails if the backend's code lacks something that its types declare.
+import * as code from './backend/index.js';
+import type * as declared from 'wrs-client/backend';
+
+code satisfies typeof declared;

@@ -1,0 +1,133 @@
+// Follows a channel across lost connections, and keeps the occupancy of a feed current.
+import { createEvent, parseEvent } from './events.js';
+import { Backoff, RelayError, channelPath, sleep, temporary, warn } from './http.js';
+
+/** @import { Http } from './http.js' */
+/** @import { Event, Occupancy } from './types.js' */
+
+// A third of the read timeout, which therefore detects a dead connection.
+const HEARTBEAT = '5s';
+const OCCUPANCY_PAGE = '1000';
+const FINAL_CODES_FROM = 4400;
+const STREAM_CLOSED = 4410;
+
+/**
+ * With `resync`, adds such an event at the start and after every gap in the channel itself.
+ * @param {Http} http @param {string} channel @param {{ since: string, stop?: AbortSignal, resync?: boolean }} options
+ * @returns {AsyncGenerator<Event, void>}
+ */
+export async function* follow(http, channel, { since, stop, resync }) {
+  let backoff = new Backoff();
+  /** @type {string | null} */
+  let cursor = null;
+  let hasOpened = false;
+  while (!stop?.aborted) {
+    const query = new URLSearchParams({ since: cursor ?? since, heartbeat: HEARTBEAT });
+    try {
+      for await (const line of http.stream(`${channelPath(channel, 'stream')}?${query}`, stop)) {
+        if (stop?.aborted) return;
+        const frame = JSON.parse(line);
+        if ('cursor' in frame) cursor = frame.cursor;
+        const isFirst = frame.event === 'open' && !hasOpened;
+        let isGap = frame.event === 'gap' || frame.resume === 'gap';
+        let { lost } = frame;
+        if (!frame.event) {
+          yield logged(channel, parseEvent(frame));
+        } else if (frame.event === 'open') {
+          // Without a history, nobody knows what was published meanwhile.
+          if (hasOpened && cursor === null) [isGap, lost] = [true, null];
+          [backoff, hasOpened] = [new Backoff(), true];
+        } else if (frame.event === 'close' && frame.code === STREAM_CLOSED) {
+          yield createEvent('closed', { cursor });
+          return;
+        } else if (frame.event === 'close') {
+          throw new RelayError(`The server closed the subscription with code ${frame.code}.`, frame.code >= FINAL_CODES_FROM ? frame.code - 4000 : 503);
+        }
+        if (isGap) yield logged(channel, createEvent('gap', { cursor, lost }));
+        if (resync && (isFirst || isGap)) yield createEvent('resync', { cursor });
+      }
+      throw new RelayError('The server ended the stream.', 0, 'no-response');
+    } catch (caught) {
+      const error = temporary(caught);
+      if (!stop?.aborted) warn(`Reconnecting to ${channel}: ${error.message}`);
+      await sleep(backoff.after(error), stop);
+    }
+  }
+}
+
+/** @param {string} channel @param {Event} event */
+function logged(channel, event) {
+  if (event.kind === 'gap') warn(`Missed ${event.lost ?? 'some'} messages of ${event.source?.channel ?? channel}.`);
+  return event;
+}
+
+/** @param {Http} http @param {string} feed @param {AbortSignal} [stop] */
+export async function loadOccupancy(http, feed, stop) {
+  /** @type {Occupancy} */
+  const occupancy = new Map();
+  const query = new URLSearchParams({ limit: OCCUPANCY_PAGE });
+  for (;;) {
+    const page = await http.request('GET', `${channelPath(feed, 'occupancy')}?${query}`, undefined, { stop });
+    for (const { channel, user, info = null } of page.data) {
+      const users = occupancy.get(channel) ?? new Map();
+      occupancy.set(channel, user === null ? users : users.set(user, info));
+    }
+    if (page.next === null) return occupancy;
+    query.set('after', page.next);
+  }
+}
+
+export class Feed {
+  #http;
+  #name;
+  #options;
+  /** @type {Occupancy} */
+  #occupancy = new Map();
+
+  /** @param {Http} http @param {string} name @param {{ since: string, stop?: AbortSignal }} options */
+  constructor(http, name, options) {
+    this.#http = http;
+    this.#name = name;
+    this.#options = options;
+  }
+
+  get occupancy() {
+    return this.#occupancy;
+  }
+
+  async* [Symbol.asyncIterator]() {
+    for await (const event of follow(this.#http, this.#name, { ...this.#options, resync: true })) {
+      if (event.kind !== 'resync') this.#apply(event);
+      else if (!await this.#reload()) continue;
+      yield event;
+    }
+  }
+
+  /** Returns false if the feed has only messages, or the iteration was stopped. */
+  async #reload() {
+    const { stop } = this.#options;
+    const backoff = new Backoff();
+    while (!stop?.aborted) {
+      try {
+        this.#occupancy = await loadOccupancy(this.#http, this.#name, stop);
+        return true;
+      } catch (caught) {
+        if (caught instanceof RelayError && caught.code === 'needs-feed') break;
+        const error = temporary(caught);
+        warn(`Cannot load the occupancy of ${this.#name} yet: ${error.message}`);
+        await sleep(backoff.after(error), stop);
+      }
+    }
+    return false;
+  }
+
+  /** @param {Event} event */
+  #apply({ kind, source, user, info }) {
+    if (!source) return;
+    const users = this.#occupancy.get(source.channel);
+    if (kind === 'occupied') this.#occupancy.set(source.channel, users ?? new Map());
+    else if (kind === 'vacated') this.#occupancy.delete(source.channel);
+    else if (kind === 'join' && user !== null) this.#occupancy.set(source.channel, (users ?? new Map()).set(user, info));
+    else if (kind === 'leave' && user !== null) users?.delete(user);
+  }
+}

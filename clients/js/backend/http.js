@@ -1,0 +1,161 @@
+// Requests to the nodes of a cluster, and the rules for retrying them.
+import { setTimeout as timer } from 'node:timers/promises';
+
+// The server gives up on its storage and on other nodes after 10 seconds.
+const RESPONSE_SECONDS = 15;
+const BACKOFF_SECONDS_MIN = 0.1;
+const BACKOFF_SECONDS_MAX = 5;
+const NOT_SENT = ['ECONNREFUSED', 'ENOTFOUND', 'EAI_AGAIN', 'UND_ERR_CONNECT_TIMEOUT'];
+
+export const warn = (/** @type {unknown[]} */ ...parts) => console.warn('wrs-client:', ...parts);
+export const duration = (/** @type {number | undefined} */ seconds) => (seconds === undefined ? undefined : `${Math.round(seconds * 1000)}ms`);
+export const channelPath = (/** @type {string[]} */ ...segments) => (
+  `/channels/${segments.map((segment) => encodeURIComponent(segment).replaceAll('%3A', ':')).join('/')}`);
+/** Ends early if `signal` is aborted. @param {number} seconds @param {AbortSignal} [signal] */
+export const sleep = (seconds, signal) => timer(seconds * 1000, undefined, { signal }).catch(() => {});
+
+export class RelayError extends Error {
+  name = 'RelayError';
+
+  /** @param {string} message @param {string | null} code */
+  constructor(message, status = 0, code = null, retryAfter = 0) {
+    super(message);
+    this.status = status;
+    this.code = code;
+    this.retryAfter = retryAfter;
+    this.isTemporary = [0, 429, 502, 503, 504].includes(status);
+    this.isUncertain = [502, 504].includes(status) || code === 'no-response';
+  }
+}
+
+/** Throws `error` unless a retry can succeed. @param {unknown} error */
+export function temporary(error) {
+  if (error instanceof RelayError && error.isTemporary) return error;
+  throw error;
+}
+
+/** Random delays that grow with each failure. */
+export class Backoff {
+  #ceiling = BACKOFF_SECONDS_MIN;
+
+  /** @param {RelayError} error */
+  after(error) {
+    const delay = this.#ceiling * (1 + Math.random()) / 2;
+    this.#ceiling = Math.min(this.#ceiling * 2, BACKOFF_SECONDS_MAX);
+    return Math.max(delay, error.retryAfter);
+  }
+}
+
+/** Sends requests to one node, and moves on to the next after a temporary failure. */
+export class Http {
+  /** @type {string[]} */
+  #urls;
+  #headers;
+  #retryFor;
+  #current = 0;
+
+  /** @param {string | string[]} url @param {string | undefined} token @param {number} retryFor */
+  constructor(url, token, retryFor) {
+    this.#urls = [url].flat().map((each) => String(each).replace(/\/+$/, ''));
+    if (!this.#urls.length || !this.#urls.every((each) => /^https?:\/\//.test(each) && URL.canParse(each))) {
+      throw new TypeError('Expected one or more URLs that start with http:// or https://.');
+    }
+    this.#headers = new Headers({ 'Content-Type': 'application/json', ...(token && { Authorization: `Bearer ${token.trim()}` }) });
+    this.#retryFor = retryFor;
+  }
+
+  /** Makes one attempt, and returns the body of the response. @param {string} method @param {string} path @param {unknown} [body] */
+  async send(method, path, body) {
+    let text = '';
+    for await (const chunk of this.#exchange(path, { method, body: JSON.stringify(body) })) text += chunk;
+    const result = JSON.parse(text || '{}');
+    for (const warning of result.warnings ?? []) warn(`${method} ${path}: ${warning}`);
+    return result;
+  }
+
+  /** @param {string} method @param {string} path @param {unknown} [body] @param {{ repeatable?: boolean, stop?: AbortSignal }} [options] */
+  request(method, path, body, options) {
+    return this.retry(() => this.send(method, path, body), options);
+  }
+
+  /**
+   * Repeats `attempt` after temporary failures. After an unknown outcome, it must be `repeatable`.
+   * @template T @param {() => Promise<T>} attempt @param {{ repeatable?: boolean, stop?: AbortSignal }} [options]
+   */
+  async retry(attempt, { repeatable = true, stop } = {}) {
+    const deadline = performance.now() + this.#retryFor * 1000;
+    const backoff = new Backoff();
+    let uncertain;
+    for (;;) {
+      try {
+        return await attempt();
+      } catch (caught) {
+        const error = temporary(caught);
+        if (error.isUncertain) uncertain = error;
+        const delay = backoff.after(error);
+        // A later 503 must not hide that an earlier attempt may have taken effect.
+        if ((uncertain && !repeatable) || performance.now() + delay * 1000 > deadline) throw uncertain ?? error;
+        await sleep(delay, stop);
+        if (stop?.aborted) throw uncertain ?? error;
+      }
+    }
+  }
+
+  /** The lines of a streaming response. @param {string} path @param {AbortSignal} [stop] */
+  async* stream(path, stop) {
+    let partial = '';
+    for await (const chunk of this.#exchange(path, {}, stop)) {
+      const lines = chunk.split('\n');
+      lines[0] = partial + lines[0];
+      partial = lines.pop() ?? '';
+      yield* lines;
+    }
+  }
+
+  /** Yields the text of a successful response as it arrives. @param {string} path @param {RequestInit} init @param {AbortSignal} [stop] */
+  async* #exchange(path, init, stop) {
+    const index = this.#current;
+    const url = this.#urls[index];
+    const controller = new AbortController();
+    const abort = () => controller.abort();
+    // Only the time spent waiting for the server counts, so a slow consumer causes no timeout.
+    /** @template T @param {Promise<T>} operation */
+    const timed = async (operation) => {
+      const timeout = setTimeout(() => controller.abort(new Error('timed out')), RESPONSE_SECONDS * 1000);
+      try {
+        return await operation;
+      } catch (error) {
+        const { message, code } = /** @type {any} */ (error).cause ?? error;
+        if (NOT_SENT.includes(code)) throw new RelayError(`Cannot connect to ${url}: ${code}`, 0, 'unreachable');
+        throw new RelayError(`No response from ${url}: ${message}`, 0, 'no-response');
+      } finally {
+        clearTimeout(timeout);
+      }
+    };
+    stop?.addEventListener('abort', abort);
+    try {
+      const request = new Request(url + path, { ...init, headers: this.#headers, redirect: 'manual' });
+      const response = await timed(fetch(request, { signal: controller.signal }));
+      if (!response.ok) {
+        // The error page of a proxy is not JSON.
+        /** @type {any} */
+        const problem = await timed(response.json()).catch(() => null);
+        const message = problem?.message ?? `The server responded with ${response.status}.`;
+        throw new RelayError(message, response.status, problem?.code, Number(response.headers.get('Retry-After')) || 0);
+      }
+      const reader = response.body?.getReader();
+      const decoder = new TextDecoder();
+      while (reader) {
+        const { done, value } = await timed(reader.read());
+        if (done) break;
+        yield decoder.decode(value, { stream: true });
+      }
+    } catch (error) {
+      if (error instanceof RelayError && error.isTemporary) this.#current = (index + 1) % this.#urls.length;
+      throw error;
+    } finally {
+      stop?.removeEventListener('abort', abort);
+      abort();
+    }
+  }
+}

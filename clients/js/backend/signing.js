@@ -1,0 +1,68 @@
+// Signs tokens for users, and verifies the requests that wrs sends to a backend.
+import { createHmac, timingSafeEqual } from 'node:crypto';
+import { createEvent, parseEvent } from './events.js';
+
+/** @import { AuthorizeRequest, SignedRequest, TokenOptions } from './types.js' */
+
+const CLOCK_TOLERANCE_SECONDS = 300;
+
+export class SignatureError extends Error {
+  name = 'SignatureError';
+}
+
+/** @param {string} secret @param {string} user @param {TokenOptions} options */
+export function signToken(secret, user, { ttl = 300, receive, send, info, claims } = {}) {
+  if (!secret) throw new TypeError('The secret is empty.');
+  const now = Math.floor(Date.now() / 1000);
+  const wrs = receive || send || info !== undefined ? { receive, send, info } : undefined;
+  const parts = [{ alg: 'HS256', typ: 'JWT' }, { sub: user, iat: now, exp: now + Math.round(ttl), wrs, ...claims }];
+  const signed = parts.map((part) => Buffer.from(JSON.stringify(part)).toString('base64url')).join('.');
+  return `${signed}.${createHmac('sha256', secret).update(signed).digest('base64url')}`;
+}
+
+/** @param {SignedRequest} request */
+export function verifySignature(...[secret, headers, body]) {
+  const key = Buffer.from(secret?.replace(/^whsec_/, '') ?? '', 'base64');
+  if (!key.length) throw new TypeError('The secret is empty.');
+  if (typeof body !== 'string' && !ArrayBuffer.isView(body)) throw new TypeError('Pass the body as it arrived, not as parsed JSON.');
+  const entries = Symbol.iterator in headers ? [.../** @type {Headers} */ (headers)] : Object.entries(headers);
+  const values = new Map(entries.map(([name, value]) => [name.toLowerCase(), String(value)]));
+  const [id, timestamp, signatures] = ['id', 'timestamp', 'signature'].map((name) => values.get(`webhook-${name}`) ?? '');
+  const expected = Buffer.from(`v1,${createHmac('sha256', key).update(`${id}.${timestamp}.`).update(body).digest('base64')}`);
+  const candidates = signatures.split(' ').map((signature) => Buffer.from(signature));
+  if (!candidates.some((candidate) => candidate.length === expected.length && timingSafeEqual(candidate, expected))) {
+    throw new SignatureError('The signature is missing or wrong.');
+  }
+  if (!(Math.abs(Date.now() / 1000 - Number(timestamp)) <= CLOCK_TOLERANCE_SECONDS)) throw new SignatureError('The request is too old, or a clock is wrong.');
+}
+
+/** @param {SignedRequest} request @param {string[]} types */
+function verified([secret, headers, body], types) {
+  verifySignature(secret, headers, body);
+  try {
+    const request = JSON.parse(typeof body === 'string' ? body : new TextDecoder().decode(body));
+    if (types.includes(request.type) && request.data) return request;
+  } catch { /* Reported below. */ }
+  throw new SignatureError(`Expected a JSON request of the type ${types.join(' or ')}.`);
+}
+
+/** @param {SignedRequest} request */
+export function verifyWebhook(...request) {
+  const { type, data } = verified(request, ['message', 'messages', 'gap', 'closed']);
+  if (type === 'gap' || type === 'closed') return [createEvent(type, { cursor: data.cursor, lost: data.lost ?? null })];
+  return [data].flat().map(parseEvent);
+}
+
+/** @param {SignedRequest} request @returns {AuthorizeRequest} */
+export function verifyAuthorize(...request) {
+  const { user, claims, channels } = verified(request, ['authorize']).data;
+  return {
+    user,
+    claims,
+    channels,
+    grant(granted, may = ['receive', 'send']) {
+      const allowed = new Set(granted);
+      return { may: Object.fromEntries(channels.filter((/** @type {string} */ channel) => allowed.has(channel)).map((/** @type {string} */ channel) => [channel, may])) };
+    },
+  };
+}

@@ -1,0 +1,152 @@
+// Types of `wrs-client/backend`, the client for Node.js backends. All durations are in seconds.
+
+/** Where a record of a feed comes from. `channel` and `cursor` identify a message, even if it is copied twice. */
+export interface Source {
+  channel: string;
+  cursor: string | null;
+  time: number;
+}
+
+/** A message, or a notice from the server. */
+export interface Event {
+  /** Only a feed has kinds other than `message`, `gap` and `closed`. */
+  kind: 'message' | 'gap' | 'closed' | 'occupied' | 'vacated' | 'join' | 'leave' | 'resync';
+  /** Pass it as `since` to resume after this event. A channel without a history has none. */
+  cursor: string | null;
+  data: string | Uint8Array;
+  /** Unix time in milliseconds. */
+  time: number | null;
+  user: string | null;
+  name: string | null;
+  source: Source | null;
+  /** The number of messages in a gap, if it is known. */
+  lost: number | null;
+  /** The presence info of a user who joins. */
+  info: any;
+  /** Parses `data` as JSON. */
+  json(): any;
+}
+
+/** One attempt at a task of a work queue. `cursor` is the same in every attempt. */
+export interface Task extends Event {
+  attempt: number;
+  /** Aborted when the worker has lost the task. The handler should return, and its result is ignored. */
+  cancelled: AbortSignal;
+}
+
+/** The channels that have subscribers. With presence, each maps its users to their info. */
+export type Occupancy = Map<string, Map<string, any>>;
+
+/** The events of a feed. Iterate over it once. */
+export interface Feed extends AsyncIterable<Event> {
+  /** The state after the latest event. It is empty until the first `resync`. */
+  readonly occupancy: Occupancy;
+}
+
+export interface Receipt {
+  /** The position of a message or the id of a task. A channel without a history has none. */
+  cursor: string | null;
+  clients: number;
+}
+
+export interface PublishOptions {
+  name?: string;
+  /** The sender. It needs the API token. */
+  user?: string;
+  /** The idempotency key. The default is random. */
+  key?: string;
+  /** How long a task waits before it is ready. */
+  delay?: number;
+}
+
+export interface FollowOptions {
+  /** A cursor, or a position such as `all`, `now` or `-50`. */
+  since?: string;
+  /** Ends the iteration. */
+  stop?: AbortSignal;
+}
+
+export interface WorkOptions {
+  /** How many tasks run at once. The default is 1. */
+  concurrency?: number;
+  /** How soon the tasks of a crashed worker run again. The default is 30. */
+  lease?: number;
+  /** Stops the worker, instead of SIGINT and SIGTERM. */
+  stop?: AbortSignal;
+}
+
+/** A client for one node, or for a list of nodes. */
+export class Relay {
+  /** Requests are retried for up to `retryFor` seconds, 30 by default. */
+  constructor(url: string | string[], token?: string, options?: { retryFor?: number });
+  /** Publishes a message or adds a task: a string as text, bytes as binary, and anything else as JSON. */
+  publish(channel: string, data: {} | null, options?: PublishOptions): Promise<Receipt>;
+  /** Tells the subscribers of a closable channel that no message follows. */
+  closeStream(channel: string): Promise<void>;
+  /** Yields the events of a channel, by default from `now`. After a lost connection, it resumes from the last one. */
+  follow(channel: string, options?: FollowOptions): AsyncGenerator<Event, void>;
+  /** Creates a feed unless it exists. It is a durable history, unless further channel settings say otherwise. */
+  createFeed(name: string, channels: string[], options?: { events?: ('message' | 'occupancy' | 'presence')[]; [setting: string]: unknown }): Promise<void>;
+  /** Like `follow`, by default from `all`, and keeps the `occupancy` of the result current. */
+  followFeed(name: string, options?: FollowOptions): Feed;
+  /** Loads the occupied sources of a feed. */
+  occupancy(feed: string): Promise<Occupancy>;
+  /** Makes wrs ask the backend for these rights again. */
+  recheck(filter: { user?: string; channel?: string }): Promise<{ checked: number; ended: number }>;
+  /** Calls `handler` for each task, which is acknowledged unless it throws. Resolves once the worker has stopped and all handlers have ended. */
+  work(queue: string, handler: (task: Task) => unknown, options?: WorkOptions): Promise<void>;
+  /** Calls any JSON route, and returns the response's body. After an unknown outcome, only GET and PUT are retried. */
+  request(method: string, path: string, body?: unknown): Promise<any>;
+}
+
+/** A request has failed. `status` is 0 if there was no response, and `code` is then `unreachable` or `no-response`. */
+export class RelayError extends Error {
+  constructor(message: string, status?: number, code?: string | null, retryAfter?: number);
+  readonly status: number;
+  readonly code: string | null;
+  readonly retryAfter: number;
+  /** Whether the same request can succeed later. */
+  readonly isTemporary: boolean;
+  /** Whether the request may have taken effect. */
+  readonly isUncertain: boolean;
+}
+
+/** Throw it in a handler to fail the attempt. `delay` replaces the backoff, and `dead` makes the task a dead letter. */
+export class Nack extends Error {
+  constructor(error?: string, options?: { delay?: number; dead?: boolean });
+}
+
+/** The request is not from wrs, is too old, or is of another type than expected. */
+export class SignatureError extends Error {}
+
+export interface TokenOptions {
+  /** The default is 300. */
+  ttl?: number;
+  /** With `receive` or `send`, these patterns are the user's only rights. */
+  receive?: string[];
+  send?: string[];
+  /** What presence shows about the user. */
+  info?: unknown;
+  claims?: Record<string, unknown>;
+}
+
+/** wrs asks which rights `user` has on `channels`. `claims` are those of the user's verified token. */
+export interface AuthorizeRequest {
+  user: string;
+  claims: Record<string, any>;
+  channels: string[];
+  /** The body of a response that grants `may`, by default both rights, on `channels`, and refuses all others. */
+  grant(channels: Iterable<string>, may?: ('receive' | 'send')[]): { may: Record<string, string[]> };
+}
+
+/** The headers of `node:http` or of a `Request`, and the body as it arrived. */
+export type SignedRequest = [secret: string, headers: Headers | Record<string, string | string[] | undefined>, body: string | Uint8Array];
+
+/** Returns a JWT with HS256. */
+export function signToken(secret: string, user: string, options?: TokenOptions): string;
+/** Throws `SignatureError` unless the request is signed with `secret`. */
+export function verifySignature(...request: SignedRequest): void;
+/** Verifies a request of a webhook in the JSON format, and returns its events. */
+export function verifyWebhook(...request: SignedRequest): Event[];
+/** Verifies a request for a user's rights. */
+export function verifyAuthorize(...request: SignedRequest): AuthorizeRequest;
