@@ -43,6 +43,7 @@ pub static SECTIONS: &[Section] = &[
             page!("install", starts_server: true),
             page!("patterns"),
             page!("backend", starts_server: true),
+            page!("events", starts_server: true),
             page!("examples", starts_server: true),
         ],
     },
@@ -76,6 +77,7 @@ pub static SECTIONS: &[Section] = &[
         title: "Clients and protocols",
         pages: &[
             page!("javascript"),
+            page!("packages", starts_server: true),
             page!("clients"),
             page!("commands"),
             page!("pusher"),

@@ -122,6 +122,8 @@ jobs:
           npm pkg set repository.type=git repository.url="git+$REPOSITORY_URL.git" repository.directory=clients/js
           mkdir -p ../../dist
           npm pack --pack-destination ../../dist
+      - name: Build the Python wheel
+        run: python3 -m pip wheel --no-deps --wheel-dir dist ./clients/python
       - uses: actions/upload-artifact@v6
         with:
           name: part-npm
@@ -140,7 +142,7 @@ jobs:
           path: dist
       - name: Compute the checksums
         working-directory: dist
-        run: sha256sum wrs-* >SHA256SUMS
+        run: sha256sum wrs[-_]* >SHA256SUMS
       - uses: actions/upload-artifact@v6
         with:
           name: release

@@ -1,0 +1,286 @@
+// `wrs-client/backend` against a real server. test_packages.py starts the server, and has the same cases for Python.
+
+import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
+import { randomUUID } from 'node:crypto';
+import { once } from 'node:events';
+import http from 'node:http';
+import net from 'node:net';
+import { buffer } from 'node:stream/consumers';
+import { describe, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { isDeepStrictEqual } from 'node:util';
+import { jwtVerify } from 'jose';
+import { Webhook } from 'standardwebhooks';
+import { Nack, Relay, SignatureError, signToken, verifyAuthorize, verifyWebhook } from '../../clients/js/backend/index.js';
+
+const { RELAY_PORT, RELAY_TOKEN, RELAY_SECRET } = process.env;
+const PATIENCE_MS = 60000;
+const ORIGIN = `http://127.0.0.1:${RELAY_PORT}`;
+const relay = new Relay(ORIGIN, RELAY_TOKEN);
+
+const unique = (namespace) => `${namespace}:${randomUUID()}`;
+const get = async (channel, path = '') => (await relay.request('GET', `/channels/${channel}${path}`)).data;
+const state = (channel, ...fields) => get(channel).then((data) => fields.map((field) => data[field]));
+
+async function take(events, count) {
+  const taken = [];
+  while (taken.length < count) taken.push((await events.next()).value);
+  return taken;
+}
+
+async function until(read, wanted) {
+  const end = Date.now() + PATIENCE_MS;
+  while (!isDeepStrictEqual(await read(), wanted) && Date.now() < end) await sleep(30);
+  assert.deepEqual(await read(), wanted);
+}
+
+async function listen(t, server) {
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  t.after(() => { server.close(); });
+  return `http://127.0.0.1:${server.address().port}`;
+}
+
+// A connection to the server that can be cut, or can lose responses.
+async function openLine(t, { responsesToDrop = 0 } = {}) {
+  const clients = new Set();
+  const line = { isUp: true, responsesToDrop };
+  line.cut = () => {
+    line.isUp = false;
+    for (const client of clients) client.destroy();
+  };
+  line.url = await listen(t, net.createServer((client) => {
+    if (!line.isUp) return void client.resetAndDestroy();
+    const server = net.connect(RELAY_PORT, '127.0.0.1');
+    clients.add(client);
+    for (const end of [client, server]) end.on('error', () => {}).on('close', () => { client.destroy(); server.destroy(); });
+    client.pipe(server);
+    server.on('data', (chunk) => (line.responsesToDrop-- > 0 ? client.destroy() : client.write(chunk)));
+  }));
+  t.after(line.cut);
+  return line;
+}
+
+// A URL, and a function that returns the headers and body of the next request to it.
+async function endpoint(t) {
+  const received = [];
+  const url = await listen(t, http.createServer(async (request, response) => {
+    received.push([request.headers, await buffer(request)]);
+    response.writeHead(204, { Connection: 'close' }).end();
+  }));
+  return [url, () => until(() => received.length > 0, true).then(() => received.shift())];
+}
+
+async function working(jobs, handler, options, wait) {
+  const stop = new AbortController();
+  const worker = relay.work(jobs, handler, { ...options, stop: stop.signal });
+  await wait().finally(() => stop.abort());
+  await worker;
+}
+
+describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => {
+  test('a token has only the given rights', async () => {
+    const room = unique('room');
+    const token = signToken(RELAY_SECRET, 'ada', { ttl: 60, send: [room], info: { a: 1 }, claims: { org: 'acme' } });
+    const { payload } = await jwtVerify(token, Buffer.from(RELAY_SECRET));
+    assert.deepEqual(payload, { sub: 'ada', iat: payload.iat, exp: payload.iat + 60, org: 'acme', wrs: { send: [room], info: { a: 1 } } });
+    const ada = new Relay(ORIGIN, token);
+    assert.ok((await ada.publish(room, 'hello')).cursor);
+    await assert.rejects(ada.publish('room:other', 'hello'), { status: 403, code: 'may-not-send' });
+    await assert.rejects(ada.follow(room).next(), { status: 403, code: 'may-not-receive' });
+  });
+
+  test('messages keep their type, and the loop ends with the stream', async () => {
+    const [room, text] = [unique('room'), 'a\r\n\u2028é'.repeat(30000)];
+    for (const data of [text, new Uint8Array([9, 0, 255]).subarray(1), { a: [1] }, null]) await relay.publish(room, data, { user: ' zoë', name: 'chat' });
+    await relay.closeStream(room);
+    const events = [];
+    for await (const event of relay.follow(room, { since: 'all' })) events.push(event);
+    assert.equal(events.pop().kind, 'closed');
+    assert.deepEqual(events.map(({ data }) => data), [text, Buffer.from([0, 255]), '{"a":[1]}', 'null']);
+    assert.deepEqual([events[2].kind, events[2].user, events[2].name, events[2].json()], ['message', ' zoë', 'chat', { a: [1] }]);
+  });
+
+  test('a publish moves to the next node, and is stored once', async (t) => {
+    const [room, down, lossy] = [unique('room'), await openLine(t), await openLine(t, { responsesToDrop: 1 })];
+    down.cut();
+    const { cursor } = await new Relay([down.url, lossy.url], RELAY_TOKEN).publish(room, 'once');
+    assert.ok(lossy.responsesToDrop < 0);
+    assert.deepEqual((await get(room, '/messages')).map((message) => message.cursor), [cursor]);
+  });
+
+  test('an error tells whether the request may have taken effect', async (t) => {
+    // Nothing can listen on the local port of an open connection.
+    const holder = net.connect({ port: RELAY_PORT, host: '127.0.0.1', localAddress: '127.0.0.1' }).on('error', () => {});
+    await once(holder, 'connect');
+    t.after(() => holder.destroy());
+    const down = new Relay(`http://127.0.0.1:${holder.localPort}`, RELAY_TOKEN, { retryFor: 0.2 });
+    await assert.rejects(down.publish('room:1', 'hello'), { status: 0, code: 'unreachable', isUncertain: false });
+    const lossy = new Relay((await openLine(t, { responsesToDrop: 1 })).url, RELAY_TOKEN);
+    await assert.rejects(lossy.request('POST', '/channels', { pattern: 'echo' }), { isUncertain: true });
+  });
+
+  test('follow resumes exactly, or reports a gap', async (t) => {
+    const [room, line] = [unique('short'), await openLine(t)];
+    await relay.publish(room, '0');
+    const events = new Relay(line.url, RELAY_TOKEN).follow(room, { since: 'all' });
+    assert.equal((await events.next()).value.data, '0');
+    for (const [missed, wanted] of [['12', ['1', '2']], ['34567', [3, '6', '7']]]) {
+      line.cut();
+      for (const data of missed) await relay.publish(room, data);
+      line.isUp = true;
+      assert.deepEqual((await take(events, wanted.length)).map(({ lost, data }) => lost ?? data), wanted);
+    }
+    await events.return();
+    await until(() => state(room, 'clients'), [0]);
+  });
+
+  test('without a history, a reconnect is a gap, and a deletion is an error', async (t) => {
+    const [room, line] = [unique('live'), await openLine(t)];
+    await relay.request('PUT', `/channels/${room}`, {});
+    const events = new Relay(line.url, RELAY_TOKEN).follow(room);
+    const first = events.next();
+    await until(() => state(room, 'clients'), [1]);
+    await relay.publish(room, 'hello');
+    assert.equal((await first).value.data, 'hello');
+    line.cut();
+    line.isUp = true;
+    const [{ kind, lost }] = await take(events, 1);
+    assert.deepEqual([kind, lost], ['gap', null]);
+    await relay.request('DELETE', `/channels/${room}`);
+    await assert.rejects(events.next(), { status: 404 });
+  });
+
+  test('stop ends an idle loop', async () => {
+    const [room, stop] = [unique('room'), new AbortController()];
+    await relay.publish(room, 'earlier');
+    const next = relay.follow(room, { stop: stop.signal }).next();
+    await until(() => state(room, 'clients'), [1]);
+    stop.abort();
+    assert.equal((await next).done, true);
+  });
+
+  test('a worker acks, nacks and keeps to its concurrency', async () => {
+    const [jobs, attempts] = [unique('jobs'), []];
+    for (const data of ['pair', 'pair', 'flaky', 'broken', 'hopeless']) await relay.publish(jobs, data);
+    let leased;
+    await working(jobs, async ({ data, attempt }) => {
+      attempts.push(`${data} ${attempt}`);
+      if (data === 'pair') return leased ??= state(jobs, 'leased');
+      if (data === 'hopeless') throw new Nack('no such user', { dead: true });
+      if (data === 'broken' || attempt === 1) throw new Error('é'.repeat(2000));
+    }, { concurrency: 2 }, () => until(() => state(jobs, 'ready', 'delayed', 'leased', 'dead'), [0, 0, 0, 2]));
+    assert.deepEqual([await leased, attempts.sort()], [[2], ['broken 1', 'broken 2', 'flaky 1', 'flaky 2', 'hopeless 1', 'pair 1', 'pair 1']]);
+    assert.deepEqual((await get(jobs, '/dead')).map(({ data, reason }) => [data, reason]), [['broken', 'nack'], ['hopeless', 'nack']]);
+  });
+
+  test('a worker extends its lease, and finishes its task after SIGTERM', async (t) => {
+    const jobs = unique('jobs');
+    for (const data of ['first', 'second']) await relay.publish(jobs, data);
+    const worker = spawn('node', ['--input-type=module', '-e', `
+      import { Relay } from '../../clients/js/backend/index.js';
+      await new Relay('${ORIGIN}', '${RELAY_TOKEN}').work('${jobs}', ({ data }) => {
+        console.log(data);
+        return new Promise((resolve) => process.stdin.resume().on('end', resolve));
+      }, { lease: 3 });`]);
+    t.after(() => worker.kill('SIGKILL'));
+    assert.equal(String(await once(worker.stdout, 'data')), 'first\n');
+    worker.kill('SIGTERM');
+    await sleep(3500);
+    assert.deepEqual(await state(jobs, 'ready', 'leased'), [1, 1]);
+    worker.stdin.end();
+    assert.deepEqual(await once(worker, 'exit'), [0, null]);
+    assert.deepEqual(await state(jobs, 'ready', 'delayed', 'leased'), [1, 0, 0]);
+  });
+
+  test('a handler is told when its lease is lost, and its result is ignored', async (t) => {
+    const [jobs, line, stop] = [unique('jobs'), await openLine(t), new AbortController()];
+    await relay.publish(jobs, 'slow');
+    await new Relay(line.url, RELAY_TOKEN).work(jobs, async ({ cancelled }) => {
+      stop.abort();
+      line.cut();
+      await until(() => state(jobs, 'ready'), [1]);
+      line.isUp = true;
+      await once(cancelled, 'abort');
+    }, { lease: 1, stop: stop.signal });
+    assert.deepEqual(await state(jobs, 'ready'), [1]);
+  });
+
+  test('a worker that is refused throws', () => assert.rejects(relay.work(unique('room'), () => {}), { code: 'no-channel' }));
+
+  test('a webhook is verified', async (t) => {
+    const [room, [url, next]] = [unique('room'), await endpoint(t)];
+    await relay.publish(room, Buffer.from([255]), { user: 'ada' });
+    await relay.publish(room, 'two');
+    const { secret } = await relay.request('POST', `/channels/${room}/hooks`, { url, verify: false, since: 'all', batch: { size: 2 } });
+    const events = verifyWebhook(secret, ...await next());
+    assert.deepEqual(events.map(({ kind, user, data }) => [kind, user, data]), [['message', 'ada', Buffer.from([255])], ['message', null, 'two']]);
+    await relay.closeStream(room);
+    assert.deepEqual(verifyWebhook(secret, ...await next()).map(({ kind }) => kind), ['closed']);
+  });
+
+  test('only a current request with the right signature and type is accepted', () => {
+    const secret = `whsec_${btoa('a secret of at least 24 bytes')}`;
+    const body = JSON.stringify({ type: 'authorize', data: { user: 'ada', claims: {}, channels: ['room:1', 'room:2'] } });
+    const headers = (age = 0) => {
+      const at = Math.floor(Date.now() / 1000) - age;
+      return { 'Webhook-Id': '1', 'Webhook-Timestamp': String(at), 'Webhook-Signature': `v1,old ${new Webhook(secret).sign('1', new Date(at * 1000), body)}` };
+    };
+    const asked = verifyAuthorize(secret, new Headers(headers()), body);
+    assert.deepEqual([asked.user, asked.grant(['room:2', 'room:3'], ['receive'])], ['ada', { may: { 'room:2': ['receive'] } }]);
+    assert.equal(verifyAuthorize(secret, headers(), Buffer.from(body)).user, 'ada');
+    for (const wrong of [{}, headers(400), headers(-400), { ...headers(), 'Webhook-Id': '2' }, { ...headers(), 'Webhook-Signature': 'v1,é' }]) {
+      assert.throws(() => verifyAuthorize(secret, wrong, body), SignatureError);
+    }
+    assert.throws(() => verifyAuthorize(secret, headers(), body.replace('ada', 'eve')), SignatureError);
+    assert.throws(() => verifyWebhook(secret, headers(), body), SignatureError);
+    assert.throws(() => verifyAuthorize(secret, headers(), JSON.parse(body)), /as it arrived/);
+  });
+
+  test('a feed keeps its occupancy across a gap', async (t) => {
+    const [name, hall, line] = [unique('feed'), unique('hall'), await openLine(t)];
+    const [one, two] = [`${hall}:1`, `${hall}:2`];
+    const plain = (occupancy) => Object.fromEntries([...occupancy].map(([channel, users]) => [channel, Object.fromEntries(users)]));
+    const subscribe = (user, channel) => {
+      const stop = new AbortController();
+      new Relay(ORIGIN, signToken(RELAY_SECRET, user, { receive: ['hall:*'], info: { name: user } })).follow(channel, { since: 'now', stop: stop.signal })
+        .next().catch(assert.ifError);
+      t.after(() => stop.abort());
+      return stop;
+    };
+    await relay.createFeed(name, [`${hall}:*`], { events: ['message', 'occupancy', 'presence'], durable: false, history: { size: 4 } });
+    const ada = subscribe('ada', one);
+    await until(() => relay.occupancy(name).then(plain), { [one]: { ada: { name: 'ada' } } });
+    const feed = new Relay(line.url, RELAY_TOKEN).followFeed(name, { since: 'now' });
+    const events = feed[Symbol.asyncIterator]();
+    t.after(() => events.return());
+    assert.deepEqual([(await take(events, 1))[0].kind, plain(feed.occupancy)], ['resync', { [one]: { ada: { name: 'ada' } } }]);
+
+    line.cut();
+    subscribe('bob', two);
+    await until(async () => (await get(name, '/messages')).some(({ user }) => user === 'bob'), true);
+    const sources = [];
+    for (const data of 'abcd') sources.push([`${hall}:3`, (await relay.publish(`${hall}:3`, data)).cursor]);
+    await until(async () => (await get(name, '/messages')).map(({ data }) => data), [...'abcd']);
+    line.isUp = true;
+    assert.deepEqual((await take(events, 2)).map(({ kind }) => kind), ['gap', 'resync']);
+    assert.deepEqual(plain(feed.occupancy), { [one]: { ada: { name: 'ada' } }, [two]: { bob: { name: 'bob' } } });
+    assert.deepEqual((await take(events, 4)).map(({ source }) => [source.channel, source.cursor]), sources);
+
+    const eve = subscribe('eve', two);
+    assert.deepEqual([(await take(events, 1))[0].info, [...feed.occupancy.get(two).keys()]], [{ name: 'eve' }, ['bob', 'eve']]);
+    ada.abort();
+    eve.abort();
+    while (!isDeepStrictEqual(plain(feed.occupancy), { [two]: { bob: { name: 'bob' } } })) await events.next();
+  });
+
+  test('a feed of messages has no resync', async () => {
+    const [name, room] = [unique('feed'), unique('room')];
+    await relay.createFeed(name, [room]);
+    await relay.publish(room, 'hello', { user: 'ada' });
+    for await (const { kind, source, user, data } of relay.followFeed(name)) {
+      assert.deepEqual([kind, source.channel, user, data], ['message', room, 'ada', 'hello']);
+      break;
+    }
+  });
+});
