@@ -36,7 +36,8 @@ function shell(t, commands, env) {
     rmSync(folder, { recursive: true });
   });
   return async (pattern) => {
-    await soon(() => pattern.test(output) || output, true);
+    // The first start installs a Python package.
+    await eventually(() => pattern.test(output) || output, true, 3 * PATIENCE_MS);
     return pattern.exec(output);
   };
 }
@@ -53,7 +54,7 @@ describe('applications with users', { skip: withoutChromium, concurrency: true }
     for (const line of excerpts.flatMap(({ text }) => text.split('\n'))) assert.ok(source.includes(line.trim()), line);
   });
 
-  test('the chat has login, rooms, history, presence, a personal feed and bans', async (t) => {
+  test('the chat has login, private rooms, stored messages, last seen, an inbox and bans', async (t) => {
     const printed = shell(t, blocks(chatGuide())[0].text, { CHAT_PORT: String(PORT) });
     const [, address] = await printed(/Open the chat at (\S+)/);
     const uncaught = [];
@@ -78,29 +79,48 @@ describe('applications with users', { skip: withoutChromium, concurrency: true }
     assert.ok(await noSidewaysScroll(bob.page));
 
     await bob.type('Message', '@admin psst');
-    await admin.shows('feed', ['Welcome, admin.', 'bob: psst']);
-    await bob.shows('feed', ['Welcome, bob.', 'bob: to admin: psst']);
-
-    await bob.type('Join a room', 'rust');
-    await bob.shows('online', ['bob']);
-    await bob.type('Message', 'anyone here?');
-    await bob.shows('messages', ['bob: anyone here?']);
-    await admin.type('Join a room', 'rust');
-    await admin.shows('messages', ['bob: anyone here?']);
-    await admin.page.reload();
-    await admin.shows('messages', general);
-    assert.deepEqual(await admin.page.locator('#rooms button').allTextContents(), ['# general', '# random', '# rust']);
+    await admin.shows('inbox', ['Welcome, admin.', 'bob: psst']);
+    await bob.shows('inbox', ['Welcome, bob.', 'bob: to admin: psst']);
 
     const { session } = await bob.page.evaluate(() => JSON.parse(sessionStorage.getItem('account')));
     const asBob = (path, body) => fetch(address + path, { method: 'POST', headers: { Session: session }, body });
     const { token } = await (await asBob('token')).json();
-    const readFeed = async (user) => (await fetch(`http://127.0.0.1:${PORT + 1}/channels/user:${user}/messages?token=${token}`)).status;
-    assert.deepEqual([await readFeed('bob'), await readFeed('admin'), (await asBob('ban', 'eve')).status], [200, 403, 403]);
+    const status = async (channel) => (await fetch(`http://127.0.0.1:${PORT + 1}/channels/${channel}/messages?token=${token}`)).status;
+    const rooms = ({ page }, wanted) => soon(() => page.locator('#rooms button').allTextContents(), wanted);
+    assert.deepEqual([await status('user:bob'), await status('user:admin'), (await asBob('ban', 'eve')).status, (await asBob('authorize', '{}')).status], [200, 403, 403, 401]);
+
+    await admin.type('Create a room', 'rust');
+    await admin.shows('online', ['admin (moderator)']);
+    await admin.type('Message', 'anyone here?');
+    await admin.shows('messages', ['admin: anyone here?']);
+    await bob.type('Create a room', 'rust');
+    await soon(() => bob.page.getByRole('alert').allTextContents(), ['You are not in #rust. Ask a member to invite you.']);
+    assert.deepEqual([await status('room:rust'), (await asBob('messages', 'rust')).status, (await asBob('invite', 'bob\nrust')).status], [403, 403, 403]);
+    await admin.type('Invite a user', 'bob');
+    await bob.page.getByRole('button', { name: '# rust' }).click();
+    await bob.shows('messages', ['admin: anyone here?']);
+    await admin.shows('online', ['admin (moderator)', 'bob']);
+    await admin.page.getByLabel('Remove bob').click();
+    await rooms(bob, ['# general']);
+    await bob.shows('messages', general);
+    assert.equal(await status('room:rust'), 403);
+
+    await soon(async () => (await (await asBob('messages', 'general')).json()).messages.map(({ user, data }) => `${user}: ${data}`), general);
+    await admin.page.reload();
+    await admin.shows('messages', ['admin: anyone here?']);
+    await admin.page.getByRole('button', { name: '# general' }).click();
+    await admin.shows('messages', general);
+
+    const eve = await logIn('eve');
+    await eve.shows('messages', general);
+    await admin.shows('online', ['admin (moderator)', 'bob', 'eve']);
+    await eve.page.close();
+    await soon(async () => /^eve last seen \d/.test(await admin.page.locator('#away').textContent()), true);
 
     await admin.page.getByLabel('Ban bob').click();
     await soon(() => bob.page.getByRole('alert').allTextContents(), ['You are banned.']);
-    await admin.shows('feed', ['Welcome, admin.', 'bob: psst', 'You have banned bob for an hour.']);
-    assert.deepEqual([await readFeed('bob'), (await asBob('login', 'bob')).status], [401, 403]);
+    await admin.shows('inbox', ['Welcome, admin.', 'bob: psst', 'You have banned bob for an hour.']);
+    assert.deepEqual([await status('user:bob'), (await asBob('login', 'bob')).status], [401, 403]);
     await admin.shows('online', ['admin (moderator)']);
     assert.deepEqual(uncaught, []);
   });
