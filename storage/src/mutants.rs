@@ -56,6 +56,18 @@ mod switch {
         IgnoresLeaseSerial,
         /// An ack is ignored once its lease has ended.
         IgnoresLateAck,
+        /// A group has one more active task than its limit.
+        ExceedsGroupLimit,
+        /// A task gives up its place in the group during its backoff.
+        UnblocksOnFailure,
+        /// Deleting a blocked task or a dead letter activates another task.
+        UnblocksOnAnyDelete,
+        /// The newest blocked task of a group is activated first.
+        UnblocksNewest,
+        /// Cancelling a leased task has no effect.
+        CancelSkipsLeased,
+        /// Cancelling all tasks of a list includes those that have entered it meanwhile.
+        CancelsLaterTasks,
         /// A row's checksum is not verified.
         IgnoresChecksums,
         /// A page skips missing rows.
@@ -122,7 +134,7 @@ mod switch {
 
     impl Mutant {
         /// The faults of the state machine and the leader's service.
-        pub const MACHINE: [Mutant; 14] = [
+        pub const MACHINE: [Mutant; 19] = [
             Mutant::ReappliesRepeats,
             Mutant::AcceptsGaps,
             Mutant::SkipsSessionFlush,
@@ -133,6 +145,11 @@ mod switch {
             Mutant::ShowsTrimmed,
             Mutant::IgnoresLeaseSerial,
             Mutant::IgnoresLateAck,
+            Mutant::ExceedsGroupLimit,
+            Mutant::UnblocksOnFailure,
+            Mutant::UnblocksOnAnyDelete,
+            Mutant::UnblocksNewest,
+            Mutant::CancelSkipsLeased,
             Mutant::IgnoresChecksums,
             Mutant::IgnoresMissingRows,
             Mutant::ReadsWithoutIndex,

@@ -31,14 +31,14 @@ const PAYLOAD_FACTOR: usize = 16;
 /// The longest text that is accepted as a channel. Its result repeats it.
 const CHANNEL_BYTES_MAX: usize = 1_024;
 
-const ENTRY_FIELDS: [&str; 8] = ["channels", "data", "type", "name", "key", "token", "user", "delay"];
+const ENTRY_FIELDS: [&str; 9] = ["channels", "data", "type", "name", "key", "token", "user", "delay", "group"];
 const ENTRY: Schema = Schema {
     hints: &[("event", Hint::Use("name")), ("id idempotencyKey", Hint::Use("key")), ("sender from", Hint::Use("user"))],
     ..Schema::of(&ENTRY_FIELDS)
 };
 const QUERY: Schema = Schema {
     durations: &[("delay", Scale::Medium)],
-    hints: &[("channel channels data type name key user", Hint::Sentence("Set it as a field of each message."))],
+    hints: &[("channel channels data type name key user group", Hint::Sentence("Set it as a field of each message."))],
     ..Schema::of(&["delay"])
 };
 
@@ -53,6 +53,8 @@ pub(crate) struct BatchEntry {
     pub(crate) key: Option<u128>,
     /// How long a task waits before it is ready.
     pub(crate) delay_ms: u64,
+    /// It is checked only for a work queue.
+    pub(crate) group: Option<Arc<str>>,
     /// A channel token for this message only.
     pub(crate) token: Option<String>,
 }
@@ -66,10 +68,11 @@ pub(crate) struct BatchPair {
 }
 
 /// The outcome of a pair that was published.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Receipt {
     pub(crate) cursor: Option<Cursor>,
     pub(crate) clients: u64,
+    pub(crate) group: Option<Arc<str>>,
 }
 
 /// Reads a request. Its `WRS-User`, `WRS-Name` and `Idempotency-Key` headers and its parameter `delay` apply to the entries that
@@ -159,14 +162,15 @@ fn read_entry(
     if has_unknown {
         warnings.check_object("messages[]", entry.get(), &ENTRY);
     }
-    let [kind, name, key, token, user, delay] = optional.map(|value| value.filter(|value| value.get() != "null"));
+    let [kind, name, key, token, user, delay, group] =
+        optional.map(|value| value.filter(|value| value.get() != "null"));
     let channel = |value: &RawValue| {
         let text = serde_json::from_str::<String>(value.get()).ok().filter(|text| text.len() <= CHANNEL_BYTES_MAX);
         text.ok_or_else(|| malformed("The field \"channels\" must list channel names or ids."))
     };
     let channels = list("channels", channels)?.into_iter().map(channel).collect::<Result<_, _>>()?;
-    let JsonMessage { kind, payload, name, key, delay_ms } =
-        JsonMessage::parse(MessageFields { data, kind, name, key, delay }, config, now)?;
+    let JsonMessage { kind, payload, name, key, delay_ms, group } =
+        JsonMessage::parse(MessageFields { data, kind, name, key, delay, group }, config, now)?;
     let delay_ms = if delay.is_some() { delay_ms } else { default_delay_ms };
     // As in a JWT, a user id may be an integer.
     let user = match user.map(RawValue::get) {
@@ -175,7 +179,7 @@ fn read_entry(
     };
     user.as_deref().map_or(Ok(()), check_user)?;
     let meta = MessageMeta { user: user.map(Into::into), name };
-    Ok((channels, BatchEntry { kind, payload, delay_ms, meta, key, token: string_field("token", token)? }))
+    Ok((channels, BatchEntry { kind, payload, delay_ms, group, meta, key, token: string_field("token", token)? }))
 }
 
 impl Answer {
@@ -211,9 +215,10 @@ impl Answer {
 fn result_members(result: &Result<Receipt, Problem>) -> String {
     let quoted = |text: Option<String>| text.map_or_else(|| "null".to_owned(), |text| format!("\"{text}\""));
     match result {
-        Ok(Receipt { cursor, clients }) => {
+        Ok(Receipt { cursor, clients, group }) => {
+            let group = group.as_ref().map(|group| format!(",\"group\":\"{group}\"")).unwrap_or_default();
             format!(
-                ",\"status\":200,\"cursor\":{},\"clients\":{clients}",
+                ",\"status\":200,\"cursor\":{},\"clients\":{clients}{group}",
                 quoted(cursor.map(|cursor| cursor.to_string()))
             )
         }

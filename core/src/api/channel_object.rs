@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 use http::StatusCode;
-use wrs_storage::protocol::{QueueCounts, Size};
+use wrs_storage::protocol::{QueueCounts, QueueStats, Size};
 
 use super::answer::{CHANNEL_BYTES, put_json_text, put_message};
 use super::problem::Problem;
@@ -35,7 +35,7 @@ pub(crate) struct ChannelObject<'a> {
     /// `WRS_SEND_BUFFER`.
     pub(crate) send_buffer_max: usize,
     /// The tasks of a work queue, unless the store is unavailable.
-    pub(crate) tasks: Option<QueueCounts>,
+    pub(crate) tasks: Option<QueueStats>,
     /// What its history or queue stores, if known.
     pub(crate) size: Option<Size>,
 }
@@ -86,6 +86,17 @@ fn put_queue(out: &mut BytesMut, queue: QueueSettings, limits: Retention) {
         out.put_slice(name.as_bytes());
         put_bound(out, value);
     }
+    if queue.features.group_limit > 1 {
+        out.put_slice(b",\"groupLimit\":");
+        put_decimal(out, queue.features.group_limit.into());
+    }
+    if queue.features.own_tasks {
+        out.put_slice(b",\"ownTasks\":true");
+    }
+    if let Some(target) = &queue.features.dead_letters {
+        out.put_slice(b",\"deadLetters\":");
+        put_json_text(out, target.as_str());
+    }
     out.put_u8(b'}');
 }
 
@@ -96,15 +107,27 @@ fn put_feed(out: &mut BytesMut, feed: &Feed) {
     out.put_slice(serde_json::json!({"channels": channels, "events": events}).to_string().as_bytes());
 }
 
-fn put_task_counts(out: &mut BytesMut, tasks: Option<QueueCounts>) {
-    let Some(QueueCounts { ready, delayed, leased, dead }) = tasks else {
-        return out.put_slice(br#","ready":null,"delayed":null,"leased":null,"dead":null"#);
+fn put_task_counts(out: &mut BytesMut, tasks: Option<QueueStats>) {
+    let Some(QueueStats { counts: QueueCounts { ready, delayed, leased, dead }, blocked, oldest_ready_ms }) = tasks
+    else {
+        return out.put_slice(
+            br#","ready":null,"delayed":null,"leased":null,"dead":null,"blocked":null,"oldestReadyAge":null"#,
+        );
     };
-    for (name, count) in
-        [(",\"ready\":", ready), (",\"delayed\":", delayed), (",\"leased\":", leased), (",\"dead\":", dead)]
-    {
+    for (name, count) in [
+        (",\"ready\":", ready),
+        (",\"delayed\":", delayed),
+        (",\"leased\":", leased),
+        (",\"dead\":", dead),
+        (",\"blocked\":", blocked),
+    ] {
         out.put_slice(name.as_bytes());
         put_decimal(out, count);
+    }
+    out.put_slice(b",\"oldestReadyAge\":");
+    match oldest_ready_ms {
+        Some(millis) => put_decimal(out, millis),
+        None => out.put_slice(b"null"),
     }
 }
 

@@ -28,10 +28,10 @@ impl Routes {
         let mut rows = rows.filter(|row| self.is_enabled(row) && includes(row));
         let implied = match rows.find_map(|row| Some((row, row.capture(&path)?))) {
             Some((Row { guard: Guard::Health, .. }, _)) => return Vec::new(),
-            Some((&Row { guard: Guard::Performs(other, template), verb, .. }, [channel, ..]))
+            Some((&Row { guard: Guard::Performs(other, template), verb, .. }, [channel, second, ..]))
                 if Verb::of(method) == Some(verb) =>
             {
-                Some((other.as_str(), Cow::Owned(template.replace("{id}", channel))))
+                Some((other.as_str(), Cow::Owned(template.replace("{second}", second).replace("{id}", channel))))
             }
             Some((&Row { guard: Guard::Extends(verb, older), .. }, _)) => {
                 Some((verb.map_or(method.as_str(), |verb| verb.as_str()), Cow::Borrowed(older)))

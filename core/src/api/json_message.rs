@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use super::check_name;
 use super::post::{KEY_CHARS_MAX, digest};
 use super::problem::Problem;
-use super::queue::DELAY;
+use super::queue::{DELAY, group_field};
 use crate::codec::message::Kind;
 use crate::settings::Config;
 
@@ -41,6 +41,7 @@ pub(crate) struct MessageFields<'a> {
     pub(crate) name: Option<&'a RawValue>,
     pub(crate) key: Option<&'a RawValue>,
     pub(crate) delay: Option<&'a RawValue>,
+    pub(crate) group: Option<&'a RawValue>,
 }
 
 #[derive(Clone, Debug)]
@@ -52,6 +53,8 @@ pub(crate) struct JsonMessage {
     pub(crate) key: Option<u128>,
     /// How long a task waits before it is ready.
     pub(crate) delay_ms: u64,
+    /// It is checked only for a work queue.
+    pub(crate) group: Option<Arc<str>>,
 }
 
 impl JsonMessage {
@@ -70,7 +73,11 @@ impl JsonMessage {
         };
         let (name, key) = (string_field("name", fields.name)?, string_field("key", fields.key)?);
         let message = JsonMessage::new(kind, payload.into(), name, key, config)?;
-        Ok(JsonMessage { delay_ms: DELAY.in_field(fields.delay.map(RawValue::get), now)?.unwrap_or(0), ..message })
+        Ok(JsonMessage {
+            delay_ms: DELAY.in_field(fields.delay.map(RawValue::get), now)?.unwrap_or(0),
+            group: fields.group.map(group_field),
+            ..message
+        })
     }
 
     /// Checks a message that was decoded from another format.
@@ -91,6 +98,6 @@ impl JsonMessage {
             key => key.map(|key| digest(&[key.as_bytes()])),
         };
         name.as_deref().map(check_name).transpose()?;
-        Ok(JsonMessage { kind, payload, name: name.map(Arc::from), key, delay_ms: 0 })
+        Ok(JsonMessage { kind, payload, name: name.map(Arc::from), key, delay_ms: 0, group: None })
     }
 }

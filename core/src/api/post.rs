@@ -242,6 +242,15 @@ impl Answer {
         Answer::json(StatusCode::OK, body)
     }
 
+    /// The receipt for tasks in a group. It repeats the group, because an older server would have ignored it.
+    pub(crate) fn grouped_receipt(cursor: Option<Cursor>, clients: u64, group: &str) -> Answer {
+        let cursor = cursor.map(|cursor| cursor.to_string());
+        Answer::data(
+            "Success: the message was sent.",
+            &serde_json::json!({"cursor": cursor, "clients": clients, "group": group}),
+        )
+    }
+
     /// A worker's reply, byte for byte.
     pub fn reply(reply: &Bytes) -> Answer {
         Answer::uncached("application/json; charset=utf-8", reply.clone())

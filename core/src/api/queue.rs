@@ -2,15 +2,18 @@
 
 use std::fmt;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use wrs_storage::protocol::{self as storage, Lease, Operation};
+use serde_json::value::RawValue;
+use wrs_storage::protocol::{self as storage, Lease, ListPosition, Operation, TaskList};
 
 use super::parameters::switch;
 use super::parameters::{invalid, read};
 use super::problem::Problem;
 use crate::base::cursor::{Cursor, Edition};
+use crate::base::name::{NAME_BYTES_MAX, is_group};
 use crate::base::text;
 use crate::codec::http::Query;
 use crate::codec::members::{self, BodyFault};
@@ -19,7 +22,17 @@ use crate::model::settings::LEASE_MS;
 /// The range of `prefetch` and `limit`.
 const COUNT: RangeInclusive<u64> = 1..=1_000;
 const COUNT_ALLOWED: &str = "a whole number from 1 to 1000";
-const DEAD_LETTERS_DEFAULT: u32 = 100;
+const LIST_LIMIT_DEFAULT: u32 = 100;
+/// A longer `error` is truncated, so that its nack still counts.
+const ERROR_BYTES_MAX: usize = 1 << 10;
+const STATES: [(&str, TaskList); 5] = [
+    ("ready", TaskList::Ready),
+    ("delayed", TaskList::Delayed),
+    ("leased", TaskList::Leased),
+    ("blocked", TaskList::Blocked),
+    ("dead", TaskList::Dead),
+];
+const STATES_ALLOWED: &str = "ready, delayed, leased, blocked or dead";
 
 /// A duration that clients give as a query parameter or as a JSON field.
 pub(crate) struct DurationField {
@@ -130,6 +143,56 @@ fn parse_task(text: &str) -> Option<storage::Cursor> {
     Cursor::parse(text).map(|cursor| storage::Cursor { log: cursor.edition.bits(), offset: cursor.offset })
 }
 
+/// The `next` of a list of tasks. For dead letters it is a cursor.
+pub(crate) fn position_text(list: TaskList, ListPosition([first, second, third]): ListPosition) -> String {
+    match list {
+        TaskList::Dead => task_cursor(storage::Cursor { log: first, offset: second }).to_string(),
+        _ => format!("{first:x}.{second:x}.{third:x}"),
+    }
+}
+
+pub(crate) fn dead_position(cursor: storage::Cursor) -> ListPosition {
+    ListPosition([cursor.log, cursor.offset, 0])
+}
+
+fn parse_position(list: TaskList, text: &str) -> Option<ListPosition> {
+    if list == TaskList::Dead {
+        return parse_task(text).map(dead_position);
+    }
+    let numbers: Option<Vec<u64>> = text.splitn(3, '.').map(|number| u64::from_str_radix(number, 16).ok()).collect();
+    numbers?.try_into().ok().map(ListPosition)
+}
+
+fn parse_state(text: &str) -> Option<TaskList> {
+    STATES.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(text)).map(|(_, list)| list)
+}
+
+/// Reads the field `group`, which is a string or an integer. Any other value gives a text that [`check_group`] refuses.
+pub(crate) fn group_field(value: &RawValue) -> Arc<str> {
+    let number = value.get().parse::<i128>().ok().map(|_| value.get().to_owned());
+    number.or_else(|| serde_json::from_str(value.get()).ok()).filter(|text| is_group(text)).unwrap_or_default().into()
+}
+
+pub(crate) fn check_group(group: &str) -> Result<(), Problem> {
+    match is_group(group) {
+        true => Ok(()),
+        false => Err(malformed(format!(
+            "The group must have 1 to {NAME_BYTES_MAX} of the characters A-Z a-z 0-9 _ - . @ | = + ~ :"
+        ))),
+    }
+}
+
+/// A failed attempt. An empty `error` counts as missing.
+pub(crate) fn nack(lease: Lease, delay_ms: Option<u64>, is_dead: bool, error: Option<String>) -> Operation {
+    match error.filter(|error| !error.is_empty()) {
+        Some(mut error) => {
+            error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
+            Operation::NackWithError { lease, delay_ms, is_dead, error }
+        }
+        None => Operation::Nack { lease, delay_ms, is_dead },
+    }
+}
+
 /// A lease as clients see it.
 pub(crate) struct LeaseText(pub(crate) Lease);
 
@@ -155,6 +218,11 @@ pub(crate) enum QueueAction<'p> {
     Ack(&'p str),
     Nack(&'p str),
     Extend(&'p str),
+    Release(&'p str),
+    /// `GET /tasks`.
+    ListTasks,
+    GetTask(&'p str),
+    Cancel(&'p str),
     /// `GET /dead`.
     ListDead,
     Retry(&'p str),
@@ -174,12 +242,29 @@ pub(crate) struct QueueCall<'p> {
 pub(crate) enum QueueRequest {
     Lease { limit: u32, lease_ms: Option<u64>, wait: Duration },
     ListDead { after: Option<storage::Cursor>, limit: u32 },
+    ListTasks { list: TaskList, after: Option<ListPosition>, limit: u32 },
+    GetTask(storage::Cursor),
     Write(Operation),
 }
 
 impl QueueAction<'_> {
-    pub(crate) fn is_about_dead_letters(self) -> bool {
-        matches!(self, QueueAction::ListDead | QueueAction::Retry(_) | QueueAction::Discard(_))
+    /// Whether it is for the queue's manager rather than for a worker.
+    pub(crate) fn is_management(self) -> bool {
+        use QueueAction::{Ack, Extend, Lease, Nack, Release};
+        !matches!(self, Lease | Ack(_) | Nack(_) | Extend(_) | Release(_))
+    }
+
+    /// Whether `ownTasks` can allow it.
+    pub(crate) fn is_about_one_task(self) -> bool {
+        matches!(self, QueueAction::GetTask(cursor) | QueueAction::Cancel(cursor) if cursor != "all")
+    }
+
+    /// Whether every node must support the management of tasks.
+    pub(crate) fn is_new(self) -> bool {
+        matches!(
+            self,
+            QueueAction::Release(_) | QueueAction::ListTasks | QueueAction::GetTask(_) | QueueAction::Cancel(_)
+        )
     }
 
     /// Options may be in the query or in the body. `now` is the time since the Unix epoch.
@@ -194,6 +279,10 @@ impl QueueAction<'_> {
                 Problem::bad_request("The cursor is invalid. Pass the field \"cursor\" of a dead letter, or \"all\".")
             }),
         };
+        let task = |text| {
+            parse_task(text)
+                .ok_or_else(|| Problem::bad_request("The cursor is invalid. Pass the field \"cursor\" of a task."))
+        };
         Ok(match self {
             QueueAction::Lease => {
                 let [limit, lease_for, wait] = fields(body, ["limit", "for", "wait"])?;
@@ -206,13 +295,46 @@ impl QueueAction<'_> {
             }
             QueueAction::Ack(text) => QueueRequest::Write(Operation::Ack(lease(text)?)),
             QueueAction::Nack(text) => {
-                let [delay, dead] = fields(body, ["delay", "dead"])?;
+                let [delay, dead, error] = fields(body, ["delay", "dead", "error"])?;
                 let dead = field("dead", dead, "true or false", text::switch)?;
-                QueueRequest::Write(Operation::Nack {
-                    lease: lease(text)?,
-                    delay_ms: DELAY.in_request(query, delay, now)?,
-                    is_dead: either("dead", switch(query, "dead")?, dead)?.unwrap_or(false),
-                })
+                QueueRequest::Write(nack(
+                    lease(text)?,
+                    DELAY.in_request(query, delay, now)?,
+                    either("dead", switch(query, "dead")?, dead)?.unwrap_or(false),
+                    either("error", query.first("error").map(String::from), error)?,
+                ))
+            }
+            QueueAction::Release(text) => {
+                let [delay] = fields(body, ["delay"])?;
+                let delay_ms = DELAY.in_request(query, delay, now)?.unwrap_or(0);
+                QueueRequest::Write(Operation::GiveBack { lease: lease(text)?, delay_ms })
+            }
+            QueueAction::ListTasks => {
+                let list = optional(query, "state", STATES_ALLOWED, parse_state)?.unwrap_or(TaskList::Ready);
+                let after =
+                    optional(query, "after", "the \"next\" of the previous page", |it| parse_position(list, it))?;
+                QueueRequest::ListTasks { list, after, limit: count(query, "limit")?.unwrap_or(LIST_LIMIT_DEFAULT) }
+            }
+            QueueAction::GetTask(text) => QueueRequest::GetTask(task(text)?),
+            QueueAction::Cancel(text) => {
+                let [state] = fields(body, ["state"])?;
+                let state = field("state", state, STATES_ALLOWED, parse_state)?;
+                QueueRequest::Write(
+                    match (text, either("state", optional(query, "state", STATES_ALLOWED, parse_state)?, state)?) {
+                        ("all", Some(list)) => Operation::CancelAll(list, None),
+                        ("all", None) => {
+                            return Err(malformed(format!(
+                                "The parameter \"state\" is missing; it must be {STATES_ALLOWED}."
+                            )));
+                        }
+                        (_, None) => Operation::Cancel(task(text)?),
+                        (_, Some(_)) => {
+                            return Err(malformed(
+                                "The parameter \"state\" applies only to /tasks/all/cancel.".to_owned(),
+                            ));
+                        }
+                    },
+                )
             }
             QueueAction::Extend(text) => {
                 let [lease_for] = fields(body, ["for"])?;
@@ -221,7 +343,7 @@ impl QueueAction<'_> {
             }
             QueueAction::ListDead => QueueRequest::ListDead {
                 after: optional(query, "after", "the cursor of a dead letter", parse_task)?,
-                limit: count(query, "limit")?.unwrap_or(DEAD_LETTERS_DEFAULT),
+                limit: count(query, "limit")?.unwrap_or(LIST_LIMIT_DEFAULT),
             },
             QueueAction::Retry(text) => QueueRequest::Write(Operation::Retry(dead_letter(text)?)),
             QueueAction::Discard(text) => QueueRequest::Write(Operation::Discard(dead_letter(text)?)),

@@ -129,7 +129,7 @@ const LEASE: Schema = Schema {
 const NACK: Schema = Schema {
     durations: &[("delay", Scale::Medium)],
     hints: &[("backoff retryAfter wait timeout for", Hint::Use("delay")), ONLY_LEASE],
-    ..Schema::of(&["delay", "dead", "auth"])
+    ..Schema::of(&["delay", "dead", "error", "auth"])
 };
 
 const EXTEND: Schema = Schema {
@@ -141,7 +141,11 @@ const EXTEND: Schema = Schema {
 /// An ack, a retry or a discard.
 const NO_OPTIONS: Schema = Schema { hints: &[ONLY_NACK, ONLY_LEASE, ONLY_EXTEND], ..Schema::of(&["auth"]) };
 
-const TASKS: Schema = Schema { durations: NACK.durations, ..Schema::of(&["delay"]) };
+const TASKS: Schema = Schema { durations: NACK.durations, ..Schema::of(&["delay", "group"]) };
+const RELEASE: Schema = Schema { durations: NACK.durations, ..Schema::of(&["delay", "auth"]) };
+const TASK_LIST: Schema =
+    Schema { hints: &[("status", Hint::Use("state"))], ..Schema::of(&["state", "after", "limit"]) };
+const CANCEL: Schema = Schema { hints: TASK_LIST.hints, ..Schema::of(&["state", "auth"]) };
 
 impl Warnings {
     /// For a request other than a publish to one channel or a read from one.
@@ -186,7 +190,10 @@ impl Warnings {
                     QueueAction::Nack(_) => &NACK,
                     QueueAction::Extend(_) => &EXTEND,
                     QueueAction::Ack(_) | QueueAction::Retry(_) | QueueAction::Discard(_) => &NO_OPTIONS,
-                    QueueAction::ListDead => return warnings,
+                    QueueAction::Release(_) => &RELEASE,
+                    QueueAction::ListTasks => &TASK_LIST,
+                    QueueAction::Cancel(_) => &CANCEL,
+                    QueueAction::ListDead | QueueAction::GetTask(_) => return warnings,
                 };
                 warnings.check_query(query, schema);
                 warnings.check_body(body, schema);

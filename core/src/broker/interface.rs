@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wrs_storage::protocol::{Blob, QueueCounts, Size};
+use wrs_storage::protocol::{Blob, QueueStats, Size};
 
 use super::page::{StoredBatch, batches};
 use super::router::Sender;
@@ -286,7 +286,7 @@ pub(crate) struct Description {
     /// The channels whose stream is closed.
     pub(crate) closed: BTreeSet<ChannelId>,
     /// The tasks of each work queue.
-    pub(crate) queues: BTreeMap<ChannelId, QueueCounts>,
+    pub(crate) queues: BTreeMap<ChannelId, QueueStats>,
     /// What each history or work queue stores, if that is known.
     pub(crate) sizes: BTreeMap<ChannelId, Size>,
 }
@@ -480,6 +480,7 @@ pub(crate) enum ControlRequest {
 /// What the broker reports to the layers above it.
 #[derive(Debug)]
 pub(crate) enum BrokerEvent {
+    Queue(ChannelId, QueueEvent),
     Notify(Tag, Notification),
     Replay(Replay),
     /// A connection that was paused for publishing too fast may be read again.
@@ -521,4 +522,11 @@ pub(crate) enum BrokerEvent {
     /// An operator request that this shard must perform, or a response to its own, and the sender.
     Operator(ShardAddr, Box<OperatorMessage>),
     Control(ControlRequest),
+}
+
+/// Work that a queue has for this shard.
+#[derive(Debug)]
+pub(crate) enum QueueEvent {
+    /// It has dead letters that have not been reported. This is repeated until they are.
+    Unreported,
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use wrs_storage::protocol::{QueueCounts, Size};
+use wrs_storage::protocol::{QueueStats, Size};
 
 use super::bus::{Bus, Deferred};
 use super::interface::{Description, Notification, Tag};
@@ -241,7 +241,7 @@ impl Statistics {
     }
 
     /// Call it before [`Statistics::on_history_end`].
-    pub(super) fn on_queue_counts(&mut self, ticket: Ticket, channel: ChannelId, counts: Option<QueueCounts>) {
+    pub(super) fn on_queue_counts(&mut self, ticket: Ticket, channel: ChannelId, counts: Option<QueueStats>) {
         if let Some(incomplete) = self.incomplete.get_mut(&ticket) {
             incomplete.description.queues.extend(counts.map(|counts| (channel, counts)));
         }

@@ -15,6 +15,8 @@ use super::json::put_string;
 pub(crate) const USER_BYTES_MAX: usize = 255;
 /// The longest event name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 64;
+/// The event name of the message that reports a dead letter.
+pub(crate) const DEAD_LETTER_NAME: &str = "wrs.dead";
 
 /// The metadata of a message. It is empty by default.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -48,7 +50,11 @@ impl<'a> MetaRef<'a> {
         if self.is_empty() {
             return frame::encode(out, opcode, payload);
         }
-        debug_assert!(self.user.is_none_or(is_valid_user) && self.name.is_none_or(is_valid_name), "{self:?}");
+        debug_assert!(
+            self.user.is_none_or(is_valid_user)
+                && self.name.is_none_or(|name| is_valid_name(name) || name == DEAD_LETTER_NAME),
+            "{self:?}"
+        );
         let (user, name) = (self.user.unwrap_or_default(), self.name.unwrap_or_default());
         frame::encode_annotated(out, [user.as_bytes(), name.as_bytes(), &[]], opcode, payload);
     }

@@ -12,10 +12,16 @@ use super::fields::{Reader, put_blob, put_option};
 use crate::auth::admission::TokenHash;
 use crate::auth::channel_pattern::ChannelPattern;
 use crate::base::id::ChannelId;
-use crate::model::channel::{Channel, QueueSettings, Retention, Slow, Storage};
+use crate::model::channel::{Channel, ChannelText, QueueFeatures, QueueSettings, Retention, Slow, Storage};
 use crate::model::feed::{Events, Feed, FeedKey, PATTERNS_MAX};
 use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
+
+/// What follows a storage key.
+const HISTORY: u8 = 0;
+const QUEUE: u8 = 1;
+/// From version 7.
+const QUEUE_WITH_FEATURES: u8 = 2;
 
 pub(super) fn read_id(reader: &mut Reader) -> Option<ChannelId> {
     Some(ChannelId::from_bits(reader.u128()?, ChannelId::GROUP_DIGITS_MAX))
@@ -87,11 +93,15 @@ pub(super) fn put_storage_settings(out: &mut BytesMut, channel: &Channel) {
     debug_assert_ne!(key, 0, "the storage key has not been drawn");
     out.put_u64_le(key);
     out.put_u16_le(partition);
-    out.put_u8(u8::from(queue.is_some()));
-    if let Some(QueueSettings { lease_ms, attempts, backoff_ms }) = queue {
-        out.put_u64_le(lease_ms);
-        out.put_u32_le(attempts.unwrap_or(0));
-        out.put_u64_le(backoff_ms);
+    let Some(QueueSettings { lease_ms, attempts, backoff_ms, features }) = queue else { return out.put_u8(HISTORY) };
+    out.put_u8(if features == QueueFeatures::NONE { QUEUE } else { QUEUE_WITH_FEATURES });
+    out.put_u64_le(lease_ms);
+    out.put_u32_le(attempts.unwrap_or(0));
+    out.put_u64_le(backoff_ms);
+    if features != QueueFeatures::NONE {
+        out.put_u32_le(features.group_limit);
+        out.put_u8(u8::from(features.own_tasks));
+        put_blob(out, features.dead_letters.as_ref().map_or("", ChannelText::as_str).as_bytes());
     }
 }
 
@@ -99,7 +109,12 @@ pub(super) fn read_storage_settings(reader: &mut Reader, channel: &mut Channel) 
     channel.closable = reader.flag()?;
     if reader.flag()? {
         let (key, partition) = (reader.u64().filter(|key| *key != 0)?, u16::from_le_bytes(reader.array()?));
-        let queue = if reader.flag()? { Some(read_queue(reader)?) } else { None };
+        let queue = match reader.u8()? {
+            HISTORY => None,
+            QUEUE => Some(read_queue(reader)?),
+            QUEUE_WITH_FEATURES => Some(read_queue_with_features(reader)?),
+            _ => return None,
+        };
         if queue.is_some() {
             channel.pattern = (channel.pattern == Pattern::PubSub).then_some(Pattern::WorkQueue)?;
         }
@@ -137,28 +152,33 @@ pub(super) fn read_feed(reader: &mut Reader, channel: &mut Channel) -> Option<()
     Some(())
 }
 
+// The bits that say which optional parts `put_whole` has written.
+const HAS_STORAGE_SETTINGS: u8 = 1;
+const HAS_FEED: u8 = 2;
+
 /// Writes all parts, for entries that only version 7 can read.
 pub(super) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
-    out.put_slice(&[base_version(channel), u8::from(channel.has_storage_settings())]);
+    let parts =
+        u8::from(channel.has_storage_settings()) * HAS_STORAGE_SETTINGS + u8::from(channel.feed.is_some()) * HAS_FEED;
+    out.put_slice(&[base_version(channel), parts]);
     put_channel(out, id, channel);
     put_attributes(out, channel);
     if channel.has_storage_settings() {
         put_storage_settings(out, channel);
     }
     put_revision(out, channel);
-    out.put_u8(channel.feed.is_some().into());
     channel.feed.iter().for_each(|feed| put_feed(out, feed));
 }
 
 pub(super) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
-    let (since, has_storage_settings) = (reader.u8()?, reader.flag()?);
+    let (since, parts) = (reader.u8()?, reader.u8().filter(|parts| *parts <= HAS_STORAGE_SETTINGS | HAS_FEED)?);
     let (id, mut channel) = read_channel(reader, since)?;
     read_attributes(reader, &mut channel)?;
-    if has_storage_settings {
+    if parts & HAS_STORAGE_SETTINGS != 0 {
         read_storage_settings(reader, &mut channel)?;
     }
     read_revision(reader, &mut channel)?;
-    if reader.flag()? {
+    if parts & HAS_FEED != 0 {
         read_feed(reader, &mut channel)?;
     }
     Some((id, channel))
@@ -166,7 +186,22 @@ pub(super) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
 
 fn read_queue(reader: &mut Reader) -> Option<QueueSettings> {
     let (lease_ms, attempts) = (reader.u64()?, u32::from_le_bytes(reader.array()?));
-    Some(QueueSettings { lease_ms, attempts: (attempts > 0).then_some(attempts), backoff_ms: reader.u64()? })
+    Some(QueueSettings {
+        lease_ms,
+        attempts: (attempts > 0).then_some(attempts),
+        backoff_ms: reader.u64()?,
+        features: QueueFeatures::NONE,
+    })
+}
+
+fn read_queue_with_features(reader: &mut Reader) -> Option<QueueSettings> {
+    let (queue, group_limit, own_tasks) = (read_queue(reader)?, u32::from_le_bytes(reader.array()?), reader.flag()?);
+    let dead_letters = match std::str::from_utf8(&reader.blob()?).ok()? {
+        "" => None,
+        text => Some(ChannelText::parse(text)?),
+    };
+    let features = QueueFeatures { group_limit, own_tasks, dead_letters };
+    (features != QueueFeatures::NONE).then_some(QueueSettings { features, ..queue })
 }
 
 #[cfg(test)]

@@ -328,7 +328,7 @@ pub(super) mod tests {
 
     use super::*;
     use crate::base::id::NodeId;
-    use crate::model::channel::{Channel, QueueSettings, Retention, Slow, Storage};
+    use crate::model::channel::{Channel, QueueFeatures, QueueSettings, Retention, Slow, Storage};
     use crate::model::members::Member;
     use crate::model::name::ChannelName;
     use crate::model::pattern::Pattern;
@@ -454,7 +454,8 @@ pub(super) mod tests {
             };
             Command::Create { id, channel, limits: CreationLimits::total(9) }
         };
-        let queue = Some(QueueSettings { lease_ms: 30_000, attempts: Some(5), backoff_ms: 0 });
+        let queue =
+            Some(QueueSettings { lease_ms: 30_000, attempts: Some(5), backoff_ms: 0, features: QueueFeatures::NONE });
         let options = RequestOptions {
             headers: Headers::new(vec![("X-Key".into(), "k".into())]).unwrap(),
             basic_auth: BasicAuth::new("ada", "a:b").ok(),

@@ -7,6 +7,7 @@ use super::feed::Feed;
 use super::name::ChannelName;
 use super::pattern::Pattern;
 use crate::auth::admission::TokenHash;
+use crate::base::name::NAME_BYTES_MAX;
 use crate::base::random::Random;
 
 /// The cluster protocol version that introduced histories.
@@ -17,6 +18,8 @@ pub(crate) const APPS_SINCE: u8 = 5;
 pub(crate) const STORAGE_SINCE: u8 = 6;
 /// The version that introduced changes of settings, quotas and feeds.
 pub(crate) const UPDATES_SINCE: u8 = 7;
+/// The version that introduced the management of tasks, groups and push delivery.
+pub(crate) const TASKS_SINCE: u8 = 7;
 /// The `ttl` of a history whose messages never expire.
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
 /// In place of a token's hash. No token has this hash.
@@ -74,6 +77,46 @@ pub(crate) struct QueueSettings {
     /// The number of failed attempts after which a task is a dead letter, or `None` for no limit.
     pub(crate) attempts: Option<u32>,
     pub(crate) backoff_ms: u64,
+    pub(crate) features: QueueFeatures,
+}
+
+/// The settings of a work queue that need [`TASKS_SINCE`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct QueueFeatures {
+    /// How many tasks of one group can be active.
+    pub(crate) group_limit: u32,
+    /// Whether users can read and cancel the tasks that they have added.
+    pub(crate) own_tasks: bool,
+    /// The channel that is told of each new dead letter.
+    pub(crate) dead_letters: Option<ChannelText>,
+}
+
+impl QueueFeatures {
+    pub(crate) const NONE: Self = QueueFeatures { group_limit: 1, own_tasks: false, dead_letters: None };
+}
+
+/// The name or the id of a channel. It is stored inline, so that settings stay `Copy`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ChannelText([u8; NAME_BYTES_MAX]);
+
+impl ChannelText {
+    /// Checks a name. The length of an id depends on the cluster, so only its characters are checked.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let is_id = text.contains('-') && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit());
+        let mut bytes = [0; NAME_BYTES_MAX];
+        bytes.get_mut(..text.len())?.copy_from_slice(text.as_bytes());
+        (is_id || ChannelName::parse(text).is_ok()).then_some(ChannelText(bytes))
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        std::str::from_utf8(&self.0).unwrap_or_default().trim_end_matches('\0')
+    }
+}
+
+impl std::fmt::Debug for ChannelText {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.as_str().fmt(f)
+    }
 }
 
 /// Where a durable channel's data is stored.
@@ -148,6 +191,7 @@ impl Channel {
             ),
             (self.has_storage_settings(), STORAGE_SINCE),
             (self.creator.is_some() || self.feed.is_some(), UPDATES_SINCE),
+            (self.queue_features().is_some_and(|features| *features != QueueFeatures::NONE), TASKS_SINCE),
         ];
         needs.into_iter().filter_map(|(is_used, since)| is_used.then_some(since)).fold(self.pattern.since(), u8::max)
     }
@@ -181,6 +225,11 @@ impl Channel {
     /// `None` unless the channel is a work queue.
     pub(crate) fn queue(&self) -> Option<QueueSettings> {
         self.storage.as_ref()?.queue
+    }
+
+    /// `None` unless the channel is a work queue.
+    pub(crate) fn queue_features(&self) -> Option<&QueueFeatures> {
+        Some(&self.storage.as_ref()?.queue.as_ref()?.features)
     }
 
     /// Draws the storage key of a new durable channel.

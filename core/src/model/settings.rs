@@ -6,7 +6,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::channel::{Channel, QueueSettings, Retention, SEND_BUFFER_MIN, Slow, Storage, TTL_NEVER};
+use super::channel::{
+    Channel, ChannelText, QueueFeatures, QueueSettings, Retention, SEND_BUFFER_MIN, Slow, Storage, TTL_NEVER,
+};
 use super::pattern::Pattern;
 use crate::base::text::{self, shorten};
 use crate::codec::members;
@@ -20,14 +22,18 @@ const NAMESPACE_TIMEOUT_MS_DEFAULT: u64 = 600_000;
 /// The fields of `history`.
 pub(crate) const HISTORY_FIELDS: [&str; 3] = ["size", "ttl", "bytes"];
 /// The fields of `queue`.
-pub(crate) const QUEUE_FIELDS: [&str; 5] = ["lease", "attempts", "backoff", "size", "bytes"];
+pub(crate) const QUEUE_FIELDS: [&str; 8] =
+    ["lease", "attempts", "backoff", "size", "bytes", "groupLimit", "ownTasks", "deadLetters"];
+/// The range of `groupLimit`.
+const GROUP_LIMIT: RangeInclusive<u32> = 1..=1_000;
 /// The shortest and the longest lease of a task, in milliseconds.
 pub(crate) const LEASE_MS: RangeInclusive<u64> = 1_000..=12 * 3_600_000;
 /// The longest wait after a failed attempt, in milliseconds.
 pub(crate) const BACKOFF_MS_MAX: u64 = 15 * 60_000;
 /// The default limits of a durable history.
 const DURABLE_RETENTION: Retention = Retention { size: 1_000_000, ttl_ms: 7 * 86_400_000, bytes: 256 << 20 };
-const QUEUE_DEFAULT: QueueSettings = QueueSettings { lease_ms: 30_000, attempts: Some(5), backoff_ms: 1_000 };
+const QUEUE_DEFAULT: QueueSettings =
+    QueueSettings { lease_ms: 30_000, attempts: Some(5), backoff_ms: 1_000, features: QueueFeatures::NONE };
 /// Tasks never expire, so the age limit is the largest possible.
 const QUEUE_RETENTION: Retention = Retention { ttl_ms: NUMBER_MAX, ..DURABLE_RETENTION };
 
@@ -56,14 +62,26 @@ pub(crate) struct PartialQueue {
     attempts: Option<Option<u32>>,
     backoff_ms: Option<u64>,
     limits: PartialRetention,
+    group_limit: Option<u32>,
+    own_tasks: Option<bool>,
+    dead_letters: Option<Option<ChannelText>>,
 }
 
 impl PartialQueue {
+    pub(crate) fn dead_letters(&self) -> Option<ChannelText> {
+        self.dead_letters.flatten()
+    }
+
     fn or(self, settings: QueueSettings, limits: Retention) -> (QueueSettings, Retention) {
         let settings = QueueSettings {
             lease_ms: self.lease_ms.unwrap_or(settings.lease_ms),
             attempts: self.attempts.unwrap_or(settings.attempts),
             backoff_ms: self.backoff_ms.unwrap_or(settings.backoff_ms),
+            features: QueueFeatures {
+                group_limit: self.group_limit.unwrap_or(settings.features.group_limit),
+                own_tasks: self.own_tasks.unwrap_or(settings.features.own_tasks),
+                dead_letters: self.dead_letters.unwrap_or(settings.features.dead_letters),
+            },
         };
         (settings, self.limits.or(limits))
     }
@@ -226,13 +244,16 @@ impl PartialSettings {
     fn over(self, old: &Channel) -> Self {
         let history = old.history.filter(|_| old.queue().is_none());
         let queue = old.queue().zip(old.history).map(|(settings, limits)| {
-            let (QueueSettings { lease_ms, attempts, backoff_ms }, limits) =
+            let (QueueSettings { lease_ms, attempts, backoff_ms, features }, limits) =
                 self.queue.unwrap_or_default().or(settings, limits);
             PartialQueue {
                 lease_ms: Some(lease_ms),
                 attempts: Some(attempts),
                 backoff_ms: Some(backoff_ms),
                 limits: limits.into(),
+                group_limit: Some(features.group_limit),
+                own_tasks: Some(features.own_tasks),
+                dead_letters: Some(features.dead_letters),
             }
         });
         PartialSettings {
@@ -252,12 +273,14 @@ impl PartialSettings {
     /// The given fields that differ from a channel's, and that cannot change.
     fn fixed_differences(&self, old: &Channel) -> Vec<&'static str> {
         let has_history = old.history.is_some() && old.queue().is_none();
+        let group_limits = self.queue.and_then(|queue| queue.group_limit).zip(old.queue_features());
         let fields = [
             ("pattern", self.pattern.is_some_and(|pattern| pattern != old.pattern)),
             ("history", self.history.is_some_and(|history| history.is_some() != has_history)),
             ("presence", self.presence.is_some_and(|presence| presence != old.presence)),
             ("closable", self.closable.is_some_and(|closable| closable != old.closable)),
             ("durable", self.durable.is_some_and(|durable| durable != old.is_durable())),
+            ("groupLimit", group_limits.is_some_and(|(limit, old)| limit != old.group_limit)),
         ];
         fields.into_iter().filter_map(|(field, differs)| differs.then_some(field)).collect()
     }
@@ -284,7 +307,11 @@ impl PartialSettings {
         // A feed does not inherit a timeout.
         let timeout_ms = self.timeout_ms.or(old.feed.as_ref().map(|_| old.timeout_ms));
         let new = PartialSettings { timeout_ms, ..self }.over(base).complete(None).map_err(UpdateError::Invalid)?;
-        let storage = old.storage.as_deref().map(|storage| Arc::new(Storage { queue: new.queue(), ..*storage }));
+        let mut queue = new.queue();
+        if let Some((new, old)) = queue.as_mut().zip(old.queue_features()) {
+            new.features.group_limit = old.group_limit;
+        }
+        let storage = old.storage.as_deref().map(|storage| Arc::new(Storage { queue, ..*storage }));
         let (name, revision) = (old.name.clone(), old.revision.saturating_add(1));
         Ok(Channel { name, token: old.token, storage, revision, creator: old.creator, feed: old.feed.clone(), ..new })
     }
@@ -360,7 +387,7 @@ fn parse_queue(text: &str) -> Result<PartialQueue, String> {
     if !text.starts_with('{') {
         return Err(invalid("queue", text, "an object such as {\"lease\":\"30s\",\"attempts\":5}"));
     }
-    let [lease, attempts, backoff, size, bytes] =
+    let [lease, attempts, backoff, size, bytes, group_limit, own_tasks, dead_letters] =
         members::read(text.as_bytes(), false, QUEUE_FIELDS).map_err(|fault| fault.to_string())?;
     let duration = |field, given: Option<String>, range: RangeInclusive<u64>, allowed| {
         nested("queue", field, given, allowed, |text| millis(text).filter(|ms| range.contains(ms)))
@@ -370,7 +397,15 @@ fn parse_queue(text: &str) -> Result<PartialQueue, String> {
         None => u32::try_from(text::whole(text)?).ok().filter(|count| *count > 0).map(Some),
     };
     let counts = format!("a whole number from 1 to {}, or -1 for no limit", u32::MAX);
+    let parse_limit = |text: &str| u32::try_from(text::whole(text)?).ok().filter(|limit| GROUP_LIMIT.contains(limit));
+    let parse_target = |text: &str| match text::value(text) {
+        "false" => Some(None),
+        text => ChannelText::parse(text).map(Some),
+    };
     Ok(PartialQueue {
+        group_limit: nested("queue", "groupLimit", group_limit, "a whole number from 1 to 1000", parse_limit)?,
+        own_tasks: nested("queue", "ownTasks", own_tasks, "true or false", text::switch)?,
+        dead_letters: nested("queue", "deadLetters", dead_letters, "a channel's name or id, or false", parse_target)?,
         lease_ms: duration("lease", lease, LEASE_MS, "a duration from \"1s\" to \"12h\"")?,
         attempts: nested("queue", "attempts", attempts, &counts, parse_attempts)?,
         backoff_ms: duration("backoff", backoff, 0..=BACKOFF_MS_MAX, "a duration from 0 to \"15m\"")?,

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{
-    Cursor, DeadLetter, Founding, Health, Leadership, Operation, Refusal, Size, Status, Task, Written,
+    Cursor, DeadLetter, Founding, Health, Leadership, ListPosition, Operation, Refusal, Size, Status, Task, TaskInfo,
+    TaskList, Written,
 };
 
 use super::members::Members;
@@ -117,6 +118,13 @@ pub(crate) enum StorageRequest {
         after: Option<Cursor>,
         limit: u32,
     },
+    ListTasks {
+        list: TaskList,
+        after: Option<ListPosition>,
+        limit: u32,
+    },
+    /// [`StorageResponse::Listed`] follows, without a task if it is gone.
+    GetTask(Cursor),
     /// Gives the partition the channel's current settings.
     Configure,
     /// Asks what these durable channels store.
@@ -128,6 +136,7 @@ pub(crate) enum StorageResponse {
     Tasks(Vec<Task>),
     Written(Written),
     DeadLetters { letters: Vec<DeadLetter>, more: bool },
+    Listed { tasks: Vec<TaskInfo>, next: Option<ListPosition> },
     Sizes(Vec<Size>),
     Failed(StorageError),
 }
@@ -155,6 +164,7 @@ impl StorageError {
             StorageError::Refused(Refusal::LeaseLost) => "lease-lost",
             StorageError::Refused(Refusal::Foreign) => "unknown-task",
             StorageError::Refused(Refusal::NotDead) => "not-dead",
+            StorageError::Refused(Refusal::NoTask) => "no-task",
             StorageError::Refused(Refusal::Deleted) => "no-channel",
             StorageError::Refused(Refusal::NotEmpty) => "not-empty",
         }
@@ -183,6 +193,7 @@ impl StorageError {
             StorageError::Refused(Refusal::LeaseLost) => "the lease has ended, and another worker may have the task",
             StorageError::Refused(Refusal::Foreign) => "the lease or cursor does not belong to this channel",
             StorageError::Refused(Refusal::NotDead) => "the task is not a dead letter",
+            StorageError::Refused(Refusal::NoTask) => "the task does not exist, or is already finished",
             StorageError::Refused(Refusal::Deleted) => "the channel was deleted",
             StorageError::Refused(Refusal::NotEmpty) => "the channel has had messages",
         }

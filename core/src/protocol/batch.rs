@@ -13,7 +13,9 @@ use ::http::{Method, StatusCode};
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::refusal_state::Caller;
-use super::request::{HttpRequest, authenticate, channel, check_delay, message_meta, not_serving, wall_clock};
+use super::request::{
+    HttpRequest, authenticate, channel, check_delay, message_meta, not_serving, task_group, wall_clock,
+};
 use super::tasks::Task;
 use crate::api::batch::{BatchEntry, BatchPair, Receipt, read_batch};
 use crate::api::problem::Problem;
@@ -39,7 +41,7 @@ const PAIR_BYTES: usize = 512;
 /// The work of a delivery to one subscriber, in bytes copied.
 const DELIVERY_WORK: usize = 512;
 
-const NOBODY: Receipt = Receipt { cursor: None, clients: 0 };
+const NOBODY: Receipt = Receipt { cursor: None, clients: 0, group: None };
 
 #[derive(Debug)]
 enum State {
@@ -52,8 +54,8 @@ enum State {
 /// What a request to the broker is for.
 #[derive(Debug)]
 enum Purpose {
-    /// The pair with this index.
-    Receipt(usize),
+    /// The pair with this index and this group.
+    Receipt(usize, Option<Arc<str>>),
     Creation(ChannelName),
     /// The user's rights on its channels.
     Rights,
@@ -61,7 +63,8 @@ enum Purpose {
 
 /// What became of a pair that did not fail.
 enum Started {
-    Sent(Publisher),
+    /// With its group, if it is a task.
+    Sent(Publisher, Option<Arc<str>>),
     Done(Receipt),
     /// Its channel does not exist yet.
     Absent(ChannelName),
@@ -145,6 +148,8 @@ impl Batch {
         };
         let BatchEntry { kind, ref payload, key, delay_ms, .. } = *pair.entry;
         check_delay(io.broker, grant.channel(), delay_ms)?;
+        let group =
+            pair.entry.group.as_ref().map(|it| task_group(io.broker, grant.channel(), it)).transpose()?.flatten();
         match Way::for_channel(channel(io.broker, grant.channel())?) {
             Way::Plain(To::Sender) => {
                 io.broker.record_use(&mut io.cx, &grant);
@@ -163,7 +168,10 @@ impl Batch {
             meta.borrowed(),
             std::iter::once((kind, &payload[..])),
         );
-        Ok(Started::Sent(publisher))
+        if let Some(group) = &group {
+            io.broker.group_batch(&publisher, group);
+        }
+        Ok(Started::Sent(publisher, group))
     }
 }
 
@@ -254,10 +262,10 @@ impl Batches {
         let (pair, state) = batch.pairs.get_mut(index)?;
         let mut work = pair.entry.payload.len();
         match started {
-            Ok(Started::Sent(publisher)) => {
+            Ok(Started::Sent(publisher, group)) => {
                 work +=
                     DELIVERY_WORK * io.broker.local(publisher.grant.channel()).map_or(0, |local| local.receivers.len());
-                self.requests.insert(publisher.tag.key, (key, Purpose::Receipt(index)));
+                self.requests.insert(publisher.tag.key, (key, Purpose::Receipt(index, group)));
                 *state = State::Sent(publisher);
             }
             Ok(Started::Absent(name)) => match batch.absent.get_mut(&name) {
@@ -352,10 +360,10 @@ impl Adapter for Batches {
     fn on_broker(&mut self, io: &mut Io, request: Key, notification: Notification) {
         let Some((key, purpose)) = self.requests.remove(&request) else { return };
         let (index, result) = match (purpose, notification) {
-            (Purpose::Receipt(index), Notification::Published { cursor, clients }) => {
-                (index, Ok(Receipt { cursor, clients }))
+            (Purpose::Receipt(index, group), Notification::Published { cursor, clients }) => {
+                (index, Ok(Receipt { cursor, clients, group }))
             }
-            (Purpose::Receipt(index), Notification::Refused(refusal)) => (index, Err(refusal.into())),
+            (Purpose::Receipt(index, _), Notification::Refused(refusal)) => (index, Err(refusal.into())),
             (Purpose::Creation(name), Notification::Created(result)) => {
                 return self.on_created(io, key, name, result.map(|_| ()).map_err(Problem::from));
             }

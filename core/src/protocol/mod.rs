@@ -359,6 +359,7 @@ impl Adapters {
             BrokerEvent::Replay(replay) => {
                 self.with(io.adapter_of(replay.subscriber.conn)?, |adapter| adapter.on_replay(io, &replay));
             }
+            BrokerEvent::Queue(channel, event) => self.queues.on_event(io, channel, event),
             BrokerEvent::Unthrottled(conn) => resume(io, conn),
             BrokerEvent::MessageRefused(conn, refusal) => io.record_refusal(conn, None, &refusal.into()),
             BrokerEvent::UserLimit(conn) => self.close(io, conn, CloseCode::TOO_SLOW, refusals::USER_LIMIT),

@@ -1,6 +1,7 @@
 //! `POST /channels/{id}/messages`, `…/close` and `…/requests`: publishing with a receipt, and requests that wait for replies.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::StatusCode;
@@ -8,7 +9,7 @@ use bytes::Bytes;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
-use super::request::{HttpRequest, authorize, channel, is_queue, refuse_queue, wall_clock};
+use super::request::{HttpRequest, authorize, channel, is_queue, refuse_queue, task_group, wall_clock};
 use crate::api::close::close_key;
 use crate::api::problem::Problem;
 use crate::api::queue::DELAY;
@@ -52,8 +53,8 @@ impl Replies {
 
 #[derive(Debug)]
 enum Stage {
-    /// The rate limit delays the messages. Tasks have their own `delay` in milliseconds, which starts afterwards.
-    DelayedBatch(Posted, u64),
+    /// The rate limit delays the messages. The `delay` of tasks starts afterwards.
+    DelayedBatch(Posted),
     DelayedRequest(Bytes, Replies),
     Receipt,
     Replies(Replies),
@@ -66,6 +67,14 @@ struct Pending {
     stage: Stage,
     /// For a delayed body, and for replies.
     charge: Option<Charge>,
+    task: Option<Box<TaskOptions>>,
+}
+
+/// The parameters of a request that adds tasks.
+#[derive(Debug)]
+struct TaskOptions {
+    delay_ms: u64,
+    group: Option<Arc<str>>,
 }
 
 impl Pending {
@@ -79,11 +88,12 @@ pub(super) struct Publishers {
     pending: BTreeMap<Key, Pending>,
 }
 
-/// The parameter `delay` of a request that adds tasks, in milliseconds.
 #[inline(never)]
-fn task_delay(io: &mut Io, request: &HttpRequest) -> Result<u64, Problem> {
-    io.transport.response_options().set_warnings(request.conn(), Warnings::of_tasks(request.query()));
-    Ok(DELAY.in_query(request.query(), wall_clock(io))?.unwrap_or(0))
+fn task_options(io: &mut Io, request: &HttpRequest, id: ChannelId) -> Result<Box<TaskOptions>, Problem> {
+    let query = request.query();
+    io.transport.response_options().set_warnings(request.conn(), Warnings::of_tasks(query));
+    let group = query.first("group").map(|group| task_group(io.broker, id, &Arc::from(&*group))).transpose()?.flatten();
+    Ok(Box::new(TaskOptions { delay_ms: DELAY.in_query(query, wall_clock(io))?.unwrap_or(0), group }))
 }
 
 impl Publishers {
@@ -111,7 +121,7 @@ impl Publishers {
             Way::Envelopes(_) => posted.require_replies()?,
             Way::Plain(_) | Way::Kept => {}
         }
-        let task_delay = if is_queue(io.broker, id) { task_delay(io, request)? } else { 0 };
+        let task = if is_queue(io.broker, id) { Some(task_options(io, request, id)?) } else { None };
         posted.key = posted.key.map(|key| scope_key(if closes { close_key(key) } else { key }, &grant));
         let publisher = Publisher {
             tag: Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) },
@@ -129,11 +139,11 @@ impl Publishers {
         let stage = match delay {
             Some(_) => {
                 io.broker.watch_token(&mut io.cx, request.conn(), &publisher.grant);
-                Stage::DelayedBatch(posted, task_delay)
+                Stage::DelayedBatch(posted)
             }
-            None => send_batch(io, &publisher, &meta, &posted, task_delay),
+            None => send_batch(io, &publisher, &meta, &posted, task.as_deref()),
         };
-        self.pending.insert(publisher.tag.key, Pending { publisher, meta, stage, charge });
+        self.pending.insert(publisher.tag.key, Pending { publisher, meta, stage, charge, task });
         Ok(None)
     }
 
@@ -161,7 +171,7 @@ impl Publishers {
             Some(_) => Stage::DelayedRequest(body, replies),
             None => send_request(io, &publisher, &meta, &body, replies),
         };
-        self.pending.insert(key, Pending { publisher, meta, stage, charge: Some(charge) });
+        self.pending.insert(key, Pending { publisher, meta, stage, charge: Some(charge), task: None });
         Ok(())
     }
 
@@ -171,9 +181,9 @@ impl Publishers {
         Some(pending)
     }
 
-    fn complete(&mut self, io: &mut Io, key: Key, response: impl FnOnce(&Stage) -> Result<Answer, Problem>) {
+    fn complete(&mut self, io: &mut Io, key: Key, response: impl FnOnce(&Pending) -> Result<Answer, Problem>) {
         if let Some(pending) = self.remove(io, key) {
-            let response = response(&pending.stage).map_err(|problem| {
+            let response = response(&pending).map_err(|problem| {
                 let is_unconfirmed = pending.is_durable(io) && problem.status == StatusCode::GATEWAY_TIMEOUT;
                 if is_unconfirmed { problem.coded("not-confirmed") } else { problem }
             });
@@ -208,11 +218,21 @@ impl Publishers {
     }
 }
 
-fn send_batch(io: &mut Io, publisher: &Publisher, meta: &MessageMeta, posted: &Posted, task_delay: u64) -> Stage {
-    let options = BatchOptions { idempotency_key: posted.key, delay_ms: task_delay, is_receipt_first: true };
+fn send_batch(
+    io: &mut Io,
+    publisher: &Publisher,
+    meta: &MessageMeta,
+    posted: &Posted,
+    task: Option<&TaskOptions>,
+) -> Stage {
+    let delay_ms = task.map_or(0, |task| task.delay_ms);
+    let options = BatchOptions { idempotency_key: posted.key, delay_ms, is_receipt_first: true };
     match posted.closes() {
         true => io.broker.close_stream(&mut io.cx, publisher, options, meta.borrowed(), posted.messages()),
         false => io.broker.publish_batch(&mut io.cx, publisher, options, meta.borrowed(), posted.messages()),
+    }
+    if let Some(TaskOptions { group: Some(group), .. }) = task {
+        io.broker.group_batch(publisher, group);
     }
     Stage::Receipt
 }
@@ -229,9 +249,12 @@ fn unconfirmed(why: &str) -> Problem {
 impl Adapter for Publishers {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match notification {
-            Notification::Published { cursor, clients } => {
-                self.complete(io, key, |_| Ok(Answer::receipt(cursor, clients)))
-            }
+            Notification::Published { cursor, clients } => self.complete(io, key, |pending| {
+                Ok(match pending.task.as_deref() {
+                    Some(TaskOptions { group: Some(group), .. }) => Answer::grouped_receipt(cursor, clients, group),
+                    _ => Answer::receipt(cursor, clients),
+                })
+            }),
             Notification::Refused(refusal) => self.complete(io, key, |_| Err(refusal.into())),
             Notification::Messages(batch) => self.add_replies(io, key, &batch),
             other => debug_assert!(false, "{other:?} is not for a publisher"),
@@ -243,7 +266,7 @@ impl Adapter for Publishers {
             self.give_up_durable(io);
         }
         while let Some(key) = self.pending.keys().next().copied().filter(|_| event == NodeEvent::LastCall) {
-            self.complete(io, key, |stage| match stage {
+            self.complete(io, key, |pending| match &pending.stage {
                 Stage::DelayedBatch(..) | Stage::DelayedRequest(..) => {
                     Err(Problem::unavailable("The node is shutting down. Nothing was published; retry.", RETRY_AFTER)
                         .because(Reason::ShuttingDown))
@@ -258,12 +281,12 @@ impl Adapter for Publishers {
         let Some(pending) = self.pending.get_mut(&key) else { return };
         let (publisher, now) = (pending.publisher.clone(), io.cx.now);
         match std::mem::replace(&mut pending.stage, Stage::Receipt) {
-            Stage::DelayedBatch(posted, task_delay) => {
+            Stage::DelayedBatch(posted) => {
                 // Once the messages are published, the receipt must say so even if the token ends.
                 io.broker.unwatch_token(publisher.conn);
                 io.set_deadline(publisher.conn, now + RECEIPT_TIMEOUT);
                 (pending.stage, pending.charge) =
-                    (send_batch(io, &publisher, &pending.meta, &posted, task_delay), None);
+                    (send_batch(io, &publisher, &pending.meta, &posted, pending.task.as_deref()), None);
             }
             Stage::DelayedRequest(body, replies) => {
                 io.set_deadline(publisher.conn, now + replies.wait);

@@ -209,6 +209,27 @@ pub(super) fn check_delay(broker: &Broker, id: ChannelId, delay_ms: u64) -> Resu
     if delay_ms == 0 || is_queue(broker, id) { Ok(()) } else { Err(Problem::needs_queue()) }
 }
 
+/// Checks the group of a message. Channels other than work queues ignore it.
+#[cold]
+pub(super) fn task_group(broker: &Broker, id: ChannelId, group: &Arc<str>) -> Result<Option<Arc<str>>, Problem> {
+    if !is_queue(broker, id) {
+        return Ok(None);
+    }
+    api::queue::check_group(group)?;
+    require_tasks(broker, "groups").map(|()| Some(group.clone()))
+}
+
+/// Refuses a feature of work queues that some node lacks.
+pub(super) fn require_tasks(broker: &Broker, what: &str) -> Result<(), Problem> {
+    if broker.supports_tasks() {
+        return Ok(());
+    }
+    let detail = format!(
+        "A node of the cluster runs an older version without {what}. Retry after all nodes have been upgraded."
+    );
+    Err(Problem::unavailable(detail, RETRY_AFTER))
+}
+
 /// A change that cannot be stored is not made.
 pub(super) fn check_disk(broker: &Broker) -> Result<(), Problem> {
     match broker.disk_trouble() {

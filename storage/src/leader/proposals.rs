@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
 use crate::machine::{Command, Entry};
-use crate::protocol::{self, Lease, Operation};
+use crate::protocol::{self, Append, GroupRun, Lease, Operation};
 
 /// The most bytes in an entry, unless its first command alone is larger.
 const ENTRY_BYTES: usize = 256 << 10;
@@ -35,14 +35,21 @@ pub(super) struct Proposals {
 
 fn bytes(command: &Command) -> usize {
     let Command::Write { write, .. } = command else { return COMMAND_BYTES };
+    let frames = |append: &Append| append.messages.iter().map(|it| MESSAGE_BYTES + it.frame.0.len()).sum::<usize>();
     let content = match &write.operation {
+        Operation::Append(append) | Operation::AppendWithin(append, _) | Operation::AppendForFeeds(append, ..) => {
+            frames(append)
+        }
+        Operation::AppendGrouped(append, _, runs) => {
+            let bytes = |run: &GroupRun| MESSAGE_BYTES + run.group.as_ref().map_or(0, String::len);
+            frames(append) + runs.iter().map(bytes).sum::<usize>()
+        }
+        Operation::NackWithError { error, .. } => error.len(),
+        Operation::Reported(tasks) => tasks.len() * MESSAGE_BYTES,
         Operation::Copied(sources) => sources.len() * MESSAGE_BYTES,
         Operation::Release(leases) => leases.len() * (MESSAGE_BYTES + size_of::<Lease>()),
         Operation::SetOffset { offset: Some(offset), .. } => offset.0.len(),
-        operation => {
-            let messages = operation.append().into_iter().flat_map(|append| &append.messages);
-            messages.map(|message| MESSAGE_BYTES + message.frame.0.len()).sum()
-        }
+        _ => 0,
     };
     COMMAND_BYTES + content
 }

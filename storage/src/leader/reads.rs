@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::protocol::{ChannelKey, Cursor, ShardAddr, Wanted};
+use crate::protocol::{ChannelKey, Cursor, ListPosition, ShardAddr, TaskList, Wanted};
 
 /// The most reads that one shard may have waiting.
 const READS_MAX: usize = 1 << 18;
@@ -22,6 +22,15 @@ pub(super) enum Query {
         limit: u32,
     },
     Describe,
+    Tasks {
+        list: TaskList,
+        after: Option<ListPosition>,
+        limit: u32,
+    },
+    Task(Cursor),
+    /// Of these channels, in place of the read's own.
+    Queues(Vec<ChannelKey>),
+    Unreported(Option<ChannelKey>),
     /// Of these channels, in place of the read's own.
     Sizes(Vec<ChannelKey>),
     Offsets,

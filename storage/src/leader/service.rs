@@ -97,6 +97,12 @@ impl Leader {
             Request::Sizes { ticket, channels } => read(ticket, ChannelKey(0), Query::Sizes(channels)),
             Request::Waiting { ticket, feed, after, limit } => read(ticket, feed, Query::Waiting { after, limit }),
             Request::IsAwaited { ticket, channel, feeds } => read(ticket, channel, Query::IsAwaited(feeds)),
+            Request::ListTasks { ticket, channel, list, after, limit } => {
+                read(ticket, channel, Query::Tasks { list, after, limit })
+            }
+            Request::GetTask { ticket, channel, task } => read(ticket, channel, Query::Task(task)),
+            Request::DescribeQueues { ticket, channels } => read(ticket, ChannelKey(0), Query::Queues(channels)),
+            Request::FindUnreported { ticket, after } => read(ticket, ChannelKey(0), Query::Unreported(after)),
             Request::ListOffsets { ticket, channel } => read(ticket, channel, Query::Offsets),
             Request::Take { ticket, limit: 0, .. } => {
                 self.outbox.send(from, Response::Tasks { ticket, tasks: Vec::new() })
@@ -186,6 +192,18 @@ impl Leader {
                 let sizes = channels.into_iter().map(|channel| machine.size(map, channel)).collect::<Result<_, _>>()?;
                 Response::Sizes { ticket, sizes }
             }
+            Query::Tasks { list, after, limit } => {
+                let (tasks, next) = machine.list_tasks(map, channel, (list, after), limit, time)?;
+                Response::Listed { ticket, tasks, next }
+            }
+            Query::Task(task) => {
+                Response::Listed { ticket, tasks: Vec::from_iter(machine.task(map, channel, task, time)?), next: None }
+            }
+            Query::Queues(channels) => {
+                let queues = channels.into_iter().map(|channel| machine.describe_queue(map, channel, time));
+                Response::QueuesDescribed { ticket, queues: queues.collect::<Result<_, _>>()? }
+            }
+            Query::Unreported(after) => Response::Unreported { ticket, queues: Machine::unreported(map, after)? },
             Query::Offsets => Response::Offsets { ticket, offsets: machine.offsets(map, channel)? },
             Query::Waiting { after, limit } => match Machine::lag(map, channel)? {
                 0 => {

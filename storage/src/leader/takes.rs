@@ -199,7 +199,7 @@ impl Takes {
 
     fn finish(&mut self, id: u64, tasks: Vec<Task>, outbox: &mut Outbox) {
         if let Some(Take { shard, ticket, .. }) = self.remove(id) {
-            outbox.send(shard, Response::Tasks { ticket, tasks });
+            outbox.send(shard, Response::tasks(ticket, tasks));
         }
     }
 

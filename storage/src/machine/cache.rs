@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::header::Header;
+use serde::Deserialize;
+
+use super::header::{Content, Header, QueueExtra};
 use super::keys::{Key, Space};
 use super::map::{Map, Result};
 use super::rows;
@@ -22,14 +24,32 @@ fn key(channel: ChannelKey) -> Key {
 }
 
 fn write(map: &mut dyn Map, channel: ChannelKey, header: &Header) -> Result<()> {
-    if *header == Header::default() { map.remove(&key(channel)) } else { rows::put(map, &key(channel), header, &[]) }
+    match header.queue_extra() {
+        _ if *header == Header::default() => map.remove(&key(channel)),
+        extra if extra == QueueExtra::default() => rows::put(map, &key(channel), header, &[]),
+        // An optional field can be omitted only if nothing follows it.
+        extra => {
+            rows::put(map, &key(channel), &(Header { extension: None, ..*header }, header.extension, Some(extra)), &[])
+        }
+    }
+}
+
+fn read(map: &dyn Map, channel: ChannelKey) -> Result<Header> {
+    #[derive(Deserialize, Default)]
+    struct Stored(Header, #[serde(deserialize_with = "rows::trailing")] Option<QueueExtra>);
+
+    let Stored(mut header, extra) = rows::get(map, &key(channel))?.unwrap_or_default();
+    if let (Content::Queue(queue), Some(extra)) = (&mut header.content, extra) {
+        queue.extra = extra;
+    }
+    Ok(header)
 }
 
 impl HeaderCache {
     pub(super) fn get(&self, map: &dyn Map, channel: ChannelKey) -> Result<Header> {
         match self.changed.get(&channel) {
             Some(header) => Ok(*header),
-            None => Ok(rows::get(map, &key(channel))?.unwrap_or_default()),
+            None => read(map, channel),
         }
     }
 

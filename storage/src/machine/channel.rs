@@ -7,11 +7,11 @@ use super::history::MESSAGE_CHARGE;
 use super::idempotency::KEY_CHARGE;
 use super::keys::{Key, Space};
 use super::map::{Direction, Result};
-use super::queue::{Sweep, TASK_CHARGE};
+use super::queue::{Sweep, TASK_CHARGE, group_charge};
 use super::sessions::Outcome;
 use super::update::{Update, effort};
 use super::{feeds, groups, offsets};
-use crate::protocol::{Append, Operation, Publisher, Quota, Refusal, ShardAddr, Written};
+use crate::protocol::{Append, GroupRun, Operation, Publisher, Quota, Refusal, ShardAddr, Written};
 
 /// How long writes to a deleted channel are refused. By then, no shard has any left.
 pub(super) const DELETED_MS: u64 = 3_600_000;
@@ -41,13 +41,17 @@ impl Header {
         let queue = if let Content::Queue(queue) = &mut self.content { queue } else { &mut empty };
         let done = |()| Ok(Written::Done);
         match operation {
-            Operation::Append(append) => self.append(update, append, origin),
-            Operation::AppendWithin(append, quota) => self.append_within(update, append, quota, origin),
+            Operation::Append(append) => self.append(update, append, &[], origin),
+            Operation::AppendWithin(append, quota) => self.append_within(update, append, &[], quota, origin),
+            Operation::AppendGrouped(append, None, groups) => self.append(update, append, &groups, origin),
+            Operation::AppendGrouped(append, Some(quota), groups) => {
+                self.append_within(update, append, &groups, quota, origin)
+            }
             Operation::AppendForFeeds(append, quota, feeds) => {
                 let (before, Origin { shard, room, effects }) = (self.last(), origin);
                 let outcome = match quota {
-                    Some(quota) => self.append_within(update, append, quota, Origin { shard, room, effects })?,
-                    None => self.append(update, append, Origin { shard, room, effects })?,
+                    Some(quota) => self.append_within(update, append, &[], quota, Origin { shard, room, effects })?,
+                    None => self.append(update, append, &[], Origin { shard, room, effects })?,
                 };
                 feeds::add(update, &feeds, before..self.last(), effects)?;
                 Ok(outcome)
@@ -67,7 +71,14 @@ impl Header {
                 Ok(Ok(Written::Done))
             }
             Operation::Ack(lease) => queue.ack(update, lease),
-            Operation::Nack { lease, delay_ms, is_dead } => queue.nack(update, lease, delay_ms, is_dead),
+            Operation::Nack { lease, delay_ms, is_dead } => queue.nack(update, lease, delay_ms, is_dead, None),
+            Operation::NackWithError { lease, delay_ms, is_dead, error } => {
+                queue.nack(update, lease, delay_ms, is_dead, Some((&error, origin.room)))
+            }
+            Operation::GiveBack { lease, delay_ms } => queue.give_back(update, lease, delay_ms),
+            Operation::Cancel(task) => queue.cancel(update, task),
+            Operation::CancelAll(list, progress) => queue.cancel_all(update, list, progress),
+            Operation::Reported(tasks) => queue.on_reported(update, &tasks).map(done),
             Operation::Extend { lease, lease_ms } => queue.extend(update, lease, lease_ms),
             Operation::Release(leases) => queue.release(update, &leases).map(done),
             Operation::Retry(task) => queue.sweep(update, Sweep::Retry, task),
@@ -90,17 +101,24 @@ impl Header {
         }
     }
 
-    fn append_within(&mut self, update: &mut Update, append: Append, quota: Quota, origin: Origin) -> Result<Outcome> {
+    fn append_within(
+        &mut self,
+        update: &mut Update,
+        append: Append,
+        runs: &[GroupRun],
+        quota: Quota,
+        origin: Origin,
+    ) -> Result<Outcome> {
         let joining = if self.group() == quota.group { 0 } else { self.total_charge() };
         let room = quota.bytes_max.saturating_sub(groups::charge(update.map, quota.group)? + joining);
         let is_limit = room < origin.room;
-        let outcome = self.append(update, append, Origin { room: room.min(origin.room), ..origin })?;
+        let outcome = self.append(update, append, runs, Origin { room: room.min(origin.room), ..origin })?;
         self.join(quota.group);
         Ok(outcome
             .map_err(|refusal| if refusal == Refusal::StorageFull && is_limit { Refusal::GroupFull } else { refusal }))
     }
 
-    fn append(&mut self, update: &mut Update, append: Append, origin: Origin) -> Result<Outcome> {
+    fn append(&mut self, update: &mut Update, append: Append, runs: &[GroupRun], origin: Origin) -> Result<Outcome> {
         if let Some(digest) = append.key
             && let Some(offset) = self.keys.find(update, digest)?
         {
@@ -112,7 +130,8 @@ impl Header {
             let frames: u64 = append.messages.iter().map(|message| row_charge + message.frame.0.len() as u64).sum();
             let header = Header { content, charged: self.charged, ..Header::default() };
             let creation = header.total_charge() - self.total_charge();
-            creation + frames + append.key.map_or(0, |_| KEY_CHARGE) <= origin.room
+            let groups: u64 = runs.iter().map(|run| u64::from(run.count) * group_charge(run.group.as_deref())).sum();
+            creation + frames + groups + append.key.map_or(0, |_| KEY_CHARGE) <= origin.room
         };
         let refusal = match content {
             Content::History(history) if history.is_closed && is_bare_close => {
@@ -137,7 +156,7 @@ impl Header {
                 let Append { time, messages, .. } = append;
                 origin.effects.push(Effect::Appended { channel, before, publisher, time, messages });
             }
-            Content::Queue(queue) => queue.append(update, &append)?,
+            Content::Queue(queue) => queue.append(update, &append, runs)?,
             _ => {}
         }
         self.content = content;

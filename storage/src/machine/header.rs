@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::clock::Moment;
 use super::rows;
-use crate::protocol::{Kind, QueueCounts, Settings, Size};
+use crate::protocol::{Kind, QueueCounts, QueueOptions, Settings, Size};
 
 /// What a channel is charged for its header and its timer.
 const CHANNEL_CHARGE: u64 = 192;
@@ -85,6 +85,20 @@ pub(super) struct Queue {
     pub(super) sequence: u64,
     /// The dead letters of earlier epochs have been retried or discarded, although their rows may remain.
     pub(super) dead_epoch: u64,
+    /// It is stored after the header, unless it has its default value.
+    #[serde(skip)]
+    pub(super) extra: QueueExtra,
+}
+
+/// The part of a queue that format 1 lacks.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) struct QueueExtra {
+    pub(super) options: QueueOptions,
+    pub(super) blocked: u64,
+    /// The number of dead letters with a mark.
+    pub(super) unreported: u64,
+    /// Whether new leases get a sequence number, because all leased tasks may be being cancelled.
+    pub(super) numbers_leases: bool,
 }
 
 impl Content {
@@ -97,9 +111,10 @@ impl Content {
             }
             (
                 Content::Queue(old),
-                Content::Queue(Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, .. }),
+                Content::Queue(Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, extra, .. }),
             ) => {
                 *old = Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, ..*old };
+                old.extra.options.report_as = extra.options.report_as;
             }
             _ => {}
         }
@@ -111,6 +126,18 @@ impl Content {
             Kind::History { ttl_ms } => Content::History(History { size_max, bytes_max, ttl_ms, ..History::default() }),
             Kind::Queue { lease_ms, attempts: attempts_max, backoff_ms } => {
                 Content::Queue(Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, ..Queue::default() })
+            }
+            Kind::QueueWithOptions { lease_ms, attempts: attempts_max, backoff_ms, options } => {
+                let extra = QueueExtra { options, ..QueueExtra::default() };
+                Content::Queue(Queue {
+                    size_max,
+                    bytes_max,
+                    lease_ms,
+                    attempts_max,
+                    backoff_ms,
+                    extra,
+                    ..Queue::default()
+                })
             }
         }
     }
@@ -161,6 +188,16 @@ impl Header {
             Content::Queue(queue) => queue.last,
             Content::Empty | Content::Deleted { .. } => 0,
         }
+    }
+
+    pub(super) fn queue_extra(&self) -> QueueExtra {
+        if let Content::Queue(queue) = &self.content { queue.extra } else { QueueExtra::default() }
+    }
+
+    /// The label under which its dead letters wait to be reported, if any do.
+    pub(super) fn unreported_label(&self) -> Option<u128> {
+        let Content::Queue(Queue { extra, .. }) = &self.content else { return None };
+        extra.options.report_as.filter(|_| extra.unreported > 0)
     }
 
     pub(super) fn counts(&self) -> QueueCounts {

@@ -16,6 +16,7 @@ pub(super) enum Space {
     Timers = 4,
     Data = 5,
     Groups = 6,
+    Unreported = 7,
 }
 
 /// The kinds of rows that belong to a channel.
@@ -32,6 +33,10 @@ pub(super) enum Table {
     Leased = 8,
     Dead = 9,
     Sweeps = 10,
+    Active = 11,
+    Blocked = 12,
+    Errors = 13,
+    Unreported = 14,
     FeedPositions = 32,
     FeedLag = 33,
 }

@@ -8,6 +8,8 @@
 //! Postcard identifies fields and variants by position, so the types named here only ever gain variants at the end.
 //!
 //! Format 2 adds the lease key, and a last field to the state of tasks that are leased with it. A store without the key has format 1.
+//! It also adds the rows of groups, errors and unreported dead letters, the long form of a body, and optional last fields in a
+//! queue's header and a task's state, and the rows of feeds.
 //!
 //! A **log entry** is an `entry::Entry` in postcard.
 //!
@@ -26,14 +28,19 @@
 //! | 5, channel, 2, sequence | digest and expiry: idempotency keys by age | |
 //! | 5, channel, 3, consumer | none | webhook position |
 //! | 5, channel, 4, offset | `queue::rows::Body` | frame |
-//! | 5, channel, 5, offset | `queue::rows::TaskState`, from the task's first lease on | |
+//! | 5, channel, 5, offset | `queue::rows::TaskState`, from the task's first lease on, or if it has a group | |
 //! | 5, channel, 6, time, sequence | offset: ready tasks | |
 //! | 5, channel, 7, time, sequence | offset: delayed tasks | |
 //! | 5, channel, 8, generation, deadline, offset | offset: leased tasks | |
 //! | 5, channel, 9, epoch, offset | offset: dead letters | |
 //! | 5, channel, 10, epoch | `queue::dead::Sweep`: an unfinished retry or discard of all dead letters | |
+//! | 5, channel, 11, digest | the number of a group's active tasks | |
+//! | 5, channel, 12, digest, sequence | offset: blocked tasks | |
+//! | 5, channel, 13, offset | the task's last error | |
+//! | 5, channel, 14, offset | offset: dead letters that have not been reported | |
 //! | 5, feed, 32, channel | `feeds::Position`: a source with waiting messages | its name |
 //! | 5, feed, 33 | the number of waiting messages | |
+//! | 7, channel | its label: queues that have such dead letters | |
 //!
 //! The rows that start with 1, 2 and 3 change with almost every write, so they are kept in memory and written by `flush`.
 //!

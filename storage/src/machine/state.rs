@@ -6,10 +6,11 @@ use super::cache::HeaderCache;
 use super::channel::Origin;
 use super::clock::Moment;
 use super::entry::{Command, Effect, Entry};
-use super::header::{Content, Header, History};
+use super::header::{Content, Header, History, Queue};
 use super::keys::{Key, Space};
 use super::map::{Map, Result, StoreError};
 use super::page::{PAGE_BYTES, Reader};
+use super::queue::TaskReader;
 use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Sessions};
@@ -17,8 +18,8 @@ use super::timers::Timers;
 use super::update::{STEP_ROWS, Update};
 use super::{feeds, groups, offsets, queue, rows};
 use crate::protocol::{
-    self, Blob, ChannelKey, Cursor, DeadLetter, Description, LeaseKey, Page, QueueCounts, Refusal, ShardAddr, Size,
-    Start, Waiting, Wanted, Write, Written,
+    self, Blob, ChannelKey, Cursor, DeadLetter, Description, LeaseKey, ListPosition, Page, QueueCounts, QueueStats,
+    Refusal, ShardAddr, Size, Start, TaskInfo, TaskList, Waiting, Wanted, Write, Written,
 };
 
 /// The version of the storage format.
@@ -227,6 +228,7 @@ impl Machine {
             self.timers.replace(map, channel, old.timer, new.timer)?;
             self.totals.replace(&old, &new);
             groups::replace(map, &old, &new)?;
+            queue::index_unreported(map, channel, &old, &new)?;
             self.headers.set(map, channel, new)?;
         }
         if new.counts().ready > old.counts().ready {
@@ -349,6 +351,41 @@ impl Machine {
         let Content::Queue(queue) = self.headers.get(map, channel)?.content else { return Ok((Vec::new(), false)) };
         let after = after.filter(|after| *after == self.now.cursor(channel, after.offset));
         queue::list_dead(map, channel, &queue, self.now, after.map_or(0, |after| after.offset), limit)
+    }
+
+    /// Returns `None` unless the channel is a queue. `time` may be after the last entry.
+    fn tasks<'a>(&self, map: &'a dyn Map, channel: ChannelKey, time: u64) -> Result<Option<TaskReader<'a>>> {
+        let reader = |queue: Queue| TaskReader { map, channel, queue, now: self.now.at(time.max(self.now.time)) };
+        Ok(if let Content::Queue(queue) = self.headers.get(map, channel)?.content { Some(reader(queue)) } else { None })
+    }
+
+    /// Returns a page of tasks, and where to continue if there are more.
+    pub(crate) fn list_tasks(
+        &self,
+        map: &dyn Map,
+        channel: ChannelKey,
+        (list, after): (TaskList, Option<ListPosition>),
+        limit: u32,
+        time: u64,
+    ) -> Result<(Vec<TaskInfo>, Option<ListPosition>)> {
+        self.tasks(map, channel, time)?.map_or(Ok(Default::default()), |tasks| tasks.list(list, after, limit))
+    }
+
+    pub(crate) fn task(&self, map: &dyn Map, channel: ChannelKey, task: Cursor, time: u64) -> Result<Option<TaskInfo>> {
+        self.tasks(map, channel, time)?.map_or(Ok(None), |tasks| tasks.get(task))
+    }
+
+    /// Returns a queue's newest cursor and its state.
+    pub(crate) fn describe_queue(&self, map: &dyn Map, channel: ChannelKey, time: u64) -> Result<(Cursor, QueueStats)> {
+        let Some(tasks) = self.tasks(map, channel, time)? else {
+            return Ok((self.now.cursor(channel, 0), QueueStats::default()));
+        };
+        Ok((self.now.cursor(channel, tasks.queue.last), tasks.stats()?))
+    }
+
+    /// Returns some queues that have unreported dead letters, with their labels.
+    pub(crate) fn unreported(map: &dyn Map, after: Option<ChannelKey>) -> Result<Vec<(ChannelKey, u128)>> {
+        queue::find_unreported(map, after)
     }
 
     pub(crate) fn offsets(&self, map: &dyn Map, channel: ChannelKey) -> Result<Vec<(u64, Blob)>> {

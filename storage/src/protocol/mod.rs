@@ -7,6 +7,7 @@ mod blob;
 mod node;
 mod request;
 mod response;
+mod tasks;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -17,9 +18,10 @@ pub use node::{
     BackupCommand, BackupError, BackupEvent, DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View,
 };
 pub use request::{Append, Feeds, Message, Operation, Quota, Request, Start, Wanted, Write};
-pub use response::{
-    Batch, DeadLetter, DeadReason, Description, Page, QueueCounts, Refusal, Response, Resume, Size, Task, Waiting,
-    Written,
+pub use response::{Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, Waiting, Written};
+pub use tasks::{
+    Cancellation, DeadReason, GroupRun, ListPosition, QueueCounts, QueueOptions, QueueStats, TaskInfo, TaskList,
+    TaskStatus,
 };
 
 /// A shard in one node session.
@@ -85,8 +87,21 @@ pub struct Settings {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Kind {
-    History { ttl_ms: u64 },
-    Queue { lease_ms: u64, attempts: Option<u32>, backoff_ms: u64 },
+    History {
+        ttl_ms: u64,
+    },
+    Queue {
+        lease_ms: u64,
+        attempts: Option<u32>,
+        backoff_ms: u64,
+    },
+    /// Every replica must support that.
+    QueueWithOptions {
+        lease_ms: u64,
+        attempts: Option<u32>,
+        backoff_ms: u64,
+        options: QueueOptions,
+    },
 }
 
 /// A leader in one term and one node session. Requests and responses are void under any other, so a shard repeats its pending

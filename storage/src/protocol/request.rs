@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Blob, ChannelKey, Cursor, Lease, LeaseKey, Settings};
+use super::{Blob, Cancellation, ChannelKey, Cursor, GroupRun, Lease, LeaseKey, ListPosition, Settings, TaskList};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Request {
@@ -37,6 +37,14 @@ pub enum Request {
     Waiting { ticket: u64, feed: ChannelKey, after: ChannelKey, limit: u32 },
     /// `Response::IsAwaited` follows: whether the channel stores a message that waits for one of these feeds.
     IsAwaited { ticket: u64, channel: ChannelKey, feeds: Vec<ChannelKey> },
+    /// `Response::Listed` follows. The leader must support this and the requests below.
+    ListTasks { ticket: u64, channel: ChannelKey, list: TaskList, after: Option<ListPosition>, limit: u32 },
+    /// `Response::Listed` follows, without a task if it is gone.
+    GetTask { ticket: u64, channel: ChannelKey, task: Cursor },
+    /// `Response::QueuesDescribed` follows, in the same order.
+    DescribeQueues { ticket: u64, channels: Vec<ChannelKey> },
+    /// `Response::Unreported` follows.
+    FindUnreported { ticket: u64, after: Option<ChannelKey> },
 }
 
 /// A change. It takes effect once, however often it is sent, and every repetition gets the first result.
@@ -88,6 +96,26 @@ pub enum Operation {
     JoinGroup(u64),
     /// Like `Append`, and refused if the channel's group has no room. Every replica must support that.
     AppendWithin(Append, Quota),
+    /// Adds tasks that belong to groups. Every replica must support this and the operations below.
+    AppendGrouped(Append, Option<Quota>, Vec<GroupRun>),
+    /// Like `Nack`. The error replaces the task's last one, and is dropped if it does not fit.
+    NackWithError {
+        lease: Lease,
+        delay_ms: Option<u64>,
+        is_dead: bool,
+        error: String,
+    },
+    /// Ends a lease without using an attempt.
+    GiveBack {
+        lease: Lease,
+        delay_ms: u64,
+    },
+    /// Deletes a task in any state.
+    Cancel(Cursor),
+    /// Does one step of deleting the tasks of a list. `Written::Cancelled` says how to continue.
+    CancelAll(TaskList, Option<Cancellation>),
+    /// Removes the marks of reported dead letters, given with their `TaskInfo::leases`.
+    Reported(Vec<(Cursor, u64)>),
     /// Like `Append` or `AppendWithin`, and the messages wait until each feed has copied them. Every replica must support that.
     AppendForFeeds(Append, Option<Quota>, Feeds),
     /// With a feed's key in place of a channel's: the feed has the messages of these sources up to these cursors.
@@ -113,17 +141,38 @@ pub struct Quota {
 impl Operation {
     pub fn append(&self) -> Option<&Append> {
         match self {
-            Operation::Append(append) | Operation::AppendWithin(append, _) | Operation::AppendForFeeds(append, ..) => {
-                Some(append)
-            }
+            Operation::Append(append)
+            | Operation::AppendWithin(append, _)
+            | Operation::AppendGrouped(append, ..)
+            | Operation::AppendForFeeds(append, ..) => Some(append),
             _ => None,
         }
     }
 
-    /// The lease that an ack, a nack or an extension refers to.
+    /// Whether versions without a lease key cannot apply it.
+    pub fn needs_lease_key(&self) -> bool {
+        !matches!(
+            self,
+            Operation::Append(_)
+                | Operation::Ack(_)
+                | Operation::Nack { .. }
+                | Operation::Extend { .. }
+                | Operation::Release(_)
+                | Operation::Retry(_)
+                | Operation::Discard(_)
+                | Operation::SetOffset { .. }
+                | Operation::Delete
+        )
+    }
+
+    /// The lease of an operation that ends or extends one.
     pub fn lease(&self) -> Option<Lease> {
         match self {
-            Operation::Ack(lease) | Operation::Nack { lease, .. } | Operation::Extend { lease, .. } => Some(*lease),
+            Operation::Ack(lease)
+            | Operation::Nack { lease, .. }
+            | Operation::Extend { lease, .. }
+            | Operation::NackWithError { lease, .. }
+            | Operation::GiveBack { lease, .. } => Some(*lease),
             _ => None,
         }
     }

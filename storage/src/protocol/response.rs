@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Blob, ChannelKey, Cursor, Lease, Publisher};
+use super::{
+    Blob, Cancellation, ChannelKey, Cursor, DeadReason, Lease, ListPosition, Publisher, QueueCounts, QueueStats,
+    TaskInfo,
+};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Response {
@@ -45,6 +48,27 @@ pub enum Response {
     Sizes {
         ticket: u64,
         sizes: Vec<Size>,
+    },
+    /// The encoding of `Tasks` if any has a group. See [`Response::tasks`] and [`Response::normalize`].
+    GroupedTasks {
+        ticket: u64,
+        tasks: Vec<(Task, Option<String>)>,
+    },
+    /// `next` is present if there are more.
+    Listed {
+        ticket: u64,
+        tasks: Vec<TaskInfo>,
+        next: Option<ListPosition>,
+    },
+    /// The newest cursor and the state of each queue.
+    QueuesDescribed {
+        ticket: u64,
+        queues: Vec<(Cursor, QueueStats)>,
+    },
+    /// Some queues that have unreported dead letters, in order and with their labels.
+    Unreported {
+        ticket: u64,
+        queues: Vec<(ChannelKey, u128)>,
     },
     Waiting {
         ticket: u64,
@@ -90,6 +114,24 @@ impl Response {
     /// See `Request::Credit`.
     pub const CREDIT_STEP: u64 = 256 << 10;
 
+    /// The response to a take, in a form that keeps the groups when it is encoded.
+    pub fn tasks(ticket: u64, tasks: Vec<Task>) -> Self {
+        if tasks.iter().all(|task| task.group.is_none()) {
+            return Response::Tasks { ticket, tasks };
+        }
+        let split = |mut task: Task| {
+            let group = task.group.take();
+            (task, group)
+        };
+        Response::GroupedTasks { ticket, tasks: tasks.into_iter().map(split).collect() }
+    }
+
+    /// Turns `GroupedTasks` into `Tasks`, which has the same cost.
+    pub fn normalize(self) -> Self {
+        let Response::GroupedTasks { ticket, tasks } = self else { return self };
+        Response::Tasks { ticket, tasks: tasks.into_iter().map(|(task, group)| Task { group, ..task }).collect() }
+    }
+
     /// What this counts towards the flow control window from the leader to a shard.
     pub fn cost(&self) -> u64 {
         const OVERHEAD: usize = 128;
@@ -98,12 +140,16 @@ impl Response {
             Response::Live { batch, .. } => batch.frames.0.len(),
             Response::Tasks { tasks, .. } => tasks.iter().map(|task| task.frame.0.len()).sum(),
             Response::DeadLetters { letters, .. } => letters.iter().map(|letter| letter.frame.0.len()).sum(),
+            Response::GroupedTasks { tasks, .. } => tasks.iter().map(|(task, _)| task.frame.0.len()).sum(),
+            Response::Listed { tasks, .. } => tasks.iter().map(TaskInfo::bytes).sum(),
+            Response::QueuesDescribed { queues, .. } => size_of_val(&queues[..]),
             Response::Sizes { sizes, .. } => size_of_val(&sizes[..]),
             Response::Waiting { sources, .. } => sources.iter().map(|source| OVERHEAD + source.bytes()).sum(),
             Response::Written { .. }
             | Response::IsAwaited { .. }
             | Response::Behind { .. }
             | Response::Described { .. }
+            | Response::Unreported { .. }
             | Response::Offsets { .. } => 0,
         };
         (OVERHEAD + frames) as u64
@@ -114,9 +160,11 @@ impl Response {
 pub enum Written {
     /// The cursor after the last message.
     Appended(Cursor),
-    /// How many dead letters were retried or discarded.
+    /// How many dead letters were retried or discarded, or how many tasks were cancelled.
     Count(u64),
     Done,
+    /// A step of `Operation::CancelAll` has deleted this many tasks, and more may remain.
+    Cancelled(u64, Cancellation),
 }
 
 /// Why a write changed nothing.
@@ -136,6 +184,8 @@ pub enum Refusal {
     NotEmpty,
     /// The append exceeds its `Quota`.
     GroupFull,
+    /// The task to cancel does not exist.
+    NoTask,
 }
 
 /// Consecutive messages that were published together.
@@ -184,13 +234,9 @@ pub struct Task {
     /// Milliseconds since 1970.
     pub time: u64,
     pub frame: Blob,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum DeadReason {
-    Nack,
-    Expired,
-    Disconnected,
+    /// Older versions do not know it, so it is encoded by [`Response::GroupedTasks`].
+    #[serde(skip)]
+    pub group: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -201,14 +247,6 @@ pub struct DeadLetter {
     /// Milliseconds since 1970.
     pub time: u64,
     pub frame: Blob,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub struct QueueCounts {
-    pub ready: u64,
-    pub delayed: u64,
-    pub leased: u64,
-    pub dead: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -14,6 +14,7 @@ mod power_tests;
 mod random;
 mod shard;
 mod space_tests;
+mod task_groups;
 mod verify;
 mod world;
 

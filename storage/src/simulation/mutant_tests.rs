@@ -2,7 +2,9 @@
 
 use std::panic::catch_unwind;
 
-use super::{backup_tests, damage_tests, group_tests, operator, operator_tests, power_tests, random, space_tests};
+use super::{
+    backup_tests, damage_tests, group_tests, operator, operator_tests, power_tests, random, space_tests, task_groups,
+};
 use crate::mutants::{self, Mutant};
 
 fn random_faults() {
@@ -11,6 +13,10 @@ fn random_faults() {
 
 fn operator_commands() {
     (0..operator::SEEDS).for_each(operator::run);
+}
+
+fn grouped_tasks() {
+    (0..task_groups::SEEDS).for_each(task_groups::run);
 }
 
 macro_rules! caught {
@@ -29,6 +35,11 @@ caught! {
     answering_before_the_sync: AnswersBeforeSync by power_tests::one_node_loses_power_at_each_write;
     a_checkpoint_without_a_flush: CheckpointsWithoutFlush by power_tests::one_node_loses_power_at_each_write;
     dropping_the_log_before_the_checkpoint: DropsLogBeforeCheckpoint by power_tests::one_node_loses_power_at_each_write;
+    exceeding_a_group_limit: ExceedsGroupLimit by grouped_tasks;
+    unblocking_during_a_backoff: UnblocksOnFailure by grouped_tasks;
+    unblocking_for_a_blocked_task: UnblocksOnAnyDelete by grouped_tasks;
+    unblocking_the_newest_task: UnblocksNewest by grouped_tasks;
+    not_cancelling_a_leased_task: CancelSkipsLeased by grouped_tasks;
     log_time_from_the_clock: StampsOwnClock by random_faults;
     applying_a_repeated_write: ReappliesRepeats by group_tests::a_write_whose_result_is_lost_is_applied_once;
     ignoring_idempotency_keys: IgnoresKeys by power_tests::all_nodes_lose_power_at_each_write;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::Dice;
 use super::checker::{self, ARCHIVE, Checker, QUEUE, ReadContext, SHORT};
+use super::task_groups::{GROUPED, GroupChecker};
 use crate::protocol::{
     Append, Blob, ChannelKey, Cursor, Leadership, Message, Operation, QueueCounts, Refusal, Request, Response,
     ShardAddr, Start, Wanted, Write, Written,
@@ -27,6 +28,10 @@ pub(super) enum Load {
     Mixed,
     /// They publish to this many short histories.
     Short(u64),
+    /// They work on the queue with groups, and possibly add and cancel tasks.
+    Grouped {
+        adds: bool,
+    },
     /// They read the archive to its end, and finish every task.
     Drain,
 }
@@ -34,12 +39,14 @@ pub(super) enum Load {
 enum Pending {
     Read(ReadContext),
     Take { requested_at: u64 },
+    TakeGrouped { requested_at: u64 },
     Other,
 }
 
 /// What all shards share.
 pub(super) struct Clients {
     pub(super) checker: Checker,
+    pub(super) groups: GroupChecker,
     pub(super) load: Load,
     /// Publishes with an idempotency key whose node went away before it responded.
     pub(super) retries: Vec<Publish>,
@@ -167,7 +174,7 @@ impl Shard {
 
     pub(super) fn start_drain(&mut self) {
         (self.has_read_archive, self.counts, self.has_listed_dead) = (false, None, false);
-        self.pending.retain(|_, pending| matches!(pending, Pending::Take { .. }));
+        self.pending.retain(|_, pending| matches!(pending, Pending::Take { .. } | Pending::TakeGrouped { .. }));
         self.is_following = false;
         self.cursors.remove(&ARCHIVE);
     }
@@ -203,6 +210,20 @@ impl Shard {
             (Load::Mixed, 5) if !self.is_following => self.read(clients, ARCHIVE, dice.chance(20)),
             (Load::Mixed, 5..=7) => self.read(clients, SHORT, false),
             (Load::Mixed, _) => self.take(now, 1 + dice.below(4) as u32, dice.chance(50)),
+            (Load::Grouped { adds: true }, roll @ 0..=3) if self.unconfirmed.len() < UNCONFIRMED_MAX => {
+                let ids: Vec<u64> =
+                    (0..=dice.below(3)).map(|_| clients.checker.new_id() + dice.below(4) * 1_000_001).collect();
+                let operation = if roll == 0 { clients.groups.cancel(dice) } else { clients.groups.append(&ids) };
+                operation.into_iter().for_each(|operation| self.write(GROUPED, operation, None));
+            }
+            (Load::Grouped { adds: false }, 0) if self.pending.len() < 4 => {
+                self.request(Pending::Other, |ticket| Request::DescribeQueues { ticket, channels: vec![GROUPED] })
+            }
+            (Load::Grouped { .. }, _) if self.pending.len() < 2 => {
+                let take = |ticket| Request::Take { ticket, channel: GROUPED, limit: 3, lease_ms: None, waits: false };
+                self.request(Pending::TakeGrouped { requested_at: now }, take);
+            }
+            (Load::Grouped { .. }, _) => {}
             (Load::Drain, _) => self.drain(now, clients),
         }
     }
@@ -237,7 +258,26 @@ impl Shard {
             self.requests.push(Request::Credit { bytes: std::mem::take(&mut self.uncredited) });
         }
         let (checker, generation) = (&mut clients.checker, from.generation);
-        match response {
+        match response.normalize() {
+            Response::Written { number, result }
+                if self.unconfirmed.front().is_some_and(|(write, _)| write.channel == GROUPED) =>
+            {
+                let (write, _) = self.unconfirmed.pop_front().unwrap();
+                assert_eq!(write.number, number, "writes are confirmed out of order");
+                clients.groups.on_written(now, write.operation, result);
+            }
+            Response::Tasks { ticket, tasks }
+                if matches!(self.pending.get(&ticket), Some(Pending::TakeGrouped { .. })) =>
+            {
+                let Some(Pending::TakeGrouped { requested_at }) = self.pending.remove(&ticket) else { return };
+                for operation in tasks.iter().filter_map(|task| clients.groups.on_task(requested_at, task, dice)) {
+                    self.write(GROUPED, operation, None);
+                }
+            }
+            Response::QueuesDescribed { ticket, queues } => {
+                self.pending.remove(&ticket);
+                clients.groups.on_described(queues[0].1);
+            }
             Response::Written { number, result } => self.on_written(now, checker, generation, number, result),
             Response::Page { ticket, page } => {
                 let Some(Pending::Read(read)) = self.pending.remove(&ticket) else { return };
@@ -276,10 +316,7 @@ impl Shard {
                 letters.iter().for_each(|letter| checker.on_dead_letter(letter.attempts, &letter.frame.0));
                 self.has_listed_dead = self.pending.remove(&ticket).is_some() && !more;
             }
-            Response::Offsets { .. }
-            | Response::Sizes { .. }
-            | Response::Waiting { .. }
-            | Response::IsAwaited { .. } => panic!("unrequested response"),
+            other => panic!("{other:?} was not requested"),
         }
     }
 

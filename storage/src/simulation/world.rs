@@ -86,7 +86,12 @@ impl World {
             dice: Dice::new(seed),
             nodes: BTreeMap::new(),
             network: Network::default(),
-            clients: Clients { checker: Checker::default(), load: Load::Mixed, retries: Vec::new() },
+            clients: Clients {
+                groups: Default::default(),
+                checker: Checker::default(),
+                load: Load::Mixed,
+                retries: Vec::new(),
+            },
             sizes: SIZES,
             founding: None,
             view_delay_max: 20,

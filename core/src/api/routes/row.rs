@@ -61,7 +61,8 @@ pub(crate) enum Guard {
     Health,
     /// Pusher's apps have their own keys, so no rule applies.
     AppKey,
-    /// The route performs this other request, so the rules for that apply too. `{id}` stands for the route's channel.
+    /// The route performs this other request, so the rules for that apply too. `{id}` stands for the route's channel, and
+    /// `{second}` for its second parameter.
     Performs(Verb, &'static str),
     /// Rules that were written for this older path apply too, whichever method is sent. They are checked with the given method,
     /// or else with that of the request.

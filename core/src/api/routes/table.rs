@@ -65,6 +65,18 @@ pub(crate) static TABLE: &[Row] = &[
     row(Post, "/channels/{id}/leases/{lease}/ack", Lease, |p| p.queue(QueueAction::Ack(p.second()))).unmetered(),
     row(Post, "/channels/{id}/leases/{lease}/nack", Lease, |p| p.queue(QueueAction::Nack(p.second()))).unmetered(),
     row(Post, "/channels/{id}/leases/{lease}/extend", Lease, |p| p.queue(QueueAction::Extend(p.second()))).unmetered(),
+    row(Post, "/channels/{id}/leases/{lease}/release", Lease, |p| p.queue(QueueAction::Release(p.second())))
+        .guard(Performs(Post, "/channels/{id}/leases/{second}/nack"))
+        .unmetered(),
+    row(Get, "/channels/{id}/tasks", Lease, |p| p.queue(QueueAction::ListTasks))
+        .guard(Performs(Get, "/channels/{id}/dead"))
+        .unmetered(),
+    row(Get, "/channels/{id}/tasks/{cursor}", Lease, |p| p.queue(QueueAction::GetTask(p.second())))
+        .guard(Performs(Get, "/channels/{id}/dead"))
+        .unmetered(),
+    row(Post, "/channels/{id}/tasks/{cursor}/cancel", Lease, |p| p.queue(QueueAction::Cancel(p.second())))
+        .guard(Performs(Post, "/channels/{id}/dead/{second}/discard"))
+        .unmetered(),
     row(Get, "/channels/{id}/dead", Lease, |p| p.queue(QueueAction::ListDead)).unmetered(),
     row(Post, "/channels/{id}/dead/{cursor}/retry", Lease, |p| p.queue(QueueAction::Retry(p.second()))).unmetered(),
     row(Post, "/channels/{id}/dead/{cursor}/discard", Lease, |p| p.queue(QueueAction::Discard(p.second()))).unmetered(),

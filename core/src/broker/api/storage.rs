@@ -1,13 +1,35 @@
 //! Work queues, and the store of durable channels.
 
+use wrs_storage::protocol::GroupRun;
+
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
 use crate::broker::durable::Durable;
-use crate::broker::interface::Tag;
+use crate::broker::interface::{Key, Tag};
+use crate::broker::publishes::Publisher;
 use crate::context::Cx;
+use crate::model::channel::TASKS_SINCE;
 use crate::model::storage::{Overview, StorageRequest};
 
 impl Broker {
+    /// Whether every node supports the management of tasks, groups and push delivery.
+    pub(crate) fn supports_tasks(&self) -> bool {
+        self.members().iter().all(|(_, member)| member.version >= TASKS_SINCE)
+    }
+
+    /// Puts the tasks that `publisher` has just passed to [`Broker::publish_batch`] into a group, unless they were refused.
+    #[cold]
+    pub(crate) fn group_batch(&mut self, publisher: &Publisher, group: &str) {
+        let (outgoing, channel) = (&mut self.shared.router.outgoing, publisher.grant.channel());
+        let number = outgoing.last_number();
+        if let Some((batch, _)) =
+            outgoing.get(channel, number).filter(|(batch, _)| Key::of(batch.from) == publisher.tag.key)
+        {
+            let count = u32::try_from(crate::codec::frame::count(&batch.frames)).unwrap_or(u32::MAX);
+            outgoing.set_groups(channel, number, vec![GroupRun { group: Some(group.to_owned()), count }]);
+        }
+    }
+
     /// [`Notification::Storage`] follows. A tag may have many requests, and its writes complete in order. A write that has reached
     /// a leader has no timeout.
     pub(crate) fn storage_request(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId, request: StorageRequest) {

@@ -1,6 +1,6 @@
 //! Passes the results of requests to whoever waits for them: pages, receipts, and the responses of the store and of URLs.
 
-use wrs_storage::protocol::QueueCounts;
+use wrs_storage::protocol::QueueStats;
 
 use crate::auth::admission::Verdict;
 use crate::base::id::{ChannelId, Life};
@@ -36,7 +36,7 @@ impl Broker {
         channel: ChannelId,
         epoch: u64,
         page: Box<Page>,
-        counts: Option<QueueCounts>,
+        counts: Option<QueueStats>,
     ) {
         let bus = &mut self.shared.bus(cx);
         match self.readers.on_page(bus, channel, epoch, page) {

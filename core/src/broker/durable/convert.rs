@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use wrs_storage::protocol::{
-    self as stored, Append, Blob, ChannelKey, Kind, Message, Operation, Quota, Settings, Start,
+    self as stored, Append, Blob, ChannelKey, Kind, Message, Operation, QueueOptions, Quota, Settings, Start,
 };
 
 use crate::auth::account::digest;
@@ -21,7 +21,13 @@ pub(super) fn channel(catalogue: &Catalogue, id: ChannelId) -> Option<(ChannelKe
     let (storage, limits) =
         catalogue.channel(id).and_then(|channel| channel.storage.as_deref().zip(channel.history))?;
     let kind = match storage.queue {
-        Some(QueueSettings { lease_ms, attempts, backoff_ms }) => Kind::Queue { lease_ms, attempts, backoff_ms },
+        Some(QueueSettings { lease_ms, attempts, backoff_ms, ref features }) => {
+            let report_as = features.dead_letters.is_some().then(|| id.bits());
+            match (QueueOptions { group_limit: features.group_limit, report_as }) {
+                options if options == QueueOptions::default() => Kind::Queue { lease_ms, attempts, backoff_ms },
+                options => Kind::QueueWithOptions { lease_ms, attempts, backoff_ms, options },
+            }
+        }
         None => Kind::History { ttl_ms: limits.ttl_ms },
     };
     Some((ChannelKey(storage.key), Settings { size: limits.size, bytes: limits.bytes, kind }))

@@ -15,6 +15,7 @@
 //! | `messages` | messages between shards, nodes and storage threads |
 //! | `lease_key` | the key that makes leases unguessable |
 //! | `settings_sync` | on shard 0: changed settings, and the groups of quotas |
+//! | `survey` | on shard 0: finds unreported dead letters and the largest queues |
 //! | `undecodable` | the count and the log of dropped messages |
 //! | `convert` | the partition's types |
 
@@ -30,12 +31,13 @@ mod requests;
 mod responses;
 mod session;
 mod settings_sync;
+mod survey;
 mod undecodable;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Output, QueueCounts, Response, Size, Waiting};
+use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Output, QueueStats, Response, Size, Waiting};
 
 use super::bus::{Bus, Timer};
 use super::control::ControlRequests;
@@ -57,6 +59,7 @@ use coordinator::Coordinator;
 use following::Following;
 use session::Session;
 use settings_sync::SettingsSync;
+use survey::Survey;
 use undecodable::Undecodable;
 
 /// How often timeouts and the view are checked.
@@ -89,6 +92,8 @@ enum QueryFor {
     Feed(FeedKey),
     /// Of a source that was found to be unused at this time.
     Expiry(ChannelId, Time),
+    /// With the queues that it asks about.
+    Survey(Vec<ChannelId>),
 }
 
 /// A result that another part of the broker has to handle.
@@ -102,7 +107,7 @@ pub(super) enum Completion {
     Page {
         channel: ChannelId,
         page: Box<Page>,
-        counts: Option<QueueCounts>,
+        counts: Option<QueueStats>,
     },
     Live {
         channel: ChannelId,
@@ -161,6 +166,7 @@ pub(super) struct Durable {
     responses: VecDeque<(Leadership, Response)>,
     completions: VecDeque<Completion>,
     settings_sync: SettingsSync,
+    survey: Survey,
     undecodable: Undecodable,
     timer: Option<Time>,
 }
@@ -277,6 +283,9 @@ impl Durable {
             for (id, key, operation) in self.settings_sync.step(bus, self.coordinator.overview().local.leadership) {
                 self.write_newer(bus, key, operation, WriteFor::Settings(id));
             }
+            for (ticket, request, channels) in self.survey.step(bus, &self.coordinator.overview().local) {
+                self.query(bus, ticket, request, QueryFor::Survey(channels));
+            }
         }
         for purpose in self.session.expire_writes(bus.now) {
             match purpose {
@@ -292,6 +301,7 @@ impl Durable {
             QueryFor::Feed(_) => true,
             QueryFor::Expiry(..)
             | QueryFor::Adapter(..)
+            | QueryFor::Survey(_)
             | QueryFor::Sizes(..)
             | QueryFor::Webhooks(.., SourceQuery::Extent { .. }) => false,
             QueryFor::Webhooks(source, ..) => sources.is_current(source),
@@ -338,6 +348,7 @@ impl Durable {
         self.session.reset();
         self.coordinator.reset();
         self.settings_sync = SettingsSync::default();
+        self.survey = Survey::default();
         self.batches.clear();
         self.requests.clear();
         self.takes.clear();

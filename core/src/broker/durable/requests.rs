@@ -8,6 +8,7 @@ use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::interface::{SourceId, SourceQuery, SourceRequest, Tag};
 use crate::broker::readers::position_of;
+use crate::model::channel::TASKS_SINCE;
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::peer_message::{Put, Question, Ticket};
 
@@ -32,6 +33,7 @@ impl Durable {
     /// For an operation of protocol version 7. The record of the lease key keeps out the older nodes that cannot apply it.
     pub(super) fn write_newer(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: WriteFor) {
         self.session.offer_lease_key(bus);
+        self.wake_at(bus, bus.now + CHECK_INTERVAL);
         self.write(bus, channel, operation, purpose);
     }
 
@@ -68,12 +70,18 @@ impl Durable {
             if append.messages.iter().map(|message| u64::from(message.size)).sum::<u64>() > APPEND_BYTES_MAX {
                 return self.finish_write(bus, purpose, Err(StorageError::TooLargeToReplicate));
             }
-            match (convert::quota(bus, channel), convert::feeds(bus.catalogue, channel)) {
-                (quota, Some(feeds)) => {
-                    self.write_newer(bus, key, Operation::AppendForFeeds(append, quota, feeds), purpose)
+            let (groups, quota) = (bus.router.outgoing.groups(channel, put.number), convert::quota(bus, channel));
+            if let Some(feeds) = convert::feeds(bus.catalogue, channel) {
+                return self.write_newer(bus, key, Operation::AppendForFeeds(append, quota, feeds), purpose);
+            }
+            match (groups, quota, settings.kind) {
+                (Some(groups), ..) => {
+                    self.write_newer(bus, key, Operation::AppendGrouped(append, quota, groups), purpose)
                 }
-                (Some(quota), None) => self.write_newer(bus, key, Operation::AppendWithin(append, quota), purpose),
-                (None, None) => self.write(bus, key, Operation::Append(append), purpose),
+                (None, Some(quota), _) => self.write_newer(bus, key, Operation::AppendWithin(append, quota), purpose),
+                (None, None, Kind::History { .. }) => self.write(bus, key, Operation::Append(append), purpose),
+                // With a lease key, the partition stores tasks so that it finds them by their cursors.
+                (None, None, _) => self.write_newer(bus, key, Operation::Append(append), purpose),
             }
         }
     }
@@ -98,7 +106,8 @@ impl Durable {
         let (ticket, purpose) = (question.ticket.0, QueryFor::Reader(id, channel, Some(question.wanted)));
         let request = match settings.kind {
             Kind::History { .. } => Request::Read { ticket, channel, wanted: convert::wanted(question.wanted) },
-            Kind::Queue { .. } => Request::Describe { ticket, channel },
+            _ if bus.all_support(TASKS_SINCE) => Request::DescribeQueues { ticket, channels: vec![channel] },
+            Kind::Queue { .. } | Kind::QueueWithOptions { .. } => Request::Describe { ticket, channel },
         };
         match is_for_subscribers {
             true => self.query(bus, ticket, request, purpose),
@@ -149,6 +158,9 @@ impl Durable {
         };
         let ticket = bus.next_ticket().0;
         let request = match request {
+            StorageRequest::Write(operation) if operation.needs_lease_key() => {
+                return self.write_newer(bus, channel, operation, WriteFor::Adapter(tag));
+            }
             StorageRequest::Write(operation) => return self.write(bus, channel, operation, WriteFor::Adapter(tag)),
             StorageRequest::Configure => {
                 return match convert::configuration(bus.catalogue, id) {
@@ -162,6 +174,10 @@ impl Durable {
                 self.session.offer_lease_key(bus);
                 Request::Take { ticket, channel, limit, lease_ms, waits }
             }
+            StorageRequest::ListTasks { list, after, limit } => {
+                Request::ListTasks { ticket, channel, list, after, limit }
+            }
+            StorageRequest::GetTask(task) => Request::GetTask { ticket, channel, task },
             StorageRequest::ListDead { after, limit } => Request::ListDead { ticket, channel, after, limit },
         };
         self.try_query(bus, ticket, request, QueryFor::Adapter(tag, channel));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use wrs_storage::protocol::{
-    ChannelKey, Leadership, Operation, Page as StoredPage, Refusal, Request, Response, Written,
+    ChannelKey, Leadership, Operation, Page as StoredPage, QueueStats, Refusal, Request, Response, Written,
 };
 
 use super::{Completion, Durable, QueryFor, WriteFor, convert};
@@ -44,7 +44,7 @@ impl Durable {
                 }
                 let result = result.and_then(|written| match written {
                     Written::Appended(end) => Ok(convert::cursor(end)),
-                    Written::Count(_) | Written::Done => Err(StorageError::Unavailable),
+                    Written::Count(_) | Written::Cancelled(..) | Written::Done => Err(StorageError::Unavailable),
                 });
                 self.completions.push_back(Completion::Stored { channel, number, result });
             }
@@ -84,6 +84,7 @@ impl Durable {
             }
             // The source is closed, or a client's request times out. A feed's read never fails.
             QueryFor::Webhooks(..) | QueryFor::Sizes(..) | QueryFor::Feed(_) => {}
+            QueryFor::Survey(_) => self.survey.on_failed(),
         }
     }
 
@@ -92,6 +93,7 @@ impl Durable {
             return;
         }
         self.session.give_credit(bus, &response);
+        let response = response.normalize();
         match response {
             Response::Written { number, result } => {
                 if let Some(purpose) = self.session.finish_write(bus, number) {
@@ -112,6 +114,10 @@ impl Durable {
             Response::Page { ticket, .. }
             | Response::Described { ticket, .. }
             | Response::Tasks { ticket, .. }
+            | Response::GroupedTasks { ticket, .. }
+            | Response::Listed { ticket, .. }
+            | Response::QueuesDescribed { ticket, .. }
+            | Response::Unreported { ticket, .. }
             | Response::DeadLetters { ticket, .. }
             | Response::Sizes { ticket, .. }
             | Response::Waiting { ticket, .. }
@@ -151,7 +157,23 @@ impl Durable {
             }
             (QueryFor::Reader(channel, ..), Response::Described { description, .. }) => {
                 let page = Box::new(convert::empty_page(Ticket(ticket), description.end));
-                Completion::Page { channel, page, counts: Some(description.counts) }
+                Completion::Page {
+                    channel,
+                    page,
+                    counts: Some(QueueStats { counts: description.counts, ..QueueStats::default() }),
+                }
+            }
+            (QueryFor::Reader(channel, ..), Response::QueuesDescribed { queues, .. }) => match queues.first() {
+                Some(&(end, stats)) => Completion::Page {
+                    channel,
+                    page: Box::new(convert::empty_page(Ticket(ticket), end)),
+                    counts: Some(stats),
+                },
+                None => Completion::ReadFailed(Ticket(ticket)),
+            },
+            (QueryFor::Survey(channels), response) => return self.survey.on_response(bus, channels, response),
+            (QueryFor::Adapter(tag, _), Response::Listed { tasks, next, .. }) => {
+                return self.respond(bus, tag, StorageResponse::Listed { tasks, next });
             }
             (QueryFor::Webhooks(source, _, SourceQuery::Positions), Response::Offsets { offsets, .. }) => {
                 let positions = offsets.into_iter().map(|(hook, position)| (HookId(hook), position)).collect();

@@ -100,7 +100,8 @@ impl<W, Q> Session<W, Q> {
         }
         self.send_unsent(bus);
         self.key_offers.on_new_leader();
-        if self.queries.values().any(|query| matches!(query.request, Request::Take { .. })) {
+        let needs_key = self.writes.values().chain(&self.unsent).any(|write| write.operation.needs_lease_key());
+        if needs_key || self.queries.values().any(|query| matches!(query.request, Request::Take { .. })) {
             self.offer_lease_key(bus);
         }
         for query in self.queries.values_mut().filter(|_| !mutant!(SkipsRepeatingQueries)) {

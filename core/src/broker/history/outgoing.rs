@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use wrs_storage::protocol::GroupRun;
 
 use crate::base::id::{ChannelId, ClientId, ConnId};
 
@@ -31,6 +32,8 @@ struct Backlog {
     batches: VecDeque<(u64, Option<Batch>)>,
     /// The delay in milliseconds of each batch of tasks that has one, by sequence number.
     delays: BTreeMap<u64, u64>,
+    /// Likewise, the groups.
+    groups: BTreeMap<u64, Vec<GroupRun>>,
     bytes: usize,
 }
 
@@ -88,6 +91,17 @@ impl Outgoing {
         self.backlogs.get(&channel).and_then(|backlog| backlog.delays.get(&number)).copied().unwrap_or(0)
     }
 
+    /// Sets the groups of a batch of tasks that was just added.
+    pub(crate) fn set_groups(&mut self, channel: ChannelId, number: u64, groups: Vec<GroupRun>) {
+        if let Some(backlog) = self.backlogs.get_mut(&channel) {
+            backlog.groups.insert(number, groups);
+        }
+    }
+
+    pub(crate) fn groups(&self, channel: ChannelId, number: u64) -> Option<Vec<GroupRun>> {
+        self.backlogs.get(&channel)?.groups.get(&number).cloned()
+    }
+
     /// Returns an unconfirmed batch, and the number up to which all batches of its channel are confirmed.
     pub fn get(&self, channel: ChannelId, number: u64) -> Option<(&Batch, u64)> {
         let backlog = self.backlogs.get(&channel)?;
@@ -101,8 +115,9 @@ impl Outgoing {
         let backlog = self.backlogs.get_mut(&channel)?;
         let at = backlog.batches.binary_search_by_key(&number, |(number, _)| *number).ok()?;
         let batch = backlog.batches.get_mut(at)?.1.take()?;
-        if !backlog.delays.is_empty() {
+        if !backlog.delays.is_empty() || !backlog.groups.is_empty() {
             backlog.delays.remove(&number);
+            backlog.groups.remove(&number);
         }
         backlog.bytes = backlog.bytes.saturating_sub(BATCH_OVERHEAD + batch.frames.len());
         self.bytes -= BATCH_OVERHEAD + batch.frames.len();

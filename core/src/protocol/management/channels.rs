@@ -153,6 +153,8 @@ impl Management {
         if wanted.is_durable() && !io.broker.members().have_data_dirs(io.cx.config) {
             return Err(CreateError::NeedsDataDir.into());
         }
+        let target = wanted.queue_features().and_then(|features| features.dead_letters);
+        super::dead_letters::check_target(io, request, name.as_ref(), None, target)?;
         let token = io.cx.env.random.hex(io.cx.config.token_length);
         let namespace = name.as_ref().and_then(|name| io.broker.namespaces().get(name.namespace()));
         let namespace_max = namespace.map_or(u64::MAX, |namespace| namespace.max_channels);

@@ -5,6 +5,7 @@
 mod can_stop;
 mod channels;
 mod cluster;
+mod dead_letters;
 mod largest;
 mod namespaces;
 mod removal;

@@ -67,6 +67,8 @@ impl Management {
         {
             return Err(UpdateError::Fixed(vec!["feed"]).into());
         }
+        let (current, target) = (channel(io.broker, id)?, given.queue.and_then(|queue| queue.dead_letters()));
+        super::dead_letters::check_target(io, request, current.name.as_ref(), Some(current), target)?;
         self.propose_update(io, request.stream, Box::new(Update { id, given, inherits, attempts: 0 }))
     }
 

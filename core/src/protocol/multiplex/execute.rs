@@ -194,8 +194,8 @@ impl Session<'_, '_> {
             (Stage::Subscribing { reply, channel, .. }, Notification::Rejected(rejection)) => {
                 self.fail_on(&reply, &channel, rejection.into());
             }
-            (Stage::Publishing { reply, .. }, Notification::Published { cursor, clients }) => {
-                self.send_receipt(&reply, cursor, clients);
+            (Stage::Publishing { reply, group, .. }, Notification::Published { cursor, clients }) => {
+                self.send_receipt(&reply, cursor, clients, group.as_deref());
             }
             (Stage::Publishing { reply, .. }, Notification::Messages(batch)) => self.send_reply(&reply, &batch),
             (Stage::Publishing { reply, channel, .. }, Notification::Refused(refusal)) => {

@@ -110,6 +110,7 @@ struct Fields<'a> {
     name: Option<&'a RawValue>,
     key: Option<&'a RawValue>,
     delay: Option<&'a RawValue>,
+    group: Option<&'a RawValue>,
     pipeline: Option<&'a RawValue>,
 }
 
@@ -175,8 +176,12 @@ impl Fields<'_> {
             }),
             "unsubscribe" => ChannelAction::Unsubscribe,
             "publish" => {
-                let Fields { data, kind, name, key, delay, .. } = *self;
-                ChannelAction::Publish(JsonMessage::parse(MessageFields { data, kind, name, key, delay }, config, now)?)
+                let Fields { data, kind, name, key, delay, group, .. } = *self;
+                ChannelAction::Publish(JsonMessage::parse(
+                    MessageFields { data, kind, name, key, delay, group },
+                    config,
+                    now,
+                )?)
             }
             _ => return Err(malformed("The field \"op\" must be subscribe, unsubscribe, publish, token or ping.")),
         };

@@ -22,7 +22,7 @@ use crate::codec::meta::{MessageMeta, MetaRef};
 use crate::model::name::ChannelRef;
 use crate::model::pattern::Pattern;
 use crate::model::refusal::PublishError;
-use crate::protocol::request::{check_delay, message_meta};
+use crate::protocol::request::{check_delay, message_meta, task_group};
 use crate::users::Access;
 
 impl Session<'_, '_> {
@@ -43,7 +43,7 @@ impl Session<'_, '_> {
                 let meta = MetaRef { user, name: message.name.as_deref() };
                 let message = std::iter::once((message.kind, &message.payload[..]));
                 self.io.broker.publish_absent(&mut self.io.cx, &name, meta, message)?;
-                self.send_receipt(&operation.reply, None, 0);
+                self.send_receipt(&operation.reply, None, 0, None);
                 return Ok(Started::Done);
             }
             Access::Create(name) => return Ok(Started::Absent(name)),
@@ -55,6 +55,8 @@ impl Session<'_, '_> {
         let key = message.key.map(|key| scope_key(key, &grant));
         // A work queue has no subscriptions, so its tasks are always published as a batch.
         check_delay(self.io.broker, grant.channel(), message.delay_ms)?;
+        let group =
+            message.group.as_ref().map(|it| task_group(self.io.broker, grant.channel(), it)).transpose()?.flatten();
         let subscription = self.client.subscriptions.get(grant.channel());
         let sender = subscription.map(|subscription| subscription.sender(&self.client.info.sender));
         if let (Some(sender), Reply::Frame(None), None, true) = (&sender, &operation.reply, key, is_pub_sub) {
@@ -79,11 +81,14 @@ impl Session<'_, '_> {
             None => {
                 let options =
                     BatchOptions { idempotency_key: key, delay_ms: message.delay_ms, ..BatchOptions::default() };
-                self.io.broker.publish_batch(&mut self.io.cx, &publisher, options, meta, [(kind, payload)].into_iter())
+                self.io.broker.publish_batch(&mut self.io.cx, &publisher, options, meta, [(kind, payload)].into_iter());
+                if let Some(group) = &group {
+                    self.io.broker.group_batch(&publisher, group);
+                }
             }
         }
         let (key, channel) = (publisher.tag.key, operation.channel.clone());
-        let stage = Stage::Publishing { reply: Self::take_reply(operation), channel, publisher };
+        let stage = Stage::Publishing { reply: Self::take_reply(operation), channel, publisher, group };
         self.begin_request(key, stage, sender.is_some() || operation.pipeline.is_some(), REQUEST_TIMEOUT);
         Ok(Started::Done)
     }
@@ -107,9 +112,9 @@ impl Session<'_, '_> {
         }
     }
 
-    pub(super) fn send_receipt(&mut self, reply: &Reply, cursor: Option<Cursor>, clients: u64) {
+    pub(super) fn send_receipt(&mut self, reply: &Reply, cursor: Option<Cursor>, clients: u64, group: Option<&str>) {
         if let Reply::Frame(Some(id)) = reply {
-            self.send(&Event::Receipt { id, cursor: cursor.map(|cursor| cursor.to_string()), clients });
+            self.send(&Event::Receipt { id, cursor: cursor.map(|cursor| cursor.to_string()), clients, group });
         }
     }
 

@@ -32,8 +32,12 @@ impl Session<'_, '_> {
         let publisher =
             Publisher { tag: Tag { adapter: ID, key }, grant, conn: self.client.conn(), from: self.client.info.from };
         self.io.broker.send_request(&mut self.io.cx, &publisher, meta.borrowed(), &request.payload);
-        let stage =
-            Stage::Publishing { reply: Self::take_reply(operation), channel: operation.channel.clone(), publisher };
+        let stage = Stage::Publishing {
+            reply: Self::take_reply(operation),
+            channel: operation.channel.clone(),
+            publisher,
+            group: None,
+        };
         self.begin_request(key, stage, false, REQUEST_TIMEOUT);
         Ok(Started::Done)
     }

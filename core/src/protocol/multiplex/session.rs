@@ -145,6 +145,8 @@ pub(super) enum Stage {
         reply: Reply,
         channel: ChannelRef,
         publisher: Publisher,
+        /// The group of a task, which its receipt repeats.
+        group: Option<std::sync::Arc<str>>,
     },
     /// The key set, its turn or the backend, after which this token is verified.
     Keys(OperationId, String, MayWait),

@@ -6,11 +6,10 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use wrs_storage::protocol::Operation;
 
-use crate::api::queue::{DELAY, LEASE_FOR, LeaseText};
+use crate::api::queue::{DELAY, LEASE_FOR, LeaseText, nack};
 use crate::codec::message::Kind;
 
-const NOT_A_COMMAND: &str =
-    r#"expected {"ack":LEASE}, {"nack":LEASE} or {"extend":LEASE}; to add tasks, connect with pull=false"#;
+const NOT_A_COMMAND: &str = r#"expected {"ack":LEASE}, {"nack":LEASE}, {"extend":LEASE} or {"release":LEASE}; to add tasks, connect with pull=false"#;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -18,6 +17,8 @@ struct Fields<'a> {
     ack: Option<&'a str>,
     nack: Option<&'a str>,
     extend: Option<&'a str>,
+    release: Option<&'a str>,
+    error: Option<String>,
     #[serde(borrow)]
     delay: Option<&'a RawValue>,
     dead: Option<bool>,
@@ -32,18 +33,24 @@ pub(super) fn parse(kind: Kind, payload: &[u8], now: Duration) -> Result<Operati
         return Err(NOT_A_COMMAND);
     }
     let lease = |text| LeaseText::parse(text).ok_or("invalid lease");
-    match serde_json::from_slice(payload).map_err(|_| NOT_A_COMMAND)? {
-        Fields { ack: Some(text), nack: None, extend: None, delay: None, dead: None, lease_for: None } => {
+    let fields: Fields = serde_json::from_slice(payload).map_err(|_| NOT_A_COMMAND)?;
+    let delay_ms = |delay: Option<&RawValue>| {
+        DELAY.in_field(delay.map(RawValue::get), now).map_err(|_| r#""delay" must be a duration from 0 to "30d""#)
+    };
+    if [fields.ack, fields.nack, fields.extend, fields.release].iter().flatten().count() > 1 {
+        return Err(NOT_A_COMMAND);
+    }
+    match fields {
+        Fields { ack: Some(text), delay: None, dead: None, error: None, lease_for: None, .. } => {
             Ok(Operation::Ack(lease(text)?))
         }
-        Fields { ack: None, nack: Some(text), extend: None, delay, dead, lease_for: None } => Ok(Operation::Nack {
-            lease: lease(text)?,
-            delay_ms: DELAY
-                .in_field(delay.map(RawValue::get), now)
-                .map_err(|_| r#""delay" must be a duration from 0 to "30d""#)?,
-            is_dead: dead.unwrap_or(false),
-        }),
-        Fields { ack: None, nack: None, extend: Some(text), delay: None, dead: None, lease_for } => {
+        Fields { nack: Some(text), delay, dead, error, lease_for: None, .. } => {
+            Ok(nack(lease(text)?, delay_ms(delay)?, dead.unwrap_or(false), error))
+        }
+        Fields { release: Some(text), delay, dead: None, error: None, lease_for: None, .. } => {
+            Ok(Operation::GiveBack { lease: lease(text)?, delay_ms: delay_ms(delay)?.unwrap_or(0) })
+        }
+        Fields { extend: Some(text), delay: None, dead: None, error: None, lease_for, .. } => {
             let lease_ms = LEASE_FOR
                 .in_field(lease_for.map(RawValue::get), now)
                 .map_err(|_| r#""for" must be a duration from "1s" to "12h""#)?;

@@ -4,10 +4,11 @@ use std::fmt::{self, Write};
 
 use ::http::StatusCode;
 use bytes::{BufMut, BytesMut};
-use wrs_storage::protocol::{Blob, Cursor, DeadLetter, DeadReason, Task};
+use wrs_storage::protocol::{Blob, Cursor, DeadLetter, DeadReason, ListPosition, Task, TaskInfo, TaskList, TaskStatus};
 
 use crate::api::Answer;
-use crate::api::queue::{LeaseText, task_cursor};
+use crate::api::queue::{LeaseText, position_text, task_cursor};
+use crate::codec::meta::MetaRef;
 use crate::codec::object;
 
 fn put(out: &mut BytesMut, text: fmt::Arguments) {
@@ -15,8 +16,15 @@ fn put(out: &mut BytesMut, text: fmt::Arguments) {
     debug_assert!(written.is_ok());
 }
 
+/// Appends a field and a comma, unless it has no value.
+pub(super) fn put_text(out: &mut BytesMut, name: &str, value: Option<&str>) {
+    if let Some(value) = value {
+        put(out, format_args!(r#""{name}":{},"#, serde_json::Value::from(value)));
+    }
+}
+
 /// Appends the fields of a message, and closes the object.
-fn put_message(out: &mut BytesMut, cursor: Cursor, time: u64, frame: &Blob) {
+pub(super) fn put_message(out: &mut BytesMut, cursor: Cursor, time: u64, frame: &Blob) {
     let message = object::messages(&frame.0, None, time).next();
     debug_assert!(message.is_some(), "the task {cursor:?} has no frame");
     match message {
@@ -30,21 +38,46 @@ fn put_message(out: &mut BytesMut, cursor: Cursor, time: u64, frame: &Blob) {
 
 pub(super) fn put_task(out: &mut BytesMut, task: &Task) {
     put(out, format_args!(r#"{{"lease":"{}","attempt":{},"#, LeaseText(task.lease), task.attempt));
+    put_text(out, "group", task.group.as_deref());
     put_message(out, task.lease.task, task.time, &task.frame);
 }
 
-fn put_dead_letter(out: &mut BytesMut, letter: &DeadLetter) {
-    let reason = match letter.reason {
+pub(super) fn reason_text(reason: DeadReason) -> &'static str {
+    match reason {
         DeadReason::Nack => "nack",
         DeadReason::Expired => "expired",
         DeadReason::Disconnected => "disconnected",
-    };
+    }
+}
+
+/// `now` is in milliseconds since 1970.
+fn put_info(out: &mut BytesMut, task: &TaskInfo, now: u64) {
+    match task.status {
+        TaskStatus::Ready => out.put_slice(br#"{"state":"ready","#),
+        TaskStatus::Blocked => out.put_slice(br#"{"state":"blocked","#),
+        TaskStatus::Delayed { remaining_ms } => {
+            put(out, format_args!(r#"{{"state":"delayed","due":{},"#, now.saturating_add(remaining_ms)))
+        }
+        TaskStatus::Leased { remaining_ms } => {
+            put(out, format_args!(r#"{{"state":"leased","deadline":{},"#, now.saturating_add(remaining_ms)))
+        }
+        TaskStatus::Dead(reason) => put(out, format_args!(r#"{{"state":"dead","reason":"{}","#, reason_text(reason))),
+    }
+    put(out, format_args!(r#""attempts":{},"#, task.attempts));
+    put_text(out, "group", task.group.as_deref());
+    put_text(out, "error", task.error.as_deref());
+    put_message(out, task.cursor, task.time, &task.frame);
+}
+
+/// For a cluster with a node that knows neither groups nor errors.
+fn put_dead_letter(out: &mut BytesMut, letter: &DeadLetter) {
+    let reason = reason_text(letter.reason);
     put(out, format_args!(r#"{{"reason":"{reason}","attempts":{},"#, letter.attempts));
     put_message(out, letter.cursor, letter.time, &letter.frame);
 }
 
 /// Returns an object with `message` and `data`, without its closing brace.
-fn list<T>(message: &str, items: &[T], put_item: fn(&mut BytesMut, &T)) -> BytesMut {
+fn list<T>(message: &str, items: &[T], put_item: impl Fn(&mut BytesMut, &T)) -> BytesMut {
     let mut out = BytesMut::new();
     put(&mut out, format_args!(r#"{{"message":"{message}","data":["#));
     for (index, item) in items.iter().enumerate() {
@@ -69,4 +102,26 @@ pub(super) fn dead_letters(letters: &[DeadLetter], more: bool) -> Answer {
         None => out.put_slice(br#","next":null}"#),
     }
     Answer::json(StatusCode::OK, out)
+}
+
+pub(super) fn task_list(state: TaskList, tasks: &[TaskInfo], next: Option<ListPosition>, now: u64) -> Answer {
+    let message = if state == TaskList::Dead { "Success: the dead letters." } else { "Success: the tasks." };
+    let mut out = list(message, tasks, |out, task| put_info(out, task, now));
+    match next {
+        Some(next) => put(&mut out, format_args!(r#","next":"{}"}}"#, position_text(state, next))),
+        None => out.put_slice(br#","next":null}"#),
+    }
+    Answer::json(StatusCode::OK, out)
+}
+
+pub(super) fn task(task: &TaskInfo, now: u64) -> Answer {
+    let mut out = BytesMut::from(r#"{"message":"Success: the task.","data":"#);
+    put_info(&mut out, task, now);
+    out.put_u8(b'}');
+    Answer::json(StatusCode::OK, out)
+}
+
+/// The user and the event name that a task was added with.
+pub(super) fn meta(frame: &Blob) -> MetaRef<'_> {
+    object::messages(&frame.0, None, 0).next().map(|message| message.meta).unwrap_or_default()
 }

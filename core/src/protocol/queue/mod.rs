@@ -5,6 +5,7 @@
 
 mod command;
 mod encode;
+mod reports;
 mod requests;
 mod worker;
 mod workers;
@@ -12,19 +13,22 @@ mod workers;
 use std::time::Duration;
 
 use ::http::StatusCode;
+use wrs_storage::protocol::Operation;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::{AdapterTimer, Io};
 use super::parked::ParkedRequests;
-use super::request::{HttpRequest, LEFT_CLUSTER};
+use super::request::{HttpRequest, LEFT_CLUSTER, require_tasks};
 use crate::api::parameters::switch;
 use crate::api::problem::Problem;
 use crate::api::queue::QueueCall;
 use crate::auth::grant::{Denied, Grant};
-use crate::base::id::ConnId;
-use crate::broker::interface::{AdapterId, Key, Notification, Tag};
+use crate::base::id::{ChannelId, ConnId};
+use crate::broker::Broker;
+use crate::broker::interface::{AdapterId, Key, Notification, QueueEvent, Tag};
 use crate::codec::frame::CloseCode;
 use crate::transport::ClientInfo;
+use reports::Reports;
 use requests::Requests;
 use workers::Workers;
 
@@ -49,6 +53,17 @@ fn record_use(io: &mut Io, grant: &Grant) {
     }
 }
 
+/// Returns a worker's command in a form that every node supports.
+fn supported(broker: &Broker, command: Operation) -> Result<Operation, Problem> {
+    match command {
+        Operation::NackWithError { lease, delay_ms, is_dead, .. } if !broker.supports_tasks() => {
+            Ok(Operation::Nack { lease, delay_ms, is_dead })
+        }
+        Operation::GiveBack { .. } => require_tasks(broker, "the release of tasks").map(|()| command),
+        command => Ok(command),
+    }
+}
+
 /// What a WebSocket on a queue is.
 pub(super) enum Role {
     Worker(Grant),
@@ -69,11 +84,18 @@ impl Role {
 pub(super) struct Queues {
     requests: Requests,
     workers: Workers,
+    reports: Reports,
 }
 
 impl Queues {
     pub(super) fn new() -> Self {
-        Queues { requests: Requests::default(), workers: Workers::new() }
+        Queues { requests: Requests::default(), workers: Workers::new(), reports: Reports::default() }
+    }
+
+    pub(super) fn on_event(&mut self, io: &mut Io, channel: ChannelId, event: QueueEvent) {
+        match event {
+            QueueEvent::Unreported => self.reports.on_unreported(io, channel),
+        }
     }
 
     pub(super) fn serve(
@@ -95,6 +117,7 @@ impl Queues {
 impl Adapter for Queues {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match notification {
+            _ if self.reports.contains(key) => self.reports.on_broker(io, key, notification),
             Notification::Storage(response) if self.requests.contains(key) => {
                 self.requests.on_response(io, key, response)
             }

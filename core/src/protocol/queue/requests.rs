@@ -1,33 +1,66 @@
-//! The HTTP routes for leases and dead letters. Each request is one request to the store.
+//! The HTTP routes for leases, tasks and dead letters. Most make one request to the store.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde_json::json;
-use wrs_storage::protocol::{Operation, Written};
+use wrs_storage::protocol::{Operation, Refusal, TaskInfo, TaskList, Written};
 
-use super::{CONFIRM_TIMEOUT, encode, not_confirmed, record_use, tag};
+use super::{CONFIRM_TIMEOUT, encode, not_confirmed, record_use, supported, tag};
 use crate::api::Answer;
 use crate::api::problem::Problem;
-use crate::api::queue::{QueueAction, QueueCall, QueueRequest};
+use crate::api::queue::{QueueAction, QueueCall, QueueRequest, dead_position};
 use crate::auth::grant::{Denied, Intent};
-use crate::base::id::ConnId;
+use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::Key;
 use crate::model::name::ChannelRef;
-use crate::model::storage::{StorageRequest, StorageResponse};
+use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::protocol::adapter::NodeEvent;
 use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
-use crate::protocol::request::{HttpRequest, authenticate, is_queue, wall_clock};
-use crate::users::Access;
+use crate::protocol::request::{HttpRequest, authenticate, is_queue, require_tasks, wall_clock};
+use crate::users::{Access, Principal};
 
 #[derive(Debug)]
 struct Pending {
     conn: ConnId,
     /// Whether it waits for a task. At its deadline it stops waiting, and has [`CONFIRM_TIMEOUT`] for the response.
     waits: bool,
-    /// The `message` of the response, if the request is a write.
-    success: &'static str,
+    channel: ChannelId,
+    purpose: Purpose,
+}
+
+#[derive(Debug)]
+enum Purpose {
+    /// With the `message` of the response, if the request is a write.
+    Single(&'static str),
+    List(TaskList),
+    /// Reads a task, and then possibly cancels it. With an `owner`, the task must be that user's.
+    Task {
+        owner: Option<Arc<str>>,
+        cancels: bool,
+    },
+    /// With the number of tasks that earlier steps have deleted.
+    CancelAll(TaskList, u64),
+}
+
+const CANCELLED: &str = "Success: the tasks are cancelled.";
+
+/// Returns the access of a user who may read and cancel their own tasks, and that user.
+fn own_access(io: &mut Io, principal: &Principal, channel: &ChannelRef) -> Option<(Access, Arc<str>)> {
+    let Ok(Access::Granted(grant)) = io.broker.authorize_as(principal, channel, Intent::Publish) else { return None };
+    let user = grant.identity()?.user().clone();
+    let is_allowed = io.broker.catalogue().is(grant.channel(), |it| it.queue_features().is_some_and(|it| it.own_tasks));
+    is_allowed.then_some((Access::Granted(grant), user))
+}
+
+/// Returns the task as its owner sees it, if it is theirs.
+fn visible(task: TaskInfo, owner: Option<&str>) -> Option<TaskInfo> {
+    match owner {
+        None => Some(task),
+        Some(_) => (encode::meta(&task.frame).user == owner).then_some(TaskInfo { error: None, ..task }),
+    }
 }
 
 /// The requests that wait for the store.
@@ -39,7 +72,9 @@ pub(super) struct Requests {
 fn success(operation: &Operation) -> &'static str {
     match operation {
         Operation::Ack(_) => "Success: the task is done.",
-        Operation::Nack { .. } => "Success: the attempt is recorded as failed.",
+        Operation::GiveBack { .. } => "Success: the task is released.",
+        Operation::Cancel(_) => CANCELLED,
+        Operation::Nack { .. } | Operation::NackWithError { .. } => "Success: the attempt is recorded as failed.",
         Operation::Extend { .. } => "Success: the lease is extended.",
         Operation::Retry(_) => "Success: the dead letters are ready again.",
         Operation::Discard(_) => "Success: the dead letters are deleted.",
@@ -64,8 +99,14 @@ impl Requests {
             parsed => parsed?,
         };
         let principal = authenticate(io, request.head)?;
-        let intent = if action.is_about_dead_letters() { Intent::Manage } else { Intent::Subscribe };
-        let access = io.broker.authorize_as(&principal, &channel, intent)?;
+        let intent = if action.is_management() { Intent::Manage } else { Intent::Subscribe };
+        let (access, owner) = match io.broker.authorize_as(&principal, &channel, intent) {
+            Ok(access) => (access, None),
+            Err(denied) => {
+                let own = action.is_about_one_task().then(|| own_access(io, &principal, &channel)).flatten();
+                own.map(|(access, user)| (access, Some(user))).ok_or(denied)?
+            }
+        };
         let wanted = action.read(request.query(), request.body, wall_clock(io))?;
         if action == QueueAction::Lease {
             request.check_new_client(&io.cx)?;
@@ -85,7 +126,11 @@ impl Requests {
         if !is_queue(io.broker, channel) {
             return Err(Problem::needs_queue());
         }
-        let (mut pending, mut timeout) = (Pending { conn, waits: false, success: "" }, CONFIRM_TIMEOUT);
+        if action.is_new() {
+            require_tasks(io.broker, "this route")?;
+        }
+        let mut pending = Pending { conn, waits: false, channel, purpose: Purpose::Single("") };
+        let mut timeout = CONFIRM_TIMEOUT;
         let wanted = match wanted {
             QueueRequest::Lease { limit, lease_ms, wait } => {
                 if !wait.is_zero() {
@@ -94,13 +139,33 @@ impl Requests {
                 io.broker.watch_token(&mut io.cx, conn, &grant);
                 StorageRequest::Take { limit, lease_ms, waits: pending.waits }
             }
+            QueueRequest::ListDead { after, limit } if io.broker.supports_tasks() => {
+                pending.purpose = Purpose::List(TaskList::Dead);
+                StorageRequest::ListTasks { list: TaskList::Dead, after: after.map(dead_position), limit }
+            }
             QueueRequest::ListDead { after, limit } => StorageRequest::ListDead { after, limit },
+            QueueRequest::ListTasks { list, after, limit } => {
+                pending.purpose = Purpose::List(list);
+                StorageRequest::ListTasks { list, after, limit }
+            }
+            QueueRequest::GetTask(task) => {
+                pending.purpose = Purpose::Task { owner, cancels: false };
+                StorageRequest::GetTask(task)
+            }
+            // The user of a task never changes, so it can be checked before the write.
+            QueueRequest::Write(Operation::Cancel(task)) if owner.is_some() => {
+                pending.purpose = Purpose::Task { owner, cancels: true };
+                StorageRequest::GetTask(task)
+            }
             QueueRequest::Write(operation) => {
-                pending.success = success(&operation);
-                StorageRequest::Write(operation)
+                pending.purpose = match operation {
+                    Operation::CancelAll(list, _) => Purpose::CancelAll(list, 0),
+                    _ => Purpose::Single(success(&operation)),
+                };
+                StorageRequest::Write(supported(io.broker, operation)?)
             }
         };
-        if !action.is_about_dead_letters() {
+        if !action.is_management() {
             record_use(io, &grant);
         }
         let key = io.broker.next_key(&mut io.cx);
@@ -113,17 +178,47 @@ impl Requests {
     }
 
     pub(super) fn on_response(&mut self, io: &mut Io, key: Key, response: StorageResponse) {
-        let Some(Pending { conn, success, .. }) = self.pending.remove(&key) else { return };
-        let response = match response {
-            StorageResponse::Tasks(tasks) => {
+        let Some(Pending { conn, channel, purpose, .. }) = self.pending.remove(&key) else { return };
+        let now = io.broker.millis();
+        let mut continue_with = |io: &mut Io, purpose, operation| {
+            self.pending.insert(key, Pending { conn, waits: false, channel, purpose });
+            io.set_deadline(conn, io.cx.now + CONFIRM_TIMEOUT);
+            io.broker.storage_request(&mut io.cx, tag(key), channel, StorageRequest::Write(operation));
+        };
+        let response = match (purpose, response) {
+            (_, StorageResponse::Failed(error)) => Err(Problem::storage(error)),
+            (_, StorageResponse::Tasks(tasks)) => {
                 io.broker.metrics_mut().messages_out(tasks.len() as u64, 0);
                 Ok(encode::tasks(&tasks))
             }
-            StorageResponse::Sizes(_) => return debug_assert!(false, "no sizes were requested"),
-            StorageResponse::DeadLetters { letters, more } => Ok(encode::dead_letters(&letters, more)),
-            StorageResponse::Written(Written::Count(count)) => Ok(Answer::data(success, &json!({"count": count}))),
-            StorageResponse::Written(_) => Ok(Answer::message(success)),
-            StorageResponse::Failed(error) => Err(Problem::storage(error)),
+            (_, StorageResponse::DeadLetters { letters, more }) => Ok(encode::dead_letters(&letters, more)),
+            (Purpose::List(list), StorageResponse::Listed { tasks, next }) => {
+                Ok(encode::task_list(list, &tasks, next, now))
+            }
+            (Purpose::Task { owner, cancels }, StorageResponse::Listed { mut tasks, .. }) => {
+                match tasks.pop().and_then(|task| visible(task, owner.as_deref())) {
+                    Some(task) if cancels => {
+                        return continue_with(io, Purpose::Single(CANCELLED), Operation::Cancel(task.cursor));
+                    }
+                    Some(task) => Ok(encode::task(&task, now)),
+                    None => Err(Problem::storage(StorageError::Refused(Refusal::NoTask))),
+                }
+            }
+            (Purpose::CancelAll(list, earlier), StorageResponse::Written(Written::Cancelled(count, progress))) => {
+                return continue_with(
+                    io,
+                    Purpose::CancelAll(list, earlier + count),
+                    Operation::CancelAll(list, Some(progress)),
+                );
+            }
+            (Purpose::CancelAll(_, earlier), StorageResponse::Written(Written::Count(count))) => {
+                Ok(Answer::data(CANCELLED, &json!({"count": earlier + count})))
+            }
+            (Purpose::Single(success), StorageResponse::Written(Written::Count(count))) => {
+                Ok(Answer::data(success, &json!({"count": count})))
+            }
+            (Purpose::Single(success), StorageResponse::Written(_)) => Ok(Answer::message(success)),
+            (purpose, response) => return debug_assert!(false, "{response:?} is no response for {purpose:?}"),
         };
         io.complete(conn, response);
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use wrs_storage::protocol::{Lease, Operation, Task};
 
-use super::{CONFIRM_TIMEOUT, ID, encode, not_confirmed, record_use, tag};
+use super::{CONFIRM_TIMEOUT, ID, encode, not_confirmed, record_use, supported, tag};
 use crate::api::problem::Problem;
 use crate::api::queue::WorkerOptions;
 use crate::auth::grant::Grant;
@@ -17,7 +17,7 @@ use crate::base::time::{Time, earlier};
 use crate::broker::interface::Key;
 use crate::codec::frame::{self, OpCode, text_frame};
 use crate::model::pattern::envelope;
-use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
+use crate::model::storage::{StorageRequest, StorageResponse};
 use crate::protocol::io::{AdapterTimer, Io};
 
 /// A worker with this many unconfirmed commands is not read.
@@ -54,7 +54,7 @@ enum Demand {
 struct Command {
     request: Key,
     deadline: Time,
-    result: Option<Result<(), StorageError>>,
+    result: Option<Result<(), Box<Problem>>>,
 }
 
 #[derive(Debug)]
@@ -136,8 +136,11 @@ impl Worker {
                 let command = position.ok().and_then(|position| self.commands.get_mut(position));
                 debug_assert!(command.is_some(), "{response:?} belongs to no command");
                 if let Some(command) = command {
-                    command.result =
-                        Some(if let StorageResponse::Failed(error) = response { Err(error) } else { Ok(()) });
+                    command.result = Some(if let StorageResponse::Failed(error) = response {
+                        Err(Box::new(Problem::storage(error)))
+                    } else {
+                        Ok(())
+                    });
                 }
             }
         }
@@ -161,12 +164,20 @@ impl Worker {
     }
 
     pub(super) fn execute(&mut self, io: &mut Io, index: &mut RequestIndex, command: Operation) {
-        match &command {
-            Operation::Ack(lease) | Operation::Nack { lease, .. } => _ = self.leases.remove(lease),
+        let deadline = io.cx.now + CONFIRM_TIMEOUT;
+        let command = match supported(io.broker, command) {
+            Ok(command) => command,
+            Err(problem) => {
+                let request = io.broker.next_key(&mut io.cx);
+                return self.commands.push_back(Command { request, deadline, result: Some(Err(Box::new(problem))) });
+            }
+        };
+        match command.lease() {
+            Some(lease) if !matches!(command, Operation::Extend { .. }) => _ = self.leases.remove(&lease),
             _ => record_use(io, &self.grant),
         }
         let request = self.request(io, index, StorageRequest::Write(command));
-        self.commands.push_back(Command { request, deadline: io.cx.now + CONFIRM_TIMEOUT, result: None });
+        self.commands.push_back(Command { request, deadline, result: None });
     }
 
     fn report_results(&mut self, io: &mut Io, index: &mut RequestIndex) {
@@ -175,7 +186,7 @@ impl Worker {
             match command.result {
                 Some(Ok(())) if self.options.confirm => io.conns().send(self.conn, text_frame(br#"{"type":"ok"}"#)),
                 Some(Ok(())) => {}
-                Some(Err(error)) => self.refuse(io, &Problem::storage(error)),
+                Some(Err(problem)) => self.refuse(io, &problem),
                 None => {
                     index.abandon(io, command.request);
                     self.refuse(io, &not_confirmed());
@@ -188,8 +199,8 @@ impl Worker {
         io.record_refusal(self.conn, None, problem);
         if self.options.confirm {
             let mut text = BytesMut::new();
-            // Only the error for a deleted channel has no code.
-            envelope::error_message(&mut text, problem.code.unwrap_or("no-channel"), &problem.detail);
+            let fallback = if problem.is_temporary() { "unavailable" } else { "no-channel" };
+            envelope::error_message(&mut text, problem.code.unwrap_or(fallback), &problem.detail);
             io.conns().send(self.conn, text_frame(&text));
         }
     }

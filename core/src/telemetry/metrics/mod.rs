@@ -1,8 +1,10 @@
 //! The metrics of a shard, and their Prometheus text format.
 //!
 //! Values are plain numbers in arrays that are indexed by enums, so counting is one addition. Each shard counts on its own, and
-//! `GET /metrics` merges all of them. A label never contains text from a client.
+//! `GET /metrics` merges all of them. A label never contains text from a client, apart from the names of a limited number of queues
+//! and feeds.
 
+mod queues;
 mod table;
 mod usage;
 
@@ -11,6 +13,7 @@ use std::fmt::{Display, Write};
 
 use crate::model::pattern::Routing;
 
+pub(crate) use queues::QueueMetrics;
 use table::{COUNTERS, GAUGES, LIMITS, Series};
 pub(crate) use table::{Counter, Gauge, Limit};
 pub use usage::Usage;
@@ -58,6 +61,8 @@ pub struct Metrics {
     reasons: BTreeMap<&'static str, u64>,
     /// By the feed's name: its records, its lost messages, and the messages that wait for it.
     feeds: BTreeMap<String, [u64; 3]>,
+    /// The largest named queues. Only shard 0 of the storage leader's node has any.
+    queues: Vec<QueueMetrics>,
     /// The host reports it once for all shards.
     usage: Option<Usage>,
 }
@@ -74,6 +79,7 @@ impl Default for Metrics {
             limits: [0; _],
             reasons: BTreeMap::new(),
             feeds: BTreeMap::new(),
+            queues: Vec::new(),
             usage: None,
         }
     }
@@ -101,6 +107,10 @@ impl Metrics {
         if let Some(slot) = self.gauges.get_mut(gauge as usize) {
             *slot = value;
         }
+    }
+
+    pub(crate) fn set_queues(&mut self, queues: Vec<QueueMetrics>) {
+        self.queues = queues;
     }
 
     pub(crate) fn counter_value(&self, counter: Counter) -> u64 {
@@ -192,6 +202,7 @@ impl Metrics {
             let ours = self.feeds.entry(feed.clone()).or_default();
             theirs.iter().enumerate().for_each(|(index, value)| add_at(ours, index, *value));
         }
+        self.queues.extend_from_slice(&other.queues);
         self.usage = self.usage.or(other.usage);
     }
 
@@ -222,6 +233,7 @@ impl Metrics {
                 text.sample(name, &format!("feed=\"{feed}\""), values.get(index).unwrap_or(&0));
             }
         }
+        queues::write(&self.queues, &mut text);
         if let Some(usage) = &self.usage {
             usage.write(&mut text);
         }

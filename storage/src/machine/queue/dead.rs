@@ -59,7 +59,7 @@ impl Queue {
     fn sweep_task(&mut self, update: &mut Update, sweep: Sweep, offset: u64, state: TaskState) -> Result<()> {
         match sweep {
             Sweep::Retry => {
-                let position = self.waiting_position(update, update.now.time);
+                let position = self.join_group(update, state.extra.group, update.now.time)?;
                 self.relink(update, offset, TaskState { attempts: 0, ..state }, position)
             }
             Sweep::Discard => self.delete(update, offset, state),

@@ -74,20 +74,23 @@ impl Queue {
             }
             let [time, sequence] = keys::suffix(&key);
             let earlier = rows::get::<TaskState>(update.map, &state_key(update.channel, offset))?;
-            let issued = earlier.map_or(0, |state| state.leases);
-            let state = TaskState {
-                leases: issued + 1,
-                plain_leases: update.serials.map(|_| earlier.and_then(|state| state.plain_leases).unwrap_or(issued)),
-                attempts: earlier.map_or(1, |state| state.attempts.saturating_add(1)),
-                size: body.size,
-                frame_bytes: frame.0.len() as u64,
-                position: Position::Ready { time, sequence },
+            let earlier =
+                earlier.unwrap_or(TaskState::new(body.size, frame.0.len() as u64, Position::Ready { time, sequence }));
+            let mut state = TaskState {
+                leases: earlier.leases + 1,
+                plain_leases: update.serials.map(|_| earlier.plain_leases.unwrap_or(earlier.leases)),
+                attempts: earlier.attempts.saturating_add(1),
+                ..earlier
             };
+            if self.extra.numbers_leases {
+                self.sequence += 1;
+                state.extra.leased_at = self.sequence;
+            }
             self.relink(update, offset, state, leased)?;
             let task = update.cursor(offset);
             let serial = update.serials.map_or(state.leases, |it| it.serial(update.channel, task, state.leases));
             let lease = Lease { task, serial };
-            tasks.push(Task { lease, attempt: state.attempts, time: body.time, frame });
+            tasks.push(Task { lease, attempt: state.attempts, time: body.time, frame, group: body.into_group() });
         }
         Ok(tasks)
     }
@@ -129,16 +132,36 @@ impl Queue {
         Ok(Ok(Written::Done))
     }
 
+    /// `error` comes with the number of bytes that may still be charged.
     pub(in crate::machine) fn nack(
         &mut self,
         update: &mut Update,
         lease: Lease,
         delay_ms: Option<u64>,
         is_dead: bool,
+        error: Option<(&str, u64)>,
     ) -> Result<Outcome> {
-        self.change_valid(update, lease, |queue, update, state| match is_dead {
-            true => Position::Dead { epoch: queue.dead_epoch, reason: DeadReason::Nack },
-            false => queue.failed_position(update, state, DeadReason::Nack, update.now.time, delay_ms),
+        self.change_valid(update, lease, |queue, update, state| {
+            if let Some((error, room)) = error {
+                queue.set_error(update, lease.task.offset, state, error, room)?;
+            }
+            Ok(match is_dead {
+                true => Position::Dead { epoch: queue.dead_epoch, reason: DeadReason::Nack },
+                false => queue.failed_position(update, *state, DeadReason::Nack, update.now.time, delay_ms),
+            })
+        })
+    }
+
+    /// Ends a lease without using an attempt.
+    pub(in crate::machine) fn give_back(
+        &mut self,
+        update: &mut Update,
+        lease: Lease,
+        delay_ms: u64,
+    ) -> Result<Outcome> {
+        self.change_valid(update, lease, |queue, update, state| {
+            state.attempts = state.attempts.saturating_sub(1);
+            Ok(queue.waiting_position(update, after(update.now.time, delay_ms)))
         })
     }
 
@@ -148,14 +171,14 @@ impl Queue {
         lease: Lease,
         lease_ms: Option<u64>,
     ) -> Result<Outcome> {
-        self.change_valid(update, lease, |queue, update, _| queue.leased_position(update, lease_ms))
+        self.change_valid(update, lease, |queue, update, _| Ok(queue.leased_position(update, lease_ms)))
     }
 
     /// Fails those of a disconnected worker's leases that are still valid.
     pub(in crate::machine) fn release(&mut self, update: &mut Update, leases: &[Lease]) -> Result<()> {
         leases.iter().try_for_each(|lease| {
             let outcome = self.change_valid(update, *lease, |queue, update, state| {
-                queue.failed_position(update, state, DeadReason::Disconnected, update.now.time, None)
+                Ok(queue.failed_position(update, *state, DeadReason::Disconnected, update.now.time, None))
             });
             outcome.map(drop)
         })
@@ -166,13 +189,13 @@ impl Queue {
         &mut self,
         update: &mut Update,
         lease: Lease,
-        position: impl FnOnce(&mut Queue, &Update, TaskState) -> Position,
+        position: impl FnOnce(&mut Queue, &mut Update, &mut TaskState) -> Result<Position>,
     ) -> Result<Outcome> {
-        let state = match self.look_up(update, lease)?.valid() {
+        let mut state = match self.look_up(update, lease)?.valid() {
             Ok(state) => state,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let position = position(self, update, state);
+        let position = position(self, update, &mut state)?;
         self.relink(update, lease.task.offset, state, position)?;
         Ok(Ok(Written::Done))
     }

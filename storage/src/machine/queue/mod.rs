@@ -1,14 +1,22 @@
 //! Work queues.
 //!
-//! A task has a body, which never changes, and a row in exactly one of four indexes: ready, delayed, leased or dead. From its first
-//! lease on it also has a state, which names that row.
+//! A task has a body, which never changes, and a row in exactly one of five indexes: ready, delayed, leased, blocked or dead. From its
+//! first lease on, or if it belongs to a group, it also has a state, which names that row.
 
+mod cancel;
 mod dead;
+mod errors;
+mod groups;
 mod leases;
+mod listing;
+mod reports;
 mod rows;
 mod waiting;
 
 pub(super) use dead::{Sweep, list_dead};
+pub(super) use groups::group_charge;
+pub(super) use listing::TaskReader;
+pub(super) use reports::{find_unreported, index_unreported};
 pub(super) use rows::TASK_CHARGE;
 
 use super::header::Queue;

@@ -1,13 +1,14 @@
 //! Adding tasks, and making delayed ones ready.
 
-use super::rows::{Body, Position, TASK_CHARGE, TaskState, body_key, state_key};
+use super::groups::group_charge;
+use super::rows::{Body, GroupId, LongBody, Position, TASK_CHARGE, TaskState, state_key};
 use crate::machine::clock::after;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
 use crate::machine::map::Result;
 use crate::machine::rows;
 use crate::machine::update::Update;
-use crate::protocol::{Append, Message, Refusal};
+use crate::protocol::{Append, GroupRun, Message, Refusal};
 
 impl Queue {
     /// Returns why the queue cannot take these tasks.
@@ -21,17 +22,31 @@ impl Queue {
         is_full.then_some(Refusal::QueueFull)
     }
 
-    pub(in crate::machine) fn append(&mut self, update: &mut Update, append: &Append) -> Result<()> {
-        for Message { size, frame } in &append.messages {
+    pub(in crate::machine) fn append(
+        &mut self,
+        update: &mut Update,
+        append: &Append,
+        groups: &[GroupRun],
+    ) -> Result<()> {
+        let due = after(update.now.time, append.delay_ms);
+        for (Message { size, frame }, name) in append.messages.iter().zip(GroupRun::expand(groups)) {
             self.last += 1;
             self.size += 1;
             self.bytes += u64::from(*size);
             self.frame_max = self.frame_max.max(frame.0.len() as u64);
-            update.charged += TASK_CHARGE + frame.0.len() as u64;
-            let body = Body { size: *size, time: append.time };
-            rows::put(update.map, &body_key(update.channel, self.last), &body, &frame.0)?;
-            let position = self.waiting_position(update, after(update.now.time, append.delay_ms));
+            let (frame_bytes, group) = (frame.0.len() as u64 + group_charge(name), name.map(GroupId::of));
+            update.charged += TASK_CHARGE + frame_bytes;
+            let position = self.join_group(update, group, due)?;
+            // The lease key shows that every replica can read the long form.
+            let long = (update.serials.is_some() || group.is_some())
+                .then(|| LongBody { first_position: (due, self.sequence), group: name.map(str::to_owned) });
+            Body { size: *size, time: append.time, long }.put(update, self.last, &frame.0)?;
             self.link(update, self.last, position)?;
+            if group.is_some() {
+                let mut state = TaskState::new(*size, frame_bytes, position);
+                state.extra.group = group;
+                state.put(update, self.last)?;
+            }
         }
         Ok(())
     }

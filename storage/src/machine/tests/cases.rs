@@ -12,18 +12,25 @@ use crate::machine::*;
 use crate::mutants::Mutant;
 use crate::protocol::*;
 
-const CHANNEL: ChannelKey = ChannelKey(0x0102);
+pub(super) const CHANNEL: ChannelKey = ChannelKey(0x0102);
 const SHARD: ShardAddr = ShardAddr { session: 3, shard: 4 };
 
 /// A map that counts the rows that it reads and writes.
 #[derive(Default)]
-struct Counted {
-    rows: Rows,
+pub(super) struct Counted {
+    pub(super) rows: Rows,
     reads: Cell<usize>,
     inserts: usize,
     removals: usize,
     /// The calls that removed them.
     removal_calls: usize,
+}
+
+impl Counted {
+    /// How many rows have been read, written and removed.
+    pub(super) fn touched(&self) -> usize {
+        self.reads.get() + self.inserts + self.removals
+    }
 }
 
 impl Map for Counted {
@@ -61,22 +68,22 @@ impl Map for Counted {
     }
 }
 
-struct Store {
-    machine: Machine,
-    map: Counted,
-    time: u64,
+pub(super) struct Store {
+    pub(super) machine: Machine,
+    pub(super) map: Counted,
+    pub(super) time: u64,
     bytes_max: u64,
     number: u64,
-    last_entry: Vec<u8>,
+    pub(super) last_entry: Vec<u8>,
 }
 
 impl Store {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let (machine, map) = (Machine::open(&Rows::new()).unwrap(), Counted::default());
         Store { machine, map, time: 0, bytes_max: u64::MAX, number: 0, last_entry: Vec::new() }
     }
 
-    fn apply(&mut self, command: Option<Command>) -> Option<Effect> {
+    pub(super) fn apply(&mut self, command: Option<Command>) -> Option<Effect> {
         let entry = Entry::Commands { time: self.time, bytes_max: self.bytes_max, commands: Vec::from_iter(command) };
         self.last_entry = encode(&entry).into();
         let mut effects = Vec::new();
@@ -84,7 +91,7 @@ impl Store {
         effects.pop()
     }
 
-    fn write(&mut self, operation: Operation) -> Outcome {
+    pub(super) fn write(&mut self, operation: Operation) -> Outcome {
         self.write_to(CHANNEL, operation)
     }
 
@@ -97,12 +104,12 @@ impl Store {
         result
     }
 
-    fn append(&mut self, append: Append) -> std::result::Result<u64, Refusal> {
+    pub(super) fn append(&mut self, append: Append) -> std::result::Result<u64, Refusal> {
         let Written::Appended(end) = self.write(Operation::Append(append))? else { panic!() };
         Ok(end.offset)
     }
 
-    fn lease(&mut self, limit: u32) -> Vec<Task> {
+    pub(super) fn lease(&mut self, limit: u32) -> Vec<Task> {
         let command = Command::Lease { id: 1, channel: CHANNEL, limit, lease_ms: None };
         let Some(Effect::Leased { tasks, .. }) = self.apply(Some(command)) else { panic!() };
         tasks
@@ -112,7 +119,7 @@ impl Store {
         self.machine.page(&self.map, CHANNEL, &wanted, self.time)
     }
 
-    fn counts(&self) -> [u64; 4] {
+    pub(super) fn counts(&self) -> [u64; 4] {
         let QueueCounts { ready, delayed, leased, dead } = self.machine.totals().tasks;
         [ready, delayed, leased, dead]
     }

@@ -3,6 +3,7 @@
 mod cases;
 mod model;
 mod random;
+mod tasks;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

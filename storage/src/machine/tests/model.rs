@@ -16,6 +16,8 @@ enum State {
     Waiting(u64, u64),
     Leased(u64),
     Dead(DeadReason),
+    /// When its delay ends, and the order in which it joined its group.
+    Blocked(u64, u64),
 }
 
 struct Item {
@@ -28,6 +30,9 @@ struct Item {
     state: State,
     attempts: u32,
     serial: u64,
+    group: Option<String>,
+    error: Option<String>,
+    is_reported: bool,
 }
 
 #[derive(Default)]
@@ -58,12 +63,86 @@ impl Channel {
     }
 
     fn queue(&self) -> Option<(u64, Option<u32>, u64)> {
-        let Kind::Queue { lease_ms, attempts, backoff_ms } = self.settings?.kind else { return None };
-        Some((lease_ms, attempts, backoff_ms))
+        match self.settings?.kind {
+            Kind::Queue { lease_ms, attempts, backoff_ms }
+            | Kind::QueueWithOptions { lease_ms, attempts, backoff_ms, .. } => Some((lease_ms, attempts, backoff_ms)),
+            Kind::History { .. } => None,
+        }
+    }
+
+    fn options(&self) -> QueueOptions {
+        match self.settings {
+            Some(Settings { kind: Kind::QueueWithOptions { options, .. }, .. }) => options,
+            _ => QueueOptions::default(),
+        }
+    }
+
+    fn has_room(&self, group: &Option<String>) -> bool {
+        let is_active =
+            |item: &&Item| item.group == *group && matches!(item.state, State::Waiting(..) | State::Leased(_));
+        group.is_none() || self.items.values().filter(is_active).count() < self.options().group_limit as usize
+    }
+
+    fn join(&mut self, group: &Option<String>, due: u64) -> State {
+        self.order += 1;
+        if self.has_room(group) { self.waiting(due) } else { State::Blocked(due, self.order) }
+    }
+
+    /// Activates the next task of a group that has room.
+    fn unblock(&mut self) {
+        let next = self.items.iter().filter_map(|(offset, item)| match item.state {
+            State::Blocked(due, order) if self.has_room(&item.group) => Some((order, due, *offset)),
+            _ => None,
+        });
+        if let Some((_, due, offset)) = next.min() {
+            self.item(offset).state = self.waiting(due.max(self.now));
+        }
+    }
+
+    fn remove(&mut self, offset: u64) {
+        self.items.remove(&offset);
+        self.unblock();
+    }
+
+    pub(super) fn task(&self, offset: u64) -> Option<TaskInfo> {
+        let item = self.items.get(&offset).filter(|_| self.queue().is_some())?;
+        let status = match item.state {
+            State::Waiting(time, _) if time <= self.now => TaskStatus::Ready,
+            State::Waiting(time, _) => TaskStatus::Delayed { remaining_ms: time - self.now },
+            State::Leased(deadline) => TaskStatus::Leased { remaining_ms: deadline - self.now },
+            State::Blocked(..) => TaskStatus::Blocked,
+            State::Dead(reason) => TaskStatus::Dead(reason),
+        };
+        let (group, error, frame) = (item.group.clone(), item.error.clone(), item.message.frame.clone());
+        let (attempts, leases, time) = (item.attempts, item.serial, item.time);
+        Some(TaskInfo { cursor: self.cursor(offset), status, attempts, leases, time, group, error, frame })
+    }
+
+    /// Blocked tasks are ordered by their groups' names, unlike in the machine.
+    pub(super) fn list(&self, list: TaskList) -> Vec<TaskInfo> {
+        let order = |(offset, item): (&u64, &Item)| {
+            let order = match (list, item.state) {
+                (TaskList::Ready, State::Waiting(time, order)) if time <= self.now => (None, time, order),
+                (TaskList::Delayed, State::Waiting(time, order)) if time > self.now => (None, time, order),
+                (TaskList::Leased, State::Leased(deadline)) => (None, deadline, 0),
+                (TaskList::Blocked, State::Blocked(_, order)) => (item.group.clone(), order, 0),
+                (TaskList::Dead, State::Dead(_)) => (None, 0, 0),
+                (TaskList::Unreported, State::Dead(_)) if !item.is_reported && self.options().report_as.is_some() => {
+                    (None, 0, 0)
+                }
+                _ => return None,
+            };
+            Some((order, *offset))
+        };
+        let listed: std::collections::BTreeSet<_> = self.items.iter().filter_map(order).collect();
+        listed.into_iter().filter_map(|(_, offset)| self.task(offset)).collect()
     }
 
     fn bytes(&self) -> u64 {
-        self.items.values().map(|item| u64::from(item.message.size)).sum()
+        self.items
+            .values()
+            .map(|item| u64::from(item.message.size) + item.error.as_ref().map_or(0, String::len) as u64)
+            .sum()
     }
 
     pub(super) fn advance(&mut self, now: u64) {
@@ -109,6 +188,7 @@ impl Channel {
             true => State::Dead(reason),
             false => self.waiting(end_of(time, delay_ms.unwrap_or(backoff_ms))),
         };
+        self.unblock();
     }
 
     /// Returns whether a lease that was issued is still valid.
@@ -142,14 +222,45 @@ impl Channel {
                 *self = Channel { logs: self.logs.clone(), now, deleted_until, ..Channel::default() };
             }
             Operation::Append(ref append) => {
-                return self.append(shard, append, is_full).map(|offset| Written::Appended(self.cursor(offset)));
+                return self.append(shard, append, &[], is_full).map(|offset| Written::Appended(self.cursor(offset)));
+            }
+            Operation::AppendGrouped(ref append, _, ref runs) => {
+                return self.append(shard, append, runs, is_full).map(|offset| Written::Appended(self.cursor(offset)));
+            }
+            Operation::NackWithError { lease, delay_ms, is_dead, ref error } => {
+                let offset = self.valid(lease)?;
+                self.item(offset).error = None;
+                let fits = !is_full && self.bytes() + error.len() as u64 <= self.settings.unwrap().bytes;
+                self.item(offset).error = fits.then(|| error.clone());
+                return self.write(shard, &Operation::Nack { lease, delay_ms, is_dead }, is_full);
+            }
+            Operation::GiveBack { lease, delay_ms } => {
+                let offset = self.valid(lease)?;
+                self.item(offset).attempts -= 1;
+                self.item(offset).state = self.waiting(end_of(now, delay_ms));
+            }
+            Operation::Cancel(task) => {
+                self.task(task.offset).filter(|found| found.cursor == task).ok_or(Refusal::NoTask)?;
+                self.remove(task.offset);
+                return Ok(Written::Count(1));
+            }
+            Operation::CancelAll(list, _) => {
+                let tasks = self.list(list);
+                tasks.iter().for_each(|task| self.remove(task.cursor.offset));
+                return Ok(Written::Count(tasks.len() as u64));
+            }
+            Operation::Reported(ref tasks) => {
+                for task in self.list(TaskList::Dead).iter().filter(|it| tasks.contains(&(it.cursor, it.leases))) {
+                    self.item(task.cursor.offset).is_reported = true;
+                }
             }
             Operation::Ack(lease) => {
                 self.check(lease)?;
-                self.items.remove(&lease.task.offset);
+                self.remove(lease.task.offset);
             }
             Operation::Nack { lease, is_dead: true, .. } => {
-                self.item(self.valid(lease)?).state = State::Dead(DeadReason::Nack)
+                self.item(self.valid(lease)?).state = State::Dead(DeadReason::Nack);
+                self.unblock();
             }
             Operation::Nack { lease, delay_ms, .. } => self.fail(self.valid(lease)?, DeadReason::Nack, now, delay_ms),
             Operation::Extend { lease, lease_ms } => {
@@ -190,14 +301,16 @@ impl Channel {
             dead = vec![dead.into_iter().find(|cursor| *cursor == task).ok_or(Refusal::NotDead)?];
         }
         for Cursor { offset, .. } in &dead {
-            self.item(*offset).state = self.waiting(self.now);
+            let group = self.item(*offset).group.clone();
+            self.item(*offset).state = self.join(&group, self.now);
             self.item(*offset).attempts = 0;
+            self.item(*offset).is_reported = false;
             self.items.retain(|other, _| retries || other != offset);
         }
         Ok(Written::Count(dead.len() as u64))
     }
 
-    fn append(&mut self, shard: ShardAddr, append: &Append, is_full: bool) -> Result<u64, Refusal> {
+    fn append(&mut self, shard: ShardAddr, append: &Append, runs: &[GroupRun], is_full: bool) -> Result<u64, Refusal> {
         if let Some((_, offset, _)) = self.keys.iter().find(|(key, ..)| Some(*key) == append.key) {
             return Ok(*offset);
         }
@@ -207,8 +320,12 @@ impl Channel {
         let count = (self.items.len() + append.messages.len()) as u64;
         match kind {
             _ if self.is_closed => return if is_bare_close { Ok(self.last) } else { Err(Refusal::Closed) },
-            Kind::Queue { .. } if sizes.clone().any(|size| size > bytes) => return Err(Refusal::TooLarge),
-            Kind::Queue { .. } if count > size || self.bytes() + sizes.sum::<u64>() > bytes => {
+            Kind::Queue { .. } | Kind::QueueWithOptions { .. } if sizes.clone().any(|size| size > bytes) => {
+                return Err(Refusal::TooLarge);
+            }
+            Kind::Queue { .. } | Kind::QueueWithOptions { .. }
+                if count > size || self.bytes() + sizes.clone().sum::<u64>() > bytes =>
+            {
                 return Err(Refusal::QueueFull);
             }
             _ if is_full && !is_bare_close => return Err(Refusal::StorageFull),
@@ -216,10 +333,23 @@ impl Channel {
         }
         (self.settings, self.is_closed) = (Some(append.settings), append.closes);
         let (batch, publisher, log_time) = (self.last + 1, Publisher { shard, serial: append.publisher }, self.now);
-        for message in append.messages.iter().cloned() {
+        for (message, group) in append.messages.iter().cloned().zip(GroupRun::expand(runs)) {
             self.last += 1;
-            let state = self.waiting(end_of(self.now, append.delay_ms));
-            let item = Item { message, publisher, time: append.time, log_time, batch, state, attempts: 0, serial: 0 };
+            let (group, error, is_reported) = (group.map(str::to_owned), None, false);
+            let state = self.join(&group, end_of(self.now, append.delay_ms));
+            let item = Item {
+                message,
+                publisher,
+                time: append.time,
+                log_time,
+                batch,
+                state,
+                attempts: 0,
+                serial: 0,
+                group,
+                error,
+                is_reported,
+            };
             self.items.insert(self.last, item);
         }
         self.keys.extend(append.key.map(|key| (key, self.last, end_of(self.now, 300_000))));
@@ -239,7 +369,13 @@ impl Channel {
             let item = self.item(task.offset);
             (item.state, item.attempts, item.serial) = (State::Leased(deadline), item.attempts + 1, item.serial + 1);
             let lease = Lease { task, serial: item.serial };
-            Task { lease, attempt: item.attempts, time: item.time, frame: item.message.frame.clone() }
+            Task {
+                lease,
+                attempt: item.attempts,
+                time: item.time,
+                frame: item.message.frame.clone(),
+                group: item.group.clone(),
+            }
         };
         ready.into_values().take(limit as usize).map(lease).collect()
     }
@@ -261,6 +397,7 @@ impl Channel {
                 State::Waiting(..) => &mut counts.delayed,
                 State::Leased(_) => &mut counts.leased,
                 State::Dead(_) => &mut counts.dead,
+                State::Blocked(..) => continue,
             } += 1;
         }
         Description { end: self.cursor(self.last), is_closed: self.is_closed, counts }

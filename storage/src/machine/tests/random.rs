@@ -15,10 +15,17 @@ use crate::machine::{Command, Effect, Entry, Machine, Totals, generation_entry};
 use crate::mutants::Mutant;
 use crate::protocol::*;
 
+const OPTIONS: QueueOptions = QueueOptions { group_limit: 2, report_as: Some(u128::MAX) };
+const LISTS: [TaskList; 6] =
+    [TaskList::Ready, TaskList::Delayed, TaskList::Leased, TaskList::Blocked, TaskList::Dead, TaskList::Unreported];
 const SETTINGS: [Settings; 4] = [
     Settings { size: 5, bytes: 1_000, kind: Kind::History { ttl_ms: 1_000_000 } },
     Settings { size: 1_000, bytes: 60, kind: Kind::History { ttl_ms: 2_000 } },
-    Settings { size: 12, bytes: 1_000, kind: Kind::Queue { lease_ms: 1_000, attempts: Some(2), backoff_ms: 0 } },
+    Settings {
+        size: 12,
+        bytes: 1_000,
+        kind: Kind::QueueWithOptions { lease_ms: 1_000, attempts: Some(2), backoff_ms: 0, options: OPTIONS },
+    },
     Settings { size: 1_000, bytes: 19, kind: Kind::Queue { lease_ms: 2_000, attempts: None, backoff_ms: 1_000 } },
 ];
 
@@ -43,6 +50,12 @@ enum Step {
         kind: u8,
         millis: Option<u64>,
         channel: Option<usize>,
+    },
+    /// Cancels one of the newest tasks, or all of a list.
+    Cancel {
+        channel: usize,
+        back: u64,
+        list: Option<usize>,
     },
     SetOffset {
         channel: usize,
@@ -83,8 +96,10 @@ fn steps() -> impl Strategy<Value = Vec<(usize, Step)>> {
         ),
         20 => (2..4usize, 1..4u32, option::of(1_000..1_002u64))
             .prop_map(|(channel, limit, lease_ms)| Step::Lease { channel, limit, lease_ms }),
-        30 => (any::<Index>(), 0..10u8, option::of(millis()), option::weighted(0.05, 0..4usize))
+        30 => (any::<Index>(), 0..14u8, option::of(millis()), option::weighted(0.05, 0..4usize))
             .prop_map(|(lease, kind, millis, channel)| Step::Settle { lease, kind, millis, channel }),
+        8 => (prop_oneof![1 => 0..2usize, 9 => 2..4usize], 0..6u64, option::weighted(0.3, 0..5usize))
+            .prop_map(|(channel, back, list)| Step::Cancel { channel, back, list }),
         3 => (0..2usize, 0..2u64, option::of(vec(any::<u8>(), 0..4)))
             .prop_map(|(channel, consumer, offset)| Step::SetOffset { channel, consumer, offset }),
         1 => (0..4usize).prop_map(|channel| Step::Delete { channel }),
@@ -178,7 +193,21 @@ impl Run {
                     (0..).zip(sizes).map(|(index, size)| Message { size, frame: frame(index, size) }).collect();
                 let (settings, closes) = (SETTINGS[channel], closes && channel < 2);
                 let append = Append { settings, publisher: time % 2, key, time: time / 4, delay_ms, closes, messages };
-                self.write(shard, channel, Operation::Append(append), is_full);
+                let run = |index: u64| GroupRun {
+                    group: ["a", "b"].get(index as usize % 3).map(|name| (*name).into()),
+                    count: 2,
+                };
+                let operation = match channel >= 2 && !time.is_multiple_of(4) {
+                    true => Operation::AppendGrouped(append, None, vec![run(time), run(time / 2)]),
+                    false => Operation::Append(append),
+                };
+                self.write(shard, channel, operation, is_full);
+            }
+            Step::Cancel { channel, back, list } => {
+                let model = &self.channels[channel];
+                let task = model.cursor((model.describe().end.offset + 1).saturating_sub(back));
+                let operation = list.map_or(Operation::Cancel(task), |list| Operation::CancelAll(LISTS[list], None));
+                self.write(shard, channel, operation, true);
             }
             Step::Lease { channel, limit, lease_ms } => {
                 let effect = self.command(Some(Command::Lease { id: 3, channel: key(channel), limit, lease_ms }), true);
@@ -196,9 +225,15 @@ impl Run {
                     5 | 6 => Operation::Extend { lease, lease_ms: millis.map(|millis| millis + 1_000) },
                     7 => Operation::Release(self.leases.iter().map(|(_, lease)| *lease).collect()),
                     8 => Operation::Retry(millis.map(|_| lease.task)),
-                    _ => Operation::Discard(millis.map(|_| lease.task)),
+                    9 => Operation::Discard(millis.map(|_| lease.task)),
+                    10 | 11 => {
+                        let error = "e".repeat(1 + lease.task.offset as usize % 9);
+                        Operation::NackWithError { lease, delay_ms: millis, is_dead: kind == 10, error }
+                    }
+                    12 => Operation::GiveBack { lease, delay_ms: millis.unwrap_or(0) },
+                    _ => Operation::Reported(self.leases.iter().map(|(_, lease)| (lease.task, lease.serial)).collect()),
                 };
-                self.write(shard, channel.unwrap_or(own), operation, true);
+                self.write(shard, channel.unwrap_or(own), operation, kind != 10 && millis != Some(1) || kind < 10);
             }
             Step::SetOffset { channel, consumer, offset } => {
                 let offset = offset.map(|offset| Blob(offset.into()));
@@ -282,6 +317,27 @@ impl Run {
         assert_eq!(machine.totals().tasks, tasks);
     }
 
+    fn compare_tasks(&self, channel: usize) {
+        let ((machine, rows), model, key) = (&self.replicas[1], &self.channels[channel], key(channel));
+        for list in LISTS {
+            let (mut listed, mut after) = machine.list_tasks(rows, key, (list, None), 3, self.time).unwrap();
+            while after.is_some() {
+                let (page, next) = machine.list_tasks(rows, key, (list, after), 3, self.time).unwrap();
+                listed.extend(page);
+                after = next;
+            }
+            listed.sort_by_key(|task| task.group.clone().filter(|_| list == TaskList::Blocked));
+            assert_eq!(listed, model.list(list), "{list:?}");
+        }
+        let (end, stats) = machine.describe_queue(rows, key, self.time).unwrap();
+        assert_eq!(stats.blocked, model.list(TaskList::Blocked).len() as u64);
+        for offset in end.offset.saturating_sub(6)..=end.offset + 1 {
+            assert_eq!(machine.task(rows, key, model.cursor(offset), self.time), Ok(model.task(offset)));
+        }
+        let is_found = Machine::unreported(rows, None).unwrap().contains(&(key, u128::MAX));
+        assert_eq!(is_found, !model.list(TaskList::Unreported).is_empty());
+    }
+
     fn flush(&mut self) {
         // A deleted channel is no longer charged, but its rows remain until the next entry.
         self.command(None, false);
@@ -301,7 +357,9 @@ impl Run {
         }
         for channel in [2, 3] {
             self.step(0, Step::Wait(2_000_000));
+            self.write(0, channel, Operation::CancelAll(TaskList::Blocked, None), true);
             self.write(0, channel, Operation::Discard(None), true);
+            self.step(0, Step::Wait(2_000_000));
             while self.channels[channel].describe().counts.ready > 0 {
                 self.step(0, Step::Lease { channel, limit: 1, lease_ms: None });
                 self.write(0, channel, Operation::Ack(self.leases.last().unwrap().1), true);
@@ -324,6 +382,7 @@ fn run(steps: Vec<(usize, Step)>) {
     for (shard, step) in steps {
         run.step(shard, step);
         run.compare();
+        (2..4).for_each(|channel| run.compare_tasks(channel));
     }
     run.finish();
 }

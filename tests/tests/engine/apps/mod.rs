@@ -31,6 +31,7 @@ mod signatures;
 mod slow;
 mod storage_settings;
 mod streams;
+mod tasks;
 mod troubleshooting;
 mod unused;
 mod updates;

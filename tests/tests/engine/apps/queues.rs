@@ -10,100 +10,100 @@ use super::app::{API_TOKEN, App, Socket, body};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A node with one queue.
-struct Jobs {
-    app: App,
-    path: String,
-    token: String,
+pub struct Jobs {
+    pub app: App,
+    pub path: String,
+    pub token: String,
 }
 
-fn start(settings: &[&str]) -> App {
+pub fn start(settings: &[&str]) -> App {
     let namespaces = json!({"jobs": {"pattern": "work-queue"}, "room": {"pattern": "pub-sub"}});
     App::start(&namespaces, &[&["WRS_DATA_DIR=data", "WRS_PING_INTERVAL=1h", "WRS_HOOKS=true"], settings].concat())
 }
 
-fn create(app: &mut App, settings: &Value) -> (String, String) {
+pub fn create(app: &mut App, settings: &Value) -> (String, String) {
     let created = body(&app.request("POST", "/channels", API_TOKEN, "", &settings.to_string()));
     let id = created["data"]["id"].as_str().unwrap_or_else(|| panic!("{created}"));
     (format!("/channels/{id}"), created["token"].as_str().unwrap().to_owned())
 }
 
-fn texts<'v>(items: &'v [Value], field: &str) -> Vec<&'v str> {
+pub fn texts<'v>(items: &'v [Value], field: &str) -> Vec<&'v str> {
     items.iter().map(|item| item[field].as_str().unwrap_or_else(|| panic!("no {field} in {item}"))).collect()
 }
 
 impl Jobs {
-    fn new(queue: Value) -> Jobs {
+    pub fn new(queue: Value) -> Jobs {
         Jobs::on(start(&[]), queue)
     }
 
-    fn on(mut app: App, queue: Value) -> Jobs {
+    pub fn on(mut app: App, queue: Value) -> Jobs {
         let (path, token) = create(&mut app, &json!({"pattern": "work-queue", "queue": queue}));
         Jobs { app, path, token }
     }
 
-    fn call_as(&mut self, token: &str, method: &str, rest: &str, text: &str) -> (u16, Value) {
+    pub fn call_as(&mut self, token: &str, method: &str, rest: &str, text: &str) -> (u16, Value) {
         let response = self.app.request(method, &format!("{}{rest}", self.path), token, "", text);
         (response.status, body(&response))
     }
 
     #[track_caller]
-    fn ok(&mut self, method: &str, rest: &str, text: &str) -> Value {
+    pub fn ok(&mut self, method: &str, rest: &str, text: &str) -> Value {
         let (status, response) = self.call_as(&self.token.clone(), method, rest, text);
         assert_eq!(status, 200, "{method} {rest}: {response}");
         response
     }
 
     /// The status and the code of a request that fails.
-    fn error(&mut self, method: &str, rest: &str) -> String {
+    pub fn error(&mut self, method: &str, rest: &str) -> String {
         let (status, problem) = self.call_as(&self.token.clone(), method, rest, "task");
         format!("{status} {}", problem["code"].as_str().unwrap_or_default()).trim().to_owned()
     }
 
-    fn add(&mut self, tasks: &[&str]) {
+    pub fn add(&mut self, tasks: &[&str]) {
         tasks.iter().for_each(|task| drop(self.ok("POST", "/messages", task)));
     }
 
-    fn lease(&mut self, query: &str) -> Vec<Value> {
+    pub fn lease(&mut self, query: &str) -> Vec<Value> {
         self.ok("POST", &format!("/leases?{query}"), "")["data"].as_array().unwrap().clone()
     }
 
     #[track_caller]
-    fn settle(&mut self, task: &Value, action: &str) {
+    pub fn settle(&mut self, task: &Value, action: &str) {
         self.ok("POST", &of(task, action), "");
     }
 
     /// Starts a request that waits for a task.
-    fn wait_for_task(&mut self) -> Conn {
+    pub fn wait_for_task(&mut self) -> Conn {
         self.app.send("POST", &format!("{}/leases?wait=30s", self.path), &self.token, "", "")
     }
 
-    fn leased_by(&self, conn: Conn) -> Option<Vec<Value>> {
+    pub fn leased_by(&self, conn: Conn) -> Option<Vec<Value>> {
         self.app.node.response(conn).map(|response| body(&response)["data"].as_array().unwrap().clone())
     }
 
     /// `ready`, `delayed`, `leased` and `dead`.
-    fn counts(&mut self) -> [u64; 4] {
+    pub fn counts(&mut self) -> [u64; 4] {
         let channel = self.ok("GET", "", "");
         ["ready", "delayed", "leased", "dead"].map(|state| channel["data"][state].as_u64().unwrap())
     }
 
-    fn dead(&mut self) -> Vec<Value> {
+    pub fn dead(&mut self) -> Vec<Value> {
         self.ok("GET", "/dead", "")["data"].as_array().unwrap().clone()
     }
 
-    fn scoped(&mut self, may: &str) -> String {
+    pub fn scoped(&mut self, may: &str) -> String {
         let (_, created) = self.call_as(&self.token.clone(), "POST", "/tokens", &json!({"may": [may]}).to_string());
         created["token"].as_str().unwrap().to_owned()
     }
 
-    fn socket(&mut self, query: &str) -> Socket {
+    pub fn socket(&mut self, query: &str) -> Socket {
         let socket = self.app.socket(&format!("{}/connect?{query}", self.path), &self.token);
         assert_eq!(self.app.node.response(socket.conn).unwrap().status, 101);
         socket
     }
 }
 
-fn of(task: &Value, action: &str) -> String {
+pub fn of(task: &Value, action: &str) -> String {
     format!("/leases/{}/{action}", task["lease"].as_str().unwrap())
 }
 

@@ -1,0 +1,49 @@
+//! The last error of a task.
+
+use super::rows::TaskState;
+use crate::machine::header::Queue;
+use crate::machine::keys::{Key, Table};
+use crate::machine::map::Result;
+use crate::machine::update::Update;
+use crate::protocol::ChannelKey;
+
+/// What an error is charged in addition to its text.
+const ERROR_CHARGE: u64 = 48;
+
+pub(super) fn error_key(channel: ChannelKey, offset: u64) -> Key {
+    Key::table(channel, Table::Errors).with(offset)
+}
+
+impl Queue {
+    /// Replaces a task's error. The new one is dropped if it exceeds the queue's `bytes`, or `room` in the store. The caller stores
+    /// the state.
+    pub(super) fn set_error(
+        &mut self,
+        update: &mut Update,
+        offset: u64,
+        state: &mut TaskState,
+        error: &str,
+        room: u64,
+    ) -> Result<()> {
+        self.remove_error(update, offset, state)?;
+        let Ok(length @ 1..) = u32::try_from(error.len()) else { return Ok(()) };
+        let bytes = u64::from(length);
+        if self.bytes + bytes > self.bytes_max || ERROR_CHARGE + bytes > room {
+            return Ok(());
+        }
+        state.extra.error_bytes = length;
+        self.bytes += bytes;
+        update.charged += ERROR_CHARGE + bytes;
+        update.put(&error_key(update.channel, offset), &error)
+    }
+
+    pub(super) fn remove_error(&mut self, update: &mut Update, offset: u64, state: &mut TaskState) -> Result<()> {
+        let bytes = u64::from(std::mem::take(&mut state.extra.error_bytes));
+        if bytes == 0 {
+            return Ok(());
+        }
+        self.bytes = self.bytes.saturating_sub(bytes);
+        update.refund(ERROR_CHARGE + bytes);
+        update.map.remove(&error_key(update.channel, offset))
+    }
+}

@@ -1,0 +1,183 @@
+//! Finds tasks by their cursor or by their state.
+
+use std::ops::Range;
+
+use super::dead::Sweep;
+use super::errors::error_key;
+use super::rows::{Body, Position, TaskState, find_body, read_body, state_key};
+use crate::machine::clock::Moment;
+use crate::machine::header::Queue;
+use crate::machine::keys::{self, Key, Table};
+use crate::machine::map::{Direction, Map, Result};
+use crate::machine::page::PAGE_BYTES;
+use crate::machine::rows;
+use crate::machine::update::STEP_ROWS;
+use crate::protocol::{Blob, ChannelKey, Cursor, ListPosition, QueueStats, TaskInfo, TaskList, TaskStatus};
+
+pub(in crate::machine) struct TaskReader<'a> {
+    pub(in crate::machine) map: &'a dyn Map,
+    pub(in crate::machine) channel: ChannelKey,
+    pub(in crate::machine) queue: Queue,
+    pub(in crate::machine) now: Moment,
+}
+
+/// A row of an index.
+pub(super) struct Listed {
+    pub(super) position: ListPosition,
+    pub(super) offset: u64,
+}
+
+impl TaskReader<'_> {
+    fn key(&self, table: Table) -> Key {
+        Key::table(self.channel, table)
+    }
+
+    fn range(&self, list: TaskList, after: Option<ListPosition>) -> Range<Key> {
+        let index = match list {
+            TaskList::Ready => self.key(Table::Ready),
+            TaskList::Delayed => self.key(Table::Delayed),
+            TaskList::Leased => self.key(Table::Leased),
+            TaskList::Blocked => self.key(Table::Blocked),
+            TaskList::Dead => self.key(Table::Dead).with(self.queue.dead_epoch),
+            TaskList::Unreported => self.key(Table::Unreported),
+        };
+        let all = index.clone().all();
+        let Some(ListPosition([first, second, third])) = after else { return all };
+        let last = match list {
+            TaskList::Ready | TaskList::Delayed => index.with(first).with(second),
+            TaskList::Leased | TaskList::Blocked => index.with(first).with(second).with(third),
+            // After a cursor of another log, the list starts over.
+            TaskList::Dead | TaskList::Unreported if first != self.now.cursor(self.channel, second).log => return all,
+            TaskList::Dead | TaskList::Unreported => index.with(second),
+        };
+        last.all().end..all.end
+    }
+
+    /// Returns the next rows of a list's index.
+    pub(super) fn index(&self, list: TaskList, after: Option<ListPosition>, limit: usize) -> Result<Vec<Listed>> {
+        let listed = |(key, offset): (Vec<u8>, u64)| {
+            let [first, second, third] = keys::suffix(&key);
+            let position = match list {
+                TaskList::Ready | TaskList::Delayed => [second, third, 0],
+                TaskList::Leased | TaskList::Blocked => [first, second, third],
+                TaskList::Dead | TaskList::Unreported => [self.now.cursor(self.channel, offset).log, offset, 0],
+            };
+            Listed { position: ListPosition(position), offset }
+        };
+        Ok(rows::first(self.map, &self.range(list, after), limit)?.into_iter().map(listed).collect())
+    }
+
+    /// Returns the state of a task that an index lists.
+    pub(super) fn listed_state(&self, list: TaskList, row: &Listed, body: &Body, frame: &Blob) -> Result<TaskState> {
+        let (key, ListPosition([time, sequence, _])) = (state_key(self.channel, row.offset), row.position);
+        let position = match list {
+            TaskList::Ready => Position::Ready { time, sequence },
+            TaskList::Delayed => Position::Delayed { time, sequence },
+            _ => return rows::require(self.map, &key),
+        };
+        Ok(rows::get(self.map, &key)?.unwrap_or(TaskState::new(body.size, frame.0.len() as u64, position)))
+    }
+
+    /// Returns a task, unless it is gone or was discarded.
+    pub(super) fn find(&self, task: Cursor) -> Result<Option<(TaskState, Body, Blob)>> {
+        let offset = task.offset;
+        let body = if task == self.now.cursor(self.channel, offset) {
+            find_body(self.map, self.channel, offset)?
+        } else {
+            None
+        };
+        let Some((body, frame)) = body else { return Ok(None) };
+        let state = match rows::get(self.map, &state_key(self.channel, offset))? {
+            Some(state) => state,
+            None => TaskState::new(body.size, frame.0.len() as u64, self.first_position(offset, &body)?),
+        };
+        if let Position::Dead { epoch, .. } = state.position
+            && epoch != self.queue.dead_epoch
+            && rows::require::<Sweep>(self.map, &self.key(Table::Sweeps).with(epoch))? == Sweep::Discard
+        {
+            return Ok(None);
+        }
+        Ok(Some((state, body, frame)))
+    }
+
+    /// Returns the position of a task without a state.
+    fn first_position(&self, offset: u64, body: &Body) -> Result<Position> {
+        let (time, sequence) = match &body.long {
+            Some(long) => long.first_position,
+            None => self.search_indexes(offset)?,
+        };
+        let is_delayed = self.map.get(&self.key(Table::Delayed).with(time).with(sequence))?.is_some();
+        Ok(if is_delayed { Position::Delayed { time, sequence } } else { Position::Ready { time, sequence } })
+    }
+
+    /// Nothing points to the index row of a task that an older version has added, so this may read both indexes to their end.
+    fn search_indexes(&self, offset: u64) -> Result<(u64, u64)> {
+        for table in [Table::Delayed, Table::Ready] {
+            let mut found = None;
+            rows::scan(self.map, &self.key(table).all(), Direction::Forward, |key, listed: u64, _| {
+                found = (listed == offset).then(|| keys::suffix(key));
+                Ok(found.is_none())
+            })?;
+            if let Some([time, sequence]) = found {
+                return Ok((time, sequence));
+            }
+        }
+        Err(rows::damaged(&state_key(self.channel, offset), "is in no index"))
+    }
+
+    fn info(&self, offset: u64, state: TaskState, body: Body, frame: Blob) -> Result<TaskInfo> {
+        let until = |time: u64| time.saturating_sub(self.now.time);
+        let status = match state.position {
+            Position::Ready { .. } => TaskStatus::Ready,
+            Position::Delayed { time, .. } => TaskStatus::Delayed { remaining_ms: until(time) },
+            Position::Leased { deadline } => TaskStatus::Leased { remaining_ms: until(deadline.time) },
+            Position::Blocked { .. } => TaskStatus::Blocked,
+            Position::Dead { epoch, reason } if epoch == self.queue.dead_epoch => TaskStatus::Dead(reason),
+            // A retry of all dead letters has yet to reach it.
+            Position::Dead { .. } => TaskStatus::Delayed { remaining_ms: 0 },
+        };
+        let error = (state.extra.error_bytes > 0).then(|| rows::require(self.map, &error_key(self.channel, offset)));
+        Ok(TaskInfo {
+            cursor: self.now.cursor(self.channel, offset),
+            status,
+            attempts: state.attempts,
+            leases: state.leases,
+            time: body.time,
+            group: body.into_group(),
+            error: error.transpose()?,
+            frame,
+        })
+    }
+
+    pub(in crate::machine) fn get(&self, task: Cursor) -> Result<Option<TaskInfo>> {
+        self.find(task)?.map(|(state, body, frame)| self.info(task.offset, state, body, frame)).transpose()
+    }
+
+    /// Returns a page of a list, and where to continue if there is more.
+    pub(in crate::machine) fn list(
+        &self,
+        list: TaskList,
+        after: Option<ListPosition>,
+        limit: u32,
+    ) -> Result<(Vec<TaskInfo>, Option<ListPosition>)> {
+        let limit = STEP_ROWS.min(limit as usize);
+        let (mut tasks, mut bytes, mut last) = (Vec::new(), 0, after);
+        for row in self.index(list, after, limit + 1)? {
+            let (body, frame) = read_body(self.map, self.channel, row.offset)?;
+            let task = self.info(row.offset, self.listed_state(list, &row, &body, &frame)?, body, frame)?;
+            bytes += task.bytes();
+            if tasks.len() == limit || (bytes > PAGE_BYTES && !tasks.is_empty()) {
+                return Ok((tasks, last));
+            }
+            tasks.push(task);
+            last = Some(row.position);
+        }
+        Ok((tasks, None))
+    }
+
+    pub(in crate::machine) fn stats(&self) -> Result<QueueStats> {
+        let next = self.index(TaskList::Ready, None, usize::from(self.queue.counts.ready > 0))?.pop();
+        let age = |Listed { position: ListPosition([time, ..]), .. }| self.now.time.saturating_sub(time);
+        Ok(QueueStats { counts: self.queue.counts, blocked: self.queue.extra.blocked, oldest_ready_ms: next.map(age) })
+    }
+}

@@ -1,0 +1,149 @@
+//! Groups and the management of tasks at sizes that random runs do not reach, and their storage format.
+
+use std::fmt::Write as _;
+
+use super::cases::{CHANNEL, Store};
+use super::{QUEUE, fails_with, messages};
+use crate::machine::update::STEP_ROWS;
+use crate::machine::*;
+use crate::mutants::Mutant;
+use crate::protocol::*;
+
+fn store() -> Store {
+    let mut store = Store::new();
+    store.apply(Some(Command::SetLeaseKey(LeaseKey([7; 32]))));
+    store
+}
+
+fn add(store: &mut Store, settings: Settings, groups: impl IntoIterator<Item = (String, u32)>) -> Cursor {
+    let runs: Vec<_> = groups.into_iter().map(|(group, count)| GroupRun { group: Some(group), count }).collect();
+    let append = messages(settings, runs.iter().map(|run| run.count as usize).sum(), 1);
+    let Ok(Written::Appended(end)) = store.write(Operation::AppendGrouped(append, None, runs)) else { panic!() };
+    end
+}
+
+#[test]
+fn a_group_with_100_000_tasks_does_not_delay_another() {
+    let mut store = store();
+    add(&mut store, QUEUE, [("large".into(), 100_000)]);
+    add(&mut store, QUEUE, [("small".into(), 1)]);
+    let groups: Vec<_> = store.lease(100).into_iter().map(|task| task.group.unwrap()).collect();
+    assert_eq!(groups, ["large", "small"]);
+}
+
+/// The rows that leasing, acknowledging, listing, reading and cancelling touch, with ten tasks per group.
+fn costs(groups: u64) -> Vec<usize> {
+    let mut store = store();
+    let end = add(&mut store, QUEUE, (0..groups).map(|group| (group.to_string(), 10)));
+    let Ok(Written::Appended(plain)) = store.write(Operation::Append(messages(QUEUE, 1, 1))) else { panic!() };
+    let mut costs = vec![store.map.touched()];
+    let tasks = store.lease(10);
+    costs.push(store.map.touched());
+    store.write(Operation::Ack(tasks[0].lease)).unwrap();
+    costs.push(store.map.touched());
+    for list in [TaskList::Ready, TaskList::Blocked] {
+        assert_eq!(store.machine.list_tasks(&store.map, CHANNEL, (list, None), 50, 0).unwrap().0.len(), 50);
+        costs.push(store.map.touched());
+    }
+    for task in [end, Cursor { offset: end.offset - 9, ..end }, plain] {
+        assert_eq!(store.write(Operation::Cancel(task)), Ok(Written::Count(1)));
+        costs.push(store.map.touched());
+    }
+    costs.windows(2).map(|pair| pair[1] - pair[0]).collect()
+}
+
+#[test]
+fn the_rows_that_an_operation_touches_do_not_depend_on_the_size_of_the_queue() {
+    assert_eq!(costs(100), costs(3_000));
+}
+
+#[test]
+fn a_task_without_a_group_touches_as_many_rows_as_in_format_1() {
+    let cost = |mut store: Store| {
+        store.append(messages(QUEUE, 100, 1)).unwrap();
+        store.lease(100).into_iter().for_each(|task| _ = store.write(Operation::Ack(task.lease)).unwrap());
+        store.map.touched()
+    };
+    assert_eq!(cost(store()), cost(Store::new()));
+}
+
+/// Cancels a list of three steps, while ten tasks enter it after each step.
+fn cancel_all(list: TaskList) {
+    let enter = |store: &mut Store, count: usize| {
+        match list {
+            TaskList::Blocked => _ = add(store, QUEUE, [("group".into(), count as u32)]),
+            TaskList::Delayed => _ = store.append(Append { delay_ms: 9_000, ..messages(QUEUE, count, 1) }).unwrap(),
+            _ => _ = store.append(messages(QUEUE, count, 1)).unwrap(),
+        }
+        while list == TaskList::Leased && !store.lease(1_000).is_empty() {}
+    };
+    let (mut store, count) = (store(), 2 * STEP_ROWS + 100);
+    enter(&mut store, count + usize::from(list == TaskList::Blocked));
+    let (mut progress, mut counts) = (None, Vec::new());
+    let last = loop {
+        match store.write(Operation::CancelAll(list, progress)).unwrap() {
+            Written::Cancelled(count, next) => (_, progress) = (counts.push(count), Some(next)),
+            Written::Count(count) => break count,
+            other => panic!("{other:?}"),
+        }
+        enter(&mut store, 10);
+    };
+    assert_eq!((counts, last), (vec![STEP_ROWS as u64; 2], 100));
+    assert_eq!(store.machine.list_tasks(&store.map, CHANNEL, (list, None), 100, 0).unwrap().0.len(), 20);
+}
+
+#[test]
+fn cancelling_all_takes_bounded_steps_and_spares_the_tasks_that_enter_meanwhile() {
+    for list in [TaskList::Ready, TaskList::Delayed, TaskList::Leased, TaskList::Blocked] {
+        cancel_all(list);
+        assert!(fails_with(Mutant::CancelsLaterTasks, || cancel_all(list)), "{list:?}");
+    }
+}
+
+#[test]
+fn a_dead_letter_that_a_sweep_has_yet_to_reach_is_delayed_or_gone() {
+    for (operation, status) in
+        [(Operation::Retry(None), Some(TaskStatus::Delayed { remaining_ms: 0 })), (Operation::Discard(None), None)]
+    {
+        let mut store = store();
+        store.append(messages(QUEUE, 4 * STEP_ROWS, 1)).unwrap();
+        let mut last = None;
+        while let Some(Task { lease, .. }) = store.lease(1).pop() {
+            store.write(Operation::Nack { lease, delay_ms: None, is_dead: true }).unwrap();
+            last = Some(lease.task);
+        }
+        store.write(operation).unwrap();
+        assert_eq!(store.machine.task(&store.map, CHANNEL, last.unwrap(), 0).unwrap().map(|task| task.status), status);
+        assert_eq!(store.write(Operation::Cancel(last.unwrap())).is_ok(), status.is_some());
+        (0..4).for_each(|_| _ = store.apply(None));
+        assert_eq!(store.counts(), [status.map_or(0, |_| 4 * STEP_ROWS as u64 - 1), 0, 0, 0]);
+    }
+}
+
+#[test]
+fn the_entries_and_rows_of_format_2_do_not_change() {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let options = QueueOptions { group_limit: 2, report_as: Some(9) };
+    let kind = Kind::QueueWithOptions { lease_ms: 1_000, attempts: None, backoff_ms: 0, options };
+    let (mut store, settings, mut text) = (store(), Settings { size: 99, bytes: 99, kind }, String::new());
+    let task = add(&mut store, settings, [("g".into(), 6)]);
+    writeln!(text, "entry {}", hex(&store.last_entry)).unwrap();
+    store.append(messages(settings, 1, 1)).unwrap();
+    let tasks = store.lease(2);
+    for operation in [
+        Operation::NackWithError { lease: tasks[0].lease, delay_ms: None, is_dead: true, error: "e".into() },
+        Operation::GiveBack { lease: tasks[1].lease, delay_ms: 5 },
+        Operation::Cancel(task),
+        Operation::CancelAll(
+            TaskList::Leased,
+            Some(Cancellation { time: 1, sequence: 2, after: ListPosition([3, 4, 5]) }),
+        ),
+        Operation::Reported(vec![(task, 1)]),
+    ] {
+        store.write(operation).unwrap();
+        writeln!(text, "entry {}", hex(&store.last_entry)).unwrap();
+    }
+    store.machine.flush(&mut store.map).unwrap();
+    store.map.rows.iter().for_each(|(key, value)| writeln!(text, "{} {}", hex(key), hex(value)).unwrap());
+    assert!(text == include_str!("format-2.txt"), "\n{text}");
+}
