@@ -37,6 +37,17 @@ struct Pools {
     unverified: AtomicUsize,
     /// The number of shards with connections that wait for a reservation.
     waiting_shards: AtomicUsize,
+    push_slots: AtomicUsize,
+}
+
+/// One of the node's requests that deliver a task to a webhook. Their limit is per node, so they are counted here.
+#[derive(Debug)]
+pub(crate) struct PushSlot(ClientMemory);
+
+impl Drop for PushSlot {
+    fn drop(&mut self) {
+        self.0.0.push_slots.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// The part of the budget that a charge counts towards.
@@ -90,6 +101,17 @@ impl ClientMemory {
     /// Creates the budget of a shard whose host shares none: an even part of the default that still fits the largest message.
     pub(crate) fn for_one_shard(config: &Config) -> Self {
         ClientMemory::new(config.default_client_memory(usize::from(config.shards)))
+    }
+
+    /// The number of [`PushSlot`]s.
+    pub(crate) fn push_slots(&self) -> usize {
+        self.0.push_slots.load(Ordering::Relaxed)
+    }
+
+    /// Takes a slot unless there are `limit` already.
+    pub(crate) fn try_push_slot(&self, limit: usize) -> Option<PushSlot> {
+        let taken = self.0.push_slots.fetch_add(1, Ordering::Relaxed);
+        Some(PushSlot(self.clone())).filter(|_| taken < limit)
     }
 
     /// Returns the limit in bytes.

@@ -59,7 +59,7 @@ pub trait Host {
     /// Measures the resource usage of the process, and reports `Measured`. It is called only for a shard that was created
     /// [`with_usage`](Shard::with_usage).
     fn measure(&mut self, _ticket: Ticket) {}
-    /// Sends a webhook request, and reports `UrlAnswered` within [`CALL_TIMEOUT`]. The default does
+    /// Sends a webhook request, and reports `UrlAnswered` within [`CallId::timeout`]. The default does
     /// nothing, so each request times out.
     fn call_url(&mut self, _call: CallId, _request: UrlRequest) {}
     /// Cancels a webhook request.

@@ -1,11 +1,13 @@
-//! The fields `verify`, `headers`, `basicAuth` and `format` of a webhook request. No error quotes a header's value or a password.
+//! The fields `verify`, `headers`, `basicAuth`, `format`, `concurrency` and `timeout` of a webhook request.
+//! No error quotes a header's value or a password.
 
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::problem::Problem;
 use crate::base::text::{self, is_same_name, shorten};
-use crate::webhook::{BasicAuth, BodyFormat, Headers, Hook, RequestOptions};
+use crate::model::settings::millis;
+use crate::webhook::{BasicAuth, BodyFormat, Headers, Hook, PushOptions, RequestOptions};
 
 /// What a request says about a webhook's options. `None` leaves one unchanged.
 #[derive(Debug)]
@@ -15,6 +17,9 @@ pub(crate) struct WantedOptions {
     headers: Option<Headers>,
     basic_auth: Option<Option<BasicAuth>>,
     format: Option<BodyFormat>,
+    /// Only a work queue reads these.
+    concurrency: Option<String>,
+    timeout: Option<String>,
 }
 
 fn invalid(field: &str, why: &str) -> Problem {
@@ -61,20 +66,44 @@ fn read_format(text: &str) -> Result<BodyFormat, Problem> {
 }
 
 impl WantedOptions {
-    /// Reads the texts of the four fields.
-    pub(super) fn read([verify, headers, basic_auth, format]: [Option<String>; 4]) -> Result<Self, Problem> {
+    /// Reads the texts of the fields.
+    pub(super) fn read(
+        [verify, headers, basic_auth, format, concurrency, timeout]: [Option<String>; 6],
+    ) -> Result<Self, Problem> {
         Ok(WantedOptions {
             skips_challenge: verify.as_deref().map(read_verify).transpose()? == Some(false),
             headers: headers.as_deref().map(read_headers).transpose()?,
             basic_auth: basic_auth.as_deref().map(read_basic_auth).transpose()?,
             format: format.as_deref().map(read_format).transpose()?,
+            concurrency,
+            timeout,
+        })
+    }
+
+    pub(crate) fn has_push_fields(&self) -> bool {
+        self.concurrency.is_some() || self.timeout.is_some()
+    }
+
+    fn push(&self, old: PushOptions) -> Result<PushOptions, Problem> {
+        let concurrency = self
+            .concurrency
+            .as_deref()
+            .map_or(Some(old.concurrency), |it| text::whole(text::value(it))?.try_into().ok());
+        let timeout_ms = self.timeout.as_deref().map_or(Some(old.timeout_ms), |it| millis(text::value(it)));
+        Ok(PushOptions {
+            concurrency: concurrency
+                .filter(|it| PushOptions::CONCURRENCY.contains(it))
+                .ok_or_else(|| invalid("concurrency", "must be a whole number from 1 to 256"))?,
+            timeout_ms: timeout_ms
+                .filter(|it| PushOptions::TIMEOUT_MS.contains(it))
+                .ok_or_else(|| invalid("timeout", "must be a duration from \"1s\" to \"15m\""))?,
         })
     }
 
     /// Returns the new options of `hook`.
     ///
     /// Stored credentials never follow a webhook to another URL, because they could be read there.
-    pub(crate) fn apply(self, hook: &Hook, has_moved: bool) -> Result<RequestOptions, Problem> {
+    pub(crate) fn apply(self, hook: &Hook, has_moved: bool, is_queue: bool) -> Result<RequestOptions, Problem> {
         let old = &hook.options;
         let required = "is required when the URL changes. Pass it again, or pass false to remove it";
         if has_moved && self.headers.is_none() && old.headers != Headers::default() {
@@ -84,6 +113,7 @@ impl WantedOptions {
             return Err(invalid("basicAuth", required));
         }
         let options = RequestOptions {
+            push: is_queue.then(|| self.push(old.push.unwrap_or(PushOptions::DEFAULT))).transpose()?,
             headers: self.headers.unwrap_or_else(|| old.headers.clone()),
             basic_auth: self.basic_auth.unwrap_or_else(|| old.basic_auth.clone()),
             format: self.format.unwrap_or(old.format),

@@ -19,8 +19,8 @@ use crate::model::settings::millis;
 use crate::webhook::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookId, Url};
 
 /// The fields of `POST` and `PUT`.
-pub(super) const FIELDS: [&str; 9] =
-    ["url", "since", "batch", "rotate", "auth", "verify", "headers", "basicAuth", "format"];
+pub(super) const FIELDS: [&str; 11] =
+    ["url", "since", "batch", "rotate", "auth", "verify", "headers", "basicAuth", "format", "concurrency", "timeout"];
 /// The fields of `batch`.
 pub(super) const BATCH_FIELDS: [&str; 2] = ["size", "delay"];
 
@@ -110,7 +110,7 @@ fn read_batch(text: &str) -> Result<Option<Batch>, Problem> {
 /// A webhook's delivery state, as the channel's primary reports it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Progress {
-    /// All messages up to this cursor are delivered.
+    /// All messages up to this cursor are delivered. For a work queue, its offset is the number of requests in flight.
     pub at: Cursor,
     /// The number of stored messages that are not delivered yet, or `None` if the primary has not reported it.
     pub lag: Option<u64>,
@@ -134,7 +134,10 @@ pub struct HookView {
     headers: Vec<String>,
     basic_auth: bool,
     state: &'static str,
-    cursor: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cursor: Option<String>,
+    #[serde(flatten)]
+    push: Option<PushView>,
     lag: Option<u64>,
     last_status: Option<u64>,
     last_error: Option<String>,
@@ -145,6 +148,15 @@ pub struct HookView {
 struct BatchView {
     size: u64,
     delay: u64,
+}
+
+/// The fields of a work queue's webhook.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PushView {
+    concurrency: u32,
+    timeout: u64,
+    in_flight: Option<u64>,
 }
 
 impl HookView {
@@ -162,7 +174,12 @@ impl HookView {
             headers: hook.options.headers.iter().map(|(name, _)| name.to_owned()).collect(),
             basic_auth: hook.options.basic_auth.is_some(),
             state,
-            cursor: progress.at.to_string(),
+            cursor: hook.options.push.is_none().then(|| progress.at.to_string()),
+            push: hook.options.push.map(|push| PushView {
+                concurrency: push.concurrency,
+                timeout: push.timeout_ms,
+                in_flight: progress.lag.map(|_| progress.at.offset),
+            }),
             lag: progress.lag,
             last_status: progress.status,
             last_error: Some(&progress.reason).filter(|reason| !reason.is_empty()).cloned(),

@@ -239,6 +239,7 @@ pub(crate) struct QueueCall<'p> {
 
 /// A [`QueueAction`] with valid parameters.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most are writes, and a box would cost each an allocation")]
 pub(crate) enum QueueRequest {
     Lease { limit: u32, lease_ms: Option<u64>, wait: Duration },
     ListDead { after: Option<storage::Cursor>, limit: u32 },
@@ -370,7 +371,7 @@ impl WorkerOptions {
 }
 
 impl Problem {
-    /// 409 for readers, requests and webhooks on a work queue.
+    /// 409 for readers, requests and replays on a work queue.
     pub(crate) fn work_queue() -> Self {
         let detail = "This channel is a work queue, so its tasks must be leased. Use POST /channels/{id}/leases, or a \
                       WebSocket on /channels/{id}/connect.";

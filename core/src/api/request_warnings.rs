@@ -204,6 +204,18 @@ impl Warnings {
         warnings
     }
 
+    /// For a webhook of a history that is given the fields of a work queue's.
+    pub(crate) fn of_history_webhook(body: &[u8]) -> Self {
+        const SCHEMA: Schema = Schema {
+            names: hooks::FIELDS.split_at(hooks::FIELDS.len() - 2).0,
+            hints: &[("concurrency timeout", Hint::Sentence("It applies only to work queues."))],
+            ..WEBHOOK
+        };
+        let mut warnings = Warnings::default();
+        warnings.check_body(body, &SCHEMA);
+        warnings
+    }
+
     /// For a request that adds tasks to one queue.
     pub(crate) fn of_tasks(query: Query<'_>) -> Self {
         let mut warnings = Warnings::default();

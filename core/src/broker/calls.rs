@@ -18,6 +18,8 @@ pub(super) enum Caller {
     Adapter(Tag),
     /// An adapter that calls a URL from the node's settings.
     Configured(Tag),
+    /// An adapter that delivers a task.
+    Task(Tag),
 }
 
 #[derive(Debug, Default)]
@@ -39,7 +41,11 @@ impl Calls {
         // Adapters limit the size of their own requests.
         let bytes = if let Caller::Webhook(..) = caller { request.weight() } else { 0 };
         (self.last, self.bytes) = (self.last + 1, self.bytes + bytes);
-        let call = if let Caller::Configured(_) = caller { CallId::configured(self.last) } else { CallId(self.last) };
+        let call = match caller {
+            Caller::Configured(_) => CallId::configured(self.last),
+            Caller::Task(_) => CallId::for_task(self.last),
+            Caller::Webhook(..) | Caller::Adapter(_) => CallId(self.last),
+        };
         self.pending.insert(call, (caller, bytes));
         out.emit(Effect::CallUrl { call, request: Box::new(request) });
         call

@@ -529,4 +529,8 @@ pub(crate) enum BrokerEvent {
 pub(crate) enum QueueEvent {
     /// It has dead letters that have not been reported. This is repeated until they are.
     Unreported,
+    /// Its webhooks or its owner may have changed, or it was deleted.
+    Webhooks,
+    /// A shard asks for the state of its webhooks. Respond with `Broker::report_webhooks`.
+    WebhookQuery(ShardAddr, crate::peer_message::Ticket),
 }

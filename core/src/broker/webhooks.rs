@@ -1,9 +1,10 @@
 //! Delivers webhooks from the primary of their channel's history.
 //!
 //! [`Delivery`] decides what to send and when. Only a primary that serves the history and has a lease delivers, and it stores each
-//! offset at the replica before it sends the messages after it. For durable channels, see [`Sources`].
+//! offset at the replica before it sends the messages after it. For durable channels, see [`Sources`]. The webhooks of a work
+//! queue are workers, so they are left to an adapter on its owner.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -11,7 +12,7 @@ use bytes::BytesMut;
 use super::bus::{Bus, Timer};
 use super::calls::{Caller, Calls};
 use super::control::{ControlRequests, Proposer};
-use super::interface::{Notification, ShardAddr, SourceId, SourceQuery, SourceResponse, Tag};
+use super::interface::{BrokerEvent, Notification, QueueEvent, ShardAddr, SourceId, SourceQuery, SourceResponse, Tag};
 use super::page::{after, batches};
 use super::readers::position_of;
 use super::replication::{Replication, RetryAfter};
@@ -30,7 +31,7 @@ use crate::peer_message::{HookState, Mail, MarkAt, Page, REASON_BYTES_MAX, Ticke
 use crate::telemetry::metrics::{Counter, Gauge};
 use crate::webhook::{
     Ahead, Answered, BodyFormat, CALL_TIMEOUT, CallId, Contents, Delivery, Hook, HookChange, HookId, Mark, Parcel,
-    Step, UrlAnswer, UrlRequest, put_closed, put_gap, put_messages, raw_content_type, retry_after, signature,
+    Step, UrlAnswer, UrlRequest, put_closed, put_gap, put_messages, raw_content_type, retry_after,
 };
 
 /// The pause before a webhook is checked again that found no free request or no lease, or that the cluster failed to end.
@@ -49,12 +50,18 @@ pub(super) struct Webhooks {
     calls: Calls,
     log: WebhookLog,
     sources: Sources,
+    /// The work queues whose webhooks an adapter of this shard was told to deliver.
+    queues: BTreeSet<ChannelId>,
     /// Adapters' queries for the state of a channel's webhooks.
     queries: BTreeMap<Ticket, (Tag, ChannelId)>,
 }
 
 fn of_channel(channel: ChannelId) -> std::ops::RangeInclusive<WebhookId> {
     (channel, HookId(0))..=(channel, HookId(u64::MAX))
+}
+
+fn is_queue(bus: &Bus, channel: ChannelId) -> bool {
+    bus.catalogue.is(channel, |it| it.queue_features().is_some())
 }
 
 fn send_query(bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
@@ -81,13 +88,7 @@ fn build_request(hook: &Hook, name: String, parcel: &Parcel, page: &Page, millis
         }
         (None, Contents::Gap(lost)) => put_gap(parcel.end, lost, millis),
     };
-    let seconds = millis / 1_000;
-    let mut signed = signature(&hook.key.0, &name, seconds, &body);
-    if let Some((old, _)) = hook.old_key.as_ref().filter(|(_, until)| millis < *until) {
-        signed = format!("{signed} {}", signature(&old.0, &name, seconds, &body));
-    }
-    let headers = [("webhook-id", name), ("webhook-timestamp", seconds.to_string()), ("webhook-signature", signed)];
-    let mut request = UrlRequest::post(&hook.url, &headers, body);
+    let mut request = hook.signed_request(name, body, millis);
     if let Some(([_, name, source], opcode, payload)) = raw {
         let source = Source::decode(source);
         if source.is_some() || name.starts_with(b"wrs.feed.") {
@@ -106,12 +107,23 @@ impl Webhooks {
         &mut self.calls
     }
 
+    pub(super) fn log(&mut self) -> &mut WebhookLog {
+        &mut self.log
+    }
+
     pub(super) fn sources(&self) -> &Sources {
         &self.sources
     }
 
     /// Starts to serve a history if necessary. Returns whether it is served.
     fn open(&mut self, bus: &mut Bus, replication: &mut Replication, channel: ChannelId) -> bool {
+        if is_queue(bus, channel) {
+            if bus.config.hooks {
+                self.queues.insert(channel);
+                bus.emit(BrokerEvent::Queue(channel, QueueEvent::Webhooks));
+            }
+            return false;
+        }
         if bus.router.is_durable(channel) {
             return bus.config.hooks && self.sources.open(bus, channel);
         }
@@ -163,6 +175,12 @@ impl Webhooks {
 
     /// A webhook was created, replaced or deleted.
     pub(super) fn on_changed(&mut self, bus: &mut Bus, replication: &mut Replication, channel: ChannelId, id: HookId) {
+        if is_queue(bus, channel) {
+            if self.queues.contains(&channel) || bus.membership().is_owner(channel) {
+                self.open(bus, replication, channel);
+            }
+            return;
+        }
         let Some(hook) = bus.catalogue.hooks().get(channel, id) else {
             self.stop(bus, (channel, id));
             self.sources.remove_position(bus, channel, id);
@@ -214,6 +232,12 @@ impl Webhooks {
 
     /// No webhook is called any more. None may start again while [`Webhooks::is_stopping`].
     pub(super) fn stop_all(&mut self, bus: &mut Bus) {
+        for channel in std::mem::take(&mut self.queues) {
+            match bus.membership().is_owner(channel) {
+                true => _ = self.queues.insert(channel),
+                false => bus.emit(BrokerEvent::Queue(channel, QueueEvent::Webhooks)),
+            }
+        }
         self.sources.close_all();
         self.resuming = None;
         self.stopping.extend(Some(std::mem::take(&mut self.deliveries)).filter(|all| !all.is_empty()));
@@ -234,6 +258,9 @@ impl Webhooks {
     }
 
     pub(super) fn remove_channel(&mut self, bus: &mut Bus, channel: ChannelId) {
+        if self.queues.remove(&channel) {
+            bus.emit(BrokerEvent::Queue(channel, QueueEvent::Webhooks));
+        }
         self.sources.close(channel);
         while let Some(webhook) = self.deliveries.range(of_channel(channel)).next().map(|(webhook, _)| *webhook) {
             self.stop(bus, webhook);
@@ -376,7 +403,7 @@ impl Webhooks {
     ) {
         let (channel, id) = match self.calls.finish(call) {
             Some(Caller::Webhook(channel, id)) => (channel, id),
-            Some(Caller::Adapter(tag) | Caller::Configured(tag)) => {
+            Some(Caller::Adapter(tag) | Caller::Configured(tag) | Caller::Task(tag)) => {
                 return bus.notify(tag, Notification::UrlResponse(response));
             }
             None => return,
@@ -476,6 +503,9 @@ impl Webhooks {
         to: ShardAddr,
         ticket: Ticket,
     ) {
+        if is_queue(bus, channel) {
+            return bus.emit(BrokerEvent::Queue(channel, QueueEvent::WebhookQuery(to, ticket)));
+        }
         if self.sources.query_extent(bus, channel, SourceQuery::Extent { to, ticket }) {
             return;
         }

@@ -18,6 +18,7 @@ use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{May, Pass, PassId};
 use crate::base::id::{ChannelId, Life};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
+use crate::model::channel::TASKS_SINCE;
 pub(crate) use crate::model::channel::{APPS_SINCE, STORAGE_SINCE, UPDATES_SINCE};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
@@ -80,6 +81,7 @@ impl Logged {
             Command::Create { channel, .. } => channel.since(),
             Command::Update { .. } => UPDATES_SINCE,
             Command::Delete { .. } | Command::Reset | Command::Node(_) => 1,
+            Command::Hook { change, .. } if change.sets_push_options() => TASKS_SINCE,
             Command::Hook { change, .. } if change.sets_options() => STORAGE_SINCE,
             Command::Hook { .. } => hooks::SINCE,
             Command::Admit { .. } | Command::Revoke { .. } => PASSES_SINCE,
@@ -457,6 +459,7 @@ pub(super) mod tests {
         let queue =
             Some(QueueSettings { lease_ms: 30_000, attempts: Some(5), backoff_ms: 0, features: QueueFeatures::NONE });
         let options = RequestOptions {
+            push: None,
             headers: Headers::new(vec![("X-Key".into(), "k".into())]).unwrap(),
             basic_auth: BasicAuth::new("ada", "a:b").ok(),
             format: BodyFormat::Raw,

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{
-    Cursor, DeadLetter, Founding, Health, Leadership, ListPosition, Operation, Refusal, Size, Status, Task, TaskInfo,
-    TaskList, Written,
+    Cursor, DeadLetter, Founding, Health, Leadership, ListPosition, Operation, QueueStats, Refusal, Size, Status, Task,
+    TaskInfo, TaskList, Written,
 };
 
 use super::members::Members;
@@ -106,6 +106,7 @@ impl Overview {
 
 /// A request about a durable channel. Exactly one [`StorageResponse`] follows.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "most are writes, and a box would cost each an allocation")]
 pub(crate) enum StorageRequest {
     /// Leases up to `limit` tasks. One that `waits` gets its response when a task is ready, or when it is cancelled.
     Take {
@@ -125,6 +126,7 @@ pub(crate) enum StorageRequest {
     },
     /// [`StorageResponse::Listed`] follows, without a task if it is gone.
     GetTask(Cursor),
+    DescribeQueue,
     /// Gives the partition the channel's current settings.
     Configure,
     /// Asks what these durable channels store.
@@ -137,6 +139,7 @@ pub(crate) enum StorageResponse {
     Written(Written),
     DeadLetters { letters: Vec<DeadLetter>, more: bool },
     Listed { tasks: Vec<TaskInfo>, next: Option<ListPosition> },
+    Queue(QueueStats),
     Sizes(Vec<Size>),
     Failed(StorageError),
 }

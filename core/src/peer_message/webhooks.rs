@@ -28,7 +28,7 @@ pub struct MarkAt {
 pub struct HookState {
     /// The webhook.
     pub hook: HookId,
-    /// The endpoint has accepted all messages up to this cursor.
+    /// The endpoint has accepted all messages up to this cursor. For a work queue, its offset is the number of requests in flight.
     pub at: Cursor,
     /// The number of retained messages after that cursor.
     pub lag: u64,

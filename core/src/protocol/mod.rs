@@ -186,7 +186,7 @@ impl Adapters {
 
     /// Whether a draining shard should keep running for outgoing requests.
     pub(crate) fn is_flushing(&self, io: &Io) -> bool {
-        self.pusher.is_flushing(io)
+        self.pusher.is_flushing(io) || self.queues.is_pushing()
     }
 
     /// The adapter table. Ids are consecutive from 0.

@@ -198,7 +198,7 @@ pub(super) fn is_queue(broker: &Broker, id: ChannelId) -> bool {
     broker.catalogue().is(id, |it| it.queue().is_some())
 }
 
-/// Refuses a reader, a request or a webhook on a work queue.
+/// Refuses a reader or a request on a work queue.
 #[inline]
 pub(super) fn refuse_queue(broker: &Broker, id: ChannelId) -> Result<(), Problem> {
     if is_queue(broker, id) { Err(Problem::work_queue()) } else { Ok(()) }

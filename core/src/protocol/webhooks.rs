@@ -14,12 +14,12 @@ use ::http::StatusCode;
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::request::{
-    HttpRequest, authorize, change_unconfirmed, channel, check_disk, owner_unreachable, refuse_queue,
-    require_api_token, wall_clock,
+    HttpRequest, authorize, change_unconfirmed, channel, check_disk, is_queue, owner_unreachable, require_api_token,
+    require_tasks, wall_clock,
 };
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
-use crate::api::{Answer, HookCall, HookView, Progress, RETRY_AFTER, WantedHook};
+use crate::api::{Answer, HookCall, HookView, Progress, RETRY_AFTER, WantedHook, Warnings};
 use crate::auth::grant::{Grant, Intent};
 use crate::base::cursor::{Cursor, Since};
 use crate::base::id::{ChannelId, ConnId};
@@ -110,7 +110,12 @@ impl WebhookApi {
         call: HookCall,
     ) -> Result<(), Problem> {
         let grant = authorize(io.broker, request.head, channel_id, Intent::Manage)?;
-        refuse_queue(io.broker, channel_id)?;
+        let is_queue = is_queue(io.broker, channel_id);
+        match call {
+            HookCall::Replay(_) if is_queue => return Err(Problem::work_queue()),
+            _ if is_queue => require_tasks(io.broker, "webhooks on work queues")?,
+            _ => {}
+        }
         if channel(io.broker, channel_id)?.history.is_none() {
             return Err(Problem::needs_history("Webhooks require a history. Create the channel with \"history\"."));
         }
@@ -132,12 +137,22 @@ impl WebhookApi {
                 if wanted_options.skips_challenge {
                     require_api_token(io.cx.config, request).map_err(|_| challenge_required())?;
                 }
-                since = wanted.since.or((call == HookCall::Create).then_some(Since::Now));
+                if is_queue && (wanted.since.is_some() || wanted.batch.flatten().is_some()) {
+                    return Err(Problem::bad_request(
+                        "The fields \"since\" and \"batch\" do not apply to a work queue.",
+                    ));
+                }
+                if !is_queue && wanted_options.has_push_fields() {
+                    io.transport
+                        .response_options()
+                        .set_warnings(request.conn(), Warnings::of_history_webhook(request.body));
+                }
+                since = wanted.since.or((call == HookCall::Create && !is_queue).then_some(Since::Now));
                 is_secret_new = hook.is_none() || wanted.rotates;
                 needs_challenge = wanted.url.is_some() && !wanted_options.skips_challenge;
                 let has_moved = hook.as_ref().zip(wanted.url.as_ref()).is_some_and(|(old, url)| old.url != *url);
                 let mut new = build(io, hook, wanted)?;
-                let options = wanted_options.apply(&new, has_moved)?;
+                let options = wanted_options.apply(&new, has_moved, is_queue)?;
                 (sets_options, new.options) = (options != new.options, options);
                 hook = Some(new);
             }
@@ -262,7 +277,7 @@ impl Pending {
                               and \"format\". Retry after all nodes have been upgraded.";
                 return Some(Err(Problem::unavailable(detail, RETRY_AFTER)));
             }
-            (Notification::Changed(outcome), _) => return Some(Err(failure(outcome))),
+            (Notification::Changed(outcome), _) => return Some(Err(failure(outcome, self.hook.as_deref()))),
             (Notification::Webhooks(states), _) => return Some(self.response(io, &states)),
             (other, stage) => debug_assert!(false, "{other:?} is no response to {stage:?}"),
         }
@@ -316,7 +331,8 @@ fn check_challenge(response: Result<UrlAnswer, String>, text: &str) -> Result<()
     }
 }
 
-fn failure(outcome: Outcome) -> Problem {
+fn failure(outcome: Outcome, hook: Option<&Hook>) -> Problem {
+    let limit = hook.map_or(HOOKS_PER_CHANNEL_MAX, Hook::siblings_max);
     match outcome {
         Outcome::Taken => Problem::new(
             StatusCode::CONFLICT,
@@ -324,7 +340,7 @@ fn failure(outcome: Outcome) -> Problem {
         ),
         Outcome::Full => Problem::new(
             StatusCode::CONFLICT,
-            format!("The channel has reached its limit of {HOOKS_PER_CHANNEL_MAX} webhooks. Delete one first."),
+            format!("The channel has reached its limit of {limit} webhooks. Delete one first."),
         ),
         Outcome::TooNew => Problem::unavailable(
             "A node of the cluster runs an older version without webhooks. Retry after all nodes have been upgraded.",

@@ -5,7 +5,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::{HOOKS_PER_CHANNEL_MAX, Hook, HookId};
+use super::{Hook, HookId};
 use crate::base::id::ChannelId;
 use crate::base::shared_map::SharedMap;
 
@@ -27,6 +27,11 @@ pub(crate) enum HookChange {
 }
 
 impl HookChange {
+    pub(crate) fn sets_push_options(&self) -> bool {
+        self.sets_options()
+            && matches!(self, HookChange::Create(hook) | HookChange::Replace { hook, .. } if hook.options.push.is_some())
+    }
+
     pub(crate) fn sets_options(&self) -> bool {
         match self {
             HookChange::Create(hook) => !hook.options.is_default(),
@@ -59,7 +64,7 @@ impl Hooks {
         let key = (channel, id);
         let Some(hook) = self.get(channel, id) else {
             let HookChange::Create(hook) = change else { return Err(Unchanged::Absent) };
-            if self.of(channel).count() >= HOOKS_PER_CHANNEL_MAX {
+            if self.of(channel).count() >= hook.siblings_max() {
                 return Err(Unchanged::Full);
             }
             self.hooks.insert(key, Arc::new((**hook).clone()));
@@ -127,6 +132,7 @@ impl Hooks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::webhook::HOOKS_PER_CHANNEL_MAX;
 
     fn hook(version: u64) -> Box<Hook> {
         Box::new(Hook { version, ..Hook::for_tests() })

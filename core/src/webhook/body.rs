@@ -63,7 +63,8 @@ pub(crate) fn raw_content_type(opcode: OpCode, payload: &[u8]) -> &'static str {
     }
 }
 
-fn put_head(out: &mut BytesMut, kind: &str, time: u64) {
+/// Opens the object, up to the value of `data`.
+pub(crate) fn put_head(out: &mut BytesMut, kind: &str, time: u64) {
     let time = rfc_3339(Duration::from_millis(time));
     out.put_slice(format!("{{\"type\":\"{kind}\",\"timestamp\":\"{time}\",\"data\":").as_bytes());
 }

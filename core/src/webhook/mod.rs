@@ -10,6 +10,7 @@
 //! | `address` | the addresses that may be called: the relay is no way into a private network |
 //! | `agreed` | all hooks, as the nodes have agreed on them |
 //! | `options` | custom headers, Basic auth and the body format |
+//! | `pause` | how a work queue's webhook waits out an outage |
 //! | `pusher_urls` | the URLs in `WRS_PUSHER_HOOK` |
 //! | `signing` | keys, and signatures as Standard Webhooks 1.0 has them |
 //! | `body`, `request` | what is sent |
@@ -36,6 +37,7 @@ mod agreed;
 mod body;
 mod delivery;
 mod options;
+mod pause;
 mod pusher_urls;
 mod request;
 mod retry;
@@ -49,12 +51,13 @@ use crate::base::cursor::{Cursor, Edition};
 pub use address::is_public;
 pub use agreed::Unchanged;
 pub(crate) use agreed::{HookChange, Hooks};
-pub(crate) use body::put_closed;
 pub(crate) use body::raw_content_type;
+pub(crate) use body::{put_closed, put_head};
 pub use body::{put_gap, put_messages};
 pub use delivery::{Ahead, Answered, Delivery, LastTry, Step};
 pub(crate) use delivery::{RETRY_AFTER_MAX, describe_status};
-pub(crate) use options::{BasicAuth, BodyFormat, Headers, RequestOptions};
+pub(crate) use options::{BasicAuth, BodyFormat, Headers, PushOptions, RequestOptions};
+pub(crate) use pause::Pause;
 pub(crate) use pusher_urls::pusher_urls;
 pub use request::{ANSWER_BYTES_MAX, CALL_TIMEOUT, CallId, Callable, UrlAnswer, UrlRequest};
 pub use retry::retry_after;
@@ -63,6 +66,8 @@ pub use url::{URL_BYTES_MAX, Url};
 
 /// The most hooks of one channel.
 pub const HOOKS_PER_CHANNEL_MAX: usize = 1_024;
+/// The same for a work queue.
+pub(crate) const HOOKS_PER_QUEUE_MAX: usize = 16;
 /// The most messages in one request.
 pub const BATCH_SIZE_MAX: u64 = 1_000;
 /// The longest time that messages wait for others, in milliseconds.
@@ -124,6 +129,22 @@ impl Hook {
     pub(crate) fn new(url: Url, key: Key) -> Self {
         let (start, options) = (Cursor { edition: Edition::of_bits(0), offset: 0 }, Default::default());
         Hook { url, key, old_key: None, batch: None, start, version: 0, turn: 0, is_disabled: false, options }
+    }
+
+    /// The most webhooks that its channel can have.
+    pub(crate) fn siblings_max(&self) -> usize {
+        if self.options.push.is_some() { HOOKS_PER_QUEUE_MAX } else { HOOKS_PER_CHANNEL_MAX }
+    }
+
+    /// A request with the headers of Standard Webhooks. `millis` is the time since 1970.
+    pub(crate) fn signed_request(&self, id: String, body: bytes::BytesMut, millis: u64) -> UrlRequest {
+        let seconds = millis / 1_000;
+        let mut signed = signature(&self.key.0, &id, seconds, &body);
+        if let Some((old, _)) = self.old_key.as_ref().filter(|(_, until)| millis < *until) {
+            signed = format!("{signed} {}", signature(&old.0, &id, seconds, &body));
+        }
+        let headers = [("webhook-id", id), ("webhook-timestamp", seconds.to_string()), ("webhook-signature", signed)];
+        UrlRequest::post(&self.url, &headers, body)
     }
 
     #[cfg(test)]

@@ -1,11 +1,13 @@
 //! The custom headers, Basic auth and body format of a webhook's requests.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::UrlRequest;
+use super::request::TASK_TIMEOUT_MS_MAX;
 use crate::base::text::shorten;
 
 /// The most custom headers of one webhook.
@@ -119,12 +121,29 @@ impl fmt::Debug for BasicAuth {
     }
 }
 
+/// How a webhook of a work queue sends its tasks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PushOptions {
+    /// The most requests in flight.
+    pub(crate) concurrency: u32,
+    /// The time allowed for a response.
+    pub(crate) timeout_ms: u64,
+}
+
+impl PushOptions {
+    pub(crate) const DEFAULT: Self = PushOptions { concurrency: 4, timeout_ms: 20_000 };
+    pub(crate) const CONCURRENCY: RangeInclusive<u32> = 1..=256;
+    pub(crate) const TIMEOUT_MS: RangeInclusive<u64> = 1_000..=TASK_TIMEOUT_MS_MAX;
+}
+
 /// The default is a webhook as nodes of every version know it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct RequestOptions {
     pub(crate) headers: Headers,
     pub(crate) basic_auth: Option<BasicAuth>,
     pub(crate) format: BodyFormat,
+    /// Present if the channel is a work queue.
+    pub(crate) push: Option<PushOptions>,
 }
 
 impl RequestOptions {

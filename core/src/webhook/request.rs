@@ -11,6 +11,8 @@ use crate::settings::{AddressBlock, VERSION};
 
 /// How long a request may take, from the look-up of the name to the answer.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// The longest timeout of a request that delivers a task.
+pub(super) const TASK_TIMEOUT_MS_MAX: u64 = 15 * 60_000;
 /// The most bytes of an answer's body that anybody looks at.
 pub const ANSWER_BYTES_MAX: usize = 4 << 10;
 
@@ -21,6 +23,20 @@ pub struct CallId(pub u64);
 impl CallId {
     const CONFIGURED: u64 = 1 << 63;
     const AUTHORIZATION: u64 = 1 << 62;
+    const TASK: u64 = 1 << 60;
+
+    /// The id of a request that delivers a task.
+    pub(crate) fn for_task(number: u64) -> Self {
+        CallId(number | CallId::TASK)
+    }
+
+    /// How long a host should wait for the response. A shard hangs up earlier if a task's webhook has a shorter timeout.
+    pub fn timeout(self) -> Duration {
+        match self.0 & CallId::TASK {
+            0 => CALL_TIMEOUT,
+            _ => Duration::from_millis(TASK_TIMEOUT_MS_MAX),
+        }
+    }
 
     /// The id of a request to a URL from the node's settings.
     pub(crate) fn configured(number: u64) -> Self {
@@ -71,8 +87,13 @@ pub struct UrlAnswer {
     pub status: u16,
     /// The field `Retry-After`, as it came.
     pub retry_after: Option<String>,
-    /// The body, if it was wanted.
+    /// The body, if it was wanted. Otherwise [`UrlAnswer::DEAD`] if the response has that header.
     pub body: Vec<u8>,
+}
+
+impl UrlAnswer {
+    /// The header with which an endpoint makes a task a dead letter.
+    pub const DEAD: &'static [u8] = b"WRS-Dead: true";
 }
 
 impl UrlRequest {

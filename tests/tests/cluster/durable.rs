@@ -59,7 +59,7 @@ pub fn texts(server: &Server, channel: &Channel) -> Vec<String> {
     }
 }
 
-fn storage_leader(cluster: &Cluster) -> usize {
+pub fn storage_leader(cluster: &Cluster) -> usize {
     until("the storage has a leader", || {
         let leads = |index: &usize| {
             let view = view(cluster.node(*index));

@@ -161,6 +161,11 @@ scenarios! {
         every_member_needs_a_data_directory
         #[cfg(target_os = "linux")] a_full_disk_refuses_messages_and_loses_none
     }
+    tasks {
+        groups_and_cancels_hold_through_a_failover
+        pushed_tasks_and_reports_survive_the_loss_of_every_node_in_turn
+        a_released_node_keeps_the_new_features_off [needs_released]
+    }
     backup {
         a_backup_under_load_restores_everything [quick]
         bad_sources_and_targets_are_refused_and_nothing_is_left [quick]

@@ -9,7 +9,7 @@ use crate::{folder_opens, released, text};
 
 pub const FOLDER: &str = "format-5";
 
-const SETTINGS: [&str; 4] = [
+pub const SETTINGS: [&str; 4] = [
     "WRS_AUTH=true",
     "WRS_AUTH_TOKEN=0123456789abcdef0123456789abcdef",
     "WRS_AUTH_RESOURCES=DELETE:/reset",
@@ -18,7 +18,7 @@ const SETTINGS: [&str; 4] = [
 /// The checks restart a recorded node, after which a leased or delayed task must still be so.
 const LONG: &str = "12h";
 
-fn call(server: &Server, method: &str, path: &str, key: Option<&str>, body: &str) -> Value {
+pub fn call(server: &Server, method: &str, path: &str, key: Option<&str>, body: &str) -> Value {
     let bearer = format!("Bearer {API_TOKEN}");
     let headers: Vec<_> =
         [("Authorization", &*bearer)].into_iter().chain(key.map(|key| ("Idempotency-Key", key))).collect();
@@ -59,15 +59,38 @@ fn what_is_made_durable_today_opens() {
     assert_eq!(folder_opens(Kind::Smol, &folder, &SETTINGS, holds), 2);
 }
 
+/// Starts a node that records into `directory`.
+pub fn start(directory: &Path) -> Server {
+    std::fs::create_dir_all(directory).unwrap();
+    let data_dir = format!("WRS_DATA_DIR={}", directory.display());
+    let settings = [&SETTINGS[..], &[&data_dir, "WRS_NODE_SNAPSHOT_LENGTH=100", "WRS_HOOKS_ALLOW=127.0.0.1"]].concat();
+    let server = Runtime { kind: Kind::Smol, shards: 2 }.start(&settings);
+    until("the node is ready", || (server.get("/readyz").status == 200).then_some(()));
+    server
+}
+
+/// Kills the node, or stops it once it has a snapshot.
+pub fn finish(mut server: Server, directory: &Path, stops: bool) {
+    if stops {
+        let has_snapshot = || {
+            let mut files = std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().file_name());
+            files.any(|file| file.to_str().is_some_and(|file| file.starts_with("snapshot-") && !file.contains('.')))
+        };
+        until("the snapshot is written", || has_snapshot().then_some(()));
+        server.signal("TERM");
+        assert!(server.wait().success());
+    }
+    drop(server);
+    for padding in ["reserve", "partition-0/log.spare"] {
+        let _ = std::fs::remove_file(directory.join(padding));
+    }
+}
+
 /// Has a node store every kind of row. A node that is killed leaves them in its logs, and one that `stops` in its snapshot and its
 /// store. Returns what must be found.
 fn write(folder: &Path, name: &str, stops: bool) -> Value {
     let directory = folder.join("data").join(name);
-    std::fs::create_dir_all(&directory).unwrap();
-    let data_dir = format!("WRS_DATA_DIR={}", directory.display());
-    let settings = [&SETTINGS[..], &[&data_dir, "WRS_NODE_SNAPSHOT_LENGTH=100", "WRS_HOOKS_ALLOW=127.0.0.1"]].concat();
-    let mut server = Runtime { kind: Kind::Smol, shards: 2 }.start(&settings);
-    until("the node is ready", || (server.get("/readyz").status == 200).then_some(()));
+    let server = start(&directory);
     let post = |path: &str, body: &str| call(&server, "POST", &format!("/channels/{path}"), None, body)["data"].clone();
     let create =
         |name: &str, settings: Value| call(&server, "PUT", &format!("/channels/{name}"), None, &settings.to_string());
@@ -96,19 +119,7 @@ fn write(folder: &Path, name: &str, stops: bool) -> Value {
     }
     let channels =
         ["log:open", "log:closed", "jobs:mail"].map(|name| json!({"name": name, "contents": contents(&server, name)}));
-    if stops {
-        let has_snapshot = || {
-            let mut files = std::fs::read_dir(&directory).unwrap().map(|file| file.unwrap().file_name());
-            files.any(|file| file.to_str().is_some_and(|file| file.starts_with("snapshot-") && !file.contains('.')))
-        };
-        until("the snapshot is written", || has_snapshot().then_some(()));
-        server.signal("TERM");
-        assert!(server.wait().success());
-    }
-    drop(server);
-    for padding in ["reserve", "partition-0/log.spare"] {
-        let _ = std::fs::remove_file(directory.join(padding));
-    }
+    finish(server, &directory, stops);
     json!({ "nodes": [name], "channels": channels })
 }
 

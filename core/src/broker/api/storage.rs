@@ -4,12 +4,16 @@ use wrs_storage::protocol::GroupRun;
 
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
+use crate::broker::calls::Caller;
 use crate::broker::durable::Durable;
-use crate::broker::interface::{Key, Tag};
+use crate::broker::interface::{Key, ShardAddr, Tag};
 use crate::broker::publishes::Publisher;
+use crate::broker::webhook_log::DeliveryEvent;
 use crate::context::Cx;
 use crate::model::channel::TASKS_SINCE;
 use crate::model::storage::{Overview, StorageRequest};
+use crate::peer_message::{HookState, Mail, Ticket};
+use crate::webhook::{CallId, HookId, UrlRequest};
 
 impl Broker {
     /// Whether every node supports the management of tasks, groups and push delivery.
@@ -34,6 +38,26 @@ impl Broker {
     /// a leader has no timeout.
     pub(crate) fn storage_request(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId, request: StorageRequest) {
         self.durable.request(&mut self.shared.bus(cx), tag, channel, request);
+    }
+
+    /// Whether this shard owns a channel in the current epoch.
+    pub(crate) fn is_owner(&mut self, cx: &mut Cx, channel: ChannelId) -> bool {
+        self.shared.bus(cx).membership().is_owner(channel)
+    }
+
+    /// Like [`Broker::call_url`], for a request that delivers a task. The caller must cancel it at its timeout.
+    pub(crate) fn push_task(&mut self, cx: &mut Cx, tag: Tag, request: UrlRequest) -> CallId {
+        self.webhooks.calls().start(cx.out, Caller::Task(tag), request)
+    }
+
+    /// Logs that a queue's webhook fails for a new reason, or with `None` that it has recovered.
+    pub(crate) fn log_webhook(&mut self, cx: &mut Cx, channel: ChannelId, id: HookId, error: Option<String>) {
+        let event = error.map_or(DeliveryEvent::Recovered, DeliveryEvent::Failed);
+        self.webhooks.log().record(&mut self.shared.bus(cx), channel, id, event);
+    }
+
+    pub(crate) fn report_webhooks(&mut self, cx: &mut Cx, to: ShardAddr, ticket: Ticket, states: Vec<HookState>) {
+        self.shared.bus(cx).send(Mail::HookStates { to, ticket, states });
     }
 
     /// Makes the tag's waiting take respond now, possibly with tasks.

@@ -177,6 +177,7 @@ impl Durable {
             StorageRequest::ListTasks { list, after, limit } => {
                 Request::ListTasks { ticket, channel, list, after, limit }
             }
+            StorageRequest::DescribeQueue => Request::DescribeQueues { ticket, channels: vec![channel] },
             StorageRequest::GetTask(task) => Request::GetTask { ticket, channel, task },
             StorageRequest::ListDead { after, limit } => Request::ListDead { ticket, channel, after, limit },
         };

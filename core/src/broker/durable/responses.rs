@@ -172,6 +172,10 @@ impl Durable {
                 None => Completion::ReadFailed(Ticket(ticket)),
             },
             (QueryFor::Survey(channels), response) => return self.survey.on_response(bus, channels, response),
+            (QueryFor::Adapter(tag, _), Response::QueuesDescribed { queues, .. }) => {
+                let response = queues.first().map(|(_, stats)| StorageResponse::Queue(*stats));
+                return self.respond(bus, tag, response.unwrap_or(StorageResponse::Failed(StorageError::Unavailable)));
+            }
             (QueryFor::Adapter(tag, _), Response::Listed { tasks, next, .. }) => {
                 return self.respond(bus, tag, StorageResponse::Listed { tasks, next });
             }

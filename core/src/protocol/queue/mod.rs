@@ -1,10 +1,12 @@
-//! Work queues: leases and dead letters over HTTP, and workers on WebSockets.
+//! Work queues: leases and tasks over HTTP, workers on WebSockets, webhooks as workers, and reports of dead letters.
 //!
 //! The store decides which worker gets a task and when a lease ends. This adapter only translates, and paces its WebSockets. Tasks are
 //! added by the same adapters that publish to other channels.
 
 mod command;
 mod encode;
+mod push;
+mod push_request;
 mod reports;
 mod requests;
 mod worker;
@@ -28,6 +30,7 @@ use crate::broker::Broker;
 use crate::broker::interface::{AdapterId, Key, Notification, QueueEvent, Tag};
 use crate::codec::frame::CloseCode;
 use crate::transport::ClientInfo;
+use push::Pushes;
 use reports::Reports;
 use requests::Requests;
 use workers::Workers;
@@ -85,17 +88,30 @@ pub(super) struct Queues {
     requests: Requests,
     workers: Workers,
     reports: Reports,
+    pushes: Pushes,
 }
 
 impl Queues {
     pub(super) fn new() -> Self {
-        Queues { requests: Requests::default(), workers: Workers::new(), reports: Reports::default() }
+        Queues {
+            requests: Requests::default(),
+            workers: Workers::new(),
+            reports: Reports::default(),
+            pushes: Pushes::default(),
+        }
     }
 
     pub(super) fn on_event(&mut self, io: &mut Io, channel: ChannelId, event: QueueEvent) {
         match event {
             QueueEvent::Unreported => self.reports.on_unreported(io, channel),
+            QueueEvent::Webhooks => self.pushes.on_changed(io, channel),
+            QueueEvent::WebhookQuery(to, ticket) => self.pushes.on_query(io, channel, to, ticket),
         }
+    }
+
+    /// Whether tasks have been sent to webhooks, and their results are not stored yet.
+    pub(super) fn is_pushing(&self) -> bool {
+        self.pushes.is_busy()
     }
 
     pub(super) fn serve(
@@ -117,11 +133,17 @@ impl Queues {
 impl Adapter for Queues {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match notification {
+            _ if self.pushes.contains(key) => self.pushes.on_broker(io, key, notification),
             _ if self.reports.contains(key) => self.reports.on_broker(io, key, notification),
             Notification::Storage(response) if self.requests.contains(key) => {
                 self.requests.on_response(io, key, response)
             }
             Notification::Storage(response) => self.workers.on_response(io, key, response),
+            // The request was given up after its response had been queued.
+            Notification::UrlResponse(_)
+            | Notification::Published { .. }
+            | Notification::Refused(_)
+            | Notification::Created(_) => {}
             other => self.workers.on_admission(io, key, other),
         }
     }
@@ -129,10 +151,14 @@ impl Adapter for Queues {
     fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
         self.requests.on_node(io, event);
         self.workers.on_node(io, event);
+        self.pushes.on_node(io, event);
     }
 
     fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {
-        self.workers.on_timer(io, timer);
+        match timer {
+            AdapterTimer::Client(key) if self.pushes.contains(key) => self.pushes.on_timer(io, key),
+            timer => self.workers.on_timer(io, timer),
+        }
     }
 
     fn on_data(&mut self, io: &mut Io, conn: ConnId, bytes: &mut [u8]) -> usize {

@@ -27,7 +27,7 @@ use smol::{Async, LocalExecutor, Task, Timer};
 use wrs_client::Stream;
 use wrs_core::access::AUTHORIZE_BYTES_MAX;
 use wrs_core::config::{AddressBlock, Proxy};
-use wrs_core::host::{CALL_TIMEOUT, CallId, UrlAnswer, UrlRequest};
+use wrs_core::host::{CallId, UrlAnswer, UrlRequest};
 use wrs_core::id::ShardId;
 use wrs_core::input::Input;
 use wrs_core::unstable::webhook::{ANSWER_BYTES_MAX, Callable, Url};
@@ -135,8 +135,8 @@ async fn serve(commands: &Receiver<Command>, client: &Rc<Client>, for_rights: &R
                         (if call.is_authorization() { for_rights } else { client }.clone(), tasks.clone());
                     let task = executor.spawn(async move {
                         let timed_out = async {
-                            Timer::after(CALL_TIMEOUT).await;
-                            Err(format!("no response within {} s", CALL_TIMEOUT.as_secs()))
+                            Timer::after(call.timeout()).await;
+                            Err(format!("no response within {} s", call.timeout().as_secs()))
                         };
                         let filter = if call.is_configured() { Filter::Configured } else { Filter::Strict };
                         let answer = or(client.call(&request, filter), timed_out).await;
@@ -224,7 +224,7 @@ impl Client {
         if let Err(error) = send.await {
             // A receiver may refuse a large body with 413, and close the connection before it has read all of it.
             let _ = or(receive(&mut stream, &mut response, Response::has_head), drain_timeout()).await;
-            let refusal = Some(response.into_response()).filter(|answer| answer.status == 413);
+            let refusal = Some(response.into_head()).filter(|answer| answer.status == 413);
             return Ok(refusal.ok_or_else(|| describe_io_error(&error)));
         }
         if let Err(why) = receive(&mut stream, &mut response, Response::has_head).await {
@@ -242,7 +242,7 @@ impl Client {
         if response.is_reusable() {
             self.keep_idle(request, filter, stream);
         }
-        Ok(Ok(response.into_response()))
+        Ok(Ok(if request.wants_body { response.into_response() } else { response.into_head() }))
     }
 
     /// Takes a pooled connection to the request's receiver.

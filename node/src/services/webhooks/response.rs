@@ -18,6 +18,8 @@ pub(super) struct Response {
     received: usize,
     body_max: usize,
     decoded: UrlAnswer,
+    /// Whether it has the header [`UrlAnswer::DEAD`].
+    is_dead: bool,
 }
 
 enum State {
@@ -38,6 +40,7 @@ impl Response {
             received: 0,
             body_max,
             decoded: UrlAnswer::default(),
+            is_dead: false,
         })
     }
 
@@ -70,6 +73,8 @@ impl Response {
         self.decoded.status = head.status().as_u16();
         let retry_after = head.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
         self.decoded.retry_after = retry_after.map(str::to_owned);
+        self.is_dead =
+            head.headers().get("wrs-dead").is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
         let must_close = match call.proceed() {
             Some(RecvResponseResult::RecvBody(call)) => return Ok((used, State::Body(call))),
             Some(RecvResponseResult::Redirect(call)) => call.must_close_connection(),
@@ -130,6 +135,11 @@ impl Response {
     /// Whether the connection can carry another request.
     pub(super) fn is_reusable(&self) -> bool {
         matches!(self.state, State::Done { keep_alive: true }) && self.input.is_empty()
+    }
+
+    /// The response to a request that does not want the body.
+    pub(super) fn into_head(self) -> UrlAnswer {
+        UrlAnswer { body: if self.is_dead { UrlAnswer::DEAD.to_vec() } else { Vec::new() }, ..self.decoded }
     }
 
     pub(super) fn into_response(self) -> UrlAnswer {

@@ -22,6 +22,7 @@ mod names;
 mod namespace_list;
 mod presence;
 mod providers;
+mod push;
 mod pusher;
 mod queues;
 mod quotas;

@@ -232,8 +232,6 @@ fn invalid_requests_are_refused_and_change_nothing() {
         ("GET", "/events", "409 work-queue"),
         ("GET", "/stream", "409 work-queue"),
         ("POST", "/requests", "409 work-queue"),
-        ("GET", "/hooks", "409 work-queue"),
-        ("POST", "/hooks", "409 work-queue"),
     ] {
         assert_eq!(jobs.error(method, target), wanted, "{method} {target}");
     }

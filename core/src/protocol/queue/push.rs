@@ -1,0 +1,365 @@
+//! Webhooks as workers: on a queue's owner, each leases tasks and sends them to its URL.
+//!
+//! A webhook has at most one request for tasks at the store, and makes it only while it could send them. Such a request may wait for
+//! days, so it reserves nothing. A task that cannot be sent after all is given back without using an attempt.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use wrs_storage::protocol::{Lease, Operation, Task};
+
+use super::push_request::{self, Endpoint, PushResult};
+use super::{ID, record_use, tag};
+use crate::api::queue::nack;
+use crate::auth::grant::Grant;
+use crate::base::cursor::Cursor;
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
+use crate::broker::interface::{Key, Notification, ShardAddr};
+use crate::client_memory::{Charge, PushSlot};
+use crate::model::catalogue::Command;
+use crate::model::storage::{StorageRequest, StorageResponse};
+use crate::peer_message::{HookState, REASON_BYTES_MAX, Ticket};
+use crate::protocol::adapter::NodeEvent;
+use crate::protocol::io::{AdapterTimer, Io};
+use crate::protocol::request::SHUTTING_DOWN;
+use crate::telemetry::metrics::{Counter, Limit};
+use crate::webhook::{CallId, Hook, HookChange, HookId, Pause};
+
+/// The most requests in flight on a node, and for one queue.
+const NODE_REQUESTS_MAX: usize = 1_024;
+const QUEUE_REQUESTS_MAX: u32 = 256;
+/// Beyond this many on a node, only webhooks without a request in flight may send, so that slow endpoints cannot stop the others.
+const NODE_REQUESTS_SHARED: usize = 768;
+/// How much longer a task's lease is than the timeout of its request.
+const LEASE_MARGIN_MS: u64 = 10_000;
+/// The pause before a webhook tries again that has found no room, no lease or no store.
+const RECHECK_AFTER: Duration = Duration::from_millis(500);
+
+type WebhookId = (ChannelId, HookId);
+
+fn of_queue(queue: ChannelId) -> RangeInclusive<WebhookId> {
+    (queue, HookId(0))..=(queue, HookId(u64::MAX))
+}
+
+#[derive(Debug)]
+struct Webhook {
+    /// The key of its timer.
+    key: Key,
+    timer: Option<Time>,
+    /// The version that `pause` is about.
+    version: u64,
+    pause: Pause,
+    not_before: Time,
+    /// Its request for tasks.
+    take: Option<Key>,
+    in_flight: u32,
+    /// Whether the cluster is being asked to delete or disable it.
+    is_ending: bool,
+    last_status: Option<u16>,
+    last_error: Option<String>,
+}
+
+/// A task on its way to an endpoint.
+#[derive(Debug)]
+struct Delivery {
+    webhook: WebhookId,
+    version: u64,
+    round: u64,
+    lease: Lease,
+    call: CallId,
+    timeout: Duration,
+    timer: Option<Time>,
+    _reserved: (Charge, PushSlot),
+}
+
+/// What a key stands for.
+#[derive(Debug)]
+enum Pending {
+    Timer(WebhookId),
+    /// With the timeout that its leases allow for.
+    Take(WebhookId, Duration),
+    Delivery(Delivery),
+    /// An ack, a nack or a release.
+    Write,
+    Ending(WebhookId),
+    Query(ChannelId, ShardAddr, Ticket),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Pushes {
+    webhooks: BTreeMap<WebhookId, Webhook>,
+    pending: BTreeMap<Key, Pending>,
+}
+
+/// The record of a webhook that exists and is enabled.
+fn enabled<'a>(io: &'a Io, (queue, id): WebhookId) -> Option<&'a Hook> {
+    io.broker.catalogue().hooks().get(queue, id).filter(|hook| !hook.is_disabled)
+}
+
+impl Pushes {
+    pub(super) fn contains(&self, key: Key) -> bool {
+        self.pending.contains_key(&key)
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.pending.values().any(|pending| matches!(pending, Pending::Delivery(_) | Pending::Write))
+    }
+
+    fn add(&mut self, io: &mut Io, pending: Pending) -> Key {
+        let key = io.broker.next_key(&mut io.cx);
+        self.pending.insert(key, pending);
+        key
+    }
+
+    fn write(&mut self, io: &mut Io, queue: ChannelId, operation: Operation) {
+        let key = self.add(io, Pending::Write);
+        io.broker.storage_request(&mut io.cx, tag(key), queue, StorageRequest::Write(operation));
+    }
+
+    /// A queue's webhooks or its owner may have changed.
+    pub(super) fn on_changed(&mut self, io: &mut Io, queue: ChannelId) {
+        let versions: Vec<_> =
+            io.broker.catalogue().hooks().of(queue).map(|(id, hook)| ((queue, id), hook.version)).collect();
+        for (id, version) in versions {
+            if let Some(webhook) = self.webhooks.get_mut(&id) {
+                if std::mem::replace(&mut webhook.version, version) != version {
+                    webhook.pause = Pause::default();
+                    // It asks for tasks with the earlier concurrency and timeout.
+                    webhook.take.into_iter().for_each(|take| io.broker.cancel_take(&mut io.cx, tag(take)));
+                }
+                continue;
+            }
+            let (key, not_before) = (self.add(io, Pending::Timer(id)), Time::ZERO);
+            let (timer, pause, take, in_flight, is_ending, last_status, last_error) = Default::default();
+            self.webhooks.insert(
+                id,
+                Webhook { key, timer, version, pause, not_before, take, in_flight, is_ending, last_status, last_error },
+            );
+        }
+        for id in self.webhooks.range(of_queue(queue)).map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.advance(io, id);
+        }
+    }
+
+    /// How many more requests a webhook's own state allows. `None` if it is not to send any.
+    fn free_slots(&self, io: &Io, id: WebhookId) -> Option<u32> {
+        let (webhook, push) = (self.webhooks.get(&id)?, enabled(io, id)?.options.push?);
+        let limit = webhook.pause.limit(io.cx.now, push.concurrency);
+        let may_send = limit > 0 && !webhook.is_ending && !io.cx.is_draining() && io.cx.now >= webhook.not_before;
+        may_send.then(|| limit.saturating_sub(webhook.in_flight))
+    }
+
+    /// How many requests the node may have in flight when a webhook sends another, and how many more the queue may have.
+    fn shared_limits(&self, id: WebhookId) -> (usize, u32) {
+        let is_idle = self.webhooks.get(&id).is_some_and(|webhook| webhook.in_flight == 0);
+        let of_queue: u32 = self.webhooks.range(of_queue(id.0)).map(|(_, webhook)| webhook.in_flight).sum();
+        (if is_idle { NODE_REQUESTS_MAX } else { NODE_REQUESTS_SHARED }, QUEUE_REQUESTS_MAX.saturating_sub(of_queue))
+    }
+
+    /// Asks for tasks or stops asking, and sets the webhook's timer. Call this after every change.
+    fn advance(&mut self, io: &mut Io, id: WebhookId) {
+        let (now, queue) = (io.cx.now, id.0);
+        let is_ours = io.broker.is_owner(&mut io.cx, queue) && io.broker.catalogue().hooks().get(queue, id.1).is_some();
+        let free = self.free_slots(io, id).filter(|_| is_ours);
+        let ((node_max, queue_room), used) = (self.shared_limits(id), io.cx.env.memory.push_slots());
+        let node_room = NODE_REQUESTS_SHARED.saturating_sub(used).max(usize::from(used < node_max));
+        let room = if io.broker.is_serving(now) { queue_room.min(node_room as u32) } else { 0 };
+        let timeout_ms = enabled(io, id).and_then(|hook| hook.options.push).map_or(0, |push| push.timeout_ms);
+        let Some(webhook) = self.webhooks.get_mut(&id) else { return };
+        let mut wake_at = webhook.pause.until(now).max(Some(webhook.not_before).filter(|time| now < *time));
+        match (webhook.take, free) {
+            (Some(take), None) => io.broker.cancel_take(&mut io.cx, tag(take)),
+            (None, Some(1..)) if room == 0 => wake_at = Some(now + RECHECK_AFTER),
+            (None, Some(free @ 1..)) => {
+                let key = io.broker.next_key(&mut io.cx);
+                webhook.take = Some(key);
+                self.pending.insert(key, Pending::Take(id, Duration::from_millis(timeout_ms)));
+                let take = StorageRequest::Take {
+                    limit: free.min(room),
+                    lease_ms: Some(timeout_ms + LEASE_MARGIN_MS),
+                    waits: true,
+                };
+                io.broker.storage_request(&mut io.cx, tag(key), queue, take);
+            }
+            _ => {}
+        }
+        io.set_timer(&mut webhook.timer, ID, AdapterTimer::Client(webhook.key), wake_at.filter(|_| is_ours));
+        if !is_ours && webhook.take.is_none() && webhook.in_flight == 0 {
+            self.pending.remove(&webhook.key);
+            self.webhooks.remove(&id);
+        }
+    }
+
+    /// Returns `None` if the task cannot be sent now.
+    fn send(&mut self, io: &mut Io, id: WebhookId, task: &Task, timeout: Duration) -> Option<()> {
+        let (node_max, queue_room) = self.shared_limits(id);
+        self.free_slots(io, id).filter(|free| *free > 0 && queue_room > 0)?;
+        let slot = io.cx.env.memory.try_push_slot(node_max)?;
+        let (request, webhook) =
+            (push_request::build(enabled(io, id)?, task, io.broker.millis()), self.webhooks.get_mut(&id)?);
+        let Ok(charge) = io.cx.env.memory.try_charge(request.weight()) else {
+            io.limit_reached(Limit::ClientMemory);
+            webhook.not_before = io.cx.now + RECHECK_AFTER;
+            return None;
+        };
+        webhook.in_flight += 1;
+        let (key, mut timer) = (io.broker.next_key(&mut io.cx), None);
+        let call = io.broker.push_task(&mut io.cx, tag(key), request);
+        io.set_timer(&mut timer, ID, AdapterTimer::Client(key), Some(io.cx.now + timeout));
+        io.count(Counter::HookCalls);
+        let (version, round, lease) = (webhook.version, webhook.pause.round(), task.lease);
+        let delivery = Delivery { webhook: id, version, round, lease, call, timeout, timer, _reserved: (charge, slot) };
+        self.pending.insert(key, Pending::Delivery(delivery));
+        Some(())
+    }
+
+    fn on_tasks(&mut self, io: &mut Io, id: WebhookId, timeout: Duration, response: StorageResponse) {
+        let Some(webhook) = self.webhooks.get_mut(&id) else { return };
+        webhook.take = None;
+        match response {
+            StorageResponse::Tasks(tasks) => {
+                for task in &tasks {
+                    if self.send(io, id, task, timeout).is_none() {
+                        self.write(io, id.0, Operation::GiveBack { lease: task.lease, delay_ms: 0 });
+                    }
+                }
+                if !tasks.is_empty() {
+                    record_use(io, &Grant::by_api_token(id.0));
+                }
+            }
+            _ => webhook.not_before = io.cx.now + RECHECK_AFTER,
+        }
+        self.advance(io, id);
+    }
+
+    fn on_result(&mut self, io: &mut Io, key: Key, mut delivery: Delivery, result: PushResult) {
+        let Delivery { webhook: id @ (channel, hook), version, round, lease, .. } = delivery;
+        io.set_timer(&mut delivery.timer, ID, AdapterTimer::Client(key), None);
+        drop(delivery);
+        self.write(io, channel, result.operation(lease));
+        io.broker.metrics_mut().increase(Counter::HookFailures, u64::from(result.error.is_some()));
+        let Some(webhook) = self.webhooks.get_mut(&id) else { return };
+        webhook.in_flight -= 1;
+        // The response of an earlier URL says nothing about the current one.
+        if version == webhook.version {
+            if webhook.last_error != result.error {
+                io.broker.log_webhook(&mut io.cx, channel, hook, result.error.clone());
+            }
+            (webhook.last_status, webhook.last_error) = (result.status, result.error);
+            let change = match result.endpoint {
+                Endpoint::Gone => Some(HookChange::Gone(version)),
+                Endpoint::Unavailable => webhook
+                    .pause
+                    .on_unavailable(io.cx.now, round, result.retry_after)
+                    .then_some(HookChange::Disable(version)),
+                Endpoint::Available => {
+                    webhook.pause.on_available(round);
+                    None
+                }
+            };
+            if let Some(change) = change.filter(|_| !webhook.is_ending) {
+                webhook.is_ending = true;
+                let key = self.add(io, Pending::Ending(id));
+                io.broker.propose(&mut io.cx, tag(key), Command::Hook { channel, id: hook, change }, None);
+            }
+        }
+        self.advance(io, id);
+    }
+
+    pub(super) fn on_query(&mut self, io: &mut Io, queue: ChannelId, to: ShardAddr, ticket: Ticket) {
+        let key = self.add(io, Pending::Query(queue, to, ticket));
+        io.broker.storage_request(&mut io.cx, tag(key), queue, StorageRequest::DescribeQueue);
+    }
+
+    fn states(&self, io: &Io, queue: ChannelId, ready: u64) -> Vec<HookState> {
+        let state = |(hook, record): (HookId, &Hook)| {
+            let webhook = self.webhooks.get(&(queue, hook));
+            let mut reason = webhook.and_then(|it| it.last_error.clone()).unwrap_or_default();
+            reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+            let at = Cursor { offset: webhook.map_or(0, |it| it.in_flight.into()), ..record.start };
+            let next_ms =
+                webhook.and_then(|it| it.pause.until(io.cx.now)).map(|it| it.since(io.cx.now).as_millis() as u64);
+            HookState {
+                hook,
+                at,
+                lag: ready,
+                status: webhook.and_then(|it| it.last_status).map(u64::from),
+                reason,
+                next_ms,
+            }
+        };
+        io.broker.catalogue().hooks().of(queue).map(state).collect()
+    }
+
+    pub(super) fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
+        match (self.pending.remove(&key), notification) {
+            (Some(Pending::Take(id, timeout)), Notification::Storage(response)) => {
+                self.on_tasks(io, id, timeout, response)
+            }
+            (Some(Pending::Delivery(delivery)), Notification::UrlResponse(response)) => {
+                self.on_result(io, key, delivery, PushResult::of(response, io.broker.millis()))
+            }
+            // If it has failed, the lease expires and the task is sent again.
+            (Some(Pending::Write), _) => {}
+            (Some(Pending::Ending(id)), _) => {
+                if let Some(webhook) = self.webhooks.get_mut(&id) {
+                    (webhook.is_ending, webhook.not_before) = (false, io.cx.now + RECHECK_AFTER);
+                }
+                self.advance(io, id);
+            }
+            (Some(Pending::Query(queue, to, ticket)), response) => {
+                let states = match response {
+                    Notification::Storage(StorageResponse::Queue(stats)) => self.states(io, queue, stats.counts.ready),
+                    _ => Vec::new(),
+                };
+                io.broker.report_webhooks(&mut io.cx, to, ticket, states);
+            }
+            (pending, other) => debug_assert!(false, "{other:?} is no response to {pending:?}"),
+        }
+    }
+
+    pub(super) fn on_timer(&mut self, io: &mut Io, key: Key) {
+        if let Some(&Pending::Timer(id)) = self.pending.get(&key) {
+            self.webhooks.get_mut(&id).into_iter().for_each(|webhook| webhook.timer = None);
+            self.advance(io, id);
+        } else if let Some(Pending::Delivery(mut delivery)) = self.pending.remove(&key) {
+            delivery.timer = None;
+            io.broker.cancel_call(&mut io.cx, delivery.call);
+            let error = format!("no response within {} s", delivery.timeout.as_secs_f64());
+            self.on_result(io, key, delivery, PushResult::of(Err(error), 0));
+        }
+    }
+
+    pub(super) fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        match event {
+            NodeEvent::Draining => {}
+            NodeEvent::LastCall => {
+                for (key, pending) in
+                    self.pending.extract_if(.., |_, it| matches!(it, Pending::Delivery(_))).collect::<Vec<_>>()
+                {
+                    let Pending::Delivery(mut delivery) = pending else { continue };
+                    io.set_timer(&mut delivery.timer, ID, AdapterTimer::Client(key), None);
+                    io.broker.cancel_call(&mut io.cx, delivery.call);
+                    self.webhooks.get_mut(&delivery.webhook).into_iter().for_each(|webhook| webhook.in_flight -= 1);
+                    self.write(
+                        io,
+                        delivery.webhook.0,
+                        nack(delivery.lease, Some(0), false, Some(SHUTTING_DOWN.to_owned())),
+                    );
+                }
+            }
+            // The broker has dropped the requests to the store. Deliveries continue.
+            NodeEvent::Evicted => {
+                self.pending
+                    .retain(|_, it| matches!(it, Pending::Timer(_) | Pending::Delivery(_) | Pending::Ending(_)));
+                self.webhooks.values_mut().for_each(|webhook| webhook.take = None);
+            }
+            NodeEvent::Stopped | NodeEvent::Unavailable | NodeEvent::NodeEnded(_) => return,
+        }
+        for id in self.webhooks.keys().copied().collect::<Vec<_>>() {
+            self.advance(io, id);
+        }
+    }
+}
