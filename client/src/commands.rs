@@ -35,6 +35,7 @@ pub fn grammar(command: Subcommand) -> Grammar {
         Subcommand::Connections => connections::GRAMMAR,
         Subcommand::Recheck => crate::recheck::GRAMMAR,
         Subcommand::Work => work::GRAMMAR,
+        Subcommand::Tasks => crate::tasks::GRAMMAR,
         Subcommand::Dead => dead::GRAMMAR,
         Subcommand::Backup => crate::backup::GRAMMAR,
         Subcommand::Restore => crate::restore::GRAMMAR,

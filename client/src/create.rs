@@ -59,7 +59,8 @@ fn history(arguments: &Arguments) -> Result<Option<Value>, Failure> {
 }
 
 /// The fields of `queue`.
-const QUEUE_FIELDS: [&str; 5] = ["lease", "attempts", "backoff", "size", "bytes"];
+const QUEUE_FIELDS: [&str; 8] =
+    ["lease", "attempts", "backoff", "size", "bytes", "groupLimit", "ownTasks", "deadLetters"];
 /// The settings that an older server ignores, and their flags.
 const CONFIRMED_SETTINGS: [(&str, &str); 2] = [("closable", "--closable"), ("durable", "--durable")];
 
@@ -71,7 +72,8 @@ fn queue(arguments: &Arguments) -> Result<Option<Value>, Failure> {
         let name = QUEUE_FIELDS.into_iter().find(|known| text::is_same_name(known, name.trim()))?;
         Some((name.to_owned(), Value::from(value.trim())))
     };
-    let allowed = "a list such as lease=1m,attempts=3, with the names lease, attempts, backoff, size and bytes";
+    let allowed = "a list such as lease=1m,attempts=3, with the names lease, attempts, backoff, size, bytes, \
+                   groupLimit, ownTasks and deadLetters";
     let fields: Option<Map<String, Value>> = text.split(',').map(field).collect();
     fields.map(|fields| Some(Value::Object(fields))).ok_or_else(|| arguments.wrong("--queue", allowed))
 }

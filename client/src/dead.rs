@@ -1,7 +1,5 @@
 //! `wrs dead`: the dead letters of a work queue.
 
-use std::time::Duration;
-
 use serde_json::Value;
 use wrs_core::config::Config;
 use wrs_core::unstable::cursor::Cursor;
@@ -10,9 +8,9 @@ use crate::arguments::Arguments;
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::{Call, word};
-use crate::node::{Node, within};
+use crate::http::word;
 use crate::stdio::{Input, Output};
+use crate::tasks::{RESPONSE_TIMEOUT, list, request};
 
 /// The grammar of `dead`.
 pub const GRAMMAR: Grammar = Grammar {
@@ -26,10 +24,6 @@ pub const GRAMMAR: Grammar = Grammar {
     choices: "list|retry|discard",
     ..Grammar::PLAIN
 };
-
-/// The node itself responds with 504 after 10 s.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-const PAGE_SIZE: usize = 1_000;
 
 /// Lists, retries or discards dead letters.
 pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
@@ -45,30 +39,11 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
     let as_json = arguments.has("--json");
-    let Some(cursor) = cursor else { return list(&node, &channel, as_json).await };
-    let response = request(&node, &channel, "POST", &format!("/{cursor}/{action}")).await?;
+    let Some(cursor) = cursor else {
+        let columns = ["cursor", "reason", "attempts", "data"];
+        return list(&node, &channel, "dead?", u64::MAX, (!as_json).then_some(&columns[..])).await;
+    };
+    let response = request(&node, &channel, "POST", &format!("dead/{cursor}/{action}"), RESPONSE_TIMEOUT).await?;
     let data = response.get("data").unwrap_or(&Value::Null);
     Output::new().last(if as_json { data.to_string() } else { word(data, "count") }.as_bytes()).await
-}
-
-async fn request(node: &Node, channel: &Channel, method: &str, rest: &str) -> Result<Value, Failure> {
-    let path = format!("/channels/{}/dead{rest}", channel.id);
-    let body = (method == "POST").then_some(("text/plain", &[][..]));
-    let call = Call { method, path: &path, channel: Some(channel), body, key: None };
-    within(RESPONSE_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?.success()
-}
-
-async fn list(node: &Node, channel: &Channel, as_json: bool) -> Result<(), Failure> {
-    let (mut output, mut after) = (Output::new(), String::new());
-    loop {
-        let page = request(node, channel, "GET", &format!("?limit={PAGE_SIZE}&after={after}")).await?;
-        for letter in page.get("data").and_then(Value::as_array).into_iter().flatten() {
-            let columns = || ["cursor", "reason", "attempts", "data"].map(|field| word(letter, field)).join("\t");
-            output.foreign_line(&if as_json { letter.to_string() } else { columns() }).await?;
-        }
-        match page.get("next").and_then(Value::as_str).and_then(Cursor::parse) {
-            Some(next) => after = next.to_string(),
-            None => return output.flush().await,
-        }
-    }
 }

@@ -17,13 +17,15 @@ use crate::subscribe::{SINCE, since};
 /// The grammar of `hook`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "hook add CHANNEL URL | list CHANNEL | remove|replay CHANNEL HOOK",
-    about: "Manages webhooks, which send the messages of a channel with a history to a URL. add prints the \
+    about: "Manages webhooks, which send the messages of a channel with a history, or the tasks of a work queue, to a URL. add prints the \
             webhook's id (HOOK) and its secret once the URL has answered a verification request. replay resends \
             messages starting at --since.",
     flags: &[
         SINCE,
         flag("--batch", "N", "send up to N messages per request, as a list"),
         flag("--batch-delay", "MS", "maximum time to wait for a batch to fill"),
+        flag("--concurrency", "N", "work queues: requests in flight (default: 4)"),
+        flag("--timeout", "MS", "work queues: time for a response (default: 20s)"),
         flag("--raw", "", "send each message as the request body, unwrapped"),
         flag("--header", "H", "add the header 'NAME: VALUE', or @FILE; repeatable"),
         flag("--basic-auth", "U:P", "user and password for the URL, or @FILE"),
@@ -47,7 +49,9 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let delay = arguments.millis_field("--batch-delay", 0..=DELAY_MS_MAX)?;
     let options = options(&arguments)?;
     if deed != "add" && !options.is_empty() {
-        return Err(Failure::usage("--raw, --header, --basic-auth and --no-verify apply only to hook add"));
+        return Err(Failure::usage(
+            "--concurrency, --timeout, --raw, --header, --basic-auth and --no-verify apply only to hook add",
+        ));
     }
     let follows = if deed == "list" { Follows::Nothing } else { Follows::Operand };
     let (node, channel) = Channel::take_before(follows, &mut arguments, &mut Input::new(), config).await?;
@@ -87,7 +91,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     Output::new().last(text.as_bytes()).await
 }
 
-/// The request fields for `--raw`, `--header`, `--basic-auth` and `--no-verify`. No error quotes a value.
+/// The request fields for the flags that only `add` has. No error quotes a value.
 fn options(arguments: &Arguments) -> Result<Map<String, Value>, Failure> {
     let text_of = |flag: &str, value: &str| match file::path_in(value) {
         Some(path) => file::read(path).map_err(|why| Failure::usage(format!("{flag}: cannot read {path:?}: {why}"))),
@@ -110,6 +114,10 @@ fn options(arguments: &Arguments) -> Result<Map<String, Value>, Failure> {
         let (username, password) = pair.ok_or_else(|| Failure::usage("--basic-auth must be USER:PASSWORD"))?;
         options.insert("basicAuth".to_owned(), json!({ "username": username, "password": password }));
     }
+    options
+        .extend(arguments.number("--concurrency", 1..=256_u32)?.map(|count| ("concurrency".to_owned(), count.into())));
+    options
+        .extend(arguments.millis_field("--timeout", 1_000..=900_000)?.map(|timeout| ("timeout".to_owned(), timeout)));
     options.extend(arguments.has("--raw").then(|| ("format".to_owned(), "raw".into())));
     options.extend(arguments.has("--no-verify").then(|| ("verify".to_owned(), false.into())));
     Ok(options)

@@ -34,6 +34,7 @@ pub struct Task {
     pub attempt: u64,
     pub user: Option<String>,
     pub name: Option<String>,
+    pub group: Option<String>,
     lease: String,
     #[serde(rename = "type")]
     kind: String,
@@ -57,10 +58,11 @@ fn invalid_response() -> Failure {
 }
 
 /// How an attempt has ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(PartialEq, Eq, Debug)]
 pub enum Outcome {
     Done,
-    Failed,
+    /// With the error.
+    Failed(String),
     /// The worker is at fault, so another one may have the task at once.
     Abandoned,
 }
@@ -99,11 +101,11 @@ impl<'a> Queue<'a> {
     }
 
     /// Sends a request once. Returns `None` if it should be repeated.
-    async fn try_post(&self, path: &str, timeout: Duration) -> Option<Answer> {
+    async fn try_post(&self, path: &str, body: &str, timeout: Duration) -> Option<Answer> {
         let target = self.credentials.current();
         let (node, channel) = &*target;
         let path = format!("/channels/{}/leases{path}", channel.id);
-        let body = Some(("text/plain", &[][..]));
+        let body = Some((if body.is_empty() { "text/plain" } else { "application/json" }, body.as_bytes()));
         let call = Call { method: "POST", path: &path, channel: Some(channel), body, key: None };
         let failure = match within(timeout, &format!("the request to {node}"), node.call(call)).await {
             Ok(response) if matches!(response.status, 408 | 429 | 500..) => response.refusal(),
@@ -125,10 +127,10 @@ impl<'a> Queue<'a> {
     }
 
     /// Repeats a request until the node accepts it or refuses it for good.
-    async fn post(&self, path: &str) -> Answer {
+    async fn post(&self, path: &str, body: &str) -> Answer {
         let mut backoff = Backoff::default();
         loop {
-            if let Some(response) = self.try_post(path, RESPONSE_TIMEOUT).await {
+            if let Some(response) = self.try_post(path, body, RESPONSE_TIMEOUT).await {
                 return response;
             }
             backoff.pause().await;
@@ -160,7 +162,7 @@ impl<'a> Queue<'a> {
                 return Err(Failure::Interrupted);
             }
             let path = format!("?wait={}ms&for={}ms", WAIT.as_millis(), period.as_millis());
-            let Some(response) = self.try_post(&path, WAIT + RESPONSE_TIMEOUT).await else {
+            let Some(response) = self.try_post(&path, "", WAIT + RESPONSE_TIMEOUT).await else {
                 smol::future::or(backoff.pause(), stop.heard()).await;
                 continue;
             };
@@ -177,25 +179,26 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// Extends a lease three times per period. Returns only when the node refuses, with its reason.
-    pub async fn keep(&self, task: &Task) -> Failure {
+    /// Extends a lease three times per period. Returns only when the node refuses, with its response.
+    pub async fn keep(&self, task: &Task) -> Answer {
         let path = format!("/{}/extend?for={}ms", task.lease, task.period.as_millis());
         loop {
             Timer::after(task.period / 3).await;
-            if let Err(failure) = self.post(&path).await.success() {
-                return failure;
+            let response = self.post(&path, "").await;
+            if response.status != 200 {
+                return response;
             }
         }
     }
 
     /// Acks or nacks a task.
     pub async fn settle(&self, task: &Task, outcome: Outcome) -> Result<(), Failure> {
-        let action = match outcome {
-            Outcome::Done => "ack",
-            Outcome::Failed => "nack",
-            Outcome::Abandoned => "nack?delay=0",
+        let (action, body) = match &outcome {
+            Outcome::Done => ("ack", String::new()),
+            Outcome::Failed(error) => ("nack", serde_json::json!({ "error": error }).to_string()),
+            Outcome::Abandoned => ("nack?delay=0", String::new()),
         };
-        let response = self.post(&format!("/{}/{action}", task.lease)).await;
+        let response = self.post(&format!("/{}/{action}", task.lease), &body).await;
         // The attempt has already failed, because its lease has expired or because this is a repeated nack.
         if outcome != Outcome::Done && response.status == 409 { Ok(()) } else { response.success().map(drop) }
     }

@@ -82,6 +82,7 @@ mod socket;
 mod stdio;
 mod stream;
 mod subscribe;
+mod tasks;
 mod token;
 mod trust;
 mod update;
@@ -184,6 +185,7 @@ async fn dispatch(
         Subcommand::Completions => completions::run(arguments, &table()).await,
         Subcommand::Man => manual::run(&table()).await,
         Subcommand::Close => interrupt.unless(close::run(arguments, config)).await,
+        Subcommand::Tasks => interrupt.unless(tasks::run(arguments, config)).await,
         Subcommand::Dead => interrupt.unless(dead::run(arguments, config)).await,
         Subcommand::Connections => {
             let node = Node::of(&arguments, config)?;

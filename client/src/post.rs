@@ -19,6 +19,40 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const BYTES: &str = "application/octet-stream";
 const LINES: &str = "application/x-ndjson";
 
+/// The parameters of a request that adds tasks.
+#[derive(Default)]
+pub struct TaskOptions {
+    /// How long they wait before they are ready.
+    pub delay: Option<String>,
+    pub group: Option<String>,
+}
+
+impl TaskOptions {
+    pub fn is_empty(&self) -> bool {
+        self.delay.is_none() && self.group.is_none()
+    }
+
+    fn query(&self) -> String {
+        let escape =
+            |byte: u8| if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02X}") };
+        let group = self.group.as_ref().map(|group| format!("group={}", group.bytes().map(escape).collect::<String>()));
+        let parameters: Vec<_> = self.delay.iter().map(|delay| format!("delay={delay}")).chain(group).collect();
+        if parameters.is_empty() { String::new() } else { format!("?{}", parameters.join("&")) }
+    }
+
+    /// An older node ignores the group, and does not repeat it in its receipt.
+    fn check(&self, receipt: &Answer) -> Result<(), Failure> {
+        let has_group =
+            || serde_json::from_slice::<Value>(&receipt.body).is_ok_and(|it| it.pointer("/data/group").is_some());
+        match self.group.is_none() || has_group() {
+            true => Ok(()),
+            false => {
+                Err(Failure::refused("the node has ignored --group, so the first messages were published without it"))
+            }
+        }
+    }
+}
+
 /// Sends everything in order. What has gathered while a request was under way goes out together; with `receipts` each message goes
 /// alone, and what the node says of it is printed.
 pub async fn send(
@@ -26,14 +60,14 @@ pub async fn send(
     channel: &Channel,
     source: Source,
     receipts: bool,
-    delay: Option<String>,
+    task: TaskOptions,
 ) -> Result<(), Failure> {
     let (hand, messages) = bounded(MESSAGES_WAITING_MAX);
     let gathering = async {
         source.hand_over(hand).await;
         smol::future::pending().await
     };
-    let mut poster = Poster::new(node, channel, delay).await;
+    let mut poster = Poster::new(node, channel, task).await;
     smol::future::or(send_all(&mut poster, messages, receipts), gathering).await
 }
 
@@ -59,6 +93,7 @@ async fn send_all(
             }
         }
         let answer = poster.post_together(&gathered).await?;
+        poster.task.check(&answer)?;
         if receipts {
             let answer: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
             output.line(answer.get("data").unwrap_or(&Value::Null).to_string().as_bytes()).await?;
@@ -73,7 +108,9 @@ async fn send_all(
 
 /// Closes a channel's stream after an optional last message. Returns the receipt.
 pub async fn close(node: &Node, channel: &Channel, message: &str) -> Result<Value, Failure> {
-    let answer = sent(Poster::new(node, channel, None).await.post_to("close", (TEXT, message.as_bytes())).await?)?;
+    let answer = sent(
+        Poster::new(node, channel, TaskOptions::default()).await.post_to("close", (TEXT, message.as_bytes())).await?,
+    )?;
     Ok(serde_json::from_slice::<Value>(&answer.body).unwrap_or_default().get("data").cloned().unwrap_or_default())
 }
 
@@ -84,16 +121,16 @@ struct Poster<'a> {
     /// What its idempotency keys begin with. Only a history remembers them; where there is none, what may have been sent is not sent again.
     name: Option<String>,
     posted: u64,
-    /// The parameter `delay`: how long tasks wait before they are ready.
-    delay: Option<String>,
+    task: TaskOptions,
 }
 
 impl<'a> Poster<'a> {
-    async fn new(node: &'a Node, channel: &'a Channel, delay: Option<String>) -> Poster<'a> {
+    async fn new(node: &'a Node, channel: &'a Channel, task: TaskOptions) -> Poster<'a> {
         let mut random = [0; 16];
-        let is_named = (delay.is_some() || node.stores_messages(channel).await) && getrandom::fill(&mut random).is_ok();
+        let is_named =
+            (!task.is_empty() || node.stores_messages(channel).await) && getrandom::fill(&mut random).is_ok();
         let name = is_named.then(|| format!("{:032x}", u128::from_le_bytes(random)));
-        Poster { node, channel, name, posted: 0, delay }
+        Poster { node, channel, name, posted: 0, task }
     }
 
     /// Sends messages with one request. If they are too long together, each goes alone; the answer is that to the last.
@@ -125,7 +162,7 @@ impl<'a> Poster<'a> {
         let Poster { node, channel, .. } = *self;
         self.posted += 1;
         let key = self.name.as_ref().map(|name| format!("{name}-{}", self.posted));
-        let query = self.delay.as_ref().map(|delay| format!("?delay={delay}")).unwrap_or_default();
+        let query = self.task.query();
         let path = format!("/channels/{}/{resource}{query}", channel.id);
         let call = Call { method: "POST", path: &path, channel: Some(channel), body: Some(body), key: key.as_deref() };
         let start = Instant::now();

@@ -40,6 +40,7 @@ pub const GRAMMAR: Grammar = Grammar {
         flag("--binary", "", "publish binary messages; lines keep their line endings"),
         flag("--whole", "", "publish all of standard input as one message"),
         flag("--delay", "MS", "work queues: wait this long before tasks are ready"),
+        flag("--group", "NAME", "work queues: tasks of one group run in order"),
         HTTP,
         flag("--json", "", "print each receipt (cursor, clients); implies --http"),
     ],
@@ -60,11 +61,13 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     // Only a number without a unit can be a timestamp, which the node refuses.
     let unit = if arguments.text("--delay").and_then(text::whole).is_some() { "" } else { "ms" };
     let delay = arguments.millis("--delay", 0..=DELAY_MS_MAX)?.map(|delay| format!("{}{unit}", delay.as_millis()));
-    // Other channels ignore a delay.
-    if delay.is_some() && node.is_work_queue(&channel).await == Some(false) {
-        return Err(Failure::refused(format!("--delay requires a work queue, and {} is not one", channel.id)));
+    let task = post::TaskOptions { delay, group: arguments.text("--group").map(str::to_owned) };
+    // Other channels ignore these flags.
+    if !task.is_empty() && node.is_work_queue(&channel).await == Some(false) {
+        let flag = if task.delay.is_some() { "--delay" } else { "--group" };
+        return Err(Failure::refused(format!("{flag} requires a work queue, and {} is not one", channel.id)));
     }
-    let joined = match arguments.has("--http") || receipts || delay.is_some() {
+    let joined = match arguments.has("--http") || receipts || !task.is_empty() {
         true => None,
         false => match node.enter(&channel, Part::Sender).await {
             // A WebSocket has no receipts, so a message that is refused would go unnoticed.
@@ -84,7 +87,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         remark(&format!("no other client is connected to channel {}; messages are not stored for later", channel.id));
     }
     let source = Source::new(arguments, input, Shape { binary, whole });
-    let Some((socket, _)) = joined else { return post::send(&node, &channel, source, receipts, delay).await };
+    let Some((socket, _)) = joined else { return post::send(&node, &channel, source, receipts, task).await };
     let (sender, mut receiver) = socket.split();
     let mut complaint = None;
     // Others' messages are read all the while, or the node would close the connection as too slow.

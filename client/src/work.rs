@@ -1,12 +1,13 @@
 //! `wrs work`: runs a command for each task of a work queue.
 
 use std::cell::{Cell, RefCell};
+use std::io::Write;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use smol::future::{or, pending};
-use smol::io::AsyncWriteExt;
-use smol::process::Command;
+use smol::io::{AsyncReadExt, AsyncWriteExt};
+use smol::process::{ChildStderr, Command};
 use smol::{LocalExecutor, Timer};
 use wrs_core::config::Config;
 
@@ -23,13 +24,15 @@ use crate::process_group::terminate;
 pub const GRAMMAR: Grammar = Grammar {
     usage: "work CHANNEL [--concurrency N] [--count N] -- COMMAND [ARGUMENT…]",
     about: "Runs COMMAND for each task of a work queue, with the task on standard input and TASK_ID, TASK_ATTEMPT, \
-            TASK_NAME and TASK_USER in its environment. Extends the lease while it runs. Exit code 0 acks the task, \
+            TASK_NAME, TASK_USER and TASK_GROUP in its environment. Extends the lease while it runs, and \
+            terminates it if the task is cancelled. Exit code 0 acks the task, \
             and any other nacks it. Retries while the node is unavailable. Reads a token's @FILE again when the token is \
             refused. The first Ctrl-C or SIGTERM, or SIGHUP, lets running commands finish, and the second terminates them.",
     flags: &[
         flag("--concurrency", "N", "run up to N commands at once (default: 1)").or("-c"),
         flag("--count", "N", "exit after N tasks"),
         flag("--lease", "MS", "length of each lease, such as 2m (default: the queue's)"),
+        flag("--send-stderr", "", "store the end of standard error with a failure"),
     ],
     positionals: 1..=usize::MAX,
     ..Grammar::PLAIN
@@ -41,11 +44,16 @@ const CONCURRENCY_MAX: usize = 256;
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the nack of a terminated command may take.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How much of a command's standard error is kept. With the exit status, it fits into a task's error.
+const STDERR_TAIL_BYTES: usize = 960;
+/// How long standard error is read after a command has ended, in case another process keeps it open.
+const STDERR_TIMEOUT: Duration = Duration::from_millis(200);
 
 struct Worker<'a> {
     queue: Queue<'a>,
     program: String,
     arguments: Vec<String>,
+    sends_stderr: bool,
     /// How many more tasks it may start.
     remaining: Cell<u64>,
     /// The first signal, or a failure: no further tasks are leased.
@@ -78,6 +86,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         queue: Queue::new(credentials, period),
         program,
         arguments: command.collect(),
+        sends_stderr: arguments.has("--send-stderr"),
         remaining: Cell::new(count),
         stop,
         abort,
@@ -104,6 +113,20 @@ async fn after(signal: &Interrupt, timeout: Duration) {
     Timer::after(timeout).await;
 }
 
+/// Copies a command's standard error to this process's, and keeps its end.
+async fn copy_stderr(stderr: &mut Option<ChildStderr>, tail: &mut Vec<u8>) {
+    let mut buffer = [0; 4_096];
+    while let Some(stderr) = stderr
+        && let Ok(count @ 1..) = stderr.read(&mut buffer).await
+    {
+        let bytes = buffer.get(..count).unwrap_or_default();
+        // The command's result does not depend on whether anybody reads this.
+        let _ = std::io::stderr().write_all(bytes);
+        tail.extend_from_slice(bytes);
+        tail.drain(..tail.len().saturating_sub(STDERR_TAIL_BYTES));
+    }
+}
+
 impl Worker<'_> {
     /// Processes one task after another.
     async fn run_slot(&self) {
@@ -124,18 +147,23 @@ impl Worker<'_> {
     async fn process(&self, task: &Task) -> Result<(), Failure> {
         let label = format!("task {} (attempt {})", task.cursor, task.attempt);
         let keep_lease = async {
+            let response = self.queue.keep(task).await;
+            if response.status == 409 {
+                return remark(&format!("{label} was cancelled or its lease has ended; stopping its command"));
+            }
             // The command may continue, because a late ack still counts.
-            if let Failure::Refused(why) = self.queue.keep(task).await {
+            if let Failure::Refused(why) = response.refusal() {
                 remark(&format!("{label} may also run elsewhere: {why}"));
             }
             pending().await
         };
-        let status = or(self.execute(task), keep_lease).await;
+        let mut tail = Vec::new();
+        let Some(status) = self.execute(task, keep_lease, &mut tail).await.transpose() else { return Ok(()) };
         let outcome = match status {
             Ok(status) if status.success() => Outcome::Done,
             Ok(status) => {
                 remark(&format!("{label} failed with {status}"));
-                Outcome::Failed
+                Outcome::Failed(format!("{status}\n{}", String::from_utf8_lossy(&tail)).trim_end().to_owned())
             }
             Err(_) => Outcome::Abandoned,
         };
@@ -154,7 +182,13 @@ impl Worker<'_> {
         status.and(settled)
     }
 
-    async fn execute(&self, task: &Task) -> Result<ExitStatus, Failure> {
+    /// Returns `None` if `lease_lost` has ended first. `tail` gets the end of standard error, if that is wanted.
+    async fn execute(
+        &self,
+        task: &Task,
+        lease_lost: impl Future<Output = ()>,
+        tail: &mut Vec<u8>,
+    ) -> Result<Option<ExitStatus>, Failure> {
         let cannot_run = |error| Failure::refused(format!("cannot run {}: {error}", self.program));
         let payload = task.payload()?;
         let mut child = self.command(task).spawn().map_err(cannot_run)?;
@@ -167,18 +201,33 @@ impl Worker<'_> {
             }
             pending().await
         };
-        let status = self.abort.unless(or(async { child.status().await.map_err(cannot_run) }, feed)).await;
-        // The task will run again, so nothing of this attempt may be left running.
-        if !status.as_ref().is_ok_and(ExitStatus::success) {
-            terminate(&mut child, &self.kill).await;
-        }
+        let mut stderr = child.stderr.take();
+        let run = async {
+            let lost = async {
+                lease_lost.await;
+                Ok(None)
+            };
+            let exited = async { child.status().await.map(Some).map_err(cannot_run) };
+            let status = self.abort.unless(or(exited, or(lost, feed))).await;
+            // The task may run again, so nothing of this attempt may be left running.
+            if !matches!(status, Ok(Some(status)) if status.success()) {
+                terminate(&mut child, &self.kill).await;
+            }
+            status
+        };
+        let copy = async {
+            copy_stderr(&mut stderr, tail).await;
+            pending().await
+        };
+        let status = or(run, copy).await;
+        or(copy_stderr(&mut stderr, tail), async { _ = Timer::after(STDERR_TIMEOUT).await }).await;
         status
     }
 
     fn command(&self, task: &Task) -> Command {
         let mut command = std::process::Command::new(&self.program);
         command.args(&self.arguments).env("TASK_ID", &task.cursor).env("TASK_ATTEMPT", task.attempt.to_string());
-        for (variable, value) in [("TASK_NAME", &task.name), ("TASK_USER", &task.user)] {
+        for (variable, value) in [("TASK_NAME", &task.name), ("TASK_USER", &task.user), ("TASK_GROUP", &task.group)] {
             command.env(variable, value.as_deref().filter(|value| !value.contains('\0')).unwrap_or_default());
         }
         // A terminal sends Ctrl-C to its whole foreground process group.
@@ -186,6 +235,9 @@ impl Worker<'_> {
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         let mut command = Command::from(command);
         command.stdin(Stdio::piped());
+        if self.sends_stderr {
+            command.stderr(Stdio::piped());
+        }
         command
     }
 }

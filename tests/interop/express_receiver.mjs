@@ -18,6 +18,15 @@ app.post("/signed", express.raw({ type: "application/json" }), (request, respons
   response.end();
 });
 
+// A worker of a queue. It fails the first attempt at "flaky", and gives up on "invalid".
+app.get("/tasks", (request, response) => response.send(request.query.challenge));
+app.post("/tasks", express.raw({ type: "application/json" }), (request, response) => {
+  const { data: task } = new Webhook(secret).verify(request.body, request.headers);
+  console.log(JSON.stringify(task));
+  if (task.data === "invalid") response.set("WRS-Dead", "true").status(422).send("invalid");
+  else response.sendStatus(task.data === "flaky" && task.attempt === 1 ? 500 : 204);
+});
+
 // Like a chat service, this route does not answer the challenge and takes its own JSON.
 app.post("/chat", express.json(), (request, response) => {
   console.log(JSON.stringify({ body: request.body, authorization: request.get("authorization"), key: request.get("x-key") }));

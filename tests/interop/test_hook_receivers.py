@@ -1,7 +1,8 @@
-"""Webhooks to an Express application, directly and through a proxy."""
+"""Webhooks to an Express application, directly and through a proxy, and pushed tasks to it and to a Python one."""
 
 import base64
 import contextlib
+import http.server
 import json
 import os
 import pathlib
@@ -11,9 +12,12 @@ import socketserver
 import subprocess
 import threading
 import time
+import urllib.parse
 
 import pytest
 import requests
+from processes import eventually
+from standardwebhooks import Webhook
 
 HERE = pathlib.Path(__file__).resolve().parent
 PATIENCE = 60
@@ -77,8 +81,8 @@ def proxy():
 
 
 class Channel:
-    def __init__(self, server):
-        wanted = {"pattern": "pub-sub", "history": True}
+    def __init__(self, server, **wanted):
+        wanted = wanted or {"pattern": "pub-sub", "history": True}
         created = requests.post(f"{server.http}/channels?auth={API_TOKEN}", json=wanted, timeout=PATIENCE).json()
         self.id, self.token = created["data"]["id"], created["token"]
         self.url = f"{server.http}/channels/{self.id}"
@@ -92,6 +96,70 @@ class Channel:
             assert time.monotonic() < deadline
             time.sleep(0.02)
         return error
+
+
+class PythonWorker(http.server.BaseHTTPRequestHandler):
+    """The same worker as /tasks of the Express application."""
+
+    def respond(self, status, body=b"", **headers):
+        self.send_response(status)
+        for name, value in {"Content-Length": len(body), **headers}.items():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(body)
+
+    def read_body(self):
+        return self.rfile.read(int(self.headers["Content-Length"]))
+
+    def do_PUT(self):
+        self.server.secret = self.read_body().decode()
+        self.respond(200)
+
+    def do_GET(self):
+        self.respond(200, urllib.parse.parse_qs(urllib.parse.urlsplit(self.path).query)["challenge"][0].encode())
+
+    def do_POST(self):
+        task = Webhook(self.server.secret).verify(self.read_body(), dict(self.headers))["data"]
+        self.server.tasks.put(task)
+        if task["data"] == "invalid":
+            self.respond(422, **{"WRS-Dead": "true"})
+        else:
+            self.respond(500 if task["data"] == "flaky" and task["attempt"] == 1 else 204)
+
+
+@pytest.fixture
+def python():
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), PythonWorker) as server:
+        server.url, server.tasks = f"http://127.0.0.1:{server.server_address[1]}", queue.Queue()
+        server.next = lambda: server.tasks.get(timeout=PATIENCE)
+        threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.mark.parametrize("receiver", ["express", "python"])
+def test_a_receiver_processes_pushed_tasks_in_order(start, binary, tmp_path, request, receiver):
+    receiver = request.getfixturevalue(receiver)
+    server = start(**SETTINGS, WRS_HOOKS_ALLOW="127.0.0.1", WRS_DATA_DIR=str(tmp_path / "data"))
+    eventually(lambda: requests.get(f"{server.http}/readyz", timeout=PATIENCE).ok, lambda: "the node is not ready")
+    jobs = Channel(server, pattern="work-queue", queue={"backoff": 0})
+
+    def wrs(*words, rest):
+        command = [binary, *words, jobs.id, jobs.token, *rest, "--url", server.http]
+        return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=True).stdout
+
+    _, secret = wrs("hook", "add", rest=[f"{receiver.url}/tasks", "--concurrency", "8", "--timeout", "1m"]).split()
+    requests.put(f"{receiver.url}/secret", secret, headers={"content-type": "text/plain"}, timeout=PATIENCE)
+    wrs("pub", rest=["--group", "g", "flaky", "invalid", "last"])
+    tasks = [receiver.next() for _ in range(4)]
+    assert [(task["data"], task["attempt"], task["group"]) for task in tasks] == [
+        ("flaky", 1, "g"),
+        ("flaky", 2, "g"),
+        ("invalid", 1, "g"),
+        ("last", 1, "g"),
+    ]
+    [letter] = jobs.request("GET", "dead").json()["data"]
+    assert (letter["data"], letter["error"]) == ("invalid", "the endpoint responded with 422")
 
 
 def test_batches_shrink_to_the_body_limit_of_express(start, express):

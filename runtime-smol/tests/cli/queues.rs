@@ -1,4 +1,4 @@
-//! `wrs work`, `wrs dead`, and `wrs pub` on a work queue.
+//! `wrs work`, `wrs tasks`, `wrs dead`, and `wrs pub` on a work queue.
 
 #![cfg(unix)]
 
@@ -99,6 +99,38 @@ fn a_command_gets_each_task_and_its_exit_code_decides() {
     assert_eq!(letter["data"], "worse");
     assert_eq!(jobs.run(&["dead", "discard"], &["all"]).done(), "1\n");
     assert_eq!(jobs.counts(), [1, 1, 0, 0].map(Some));
+}
+
+#[test]
+fn tasks_show_their_groups_and_errors_and_are_cancelled() {
+    let jobs = Jobs::start("tasks", "attempts=1,groupLimit=1");
+    jobs.run(&["pub"], &["--group", "a+b|c", "one", "two", "three", "four"]).done();
+    let worked = jobs.work(&["--count", "1", "--send-stderr"], r#"echo "no $TASK_GROUP" >&2; exit 3"#).finish();
+    assert!(worked.err.starts_with("no a+b|c\n"), "{worked:?}");
+    let listed = jobs.run(&["tasks", "list"], &["--state", "dead"]).done();
+    let (cursor, rest) = listed.split_once('\t').unwrap();
+    assert_eq!(rest, "dead\t1\ta+b|c\texit status: 3\\nno a+b|c\tone\n");
+    let shown: Value = serde_json::from_str(&jobs.run(&["tasks", "show"], &[cursor]).done()).unwrap();
+    assert_eq!(shown["error"], "exit status: 3\nno a+b|c");
+    assert!(jobs.run(&["tasks", "list"], &["--state", "blocked", "--limit", "1"]).done().ends_with("\t-\tthree\n"));
+    assert_eq!(jobs.run(&["tasks", "cancel"], &[cursor]).done(), "1\n");
+    jobs.run(&["tasks", "show"], &[cursor]).failed(1);
+    assert!(jobs.run(&["tasks", "cancel"], &["all"]).failed(2).contains("--state"));
+    assert_eq!(jobs.run(&["tasks", "cancel"], &["all", "--state", "blocked"]).done(), "2\n");
+    assert_eq!(jobs.counts(), [1, 0, 0, 0].map(Some));
+}
+
+#[test]
+fn the_command_of_a_cancelled_task_is_stopped() {
+    let jobs = Jobs::start("cancel", "lease=3s");
+    jobs.run(&["pub"], &["a"]).done();
+    let mut worker = jobs.work(&["--count", "1"], WAITS);
+    let mut lines = worker.lines();
+    assert_eq!(lines.next().unwrap(), "started a");
+    assert_eq!(jobs.run(&["tasks", "cancel"], &["all", "--state", "leased"]).done(), "1\n");
+    assert!(next_remark(&mut worker).contains("was cancelled"));
+    worker.finish().done();
+    assert_eq!((lines.next(), jobs.counts()), (None, [Some(0); 4]));
 }
 
 #[test]
