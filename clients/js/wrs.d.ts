@@ -128,6 +128,8 @@ export interface PublishOptions {
   key?: string;
   /** Only on a work queue: how long the task waits before it is ready, in milliseconds or as text such as `'10s'`. At most 30 days. */
   delay?: number | string;
+  /** On a work queue: tasks of one group run one at a time, in order. Other channels ignore it. */
+  group?: string;
   /** A channel token or a scoped token. */
   token?: string;
 }
@@ -140,6 +142,8 @@ export interface Receipt {
   readonly cursor: string | null;
   /** The number of clients of the channel. */
   readonly clients: number;
+  /** The group of a task. It is missing if the channel or an older server has ignored it. */
+  readonly group?: string;
 }
 
 /** The error with which `publish` and `refresh` reject. */

@@ -881,7 +881,7 @@ const sharedEvents = withToken(async (place, session, tell, signal) => {
     };
     /** @type {Multiplexer['publish']} */
     const publish = (operations) => {
-      const messages = operations.map(({ channel, type, data, name, key, token, delay }) => ({ channels: [channel], type, data, name, key, token, delay }));
+      const messages = operations.map(({ channel, type, data, name, key, token, delay, group }) => ({ channels: [channel], type, data, name, key, token, delay, group }));
       const body = JSON.stringify({ messages });
       const response = ask(session, address(place, 'messages'), { method: 'POST', body, signal: receiptTimeout(body.length) }).then((answer) => answer.json());
       // Without a stream, only a failed request shows that the node is gone.
@@ -1216,7 +1216,7 @@ class Connection extends Emitter {
   }
 
   /** @param {string} channel @param {unknown} data @param {PublishOptions} [options] */
-  async publish(channel, data, { name, key, token, delay } = {}) {
+  async publish(channel, data, { name, key, token, delay, group } = {}) {
     const message = blobOf(data) ?? (typeof data === 'string' ? data : JSON.stringify(data));
     const [size, until] = [sizeOf(message), Date.now() + REPEAT_MS_MAX];
     checkQueue(this.#unsentSize + size);
@@ -1229,14 +1229,14 @@ class Connection extends Emitter {
     try {
       const next = () => encode(message);
       const content = await (this.#encoded = this.#encoded.then(next, next));
-      const operation = { op: 'publish', channel, ...content, name, key: key ?? newKey(), token: cleanToken(token) ?? undefined, delay };
+      const operation = { op: 'publish', channel, ...content, name, key: key ?? newKey(), token: cleanToken(token) ?? undefined, delay, group };
       receipt = await new Promise((resolve, reject) => {
         const outgoing = { operation, size, until, hasKey: Boolean(key), resolve, reject };
         const subscription = this.#session.subscriptions.get(channel);
         if (subscription?.echo === false) onSettled = subscription.skip(outgoing);
         this.#outbox(channel).add(outgoing);
       });
-      return { cursor: receipt?.cursor, clients: receipt?.clients };
+      return { cursor: receipt?.cursor, clients: receipt?.clients, ...(receipt?.group && { group: receipt.group }) };
     } finally {
       onSettled?.(receipt);
       this.#unsentSize -= size;

@@ -9,6 +9,8 @@ const TIMEOUT_MS = 15000;
  * @property {string} [method]
  * @property {Record<string, string | number | undefined>} [query] Empty values are omitted.
  * @property {object} [body] Sent as JSON.
+ * @property {string} [text] Sent as it is, in place of `body`.
+ * @property {number} [timeout] In milliseconds.
  * @property {AbortSignal} [signal]
  * @property {string | null} [token] Replaces the session's API token.
  */
@@ -50,10 +52,10 @@ export function queryString(query = {}) {
  * @param {string} resource
  * @param {RequestOptions} options
  */
-async function send(resource, { method, query, body, signal, token = apiToken() }) {
+async function send(resource, { method, query, body, text, signal, token = apiToken() }) {
   const headers = new Headers(token ? { Authorization: `Bearer ${token}` } : {});
   if (body) headers.set('Content-Type', 'application/json');
-  const response = await fetch(resource + queryString(query), { method, headers, body: body && JSON.stringify(body), cache: 'no-store', signal });
+  const response = await fetch(resource + queryString(query), { method, headers, body: body ? JSON.stringify(body) : text, cache: 'no-store', signal });
   if (response.ok) return response;
   const problem = await response.json().catch(() => null);
   throw new ApiError(response.status, problem?.detail ?? `The request for /${resource} returned ${response.status}.`);
@@ -65,7 +67,7 @@ async function send(resource, { method, query, body, signal, token = apiToken() 
  * @param {RequestOptions} options
  */
 export async function requestText(resource, options = {}) {
-  const timeout = AbortSignal.timeout(TIMEOUT_MS);
+  const timeout = AbortSignal.timeout(options.timeout ?? TIMEOUT_MS);
   const signal = options.signal ? AbortSignal.any([options.signal, timeout]) : timeout;
   return (await send(resource, { ...options, signal })).text();
 }

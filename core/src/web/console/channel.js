@@ -1,4 +1,4 @@
-// One channel, with its messages, presence and webhooks, or with its dead letters.
+// One channel, with its messages, presence and webhooks, or with its tasks.
 
 import { describe, hasStatus, path, request } from './api.js';
 import { clientCount, expiry } from './channels.js';
@@ -7,11 +7,11 @@ import { NONE, counted, duration, exact } from './format.js';
 import { messageFeed } from './messages.js';
 import { poll } from './poll.js';
 import { occupancyCard, presenceCard } from './presence.js';
-import { deadLetterCard } from './queue.js';
+import { taskCard } from './queue.js';
 import { address } from './route.js';
 import { canRead, channelTokens, requiresToken } from './session.js';
 import { channelWebhooks } from './webhooks.js';
-import { card, code, field, heading, notice } from './widgets.js';
+import { card, channelLink, code, field, heading, notice } from './widgets.js';
 
 /** @import { Channel } from './channels.js' */
 
@@ -21,12 +21,17 @@ const RECENT_MESSAGES = 50;
 /**
  * What a channel stores.
  * @param {Channel} channel
- * @returns {Record<string, string>}
+ * @returns {Record<string, import('./dom.js').Child>}
  */
-function stored({ history, durable, closed, queue, ready, delayed, leased, dead }) {
+function stored({ history, durable, closed, queue, oldestReadyAge }) {
   if (queue) {
-    const [Ready, Delayed, Leased, Dead] = [ready, delayed, leased, dead].map((count) => typeof count === 'number' ? exact(count) : NONE);
-    return { Lease: duration(queue.lease), Attempts: queue.attempts < 0 ? 'no limit' : exact(queue.attempts), Ready, Delayed, Leased, Dead };
+    return {
+      Lease: duration(queue.lease),
+      Attempts: queue.attempts < 0 ? 'no limit' : exact(queue.attempts),
+      'Group limit': exact(queue.groupLimit ?? 1),
+      'Oldest ready task': typeof oldestReadyAge === 'number' ? duration(oldestReadyAge) : NONE,
+      ...(queue.deadLetters && { 'Reports dead letters to': channelLink(queue.deadLetters) }),
+    };
   }
   if (!history) return { History: 'none' };
   const parts = [counted(history.size, 'message'), history.ttl >= 0 && duration(history.ttl), durable && 'durable', closed && 'closed'];
@@ -101,6 +106,8 @@ export function showChannel(root, params, signal) {
   let shown = new AbortController();
   /** The channel whose contents are shown. A name gets a new id when its channel is created again. */
   let shownId = '';
+  /** @type {ReturnType<typeof taskCard> | undefined} */
+  let tasks;
 
   /** @param {unknown} [error] Why a request was refused. */
   function askForToken(error) {
@@ -125,8 +132,11 @@ export function showChannel(root, params, signal) {
     const onError = (/** @type {unknown} */ error) => needsToken(error) && askForToken(error);
     if (channel.pattern !== 'pub-sub' && !channel.queue) body.replaceChildren(unwatchable(channel.pattern));
     else if (!canRead(channel)) askForToken();
-    else if (channel.queue) body.replaceChildren(deadLetterCard(own, channel.id, channelTokens.get(label), { onChange: refresh, onError }));
-    else body.replaceChildren(...contents(channel, own, onError));
+    else if (!channel.queue) body.replaceChildren(...contents(channel, own, onError));
+    else {
+      tasks = taskCard(own, channel.id, channelTokens.get(label), params, { onChange: refresh, onError });
+      body.replaceChildren(tasks.element, channelWebhooks(own, channel));
+    }
   }
 
   /** @param {unknown} error */
@@ -138,6 +148,7 @@ export function showChannel(root, params, signal) {
     update(summary, ...facts(channel));
     summary.hidden = false;
     if (channel.id !== shownId) open(channel);
+    tasks?.showCounts(channel);
   }, (error) => {
     status.report(needsToken(error) ? null : error);
     summary.classList.toggle('outdated', Boolean(error));

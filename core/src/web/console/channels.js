@@ -23,11 +23,13 @@ import { badge, card, channelLink, code, heading } from './widgets.js';
  * @property {boolean} [durable]
  * @property {boolean} [closed]
  * @property {{ channels: string[], events: string[] }} [feed]
- * @property {{ lease: number, attempts: number }} [queue]
- * @property {number | null} [ready] Like the next three, only on a work queue, and null while its store is unavailable.
+ * @property {{ lease: number, attempts: number, groupLimit?: number, deadLetters?: string }} [queue]
+ * @property {number | null} [ready] Like the next five, only on a work queue, and null while its store is unavailable.
  * @property {number | null} [delayed]
  * @property {number | null} [leased]
  * @property {number | null} [dead]
+ * @property {number | null} [blocked]
+ * @property {number | null} [oldestReadyAge]
  */
 /** @typedef {{ name: string, clients: number, users: number | null }} PusherChannel */
 

@@ -20,12 +20,13 @@ export function toast(text) {
  * @param {string} options.title
  * @param {import('./dom.js').Child[]} options.content
  * @param {string} options.action The label of the confirming button.
+ * @param {boolean} [options.isHarmless] Whether the change destroys nothing.
  * @param {() => Promise<string>} options.run Makes the change and describes the result.
  */
-export function confirmChange({ title, content, action, run }) {
+export function confirmChange({ title, content, action, isHarmless = false, run }) {
   const failure = html('p', { class: 'notice', role: 'alert' });
-  const confirm = html('button', { class: 'danger' }, action);
-  const cancel = html('button', { type: 'button', autofocus: true, click: () => dialog.close() }, 'Cancel');
+  const confirm = html('button', { class: isHarmless ? 'primary' : 'danger' }, action);
+  const cancel = html('button', { type: 'button', autofocus: !isHarmless, click: () => dialog.close() }, 'Cancel');
   /** @param {Event} event */
   const submit = async (event) => {
     event.preventDefault();

@@ -1,97 +1,194 @@
-// The dead letters of a work queue, which an operator can retry or discard.
+// The tasks of a work queue by state. An operator can add, cancel and retry them.
 
 import { path, request } from './api.js';
 import { confirmChange } from './dialog.js';
-import { html } from './dom.js';
-import { counted, date, exact } from './format.js';
+import { html, update } from './dom.js';
+import { NONE, counted, date, duration, exact } from './format.js';
 import { liveList } from './list.js';
+import { saveParams } from './route.js';
 import { Table } from './table.js';
-import { badge, card, code, rowButton } from './widgets.js';
+import { badge, card, code, field, rowButton } from './widgets.js';
 
 /**
- * @typedef {object} DeadLetter
+ * @typedef {object} Task
  * @property {string} cursor
- * @property {string} reason
  * @property {number} attempts
  * @property {number} time
  * @property {string} type
  * @property {string} data
+ * @property {string} [reason]
+ * @property {number} [due]
+ * @property {number} [deadline]
+ * @property {string} [error]
+ * @property {string} [group]
  * @property {string} [user]
  * @property {string} [name]
  */
+/** @typedef {keyof typeof STATES} State */
+/** @typedef {keyof typeof ACTIONS} Action */
 
 const PAGE_SIZE = 25;
 /** Longer tasks are truncated. */
 const CHARACTERS_MAX = 300;
+/** A million tasks are cancelled in many steps. */
+const CHANGE_TIMEOUT_MS = 600000;
+const STATES = {
+  ready: { label: 'Ready', hint: 'These wait for a worker, and run in this order.' },
+  delayed: { label: 'Delayed', hint: 'These wait for their delay or backoff.' },
+  blocked: { label: 'Blocked', hint: 'These wait for earlier tasks of their group.' },
+  leased: { label: 'Leased', hint: 'Workers have these now.' },
+  dead: { label: 'Dead', hint: 'These have failed for good, and stay until you retry or discard them.' },
+};
 const ACTIONS = {
-  retry: { label: 'Retry', effect: 'Workers will get each task again, with no attempts used.', result: 'Retried' },
-  discard: { label: 'Discard', effect: 'A discarded task is deleted and cannot be restored.', result: 'Discarded' },
+  retry: { label: 'Retry', confirm: 'Retry', effect: 'Workers will get each task again, with no attempts used.', result: 'Retried' },
+  discard: { label: 'Discard', confirm: 'Discard', effect: 'A discarded task is deleted and cannot be restored.', result: 'Discarded' },
+  cancel: { label: 'Cancel', confirm: 'Delete', effect: 'A cancelled task is deleted and cannot be restored. A worker that has it loses its lease.', result: 'Cancelled' },
 };
 
-/** @param {DeadLetter} letter */
-function task({ type, data, user, name }) {
+/** @param {State} state */
+const plural = (state) => state === 'dead' ? 'dead letters' : `${state} tasks`;
+
+/** @param {Task} task */
+function content({ type, data, user, name, error }) {
   const text = data.length > CHARACTERS_MAX ? `${data.slice(0, CHARACTERS_MAX)}…` : data;
   const notes = [name && code(name), user && html('span', {}, 'from ', code(user)), type === 'binary' && 'binary, as Base64'];
-  return html('span', {}, code(text), ...notes.map((note) => note && html('small', {}, note)));
+  return html('span', {}, code(text), ...notes.map((note) => note && html('small', {}, note)), error && html('bdi', { class: 'task-error' }, error));
 }
+
+/** @param {number} [time] */
+const fromNow = (time = 0) => `in ${duration(time - Date.now())}`;
+
+/** @type {Partial<Record<State, import('./table.js').Column<Task>>>} */
+const DETAILS = {
+  delayed: { title: 'Due', cell: ({ due }) => fromNow(due) },
+  leased: { title: 'Lease ends', cell: ({ deadline }) => fromNow(deadline) },
+  dead: { title: 'Reason', cell: ({ reason = '' }) => badge(reason, 'bad') },
+};
 
 /**
  * @param {AbortSignal} signal
  * @param {string} id The channel's id.
  * @param {string | undefined} token The channel's token.
+ * @param {URLSearchParams} params The view's parameters, of which `state` selects the list.
  * @param {object} callbacks
  * @param {() => void} callbacks.onChange
  * @param {(error: unknown) => void} callbacks.onError
  */
-export function deadLetterCard(signal, id, token, { onChange, onError }) {
-  /**
-   * @param {keyof typeof ACTIONS} action
-   * @param {string} cursor A dead letter, or `all`.
-   */
-  function change(action, cursor) {
-    const { label, effect, result } = ACTIONS[action];
+export function taskCard(signal, id, token, params, { onChange, onError }) {
+  const states = /** @type {State[]} */ (Object.keys(STATES));
+  const counts = states.map(() => html('span', { class: 'count' }, NONE));
+  const tabs = states.map((state, index) => html('button', { type: 'button', class: state, click: () => select(state) }, STATES[state].label, ' ', counts[index]));
+  const body = html('div');
+  let shown = new AbortController();
+  let refresh = () => {};
+
+  /** @param {string} result */
+  function changed(result) {
+    refresh();
+    onChange();
+    return result;
+  }
+
+  function add() {
+    const data = html('textarea', { rows: '4', required: true, autofocus: true, spellcheck: 'false' });
+    const [group, delay] = ['none', 'none, or such as 10m'].map((placeholder) => html('input', { type: 'text', placeholder, autocomplete: 'off' }));
     confirmChange({
-      title: `${label} ${cursor === 'all' ? 'all dead letters' : `task ${cursor}`}?`,
-      content: [html('p', {}, effect)],
-      action: label,
+      title: 'Add a task',
+      content: [html('div', { class: 'stack' }, field('Data', data), field('Group', group), field('Delay', delay))],
+      action: 'Add',
+      isHarmless: true,
       async run() {
-        /** @type {{ data: { count: number } }} */
-        const { data } = await request(path('channels', id, 'dead', cursor, action), { method: 'POST', query: { token } });
-        list.refresh();
-        onChange();
-        return `${result} ${counted(data.count, 'task')}.`;
+        const query = { token, group: group.value.trim(), delay: delay.value.trim() };
+        /** @type {{ data: { cursor: string } }} */
+        const receipt = await request(path('channels', id, 'messages'), { method: 'POST', query, text: data.value });
+        return changed(`Added task ${receipt.data.cursor}.`);
       },
     });
   }
 
-  /** @param {string} cursor */
-  const buttons = (cursor) => /** @type {const} */ (['retry', 'discard']).map((action) => {
-    const [label, subject] = cursor === 'all' ? [`${ACTIONS[action].label} all`, 'dead letters'] : [ACTIONS[action].label, `task ${cursor}`];
-    return rowButton(label, subject, () => change(action, cursor));
-  });
+  /**
+   * @param {State} state
+   * @param {string} cursor A task, or `all`.
+   */
+  function buttons(state, cursor) {
+    const isAll = cursor === 'all';
+    /** @type {Action[]} */
+    const actions = state === 'dead' ? ['retry', 'discard'] : ['cancel'];
+    return actions.map((action) => {
+      const { confirm, effect, result } = ACTIONS[action];
+      const [label, subject] = isAll ? [`${ACTIONS[action].label} all`, plural(state)] : [ACTIONS[action].label, `task ${cursor}`];
+      const resource = path('channels', id, action === 'cancel' ? 'tasks' : 'dead', cursor, action);
+      const query = { token, state: isAll && action === 'cancel' ? state : undefined };
+      return rowButton(label, subject, () => confirmChange({
+        title: `${label} ${subject}?`,
+        content: [html('p', {}, effect)],
+        action: confirm,
+        async run() {
+          /** @type {{ data: { count: number } }} */
+          const { data } = await request(resource, { method: 'POST', query, timeout: CHANGE_TIMEOUT_MS });
+          return changed(`${result} ${counted(data.count, 'task')}.`);
+        },
+      }));
+    });
+  }
 
-  const tools = html('div', { class: 'tools', hidden: true }, ...buttons('all'));
-  /** @type {Table<DeadLetter>} */
-  const table = new Table('Dead letters', ({ cursor }) => cursor, [
-    { title: 'Task', kind: 'wide', cell: task },
-    { title: 'Added', cell: ({ time, cursor }) => html('span', {}, date(time), html('small', {}, cursor)) },
-    { title: 'Reason', cell: ({ reason }) => badge(reason, 'bad') },
-    { title: 'Attempts', kind: 'number', cell: ({ attempts }) => exact(attempts) },
-    { title: 'Actions', kind: 'actions', cell: ({ cursor }) => html('div', { class: 'buttons' }, ...buttons(cursor)) },
-  ]);
-  const list = liveList(table, signal, {
-    size: PAGE_SIZE,
-    after: ({ cursor }) => cursor,
-    empty: () => 'There are no dead letters.',
-    async load(page, signal) {
-      /** @type {{ data: DeadLetter[], next?: string | null }} */
-      const response = await request(path('channels', id, 'dead'), { query: { ...page, token }, signal }).catch((error) => {
-        onError(error);
-        throw error;
-      });
-      tools.hidden = response.data.length === 0;
-      return { data: response.data, isCut: Boolean(response.next) };
+  /** @param {State} state */
+  function show(state) {
+    shown.abort();
+    shown = new AbortController();
+    for (const [index, tab] of tabs.entries()) tab.ariaPressed = String(states[index] === state);
+    const details = DETAILS[state];
+    /** @type {Table<Task>} */
+    const table = new Table(`${STATES[state].label} tasks`, ({ cursor }) => cursor, [
+      { title: 'Task', kind: 'wide', cell: content },
+      { title: 'Group', cell: ({ group }) => code(group) },
+      { title: 'Added', cell: ({ time, cursor }) => html('span', {}, date(time), html('small', {}, cursor)) },
+      ...(details ? [details] : []),
+      { title: 'Attempts', kind: 'number', cell: ({ attempts }) => exact(attempts) },
+      { title: 'Actions', kind: 'actions', cell: ({ cursor }) => html('div', { class: 'buttons' }, ...buttons(state, cursor)) },
+    ]);
+    const all = html('div', { class: 'buttons', hidden: true }, ...buttons(state, 'all'));
+    // Dead letters have a route of their own, which also works while a node runs an older version.
+    const [resource, filter] = state === 'dead' ? ['dead', {}] : ['tasks', { state }];
+    /** @type {string | undefined} */
+    let next;
+    const list = liveList(table, AbortSignal.any([signal, shown.signal]), {
+      size: PAGE_SIZE,
+      after: () => next,
+      empty: () => `There are no ${plural(state)}.`,
+      async load({ after }, signal) {
+        /** @type {{ data: Task[], next?: string | null }} */
+        const response = await request(path('channels', id, resource), { query: { ...filter, after, limit: PAGE_SIZE, token }, signal }).catch((error) => {
+          onError(error);
+          throw error;
+        });
+        all.hidden = response.data.length === 0;
+        next = response.next ?? undefined;
+        return { data: response.data, isCut: next !== undefined };
+      },
+    });
+    refresh = list.refresh;
+    body.replaceChildren(html('div', { class: 'state-head' }, html('p', { class: 'hint' }, STATES[state].hint), all), list.element);
+  }
+
+  /** @param {State} state */
+  function select(state) {
+    params.set('state', state);
+    saveParams(params);
+    show(state);
+  }
+
+  show(states.find((state) => state === params.get('state')) ?? 'ready');
+  const tools = html('div', { class: 'tools' }, html('button', { type: 'button', class: 'small', click: add }, 'Add a task'));
+  return {
+    element: card('Tasks', tools, html('div', { class: 'states', role: 'group', 'aria-label': 'State' }, ...tabs), body),
+    /** @param {import('./channels.js').Channel} channel */
+    showCounts(channel) {
+      for (const [index, state] of states.entries()) {
+        const count = channel[state];
+        update(counts[index], typeof count === 'number' ? exact(count) : NONE);
+        tabs[index].classList.toggle('any', Boolean(count));
+      }
     },
-  });
-  return card('Dead letters', tools, list.element);
+  };
 }
