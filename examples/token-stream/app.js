@@ -1,35 +1,18 @@
-// Shows an answer as it is generated. Its channel is in the URL fragment, so a reload reads the same answer again.
+// Shows the answers of a conversation as they are generated. The tab remembers their channels, so a reload reads them again.
+
+/** @typedef {{ prompt: string, task: string, channel: string, token: string }} Turn */
 
 const STREAM_CLOSED = 4410;
+/** @type {Record<string, string>} */
+const ENDS = { complete: 'The answer is complete.', stopped: 'You have stopped the answer.', failed: 'The answer has failed:' };
 
 const byId = (/** @type {string} */ id) => /** @type {HTMLElement} */ (document.getElementById(id));
-const say = (/** @type {string} */ text) => { byId('state').textContent = text; };
+const report = (/** @type {Error} */ error) => { byId('error').textContent = error.message; };
 
-/** @type {EventSource | undefined} */
-let current;
-
-function showAnswer() {
-  const given = new URLSearchParams(location.hash.slice(1));
-  const [channel, token] = [given.get('channel'), given.get('token')];
-  current?.close();
-  byId('answer').replaceChildren();
-  if (!channel || !token) return say('');
-  say('Connecting…');
-  // `since` applies to the first request. EventSource reconnects by itself, and then continues after the last event that it got.
-  const query = new URLSearchParams({ token, since: 'all', format: 'json' });
-  const events = new EventSource(`${document.documentElement.dataset.relay}/channels/${encodeURIComponent(channel)}/events?${query}`);
-  current = events;
-  events.addEventListener('wrs.open', () => say('Streaming…'));
-  events.addEventListener('wrs.json', ({ data }) => byId('answer').append(JSON.parse(data).data));
-  events.addEventListener('wrs.close', ({ data }) => {
-    const { code } = JSON.parse(data);
-    // Lower codes mean that the server is stopping or busy.
-    if (code < 4400) return;
-    events.close();
-    say(code === STREAM_CLOSED ? 'The answer is complete.' : 'The answer has expired.');
-  });
-  events.onerror = () => say(events.readyState === EventSource.CLOSED ? 'The answer is not available.' : 'Reconnecting…');
-}
+/** @type {{ id: string, turns: Turn[] }} */
+const conversation = JSON.parse(sessionStorage.getItem('conversation') ?? 'null') ?? { id: crypto.randomUUID(), turns: [] };
+/** Answers are generated in order, so one stream at a time is enough. */
+let previous = Promise.resolve();
 
 /** @param {string} path @param {string} [body] */
 async function callBackend(path, body) {
@@ -38,14 +21,61 @@ async function callBackend(path, body) {
   return response.json();
 }
 
-const report = (/** @type {Error} */ error) => say(error.message);
+/**
+ * Streams an answer into an element.
+ * @param {Turn} turn
+ * @param {Element} answer
+ * @param {(state: string) => void} say
+ * @returns {Promise<string>} How it has ended.
+ */
+const follow = ({ channel, token }, answer, say) => new Promise((resolve) => {
+  let [newest, ending] = [0, ''];
+  // `since` applies to the first request. EventSource reconnects by itself, and then continues after the last event that it got.
+  const query = new URLSearchParams({ token, since: 'all', format: 'json' });
+  const events = new EventSource(`${document.documentElement.dataset.relay}/channels/${encodeURIComponent(channel)}/events?${query}`);
+  events.addEventListener('wrs.json', ({ data }) => {
+    const { attempt, text, end, error } = JSON.parse(JSON.parse(data).data);
+    if (end) ending = `${ENDS[end]} ${error ?? ''}`.trim();
+    // A retry replaces the partial answer. A worker that has lost its lease may still publish a few tokens.
+    if (end || attempt < newest) return;
+    if (attempt > newest) answer.replaceChildren();
+    newest = attempt;
+    answer.append(text);
+    say(attempt > 1 ? `Streaming attempt ${attempt}…` : 'Streaming…');
+  });
+  events.addEventListener('wrs.close', ({ data }) => {
+    const { code } = JSON.parse(data);
+    // Lower codes mean that the server is stopping or busy.
+    if (code < 4400) return;
+    events.close();
+    resolve(code === STREAM_CLOSED ? ending : 'The answer has expired.');
+  });
+  events.onerror = () => events.readyState === EventSource.CLOSED ? resolve('The answer is not available.') : say('Reconnecting…');
+});
+
+/** @param {Turn} turn */
+function show(turn) {
+  const view = document.importNode(/** @type {HTMLTemplateElement} */ (byId('turn')).content, true);
+  const [title, answer, state, stop] = view.querySelectorAll('h2, .answer, .state, button');
+  const say = (/** @type {string} */ text) => { state.textContent = text; };
+  title.textContent = turn.prompt;
+  stop.addEventListener('click', () => callBackend(`/tasks/${turn.task}/stop`, turn.channel).then(() => stop.remove(), report));
+  byId('conversation').prepend(view);
+  previous = previous.then(async () => {
+    say(await follow(turn, answer, say));
+    stop.remove();
+  });
+}
 
 byId('ask').onsubmit = (event) => {
   event.preventDefault();
   const prompt = /** @type {HTMLInputElement} */ (byId('prompt')).value;
-  callBackend('/answers', prompt).then((answer) => { location.hash = String(new URLSearchParams(answer)); }, report);
+  callBackend(`/conversations/${conversation.id}/answers`, prompt).then((answer) => {
+    conversation.turns.push({ prompt, ...answer });
+    sessionStorage.setItem('conversation', JSON.stringify(conversation));
+    show({ prompt, ...answer });
+  }, report);
 };
 byId('reload').onclick = () => location.reload();
 byId('crash').onclick = () => callBackend('/crash').catch(report);
-window.onhashchange = showAnswer;
-showAnswer();
+conversation.turns.forEach(show);

@@ -1,65 +1,25 @@
-"""Streams each answer into a durable, closable channel. The page reads it from wrs, so the backend keeps no state about readers."""
+"""Serves the page, and runs wrs and the agent. The page reads each answer from wrs, so the backend keeps no state about readers."""
 
 import contextlib
-import http.client
 import json
 import os
 import pathlib
-import secrets
+import re
 import signal
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-import urllib.error
-import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any
 
-from generator import generate
+import agent
+from api import API_TOKEN, PORT, RELAY
 
 HERE = pathlib.Path(__file__).parent
-PORT = int(os.environ.get("STREAM_PORT", "8000"))
-TOKEN_SECONDS = float(os.environ.get("STREAM_TOKEN_SECONDS", "0.12"))
-RELAY = f"http://127.0.0.1:{PORT + 1}"
-API_TOKEN = secrets.token_hex(32)
-RETRY_SECONDS = 60
 DOWNTIME_SECONDS = 1
 PROMPT_BYTES_MAX = 1000
 FILES = {"/": ("index.html", "text/html"), "/app.js": ("app.js", "text/javascript")}
-
-
-def post(path: str, token: str, body: str = "", key: str | None = None) -> Any:
-    """Sends a request to wrs, and retries while wrs is unavailable. With a `key`, a repeated message is stored only once."""
-    headers = {"Authorization": f"Bearer {token}"} | ({"Idempotency-Key": key} if key else {})
-    deadline = time.monotonic() + RETRY_SECONDS
-    while True:
-        try:
-            with urllib.request.urlopen(urllib.request.Request(RELAY + path, body.encode(), headers), timeout=15) as response:
-                return json.load(response)
-        except (OSError, http.client.HTTPException) as error:
-            if (isinstance(error, urllib.error.HTTPError) and error.code < 500) or time.monotonic() > deadline:
-                raise
-        time.sleep(0.1)
-
-
-def stream_answer(channel: str, token: str, prompt: str) -> None:
-    for index, text in enumerate(generate(prompt)):
-        post(f"/channels/{channel}/messages", token, text, key=f"token-{index}")
-        time.sleep(TOKEN_SECONDS)
-    post(f"/channels/{channel}/close", token)
-
-
-def start_answer(prompt: str) -> dict[str, str]:
-    """Returns the answer's channel, and a token that can only read it."""
-    # The timeout deletes old answers, and also ends the stream if this backend dies before closing it.
-    settings = {"pattern": "pub-sub", "durable": True, "closable": True, "timeout": "1h"}
-    created = post("/channels", API_TOKEN, json.dumps(settings))
-    channel, token = created["data"]["id"], created["token"]
-    reader = post(f"/channels/{channel}/tokens", token, json.dumps({"may": ["receive"]}))
-    threading.Thread(target=stream_answer, args=(channel, token, prompt), daemon=True).start()
-    return {"channel": channel, "token": reader["token"]}
 
 
 class Relay:
@@ -106,8 +66,11 @@ class Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(length)).decode(errors="replace")
         if self.headers.get("Sec-Fetch-Site", "same-origin") != "same-origin":
             return self.send_error(403)
-        if self.path == "/answers":
-            return self.respond("application/json", json.dumps(start_answer(body)))
+        if match := re.fullmatch(r"/conversations/([0-9a-f-]{36})/answers", self.path):
+            return self.respond("application/json", json.dumps(agent.ask(match[1], body)))
+        if match := re.fullmatch(r"/tasks/([0-9A-Za-z]{8}-[0-9]{1,18})/stop", self.path):
+            agent.stop(match[1], body)
+            return self.respond("application/json", "{}")
         if self.path == "/crash":
             self.relay.crash_and_restart()
             return self.respond("application/json", "{}")
@@ -130,6 +93,7 @@ def main(binary: str) -> None:
     with ThreadingHTTPServer(("127.0.0.1", PORT), Handler) as server, tempfile.TemporaryDirectory() as directory:
         Handler.relay = Relay(binary, directory)
         try:
+            agent.start()
             print(f"Open http://127.0.0.1:{PORT}/ and ask something. Press Ctrl-C to stop.", flush=True)
             server.serve_forever()
         finally:

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 TOKENS_MIN = 120
+TOKENS_BEFORE_FAILURE = 15
 CORPUS = """
 The keeper of the lighthouse writes every ship into a book before the ship is out of sight. The storm takes the light from the tower,
 and the keeper climbs the stairs with a lamp and a book. A ship that waits in the fog asks for the page where it left off. The book is
@@ -15,8 +16,12 @@ book forgets nothing. When the fog lifts, the keeper counts the boats in the har
 """
 
 
-def generate(prompt: str) -> Iterator[str]:
-    """Yields one word at a time, with the space before it. Replace this with the streaming call of your model."""
+def generate(prompt: str, attempt: int = 1) -> Iterator[str]:
+    """Yields one word at a time, with the space before it. Replace this with the streaming call of your model.
+
+    A prompt with the word "broken" always fails, and one with "flaky" fails in its first attempt.
+    """
+    fails = "broken" in prompt or ("flaky" in prompt and attempt == 1)
     words = CORPUS.split()
     followers: defaultdict[str, list[str]] = defaultdict(list)
     for word, follower in zip(words, words[1:] + words[:1], strict=True):
@@ -25,9 +30,11 @@ def generate(prompt: str) -> Iterator[str]:
     word, count = words[0], 1
     yield word
     while count < TOKENS_MIN or not word.endswith("."):
+        if fails and count == TOKENS_BEFORE_FAILURE:
+            raise ConnectionError("the model is overloaded")
         word, count = choose(followers[word]), count + 1
         yield f" {word}"
 
 
 if __name__ == "__main__":
-    print("".join(generate(" ".join(sys.argv[1:]))))
+    print("".join(generate(" ".join(sys.argv[1:]), attempt=2)))

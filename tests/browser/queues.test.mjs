@@ -36,7 +36,7 @@ describe('work queues and durable channels', { concurrency: true }, () => {
     assert.match(stdout, /\n20 of 20 tasks are done, although workers crashed \d+ times\.\nDead letter after 3 attempts \(expired\): \{"id": 0,.*\n$/);
   });
 
-  test('the token stream example survives a crash and a reload, and then ends', { skip: withoutChromium }, async (t) => {
+  test('the agent example survives a crash and a reload, and its answers are retried, stopped and given up', { skip: withoutChromium }, async (t) => {
     const child = spawn(example('token-stream/start'), { env: environment({ STREAM_PORT: String(PORT), STREAM_TOKEN_SECONDS: '0.02' }) });
     const closed = once(child, 'close');
     t.after(async () => { child.kill(); await closed; });
@@ -46,23 +46,34 @@ describe('work queues and durable channels', { concurrency: true }, () => {
 
     const page = await browser.newPage();
     page.setDefaultTimeout(PATIENCE_MS);
-    const wanted = execFileSync('python3', [example('token-stream/generator.py'), 'Why?'], { encoding: 'utf8' }).trimEnd();
-    const shown = () => Promise.all(['#answer', '#state'].map((id) => page.textContent(id)));
+    const answerTo = (prompt) => execFileSync('python3', [example('token-stream/generator.py'), prompt], { encoding: 'utf8' }).trimEnd();
+    const wanted = answerTo('Why?');
+    const ask = async (prompt) => {
+      await page.getByLabel('Prompt').fill(prompt);
+      await page.keyboard.press('Enter');
+      await page.getByRole('heading', { name: prompt }).waitFor();
+    };
+    const shown = () => Promise.all(['.answer', '.state'].map((part) => page.locator(part).first().textContent()));
     await page.goto(`http://127.0.0.1:${PORT}/`);
-    await page.getByLabel('Prompt').fill('Why?');
-    await page.keyboard.press('Enter');
-    await page.locator('#answer:not(:empty)').waitFor();
+    await ask('Why?');
+    await page.locator('.answer:not(:empty)').waitFor();
     await page.reload();
-    await page.locator('#answer:not(:empty)').waitFor();
+    await page.locator('.answer:not(:empty)').waitFor();
     const restarted = page.waitForResponse('**/crash');
     await page.getByRole('button', { name: 'Kill and restart wrs' }).dispatchEvent('click');
     assert.ok((await restarted).ok());
     await soon(shown, [wanted, 'The answer is complete.']);
     await page.reload();
     await soon(shown, [wanted, 'The answer is complete.']);
+
+    for (const prompt of ['flaky', 'broken', 'unwanted']) await ask(prompt);
+    await page.getByRole('button', { name: 'Stop' }).first().click();
+    const states = ['You have stopped the answer.', 'The answer has failed: the model is overloaded', 'The answer is complete.', 'The answer is complete.'];
+    await soon(() => page.locator('.state').allTextContents(), states);
+    assert.equal(await page.locator('.answer').nth(2).textContent(), answerTo('flaky'));
   });
 
-  test('a page adds tasks, and an operator retries and discards dead letters', { skip: withoutChromium }, async (t) => {
+  test('a page adds tasks, and an operator adds, cancels, retries and discards them', { skip: withoutChromium }, async (t) => {
     const folder = mkdtempSync(join(tmpdir(), 'wrs-queues-'));
     const node = await startNode({ WRS_DATA_DIR: folder, WRS_AUTH: 'true', WRS_AUTH_TOKEN: API_TOKEN, WRS_AUTH_RESOURCES: 'manage' });
     t.after(async () => { await node.stop(); rmSync(folder, { recursive: true }); });
@@ -79,13 +90,15 @@ describe('work queues and durable channels', { concurrency: true }, () => {
     await producer.evaluate(async (token) => {
       const connection = (await import('/wrs.js')).connect('/');
       await connection.publish('jobs:mail', 'later', { token, delay: '1h' });
+      const { group } = await connection.publish('jobs:mail', 'grouped', { token, delay: '1h', group: 'g' });
+      if (group !== 'g') throw new Error('The receipt has no group.');
       // A page of dead letters ends after the first of these.
       for (const letter of 'xy') await connection.publish('jobs:mail', letter.repeat(300000), { token });
       connection.close();
     }, token);
     for (let count = 0; count < 3; count++) {
       const { data: [{ lease }] } = await call('POST', 'jobs:mail/leases');
-      await call('POST', `jobs:mail/leases/${lease}/nack?dead=true`);
+      await call('POST', `jobs:mail/leases/${lease}/nack?dead=true`, count ? '' : JSON.stringify({ error: MARKUP }));
     }
 
     const { page, leave } = await visit(browser, node.origin, '/', { allowed: /status of 401/ });
@@ -95,26 +108,38 @@ describe('work queues and durable channels', { concurrency: true }, () => {
     await page.locator('#tabs').getByRole('link', { name: 'Channels' }).click();
     await soon(() => page.locator('td[data-title="Features"] .badge').allTextContents(), ['durable', '3 dead', 'history', 'durable']);
     await page.getByRole('link', { name: 'jobs:mail' }).click();
-    const counts = () => Promise.all(['Ready', 'Delayed', 'Leased', 'Dead'].map((term) => page.locator(`dt:text-is("${term}") + dd`).textContent()));
+    const counts = () => page.locator('.states .count').allTextContents();
+    const select = (state) => page.getByRole('group', { name: 'State' }).getByRole('button', { name: state }).click();
     const firstTask = () => page.locator('td[data-title="Task"]').first().textContent();
     const change = async (button, action) => {
       await page.getByRole('button', { name: button }).first().click();
       await page.getByRole('dialog').getByRole('button', { name: action }).click();
       await page.getByRole('dialog').waitFor({ state: 'detached' });
     };
-    await soon(counts, ['0', '1', '0', '3']);
-    assert.equal(await firstTask(), `${MARKUP}welcomefrom ${MARKUP}`);
+    await page.getByRole('button', { name: 'Add a task' }).click();
+    await page.getByLabel('Data').fill('added');
+    await page.getByLabel('Group').fill('g');
+    await page.keyboard.press('Enter');
+    await soon(counts, ['0', '2', '1', '0', '3']);
+    await select('Blocked');
+    await soon(firstTask, 'added');
+    await change(/^Cancel task/, 'Delete');
+    await select('Delayed');
+    await change('Cancel all', 'Delete');
+    await soon(counts, ['0', '0', '0', '0', '3']);
+    await select('Dead');
+    await soon(firstTask, `${MARKUP}welcomefrom ${MARKUP}${MARKUP}`);
     assert.equal(await page.locator('#view img, #view b').count(), 0);
     await page.setViewportSize({ width: 360, height: 740 });
     assert.ok(await noSidewaysScroll(page));
     await change(/^Retry task/, 'Retry');
-    await soon(counts, ['1', '1', '0', '2']);
+    await soon(counts, ['1', '0', '0', '0', '2']);
     await soon(firstTask, `${'x'.repeat(300)}…`);
     await page.getByRole('button', { name: 'Next' }).click();
     await soon(firstTask, `${'y'.repeat(300)}…`);
     await change('Discard all', 'Discard');
     await page.getByText('There are no dead letters.').waitFor();
-    await soon(counts, ['1', '1', '0', '0']);
+    await soon(counts, ['1', '0', '0', '0', '0']);
     await leave();
   });
 });
