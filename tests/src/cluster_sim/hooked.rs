@@ -110,10 +110,11 @@ impl Kept {
 impl State {
     /// A shard calls a URL.
     pub(super) fn url_called(&mut self, (slot, shard): (usize, usize), call: CallId, request: &UrlRequest) {
-        let called = match (&self.backend, &mut self.kept) {
-            (Some(backend), _) => Ok(backend.called(&mut self.random, request)),
-            (None, Some(kept)) => kept.called(request),
-            (None, None) => Err("a URL is called".to_owned()),
+        let called = match (&self.backend, &mut self.kept, &mut self.endpoint) {
+            (Some(backend), ..) => Ok(backend.called(&mut self.random, request)),
+            (None, Some(kept), _) => kept.called(request),
+            (None, None, Some(endpoint)) => endpoint.on_request(request),
+            (None, None, None) => Err("a URL is called".to_owned()),
         };
         match called {
             Ok(Some((delay, outcome))) => {

@@ -36,6 +36,7 @@ pub mod backend;
 pub mod closing;
 pub mod crossing;
 pub mod durable;
+mod endpoint;
 pub mod event_reader;
 mod finish;
 pub mod flow;

@@ -18,6 +18,7 @@ use wrs_core::wire::backlog::{Backlog, Held};
 
 use super::attendance::Attendance;
 use super::backend::Backend;
+use super::endpoint::Endpoint;
 use super::kept::Kept;
 use super::model::Model;
 use super::net::{Chunk, End, Sock, Wire};
@@ -347,6 +348,8 @@ pub struct State {
     pub kept: Option<Box<Kept>>,
     /// The backend of a run about rights.
     pub backend: Option<Backend>,
+    /// The URL of the run's work queue, if that has a webhook.
+    pub(super) endpoint: Option<Endpoint>,
     /// A presence channel whose clients come and go, in runs that are about that.
     pub present: Option<Box<Present>>,
     /// The users of a run about presence on channels of the catalogue.

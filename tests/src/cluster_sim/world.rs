@@ -106,6 +106,7 @@ impl World {
                 bandwidth: None,
                 kept: None,
                 backend: None,
+                endpoint: None,
                 present: None,
                 attendance: None,
                 recorded: Default::default(),

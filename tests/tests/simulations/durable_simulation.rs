@@ -20,6 +20,11 @@ fn nothing_confirmed_is_lost_or_duplicated() {
 }
 
 #[test]
+fn pushed_tasks_all_arrive_in_the_order_of_their_groups() {
+    replay::side_by_side(&replay::seeds(0..2, 0..30), durable::pushed::run);
+}
+
+#[test]
 fn saturated_links_evict_no_node_and_depose_no_leader() {
     replay::side_by_side(&replay::seeds(0..2, 0..10), |seed| {
         let is_durable = seed % 2 == 0;

@@ -8,10 +8,12 @@
 //! | `publishers`, `readers`, `workers` | the clients |
 //! | `connection`, `context`, `driver` | their sockets, their shared state, and the loop that polls them |
 //! | `updates` | a history whose settings change |
+//! | `setup` | the cluster of a seed |
 //! | `faults` | what goes wrong |
 //! | `finish` | the checks on the healed cluster |
 //! | `feeds` | a run of its own, about feeds |
 //! | `narrow` | a run of its own, with saturated links |
+//! | `pushed` | a run of its own, in which a webhook is the worker of a queue with groups |
 
 /// Returns the formatted message as an error unless the condition holds.
 macro_rules! ensure {
@@ -31,15 +33,15 @@ mod finish;
 mod ledger;
 pub mod narrow;
 mod publishers;
+pub mod pushed;
 mod readers;
+mod setup;
 mod tasks;
 mod updates;
 mod workers;
 
 use serde_json::{Value, json};
-use wrs_core::config::{Config, Options};
 
-use super::plan::{Aim, Forming, Nemesis, Plan, pick};
 use super::world::World;
 use crate::sim::{MILLI, Random, SECOND};
 use context::{Channel, Context, Kind, SHORT_SIZE};
@@ -47,6 +49,7 @@ use driver::Driver;
 use faults::Fault;
 use publishers::{Post, SocketPublisher};
 use readers::Subscriber;
+use setup::{SNAPSHOT_LENGTH, plan};
 use updates::Updated;
 use workers::SocketWorker;
 
@@ -54,7 +57,6 @@ const ROUNDS: u64 = 4;
 /// The number of clients that arrive within a few milliseconds of a fault.
 const RACERS: u64 = 10;
 const SUBSCRIBERS_PER_HISTORY: usize = 2;
-const SNAPSHOT_LENGTH: u64 = 4;
 
 /// What a run has covered.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -160,19 +162,6 @@ fn round(
     faults::heal(&mut driver.cx.world);
     driver.check_recovery()?;
     Ok(temporary)
-}
-
-fn plan(seed: u64, root: &Random) -> Plan {
-    let random = &mut root.branch(7);
-    let aim = Aim { lag_us: pick(random, &[0, 0, 4_000]), harsh: true, ..Aim::default() };
-    let mut plan = Plan::of(seed, aim, &mut root.branch(1));
-    (plan.nodes, plan.slots) = pick(random, &[(3, 3), (3, 3), (3, 3), (4, 4), (3, 4), (2, 3), (1, 1)]);
-    plan.shards = (0..plan.slots).map(|_| pick(random, &[1, 2, 3])).collect();
-    plan.drift_ppm = (0..plan.slots).map(|_| random.below(20_001) as i32 - 10_000).collect();
-    (plan.memory, plan.forming, plan.options) = (false, Forming::Seeds, Some(Options::default()));
-    plan.nemesis = Nemesis { crash: 1, partition: 2, cut: 4, stall: 1, newcomer: 3, ..Nemesis::default() };
-    plan.config = Config { channels_max: 1_000, snapshot_length: SNAPSHOT_LENGTH as _, ..plan.config };
-    plan
 }
 
 fn play(driver: &mut Driver) -> Result<Report, String> {

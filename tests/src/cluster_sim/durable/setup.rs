@@ -1,0 +1,21 @@
+//! The cluster of a seed.
+
+use wrs_core::config::{Config, Options};
+
+use crate::cluster_sim::plan::{Aim, Forming, Nemesis, Plan, pick};
+use crate::sim::Random;
+
+pub(super) const SNAPSHOT_LENGTH: u64 = 4;
+
+pub(super) fn plan(seed: u64, root: &Random) -> Plan {
+    let random = &mut root.branch(7);
+    let aim = Aim { lag_us: pick(random, &[0, 0, 4_000]), harsh: true, ..Aim::default() };
+    let mut plan = Plan::of(seed, aim, &mut root.branch(1));
+    (plan.nodes, plan.slots) = pick(random, &[(3, 3), (3, 3), (3, 3), (4, 4), (3, 4), (2, 3), (1, 1)]);
+    plan.shards = (0..plan.slots).map(|_| pick(random, &[1, 2, 3])).collect();
+    plan.drift_ppm = (0..plan.slots).map(|_| random.below(20_001) as i32 - 10_000).collect();
+    (plan.memory, plan.forming, plan.options) = (false, Forming::Seeds, Some(Options::default()));
+    plan.nemesis = Nemesis { crash: 1, partition: 2, cut: 4, stall: 1, newcomer: 3, ..Nemesis::default() };
+    plan.config = Config { channels_max: 1_000, snapshot_length: SNAPSHOT_LENGTH as _, ..plan.config };
+    plan
+}

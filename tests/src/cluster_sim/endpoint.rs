@@ -1,0 +1,51 @@
+//! A URL that a work queue pushes its tasks to.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use wrs_core::host::{UrlAnswer, UrlRequest};
+
+use crate::sim::{MILLI, Random};
+
+pub(super) const GROUPS: u64 = 3;
+
+/// A response, and how long it takes. `None` stands for one that never comes.
+type Reaction = Option<(u64, Result<UrlAnswer, String>)>;
+
+/// The webhook's endpoint. Task `n` is in group `n % GROUPS`, and every tenth is refused for good.
+pub(super) struct Endpoint {
+    random: Random,
+    pub(super) is_reliable: bool,
+    /// The tasks that it has accepted or refused for good.
+    pub(super) settled: BTreeSet<u64>,
+}
+
+impl Endpoint {
+    pub(super) fn new(random: Random) -> Self {
+        Endpoint { random, is_reliable: false, settled: BTreeSet::new() }
+    }
+
+    pub(super) fn on_request(&mut self, request: &UrlRequest) -> Result<Reaction, String> {
+        let respond = |status, body: &[u8]| Ok(UrlAnswer { status, retry_after: None, body: body.to_vec() });
+        if let Some((_, rest)) = String::from_utf8_lossy(&request.bytes[0]).split_once("challenge=") {
+            return Ok(Some((MILLI, respond(200, rest.split(' ').next().unwrap_or_default().as_bytes()))));
+        }
+        let body: Value = serde_json::from_slice(&request.bytes[1]).map_err(|error| error.to_string())?;
+        let task: u64 =
+            body["data"]["data"].as_str().and_then(|it| it.parse().ok()).ok_or(format!("{body} is no task"))?;
+        if let Some(earlier) = task.checked_sub(GROUPS).filter(|earlier| !self.settled.contains(earlier)) {
+            return Err(format!("task {task} overtakes task {earlier} of its group"));
+        }
+        let delay = self.random.below(900 * MILLI);
+        let response = match if self.is_reliable { u64::MAX } else { self.random.below(20) } {
+            0 => return Ok(None),
+            1 => Err("cannot connect".to_owned()),
+            2 | 3 => respond(500, b""),
+            _ => {
+                self.settled.insert(task);
+                if task % 10 == 9 { respond(422, UrlAnswer::DEAD) } else { respond(204, b"") }
+            }
+        };
+        Ok(Some((delay, response)))
+    }
+}
