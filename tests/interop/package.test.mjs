@@ -12,7 +12,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import { jwtVerify } from 'jose';
 import { Webhook } from 'standardwebhooks';
-import { Nack, Relay, SignatureError, signToken, verifyAuthorize, verifyWebhook } from '../../clients/js/backend/index.js';
+import { Nack, Relay, Release, SignatureError, signToken, verifyAuthorize, verifyTask, verifyWebhook } from '../../clients/js/backend/index.js';
 
 const { RELAY_PORT, RELAY_TOKEN, RELAY_SECRET } = process.env;
 const PATIENCE_MS = 60000;
@@ -171,7 +171,35 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
       if (data === 'broken' || attempt === 1) throw new Error('é'.repeat(2000));
     }, { concurrency: 2 }, () => until(() => state(jobs, 'ready', 'delayed', 'leased', 'dead'), [0, 0, 0, 2]));
     assert.deepEqual([await leased, attempts.sort()], [[2], ['broken 1', 'broken 2', 'flaky 1', 'flaky 2', 'hopeless 1', 'pair 1', 'pair 1']]);
-    assert.deepEqual((await get(jobs, '/dead')).map(({ data, reason }) => [data, reason]), [['broken', 'nack'], ['hopeless', 'nack']]);
+    assert.deepEqual((await get(jobs, '/dead')).map(({ error }) => error), [`Error: ${'é'.repeat(508)}`, 'no such user']);
+  });
+
+  test('a released task keeps its attempt and its place in the group', async () => {
+    const [jobs, attempts] = [unique('jobs'), []];
+    for (const data of ['first', 'second']) await relay.publish(jobs, data, { group: 'acme' });
+    await working(jobs, ({ group, data, attempt }) => {
+      if (attempts.push(`${group} ${data} ${attempt}`) === 1) throw new Release({ delay: 0.1 });
+    }, { concurrency: 2 }, () => until(() => attempts, ['acme first 1', 'acme first 1', 'acme second 1']));
+  });
+
+  test('a cancel reaches the handler', async () => {
+    const jobs = unique('jobs');
+    const receipt = await relay.publish(jobs, 'slow');
+    let signal;
+    await working(jobs, async ({ cursor, cancelled }) => {
+      signal = cancelled;
+      await Promise.all([once(cancelled, 'abort'), relay.cancel(jobs, cursor)]);
+    }, { lease: 1 }, () => until(() => signal?.aborted, true));
+    assert.deepEqual(await state(jobs, 'ready', 'delayed', 'leased', 'dead'), [0, 0, 0, 0]);
+    assert.equal(await relay.cancel(jobs, receipt.cursor), false);
+  });
+
+  test('a pushed task is verified', async (t) => {
+    const [jobs, [url, next]] = [unique('jobs'), await endpoint(t)];
+    const { cursor } = await relay.publish(jobs, { a: 1 }, { group: 'acme' });
+    const { secret } = await relay.request('POST', `/channels/${jobs}/hooks`, { url, verify: false });
+    const task = verifyTask(secret, ...await next());
+    assert.deepEqual([task.cursor, task.json(), task.group, task.attempt], [cursor, { a: 1 }, 'acme', 1]);
   });
 
   test('a worker extends its lease, and finishes its task after SIGTERM', async (t) => {

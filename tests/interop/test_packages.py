@@ -25,7 +25,15 @@ from processes import PATIENCE, Process, eventually
 from standardwebhooks import Webhook
 from test_docs import Line
 from websockets.sync.client import connect
-from wrs_client import AsyncRelay, Nack, Relay, RelayError, SignatureError, sign_token
+from wrs_client import (
+    AsyncRelay,
+    Nack,
+    Relay,
+    RelayError,
+    Release,
+    SignatureError,
+    sign_token,
+)
 
 NAMESPACES = {
     "room": {"pattern": "pub-sub", "history": True, "closable": True},
@@ -250,12 +258,46 @@ def test_a_worker_acks_nacks_and_keeps_to_its_concurrency(relay):
         elif task.data == "hopeless":
             raise Nack("no such user", dead=True)
         elif task.data == "broken" or task.attempt == 1:
-            raise ValueError("é" * 2000)
+            raise ValueError("x" + "é" * 2000)
 
     with working(relay, jobs, handle, concurrency=2):
         until(lambda: state(relay, jobs, "ready", "delayed", "leased", "dead"), [0, 0, 0, 2])
     assert sorted(attempts) == [("broken", 1), ("broken", 2), ("flaky", 1), ("flaky", 2), ("hopeless", 1), ("pair", 1), ("pair", 1)]
-    assert [(letter["data"], letter["reason"]) for letter in dead_letters(relay, jobs)] == [("broken", "nack"), ("hopeless", "nack")]
+    assert [letter["error"] for letter in dead_letters(relay, jobs)] == ["ValueError: x" + "é" * 505, "no such user"]
+
+
+def test_a_released_task_keeps_its_attempt_and_its_place_in_the_group(relay):
+    jobs, attempts = unique("jobs"), []
+    for data in ("first", "second"):
+        relay.publish(jobs, data, group="acme")
+
+    def handle(task):
+        attempts.append((task.group, task.data, task.attempt))
+        if len(attempts) == 1:
+            raise Release(delay=0.1)
+
+    with working(relay, jobs, handle, concurrency=2):
+        until(lambda: attempts, [("acme", "first", 1), ("acme", "first", 1), ("acme", "second", 1)])
+
+
+def test_a_cancel_reaches_the_handler(relay):
+    jobs, seen = unique("jobs"), []
+    relay.publish(jobs, "slow")
+
+    def handle(task):
+        seen.extend([relay.cancel(jobs, task.cursor), relay.cancel(jobs, task.cursor), task.cancelled.wait(PATIENCE)])
+
+    with working(relay, jobs, handle, lease=1):
+        until(lambda: seen, [True, False, True])
+    assert state(relay, jobs, "ready", "delayed", "leased", "dead") == [0, 0, 0, 0]
+
+
+def test_a_pushed_task_is_verified(relay, endpoint):
+    jobs, (address, received) = unique("jobs"), endpoint
+    receipt = relay.publish(jobs, {"a": 1}, group="acme")
+    secret = relay.request("POST", f"/channels/{jobs}/hooks", {"url": address, "verify": False})["secret"]
+    task = wrs_client.verify_task(secret, *received.get(timeout=PATIENCE))
+    assert (task.cursor, task.json(), task.group, task.attempt) == (receipt.cursor, {"a": 1}, "acme", 1)
 
 
 def test_a_worker_extends_its_lease_and_finishes_its_task_after_sigterm(relay, port, stack, tmp_path):

@@ -21,5 +21,5 @@ export function parseEvent({ type, data, cursor, time, user = null, name = null,
 
 /** @param {any} message @param {AbortSignal} cancelled @returns {Task} */
 export function parseTask(message, cancelled) {
-  return { ...parseEvent(message), attempt: message.attempt, cancelled };
+  return { ...parseEvent(message), attempt: message.attempt, group: message.group ?? null, cancelled };
 }

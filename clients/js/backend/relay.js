@@ -1,7 +1,7 @@
 // The client. types.d.ts documents its methods.
 import { randomUUID } from 'node:crypto';
 import { Feed, follow, loadOccupancy } from './follow.js';
-import { Http, RelayError, channelPath, duration } from './http.js';
+import { Http, RelayError, channelPath, duration, warn } from './http.js';
 import { Worker, untilSignal } from './worker.js';
 
 /** @import { FollowOptions, PublishOptions, Task, WorkOptions } from './types.js' */
@@ -22,12 +22,13 @@ export class Relay {
   }
 
   /** @param {string} channel @param {unknown} data @param {PublishOptions} options */
-  async publish(channel, data, { name, user, key = randomUUID(), delay } = {}) {
-    const message = { channels: [channel], name, user, key, delay: duration(delay), ...payload(data) };
+  async publish(channel, data, { name, user, key = randomUUID(), delay, group } = {}) {
+    const message = { channels: [channel], name, user, key, delay: duration(delay), group, ...payload(data) };
     return this.#http.retry(async () => {
       const response = await this.#http.send('POST', '/messages', { messages: [message] });
       const [result] = response.data;
       if (response.failed) throw new RelayError(response.message, result.status, result.code, result.retryAfter);
+      if (group && result.group !== group) warn(`${channel} has ignored the group. It is not a work queue, or the server has no groups.`);
       return { cursor: result.cursor ?? null, clients: result.clients ?? 0 };
     });
   }
@@ -67,6 +68,17 @@ export class Relay {
   work(queue, handler, { concurrency = 1, lease = 30, stop } = {}) {
     const run = (/** @type {AbortSignal} */ signal) => new Worker(this.#http, queue, handler, lease).run(concurrency, signal);
     return stop ? run(stop) : untilSignal(run);
+  }
+
+  /** @param {string} queue @param {string} cursor */
+  async cancel(queue, cursor) {
+    try {
+      await this.#http.request('POST', channelPath(queue, 'tasks', cursor, 'cancel'));
+      return true;
+    } catch (error) {
+      if (error instanceof RelayError && error.code === 'no-task') return false;
+      throw error;
+    }
   }
 
   /** @param {string} method @param {string} path @param {unknown} [body] */

@@ -1,6 +1,6 @@
 // Signs tokens for users, and verifies the requests that wrs sends to a backend.
 import { createHmac, timingSafeEqual } from 'node:crypto';
-import { createEvent, parseEvent } from './events.js';
+import { createEvent, parseEvent, parseTask } from './events.js';
 
 /** @import { AuthorizeRequest, SignedRequest, TokenOptions } from './types.js' */
 
@@ -51,6 +51,11 @@ export function verifyWebhook(...request) {
   const { type, data } = verified(request, ['message', 'messages', 'gap', 'closed']);
   if (type === 'gap' || type === 'closed') return [createEvent(type, { cursor: data.cursor, lost: data.lost ?? null })];
   return [data].flat().map(parseEvent);
+}
+
+/** @param {SignedRequest} request */
+export function verifyTask(...request) {
+  return parseTask(verified(request, ['task']).data, new AbortController().signal);
 }
 
 /** @param {SignedRequest} request @returns {AuthorizeRequest} */

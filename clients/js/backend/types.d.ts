@@ -30,6 +30,7 @@ export interface Event {
 /** One attempt at a task of a work queue. `cursor` is the same in every attempt. */
 export interface Task extends Event {
   attempt: number;
+  group: string | null;
   /** Aborted when the worker has lost the task. The handler should return, and its result is ignored. */
   cancelled: AbortSignal;
 }
@@ -57,6 +58,8 @@ export interface PublishOptions {
   key?: string;
   /** How long a task waits before it is ready. */
   delay?: number;
+  /** Tasks of one group run in order. */
+  group?: string;
 }
 
 export interface FollowOptions {
@@ -95,6 +98,8 @@ export class Relay {
   recheck(filter: { user?: string; channel?: string }): Promise<{ checked: number; ended: number }>;
   /** Calls `handler` for each task, which is acknowledged unless it throws. Resolves once the worker has stopped and all handlers have ended. */
   work(queue: string, handler: (task: Task) => unknown, options?: WorkOptions): Promise<void>;
+  /** Deletes a task, and cancels its handler at the next extension of its lease. False if the task was already gone. */
+  cancel(queue: string, cursor: string): Promise<boolean>;
   /** Calls any JSON route, and returns the response's body. After an unknown outcome, only GET and PUT are retried. */
   request(method: string, path: string, body?: unknown): Promise<any>;
 }
@@ -114,6 +119,11 @@ export class RelayError extends Error {
 /** Throw it in a handler to fail the attempt. `delay` replaces the backoff, and `dead` makes the task a dead letter. */
 export class Nack extends Error {
   constructor(error?: string, options?: { delay?: number; dead?: boolean });
+}
+
+/** Throw it in a handler to give the task back without using an attempt. */
+export class Release extends Error {
+  constructor(options?: { delay?: number });
 }
 
 /** The request is not from wrs, is too old, or is of another type than expected. */
@@ -148,5 +158,7 @@ export function signToken(secret: string, user: string, options?: TokenOptions):
 export function verifySignature(...request: SignedRequest): void;
 /** Verifies a request of a webhook in the JSON format, and returns its events. */
 export function verifyWebhook(...request: SignedRequest): Event[];
+/** Verifies a request of a work queue's webhook, and returns its task. */
+export function verifyTask(...request: SignedRequest): Task;
 /** Verifies a request for a user's rights. */
 export function verifyAuthorize(...request: SignedRequest): AuthorizeRequest;

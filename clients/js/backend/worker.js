@@ -1,4 +1,5 @@
 // Leases tasks, extends the leases while their handlers run, and reports the results.
+import { inspect } from 'node:util';
 import { parseTask } from './events.js';
 import { Backoff, channelPath, duration, sleep, temporary, warn } from './http.js';
 
@@ -9,6 +10,7 @@ import { Backoff, channelPath, duration, sleep, temporary, warn } from './http.j
 const WAIT = '2s';
 const LEASES_MAX = 1000;
 const EXTENSIONS_PER_LEASE = 3;
+const ERROR_BYTES_MAX = 1024;
 const SIGNALS = ['SIGINT', 'SIGTERM'];
 
 export class Nack extends Error {
@@ -21,6 +23,19 @@ export class Nack extends Error {
     this.dead = dead;
   }
 }
+
+export class Release extends Error {
+  name = 'Release';
+
+  /** @param {{ delay?: number }} options */
+  constructor({ delay } = {}) {
+    super();
+    this.delay = delay;
+  }
+}
+
+/** Leaves out a character that the limit would cut. @param {string} text */
+const errorText = (text) => new TextDecoder().decode(Buffer.from(text).subarray(0, ERROR_BYTES_MAX), { stream: true }) || undefined;
 
 /** Turns the first SIGINT or SIGTERM into a request to stop. The second one ends the process. @param {(stop: AbortSignal) => Promise<void>} run */
 export async function untilSignal(run) {
@@ -99,9 +114,10 @@ export class Worker {
       await this.#handler(task);
       return ['ack', {}];
     } catch (error) {
-      if (error instanceof Nack) return ['nack', { delay: duration(error.delay), dead: error.dead }];
+      if (error instanceof Release) return ['release', { delay: duration(error.delay) }];
+      if (error instanceof Nack) return ['nack', { delay: duration(error.delay), dead: error.dead, error: errorText(error.message) }];
       if (!task.cancelled.aborted) warn(`Task ${task.cursor} failed in attempt ${task.attempt}.`, error);
-      return ['nack', {}];
+      return ['nack', { error: errorText(error instanceof Error ? String(error) : inspect(error)) }];
     }
   }
 

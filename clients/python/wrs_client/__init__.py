@@ -11,9 +11,10 @@ from ._signing import (
     sign_token,
     verify_authorize,
     verify_signature,
+    verify_task,
     verify_webhook,
 )
-from ._worker import Nack
+from ._worker import Nack, Release
 
 __all__ = [
     "AsyncFeed",
@@ -26,11 +27,13 @@ __all__ = [
     "Receipt",
     "Relay",
     "RelayError",
+    "Release",
     "SignatureError",
     "Source",
     "Task",
     "sign_token",
     "verify_authorize",
     "verify_signature",
+    "verify_task",
     "verify_webhook",
 ]

@@ -102,6 +102,7 @@ class Relay:
     create_feed = _blocking(AsyncRelay.create_feed)
     occupancy = _blocking(AsyncRelay.occupancy)
     recheck = _blocking(AsyncRelay.recheck)
+    cancel = _blocking(AsyncRelay.cancel)
     request = _blocking(AsyncRelay.request)
 
     def follow(self, channel: str, *, since: str = "now") -> Generator[Event, None, None]:

@@ -50,6 +50,7 @@ class Task(Event):
     """One attempt at a task of a work queue. `cursor` is the same in every attempt."""
 
     attempt: int
+    group: str | None = None
     cancelled: threading.Event = field(default_factory=threading.Event, repr=False, compare=False)
     """Set when the worker has lost the task. The handler should return, and its result is ignored."""
 
@@ -59,7 +60,7 @@ def parse_event(message: dict[str, Any]) -> Event:
 
 
 def parse_task(message: dict[str, Any]) -> Task:
-    return Task(**_fields(message), attempt=message["attempt"])
+    return Task(**_fields(message), attempt=message["attempt"], group=message.get("group"))
 
 
 def _fields(message: dict[str, Any]) -> dict[str, Any]:

@@ -9,7 +9,7 @@ from typing import Any
 
 from ._events import Event, Occupancy, Task
 from ._follow import AsyncFeed, follow, load_occupancy
-from ._http import Http, RelayError, channel_path, duration, present
+from ._http import Http, RelayError, channel_path, duration, log, present
 from ._worker import Stop, Worker, signals
 
 
@@ -46,12 +46,13 @@ class AsyncRelay:
         user: str | None = None,
         key: str | None = None,
         delay: float | None = None,
+        group: str | None = None,
     ) -> Receipt:
         """Publishes a message or adds a task: `str` as text, `bytes` as binary, and anything else as JSON.
 
         All attempts have the same idempotency `key`, so a history or a queue stores the message once.
         """
-        message = {"channels": [channel], "name": name, "user": user, "key": key or uuid.uuid4().hex, "delay": duration(delay)}
+        message = {"channels": [channel], "name": name, "user": user, "key": key or uuid.uuid4().hex, "delay": duration(delay), "group": group}
         if isinstance(data, bytes | bytearray | memoryview):
             message |= {"type": "binary", "data": base64.b64encode(data).decode()}
         else:
@@ -62,6 +63,8 @@ class AsyncRelay:
             [result] = response["data"]
             if response["failed"]:
                 raise RelayError(response["message"], result["status"], result.get("code"), result.get("retryAfter", 0))
+            if group is not None and result.get("group") != group:
+                log.warning("%s has ignored the group. It is not a work queue, or the server has no groups.", channel)
             return Receipt(result.get("cursor"), result.get("clients", 0))
 
         return await self._http.retry(attempt)
@@ -109,6 +112,16 @@ class AsyncRelay:
         """
         with signals.unless(stop) as stopping:
             await Worker(self._http, queue, handler, lease).run(concurrency, stopping)
+
+    async def cancel(self, queue: str, cursor: str) -> bool:
+        """Deletes a task, and cancels its handler at the next extension of its lease. Returns false if the task was already gone."""
+        try:
+            await self._http.request("POST", channel_path(queue, "tasks", cursor, "cancel"))
+        except RelayError as error:
+            if error.code != "no-task":
+                raise
+            return False
+        return True
 
     async def request(self, method: str, path: str, body: Any = None) -> Any:
         """Calls any JSON route, and returns the response's body. After an unknown outcome, only GET and PUT are retried."""

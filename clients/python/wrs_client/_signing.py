@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from ._events import Event, parse_event
+from ._events import Event, Task, parse_event, parse_task
 from ._http import present
 
 CLOCK_TOLERANCE_SECONDS = 300
@@ -94,6 +94,12 @@ def verify_webhook(secret: str, headers: Headers, body: bytes) -> list[Event]:
     if kind in ("gap", "closed"):
         return [Event(kind=kind, cursor=data["cursor"], lost=data.get("lost"))]
     return [parse_event(message) for message in (data if kind == "messages" else [data])]
+
+
+def verify_task(secret: str, headers: Headers, body: bytes) -> Task:
+    """Verifies a request of a work queue's webhook, and returns its task."""
+    _, data = _verified(secret, headers, body, "task")
+    return parse_task(data)
 
 
 def verify_authorize(secret: str, headers: Headers, body: bytes) -> AuthorizeRequest:

@@ -14,6 +14,7 @@ from ._http import Backoff, Http, RelayError, channel_path, duration, log, prese
 WAIT = "2s"
 LEASES_MAX = 1000
 EXTENSIONS_PER_LEASE = 3
+ERROR_BYTES_MAX = 1024
 
 
 class Nack(Exception):
@@ -23,6 +24,18 @@ class Nack(Exception):
         super().__init__(error)
         self.delay = delay
         self.dead = dead
+
+
+class Release(Exception):
+    """Raise it in a handler to give the task back without using an attempt."""
+
+    def __init__(self, *, delay: float | None = None) -> None:
+        super().__init__()
+        self.delay = delay
+
+
+def _error_text(text: str) -> str | None:
+    return text.encode(errors="replace")[:ERROR_BYTES_MAX].decode(errors="ignore") or None
 
 
 class Stop(Protocol):
@@ -135,11 +148,13 @@ class Worker:
         """Returns the request that ends the attempt, and its options."""
         try:
             await self._handler(task)
+        except Release as release:
+            return "release", {"delay": duration(release.delay)}
         except Nack as nack:
-            return "nack", {"delay": duration(nack.delay), "dead": nack.dead}
-        except Exception:  # noqa: BLE001
+            return "nack", {"delay": duration(nack.delay), "dead": nack.dead, "error": _error_text(str(nack))}
+        except Exception as error:  # noqa: BLE001
             log.exception("Task %s failed in attempt %d.", task.cursor, task.attempt)
-            return "nack", {}
+            return "nack", {"error": _error_text(f"{type(error).__name__}: {error}")}
         return "ack", {}
 
     async def _extend(self, task: Task, lease: str) -> None:
