@@ -24,14 +24,13 @@ use crate::base::cursor::{Cursor, Since};
 use crate::base::id::ChannelId;
 use crate::codec::end::is_end;
 use crate::codec::frame;
-use crate::codec::source::Source;
 use crate::effect::Effect;
 use crate::model::catalogue::Command;
 use crate::peer_message::{HookState, Mail, MarkAt, Page, REASON_BYTES_MAX, Ticket, Wanted};
 use crate::telemetry::metrics::{Counter, Gauge};
 use crate::webhook::{
     Ahead, Answered, BodyFormat, CALL_TIMEOUT, CallId, Contents, Delivery, Hook, HookChange, HookId, Mark, Parcel,
-    Step, UrlAnswer, UrlRequest, put_closed, put_gap, put_messages, raw_content_type, retry_after,
+    Step, UrlAnswer, UrlRequest, put_closed, put_gap, put_messages, retry_after,
 };
 
 /// The pause before a webhook is checked again that found no free request or no lease, or that the cluster failed to end.
@@ -89,14 +88,8 @@ fn build_request(hook: &Hook, name: String, parcel: &Parcel, page: &Page, millis
         (None, Contents::Gap(lost)) => put_gap(parcel.end, lost, millis),
     };
     let mut request = hook.signed_request(name, body, millis);
-    if let Some(([_, name, source], opcode, payload)) = raw {
-        let source = Source::decode(source);
-        if source.is_some() || name.starts_with(b"wrs.feed.") {
-            let name = std::str::from_utf8(name).ok().filter(|name| !name.is_empty());
-            name.into_iter().for_each(|name| request.set_header("WRS-Name", name));
-            source.into_iter().for_each(|source| request.set_header("WRS-Source", source.channel));
-        }
-        request.set_header("Content-Type", raw_content_type(opcode, payload));
+    if let Some((annotations, opcode, payload)) = raw {
+        request.describe_raw_body(annotations, opcode, payload);
         request.set_header("WRS-Cursor", &parcel.end.to_string());
     }
     Some(hook.options.apply_to(request))

@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::UrlRequest;
 use crate::base::cursor::Cursor;
 use crate::base::time::rfc_3339;
 use crate::codec::frame::OpCode;
 use crate::codec::object;
+use crate::codec::source::Source;
 
 /// Writes messages, each as a poll shows it: those behind `before`, by run, each with the time at which it came, in milliseconds since
 /// 1970. `as_list`: as a list, also if there is one alone.
@@ -50,8 +52,21 @@ pub(crate) fn put_closed(end: Cursor, time: u64) -> BytesMut {
     out
 }
 
+impl UrlRequest {
+    /// Sets the headers for a message that is sent as it is. A feed's record also gets its name and source.
+    pub(crate) fn describe_raw_body(&mut self, [_, name, source]: [&[u8]; 3], opcode: OpCode, payload: &[u8]) {
+        let source = Source::decode(source);
+        if source.is_some() || name.starts_with(b"wrs.feed.") {
+            let name = std::str::from_utf8(name).ok().filter(|name| !name.is_empty());
+            name.into_iter().for_each(|name| self.set_header("WRS-Name", name));
+            source.into_iter().for_each(|source| self.set_header("WRS-Source", source.channel));
+        }
+        self.set_header("Content-Type", raw_content_type(opcode, payload));
+    }
+}
+
 /// The media type of a message that is sent as it is. Receivers such as Slack parse a body only if it is declared as JSON.
-pub(crate) fn raw_content_type(opcode: OpCode, payload: &[u8]) -> &'static str {
+fn raw_content_type(opcode: OpCode, payload: &[u8]) -> &'static str {
     let is_json = || {
         matches!(payload.trim_ascii_start().first(), Some(b'{' | b'['))
             && serde_json::from_slice::<serde::de::IgnoredAny>(payload).is_ok()

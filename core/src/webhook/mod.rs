@@ -51,7 +51,6 @@ use crate::base::cursor::{Cursor, Edition};
 pub use address::is_public;
 pub use agreed::Unchanged;
 pub(crate) use agreed::{HookChange, Hooks};
-pub(crate) use body::raw_content_type;
 pub(crate) use body::{put_closed, put_head};
 pub use body::{put_gap, put_messages};
 pub use delivery::{Ahead, Answered, Delivery, LastTry, Step};

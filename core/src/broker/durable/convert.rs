@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use wrs_storage::protocol::{
-    self as stored, Append, Blob, ChannelKey, Kind, Message, Operation, QueueOptions, Quota, Settings, Start,
+    self as stored, Append, Blob, ChannelKey, GroupRun, Kind, Message, Operation, QueueOptions, Quota, Settings, Start,
 };
 
 use crate::auth::account::digest;
@@ -12,6 +12,7 @@ use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::codec::end::has_end;
 use crate::codec::frame;
+use crate::codec::source::Source;
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::{QueueSettings, UPDATES_SINCE};
 use crate::peer_message::{Page, PageRun, Put, Ticket, Wanted};
@@ -51,6 +52,22 @@ pub(super) fn feeds(catalogue: &Catalogue, id: ChannelId) -> Option<stored::Feed
     let mut feeds = catalogue.feeds_of(id).filter(|(_, feed)| feed.events.message).peekable();
     let name = feeds.peek()?.0.to_string();
     Some(stored::Feeds { name, keys: feeds.map(|(_, feed)| ChannelKey(feed.key.0)).collect() })
+}
+
+/// The groups of a batch of tasks. A feed's record belongs to the group of its source.
+pub(super) fn groups(bus: &Bus, id: ChannelId, put: &Put) -> Option<Vec<GroupRun>> {
+    if !bus.catalogue.is(id, |channel| channel.feed.is_some() && channel.queue_features().is_some()) {
+        return bus.router.outgoing.groups(id, put.number);
+    }
+    let mut runs: Vec<GroupRun> = Vec::new();
+    for ([_, _, source], ..) in frame::annotated(&put.frames) {
+        let group = Source::decode(source).map(|source| source.channel);
+        match runs.last_mut().filter(|run| run.group.as_deref() == group) {
+            Some(run) => run.count += 1,
+            None => runs.push(GroupRun { group: group.map(str::to_owned), count: 1 }),
+        }
+    }
+    Some(runs)
 }
 
 pub(in crate::broker) fn cursor(cursor: stored::Cursor) -> Cursor {

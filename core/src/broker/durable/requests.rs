@@ -70,7 +70,7 @@ impl Durable {
             if append.messages.iter().map(|message| u64::from(message.size)).sum::<u64>() > APPEND_BYTES_MAX {
                 return self.finish_write(bus, purpose, Err(StorageError::TooLargeToReplicate));
             }
-            let (groups, quota) = (bus.router.outgoing.groups(channel, put.number), convert::quota(bus, channel));
+            let (groups, quota) = (convert::groups(bus, channel, put), convert::quota(bus, channel));
             if let Some(feeds) = convert::feeds(bus.catalogue, channel) {
                 return self.write_newer(bus, key, Operation::AppendForFeeds(append, quota, feeds), purpose);
             }

@@ -9,7 +9,7 @@ use super::encode;
 use crate::api::queue::{nack, task_cursor};
 use crate::codec::frame;
 use crate::webhook::{
-    BodyFormat, Hook, RETRY_AFTER_MAX, UrlAnswer, UrlRequest, describe_status, put_head, raw_content_type, retry_after,
+    BodyFormat, Hook, RETRY_AFTER_MAX, UrlAnswer, UrlRequest, describe_status, put_head, retry_after,
 };
 
 /// `millis` is the time since 1970.
@@ -17,7 +17,7 @@ pub(super) fn build(hook: &Hook, task: &Task, millis: u64) -> UrlRequest {
     let cursor = task_cursor(task.lease.task).to_string();
     let id = format!("task_{cursor}");
     let raw = frame::annotated(&task.frame.0).next().filter(|_| hook.options.format == BodyFormat::Raw);
-    let Some((_, opcode, payload)) = raw else {
+    let Some((annotations, opcode, payload)) = raw else {
         let mut body = BytesMut::new();
         put_head(&mut body, "task", task.time);
         body.put_slice(format!(r#"{{"attempt":{},"#, task.attempt).as_bytes());
@@ -27,7 +27,7 @@ pub(super) fn build(hook: &Hook, task: &Task, millis: u64) -> UrlRequest {
         return hook.options.apply_to(hook.signed_request(id, body, millis));
     };
     let mut request = hook.signed_request(id, payload.into(), millis);
-    request.set_header("Content-Type", raw_content_type(opcode, payload));
+    request.describe_raw_body(annotations, opcode, payload);
     request.set_header("WRS-Cursor", &cursor);
     request.set_header("WRS-Attempt", &task.attempt.to_string());
     if let Some(group) = &task.group {

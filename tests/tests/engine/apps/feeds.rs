@@ -153,6 +153,7 @@ fn messages_wait_for_a_full_queue_and_keep_their_source_from_expiring() {
         |source: &str| tasks.iter().filter(|it| it["source"]["channel"] == source).map(summary).collect::<Vec<_>>();
     assert_eq!(of("room:a"), [r#"room:a gap {"lost":2}"#, "room:a m2", "room:a m3", "room:a m4"]);
     assert_eq!(of("room:b"), [r#"room:b gap {"lost":1}"#]);
+    assert!(tasks.iter().all(|task| task["group"] == task["source"]["channel"]), "{tasks:?}");
     assert_eq!((of("room:deleted").len(), tasks.len()), (0, 9));
     assert_eq!((metric(&mut app, "wrs_feed_lost_total"), metric(&mut app, "wrs_feed_lag_messages")), (4, 0));
     app.wait(10 * SECOND);
