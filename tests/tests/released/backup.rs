@@ -8,6 +8,8 @@ use wrs_tests::real::{API_TOKEN, Channel, Kind, Runtime, Scratch, Server, exit_o
 use crate::data_durable::assert_contains;
 use crate::{released, text};
 
+pub const FOLDER: &str = "backup-1";
+
 /// Restores a backup or a data directory without its webhooks, and starts a node on the result.
 pub fn start_restored(runtime: Runtime, source: &Path, settings: &[String]) -> (Scratch, Server) {
     let target = Scratch::new();
@@ -22,7 +24,7 @@ pub fn start_restored(runtime: Runtime, source: &Path, settings: &[String]) -> (
 
 #[test]
 fn the_first_format_is_restored() {
-    let folder = released().join("backup-1");
+    let folder = released().join(FOLDER);
     let recorded: Value = serde_json::from_slice(&std::fs::read(folder.join("contents.json")).unwrap()).unwrap();
     let env = recorded["env"].as_object().unwrap().iter().map(|(name, value)| format!("{name}={}", text(value)));
     let env: Vec<String> = env.chain([format!("WRS_AUTH_TOKEN={API_TOKEN}")]).collect();

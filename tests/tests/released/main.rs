@@ -70,8 +70,14 @@ fn every_folder_opens(kind: Kind) {
     let mut stores = 0;
     for folder in std::fs::read_dir(released()).unwrap() {
         let folder = folder.unwrap().path();
-        let checked_elsewhere =
-            [data_81942de::FOLDER, data_c2d0500::FOLDER, data_names::FOLDER, data_durable::FOLDER, data_tasks::FOLDER];
+        let checked_elsewhere = [
+            backup::FOLDER,
+            data_81942de::FOLDER,
+            data_c2d0500::FOLDER,
+            data_names::FOLDER,
+            data_durable::FOLDER,
+            data_tasks::FOLDER,
+        ];
         if !checked_elsewhere.iter().any(|own| folder.ends_with(own)) {
             stores += folder_opens(kind, &folder, &SETTINGS, holds);
         }
