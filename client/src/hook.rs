@@ -17,9 +17,7 @@ use crate::subscribe::{SINCE, since};
 /// The grammar of `hook`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "hook add CHANNEL URL | list CHANNEL | remove|replay CHANNEL HOOK",
-    about: "Manages webhooks, which send the messages of a channel with a history, or the tasks of a work queue, to a URL. add prints the \
-            webhook's id (HOOK) and its secret once the URL has answered a verification request. replay resends \
-            messages starting at --since.",
+    about: "Manages webhooks. add verifies the URL, then prints the id (HOOK) and secret.",
     flags: &[
         SINCE,
         flag("--batch", "N", "send up to N messages per request, as a list"),
