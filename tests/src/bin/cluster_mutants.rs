@@ -22,7 +22,7 @@ fn faults() -> Vec<Fault> {
         self, attendance, closing, durable, kept, names, present, races, rechecks, retention, straggler,
     };
     type Run = fn(u64) -> Option<String>;
-    let lists: [(&[(Mutation, &str)], Run); 10] = [
+    let lists: [(&[(Mutation, &str)], Run); _] = [
         (mutation::OF_CLUSTER, |seed| cluster_sim::run(seed).err()),
         (mutation::OF_HISTORIES, |seed| kept::run(seed).err()),
         (mutation::OF_PRESENCE, |seed| present::run(seed).err()),
