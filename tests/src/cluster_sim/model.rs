@@ -15,6 +15,10 @@ use super::flow::{Flow, Reading};
 use crate::patterns::{Due, Place, Verb, due};
 use crate::wire::{Response, Stream};
 
+/// The patterns that the model knows. Work queues need storage, and `durable` checks them.
+pub(super) const PATTERNS: [Pattern; 5] =
+    [Pattern::Echo, Pattern::PubSub, Pattern::PushPull, Pattern::ReqRepl, Pattern::FanInOut];
+
 /// An instant: of the simulator's inputs, and in true nanoseconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct At {

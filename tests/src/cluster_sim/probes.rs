@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use wrs_core::unstable::pattern::Pattern;
 
-use super::model::{Want, Why};
+use super::model::{PATTERNS, Want, Why};
 use super::state::Life;
 use super::world::World;
 use crate::patterns::{Due, Otherwise, due, promise};
@@ -26,7 +26,7 @@ pub fn all(world: &mut World) {
         }
     }
     let short = world.state.plan.short;
-    for pattern in Pattern::ALL {
+    for pattern in PATTERNS {
         if world.is_broken() {
             return;
         }

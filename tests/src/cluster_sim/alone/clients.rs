@@ -5,10 +5,8 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
-use wrs_core::unstable::pattern::Pattern;
-
 use super::super::flow::Reading;
-use super::super::model::Want;
+use super::super::model::{PATTERNS, Want};
 use super::super::net::End;
 use super::super::program::creation;
 use super::super::state::State;
@@ -386,7 +384,7 @@ fn wish(state: &mut State) -> (&'static str, String, String, Want) {
     let none = String::new;
     match random.below(24) {
         0..=7 if alive < state.plan.channels_max => {
-            let pattern = Pattern::ALL[random.below(Pattern::ALL.len() as u64) as usize];
+            let pattern = PATTERNS[random.below(PATTERNS.len() as u64) as usize];
             let limit = (random.below(4) == 0).then(|| 1 + random.below(4));
             let timeout = match random.below(8) {
                 0 => Some(0),
