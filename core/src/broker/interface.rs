@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use wrs_storage::protocol::{Blob, QueueStats, Size};
 
+pub(crate) use super::membership::ShardAddr;
 use super::page::{StoredBatch, batches};
 use super::router::Sender;
 use super::stream_end::resumes_at_end;
@@ -35,9 +36,6 @@ use crate::peer_message::{HookState, Page, Tally, Ticket, Wanted};
 use crate::settings::Config;
 use crate::telemetry::metrics::Metrics;
 use crate::webhook::{HookId, UrlAnswer};
-
-/// A shard of a node in one node session.
-pub(crate) type ShardAddr = (Life, ShardId);
 
 /// Identifies a protocol adapter. The broker only passes it back.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]

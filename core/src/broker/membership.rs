@@ -1,10 +1,12 @@
 //! A shard's view of the cluster: its own address, the live nodes, and which shard is responsible for a channel.
 
-use super::interface::ShardAddr;
 use super::owner::home_of;
 use crate::base::id::{ChannelId, GATE, Life, ShardId};
 use crate::model::members::{Members, NodeChange};
 use crate::peer_message::{Address, Mail, PeerId};
+
+/// A shard of a node in one node session.
+pub(crate) type ShardAddr = (Life, ShardId);
 
 /// Every shard has its own copy, and changes it when shard 0 reports a committed change.
 #[derive(Clone, Debug)]

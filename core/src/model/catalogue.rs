@@ -11,7 +11,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::channel::Channel;
-use super::feed::{Feed, Feeds};
+use super::feed::Feed;
+use super::feed_index::Feeds;
 use super::members::NodeChange;
 use super::name::ChannelName;
 use super::names::Names;

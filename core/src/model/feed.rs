@@ -1,13 +1,6 @@
-//! A feed's settings, and the index that finds the feeds of a source.
+//! A feed's settings.
 
-use std::sync::Arc;
-
-use super::channel::Channel;
-use super::name::ChannelName;
-use super::pattern::Pattern;
 use crate::auth::channel_pattern::ChannelPattern;
-use crate::auth::pattern_set::PatternSet;
-use crate::base::id::ChannelId;
 use crate::base::name::NAME_BYTES_MAX;
 use crate::base::text::shorten;
 use crate::codec::members;
@@ -105,68 +98,5 @@ impl Feed {
     pub(crate) fn has_same_settings(&self, other: &Feed) -> bool {
         let is_within = |one: &Feed, other: &Feed| one.channels.iter().all(|it| other.channels.contains(it));
         self.events == other.events && is_within(self, other) && is_within(other, self)
-    }
-}
-
-/// The feeds of a catalogue.
-#[derive(Clone, Default, Debug)]
-pub(crate) struct Feeds(Option<Arc<Index>>);
-
-#[derive(Debug)]
-struct Index {
-    feeds: Vec<(ChannelId, Arc<Feed>)>,
-    /// Each pattern with the position of its feed.
-    patterns: PatternSet<usize>,
-}
-
-impl Feeds {
-    #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_none()
-    }
-
-    pub(crate) fn is_full(&self) -> bool {
-        self.all().len() >= FEEDS_MAX
-    }
-
-    pub(crate) fn all(&self) -> &[(ChannelId, Arc<Feed>)] {
-        self.0.as_ref().map_or(&[], |index| &index.feeds)
-    }
-
-    #[inline]
-    pub(crate) fn is_feed(&self, id: ChannelId) -> bool {
-        self.all().iter().any(|(feed, _)| *feed == id)
-    }
-
-    pub(crate) fn has(&self, key: FeedKey) -> bool {
-        self.all().iter().any(|(_, feed)| feed.key == key)
-    }
-
-    /// The name of a channel that can be a source, and the feeds whose source it is.
-    pub(crate) fn of<'a>(&'a self, channel: &'a Channel) -> impl Iterator<Item = (&'a ChannelName, &'a Feed)> {
-        let name = channel.name.as_ref().filter(|_| channel.pattern == Pattern::PubSub && channel.feed.is_none());
-        let mut matches = [false; FEEDS_MAX];
-        if let (Some(name), Some(index)) = (name, &self.0) {
-            index
-                .patterns
-                .for_each_match(name.as_str(), |at| matches.get_mut(*at).into_iter().for_each(|it| *it = true));
-        }
-        let feeds = self.all().iter().zip(matches).filter(|(_, is_match)| *is_match);
-        feeds.filter_map(move |((_, feed), _)| Some((name?, &**feed)))
-    }
-
-    pub(super) fn insert(&mut self, id: ChannelId, feed: &Arc<Feed>) {
-        self.rebuild(self.all().iter().cloned().chain([(id, Arc::clone(feed))]).collect());
-    }
-
-    pub(super) fn remove(&mut self, id: ChannelId) {
-        self.rebuild(self.all().iter().filter(|(feed, _)| *feed != id).cloned().collect());
-    }
-
-    fn rebuild(&mut self, feeds: Vec<(ChannelId, Arc<Feed>)>) {
-        let numbered =
-            feeds.iter().zip(0..).flat_map(|((_, feed), at)| feed.channels.iter().map(move |it| (it.clone(), at)));
-        let patterns = numbered.collect();
-        self.0 = (!feeds.is_empty()).then(|| Arc::new(Index { feeds, patterns }));
     }
 }

@@ -3,6 +3,7 @@
 pub mod catalogue;
 pub(crate) mod channel;
 pub(crate) mod feed;
+pub(crate) mod feed_index;
 pub mod members;
 mod names;
 pub(crate) mod occupancy;
