@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Blob, Cancellation, ChannelKey, Cursor, GroupRun, Lease, LeaseKey, ListPosition, Settings, TaskList};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "most are writes, and a box would cost each an allocation")]
 pub enum Request {
     /// `Response::Written` follows after the commit.
     Write(Write),

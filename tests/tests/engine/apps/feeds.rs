@@ -135,9 +135,9 @@ fn messages_wait_for_a_full_queue_and_keep_their_source_from_expiring() {
     let settings =
         json!({"pattern": "work-queue", "queue": {"size": 1, "bytes": "200KiB"}, "feed": {"channels": "room:*"}});
     app.manage("PUT", FEED, &settings.to_string());
-    // These fill the queue and the outbox.
-    for _ in 0..4 {
-        publish(&mut app, "room:large", &"x".repeat(150 << 10));
+    // These fill the queue and the outbox of each shard.
+    for number in 0..12 {
+        publish(&mut app, &format!("room:large{number}"), &"x".repeat(150 << 10));
         app.wait(MOMENT);
     }
     (0..5).for_each(|number| _ = publish(&mut app, "room:a", &format!("m{number}")));
@@ -154,7 +154,7 @@ fn messages_wait_for_a_full_queue_and_keep_their_source_from_expiring() {
     assert_eq!(of("room:a"), [r#"room:a gap {"lost":2}"#, "room:a m2", "room:a m3", "room:a m4"]);
     assert_eq!(of("room:b"), [r#"room:b gap {"lost":1}"#]);
     assert!(tasks.iter().all(|task| task["group"] == task["source"]["channel"]), "{tasks:?}");
-    assert_eq!((of("room:deleted").len(), tasks.len()), (0, 9));
+    assert_eq!((of("room:deleted").len(), tasks.len()), (0, 17));
     assert_eq!((metric(&mut app, "wrs_feed_lost_total"), metric(&mut app, "wrs_feed_lag_messages")), (4, 0));
     app.wait(10 * SECOND);
     assert_eq!(outcome(&mut app, "GET", "/channels/room:a", API_TOKEN, ""), "404 no-channel");

@@ -40,8 +40,7 @@ fn message_count(call: &Call) -> usize {
 impl Rig {
     fn new(history_size: u64) -> Rig {
         let mut app = App::start(&json!({}), &["WRS_HOOKS=true"]);
-        let mut wanted =
-            json!({"pattern": "pub-sub", "timeout": "30d", "history": {"size": history_size, "ttl": "7d"}});
+        let mut wanted = json!({"pattern": "pub-sub", "timeout": -1, "history": {"size": history_size, "ttl": "7d"}});
         choose_storage(&mut wanted);
         let created = body(&app.request("POST", "/channels", API_TOKEN, "", &wanted.to_string()));
         let channel = format!("/channels/{}", created["data"]["id"].as_str().unwrap());

@@ -232,7 +232,7 @@ fn check(guard: Guard) -> Option<&'static str> {
         SendBuffer => closes_stalled_subscriber(&["WRS_MAX_MESSAGE_SIZE=1024", "WRS_SEND_BUFFER=8192"]),
         NodeUnsent => closes_stalled_subscriber(&["WRS_MAX_MESSAGE_SIZE=1024", "WRS_MAX_UNSENT=8192"]),
         Feed => {
-            let mut bridged = Bridged::start(&[]);
+            let mut bridged = Bridged::start(&["WRS_AUTH=true", &format!("WRS_AUTH_TOKEN={API_TOKEN}")]);
             bridged.manage("PUT", "/channels/room:1", r#"{"history": true, "feed": {"channels": "other:*"}}"#);
             let conn = bridged.connect(&member, "");
             assert!(!bridged.is_subscribed && !bridged.exports(conn));
