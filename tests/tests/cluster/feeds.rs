@@ -12,11 +12,10 @@ use crate::durable::{await_voters, with_disks};
 
 const NAMESPACES: &str = r#"WRS_NAMESPACES={"disk":{"pattern":"pub-sub","durable":true},"user":{"pattern":"pub-sub"},
     "brief":{"pattern":"pub-sub","history":true,"timeout":"500ms"}}"#;
-/// The rule leaves the harness's own requests open.
 const SETTINGS: [&str; 6] = [
     "WRS_AUTH=true",
     "WRS_AUTH_TOKEN=0123456789abcdef0123456789abcdef",
-    "WRS_AUTH_RESOURCES=DELETE:/reset",
+    "WRS_AUTH_RESOURCES=manage",
     "WRS_HOOKS=true",
     "WRS_HOOKS_ALLOW=127.0.0.1",
     NAMESPACES,
@@ -210,7 +209,9 @@ pub fn a_feeds_webhook_gets_the_messages_of_a_source_that_is_created_again(runti
 }
 
 pub fn no_feed_is_created_beside_a_released_node(runtime: &Runtime) {
-    let mut cluster = Cluster::places(&Runtime { kind: Kind::Released, ..*runtime }, 2, &SETTINGS[..3]);
+    // The first release does not know the rule `manage`.
+    let settings = [SETTINGS[0], SETTINGS[1], "WRS_AUTH_RESOURCES=DELETE:/reset"];
+    let mut cluster = Cluster::places(&Runtime { kind: Kind::Released, ..*runtime }, 2, &settings);
     cluster.seed(2);
     cluster.run_as(1, *runtime);
     (0..2).for_each(|index| cluster.start(index));
