@@ -227,7 +227,7 @@ impl Metrics {
             COMMON_REASONS.iter().filter(|reason| !self.reasons.contains_key(*reason)).map(|reason| (reason, 0));
         let reasons = unseen.chain(self.reasons.iter().map(|(reason, count)| (reason, *count)));
         text.counters("wrs_refusals_total", "Refusals and forced closes, by reason.", "reason", reasons);
-        for (index, (name, kind, help)) in FEED_FAMILIES.into_iter().enumerate().filter(|_| !self.feeds.is_empty()) {
+        for (index, (name, kind, help)) in FEED_FAMILIES.into_iter().enumerate() {
             text.family(name, kind, help);
             for (feed, values) in &self.feeds {
                 text.sample(name, &format!("feed=\"{feed}\""), values.get(index).unwrap_or(&0));

@@ -14,9 +14,6 @@ pub(crate) struct QueueMetrics {
 pub(super) fn write(queues: &[QueueMetrics], text: &mut Exposition) {
     const TASKS: &str = "wrs_queue_tasks";
     const AGE: &str = "wrs_queue_oldest_ready_seconds";
-    if queues.is_empty() {
-        return;
-    }
     text.family(TASKS, "gauge", "The tasks of each of the largest named queues, by state.");
     for QueueMetrics { name, stats } in queues {
         let QueueCounts { ready, delayed, leased, dead } = stats.counts;
