@@ -162,7 +162,7 @@ describe('pages', { skip: withoutChromium }, () => {
     const { page, asked, leave } = await visit(browser, node.origin, '/docs');
     await page.waitForSelector('.opblock');
     const document = await (await fetch(`${node.origin}/openapi.json`)).json();
-    const operations = Object.values(document.paths).flatMap((item) => ['get', 'post', 'put', 'delete'].filter((method) => item[method]));
+    const operations = Object.values(document.paths).flatMap((item) => ['get', 'post', 'put', 'patch', 'delete'].filter((method) => item[method]));
     assert.equal(await page.locator('.opblock').count(), operations.length);
     assert.equal(await page.locator('.errors-wrapper').count(), 0);
     for (const name of ['createChannel', 'connect']) await page.click(`#operations-channels-${name} .opblock-summary-control`);

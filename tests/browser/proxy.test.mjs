@@ -75,7 +75,7 @@ describe('pages behind nginx', { skip: withoutChromium || withoutNginx }, () => 
       test('the examples of the guide name this address', async () => {
         const { page, leave } = await open('/readme');
         const examples = (await page.locator('.page:not([data-verbatim]) code').allTextContents()).join('\n');
-        assert.ok(examples.includes(`curl -X POST ${service}/channels`), examples.slice(0, 400));
+        assert.ok(examples.includes(`curl ${service}/channels -d`), examples.slice(0, 400));
         assert.ok(examples.includes(`'${service.replace('http', 'ws')}/channels/`));
         assert.ok(!examples.includes(new URL(node.origin).host));
         await leave();

@@ -33,7 +33,8 @@ fn contents(server: &Server, name: &str) -> Value {
     let mut channel = until("the store is open", || {
         Some(get("")).filter(|channel| channel["cursor"].is_string() || channel["ready"].is_u64())
     });
-    channel.as_object_mut().unwrap().remove("port");
+    // These change from one start to the next.
+    channel.as_object_mut().unwrap().retain(|field, _| field != "port" && field != "oldestReadyAge");
     if channel["pattern"] == "work-queue" {
         return json!({"channel": channel, "dead": get("/dead")});
     }
