@@ -36,7 +36,8 @@ fn add(server: &Server, queue: &Channel, number: usize) -> String {
 }
 
 fn is_empty(server: &Server, queue: &Channel) -> bool {
-    server.look(queue).is_some_and(|queue| ["ready", "delayed", "leased", "blocked"].iter().all(|state| queue[state] == 0))
+    let queue = insist(server.port, "GET", &queue.resource());
+    ["ready", "delayed", "leased", "blocked"].iter().all(|state| queue[state] == 0)
 }
 
 pub fn groups_and_cancels_hold_through_a_failover(runtime: &Runtime) {
