@@ -123,9 +123,15 @@ pub struct Node {
 impl Node {
     /// Starts a node with settings of the form `NAME=value`.
     pub fn start(settings: &[&str]) -> Node {
+        Node::start_with(settings, |_| ())
+    }
+
+    /// Like [`Node::start`], and changes values that no setting reaches.
+    pub fn start_with(settings: &[&str], change: impl FnOnce(&mut Config)) -> Node {
         let pairs = settings.iter().map(|setting| setting.split_once('=').unwrap());
         let variables = pairs.map(|(name, value)| (name.into(), value.into()));
-        let (parsed, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
+        let (mut parsed, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
+        change(&mut parsed.config);
         let boot = Boot::new(Arc::new(Config { shards: SHARDS as u16, ..parsed.config }), [7; 32], 8080, None);
         let memory = ClientMemory::new(options.client_memory(&boot.config));
         let shards = (0..SHARDS)

@@ -5,6 +5,7 @@
 
 use wrs_benches::counting::Tally;
 use wrs_benches::micro::node::{Conn, Node};
+use wrs_core::config::Config;
 
 /// So many channels are measured, after as many have made most shards allocate their tables.
 const CHANNELS: i64 = 128;
@@ -26,9 +27,13 @@ impl Backend {
     /// Creates a channel, and posts a body to one of its resources.
     fn create_and_post(&mut self, settings: &str, resource: &str, body: &str) {
         let response = self.request("POST", "/channels", settings);
-        let field = |name| response.split_once(&format!(r#""{name}":""#)).unwrap().1.split_once('"').unwrap().0;
-        self.request("POST", &format!("/channels/{}/{resource}?token={}", field("id"), field("token")), body);
+        let (id, token) = (field(&response, "id"), field(&response, "token"));
+        self.request("POST", &format!("/channels/{id}/{resource}?token={token}"), body);
     }
+}
+
+fn field<'r>(response: &'r str, name: &str) -> &'r str {
+    response.split_once(&format!(r#""{name}":""#)).unwrap().1.split_once('"').unwrap().0
 }
 
 fn bytes_per_channel(shards: u16, create: fn(&mut Backend, i64)) -> i64 {
@@ -66,4 +71,26 @@ fn a_channel_with_a_message_in_its_history() {
 #[test]
 fn a_channel_with_a_scoped_token() {
     check(|backend, _| backend.create_and_post(r#"{"pattern":"pub-sub"}"#, "tokens", r#"{"may":["receive"]}"#));
+}
+
+/// A million channels with a latest value must fit into 1 GiB, and the channels themselves take almost half of that.
+#[test]
+fn a_latest_value_adds_little_to_its_channel() {
+    const DEVICES: i64 = 600;
+    // With short lists, a few channels count as many.
+    let mut node = Node::of(Config { shards: 2, list_chunk: 2, ..Config::default() });
+    let mut backend = Backend { conn: node.open(0), node };
+    let create = |device| {
+        let path = format!("/channels/device:acme:{device}");
+        let created = backend.request("PUT", &path, r#"{"pattern":"pub-sub","history":{"size":1,"ttl":"1d"}}"#);
+        format!("{path}/messages?token={}", field(&created, "token"))
+    };
+    let targets: Vec<_> = (0..DEVICES).map(create).collect();
+    let (connections, before) = ([backend.conn, backend.node.open(1)], Tally::so_far());
+    for conn in connections {
+        backend.conn = conn;
+        targets.iter().for_each(|target| _ = backend.request("POST", target, &"x".repeat(64)));
+    }
+    let bytes = Tally::so_far().since(before).live / DEVICES;
+    assert!((64..=580).contains(&bytes), "{bytes} B");
 }

@@ -12,8 +12,8 @@ use std::sync::Arc;
 const ENTRIES_MAX: usize = 16;
 /// The fewest entries of a node other than the root.
 const ENTRIES_MIN: usize = 6;
-/// A node holds one entry too many before it is split.
-const CAPACITY: usize = ENTRIES_MAX + 1;
+/// A node grows by this many entries at a time. Most nodes are never full, and the catalogue's entries are large.
+const GROWTH: usize = 3;
 
 /// A subtree, and a key that is at most its keys and greater than those of the subtree before it. The key of a branch's first child
 /// is not searched. It equals the branch's own key in its parent, unless the branch is leftmost in the tree.
@@ -147,14 +147,15 @@ fn child_index<K: Borrow<Q>, T, Q: Ord + ?Sized>(children: &[(K, T)], key: &Q) -
 }
 
 fn insert_at<T>(entries: &mut Vec<T>, index: usize, entry: T) {
-    entries.reserve_exact(CAPACITY.saturating_sub(entries.len()));
+    if entries.len() == entries.capacity() {
+        entries.reserve_exact(GROWTH);
+    }
     entries.insert(index, entry);
 }
 
 fn take_upper_half<T>(entries: &mut Vec<T>) -> Vec<T> {
-    let mut upper = Vec::with_capacity(CAPACITY);
-    upper.extend(entries.drain(entries.len() / 2..));
-    entries.shrink_to(CAPACITY);
+    let upper = entries.split_off(entries.len() / 2);
+    entries.shrink_to_fit();
     upper
 }
 

@@ -16,7 +16,7 @@ use super::membership::Membership;
 use super::page::StoredBatch;
 use super::quota_state::Quotas;
 use super::router::{Router, Sender};
-use super::table::{Local, Receiver, SlotIndex};
+use super::table::{Local, Receiver, SlotIndex, Way};
 use crate::auth::tokens::PassId;
 use crate::base::allowance::step_size;
 use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
@@ -375,30 +375,44 @@ impl<'a> Bus<'a> {
         self.router.roster.get(channel).map_or(0, |local| local.receivers.len())
     }
 
-    /// Removes a channel from the subscription table if nobody uses it. The directory and shard 0 keep a channel of the catalogue,
-    /// because they record its last use.
+    /// Removes a channel from the subscription table if nobody uses it. The directory and shard 0 record the last use of a channel
+    /// of the catalogue, so they keep its entry, or only that time if they have many.
     pub(super) fn remove_if_idle(&mut self, channel: ChannelId) {
         let is_named = self.is_named(channel) && self.catalogue.get(channel).is_none();
-        if (is_named || !self.membership().tracks_route(channel))
-            && self.router.roster.get(channel).is_some_and(Local::is_unused)
-        {
-            self.router.roster.remove(channel);
+        let is_removed = if is_named || !self.membership().tracks_route(channel) {
+            self.router.roster.get(channel).is_some_and(Local::is_unused)
+                && self.router.roster.remove(channel).is_some()
+        } else {
+            self.has_many_entries() && self.router.roster.free_if_unused(channel)
+        };
+        if is_removed {
             self.router.scribe.remove_label(channel);
         }
+    }
+
+    /// Up to this many entries of a table stay while they are idle, so that the next message need not restore one.
+    pub(super) fn idle_entries_max(&self) -> usize {
+        self.step_size() - 1
+    }
+
+    #[inline]
+    pub(super) fn has_many_entries(&self) -> bool {
+        self.router.roster.len() > self.idle_entries_max()
     }
 
     /// Like [`Bus::slot`], and keeps the entry until [`Bus::end_request`].
     pub(super) fn begin_request(&mut self, channel: ChannelId, key: Key) -> Option<SlotIndex> {
         let slot = self.slot(channel)?;
-        if !self.membership().tracks_route(channel) {
-            self.router.roster.at(slot)?.add_request(key.0);
+        let is_tracked = self.membership().tracks_route(channel);
+        if let Some(local) = self.router.roster.at(slot).filter(|local| !is_tracked || local.way == Way::Kept) {
+            local.add_request(key.0);
         }
         Some(slot)
     }
 
     pub(super) fn end_request(&mut self, channel: ChannelId, key: Key) {
-        if !self.membership().tracks_route(channel) {
-            self.local(channel).into_iter().for_each(|local| local.remove_request(key.0));
+        self.local(channel).into_iter().for_each(|local| local.remove_request(key.0));
+        if self.has_many_entries() || !self.membership().tracks_route(channel) {
             self.remove_if_idle(channel);
         }
     }

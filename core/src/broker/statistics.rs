@@ -73,7 +73,10 @@ pub(super) fn local_count(bus: &Bus, channel: ChannelId) -> Tally {
             Tally { clients: local.receivers.len() as u64, active: bus.now }
         }
         Some(local) => Tally { clients: local.receivers.len() as u64, active: local.active },
-        None => Tally { clients: 0, active: bus.catalogue.get(channel).map_or(Time::ZERO, |entry| entry.since) },
+        None => {
+            let changed = bus.catalogue.get(channel).map(|entry| entry.since);
+            Tally { clients: 0, active: bus.router.roster.last_use(channel).max(changed).unwrap_or(Time::ZERO) }
+        }
     }
 }
 

@@ -234,6 +234,8 @@ pub struct Roster {
     index: BTreeMap<ChannelId, SlotIndex>,
     /// The slot of each local subscriber, by serial number.
     by_client: DenseMap<u64, SlotIndex>,
+    /// The last use of each channel whose entry was [freed](Roster::free_if_unused).
+    last_uses: DenseMap<ChannelId, Time>,
 }
 
 impl Roster {
@@ -259,6 +261,25 @@ impl Roster {
     /// Turns the table into an iterator that frees one entry at a time.
     pub(crate) fn into_entries(self) -> impl Iterator<Item = ()> {
         self.slots.into_iter().map(drop).chain(self.index.into_iter().map(drop))
+    }
+
+    /// Returns the number of entries.
+    pub(crate) fn len(&self) -> usize {
+        self.index.len()
+    }
+
+    /// Returns when a channel was last used, if this shard has a record of that.
+    pub(crate) fn last_use(&self, id: ChannelId) -> Option<Time> {
+        self.get(id).map(|local| local.active).or_else(|| self.last_uses.get(&id).copied())
+    }
+
+    /// Reduces the entry of a history that nobody uses to the time of its last use. Returns whether it did.
+    pub(crate) fn free_if_unused(&mut self, id: ChannelId) -> bool {
+        let is_free = |local: &&Local| local.way == Way::Kept && local.is_unused() && !local.has_several;
+        let Some(last_use) = self.get(id).filter(is_free).map(|local| local.active) else { return false };
+        self.remove(id);
+        self.last_uses.insert(id, last_use);
+        true
     }
 
     /// Returns a channel's slot.
@@ -295,7 +316,7 @@ impl Roster {
             elsewhere: BTreeSet::new(),
             abroad: false,
             nodes: None,
-            active: since,
+            active: self.last_uses.remove(&id).map_or(since, |last_use| last_use.max(since)),
             pending: 0,
             announced: Announced::No,
             awaiting_acks: Vec::new(),
@@ -317,6 +338,7 @@ impl Roster {
 
     /// Removes a channel and its subscribers.
     pub fn remove(&mut self, id: ChannelId) -> Option<Local> {
+        self.last_uses.remove(&id);
         let slot = self.index.remove(&id)?;
         self.free.push(slot);
         let local = self.slots.get_mut(slot)?.take()?;

@@ -120,7 +120,7 @@ impl Webhooks {
         if bus.router.is_durable(channel) {
             return bus.config.hooks && self.sources.open(bus, channel);
         }
-        let is_served = replication.served(channel).is_some();
+        let is_served = replication.committed(channel).is_some();
         replication.request_queue(bus, channel);
         is_served
     }
@@ -152,7 +152,7 @@ impl Webhooks {
 
     /// This shard now serves the channel's history, and its webhooks continue from their offsets.
     pub(super) fn on_history_opened(&mut self, bus: &mut Bus, replication: &mut Replication, channel: ChannelId) {
-        if bus.config.hooks && replication.served(channel).is_some() {
+        if bus.config.hooks && replication.committed(channel).is_some() {
             for (id, hook) in bus.catalogue.hooks().of(channel) {
                 let mut delivery = Delivery::resume(hook, replication.offset(channel, id));
                 if let Some(wait) = replication.retry_afters().get(channel, id)
@@ -261,7 +261,7 @@ impl Webhooks {
     }
 
     pub(super) fn on_committed(&mut self, bus: &mut Bus, replication: &mut Replication, channel: ChannelId) {
-        let committed = replication.served(channel).map_or(0, |primary| primary.released);
+        let committed = replication.committed(channel).unwrap_or(0);
         self.on_new_messages(bus, replication, channel, committed);
     }
 
@@ -293,8 +293,10 @@ impl Webhooks {
                 break Some(now + RECHECK_AFTER);
             }
             let wanted = Wanted { limit: delivery.lookahead(hook), ..position_of(Since::Cursor(delivery.mark.at)) };
-            let (page, replica) = match (replication.served(channel), replication.log(channel)) {
-                (Some(primary), Some(log)) => (Some(log.page(Ticket(0), &wanted, primary.released, now)), primary.heir),
+            let (page, replica) = match (replication.committed(channel), replication.log(channel)) {
+                (Some(committed), Some(log)) => {
+                    (Some(log.page(Ticket(0), &wanted, committed, now)), replication.replica(bus, channel))
+                }
                 _ => (self.sources.page(bus, channel, id, wanted), None),
             };
             let Some(mut page) = page else { return };
@@ -422,7 +424,7 @@ impl Webhooks {
         if has_retry_after && self.sources.has(channel) {
             self.sources.store(bus, channel, id, delivery, true);
         } else if let (true, Some(until), Some(status)) = (has_retry_after, delivery.next_try(), delivery.last.status) {
-            let replica = replication.served(channel).and_then(|primary| primary.heir);
+            let replica = replication.replica(bus, channel);
             replication.retry_afters().set(bus, replica, channel, id, RetryAfter { version, until, status });
         }
         let change = match step {
@@ -502,7 +504,7 @@ impl Webhooks {
         if self.sources.query_extent(bus, channel, SourceQuery::Extent { to, ticket }) {
             return;
         }
-        let committed = replication.served(channel).map_or(0, |primary| primary.released);
+        let committed = replication.committed(channel).unwrap_or(0);
         let states = replication.log(channel).map(|log| self.states(bus, channel, log.first(), log.at(committed)));
         bus.send(Mail::HookStates { to, ticket, states: states.unwrap_or_default() });
     }

@@ -38,6 +38,7 @@ const SINGLE: &[(&str, Load)] = &[
     ("memory-named", |setup| memory::own_channels(setup, "")),
     ("memory-history", |setup| memory::own_channels(setup, r#""history":true,"#)),
     ("memory-history-presence", |setup| memory::own_channels(setup, r#""history":true,"presence":true,"#)),
+    ("memory-latest-values", memory::latest_values),
     ("join-pusher", pusher::join),
 ];
 

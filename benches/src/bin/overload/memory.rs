@@ -2,15 +2,16 @@
 
 use std::io;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::app::{API_TOKEN, App, jwt, metric, send_all, wait_until};
+use crate::app::{API_TOKEN, AUTH, App, jwt, metric, send_all, wait_until};
 use crate::client::{Client, request};
 use crate::loads::{Outcome, Setup};
 use crate::probe::{Measurement, measure_with_token};
 use crate::transport::Transport;
 
 const USERS: usize = 9_000;
+const DEVICES: usize = 1_000_000;
 
 /// Bytes of memory.
 struct Costs {
@@ -70,4 +71,31 @@ pub fn small_rooms(setup: &Setup, transport: Transport) -> Outcome {
     let outcome =
         format!("a user takes {} B, and presence {used} B more, for which it counts {counted} B", without.user);
     if used <= 3 * counted { Ok((measurement, outcome)) } else { Err(io::Error::other(outcome)) }
+}
+
+/// A million channels each keep their latest message of 64 bytes. Each is published to twice, from different connections.
+pub fn latest_values(setup: &Setup) -> Outcome {
+    let namespace = r#"{"device":{"pattern":"pub-sub","history":{"size":1,"ttl":"1d"},"maxChannels":1000000}}"#;
+    let limits = [("WRS_NAMESPACES", namespace), ("WRS_MAX_CHANNELS", "1100000"), ("WRS_HISTORY_MEMORY", "1GiB")];
+    let server = setup.start_one(&[&AUTH[..], &limits].concat())?;
+    let resident = || server.process().memory().map(|memory| memory.anonymous as usize);
+    let publish = |devices: std::ops::Range<usize>| {
+        let messages =
+            devices.map(|device| json!({"channels": [format!("device:acme:{device}")], "data": "x".repeat(64)}));
+        let body = json!({"messages": messages.collect::<Vec<_>>()}).to_string();
+        Client::connect(server.address)?.call("POST", &format!("/messages?auth={API_TOKEN}"), body.as_bytes())
+    };
+    measure_with_token(&server, setup.shards, API_TOKEN, || {
+        let empty = resident()?;
+        for first in [0..DEVICES, 0..DEVICES].into_iter().flat_map(|round| round.step_by(500)) {
+            publish(first..first + 500)?;
+        }
+        let (channels, evicted) = (metric(&server, "wrs_channels")?, metric(&server, "wrs_history_evicted_total")?);
+        if channels < DEVICES || evicted > 0 {
+            return Err(io::Error::other(format!("{channels} channels exist, and {evicted} messages were evicted")));
+        }
+        let (each, counted) =
+            (resident()?.saturating_sub(empty) / DEVICES, metric(&server, "wrs_history_bytes")? / DEVICES);
+        Ok(format!("{each} B for a channel, of which {counted} B count as history memory"))
+    })
 }

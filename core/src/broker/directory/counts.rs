@@ -144,8 +144,8 @@ pub(in crate::broker) fn on_timer(bus: &mut Bus) {
     bus.common.report_timer = None;
     let channels = std::iter::from_fn(|| bus.common.unreported.pop_first()).take(LIST_MAX);
     let usage = |(channel, with_count): (ChannelId, bool)| {
-        let local = bus.router.roster.get(channel)?;
-        Some(Usage { channel, clients: with_count.then(|| on_this_node(local)), active: local.active.as_nanos() })
+        let clients = with_count.then(|| bus.router.roster.get(channel).map_or(0, on_this_node));
+        Some(Usage { channel, clients, active: bus.router.roster.last_use(channel)?.as_nanos() })
     };
     let list: Vec<Usage> = channels.filter_map(usage).collect();
     if !list.is_empty() {
@@ -166,6 +166,7 @@ pub(in crate::broker) fn on_directory_report(bus: &mut Bus, list: Vec<Usage>) {
         if is_unwatched || usage.clients.is_some() {
             news.push(Usage { active: now.as_nanos().saturating_sub(local.active.as_nanos()), ..usage });
         }
+        bus.remove_if_idle(usage.channel);
     }
     if news.is_empty() {
         return;

@@ -45,6 +45,9 @@ impl Broker {
                 if let Some(key) = receipt {
                     bus.send_to_shard(from, DirectoryMessage::Counted(key, counts::total(bus, channel)));
                 }
+                if bus.has_many_entries() {
+                    bus.remove_if_idle(channel);
+                }
             }
             DirectoryMessage::Counted(key, clients) => {
                 let sent = self.publishes.on_counted(Key(key), clients);

@@ -39,8 +39,9 @@ pub(in crate::broker) fn check(
     }
     // The log may still be on its way here.
     replication.request_queue(bus, channel);
-    let Some((primary, log)) = replication.served(channel).zip(replication.log(channel)) else { return Verdict::Waits };
-    let is_awaited =
-        log.first() <= primary.released && feeds.iter().any(|feed| replication.awaited(channel, *feed) > 0);
+    let Some((committed, log)) = replication.committed(channel).zip(replication.log(channel)) else {
+        return Verdict::Waits;
+    };
+    let is_awaited = log.first() <= committed && feeds.iter().any(|feed| replication.awaited(channel, *feed) > 0);
     if is_awaited { Verdict::Waits } else { Verdict::Expires }
 }

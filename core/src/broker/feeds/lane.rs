@@ -142,8 +142,9 @@ impl Lane {
     /// Returns whether more work waits than gathers during one batch.
     pub(super) fn on_stored(&mut self, bus: &mut Bus, parts: &mut Parts, result: Result<(), StorageError>) -> bool {
         let Lane { outbox, memory, durable, .. } = self;
+        let is_alone = bus.members().owners().nth(1).is_none();
         let was_limited = outbox.finish(bus, result, |origin| match origin {
-            Origin::Memory(source, cursor) => memory.on_stored(parts.replication, source, cursor),
+            Origin::Memory(source, cursor) => memory.on_stored(parts.replication, source, cursor, is_alone),
             Origin::Durable => durable.on_stored(),
             Origin::Change => {}
         });

@@ -53,8 +53,7 @@ impl MemorySources {
 
     /// The committed messages of a source that are neither in the outbox nor in the feed.
     fn unqueued(&self, replication: &Replication, source: ChannelId) -> u64 {
-        let waiting =
-            || Some(replication.served(source)?.released.saturating_sub(self.next(replication, source)?.offset));
+        let waiting = || Some(replication.committed(source)?.saturating_sub(self.next(replication, source)?.offset));
         waiting().unwrap_or(0)
     }
 
@@ -102,12 +101,18 @@ impl MemorySources {
     }
 
     /// The feed has a source's messages up to `cursor`.
-    pub(super) fn on_stored(&mut self, replication: &mut Replication, source: ChannelId, cursor: Cursor) {
+    pub(super) fn on_stored(
+        &mut self,
+        replication: &mut Replication,
+        source: ChannelId,
+        cursor: Cursor,
+        is_alone: bool,
+    ) {
         replication.advance_position(source, self.feed, cursor);
         if self.queued.get(&source) == Some(&cursor) {
             self.queued.remove(&source);
         }
-        if replication.served(source).is_some_and(|primary| primary.heir.is_some()) {
+        if !is_alone {
             self.unsaved.insert(source);
         }
     }
@@ -139,7 +144,7 @@ impl MemorySources {
         outbox: &mut Outbox,
         source: ChannelId,
     ) -> Option<bool> {
-        let (committed, channel) = (replication.served(source)?.released, bus.catalogue.name_of(source)?.as_str());
+        let (committed, channel) = (replication.committed(source)?, bus.catalogue.name_of(source)?.as_str());
         let next = self.next(replication, source).filter(|next| next.offset < committed)?;
         let wanted = Wanted { limit: TURN_MESSAGES, ..position_of(Since::Cursor(next)) };
         let page = replication.log(source)?.page(Ticket(0), &wanted, committed, bus.now);
@@ -158,7 +163,7 @@ impl MemorySources {
         self.saved_at = bus.now;
         let mut by_replica: BTreeMap<ShardAddr, Vec<(ChannelId, Cursor)>> = BTreeMap::new();
         for source in std::mem::take(&mut self.unsaved) {
-            let replica = replication.served(source).and_then(|primary| primary.heir);
+            let replica = replication.replica(bus, source);
             if let Some((replica, position)) = replica.zip(replication.position(source, self.feed)) {
                 by_replica.entry(replica).or_default().push((source, position));
             }

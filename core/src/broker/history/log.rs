@@ -4,12 +4,13 @@
 //! offset, however often it is retried. To ensure this, the log records which batches it has from each publishing
 //! shard, and the recent idempotency keys. Both are transferred with the log.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::Place;
+use super::duplicates::{Keys, Senders};
 use super::usage::Footprint;
 use crate::base::cursor::{Cursor, Edition, Resume, Since};
 use crate::base::id::{ClientId, Life};
@@ -17,12 +18,8 @@ use crate::base::time::{Time, earlier};
 use crate::codec::end::{END_BYTES, END_FRAME, has_end, is_end};
 use crate::codec::frame;
 use crate::model::channel::Retention;
-use crate::peer_message::{Key, Page, PageRun, Piece, SeenAt, Ticket, Wanted};
+use crate::peer_message::{Key, Page, PageRun, Piece, Ticket, Wanted};
 
-/// How long an idempotency key is remembered.
-const KEY_AGE_MAX: Duration = Duration::from_secs(300);
-/// Maximum idempotency keys per channel. The oldest are evicted first.
-const KEYS_MAX: usize = 10_000;
 /// How long an idle history retains its sender counters. They detect retried batches, which arrive within seconds of a
 /// failover.
 const SENDER_AGE_MAX: Duration = Duration::from_secs(60);
@@ -94,15 +91,6 @@ impl Run {
     }
 }
 
-/// The deduplication state for one publishing shard.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Seen {
-    /// The highest sequence number received.
-    pub newest: u64,
-    /// The last offset of each batch whose confirmation the shard may not have received, by sequence number.
-    pub offsets: BTreeMap<u64, u64>,
-}
-
 /// The log: one copy of a channel's history.
 #[derive(Clone, Debug)]
 pub struct Copy {
@@ -115,14 +103,14 @@ pub struct Copy {
     payload: u64,
     /// The memory that backs the batches.
     allocated: usize,
-    seen: BTreeMap<Place, Seen>,
-    keys: BTreeMap<u128, u64>,
-    /// The idempotency keys, oldest first.
-    key_ages: VecDeque<(Time, u128)>,
+    senders: Senders,
+    keys: Keys,
     /// When the sender counters were last needed.
     active: Time,
     /// When the log is next checked for expired messages.
     pub timer: Option<Time>,
+    /// The generation of [`Histories`](super::Histories) in which its primary became idle, or 0.
+    pub(super) idle_in: u64,
 }
 
 impl Copy {
@@ -134,11 +122,11 @@ impl Copy {
             batches: VecDeque::new(),
             payload: 0,
             allocated: 0,
-            seen: BTreeMap::new(),
-            keys: BTreeMap::new(),
-            key_ages: VecDeque::new(),
+            senders: Senders::default(),
+            keys: Keys::default(),
             active: Time::ZERO,
             timer: None,
+            idle_in: 0,
         }
     }
 
@@ -175,18 +163,17 @@ impl Copy {
 
     /// Returns the estimated memory usage by kind.
     pub(super) fn footprint(&self) -> Footprint {
-        let offsets: usize = self.seen.values().map(|seen| 1 + seen.offsets.len()).sum();
         Footprint {
             messages: self.allocated,
             keys: self.keys.len() * ENTRY_OVERHEAD,
-            senders: offsets * ENTRY_OVERHEAD,
+            senders: self.senders.entries() * ENTRY_OVERHEAD,
         }
     }
 
     /// Returns when the next idempotency key or the sender counters are due for collection.
     pub(crate) fn next_collection(&self) -> Option<Time> {
-        let key = self.key_ages.front().map(|(since, _)| *since + KEY_AGE_MAX);
-        let senders = (!self.seen.is_empty()).then(|| self.active + SENDER_AGE_MAX);
+        let key = self.keys.next_expiry();
+        let senders = (!self.senders.is_empty()).then(|| self.active + SENDER_AGE_MAX);
         earlier(key, senders).map(|at| at + COLLECTION_DELAY).filter(|_| !mutant!(KeysNeverExpire))
     }
 
@@ -198,23 +185,19 @@ impl Copy {
     /// Drops the sender counters if the history has been idle for long enough.
     pub(crate) fn expire_senders(&mut self, now: Time) {
         if now.since(self.active) >= SENDER_AGE_MAX {
-            self.seen.clear();
+            self.senders = Senders::default();
         }
     }
 
     /// Returns the last offset of a batch that was already appended, or `None` for a new batch.
     pub fn find(&self, origin: &Origin) -> Option<u64> {
-        let by_key = origin.key.and_then(|key| self.keys.get(&key));
-        if by_key.is_some() {
-            return by_key.copied();
-        }
-        let seen = self.seen.get(&origin.place).filter(|seen| origin.number <= seen.newest)?;
         // A shard only retries unconfirmed batches, whose offsets are still recorded.
-        seen.offsets.get(&origin.number).copied().or(Some(self.last))
+        let by_number = || Some(self.senders.find(origin.place, origin.number)?.unwrap_or(self.last));
+        origin.key.and_then(|key| self.keys.find(key)).or_else(by_number)
     }
 
     /// Appends a new batch and assigns its offsets. Returns `None` if it is empty.
-    pub fn append(&mut self, origin: &Origin, from: ClientId, frames: &[u8], born: Time, time: u64) -> Option<Run> {
+    pub fn append(&mut self, origin: &Origin, from: ClientId, frames: &[u8], born: Time, time: u64) -> Option<&Run> {
         let count = frame::count(frames) as u64;
         if count == 0 {
             return None;
@@ -224,9 +207,9 @@ impl Copy {
         // Copy the frames, which are often a small slice of a large buffer.
         let frames = Bytes::copy_from_slice(frames);
         let batch = Run { first, last: self.last, from, time, born, allocated: BATCH_OVERHEAD + frames.len(), frames };
-        self.push(batch.clone());
+        self.push(batch);
         self.record_origin(origin, born);
-        Some(batch)
+        self.batches.back()
     }
 
     /// Adds a batch that already has offsets.
@@ -235,54 +218,38 @@ impl Copy {
         self.allocated += batch.allocated;
         if self.batches.len() == self.batches.capacity() {
             // Grow by a quarter instead of doubling, to stay within the memory charged per batch.
-            self.batches.reserve_exact(self.batches.len() / 4 + SPARE_BATCHES_MIN);
+            let len = self.batches.len();
+            self.batches.reserve_exact(if len < 2 { 1 } else { len / 4 + SPARE_BATCHES_MIN });
         }
         self.batches.push_back(batch);
     }
 
     /// Frees excess capacity after the log has shrunk.
     fn shrink(&mut self) {
-        if self.batches.len() + SPARE_BATCHES_MIN < self.batches.capacity() / 2 {
+        if self.batches.len() < 2 {
+            // Most of a node's histories may hold just a latest value.
+            self.batches.shrink_to_fit();
+        } else if self.batches.len() + SPARE_BATCHES_MIN < self.batches.capacity() / 2 {
             self.batches.shrink_to(self.batches.len() + self.batches.len() / 4 + SPARE_BATCHES_MIN);
         }
     }
 
     fn record_origin(&mut self, origin: &Origin, now: Time) {
-        let seen = self.seen.entry(origin.place).or_default();
-        seen.newest = seen.newest.max(origin.number);
-        seen.offsets = seen.offsets.split_off(&(origin.heard + 1));
-        seen.offsets.insert(origin.number, self.last);
+        self.senders.record(origin.place, origin.number, self.last, origin.heard);
         if let Some(key) = origin.key {
-            if self.keys.insert(key, self.last).is_some() {
-                // The primary had evicted the key, and this replica had not.
-                self.key_ages.retain(|(_, known)| *known != key);
-            }
-            self.key_ages.push_back((now, key));
+            self.keys.record(key, self.last, now);
         }
         self.keep_senders(now);
-        self.expire_keys(now);
-    }
-
-    fn expire_keys(&mut self, now: Time) {
-        while let Some((since, _)) = self.key_ages.front().copied()
-            && (self.key_ages.len() > KEYS_MAX || now.since(since) >= KEY_AGE_MAX)
-        {
-            self.drop_oldest_key();
-        }
+        self.keys.expire(now);
     }
 
     pub(super) fn drop_oldest_key(&mut self) {
-        if let Some((_, key)) = self.key_ages.pop_front() {
-            self.keys.remove(&key);
-        }
-        if self.key_ages.len() <= self.key_ages.capacity() / 4 {
-            self.key_ages.shrink_to(self.key_ages.len() * 2);
-        }
+        self.keys.drop_oldest();
     }
 
     /// Drops the deduplication state of ended node sessions.
     pub fn forget_ended(&mut self, is_live: impl Fn(Life) -> bool) {
-        self.seen.retain(|(life, _), _| is_live(*life));
+        self.senders.retain(is_live);
     }
 
     /// Removes the oldest messages until `limits` are met. Messages after `committed` remain, as subscribers need them.
@@ -306,7 +273,7 @@ impl Copy {
         while budget > 0 && is_over(self) && self.pop(committed) {
             budget -= 1;
         }
-        self.expire_keys(now);
+        self.keys.expire(now);
         budget == 0
     }
 
@@ -320,7 +287,7 @@ impl Copy {
     pub fn expire(&mut self, ttl_ms: u64, now: Time, committed: u64) {
         let ttl = Duration::from_millis(ttl_ms);
         while self.batches.front().is_some_and(|batch| now.since(batch.born) >= ttl) && self.pop(committed) {}
-        self.expire_keys(now);
+        self.keys.expire(now);
     }
 
     /// Removes the messages before `first`, as the primary has, so that a failover does not change what can be read.
@@ -441,15 +408,8 @@ impl Copy {
     pub fn piece(&self, sent: Option<u64>) -> Piece {
         let after = sent.unwrap_or(self.first() - 1);
         let (runs, frames, (after, upto)) = self.copy_range(after, self.last, CHUNK_MESSAGES, false);
-        let (mut seen, mut keys) = (Vec::new(), Vec::new());
-        if sent.is_none() {
-            for (place, known) in &self.seen {
-                let offsets = known.offsets.iter().map(|(number, offset)| (*number, *offset)).collect();
-                seen.push(SeenAt { place: *place, newest: known.newest, offsets });
-            }
-            let offset = |key: &u128| self.keys.get(key).copied().unwrap_or_default();
-            keys.extend(self.key_ages.iter().map(|(since, key)| Key { key: *key, offset: offset(key), since: *since }));
-        }
+        let (seen, keys) =
+            if sent.is_none() { (self.senders.export(), self.keys.export()) } else { Default::default() };
         // The remaining messages may have expired during the transfer.
         let (is_first, is_last) = (sent.is_none(), upto == self.last || frames.is_empty());
         Piece { edition: self.edition, last: self.last, after, is_first, is_last, seen, keys, runs, frames }
@@ -459,13 +419,8 @@ impl Copy {
     pub fn of_piece(piece: &Piece) -> Self {
         let mut log = Copy::new(piece.edition);
         log.last = piece.after;
-        for SeenAt { place, newest, offsets } in &piece.seen {
-            log.seen.insert(*place, Seen { newest: *newest, offsets: offsets.iter().copied().collect() });
-        }
-        for Key { key, offset, since } in &piece.keys {
-            log.keys.insert(*key, *offset);
-            log.key_ages.push_back((*since, *key));
-        }
+        log.senders = Senders::import(&piece.seen, piece.last);
+        piece.keys.iter().for_each(|Key { key, offset, since }| log.keys.record(*key, *offset, *since));
         log
     }
 
@@ -503,6 +458,7 @@ mod tests {
 
     use super::*;
     use crate::base::id::ShardId;
+    use crate::broker::history::duplicates::KEY_AGE_MAX;
     use crate::codec::frame::OpCode;
 
     const PLACE: Place = (Life(7), ShardId(1));
@@ -517,7 +473,7 @@ mod tests {
         let mut frames = BytesMut::new();
         (1..=count).for_each(|n| frame::encode(&mut frames, OpCode::Text, (log.last + n).to_string().as_bytes()));
         let origin = Origin { place: PLACE, number, heard: number.saturating_sub(2), key: None };
-        log.append(&origin, FROM, &frames, now, 0)
+        log.append(&origin, FROM, &frames, now, 0).cloned()
     }
 
     fn log(batches: &[u64]) -> Copy {
@@ -663,7 +619,7 @@ mod tests {
             }
             let shown = |log: &Copy| {
                 let frames: Vec<u8> = log.batches.iter().flat_map(|batch| batch.frames.to_vec()).collect();
-                (log.end(), log.first(), log.payload, log.seen.clone(), log.keys.clone(), log.key_ages.clone(), frames)
+                (log.end(), log.first(), log.payload, log.senders.clone(), log.keys.clone(), frames)
             };
             prop_assert_eq!(shown(&whole), shown(&other));
         }

@@ -6,7 +6,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `log` | messages, their offsets, and deduplication state |
+//! | `log`, `duplicates` | messages and their offsets, and what recognizes a retried batch |
 //! | `usage`, `budget` | eviction at a shard's memory limit, and how shards share `WRS_HISTORY_MEMORY` |
 //! | `replication` | whether all histories in the cluster are replicated in the current epoch |
 //! | `notice` | peer messages about memory and replication |
@@ -17,6 +17,7 @@
 //! These modules only hold state. The broker connects them and sends the messages.
 
 mod budget;
+mod duplicates;
 mod log;
 mod outgoing;
 mod primary;
@@ -33,7 +34,7 @@ pub(crate) use budget::Budget;
 pub(crate) use replication::{ClusterReplication, ReportedLogs, ShardReplication};
 use usage::{Footprint, Usage, Victim};
 
-pub use log::{Copy, Origin, Run, Seen};
+pub use log::{Copy, Origin, Run};
 pub use outgoing::{Batch, Outgoing};
 pub use primary::{Keeper, Numbered, Repeat, Stage};
 pub use reading::{Apart, Reading, Standing};
@@ -56,8 +57,9 @@ pub struct Move {
 #[derive(Debug)]
 pub struct Histories {
     /// The logs for which this shard is primary or replica, and former ones until their handover completes.
-    pub copies: BTreeMap<ChannelId, Copy>,
-    /// The primary's state for channels owned here, created on first use.
+    /// They are boxed, because a third of a tree's slots are empty.
+    pub copies: BTreeMap<ChannelId, Box<Copy>>,
+    /// The primary's state for channels owned here, created on first use. An [idle](Histories::set_idle) primary has none.
     pub keepers: BTreeMap<ChannelId, Keeper>,
     /// Logs that are being received in chunks.
     pub arriving: BTreeMap<ChannelId, Copy>,
@@ -69,6 +71,11 @@ pub struct Histories {
     bytes_max: usize,
     /// Idempotency keys that were evicted since the last [`Histories::take_evicted_keys`].
     evicted_keys: u64,
+    /// Histories that eviction has left empty since the last [`Histories::take_emptied`].
+    emptied: u64,
+    /// Increases when all primaries stop serving, which ends their idle state without a visit to each log.
+    generation: u64,
+    idle_primaries: usize,
 }
 
 impl Histories {
@@ -83,17 +90,51 @@ impl Histories {
             usage: Usage::default(),
             bytes_max,
             evicted_keys: 0,
+            emptied: 0,
+            generation: 1,
+            idle_primaries: 0,
         }
     }
 
     /// Iterates over all complete logs.
     pub fn copies(&self) -> impl Iterator<Item = (ChannelId, &Copy)> {
-        self.copies.iter().map(|(channel, log)| (*channel, log))
+        self.copies.iter().map(|(channel, log)| (*channel, &**log))
     }
 
     /// Returns a channel's log.
     pub fn copy(&self, channel: ChannelId) -> Option<&Copy> {
-        self.copies.get(&channel)
+        self.copies.get(&channel).map(|log| &**log)
+    }
+
+    /// Frees the state of a primary that serves and has nothing in progress. All of it follows from the log and the epoch.
+    pub(crate) fn set_idle(&mut self, channel: ChannelId) {
+        if self.keepers.get(&channel).is_some_and(Keeper::is_idle)
+            && let Some(log) = self.copies.get_mut(&channel)
+        {
+            self.keepers.remove(&channel);
+            log.idle_in = self.generation;
+            self.idle_primaries += 1;
+        }
+    }
+
+    /// Returns the log of an idle primary. All its messages are committed.
+    pub(crate) fn idle_log(&self, channel: ChannelId) -> Option<&Copy> {
+        (self.idle_primaries > 0).then(|| self.copy(channel))?.filter(|log| log.idle_in == self.generation)
+    }
+
+    /// Restores the state of an idle primary.
+    pub(crate) fn wake(&mut self, channel: ChannelId, replica: Option<Place>) {
+        if let Some(log) = self.copies.get_mut(&channel).filter(|log| log.idle_in == self.generation) {
+            log.idle_in = 0;
+            self.idle_primaries -= 1;
+            let (stage, released, copied) = (Stage::Open, log.last, log.last);
+            self.keepers.insert(channel, Keeper { stage, released, copied, ..Keeper::new(replica, BTreeMap::new()) });
+        }
+    }
+
+    /// The number of histories whose primary is this shard.
+    pub(crate) fn primaries(&self) -> usize {
+        self.keepers.len() + self.idle_primaries
     }
 
     /// Modifies a channel's log and updates the memory accounting.
@@ -109,19 +150,20 @@ impl Histories {
     pub fn insert(&mut self, channel: ChannelId, log: Copy) {
         self.remove(channel);
         self.usage.update(channel, Footprint::default(), log.footprint());
-        self.copies.insert(channel, log);
+        self.copies.insert(channel, Box::new(log));
     }
 
     /// Removes a channel's log.
     pub fn remove(&mut self, channel: ChannelId) -> Option<Copy> {
-        let log = self.copies.remove(&channel)?;
+        let log = *self.copies.remove(&channel)?;
+        self.idle_primaries -= usize::from(log.idle_in == self.generation);
         self.usage.update(channel, log.footprint(), Footprint::default());
         Some(log)
     }
 
     /// Removes all logs.
-    pub(crate) fn take_logs(&mut self) -> BTreeMap<ChannelId, Copy> {
-        self.usage = Usage::default();
+    pub(crate) fn take_logs(&mut self) -> BTreeMap<ChannelId, Box<Copy>> {
+        (self.usage, self.idle_primaries) = Default::default();
         std::mem::take(&mut self.copies)
     }
 
@@ -158,12 +200,18 @@ impl Histories {
         if count == 0 {
             self.usage.pin(channel, footprint);
         }
+        self.emptied += u64::from(count > 0 && footprint.messages == 0);
         Some(count)
     }
 
     /// Returns how many idempotency keys were evicted early since the last call.
     pub(crate) fn take_evicted_keys(&mut self) -> u64 {
         std::mem::take(&mut self.evicted_keys)
+    }
+
+    /// Returns how many histories have lost their latest message to eviction since the last call.
+    pub(crate) fn take_emptied(&mut self) -> u64 {
+        std::mem::take(&mut self.emptied)
     }
 
     /// Returns the committed offset. A replica does not track it and may evict any message.
@@ -174,6 +222,7 @@ impl Histories {
     /// Stops serving and transferring at an epoch change, until all shards have reported their logs.
     pub fn hold(&mut self) {
         self.keepers.clear();
+        (self.generation, self.idle_primaries) = (self.generation + 1, 0);
         self.arriving.clear();
         self.moving.clear();
         self.stalled.clear();

@@ -82,6 +82,15 @@ impl Keeper {
         self.stage == Stage::Open
     }
 
+    /// Returns whether the primary serves, and has neither subscribers nor uncommitted batches.
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_open()
+            && self.followers.is_empty()
+            && self.open.is_empty()
+            && self.repeats.is_empty()
+            && self.waiting.is_empty()
+    }
+
     /// Returns whether the replica's log ended at `end` when the epoch began, or there is no replica.
     pub fn heir_has(&self, end: Cursor) -> bool {
         self.heir.is_none_or(|replica| self.copies.get(&replica) == Some(&end))

@@ -65,8 +65,8 @@ impl Replication {
 
     /// The committed messages of a served history that a feed does not have.
     pub(in crate::broker) fn awaited(&self, channel: ChannelId, feed: FeedKey) -> u64 {
-        let ends = self.served(channel).zip(self.position(channel, feed));
-        ends.map_or(0, |(primary, position)| primary.released.saturating_sub(position.offset))
+        let ends = self.committed(channel).zip(self.position(channel, feed));
+        ends.map_or(0, |(committed, position)| committed.saturating_sub(position.offset))
     }
 
     pub(in crate::broker) fn advance_position(&mut self, channel: ChannelId, feed: FeedKey, at: Cursor) {
@@ -101,8 +101,7 @@ impl Replication {
                 continue;
             }
             self.set_offset(channel, hook, mark);
-            if let Some(to) = self.served(channel).and_then(|it| it.heir).filter(|_| !mutant!(KeepsPositionFromReplica))
-            {
+            if let Some(to) = self.replica(bus, channel).filter(|_| !mutant!(KeepsPositionFromReplica)) {
                 bus.send(Mail::Mark { to, home: bus.addr(), channel, epoch: bus.epoch(), mark: MarkAt { hook, mark } });
             }
         }

@@ -16,6 +16,7 @@ impl Replication {
     /// Starts a history from the logs that were reported for it, if this shard is its primary and has not started it yet.
     pub(super) fn start(&mut self, bus: &mut Bus, channel: ChannelId) {
         if self.histories.keepers.contains_key(&channel)
+            || self.histories.idle_log(channel).is_some()
             || bus.retention(channel).is_none()
             || bus.router.is_durable(channel)
         {
@@ -38,7 +39,7 @@ impl Replication {
                 self.replicate(bus, channel);
             }
         }
-        if count > 0 && self.served(channel).is_none() {
+        if count > 0 && self.committed(channel).is_none() {
             self.shard.wait_for(channel, count);
         }
     }
@@ -110,6 +111,7 @@ impl Replication {
                 other => debug_assert!(false, "{other:?} is not a request to a primary"),
             }
         }
+        self.free_if_idle(bus, channel);
     }
 
     pub(in crate::broker) fn send_log(&mut self, bus: &mut Bus, to: ShardAddr, channel: ChannelId) {

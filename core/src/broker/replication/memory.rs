@@ -17,6 +17,8 @@ use crate::telemetry::metrics::{Counter, Gauge};
 const RETRY_EXPIRY_AFTER: Duration = Duration::from_millis(100);
 /// The most messages that one iteration removes from a history. It exceeds any batch, so only lowered limits need several steps.
 const TRIM_STEP: usize = 32_768;
+/// A shard logs the loss of latest values at most this often.
+const EVICTION_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Replication {
     /// Arms a history's timer for the next message, idempotency key or sender counter that expires.
@@ -66,7 +68,8 @@ impl Replication {
     pub(in crate::broker) fn apply_limits(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some(log) = self.histories.copies.get_mut(&channel) else { return };
         bus.set_timer(&mut log.timer, Timer::History(channel), None);
-        if !(self.histories.keepers.contains_key(&channel) && self.trim(bus, channel)) {
+        let is_primary = self.histories.keepers.contains_key(&channel) || self.histories.idle_log(channel).is_some();
+        if !(is_primary && self.trim(bus, channel)) {
             self.expire(bus, channel);
         }
     }
@@ -79,9 +82,23 @@ impl Replication {
 
     /// Evicts what exceeds this shard's limit.
     pub(super) fn evict(&mut self, bus: &mut Bus) {
-        bus.metrics().increase(Counter::HistoryEvicted, self.histories.make_room());
+        let evicted = self.histories.make_room();
+        if evicted > 0 {
+            self.report_eviction(bus, evicted);
+        }
         bus.metrics().increase(Counter::IdempotencyKeysEvicted, self.histories.take_evicted_keys());
         self.record_usage(bus);
+    }
+
+    #[cold]
+    fn report_eviction(&mut self, bus: &mut Bus, messages: u64) {
+        let emptied = self.histories.take_emptied();
+        bus.metrics().increase(Counter::HistoryEvicted, messages);
+        bus.metrics().increase(Counter::LatestValuesEvicted, emptied);
+        if emptied > 0 && self.eviction_logged.is_none_or(|at| bus.now.since(at) >= EVICTION_LOG_INTERVAL) {
+            self.eviction_logged = Some(bus.now);
+            bus.out.log(Event::LatestValueEvicted { limit: bus.config.history_bytes_max as u64 });
+        }
     }
 
     /// The histories have grown or shrunk. If shard 0 has to know, it gets a report at the end of this iteration.
@@ -111,7 +128,7 @@ impl Replication {
     pub(in crate::broker) fn update_gauges(&self, router: &mut Router) {
         let has_no_replica =
             router.membership.members().owners().count() < 2 && router.membership.members().iter().count() > 1;
-        let single = if has_no_replica { self.histories.keepers.len() } else { self.shard.single_copies() };
+        let single = if has_no_replica { self.histories.primaries() } else { self.shard.single_copies() };
         router.metrics.set_gauge(Gauge::HistoriesSingleCopy, single as u64);
         let is_replicating =
             router.membership.is_gate() && !self.cluster.is_complete(router.membership.members().epoch());

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::bus::{Bus, Timer};
-use super::history::{Budget, ClusterReplication, Copy, Histories, Keeper, ShardReplication};
+use super::history::{Budget, ClusterReplication, Copy, Histories, Place, ShardReplication};
 use super::interface::ControlRequest;
 use super::retired::Retired;
 use crate::base::id::ChannelId;
@@ -44,6 +44,8 @@ pub(super) struct Replication {
     cluster: ClusterReplication,
     /// The epoch that was open when the lease was lost, or 0. It continues if the lease comes back.
     suspended_epoch: u64,
+    /// When the loss of a latest value was last logged.
+    eviction_logged: Option<Time>,
     timer: Option<Time>,
 }
 
@@ -60,6 +62,7 @@ impl Replication {
             shard: ShardReplication::default(),
             cluster: if is_alone { ClusterReplication::alone() } else { ClusterReplication::default() },
             suspended_epoch: 0,
+            eviction_logged: None,
             timer: None,
         }
     }
@@ -78,9 +81,28 @@ impl Replication {
         self.histories.copy(channel)
     }
 
-    /// The primary's state of a history that this shard serves.
-    pub(super) fn served(&self, channel: ChannelId) -> Option<&Keeper> {
-        self.histories.keepers.get(&channel).filter(|primary| primary.is_open())
+    /// The committed offset of a history that this shard serves.
+    pub(super) fn committed(&self, channel: ChannelId) -> Option<u64> {
+        match self.histories.keepers.get(&channel) {
+            Some(primary) => primary.is_open().then_some(primary.released),
+            None => self.histories.idle_log(channel).map(|log| log.last),
+        }
+    }
+
+    /// The replica of a history that this shard serves.
+    pub(super) fn replica(&self, bus: &Bus, channel: ChannelId) -> Option<Place> {
+        match self.histories.keepers.get(&channel) {
+            Some(primary) => primary.heir.filter(|_| primary.is_open()),
+            None => self.histories.idle_log(channel).and_then(|_| bus.membership().placement(channel)?.1),
+        }
+    }
+
+    /// Frees the state of a primary that has nothing to do, unless the shard has so few that restoring it would cost more.
+    #[inline]
+    fn free_if_idle(&mut self, bus: &Bus, channel: ChannelId) {
+        if self.histories.keepers.len() > bus.idle_entries_max() {
+            self.histories.set_idle(channel);
+        }
     }
 
     /// The logs that this shard has for the channels after `after`, for their new primaries.
@@ -95,6 +117,9 @@ impl Replication {
     /// Queued requests are credited at once, because the log may have to come the other way. Their senders have their own limits.
     pub(super) fn request_queue(&mut self, bus: &mut Bus, channel: ChannelId) -> Option<&mut Vec<Mail>> {
         self.start(bus, channel);
+        if self.histories.idle_log(channel).is_some() {
+            self.histories.wake(channel, self.replica(bus, channel));
+        }
         let primary = self.histories.keepers.get_mut(&channel)?;
         (!primary.is_open()).then_some(&mut primary.waiting)
     }

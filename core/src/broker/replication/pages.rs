@@ -122,6 +122,7 @@ impl Replication {
         }
         let bytes = page.frames.len();
         bus.send(Mail::Page { to: from, channel, epoch, page });
+        self.free_if_idle(bus, channel);
         bytes
     }
 }

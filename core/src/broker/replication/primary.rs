@@ -153,6 +153,7 @@ impl Replication {
         if !bus.catalogue.hooks().is_empty() {
             bus.defer(Deferred::Committed(channel));
         }
+        self.free_if_idle(bus, channel);
     }
 
     /// Sends the batch after offset `before` to every shard with a live group, in one message per other node.

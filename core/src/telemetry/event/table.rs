@@ -133,6 +133,8 @@ events! {
     Info "client-limit" ClientLimit { clients: u64 }
     /// This node could not take its share of a failed node's histories. `used` and `limit` are in bytes.
     Warn "history-memory-low" HistoryMemoryLow { used: u64, limit: u64, nodes: u64 }
+    /// A history has lost its only remaining message to the memory limit of `limit` bytes.
+    Warn "latest-value-evicted" LatestValueEvicted { limit: u64 }
     /// This node stops before it has handed over all of its histories.
     Warn "history-handover-incomplete" HistoryHandoverIncomplete
     /// A port of `WRS_LISTEN` is open.

@@ -57,6 +57,7 @@ table! {
         FellBehind => series("wrs_readers_behind_total", "Times that a slow subscriber fell back to reading from the history."),
         Gaps => series("wrs_readers_gaps_total", "Gaps reported to connected subscribers."),
         HistoryEvicted => series("wrs_history_evicted_total", "History messages evicted because of the memory limit."),
+        LatestValuesEvicted => series("wrs_latest_values_evicted_total", "Histories that this eviction has left empty."),
         HookCalls => series("wrs_hook_requests_total", "Webhook requests sent."),
         HookFailures => series("wrs_hook_failures_total", "Webhook requests that failed."),
         AuthorizeAnswered => labelled("wrs_authorize_requests_total", "result=\"answered\"", "Requests for rights to the backend of a namespace."),

@@ -17,6 +17,7 @@ mod events;
 mod feeds;
 mod gateways;
 mod growth;
+mod latest_values;
 mod meta;
 mod names;
 mod namespace_list;

@@ -1,0 +1,202 @@
+//! What a log remembers to recognize a retried batch: the sequence numbers of each publishing shard, and idempotency keys.
+//!
+//! A node can hold millions of logs, most of them with one or two senders and no keys, so both are compact when small.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::Place;
+use crate::base::id::{Life, ShardId};
+use crate::base::time::Time;
+use crate::peer_message::{Key, SeenAt};
+
+/// How long an idempotency key is remembered.
+pub(super) const KEY_AGE_MAX: Duration = Duration::from_secs(300);
+/// Maximum idempotency keys per channel. The oldest are evicted first.
+const KEYS_MAX: usize = 10_000;
+
+/// Sequence numbers in ascending order, each with the offset of its batch's last message.
+type Offsets = VecDeque<(u64, u64)>;
+
+/// The batches of one publishing shard whose confirmations it may not have received.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Sender {
+    node: Life,
+    shard: ShardId,
+    /// The highest sequence number received, and its offset.
+    newest: (u64, u64),
+    /// The other batches. `None` while there are none.
+    #[expect(clippy::box_collection, reason = "most senders have one batch in flight")]
+    earlier: Option<Box<Offsets>>,
+}
+
+impl Sender {
+    fn place(&self) -> Place {
+        (self.node, self.shard)
+    }
+
+    fn offsets(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.earlier.iter().flat_map(|earlier| earlier.iter().copied()).chain([self.newest])
+    }
+
+    fn record(&mut self, batch: (u64, u64), confirmed: u64) {
+        let older = if batch.0 >= self.newest.0 { std::mem::replace(&mut self.newest, batch) } else { batch };
+        if older.0 > confirmed && older.0 < self.newest.0 {
+            let earlier = self.earlier.get_or_insert_default();
+            match earlier.binary_search_by_key(&older.0, |(number, _)| *number) {
+                Ok(at) => earlier[at] = older,
+                Err(at) => earlier.insert(at, older),
+            }
+        }
+        if let Some(earlier) = &mut self.earlier {
+            while earlier.pop_front_if(|(number, _)| *number <= confirmed).is_some() {}
+            self.earlier.take_if(|earlier| earlier.is_empty());
+        }
+    }
+}
+
+/// The publishing shards of a log, in order.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Senders(Box<[Sender]>);
+
+impl Senders {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The number of senders plus that of their recorded batches.
+    pub(super) fn entries(&self) -> usize {
+        self.0.iter().map(|sender| 2 + sender.earlier.as_ref().map_or(0, |earlier| earlier.len())).sum()
+    }
+
+    /// Returns `None` for a new batch. For a known one, it returns its last offset if that is still recorded.
+    pub(super) fn find(&self, place: Place, number: u64) -> Option<Option<u64>> {
+        let sender = self.0.get(self.0.binary_search_by_key(&place, Sender::place).ok()?)?;
+        if number >= sender.newest.0 {
+            return (number == sender.newest.0).then_some(Some(sender.newest.1));
+        }
+        let find = |earlier: &Offsets| Some(earlier[earlier.binary_search_by_key(&number, |it| it.0).ok()?].1);
+        Some(sender.earlier.as_deref().and_then(find))
+    }
+
+    /// Records a batch, and forgets those of its sender up to the number `confirmed`.
+    pub(super) fn record(&mut self, place: Place, number: u64, offset: u64, confirmed: u64) {
+        match self.0.binary_search_by_key(&place, Sender::place) {
+            Ok(at) => self.0[at].record((number, offset), confirmed),
+            Err(at) => self.edit(|senders| {
+                senders.reserve_exact(1);
+                senders.insert(at, Sender { node: place.0, shard: place.1, newest: (number, offset), earlier: None });
+            }),
+        }
+    }
+
+    pub(super) fn retain(&mut self, is_live: impl Fn(Life) -> bool) {
+        self.edit(|senders| senders.retain(|sender| is_live(sender.node)));
+    }
+
+    fn edit(&mut self, edit: impl FnOnce(&mut Vec<Sender>)) {
+        let mut senders = std::mem::take(&mut self.0).into_vec();
+        edit(&mut senders);
+        self.0 = senders.into();
+    }
+
+    pub(super) fn export(&self) -> Vec<SeenAt> {
+        let export = |it: &Sender| SeenAt { place: it.place(), newest: it.newest.0, offsets: it.offsets().collect() };
+        self.0.iter().map(export).collect()
+    }
+
+    /// `last` stands in for the offset of a sender's newest batch if the list lacks it.
+    pub(super) fn import(list: &[SeenAt], last: u64) -> Self {
+        let mut senders = Senders::default();
+        for SeenAt { place, newest, offsets } in list {
+            senders.record(*place, *newest, last, 0);
+            offsets.iter().for_each(|(number, offset)| senders.record(*place, *number, *offset, 0));
+        }
+        senders
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct KeyTable {
+    offsets: BTreeMap<u128, u64>,
+    /// The keys, oldest first.
+    ages: VecDeque<(Time, u128)>,
+}
+
+/// The recent idempotency keys of a log, each with the last offset of its batch.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Keys(Option<Box<KeyTable>>);
+
+impl Keys {
+    pub(super) fn len(&self) -> usize {
+        self.0.as_ref().map_or(0, |table| table.offsets.len())
+    }
+
+    pub(super) fn find(&self, key: u128) -> Option<u64> {
+        self.0.as_ref()?.offsets.get(&key).copied()
+    }
+
+    /// When the oldest key expires.
+    pub(super) fn next_expiry(&self) -> Option<Time> {
+        self.0.as_ref()?.ages.front().map(|(since, _)| *since + KEY_AGE_MAX)
+    }
+
+    pub(super) fn record(&mut self, key: u128, offset: u64, now: Time) {
+        let table = self.0.get_or_insert_default();
+        if table.offsets.insert(key, offset).is_some() {
+            // The primary had evicted the key, and this replica had not.
+            table.ages.retain(|(_, known)| *known != key);
+        }
+        table.ages.push_back((now, key));
+    }
+
+    #[inline]
+    pub(super) fn expire(&mut self, now: Time) {
+        while self.next_expiry().is_some_and(|at| at <= now) || self.len() > KEYS_MAX {
+            self.drop_oldest();
+        }
+    }
+
+    pub(super) fn drop_oldest(&mut self) {
+        let Some(KeyTable { offsets, ages }) = self.0.as_deref_mut() else { return };
+        if let Some((_, key)) = ages.pop_front() {
+            offsets.remove(&key);
+        }
+        if ages.is_empty() {
+            self.0 = None;
+        } else if ages.len() <= ages.capacity() / 4 {
+            ages.shrink_to(ages.len() * 2);
+        }
+    }
+
+    pub(super) fn export(&self) -> Vec<Key> {
+        let export = |&(since, key): &(Time, u128)| Key { key, offset: self.find(key).unwrap_or_default(), since };
+        self.0.iter().flat_map(|table| &table.ages).map(export).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn every_unconfirmed_batch_keeps_its_offset(steps in prop::collection::vec((0u16..3, 0u64..4), 1..60)) {
+            let (mut senders, mut unconfirmed) = (Senders::default(), BTreeMap::new());
+            for (number, (shard, lag)) in (1u64..).zip(steps) {
+                let (place, confirmed) = ((Life(1), ShardId(shard)), (number - 1).saturating_sub(lag * 3));
+                prop_assert_eq!(senders.find(place, number), None);
+                senders.record(place, number, number * 10, confirmed);
+                unconfirmed.retain(|(from, number), _| *from != place || *number > confirmed);
+                unconfirmed.insert((place, number), number * 10);
+                for ((place, number), offset) in &unconfirmed {
+                    prop_assert_eq!(senders.find(*place, *number), Some(Some(*offset)));
+                }
+                prop_assert_eq!(senders.entries(), senders.0.len() + unconfirmed.len());
+                prop_assert_eq!(&Senders::import(&senders.export(), 0), &senders);
+            }
+        }
+    }
+}
