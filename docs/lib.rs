@@ -58,6 +58,7 @@ pub static SECTIONS: &[Section] = &[
             page!("presence"),
             page!("queues", starts_server: true),
             page!("feeds", starts_server: true),
+            page!("wildcards", starts_server: true),
             page!("durability", starts_server: true),
         ],
     },

@@ -117,6 +117,11 @@ impl From<Denied> for Problem {
                  WRS_NAMESPACES if it has neither \"wrs.send\" nor \"wrs.receive\".",
             )
             .coded("may-not-receive"),
+            Denied::UncoveredWildcard => Problem::forbidden(
+                "No right covers the wildcard. One pattern with \"receive\", from the JWT or from a rule in \
+                 WRS_NAMESPACES, must match every name that it can match.",
+            )
+            .coded("may-not-receive"),
             Denied::Unanswered => {
                 Problem::unavailable("The user's rights are being checked again. Retry.", RETRY_AFTER)
                     .coded(AUTHORIZE_UNAVAILABLE)

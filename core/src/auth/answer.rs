@@ -40,7 +40,8 @@ impl Scope {
         self.user.as_deref().is_none_or(|own| own == user)
     }
 
+    /// A recheck of a channel includes the wildcards that match it.
     pub(crate) fn has_channel(&self, channel: &ChannelName) -> bool {
-        self.channel.as_ref().is_none_or(|own| own == channel)
+        self.channel.as_ref().is_none_or(|own| own == channel || channel.is_wildcard() && channel.matches(own))
     }
 }

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde_json::Value;
 
+use crate::base::name::WILDCARD;
+
 /// The most segments of a channel name.
 const SEGMENTS_MAX: usize = 8;
 /// The claims in which OAuth providers list scopes, separated by spaces (RFC 8693 section 4.2).
@@ -73,11 +75,12 @@ impl Segment {
         }
     }
 
-    /// `actual` is a valid segment, so a claim that contains `:` or `*` never equals it.
+    /// `actual` is a valid segment or `*`. A claim that contains `:` or `*` matches neither.
     fn matches(&self, actual: &str, claims: &Value) -> bool {
         match self {
             Segment::Literal(text) => **text == *actual,
             Segment::Wildcard => true,
+            Segment::Claim(_) if actual == WILDCARD => false,
             Segment::Claim(path) => path.any(claims, |claim| match claim {
                 Value::String(text) => text == actual,
                 Value::Number(number) => !number.is_f64() && number.to_string().as_str() == actual,
@@ -147,7 +150,7 @@ impl ChannelPattern {
         self.0.iter().any(|segment| matches!(segment, Segment::Claim(_)))
     }
 
-    /// Returns whether the pattern covers a valid channel name.
+    /// Returns whether the pattern covers a valid channel name, or every name that a wildcard matches.
     pub(crate) fn matches(&self, name: &str, claims: &Value) -> bool {
         let mut actual = name.split(':');
         self.0.iter().all(|segment| actual.next().is_some_and(|actual| segment.matches(actual, claims)))

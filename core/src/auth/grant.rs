@@ -43,6 +43,7 @@ pub(crate) enum Denied {
     UserCannotPublish,
     UserCannotSubscribe,
     UserCannotManage,
+    UncoveredWildcard,
 
     // In a namespace with `authorize`.
     /// The backend decides, and the shard has no answer. Call `Broker::ask_backend` and authorize again.

@@ -6,5 +6,6 @@ pub(crate) mod answer;
 pub(crate) mod channel_pattern;
 pub(crate) mod grant;
 pub(crate) mod identity;
+pub(crate) mod pattern_map;
 pub(crate) mod pattern_set;
 pub mod tokens;

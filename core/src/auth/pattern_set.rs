@@ -41,25 +41,46 @@ fn narrow<'e, T>(entries: &'e [(ChannelPattern, T)], depth: usize, token: Token)
     rest.split_at(rest.partition_point(|(pattern, _)| pattern.token(depth) == token)).0
 }
 
-/// `entries` match the first `depth` segments of a name, and `rest` are its other segments.
-fn search<T>(
-    entries: &[(ChannelPattern, T)],
+/// The patterns of a collection that agree in their first segments. There is at least one.
+pub(super) trait Prefix<'a, T: 'a>: Copy {
+    /// Those whose segment at `depth` is `token`.
+    fn narrow(self, depth: usize, token: Token) -> Option<Self>;
+
+    /// The values of those that have `depth` segments.
+    fn ending(self, depth: usize) -> impl Iterator<Item = &'a T>;
+}
+
+impl<'a, T> Prefix<'a, T> for &'a [(ChannelPattern, T)] {
+    #[inline]
+    fn narrow(self, depth: usize, token: Token) -> Option<Self> {
+        Some(narrow(self, depth, token)).filter(|entries| !entries.is_empty())
+    }
+
+    #[inline]
+    fn ending(self, depth: usize) -> impl Iterator<Item = &'a T> {
+        narrow(self, depth, Token::End).iter().map(|(_, value)| value)
+    }
+}
+
+/// `patterns` match the first `depth` segments of a name, and `rest` are its other segments.
+pub(super) fn search<'a, T: 'a>(
+    patterns: impl Prefix<'a, T>,
     depth: usize,
     is_after_wildcard: bool,
     mut rest: Split<'_, char>,
-    visit: &mut impl FnMut(&T) -> ControlFlow<()>,
+    visit: &mut impl FnMut(&'a T) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
-    if entries.is_empty() {
-        return ControlFlow::Continue(());
-    }
     let segment = rest.next();
     // A final wildcard covers all further segments.
     if segment.is_none() || is_after_wildcard {
-        narrow(entries, depth, Token::End).iter().try_for_each(|(_, value)| visit(value))?;
+        patterns.ending(depth).try_for_each(&mut *visit)?;
     }
     let Some(segment) = segment else { return ControlFlow::Continue(()) };
-    search(narrow(entries, depth, Token::Wildcard), depth + 1, true, rest.clone(), visit)?;
-    search(narrow(entries, depth, Token::Literal(segment)), depth + 1, false, rest, visit)
+    if let Some(patterns) = patterns.narrow(depth, Token::Wildcard) {
+        search(patterns, depth + 1, true, rest.clone(), visit)?;
+    }
+    let patterns = patterns.narrow(depth, Token::Literal(segment));
+    patterns.map_or(ControlFlow::Continue(()), |patterns| search(patterns, depth + 1, false, rest, visit))
 }
 
 impl<T> PatternSet<T> {
@@ -69,15 +90,15 @@ impl<T> PatternSet<T> {
 
     /// Visits the value of each pattern that covers a valid name.
     pub(crate) fn for_each_match(&self, name: &str, mut visit: impl FnMut(&T)) {
-        _ = search(&self.0, 0, false, name.split(SEPARATOR), &mut |value| {
+        _ = search(&*self.0, 0, false, name.split(SEPARATOR), &mut |value| {
             visit(value);
             ControlFlow::Continue(())
         });
     }
 
-    /// Returns whether any pattern covers a valid name.
+    /// Returns whether any one pattern covers a valid name or wildcard.
     pub(crate) fn covers(&self, name: &str) -> bool {
-        search(&self.0, 0, false, name.split(SEPARATOR), &mut |_| ControlFlow::Break(())).is_break()
+        search(&*self.0, 0, false, name.split(SEPARATOR), &mut |_| ControlFlow::Break(())).is_break()
     }
 }
 

@@ -118,6 +118,20 @@ faults! {
         VacatesAtOnce, "a source is vacated as soon as its last subscriber leaves";
     }
 
+    /// Faults of wildcard subscriptions, with their descriptions.
+    OF_WILDCARDS {
+        OpensBeforeSiblingsKnow, "a wildcard opens before all shards of a node have its pattern";
+        OpensBeforeNodesKnow, "a wildcard opens when the first node has its pattern";
+        ForwardsFromPublisher, "each publisher's shard forwards its own messages to wildcards";
+        HidesWildcardGap, "a wildcard gets no gap after a change of the live nodes";
+        DropsWithoutGap, "a slow wildcard gets no gap for the messages that were dropped";
+        DeliversAfterRemoval, "a wildcard gets the batches of a channel that was removed";
+        HidesRemoval, "a wildcard is not told that a channel was removed";
+        SnapshotsUncommitted, "a snapshot has messages that the replica lacks";
+        SkipsMovingHistories, "a snapshot leaves out the histories that are moving to a new primary";
+        ResumesSnapshotAfterGap, "a snapshot that a gap has interrupted does not return to its first names";
+        IgnoresNewStorageLeader, "wildcards do not follow a new storage leader";
+    }
     /// Faults of channel names and revocations, with their descriptions.
     OF_NAMES {
         UsesUnconfirmedName, "clients use a name before every node has applied its creation";

@@ -11,8 +11,10 @@ pub(crate) const NAME_BYTES_MAX: usize = 200;
 /// The maximum number of segments in a name.
 pub(crate) const SEGMENTS_MAX: usize = 8;
 pub(crate) const SEPARATOR: char = ':';
+/// The segment of a wildcard that matches any one segment, or at the end all further segments.
+pub(crate) const WILDCARD: &str = "*";
 
-/// A valid channel name. Clones share the text.
+/// A valid channel name, or a wildcard if it comes from [`ChannelName::parse_wildcard`]. Clones share the text.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct ChannelName(Arc<str>);
 
@@ -23,6 +25,8 @@ pub(crate) enum BadName {
     SegmentCount,
     EmptySegment,
     Character(char),
+    /// A `*` is the namespace, or only a part of a segment.
+    Wildcard,
 }
 
 impl fmt::Display for BadName {
@@ -33,6 +37,7 @@ impl fmt::Display for BadName {
                 write!(f, "A channel name must have 2 to {SEGMENTS_MAX} segments joined by \":\", such as room:42.")
             }
             BadName::EmptySegment => f.write_str("The channel name has an empty segment."),
+            BadName::Wildcard => f.write_str("A * must be a whole segment after the namespace, as in room:*."),
             BadName::Character(character) => {
                 write!(f, "The channel name contains {character:?}. Segments may use A-Z a-z 0-9 _ - . @ | = + ~.")
             }
@@ -76,6 +81,35 @@ impl ChannelName {
         Ok(ChannelName(text.into()))
     }
 
+    /// Parses a name in which any segment but the first may be `*`.
+    pub(crate) fn parse_wildcard(text: &str) -> Result<Self, BadName> {
+        if !text.contains(WILDCARD) {
+            return ChannelName::parse(text);
+        }
+        ChannelName::parse(&text.replace(WILDCARD, "x"))?;
+        let is_misplaced = |segment: &str| segment != WILDCARD && segment.contains(WILDCARD);
+        if text.starts_with(WILDCARD) || text.split(SEPARATOR).any(is_misplaced) {
+            return Err(BadName::Wildcard);
+        }
+        Ok(ChannelName(text.into()))
+    }
+
+    pub(crate) fn is_wildcard(&self) -> bool {
+        self.0.contains('*')
+    }
+
+    /// The segments before the first `*`.
+    pub(crate) fn literal_prefix(&self) -> &str {
+        self.0.split_once(":*").map_or(&self.0, |(prefix, _)| prefix)
+    }
+
+    /// Whether this is the same name, or a wildcard that matches it.
+    pub(crate) fn matches(&self, name: &ChannelName) -> bool {
+        let mut actual = name.0.split(SEPARATOR);
+        self.0.split(SEPARATOR).all(|own| actual.next().is_some_and(|actual| own == WILDCARD || own == actual))
+            && (actual.next().is_none() || self.0.ends_with(WILDCARD))
+    }
+
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
@@ -114,6 +148,21 @@ impl ChannelRef {
         }
     }
 
+    /// Like [`ChannelRef::parse`], for a subscription on a multiplexed connection, which may be a wildcard.
+    pub(crate) fn parse_wildcard(text: &str, id_length: usize) -> Result<Self, BadName> {
+        match text.contains(WILDCARD) {
+            true => ChannelName::parse_wildcard(text).map(ChannelRef::Name),
+            false => ChannelRef::parse(text, id_length),
+        }
+    }
+
+    pub(crate) fn wildcard(&self) -> Option<&ChannelName> {
+        match self {
+            ChannelRef::Name(name) if name.is_wildcard() => Some(name),
+            _ => None,
+        }
+    }
+
     /// The name, or the id with `id_length` digits per group.
     pub(crate) fn label(&self, id_length: usize) -> String {
         match self {
@@ -122,8 +171,8 @@ impl ChannelRef {
         }
     }
 
-    /// Parses a decoded query parameter, in which an unescaped `+` has become a space.
+    /// Like [`ChannelRef::parse_wildcard`], for a decoded query parameter, in which an unescaped `+` has become a space.
     pub(crate) fn from_query(text: &str, id_length: usize) -> Result<Self, BadName> {
-        ChannelRef::parse(&text.replace(' ', "+"), id_length)
+        ChannelRef::parse_wildcard(&text.replace(' ', "+"), id_length)
     }
 }

@@ -78,6 +78,7 @@ pub(super) enum Timer {
     Recounts,
     MessageRates,
     Feeds,
+    Wildcards,
 }
 
 /// Work that runs once all earlier events have been handled.

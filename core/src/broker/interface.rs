@@ -298,6 +298,52 @@ pub(crate) struct PresenceUpdate {
     pub(crate) recipients: Vec<Key>,
 }
 
+/// Why a wildcard subscription was refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum WildcardRefusal {
+    OlderNode,
+    TooManyPatterns,
+    MemoryExhausted,
+}
+
+/// How a batch was published on this shard.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Publication {
+    Connection(ConnId),
+    /// By the subscription or the pending request with this key.
+    Key(Key),
+}
+
+/// A batch for the subscribers of one pattern.
+#[derive(Debug)]
+pub(crate) struct MatchedBatch {
+    pub(crate) name: ChannelName,
+    pub(crate) pattern: ChannelName,
+    /// `None` if it was published on another shard.
+    pub(crate) publisher: Option<Publication>,
+    pub(crate) batch: Batch,
+    pub(crate) recipients: Vec<Key>,
+}
+
+/// What the broker reports about one wildcard subscription.
+#[derive(Debug)]
+pub(crate) enum WildcardEvent {
+    /// After this and after `Gap`, a snapshot waits for `Broker::continue_snapshot`.
+    Open,
+    /// Messages before this may be missing.
+    Gap,
+    /// A part of the snapshot.
+    Latest(Vec<(ChannelName, Batch)>),
+    /// The snapshot waits for `Broker::continue_snapshot`.
+    AwaitsRoom,
+    Synced {
+        is_truncated: bool,
+    },
+    Removed(ChannelId, ChannelName),
+    /// A node without wildcards has joined, so the subscription must end.
+    Unsupported,
+}
+
 /// What a recheck has found for one client, subscription or pending request.
 #[derive(Debug)]
 pub(crate) enum RightsChange {
@@ -367,6 +413,9 @@ pub(crate) enum Notification {
     PresenceChanged(Box<PresenceUpdate>),
     PresencePage(PresencePage),
     Occupancy(OccupancyPage),
+    Wildcard(WildcardEvent),
+    /// For several subscribers of one adapter.
+    Matched(Box<MatchedBatch>),
 }
 
 /// One period in which this shard delivers the webhooks of a durable channel.

@@ -24,10 +24,12 @@ mod epochs;
 mod expiry;
 mod feeds;
 pub mod flow_control;
+mod forwarding;
 pub mod history;
 mod interest;
 pub(crate) mod interface;
 mod key_waiters;
+mod latest;
 mod lifecycle;
 mod member_list;
 pub(crate) mod membership;
@@ -63,6 +65,7 @@ mod users;
 mod webhook_log;
 mod webhook_source;
 pub(crate) mod webhooks;
+mod wildcards;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -113,6 +116,7 @@ use unused::UnusedChannels;
 use updates::Unshared;
 use users::UserConnections;
 use webhooks::Webhooks;
+use wildcards::Wildcards;
 
 /// The optional capabilities that the adapters of a node need.
 #[derive(Clone, Copy, Default, Debug)]
@@ -158,6 +162,7 @@ pub(crate) struct Broker {
     durable: Box<Durable>,
     webhooks: Webhooks,
     feeds: Feeds,
+    wildcards: Box<Wildcards>,
     imports: bridge::Imports,
     named: NamedChannels,
     presence: Presence,
@@ -201,6 +206,7 @@ impl Broker {
             durable: Box::new(Durable::new(config.storage_max)),
             webhooks: Webhooks::default(),
             feeds: Feeds::default(),
+            wildcards: Box::default(),
             imports: Default::default(),
             named: NamedChannels::new(capabilities.occupancy),
             presence: Presence::default(),

@@ -11,6 +11,7 @@ use bytes::BytesMut;
 use super::bridge::exports;
 use super::bus::{Bus, Deferred, Recipient};
 use super::directory::counts;
+use super::forwarding::{self, Recipients};
 use super::interface::{AdapterId, Key, Notification, Sink, Tag};
 use super::quotas;
 use super::router::{NewMessage, Sender};
@@ -20,6 +21,7 @@ use crate::auth::admission::MessageRate;
 use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId, ConnId};
+use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::codec::encoding::Form;
 use crate::codec::end::END_FRAME;
@@ -69,7 +71,8 @@ enum Stage {
     SubscriberStorage(u64),
     /// The owner's assignment of recipients to the messages of this client.
     Assignment(Key),
-    /// Round trips to this many shards, after which every undeliverable reply has been reported.
+    /// Round trips to this many shards, after which every undeliverable reply has been reported, and the batch is on its way to
+    /// the wildcards.
     RoundTrips(usize),
     /// Only the subscriber count.
     Count(Option<Cursor>),
@@ -191,7 +194,10 @@ impl Publishes {
             return None;
         }
         let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta });
-        if options.is_receipt_first && way == Way::Plain(To::Everyone) && bus.membership().is_directory(sender.channel)
+        if options.is_receipt_first
+            && way == Way::Plain(To::Everyone)
+            && bus.membership().is_directory(sender.channel)
+            && Recipients::of_channel(bus, sender.channel).is_none()
         {
             // The backend can prepare its next request while this shard writes to the subscribers.
             counts::on_use(bus, sender.channel, bus.now);
@@ -296,6 +302,9 @@ impl Publishes {
             );
         }
         bus.flush();
+        if !bus.router.published.is_empty() {
+            origins.extend(forwarding::publish_pending(bus));
+        }
         // A request to another shard follows the batch, so its response shows that the directory has passed the batch on.
         let count = count.unwrap_or_else(|| Count::request(bus, channel, tag.key));
         let stage = match way {
@@ -322,6 +331,24 @@ impl Publishes {
         };
         self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count });
         None
+    }
+
+    /// Passes messages for an absent channel to the wildcards that match its name. Returns whether a receipt follows.
+    pub(super) fn publish_absent<'m>(
+        &mut self,
+        bus: &mut Bus,
+        (tag, conn): (Tag, ConnId),
+        matched: (&ChannelName, Recipients),
+        meta: MetaRef,
+        messages: impl Iterator<Item = (Kind, &'m [u8])>,
+    ) -> bool {
+        let mut frames = BytesMut::new();
+        messages.for_each(|(kind, payload)| meta.encode(&mut frames, kind.opcode(), payload));
+        let Some(to) = forwarding::publish(bus, matched, conn, frames.freeze()) else { return false };
+        bus.send(Mail::Trip { to, home: bus.addr(), ticket: Ticket(tag.key.0) });
+        let (channel, stage, count) = (ChannelId::NONE, Stage::RoundTrips(1), Count::Known(0));
+        self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count });
+        true
     }
 
     /// The adapter no longer waits for a receipt or for replies.

@@ -1,8 +1,7 @@
 //! The channels that `DELETE /channels` has taken out of the catalogue, until the rest of the shard has removed them too.
 
 use crate::base::id::ChannelId;
-use crate::model::catalogue::DeletedChannels;
-use crate::model::name::ChannelName;
+use crate::model::catalogue::{DeletedChannels, RemovedName};
 
 #[derive(Debug, Default)]
 pub(super) struct Removals {
@@ -24,7 +23,7 @@ impl Removals {
     }
 
     /// Returns `None` if the channel does not wait for its removal, and otherwise its name if it had one.
-    pub(super) fn take(&mut self, id: ChannelId) -> Option<Option<ChannelName>> {
+    pub(super) fn take(&mut self, id: ChannelId) -> Option<Option<RemovedName>> {
         self.deleted.iter_mut().find_map(|channels| channels.take(id))
     }
 

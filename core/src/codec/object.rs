@@ -92,6 +92,22 @@ impl<'m> Message<'m> {
         self.put_rest(out);
     }
 
+    /// Appends the same object with `channel` and `match`, which have no characters that JSON escapes.
+    pub(crate) fn put_matched(&self, out: &mut BytesMut, channel: &str, pattern: &str) {
+        for part in ["{\"channel\":\"", channel, "\",\"match\":\"", pattern, "\","] {
+            out.put_slice(part.as_bytes());
+        }
+        self.put_rest(out);
+    }
+
+    /// Like [`Message::put_matched`], as a line.
+    pub(crate) fn put_matched_line(&self, out: &mut BytesMut, channel: &str, pattern: &str) {
+        let start = out.len();
+        self.put_matched(out, channel, pattern);
+        escape_line_separators(out, start);
+        out.put_u8(b'\n');
+    }
+
     /// Appends the same object without its opening brace.
     pub(crate) fn put_rest(&self, out: &mut BytesMut) {
         self.body.put_members(out);

@@ -11,6 +11,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::channel::Channel;
+use super::durable_names::DurableNames;
 use super::feed::Feed;
 use super::feed_index::Feeds;
 use super::members::NodeChange;
@@ -97,11 +98,25 @@ impl Command {
     }
 }
 
+/// The name of a channel that has left the catalogue.
+#[derive(Clone, Debug)]
+pub(crate) struct RemovedName {
+    pub(crate) name: ChannelName,
+    /// See [`Channel::has_latest_value`].
+    pub(crate) had_latest_value: bool,
+}
+
+impl RemovedName {
+    fn of(channel: &Channel) -> Option<Self> {
+        Some(RemovedName { name: channel.name.clone()?, had_latest_value: channel.has_latest_value() })
+    }
+}
+
 /// What a change has taken out of the catalogue, as far as the shards still need it.
 #[derive(Debug)]
 pub(crate) enum Removed {
     Nothing,
-    Name(ChannelName),
+    Name(RemovedName),
     All(Box<DeletedChannels>),
 }
 
@@ -163,6 +178,7 @@ pub(crate) struct Catalogue {
     revocations: Revocations,
     storage: StorageState,
     durable: SharedMap<ChannelId, u64>,
+    durable_names: DurableNames,
     feeds: Feeds,
     /// Every live node has applied the changes up to this number.
     confirmed: u64,
@@ -227,6 +243,7 @@ impl Catalogue {
         }
         if let Some(storage) = &channel.storage {
             self.durable.insert(id, storage.key);
+            self.durable_names.insert(id, channel);
         }
         channel.feed.iter().for_each(|feed| self.feeds.insert(id, feed));
         let created = if channel.is_basic() { 0 } else { number };
@@ -249,8 +266,9 @@ impl Catalogue {
         let Some(Entry { channel, .. }) = self.channels.remove(&id) else { return (Outcome::Absent, Removed::Nothing) };
         self.hooks.forget(id);
         self.passes.forget(id);
-        if let Some(storage) = channel.storage {
+        if let Some(storage) = &channel.storage {
             self.durable.remove(&id);
+            self.durable_names.remove(&channel);
             self.storage.tombstones.extend([storage.key]);
         }
         if let Some(feed) = &channel.feed {
@@ -258,7 +276,7 @@ impl Catalogue {
             self.delete_positions(feed);
         }
         channel.name.iter().for_each(|name| self.names.remove(name, channel.creator));
-        (Outcome::Deleted, channel.name.map_or(Removed::Nothing, Removed::Name))
+        (Outcome::Deleted, RemovedName::of(&channel).map_or(Removed::Nothing, Removed::Name))
     }
 
     /// The partition has a feed's positions in durable sources, and deletes them like the data of a channel.
@@ -270,6 +288,7 @@ impl Catalogue {
 
     /// Removes all channels, with their names, webhooks and tokens.
     fn take_channels(&mut self) -> DeletedChannels {
+        self.durable_names = DurableNames::default();
         self.storage.tombstones.extend(std::mem::take(&mut self.durable).iter().map(|(_, key)| *key));
         std::mem::take(&mut self.feeds).all().iter().for_each(|(_, feed)| self.delete_positions(feed));
         DeletedChannels {
@@ -331,7 +350,7 @@ impl Catalogue {
         namespace.map_or(self.names.count_all(), |namespace| self.namespace_len(namespace) as usize)
     }
 
-    /// Iterates in order over those names, starting after one of them.
+    /// Iterates in order over the names with these first segments, starting after one of them.
     pub(crate) fn names<'a>(
         &'a self,
         namespace: Option<&str>,
@@ -352,6 +371,10 @@ impl Catalogue {
     /// The storage key of each durable channel.
     pub(crate) fn storage_keys(&self) -> &SharedMap<ChannelId, u64> {
         &self.durable
+    }
+
+    pub(crate) fn durable_names(&self) -> &DurableNames {
+        &self.durable_names
     }
 
     pub(crate) fn storage(&self) -> &StorageState {
@@ -416,8 +439,8 @@ impl DeletedChannels {
     }
 
     /// Removes a channel. Returns `None` if it is absent, and otherwise its name if it had one.
-    pub(crate) fn take(&mut self, id: ChannelId) -> Option<Option<ChannelName>> {
-        let name = self.channels.remove(&id)?.channel.name;
+    pub(crate) fn take(&mut self, id: ChannelId) -> Option<Option<RemovedName>> {
+        let name = RemovedName::of(&self.channels.remove(&id)?.channel);
         self.hooks.forget(id);
         self.passes.forget(id);
         if name.is_some() {
@@ -464,7 +487,7 @@ mod tests {
             catalogue.apply(Time::ZERO, n, &create(n, name));
         }
         let deletion = catalogue.apply(Time::ZERO, 3, &Command::Delete { id: id(2), why: Removal::Deleted });
-        assert!(matches!(deletion, (Outcome::Deleted, Removed::Name(name)) if name.as_str() == "a:2"));
+        assert!(matches!(deletion, (Outcome::Deleted, Removed::Name(it)) if it.name.as_str() == "a:2"));
         assert!(catalogue.storage().tombstones.iter().eq(&[2]) && catalogue.find("a:2").is_none());
         catalogue.apply(Time::ZERO, 4, &Command::Reset);
         assert!(catalogue.storage().tombstones.iter().eq(&[1, 2]) && catalogue.namespace_len("a") == 0);

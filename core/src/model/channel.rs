@@ -217,6 +217,16 @@ impl Channel {
         self.storage.is_some()
     }
 
+    /// Its name, if wildcards can match it.
+    pub(crate) fn name_for_wildcards(&self) -> Option<&ChannelName> {
+        self.name.as_ref().filter(|_| self.pattern == Pattern::PubSub && self.feed.is_none())
+    }
+
+    /// Whether it can be part of a wildcard's snapshot.
+    pub(crate) fn has_latest_value(&self) -> bool {
+        self.history.is_some() && self.name_for_wildcards().is_some()
+    }
+
     /// A channel that first use has created has no token of its own.
     pub(crate) fn is_created_on_use(&self) -> bool {
         *self.token.as_bytes() == NO_TOKEN

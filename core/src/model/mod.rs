@@ -2,6 +2,7 @@
 
 pub mod catalogue;
 pub(crate) mod channel;
+pub(crate) mod durable_names;
 pub(crate) mod feed;
 pub(crate) mod feed_index;
 pub mod members;
@@ -14,6 +15,7 @@ pub mod refusal;
 pub(crate) mod revocations;
 pub(crate) mod settings;
 pub(crate) mod storage;
+pub(crate) mod wildcard_table;
 
 // It is defined below the configuration, which names the channels of listeners.
 pub(crate) use crate::base::name;

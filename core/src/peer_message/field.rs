@@ -203,7 +203,7 @@ impl Field for ChannelName {
 
     fn read(reader: &mut Reader) -> Option<Self> {
         let length = reader.byte()?.into();
-        ChannelName::parse(str::from_utf8(&reader.bytes(length)?).ok()?).ok()
+        ChannelName::parse_wildcard(str::from_utf8(&reader.bytes(length)?).ok()?).ok()
     }
 }
 

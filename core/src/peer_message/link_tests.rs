@@ -15,10 +15,11 @@ use super::named::{RoomView, Rooms, Whisper, Word};
 use super::operator::{ConnectionOrder, Failure, Operation, OperatorMessage, Part, RowFilter};
 use super::presence::{MembersRequest, MembersResponse, Position, PresenceBroadcast, PresenceUnicast};
 use super::storage::{StorageMessage, StorageNotice};
+use super::wildcards::{Matched, Origin, Value, WildcardMessage};
 use super::*;
 use crate::auth::admission::Verdict;
 use crate::base::cursor::{Cursor, Edition, Resume, Since};
-use crate::base::id::{ChannelId, ClientId};
+use crate::base::id::{ChannelId, ClientId, Life, ShardId};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::codec::frame::OpCode;
@@ -306,6 +307,25 @@ fn messages_about_feeds_keep_their_bytes() {
         ("feed Changed", FeedMessage::Changed(feed, vec![source])),
         ("feed List", FeedMessage::List(feed, 9, Some(Box::new(user)), 100)),
         ("feed Listed", FeedMessage::Listed(9, listed, true)),
+    ];
+    check_tagged(samples.into_iter().map(|(name, message)| (name, Unicast::from(message))).collect());
+}
+
+#[test]
+fn messages_about_wildcards_keep_their_bytes() {
+    let (name, pattern) = (ChannelName::parse("a:b").unwrap(), ChannelName::parse_wildcard("a:*").unwrap());
+    let (before, frames) = (Cursor { edition: Edition::of_bits(5), offset: 7 }, Bytes::from_static(b"\x81\x01x"));
+    let from = ClientId { life: Life(1), shard: ShardId(2), serial: 3 };
+    let batch = |origin| Box::new(Matched { name: name.clone(), origin, time: 4, frames: frames.clone() });
+    let committed = batch(Origin::Committed { channel: channel(), epoch: 200, before, from });
+    let value = Value { channel: channel(), before, time: 4, frame: frames.clone() };
+    let samples = [
+        ("wildcard Announce", WildcardMessage::Announce(200, 9, vec![(pattern, true)])),
+        ("wildcard Announced", WildcardMessage::Announced(9)),
+        ("wildcard Batch", WildcardMessage::Batch(batch(Origin::Live(None)))),
+        ("wildcard Batch committed", WildcardMessage::Batch(committed)),
+        ("wildcard Read", WildcardMessage::Read(200, 9, vec![channel()])),
+        ("wildcard Values", WildcardMessage::Values(9, vec![value], vec![channel()])),
     ];
     check_tagged(samples.into_iter().map(|(name, message)| (name, Unicast::from(message))).collect());
 }

@@ -34,6 +34,7 @@ pub(crate) mod storage;
 pub(crate) mod summary;
 mod table;
 mod webhooks;
+pub(crate) mod wildcards;
 
 use std::sync::Arc;
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::catalogue::Update;
 use super::rights::RightsMessage;
+use super::wildcards::WildcardOrder;
 use super::{Ledger, Step, Ticket};
 use crate::auth::account::Account;
 use crate::base::id::{ChannelId, ClientId, ConnId, Life};
@@ -67,6 +68,7 @@ pub(crate) enum Order {
     RateUsed(Arc<RateUse>),
     /// Between the gate and each shard: rights from the backend.
     Rights(Box<RightsMessage>),
+    Wildcards(WildcardOrder),
     /// From the gate, to a channel's directory, or on a req-repl channel to every shard: whether remote nodes have subscribers.
     /// If so, the shard sends `AbroadNoted`.
     Abroad(ChannelId, bool),
@@ -124,6 +126,7 @@ impl Order {
                 | Order::HeldAbroad(..)
                 | Order::Sealed(..)
                 | Order::Opened(..)
+                | Order::Wildcards(WildcardOrder::Table(..) | WildcardOrder::Applied(_))
         )
     }
 }

@@ -21,6 +21,7 @@ use super::presence::{PresenceBroadcast, PresenceUnicast};
 use super::storage::StorageMessage;
 use super::summary::NodeSummary;
 use super::webhooks::WebhookWait;
+use super::wildcards::WildcardMessage;
 use crate::base::id::{ChannelId, ClientId, Life, ShardId};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
@@ -113,6 +114,13 @@ table! {
         Presence(PresenceUnicast) {
             [0x42] Request(request)
             [0x43] Response(response)
+        }
+        Wildcard(WildcardMessage) {
+            [0xB1, 1] Announce(epoch, ticket, changes)
+            [0xB1, 2] Announced(ticket)
+            [0xB1, 3] Batch(batch)
+            [0xB1, 4] Read(epoch, ticket, channels)
+            [0xB1, 5] Values(ticket, values, again)
         }
         Storage(StorageMessage) {
             [0x70] Input(input)

@@ -140,8 +140,9 @@ impl Batch {
             (_, ChannelRef::Name(name)) if self.absent.contains_key(&name) => return Ok(Started::Absent(name)),
             (Access::Create(name), _) if io.broker.is_publish_dropped(&name) => {
                 let message = std::iter::once((pair.entry.kind, &pair.entry.payload[..]));
-                io.broker.publish_absent(&mut io.cx, &name, meta.borrowed(), message)?;
-                return Ok(Started::Done(NOBODY));
+                let pending =
+                    io.broker.publish_absent(&mut io.cx, (ID, *conn, *from), &name, meta.borrowed(), message)?;
+                return Ok(pending.map_or(Started::Done(NOBODY), |publisher| Started::Sent(publisher, None)));
             }
             (Access::Create(name), _) => return Ok(Started::Absent(name)),
             (Access::Granted(grant), _) => grant,

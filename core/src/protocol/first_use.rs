@@ -9,7 +9,8 @@ use crate::api::{Answer, Posted, RETRY_AFTER};
 use crate::auth::admission::Credentials;
 use crate::auth::grant::{Denied, Intent};
 use crate::broker::Broker;
-use crate::broker::interface::CreateError;
+use crate::broker::interface::{AdapterId, CreateError};
+use crate::broker::publishes::Publisher;
 use crate::codec::http::RequestHead;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::pattern::Pattern;
@@ -71,13 +72,14 @@ pub(super) fn creates_queue(broker: &Broker, name: &ChannelName) -> bool {
         .is_some_and(|namespace| namespace.settings.pattern == Some(Pattern::WorkQueue))
 }
 
-/// Returns `None` if the request is parked until the channel can be used.
+/// Returns `None` if the request is parked until the channel can be used, or if `adapter` awaits its receipt.
 pub(super) fn serve(
     io: &mut Io,
     parked: &mut ParkedRequests,
     request: &HttpRequest,
     call: ChannelCall,
     name: ChannelName,
+    (adapter, await_receipt): (AdapterId, impl FnOnce(&mut Io, Publisher)),
 ) -> Result<Option<Answer>, Problem> {
     let (intent, creates) = match call {
         ChannelCall::Connect => (Some(Intent::Connect), true),
@@ -115,9 +117,13 @@ pub(super) fn serve(
             if closes && is_absent && settings.is_some_and(|it| it.pattern.is_some() && it.closable != Some(true)) {
                 return Err(Problem::not_closable());
             }
-            if io.broker.is_publish_dropped(&name) && !is_export_delayed(io, request, &name, &posted) {
-                io.broker.publish_absent(&mut io.cx, &name, meta.borrowed(), posted.messages())?;
-                return Ok(Some(Answer::receipt(None, 0)));
+            if io.broker.is_publish_dropped(&name) && !is_forwarding_delayed(io, request, &name, &posted) {
+                let client = (adapter, request.conn(), request.from);
+                let pending =
+                    io.broker.publish_absent(&mut io.cx, client, &name, meta.borrowed(), posted.messages())?;
+                let Some(publisher) = pending else { return Ok(Some(Answer::receipt(None, 0))) };
+                await_receipt(io, publisher);
+                return Ok(None);
             }
         }
         _ => {}
@@ -125,10 +131,10 @@ pub(super) fn serve(
     wait(io, parked, request, &name, creates && !request.is_head()).map(|()| None)
 }
 
-/// Applies `WRS_MAX_MESSAGE_RATE` to messages that would only go to the bridge. A request over the limit creates the channel, and is
+/// Applies `WRS_MAX_MESSAGE_RATE` to messages that would only go to the bridge or to wildcards. A request over the limit creates the channel, and is
 /// then delayed like any other.
-fn is_export_delayed(io: &mut Io, request: &HttpRequest, name: &ChannelName, posted: &Posted) -> bool {
-    io.broker.is_exported(name)
+fn is_forwarding_delayed(io: &mut Io, request: &HttpRequest, name: &ChannelName, posted: &Posted) -> bool {
+    io.broker.is_forwarded(name)
         && io.broker.delay_publish(&mut io.cx, request.conn(), || posted.messages().count()).is_some()
 }
 

@@ -147,6 +147,13 @@ impl Publishers {
         Ok(None)
     }
 
+    /// Responds to a request whose messages the broker already has.
+    pub(super) fn await_receipt(&mut self, io: &mut Io, request: &HttpRequest, publisher: Publisher) {
+        io.defer(request.stream, publisher.tag, publisher.grant.channel(), io.cx.now + RECEIPT_TIMEOUT);
+        let (key, meta) = (publisher.tag.key, MessageMeta::default());
+        self.pending.insert(key, Pending { publisher, meta, stage: Stage::Receipt, charge: None, task: None });
+    }
+
     pub(super) fn request(&mut self, io: &mut Io, request: &HttpRequest, id: ChannelId) -> Result<(), Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
         let meta = request.message_meta(io, grant.identity())?;

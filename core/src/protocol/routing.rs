@@ -416,7 +416,11 @@ impl Adapters {
             Route::Channel(channel, call) => {
                 let result = match channel {
                     ChannelRef::Id(id) => self.route_channel(io, request, id, call),
-                    ChannelRef::Name(name) => first_use::serve(io, &mut self.parked, request, call, name),
+                    ChannelRef::Name(name) => {
+                        let await_receipt =
+                            |io: &mut Io, publisher| self.publishers.await_receipt(io, request, publisher);
+                        first_use::serve(io, &mut self.parked, request, call, name, (super::publish::ID, await_receipt))
+                    }
                 };
                 if let (Err(problem), ChannelCall::Connect) = (&result, call)
                     && !problem.awaits_rights()

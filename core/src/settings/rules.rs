@@ -32,6 +32,8 @@ pub struct Rule {
     method: Option<String>,
     /// `None` is any path.
     path: Option<Regex>,
+    /// Whether it is one of [`MANAGE_RULES`].
+    is_builtin: bool,
 }
 
 /// Why a rule cannot be read.
@@ -81,7 +83,7 @@ impl Rule {
         }
         let method = (!any_method).then(|| method.to_ascii_uppercase());
         let path = if path == "*" { None } else { Some(compile(text, path)?) };
-        Ok(Rule { text: text.to_owned(), method, path })
+        Ok(Rule { text: text.to_owned(), method, path, is_builtin: MANAGE_RULES.contains(&text) })
     }
 
     /// Whether the rule covers a request. `method` in upper case.
@@ -143,7 +145,7 @@ pub struct Rules(Vec<Rule>);
 impl Default for Rules {
     /// `*:*`: everything is guarded.
     fn default() -> Self {
-        Rules(vec![Rule { text: "*:*".to_owned(), method: None, path: None }])
+        Rules(vec![Rule { text: "*:*".to_owned(), method: None, path: None, is_builtin: false }])
     }
 }
 
@@ -170,6 +172,11 @@ impl Rules {
     /// caller asks for each thing that the request does under each spelling of its path, and one yes is a yes.
     pub fn guards(&self, method: &str, path: &str) -> bool {
         self.0.iter().any(|rule| rule.covers(method, path))
+    }
+
+    /// Whether there are other rules than those of `manage`, which protect no channel's messages.
+    pub(crate) fn has_custom(&self) -> bool {
+        self.0.iter().any(|rule| !rule.is_builtin)
     }
 
     /// How many there are.

@@ -107,7 +107,7 @@ impl AnswerCache {
         self.generation += 1;
         let keys: Vec<Key> = match (&scope.user, &scope.channel) {
             (None, None) => return (self.entries, self.by_age, self.charge) = Default::default(),
-            (None, Some(channel)) => self.entries.keys().filter(|key| key.2 == *channel).cloned().collect(),
+            (None, Some(_)) => self.entries.keys().filter(|key| scope.has_channel(&key.2)).cloned().collect(),
             (Some(user), _) => {
                 let user = digest(user);
                 let keys = self.entries.range((user, TokenId::default(), ChannelName::lowest())..).map(|(key, _)| key);

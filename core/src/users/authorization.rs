@@ -133,6 +133,27 @@ pub(crate) fn authorize(
     }
 }
 
+/// Checks that one right covers a wildcard. Returns the backend's answer, if that is needed. Channel tokens cover nothing.
+pub(crate) fn authorize_wildcard(
+    namespaces: &Namespaces,
+    current: Current,
+    principal: &Principal,
+    pattern: &ChannelName,
+    lookup: impl FnOnce(&Identity, &ChannelName) -> Option<Answer>,
+) -> Result<Option<May>, Denied> {
+    let identity = principal.identity().map(|identity| &**identity);
+    identity.map(|identity| current.check(identity)).transpose().map_err(Denied::Token)?;
+    if principal.has_api_token {
+        return Ok(None);
+    }
+    match decide(namespaces, identity, pattern, Intent::Subscribe, lookup)? {
+        Decision { may, answer } if may.receive => Ok(answer),
+        Decision { answer: Some(_), .. } => Err(Denied::BackendRefusesSubscribe),
+        _ if identity.is_none() && principal.channel_tokens.is_empty() => Err(Denied::MissingForName),
+        _ => Err(Denied::UncoveredWildcard),
+    }
+}
+
 fn by_channel_token(current: Current, principal: &Principal, id: ChannelId, intent: Intent) -> Result<Grant, Denied> {
     let own = &current.catalogue.get(id).ok_or(Denied::NoChannel)?.channel.token;
     let tokens = ChannelTokens { channel: id, own, scoped: current.catalogue.passes(), millis: current.millis };

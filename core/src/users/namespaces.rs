@@ -7,6 +7,7 @@ use super::digest;
 use super::json::Node;
 use super::rules::Rules;
 use crate::base::text::{self, shorten};
+use crate::model::channel::Channel;
 use crate::model::name::{ChannelName, NAME_BYTES_MAX, is_segment};
 use crate::model::pattern::Pattern;
 use crate::model::settings::{HISTORY_FIELDS, PartialSettings, QUEUE_FIELDS};
@@ -15,6 +16,8 @@ use crate::settings::{BridgeSettings, BridgeSystem, Config};
 /// The size limit of `WRS_NAMESPACES`.
 pub const NAMESPACES_BYTES_MAX: usize = 1 << 20;
 const MAX_CHANNELS_DEFAULT: u64 = 100_000;
+const MAX_SNAPSHOT_DEFAULT: u64 = 10_000;
+const MAX_SNAPSHOT_MAX: u64 = 1_000_000;
 
 /// The directions in which a namespace's messages cross the bridge.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -47,6 +50,34 @@ pub(crate) struct NamespaceLimits {
     pub(crate) message_rate: Option<u64>,
 }
 
+/// What applies to the wildcard subscriptions in a namespace.
+#[derive(Clone, Debug)]
+pub(crate) struct WildcardSettings {
+    /// The most names that a snapshot examines.
+    pub(crate) snapshot_max: u64,
+    /// A channel with the namespace's settings.
+    pub(crate) defaults: Channel,
+}
+
+impl WildcardSettings {
+    fn parse(switch: Option<Node>, snapshot: Option<Node>, defaults: Channel) -> Result<Option<Self>, String> {
+        let is_on = switch.as_ref().map_or(Ok(false), |node| node.read("true or false", text::switch))?;
+        match (switch, snapshot) {
+            (_, Some(node)) if !is_on => Err(node.error("requires \"wildcards\":true")),
+            _ if !is_on => Ok(None),
+            (Some(node), _) if defaults.pattern != Pattern::PubSub => {
+                Err(node.error("requires \"pattern\":\"pub-sub\""))
+            }
+            (_, snapshot) => {
+                let count = |text: &str| text::whole(text).filter(|count| (1..=MAX_SNAPSHOT_MAX).contains(count));
+                let snapshot_max =
+                    snapshot.map(|node| node.read("a whole number from 1 to 1000000", count)).transpose()?;
+                Ok(Some(WildcardSettings { snapshot_max: snapshot_max.unwrap_or(MAX_SNAPSHOT_DEFAULT), defaults }))
+            }
+        }
+    }
+}
+
 /// One namespace.
 #[derive(Clone, Debug)]
 pub(crate) struct Namespace {
@@ -57,6 +88,8 @@ pub(crate) struct Namespace {
     pub(super) rules: Rules,
     pub(super) authorize: Option<Endpoint>,
     pub(super) bridge: Directions,
+    /// `None` unless it allows wildcards.
+    pub(crate) wildcards: Option<WildcardSettings>,
 }
 
 impl Namespace {
@@ -81,9 +114,22 @@ impl Namespace {
             "maxStorage",
             "maxMessageSize",
             "maxMessageRate",
+            "wildcards",
+            "maxSnapshot",
         ])?;
-        let [settings @ .., max_channels, allow, authorize, bridge, per_user, storage, message_size, message_rate] =
-            fields.map(|field| field.and_then(Node::non_null));
+        let [
+            settings @ ..,
+            max_channels,
+            allow,
+            authorize,
+            bridge,
+            per_user,
+            storage,
+            message_size,
+            message_rate,
+            wildcards,
+            max_snapshot,
+        ] = fields.map(|field| field.and_then(Node::non_null));
         // A request may have unknown fields in `history`, but a misspelled limit in a file must not go unnoticed.
         if let [_, _, _, Some(history), ..] = &settings
             && history.is_object()
@@ -100,7 +146,7 @@ impl Namespace {
         // Without a pattern, the other settings can only be checked against the pattern of each channel.
         let pattern =
             settings.pattern.or(Some(if settings.queue.is_some() { Pattern::WorkQueue } else { Pattern::PubSub }));
-        PartialSettings { pattern, ..settings }.complete(None).map_err(|why| node.error(why))?;
+        let defaults = PartialSettings { pattern, ..settings }.complete(None).map_err(|why| node.error(why))?;
         let count = |node: Node| node.read("a whole number of at least 1", |it| text::whole(it).filter(|n| *n > 0));
         let size = |node: Node| node.read("a size such as \"64KiB\"", |it| text::size(it).filter(|n| *n > 0));
         Ok(Namespace {
@@ -110,6 +156,7 @@ impl Namespace {
                 message_size: message_size.map(size).transpose()?,
                 message_rate: message_rate.map(count).transpose()?,
             },
+            wildcards: WildcardSettings::parse(wildcards, max_snapshot, defaults)?,
             bridge: bridge.map_or(Ok(Directions::default()), |bridge| Directions::parse(&bridge, &settings))?,
             settings,
             max_channels: max_channels.map_or(Ok(MAX_CHANNELS_DEFAULT), count)?,

@@ -19,6 +19,7 @@ pub(crate) struct NamespaceSummary<'a> {
     durable: bool,
     closable: bool,
     presence: bool,
+    wildcards: bool,
     bridge: Option<&'static str>,
     channels: u64,
     max_channels: u64,
@@ -38,6 +39,7 @@ impl<'a> NamespaceSummary<'a> {
             durable: is_durable,
             closable: settings.closable.unwrap_or_default(),
             presence: settings.presence.unwrap_or_default(),
+            wildcards: namespace.wildcards.is_some(),
             bridge: match namespace.bridge {
                 Directions { is_in: true, is_out: true } => Some("both"),
                 Directions { is_in: true, .. } => Some("in"),

@@ -1,6 +1,6 @@
 //! The shards that get the new messages of a history.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use super::outbox::Outbox;
@@ -13,6 +13,8 @@ const FOLLOWERS_MAX: usize = 1 << 22;
 pub(super) struct Followers {
     /// The ticket of the newest read that follows.
     tickets: BTreeMap<(ChannelKey, ShardAddr), u64>,
+    /// The shards that follow all histories.
+    of_all: BTreeSet<ShardAddr>,
 }
 
 fn all_shards(channel: ChannelKey) -> RangeInclusive<(ChannelKey, ShardAddr)> {
@@ -39,6 +41,10 @@ impl Followers {
         }
     }
 
+    pub(super) fn set_follows_all(&mut self, shard: ShardAddr, follows: bool) {
+        _ = if follows { self.of_all.insert(shard) } else { self.of_all.remove(&shard) };
+    }
+
     /// Sends a batch to the channel's followers, and drops those that are too slow.
     pub(super) fn publish(
         &mut self,
@@ -55,6 +61,13 @@ impl Followers {
                 outbox.send(shard, Response::Live { channel, before, batch: built.get_or_insert_with(&batch).clone() });
             }
         }
+        self.of_all.retain(|&shard| {
+            let keeps_up = !outbox.is_behind(shard);
+            let mut appended =
+                || Response::Appended { channel, before, batch: built.get_or_insert_with(&batch).clone() };
+            outbox.send(shard, if keeps_up { appended() } else { Response::BehindAll });
+            keeps_up
+        });
         for shard in slow {
             self.tickets.remove(&(channel, shard));
             outbox.send(shard, Response::Behind { channel });
@@ -67,5 +80,6 @@ impl Followers {
 
     pub(super) fn forget(&mut self, session: u64) {
         self.tickets.retain(|(_, shard), _| shard.session != session);
+        self.of_all.retain(|shard| shard.session != session);
     }
 }

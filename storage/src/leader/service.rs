@@ -93,6 +93,11 @@ impl Leader {
             Request::ListDead { ticket, channel, after, limit } => {
                 read(ticket, channel, Query::DeadLetters { after, limit })
             }
+            Request::FollowAll { ticket } => {
+                self.followers.set_follows_all(from, true);
+                self.outbox.send(from, Response::FollowsAll { ticket });
+            }
+            Request::UnfollowAll => self.followers.set_follows_all(from, false),
             Request::Describe { ticket, channel } => read(ticket, channel, Query::Describe),
             Request::Sizes { ticket, channels } => read(ticket, ChannelKey(0), Query::Sizes(channels)),
             Request::Waiting { ticket, feed, after, limit } => read(ticket, feed, Query::Waiting { after, limit }),

@@ -93,6 +93,9 @@ impl Node {
                 Response::Page { ticket, .. } => format!("{shard}{ticket} page"),
                 Response::Live { before, .. } => format!("{shard} live {}", before.offset),
                 Response::Behind { .. } => format!("{shard} behind"),
+                Response::FollowsAll { ticket } => format!("{shard}{ticket} follows all"),
+                Response::Appended { before, .. } => format!("{shard} appended {}", before.offset),
+                Response::BehindAll => format!("{shard} behind all"),
                 other => panic!("{other:?}"),
             }
         };
@@ -193,6 +196,17 @@ fn a_slow_shard_falls_behind_and_its_reads_wait_for_credit() {
     assert_eq!(node.responses(), ["B2 page"]);
     node.leader.on_request(A, Request::Credit { bytes: WINDOW });
     assert_eq!(node.responses(), ["A2 page", "A3 page"]);
+}
+
+#[test]
+fn a_shard_follows_all_histories_until_it_stops_or_falls_behind() {
+    let mut node = Node::new();
+    [A, B].into_iter().for_each(|shard| node.leader.on_request(shard, Request::FollowAll { ticket: 1 }));
+    node.append(messages(HISTORY, 1, 1 << 20));
+    assert_eq!(node.responses(), ["A1 follows all", "B1 follows all", "A appended 0", "B appended 0"]);
+    node.leader.on_request(B, Request::UnfollowAll);
+    (0..5).for_each(|_| node.append(messages(HISTORY, 1, 1 << 20)));
+    assert_eq!(node.responses(), ["A appended 1", "A appended 2", "A appended 3", "A behind all"]);
 }
 
 #[test]

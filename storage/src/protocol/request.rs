@@ -12,40 +12,102 @@ pub enum Request {
     /// `Response::Written` follows after the commit.
     Write(Write),
     /// `Response::Page` follows.
-    Read { ticket: u64, channel: ChannelKey, wanted: Wanted },
+    Read {
+        ticket: u64,
+        channel: ChannelKey,
+        wanted: Wanted,
+    },
     /// Stops `Response::Live`, unless a read with a later ticket has started it again.
-    Unfollow { ticket: u64, channel: ChannelKey },
+    Unfollow {
+        ticket: u64,
+        channel: ChannelKey,
+    },
     /// Leases up to `limit` tasks. Exactly one `Response::Tasks` follows. It is empty only if the request does not wait or was
     /// cancelled. The waiting requests of a channel are served in order.
-    Take { ticket: u64, channel: ChannelKey, limit: u32, lease_ms: Option<u64>, waits: bool },
+    Take {
+        ticket: u64,
+        channel: ChannelKey,
+        limit: u32,
+        lease_ms: Option<u64>,
+        waits: bool,
+    },
     /// Makes a [`Request::Take`] stop waiting.
-    CancelTake { ticket: u64, channel: ChannelKey },
+    CancelTake {
+        ticket: u64,
+        channel: ChannelKey,
+    },
     /// `Response::DeadLetters` follows, in the order of their cursors.
-    ListDead { ticket: u64, channel: ChannelKey, after: Option<Cursor>, limit: u32 },
+    ListDead {
+        ticket: u64,
+        channel: ChannelKey,
+        after: Option<Cursor>,
+        limit: u32,
+    },
     /// `Response::Described` follows.
-    Describe { ticket: u64, channel: ChannelKey },
+    Describe {
+        ticket: u64,
+        channel: ChannelKey,
+    },
     /// `Response::Offsets` follows.
-    ListOffsets { ticket: u64, channel: ChannelKey },
+    ListOffsets {
+        ticket: u64,
+        channel: ChannelKey,
+    },
     /// The shard has processed responses with this sum of `Response::cost`. It is sent once the sum reaches
     /// `Response::CREDIT_STEP`.
-    Credit { bytes: u64 },
+    Credit {
+        bytes: u64,
+    },
     /// The partition adopts this key for all later leases, unless it has one. Every replica must support that.
     OfferLeaseKey(LeaseKey),
     /// `Response::Sizes` follows, in the same order. The leader must support that.
-    Sizes { ticket: u64, channels: Vec<ChannelKey> },
+    Sizes {
+        ticket: u64,
+        channels: Vec<ChannelKey>,
+    },
     /// `Response::Waiting` follows once any message waits for the feed. It has up to `limit` sources, starting after `after`. A
     /// later request of the shard for the same feed replaces this one, and `Unfollow` with the feed's key cancels it.
-    Waiting { ticket: u64, feed: ChannelKey, after: ChannelKey, limit: u32 },
+    Waiting {
+        ticket: u64,
+        feed: ChannelKey,
+        after: ChannelKey,
+        limit: u32,
+    },
     /// `Response::IsAwaited` follows: whether the channel stores a message that waits for one of these feeds.
-    IsAwaited { ticket: u64, channel: ChannelKey, feeds: Vec<ChannelKey> },
+    IsAwaited {
+        ticket: u64,
+        channel: ChannelKey,
+        feeds: Vec<ChannelKey>,
+    },
     /// `Response::Listed` follows. The leader must support this and the requests below.
-    ListTasks { ticket: u64, channel: ChannelKey, list: TaskList, after: Option<ListPosition>, limit: u32 },
+    ListTasks {
+        ticket: u64,
+        channel: ChannelKey,
+        list: TaskList,
+        after: Option<ListPosition>,
+        limit: u32,
+    },
     /// `Response::Listed` follows, without a task if it is gone.
-    GetTask { ticket: u64, channel: ChannelKey, task: Cursor },
+    GetTask {
+        ticket: u64,
+        channel: ChannelKey,
+        task: Cursor,
+    },
     /// `Response::QueuesDescribed` follows, in the same order.
-    DescribeQueues { ticket: u64, channels: Vec<ChannelKey> },
+    DescribeQueues {
+        ticket: u64,
+        channels: Vec<ChannelKey>,
+    },
     /// `Response::Unreported` follows.
-    FindUnreported { ticket: u64, after: Option<ChannelKey> },
+    FindUnreported {
+        ticket: u64,
+        after: Option<ChannelKey>,
+    },
+    /// `Response::FollowsAll` follows, and then `Response::Appended` for every history.
+    FollowAll {
+        ticket: u64,
+    },
+    UnfollowAll,
 }
 
 /// A change. It takes effect once, however often it is sent, and every repetition gets the first result.

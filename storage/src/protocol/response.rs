@@ -80,6 +80,17 @@ pub enum Response {
         ticket: u64,
         is_awaited: bool,
     },
+    FollowsAll {
+        ticket: u64,
+    },
+    /// Like `Live`, for a shard that follows all histories.
+    Appended {
+        channel: ChannelKey,
+        before: Cursor,
+        batch: Batch,
+    },
+    /// The shard is too slow and no longer follows all histories.
+    BehindAll,
 }
 
 /// The oldest messages of one source that wait for a feed.
@@ -137,7 +148,7 @@ impl Response {
         const OVERHEAD: usize = 128;
         let frames: usize = match self {
             Response::Page { page, .. } => page.batches.iter().map(|batch| batch.frames.0.len()).sum(),
-            Response::Live { batch, .. } => batch.frames.0.len(),
+            Response::Live { batch, .. } | Response::Appended { batch, .. } => batch.frames.0.len(),
             Response::Tasks { tasks, .. } => tasks.iter().map(|task| task.frame.0.len()).sum(),
             Response::DeadLetters { letters, .. } => letters.iter().map(|letter| letter.frame.0.len()).sum(),
             Response::GroupedTasks { tasks, .. } => tasks.iter().map(|(task, _)| task.frame.0.len()).sum(),
@@ -148,6 +159,8 @@ impl Response {
             Response::Written { .. }
             | Response::IsAwaited { .. }
             | Response::Behind { .. }
+            | Response::BehindAll
+            | Response::FollowsAll { .. }
             | Response::Described { .. }
             | Response::Unreported { .. }
             | Response::Offsets { .. } => 0,

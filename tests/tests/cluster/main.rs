@@ -146,6 +146,10 @@ scenarios! {
     names {
         names_and_revocations_are_agreed_and_come_back_from_disk
     }
+    wildcards {
+        a_mirror_follows_all_nodes_through_a_failure [quick]
+        wildcards_are_refused_beside_a_released_node [needs_released]
+    }
     rechecks {
         a_recheck_removes_a_user_on_every_node [quick]
         a_recheck_is_refused_until_a_released_node_is_upgraded [needs_released]

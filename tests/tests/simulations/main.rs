@@ -12,3 +12,4 @@ mod raft_exhaustive;
 mod raft_simulation;
 mod recheck_simulation;
 mod retention_simulation;
+mod wildcard_simulation;

@@ -11,3 +11,4 @@ mod publishing;
 mod rights;
 mod storage;
 mod users;
+mod wildcards;

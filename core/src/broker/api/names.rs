@@ -3,11 +3,22 @@
 use std::net::IpAddr;
 
 use crate::auth::account::Account;
+use crate::auth::grant::Grant;
+use crate::auth::tokens::May;
+use crate::base::id::{ChannelId, ConnId};
+use crate::broker::bridge::exports;
 use crate::broker::creations::Waiter;
-use crate::broker::interface::Tag;
+use crate::broker::forwarding::Recipients;
+use crate::broker::interface::{AdapterId, Key, Tag};
+use crate::broker::publishes::Publisher;
+use crate::broker::quotas;
 use crate::broker::{Broker, creations};
+use crate::codec::message::Kind;
+use crate::codec::meta::MetaRef;
 use crate::context::Cx;
 use crate::model::name::ChannelName;
+use crate::model::pattern::Routing;
+use crate::model::refusal::PublishError;
 
 impl Broker {
     /// After [`Access::Create`]: creates the channel if it is absent. [`Notification::Created`] follows once every node knows it.
@@ -25,13 +36,44 @@ impl Broker {
         self.creations.advance(bus, &mut self.control, &self.namespaces);
     }
 
-    /// After [`Access::Create`]: whether a publish succeeds without creating the channel, because nobody in this cluster could
-    /// receive it. Then call [`Broker::publish_absent`].
+    /// After [`Access::Create`]: whether a publish succeeds without creating the channel, because it has no subscribers and
+    /// no history. Then call [`Broker::publish_absent`].
     pub(crate) fn is_publish_dropped(&self, name: &ChannelName) -> bool {
-        // A message rate is counted where a channel is published to, which includes the way to the bridge.
+        // A message rate is counted where a channel is published to, which includes the way to the bridge and to wildcards.
         let has_rate = || self.namespaces.get(name.namespace()).is_some_and(|it| it.limits.message_rate.is_some());
         creations::is_publish_dropped(self.catalogue(), &self.namespaces, name)
             && self.supports_apps()
-            && !(self.is_exported(name) && has_rate())
+            && !(has_rate() && self.is_forwarded(name))
+    }
+
+    /// Whether messages for a name go to the bridge or to a wildcard.
+    pub(crate) fn is_forwarded(&self, name: &ChannelName) -> bool {
+        let mut is_matched = false;
+        self.shared.router.wildcards.for_each_match(name, |_| is_matched = true);
+        is_matched || self.is_exported(name)
+    }
+
+    /// After [`Broker::is_publish_dropped`]: passes the messages to the bridge and to wildcards. If it returns a publisher,
+    /// `Notification::Published` follows, as after [`Broker::publish_batch`]. Otherwise the publish is complete.
+    pub(crate) fn publish_absent<'m>(
+        &mut self,
+        cx: &mut Cx,
+        (adapter, conn, from): (AdapterId, ConnId, IpAddr),
+        name: &ChannelName,
+        meta: MetaRef,
+        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
+    ) -> Result<Option<Publisher>, PublishError> {
+        let limit = self.namespaces.get(name.namespace()).and_then(|namespace| namespace.limits.message_size);
+        let is_counted = self.is_exported(name);
+        let bus = &mut self.shared.bus(cx);
+        quotas::check_size(bus, limit, messages.clone().map(|(_, payload)| payload.len()).max().unwrap_or(0))?;
+        exports::publish_absent(bus, name, meta, messages.clone())?;
+        let Some(recipients) = Recipients::of(bus, name) else { return Ok(None) };
+        for (_, payload) in messages.clone().filter(|_| !is_counted) {
+            bus.metrics().message_in(Routing::PubSub, payload.len());
+        }
+        let tag = Tag { adapter, key: Key::of(bus.next_client()) };
+        let has_receipt = self.publishes.publish_absent(bus, (tag, conn), (name, recipients), meta, messages);
+        Ok(has_receipt.then(|| Publisher { tag, grant: Grant::configured(ChannelId::NONE, May::ALL), conn, from }))
     }
 }

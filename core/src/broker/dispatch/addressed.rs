@@ -30,12 +30,12 @@ impl Broker {
             }
             Some(_) => {}
             None if to.0 != router.membership.life() && !mutant!(AnswersForTheDead) => {}
-            None => self.on_unicast(cx, peer, from, body),
+            None => return self.on_unicast(cx, peer, from, body),
         }
         Handled::Done
     }
 
-    fn on_unicast(&mut self, cx: &mut Cx, peer: PeerId, from: ShardAddr, body: Unicast) {
+    fn on_unicast(&mut self, cx: &mut Cx, peer: PeerId, from: ShardAddr, body: Unicast) -> Handled {
         let bus = &mut self.shared.bus(cx);
         match body {
             Unicast::Named(message) => self.named.on_unicast(bus, from, message),
@@ -43,6 +43,9 @@ impl Broker {
             Unicast::Storage(message) => self.on_storage_message(cx, from.0, message),
             Unicast::History(notice) => self.replication.on_notice(bus, from, notice),
             Unicast::Feed(message) => self.feeds.on_message(bus, &mut self.replication, from, message),
+            Unicast::Wildcard(message) => {
+                return self.wildcards.on_message(bus, &mut self.replication, from, message).into();
+            }
             Unicast::TerminateUser(user) => bus.emit(BrokerEvent::Named(NamedEvent::TerminateUser(user))),
             Unicast::Operator(message) => bus.emit(BrokerEvent::Operator(from, message)),
             Unicast::RetryAfter(wait) => self.replication.retry_afters().on_message(bus, wait),
@@ -76,6 +79,7 @@ impl Broker {
                 }
             }
         }
+        Handled::Done
     }
 
     /// Handles a broadcast. Shard 0 first relays it to the other nodes or to its siblings.

@@ -70,6 +70,7 @@ impl Broker {
                     self.subscriptions.reject_rechecked(bus, &scope);
                 }
             }
+            Order::Wildcards(order) => self.wildcards.on_order(bus, from, order),
             Order::Uncount(address) => self.subscriptions.uncount(address),
             Order::Abroad(channel, is_interested) => interest::on_remote_interest(bus, channel, is_interested),
             Order::AbroadNoted(channel) => interest::on_remote_interest_acknowledged(bus, channel),

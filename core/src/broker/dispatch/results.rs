@@ -114,6 +114,7 @@ impl Broker {
                     let closed = is_closed.then_some(channel);
                     self.with_unused(cx, |unused, bus, parts| unused.on_inspected(bus, parts, inspection, closed))
                 }
+                Completion::Wildcards(event) => self.wildcards.on_storage(bus, &mut self.durable, event),
                 Completion::Sizes(ticket, sizes) => self.statistics.on_sizes(ticket, sizes),
                 Completion::ReadFailed(ticket) => {
                     if let Some((channel, reader)) = self.readers.fail_query(bus, ticket) {

@@ -52,6 +52,7 @@ impl Broker {
                 self.complete_durable(cx);
             }
             Timer::Feeds => self.with_feeds(cx, Feeds::on_timer),
+            Timer::Wildcards => self.wildcards.on_timer(bus, &mut self.durable),
             Timer::Recounts => self.recounts.on_timer(bus),
             Timer::MessageRates => quotas::on_timer(bus),
             Timer::Presence => self.presence.on_timer(bus),

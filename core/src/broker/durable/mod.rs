@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `requests`, `responses` | what the other parts ask for, and what becomes of the leader's responses |
 //! | `feeds` | what feeds ask for |
+//! | `wildcards` | what wildcard subscriptions ask for |
 //! | `following` | the channels whose new messages the leader sends here |
 //! | `session` | this shard's pending requests to the leader |
 //! | `coordinator` | on shard 0: the link between the storage thread and the control plane |
@@ -33,6 +34,7 @@ mod session;
 mod settings_sync;
 mod survey;
 mod undecodable;
+mod wildcards;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -61,6 +63,9 @@ use session::Session;
 use settings_sync::SettingsSync;
 use survey::Survey;
 use undecodable::Undecodable;
+
+use wildcards::FollowsAll;
+pub(super) use wildcards::ForWildcards;
 
 /// How often timeouts and the view are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -94,6 +99,9 @@ enum QueryFor {
     Expiry(ChannelId, Time),
     /// With the queues that it asks about.
     Survey(Vec<ChannelId>),
+    FollowAll,
+    /// For this step of a wildcard's snapshot.
+    Latest(u64, ChannelId),
 }
 
 /// A result that another part of the broker has to handle.
@@ -116,6 +124,7 @@ pub(super) enum Completion {
     /// The leader no longer sends the channel's messages to this shard.
     Unfollowed(ChannelId),
     ReadFailed(Ticket),
+    Wildcards(ForWildcards),
     Sizes(Ticket, Vec<(ChannelId, Size)>),
     /// The result of [`Durable::close_if_empty`].
     Inspected {
@@ -160,6 +169,7 @@ pub(super) struct Durable {
     /// The tickets of the pending takes.
     takes: BTreeSet<(Tag, u64)>,
     following: Following,
+    follows_all: FollowsAll,
     recoveries: BTreeMap<u64, Tag>,
     backups: Backups,
     /// The rest of one output of the leader. It is empty between two inputs of the shard.
@@ -257,6 +267,7 @@ impl Durable {
         let leader = self.overview().leadership(bus.members());
         if leader != self.session.leader() {
             self.following.interrupt();
+            self.interrupt_following_all();
             self.session.set_leader(bus, leader);
             self.wake_at(bus, bus.now);
         }
@@ -298,10 +309,11 @@ impl Durable {
         // Established subscribers, webhooks and feeds wait for as long as it takes.
         let persists = |ticket, purpose: &QueryFor| match *purpose {
             QueryFor::Reader(..) => readers.is_for_subscribers(Ticket(ticket)),
-            QueryFor::Feed(_) => true,
+            QueryFor::Feed(_) | QueryFor::FollowAll => true,
             QueryFor::Expiry(..)
             | QueryFor::Adapter(..)
             | QueryFor::Survey(_)
+            | QueryFor::Latest(..)
             | QueryFor::Sizes(..)
             | QueryFor::Webhooks(.., SourceQuery::Extent { .. }) => false,
             QueryFor::Webhooks(source, ..) => sources.is_current(source),
@@ -353,6 +365,7 @@ impl Durable {
         self.requests.clear();
         self.takes.clear();
         self.following = Following::default();
+        self.follows_all = FollowsAll::No;
     }
 
     /// Handles a message from the node `from`, which may be this one.

@@ -6,10 +6,12 @@ use wrs_storage::protocol::{
     ChannelKey, Leadership, Operation, Page as StoredPage, QueueStats, Refusal, Request, Response, Written,
 };
 
+use super::wildcards::{FollowsAll, ForWildcards};
 use super::{Completion, Durable, QueryFor, WriteFor, convert};
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::interface::{Notification, SourceQuery, SourceRequest, SourceResponse, Tag};
+use crate::broker::latest;
 use crate::broker::stream_end::wanted_when_closed;
 use crate::model::storage::{StorageError, StorageResponse};
 use crate::peer_message::{Live, Page, Ticket, Wanted};
@@ -83,7 +85,10 @@ impl Durable {
                 self.completions.push_back(Completion::Awaited { channel, asked, is_awaited: true })
             }
             // The source is closed, or a client's request times out. A feed's read never fails.
-            QueryFor::Webhooks(..) | QueryFor::Sizes(..) | QueryFor::Feed(_) => {}
+            QueryFor::Webhooks(..) | QueryFor::Sizes(..) | QueryFor::Feed(_) | QueryFor::FollowAll => {}
+            QueryFor::Latest(step, channel) => {
+                self.completions.push_back(Completion::Wildcards(ForWildcards::Unavailable(step, channel)))
+            }
             QueryFor::Survey(_) => self.survey.on_failed(),
         }
     }
@@ -111,7 +116,10 @@ impl Durable {
                 let channel = self.following.remove(channel, u64::MAX);
                 self.completions.extend(channel.map(|(id, _)| Completion::Unfollowed(id)))
             }
-            Response::Page { ticket, .. }
+            Response::Appended { channel, before, batch } => self.on_appended(bus, channel, before, batch),
+            Response::BehindAll => self.interrupt_following_all(),
+            Response::FollowsAll { ticket }
+            | Response::Page { ticket, .. }
             | Response::Described { ticket, .. }
             | Response::Tasks { ticket, .. }
             | Response::GroupedTasks { ticket, .. }
@@ -213,6 +221,14 @@ impl Durable {
             }
             (QueryFor::Expiry(channel, asked), Response::IsAwaited { is_awaited, .. }) => {
                 Completion::Awaited { channel, asked, is_awaited }
+            }
+            (QueryFor::FollowAll, Response::FollowsAll { .. }) => {
+                self.follows_all = FollowsAll::Yes;
+                Completion::Wildcards(ForWildcards::Following)
+            }
+            (QueryFor::Latest(step, channel), Response::Page { page, .. }) => {
+                let value = latest::of_page(channel, convert::page(Ticket(ticket), page, bus.now));
+                Completion::Wildcards(ForWildcards::Value(step, value))
             }
             (purpose, response) => return debug_assert!(false, "{response:?} is no response for {purpose:?}"),
         };

@@ -2,14 +2,9 @@
 
 use crate::bridge::Control;
 use crate::broker::Broker;
-use crate::broker::bridge::exports;
-use crate::broker::quotas;
 use crate::broker::router::export::Exports;
-use crate::codec::message::Kind;
-use crate::codec::meta::MetaRef;
 use crate::context::Cx;
 use crate::model::name::ChannelName;
-use crate::model::refusal::PublishError;
 use crate::settings::Config;
 
 impl Broker {
@@ -33,19 +28,5 @@ impl Broker {
     /// Whether messages for this name go out through the bridge.
     pub(crate) fn is_exported(&self, name: &ChannelName) -> bool {
         self.shared.router.exports.as_ref().is_some_and(|exports| exports.is_exported(name))
-    }
-
-    /// After [`Broker::is_publish_dropped`]: passes the messages to other clusters, if the name is bridged.
-    pub(crate) fn publish_absent<'m>(
-        &mut self,
-        cx: &mut Cx,
-        name: &ChannelName,
-        meta: MetaRef,
-        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
-    ) -> Result<(), PublishError> {
-        let limit = self.namespaces.get(name.namespace()).and_then(|namespace| namespace.limits.message_size);
-        let bus = &mut self.shared.bus(cx);
-        quotas::check_size(bus, limit, messages.clone().map(|(_, payload)| payload.len()).max().unwrap_or(0))?;
-        exports::publish_absent(bus, name, meta, messages)
     }
 }

@@ -101,6 +101,9 @@ impl Broker {
             bus.router.durable.insert(id, storage.key);
             self.durable.on_control_change(bus);
             self.unused.add_durable(bus, id, channel);
+            if let Some(name) = channel.name_for_wildcards() {
+                self.wildcards.add_durable_namespace(bus, &mut self.durable, name.namespace());
+            }
         }
         if bus.membership().is_owner(id) {
             bus.router.homes.insert(id, Default::default());

@@ -50,6 +50,7 @@ impl Broker {
         self.rebalance.start(bus, &mut self.replication);
         self.webhooks.stop_all(bus);
         self.feeds.on_epoch_ended();
+        self.wildcards.on_epoch_ended(bus, &mut self.durable);
         self.retry_postponed(cx);
         let bus = &mut self.shared.bus(cx);
         bus.remove_windows_of_ended_nodes();
@@ -103,6 +104,7 @@ impl Broker {
         self.readers.resume(bus, |key| self.subscriptions.is_granted(key));
         self.webhooks.resume(bus, &mut self.replication);
         self.imports.review_all(bus);
+        self.wildcards.schedule(bus);
         self.update_feeds(cx);
         self.schedule_steps(cx);
     }

@@ -67,6 +67,7 @@ impl Broker {
         bus.remove_windows(|_, _| true);
         self.durable.reset();
         self.feeds.reset(&mut self.retired);
+        self.wildcards.on_epoch_ended(bus, &mut self.durable);
         self.imports.reset(bus, &mut self.retired);
         self.named.reset(&mut self.retired);
         self.presence.reset(&mut self.retired);

@@ -6,8 +6,7 @@ use crate::base::id::ChannelId;
 use crate::broker::interface::{BrokerEvent, Key, NO_CONNECTION};
 use crate::broker::{Broker, expiry};
 use crate::context::Cx;
-use crate::model::catalogue::{DeletedChannels, Removal};
-use crate::model::name::ChannelName;
+use crate::model::catalogue::{DeletedChannels, Removal, RemovedName};
 
 impl Broker {
     /// If removing the channels takes more than one step, no change is acknowledged until it is done.
@@ -42,8 +41,11 @@ impl Broker {
         }
     }
 
-    pub(super) fn remove_channel(&mut self, cx: &mut Cx, channel: ChannelId, name: Option<ChannelName>, why: Removal) {
+    pub(super) fn remove_channel(&mut self, cx: &mut Cx, channel: ChannelId, name: Option<RemovedName>, why: Removal) {
         let bus = &mut self.shared.bus(cx);
+        if let Some(RemovedName { name, had_latest_value: true }) = &name {
+            self.wildcards.on_removed(bus, channel, name);
+        }
         expiry::disown(bus, channel);
         if let Some(key) = bus.router.durable.remove(&channel) {
             self.durable.remove_channel(bus, key);
@@ -69,7 +71,7 @@ impl Broker {
         let subscribers =
             local.receivers.iter().map(|(_, subscriber)| subscriber.conn).filter(|conn| *conn != NO_CONNECTION);
         let conns = publishers.chain(subscribers).collect();
-        bus.emit(BrokerEvent::ChannelRemoved { channel, name, why, conns });
+        bus.emit(BrokerEvent::ChannelRemoved { channel, name: name.map(|it| it.name), why, conns });
     }
 
     /// No primary will respond to the queries about one channel, or about any.

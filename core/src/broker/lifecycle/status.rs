@@ -5,6 +5,7 @@ use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::context::Cx;
 use crate::control_plane::APPS_SINCE;
+use crate::telemetry::metrics::Gauge;
 
 impl Broker {
     /// Adds [`Capabilities::named_channels`](crate::broker::Capabilities::named_channels). Call it before the first input.
@@ -76,6 +77,7 @@ impl Broker {
     /// Updates the gauges that are computed on demand.
     pub(crate) fn update_gauges(&mut self) {
         self.replication.update_gauges(&mut self.shared.router);
+        self.shared.router.metrics.set_gauge(Gauge::Wildcards, self.wildcards.len() as u64);
         self.feeds.update_metrics(&self.replication, &mut self.shared.router.metrics);
     }
 }

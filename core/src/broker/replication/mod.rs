@@ -7,6 +7,7 @@
 
 mod consumers;
 mod handover;
+mod latest;
 mod memory;
 mod pages;
 mod primary;

@@ -7,6 +7,7 @@ use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, Life, ShardId};
 use crate::base::time::Time;
 use crate::broker::bus::{Bus, Deferred};
+use crate::broker::forwarding::Recipients;
 use crate::broker::history::{Copy, Histories, Numbered, Origin, Stage};
 use crate::broker::interface::ShardAddr;
 use crate::broker::stream_end::confirmation_after_end;
@@ -119,16 +120,22 @@ impl Replication {
 
     /// Delivers and confirms, in order, what the replica has.
     pub(super) fn commit(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let wildcards = Recipients::of_channel(bus, channel);
         while let Some(primary) = self.histories.keepers.get_mut(&channel)
             && primary.has_copied()
         {
-            if !primary.followers.keys().all(|follower| bus.router.has_room_toward(*follower)) {
+            if !primary.followers.keys().all(|follower| bus.router.has_room_toward(*follower))
+                || wildcards.as_ref().is_some_and(|(_, recipients)| recipients.full_peer(bus).is_some())
+            {
                 self.histories.stalled.insert(channel);
                 break;
             }
             let Some(batch) = primary.open.pop_front() else { break };
             let before = std::mem::replace(&mut primary.released, batch.last);
             self.send_to_followers(bus, channel, before);
+            if let Some(wildcards) = &wildcards {
+                self.send_to_wildcards(bus, wildcards, channel, before);
+            }
             if !bus.catalogue.feeds().is_empty() {
                 self.offer_to_feeds(bus, channel, before);
             }

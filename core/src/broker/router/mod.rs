@@ -44,6 +44,8 @@ use crate::effect::{Actions, Effect};
 use crate::model::pattern::To;
 use crate::model::pattern::envelope::{self, Envelope};
 use crate::model::refusal::PublishError;
+use crate::model::wildcard_table::WildcardTable;
+use crate::peer_message::wildcards::WildcardOrder;
 use crate::peer_message::{Mail, Message, Order, PeerId, Taken, Wish};
 use crate::settings::Config;
 use crate::telemetry::metrics::{Counter, Metrics};
@@ -138,6 +140,10 @@ pub(crate) struct Router {
     pub(crate) skipping: Skipping,
     /// Set on a node with `WRS_BRIDGE`.
     pub(super) exports: Option<Box<Exports>>,
+    /// This shard's version of the node's table.
+    pub(super) wildcards: WildcardTable,
+    /// The batches that have yet to be matched against that table, with their channels and connections. It is empty between two inputs.
+    pub(super) published: VecDeque<(ChannelId, ConnId, Bytes)>,
     /// The batch being assembled. `messages` counts its messages and `buffer` holds their frames.
     batch: Option<OpenBatch>,
     messages: usize,
@@ -182,6 +188,8 @@ impl Router {
             durable: SharedMap::default(),
             skipping: Skipping::default(),
             exports: None,
+            wildcards: WildcardTable::default(),
+            published: VecDeque::new(),
             batch: None,
             messages: 0,
             buffer: BytesMut::with_capacity(BUFFER),
@@ -422,12 +430,24 @@ impl Router {
         out: &mut Actions,
     ) {
         self.fan_out(sender.slot, frames, messages, sender.client, back, out);
+        if !self.wildcards.is_empty() {
+            self.offer_to_wildcards(&sender, frames);
+        }
         if !self.publishes_directly(&sender) {
             return self.relay_to_others(sender, frames, out);
         }
         let (from, channel) = (sender.client, sender.channel);
         let publish = || Mail::Publish { channel, frames: frames.clone(), from, back };
         self.send_out(sender.slot, publish, Some(sender.conn), out);
+    }
+
+    /// The router has no catalogue, so the broker matches the batch afterwards.
+    #[inline(never)]
+    fn offer_to_wildcards(&mut self, sender: &Sender, frames: &Bytes) {
+        if self.published.is_empty() {
+            self.inbox.push_back(Order::Wildcards(WildcardOrder::Published).into());
+        }
+        self.published.push_back((sender.channel, sender.conn, frames.clone()));
     }
 
     /// Sends a peer message to every other shard in the cluster with subscribers. This shard must know the route. Pauses

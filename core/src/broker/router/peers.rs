@@ -42,7 +42,13 @@ impl Router {
     }
 
     /// Counts a sent message towards a window. Pauses `source` if the window is full.
-    pub(super) fn charge(&mut self, window: PeerId, weight: usize, source: Option<ConnId>, out: &mut Actions) {
+    pub(in crate::broker) fn charge(
+        &mut self,
+        window: PeerId,
+        weight: usize,
+        source: Option<ConnId>,
+        out: &mut Actions,
+    ) {
         let is_full = self.windows.sent(window, weight);
         self.metrics.increase(Counter::PeerBytes, weight as u64);
         if let Some(conn) = source.filter(|conn| is_full && self.windows.pause(window, *conn)) {

@@ -32,6 +32,9 @@ pub(crate) struct Message {
     pub(crate) user: String,
     #[prost(message, optional, tag = "9")]
     pub(crate) source: Option<Source>,
+    /// The field `match`.
+    #[prost(string, tag = "10")]
+    pub(crate) pattern: String,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -55,6 +58,7 @@ impl Message {
             data: Some(data),
             name: message.meta.name.unwrap_or_default().to_owned(),
             key: String::new(),
+            pattern: String::new(),
             cursor: message.body.cursor.map(|cursor| cursor.to_string()).unwrap_or_default(),
             time: message.body.time,
             user: message.meta.user.unwrap_or_default().to_owned(),

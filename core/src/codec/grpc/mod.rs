@@ -119,6 +119,11 @@ impl Variant {
         self.put(out, &Event { message: Some(Message::delivered(channel, message)), notice: None });
     }
 
+    pub(crate) fn put_matched(self, out: &mut BytesMut, channel: &str, pattern: &str, message: &object::Message) {
+        let message = Message { pattern: pattern.to_owned(), ..Message::delivered(channel, message) };
+        self.put(out, &Event { message: Some(message), notice: None });
+    }
+
     pub(crate) fn put_notice(self, out: &mut BytesMut, event: &str, json: &[u8]) {
         let notice = Notice { event: event.to_owned(), json: String::from_utf8_lossy(json).into_owned() };
         self.put(out, &Event { message: None, notice: Some(notice) });

@@ -146,6 +146,15 @@ pub(super) enum Event<'a> {
         cursor: Option<String>,
         lost: Option<u64>,
     },
+    Synced {
+        channel: &'a str,
+        truncated: bool,
+    },
+    Removed {
+        channel: &'a str,
+        #[serde(rename = "match")]
+        pattern: &'a str,
+    },
     Unsubscribed {
         channel: &'a str,
         code: u16,
@@ -180,6 +189,8 @@ impl Event<'_> {
             Event::Error { .. } => "error",
             Event::Expiring { .. } => "expiring",
             Event::Gap { .. } => "gap",
+            Event::Synced { .. } => "synced",
+            Event::Removed { .. } => "removed",
             Event::Unsubscribed { .. } => "unsubscribed",
             Event::Presence { .. } => "presence",
             Event::Join { .. } => "join",

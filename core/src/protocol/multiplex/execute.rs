@@ -233,6 +233,7 @@ impl Session<'_, '_> {
         {
             return self.set_timeout(key, self.io.cx.config.seat_timeout);
         }
+        self.cancel_wildcard(key);
         let Some(stage) = self.take_request(key) else { return };
         let lane = stage.channel().cloned();
         match stage {
@@ -265,7 +266,7 @@ impl Session<'_, '_> {
     }
 
     /// Starts the operations that have waited for a request on this channel.
-    fn start_waiting(&mut self, lane: Option<ChannelRef>) {
+    pub(super) fn start_waiting(&mut self, lane: Option<ChannelRef>) {
         while self.ending.is_none()
             && let Some(operation) = lane.as_ref().and_then(|channel| self.queue().next(channel))
         {

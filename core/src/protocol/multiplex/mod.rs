@@ -32,6 +32,8 @@ mod subscribe;
 mod subscriptions;
 mod token;
 mod unsent;
+mod wildcard_state;
+mod wildcards;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,7 +55,7 @@ use crate::auth::identity::Identity;
 use crate::base::allowance::Allowance;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ConnId};
-use crate::broker::interface::{AdapterId, Batch, Key, Notification, Replay, Tag};
+use crate::broker::interface::{AdapterId, Batch, Key, MatchedBatch, Notification, Replay, Tag};
 use crate::broker::presence::PresenceUpdate;
 use crate::broker::router::Sender;
 use crate::codec::frame::CloseCode;
@@ -234,6 +236,15 @@ impl Multiplex {
         }
     }
 
+    fn on_matched(&mut self, io: &mut Io, matched: &MatchedBatch) {
+        let mut delivery = wildcards::Delivery::new(io, matched, |key| self.index.conn(key));
+        for key in &matched.recipients {
+            if let Some(conn) = self.index.conn(*key) {
+                self.with_output(io, conn, |session| delivery.send(session, *key));
+            }
+        }
+    }
+
     fn on_presence(&mut self, io: &mut Io, update: &PresenceUpdate) {
         let Some(channel) = io.channel_label(update.channel) else {
             return;
@@ -285,6 +296,8 @@ impl Adapter for Multiplex {
         let is_request = self.index.stage(key).is_some();
         match notification {
             Notification::Messages(batch) if !is_request => self.on_messages(io, key, &batch),
+            Notification::Matched(matched) => self.on_matched(io, &matched),
+            Notification::Wildcard(event) => self.with_key(io, key, |session| session.on_wildcard_event(key, event)),
             Notification::PresenceChanged(update) => self.on_presence(io, &update),
             notification if is_request => self.with_key(io, key, |session| session.on_response(key, notification)),
             Notification::Gap { cursor, lost } => {
@@ -417,7 +430,9 @@ impl Adapter for Multiplex {
 
     fn channels_of(&self, io: &Io, client: ClientInfo) -> Vec<String> {
         let subscriptions = self.clients.get(&client.sender.conn).into_iter().flat_map(|it| it.subscriptions.iter());
-        subscriptions.map(|subscription| label(&subscription.reference(), io.cx.config)).collect()
+        let wildcards = self.clients.get(&client.sender.conn).into_iter().flat_map(|it| &it.wildcards);
+        let labels = subscriptions.map(|subscription| label(&subscription.reference(), io.cx.config));
+        labels.chain(wildcards.filter(|it| it.is_open()).map(|it| it.pattern.to_string())).collect()
     }
 
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {

@@ -185,7 +185,13 @@ impl Fields<'_> {
             }
             _ => return Err(malformed("The field \"op\" must be subscribe, unsubscribe, publish, token or ping.")),
         };
-        let channel = super::parse_channel(&required("channel", self.channel)?, config)?;
+        let channel = required("channel", self.channel)?;
+        let channel = match action {
+            ChannelAction::Subscribe(_) | ChannelAction::Unsubscribe => {
+                ChannelRef::parse_wildcard(&channel, config.id_length)?
+            }
+            _ => super::parse_channel(&channel, config)?,
+        };
         let token = string_field("token", self.token)?;
         let pipeline = self.pipeline.map(|number| serde_json::from_str(number.get())).transpose();
         let pipeline =

@@ -49,6 +49,8 @@ pub(super) fn encode<'m>(
 struct Position {
     subscription: Option<Key>,
     cursor: Option<Cursor>,
+    /// For a wildcard, which has no cursor: whether it starts with a snapshot.
+    wildcard: Option<bool>,
 }
 
 /// Where a reader is in each of its channels.
@@ -57,13 +59,17 @@ pub(super) struct Positions(Box<[Position]>);
 
 impl Positions {
     pub(super) fn new(cursors: impl Iterator<Item = Option<Cursor>>) -> Self {
-        Positions(cursors.map(|cursor| Position { subscription: None, cursor }).collect())
+        Positions(cursors.map(|cursor| Position { subscription: None, cursor, wildcard: None }).collect())
     }
 
     pub(super) fn subscribe(&mut self, index: usize, key: Key, cursor: Option<Cursor>) {
         if let Some(position) = self.0.get_mut(index) {
-            *position = Position { subscription: Some(key), cursor };
+            (position.subscription, position.cursor) = (Some(key), cursor);
         }
+    }
+
+    pub(super) fn set_wildcard(&mut self, index: usize, has_snapshot: bool) {
+        self.0.get_mut(index).into_iter().for_each(|position| position.wildcard = Some(has_snapshot));
     }
 
     fn index_of(&self, key: Key) -> Option<usize> {
@@ -87,7 +93,9 @@ impl Positions {
         out.put_slice(b"id: ");
         for (index, position) in self.0.iter().enumerate() {
             out.put_slice(if index > 0 { b"," } else { b"" });
-            if let Some(cursor) = position.cursor {
+            if let Some(has_snapshot) = position.wildcard {
+                out.put_slice(if has_snapshot { b"-1" } else { b"" });
+            } else if let Some(cursor) = position.cursor {
                 let written = write!(out, "{cursor}");
                 debug_assert!(written.is_ok());
             }

@@ -56,8 +56,9 @@ impl Session<'_, '_> {
                 subscription.has_presence_parts = true;
             }
         }
+        let keeps_up = self.limit_wildcards(backlog);
         self.pace();
-        !is_too_slow
+        keeps_up && !is_too_slow
     }
 
     /// Sends a page of a history.
@@ -84,8 +85,10 @@ impl Session<'_, '_> {
         }
         self.pace_presence();
         self.take_turns();
+        self.pace_wildcards();
         let client = &mut *self.client;
-        let is_busy = client.subscriptions.iter().any(|it| it.progress != Progress::Live || it.has_presence_parts);
+        let is_busy = client.subscriptions.iter().any(|it| it.progress != Progress::Live || it.has_presence_parts)
+            || client.wildcards.iter().any(|it| it.is_waiting());
         let is_steady = !is_busy
             && !client.unsent.has_replayed()
             && client.unsent.total() <= self.io.cx.config.send_buffer_bytes_max;

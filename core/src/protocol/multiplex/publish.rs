@@ -42,8 +42,20 @@ impl Session<'_, '_> {
                 let user = self.client.principal.identity().map(|identity| &**identity.user());
                 let meta = MetaRef { user, name: message.name.as_deref() };
                 let message = std::iter::once((message.kind, &message.payload[..]));
-                self.io.broker.publish_absent(&mut self.io.cx, &name, meta, message)?;
-                self.send_receipt(&operation.reply, None, 0, None);
+                let client = (super::ID, self.client.conn(), self.client.info.from);
+                match self.io.broker.publish_absent(&mut self.io.cx, client, &name, meta, message)? {
+                    None => self.send_receipt(&operation.reply, None, 0, None),
+                    Some(publisher) => {
+                        let (key, reply, channel) =
+                            (publisher.tag.key, Self::take_reply(operation), ChannelRef::Name(name));
+                        self.begin_request(
+                            key,
+                            Stage::Publishing { reply, channel, publisher, group: None },
+                            false,
+                            REQUEST_TIMEOUT,
+                        );
+                    }
+                }
                 return Ok(Started::Done);
             }
             Access::Create(name) => return Ok(Started::Absent(name)),

@@ -8,7 +8,7 @@ use crate::api::json_message::malformed;
 use crate::api::problem::Problem;
 use crate::base::cursor::{Cursor, Since};
 use crate::codec::http::{FieldName, Fields, RequestHead, ascii};
-use crate::model::name::ChannelRef;
+use crate::model::name::{ChannelRef, WILDCARD};
 use crate::settings::Config;
 
 /// One entry of the parameter `channels`.
@@ -30,7 +30,7 @@ pub(super) fn read(head: &RequestHead, config: &Config, limit: usize, now: Durat
     if channels.len() > limit {
         return Err(malformed(format!("The parameter \"channels\" may list at most {limit} channels.")));
     }
-    let positions = positions(head, channels.len(), now)?;
+    let positions = positions(head, &channels, now)?;
     let listed = channels.into_iter().zip(positions).map(|(text, since)| {
         let cursor = if let Ok(Since::Cursor(cursor)) = since { Some(cursor) } else { None };
         let channel = ChannelRef::from_query(text, config.id_length).map_err(Problem::from);
@@ -41,13 +41,26 @@ pub(super) fn read(head: &RequestHead, config: &Config, limit: usize, now: Durat
     Ok(listed.collect())
 }
 
-/// Returns `count` positions.
-fn positions(head: &RequestHead, count: usize, now: Duration) -> Result<Vec<Result<Since, Problem>>, Problem> {
+/// Returns one position per channel.
+fn positions(head: &RequestHead, channels: &[&str], now: Duration) -> Result<Vec<Result<Since, Problem>>, Problem> {
+    let count = channels.len();
     let missing = std::iter::repeat(Ok(Since::Now));
     if let Some(header) = head.headers.first(FieldName::LastEventId).filter(|header| !header.is_empty()) {
         // Browsers send this header by themselves and give up after an error, so nothing in it is one.
-        let read = |id: &str| Ok(if id.trim().is_empty() { Since::Now } else { Since::of_last_event_id(id) });
-        return Ok(ascii(header).unwrap_or("?").split(',').map(read).chain(missing).take(count).collect());
+        let read = |(id, channel): (&str, &&str)| match id.trim() {
+            "" => Ok(Since::Now),
+            "-1" if channel.contains(WILDCARD) => Ok(Since::Last(1)),
+            _ if channel.contains(WILDCARD) => Ok(Since::Now),
+            _ => Ok(Since::of_last_event_id(id)),
+        };
+        return Ok(ascii(header)
+            .unwrap_or("?")
+            .split(',')
+            .zip(channels)
+            .map(read)
+            .chain(missing)
+            .take(count)
+            .collect());
     }
     let query = head.target.query();
     let given = ["since", "lastEventId"].into_iter().filter_map(|name| query.first(name));

@@ -62,7 +62,7 @@ impl Session<'_, '_> {
         if !client.raw.as_ref().is_some_and(|raw| raw.has_ended()) {
             return;
         }
-        let keeps_receiving = client.format.transport == TransportKind::Response && client.subscriptions.len() > 0;
+        let keeps_receiving = client.format.transport == TransportKind::Response && client.subscription_count() > 0;
         if !keeps_receiving && client.queue.as_ref().is_none_or(|queue| queue.is_empty()) {
             self.end(Ending::Close(CloseCode::NORMAL, ""));
         }

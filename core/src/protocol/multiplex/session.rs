@@ -15,6 +15,7 @@ use super::queue::Queue;
 use super::raw_input::RawInput;
 use super::subscriptions::Subscriptions;
 use super::unsent::Unsent;
+use super::wildcard_state::Wildcard;
 use super::{ID, label, socketcluster_state};
 use crate::api::problem::Problem;
 use crate::base::allowance::{Allowance, next_iteration};
@@ -50,6 +51,7 @@ pub(super) struct Client {
     /// The channels of the URL, until it is their turn. No operation is read before.
     pub(super) listed: Box<[Listed]>,
     pub(super) subscriptions: Subscriptions,
+    pub(super) wildcards: Vec<Wildcard>,
     /// `None` while no operation is in progress.
     pub(super) queue: Option<Box<Queue>>,
     /// `None` for a WebSocket.
@@ -81,6 +83,7 @@ impl Client {
             pipelines: Pipelines::default(),
             listed: Box::default(),
             subscriptions: Subscriptions::default(),
+            wildcards: Vec::new(),
             queue: None,
             positions: None,
             opening: None,
@@ -99,6 +102,11 @@ impl Client {
 
     pub(super) fn key(&self) -> Key {
         Key::of(self.info.sender.client)
+    }
+
+    /// Its active subscriptions, including wildcards.
+    pub(super) fn subscription_count(&self) -> usize {
+        self.subscriptions.len() + self.wildcards.iter().filter(|wildcard| wildcard.is_open()).count()
     }
 
     /// When to try again, if its next operation has to wait.
@@ -306,7 +314,7 @@ impl Session<'_, '_> {
     /// Reports an error to the client and to the operator.
     pub(super) fn fail(&mut self, reply: &Reply, channel: Option<&str>, problem: Problem) {
         // An invalid name may be a misplaced token, which must not reach the log.
-        let valid = channel.filter(|channel| super::parse_channel(channel, self.io.cx.config).is_ok());
+        let valid = channel.filter(|channel| ChannelRef::parse_wildcard(channel, self.io.cx.config.id_length).is_ok());
         self.io.record_refusal(self.client.conn(), valid, &problem);
         self.client.pipelines.on_failure(problem.status);
         match reply {
@@ -326,6 +334,7 @@ impl Session<'_, '_> {
         for key in self.queue().requests().to_vec() {
             self.take_request(key);
         }
+        self.release_wildcards();
         let subscriptions = self.client.subscriptions.take_all();
         subscriptions.iter().for_each(|subscription| self.index.remove(subscription.key));
         let key = self.client.key();

@@ -12,7 +12,7 @@ use super::query::Listed;
 use super::session::{Ending, Session};
 use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
-use crate::base::cursor::Cursor;
+use crate::base::cursor::{Cursor, Since};
 use crate::broker::interface::{Key, Tag};
 use crate::codec::frame::CloseCode;
 use crate::effect::Effect;
@@ -32,7 +32,12 @@ impl Session<'_, '_> {
         let tag = Tag { adapter: ID, key: self.client.key() };
         // Each channel has an earlier deadline of its own.
         self.io.defer(request.stream, tag, self.client.info.sender.channel, self.io.cx.now + OPENING_TIMEOUT);
-        self.client.positions = Some(Positions::new(listed.iter().map(|listed| listed.cursor)));
+        let positions = self.client.positions.insert(Positions::new(listed.iter().map(|listed| listed.cursor)));
+        for (index, listed) in listed.iter().enumerate() {
+            if let Some((_, options)) = listed.subscription.as_ref().ok().filter(|(it, _)| it.wildcard().is_some()) {
+                positions.set_wildcard(index, options.since == Since::Last(1));
+            }
+        }
         let labels = listed.iter().map(|listed| listed.text.clone());
         self.client.opening = Some(Box::new(Opening::new(request, labels, &self.io.cx.env.memory)));
     }
@@ -112,9 +117,9 @@ impl Session<'_, '_> {
                 }
             }
         }
-        if self.client.subscriptions.len() == 0 && opening.has_ended() {
+        if self.client.subscription_count() == 0 && opening.has_ended() {
             self.end(Ending::Close(CloseCode::STREAM_CLOSED, STREAM_CLOSED));
-        } else if self.client.subscriptions.len() == 0 && !opening.is_publish_only() || self.io.is_too_late(conn) {
+        } else if self.client.subscription_count() == 0 && !opening.is_publish_only() || self.io.is_too_late(conn) {
             self.end(Ending::Close(CloseCode::GOING_AWAY, ""));
         }
         self.arm_timer();
@@ -160,7 +165,11 @@ impl Session<'_, '_> {
         let (conn, form) = (self.client.conn(), self.client.info.sender.form);
         let parts = match &mut self.client.positions {
             Some(positions) => positions.write(form, self.client.format.has_event_ids, key, pieces),
-            None => pieces.iter().map(|piece| piece.bytes.clone()).collect(),
+            None => {
+                return pieces
+                    .iter()
+                    .for_each(|it| self.io.cx.out.emit(Effect::Send { conn, bytes: it.bytes.clone() }));
+            }
         };
         parts.into_iter().for_each(|bytes| self.io.cx.out.emit(Effect::Send { conn, bytes }));
     }

@@ -37,6 +37,9 @@ fn responds(pattern: Pattern) -> bool {
 impl Session<'_, '_> {
     pub(super) fn subscribe(&mut self, operation: &mut ChannelOperation, options: Options) -> Result<Started, Problem> {
         Self::check_token(operation)?;
+        if let Some(pattern) = operation.channel.wildcard().cloned() {
+            return self.subscribe_wildcard(operation, pattern, options);
+        }
         self.check(&operation.channel, &Method::GET, self.client.format.resource)?;
         let access = match (self.authorize_subscription(operation), &operation.reply) {
             (Err(denied @ (Denied::Unanswered | Denied::Backend(_))), _) => return Err(denied.into()),
@@ -53,10 +56,7 @@ impl Session<'_, '_> {
             let detail = "This connection is already subscribed to the channel.";
             return Err(Problem::new(StatusCode::CONFLICT, detail).coded("already-subscribed"));
         }
-        if self.client.subscriptions.len() + self.pending_subscriptions() >= self.subscriptions_max {
-            let detail = "The connection has reached its limit of subscriptions (WRS_MAX_SUBSCRIPTIONS).";
-            return Err(Problem::too_many(detail, RETRY_AFTER).coded("too-many-subscriptions"));
-        }
+        self.check_subscription_limit()?;
         let is_echo = self.pattern(&access).is_some_and(|pattern| pattern.rules().messages.to() == To::Sender);
         if is_echo && !self.client.format.is_duplex {
             let detail = "An echo channel returns each message only to its publisher. Use a WebSocket or POST.";
@@ -103,6 +103,14 @@ impl Session<'_, '_> {
             Access::Granted(grant) => Some(self.io.broker.catalogue().get(grant.channel())?.channel.pattern),
             Access::Create(name) => self.io.broker.namespaces().get(name.namespace())?.settings.pattern,
         }
+    }
+
+    pub(super) fn check_subscription_limit(&self) -> Result<(), Problem> {
+        if self.client.subscription_count() + self.pending_subscriptions() >= self.subscriptions_max {
+            let detail = "The connection has reached its limit of subscriptions (WRS_MAX_SUBSCRIPTIONS).";
+            return Err(Problem::too_many(detail, RETRY_AFTER).coded("too-many-subscriptions"));
+        }
+        Ok(())
     }
 
     fn pending_subscriptions(&self) -> usize {
@@ -193,6 +201,7 @@ impl Session<'_, '_> {
     }
 
     pub(super) fn unsubscribe(&mut self, operation: &ChannelOperation) -> Started {
+        self.unsubscribe_wildcard(&operation.channel);
         if let Some(subscription) = self.find(&operation.channel).and_then(|id| self.client.subscriptions.remove(id)) {
             self.release_subscription(&subscription);
             self.pace();
@@ -228,6 +237,7 @@ impl Session<'_, '_> {
 
     /// Applies a recheck to a subscription. Its messages are authorized one by one, with the answer that the broker holds.
     pub(super) fn on_rights_changed(&mut self, key: Key, change: RightsChange) {
+        self.on_wildcard_rechecked(key, &change);
         let Some(subscription) = self.client.subscriptions.by_key(key) else { return };
         let channel = subscription.channel;
         match change {
@@ -261,8 +271,8 @@ impl Session<'_, '_> {
         self.after_subscription_ended(code, STREAM_CLOSED);
     }
 
-    fn after_subscription_ended(&mut self, code: CloseCode, reason: &'static str) {
-        if self.client.positions.is_some() && self.client.subscriptions.len() == 0 && !self.is_opening() {
+    pub(super) fn after_subscription_ended(&mut self, code: CloseCode, reason: &'static str) {
+        if self.client.positions.is_some() && self.client.subscription_count() == 0 && !self.is_opening() {
             self.end(Ending::Close(code, reason));
         }
         self.pace();

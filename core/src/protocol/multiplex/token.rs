@@ -46,7 +46,8 @@ pub(super) fn rights_in_use(client: &Client, index: &Index) -> Vec<(ChannelName,
         }
         _ => None,
     });
-    active.chain(pending).collect()
+    let wildcards = client.wildcards.iter().filter(|_| !client.principal.has_api_token());
+    active.chain(pending).chain(wildcards.map(|it| (it.pattern.clone(), Intent::Subscribe))).collect()
 }
 
 impl Session<'_, '_> {
@@ -150,6 +151,7 @@ impl Session<'_, '_> {
                 _ => self.end_subscription(id, code, reason),
             }
         }
+        self.check_wildcards(code, reason);
     }
 
     /// Makes the broker end the connection when its JWT expires or is revoked.

@@ -72,6 +72,7 @@ table! {
         BridgeReceived => series("wrs_bridge_received_total", "Messages accepted from NATS or Redis."),
         BridgeDropped => series("wrs_bridge_dropped_total", "Messages that the bridge dropped, in either direction."),
         MessagesSkipped => series("wrs_messages_skipped_total", "Messages skipped for slow subscribers of channels whose slow setting is skip."),
+        WildcardMessagesDropped => series("wrs_wildcard_messages_dropped_total", "Messages dropped for slow wildcard subscribers, who get a gap instead."),
         PusherWebhookEventsDropped => series("wrs_pusher_webhook_events_dropped_total", "Pusher webhook events dropped without being delivered."),
     }
 }
@@ -82,6 +83,7 @@ table! {
         Clients => series("wrs_clients", "Connected clients."),
         Connections => series("wrs_connections", "Open sockets, including those of clients."),
         Channels => series("wrs_channels", "Number of channels."),
+        Wildcards => series("wrs_wildcard_subscriptions", "Wildcard subscriptions of this node's clients."),
         Draining => series("wrs_draining", "1 while the node is draining."),
         Links => series("wrs_links", "Other nodes that this node is connected to."),
         Apart => series("wrs_clusters_apart", "1 while another cluster is visible but cannot be merged, because both have channels."),

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::cluster_sim::flow::Reading;
 use crate::cluster_sim::world::World;
 use crate::sim::{MILLI, SECOND};
 use crate::wire::{Piece, frame, upgrade};
@@ -51,6 +52,10 @@ pub(super) enum SocketEvent {
 impl Connection {
     fn open(world: &mut World, (slot, shard): Target, request: String) -> Connection {
         let number = world.connect_at(slot, shard, true);
+        Connection::start(world, number, request)
+    }
+
+    fn start(world: &mut World, number: Option<usize>, request: String) -> Connection {
         if let Some(number) = number {
             world.state.recorded.insert(number, Vec::new());
             world.state.program_sends(number, request.into_bytes());
@@ -67,6 +72,12 @@ impl Connection {
 
     pub(super) fn websocket(world: &mut World, target: Target, path: &str, headers: &str) -> Connection {
         Connection::open(world, target, upgrade(path, headers))
+    }
+
+    /// A WebSocket whose client reads slowly, through a small window.
+    pub(super) fn slow_websocket(world: &mut World, (slot, shard): Target, path: &str) -> Connection {
+        let number = world.connect_from([172, 18, 0, 1].into(), slot, shard, Reading::Slow, 1_000);
+        Connection::start(world, number, upgrade(path, ""))
     }
 
     pub(super) fn opened_at(&self) -> u64 {

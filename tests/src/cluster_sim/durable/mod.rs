@@ -12,6 +12,7 @@
 //! | `faults` | what goes wrong |
 //! | `finish` | the checks on the healed cluster |
 //! | `feeds` | a run of its own, about feeds |
+//! | `wildcards` | a run of its own, about wildcard subscriptions |
 //! | `narrow` | a run of its own, with saturated links |
 //! | `pushed` | a run of its own, in which a webhook is the worker of a queue with groups |
 
@@ -38,6 +39,7 @@ mod readers;
 mod setup;
 mod tasks;
 mod updates;
+pub mod wildcards;
 mod workers;
 
 use serde_json::{Value, json};

@@ -39,3 +39,4 @@ mod unused;
 mod updates;
 mod warnings;
 mod webhook_options;
+mod wildcards;

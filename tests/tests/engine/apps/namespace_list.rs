@@ -23,7 +23,7 @@ fn a_row_has_the_settings_the_rules_and_the_number_of_channels() {
     }
     let row = |name: &str, fields: Value| {
         let mut row = json!({
-            "name": name, "pattern": null, "history": false, "durable": false, "closable": false, "presence": false,
+            "name": name, "pattern": null, "history": false, "durable": false, "closable": false, "presence": false, "wildcards": false,
             "bridge": null, "channels": 0, "maxChannels": 100_000, "allow": [], "authorize": null,
         });
         row.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());

@@ -72,6 +72,11 @@ impl World {
     }
 
     fn sockjs_request(&self, client: Client, method: &str, resource: &str, fields: &str, body: &str) -> Vec<u8> {
+        if let Some(pattern) = self.wildcard {
+            let target =
+                format!("/sockjs/0/session{}/{resource}?channels={pattern}&{}", client.0, self.credentials(client));
+            return self.build(client, method, &target, fields, body);
+        }
         self.native(client, method, &format!("sockjs/0/session{}/{resource}?echo=false", client.0), fields, body)
     }
 

@@ -29,6 +29,7 @@ mod operator;
 mod regressions;
 mod transport;
 mod tunnels;
+mod wildcards;
 mod world;
 
 use Cell::*;

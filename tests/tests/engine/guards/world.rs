@@ -17,7 +17,7 @@ use wrs_tests::in_memory::{Conn, Node, START};
 
 pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const APP: &str = "3:key:secret";
-const JWT_SECRET: &str = "a secret of at least thirty-two bytes";
+pub const JWT_SECRET: &str = "a secret of at least thirty-two bytes";
 const ROOM: &str = "private-room";
 pub const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
                        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
@@ -73,6 +73,8 @@ pub struct World {
     clients: Vec<State>,
     /// Whether the owner replies to requests.
     pub owner_replies: bool,
+    /// What multiplexed clients subscribe to in place of the channel.
+    pub wildcard: Option<&'static str>,
     messages: usize,
     backend: Memberships,
 }
@@ -120,7 +122,7 @@ impl World {
 
     /// Sets a user's rights at the backend, and returns an identity with only that user's JWT.
     pub fn user(&mut self, user: &str, rights: &'static [&'static str]) -> Identity {
-        self.backend.set(user, self.channel.trim_start_matches("/channels/"), rights);
+        self.backend.set(user, self.wildcard.unwrap_or(self.channel.trim_start_matches("/channels/")), rights);
         let token = wrs_tests::jwt::sign(JWT_SECRET, &json!({"sub": user, "iat": START, "exp": START + 3_600}));
         Identity { token, api_token: "", ..self.identity() }
     }
@@ -149,6 +151,7 @@ impl World {
             token,
             clients,
             owner_replies: true,
+            wildcard: None,
             messages: 0,
             backend,
         };
@@ -376,7 +379,7 @@ impl World {
     }
 
     pub fn id(&self) -> &str {
-        self.channel.trim_start_matches("/channels/")
+        self.wildcard.unwrap_or(self.channel.trim_start_matches("/channels/"))
     }
 
     pub fn may_only_send(&self, client: Client) -> bool {

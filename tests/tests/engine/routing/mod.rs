@@ -10,3 +10,4 @@ mod cluster;
 mod costs;
 mod order;
 mod receipts;
+mod wildcards;

@@ -11,7 +11,7 @@ use crate::codec::encoding::Form;
 use crate::codec::frame::{CloseCode, Fault};
 use crate::codec::grpc::{self, Variant, messages};
 use crate::codec::object::{Label, Message};
-use crate::model::name::ChannelRef;
+use crate::model::name::{ChannelName, ChannelRef};
 use crate::protocol::io::Io;
 use crate::protocol::multiplex::event::Event;
 use crate::protocol::multiplex::operation::{ChannelAction, ChannelOperation, Operation, Parsed, Reply};
@@ -58,6 +58,10 @@ impl Behavior for Grpc {
         self.variant.put_message(out, channel.as_str(), message);
     }
 
+    fn put_matched(&self, out: &mut BytesMut, name: &ChannelName, pattern: &ChannelName, message: &Message) {
+        self.variant.put_matched(out, name.as_str(), pattern.as_str(), message);
+    }
+
     fn raw_input(&self, channels: &[Listed]) -> Option<Box<RawInput>> {
         let (channel, _) = channels.first().filter(|_| self.is_join)?.subscription.as_ref().ok()?;
         Some(RawInput::new(JoinInput { channel: channel.clone() }))
@@ -81,6 +85,9 @@ impl Framing for JoinInput {
 }
 
 fn publish_to(channel: &ChannelRef, mut message: messages::Message, config: &Config) -> Result<Operation, Problem> {
+    if let Some(pattern) = channel.wildcard() {
+        parse_channel(pattern.as_str(), config)?;
+    }
     if !message.channel.is_empty() && parse_channel(&message.channel, config)? != *channel {
         return Err(malformed("Leave \"channel\" empty. A Join publishes only to the channel in \"wrs-channel\"."));
     }

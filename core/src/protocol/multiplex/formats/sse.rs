@@ -5,6 +5,7 @@ use bytes::{BufMut, BytesMut};
 use crate::codec::encoding::Form;
 use crate::codec::frame::CloseCode;
 use crate::codec::object::{Label, Message};
+use crate::model::name::ChannelName;
 use crate::protocol::io::Io;
 use crate::protocol::multiplex::event::{ChannelResult, Event, Failure, put_parts};
 use crate::protocol::multiplex::opening::Opening;
@@ -34,6 +35,12 @@ impl Behavior for Sse {
     fn put_message(&self, out: &mut BytesMut, channel: &Label, message: &Message) {
         out.put_slice(b"data: ");
         message.put_line(out, Some(channel));
+        out.put_u8(b'\n');
+    }
+
+    fn put_matched(&self, out: &mut BytesMut, name: &ChannelName, pattern: &ChannelName, message: &Message) {
+        out.put_slice(b"data: ");
+        message.put_matched_line(out, name.as_str(), pattern.as_str());
         out.put_u8(b'\n');
     }
 

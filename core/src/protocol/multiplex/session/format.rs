@@ -15,6 +15,7 @@ use crate::codec::encoding::Form;
 use crate::codec::frame::CloseCode;
 use crate::codec::message::Kind;
 use crate::codec::object::{Label, Message};
+use crate::model::name::ChannelName;
 use crate::protocol::io::Io;
 use crate::protocol::multiplex::event::Event;
 use crate::protocol::multiplex::opening::Opening;
@@ -116,6 +117,11 @@ pub(in super::super) trait Behavior: Debug + Sync + RefUnwindSafe {
     /// Appends a message. It is not called for a direct format.
     fn put_message(&self, out: &mut BytesMut, channel: &Label, message: &Message) {
         message.put_line(out, Some(channel));
+    }
+
+    /// Appends a message for a wildcard subscription.
+    fn put_matched(&self, out: &mut BytesMut, name: &ChannelName, pattern: &ChannelName, message: &Message) {
+        message.put_matched_line(out, name.as_str(), pattern.as_str());
     }
 
     /// Appends the first events of a streaming response.

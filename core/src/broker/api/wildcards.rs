@@ -1,0 +1,49 @@
+//! Wildcard subscriptions of clients that are already admitted.
+
+use crate::auth::grant::Denied;
+use crate::auth::tokens::May;
+use crate::base::name::ChannelName;
+use crate::broker::Broker;
+use crate::broker::interface::{AdapterId, Key, WildcardRefusal};
+use crate::context::Cx;
+use crate::users::{Principal, authorization};
+
+impl Broker {
+    /// Checks that one right covers a wildcard. Returns the backend's answer, if that was needed.
+    pub(crate) fn authorize_wildcard(
+        &self,
+        principal: &Principal,
+        pattern: &ChannelName,
+    ) -> Result<Option<May>, Denied> {
+        let current = self.shared.current();
+        authorization::authorize_wildcard(&self.namespaces, current, principal, pattern, |identity, name| {
+            self.rights.cache().get(current.now, identity, name)
+        })
+    }
+
+    /// Call [`Broker::authorize_wildcard`] first. `snapshot` is the most names of a snapshot, if the subscriber wants any.
+    /// `WildcardEvent::Open` follows.
+    pub(crate) fn subscribe_wildcard(
+        &mut self,
+        cx: &mut Cx,
+        adapter: AdapterId,
+        pattern: &ChannelName,
+        snapshot: Option<u64>,
+    ) -> Result<Key, WildcardRefusal> {
+        self.wildcards.subscribe(&mut self.shared.bus(cx), &mut self.durable, adapter, pattern, snapshot)
+    }
+
+    pub(crate) fn unsubscribe_wildcard(&mut self, cx: &mut Cx, key: Key) {
+        self.wildcards.unsubscribe(&mut self.shared.bus(cx), &mut self.durable, key);
+    }
+
+    /// The subscriber's connection has room for the next step of its snapshot.
+    pub(crate) fn continue_snapshot(&mut self, cx: &mut Cx, key: Key) {
+        self.wildcards.continue_snapshot(&mut self.shared.bus(cx), key);
+    }
+
+    /// The adapter has dropped messages. Call [`Broker::continue_snapshot`] afterwards.
+    pub(crate) fn restart_snapshot(&mut self, cx: &mut Cx, key: Key) {
+        self.wildcards.restart_snapshot(&mut self.shared.bus(cx), key);
+    }
+}

@@ -1,0 +1,68 @@
+//! One snapshot's pass over the catalogue's sorted names.
+
+use crate::base::id::ChannelId;
+use crate::base::name::ChannelName;
+use crate::model::catalogue::Catalogue;
+
+/// A pass from the first name with the pattern's literal prefix to the last.
+///
+/// After a restart it continues to the end, and then from the first name to where it was. A subscriber that has one gap after
+/// another therefore still gets every channel.
+#[derive(Debug, Default)]
+pub(super) struct Walk {
+    /// The last name that was examined, and the number of names up to it.
+    after: Option<ChannelName>,
+    examined: u64,
+    /// Where it was restarted, and whether it has returned to the first name since.
+    stop: Option<ChannelName>,
+    has_wrapped: bool,
+    is_done: bool,
+    is_truncated: bool,
+}
+
+impl Walk {
+    pub(super) fn restart(&mut self) {
+        *self = match self.is_done {
+            true => Walk::default(),
+            false => {
+                let stop = self.after.clone().filter(|_| !mutant!(ResumesSnapshotAfterGap));
+                Walk { after: self.after.take(), examined: self.examined, stop, ..Walk::default() }
+            }
+        };
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.is_done
+    }
+
+    pub(super) fn is_truncated(&self) -> bool {
+        self.is_truncated
+    }
+
+    /// Examines up to `count` names, and returns the matching channels with a history. `names_max` is `maxSnapshot`.
+    pub(super) fn advance(
+        &mut self,
+        catalogue: &Catalogue,
+        pattern: &ChannelName,
+        names_max: u64,
+        count: usize,
+    ) -> Vec<ChannelId> {
+        let mut found = Vec::new();
+        let mut names = catalogue.names(Some(pattern.literal_prefix()), self.after.as_ref());
+        for _ in 0..count {
+            let is_wanted = |name: &ChannelName| !self.has_wrapped || self.stop.as_ref().is_some_and(|it| name <= it);
+            let next = names.next().filter(|(name, _)| is_wanted(name));
+            self.is_truncated |= next.is_some() && self.examined >= names_max;
+            let Some((name, id)) = next.filter(|_| self.examined < names_max) else {
+                self.is_done = self.has_wrapped || self.stop.is_none();
+                (self.after, self.examined, self.has_wrapped) = (None, 0, true);
+                break;
+            };
+            (self.after, self.examined) = (Some(name.clone()), self.examined + 1);
+            if pattern.matches(name) && catalogue.is(id, |channel| channel.has_latest_value()) {
+                found.push(id);
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,344 @@
+//! Wildcard subscriptions of a multiplexed connection: their rights, their events, and subscribers that are too slow.
+
+use std::cell::LazyCell;
+
+use ::http::{Method, StatusCode};
+use bytes::BytesMut;
+
+use super::ID;
+use super::event::{Event, Start};
+use super::execute::Started;
+use super::operation::{ChannelOperation, Options, Reply};
+use super::output::{self, Piece};
+use super::session::{Format, Session, Stage};
+use super::wildcard_state::{Flow, Wildcard};
+use crate::api::json_message::malformed;
+use crate::api::problem::Problem;
+use crate::api::{self, RETRY_AFTER};
+use crate::auth::grant::Denied;
+use crate::auth::tokens::May;
+use crate::base::cursor::Since;
+use crate::base::id::{ChannelId, ConnId};
+use crate::broker::interface::{
+    Batch, Key, MatchedBatch, Publication, RightsChange, Tag, WildcardEvent, WildcardRefusal,
+};
+use crate::broker::rights::{Hold, Holder};
+use crate::codec::frame::{self, CloseCode};
+use crate::model::channel::Slow;
+use crate::model::name::{ChannelName, ChannelRef};
+use crate::protocol::io::Io;
+use crate::protocol::refusals::{RECEIVE_WITHDRAWN, RECHECK_FAILED};
+use crate::telemetry::metrics::Counter;
+use crate::telemetry::refusals::Subject;
+
+/// The most wildcards of a connection.
+const WILDCARDS_MAX: usize = 16;
+/// A snapshot continues while fewer bytes than this are unsent.
+const SNAPSHOT_BELOW: usize = 64 << 10;
+/// The routes through which a single channel's messages can be received on a connection like this.
+const RESOURCES: [&str; 3] = ["/connect", "/events", "/stream"];
+
+/// Whether `WRS_AUTH_RESOURCES` keeps a channel's messages from the wildcards without the API token.
+fn is_guarded(io: &Io, channel: impl FnOnce() -> ChannelRef) -> bool {
+    let (config, channel) = (io.cx.config, LazyCell::new(channel));
+    config.auth.as_ref().is_some_and(|auth| auth.rules.has_custom())
+        && RESOURCES.iter().any(|it| api::is_guarded(config, io.broker.catalogue(), &Method::GET, &channel, it))
+}
+
+fn encode(format: &Format, name: &ChannelName, pattern: &ChannelName, batch: &Batch) -> Vec<Piece> {
+    output::encode(batch.messages(), format.has_event_ids, |out, message| {
+        format.behavior.put_matched(out, name, pattern, message)
+    })
+}
+
+/// One batch on its way to the subscribers of one pattern. It is encoded once per format.
+pub(super) struct Delivery<'a> {
+    matched: &'a MatchedBatch,
+    publisher: Option<ConnId>,
+    is_guarded: bool,
+    messages: u64,
+    encoded: Vec<(&'static Format, Vec<Piece>)>,
+}
+
+impl<'a> Delivery<'a> {
+    /// `find` returns the connection of a key.
+    pub(super) fn new(io: &Io, matched: &'a MatchedBatch, find: impl FnOnce(Key) -> Option<ConnId>) -> Self {
+        let publisher = match matched.publisher {
+            Some(Publication::Connection(conn)) => Some(conn),
+            Some(Publication::Key(key)) => find(key),
+            None => None,
+        };
+        let is_guarded = is_guarded(io, || ChannelRef::Name(matched.name.clone()));
+        let messages = frame::count(&matched.batch.frames) as u64;
+        Delivery { matched, publisher, is_guarded, messages, encoded: Vec::new() }
+    }
+
+    pub(super) fn send(&mut self, session: &mut Session, key: Key) {
+        let (format, is_own) = (session.client.format, self.publisher == Some(session.client.conn()));
+        let is_allowed = !self.is_guarded || session.client.principal.has_api_token();
+        let Some(wildcard) = session.wildcard(key).filter(|it| is_allowed && (it.echo || !is_own)) else { return };
+        if !wildcard.accept() {
+            return session.io.broker.metrics_mut().increase(Counter::WildcardMessagesDropped, self.messages);
+        }
+        let MatchedBatch { name, pattern, batch, .. } = self.matched;
+        if self.encoded.iter().all(|(known, _)| *known != format) {
+            self.encoded.push((format, encode(format, name, pattern, batch)));
+        }
+        if let Some((_, pieces)) = self.encoded.iter().find(|(known, _)| *known == format) {
+            session.io.broker.metrics_mut().messages_out(self.messages, batch.frames.len());
+            session.write_pieces(Some(key), pieces);
+        }
+    }
+}
+
+impl Session<'_, '_> {
+    fn wildcard(&mut self, key: Key) -> Option<&mut Wildcard> {
+        self.client.wildcards.iter_mut().find(|wildcard| wildcard.key == key)
+    }
+
+    pub(super) fn subscribe_wildcard(
+        &mut self,
+        operation: &mut ChannelOperation,
+        pattern: ChannelName,
+        options: Options,
+    ) -> Result<Started, Problem> {
+        let has_snapshots = match options.since {
+            Since::Now => false,
+            Since::Last(1) => true,
+            _ => return Err(malformed("With a wildcard, \"since\" must be now or -1.")),
+        };
+        // A rule for all channels would leave the subscription without any message.
+        RESOURCES.iter().try_for_each(|resource| self.check(&operation.channel, &Method::GET, resource))?;
+        let answer = match self.io.broker.authorize_wildcard(&self.client.principal, &pattern) {
+            Err(Denied::MissingForName) if operation.token.is_some() => Err(Denied::UncoveredWildcard),
+            result => result,
+        }?;
+        let namespace = self.io.broker.namespaces().get(pattern.namespace());
+        let Some(settings) = namespace.and_then(|namespace| namespace.wildcards.clone()) else {
+            let detail = "The namespace does not allow wildcards. Set \"wildcards\":true in WRS_NAMESPACES.";
+            return Err(Problem::new(StatusCode::CONFLICT, detail).coded("needs-wildcards"));
+        };
+        if has_snapshots && settings.defaults.history.is_none() {
+            return Err(Problem::needs_history("With a wildcard, since=-1 needs a namespace with a history."));
+        }
+        if self.client.wildcards.iter().any(|wildcard| wildcard.pattern == pattern) {
+            let detail = "This connection is already subscribed to the pattern.";
+            return Err(Problem::new(StatusCode::CONFLICT, detail).coded("already-subscribed"));
+        }
+        if self.client.wildcards.len() >= WILDCARDS_MAX {
+            let detail = "The connection has reached its limit of 16 wildcards.";
+            return Err(Problem::too_many(detail, RETRY_AFTER).coded("too-many-subscriptions"));
+        }
+        self.check_subscription_limit()?;
+        let snapshot = has_snapshots.then_some(settings.snapshot_max);
+        let subscribed = self.io.broker.subscribe_wildcard(&mut self.io.cx, ID, &pattern, snapshot);
+        let key = subscribed.map_err(|refusal| self.refusal(refusal))?;
+        // From now on, refreshes and rechecks apply to it.
+        self.hold_answer(key, &pattern, answer);
+        self.index.insert(key, self.client.conn());
+        let request = self.new_tag().key;
+        self.client.wildcards.reserve_exact(1);
+        self.client.wildcards.push(Wildcard {
+            pattern,
+            key,
+            request: Some(request),
+            echo: options.echo,
+            has_snapshots,
+            awaits_room: false,
+            send_buffer: settings.defaults.send_buffer_bytes(self.io.cx.config.send_buffer_bytes_max),
+            closes_when_slow: !has_snapshots && settings.defaults.slow == Slow::Close,
+            flow: Flow::Live,
+        });
+        let (reply, channel) = (Self::take_reply(operation), operation.channel.clone());
+        let stage = Stage::Subscribing { reply, channel, has_token: false, omits_namespace: false };
+        self.begin_request(request, stage, true, self.io.cx.config.seat_timeout);
+        Ok(Started::Done)
+    }
+
+    fn refusal(&mut self, refusal: WildcardRefusal) -> Problem {
+        let detail = match refusal {
+            WildcardRefusal::MemoryExhausted => return self.io.memory_exhausted(),
+            WildcardRefusal::TooManyPatterns => "The node has reached its limit of 100,000 distinct wildcards.",
+            WildcardRefusal::OlderNode => {
+                "A node of the cluster runs an older version without wildcards. Retry after all nodes have been upgraded."
+            }
+        };
+        Problem::unavailable(detail, RETRY_AFTER)
+    }
+
+    fn hold_answer(&mut self, key: Key, pattern: &ChannelName, answer: Option<May>) {
+        let hold = self.client.principal.identity().zip(answer).map(|(identity, answer)| Hold {
+            identity: identity.clone(),
+            channel: pattern.clone(),
+            answer,
+            needs: May { receive: true, send: false },
+        });
+        self.io
+            .broker
+            .set_hold(Holder { conn: self.client.conn(), subscription: Some(Tag { adapter: ID, key }) }, hold);
+    }
+
+    /// Removes a wildcard here and at the broker.
+    fn remove_wildcard(&mut self, is_meant: impl Fn(&Wildcard) -> bool) -> Option<Wildcard> {
+        let wildcard = self.client.wildcards.remove(self.client.wildcards.iter().position(is_meant)?);
+        self.index.remove(wildcard.key);
+        self.hold_answer(wildcard.key, &wildcard.pattern, None);
+        self.io.broker.unsubscribe_wildcard(&mut self.io.cx, wildcard.key);
+        Some(wildcard)
+    }
+
+    pub(super) fn unsubscribe_wildcard(&mut self, channel: &ChannelRef) {
+        self.remove_wildcard(|wildcard| matches!(channel, ChannelRef::Name(name) if *name == wildcard.pattern));
+    }
+
+    /// The request with this key has timed out.
+    pub(super) fn cancel_wildcard(&mut self, request: Key) {
+        self.remove_wildcard(|wildcard| wildcard.request == Some(request));
+    }
+
+    pub(super) fn release_wildcards(&mut self) {
+        while self.remove_wildcard(|_| true).is_some() {}
+    }
+
+    /// Ends a subscription whose right is gone, or refuses it if it is not open yet.
+    fn end_wildcard(&mut self, key: Key, denied: Denied, code: CloseCode, reason: &'static str) {
+        let Some(Wildcard { pattern, request, .. }) = self.remove_wildcard(|it| it.key == key) else { return };
+        if let Some(Stage::Subscribing { reply, channel, .. }) = request.and_then(|key| self.take_request(key)) {
+            self.fail_on(&reply, &channel, denied.into());
+            return self.start_waiting(Some(channel));
+        }
+        if let Some(subject) = self.io.subject(self.client.conn()) {
+            self.io.record_close_of(Subject { channel: Some(pattern.to_string()), ..subject }, code, reason);
+        }
+        self.send(&Event::Unsubscribed { channel: pattern.as_str(), code: code.0 });
+        self.after_subscription_ended(code, reason);
+    }
+
+    /// Ends the wildcards that the connection's credentials no longer cover.
+    pub(super) fn check_wildcards(&mut self, code: CloseCode, reason: &'static str) {
+        for (key, pattern) in self.client.wildcards.iter().map(|it| (it.key, it.pattern.clone())).collect::<Vec<_>>() {
+            match self.io.broker.authorize_wildcard(&self.client.principal, &pattern) {
+                Ok(answer) => self.hold_answer(key, &pattern, answer),
+                Err(denied) => self.end_wildcard(key, denied, code, reason),
+            }
+        }
+    }
+
+    /// Applies a recheck, if the key is that of a wildcard.
+    pub(super) fn on_wildcard_rechecked(&mut self, key: Key, change: &RightsChange) {
+        match change {
+            _ if self.wildcard(key).is_none() => {}
+            RightsChange::Kept(_) => {}
+            RightsChange::Lost { .. } => {
+                self.end_wildcard(key, Denied::BackendRefusesSubscribe, CloseCode::FORBIDDEN, RECEIVE_WITHDRAWN)
+            }
+            RightsChange::Unknown(_) => self.close_with(CloseCode::TOO_SLOW, RECHECK_FAILED),
+        }
+    }
+
+    pub(super) fn on_wildcard_event(&mut self, key: Key, event: WildcardEvent) {
+        if matches!(&event, WildcardEvent::Removed(id, name) if self.hides(Some(*id), name)) {
+            return;
+        }
+        let Some(wildcard) = self.wildcard(key) else { return };
+        let pattern = wildcard.pattern.clone();
+        match event {
+            WildcardEvent::Open => self.open_wildcard(key),
+            WildcardEvent::Unsupported => self.close_with(CloseCode::TOO_SLOW, "a node does not support wildcards"),
+            WildcardEvent::AwaitsRoom => wildcard.awaits_room = true,
+            _ if !wildcard.accept() => {}
+            WildcardEvent::Gap => self.send_wildcard_gap(key),
+            WildcardEvent::Latest(values) => self.send_latest(key, &pattern, &values),
+            WildcardEvent::Synced { is_truncated } => {
+                self.send(&Event::Synced { channel: pattern.as_str(), truncated: is_truncated })
+            }
+            WildcardEvent::Removed(_, name) => {
+                return self.send(&Event::Removed { channel: name.as_str(), pattern: pattern.as_str() });
+            }
+        }
+        self.pace();
+    }
+
+    /// `removed` is the id of a channel that the catalogue no longer has.
+    fn hides(&self, removed: Option<ChannelId>, name: &ChannelName) -> bool {
+        !self.client.principal.has_api_token()
+            && (is_guarded(self.io, || ChannelRef::Name(name.clone()))
+                || removed.is_some_and(|id| is_guarded(self.io, || ChannelRef::Id(id))))
+    }
+
+    fn open_wildcard(&mut self, key: Key) {
+        let Some(wildcard) = self.wildcard(key) else { return };
+        wildcard.awaits_room = wildcard.has_snapshots;
+        let (label, request) = (wildcard.pattern.to_string(), wildcard.request.take());
+        let Some(Stage::Subscribing { reply, channel, .. }) = request.and_then(|key| self.take_request(key)) else {
+            return;
+        };
+        self.client.is_accepted = true;
+        let start = Start::new(Since::Now, None);
+        match reply {
+            Reply::Frame(id) => self.send(&Event::Open { id: id.as_deref(), channel: &label, start }),
+            Reply::Position(position) => self.subscribe_position(position, key, label, None, start),
+        }
+        self.start_waiting(Some(channel));
+    }
+
+    fn send_wildcard_gap(&mut self, key: Key) {
+        let Some(wildcard) = self.wildcard(key) else { return };
+        wildcard.awaits_room = wildcard.has_snapshots;
+        let pattern = wildcard.pattern.clone();
+        let bytes =
+            self.client.format.encode_event(&Event::Gap { channel: pattern.as_str(), cursor: None, lost: None });
+        self.write_pieces(Some(key), &[Piece { bytes, cursor: None }]);
+    }
+
+    fn send_latest(&mut self, key: Key, pattern: &ChannelName, values: &[(ChannelName, Batch)]) {
+        let (format, mut out, mut pieces) = (self.client.format, BytesMut::new(), Vec::new());
+        for (name, batch) in values {
+            if self.hides(None, name) {
+                continue;
+            }
+            self.io.broker.metrics_mut().messages_out(1, batch.frames.len());
+            batch.messages().for_each(|message| format.behavior.put_matched(&mut out, name, pattern, &message));
+            if format.has_event_ids {
+                pieces.push(Piece { bytes: out.split().freeze(), cursor: None });
+            }
+        }
+        pieces.extend((!out.is_empty()).then(|| Piece { bytes: out.freeze(), cursor: None }));
+        if !pieces.is_empty() {
+            self.client.unsent.add_replayed(pieces.iter().map(|piece| piece.bytes.len()).sum());
+            self.write_pieces(Some(key), &pieces);
+        }
+    }
+
+    /// The connection has this backlog after a write. Returns false if it is too slow for one of its wildcards.
+    pub(super) fn limit_wildcards(&mut self, backlog: usize) -> bool {
+        let (mut keeps_up, mut gaps) = (true, Vec::new());
+        for wildcard in self.client.wildcards.iter_mut().filter(|wildcard| wildcard.is_open()) {
+            match wildcard.flow {
+                Flow::Live if backlog <= wildcard.send_buffer => {}
+                Flow::Live if wildcard.closes_when_slow => keeps_up = false,
+                Flow::Live => wildcard.flow = Flow::Dropping { has_lost: false },
+                Flow::Dropping { has_lost } if backlog <= wildcard.send_buffer / 2 => {
+                    wildcard.flow = Flow::Live;
+                    gaps.extend(has_lost.then_some(wildcard.key));
+                }
+                Flow::Dropping { .. } => {}
+            }
+        }
+        for key in gaps {
+            self.io.broker.restart_snapshot(&mut self.io.cx, key);
+            self.send_wildcard_gap(key);
+        }
+        keeps_up
+    }
+
+    /// Continues the snapshots if the connection has room.
+    pub(super) fn pace_wildcards(&mut self) {
+        let has_room = self.client.unsent.total() < SNAPSHOT_BELOW;
+        for wildcard in self.client.wildcards.iter_mut().filter(|it| has_room && it.flow == Flow::Live) {
+            if std::mem::take(&mut wildcard.awaits_room) {
+                self.io.broker.continue_snapshot(&mut self.io.cx, wildcard.key);
+            }
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The publishers of a run, and what they were promised.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use crate::cluster_sim::durable::connection::{Connection, Target};
+use crate::cluster_sim::durable::context::Context;
+
+pub(super) const AUTH: &str = "auth=0123456789abcdef0123456789abcdef";
+/// The channels of each namespace, of which the first few are deleted now and then.
+pub(super) const CHANNELS: u64 = 6;
+const DELETED_CHANNELS: u64 = 2;
+
+pub(super) fn channel(namespace: &str, number: u64) -> String {
+    format!("{namespace}:{number}:value")
+}
+
+/// A parsed cursor.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Position {
+    pub(super) log: String,
+    pub(super) offset: u64,
+}
+
+impl Position {
+    pub(super) fn parse(cursor: &Value) -> Option<Self> {
+        let (log, offset) = cursor.as_str()?.split_once('-')?;
+        Some(Position { log: log.to_owned(), offset: offset.parse().ok()? })
+    }
+}
+
+/// One publish.
+pub(super) struct Sent {
+    pub(super) name: String,
+    pub(super) message: String,
+    pub(super) at: u64,
+    /// When its receipt arrived, and the cursor in that.
+    receipt: Option<(u64, Position)>,
+}
+
+/// A backend that publishes to one node, each message after the previous receipt.
+struct Sequence {
+    name: String,
+    label: String,
+    next: u64,
+    targets: Vec<Target>,
+}
+
+#[derive(Default)]
+pub(super) struct Publishers {
+    /// A deletion has no [`Sent`].
+    pending: Vec<(Connection, Option<Sent>, Option<Sequence>)>,
+    confirmed: Vec<Sent>,
+    /// The message at each cursor, as anybody has seen it.
+    stored: BTreeMap<(String, Position), String>,
+    /// The channels and logs that a snapshot did not have.
+    omitted: BTreeSet<(String, String)>,
+    last: u64,
+}
+
+impl Publishers {
+    fn send(&mut self, cx: &mut Context, target: Target, name: String, message: String, then: Option<Sequence>) {
+        // The padding fills the send buffer of a slow subscriber.
+        let (line, body) = (format!("POST /channels/{name}/messages?{AUTH}"), format!("{message:400}"));
+        let connection = Connection::request(&mut cx.world, target, &line, "", &body);
+        self.pending.push((connection, Some(Sent { name, message, at: cx.now(), receipt: None }), then));
+    }
+
+    pub(super) fn publish(&mut self, cx: &mut Context, target: Target, name: String) {
+        self.last += 1;
+        self.send(cx, target, name, format!("message-{}", self.last), None);
+    }
+
+    pub(super) fn delete_any(&mut self, cx: &mut Context) -> String {
+        let name = channel(cx.pick(&["memory", "disk"]), cx.below(DELETED_CHANNELS));
+        self.pending.push((cx.request(&format!("DELETE /channels/{name}?{AUTH}"), "", ""), None, None));
+        name
+    }
+
+    /// Publishes one message at each of the targets, which are on one node.
+    pub(super) fn start_sequence(&mut self, cx: &mut Context, name: String, targets: Vec<Target>) {
+        self.last += 1;
+        self.continue_sequence(cx, Sequence { name, label: format!("sequence-{}", self.last), next: 0, targets });
+    }
+
+    fn continue_sequence(&mut self, cx: &mut Context, mut sequence: Sequence) {
+        if let Some(target) = sequence.targets.pop() {
+            let (name, message) = (sequence.name.clone(), format!("{}#{}", sequence.label, sequence.next));
+            self.send(cx, target, name, message, Some(Sequence { next: sequence.next + 1, ..sequence }));
+        }
+    }
+
+    pub(super) fn poll(&mut self, cx: &mut Context) -> Result<(), String> {
+        for (mut connection, sent, then) in std::mem::take(&mut self.pending) {
+            match (connection.reply(&mut cx.world), sent) {
+                (None, sent) => self.pending.push((connection, sent, then)),
+                (Some(reply), Some(mut sent)) if reply.status == 200 => {
+                    if let Some(position) = Position::parse(&reply.body["data"]["cursor"]) {
+                        self.see(&sent.name, &position, &sent.message)?;
+                        sent.receipt = Some((cx.now(), position));
+                    }
+                    self.confirmed.push(sent);
+                    then.into_iter().for_each(|sequence| self.continue_sequence(cx, sequence));
+                }
+                (Some(reply), _) => {
+                    ensure!(reply.is_temporary() || matches!(reply.status, 200 | 404), "a request got {reply:?}")
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub(super) fn confirmed(&self, namespace: &str) -> impl Iterator<Item = &Sent> {
+        self.confirmed.iter().filter(move |sent| sent.name.starts_with(namespace))
+    }
+
+    /// A cursor stands for one message. One that was shown before its commit can be given to another.
+    pub(super) fn see(&mut self, name: &str, position: &Position, message: &str) -> Result<(), String> {
+        let known = self.stored.entry((name.to_owned(), position.clone())).or_insert_with(|| message.to_owned());
+        ensure!(known == message, "{name} has both {known} and {message} at {position:?}");
+        Ok(())
+    }
+
+    /// At `synced`, no value is older than a message that was confirmed before the subscription.
+    pub(super) fn check_snapshot(
+        &mut self,
+        namespace: &str,
+        subscribed_at: u64,
+        values: &BTreeMap<String, Position>,
+    ) -> Result<(), String> {
+        for Sent { name, receipt, .. } in self.confirmed.iter().filter(|sent| sent.name.starts_with(namespace)) {
+            let Some((_, position)) = receipt.as_ref().filter(|(at, _)| *at < subscribed_at) else { continue };
+            match values.get(name).filter(|value| value.log == position.log) {
+                Some(value) => ensure!(value >= position, "the snapshot has {value:?} for {name}, not {position:?}"),
+                None => _ = self.omitted.insert((name.clone(), position.log.clone())),
+            }
+        }
+        Ok(())
+    }
+
+    /// A snapshot may omit a log only because it was deleted or lost, so that log cannot be among the `latest`.
+    pub(super) fn check_omissions(&self, latest: &BTreeMap<String, Position>) -> Result<(), String> {
+        let omitted = latest.iter().find(|(name, it)| self.omitted.contains(&((*name).clone(), it.log.clone())));
+        omitted
+            .map_or(Ok(()), |(name, position)| Err(format!("a snapshot has omitted {name}, which is at {position:?}")))
+    }
+}
