@@ -27,7 +27,8 @@ pub const GRAMMAR: Grammar = Grammar {
         flag("--durable", "", "store the history on disk (default: 1M messages, 7 days)"),
         flag("--closable", "", "allow the history to be ended with the command close"),
         flag("--queue", "SETTINGS", "for work-queue, such as lease=1m,attempts=3,backoff=5s"),
-        flag("--presence", "", "track which users are connected; requires --name"),
+        flag("--presence", "", "track users (needs --name); see --presence-state"),
+        flag("--presence-state", "", "let connections set a state; implies --presence").unlisted(),
         flag("--feed", "PATTERNS", "collect from channels such as 'room:*'; see --feed-events"),
         flag("--feed-events", "EVENTS", "any of message (the default), occupancy and presence").unlisted(),
         flag("--slow", "POLICY", "close (the default) or skip readers past --send-buffer N"),
@@ -62,7 +63,8 @@ fn history(arguments: &Arguments) -> Result<Option<Value>, Failure> {
 const QUEUE_FIELDS: [&str; 8] =
     ["lease", "attempts", "backoff", "size", "bytes", "groupLimit", "ownTasks", "deadLetters"];
 /// The settings that an older server ignores, and their flags.
-const CONFIRMED_SETTINGS: [(&str, &str); 2] = [("closable", "--closable"), ("durable", "--durable")];
+const CONFIRMED_SETTINGS: [(&str, &str); 3] =
+    [("closable", "--closable"), ("durable", "--durable"), ("presenceState", "--presence-state")];
 
 /// Reads `--queue`. The node checks the values.
 fn queue(arguments: &Arguments) -> Result<Option<Value>, Failure> {
@@ -135,7 +137,8 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
     // What is none, the node names together with those that there are.
     let pattern = Pattern::parse(text::value(&pattern)).map_or(pattern, |pattern| pattern.as_str().to_owned());
     wanted.insert("pattern".to_owned(), Value::from(pattern));
-    wanted.extend(arguments.has("--presence").then(|| ("presence".to_owned(), true.into())));
+    let presence = ["--presence", "--presence-state"].into_iter().find(|flag| arguments.has(flag));
+    wanted.extend(presence.map(|_| ("presence".to_owned(), true.into())));
     wanted.extend(feed(&arguments)?.map(|feed| ("feed".to_owned(), feed)));
     for (field, flag) in CONFIRMED_SETTINGS {
         wanted.extend(arguments.has(flag).then(|| (field.to_owned(), true.into())));
@@ -143,8 +146,10 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
     let (method, path) = match arguments.text("--name") {
         Some(name) if is_name(name) => ("PUT", format!("/channels/{name}")),
         Some(_) => return Err(arguments.wrong("--name", "a channel name such as room:42")),
-        None if arguments.has("--presence") => return Err(Failure::usage("--presence requires --name")),
-        None => ("POST", "/channels".to_owned()),
+        None => match presence {
+            Some(flag) => return Err(Failure::usage(format!("{flag} requires --name"))),
+            None => ("POST", "/channels".to_owned()),
+        },
     };
     let answer = node.ask(method, &path, Some(&Value::Object(wanted).to_string())).await?.success()?;
     let channel = Channel::created(&answer)?;

@@ -171,6 +171,9 @@ impl ChannelObject<'_> {
             out.put_slice(b",\"sendBuffer\":");
             put_decimal(out, channel.send_buffer_bytes(self.send_buffer_max) as u64);
         }
+        if channel.presence_state {
+            out.put_slice(b",\"presenceState\":true");
+        }
         if channel.closable {
             out.put_slice(b",\"closable\":true");
         }

@@ -28,13 +28,14 @@ pub(super) const POST_FIELDS: [&str; 11] = [
 /// `auth` is not listed, because a query may have several tokens of which one is valid.
 pub(super) const QUERY_FIELDS: [&str; 10] =
     ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer", "closable", "durable", "queue", "feed"];
-/// Only a named channel has `presence`.
-pub(super) const PUT_FIELDS: [&str; 12] = [
+/// Only a named channel has `presence` and `presenceState`.
+pub(super) const PUT_FIELDS: [&str; 13] = [
     "pattern",
     "clientLimit",
     "timeout",
     "history",
     "presence",
+    "presenceState",
     "slow",
     "sendBuffer",
     "closable",
@@ -43,12 +44,13 @@ pub(super) const PUT_FIELDS: [&str; 12] = [
     "feed",
     "auth",
 ];
-pub(super) const PATCH_FIELDS: [&str; 13] = [
+pub(super) const PATCH_FIELDS: [&str; 14] = [
     "pattern",
     "clientLimit",
     "timeout",
     "history",
     "presence",
+    "presenceState",
     "slow",
     "sendBuffer",
     "closable",
@@ -72,7 +74,7 @@ pub(crate) fn is_form(headers: &impl Fields) -> Result<bool, Problem> {
 /// Parses the texts of [`QUERY_FIELDS`] without `feed`.
 pub(crate) fn unnamed_settings(fields: [Option<String>; 9], send_buffer_max: usize) -> Result<Channel, Problem> {
     let [pattern, client_limit, timeout, history, slow, send_buffer, closable, durable, queue] = fields;
-    let fields = [pattern, client_limit, timeout, history, None, slow, send_buffer, closable, durable, queue];
+    let fields = [pattern, client_limit, timeout, history, None, None, slow, send_buffer, closable, durable, queue];
     PartialSettings::parse(fields, send_buffer_max).and_then(|given| given.complete(None)).map_err(Problem::bad_request)
 }
 

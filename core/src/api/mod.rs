@@ -29,6 +29,7 @@ mod page;
 pub(crate) mod parameters;
 mod passes;
 mod post;
+pub(crate) mod presence_state;
 pub(crate) mod problem;
 mod pusher;
 pub(crate) mod queue;

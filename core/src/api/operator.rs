@@ -27,6 +27,8 @@ pub(crate) enum OperatorCall {
     Disconnect(ClientId),
     /// `PUT /connections/{client}/token`, which takes a JWT instead of the API token.
     Refresh(ClientId),
+    /// `PUT /connections/{client}/state`, which also takes a JWT.
+    SetState(ClientId),
     /// `GET /refusals`.
     Refusals,
     /// `GET /log-level`.

@@ -161,7 +161,8 @@ impl Problem {
 
     /// 429: the channel's presence list has no room for another connection.
     pub(crate) fn presence_full() -> Self {
-        let detail = "The channel has reached the limit of about 10,000 connections with presence. Retry later.";
+        let detail = "The channel has reached the limit of about 10,000 connections with presence, or 1,000 \
+                      with \"presenceState\". Retry later.";
         Problem::too_many(detail, RETRY_AFTER).coded("presence-full")
     }
 

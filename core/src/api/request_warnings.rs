@@ -55,7 +55,7 @@ const CHANNEL: Schema = Schema {
             Hint::Sentence("Set the limits inside \"history\", such as {\"size\":100,\"ttl\":\"5m\"}."),
         ),
         ("name id", Hint::Sentence("A channel gets its name from the path of PUT /channels/{name}.")),
-        ("presence", Hint::Sentence("Only named channels have presence. Use PUT /channels/{name}.")),
+        ("presence presenceState", Hint::Sentence("Only named channels have presence. Use PUT /channels/{name}.")),
     ],
 };
 
@@ -175,6 +175,9 @@ impl Warnings {
             }
             Route::Revocations(RevocationCall::Revoke) => warnings.check_body(body, &REVOCATION),
             Route::Recheck => warnings.check_body(body, &Schema::of(&super::rechecks::FIELDS)),
+            Route::Operator(OperatorCall::SetState(_)) => {
+                warnings.check_body(body, &Schema::of(&super::presence_state::FIELDS))
+            }
             Route::Operator(OperatorCall::SetLogLevel) => {
                 warnings.check_body(body, &Schema::of(&operator::LEVEL_FIELDS))
             }

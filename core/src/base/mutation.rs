@@ -79,6 +79,18 @@ faults! {
         ShowsOldestInfo, "a user's info does not follow its newest token";
     }
 
+    /// Faults of presence state, with their descriptions.
+    OF_PRESENCE_STATE {
+        DropsMergedState, "an update is dropped while an earlier one waits for the end of its interval";
+        SkipsStateInterval, "every update of a state is published at once";
+        ListsUnpublishedState, "a page of members carries states that have not been broadcast yet";
+        SyncsWithoutStates, "a shard ignores the states in the pages of its presence sync";
+        DropsEarlyState, "a state that arrives before its member's join has been applied is dropped";
+        StateLingers, "the state of a closed connection stays until its user leaves";
+        KeepsStatesOfDeadNode, "watchers are not told that the states of an evicted node are gone";
+        SkipsStatesAfterPause, "a slow watcher resumes without the states that it has missed";
+    }
+
     /// Faults of a channel's directory, with their descriptions.
     OF_DIRECTORY {
         ConfirmsBeforeRoutes, "a subscription is confirmed before the other shards with subscribers know of it";

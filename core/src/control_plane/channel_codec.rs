@@ -155,11 +155,14 @@ pub(super) fn read_feed(reader: &mut Reader, channel: &mut Channel) -> Option<()
 // The bits that say which optional parts `put_whole` has written.
 const HAS_STORAGE_SETTINGS: u8 = 1;
 const HAS_FEED: u8 = 2;
+/// The bit is the whole setting.
+const HAS_PRESENCE_STATE: u8 = 4;
 
 /// Writes all parts, for entries that only version 7 can read.
 pub(super) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
-    let parts =
-        u8::from(channel.has_storage_settings()) * HAS_STORAGE_SETTINGS + u8::from(channel.feed.is_some()) * HAS_FEED;
+    let parts = u8::from(channel.has_storage_settings()) * HAS_STORAGE_SETTINGS
+        + u8::from(channel.feed.is_some()) * HAS_FEED
+        + u8::from(channel.presence_state) * HAS_PRESENCE_STATE;
     out.put_slice(&[base_version(channel), parts]);
     put_channel(out, id, channel);
     put_attributes(out, channel);
@@ -171,9 +174,11 @@ pub(super) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
 }
 
 pub(super) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
-    let (since, parts) = (reader.u8()?, reader.u8().filter(|parts| *parts <= HAS_STORAGE_SETTINGS | HAS_FEED)?);
+    let (since, parts) =
+        (reader.u8()?, reader.u8().filter(|parts| *parts <= HAS_STORAGE_SETTINGS | HAS_FEED | HAS_PRESENCE_STATE)?);
     let (id, mut channel) = read_channel(reader, since)?;
     read_attributes(reader, &mut channel)?;
+    channel.presence_state = parts & HAS_PRESENCE_STATE != 0;
     if parts & HAS_STORAGE_SETTINGS != 0 {
         read_storage_settings(reader, &mut channel)?;
     }

@@ -473,6 +473,7 @@ pub(super) mod tests {
                 channel: Channel { name: name.clone(), creator: std::num::NonZeroU64::new(5), ..echo() },
                 limits: CreationLimits { total: 9, per_creator: 2 },
             },
+            Command::create(id, Channel { name: name.clone(), presence: true, presence_state: true, ..echo() }),
             create(Pattern::PubSub, true, None),
             create(Pattern::PubSub, true, Some(Storage { key: 1, partition: 0, queue: None })),
             create(Pattern::WorkQueue, false, Some(Storage { key: u64::MAX, partition: 2, queue })),

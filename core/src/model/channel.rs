@@ -20,6 +20,8 @@ pub(crate) const STORAGE_SINCE: u8 = 6;
 pub(crate) const UPDATES_SINCE: u8 = 7;
 /// The version that introduced the management of tasks, groups and push delivery.
 pub(crate) const TASKS_SINCE: u8 = 7;
+/// The version that introduced `presenceState`.
+pub(crate) const PRESENCE_STATE_SINCE: u8 = 7;
 /// The `ttl` of a history whose messages never expire.
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
 /// In place of a token's hash. No token has this hash.
@@ -143,6 +145,8 @@ pub(crate) struct Channel {
     /// The limits of its history, or of a work queue's tasks.
     pub(crate) history: Option<Retention>,
     pub(crate) presence: bool,
+    /// Whether members may set a state. It requires `presence`.
+    pub(crate) presence_state: bool,
     pub(crate) slow: Slow,
     /// In bytes, or `None` for the default.
     pub(crate) send_buffer: Option<usize>,
@@ -168,6 +172,7 @@ impl Channel {
             timeout_ms: None,
             history: None,
             presence: false,
+            presence_state: false,
             slow: Slow::Close,
             send_buffer: None,
             closable: false,
@@ -190,6 +195,7 @@ impl Channel {
                 APPS_SINCE,
             ),
             (self.has_storage_settings(), STORAGE_SINCE),
+            (self.presence_state, PRESENCE_STATE_SINCE),
             (self.creator.is_some() || self.feed.is_some(), UPDATES_SINCE),
             (self.queue_features().is_some_and(|features| *features != QueueFeatures::NONE), TASKS_SINCE),
         ];
@@ -204,7 +210,9 @@ impl Channel {
     /// Whether both are revisions of one channel. An id alone does not show that, because ids are reused.
     pub(crate) fn is_same_channel(&self, other: &Channel) -> bool {
         let key = |channel: &Channel| channel.storage.as_ref().map(|storage| storage.key);
-        let fixed = |it: &Channel| (it.token, it.pattern, it.history.is_some(), it.presence, it.closable, it.creator);
+        let fixed = |it: &Channel| {
+            (it.token, it.pattern, it.history.is_some(), it.presence, it.presence_state, it.closable, it.creator)
+        };
         self.name == other.name && fixed(self) == fixed(other) && key(self) == key(other) && self.feed == other.feed
     }
 

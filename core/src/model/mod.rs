@@ -11,6 +11,7 @@ pub(crate) mod occupancy;
 pub mod operator;
 pub mod pattern;
 pub(crate) mod presence;
+pub(crate) mod presence_state;
 pub mod refusal;
 pub(crate) mod revocations;
 pub(crate) mod settings;

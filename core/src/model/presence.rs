@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::presence_state::State;
 use crate::base::dense::DenseMap;
 use crate::base::id::{ClientId, Life};
 
@@ -34,18 +35,40 @@ pub(crate) struct Attendee {
     pub(crate) issued: u64,
 }
 
-/// A change of a channel's users.
+/// The state of one of a user's connections.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) struct StateChange {
+    pub(crate) member: Arc<Member>,
+    pub(crate) state: State,
+}
+
+/// A change of a channel's users, or of their states.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum PresenceChange {
     /// The user has become present, or its info has changed.
     Join(Arc<Member>),
     Leave(Arc<Member>),
+    State(Arc<StateChange>),
 }
 
 impl PresenceChange {
     pub(crate) fn member(&self) -> &Member {
-        let (PresenceChange::Join(member) | PresenceChange::Leave(member)) = self;
-        member
+        match self {
+            PresenceChange::Join(member) | PresenceChange::Leave(member) => member,
+            PresenceChange::State(change) => &change.member,
+        }
+    }
+
+    /// The combined length of its user id, and of the info or the state.
+    pub(crate) fn text_bytes(&self) -> usize {
+        match self {
+            PresenceChange::Join(member) | PresenceChange::Leave(member) => member.text_bytes(),
+            PresenceChange::State(change) => change.member.user.len() + change.state.text_bytes(),
+        }
+    }
+
+    pub(crate) fn is_state(&self) -> bool {
+        matches!(self, PresenceChange::State(_))
     }
 }
 
@@ -54,7 +77,7 @@ impl PresenceChange {
 pub(crate) enum PresencePart {
     /// A part of the list of users, which replaces the subscriber's once `more` is false.
     List { users: Vec<Arc<Member>>, more: bool },
-    /// Changes that it has missed.
+    /// Changes that it has missed, or current states.
     Changes(Vec<PresenceChange>),
 }
 
@@ -67,19 +90,28 @@ impl PresencePart {
         }
     }
 
-    /// The combined length of its user ids and their info.
+    /// The combined length of its user ids, their info and their states.
     pub(crate) fn text_bytes(&self) -> usize {
         match self {
             PresencePart::List { users, .. } => users.iter().map(|member| member.text_bytes()).sum(),
-            PresencePart::Changes(changes) => changes.iter().map(|change| change.member().text_bytes()).sum(),
+            PresencePart::Changes(changes) => changes.iter().map(PresenceChange::text_bytes).sum(),
         }
     }
 }
 
-/// Users in the order of their ids, each with its number of connections.
+/// A user in a [`PresencePage`].
+#[derive(Debug)]
+pub(crate) struct ListedUser {
+    pub(crate) member: Arc<Member>,
+    pub(crate) connections: usize,
+    /// `None` unless the channel has `presenceState`.
+    pub(crate) states: Option<Vec<State>>,
+}
+
+/// Users in the order of their ids.
 #[derive(Debug)]
 pub(crate) struct PresencePage {
-    pub(crate) users: Vec<(Arc<Member>, usize)>,
+    pub(crate) users: Vec<ListedUser>,
     pub(crate) more: bool,
 }
 

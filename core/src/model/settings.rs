@@ -95,6 +95,7 @@ pub(crate) struct PartialSettings {
     pub(crate) timeout_ms: Option<Option<u64>>,
     pub(crate) history: Option<Option<PartialRetention>>,
     pub(crate) presence: Option<bool>,
+    pub(crate) presence_state: Option<bool>,
     pub(crate) slow: Option<Slow>,
     pub(crate) send_buffer: Option<usize>,
     pub(crate) closable: Option<bool>,
@@ -104,12 +105,13 @@ pub(crate) struct PartialSettings {
 
 impl PartialSettings {
     /// The field names, in the order that [`PartialSettings::parse`] expects.
-    pub(crate) const FIELDS: [&'static str; 10] = [
+    pub(crate) const FIELDS: [&'static str; 11] = [
         "pattern",
         "clientLimit",
         "timeout",
         "history",
         "presence",
+        "presenceState",
         "slow",
         "sendBuffer",
         "closable",
@@ -118,9 +120,20 @@ impl PartialSettings {
     ];
 
     /// Parses the text of each field, as [`members::read`] returns it. `send_buffer_max` is `WRS_SEND_BUFFER`.
-    pub(crate) fn parse(fields: [Option<String>; 10], send_buffer_max: usize) -> Result<Self, String> {
-        let [pattern, client_limit, timeout, history, presence, slow, send_buffer, closable, durable, queue] =
-            fields.each_ref().map(|field| field.as_deref().map(text::value));
+    pub(crate) fn parse(fields: [Option<String>; 11], send_buffer_max: usize) -> Result<Self, String> {
+        let [
+            pattern,
+            client_limit,
+            timeout,
+            history,
+            presence,
+            presence_state,
+            slow,
+            send_buffer,
+            closable,
+            durable,
+            queue,
+        ] = fields.each_ref().map(|field| field.as_deref().map(text::value));
         let duration = "milliseconds or a duration such as \"10m\"";
         let switch = |field, given: Option<&str>| {
             given.map(|text| text::switch(text).ok_or_else(|| invalid(field, text, "true or false"))).transpose()
@@ -133,6 +146,7 @@ impl PartialSettings {
             timeout_ms: timeout.map(|text| limit("timeout", text, millis, duration)).transpose()?,
             history: history.map(retention).transpose()?,
             presence: switch("presence", presence)?,
+            presence_state: switch("presenceState", presence_state)?,
             slow: slow
                 .map(|text| Slow::parse(text).ok_or_else(|| invalid("slow", text, "\"close\" or \"skip\"")))
                 .transpose()?,
@@ -156,6 +170,7 @@ impl PartialSettings {
         let channel = Channel {
             client_limit: self.client_limit.or(inherited.client_limit).flatten(),
             presence: self.presence.or(inherited.presence).unwrap_or_default(),
+            presence_state: self.presence_state.or(inherited.presence_state).unwrap_or_default(),
             slow: self.slow.or(inherited.slow).unwrap_or_default(),
             send_buffer: self.send_buffer.or(inherited.send_buffer),
             closable: self.closable.or(inherited.closable).unwrap_or_default(),
@@ -191,6 +206,10 @@ impl PartialSettings {
                 let (name, remedy) = (pattern.as_str(), remedy(value, is_inherited));
                 return Err(format!("The pattern {name} does not support {what}. Use pub-sub, or {remedy}."));
             }
+        }
+        if channel.presence_state && !channel.presence {
+            let remedy = remedy("\"presenceState\":false", self.presence_state.is_none());
+            return Err(format!("The field \"presenceState\" needs presence. Set \"presence\":true, or {remedy}."));
         }
         if self.queue.is_some() && !is_work_queue {
             let name = pattern.as_str();
@@ -262,6 +281,7 @@ impl PartialSettings {
             timeout_ms: self.timeout_ms.or(Some(old.timeout_ms)),
             history: history.map(|limits| Some(self.history.flatten().unwrap_or_default().or(limits).into())),
             presence: self.presence.or(Some(old.presence)),
+            presence_state: self.presence_state.or(Some(old.presence_state)),
             slow: self.slow.or(Some(old.slow)),
             send_buffer: self.send_buffer.or(old.send_buffer),
             closable: self.closable.or(Some(old.closable)),
@@ -278,6 +298,7 @@ impl PartialSettings {
             ("pattern", self.pattern.is_some_and(|pattern| pattern != old.pattern)),
             ("history", self.history.is_some_and(|history| history.is_some() != has_history)),
             ("presence", self.presence.is_some_and(|presence| presence != old.presence)),
+            ("presenceState", self.presence_state.is_some_and(|state| state != old.presence_state)),
             ("closable", self.closable.is_some_and(|closable| closable != old.closable)),
             ("durable", self.durable.is_some_and(|durable| durable != old.is_durable())),
             ("groupLimit", group_limits.is_some_and(|(limit, old)| limit != old.group_limit)),
@@ -297,9 +318,18 @@ impl PartialSettings {
             Some(namespace) => {
                 check(namespace)?;
                 // What cannot change stays as it is, also if the namespace does not mention it.
-                let PartialSettings { pattern, presence, closable, durable, history, .. } = Self::default().over(old);
+                let PartialSettings { pattern, presence, presence_state, closable, durable, history, .. } =
+                    Self::default().over(old);
                 let history = history.map(|_| Some(namespace.history.flatten().unwrap_or_default()));
-                let fixed = PartialSettings { pattern, presence, closable, durable, history, ..Self::default() };
+                let fixed = PartialSettings {
+                    pattern,
+                    presence,
+                    presence_state,
+                    closable,
+                    durable,
+                    history,
+                    ..Self::default()
+                };
                 &fixed.complete(Some(namespace)).map_err(UpdateError::Invalid)?
             }
             None => old,
@@ -328,6 +358,7 @@ impl Channel {
             self.timeout_ms != other.timeout_ms,
             history(self) != history(other),
             self.presence != other.presence,
+            self.presence_state != other.presence_state,
             self.slow != other.slow,
             self.send_buffer_bytes(send_buffer_max) != other.send_buffer_bytes(send_buffer_max),
             self.closable != other.closable,

@@ -11,6 +11,7 @@ use crate::base::id::{ChannelId, ClientId};
 use crate::base::name::ChannelName;
 use crate::codec::compact::{Reader, put_wide};
 use crate::model::presence::{Attendee, Member};
+use crate::model::presence_state::{MemberId, State};
 
 /// The maximum number of list entries per message. Longer lists are split over several messages.
 pub const LIST_MAX: usize = 256;
@@ -134,6 +135,17 @@ number_fields!(u16, u64, usize);
 
 struct_fields! {
     Attendee { member, issued }
+    State { id, value }
+}
+
+impl Field for MemberId {
+    fn write(&self, out: &mut impl Sink) {
+        self.0.write(out);
+    }
+
+    fn read(reader: &mut Reader) -> Option<Self> {
+        u64::read(reader).map(MemberId)
+    }
 }
 
 impl Field for bool {

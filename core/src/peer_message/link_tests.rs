@@ -28,6 +28,7 @@ use crate::control_plane::VERSION;
 use crate::model::feed::FeedKey;
 use crate::model::occupancy::{Occupant, Row};
 use crate::model::presence::{Attendee, Member};
+use crate::model::presence_state::{MemberId, State};
 use crate::webhook::{self, Contents, HookId, Mark};
 
 const NOW: Time = Time::from_millis(1_000);
@@ -42,6 +43,10 @@ fn channel() -> ChannelId {
 
 fn member(info: Option<&str>) -> Arc<Member> {
     Arc::new(Member { user: "ada".to_owned(), info: info.map(String::from) })
+}
+
+fn state() -> State {
+    State { id: MemberId(300), value: Some("[1]".into()) }
 }
 
 fn attendee() -> Attendee {
@@ -263,7 +268,8 @@ fn unicasts_keep_their_bytes() {
     let mut samples = vec![
         ("unicast TerminateUser", Unicast::TerminateUser(channel)),
         ("unicast MembersRequest", PresenceUnicast::Request(request).into()),
-        ("unicast MembersResponse", PresenceUnicast::Response(response).into()),
+        ("unicast MembersResponse", PresenceUnicast::Response(response.clone()).into()),
+        ("unicast MembersWithStates", PresenceUnicast::ResponseWithStates(response, vec![(9, state())]).into()),
         ("unicast HistoryUsage", HistoryNotice::Usage(70_000).into()),
         ("unicast HistoryLimit", HistoryNotice::Limit(70_000).into()),
         ("unicast ShardReplicated", HistoryNotice::ShardReplicated(200).into()),
@@ -335,6 +341,7 @@ fn broadcasts_keep_their_bytes() {
     let mut samples = vec![
         ("broadcast PresenceJoined", PresenceBroadcast::Joined(attendee()).into()),
         ("broadcast PresenceLeft", PresenceBroadcast::Left.into()),
+        ("broadcast PresenceState", PresenceBroadcast::State(state()).into()),
         ("broadcast BridgeGap", Broadcast::BridgeGap),
     ];
     samples.extend(named_broadcasts().into_iter().map(|(name, message)| (name, message.into())));

@@ -22,11 +22,41 @@ pub(crate) enum OperatorMessage {
 /// What a shard is asked to do. A client is identified by the number that its id shows in hexadecimal.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Operation {
-    Connections { filter: RowFilter, order: ConnectionOrder, limit: usize },
-    Refusals { filter: RowFilter, reason: Option<String>, limit: usize },
-    LogLevel { new: Option<String> },
-    Disconnect { client: u128, allows_reconnect: bool },
-    Refresh { client: u128, token: String },
+    Connections {
+        filter: RowFilter,
+        order: ConnectionOrder,
+        limit: usize,
+    },
+    Refusals {
+        filter: RowFilter,
+        reason: Option<String>,
+        limit: usize,
+    },
+    LogLevel {
+        new: Option<String>,
+    },
+    Disconnect {
+        client: u128,
+        allows_reconnect: bool,
+    },
+    Refresh {
+        client: u128,
+        token: String,
+    },
+    /// From version 7. `state` is JSON text.
+    SetState {
+        client: u128,
+        token: String,
+        channel: String,
+        state: Option<String>,
+    },
+}
+
+impl Operation {
+    /// Whether it is authorized by a user's JWT, and not by the API token.
+    pub(crate) fn is_by_user(&self) -> bool {
+        matches!(self, Operation::Refresh { .. } | Operation::SetState { .. })
+    }
 }
 
 /// Shows no field, because one is a token.

@@ -3,6 +3,7 @@
 use super::field::{LIST_MAX, struct_fields};
 use crate::base::id::ChannelId;
 use crate::model::presence::Attendee;
+use crate::model::presence_state::State;
 
 /// The most members in one response.
 pub(crate) const PAGE_MEMBERS_MAX: usize = LIST_MAX;
@@ -20,6 +21,8 @@ pub(crate) enum PresenceBroadcast {
     /// It has subscribed, or has refreshed its token.
     Joined(Attendee),
     Left,
+    /// Its state has changed.
+    State(State),
 }
 
 /// Asks a shard for up to `limit` of its own members after a position.
@@ -54,6 +57,8 @@ impl MembersResponse {
 pub(crate) enum PresenceUnicast {
     Request(MembersRequest),
     Response(MembersResponse),
+    /// The response on a channel with `presenceState`. It adds the states of the page's members, with their serial numbers.
+    ResponseWithStates(MembersResponse, Vec<(u64, State)>),
 }
 
 struct_fields! {
@@ -103,7 +108,7 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_are_rejected_or_round_trip(
-            kind in 0x40..=0x43u8,
+            kind in 0x40..=0x45u8,
             rest in proptest::collection::vec(0..4u8, 0..24),
         ) {
             let bytes = Bytes::from([&[kind], &rest[..]].concat());

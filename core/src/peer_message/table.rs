@@ -114,6 +114,7 @@ table! {
         Presence(PresenceUnicast) {
             [0x42] Request(request)
             [0x43] Response(response)
+            [0x45] ResponseWithStates(response, states)
         }
         Wildcard(WildcardMessage) {
             [0xB1, 1] Announce(epoch, ticket, changes)
@@ -161,6 +162,7 @@ table! {
         Presence(PresenceBroadcast) {
             [0x40] Joined(attendee)
             [0x41] Left
+            [0x44] State(state)
         }
     }
 }

@@ -12,6 +12,8 @@ use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ConnId, Life};
 use crate::broker::interface::{Key, Notification, Replay};
 use crate::broker::readers::Backlog;
+use crate::broker::rights::Holder;
+use crate::broker::router::Sender;
 use crate::codec::frame::CloseCode;
 use crate::model::name::ChannelName;
 use crate::transport::ClientInfo;
@@ -105,6 +107,11 @@ pub(crate) trait Adapter {
     fn rights_in_use(&self, io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)> {
         let intent = if client.sender.form.is_stream() { Intent::Subscribe } else { Intent::Connect };
         io.broker.channel_by_rights(&client.sender).map(|name| (name.clone(), intent)).into_iter().collect()
+    }
+
+    /// How the broker refers to a client's subscription to a channel. The default is for a client of a single channel.
+    fn subscription_to(&self, client: ClientInfo, channel: ChannelId) -> Option<(Holder, Sender)> {
+        (client.sender.channel == channel).then(|| (client.sender.conn.into(), client.sender))
     }
 
     /// A client has a new JWT of the same user, which the broker already watches. The backend has answered for

@@ -8,6 +8,8 @@ use crate::auth::grant::Intent;
 use crate::auth::identity::Identity;
 use crate::base::id::ChannelId;
 use crate::broker::interface::{AdapterId, Key};
+use crate::broker::rights::Holder;
+use crate::broker::router::Sender;
 use crate::codec::encoding::Form;
 use crate::codec::frame::CloseCode;
 use crate::model::name::{ChannelName, ChannelRef};
@@ -49,8 +51,11 @@ pub(super) trait Directory {
     /// See `Adapter::channels_of`.
     fn channels_of(&mut self, io: &Io, client: ClientInfo) -> Vec<String>;
 
-    /// See `Adapter::rights_in_use`.
+    /// See `Adapter::rights_in_use`. It adds the right that the state of a client of a single channel needs.
     fn rights_in_use(&mut self, io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)>;
+
+    /// See `Adapter::subscription_to`.
+    fn subscription_to(&mut self, client: ClientInfo, channel: ChannelId) -> Option<(Holder, Sender)>;
 
     /// Replaces the JWT of a client. Returns false if the client is closing or is not that user's.
     fn refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool;

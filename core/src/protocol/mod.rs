@@ -55,6 +55,7 @@ use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::Capabilities;
 use crate::broker::interface::{AdapterId, BrokerEvent, ControlRequest, Key, Notification, RightsChange};
+use crate::broker::rights::{Hold, Holder};
 use crate::broker::router::Sender;
 use crate::codec::frame::CloseCode;
 use crate::model::catalogue::Removal;
@@ -548,6 +549,7 @@ impl Adapters {
         if !self.with(client.adapter, |adapter| adapter.on_refresh(io, client, identity)) {
             self.close(io, conn, CloseCode::FORBIDDEN, "the new token does not allow this channel");
         }
+        io.broker.refresh_presence_state(&mut io.cx, conn.into(), &client.sender, identity);
         true
     }
 
@@ -555,7 +557,15 @@ impl Adapters {
     #[cold]
     fn on_rights_changed(&mut self, io: &mut Io, conn: ConnId, change: RightsChange) {
         let (problem, code, reason): (Problem, _, _) = match change {
-            RightsChange::Kept(may) => return io.set_may_send(conn, may.send),
+            RightsChange::Kept(may) => {
+                if let Some(client) = io.transport.client(conn).filter(|_| !may.send) {
+                    io.broker.clear_presence_state(&mut io.cx, &client.sender);
+                }
+                if !io.broker.hold(conn, None).is_some_and(Hold::is_for_state) {
+                    io.set_may_send(conn, may.send);
+                }
+                return;
+            }
             RightsChange::Lost { is_receiver: true } => {
                 (Denied::BackendRefusesSubscribe.into(), CloseCode::FORBIDDEN, RECEIVE_WITHDRAWN)
             }
@@ -654,7 +664,13 @@ impl Directory for Adapters {
     }
 
     fn rights_in_use(&mut self, io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)> {
-        self.with(client.adapter, |adapter| adapter.rights_in_use(io, client))
+        let mut rights = self.with(client.adapter, |adapter| adapter.rights_in_use(io, client));
+        rights.extend(io.broker.right_of_state(&client.sender));
+        rights
+    }
+
+    fn subscription_to(&mut self, client: ClientInfo, channel: ChannelId) -> Option<(Holder, Sender)> {
+        self.with(client.adapter, |adapter| adapter.subscription_to(client, channel))
     }
 
     fn refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {

@@ -56,6 +56,10 @@ impl Entry {
     fn bytes(&self) -> usize {
         let source = match &self.key {
             PageKey::Live(_, frames) => frames.len(),
+            // Changes may hold the last references to their states.
+            PageKey::Presence(_, part @ PresencePart::Changes(_)) => {
+                part.len() * size_of::<PresenceChange>() + part.text_bytes()
+            }
             PageKey::Presence(_, part) => part.len() * size_of::<PresenceChange>(),
             _ => 0,
         };

@@ -19,7 +19,8 @@ use crate::base::id::ConnId;
 use crate::broker::interface::{AdapterId, Key, Notification, Tag};
 use crate::model::channel::Channel;
 use crate::model::name::ChannelRef;
-use crate::model::presence::PresencePage;
+use crate::model::presence::{ListedUser, PresencePage};
+use crate::model::presence_state::MemberId;
 use crate::users::Access;
 
 pub(super) const ID: AdapterId = AdapterId(10);
@@ -97,6 +98,8 @@ struct User<'a> {
     user: &'a str,
     info: Option<&'a RawValue>,
     connections: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    states: Option<BTreeMap<MemberId, &'a RawValue>>,
 }
 
 #[derive(Serialize)]
@@ -107,11 +110,14 @@ struct Page<'a> {
 }
 
 fn response(page: &PresencePage) -> Answer {
-    let data = page.users.iter().map(|(member, connections)| {
+    let data = page.users.iter().map(|ListedUser { member, connections, states }| {
         let info = member.info.as_deref().and_then(|info| serde_json::from_str(info).ok());
-        User { user: &member.user, info, connections: *connections }
+        let states = states.as_ref().map(|states| {
+            states.iter().filter_map(|it| Some((it.id, serde_json::from_str(it.value.as_deref()?).ok()?))).collect()
+        });
+        User { user: &member.user, info, connections: *connections, states }
     });
-    let next = page.users.last().filter(|_| page.more).map(|(member, _)| member.user.as_str());
+    let next = page.users.last().filter(|_| page.more).map(|last| last.member.user.as_str());
     Answer::document(&Page { message: "Success: the channel's users.", data: data.collect(), next })
 }
 

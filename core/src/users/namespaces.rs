@@ -94,7 +94,7 @@ pub(crate) struct Namespace {
 
 impl Namespace {
     fn parse(name: &str, node: &Node, config: &Config) -> Result<Self, String> {
-        let [a, b, c, d, e, f, g, h, i, j] = PartialSettings::FIELDS;
+        let [a, b, c, d, e, f, g, h, i, j, k] = PartialSettings::FIELDS;
         let fields = node.fields([
             a,
             b,
@@ -106,6 +106,7 @@ impl Namespace {
             h,
             i,
             j,
+            k,
             "maxChannels",
             "allow",
             "authorize",

@@ -19,6 +19,8 @@ pub(crate) struct NamespaceSummary<'a> {
     durable: bool,
     closable: bool,
     presence: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    presence_state: bool,
     wildcards: bool,
     bridge: Option<&'static str>,
     channels: u64,
@@ -39,6 +41,7 @@ impl<'a> NamespaceSummary<'a> {
             durable: is_durable,
             closable: settings.closable.unwrap_or_default(),
             presence: settings.presence.unwrap_or_default(),
+            presence_state: settings.presence_state.unwrap_or_default(),
             wildcards: namespace.wildcards.is_some(),
             bridge: match namespace.bridge {
                 Directions { is_in: true, is_out: true } => Some("both"),

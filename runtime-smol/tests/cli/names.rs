@@ -14,6 +14,10 @@ fn a_name_works_wherever_an_id_does() {
     assert!(node.run(&["create", "echo", "--name", name]).failed(1).contains("409"));
     assert!(node.run(&["create", "echo", "--name", "game"]).failed(2).contains("--name"));
     assert!(node.run(&["create", "echo", "--presence"]).failed(2).contains("--name"));
+    assert!(node.run(&["create", "echo", "--presence-state"]).failed(2).contains("--presence-state requires --name"));
+    let room = node.run(&["create", "pub-sub", "--name", "room:1", "--presence-state", "--json"]).done();
+    assert!(room.contains(r#""presence":true"#) && room.contains(r#""presenceState":true"#), "{room}");
+    node.run(&["delete", "room:1"]).done();
     let shown = node.get(&format!("/channels/{name}?token={token}"));
     assert_eq!((shown["data"]["presence"].as_bool(), shown["data"]["slow"].as_str()), (Some(true), Some("skip")));
     node.run(&["pub", name, token, "one"]).done();

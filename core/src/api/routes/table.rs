@@ -121,6 +121,7 @@ pub(crate) static TABLE: &[Row] = &[
     row(Get, "/connections", Connection, |_| Ok(Route::Operator(OperatorCall::Connections))).unmetered(),
     row(Delete, "/connections/{client}", Connection, |p| p.client(OperatorCall::Disconnect)).unmetered(),
     row(Put, "/connections/{client}/token", Connection, |p| p.client(OperatorCall::Refresh)).unmetered(),
+    row(Put, "/connections/{client}/state", Lease, |p| p.client(OperatorCall::SetState)).unmetered(),
     row(Get, "/refusals", Connection, |_| Ok(Route::Operator(OperatorCall::Refusals))).unmetered(),
     row(Get, "/log-level", Connection, |_| Ok(Route::Operator(OperatorCall::LogLevel))).unmetered(),
     row(Put, "/log-level", Connection, |_| Ok(Route::Operator(OperatorCall::SetLogLevel))).unmetered(),

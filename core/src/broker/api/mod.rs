@@ -7,6 +7,7 @@ mod management;
 mod named;
 mod names;
 mod presence;
+mod presence_state;
 mod publishing;
 mod rights;
 mod storage;

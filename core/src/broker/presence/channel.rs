@@ -1,17 +1,26 @@
 //! The presence state of one channel on a shard that has members or watchers.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::own::OwnMembers;
+use super::own_states::{OwnStates, interval};
+use super::states::{States, encoded_bytes};
 use super::users::Users;
 use super::watchers::Watchers;
-use crate::base::id::{ChannelId, ClientId, Life};
+use crate::base::id::{ChannelId, ClientId, ConnId, Life};
+use crate::base::scheduler::STEP_INTERVAL;
+use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::interface::{Key, Notification, PresenceUpdate, ShardAddr, Tag};
 use crate::broker::member_list::{MEMBERS_MAX, batch_work};
 use crate::client_memory::Charge;
-use crate::model::presence::{Attendee, PresencePart};
-use crate::peer_message::presence::{MembersRequest, MembersResponse, PAGE_MEMBERS_MAX, Position, PresenceUnicast};
+use crate::model::presence::{Attendee, PresenceChange, PresencePart};
+use crate::model::presence_state::{State, StateError, StateValue};
+use crate::peer_message::presence::{
+    MembersRequest, MembersResponse, PAGE_MEMBERS_MAX, Position, PresenceBroadcast, PresenceUnicast,
+};
+use crate::telemetry::metrics::Limit;
 
 /// Approximate memory of a channel's state on one shard, apart from its members. Most of it is the first node of each map.
 const CHANNEL_BYTES: usize = 2 << 10;
@@ -19,6 +28,24 @@ const CHANNEL_BYTES: usize = 2 << 10;
 const MEMBER_WORK: usize = 2;
 /// The number of members that are scanned per unit of work.
 const SCANNED_PER_WORK: usize = 16;
+/// The most members of a channel with `presenceState`.
+const MEMBERS_WITH_STATES_MAX: usize = 1_000;
+/// The most members in a page that carries states.
+const PAGE_STATES_MAX: usize = 64;
+/// A batch of states costs one write per watcher, so the next one waits this long per watcher. A channel therefore causes at most
+/// 20,000 writes a second on a shard, however often its states change.
+const BATCH_DELAY_PER_WATCHER: Duration = Duration::from_micros(50);
+
+/// What only a channel with `presenceState` has.
+#[derive(Debug)]
+struct ChannelStates {
+    own: OwnStates,
+    all: States,
+    /// The earliest time for the next batch.
+    next_batch_at: Time,
+    /// Whether a call of [`PresenceChannel::apply_states`] will follow.
+    is_scheduled: bool,
+}
 
 #[derive(Debug)]
 pub(super) struct PresenceChannel {
@@ -26,6 +53,7 @@ pub(super) struct PresenceChannel {
     own: OwnMembers,
     users: Users,
     watchers: Watchers,
+    states: Option<Box<ChannelStates>>,
     /// The request id of the presence sync. A response with another id is for an earlier state of this channel.
     sync_id: u64,
     /// The shards that have not responded to the sync yet. Their broadcasts are ignored, because the response is newer.
@@ -41,13 +69,18 @@ impl PresenceChannel {
         let mut users = Users::default();
         let others = users.list_mut().start_sync(shards.into_iter(), bus.addr());
         users.list_mut().complete_sync();
+        let states = bus.catalogue.is(id, |it| it.presence_state).then(|| {
+            let own = OwnStates::new(bus.env.random.bits128(), bus.env.memory.empty_charge());
+            Box::new(ChannelStates { own, all: States::default(), next_batch_at: Time::ZERO, is_scheduled: false })
+        });
         let mut charge = bus.env.memory.empty_charge();
-        charge.resize(CHANNEL_BYTES);
+        charge.resize(CHANNEL_BYTES * (1 + usize::from(states.is_some())));
         let channel = PresenceChannel {
             id,
             own: OwnMembers::new(bus.env.memory.empty_charge()),
             users,
             watchers: Watchers::default(),
+            states,
             sync_id: bus.next_client().serial,
             unheard: others.iter().copied().collect(),
             is_scheduled: false,
@@ -66,7 +99,7 @@ impl PresenceChannel {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.connection_count() >= MEMBERS_MAX
+        self.connection_count() >= if self.states.is_some() { MEMBERS_WITH_STATES_MAX } else { MEMBERS_MAX }
     }
 
     // The presence sync. It is pulled page by page, so that the shard serves its sockets in between.
@@ -84,11 +117,24 @@ impl PresenceChannel {
         self.own.get(key)
     }
 
-    pub(super) fn own_members(&self, after: &Position, limit: usize) -> (Vec<(u64, Attendee)>, bool) {
-        self.own.page(after, limit)
+    /// Responds with a page of this shard's members.
+    pub(super) fn respond(&self, MembersRequest { id, channel, after, limit }: MembersRequest) -> PresenceUnicast {
+        let limit = if self.states.is_some() { limit.min(PAGE_STATES_MAX) } else { limit };
+        let (members, more) = self.own.page(&after, limit);
+        let response = MembersResponse { id, channel, members, more };
+        let Some(states) = &self.states else { return PresenceUnicast::Response(response) };
+        let serials = response.members.iter().map(|(serial, _)| *serial);
+        let states = serials.filter_map(|serial| Some((serial, states.own.published(Key(serial))?))).collect();
+        PresenceUnicast::ResponseWithStates(response, states)
     }
 
-    pub(super) fn on_sync_response(&mut self, bus: &mut Bus, from: ShardAddr, response: MembersResponse) {
+    pub(super) fn on_sync_response(
+        &mut self,
+        bus: &mut Bus,
+        from: ShardAddr,
+        response: MembersResponse,
+        states: Vec<(u64, State)>,
+    ) {
         self.unheard.remove(&from);
         if self.unheard.is_empty() {
             // An empty B-tree keeps its last node until it is cleared.
@@ -100,6 +146,9 @@ impl PresenceChannel {
         }
         for (serial, attendee) in response.members {
             self.users.join(ClientId { life: from.0, shard: from.1, serial }, attendee);
+        }
+        for (serial, state) in states.into_iter().filter(|_| !mutant!(SyncsWithoutStates)) {
+            self.on_state(ClientId { life: from.0, shard: from.1, serial }, state);
         }
     }
 
@@ -119,11 +168,13 @@ impl PresenceChannel {
     /// Ends a subscription of this shard. Returns whether it was a member, in which case [`Self::on_left`] must follow.
     pub(super) fn unsubscribe(&mut self, key: Key) -> bool {
         self.watchers.remove(key);
+        self.states.iter_mut().for_each(|states| states.own.remove(key));
         self.own.remove(key)
     }
 
     /// Returns whether the client lingers.
     pub(super) fn on_left(&mut self, client: ClientId) -> bool {
+        self.states.iter_mut().for_each(|states| states.all.on_left(client));
         self.users.leave(client)
     }
 
@@ -133,6 +184,7 @@ impl PresenceChannel {
 
     /// Returns the work done.
     pub(super) fn end_nodes(&mut self, has_ended: impl Fn(Life) -> bool) -> usize {
+        self.states.iter_mut().for_each(|states| states.all.end_nodes(&has_ended));
         self.users.end_nodes(has_ended);
         self.users.shown().client_count() / SCANNED_PER_WORK
     }
@@ -146,14 +198,16 @@ impl PresenceChannel {
     /// Applies one batch of changes and notifies the watchers. Returns the work done, and whether to call it again.
     pub(super) fn apply(&mut self, bus: &mut Bus) -> (usize, bool) {
         let recipients = self.watchers.live_count();
-        let batch = self.users.apply(recipients);
-        let mut work = batch.members() * MEMBER_WORK + batch_work(batch.changes.len(), batch.bytes, recipients);
-        if !batch.changes.is_empty() {
-            for (adapter, recipients) in self.watchers.record(&batch.changes, self.users.shown().user_count()) {
-                let update = PresenceUpdate { channel: self.id, changes: batch.changes.clone(), recipients };
-                bus.notify(Tag { adapter, key: Key(0) }, Notification::PresenceChanged(Box::new(update)));
-            }
+        let mut batch = self.users.apply(recipients);
+        if let Some(states) = &mut self.states {
+            batch.arrived.iter().for_each(|client| states.all.on_arrived(*client));
+            // A state is cleared before its user leaves.
+            let cleared: Vec<_> = batch.removed.iter().filter_map(|client| states.all.on_removed(*client)).collect();
+            batch.bytes += cleared.iter().map(encoded_bytes).sum::<usize>();
+            batch.changes.splice(..0, cleared);
         }
+        let mut work = batch.members() * MEMBER_WORK + batch_work(batch.changes.len(), batch.bytes, recipients);
+        self.notify(bus, &batch.changes);
         self.is_scheduled = self.users.has_pending_changes();
         let here = bus.addr();
         let is_synced = !self.is_scheduled && self.users.list_mut().complete_sync();
@@ -164,6 +218,73 @@ impl PresenceChannel {
         work += ready.len();
         ready.into_iter().for_each(|key| self.notify_if_ready(bus, key));
         (work, self.is_scheduled)
+    }
+
+    fn notify(&mut self, bus: &mut Bus, changes: &[PresenceChange]) {
+        if !changes.is_empty() {
+            for (adapter, recipients) in self.watchers.record(changes, self.users.shown().user_count()) {
+                let update = PresenceUpdate { channel: self.id, changes: changes.to_vec(), recipients };
+                bus.notify(Tag { adapter, key: Key(0) }, Notification::PresenceChanged(Box::new(update)));
+            }
+        }
+    }
+
+    // States.
+
+    pub(super) fn own_states(&self) -> Option<&OwnStates> {
+        self.states.as_ref().map(|states| &states.own)
+    }
+
+    /// Stores the state of a member of this shard. Returns when to call [`Self::publish_state`], if that is necessary.
+    pub(super) fn set_state(
+        &mut self,
+        bus: &mut Bus,
+        key: Key,
+        value: StateValue,
+        source: Option<ConnId>,
+    ) -> Result<Option<Time>, StateError> {
+        let states = self.states.as_mut().ok_or(StateError::NotEnabled)?;
+        self.own.get(key).ok_or(StateError::NotSubscribed)?;
+        let growth = states.own.growth(key, &value);
+        if growth > 0 && !bus.env.memory.has_room_for_subscriptions(growth) {
+            bus.limit_reached(Limit::ClientMemory);
+            return Err(StateError::MemoryExhausted);
+        }
+        Ok(states.own.set(key, value, source))
+    }
+
+    /// Tells all shards the newest state of a member of this one.
+    pub(super) fn publish_state(&mut self, bus: &mut Bus, key: Key) {
+        let next_at = if mutant!(SkipsStateInterval) { bus.now } else { bus.now + interval(self.connection_count()) };
+        if let Some((state, source)) = self.states.as_mut().and_then(|states| states.own.publish(key, next_at)) {
+            let client = bus.client(key);
+            bus.broadcast(source, self.id, client, PresenceBroadcast::State(state.clone()));
+            self.on_state(client, state);
+        }
+    }
+
+    /// The state of an unknown member is ignored, because it follows with the member's page of the sync.
+    pub(super) fn on_state(&mut self, client: ClientId, state: State) {
+        if let Some(states) = self.states.as_mut().filter(|_| self.users.is_connected(client)) {
+            states.all.receive(client, state, self.users.shown());
+        }
+    }
+
+    /// Returns when to call [`Self::apply_states`], unless that is unnecessary or already arranged.
+    pub(super) fn schedule_states(&mut self) -> Option<Time> {
+        let states = self.states.as_mut().filter(|states| states.all.has_pending_changes())?;
+        (!std::mem::replace(&mut states.is_scheduled, true)).then_some(states.next_batch_at)
+    }
+
+    /// Sends one batch of states to the watchers. Returns the work done.
+    pub(super) fn apply_states(&mut self, bus: &mut Bus) -> usize {
+        let (Some(states), recipients) = (&mut self.states, self.watchers.live_count()) else { return 0 };
+        let (changes, bytes) = states.all.apply(self.users.shown(), recipients);
+        // Timers are no more precise than a step, and small channels need no delay.
+        let delay = Some(BATCH_DELAY_PER_WATCHER * recipients as u32).filter(|delay| *delay >= STEP_INTERVAL);
+        (states.next_batch_at, states.is_scheduled) = (bus.now + delay.unwrap_or_default(), false);
+        self.notify(bus, &changes);
+        changes.len() * MEMBER_WORK + batch_work(changes.len(), bytes, recipients)
     }
 
     // Watchers.
@@ -184,10 +305,10 @@ impl PresenceChannel {
     }
 
     pub(super) fn next_part(&mut self, key: Key) -> Option<PresencePart> {
-        self.watchers.next_part(key, self.users.shown())
+        self.watchers.next_part(key, self.users.shown(), self.states.as_ref().map(|states| &states.all))
     }
 
     pub(super) fn pause(&mut self, key: Key) -> bool {
-        self.watchers.pause(key)
+        self.watchers.pause(key, self.states.as_ref().map(|states| &states.all))
     }
 }

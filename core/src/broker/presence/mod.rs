@@ -5,14 +5,19 @@
 //!
 //! A join or a leave costs one broadcast and a few map operations. Notifying the watchers costs more with each of them, so that runs
 //! in batches through a [`Scheduler`].
+//!
+//! With `presenceState`, a member also has a state. Its own shard merges its updates (`own_states`), and every shard keeps a copy
+//! (`states`).
 
 mod channel;
 mod own;
+mod own_states;
 mod queries;
+mod states;
 mod users;
 mod watchers;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,12 +28,13 @@ use super::named::shards_in;
 use super::retired::Retired;
 use super::router::Sender;
 use crate::auth::identity::Identity;
-use crate::base::id::{ChannelId, ClientId, Life};
+use crate::base::id::{ChannelId, ClientId, ConnId, Life};
 use crate::base::scheduler::{Queued, STEP_INTERVAL, STEP_WORK, Scheduler, TASK_WORK_MIN};
 use crate::base::time::{Time, earlier};
 use crate::control_plane::APPS_SINCE;
 use crate::model::members::Members;
 use crate::model::presence::{Attendee, Member};
+use crate::model::presence_state::{MemberId, State, StateError, StateValue};
 use crate::peer_message::directory::Route;
 use crate::peer_message::presence::{MembersRequest, MembersResponse, PresenceBroadcast, PresenceUnicast};
 use crate::telemetry::metrics::Limit;
@@ -40,6 +46,16 @@ pub(crate) use crate::model::presence::{PresenceChange, PresencePart};
 
 /// How long a closed connection still counts for the watchers, so that a page reload causes no notification.
 const LINGER: Duration = Duration::from_secs(3);
+/// The work of a broadcast, per shard of this node.
+const BROADCAST_WORK: usize = 16;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum StateTask {
+    /// Broadcast the newest state of a member of this shard.
+    Publish(Key),
+    /// Send a batch of states to the watchers.
+    Apply,
+}
 
 #[derive(Debug)]
 enum Task {
@@ -49,6 +65,7 @@ enum Task {
     EndNodes(ChannelId),
     /// Free the list of a channel that has no subscribers here any more.
     Free(Box<PresenceChannel>),
+    State(ChannelId, StateTask),
 }
 
 impl Queued for Task {
@@ -57,6 +74,7 @@ impl Queued for Task {
             Task::Apply(_) => 0,
             Task::EndNodes(_) => 1,
             Task::Free(_) => 2,
+            Task::State(..) => 3,
         }
     }
 }
@@ -70,6 +88,8 @@ pub(super) struct Presence {
     channels: BTreeMap<ChannelId, Box<PresenceChannel>>,
     /// Closed connections, in the order of the times at which they stop lingering.
     lingering: VecDeque<(Time, ChannelId, ClientId)>,
+    /// The tasks that wait for the end of an interval. Each member and each channel has at most one.
+    delayed: BTreeSet<(Time, ChannelId, StateTask)>,
     queries: Queries,
     /// The queries that wait for their channel's route, by key and adapter. `None` once cancelled.
     unrouted: BTreeMap<(Key, u8), Option<PageWanted>>,
@@ -173,6 +193,31 @@ impl Presence {
         self.channels.get_mut(&sender.channel).is_some_and(|channel| channel.pause(Key::of(sender.client)))
     }
 
+    pub(super) fn member_id(&self, channel: ChannelId, key: Key) -> Option<MemberId> {
+        Some(self.channels.get(&channel)?.own_states()?.member_id(key))
+    }
+
+    pub(super) fn has_state(&self, channel: ChannelId, key: Key) -> bool {
+        self.channels.get(&channel).and_then(|channel| channel.own_states()).is_some_and(|states| states.has_state(key))
+    }
+
+    /// Replaces the state of a member of this shard. The connection `source` is paused while a peer's window is full.
+    pub(super) fn set_state(
+        &mut self,
+        bus: &mut Bus,
+        id: ChannelId,
+        key: Key,
+        value: StateValue,
+        source: Option<ConnId>,
+    ) -> Result<(), StateError> {
+        let channel = self.channels.get_mut(&id).ok_or(StateError::NotSubscribed)?;
+        if let Some(at) = channel.set_state(bus, key, value, source)? {
+            self.run_at(bus, at, id, StateTask::Publish(key));
+            self.set_timer(bus);
+        }
+        Ok(())
+    }
+
     /// A subscription ends. Call this before the shard withdraws its interest.
     #[inline]
     pub(super) fn unsubscribe(&mut self, bus: &mut Bus, sender: &Sender) {
@@ -188,12 +233,7 @@ impl Presence {
             && let Some(channel) = self.channels.remove(&sender.channel)
         {
             // After a mass disconnect, thousands of lists become unused at once.
-            let task = Task::Free(channel);
-            if self.scheduler.may_run(bus.now, &task) {
-                self.run(bus, task)
-            } else {
-                self.scheduler.push(task)
-            }
+            self.run_or_queue(bus, Task::Free(channel));
             self.set_timer(bus);
         }
         if was_member {
@@ -236,6 +276,7 @@ impl Presence {
         match message {
             PresenceBroadcast::Joined(_) if has_ended(bus.members(), bus.life(), client.life) => {}
             PresenceBroadcast::Joined(attendee) => channel.on_joined(client, attendee),
+            PresenceBroadcast::State(state) => channel.on_state(client, state),
             PresenceBroadcast::Left => {
                 if channel.on_left(client) {
                     self.lingering.push_back((bus.now + LINGER, id, client));
@@ -247,23 +288,31 @@ impl Presence {
 
     pub(super) fn on_unicast(&mut self, bus: &mut Bus, from: ShardAddr, message: PresenceUnicast) {
         match message {
-            PresenceUnicast::Request(MembersRequest { id, channel, after, limit }) => {
-                let (members, more) =
-                    self.channels.get(&channel).map(|it| it.own_members(&after, limit)).unwrap_or_default();
-                let response = MembersResponse { id, channel, members, more };
-                bus.unicast(None, from, PresenceUnicast::Response(response));
-            }
-            PresenceUnicast::Response(_) if has_ended(bus.members(), bus.life(), from.0) => {}
-            PresenceUnicast::Response(response) => {
-                let id = response.channel;
-                match self.channels.get_mut(&id).filter(|channel| channel.sync_id() == response.id) {
-                    Some(channel) => {
-                        channel.on_sync_response(bus, from, response);
-                        self.schedule(bus, id);
+            PresenceUnicast::Request(request @ MembersRequest { id, channel, .. }) => {
+                let response = match self.channels.get(&channel) {
+                    Some(channel) => channel.respond(request),
+                    None => {
+                        PresenceUnicast::Response(MembersResponse { id, channel, members: Vec::new(), more: false })
                     }
-                    None => self.queries.on_response(bus, from, response),
-                }
+                };
+                bus.unicast(None, from, response);
             }
+            PresenceUnicast::Response(response) => self.on_response(bus, from, response, Vec::new()),
+            PresenceUnicast::ResponseWithStates(response, states) => self.on_response(bus, from, response, states),
+        }
+    }
+
+    fn on_response(&mut self, bus: &mut Bus, from: ShardAddr, response: MembersResponse, states: Vec<(u64, State)>) {
+        if has_ended(bus.members(), bus.life(), from.0) {
+            return;
+        }
+        let id = response.channel;
+        match self.channels.get_mut(&id).filter(|channel| channel.sync_id() == response.id) {
+            Some(channel) => {
+                channel.on_sync_response(bus, from, response, states);
+                self.schedule(bus, id);
+            }
+            None => self.queries.on_response(bus, from, response, states),
         }
     }
 
@@ -293,10 +342,27 @@ impl Presence {
     /// Applies a channel's pending changes now if the budget allows it, and otherwise in a later step.
     fn schedule(&mut self, bus: &mut Bus, id: ChannelId) {
         if self.channels.get_mut(&id).is_some_and(|channel| channel.schedule()) {
-            let task = Task::Apply(id);
-            if self.scheduler.may_run(bus.now, &task) { self.run(bus, task) } else { self.scheduler.push(task) }
+            self.run_or_queue(bus, Task::Apply(id));
         }
+        self.schedule_states(bus, id);
         self.set_timer(bus);
+    }
+
+    fn schedule_states(&mut self, bus: &mut Bus, id: ChannelId) {
+        if let Some(at) = self.channels.get_mut(&id).and_then(|channel| channel.schedule_states()) {
+            self.run_at(bus, at, id, StateTask::Apply);
+        }
+    }
+
+    fn run_at(&mut self, bus: &mut Bus, at: Time, id: ChannelId, task: StateTask) {
+        match at > bus.now {
+            true => _ = self.delayed.insert((at, id, task)),
+            false => self.run_or_queue(bus, Task::State(id, task)),
+        }
+    }
+
+    fn run_or_queue(&mut self, bus: &mut Bus, task: Task) {
+        if self.scheduler.may_run(bus.now, &task) { self.run(bus, task) } else { self.scheduler.push(task) }
     }
 
     fn defer(&mut self, id: ChannelId) {
@@ -308,8 +374,12 @@ impl Presence {
     /// Brings the timer forward if there is earlier work.
     fn set_timer(&mut self, bus: &mut Bus) {
         let next_step = bus.now + STEP_INTERVAL;
-        let lingering = self.lingering.front().map(|(until, ..)| next_step.max(*until));
-        let at = earlier(self.timer, if self.scheduler.len() > 0 { Some(next_step) } else { lingering });
+        let waiting =
+            earlier(self.lingering.front().map(|(until, ..)| *until), self.delayed.first().map(|(at, ..)| *at));
+        let at = earlier(
+            self.timer,
+            if self.scheduler.len() > 0 { Some(next_step) } else { waiting.map(|at| at.max(next_step)) },
+        );
         if at != self.timer {
             bus.set_timer(&mut self.timer, Timer::Presence, at);
         }
@@ -325,6 +395,11 @@ impl Presence {
         if self.lingering.is_empty() {
             self.lingering = VecDeque::new();
         }
+        for _ in 0..STEP_WORK {
+            let Some(&(_, id, task)) = self.delayed.first().filter(|(at, ..)| *at <= bus.now) else { break };
+            self.delayed.pop_first();
+            self.scheduler.push(Task::State(id, task));
+        }
         self.scheduler.start_step(bus.now);
         while let Some(task) = self.scheduler.pop(bus.now) {
             self.run(bus, task);
@@ -334,7 +409,7 @@ impl Presence {
 
     fn run(&mut self, bus: &mut Bus, task: Task) {
         let id = match task {
-            Task::Apply(id) | Task::EndNodes(id) => id,
+            Task::Apply(id) | Task::EndNodes(id) | Task::State(id, _) => id,
             Task::Free(channel) => return self.scheduler.spend(bus.now, channel.connection_count() + TASK_WORK_MIN),
         };
         let work = match (self.channels.get_mut(&id), task) {
@@ -351,7 +426,13 @@ impl Presence {
                 self.defer(id);
                 work
             }
+            (Some(channel), Task::State(_, StateTask::Publish(key))) => {
+                channel.publish_state(bus, key);
+                BROADCAST_WORK * usize::from(bus.shards())
+            }
+            (Some(channel), Task::State(_, StateTask::Apply)) => channel.apply_states(bus),
         };
         self.scheduler.spend(bus.now, work + TASK_WORK_MIN);
+        self.schedule_states(bus, id);
     }
 }

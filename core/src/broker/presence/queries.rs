@@ -5,20 +5,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::id::{ChannelId, ClientId, Life};
 use crate::broker::bus::Bus;
 use crate::broker::interface::{Notification, ShardAddr, Tag};
-use crate::model::presence::{Attendee, PresencePage};
+use crate::model::presence::{Attendee, ListedUser, PresencePage};
+use crate::model::presence_state::State;
 use crate::peer_message::presence::{MembersRequest, MembersResponse, Position, PresenceUnicast};
+
+/// The most states that are listed for one user.
+const USER_STATES_MAX: usize = 16;
 
 #[derive(Debug)]
 struct User {
     /// The connection with the newest token.
     newest: (ClientId, Attendee),
     connections: usize,
+    /// Those with the lowest member ids, so that every node lists the same.
+    states: Vec<State>,
 }
 
 #[derive(Debug)]
 struct Query {
     tag: Tag,
     limit: usize,
+    has_states: bool,
     /// The shards that have not sent all members of the page yet.
     missing: BTreeSet<ShardAddr>,
     /// The first users so far. One more than `limit` shows that another page follows.
@@ -26,10 +33,14 @@ struct Query {
 }
 
 impl Query {
-    fn add(&mut self, client: ClientId, attendee: Attendee) {
-        let new = || User { newest: (client, attendee.clone()), connections: 0 };
+    fn add(&mut self, client: ClientId, attendee: Attendee, state: Option<State>) {
+        let new = || User { newest: (client, attendee.clone()), connections: 0, states: Vec::new() };
         let user = self.users.entry(attendee.member.user.clone()).or_insert_with(new);
         user.connections += 1;
+        if let Some(state) = state {
+            user.states.insert(user.states.partition_point(|other| other.id < state.id), state);
+            user.states.truncate(USER_STATES_MAX);
+        }
         if (attendee.issued, client) > (user.newest.1.issued, user.newest.0) {
             user.newest = (client, attendee);
         }
@@ -51,7 +62,11 @@ impl Query {
 
     fn finish(self, bus: &mut Bus) {
         let more = self.users.len() > self.limit;
-        let users = self.users.into_values().take(self.limit).map(|user| (user.newest.1.member, user.connections));
+        let users = self.users.into_values().take(self.limit).map(|User { newest, connections, states }| ListedUser {
+            member: newest.1.member,
+            connections,
+            states: self.has_states.then_some(states),
+        });
         bus.notify(self.tag, Notification::PresencePage(PresencePage { users: users.collect(), more }));
     }
 }
@@ -73,7 +88,8 @@ impl Queries {
         shards: Vec<ShardAddr>,
     ) {
         let after = after.map(|user| Position { user, serial: u64::MAX }).unwrap_or_default();
-        let query = Query { tag, limit, missing: shards.iter().copied().collect(), users: BTreeMap::new() };
+        let has_states = bus.catalogue.is(channel, |it| it.presence_state);
+        let query = Query { tag, limit, has_states, missing: shards.iter().copied().collect(), users: BTreeMap::new() };
         shards.into_iter().for_each(|shard| query.request(bus, shard, channel, after.clone()));
         self.pending.insert(tag.key.0, query);
     }
@@ -82,12 +98,19 @@ impl Queries {
         self.pending.remove(&id);
     }
 
-    pub(super) fn on_response(&mut self, bus: &mut Bus, from: ShardAddr, response: MembersResponse) {
+    pub(super) fn on_response(
+        &mut self,
+        bus: &mut Bus,
+        from: ShardAddr,
+        response: MembersResponse,
+        states: Vec<(u64, State)>,
+    ) {
         let next = response.next();
         let MembersResponse { id, channel, members, .. } = response;
         let Some(query) = self.pending.get_mut(&id).filter(|query| query.missing.contains(&from)) else { return };
+        let mut states = BTreeMap::from_iter(states);
         for (serial, attendee) in members {
-            query.add(ClientId { life: from.0, shard: from.1, serial }, attendee);
+            query.add(ClientId { life: from.0, shard: from.1, serial }, attendee, states.remove(&serial));
         }
         if let Some(after) = next.filter(|after| query.needs_more(after)) {
             return query.request(bus, from, channel, after);

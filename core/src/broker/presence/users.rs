@@ -23,7 +23,7 @@ pub(super) struct AppliedBatch {
     pub(super) bytes: usize,
     /// The clients that were added or updated.
     pub(super) arrived: Vec<ClientId>,
-    pub(super) removed: usize,
+    pub(super) removed: Vec<ClientId>,
 }
 
 impl AppliedBatch {
@@ -33,7 +33,7 @@ impl AppliedBatch {
     }
 
     pub(super) fn members(&self) -> usize {
-        self.arrived.len() + self.removed
+        self.arrived.len() + self.removed.len()
     }
 }
 
@@ -76,6 +76,12 @@ impl Users {
 
     pub(super) fn is_arriving(&self, client: ClientId) -> bool {
         self.arrivals.contains_key(&client)
+    }
+
+    /// Whether a client is a member, and its connection is open.
+    pub(super) fn is_connected(&self, client: ClientId) -> bool {
+        let has_left = self.lingering.contains(&client) || self.list.has_departed(client);
+        !has_left && (self.is_arriving(client) || self.shown().has_client(client))
     }
 
     pub(super) fn join(&mut self, client: ClientId, attendee: Attendee) {
@@ -158,7 +164,7 @@ impl Users {
     }
 
     fn remove(&mut self, client: ClientId, batch: &mut AppliedBatch) {
-        batch.removed += 1;
+        batch.removed.push(client);
         let (member, issued) = (self.shown().member_of(client).cloned(), self.issued.remove(&client));
         let absent = self.list.remove(client);
         let Some((member, issued)) = member.zip(issued) else {

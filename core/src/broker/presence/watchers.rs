@@ -2,9 +2,12 @@
 //!
 //! The list changes while it is read. Those changes are kept in one log for all readers, and each reader then receives exactly the
 //! ones that its parts did not include. A reader that falls behind the log gets the whole list again.
+//!
+//! A reader then reads the current states, for which it needs no log. Only the clearing of a state is logged.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::states::States;
 use crate::base::dense::DenseMap;
 use crate::broker::interface::{AdapterId, Key, Tag};
 use crate::model::presence::{Crowd, PresenceChange, PresencePart};
@@ -40,11 +43,15 @@ struct Reader {
     listed_at: Option<u64>,
     /// The number of the next change to consider.
     next: u64,
+    /// The number of the next state to read.
+    next_state: u64,
+    /// Whether it was live until it became slow, and has read nothing since.
+    is_paused: bool,
 }
 
 impl Reader {
     fn new(tag: Tag) -> Self {
-        Reader { tag, parts: Vec::new(), listed_at: None, next: 0 }
+        Reader { tag, parts: Vec::new(), listed_at: None, next: 0, next_state: 0, is_paused: false }
     }
 
     fn read_list(&mut self, users: &Crowd, log: &ChangeLog) -> PresencePart {
@@ -64,17 +71,36 @@ impl Reader {
 
     /// Whether a change happened after the part with its user was read.
     fn has_missed(&self, number: u64, change: &PresenceChange) -> bool {
+        // The final part makes the client forget all states.
+        if change.is_state() {
+            return self.listed_at.is_some_and(|read_at| number >= read_at);
+        }
         let part = self.parts.partition_point(|(last, _)| *last < change.member().user);
         self.parts.get(part).map(|(_, read_at)| *read_at).or(self.listed_at).is_some_and(|read_at| number >= read_at)
     }
 
     /// Returns `None` once the reader is up to date.
-    fn next_part(&mut self, users: &Crowd, log: &ChangeLog) -> Option<PresencePart> {
+    fn next_part(&mut self, users: &Crowd, log: &ChangeLog, states: Option<&States>) -> Option<PresencePart> {
+        if std::mem::take(&mut self.is_paused)
+            && let Some(end) = states.map(States::end).filter(|end| *end > self.next_state)
+        {
+            match mutant!(SkipsStatesAfterPause) {
+                true => self.next_state = end,
+                false => *self = Reader::new(self.tag),
+            }
+        }
         if self.listed_at.is_some() {
             if let Some(changes) = log.since(self.next) {
                 let missed: Vec<_> =
                     changes.filter(|(number, change)| self.has_missed(*number, change)).take(PART_MAX).collect();
-                self.next = missed.last()?.0 + 1;
+                // A state follows the join of its user.
+                let Some((last, _)) = missed.last() else {
+                    self.next = log.end;
+                    return Some(states?.read(&mut self.next_state))
+                        .filter(|it| !it.is_empty())
+                        .map(PresencePart::Changes);
+                };
+                self.next = last + 1;
                 return Some(PresencePart::Changes(missed.into_iter().map(|(_, change)| change.clone()).collect()));
             }
             *self = Reader::new(self.tag);
@@ -134,8 +160,8 @@ impl Watchers {
     }
 
     /// Returns `None` if there is nothing to read. A watcher that has read everything receives live changes from then on.
-    pub(super) fn next_part(&mut self, key: Key, users: &Crowd) -> Option<PresencePart> {
-        let part = self.reading.get_mut(&key)?.next_part(users, &self.log);
+    pub(super) fn next_part(&mut self, key: Key, users: &Crowd, states: Option<&States>) -> Option<PresencePart> {
+        let part = self.reading.get_mut(&key)?.next_part(users, &self.log, states);
         if part.is_none() {
             let tag = self.stop_reading(key)?;
             self.live.insert(key, tag);
@@ -144,9 +170,11 @@ impl Watchers {
     }
 
     /// Stops the live changes for a watcher. Returns whether it has to read parts to continue.
-    pub(super) fn pause(&mut self, key: Key) -> bool {
+    pub(super) fn pause(&mut self, key: Key, states: Option<&States>) -> bool {
         if let Some(tag) = self.live.remove(&key) {
-            self.reading.insert(key, Reader { listed_at: Some(self.log.end), next: self.log.end, ..Reader::new(tag) });
+            let (next, next_state) = (self.log.end, states.map_or(0, States::end));
+            self.reading
+                .insert(key, Reader { listed_at: Some(next), next, next_state, is_paused: true, ..Reader::new(tag) });
         }
         self.reading.contains_key(&key)
     }
@@ -154,9 +182,11 @@ impl Watchers {
     /// Records changes of a list that now has `users` users. Returns the keys of the live watchers' tags, by adapter.
     pub(super) fn record(&mut self, changes: &[PresenceChange], users: usize) -> BTreeMap<AdapterId, Vec<Key>> {
         let log = &mut self.log;
-        log.end += changes.len() as u64;
+        let logged =
+            changes.iter().filter(|change| !matches!(change, PresenceChange::State(it) if it.state.value.is_some()));
+        log.end += logged.clone().count() as u64;
         if !self.reading.is_empty() {
-            log.changes.extend(changes.iter().cloned());
+            log.changes.extend(logged.cloned());
             log.changes.drain(..log.changes.len().saturating_sub(users + LOG_EXTRA));
         }
         let mut recipients: BTreeMap<AdapterId, Vec<Key>> = BTreeMap::new();
@@ -215,11 +245,12 @@ mod tests {
             match change {
                 PresenceChange::Join(member) => assert!(self.known.insert(member.user.clone()), "{change:?}"),
                 PresenceChange::Leave(member) => assert!(self.known.remove(&member.user), "{change:?}"),
+                PresenceChange::State(_) => panic!("{change:?}"),
             }
         }
 
         fn read(&mut self) -> bool {
-            match self.watchers.next_part(KEY, &self.users) {
+            match self.watchers.next_part(KEY, &self.users, None) {
                 Some(PresencePart::List { users, more }) => {
                     assert!(users.len() <= PART_MAX);
                     assert!(users.iter().all(|member| self.partial.insert(member.user.clone())));
@@ -249,7 +280,7 @@ mod tests {
             for (step, user) in steps {
                 match step {
                     0 => _ = channel.read(),
-                    1 => _ = channel.watchers.pause(KEY),
+                    1 => _ = channel.watchers.pause(KEY, None),
                     _ => channel.toggle(user),
                 }
             }
@@ -262,7 +293,7 @@ mod tests {
     fn a_watcher_that_falls_behind_the_log_gets_a_new_list() {
         let mut channel = Channel::with_users(3);
         channel.read_all_and_compare();
-        assert!(channel.watchers.pause(KEY));
+        assert!(channel.watchers.pause(KEY, None));
         (0..2 * LOG_EXTRA + 1).for_each(|_| channel.toggle(7));
         assert_eq!(channel.watchers.log.changes.len(), LOG_EXTRA + 4);
         channel.read_all_and_compare();

@@ -39,6 +39,15 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
+    /// For a subscription that needs the answer only for its presence state. It makes rechecks ask, and authorizes nothing.
+    pub(crate) fn for_state(identity: Arc<Identity>, channel: ChannelName, answer: May) -> Hold {
+        Hold { identity, channel, answer, needs: May { receive: false, send: false } }
+    }
+
+    pub(crate) fn is_for_state(&self) -> bool {
+        !self.needs.receive && !self.needs.send
+    }
+
     /// Returns `None` if the backend had no part in the grant.
     #[inline]
     pub(crate) fn of(grant: &Grant, catalogue: &Catalogue) -> Option<Hold> {

@@ -210,6 +210,7 @@ impl Management {
             Outcome::TooOften => CreateError::TooOften.into(),
             Outcome::TooNew if new.channel.feed.is_some() => too_new(io.broker, new.channel.since(), "feeds"),
             _ if new.channel.feed.is_some() && io.broker.catalogue().feeds().is_full() => too_many_feeds(),
+            Outcome::TooNew if new.channel.presence_state => too_new(io.broker, new.channel.since(), "presence state"),
             Outcome::TooNew if new.channel.has_storage_settings() => {
                 too_new(io.broker, new.channel.since(), "closable or durable channels")
             }

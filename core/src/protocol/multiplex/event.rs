@@ -9,6 +9,7 @@ use crate::api::problem::Problem;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::codec::events::escape_line_separators;
 use crate::model::presence::Member;
+use crate::model::presence_state::MemberId;
 
 /// Who a connection is.
 #[derive(Serialize)]
@@ -26,6 +27,8 @@ pub(super) struct Start {
     lost: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     evicted: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    member: Option<MemberId>,
 }
 
 impl Start {
@@ -37,7 +40,12 @@ impl Start {
             resume: resume.as_str(),
             lost: resume.lost(),
             evicted,
+            member: None,
         }
+    }
+
+    pub(super) fn with_member(self, member: Option<MemberId>) -> Self {
+        Start { member, ..self }
     }
 }
 
@@ -173,6 +181,12 @@ pub(super) enum Event<'a> {
         channel: &'a str,
         user: &'a str,
     },
+    State {
+        channel: &'a str,
+        user: &'a str,
+        member: MemberId,
+        state: Option<&'a RawValue>,
+    },
     /// The last line of a TCP connection.
     Close {
         code: u16,
@@ -195,6 +209,7 @@ impl Event<'_> {
             Event::Presence { .. } => "presence",
             Event::Join { .. } => "join",
             Event::Leave { .. } => "leave",
+            Event::State { .. } => "state",
             Event::Close { .. } => "close",
         }
     }
@@ -204,7 +219,7 @@ impl Event<'_> {
         let written = serde_json::to_writer((&mut json).writer(), self);
         debug_assert!(written.is_ok(), "{written:?}");
         escape_line_separators(&mut json, 0);
-        // A user's `info` is copied from a token and may have line breaks between its fields.
+        // A user's `info` and a state are copied as they were written, and may have line breaks between their fields.
         json.iter_mut().filter(|byte| matches!(byte, b'\r' | b'\n')).for_each(|byte| *byte = b' ');
         Json { name: self.name(), json }
     }

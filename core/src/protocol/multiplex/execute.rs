@@ -45,6 +45,7 @@ impl Session<'_, '_> {
     pub(super) fn submit_parsed(&mut self, parsed: Parsed) {
         match parsed {
             Ok(Operation::Channel(operation)) => self.submit_on_channel(operation, Attempt::First),
+            Ok(Operation::SubscribeWithState(operation, value)) => self.subscribe_with_state(*operation, value),
             Ok(Operation::Token(id, token)) => self.set_token(id, token, MayWait::ForTurn),
             Ok(Operation::Ping(id)) => self.send_ok(&id),
             Err(invalid) => {
@@ -93,6 +94,7 @@ impl Session<'_, '_> {
                 self.subscribe(&mut operation, options)
             }
             ChannelAction::Unsubscribe => Ok(self.unsubscribe(&operation)),
+            ChannelAction::State(value) => self.set_state(&operation, value.clone()),
             ChannelAction::Publish(_) => self.publish(&mut operation),
             ChannelAction::Request(_) => self.request(&mut operation),
         };
@@ -163,7 +165,11 @@ impl Session<'_, '_> {
 
     fn held_answer(&self, channel: &ChannelRef) -> Option<May> {
         let subscription = self.client.subscriptions.get(self.find(channel)?)?;
-        self.io.broker.hold(self.client.conn(), Some(subscription.key)).map(|hold| hold.answer)
+        self.io
+            .broker
+            .hold(self.client.conn(), Some(subscription.key))
+            .filter(|it| !it.is_for_state())
+            .map(|hold| hold.answer)
     }
 
     /// A JWT in the place of a channel token would be ignored without a word.

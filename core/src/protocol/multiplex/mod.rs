@@ -27,6 +27,7 @@ mod raw_input;
 mod request;
 mod session;
 mod socketcluster_state;
+mod state;
 mod stream;
 mod subscribe;
 mod subscriptions;
@@ -56,7 +57,8 @@ use crate::base::allowance::Allowance;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::interface::{AdapterId, Batch, Key, MatchedBatch, Notification, Replay, Tag};
-use crate::broker::presence::PresenceUpdate;
+use crate::broker::presence::{PresenceChange, PresenceUpdate};
+use crate::broker::rights::Holder;
 use crate::broker::router::Sender;
 use crate::codec::frame::CloseCode;
 use crate::model::name::{ChannelName, ChannelRef};
@@ -250,6 +252,7 @@ impl Multiplex {
             return;
         };
         let mut encoded: Vec<(&Format, Bytes)> = Vec::new();
+        let has_states = update.changes.iter().any(PresenceChange::is_state);
         for key in &update.recipients {
             let Some(conn) = self.index.conn(*key) else { continue };
             self.with_output(io, conn, |session| {
@@ -260,7 +263,7 @@ impl Multiplex {
                     encoded.push((format, bytes.clone()));
                     bytes
                 });
-                session.send_encoded(bytes);
+                if has_states { session.send_states(bytes) } else { session.send_encoded(bytes) }
             });
         }
     }
@@ -405,8 +408,15 @@ impl Adapter for Multiplex {
         self.with(io, conn, |session| session.on_stream_end(subscriber, end));
     }
 
-    fn rights_in_use(&self, _io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)> {
-        self.clients.get(&client.sender.conn).map(|it| token::rights_in_use(it, &self.index)).unwrap_or_default()
+    fn rights_in_use(&self, io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)> {
+        self.clients
+            .get(&client.sender.conn)
+            .map(|it| token::rights_in_use(it, &self.index, io.broker))
+            .unwrap_or_default()
+    }
+
+    fn subscription_to(&self, client: ClientInfo, channel: ChannelId) -> Option<(Holder, Sender)> {
+        self.clients.get(&client.sender.conn)?.subscription_to(channel)
     }
 
     fn on_refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {

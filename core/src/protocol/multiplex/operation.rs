@@ -4,12 +4,15 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::api::json_message::{JsonMessage, MessageFields, malformed, present, string_field};
+use crate::api::presence_state::read_value;
 use crate::api::problem::Problem;
 use crate::base::cursor::Since;
 use crate::base::text::shorten;
 use crate::model::name::ChannelRef;
+use crate::model::presence_state::StateValue;
 use crate::settings::Config;
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The longest `id`, in bytes.
@@ -34,6 +37,7 @@ pub(super) enum ChannelAction {
     Unsubscribe,
     Publish(JsonMessage),
     Request(JsonMessage),
+    State(StateValue),
 }
 
 /// Where the result of an operation goes.
@@ -42,6 +46,8 @@ pub(super) enum Reply {
     Frame(OperationId),
     /// It is part of the first event of a streaming response, at this position of `channels`.
     Position(usize),
+    /// The client is not told the result.
+    None,
 }
 
 /// An operation on one channel.
@@ -63,6 +69,7 @@ impl ChannelOperation {
             ChannelAction::Publish(message) | ChannelAction::Request(message) => {
                 message.payload.len() + message.name.as_deref().map_or(0, str::len)
             }
+            ChannelAction::State(value) => value.as_deref().map_or(0, str::len),
             ChannelAction::Subscribe(_) | ChannelAction::Unsubscribe => 0,
         };
         size_of::<Self>() + ID_BYTES_MAX + message + self.token.as_ref().map_or(0, String::len)
@@ -72,6 +79,7 @@ impl ChannelOperation {
 #[derive(Debug)]
 pub(super) enum Operation {
     Channel(ChannelOperation),
+    SubscribeWithState(Box<ChannelOperation>, Arc<str>),
     Token(OperationId, String),
     Ping(OperationId),
 }
@@ -112,6 +120,7 @@ struct Fields<'a> {
     delay: Option<&'a RawValue>,
     group: Option<&'a RawValue>,
     pipeline: Option<&'a RawValue>,
+    state: Option<&'a RawValue>,
 }
 
 /// Parses a text frame. `now` is the time since the Unix epoch.
@@ -175,6 +184,7 @@ impl Fields<'_> {
                 omits_namespace: false,
             }),
             "unsubscribe" => ChannelAction::Unsubscribe,
+            "state" => ChannelAction::State(read_value(self.state)?),
             "publish" => {
                 let Fields { data, kind, name, key, delay, group, .. } = *self;
                 ChannelAction::Publish(JsonMessage::parse(
@@ -183,7 +193,11 @@ impl Fields<'_> {
                     now,
                 )?)
             }
-            _ => return Err(malformed("The field \"op\" must be subscribe, unsubscribe, publish, token or ping.")),
+            _ => {
+                return Err(malformed(
+                    "The field \"op\" must be subscribe, unsubscribe, publish, state, token or ping.",
+                ));
+            }
         };
         let channel = required("channel", self.channel)?;
         let channel = match action {
@@ -196,7 +210,13 @@ impl Fields<'_> {
         let pipeline = self.pipeline.map(|number| serde_json::from_str(number.get())).transpose();
         let pipeline =
             pipeline.map_err(|_| malformed("The field \"pipeline\" must be a number from 1 to 4294967295."))?;
-        Ok(Operation::Channel(ChannelOperation { reply: Reply::Frame(id), channel, token, pipeline, action }))
+        let operation = ChannelOperation { reply: Reply::Frame(id), channel, token, pipeline, action };
+        // `subscribe` ignores a state that cannot be set.
+        let state = self.state.filter(|_| matches!(operation.action, ChannelAction::Subscribe(_)));
+        Ok(match read_value(state) {
+            Ok(Some(value)) => Operation::SubscribeWithState(Box::new(operation), value),
+            _ => Operation::Channel(operation),
+        })
     }
 
     fn since(&self, now: Duration) -> Result<Since, Problem> {

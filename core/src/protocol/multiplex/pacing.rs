@@ -57,6 +57,7 @@ impl Session<'_, '_> {
             }
         }
         let keeps_up = self.limit_wildcards(backlog);
+        self.pause_states_if_slow();
         self.pace();
         keeps_up && !is_too_slow
     }

@@ -15,7 +15,7 @@ use crate::protocol::page_cache::PageKey;
 use crate::protocol::tasks::Task;
 
 /// Parts are sent while fewer bytes than this are unsent.
-const SENT_BELOW: usize = 64 << 10;
+pub(super) const SENT_BELOW: usize = 64 << 10;
 /// Approximate size of a user or a change in a part, apart from the id and the info.
 const ENTRY_BYTES: usize = 32;
 /// The work of encoding one byte, in the unit of an `Allowance`.
@@ -28,6 +28,10 @@ pub(super) fn encode_changes(format: &Format, channel: &str, changes: &[Presence
         let event = match change {
             PresenceChange::Join(member) => Event::Join { channel, user: User::new(member) },
             PresenceChange::Leave(member) => Event::Leave { channel, user: &member.user },
+            PresenceChange::State(change) => {
+                let state = change.state.value.as_deref().and_then(|value| serde_json::from_str(value).ok());
+                Event::State { channel, user: &change.member.user, member: change.state.id, state }
+            }
         };
         format.behavior.put_event(&mut out, &event);
     }

@@ -316,12 +316,15 @@ impl Session<'_, '_> {
         // An invalid name may be a misplaced token, which must not reach the log.
         let valid = channel.filter(|channel| ChannelRef::parse_wildcard(channel, self.io.cx.config.id_length).is_ok());
         self.io.record_refusal(self.client.conn(), valid, &problem);
-        self.client.pipelines.on_failure(problem.status);
+        if !matches!(reply, Reply::None) {
+            self.client.pipelines.on_failure(problem.status);
+        }
         match reply {
             Reply::Frame(id) => {
                 self.send(&Event::Error { id: id.as_deref(), channel, failure: Failure::new(&problem) })
             }
             Reply::Position(position) => self.refuse_position(*position, problem),
+            Reply::None => {}
         }
     }
 

@@ -191,9 +191,11 @@ impl Session<'_, '_> {
                 self.io.broker.watch_presence(&mut self.io.cx, Tag { adapter: ID, key }, &sender);
             }
         }
+        let start = start.with_member(self.io.broker.member_id(&sender));
         match reply {
             Reply::Frame(id) => self.send(&Event::Open { id: id.as_deref(), channel: &label, start }),
             Reply::Position(position) => self.subscribe_position(position, key, label, cursor, start),
+            Reply::None => {}
         }
         if let Some(replay) = replay {
             self.replay(&replay);
@@ -241,7 +243,14 @@ impl Session<'_, '_> {
         let Some(subscription) = self.client.subscriptions.by_key(key) else { return };
         let channel = subscription.channel;
         match change {
-            RightsChange::Kept(may) => subscription.permissions.send = may.send,
+            RightsChange::Kept(may) => {
+                subscription.permissions.send = may.send;
+                if !may.send {
+                    self.io
+                        .broker
+                        .clear_presence_state(&mut self.io.cx, &subscription.sender(&self.client.info.sender));
+                }
+            }
             RightsChange::Lost { is_receiver } => {
                 let reason = if is_receiver { RECEIVE_WITHDRAWN } else { SEND_WITHDRAWN };
                 self.end_subscription(channel, CloseCode::FORBIDDEN, reason);

@@ -12,6 +12,7 @@ use crate::api::problem::Problem;
 use crate::auth::grant::{Denied, Grant, Intent};
 use crate::auth::identity::{Identity, TokenError};
 use crate::auth::tokens::May;
+use crate::broker::Broker;
 use crate::broker::interface::{Key, Tag};
 use crate::broker::rights::{Hold, Holder};
 use crate::client_memory::Trust;
@@ -36,8 +37,8 @@ fn intent_of(permissions: May) -> Intent {
     if permissions.receive { Intent::Subscribe } else { Intent::Publish }
 }
 
-/// The active and pending subscriptions that rest on the connection's JWT.
-pub(super) fn rights_in_use(client: &Client, index: &Index) -> Vec<(ChannelName, Intent)> {
+/// The active and pending subscriptions that rest on the connection's JWT, and their states.
+pub(super) fn rights_in_use(client: &Client, index: &Index, broker: &Broker) -> Vec<(ChannelName, Intent)> {
     let active = client.subscriptions.iter().filter(|subscription| subscription.token_grant.is_none());
     let active = active.filter_map(|it| Some((it.name.clone()?, intent_of(it.permissions))));
     let pending = client.queue.iter().flat_map(|queue| queue.requests()).filter_map(|key| match index.stage(*key)? {
@@ -47,7 +48,8 @@ pub(super) fn rights_in_use(client: &Client, index: &Index) -> Vec<(ChannelName,
         _ => None,
     });
     let wildcards = client.wildcards.iter().filter(|_| !client.principal.has_api_token());
-    active.chain(pending).chain(wildcards.map(|it| (it.pattern.clone(), Intent::Subscribe))).collect()
+    let states = client.subscriptions.iter().filter_map(|it| broker.right_of_state(&it.sender(&client.info.sender)));
+    active.chain(pending).chain(wildcards.map(|it| (it.pattern.clone(), Intent::Subscribe))).chain(states).collect()
 }
 
 impl Session<'_, '_> {
@@ -80,7 +82,7 @@ impl Session<'_, '_> {
         let is_refresh =
             |new: &&Arc<Identity>| self.client.principal.identity().is_some_and(|it| it.user() == new.user());
         if let Some(identity) = result.as_ref().ok().filter(is_refresh) {
-            match self.io.broker.channels_to_ask(identity, rights_in_use(self.client, self.index)) {
+            match self.io.broker.channels_to_ask(identity, rights_in_use(self.client, self.index, self.io.broker)) {
                 Err(error) => return self.client.format.behavior.on_token(self, id, Err(error.into())),
                 Ok(channels) if channels.is_empty() => {}
                 Ok(channels) => {
@@ -127,6 +129,7 @@ impl Session<'_, '_> {
         self.client.is_accepted = true;
         self.arm_timer();
         self.check_subscriptions(Some(identity), CloseCode::FORBIDDEN, "the new token does not allow the channel");
+        self.refresh_states(identity);
     }
 
     /// Ends the subscriptions that the connection's credentials no longer allow.

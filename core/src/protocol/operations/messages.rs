@@ -10,8 +10,16 @@ use crate::peer_message::operator::{Failure, OperatorMessage};
 use crate::protocol::io::Io;
 
 /// The error codes that a shard can respond with.
-const CODES: [&str; 5] =
-    ["token-invalid", "token-expired", "token-revoked", "keys-unavailable", "authorize-unavailable"];
+const CODES: [&str; 8] = [
+    "may-not-send",
+    "needs-presence",
+    "not-subscribed",
+    "token-invalid",
+    "token-expired",
+    "token-revoked",
+    "keys-unavailable",
+    "authorize-unavailable",
+];
 
 impl From<Problem> for Failure {
     fn from(problem: Problem) -> Self {

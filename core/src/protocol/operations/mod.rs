@@ -5,35 +5,37 @@
 
 mod messages;
 mod queries;
-mod refreshes;
 mod rows;
 mod scans;
+mod user_requests;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use ::http::Method;
 use serde::Serialize;
 use serde_json::json;
 
 use super::clients::Directory;
 use super::io::{Io, Timer};
-use super::request::{HttpRequest, require_api_token};
-use crate::api::RETRY_AFTER;
+use super::request::{HttpRequest, require_api_token, verify_api_token};
 use crate::api::operator::{
     self, ConnectionOrder, ListParameters, OperatorCall, ROWS_MAX, RowFilter, client_number, parse_level,
 };
 use crate::api::problem::Problem;
+use crate::api::{self, RETRY_AFTER, presence_state};
 use crate::auth::admission::Credentials;
 use crate::base::id::{ClientId, NodeId, ShardId};
 use crate::base::time::{Time, earlier};
 use crate::broker::interface::{AdapterId, Key, Notification, ShardAddr};
+use crate::model::name::ChannelRef;
 use crate::peer_message::operator::{Operation, OperatorMessage};
 use crate::telemetry::event::{Event, Level};
 use crate::telemetry::refusals::{Entry, Signal};
 use queries::{NewQuery, Paging, Queries, Reply};
-use refreshes::{Refresh, Refreshes};
 use rows::Rows;
 use scans::{Goal, Listing, Scans};
+use user_requests::{Change, UserRequest, UserRequests};
 
 /// For notifications of the broker. It is outside the range of the adapter table.
 pub(super) const ID: AdapterId = AdapterId(0xF0);
@@ -42,7 +44,7 @@ pub(super) const ID: AdapterId = AdapterId(0xF0);
 pub(super) struct Operations {
     queries: Queries,
     scans: Scans,
-    refreshes: Refreshes,
+    user_requests: UserRequests,
     timer: Option<Time>,
     /// On shard 0: the level that `PUT /log-level` has set.
     log_level: Option<Level>,
@@ -112,13 +114,34 @@ fn list_parameters(io: &Io, request: &HttpRequest) -> Result<ListParameters, Pro
 }
 
 /// The JWT of a request. It is verified here too, so that only users can cause messages to other nodes.
-fn verified_jwt(io: &mut Io, request: &HttpRequest) -> Result<String, Problem> {
+fn verified_jwt(io: &mut Io, request: &HttpRequest, missing: fn() -> Problem) -> Result<String, Problem> {
     let credentials = Credentials::of(request.query(), &request.head.headers);
-    let missing =
-        || Problem::unauthorized("Pass the new JWT as \"Authorization: Bearer TOKEN\".").coded("token-missing");
     let token = io.broker.authenticator().find_jwt(&credentials)?.ok_or_else(missing)?;
     io.broker.authorizer().verify_token(token)?;
     Ok(token.to_owned())
+}
+
+/// Checks `PUT /connections/{client}/state` as far as this node can. The user's rights are checked where the connection is.
+fn state_operation(io: &mut Io, request: &HttpRequest, client: ClientId) -> Result<Operation, Problem> {
+    let (token, config) = (verified_jwt(io, request, presence_state::needs_jwt)?, io.cx.config);
+    let (channel, value) = presence_state::read_body(request.body)?;
+    let parsed = ChannelRef::parse(&channel, config.id_length)?;
+    if let Some(auth) = &config.auth
+        && api::is_guarded(config, io.broker.catalogue(), &Method::POST, &parsed, "/messages")
+    {
+        verify_api_token(&auth.token, request.head, request.body)?;
+    }
+    if !io.broker.supports_presence_state() {
+        let detail = "A node of the cluster runs an older version without presence state. Retry after all nodes have been \
+                      upgraded.";
+        return Err(Problem::unavailable(detail, RETRY_AFTER));
+    }
+    Ok(Operation::SetState {
+        client: client_number(client),
+        token,
+        channel,
+        state: value.as_deref().map(str::to_owned),
+    })
 }
 
 fn new_query(io: &mut Io, request: &HttpRequest, call: OperatorCall) -> Result<NewQuery, Problem> {
@@ -144,8 +167,15 @@ fn new_query(io: &mut Io, request: &HttpRequest, call: OperatorCall) -> Result<N
             ask_client(io, client, operation, "Success: the connection was closed.")
         }
         OperatorCall::Refresh(client) => {
-            let operation = Operation::Refresh { client: client_number(client), token: verified_jwt(io, request)? };
+            let missing =
+                || Problem::unauthorized("Pass the new JWT as \"Authorization: Bearer TOKEN\".").coded("token-missing");
+            let operation =
+                Operation::Refresh { client: client_number(client), token: verified_jwt(io, request, missing)? };
             ask_client(io, client, operation, "Success: the connection uses the new token.")
+        }
+        OperatorCall::SetState(client) => {
+            let operation = state_operation(io, request, client)?;
+            ask_client(io, client, operation, "Success: the state was set.")
         }
     }
 }
@@ -208,7 +238,7 @@ fn refusal_rows(io: &Io, filter: &RowFilter, reason: Option<&str>, limit: usize)
 
 impl Operations {
     pub(super) fn serve(&mut self, io: &mut Io, request: &HttpRequest, call: OperatorCall) -> Result<(), Problem> {
-        if !matches!(call, OperatorCall::Refresh(_)) {
+        if !matches!(call, OperatorCall::Refresh(_) | OperatorCall::SetState(_)) {
             require_api_token(io.cx.config, request)?;
         }
         let query = new_query(io, request, call)?;
@@ -216,7 +246,7 @@ impl Operations {
             let detail = "A node of the cluster runs an older version. Retry after all nodes have been upgraded.";
             return Err(Problem::unavailable(detail, RETRY_AFTER));
         }
-        if let Operation::Refresh { .. } = query.operation {
+        if query.operation.is_by_user() {
             let user = io.user_of(request.head);
             io.note_user(request.conn(), user);
         }
@@ -262,7 +292,19 @@ impl Operations {
                 OperatorMessage::Rows(request, self.log_level(io, new.as_deref().and_then(parse_level)).into_part())
             }
             Operation::Refresh { client, token } => {
-                return self.refreshes.start(io, clients, Refresh { requester, request, client, token });
+                return self.user_requests.start(
+                    io,
+                    clients,
+                    UserRequest { requester, request, client, token, change: Change::Token },
+                );
+            }
+            Operation::SetState { client, token, channel, state } => {
+                let change = Change::State { channel, value: state.map(Into::into) };
+                return self.user_requests.start(
+                    io,
+                    clients,
+                    UserRequest { requester, request, client, token, change },
+                );
             }
         };
         response.send(io, requester);
@@ -292,7 +334,7 @@ impl Operations {
         if let Notification::Answered(answers) = notification {
             io.broker.use_answers(Some(answers));
         }
-        self.refreshes.resume(io, clients, key);
+        self.user_requests.resume(io, clients, key);
         io.broker.use_answers(None);
     }
 

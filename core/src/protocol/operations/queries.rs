@@ -22,7 +22,7 @@ use crate::transport::http1::StreamId;
 
 /// A shard that sends nothing for this long is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// The same for a refresh, which may wait five seconds for a key, or eight for the backend.
+/// The same for a request with a JWT, which may wait five seconds for a key, or eight for the backend.
 const REFRESH_SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The longest wait, even for shards that report progress.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -135,7 +135,7 @@ impl Queries {
             return Err(Problem::unavailable("Too many such requests are running. Retry later.", RETRY_AFTER));
         }
         self.last_request += 1;
-        let silence = if matches!(operation, Operation::Refresh { .. }) { REFRESH_SILENCE_MAX } else { SILENCE_MAX };
+        let silence = if operation.is_by_user() { REFRESH_SILENCE_MAX } else { SILENCE_MAX };
         let (peer_message, silent_at) = (OperatorMessage::Request(self.last_request, operation), io.cx.now + silence);
         for (shard, _) in &shards {
             peer_message.clone().send(io, *shard);

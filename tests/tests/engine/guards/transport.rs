@@ -118,6 +118,8 @@ const OTHER_ROUTES: &[&str] = &[
     "/connections",
     "/connections/{client}",
     "/connections/{client}/token",
+    // `apps::presence_state` tests its permissions.
+    "/connections/{client}/state",
     "/refusals",
     "/backup",
     "/log-level",

@@ -1,0 +1,66 @@
+//! Reads presence states from requests, and has their errors.
+
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::json_message::{malformed, string_field};
+use super::problem::Problem;
+use crate::client_memory::Exhausted;
+use crate::model::presence_state::{STATE_BYTES_MAX, StateError, StateValue};
+
+/// The fields of the body of `PUT /connections/{client}/state`.
+pub(super) const FIELDS: [&str; 3] = ["channel", "state", "auth"];
+
+/// Checks the field `state`. `None` stands for `null` and for an absent field.
+pub(crate) fn read_value(value: Option<&RawValue>) -> Result<StateValue, Problem> {
+    let Some(text) = value.map(RawValue::get) else { return Ok(None) };
+    if text.len() > STATE_BYTES_MAX {
+        let detail = format!("The state is too large. The limit is {STATE_BYTES_MAX} bytes of JSON.");
+        return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail).coded("too-large"));
+    }
+    // The text is passed on unchanged, so it must not break a strict parser. A response nests it four levels deep.
+    serde_json::from_str::<Value>(&format!("[[[[{text}]]]]")).map_err(|_| {
+        malformed("The field \"state\" has invalid Unicode, a number that is out of range, or too many levels.")
+    })?;
+    Ok(Some(text.into()))
+}
+
+/// Reads the channel and the state from the body of `PUT /connections/{client}/state`.
+pub(crate) fn read_body(body: &[u8]) -> Result<(String, StateValue), Problem> {
+    #[derive(Deserialize)]
+    struct Body<'a> {
+        #[serde(borrow)]
+        channel: Option<&'a RawValue>,
+        state: Option<&'a RawValue>,
+    }
+    // Serde would also read a struct from an array.
+    if !body.trim_ascii_start().starts_with(b"{") {
+        return Err(malformed("The body must be a JSON object, such as {\"channel\":\"room:42\",\"state\":1}."));
+    }
+    let Body { channel, state } =
+        serde_json::from_slice(body).map_err(|error| malformed(format!("The body is not valid JSON: {error}.")))?;
+    let channel = string_field("channel", channel)?.ok_or_else(|| malformed("The field \"channel\" is required."))?;
+    Ok((channel, read_value(state)?))
+}
+
+pub(crate) fn needs_jwt() -> Problem {
+    Problem::unauthorized("Setting a state requires a user's JWT.").coded("token-missing")
+}
+
+impl From<StateError> for Problem {
+    fn from(error: StateError) -> Self {
+        let conflict = |detail: &'static str, code| Problem::new(StatusCode::CONFLICT, detail).coded(code);
+        match error {
+            StateError::Denied(denied) => denied.into(),
+            StateError::NotEnabled => {
+                conflict("This channel has no presence state. Create it with \"presenceState\":true.", "needs-presence")
+            }
+            StateError::NotSubscribed => {
+                conflict("The connection does not receive this channel as a user. Subscribe first.", "not-subscribed")
+            }
+            StateError::MemoryExhausted => Exhausted.into(),
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Presence state, and the right to set it. Every transport passes through [`Broker::set_presence_state`].
+
+use crate::auth::grant::{Denied, Intent};
+use crate::auth::identity::Identity;
+use crate::auth::tokens::May;
+use crate::base::id::ConnId;
+use crate::broker::Broker;
+use crate::broker::interface::Key;
+use crate::broker::rights::{Hold, Holder};
+use crate::broker::router::Sender;
+use crate::context::Cx;
+use crate::model::channel::PRESENCE_STATE_SINCE;
+use crate::model::name::{ChannelName, ChannelRef};
+use crate::model::presence_state::{MemberId, StateError, StateValue};
+
+impl Broker {
+    pub(crate) fn supports_presence_state(&self) -> bool {
+        self.members().iter().all(|(_, member)| member.version >= PRESENCE_STATE_SINCE)
+    }
+
+    /// How other subscribers see a watcher, if its channel has `presenceState`.
+    pub(crate) fn member_id(&self, sender: &Sender) -> Option<MemberId> {
+        self.presence.member_id(sender.channel, Key::of(sender.client))
+    }
+
+    /// Replaces the state of a subscription with the rights of `identity`. `subscription` is `None` if the client has none for the
+    /// channel. The connection `source` is paused while other shards or nodes cannot keep up.
+    pub(crate) fn set_presence_state(
+        &mut self,
+        cx: &mut Cx,
+        identity: &Identity,
+        channel: &ChannelRef,
+        subscription: Option<(Holder, Sender)>,
+        value: StateValue,
+        source: Option<ConnId>,
+    ) -> Result<(), StateError> {
+        let name = match channel {
+            ChannelRef::Name(name) => name.clone(),
+            ChannelRef::Id(id) => self.catalogue().name_of(*id).ok_or(StateError::NotEnabled)?.clone(),
+        };
+        // Without the right, a client must not learn whether the channel exists.
+        let holder = subscription.map(|(holder, _)| holder);
+        let answer = self.authorize_state(holder, identity, &name).map_err(StateError::Denied)?;
+        if self.catalogue().find(name.as_str()).is_some_and(|id| !self.catalogue().is(id, |it| it.presence_state)) {
+            return Err(StateError::NotEnabled);
+        }
+        let (holder, sender) = subscription.ok_or(StateError::NotSubscribed)?;
+        self.presence.set_state(&mut self.shared.bus(cx), sender.channel, Key::of(sender.client), value, source)?;
+        self.hold_for_state(holder, name, answer);
+        Ok(())
+    }
+
+    /// Clears the state of a subscription that has lost the right `send`.
+    pub(crate) fn clear_presence_state(&mut self, cx: &mut Cx, sender: &Sender) {
+        // This fails only if there is no state.
+        _ = self.presence.set_state(&mut self.shared.bus(cx), sender.channel, Key::of(sender.client), None, None);
+    }
+
+    /// The right that a subscription's state needs, if it has one.
+    pub(crate) fn right_of_state(&self, sender: &Sender) -> Option<(ChannelName, Intent)> {
+        let has_state = self.presence.has_state(sender.channel, Key::of(sender.client));
+        Some((has_state.then(|| self.catalogue().name_of(sender.channel))??.clone(), Intent::Publish))
+    }
+
+    /// Clears a subscription's state unless its connection's new JWT allows it.
+    pub(crate) fn refresh_presence_state(&mut self, cx: &mut Cx, holder: Holder, sender: &Sender, identity: &Identity) {
+        if self.hold_of(holder).is_some_and(Hold::is_for_state) {
+            self.set_hold(holder, None);
+        }
+        let Some((name, _)) = self.right_of_state(sender) else { return };
+        match self.authorize_state(Some(holder), identity, &name) {
+            Ok(answer) => self.hold_for_state(holder, name, answer),
+            Err(_) => self.clear_presence_state(cx, sender),
+        }
+    }
+
+    /// Stops the states for a slow watcher. If this returns true, it continues with [`Broker::next_presence_part`].
+    pub(crate) fn pause_presence_states(&mut self, sender: &Sender) -> bool {
+        self.catalogue().is(sender.channel, |it| it.presence_state) && self.presence.pause(sender)
+    }
+
+    fn hold_of(&self, holder: Holder) -> Option<&Hold> {
+        self.hold(holder.conn, holder.subscription.map(|tag| tag.key))
+    }
+
+    /// Checks that a JWT has the right `send`. Returns the backend's answer, if the right rests on that.
+    fn authorize_state(
+        &self,
+        holder: Option<Holder>,
+        identity: &Identity,
+        name: &ChannelName,
+    ) -> Result<Option<May>, Denied> {
+        self.shared.current().check(identity).map_err(Denied::Token)?;
+        let hold = holder.and_then(|holder| self.hold_of(holder));
+        let (send, answer) = match hold.filter(|it| !it.is_for_state() && it.identity.token() == identity.token()) {
+            Some(hold) if self.needs_answer(identity, name, Intent::Publish) => (hold.answer.send, Some(hold.answer)),
+            _ => self.decide(Some(identity), name, Intent::Publish).map(|it| (it.may.send, it.answer))?,
+        };
+        match (send, answer) {
+            (true, _) => Ok(answer),
+            (false, Some(_)) => Err(Denied::BackendRefusesPublish),
+            (false, None) => Err(Denied::UserCannotPublish),
+        }
+    }
+
+    /// Lets rechecks find a state that rests on the backend's answer, even if its subscription does not.
+    fn hold_for_state(&mut self, holder: Holder, channel: ChannelName, answer: Option<May>) {
+        if let Some(answer) = answer.filter(|_| self.hold_of(holder).is_none())
+            && let Some(identity) = self.identity_of(holder.conn).cloned()
+        {
+            self.set_hold(holder, Some(Hold::for_state(identity, channel, answer)));
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The operation `state`, and the delivery of presence states to a connection that may be slow.
+
+use std::sync::Arc;
+
+use ::http::Method;
+use bytes::Bytes;
+
+use super::ID;
+use super::execute::Started;
+use super::operation::{ChannelAction, ChannelOperation, Reply};
+use super::presence::SENT_BELOW;
+use super::session::{Attempt, Client, Session};
+use crate::api::presence_state::needs_jwt;
+use crate::api::problem::Problem;
+use crate::auth::identity::Identity;
+use crate::base::id::ChannelId;
+use crate::broker::interface::Tag;
+use crate::broker::rights::Holder;
+use crate::broker::router::Sender;
+use crate::model::presence_state::StateValue;
+
+impl Client {
+    /// How the broker refers to the subscription to a channel.
+    pub(super) fn subscription_to(&self, channel: ChannelId) -> Option<(Holder, Sender)> {
+        let subscription = self.subscriptions.get(channel)?;
+        let holder = Holder { conn: self.conn(), subscription: Some(Tag { adapter: ID, key: subscription.key }) };
+        Some((holder, subscription.sender(&self.info.sender)))
+    }
+}
+
+impl Session<'_, '_> {
+    /// The state is a second operation, which waits for the subscription like any other on its channel.
+    pub(super) fn subscribe_with_state(&mut self, subscribe: ChannelOperation, value: Arc<str>) {
+        let (channel, action) = (subscribe.channel.clone(), ChannelAction::State(Some(value)));
+        self.submit_on_channel(subscribe, Attempt::First);
+        let state = ChannelOperation { reply: Reply::None, channel, token: None, pipeline: None, action };
+        self.submit_on_channel(state, Attempt::First);
+    }
+
+    pub(super) fn set_state(&mut self, operation: &ChannelOperation, value: StateValue) -> Result<Started, Problem> {
+        let subscription = self.find(&operation.channel).and_then(|channel| self.client.subscription_to(channel));
+        // The failure of its `subscribe` has been reported.
+        if subscription.is_none() && matches!(operation.reply, Reply::None) {
+            return Ok(Started::Done);
+        }
+        Self::check_token(operation)?;
+        self.check(&operation.channel, &Method::POST, "/messages")?;
+        let (identity, conn) = (self.client.principal.identity().ok_or_else(needs_jwt)?, Some(self.client.conn()));
+        self.io.broker.set_presence_state(&mut self.io.cx, identity, &operation.channel, subscription, value, conn)?;
+        if let Reply::Frame(id) = &operation.reply {
+            self.send_ok(id);
+        }
+        Ok(Started::Done)
+    }
+
+    /// Clears the states that a new JWT does not allow.
+    pub(super) fn refresh_states(&mut self, identity: &Identity) {
+        let client = &*self.client;
+        for (holder, sender) in client.subscriptions.iter().filter_map(|it| client.subscription_to(it.channel)) {
+            self.io.broker.refresh_presence_state(&mut self.io.cx, holder, &sender, identity);
+        }
+    }
+
+    /// Sends live changes with states. Like replayed bytes they do not count towards the send buffer, so they never close the
+    /// connection. [`Session::pause_states_if_slow`] limits them after the write.
+    pub(super) fn send_states(&mut self, bytes: Bytes) {
+        self.client.unsent.add_replayed(bytes.len());
+        self.io.transport.set_steady(self.client.conn(), false);
+        self.send_encoded(bytes);
+    }
+
+    pub(super) fn pause_states_if_slow(&mut self) {
+        let (client, io) = (&mut *self.client, &mut *self.io);
+        let unsent = client.unsent.total();
+        // With fewer unsent bytes, the subscription would resume at once.
+        if unsent < SENT_BELOW {
+            return;
+        }
+        for subscription in client.subscriptions.rotation(None) {
+            if unsent > io.broker.send_buffer(&io.cx, subscription.channel)
+                && io.broker.pause_presence_states(&subscription.sender(&client.info.sender))
+            {
+                subscription.has_presence_parts = true;
+            }
+        }
+    }
+}
