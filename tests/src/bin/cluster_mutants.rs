@@ -35,6 +35,7 @@ fn faults() -> Vec<Fault> {
         (mutation::OF_RECHECKS, |seed| rechecks::run(seed).err()),
         (mutation::OF_RETENTION, |seed| retention::run(seed).err()),
         (mutation::OF_CATALOGUE_PRESENCE, |seed| attendance::run(seed).err()),
+        (mutation::OF_PRESENCE_STATE, |seed| attendance::run_with_states(seed).err()),
     ];
     let mut faults = Vec::new();
     for (list, run) in lists {

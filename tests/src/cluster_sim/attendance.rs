@@ -4,6 +4,8 @@
 //! lists that they receive, and every event must change its list. Once the cluster has healed, every list and the presence route
 //! show exactly the connected users, each with the info of its newest token. A reload causes no event, and a user leaves after 3 s.
 
+mod states;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
@@ -19,6 +21,7 @@ use super::world::World;
 use crate::jwt;
 use crate::sim::{MILLI, Random, SECOND};
 use crate::wire::{Piece, Stream, frame};
+use states::{ClientStates, WINDOW_SLOW};
 
 const CHANNELS: [&str; 2] = ["room:a", "room:b"];
 const SECRET: &str = "a secret of at least thirty-two bytes";
@@ -75,6 +78,9 @@ struct Client {
     node: (usize, u64),
     stream: Stream,
     is_open: bool,
+    /// Its `WRS-Client-Id`.
+    id: String,
+    states: ClientStates,
     lists: BTreeMap<String, List>,
     /// The number of joins and leaves that it has received.
     changes: u64,
@@ -87,7 +93,9 @@ impl Client {
         let mut response = Vec::new();
         while let Some(piece) = self.stream.next(inflate)? {
             match piece {
-                Piece::Answer(answer) if answer.status == 101 => self.is_open = true,
+                Piece::Answer(answer) if answer.status == 101 => {
+                    (self.is_open, self.id) = (true, answer.field("WRS-Client-Id").unwrap_or_default().to_owned());
+                }
                 Piece::Answer(answer) if matches!(answer.status, 503 | 504) => return Ok(None),
                 Piece::Answer(answer) => return Err(format!("a handshake got {answer:?}")),
                 Piece::Frame(0x88, _) => return Ok(None),
@@ -107,14 +115,20 @@ impl Client {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (name, channel, user) = (text(&event["event"]), text(&event["channel"]), text(&event["user"]));
         let fits = match (name.as_str(), self.lists.get_mut(&channel)) {
-            ("hello", _) | ("open", None) => true,
+            ("hello", _) => true,
+            ("open", None) => {
+                self.states.on_open(&channel, event);
+                true
+            }
+            ("state", Some(list)) => self.states.on_state(&channel, list, event),
             ("error", _) if matches!(event["status"].as_u64(), Some(503 | 504)) => return Ok(false),
-            ("presence", None) => {
+            ("presence", known) => {
+                let is_expected = known.is_none() || self.states.on_repeated_list(&channel);
                 let users = event["users"].as_array().into_iter().flatten();
                 let list: List = users.map(|entry| (text(&entry["user"]), entry["info"].clone())).collect();
                 let has_itself = self.login.user.as_ref().is_none_or(|user| list.contains_key(user));
                 self.lists.insert(channel, list);
-                has_itself && event["more"] == false
+                is_expected && has_itself && event["more"] == false
             }
             ("join", Some(list)) => list.insert(user, event["info"].clone()).as_ref() != Some(&event["info"]),
             ("leave", Some(list)) => list.remove(&user).is_some() && self.login.user != Some(user),
@@ -135,8 +149,31 @@ pub struct Attendance {
     requests: BTreeMap<usize, Stream>,
     inflate: Inflate,
     tokens: u64,
-    /// The joins and leaves that clients have received.
-    changes: u64,
+    /// Whether the channels have `presenceState`.
+    has_states: bool,
+    /// The number of states that clients have set.
+    states: u64,
+    /// What the clients that are gone have received.
+    received: Received,
+}
+
+/// How many events of each kind clients have received.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Received {
+    /// Joins and leaves.
+    pub changes: u64,
+    /// States, and their clearing.
+    pub states: u64,
+    /// Lists for readers that were slow.
+    pub repeated_lists: u64,
+}
+
+impl Received {
+    fn add(&mut self, client: &Client) {
+        self.changes += client.changes;
+        self.states += client.states.received;
+        self.repeated_lists += client.states.repeated_lists;
+    }
 }
 
 impl Attendance {
@@ -146,7 +183,7 @@ impl Attendance {
 
     /// Returns whether the connection was a client's.
     pub(super) fn remove(&mut self, number: usize) -> bool {
-        self.clients.remove(&number).inspect(|client| self.changes += client.changes).is_some()
+        self.clients.remove(&number).inspect(|client| self.received.add(client)).is_some()
     }
 
     /// Returns what the client responds with, or `None` if it gives up the connection.
@@ -183,7 +220,7 @@ impl Attendance {
                 }
             }
         }
-        None
+        self.state_difference()
     }
 
     fn changes_by_client(&self) -> BTreeMap<usize, u64> {
@@ -221,26 +258,27 @@ impl State {
 
 impl World {
     /// Sends a request to any shard of any node that is not stopping. Returns the connection and the node.
-    fn send_anywhere(&mut self, request: String) -> Option<(usize, usize)> {
+    fn send_anywhere(&mut self, request: String, is_slow: bool) -> Option<(usize, usize)> {
         let up: Vec<usize> = self.state.up().into_iter().filter(|slot| !self.state.nodes[*slot].draining).collect();
         let slot = *self.state.random.pick(&up)?;
         let shard = self.state.random.below(self.state.nodes[slot].desks.len() as u64) as usize;
-        let number = self.connect_from([172, 17, 0, 1].into(), slot, shard, Reading::Prompt, WINDOW_PROMPT)?;
+        let (reading, window) = if is_slow { (Reading::Slow, WINDOW_SLOW) } else { (Reading::Prompt, WINDOW_PROMPT) };
+        let number = self.connect_from([172, 17, 0, 1].into(), slot, shard, reading, window)?;
         self.state.attendance().all.insert(number);
         self.state.program_sends(number, request.into());
         Some((number, slot))
     }
 
-    fn log_in(&mut self, login: Login) {
-        let Some((number, slot)) = self.send_anywhere(login.request()) else { return };
-        let (node, (stream, lists)) = ((slot, self.state.nodes[slot].run), Default::default());
+    fn log_in(&mut self, login: Login, is_slow: bool) {
+        let Some((number, slot)) = self.send_anywhere(login.request(), is_slow) else { return };
+        let (node, (stream, id, states, lists)) = ((slot, self.state.nodes[slot].run), Default::default());
         self.state
             .attendance()
             .clients
-            .insert(number, Client { login, node, stream, is_open: false, lists, changes: 0 });
+            .insert(number, Client { login, node, stream, is_open: false, id, states, lists, changes: 0 });
     }
 
-    fn log_in_anybody(&mut self) {
+    fn log_in_anybody(&mut self, is_slow: bool) {
         let ((issued, info), random) = (self.state.next_token(), &mut self.state.random);
         let is_multiplexed = random.below(4) > 0;
         let channels = match random.below(2 + 2 * u64::from(is_multiplexed)) as usize {
@@ -248,7 +286,7 @@ impl World {
             _ => CHANNELS.to_vec(),
         };
         let user = (random.below(6) > 0).then(|| format!("u{}", random.below(USERS)));
-        self.log_in(Login { user, issued, info, channels, is_multiplexed });
+        self.log_in(Login { user, issued, info, channels, is_multiplexed }, is_slow);
     }
 
     fn refresh_token(&mut self, number: usize) {
@@ -275,7 +313,13 @@ impl World {
             match (self.state.random.below(10), self.state.random.pick(&open).copied()) {
                 (0, Some(number)) => self.refresh_token(number),
                 (chance, Some(number)) if chance < 4 || open.len() >= CLIENTS_MAX => self.state.present_ends(number),
-                _ => self.log_in_anybody(),
+                _ => {
+                    let is_slow = self.state.attendance().has_states && self.state.random.below(4) == 0;
+                    self.log_in_anybody(is_slow);
+                }
+            }
+            if self.state.attendance().has_states {
+                self.change_some_states();
             }
             self.take_breath();
         }
@@ -284,6 +328,7 @@ impl World {
     /// Waits until every list is right, and has stayed so for longer than closed connections linger.
     fn converge(&mut self) -> Result<(), String> {
         self.become_whole(self.patience()).map_err(|why| format!("the cluster does not heal: {why}"))?;
+        self.read_promptly();
         let (until, mut right_since) = (self.state.now() + CONVERGENCE, self.state.now());
         while !self.is_broken() && self.state.now() < right_since + 4 * SECOND {
             self.pass(100 * MILLI);
@@ -297,9 +342,9 @@ impl World {
         Ok(())
     }
 
-    fn get_json(&mut self, target: &str) -> Result<Value, String> {
-        let (number, _) =
-            self.send_anywhere(format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n")).ok_or("no node is up")?;
+    fn request_json(&mut self, method: &str, target: &str, body: &str) -> Result<Value, String> {
+        let request = format!("{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let (number, _) = self.send_anywhere(request, false).ok_or("no node is up")?;
         self.state.attendance().requests.insert(number, Stream::default());
         for _ in 0..300 {
             self.pass(50 * MILLI);
@@ -309,7 +354,7 @@ impl World {
                 return serde_json::from_slice(&answer.body).map_err(|error| error.to_string());
             }
         }
-        Err(format!("GET {target} got no response"))
+        Err(format!("{method} {target} got no response"))
     }
 
     /// Reads each channel's users in pages of two, from any node.
@@ -317,10 +362,12 @@ impl World {
         for channel in CHANNELS {
             let (mut listed, mut after) = (Vec::new(), Some(String::new()));
             while let Some(user) = after.filter(|_| listed.len() <= USERS as usize) {
-                let page = self.get_json(&format!("/channels/{channel}/presence?limit=2&after={user}"))?;
+                let page =
+                    self.request_json("GET", &format!("/channels/{channel}/presence?limit=2&after={user}"), "")?;
                 listed.extend(page["data"].as_array().ok_or(format!("{channel}: {page}"))?.clone());
                 after = page["next"].as_str().map(str::to_owned);
             }
+            self.state.attendance().check_listed_states(channel, &mut listed)?;
             let entry = |(user, (info, connections))| json!({"user": user, "info": info, "connections": connections});
             let truth: Vec<Value> = self.state.attendance().truth(channel).into_iter().map(entry).collect();
             if listed != truth {
@@ -345,7 +392,7 @@ impl World {
         let before = self.state.attendance().changes_by_client();
         let (logins, away) = (self.close_user(), self.state.random.below(1_500 * MILLI));
         self.pass(away);
-        logins.into_iter().for_each(|login| self.log_in(login));
+        logins.into_iter().for_each(|login| self.log_in(login, false));
         self.pass(5 * SECOND);
         if self.state.attendance().changes_since(&before) > 0 {
             return Err(format!("a reload after {} ms caused events", away / MILLI));
@@ -370,6 +417,9 @@ impl World {
             if !self.is_broken() && (round == rounds || self.state.random.coin()) {
                 self.heal();
                 self.converge()?;
+                if self.state.attendance().has_states {
+                    self.check_states()?;
+                }
                 self.check_route()?;
                 self.check_reload_and_leave()?;
             }
@@ -378,9 +428,13 @@ impl World {
     }
 }
 
-fn options(has_history: bool) -> Result<Options, String> {
-    let allow = CHANNELS.map(|channel| json!({"channels": channel, "may": ["receive"], "anonymous": true}));
-    let room = json!({"pattern": "pub-sub", "presence": true, "history": has_history, "timeout": -1, "allow": allow});
+fn options(has_history: bool, has_states: bool) -> Result<Options, String> {
+    let allow = CHANNELS.map(|channel| json!({"channels": channel, "may": ["receive", "send"], "anonymous": true}));
+    let mut room =
+        json!({"pattern": "pub-sub", "presence": true, "history": has_history, "timeout": -1, "allow": allow});
+    if has_states {
+        room["presenceState"] = true.into();
+    }
     let variables = [
         ("WRS_AUTH", "true"),
         ("WRS_AUTH_TOKEN", "0123456789abcdef0123456789abcdef"),
@@ -398,14 +452,34 @@ fn options(has_history: bool) -> Result<Options, String> {
 /// # Errors
 /// The first promise that was broken, and when.
 pub fn run(seed: u64) -> Result<u64, String> {
+    simulate(seed, false).map(|received| received.changes)
+}
+
+/// Runs one seed on three nodes, with presence state and slow readers.
+///
+/// # Errors
+/// The first promise that was broken, and when.
+pub fn run_with_states(seed: u64) -> Result<Received, String> {
+    simulate(seed, true)
+}
+
+fn simulate(seed: u64, has_states: bool) -> Result<Received, String> {
     let root = Random::new(seed);
     let mut plan = present::plan(seed, &root);
-    plan.options = Some(options(root.branch(10).coin())?);
+    plan.options = Some(options(root.branch(10).coin(), has_states)?);
+    if has_states {
+        (plan.nodes, plan.slots) = (3, 3);
+        (plan.config.message_bytes_max, plan.config.send_buffer_bytes_max) = (4 << 10, 16 << 10);
+        plan.shards.resize(3, 2);
+        plan.drift_ppm.resize(3, 0);
+    }
     let mut world = World::of(plan, &root);
+    world.state.attendance().has_states = has_states;
     let result = world.attend_through_faults();
     if let Some(broken) = world.state.model.broken.clone().or(result.err()) {
         return Err(format!("seed {seed} at {:.6} s: {broken}", world.state.now() as f64 / 1e9));
     }
-    let attendance = world.state.attendance();
-    Ok(attendance.changes + attendance.changes_by_client().values().sum::<u64>())
+    let Attendance { clients, received, .. } = world.state.attendance();
+    clients.values().for_each(|client| received.add(client));
+    Ok(*received)
 }

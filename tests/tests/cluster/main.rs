@@ -139,6 +139,11 @@ scenarios! {
     attendance {
         users_stay_through_a_reload_on_another_node_and_leave_with_their_node
     }
+    presence_state {
+        states_reach_every_node_and_end_with_their_node
+        the_setting_comes_back_from_the_log_and_from_a_snapshot
+        no_state_is_set_beside_a_released_node [needs_released]
+    }
     presence {
         everybody_and_the_backend_know_who_is_there_when_a_node_dies
         a_thousand_members_and_a_death [load]

@@ -22,6 +22,7 @@ mod meta;
 mod names;
 mod namespace_list;
 mod presence;
+mod presence_state;
 mod providers;
 mod push;
 mod pusher;

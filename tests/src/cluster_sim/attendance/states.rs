@@ -1,0 +1,262 @@
+//! Presence state in the runs of [`super`], on three nodes and with slow readers.
+//!
+//! Clients set and clear states at random. Each state follows its user's join, changes something, and is never followed by an older
+//! one. Once the cluster has healed, every client and the presence route show the last state of each open connection. The healed
+//! cluster must also merge a flood of updates, clear the state of a closed connection at once, and keep a slow reader.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::{Attendance, CHANNELS, Client, List};
+use crate::cluster_sim::flow::Reading;
+use crate::cluster_sim::program::WINDOW_PROMPT;
+use crate::cluster_sim::world::World;
+use crate::sim::MILLI;
+use crate::wire::frame;
+
+/// The bytes that the socket of a slow reader takes.
+pub(super) const WINDOW_SLOW: usize = 2_000;
+/// Makes a state almost as large as it may be.
+const PADDING: usize = 950;
+/// How long a change may take to reach everybody in a healed cluster.
+const PROPAGATION: u64 = 1_500 * MILLI;
+
+/// The states that one client has set and received. A state names its connection in `by`, and has a rising number `n`.
+#[derive(Debug, Default)]
+pub(super) struct ClientStates {
+    /// Its last state on each channel.
+    own: BTreeMap<&'static str, Value>,
+    /// Its `member` on each channel.
+    members: BTreeMap<String, String>,
+    /// By channel and member: the user and the state.
+    known: BTreeMap<String, BTreeMap<String, (String, Value)>>,
+    /// The highest `n` that it has received, by channel and member.
+    highest: BTreeMap<(String, String), u64>,
+    pub(super) received: u64,
+    pub(super) repeated_lists: u64,
+}
+
+impl ClientStates {
+    pub(super) fn on_open(&mut self, channel: &str, event: &Value) {
+        self.members.extend(event["member"].as_str().map(|member| (channel.to_owned(), member.to_owned())));
+    }
+
+    /// Returns false if the channel has no states, so that there is no reason for another list.
+    pub(super) fn on_repeated_list(&mut self, channel: &str) -> bool {
+        self.known.remove(channel);
+        self.repeated_lists += 1;
+        self.members.contains_key(channel)
+    }
+
+    /// Returns whether the event fits what the client knows.
+    pub(super) fn on_state(&mut self, channel: &str, users: &List, event: &Value) -> bool {
+        let (Some(user), Some(member)) = (event["user"].as_str(), event["member"].as_str()) else { return false };
+        let known = self.known.entry(channel.to_owned()).or_default();
+        self.received += 1;
+        let Some(number) = event["state"]["n"].as_u64() else {
+            known.remove(member);
+            return event.get("state") == Some(&Value::Null);
+        };
+        let entry = (user.to_owned(), event["state"].clone());
+        let highest = self.highest.insert((channel.to_owned(), member.to_owned()), number);
+        users.contains_key(user)
+            && highest <= Some(number)
+            && known.insert(member.to_owned(), entry.clone()) != Some(entry)
+    }
+}
+
+/// States without their padding, by connection: the user, and the number.
+type Summary = Vec<(u64, String, String)>;
+
+fn summarize<'a>(states: impl Iterator<Item = (&'a str, &'a Value)>) -> Summary {
+    let entry = |(user, state): (&str, &Value)| {
+        (state["by"].as_u64().unwrap_or_default(), user.to_owned(), format!("{}/{}", state["n"], state["reverted"]))
+    };
+    let mut summary: Summary = states.map(entry).collect();
+    summary.sort();
+    summary
+}
+
+impl Attendance {
+    fn true_states(&self, channel: &str) -> Summary {
+        summarize(self.clients.values().filter_map(|it| Some((it.login.user.as_deref()?, it.states.own.get(channel)?))))
+    }
+
+    /// Describes the first client whose states differ from the truth.
+    pub(super) fn state_difference(&self) -> Option<String> {
+        for channel in CHANNELS {
+            let truth = self.true_states(channel);
+            let watches = |client: &Client| client.login.is_multiplexed && client.login.channels.contains(&channel);
+            for (number, Client { states, node, .. }) in self.clients.iter().filter(|(_, client)| watches(client)) {
+                let known = states.known.get(channel);
+                let summary = summarize(known.into_iter().flatten().map(|(_, (user, state))| (user.as_str(), state)));
+                let own = known.zip(states.members.get(channel)).and_then(|(known, member)| known.get(member));
+                if summary != truth || own.map(|(_, state)| state) != states.own.get(channel) {
+                    return Some(format!(
+                        "conn {number} on {node:?} knows the states {summary:?} of {channel}, not {truth:?}"
+                    ));
+                }
+            }
+        }
+        None
+    }
+
+    /// Takes the states out of the users that the presence route has listed, and compares them.
+    pub(super) fn check_listed_states(&self, channel: &str, users: &mut [Value]) -> Result<(), String> {
+        let take =
+            |user: &mut Value| Some((user["user"].as_str()?.to_owned(), user.as_object_mut()?.remove("states")?));
+        let by_user: Vec<(String, Value)> = users.iter_mut().filter_map(take).collect();
+        let states = by_user.iter().filter_map(|(user, states)| Some((user.as_str(), states.as_object()?)));
+        let listed = summarize(states.flat_map(|(user, states)| states.values().map(move |state| (user, state))));
+        match self.true_states(channel) {
+            truth if truth == listed => Ok(()),
+            truth => Err(format!("the route lists the states {listed:?} of {channel}, not {truth:?}")),
+        }
+    }
+
+    /// The subscriptions that can set a state with an operation, or else those that need the route.
+    fn writers(&self, is_multiplexed: bool) -> Vec<(usize, &'static str)> {
+        let writers = self.clients.iter().filter(|(_, it)| it.is_open && it.login.user.is_some());
+        let writers = writers.filter(|(_, it)| it.login.is_multiplexed == is_multiplexed);
+        writers.flat_map(|(number, it)| it.login.channels.iter().map(|channel| (*number, *channel))).collect()
+    }
+
+    fn states_received(&self) -> BTreeMap<usize, u64> {
+        self.clients.iter().map(|(number, client)| (*number, client.states.received)).collect()
+    }
+}
+
+impl World {
+    fn pick_writer(&mut self, is_multiplexed: bool) -> Option<(usize, &'static str)> {
+        let writers = self.state.attendance().writers(is_multiplexed);
+        self.state.random.pick(&writers).copied()
+    }
+
+    fn new_state(&mut self, number: usize, padding: usize) -> Value {
+        self.state.attendance().states += 1;
+        json!({"by": number, "n": self.state.attendance().states, "padding": "x".repeat(padding)})
+    }
+
+    fn set_state(&mut self, (number, channel): (usize, &'static str), state: Value) {
+        let Some(client) = self.state.attendance().clients.get_mut(&number) else { return };
+        let (operation, mut bytes) = (json!({"op": "state", "channel": channel, "state": state}), Vec::new());
+        match state {
+            Value::Null => client.states.own.remove(channel),
+            state => client.states.own.insert(channel, state),
+        };
+        frame(&mut bytes, 0x81, operation.to_string().as_bytes(), [1, 2, 3, 4]);
+        self.state.program_sends(number, bytes);
+    }
+
+    fn set_new_state(&mut self, writer: (usize, &'static str), padding: usize) -> Value {
+        let state = self.new_state(writer.0, padding);
+        self.set_state(writer, state.clone());
+        state
+    }
+
+    pub(super) fn change_some_states(&mut self) {
+        for _ in 0..self.state.random.below(4) {
+            let Some(writer) = self.pick_writer(true) else { return };
+            match self.state.random.below(5) {
+                0 => self.set_state(writer, Value::Null),
+                choice => _ = self.set_new_state(writer, if choice == 1 { PADDING } else { 0 }),
+            }
+        }
+    }
+
+    fn set_reading(&mut self, number: usize, reading: Reading, window: usize) {
+        let client = &mut self.state.model.clients[number];
+        client.reading = reading;
+        self.state.wires[client.wire].pipes[1].window = window;
+    }
+
+    pub(super) fn read_promptly(&mut self) {
+        for number in self.state.attendance().clients.keys().copied().collect::<Vec<_>>() {
+            self.set_reading(number, Reading::Prompt, WINDOW_PROMPT);
+        }
+    }
+
+    /// Lets changes reach everybody, and compares what they know.
+    fn expect_states(&mut self, after: &str) -> Result<(), String> {
+        self.pass(PROPAGATION);
+        self.state
+            .attendance()
+            .state_difference()
+            .map_or(Ok(()), |difference| Err(format!("after {after}, {difference}")))
+    }
+
+    /// A client of a single channel sets its state through any node.
+    fn check_state_route(&mut self) -> Result<(), String> {
+        let Some((number, channel)) = self.pick_writer(false) else { return Ok(()) };
+        let state = self.new_state(number, 0);
+        let Some(client) = self.state.attendance().clients.get_mut(&number) else { return Ok(()) };
+        let target = format!("/connections/{}/state?token={}", client.id, client.login.token());
+        let body = json!({"channel": channel, "state": state}).to_string();
+        client.states.own.insert(channel, state);
+        self.request_json("PUT", &target, &body)?;
+        self.expect_states("a request")
+    }
+
+    fn check_flood(&mut self) -> Result<(), String> {
+        let Some(writer) = self.pick_writer(true) else { return Ok(()) };
+        let before = self.state.attendance().states_received();
+        for _ in 0..50 {
+            self.set_new_state(writer, 0);
+            self.pass(10 * MILLI);
+        }
+        self.expect_states("a flood")?;
+        // Six in half a second, and one more if the updates were delayed on their way.
+        let after = self.state.attendance().states_received();
+        match before.iter().filter_map(|(number, count)| Some(after.get(number)? - count)).max() {
+            Some(events @ 8..) => Err(format!("updates in half a second caused {events} events")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Clients arrive while an update waits for the end of its interval. The update is then reverted.
+    fn check_revert(&mut self) -> Result<(), String> {
+        let Some(writer) = self.pick_writer(true) else { return Ok(()) };
+        let state = self.set_new_state(writer, 0);
+        let mut reverted = state.clone();
+        reverted["reverted"] = true.into();
+        self.set_state(writer, reverted);
+        (0..2).for_each(|_| self.log_in_anybody(false));
+        self.pass(70 * MILLI);
+        self.set_state(writer, state);
+        self.expect_states("a reverted update")
+    }
+
+    fn check_close(&mut self) -> Result<(), String> {
+        let Some(writer) = self.pick_writer(true) else { return Ok(()) };
+        self.set_new_state(writer, 0);
+        self.pass(500 * MILLI);
+        self.state.present_ends(writer.0);
+        self.expect_states("a close")
+    }
+
+    /// One client hardly reads while all set large states.
+    fn check_slow_reader(&mut self) -> Result<(), String> {
+        let Some((slow, _)) = self.pick_writer(true) else { return Ok(()) };
+        let Some(Client { login, .. }) = self.state.attendance().clients.get(&slow) else { return Ok(()) };
+        let (channels, mut writers) = (login.channels.clone(), self.state.attendance().writers(true));
+        writers.retain(|(_, channel)| channels.contains(channel));
+        self.set_reading(slow, Reading::Slow, WINDOW_SLOW);
+        for _ in 0..100_usize.div_ceil(writers.len()) {
+            writers.iter().for_each(|writer| _ = self.set_new_state(*writer, PADDING));
+            self.pass(105 * MILLI);
+        }
+        self.read_promptly();
+        self.expect_states("a pause")?;
+        self.state.attendance().clients.get(&slow).map(drop).ok_or(format!("states have closed the slow conn {slow}"))
+    }
+
+    pub(super) fn check_states(&mut self) -> Result<(), String> {
+        self.check_state_route()?;
+        self.check_flood()?;
+        self.check_revert()?;
+        self.check_slow_reader()?;
+        self.check_close()?;
+        self.converge()
+    }
+}

@@ -1,0 +1,102 @@
+//! Presence state across real nodes.
+
+use std::time::SystemTime;
+
+use serde_json::{Value, json};
+use wrs_tests::jwt;
+use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Ws, view};
+
+use crate::catalogue::Dirs;
+
+const SECRET: &str = "a secret of at least thirty-two bytes";
+const ROOM: &str = r#"{"pattern":"pub-sub","presence":true,"presenceState":true}"#;
+
+fn token(user: &str) -> String {
+    let (now, rights) = (SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs(), ["room:*"]);
+    jwt::sign(SECRET, &json!({"sub": user, "iat": now, "exp": now + 3_600, "wrs": {"receive": rights, "send": rights}}))
+}
+
+fn settings() -> [String; 4] {
+    [
+        "WRS_AUTH=true".to_owned(),
+        "WRS_AUTH_RESOURCES=manage".to_owned(),
+        format!("WRS_AUTH_TOKEN={API_TOKEN}"),
+        format!("WRS_JWT_SECRET={SECRET}"),
+    ]
+}
+
+fn managed(name: &str) -> String {
+    format!("/channels/{name}?auth={API_TOKEN}")
+}
+
+fn watch(cluster: &Cluster, node: usize, user: &str) -> Ws {
+    cluster.node(node).connect(&format!("/connect?channels=room:1&token={}", token(user)), &[])
+}
+
+/// The user and the value of the next `state`.
+fn next_state(watcher: &mut Ws) -> Value {
+    let frame = std::iter::repeat_with(|| watcher.json()).find(|frame| frame["event"] == "state").unwrap();
+    json!([frame["user"], frame["state"]])
+}
+
+pub fn states_reach_every_node_and_end_with_their_node(runtime: &Runtime) {
+    let mut cluster = Cluster::of(runtime, 3, &settings().each_ref().map(String::as_str));
+    assert_eq!(cluster.node(0).send("PUT", &managed("room:1"), &[], ROOM).status, 201);
+    let (mut ada, mut bob) = (watch(&cluster, 0, "ada"), watch(&cluster, 1, "bob"));
+    (0..1_000).for_each(|number| bob.send(&json!({"op": "state", "channel": "room:1", "state": number}).to_string()));
+    let mut numbers = Vec::new();
+    while numbers.last() != Some(&999) {
+        numbers.push(next_state(&mut ada)[1].as_u64().unwrap());
+    }
+    assert!(numbers.is_sorted() && numbers.len() < 500, "{numbers:?}");
+
+    let mut cy = watch(&cluster, 2, "cy");
+    assert_eq!(next_state(&mut cy), json!(["bob", 999]));
+    let route = format!("/connections/{}/state?token={}", cy.id(), token("cy"));
+    assert_eq!(cluster.node(1).send("PUT", &route, &[], r#"{"channel":"room:1","state":"away"}"#).status, 200);
+    assert_eq!(next_state(&mut ada), json!(["cy", "away"]));
+    let listed = cluster.node(0).get(&format!("/channels/room:1/presence?token={}", token("ada"))).json();
+    let counts = listed["data"].as_array().unwrap().iter().map(|user| user["states"].as_object().unwrap().len());
+    assert_eq!(counts.collect::<Vec<_>>(), [0, 1, 1]);
+
+    cluster.kill(2);
+    assert_eq!(next_state(&mut ada), json!(["cy", null]));
+}
+
+pub fn the_setting_comes_back_from_the_log_and_from_a_snapshot(runtime: &Runtime) {
+    for snapshots in ["WRS_NODE_SNAPSHOT_LENGTH=", "WRS_NODE_SNAPSHOT_LENGTH=2"] {
+        let (_dirs, mut cluster) = Dirs::cluster(runtime, "presence-state", &[snapshots]);
+        assert_eq!(cluster.node(0).send("PUT", "/channels/room:1", &[], ROOM).status, 201);
+        (0..30).for_each(|_| drop(cluster.node(0).channel("pub-sub")));
+        (0..3).for_each(|index| cluster.kill(index));
+        (0..3).for_each(|index| cluster.start(index));
+        cluster.ready();
+        // Other settings would get 409.
+        let again = cluster.node(2).send("PUT", "/channels/room:1", &[], ROOM);
+        assert_eq!((again.status, &again.json()["data"]["presenceState"]), (200, &json!(true)), "{snapshots}");
+    }
+}
+
+pub fn no_state_is_set_beside_a_released_node(runtime: &Runtime) {
+    let settings = settings();
+    let mut cluster = Cluster::places(runtime, 2, &[]);
+    cluster.run_as(0, Runtime { kind: Kind::Released, ..*runtime });
+    // The first releases know neither the rule `manage` nor JWTs.
+    settings.iter().for_each(|setting| cluster.set(1, setting));
+    cluster.seed(2);
+    (0..2).for_each(|index| cluster.start(index));
+    cluster.ready();
+    let node = cluster.node(1);
+    assert!(node.send("PUT", &managed("room:1"), &[], ROOM).problem(503).contains("presence state"));
+    let client = node.connect(&format!("/connect?token={}", token("ada")), &[]);
+    let route = format!("/connections/{}/state?token={}", client.id(), token("ada"));
+    assert!(node.send("PUT", &route, &[], r#"{"channel":"room:1","state":1}"#).problem(503).contains("older version"));
+    // Presence itself works as before with a release that has it.
+    if view(cluster.node(0))["version"].as_u64().unwrap() >= 5 {
+        assert_eq!(node.send("PUT", &managed("room:1"), &[], r#"{"pattern":"pub-sub","presence":true}"#).status, 201);
+        let mut ada = watch(&cluster, 1, "ada");
+        assert_eq!([(); 3].map(|()| ada.json()["event"].take()), ["hello", "open", "presence"]);
+        ada.send(r#"{"op":"state","channel":"room:1","state":1}"#);
+        assert_eq!(ada.json()["code"], "needs-presence");
+    }
+}
