@@ -1,0 +1,31 @@
+// Starts an example with the command that the manual gives for it.
+
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { readFileSync } from 'node:fs';
+import { resolve } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { eventually } from './browser.mjs';
+import { BINARY } from './node_of_wrs.mjs';
+import { PATIENCE_MS } from './users.mjs';
+
+const root = fileURLToPath(new URL('../../', import.meta.url));
+
+// `heading` names a section of docs/examples.md. Returns a function that waits for a pattern in the output. The example ends with the test.
+export function startExample(t, heading, env) {
+  const section = readFileSync(`${root}docs/examples.md`, 'utf8').split(/^## /m).find((part) => part.startsWith(`${heading}\n`));
+  const [, command] = /^```sh\n([^]*?)^```/m.exec(section);
+  const inherited = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('WRS_')));
+  const child = spawn('bash', ['--norc', '-euc', command], { cwd: root, env: { ...inherited, WRS_BIN: resolve(BINARY), ...env }, detached: true });
+  let output = '';
+  for (const stream of [child.stdout, child.stderr]) stream.on('data', (chunk) => { output += chunk; });
+  const closed = once(child, 'close');
+  t.after(async () => {
+    try { process.kill(-child.pid, 'SIGKILL'); } catch { /* All have ended. */ }
+    await closed;
+  });
+  return async (pattern) => {
+    await eventually(() => pattern.test(output) || output, true, 2 * PATIENCE_MS);
+    return pattern.exec(output);
+  };
+}
