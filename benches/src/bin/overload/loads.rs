@@ -68,9 +68,15 @@ const HISTORY: &str = r#"{"pattern":"pub-sub","history":true}"#;
 pub struct Setup {
     pub command: String,
     pub shards: usize,
+    /// The size of the loads that use [`Setup::scaled`].
+    pub percent: usize,
 }
 
 impl Setup {
+    pub fn scaled(&self, full_size: usize) -> usize {
+        (full_size * self.percent / 100).max(1)
+    }
+
     /// Starts a cluster and returns its nodes. Pings are off, because the clients of the loads do not answer them.
     pub fn start(&self, nodes: usize, settings: &[(&str, &str)]) -> io::Result<Vec<Server>> {
         let shards = self.shards.to_string();

@@ -2,10 +2,11 @@
 //!
 //! ```sh
 //! cargo build --release -p wrs -p wrs-benches
-//! target/release/overload --server target/release/wrs [--loads NAME,…] [--shards 2]
+//! target/release/overload --server target/release/wrs [--loads NAME,…] [--shards 2] [--percent 100]
 //! ```
 //!
-//! A name selects every load that starts with it, such as `join` for `join-connect`, `join-grpc` and the other transports.
+//! A name selects every load that starts with it, such as `join` for `join-connect`, `join-grpc` and the other transports. `--percent`
+//! reduces the loads that support it, so that you can try them on a debug build.
 //!
 //! Each load gets new server processes with default limits. The exit code is 1 if a load fails or takes 512 MiB or more. Stalls
 //! are only reported, because they also depend on what else the machine does. Linux only.
@@ -45,10 +46,12 @@ fn run() -> Result<bool, String> {
 fn run() -> Result<bool, String> {
     const PEAK_MAX_MIB: u64 = 512;
 
-    let arguments = wrs_benches::arguments::Arguments::parse(std::env::args().skip(1), &["server", "loads", "shards"])?;
+    let arguments =
+        wrs_benches::arguments::Arguments::parse(std::env::args().skip(1), &["server", "loads", "shards", "percent"])?;
     let setup = loads::Setup {
         command: arguments.get_or("server", "target/release/wrs".to_owned())?,
         shards: arguments.get_or("shards", 2)?,
+        percent: arguments.get_or("percent", 100)?,
     };
     let wanted: String = arguments.get_or("loads", String::new())?;
     let is_wanted = |name: &str| wanted.split(',').any(|prefix| name.starts_with(prefix));
