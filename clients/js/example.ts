@@ -32,6 +32,10 @@ room.publish({ text: 'hello' }, { name: 'chat' }).then(({ cursor, clients }) => 
 relay.publish('D679-05F5', new Uint8Array([1]), { key: 'k', token: 'T' }).catch(({ status, code }: RequestError) => console.log(status, code));
 relay.subscribe('D679-05F5', { token: 'T' }).close();
 await relay.refresh();
+const fleet = relay.subscribe('device:*', { since: -1 });
+fleet.onmessage = ({ channel }) => console.log(fleet.latest.get(channel)?.data);
+fleet.onsynced = ({ truncated }) => console.log(truncated || fleet.latest.size);
+fleet.addEventListener('removed', ({ channel }) => console.log(channel.length));
 // @ts-expect-error: a user may have no info.
 room.onjoin = ({ info }) => info.name;
 // @ts-expect-error: the list of users is read-only.

@@ -113,7 +113,10 @@ export interface ConnectOptions {
 }
 
 export interface SubscribeOptions {
-  /** Where to start: a cursor, `now` (the default), `all`, `-5` or `30s`. `null` and `''` mean `now`. */
+  /**
+   * Where to start: a cursor, `now` (the default), `all`, `-5` or `30s`. `null` and `''` mean `now`. A wildcard takes `now`, or `-1` for
+   * the latest message of each channel.
+   */
   since?: string | number | null;
   /** A channel token or a scoped token, for a channel that the user's JWT does not cover. */
   token?: string;
@@ -155,6 +158,8 @@ export interface RequestError extends Error {
 }
 
 export interface MessageOfSubscription extends MessageOfChannel {
+  /** The message's own channel, which is not the pattern of a wildcard. */
+  readonly channel: string;
   /** The publisher, as verified by the server. `undefined` if the publisher was not a user. */
   readonly user: string | undefined;
   /** The event name that the publisher chose. */
@@ -163,6 +168,15 @@ export interface MessageOfSubscription extends MessageOfChannel {
   readonly feedSource: { readonly channel: string; readonly cursor: string | null; readonly time: number } | undefined;
   /** When the server received the message, in milliseconds since 1970. */
   readonly time: number;
+}
+
+export interface SyncedEvent extends Event {
+  /** Whether the snapshot has left out channels, because there are more than the namespace's `maxSnapshot`. */
+  readonly truncated: boolean;
+}
+
+export interface RemovedEvent extends Event {
+  readonly channel: string;
 }
 
 export interface JoinEvent<Info> extends Event {
@@ -193,6 +207,10 @@ export interface SubscriptionEvents<Info> {
   message: MessageOfSubscription;
   /** Messages were missed. */
   gap: GapEvent;
+  /** On a wildcard with `since: -1`: a snapshot is complete, and `latest` is up to date. */
+  synced: SyncedEvent;
+  /** On a wildcard: a matching channel was deleted or has expired, or a snapshot no longer has a message for it. */
+  removed: RemovedEvent;
   /** `users` has changed. */
   presence: Event;
   /** A user has come online, or the user's `info` has changed. */
@@ -228,10 +246,12 @@ export interface EventsOf<Events> extends EventTarget {
 
 /** `Info` is the type of the `info` claim in the users' tokens. */
 export interface Subscription<Info = unknown> extends EventsOf<SubscriptionEvents<Info>>, Handlers<SubscriptionEvents<Info>> {
-  /** The name or id that was passed to `subscribe`. */
+  /** The name, id or pattern that was passed to `subscribe`. */
   readonly channel: string;
   /** The cursor to resume from. `null` on a channel without a history, and before the first `open` unless `since` is a cursor. */
   readonly cursor: string | null;
+  /** On a wildcard with `since: -1`, the latest message of each matching channel. Otherwise empty. */
+  readonly latest: ReadonlyMap<string, MessageOfSubscription>;
   /** With `since: 'all'`, the number of messages that are missing at the start. It is set before `open`. */
   readonly evicted: number;
   /** The users who are online, and their `info`. Empty on a channel without presence. */
@@ -249,7 +269,10 @@ export interface Connection extends EventsOf<ConnectionEvents>, Handlers<Connect
   /** The active transport, or `null` while there is none. */
   readonly transport: 'websocket' | 'sse' | null;
 
-  /** Subscribes to a channel by name or id. Throws if the connection is closed or is already subscribed to the channel. */
+  /**
+   * Subscribes to a channel by name or id, or to all that match a wildcard such as `device:*`. Throws if the connection is closed or
+   * already has this subscription.
+   */
   subscribe<Info = unknown>(channel: string, options?: SubscribeOptions): Subscription<Info>;
   /**
    * Publishes a message, after the earlier messages for the same channel but without waiting for their receipts. Waits for a connection,

@@ -310,9 +310,12 @@ class Emitter extends EventTarget {
   /** @param {string[]} types Event types besides `open`, `error` and `close`. */
   constructor(...types) {
     super();
-    for (const type of ['open', 'error', 'close', ...types]) {
-      this.addEventListener(type, (event) => /** @type {any} */ (this)[`on${type}`]?.(event));
-    }
+    this.addHandlers('open', 'error', 'close', ...types);
+  }
+
+  /** @param {string[]} types */
+  addHandlers(...types) {
+    for (const type of types) this.addEventListener(type, (event) => /** @type {any} */ (this)[`on${type}`]?.(event));
   }
 }
 
@@ -818,6 +821,12 @@ async function encode(message) {
 /** The text of whatever a callback has thrown. @param {any} error */
 const messageOf = (error) => String(error?.message ?? error);
 
+/** The event for a message of a subscription. @param {Note} note @param {string | null} cursor */
+function messageEvent(note, cursor) {
+  const { channel, user, name, time, source } = note;
+  return Object.assign(new MessageEvent('message', { data: plain(note).data, lastEventId: cursor ?? '' }), { channel, user, name, time, feedSource: source });
+}
+
 /** Whether the result of an operation is an error. @param {Note} result */
 const isFailure = ({ code, message }) => code || message;
 
@@ -911,9 +920,9 @@ const sharedEvents = withToken(async (place, session, tell, signal) => {
       else tell(name, note);
     });
   } catch (error) {
-    const { isFinal, code } = /** @type {Failure} */ (error);
-    // Unless the user's token is at fault, the server has refused every channel.
-    if (!isFinal || TOKEN_ERRORS.includes(code ?? '')) throw error;
+    const { isFinal, status, code } = /** @type {Failure} */ (error);
+    // Unless the user's token is at fault, the server has refused every channel. With 409, a namespace does not allow a wildcard.
+    if (!(isFinal || status === 409) || TOKEN_ERRORS.includes(code ?? '')) throw error;
     return open({ channels: list.map(() => error) });
   }
   // The stream has ended with its last channel, and the connection stays open for new subscriptions.
@@ -924,6 +933,8 @@ const sharedEvents = withToken(async (place, session, tell, signal) => {
 class Subscription extends Emitter {
   /** @type {Map<string, any>} */
   users = new Map();
+  /** Only a wildcard fills it. @type {Map<string, any>} */
+  latest = new Map();
   /** Consecutive refusals, for the backoff. */
   failures = 0;
   evicted = 0;
@@ -1002,8 +1013,7 @@ class Subscription extends Emitter {
       if (isDuplicate(cursor, this.cursor)) return;
       this.cursor = cursor ?? this.cursor;
       if (this.#isOwn(note)) return;
-      const event = new MessageEvent('message', { data: plain(note).data, lastEventId: this.cursor ?? '' });
-      this.dispatchEvent(Object.assign(event, { user, name: note.name, time: note.time, feedSource: note.source }));
+      this.dispatchEvent(messageEvent(note, this.cursor));
     } else if (name === 'open') {
       const [next, missing] = resumed(this.cursor, note);
       this.cursor = next ?? null;
@@ -1028,6 +1038,57 @@ class Subscription extends Emitter {
       fire(this, name, { user, info });
       fire(this, 'presence');
     }
+  }
+}
+
+/** A subscription to a pattern. It has no cursor. With `since: -1`, each snapshot brings `latest` up to date. */
+class Wildcard extends Subscription {
+  /** The entries of `latest` that the current snapshot has not confirmed. @type {Set<string>} */
+  #stale = new Set();
+  #hasOpened = false;
+
+  /** @param {ConstructorParameters<typeof Subscription>} parameters */
+  constructor(...parameters) {
+    super(...parameters);
+    this.addHandlers('synced', 'removed');
+  }
+
+  /** @param {string} name @param {Note} note */
+  hear(name, note) {
+    const { channel, cursor, truncated } = note;
+    if (!name) {
+      this.#stale.delete(channel);
+      // A snapshot repeats the values that have not changed.
+      if (cursor && this.latest.get(channel)?.lastEventId === cursor) return;
+      const event = messageEvent(note, cursor);
+      // Without snapshots, nothing would remove the entries of deleted channels.
+      if (cursor && this.since() === '-1') this.latest.set(channel, event);
+      this.dispatchEvent(event);
+    } else if (name === 'open' || name === 'gap') {
+      const isGap = this.#hasOpened;
+      this.#hasOpened = true;
+      this.#stale = new Set(this.latest.keys());
+      this.failures = 0;
+      markOpen(this, { evicted: 0 });
+      if (isGap) this.#fire('gap', { lost: null });
+    } else if (name === 'removed') {
+      this.#remove(channel);
+    } else if (name === 'synced') {
+      if (!truncated) for (const stale of this.#stale) this.#remove(stale);
+      this.#fire(name, { truncated });
+    }
+  }
+
+  /** @param {string} channel */
+  #remove(channel) {
+    this.#stale.delete(channel);
+    this.latest.delete(channel);
+    this.#fire('removed', { channel });
+  }
+
+  /** A listener may have closed the subscription. @param {string} type @param {Note} members */
+  #fire(type, members) {
+    if (this.readyState < 2) fire(this, type, members);
   }
 }
 
@@ -1206,7 +1267,7 @@ class Connection extends Emitter {
     const { subscriptions } = this.#session;
     if (this.readyState > 1) throw new Error(CLOSED);
     if (subscriptions.has(channel) || channel.includes(',')) throw new Error(`The channel ${channel} is invalid or already subscribed.`);
-    const subscription = new Subscription(this, channel, options, () => {
+    const subscription = new (channel.includes('*') ? Wildcard : Subscription)(this, channel, options, () => {
       subscriptions.delete(channel);
       this.#update();
     });
@@ -1327,7 +1388,7 @@ class Connection extends Emitter {
 
   /** @param {string} name @param {Note} note */
   #hear(name, note) {
-    const subscription = this.#routes.get(note.channel);
+    const subscription = this.#routes.get(note.match ?? note.channel);
     if (name === 'open') {
       this.#opened(/** @type {Multiplexer} */ (note));
     } else if (name === 'lost' || name === 'close') {

@@ -107,7 +107,8 @@ export function showChannels(root, params, signal) {
   const search = () => params.get('search') ?? '';
   const lists = [channelList(search, signal)];
   const form = filters(params, signal, () => lists.forEach((list) => list.restart()), { Search: searchInput('search', 'Part of a name or id') });
-  root.append(heading('Channels', 'Open a channel to see its messages, users and webhooks.'), form, html('div', { class: 'panel card' }, lists[0].element));
+  const watch = requiresToken() && html('a', { class: 'button small', href: address('wildcard') }, 'Watch a pattern');
+  root.append(heading('Channels', 'Open a channel to see its messages, users and webhooks.', watch), form, html('div', { class: 'panel card' }, lists[0].element));
   if (!requiresToken()) return;
 
   // The apps change only with a restart, so this is repeated only until it succeeds.

@@ -18,12 +18,14 @@ import { apiToken, isSignedOut, onSessionChange, requiresToken } from './session
 import { setUpSignIn, signOut } from './sign_in.js';
 import { showWebhooks } from './webhooks.js';
 import { heading } from './widgets.js';
+import { showWildcard } from './wildcard.js';
 
 /** `needsToken`: the server refuses the view's routes unless it has an API token. */
 const VIEWS = [
   { name: 'overview', title: 'Overview', show: showOverview },
   { name: 'channels', title: 'Channels', show: showChannels },
   { name: 'channel', title: 'Channel', show: showChannel, tab: 'channels' },
+  { name: 'wildcard', title: 'Watch a pattern', show: showWildcard, tab: 'channels', needsToken: true },
   { name: 'pusher-channel', title: 'Pusher channel', show: showPusherChannel, tab: 'channels', needsToken: true },
   { name: 'namespaces', title: 'Namespaces', show: showNamespaces, needsToken: true },
   { name: 'connections', title: 'Connections', show: showConnections, needsToken: true },

@@ -1,9 +1,9 @@
-// Shows the messages of a channel as they arrive, newest first.
+// Shows the messages of a channel or a wildcard as they arrive, newest first.
 
 import { describe, isPermanent, stream } from './api.js';
 import { html, update } from './dom.js';
 import { bytes, clock, counted } from './format.js';
-import { badge, card, code, notice } from './widgets.js';
+import { badge, card, channelLink, code, notice } from './widgets.js';
 
 /** Older messages are removed from the page. */
 const MESSAGES_MAX = 200;
@@ -17,6 +17,9 @@ const RECONNECT_MS = 2000;
  * A line of a JSON stream.
  * @typedef {object} Line
  * @property {string} [event] Absent from messages.
+ * @property {string} [channel]
+ * @property {string} [match] The pattern of a wildcard.
+ * @property {boolean} [truncated]
  * @property {string | null} [cursor]
  * @property {number} [time]
  * @property {string} [type]
@@ -28,12 +31,21 @@ const RECONNECT_MS = 2000;
  */
 
 /** @param {Line} line */
-function render({ event, lost, time, type, data = '', user, name, cursor, source }) {
-  if (event) return html('li', { class: 'gap' }, lost ? `${counted(lost, 'message')} missed` : 'Messages may have been missed');
+function describeEvent({ event, channel, lost }) {
+  if (event === 'removed') return [code(channel), ' was deleted or has expired'];
+  if (event === 'synced') return ['Some latest messages are missing, because there are more channels than maxSnapshot'];
+  return [lost ? `${counted(lost, 'message')} missed` : 'Messages may have been missed'];
+}
+
+/** @param {Line} line */
+function render(line) {
+  if (line.event) return html('li', { class: 'gap' }, ...describeEvent(line));
+  const { channel, match, time, type, data = '', user, name, cursor, source } = line;
   const size = type === 'binary' ? atob(data).length : new Blob([data]).size;
   const isLong = data.length > CHARACTERS_MAX;
-  const details = html('div', {}, html('time', {}, clock(time ?? Date.now())), source && code(source.channel), user && code(user), name && badge(name),
-    type === 'binary' && badge('binary, as Base64'), isLong && badge('truncated', 'warn'), html('span', { class: 'size' }, cursor && `${cursor} · `, bytes(size)));
+  const details = html('div', {}, html('time', {}, clock(time ?? Date.now())), match && channelLink(channel), source && code(source.channel),
+    user && code(user), name && badge(name), type === 'binary' && badge('binary, as Base64'), isLong && badge('truncated', 'warn'),
+    html('span', { class: 'size' }, cursor && `${cursor} · `, bytes(size)));
   return html('li', {}, details, html('pre', {}, isLong ? `${data.slice(0, CHARACTERS_MAX)}…` : data));
 }
 
@@ -41,6 +53,7 @@ function render({ event, lost, time, type, data = '', user, name, cursor, source
  * @param {AbortSignal} signal
  * @param {object} source
  * @param {string} source.resource The path of a JSON stream.
+ * @param {string} [source.pattern] A wildcard. Its stream has no cursor to resume from.
  * @param {string} [source.token] The channel's token.
  * @param {string} [source.since] Where to start, if the channel has a history.
  * @param {boolean} [source.isPaused] Whether to wait for the operator before subscribing.
@@ -48,7 +61,7 @@ function render({ event, lost, time, type, data = '', user, name, cursor, source
  * @param {(line: Line) => Line} [source.decode] Converts a message for display.
  * @param {(error: unknown) => void} [source.onRefused] Called when the server refuses the stream for good.
  */
-export function messageFeed(signal, { resource, token, since, isPaused = false, hint, decode = (line) => line, onRefused }) {
+export function messageFeed(signal, { resource, pattern, token, since, isPaused = false, hint, decode = (line) => line, onRefused }) {
   const list = html('ol', { class: 'messages', tabindex: '0', 'aria-label': 'Messages, newest first', hidden: true });
   const empty = html('p', { class: 'empty' }, 'No messages yet.');
   const [state, status] = [html('span', { role: 'status' }), notice()];
@@ -70,15 +83,15 @@ export function messageFeed(signal, { resource, token, since, isPaused = false, 
   /** @param {Line[]} lines */
   function receive(lines) {
     for (const line of lines) {
-      if (since !== undefined && line.cursor) since = line.cursor;
+      if (since !== undefined && line.cursor && !pattern) since = line.cursor;
       if (line.event === 'open') {
         update(state, badge('live', 'good'));
         status.show('');
-        // Without a history, nothing tells what was published since the previous stream ended.
-        if (hasOpened && since === undefined) pending.push({ event: 'gap' });
+        // Without a cursor, nothing tells what was published since the previous stream ended.
+        if (hasOpened && (since === undefined || pattern)) pending.push({ event: 'gap' });
         hasOpened = true;
       }
-      if (!line.event || line.event === 'gap' || (line.event === 'open' && line.lost)) pending.push(line);
+      if (!line.event || line.event === 'gap' || line.event === 'removed' || line.truncated || (line.event === 'open' && line.lost)) pending.push(line);
     }
     pending = pending.slice(-MESSAGES_MAX);
     if (pending.length) timer ||= setTimeout(redraw, REDRAW_MS);
@@ -99,7 +112,7 @@ export function messageFeed(signal, { resource, token, since, isPaused = false, 
     while (!own.aborted) {
       update(state, badge('connecting', 'warn'));
       try {
-        for await (const lines of stream(resource, { query: { since, token }, signal: own })) receive(lines);
+        for await (const lines of stream(resource, { query: { channels: pattern, since, token }, signal: own })) receive(lines);
       } catch (error) {
         if (own.aborted) return;
         status.show(describe(error));
