@@ -135,6 +135,25 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     await until(() => state(room, 'clients'), [0]);
   });
 
+  test('a wildcard starts with a snapshot, and gets another after a reconnect', async (t) => {
+    const [site, line] = [`${unique('device')}+`, await openLine(t)];
+    const [one, two] = [`${site}:1`, `${site}:2`];
+    for (const data of ['old', 'latest']) await relay.publish(one, data);
+    const events = new Relay(line.url, RELAY_TOKEN).follow(`${site}:*`, { since: '-1' });
+    const expect = async (...wanted) => assert.deepEqual((await take(events, wanted.length)).map(({ kind, channel, data }) => [kind, channel, data]), wanted);
+    await expect(['message', one, 'latest'], ['synced', null, '']);
+    await relay.publish(two, 'live');
+    await expect(['message', two, 'live']);
+    await relay.request('DELETE', `/channels/${one}`);
+    await expect(['removed', one, '']);
+    line.cut();
+    await relay.publish(two, 'missed');
+    line.isUp = true;
+    await expect(['gap', null, ''], ['message', two, 'missed'], ['synced', null, '']);
+    await events.return();
+    await assert.rejects(relay.follow('live:*').next(), { code: 'needs-wildcards' });
+  });
+
   test('without a history, a reconnect is a gap, and a deletion is an error', async (t) => {
     const [room, line] = [unique('live'), await openLine(t)];
     await relay.request('PUT', `/channels/${room}`, {});

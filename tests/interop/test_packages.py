@@ -39,6 +39,7 @@ NAMESPACES = {
     "room": {"pattern": "pub-sub", "history": True, "closable": True},
     "short": {"pattern": "pub-sub", "history": {"size": 2}},
     "live": {"pattern": "pub-sub"},
+    "device": {"pattern": "pub-sub", "history": {"size": 1}, "wildcards": True},
     "hall": {"pattern": "pub-sub", "history": True, "presence": True},
     "jobs": {"pattern": "work-queue", "queue": {"backoff": "10ms", "attempts": 2}},
 }
@@ -228,6 +229,32 @@ def test_without_a_history_a_reconnect_is_a_gap_and_a_deletion_is_an_error(relay
         with pytest.raises(RelayError) as raised:
             next(events)
         assert raised.value.status == 404
+
+
+def test_a_wildcard_starts_with_a_snapshot_and_gets_another_after_a_reconnect(relay, port):
+    site, line = unique("device") + "+", Line(port)
+    one, two = f"{site}:1", f"{site}:2"
+    relay.publish(one, "old")
+    relay.publish(one, "latest")
+    with Relay(url(line.port), API_TOKEN) as follower:
+        events = follower.follow(f"{site}:*", since="-1")
+
+        def expect(*wanted):
+            assert [(event.kind, event.channel, event.data) for _, event in zip(wanted, events)] == list(wanted)
+
+        expect(("message", one, "latest"), ("synced", None, ""))
+        relay.publish(two, "live")
+        expect(("message", two, "live"))
+        relay.request("DELETE", f"/channels/{one}")
+        expect(("removed", one, ""))
+        line.cut()
+        relay.publish(two, "missed")
+        line.is_up.set()
+        expect(("gap", None, ""), ("message", two, "missed"), ("synced", None, ""))
+        events.close()
+    with pytest.raises(RelayError) as raised:
+        next(relay.follow("live:*"))
+    assert raised.value.code == "needs-wildcards"
 
 
 @pytest.mark.filterwarnings("ignore:.*fork")

@@ -1,4 +1,4 @@
-// Follows a channel across lost connections, and keeps the occupancy of a feed current.
+// Follows a channel or a wildcard across lost connections, and keeps the occupancy of a feed current.
 import { createEvent, parseEvent } from './events.js';
 import { Backoff, RelayError, channelPath, sleep, temporary, warn } from './http.js';
 
@@ -17,6 +17,8 @@ const STREAM_CLOSED = 4410;
  * @returns {AsyncGenerator<Event, void>}
  */
 export async function* follow(http, channel, { since, stop, resync }) {
+  const isWildcard = channel.includes('*');
+  const path = isWildcard ? `/stream?channels=${encodeURIComponent(channel)}&` : `${channelPath(channel, 'stream')}?`;
   let backoff = new Backoff();
   /** @type {string | null} */
   let cursor = null;
@@ -24,19 +26,23 @@ export async function* follow(http, channel, { since, stop, resync }) {
   while (!stop?.aborted) {
     const query = new URLSearchParams({ since: cursor ?? since, heartbeat: HEARTBEAT });
     try {
-      for await (const line of http.stream(`${channelPath(channel, 'stream')}?${query}`, stop)) {
+      for await (const line of http.stream(path + query, stop)) {
         if (stop?.aborted) return;
         const frame = JSON.parse(line);
-        if ('cursor' in frame) cursor = frame.cursor;
+        if ('cursor' in frame && !isWildcard) cursor = frame.cursor;
         const isFirst = frame.event === 'open' && !hasOpened;
         let isGap = frame.event === 'gap' || frame.resume === 'gap';
         let { lost } = frame;
         if (!frame.event) {
           yield logged(channel, parseEvent(frame));
         } else if (frame.event === 'open') {
-          // Without a history, nobody knows what was published meanwhile.
+          // Without a cursor, nobody knows what was published meanwhile.
           if (hasOpened && cursor === null) [isGap, lost] = [true, null];
           [backoff, hasOpened] = [new Backoff(), true];
+        } else if (frame.event === 'synced') {
+          yield createEvent('synced', { truncated: frame.truncated });
+        } else if (frame.event === 'removed') {
+          yield createEvent('removed', { channel: frame.channel });
         } else if (frame.event === 'close' && frame.code === STREAM_CLOSED) {
           yield createEvent('closed', { cursor });
           return;

@@ -9,9 +9,11 @@ export interface Source {
 
 /** A message, or a notice from the server. */
 export interface Event {
-  /** Only a feed has kinds other than `message`, `gap` and `closed`. */
-  kind: 'message' | 'gap' | 'closed' | 'occupied' | 'vacated' | 'join' | 'leave' | 'resync';
-  /** Pass it as `since` to resume after this event. A channel without a history has none. */
+  /** Only a wildcard has `synced` and `removed`, and only a feed has the kinds after them. */
+  kind: 'message' | 'gap' | 'closed' | 'synced' | 'removed' | 'occupied' | 'vacated' | 'join' | 'leave' | 'resync';
+  /** On a wildcard, the channel of a message or of `removed`. */
+  channel: string | null;
+  /** Pass it as `since` to resume this channel after the event. A channel without a history has none. */
   cursor: string | null;
   data: string | Uint8Array;
   /** Unix time in milliseconds. */
@@ -23,6 +25,8 @@ export interface Event {
   lost: number | null;
   /** The presence info of a user who joins. */
   info: any;
+  /** Whether the snapshot that `synced` completes has left out channels. */
+  truncated: boolean;
   /** Parses `data` as JSON. */
   json(): any;
 }
@@ -63,7 +67,7 @@ export interface PublishOptions {
 }
 
 export interface FollowOptions {
-  /** A cursor, or a position such as `all`, `now` or `-50`. */
+  /** A cursor, or a position such as `all`, `now` or `-50`. A wildcard takes `now` or `-1`. */
   since?: string;
   /** Ends the iteration. */
   stop?: AbortSignal;
@@ -86,7 +90,7 @@ export class Relay {
   publish(channel: string, data: {} | null, options?: PublishOptions): Promise<Receipt>;
   /** Tells the subscribers of a closable channel that no message follows. */
   closeStream(channel: string): Promise<void>;
-  /** Yields the events of a channel, by default from `now`. After a lost connection, it resumes from the last one. */
+  /** Yields the events of a channel or a wildcard, by default from `now`. After a lost connection, it resumes or reports a gap. */
   follow(channel: string, options?: FollowOptions): AsyncGenerator<Event, void>;
   /** Creates a feed unless it exists. It is a durable history, unless further channel settings say otherwise. */
   createFeed(name: string, channels: string[], options?: { events?: ('message' | 'occupancy' | 'presence')[]; [setting: string]: unknown }): Promise<void>;

@@ -106,7 +106,7 @@ class Relay:
     request = _blocking(AsyncRelay.request)
 
     def follow(self, channel: str, *, since: str = "now") -> Generator[Event, None, None]:
-        """Yields the events of a channel. After a lost connection, it resumes from the last one."""
+        """Yields the events of a channel or a wildcard. After a lost connection, it resumes or reports a gap."""
         return _iterate(self._client().follow(channel, since=since))
 
     def follow_feed(self, name: str, *, since: str = "all") -> Feed:

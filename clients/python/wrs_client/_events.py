@@ -26,9 +26,11 @@ class Event:
     """A message, or a notice from the server."""
 
     kind: str
-    """`message`, `gap` or `closed`. A feed also has `occupied`, `vacated`, `join`, `leave` and `resync`."""
+    """`message`, `gap` or `closed`. A wildcard also has `synced` and `removed`, and a feed `occupied`, `vacated`, `join`, `leave` and `resync`."""
+    channel: str | None = None
+    """On a wildcard, the channel of a message or of `removed`."""
     cursor: str | None = None
-    """Pass it as `since` to resume after this event. A channel without a history has none."""
+    """Pass it as `since` to resume this channel after the event. A channel without a history has none."""
     data: str | bytes = ""
     time: int | None = None
     """Unix time in milliseconds."""
@@ -39,6 +41,8 @@ class Event:
     """The number of messages in a gap, if it is known."""
     info: Any = None
     """The presence info of a user who joins."""
+    truncated: bool = False
+    """Whether the snapshot that `synced` completes has left out channels."""
 
     def json(self) -> Any:
         """Parses `data` as JSON."""
@@ -64,7 +68,7 @@ def parse_task(message: dict[str, Any]) -> Task:
 
 
 def _fields(message: dict[str, Any]) -> dict[str, Any]:
-    fields = {key: message.get(key) for key in ("cursor", "time", "user", "name")}
+    fields = {key: message.get(key) for key in ("channel", "cursor", "time", "user", "name")}
     fields["kind"] = "message"
     fields["data"] = base64.b64decode(message["data"]) if message["type"] == "binary" else message["data"]
     if source := message.get("source"):

@@ -1,4 +1,4 @@
-"""Follows a channel across lost connections, and keeps the occupancy of a feed current."""
+"""Follows a channel or a wildcard across lost connections, and keeps the occupancy of a feed current."""
 
 import asyncio
 import contextlib
@@ -18,17 +18,19 @@ STREAM_CLOSED = 4410
 
 async def follow(http: Http, channel: str, since: str, *, resync: bool = False) -> AsyncGenerator[Event, None]:
     """With `resync`, adds such an event at the start and after every gap in the channel itself."""
+    is_wildcard = "*" in channel
+    path = f"/stream?{urlencode({'channels': channel})}&" if is_wildcard else f"{channel_path(channel, 'stream')}?"
     backoff = Backoff()
     cursor: str | None = None
     has_opened = False
     while True:
         query = urlencode({"since": cursor or since, "heartbeat": HEARTBEAT})
         try:
-            async with http.stream(f"{channel_path(channel, 'stream')}?{query}") as lines:
+            async with http.stream(path + query) as lines:
                 async for line in lines:
                     frame = json.loads(line)
                     notice = frame.get("event")
-                    cursor = frame.get("cursor", cursor)
+                    cursor = None if is_wildcard else frame.get("cursor", cursor)
                     is_first = notice == "open" and not has_opened
                     is_gap = notice == "gap" or frame.get("resume") == "gap"
                     lost = frame.get("lost")
@@ -36,9 +38,13 @@ async def follow(http: Http, channel: str, since: str, *, resync: bool = False) 
                         yield _logged(channel, parse_event(frame))
                     elif notice == "open":
                         if has_opened and cursor is None:
-                            # Without a history, nobody knows what was published meanwhile.
+                            # Without a cursor, nobody knows what was published meanwhile.
                             is_gap, lost = True, None
                         backoff, has_opened = Backoff(), True
+                    elif notice == "synced":
+                        yield Event(kind="synced", truncated=frame["truncated"])
+                    elif notice == "removed":
+                        yield Event(kind="removed", channel=frame["channel"])
                     elif notice == "close" and frame["code"] == STREAM_CLOSED:
                         yield Event(kind="closed", cursor=cursor)
                         return

@@ -74,7 +74,7 @@ class AsyncRelay:
         await self._http.request("POST", channel_path(channel, "close"))
 
     def follow(self, channel: str, *, since: str = "now") -> AsyncGenerator[Event, None]:
-        """Yields the events of a channel. After a lost connection, it resumes from the last one."""
+        """Yields the events of a channel or a wildcard. After a lost connection, it resumes or reports a gap."""
         return follow(self._http, channel, since)
 
     async def create_feed(self, /, name: str, channels: Sequence[str], *, events: Sequence[str] = ("message",), **settings: Any) -> None:
