@@ -22,6 +22,7 @@ const FROM_INPUT: &str = "-";
 /// How long a channel outlives a command that could not delete it, in ms.
 const FORGOTTEN_AFTER_MS: u32 = 600_000;
 const NOT_A_CHANNEL: &str = "CHANNEL must be a channel id such as D679-05F5, or a name such as room:42";
+const NOT_FOR_WILDCARDS: &str = "CHANNEL is a wildcard, which only the command sub accepts";
 
 /// A channel and what opens it.
 #[derive(Clone, PartialEq, Eq)]
@@ -67,13 +68,25 @@ impl Channel {
         input: &mut Input,
         config: &Config,
     ) -> Result<(Node, Channel), Failure> {
+        let (node, channel) = Channel::take_or_wildcard(follows, arguments, input, config).await?;
+        if channel.is_wildcard() { Err(Failure::usage(NOT_FOR_WILDCARDS)) } else { Ok((node, channel)) }
+    }
+
+    /// Like [`Channel::take_before`], and also accepts a pattern such as `device:*`.
+    pub async fn take_or_wildcard(
+        follows: Follows,
+        arguments: &mut Arguments,
+        input: &mut Input,
+        config: &Config,
+    ) -> Result<(Node, Channel), Failure> {
         let given = Given::take(follows, arguments, input).await?;
         let Named { id, token, options, .. } = &given.named;
         let channel = Channel::new(id, token.as_deref()).map_err(|failure| {
             given.blame(failure, "the first line of standard input must be a channel id and its token")
         })?;
         let node = Node::holding(&given.named, arguments, config)?;
-        if follows == Follows::Messages && given.is_token_guessed && !channel.token.is_empty() {
+        if follows == Follows::Messages && given.is_token_guessed && !channel.token.is_empty() && !channel.is_wildcard()
+        {
             node.confirm_token(&channel, config).await?;
         }
         Ok((node, Channel { options: options.clone(), ..channel }))
@@ -87,9 +100,17 @@ impl Channel {
     ) -> Result<(Node, String), Failure> {
         let given = Given::take(Follows::Nothing, arguments, input).await?;
         let id = text::value(&given.named.id);
+        if is_wildcard(id) {
+            return Err(Failure::usage(NOT_FOR_WILDCARDS));
+        }
         check_id(id)
             .map_err(|failure| given.blame(failure, "the first line of standard input is not a valid channel"))?;
         Ok((Node::holding(&given.named, arguments, config)?, id.to_owned()))
+    }
+
+    /// Whether this is a pattern that stands for many channels.
+    pub fn is_wildcard(&self) -> bool {
+        is_wildcard(&self.id)
     }
 
     fn new(id: &str, token: Option<&str>) -> Result<Channel, Failure> {
@@ -97,7 +118,7 @@ impl Channel {
         check_id(id)?;
         match token.map(text::value) {
             // The API token or an anonymous rule may allow it.
-            None | Some("") if is_name(id) => {
+            None | Some("") if is_name_or_wildcard(id) => {
                 Ok(Channel { id: id.to_owned(), token: String::new(), options: Vec::new() })
             }
             Some(token) if !token.is_empty() && is_field_value(token) => {
@@ -145,10 +166,10 @@ impl Given {
             Follows::Messages => !arguments.is_at_dashes(),
         };
         let is_token_guessed = named.token.is_none()
-            && is_name(&named.id)
+            && is_name_or_wildcard(&named.id)
             && may_be_token
             && arguments.peek().is_some_and(looks_like_token);
-        if is_token_guessed || named.token.is_none() && !is_name(&named.id) {
+        if is_token_guessed || named.token.is_none() && !is_name_or_wildcard(&named.id) {
             named.token = match arguments.next() {
                 Some(token) => Some(token_in(token)?),
                 None => None,
@@ -197,6 +218,14 @@ pub fn is_name(text: &str) -> bool {
     text.contains(':') && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":_-.@|=+~".contains(&byte))
 }
 
+fn is_name_or_wildcard(text: &str) -> bool {
+    is_name(&text.replace('*', "_"))
+}
+
+fn is_wildcard(text: &str) -> bool {
+    text.contains('*') && is_name_or_wildcard(text)
+}
+
 /// Whether the argument after a name is its optional TOKEN, and not a message. In doubt it is, so that no secret is published.
 fn looks_like_token(argument: &str) -> bool {
     let text = text::value(argument);
@@ -207,7 +236,8 @@ fn looks_like_token(argument: &str) -> bool {
 }
 
 fn check_id(id: &str) -> Result<(), Failure> {
-    match is_name(id) || !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    match is_name_or_wildcard(id)
+        || !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     {
         true => Ok(()),
         false => Err(Failure::usage(NOT_A_CHANNEL)),

@@ -1,7 +1,7 @@
 //! Messages of a channel over plain HTTP: an answer without an end, in which each line is one message (`GET …/stream`).
 //!
 //! It needs no WebSocket, and each message says where it stands in the channel's history. So a reader that loses its connection asks
-//! for what came after its last message, and gets each message once.
+//! for what came after its last message, and gets each message once. A wildcard has no such position, and starts over instead.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -25,11 +25,15 @@ const GOES_ON_AFTER: [u16; 5] = [1001, 1008, 1011, 1012, 1013];
 /// Statuses with which a node takes nobody now, but may later.
 const GOES_ON_AFTER_STATUS: [u16; 5] = [429, 500, 502, 503, 504];
 
+const WILDCARD_GAP: &str = "gap: messages may be missing";
+
 /// A line of the answer: a message, or a note that has an `event`.
 #[derive(Deserialize)]
 pub struct Line<'a> {
     #[serde(borrow, default)]
     event: Option<Cow<'a, str>>,
+    #[serde(borrow, default)]
+    channel: Option<Cow<'a, str>>,
     /// The place behind the message.
     #[serde(borrow, default)]
     pub cursor: Option<Cow<'a, str>>,
@@ -45,6 +49,8 @@ pub struct Line<'a> {
     evicted: Option<u64>,
     #[serde(default)]
     code: Option<u16>,
+    #[serde(default)]
+    truncated: bool,
 }
 
 impl Line<'_> {
@@ -72,6 +78,17 @@ pub fn tell_gap(lost: Option<u64>) {
 /// Reports that a reader of the whole history does not get its start.
 pub fn tell_evicted(evicted: u64) {
     remark(&format!("older messages that were already evicted: {evicted}"));
+}
+
+fn report_wildcard_event(line: &Line<'_>) {
+    match (line.event.as_deref(), line.channel.as_deref()) {
+        (Some("gap"), _) => remark(WILDCARD_GAP),
+        (Some("removed"), Some(channel)) => remark(&format!("removed: {channel}")),
+        (Some("synced"), _) if line.truncated => {
+            remark("warning: some latest messages are missing. Use a narrower pattern, or raise maxSnapshot.");
+        }
+        _ => {}
+    }
 }
 
 /// Why there is no answer to read.
@@ -111,7 +128,7 @@ impl<'a> Follower<'a> {
 
     /// Where reading can go on, if anywhere.
     pub fn cursor(&self) -> Option<&str> {
-        self.since.as_deref()
+        self.since.as_deref().filter(|_| !self.channel.is_wildcard())
     }
 
     /// The next line; silence ends the connection, since a node gives signs of life.
@@ -132,6 +149,14 @@ impl<'a> Follower<'a> {
             let broken = || End::Broken("received an invalid message".to_owned());
             let text = String::from_utf8(line).map_err(|_| broken())?;
             let line: Line<'_> = serde_json::from_str(&text).map_err(|_| broken())?;
+            if self.channel.is_wildcard() && line.event.as_deref() != Some("close") {
+                if line.event.is_some() {
+                    report_wildcard_event(&line);
+                    continue;
+                }
+                let (message, channel) = (line.message().ok_or_else(broken)?, line.channel.map(Cow::into_owned));
+                return Ok(Told { message, whole: Some(text), channel });
+            }
             if let (Some(since), Some(cursor)) = (&mut self.since, &line.cursor) {
                 cursor.as_ref().clone_into(since);
             }
@@ -141,7 +166,7 @@ impl<'a> Follower<'a> {
             match line.event.as_deref() {
                 None => {
                     let message = line.message().ok_or_else(broken)?;
-                    return Ok(Told { message, whole: self.since.is_some().then_some(text) });
+                    return Ok(Told { message, whole: self.since.is_some().then_some(text), channel: None });
                 }
                 Some("open") if self.since.is_some() => {
                     if line.cursor.is_none() {
@@ -201,6 +226,9 @@ impl Incoming for Follower<'_> {
             }
             remark(&format!("{end}; reconnecting"));
             self.again().await?;
+            if self.channel.is_wildcard() {
+                remark(WILDCARD_GAP);
+            }
         }
     }
 }
@@ -208,7 +236,10 @@ impl Incoming for Follower<'_> {
 async fn open(node: &Node, channel: &Channel, since: Option<&str>) -> Result<Opened, Refusal> {
     let since = since.filter(|since| !since.is_empty()).map(|since| format!("since={since}"));
     let query = since.into_iter().chain(channel.options.iter().cloned()).collect::<Vec<_>>().join("&");
-    let path = format!("/channels/{}/stream?{query}", channel.id);
+    let path = match channel.is_wildcard() {
+        true => format!("/stream?channels={}&{query}", channel.id),
+        false => format!("/channels/{}/stream?{query}", channel.id),
+    };
     let call = Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None };
     let head = within(ANSWER_TIMEOUT, &format!("the request to {node}"), node.begin(call)).await;
     let opened = head.map_err(Refusal::Later)?;

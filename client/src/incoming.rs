@@ -15,6 +15,7 @@ use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::grammar::{Flag, flag};
 use crate::limits::PRINTING_LOOK_INTERVAL;
+use crate::note::printable;
 use crate::socket::{End, Received, receive};
 use crate::stdio::Output;
 
@@ -59,6 +60,9 @@ impl Form {
         if let (Some(whole), Form::Json) = (&told.whole, self) {
             return output.foreign_line(whole).await;
         }
+        if let Some(channel) = told.channel.as_deref().filter(|_| self != Form::Raw) {
+            output.put(format!("{} ", printable(channel)).as_bytes()).await?;
+        }
         match (&told.message, self) {
             (Received::Text(text), Form::Json) => {
                 output.line(json!({"type": "text", "data": text.as_str()}).to_string().as_bytes()).await
@@ -91,11 +95,13 @@ pub struct Told {
     pub message: Received,
     /// With its cursor and its time.
     pub whole: Option<String>,
+    /// The message's own channel, if the subscription is a wildcard.
+    pub channel: Option<String>,
 }
 
 impl<S: Stream<Item = Result<Message, Error>> + Unpin> Incoming for S {
     async fn next(&mut self) -> Result<Told, End> {
-        Ok(Told { message: receive(self).await?, whole: None })
+        Ok(Told { message: receive(self).await?, whole: None, channel: None })
     }
 }
 

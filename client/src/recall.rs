@@ -68,7 +68,8 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let mut output = Output::new();
     while let Some(whole) = newest_first.pop() {
         let message = serde_json::from_str::<Line<'_>>(&whole).ok().and_then(|line| line.message());
-        form.put(&mut output, &Told { message: message.ok_or_else(no_messages)?, whole: Some(whole) }).await?;
+        form.put(&mut output, &Told { message: message.ok_or_else(no_messages)?, whole: Some(whole), channel: None })
+            .await?;
     }
     output.flush().await
 }

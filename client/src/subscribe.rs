@@ -7,7 +7,7 @@ use wrs_core::unstable::cursor::Since;
 use wrs_core::unstable::text;
 
 use crate::arguments::Arguments;
-use crate::channel::Channel;
+use crate::channel::{Channel, Follows};
 use crate::failure::Failure;
 use crate::follow::Follower;
 use crate::grammar::{Flag, Grammar, flag};
@@ -26,7 +26,8 @@ pub const GRAMMAR: Grammar = Grammar {
     about: "Subscribes to a channel and prints each message on its own line. Runs until Ctrl-C or the end of a \
             closed stream (exit code 0), or until the node closes the connection (exit code 1). With --since, starts from the \
             channel's history, resumes after a lost connection and reports missing messages on standard error; \
-            --json then includes each message's cursor and timestamp. Alias: subscribe.",
+            --json then includes each message's cursor and timestamp. CHANNEL can be a wildcard such as 'device:*'. Each \
+            line then starts with the message's channel, and --since -1 starts with the latest message of each. Alias: subscribe.",
     flags: &[SINCE, incoming::COUNT, incoming::BINARY, incoming::JSON],
     positionals: 1..=2,
     ..Grammar::PLAIN
@@ -57,10 +58,12 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
     let form = Form::of(&arguments)?;
     let count = arguments.number("--count", 1..=u64::MAX)?;
     let since = since(&arguments)?;
-    let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
+    let (node, channel) =
+        Channel::take_or_wildcard(Follows::Nothing, &mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
+    let needs_stream = since.is_some() || channel.is_wildcard();
     // Its WebSocket would lease a task and use up one of its attempts.
-    if since.is_none() && interrupt.unless(async { Ok(node.is_work_queue(&channel).await) }).await? == Some(true) {
+    if !needs_stream && interrupt.unless(async { Ok(node.is_work_queue(&channel).await) }).await? == Some(true) {
         return Err(Failure::refused(format!(
             "{} is a work queue; process its tasks with the command work",
             channel.id
@@ -71,9 +74,9 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
             remark(&format!("connected to {}. Press Ctrl-C to exit.", channel.id));
         }
     };
-    let joined = match since {
-        Some(_) => None,
-        None => match interrupt.unless(node.join(&channel, Part::Whole)).await {
+    let joined = match needs_stream {
+        true => None,
+        false => match interrupt.unless(node.join(&channel, Part::Whole)).await {
             Ok(socket) => Some(socket),
             Err(Failure::Barred(_)) => None,
             Err(failure) => return Err(failure),

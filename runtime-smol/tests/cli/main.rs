@@ -12,6 +12,7 @@ mod names;
 mod queues;
 mod shell;
 mod warnings;
+mod wildcards;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
