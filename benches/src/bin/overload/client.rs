@@ -62,6 +62,13 @@ impl Client {
         Ok(Client(BufReader::new(stream)))
     }
 
+    /// Continues on a stream that has sent its WebSocket handshake.
+    pub fn upgraded(stream: TcpStream) -> io::Result<Self> {
+        let mut client = Client(BufReader::new(stream));
+        client.response()?;
+        Ok(client)
+    }
+
     pub fn websocket(address: SocketAddr, path: &str) -> io::Result<Self> {
         let mut client = Client::connect(address)?;
         client.write(&upgrade(path))?;

@@ -40,6 +40,11 @@ const SINGLE: &[(&str, Load)] = &[
     ("memory-history-presence", |setup| memory::own_channels(setup, r#""history":true,"presence":true,"#)),
     ("memory-latest-values", memory::latest_values),
     ("join-pusher", pusher::join),
+    ("wildcard-fanout-single", |setup| crate::wildcards::fanout(setup, 1, false)),
+    ("wildcard-fanout-burst", |setup| crate::wildcards::fanout(setup, 100, false)),
+    ("wildcard-fanout-history", |setup| crate::wildcards::fanout(setup, 100, true)),
+    ("wildcard-snapshot", crate::wildcards::snapshot),
+    ("wildcard-slow", crate::wildcards::slow),
 ];
 
 /// Returns every load with its name.

@@ -20,6 +20,8 @@ mod loads;
 #[cfg(target_os = "linux")]
 mod memory;
 #[cfg(target_os = "linux")]
+mod nats;
+#[cfg(target_os = "linux")]
 mod probe;
 #[cfg(target_os = "linux")]
 mod pusher;
@@ -29,6 +31,8 @@ mod storms;
 mod transport;
 #[cfg(target_os = "linux")]
 mod users;
+#[cfg(target_os = "linux")]
+mod wildcards;
 
 use std::process::ExitCode;
 
