@@ -33,6 +33,7 @@ const SINGLE: &[(&str, Load)] = &[
     ("membership", membership),
     ("users-reconnect", users::reconnect),
     ("users-ban", users::ban),
+    ("users-states", crate::states::update_all),
     ("expiry-one-node", |setup| storms::expiry(setup, 1)),
     ("expiry-three-nodes", |setup| storms::expiry(setup, 3)),
     ("memory-named", |setup| memory::own_channels(setup, "")),

@@ -26,6 +26,8 @@ mod probe;
 #[cfg(target_os = "linux")]
 mod pusher;
 #[cfg(target_os = "linux")]
+mod states;
+#[cfg(target_os = "linux")]
 mod storms;
 #[cfg(target_os = "linux")]
 mod transport;
