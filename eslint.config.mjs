@@ -1,6 +1,6 @@
 // The rules for all JavaScript of this repository: the client that nodes serve, and the tests in a browser.
 const EVERYWHERE = ['AbortController', 'AbortSignal', 'Blob', 'Event', 'EventTarget', 'Headers', 'MessageEvent', 'TextDecoder', 'TextDecoderStream',
-  'URL', 'URLSearchParams', 'WebSocket', 'atob', 'btoa', 'clearInterval', 'clearTimeout', 'console', 'crypto', 'fetch', 'setInterval', 'setTimeout'];
+  'TextEncoder', 'URL', 'URLSearchParams', 'WebSocket', 'atob', 'btoa', 'clearInterval', 'clearTimeout', 'console', 'crypto', 'fetch', 'setInterval', 'setTimeout'];
 const IN_PAGES = ['EventSource', 'dispatchEvent', 'document', 'getComputedStyle', 'history', 'innerHeight', 'localStorage', 'location', 'navigator',
   'performance', 'sessionStorage', 'window'];
 const IN_CONSOLE = ['Element', 'HTMLElement', 'addEventListener', 'scrollTo'];

@@ -44,4 +44,9 @@ room.users.clear();
 room.publish(undefined);
 // @ts-expect-error: a token is a string.
 connect('http://a', { token: async () => 1 });
+const board = relay.subscribe<unknown, { x: number }>('board:1', { state: { x: 0 } });
+board.onstate = ({ user, member, state }) => console.log(user.length, member === board.member, state?.x, board.states.get(member)?.state.x);
+board.setState(null);
+// @ts-expect-error: a state has the subscription's type.
+board.setState({ y: 1 });
 relay.close();

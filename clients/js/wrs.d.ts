@@ -122,6 +122,8 @@ export interface SubscribeOptions {
   token?: string;
   /** Set this to `false` to skip the messages that this connection publishes to the channel. */
   echo?: boolean;
+  /** This connection's first presence state, as for `setState`. */
+  state?: unknown;
 }
 
 export interface PublishOptions {
@@ -188,6 +190,17 @@ export interface LeaveEvent extends Event {
   readonly user: string;
 }
 
+export interface MemberState<State> {
+  readonly user: string;
+  readonly state: State;
+}
+
+/** `state` is `null` if the member has none any more. */
+export interface StateEvent<State> extends Event, MemberState<State | null> {
+  /** Identifies one connection of the user. */
+  readonly member: string;
+}
+
 export interface RetryEvent extends Event {
   /** What went wrong. */
   readonly message: string;
@@ -201,7 +214,7 @@ export interface ClosedEvent extends Event {
   readonly reason: string;
 }
 
-export interface SubscriptionEvents<Info> {
+export interface SubscriptionEvents<Info, State = unknown> {
   /** The subscription has started or resumed. */
   open: OpenEvent;
   message: MessageOfSubscription;
@@ -216,7 +229,9 @@ export interface SubscriptionEvents<Info> {
   /** A user has come online, or the user's `info` has changed. */
   join: JoinEvent<Info>;
   leave: LeaveEvent;
-  /** The server cannot serve the subscription at the moment. The client retries. */
+  /** `states` has changed. */
+  state: StateEvent<State>;
+  /** The server cannot serve the subscription at the moment, and the client retries. Or the state could not be set. */
   error: RetryEvent;
   /** The subscription has ended permanently. */
   close: ClosedEvent;
@@ -245,7 +260,8 @@ export interface EventsOf<Events> extends EventTarget {
 }
 
 /** `Info` is the type of the `info` claim in the users' tokens. */
-export interface Subscription<Info = unknown> extends EventsOf<SubscriptionEvents<Info>>, Handlers<SubscriptionEvents<Info>> {
+export interface Subscription<Info = unknown, State = unknown>
+  extends EventsOf<SubscriptionEvents<Info, State>>, Handlers<SubscriptionEvents<Info, State>> {
   /** The name, id or pattern that was passed to `subscribe`. */
   readonly channel: string;
   /** The cursor to resume from. `null` on a channel without a history, and before the first `open` unless `since` is a cursor. */
@@ -256,7 +272,16 @@ export interface Subscription<Info = unknown> extends EventsOf<SubscriptionEvent
   readonly evicted: number;
   /** The users who are online, and their `info`. Empty on a channel without presence. */
   readonly users: ReadonlyMap<string, Info | null>;
+  /** The presence states by member, including this connection's own. Clients set them, so check a value before you use it. */
+  readonly states: ReadonlyMap<string, MemberState<State>>;
+  /** This connection's key in `states`. It changes with every reconnect, and is `null` on a channel without presence state. */
+  readonly member: string | null;
 
+  /**
+   * Sets this connection's presence state, or clears it with `null`. The client sends the newest value, and sends it again after a
+   * reconnect. A refusal fires `error`. Throws a `RangeError` if the value has more than 1 KiB of JSON.
+   */
+  setState(state: State | null): void;
   /** Publishes to this channel, like `Connection.publish`. */
   publish(data: Payload, options?: PublishOptions): Promise<Receipt>;
   /** Unsubscribes. No event follows the `close` event. */
@@ -273,7 +298,7 @@ export interface Connection extends EventsOf<ConnectionEvents>, Handlers<Connect
    * Subscribes to a channel by name or id, or to all that match a wildcard such as `device:*`. Throws if the connection is closed or
    * already has this subscription.
    */
-  subscribe<Info = unknown>(channel: string, options?: SubscribeOptions): Subscription<Info>;
+  subscribe<Info = unknown, State = unknown>(channel: string, options?: SubscribeOptions): Subscription<Info, State>;
   /**
    * Publishes a message, after the earlier messages for the same channel but without waiting for their receipts. Waits for a connection,
    * and retries while that is safe, for up to four minutes.

@@ -56,6 +56,8 @@ const IN_FLIGHT_MAX = 64;
 const SKIPPED = 424;
 // The server accepts this many channels on one event stream.
 const STREAM_CHANNELS_MAX = 32;
+// The server's limit for a presence state, in bytes of JSON.
+const STATE_SIZE_MAX = 1024;
 // Statuses that a retry cannot fix. Others may be temporary or come from a proxy.
 const FINAL = [400, 401, 403, 404, 410];
 // The close code after the last message of a closed stream.
@@ -789,7 +791,7 @@ export const join = (urls, options = {}) => new Channel(urls, options);
  */
 /**
  * @typedef {object} Multiplexer An open transport of a connection. It is the payload of the transport's `open` event.
- * @property {(operation: Note, respond: (result: Note) => void) => void} send Over HTTP, only `token` is available.
+ * @property {(operation: Note, respond: (result: Note) => void) => void} send Over HTTP, only `token` and `state` are available.
  * @property {(operations: Note[]) => Promise<Note>[]} publish Sends `publish` operations in order, and returns their results.
  * @property {Set<Subscription>} requested The subscriptions that the server has been asked for.
  * @property {Note[]} [channels] Only on an event stream: the result for each of `requested`.
@@ -882,10 +884,11 @@ const sharedEvents = withToken(async (place, session, tell, signal) => {
   /** Opens the transport. Without `client` there is no stream, and nothing to refresh. @param {Note} note */
   const open = (note) => {
     /** @type {Multiplexer['send']} */
-    const send = ({ token }, respond) => {
+    const send = ({ op, token = session.token, channel, state }, respond) => {
       if (!note.client) return respond({});
+      const body = channel && JSON.stringify({ channel, state });
       // A refresh must not wait behind publishes for one of the browser's six connections.
-      ask({ token }, address(place, `connections/${note.client}/token`), { method: 'PUT', priority: 'high', signal: receiptTimeout(0) })
+      ask({ token }, address(place, `connections/${note.client}/${op}`), { method: 'PUT', body, priority: 'high', signal: receiptTimeout(0) })
         .then(() => respond({}), respond);
     };
     /** @type {Multiplexer['publish']} */
@@ -945,10 +948,16 @@ class Subscription extends Emitter {
   #since;
   #connection;
   #onClosed;
+  /** The presence states of the channel's connections, by member. @type {Map<string, { user: string, state: any }>} */
+  states = new Map();
+  /** @type {string | null} */
+  member = null;
+  /** The value of the last `setState`. @type {unknown} */
+  ownState;
 
   /** @param {Connection} connection @param {string} channel @param {SubscribeOptions} options @param {() => void} onClosed */
-  constructor(connection, channel, { since, token, echo }, onClosed) {
-    super('message', 'gap', 'presence', 'join', 'leave');
+  constructor(connection, channel, { since, token, echo, state }, onClosed) {
+    super('message', 'gap', 'presence', 'join', 'leave', 'state');
     this.channel = channel;
     this.token = cleanToken(token) ?? undefined;
     this.echo = echo !== false;
@@ -956,6 +965,7 @@ class Subscription extends Emitter {
     this.#since = String(since || 'now');
     this.#connection = connection;
     this.#onClosed = onClosed;
+    if (state !== undefined) this.setState(state);
   }
 
   /** Where the next `subscribe` operation starts. */
@@ -966,6 +976,21 @@ class Subscription extends Emitter {
   /** @param {unknown} data @param {PublishOptions} [options] */
   publish(data, options) {
     return this.#connection.publish(this.channel, data, { token: this.token, ...options });
+  }
+
+  /** @param {unknown} state */
+  setState(state) {
+    const text = JSON.stringify(state ?? null);
+    if (new TextEncoder().encode(text).length > STATE_SIZE_MAX) throw new RangeError(`A state has at most ${STATE_SIZE_MAX} bytes of JSON.`);
+    this.ownState = JSON.parse(text);
+    this.#connection.sendState(this);
+  }
+
+  /** @param {Note} note */
+  #applyState({ user, member, state }) {
+    if (state !== null) this.states.set(member, { user, state });
+    else if (!this.states.delete(member)) return;
+    if (this.readyState < 2) fire(this, 'state', { user, member, state });
   }
 
   close(code = 1000, reason = '') {
@@ -1019,6 +1044,7 @@ class Subscription extends Emitter {
       this.cursor = next ?? null;
       this.failures = 0;
       this.#incoming = new Map();
+      this.member = note.member ?? null;
       this.evicted ||= note.evicted ?? 0;
       // Without a history, what was published before this point cannot arrive any more.
       for (const own of this.#own) if (!next && own.message?.result && !isFailure(own.message.result)) this.#own.delete(own);
@@ -1031,7 +1057,11 @@ class Subscription extends Emitter {
       for (const { user, info } of note.users) this.#incoming.set(user, info);
       if (note.more) return;
       [this.users, this.#incoming] = [this.#incoming, new Map()];
-      fire(this, name);
+      // The current states follow the list.
+      for (const [member, { user }] of this.states) this.#applyState({ user, member, state: null });
+      if (this.readyState < 2) fire(this, name);
+    } else if (name === 'state') {
+      this.#applyState(note);
     } else if (name === 'join' || name === 'leave') {
       if (name === 'join') this.users.set(user, info);
       else this.users.delete(user);
@@ -1233,6 +1263,8 @@ class Connection extends Emitter {
   #unsentSize = 0;
   /** @type {Promise<boolean> | null} */
   #login = null;
+  /** The subscriptions with a state update in flight on the transport, and whether another must follow. @type {Map<Subscription, boolean>} */
+  #stateUpdates = new Map();
 
   /** @param {string | URL | (string | URL)[]} urls @param {ConnectOptions} options */
   constructor(urls, { token }) {
@@ -1323,6 +1355,31 @@ class Connection extends Emitter {
     this.#link.end();
   }
 
+  /**
+   * Sends a subscription's state. HTTP requests can overtake each other, so one update is in flight at a time, and the newest follows it.
+   * @param {Subscription} subscription
+   */
+  async sendState(subscription) {
+    const [line, updates] = [this.#line, this.#stateUpdates];
+    const isOpen = () => line === this.#line && subscription.readyState === 1;
+    if (!line || subscription.ownState === undefined) return;
+    const isRunning = updates.has(subscription);
+    updates.set(subscription, true);
+    if (isRunning) return;
+    for (let failures = 0; updates.get(subscription) && isOpen();) {
+      updates.set(subscription, false);
+      /** @type {Note} */
+      const result = await new Promise((respond) => line.send({ op: 'state', channel: subscription.channel, state: subscription.ownState }, respond));
+      if (!isFailure(result) || !isOpen()) continue;
+      const { status = 0, code, message = code } = result;
+      fire(subscription, 'error', { message, code: status });
+      if (isRefusal(status)) continue;
+      updates.set(subscription, true);
+      await this.#link.pause(failures++);
+    }
+    updates.delete(subscription);
+  }
+
   /** @param {string} channel */
   #outbox(channel) {
     const outbox = this.#outboxes.get(channel) ?? new Outbox({
@@ -1349,7 +1406,10 @@ class Connection extends Emitter {
     }
     /** @type {Note} */
     const result = await new Promise((respond) => line.send({ op: 'token', token }, respond));
-    if (!isFailure(result)) [line.token, this.user] = [token, result.user ?? this.user];
+    if (isFailure(result)) return result;
+    [line.token, this.user] = [token, result.user ?? this.user];
+    // The previous token may not have allowed a state.
+    for (const subscription of this.#routes.values()) this.sendState(subscription);
     return result;
   }
 
@@ -1410,6 +1470,7 @@ class Connection extends Emitter {
     const requested = [...line.requested];
     this.#line = line;
     this.#routes.clear();
+    this.#stateUpdates = new Map();
     this.user = line.user === undefined ? this.user : line.user;
     this.#update();
     markOpen(this);
@@ -1457,6 +1518,8 @@ class Connection extends Emitter {
     }
     this.#routes.set(channel, subscription);
     subscription.hear('open', result);
+    // Unlike `subscribe`, the `state` operation reports a refusal.
+    this.sendState(subscription);
   }
 
   /**
