@@ -174,15 +174,20 @@ mod tests {
     #[test]
     fn a_process_that_works_uses_cpu_and_holds_memory() {
         let own = Process(std::process::id());
-        let before = own.cpu().unwrap();
+        // The threads of other tests leave the total when they end, so only this thread is compared.
+        let thread = std::fs::read_link("/proc/thread-self").unwrap().file_name().unwrap().to_owned();
+        let used = || own.cpu_by_thread().unwrap()[&thread];
+        let before = used();
         let held = vec![1_u8; 8 << 20];
         let start = Instant::now();
-        while start.elapsed() < Duration::from_millis(50) {
+        while used() < before + Duration::from_millis(5) {
+            assert!(start.elapsed() < Duration::from_secs(60), "the CPU time does not increase");
             std::hint::black_box(&held);
         }
-        assert!(own.cpu().unwrap() - before > Duration::from_millis(5));
-        assert!(own.memory().unwrap().anonymous >= held.len() as u64);
-        assert!(own.memory().unwrap().resident >= own.memory().unwrap().anonymous);
+        assert!(own.cpu().unwrap() >= Duration::from_millis(5));
+        let memory = own.memory().unwrap();
+        assert!(memory.anonymous >= held.len() as u64);
+        assert!(memory.resident >= memory.anonymous);
     }
 
     #[test]
