@@ -24,7 +24,7 @@ pub const HOLDINGS: &[Holding] = &[
     Holding { name: "an idle client of a channel", bytes_max: 512, measure: client },
     Holding { name: "a further subscription to an active channel", bytes_max: 256, measure: subscription },
     Holding { name: "an idle connection between two requests", bytes_max: 256, measure: connection },
-    Holding { name: "a channel that nobody has joined", bytes_max: 672, measure: channel },
+    Holding { name: "a channel that nobody has joined", bytes_max: 608, measure: channel },
     Holding { name: "a message of 64 B in a history", bytes_max: 512, measure: || message(1) },
     Holding { name: "a message of 64 B in a history, 32 per read", bytes_max: 512, measure: || message(32) },
 ];

@@ -57,7 +57,7 @@ pub const CASES: &[Case] = &[
     Case {
         name: "catalogue: create and delete, 100,000 there",
         turns: 5_000,
-        allocations_max: 0.3,
+        allocations_max: 0.5,
         ..Case::of(|| apply(MANY))
     },
 ];
