@@ -22,7 +22,7 @@ type Items = Box<dyn Iterator<Item = usize> + Send + Sync + UnwindSafe + RefUnwi
 pub(super) struct Retired {
     collections: VecDeque<Items>,
     /// Their timers are still set.
-    logs: VecDeque<btree_map::IntoIter<ChannelId, Box<Copy>>>,
+    logs: VecDeque<btree_map::IntoIter<ChannelId, Copy>>,
 }
 
 impl Retired {
@@ -44,7 +44,7 @@ impl Retired {
         self.collections.push_back(Box::new(items.into_iter().map(move |item| 1 + entries(&item))));
     }
 
-    pub(super) fn add_logs(&mut self, logs: BTreeMap<ChannelId, Box<Copy>>) {
+    pub(super) fn add_logs(&mut self, logs: BTreeMap<ChannelId, Copy>) {
         self.logs.push_back(logs.into_iter());
     }
 

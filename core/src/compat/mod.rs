@@ -29,6 +29,7 @@ pub(crate) mod config;
 pub(crate) mod config_file;
 pub(crate) mod deed;
 pub(crate) mod event;
+pub(crate) mod history;
 pub(crate) mod log_entry;
 mod methods;
 pub(crate) mod metrics;

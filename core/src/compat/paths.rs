@@ -27,7 +27,9 @@ released! {
     dense = base::dense;
     form = codec::encoding;
     gate = link;
-    history = broker::history;
+    history = broker::history {
+        pub use crate::compat::history::Seen;
+    };
     home = broker::owner {
         pub use crate::compat::catalogue::is_asked_for_seats;
     };

@@ -26,7 +26,6 @@ struct Sender {
     /// The highest sequence number received, and its offset.
     newest: (u64, u64),
     /// The other batches. `None` while there are none.
-    #[expect(clippy::box_collection, reason = "most senders have one batch in flight")]
     earlier: Option<Box<Offsets>>,
 }
 
@@ -82,7 +81,7 @@ impl Senders {
     /// Records a batch, and forgets those of its sender up to the number `confirmed`.
     pub(super) fn record(&mut self, place: Place, number: u64, offset: u64, confirmed: u64) {
         match self.0.binary_search_by_key(&place, Sender::place) {
-            Ok(at) => self.0[at].record((number, offset), confirmed),
+            Ok(at) => self.0.get_mut(at).into_iter().for_each(|sender| sender.record((number, offset), confirmed)),
             Err(at) => self.edit(|senders| {
                 senders.reserve_exact(1);
                 senders.insert(at, Sender { node: place.0, shard: place.1, newest: (number, offset), earlier: None });

@@ -197,7 +197,14 @@ impl Copy {
     }
 
     /// Appends a new batch and assigns its offsets. Returns `None` if it is empty.
-    pub fn append(&mut self, origin: &Origin, from: ClientId, frames: &[u8], born: Time, time: u64) -> Option<&Run> {
+    pub(crate) fn append_batch(
+        &mut self,
+        origin: &Origin,
+        from: ClientId,
+        frames: &[u8],
+        born: Time,
+        time: u64,
+    ) -> Option<&Run> {
         let count = frame::count(frames) as u64;
         if count == 0 {
             return None;
@@ -473,7 +480,7 @@ mod tests {
         let mut frames = BytesMut::new();
         (1..=count).for_each(|n| frame::encode(&mut frames, OpCode::Text, (log.last + n).to_string().as_bytes()));
         let origin = Origin { place: PLACE, number, heard: number.saturating_sub(2), key: None };
-        log.append(&origin, FROM, &frames, now, 0).cloned()
+        log.append_batch(&origin, FROM, &frames, now, 0).cloned()
     }
 
     fn log(batches: &[u64]) -> Copy {
@@ -554,7 +561,7 @@ mod tests {
             let mut frames = BytesMut::new();
             frame::encode(&mut frames, OpCode::Binary, &vec![0; PAGE_BYTES]);
             let origin = Origin { place: PLACE, number, heard: 0, key: None };
-            log.append(&origin, FROM, &frames, Time::ZERO, 0);
+            log.append_batch(&origin, FROM, &frames, Time::ZERO, 0);
         }
         for (newest, before) in [(false, 0), (true, 2)] {
             let page = log.page(Ticket(1), &Wanted { newest, ..wanted(Since::All) }, 3, Time::ZERO);
@@ -571,7 +578,7 @@ mod tests {
         assert_eq!(log.find(&Origin { place: (Life(8), ShardId(1)), ..origin(1, None) }), None, "another node session");
         let mut frames = BytesMut::new();
         frame::encode(&mut frames, OpCode::Text, b"x");
-        log.append(&origin(4, Some(99)), FROM, &frames, at(4_000), 0);
+        log.append_batch(&origin(4, Some(99)), FROM, &frames, at(4_000), 0);
         let elsewhere = Origin { place: (Life(8), ShardId(0)), number: 77, heard: 0, key: Some(99) };
         assert_eq!(log.find(&elsewhere), Some(9), "the same key through another node");
         log.expire(u64::MAX, at(4_000) + KEY_AGE_MAX, 9);
@@ -605,7 +612,7 @@ mod tests {
                 let mut frames = BytesMut::new();
                 frame::encode(&mut frames, OpCode::Text, b"x");
                 let origin = Origin { place: PLACE, number: 100, heard: 3, key: Some(5) };
-                whole.append(&origin, FROM, &frames, at(20_000), 9);
+                whole.append_batch(&origin, FROM, &frames, at(20_000), 9);
             }
             whole.trim(Retention { size, ..ALL }, at(20_000), whole.last);
             let mut piece = whole.piece(None);

@@ -57,9 +57,8 @@ pub struct Move {
 #[derive(Debug)]
 pub struct Histories {
     /// The logs for which this shard is primary or replica, and former ones until their handover completes.
-    /// They are boxed, because a third of a tree's slots are empty.
-    pub copies: BTreeMap<ChannelId, Box<Copy>>,
-    /// The primary's state for channels owned here, created on first use. An [idle](Histories::set_idle) primary has none.
+    pub copies: BTreeMap<ChannelId, Copy>,
+    /// The primary's state for channels owned here, created on first use. An idle primary has none.
     pub keepers: BTreeMap<ChannelId, Keeper>,
     /// Logs that are being received in chunks.
     pub arriving: BTreeMap<ChannelId, Copy>,
@@ -98,12 +97,12 @@ impl Histories {
 
     /// Iterates over all complete logs.
     pub fn copies(&self) -> impl Iterator<Item = (ChannelId, &Copy)> {
-        self.copies.iter().map(|(channel, log)| (*channel, &**log))
+        self.copies.iter().map(|(channel, log)| (*channel, log))
     }
 
     /// Returns a channel's log.
     pub fn copy(&self, channel: ChannelId) -> Option<&Copy> {
-        self.copies.get(&channel).map(|log| &**log)
+        self.copies.get(&channel)
     }
 
     /// Frees the state of a primary that serves and has nothing in progress. All of it follows from the log and the epoch.
@@ -150,19 +149,19 @@ impl Histories {
     pub fn insert(&mut self, channel: ChannelId, log: Copy) {
         self.remove(channel);
         self.usage.update(channel, Footprint::default(), log.footprint());
-        self.copies.insert(channel, Box::new(log));
+        self.copies.insert(channel, log);
     }
 
     /// Removes a channel's log.
     pub fn remove(&mut self, channel: ChannelId) -> Option<Copy> {
-        let log = *self.copies.remove(&channel)?;
+        let log = self.copies.remove(&channel)?;
         self.idle_primaries -= usize::from(log.idle_in == self.generation);
         self.usage.update(channel, log.footprint(), Footprint::default());
         Some(log)
     }
 
     /// Removes all logs.
-    pub(crate) fn take_logs(&mut self) -> BTreeMap<ChannelId, Box<Copy>> {
+    pub(crate) fn take_logs(&mut self) -> BTreeMap<ChannelId, Copy> {
         (self.usage, self.idle_primaries) = Default::default();
         std::mem::take(&mut self.copies)
     }
@@ -271,7 +270,7 @@ mod tests {
                 let mut frames = BytesMut::new();
                 frame::encode(&mut frames, OpCode::Binary, &[0; 1_000]);
                 let appended = histories.change(channel(number), |log| {
-                    log.append(&origin, from, &frames, Time::ZERO, 0).map(|batch| batch.first)
+                    log.append_batch(&origin, from, &frames, Time::ZERO, 0).map(|batch| batch.first)
                 });
                 assert_eq!(appended.flatten(), Some(count));
             }

@@ -57,7 +57,8 @@ impl Replication {
             self.start_feeds(bus, channel, before);
         }
         let (born, time) = (bus.now, bus.millis());
-        let append = |log: &mut Copy| Some((log.append(&origin, put.from, &put.frames, born, time)?.last, log.first()));
+        let append =
+            |log: &mut Copy| Some((log.append_batch(&origin, put.from, &put.frames, born, time)?.last, log.first()));
         let appended = self.histories.change(channel, append).flatten();
         let (Some((last, first)), Some(primary)) = (appended, self.histories.keepers.get_mut(&channel)) else {
             return;
@@ -94,7 +95,7 @@ impl Replication {
             return;
         }
         let end = self.histories.change(channel, |log| {
-            log.append(&origin_of(put), put.from, &put.frames, *born, *time);
+            log.append_batch(&origin_of(put), put.from, &put.frames, *born, *time);
             log.trim_to(*first);
             log.end()
         });

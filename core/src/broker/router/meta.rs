@@ -75,7 +75,7 @@ mod tests {
         };
         let (frames, mut log) = (batch(meta), Copy::new(Edition::of_bits(1)));
         for (number, frames) in (1..).zip([batch(MetaRef::default()), frames.clone()]) {
-            log.append(&Origin { place: to, number, heard: 0, key: None }, from, &frames, Time::ZERO, 0);
+            log.append_batch(&Origin { place: to, number, heard: 0, key: None }, from, &frames, Time::ZERO, 0);
         }
         let wanted = Wanted { since: Since::All, before: None, limit: 10, newest: false, follow: false };
         let before = Cursor { offset: 0, ..log.end() };

@@ -270,8 +270,9 @@ fn an_eviction_frees_logs_and_the_subscription_table_in_steps() {
     rig.notifications();
     assert_eq!(rig.broker.locals().count(), 0);
     assert!(grants.iter().all(|grant| rig.broker.replication.log(grant.channel()).is_none()));
-    // Each channel has a log, its primary's state, a slot and an index entry.
-    assert_eq!(rig.iterations_until(|rig| rig.broker.retired.is_empty()), 4 * MANY / STEP);
+    // Each channel has a log and the time of its last use. Unless it is idle, it also has a primary's state and a slot.
+    let iterations = rig.iterations_until(|rig| rig.broker.retired.is_empty());
+    assert!((2 * MANY / STEP..=4 * MANY / STEP).contains(&iterations), "{iterations}");
     rig.next_iteration();
     assert_eq!(rig.broker.deadline(), None, "the timers of the logs are cancelled");
 }
