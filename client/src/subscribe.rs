@@ -26,8 +26,8 @@ pub const GRAMMAR: Grammar = Grammar {
     about: "Subscribes to a channel and prints each message on its own line. Runs until Ctrl-C or the end of a \
             closed stream (exit code 0), or until the node closes the connection (exit code 1). With --since, starts from the \
             channel's history, resumes after a lost connection and reports missing messages on standard error; \
-            --json then includes each message's cursor and timestamp. CHANNEL can be a wildcard such as 'device:*'. Each \
-            line then starts with the message's channel, and --since -1 starts with the latest message of each. Alias: subscribe.",
+            --json then includes each message's cursor and timestamp. For a wildcard such as 'device:*', each line starts \
+            with its channel. Alias: subscribe.",
     flags: &[SINCE, incoming::COUNT, incoming::BINARY, incoming::JSON],
     positionals: 1..=2,
     ..Grammar::PLAIN
