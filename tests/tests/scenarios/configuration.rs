@@ -33,7 +33,9 @@ impl Project {
     }
 
     fn start(&self) -> Server {
-        self.runtime.start(&["--config", &self.config])
+        let server = self.runtime.start(&["--config", &self.config]);
+        until("the server is ready", || (server.get("/readyz").status == 200).then_some(()));
+        server
     }
 
     /// Runs a command with `--config` after it. Returns its output, or its error.
