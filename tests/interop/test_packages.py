@@ -374,10 +374,12 @@ def test_an_asyncio_handler_is_cancelled_when_its_lease_is_lost(relay, port):
 
 
 def test_a_worker_that_is_refused_raises(relay):
+    # A shell starts background jobs with SIGINT ignored.
+    before = signal.getsignal(signal.SIGINT)
     with pytest.raises(RelayError) as raised:
         relay.work(unique("room"), print)
     assert raised.value.code == "no-channel"
-    assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    assert signal.getsignal(signal.SIGINT) is before
 
 
 def test_a_webhook_is_verified(relay, endpoint):
