@@ -102,6 +102,12 @@ mod switch {
         NeverSlowsProducers,
         /// The store's pages are not verified when it is opened.
         SkipsIntegrityCheck,
+        /// An open store is never verified again.
+        NeverScrubs,
+        /// The number of edits starts no checkpoint.
+        IgnoresEdits,
+        /// A starting node is ready once it has reached the leader's last checkpoint.
+        ReadyAtOldCheckpoint,
         /// The log may end before the record that the checkpoint names.
         TrustsShortLog,
         /// A recovery drops the entries after the checkpoint.

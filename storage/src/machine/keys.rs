@@ -2,10 +2,15 @@
 
 use std::ops::{Deref, Range};
 
+use smallvec::SmallVec;
+
 use crate::protocol::ChannelKey;
 
 /// The length of the longest key.
 const KEY_BYTES_MAX: usize = 34;
+
+/// Holds any key, or the end of a range of keys, without an allocation.
+pub(crate) type KeyBytes = SmallVec<[u8; 36]>;
 
 /// The first byte of a key.
 #[derive(Clone, Copy)]
@@ -43,13 +48,11 @@ pub(super) enum Table {
 
 /// A key, or a prefix of keys.
 #[derive(Clone)]
-pub(super) struct Key(Vec<u8>);
+pub(super) struct Key(KeyBytes);
 
 impl Key {
     pub(super) fn new(space: Space) -> Self {
-        let mut bytes = Vec::with_capacity(KEY_BYTES_MAX);
-        bytes.push(space as u8);
-        Key(bytes)
+        Key(KeyBytes::from_slice(&[space as u8]))
     }
 
     pub(super) fn table(channel: ChannelKey, table: Table) -> Self {

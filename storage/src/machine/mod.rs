@@ -72,6 +72,7 @@ mod timers;
 mod update;
 
 pub(crate) use entry::{Command, Effect, Entry, generation_entry};
+pub(crate) use keys::KeyBytes;
 pub(crate) use map::{Direction, Map, StoreError};
 pub(crate) use page::PAGE_BYTES;
 pub(crate) use rows::is_intact;

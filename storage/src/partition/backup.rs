@@ -78,6 +78,11 @@ impl Backup {
         }
     }
 
+    /// The index that it waits for, if the checkpoint with this `index` is too old.
+    pub(super) fn needs_checkpoint_after(&self, index: u64) -> Option<u64> {
+        if let Stage::Confirmed(needed) = self.stage { Some(needed).filter(|needed| *needed > index) } else { None }
+    }
+
     /// Starts to read if the store's last checkpoint, which has this `index`, is recent enough.
     pub(super) fn try_read(
         &mut self,
@@ -86,7 +91,7 @@ impl Backup {
         index: u64,
         bytes: u64,
     ) -> Result<(), StoreError> {
-        if matches!(self.stage, Stage::Confirmed(needed) if needed <= index) {
+        if matches!(self.stage, Stage::Confirmed(needed) if needed <= index) && store.is_checked() {
             self.stage = Stage::Reading { rows: Box::new(store.snapshot()?), allocated: store.allocated()? };
             self.emit(cx, BackupEvent::Started { bytes: Some(bytes) });
         }

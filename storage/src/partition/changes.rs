@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use crate::machine::{Direction, Map, StoreError};
+use crate::machine::{Direction, KeyBytes, Map, StoreError};
 
 /// Sorts after every key, because no key starts with this byte.
 const END: &[u8] = &[u8::MAX];
@@ -22,19 +22,25 @@ pub(super) trait Source {
 /// Applying the changes means removing the ranges first, and then writing the rows.
 #[derive(Default)]
 pub(super) struct Changes {
-    written: BTreeMap<Box<[u8]>, Box<[u8]>>,
+    written: BTreeMap<KeyBytes, Box<[u8]>>,
     /// The start and end of each range in which the rows below are removed. Ranges neither overlap nor touch.
     ///
     /// A range ends at a row below that is still visible. A scan therefore finds a row between any two ranges, and the head of a
     /// queue costs one lookup however many tasks were removed before it.
     removed: BTreeMap<Box<[u8]>, Box<[u8]>>,
     bytes: usize,
+    edits: u64,
 }
 
 impl Changes {
     /// The approximate memory.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The number of writes and removals, including those that later ones have replaced.
+    pub(super) fn edits(&self) -> u64 {
+        self.edits
     }
 
     pub(super) fn written(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
@@ -51,14 +57,17 @@ impl Changes {
     }
 
     fn write(&mut self, key: &[u8], value: &[u8]) {
+        self.edits += 1;
         self.bytes += entry_bytes(key, value);
-        if let Some(old) = self.written.insert(key.into(), value.into()) {
+        if let Some(old) = self.written.insert(KeyBytes::from_slice(key), value.into()) {
             self.bytes -= entry_bytes(key, &old);
         }
     }
 
     fn remove_range(&mut self, below: &dyn Source, start: &[u8], end: &[u8]) -> Result<(), StoreError> {
-        for (key, value) in self.written.extract_if(Box::from(start)..Box::from(end), |_, _| true) {
+        self.edits += 1;
+        let range = KeyBytes::from_slice(start)..KeyBytes::from_slice(end);
+        for (key, value) in self.written.extract_if(range, |_, _| true) {
             self.bytes -= entry_bytes(&key, &value);
         }
         if self.range_up_to(start).is_some_and(|(_, removed_end)| end <= removed_end) {

@@ -7,6 +7,8 @@ use crate::protocol::{self, Blob, Member, Output, View};
 
 /// How much shorter the log's segments are on a nearly full disk.
 const LOW_DISK_SEGMENT_DIVISOR: u64 = 8;
+/// The longest time to a checkpoint on a nearly full disk, where the space of deleted rows is needed soon.
+const LOW_DISK_CHECKPOINT_INTERVAL_MS: u64 = 1_000;
 
 /// SplitMix64. Its seed is the partition's only source of randomness.
 pub(crate) struct Random(u64);
@@ -49,6 +51,11 @@ impl<'a> Context<'a> {
     /// The log bytes after which a new segment starts.
     pub(super) fn segment_size(&self) -> u64 {
         self.sizes.segment / if self.is_disk_low() { LOW_DISK_SEGMENT_DIVISOR } else { 1 }
+    }
+
+    /// When the checkpoint of a change that is made now starts at the latest.
+    pub(super) fn checkpoint_deadline(&self) -> u64 {
+        self.now + if self.is_disk_low() { LOW_DISK_CHECKPOINT_INTERVAL_MS } else { self.sizes.checkpoint_interval_ms }
     }
 
     pub(super) fn member(&self, node: u64) -> Option<&'a Member> {

@@ -9,7 +9,7 @@ use super::context::Context;
 use super::disk::{Directory, File, classify};
 use super::peer::Inventory;
 use super::segment::{SegmentId, entries_after};
-use super::store::{NEW_STORE_FILE, STORE_FILE, Store};
+use super::store::{NEW_STORE_FILE, STORE_FILE, Check, Store};
 use super::wal::Wal;
 use crate::machine::{Machine, StoreError};
 use crate::protocol::Founding;
@@ -18,13 +18,13 @@ use crate::protocol::Founding;
 const REMOVED_STORE_FILE: &str = "store.redb.removed";
 
 /// Returns `None` if the node has neither a store nor a log.
-pub(super) fn open_store(cx: &mut Context<'_>) -> Result<Option<(Store, Checkpoint)>, StoreError> {
+pub(super) fn open_store(cx: &mut Context<'_>, check: Check) -> Result<Option<(Store, Checkpoint)>, StoreError> {
     aside::finish_interrupted_move(cx)?;
     let names = cx.directory.list()?;
     if names.iter().any(|name| name == STORE_FILE) {
         // A killed process may have left a rename that is not durable yet.
         cx.directory.sync()?;
-        Store::open(cx).map(Some)
+        Store::open(cx, check).map(Some)
     } else if names.iter().any(|name| name == REMOVED_STORE_FILE) {
         finish_removal(cx.directory).map(|()| None)
     } else if SegmentId::list(cx.directory)?.is_empty() {
@@ -108,7 +108,7 @@ fn last_entry(checkpoint: &Checkpoint, entries: &[Entry]) -> (u64, u64) {
 pub(super) fn take_inventory(cx: &mut Context<'_>) -> Inventory {
     let mut inventory = Inventory::Empty;
     let result = catch_panic(|| {
-        inventory = match open_store(cx)?.map(|(_, checkpoint)| checkpoint).filter(|found| !found.is_unused()) {
+        inventory = match open_store(cx, Check::First)?.map(|(_, checkpoint)| checkpoint).filter(|found| !found.is_unused()) {
             Some(own) if Some(own.founding) == cx.view.founding => {
                 Inventory::Data { last: last_entry(&own, &salvage_log(cx, &own)?), open: None }
             }

@@ -2,6 +2,7 @@
 
 use super::context::{Context, Random};
 use super::disk::Directory;
+use super::store::Check;
 use super::{Disk, Partition, Sizes, files};
 use crate::protocol::{Batch, ChannelKey, Cursor, Founding, Start, View, Wanted};
 
@@ -16,6 +17,9 @@ pub(crate) struct Inspection {
     /// The nodes that vote now.
     pub(crate) voters: Vec<u64>,
     pub(crate) applied: u64,
+    /// The index of the last checkpoint.
+    pub(crate) saved: u64,
+    pub(crate) is_checked: bool,
 }
 
 impl Partition {
@@ -29,6 +33,8 @@ impl Partition {
             members: members.collect(),
             voters: replica.voters(),
             applied: replica.applied(),
+            saved: checkpoint.position.index,
+            is_checked: replica.is_checked(),
         })
     }
 
@@ -43,7 +49,7 @@ impl Partition {
             random: &mut Random::new(0),
             output: &mut drop,
         };
-        let (mut store, checkpoint) = files::open_store(cx).ok()?.filter(|(_, found)| !found.is_unused())?;
+        let (mut store, checkpoint) = files::open_store(cx, Check::First).ok()?.filter(|(_, found)| !found.is_unused())?;
         let (machine, _) = files::replay(cx, &mut store, &checkpoint).unwrap();
         let (mut start, mut batches) = (Start::Oldest, Vec::new());
         loop {

@@ -9,7 +9,7 @@ use super::peer::{Chunk, Holding, Inventory, PeerMessage, Report};
 use super::readiness::Readiness;
 use super::recovery::{DISCARD_HINT, RECOVERY_TERM, Recovery};
 use super::replica::Replica;
-use super::store::NEW_STORE_FILE;
+use super::store::{Check, NEW_STORE_FILE};
 use crate::machine::StoreError;
 use crate::protocol::{self, Blob, Founding, Health, Output, View};
 
@@ -304,7 +304,9 @@ impl Lifecycle {
     pub(super) fn open(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
         self.abandon_copy(cx);
         self.files_group = None;
-        let Some((mut store, mut checkpoint)) = files::open_store(cx)? else {
+        // In a cluster, a replica that may be damaged leaves the work to the others.
+        let check = if cx.view.members.len() == 1 { Check::InBackground } else { Check::First };
+        let Some((mut store, mut checkpoint)) = files::open_store(cx, check)? else {
             self.vacate(cx, Files::None);
             return self.check_missing_files(cx);
         };
@@ -428,7 +430,7 @@ impl Lifecycle {
         }
         let found = match &self.state {
             State::Open(replica) => Ok(Some(replica.last_checkpoint().clone())),
-            _ => files::open_store(cx).map(|found| found.map(|(_, checkpoint)| checkpoint)),
+            _ => files::open_store(cx, Check::First).map(|found| found.map(|(_, checkpoint)| checkpoint)),
         };
         let checkpoint = match found {
             Ok(checkpoint) => checkpoint,

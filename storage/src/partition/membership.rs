@@ -133,6 +133,11 @@ impl Membership {
         raft.conf().voters.len() < cx.view.members.iter().filter(could_vote).count().min(VOTERS)
     }
 
+    /// The index that a replica must have to count as current.
+    pub(super) fn recent_index(&self) -> u64 {
+        self.committed[0]
+    }
+
     pub(super) fn is_caught_up(&self, raft: &Raft, node: u64) -> bool {
         let progress = raft.progress().get(NodeId(node));
         progress

@@ -1,7 +1,7 @@
 //! One node's part of the partition.
 //!
-//! [`Partition`] is driven by one thread. It blocks on its [`Disk`], which also runs its checkpoints in the background. It has no
-//! clock, thread or randomness of its own, so a simulator can run it with the real log and the real store.
+//! [`Partition`] is driven by one thread. It blocks on its [`Disk`], which also runs its checkpoints and checks in the background.
+//! It has no clock, thread or randomness of its own, so a simulator can run it with the real log and the real store.
 //!
 //! | File | Contents |
 //! |---|---|
@@ -13,10 +13,12 @@
 //! | `aside-NUMBER/` | A store and its log that were unreadable or belonged to another group. Only the operator deletes them |
 
 mod aside;
+mod backend;
 mod background;
 mod backup;
 mod catchup;
 mod changes;
+mod check;
 mod checkpoint;
 mod context;
 mod disk;
@@ -33,6 +35,7 @@ mod recovery;
 mod replica;
 mod reporter;
 mod restore;
+mod scrub;
 mod segment;
 mod service;
 mod sizes;
@@ -49,6 +52,8 @@ use disk::Directory;
 pub use disk::{Disk, File};
 use lifecycle::Lifecycle;
 use reporter::Reporter;
+#[cfg(test)]
+pub(crate) use inspect::Inspection;
 pub use restore::Restore;
 pub(crate) use sizes::Sizes;
 
@@ -150,9 +155,7 @@ impl Partition {
 
     /// Takes a checkpoint and closes the files.
     pub fn stop(mut self, now: u64, output: &mut dyn FnMut(Output)) {
-        self.run(now, output, &mut |lifecycle, _, cx| {
-            lifecycle.replica().map_or(Ok(()), |replica| replica.take_checkpoint(cx))
-        });
+        self.run(now, output, &mut |lifecycle, _, cx| lifecycle.replica().map_or(Ok(()), |replica| replica.stop(cx)));
     }
 
     fn on_input(&mut self, now: u64, input: Input, output: &mut dyn FnMut(Output)) {

@@ -13,6 +13,7 @@ use super::checkpoint::{Checkpoint, LogState, Position};
 use super::context::Context;
 use super::files;
 use super::peer::{Holding, Inventory, PeerMessage, Report};
+use super::scrub::Scrub;
 use super::service::Service;
 use super::space::{Room, Space};
 use super::store::Store;
@@ -26,7 +27,6 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// When the control plane reports the leader as gone, the voters campaign one after another at this interval.
 const CAMPAIGN_STAGGER_MS: u64 = 150;
-const CHECKPOINT_INTERVAL_MS: u64 = 1_000;
 /// How often the replica looks whether the checkpoint in progress is durable.
 const CHECKPOINT_POLL_MS: u64 = 10;
 /// The payload that a leader may have proposed but not applied.
@@ -48,8 +48,9 @@ pub(super) struct Replica {
     supervisor: Option<(u64, Supervisor)>,
     /// Present while this node leads and accepts requests.
     service: Option<Service>,
-    /// It reads the store too.
+    /// These two read the store too.
     backup: Option<Backup>,
+    scrub: Scrub,
     store: Store,
     machine: Machine,
     /// The last durable one.
@@ -86,6 +87,11 @@ fn start_raft(cx: &mut Context<'_>, checkpoint: &Checkpoint, boot: Boot) -> Resu
     Raft::new(config, boot, cx.raft_time()).map_err(|error| StoreError::Damaged(format!("the log is invalid: {error}")))
 }
 
+/// When the next checkpoint is due after a change.
+fn earliest_checkpoint(cx: &Context<'_>, scheduled: Option<u64>) -> Option<u64> {
+    scheduled.into_iter().chain([cx.checkpoint_deadline()]).min()
+}
+
 /// The record that restates Raft's whole durable state.
 fn checkpoint_record(raft: &Raft) -> Result<Record, StoreError> {
     raft.checkpoint().ok_or_else(|| StoreError::Io("the log has unwritten entries".to_owned()))
@@ -115,8 +121,10 @@ impl Replica {
         let raft = start_raft(cx, &checkpoint, boot)?;
         let machine = Machine::open(&store.rows()?)?;
         let wal = Wal::start(cx, &checkpoint, &checkpoint_record(&raft)?)?;
-        checkpoint.log = LogState::Started { record: wal.durable().0 };
-        store.commit_checkpoint(&checkpoint)?;
+        if store.is_checked() || matches!(checkpoint.log, LogState::Pending { .. }) {
+            checkpoint.log = LogState::Started { record: wal.durable().0 };
+            store.commit_checkpoint(&checkpoint)?;
+        }
         let space = Space::new(machine.totals().bytes, store.allocated()?);
         let mut replica = Replica {
             raft,
@@ -124,6 +132,7 @@ impl Replica {
             supervisor: None,
             service: None,
             backup: None,
+            scrub: Scrub::new(cx.now),
             store,
             machine,
             applied: checkpoint.position.index,
@@ -229,12 +238,13 @@ impl Replica {
         let supervisor = self.supervisor.as_ref().map(|(_, supervisor)| supervisor);
         // A leader without other members sends no heartbeats.
         let is_alone = supervisor.is_some() && self.raft.progress().iter().count() == 1;
+        let checkpoint_at = self.checkpoint_at.filter(|_| self.store.is_checked());
         let deadlines = [
             self.wal.needs_sync().then_some(0),
             self.raft.deadline().filter(|_| !is_alone).map(|time| time.as_nanos().div_ceil(1_000_000)),
             supervisor.map(Supervisor::deadline),
             self.service.as_ref().and_then(Service::deadline),
-            self.next_checkpoint.as_ref().map(|pending| pending.poll_at).or(self.checkpoint_at),
+            self.next_checkpoint.as_ref().map(|pending| pending.poll_at).or(checkpoint_at),
             self.campaign_at,
             self.backup.as_ref().map(Backup::deadline),
         ];
@@ -296,9 +306,13 @@ impl Replica {
         Ok(true)
     }
 
-    /// Lets a backup read the last checkpoint, if that is recent enough. One follows every applied entry within a second.
+    /// Lets a backup read the last checkpoint if that is recent enough, and otherwise schedules one.
     pub(super) fn offer_checkpoint(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
         let Some(backup) = &mut self.backup else { return Ok(()) };
+        let newest = self.next_checkpoint.as_ref().map_or(&self.checkpoint, |pending| &pending.checkpoint);
+        if backup.needs_checkpoint_after(newest.position.index).is_some_and(|needed| needed <= self.applied) {
+            self.checkpoint_at = Some(0);
+        }
         backup.try_read(cx, &self.store, self.checkpoint.position.index, self.machine.totals().bytes)
     }
 
@@ -404,7 +418,7 @@ impl Replica {
         if self.wal.needs_sync() {
             self.wal.sync(cx)?;
             self.tell_raft(cx, Input::Persisted { record: self.wal.durable() });
-            self.checkpoint_at.get_or_insert(cx.now + CHECKPOINT_INTERVAL_MS);
+            self.checkpoint_at = earliest_checkpoint(cx, self.checkpoint_at);
         }
         Ok(())
     }
@@ -483,7 +497,7 @@ impl Replica {
                 self.is_in_use = true;
             }
             self.applied = entry.index;
-            self.checkpoint_at.get_or_insert(cx.now + CHECKPOINT_INTERVAL_MS);
+            self.checkpoint_at = earliest_checkpoint(cx, self.checkpoint_at);
         }
         self.unapplied.clear();
         match &mut self.service {
@@ -517,26 +531,30 @@ impl Replica {
             cx.warn("too many requests are queued, so the leadership ends".to_owned());
             return self.resign(cx);
         }
+        self.store.poll_check()?;
+        self.scrub.poll(cx, &self.store)?;
         let has_many_changes = self.store.changed_bytes() >= cx.sizes.changes;
-        let is_due =
-            has_many_changes || self.wal.is_segment_full(cx) || self.checkpoint_at.is_some_and(|at| at <= cx.now);
+        // Waiting for a slow checkpoint or check limits the memory and the size of a segment.
+        let must_wait = has_many_changes || self.wal.segment_bytes() >= 2 * cx.segment_size();
+        let is_due = self.wal.is_segment_full(cx)
+            || self.store.edits() >= cx.sizes.edits && !mutant!(IgnoresEdits)
+            || self.checkpoint_at.is_some_and(|at| at <= cx.now);
         if self.takes_turn_to_compact(cx) {
             if let Some(mut backup) = self.backup.take() {
                 backup.fail(cx, BackupError::DiskLow);
             }
+            self.scrub.cancel();
             self.take_checkpoint(cx)?;
             cx.warn("compacting the store, because the disk has no room for the log".to_owned());
             self.store.compact()?;
             self.space.on_compacted();
         } else if let Some(pending) = &mut self.next_checkpoint {
             pending.poll_at = cx.now + CHECKPOINT_POLL_MS;
-            // Waiting for a slow checkpoint limits the memory and the size of a segment.
-            let must_wait = has_many_changes || self.wal.segment_bytes() >= 2 * cx.segment_size();
             if self.store.is_writing() && !must_wait && !mutant!(DropsLogBeforeCheckpoint) {
                 return Ok(());
             }
             self.finish_checkpoint(cx)?;
-        } else if is_due {
+        } else if must_wait || is_due && self.store.is_checked() {
             self.start_checkpoint(cx)?;
         } else {
             return Ok(());
@@ -546,8 +564,15 @@ impl Replica {
         self.start_service(cx)
     }
 
+    /// Saves the next start from replaying the log, unless that would mean waiting for the check.
+    pub(super) fn stop(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        self.scrub.cancel();
+        self.store.poll_check()?;
+        if self.store.is_checked() { self.take_checkpoint(cx) } else { Ok(()) }
+    }
+
     /// Makes the applied state durable, and waits for that.
-    pub(super) fn take_checkpoint(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+    fn take_checkpoint(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
         self.finish_checkpoint(cx)?;
         self.start_checkpoint(cx)?;
         self.finish_checkpoint(cx)
@@ -664,6 +689,10 @@ impl Replica {
 impl Replica {
     pub(super) fn applied(&self) -> u64 {
         self.applied
+    }
+
+    pub(super) fn is_checked(&self) -> bool {
+        self.store.is_checked()
     }
 
     pub(super) fn voters(&self) -> Vec<u64> {

@@ -7,7 +7,7 @@ use super::checkpoint::Checkpoint;
 use super::context::{Context, Random};
 use super::disk::{Directory, Disk, File, classify};
 use super::segment::SegmentId;
-use super::store::{STORE_FILE, Store};
+use super::store::{Check, STORE_FILE, Store};
 use super::wal::Wal;
 use super::{Sizes, files, replica};
 use crate::machine::{self, Machine, Map, StoreError};
@@ -74,7 +74,7 @@ impl Restore {
             for segment in SegmentId::list(&source)? {
                 copy(&source, cx.directory, &segment.name())?;
             }
-            let (mut store, old) = Store::open(cx)?;
+            let (mut store, old) = Store::open(cx, Check::First)?;
             // The control log may be older than the files, or may have recorded a recovery that they have not seen yet.
             let is_current = old.founding == recorded
                 || old.founding.generation > recorded.generation

@@ -1,4 +1,4 @@
-//! The sizes that shape the partition's use of the disk and the network.
+//! The sizes and intervals that shape the partition's use of the disk and the network.
 
 /// The simulator uses small values, so that short runs reach every limit.
 #[derive(Clone, Copy, Debug)]
@@ -7,6 +7,14 @@ pub(crate) struct Sizes {
     pub(crate) segment: u64,
     /// The memory of changed rows at which a checkpoint starts. While one is being written, as much again makes the replica wait.
     pub(crate) changes: u64,
+    /// The writes and removals of rows after which a checkpoint starts. A short entry can cause many, which a restart must repeat.
+    pub(crate) edits: u64,
+    /// The longest time from a change to the start of its checkpoint.
+    pub(crate) checkpoint_interval_ms: u64,
+    /// A store up to this size is always checked before it serves.
+    pub(crate) checked_first: u64,
+    /// The time between two scrubs of an empty store.
+    pub(crate) scrub_interval_ms: u64,
     /// How far a segment is filled with zeros ahead of its end.
     pub(crate) preallocation: u64,
     /// How much of the log is kept for a replica that is absent.
@@ -31,6 +39,10 @@ impl Sizes {
     pub(crate) const DEFAULT: Sizes = Sizes {
         segment: 16 << 20,
         changes: 16 << 20,
+        edits: 250_000,
+        checkpoint_interval_ms: 60_000,
+        checked_first: 16 << 20,
+        scrub_interval_ms: 60_000,
         preallocation: 1 << 20,
         retained_log: 1 << 30,
         message: 512 << 10,

@@ -2,19 +2,19 @@
 //!
 //! Changes collect in memory. A commit writes them in the background, while reads and further changes continue on top of them.
 
-use std::fmt;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use redb::{
-    BackendError, CompactionMode, Database, OwnedRange, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend,
-    Table, TableDefinition, WriteTransaction,
+    CompactionMode, Database, OwnedRange, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, Table,
+    TableDefinition, WriteTransaction,
 };
 
-use super::background::Background;
+use super::backend::{Backend, Cancellation};
+use super::background::{Background, catch_panic};
 use super::changes::{Changes, Layer, Source, Visit};
+use super::check::{self, Unchecked};
 use super::checkpoint::{self, Checkpoint};
 use super::context::Context;
 use super::disk::{Directory, File, OpenFile, classify};
@@ -25,52 +25,15 @@ pub(super) const STORE_FILE: &str = "store.redb";
 /// A store that is being created or copied. It becomes valid when it is renamed.
 pub(super) const NEW_STORE_FILE: &str = "store.redb.new";
 
-/// A sync of the log waits for all that the disk has queued, so a checkpoint is synced in parts of this size.
-const UNSYNCED_BYTES_MAX: usize = 512 << 10;
-
 const ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
+/// The keys before this one belong to the replica, and not to the state machine.
+const FIRST_ROW: &[u8] = &[1];
 
-fn store_error(error: impl Into<redb::Error>) -> StoreError {
+pub(super) fn store_error(error: impl Into<redb::Error>) -> StoreError {
     match error.into() {
         redb::Error::Io(error) => classify(STORE_FILE, &error),
-        error @ redb::Error::PreviousIo => StoreError::Io(format!("{STORE_FILE}: {error}")),
+        error @ (redb::Error::PreviousIo | redb::Error::DatabaseAlreadyOpen) => StoreError::Io(format!("{STORE_FILE}: {error}")),
         error => StoreError::Damaged(format!("{STORE_FILE}: {error}")),
-    }
-}
-
-struct Backend {
-    file: OpenFile,
-    unsynced_bytes: AtomicUsize,
-}
-
-impl fmt::Debug for Backend {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Backend")
-    }
-}
-
-impl StorageBackend for Backend {
-    fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.file.size()?)
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        Ok(self.file.read(offset, out)?)
-    }
-
-    fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        Ok(self.file.set_size(len)?)
-    }
-
-    fn sync_data(&self) -> Result<(), BackendError> {
-        self.unsynced_bytes.store(0, Ordering::Relaxed);
-        Ok(self.file.sync()?)
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.file.write(offset, data)?;
-        let unsynced_bytes = self.unsynced_bytes.fetch_add(data.len(), Ordering::Relaxed) + data.len();
-        if unsynced_bytes >= UNSYNCED_BYTES_MAX { self.sync_data() } else { Ok(()) }
     }
 }
 
@@ -78,6 +41,18 @@ type Committed = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
 /// The rows, including all changes since the last commit.
 pub(super) type Rows<'a> = Layer<&'a mut Changes, Layer<&'a Changes, &'a Committed>>;
+
+/// When a store's pages are verified.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Check {
+    First,
+    InBackground,
+}
+
+enum Access {
+    Unchecked(Unchecked),
+    Writable(Database),
+}
 
 pub(super) struct Store {
     /// The changes since the last commit started.
@@ -88,7 +63,7 @@ pub(super) struct Store {
     /// The rows as of the last finished commit. `None` during a compaction, and while the store is dropped.
     committed: Option<Committed>,
     /// Only `None` while the store is dropped.
-    database: Option<Database>,
+    access: Option<Access>,
     file: OpenFile,
 }
 
@@ -99,13 +74,15 @@ fn closed() -> StoreError {
 impl Store {
     /// Creates an empty store, to be filled and then installed.
     pub(super) fn create(cx: &Context<'_>) -> Result<Store, StoreError> {
-        let mut store = Store::with_file(cx.directory.create(NEW_STORE_FILE)?, cx.sizes.cache / 4, false)?;
+        let file = cx.directory.create(NEW_STORE_FILE)?;
+        let database = check::open_writable(Backend::new(&file, Cancellation::default()), cx.sizes.cache / 4, false)?;
+        let mut store = Store::new(file, Access::Writable(database));
         write(store.begin_write()?, &Changes::default())?;
         store.read_committed().map(|()| store)
     }
 
-    /// Verifies every page, which takes about 2 s per GiB.
-    pub(super) fn open(cx: &Context<'_>) -> Result<(Store, Checkpoint), StoreError> {
+    /// Verifies every page. With [`Check::InBackground`] it returns before that, if the file is large and was closed cleanly.
+    pub(super) fn open(cx: &Context<'_>, check: Check) -> Result<(Store, Checkpoint), StoreError> {
         let file = cx.directory.open(STORE_FILE)?;
         // redb would initialize an empty file.
         if file.size().map_err(store_error)? == 0 {
@@ -113,23 +90,54 @@ impl Store {
         }
         // A killed process may have left a commit in the page cache.
         file.sync().map_err(store_error)?;
-        let mut store = Store::with_file(file, cx.sizes.cache, !mutant!(SkipsIntegrityCheck))?;
+        if check == Check::InBackground && file.allocated().map_err(store_error)? > cx.sizes.checked_first {
+            let opened = catch_panic(|| Store::load(&file, Access::Unchecked(Unchecked::open(cx, &file)?)));
+            // Otherwise the full check repairs the file, or says what is wrong with it.
+            if opened.is_ok() {
+                return opened;
+            }
+        }
+        let database = check::open_writable(Backend::new(&file, Cancellation::default()), cx.sizes.cache, true)?;
+        Store::load(&file, Access::Writable(database))
+    }
+
+    fn new(file: OpenFile, access: Access) -> Store {
+        let (recent, committing) = Default::default();
+        Store { recent, committing, commit: None, committed: None, access: Some(access), file }
+    }
+
+    fn load(file: &OpenFile, access: Access) -> Result<(Store, Checkpoint), StoreError> {
+        let mut store = Store::new(file.clone(), access);
         store.read_committed()?;
         let row = Map::get(&store.rows()?, checkpoint::KEY)?;
         Ok((store, Checkpoint::decode(&row.unwrap_or_default())?))
     }
 
-    fn with_file(file: OpenFile, cache: usize, checks_integrity: bool) -> Result<Store, StoreError> {
-        let mut builder = Database::builder();
-        builder.set_cache_size(cache).set_check_integrity_on_open(checks_integrity);
-        let backend = Backend { file: file.clone(), unsynced_bytes: AtomicUsize::new(0) };
-        let database = Some(builder.create_with_backend(backend).map_err(store_error)?);
-        let (recent, committing) = Default::default();
-        Ok(Store { recent, committing, commit: None, committed: None, database, file })
+    /// Until it is, a commit waits for the check.
+    pub(super) fn is_checked(&self) -> bool {
+        matches!(self.access, Some(Access::Writable(_)))
     }
 
+    /// Takes the result of the check, if it has just ended.
+    pub(super) fn poll_check(&mut self) -> Result<(), StoreError> {
+        match &self.access {
+            Some(Access::Unchecked(unchecked)) if unchecked.is_done() => self.database().map(drop),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits for the check.
     fn database(&mut self) -> Result<&mut Database, StoreError> {
-        self.database.as_mut().ok_or_else(closed)
+        if let Some(Access::Unchecked(unchecked)) = &self.access {
+            let database = unchecked.wait()?;
+            self.committed = None;
+            self.access = database.map(Access::Writable);
+            self.read_committed()?;
+        }
+        match &mut self.access {
+            Some(Access::Writable(database)) => Ok(database),
+            _ => Err(closed()),
+        }
     }
 
     fn begin_write(&mut self) -> Result<WriteTransaction, StoreError> {
@@ -137,9 +145,18 @@ impl Store {
     }
 
     fn read_committed(&mut self) -> Result<(), StoreError> {
-        let transaction = self.database()?.begin_read().map_err(store_error)?;
+        let transaction = match self.access.as_ref().ok_or_else(closed)? {
+            Access::Unchecked(unchecked) => unchecked.begin_read()?,
+            Access::Writable(database) => database.begin_read().map_err(store_error)?,
+        };
         self.committed = Some(transaction.open_table(ROWS).map_err(store_error)?);
         Ok(())
+    }
+
+    /// The file, and a transaction that keeps the pages of its last commit. `None` during the check or a commit.
+    pub(super) fn pin(&self) -> Result<Option<(OpenFile, ReadTransaction)>, StoreError> {
+        let (Some(Access::Writable(database)), None) = (&self.access, &self.commit) else { return Ok(None) };
+        Ok(Some((self.file.clone(), database.begin_read().map_err(store_error)?)))
     }
 
     pub(super) fn rows(&mut self) -> Result<Rows<'_>, StoreError> {
@@ -152,6 +169,11 @@ impl Store {
     /// The memory of the changes that wait for the next commit.
     pub(super) fn changed_bytes(&self) -> u64 {
         self.recent.bytes() as u64
+    }
+
+    /// How many writes and removals have led to those changes.
+    pub(super) fn edits(&self) -> u64 {
+        self.recent.edits()
     }
 
     /// Starts to make all changes durable. [`Store::finish_commit`] must follow before the next one.
@@ -182,6 +204,7 @@ impl Store {
     /// Makes all changes durable, on this thread.
     pub(super) fn commit(&mut self) -> Result<(), StoreError> {
         debug_assert!(self.commit.is_none());
+        self.database()?;
         // Without a reader, redb can reuse the replaced pages sooner.
         self.committed = None;
         write(self.begin_write()?, &std::mem::take(&mut self.recent))?;
@@ -213,8 +236,8 @@ impl Store {
 
     /// The state machine's rows as of the last finished commit. Later changes do not affect them.
     pub(super) fn snapshot(&self) -> Result<Snapshot, StoreError> {
-        let first: &[u8] = &[1];
-        self.committed.as_ref().ok_or_else(closed)?.range_owned(first..).map(Snapshot).map_err(store_error)
+        debug_assert!(self.is_checked());
+        self.committed.as_ref().ok_or_else(closed)?.range_owned(FIRST_ROW..).map(Snapshot).map_err(store_error)
     }
 
     /// The disk space that the file takes.
@@ -225,6 +248,7 @@ impl Store {
     /// Returns free pages to the file system. No commit may be in progress, and no snapshot may exist.
     pub(super) fn compact(&mut self) -> Result<(), StoreError> {
         debug_assert!(self.commit.is_none());
+        debug_assert!(self.is_checked());
         self.committed = None;
         self.database()?.compact(CompactionMode::Balanced).map_err(store_error)?;
         self.read_committed()
@@ -236,7 +260,7 @@ impl Drop for Store {
     fn drop(&mut self) {
         self.commit = None;
         let _ = catch_unwind(AssertUnwindSafe(|| self.committed = None));
-        let _ = catch_unwind(AssertUnwindSafe(|| self.database = None));
+        let _ = catch_unwind(AssertUnwindSafe(|| self.access = None));
     }
 }
 
@@ -292,6 +316,20 @@ impl Source for &Committed {
     }
 }
 
+fn verify_row(key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+    let damaged = || StoreError::Damaged(format!("{STORE_FILE}: a row has a wrong checksum"));
+    machine::is_intact(key, value).then_some(()).ok_or_else(damaged)
+}
+
+/// Verifies the checksums of the state machine's rows.
+pub(super) fn verify_rows(transaction: &ReadTransaction) -> Result<(), StoreError> {
+    let table = transaction.open_table(ROWS).map_err(store_error)?;
+    ReadableTable::range(&table, FIRST_ROW..).map_err(store_error)?.try_for_each(|row| {
+        let (key, value) = row.map_err(store_error)?;
+        verify_row(key.value(), value.value())
+    })
+}
+
 pub(super) struct Snapshot(OwnedRange<&'static [u8], &'static [u8]>);
 
 impl Snapshot {
@@ -308,9 +346,7 @@ impl Snapshot {
 
     fn next_row(&mut self) -> Result<Option<(Blob, Blob)>, StoreError> {
         let Some((key, value)) = self.0.next().transpose().map_err(store_error)? else { return Ok(None) };
-        if !machine::is_intact(key.value(), value.value()) {
-            return Err(StoreError::Damaged(format!("{STORE_FILE}: a row has a wrong checksum")));
-        }
+        verify_row(key.value(), value.value())?;
         Ok(Some((Blob(key.value().to_vec().into()), Blob(value.value().to_vec().into()))))
     }
 }

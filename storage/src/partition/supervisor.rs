@@ -70,7 +70,7 @@ impl Supervisor {
         let is_member = report.holding.incarnation() == Some(stay.incarnation.0);
         let is_served = self.catchups.get(&report.node).is_some_and(Catchup::is_sending);
         // A new replica must start from a checkpoint that lists it.
-        if !is_member || is_served || log.checkpoint.position.index < stay.since {
+        if !is_member || is_served || !store.is_checked() || log.checkpoint.position.index < stay.since {
             return Ok(());
         }
         let from_log = match report.holding {
@@ -151,7 +151,10 @@ impl Supervisor {
     fn probe(&mut self, cx: &mut Context<'_>, raft: &Raft, checkpoint: &Position) {
         self.membership.on_probe(cx, raft);
         let (mut checkpoint, mut is_unsettled) = (checkpoint.clone(), self.membership.lacks_voters(cx, raft));
-        // Starting nodes become ready by these voters.
+        // Starting nodes become ready by this index and these voters. The checkpoint itself may be a minute old.
+        if raft.conf() == &raft.snapshot().conf && !mutant!(ReadyAtOldCheckpoint) {
+            checkpoint.index = checkpoint.index.max(self.membership.recent_index());
+        }
         for member in checkpoint.members.iter_mut().filter(|member| self.membership.has_old_members(cx, member.node)) {
             (member.is_voter, is_unsettled) = (false, true);
         }

@@ -115,9 +115,11 @@ pub struct Leadership {
 }
 
 pub fn encode(message: &impl Serialize) -> Bytes {
-    let encoded = postcard::to_extend(message, Vec::with_capacity(512));
-    debug_assert!(encoded.is_ok(), "{encoded:?}");
-    encoded.unwrap_or_default().into()
+    // A vector without spare capacity becomes `Bytes` without another allocation.
+    let mut encoded = vec![0; encoded_len(message)];
+    let result = postcard::to_slice(message, &mut encoded);
+    debug_assert!(result.is_ok(), "{result:?}");
+    encoded.into()
 }
 
 /// Returns the length of what [`encode`] returns, without encoding anything.

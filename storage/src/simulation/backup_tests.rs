@@ -196,3 +196,15 @@ fn a_backup_among_random_faults_fails_or_is_complete() {
     }
     assert!(completed > 0);
 }
+
+#[test]
+fn a_backup_starts_the_checkpoint_that_it_needs() {
+    let mut world = super::checkpoint_tests::with_limit(12, 3, |_| {});
+    world.wait_for_full_group();
+    for id in 1..=3 {
+        world.run_for(2_000);
+        let confirmed = world.clients.checker.archived();
+        let parts = back_up(&mut world, id, |_| {}).unwrap();
+        assert_holds(&restore_rows(&mut world, &parts).0, &confirmed);
+    }
+}

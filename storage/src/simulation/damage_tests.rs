@@ -8,16 +8,16 @@ use super::world::World;
 use crate::partition::Disk;
 use crate::protocol::Health;
 
-const STORE: &str = "store.redb";
+pub(super) const STORE: &str = "store.redb";
 
 #[derive(Clone, Copy, Debug)]
-enum Damage {
+pub(super) enum Damage {
     Delete,
     Truncate(u64),
     FlipBit(u64),
 }
 
-fn inflict(world: &mut World, id: u64, name: &str, damage: Damage) {
+pub(super) fn inflict(world: &mut World, id: u64, name: &str, damage: Damage) {
     world.note(&format!("{damage:?} in {name} on {id}"));
     let bit = world.dice.below(8);
     let node = world.node(id);
@@ -26,6 +26,19 @@ fn inflict(world: &mut World, id: u64, name: &str, damage: Damage) {
         Damage::Delete => node.disk.remove(name).unwrap(),
         Damage::Truncate(size) => node.disk.open(name).unwrap().set_size(size).unwrap(),
         Damage::FlipBit(offset) => node.disk.flip_bit(name, offset, bit),
+    }
+}
+
+/// Flips a bit in most of the long messages of a store, and leaves its structure intact.
+pub(super) fn damage_messages(world: &mut World, id: u64) {
+    let disk = world.node(id).disk.clone();
+    for sector in disk.used_sectors(STORE) {
+        let mut bytes = [0; 64];
+        disk.open(STORE).unwrap().read(sector, &mut bytes).unwrap();
+        // Only the padding of messages has 64 equal bytes in a row that are neither 0x00 nor 0xFF.
+        if bytes == [bytes[0]; 64] && !matches!(bytes[0], 0 | 0xFF) {
+            inflict(world, id, STORE, Damage::FlipBit(sector + 32));
+        }
     }
 }
 
@@ -64,15 +77,14 @@ pub(super) fn a_damaged_file_of_a_single_node_is_harmless_or_refused() {
     world.clients.load = Load::Idle;
     let rows = world.node(1).process.as_mut().unwrap().partition.rows();
     world.stop(1);
+    world.background_percent = 100;
     let (intact, mut outcomes) = (world.node(1).disk.copy(), [0; 2]);
     for name in intact.list().unwrap() {
         for damage in damages(&mut world, &intact, &name) {
             world.node(1).disk = intact.copy();
             inflict(&mut world, 1, &name, damage);
             world.start(1);
-            world.run_until("the files are opened", 1_000, |world| {
-                matches!(world.health(1), Health::Ready | Health::Damaged)
-            });
+            world.run_until("the files are checked", 3_000, |world| world.has_checked(1));
             if world.health(1) == Health::Ready {
                 assert!(world.node(1).process.as_mut().unwrap().partition.rows() == rows, "the rows have changed");
                 world.run_until("the node leads", 1_000, |world| world.leader().is_some());
@@ -135,15 +147,7 @@ pub(super) fn damage_to_an_open_store_never_yields_wrong_bytes() {
     world.verify();
     world.clients.load = Load::Idle;
     world.run_for(2_000);
-    // Only the padding of messages has 64 equal bytes in a row that are neither 0x00 nor 0xFF.
-    let disk = world.node(1).disk.clone();
-    for sector in disk.used_sectors(STORE) {
-        let mut bytes = [0; 64];
-        disk.open(STORE).unwrap().read(sector, &mut bytes).unwrap();
-        if bytes == [bytes[0]; 64] && !matches!(bytes[0], 0 | 0xFF) {
-            inflict(&mut world, 1, STORE, Damage::FlipBit(sector + 32));
-        }
-    }
+    damage_messages(&mut world, 1);
     world.start_drain();
     world.run_until("the damage is found", 5_000, |world| world.health(1) == Health::Damaged);
 }

@@ -115,6 +115,13 @@ pub(super) enum Trip {
     SyncFailure,
 }
 
+/// The bytes that have passed to and from the files.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Traffic {
+    pub(crate) read: u64,
+    pub(crate) written: u64,
+}
+
 #[derive(Default)]
 struct State {
     names: BTreeMap<String, SharedInode>,
@@ -125,6 +132,7 @@ struct State {
     /// Whether files cannot be opened, as with a wrong owner.
     is_denied: bool,
     writes: u64,
+    traffic: Traffic,
     countdown: Option<(u64, Trip)>,
     tripped: Option<Trip>,
     background: Vec<Box<dyn FnOnce() + Send>>,
@@ -171,10 +179,10 @@ impl State {
 }
 
 #[derive(Clone)]
-pub(super) struct SimulatedDisk(Arc<Mutex<State>>);
+pub(crate) struct SimulatedDisk(Arc<Mutex<State>>);
 
 impl SimulatedDisk {
-    pub(super) fn new() -> SimulatedDisk {
+    pub(crate) fn new() -> SimulatedDisk {
         SimulatedDisk(Arc::new(Mutex::new(State { capacity: CAPACITY, ..State::default() })))
     }
 
@@ -255,6 +263,11 @@ impl SimulatedDisk {
 
     pub(super) fn used_bytes(&self) -> u64 {
         self.state().used_bytes()
+    }
+
+    /// Since the last call.
+    pub(crate) fn take_traffic(&self) -> Traffic {
+        std::mem::take(&mut self.state().traffic)
     }
 
     pub(super) fn set_capacity(&self, bytes: u64) {
@@ -355,6 +368,7 @@ impl File for SimulatedFile {
     }
 
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.disk.state().traffic.read += buffer.len() as u64;
         let inode = self.inode.lock().unwrap();
         if offset + buffer.len() as u64 > inode.current.size {
             return Err(ErrorKind::UnexpectedEof.into());
@@ -367,6 +381,7 @@ impl File for SimulatedFile {
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.disk.state();
         state.count_write()?;
+        state.traffic.written += bytes.len() as u64;
         let mut free_pages = state.capacity.saturating_sub(state.used_bytes()) / PAGE as u64;
         let mut inode = self.inode.lock().unwrap();
         for (at, range) in pieces(offset, bytes.len(), PAGE) {

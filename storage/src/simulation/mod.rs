@@ -2,7 +2,9 @@
 //! links and clocks. A seed replays a run.
 
 mod backup_tests;
+mod check_tests;
 mod checker;
+mod checkpoint_tests;
 mod damage_tests;
 mod disk;
 mod group_tests;
@@ -19,6 +21,8 @@ mod verify;
 mod world;
 
 use std::ops::Range;
+
+pub(crate) use disk::SimulatedDisk;
 
 use crate::partition::Random;
 

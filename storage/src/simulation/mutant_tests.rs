@@ -3,7 +3,7 @@
 use std::panic::catch_unwind;
 
 use super::{
-    backup_tests, damage_tests, group_tests, operator, operator_tests, power_tests, random, space_tests, task_groups,
+    backup_tests, check_tests, checkpoint_tests, damage_tests, group_tests, operator, operator_tests, power_tests, random, space_tests, task_groups,
 };
 use crate::mutants::{self, Mutant};
 
@@ -54,6 +54,9 @@ caught! {
     never_slowing_producers: NeverSlowsProducers by group_tests::a_rebuild_ends_although_producers_are_faster_than_the_link;
     reviving_a_deleted_channel: AcceptsAfterDelete by group_tests::a_deleted_channel_stays_deleted_after_a_failover;
     skipping_the_integrity_check: SkipsIntegrityCheck by damage_tests::a_damaged_file_of_a_single_node_is_harmless_or_refused;
+    never_scrubbing: NeverScrubs by check_tests::a_scrub_finds_damage_on_an_idle_follower;
+    ignoring_edits: IgnoresEdits by checkpoint_tests::each_limit_starts_a_checkpoint;
+    being_ready_at_an_old_checkpoint: ReadyAtOldCheckpoint by checkpoint_tests::a_follower_is_ready_only_with_the_entries_after_the_checkpoint;
     ignoring_checksums: IgnoresChecksums by damage_tests::damage_to_an_open_store_never_yields_wrong_bytes;
     trusting_a_short_log: TrustsShortLog by damage_tests::a_log_that_lost_unapplied_entries_is_damaged;
     recovering_without_the_log: RecoveryIgnoresLog by damage_tests::a_recovery_keeps_the_whole_log_of_the_last_replica;

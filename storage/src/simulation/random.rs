@@ -93,6 +93,8 @@ pub(super) fn world(seed: u64) -> World {
     world.sizes.segment = *world.dice.pick(&[2 << 10, 12 << 10]);
     world.sizes.changes = *world.dice.pick(&[4 << 10, 64 << 10]);
     world.background_percent = *world.dice.pick(&[1, 10, 100]);
+    world.sizes.checkpoint_interval_ms = [1_000, 60_000][(seed / 6 % 2) as usize];
+    world.sizes.scrub_interval_ms = [0, 60_000, 60_000, 60_000, 60_000][(seed % 5) as usize];
     world
 }
 

@@ -3,6 +3,7 @@
 use super::disk::CAPACITY;
 use super::shard::Load;
 use super::world::{BACKGROUND_PERCENT, World};
+use crate::protocol::Health;
 
 impl World {
     /// Whether `voters` running nodes are the whole group, according to each of their checkpoints.
@@ -10,6 +11,15 @@ impl World {
         let replicas: Vec<_> = self.ids().into_iter().filter_map(|id| self.process(id)?.partition.inspect()).collect();
         let all: Vec<_> = replicas.iter().map(|replica| (replica.identity, true)).collect();
         all.len() == voters && replicas.iter().all(|replica| replica.members == all)
+    }
+
+    /// Whether a node has found its files to be intact or damaged.
+    pub(super) fn has_checked(&self, id: u64) -> bool {
+        let inspection = self.process(id).and_then(|process| process.partition.inspect());
+        match self.health(id) {
+            Health::Ready => inspection.is_some_and(|replica| replica.is_checked),
+            health => health == Health::Damaged,
+        }
     }
 
     pub(super) fn wait_for_full_group(&mut self) {
