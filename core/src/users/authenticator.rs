@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::claims::ClaimsReader;
 use super::key_cache::KeyCache;
 use super::principal::Principal;
+use super::token_cache::TokenCache;
 use super::verifier::{MALFORMED, Verifier};
 use crate::auth::admission::{Credentials, TokenHash};
 use crate::auth::identity::{Identity, TokenError};
@@ -45,6 +46,7 @@ pub(crate) struct Authenticator {
     claims: ClaimsReader,
     /// The token that was verified last. A request is authorized at several points, and pays for its signature once.
     last: Option<Verified>,
+    cache: TokenCache,
 }
 
 impl Authenticator {
@@ -54,6 +56,7 @@ impl Authenticator {
             verifier: Verifier::new(settings),
             claims: ClaimsReader::new(settings),
             last: None,
+            cache: TokenCache::new(config.shards),
         }
     }
 
@@ -84,7 +87,11 @@ impl Authenticator {
 
     /// The work of verifying a token, if that should wait for a later iteration.
     pub(crate) fn deferred_cost(&self, token: &str, now: Time) -> Option<usize> {
-        let is_known = || self.last.as_ref().is_some_and(|last| last.at == now && last.token.matches(token));
+        let is_known = || {
+            let hash = TokenHash::of(token);
+            self.last.as_ref().is_some_and(|last| last.at == now && last.token == hash)
+                || self.cached(&hash, now).is_some()
+        };
         (self.is_busy(now) && !is_known()).then(|| self.verifier.cost(token))?
     }
 
@@ -92,15 +99,27 @@ impl Authenticator {
         let hash = TokenHash::of(token);
         let last = match self.last.take() {
             Some(last) if last.at == current.now && last.token == hash => last,
-            _ => {
-                let claims = self.verifier.verify(token, current.now);
-                let result = claims.and_then(|claims| self.claims.read(claims, current.millis));
-                let result = result.map(|identity| Arc::new(identity.with_token(&hash, token.len())));
-                Verified { token: hash, at: current.now, result }
-            }
+            _ => Verified { result: self.identify(token, &hash, current), token: hash, at: current.now },
         };
         let identity = self.last.insert(last).result.clone()?;
         current.check(&identity).map(|()| identity)
+    }
+
+    fn cached(&self, token: &TokenHash, now: Time) -> Option<&Arc<Identity>> {
+        self.cache.get(self.verifier.key_set(now)?, token)
+    }
+
+    /// Checks everything but expiry and revocation.
+    fn identify(&mut self, token: &str, hash: &TokenHash, current: Current) -> Result<Arc<Identity>, TokenError> {
+        if let Some(identity) = self.cached(hash, current.now) {
+            return Ok(Arc::clone(identity));
+        }
+        let claims = self.verifier.verify(token, current.now)?;
+        let identity = Arc::new(self.claims.read(claims, current.millis)?.with_token(hash, token.len()));
+        if let Some(keys) = self.verifier.key_set(current.now).filter(|_| self.verifier.cost(token).is_some()) {
+            self.cache.insert(keys, hash, Arc::clone(&identity));
+        }
+        Ok(identity)
     }
 
     /// Returns the JWT among the credentials. Channel tokens are hexadecimal, and a JWT always contains dots.
@@ -143,7 +162,9 @@ mod tests {
 
     use super::*;
     use crate::codec::http::Query;
-    use crate::users::fixtures::{NOW, after, assert_invalid, revoke, signed, with_secret};
+    use crate::users::fixtures::{
+        NOW, after, assert_invalid, jwk, key_set, revoke, signed, token, vectors, with_keys, with_secret,
+    };
 
     /// It has dots, like a JWT.
     const API_TOKEN: &str = "api.token.1";
@@ -198,6 +219,39 @@ mod tests {
         assert_eq!(&**verify(json!({"sub": "bob"}), 0).unwrap().user(), "bob");
         assert_invalid(verify(json!({"nbf": NOW + 6}), 999), "not valid yet");
         assert!(verify(json!({"nbf": NOW + 6}), 1_000).is_ok());
+    }
+
+    /// An authenticator that has verified the ES256 token, and shows that it does not do so again.
+    fn with_cached_token(catalogue: &Catalogue) -> Authenticator {
+        let mut authenticator = Authenticator::new(&Config::default(), &with_keys(&vectors().to_string()));
+        let [first, again] =
+            [0, 1].map(|millis| authenticator.verify(&token("ES256"), after(millis, catalogue)).unwrap());
+        assert!(Arc::ptr_eq(&first, &again));
+        authenticator
+    }
+
+    #[test]
+    fn expiry_and_revocation_apply_at_once_to_a_cached_token() {
+        let mut catalogue = Catalogue::new();
+        let mut authenticator = with_cached_token(&catalogue);
+        let error = authenticator.verify(&token("ES256"), after(3_605_000, &catalogue)).err();
+        assert_eq!(error, Some(TokenError::Expired("ada".into())));
+        revoke(&mut catalogue, "ada", NOW + 1);
+        let error = authenticator.verify(&token("ES256"), after(2, &catalogue)).err();
+        assert_eq!(error, Some(TokenError::Revoked("ada".into())));
+    }
+
+    #[test]
+    fn a_cached_token_ends_with_its_key_set() {
+        let (catalogue, now) = (Catalogue::new(), Time::from_millis(2));
+        let mut authenticator = with_cached_token(&catalogue);
+        authenticator.keys().unwrap().on_load(now, Some(Arc::new(key_set([jwk("rsa", json!({}))]))), true);
+        assert_invalid(authenticator.verify(&token("ES256"), after(2, &catalogue)), "key");
+
+        let mut authenticator = with_cached_token(&catalogue);
+        authenticator.keys().unwrap().on_load(now, None, false);
+        let day_later = Current { now: Time::from_millis(86_400_002), ..after(2, &catalogue) };
+        assert_eq!(authenticator.verify(&token("ES256"), day_later).err(), Some(TokenError::KeysPending));
     }
 
     #[test]

@@ -62,6 +62,15 @@ impl KeyCache {
         }
     }
 
+    fn is_stale(&self, now: Time) -> bool {
+        self.failing_since.is_some_and(|since| now >= since + STALE_MAX)
+    }
+
+    /// The set that verifies tokens now. Each load replaces it.
+    pub(super) fn current(&self, now: Time) -> Option<&Arc<KeySet>> {
+        self.set.as_ref().filter(|_| !self.is_stale(now))
+    }
+
     /// Returns the keys that may have signed a token.
     pub(super) fn select(
         &mut self,
@@ -70,7 +79,7 @@ impl KeyCache {
         algorithm: Algorithm,
         now: Time,
     ) -> Result<Vec<&PublicKey>, TokenError> {
-        let set = self.set.as_deref().filter(|_| self.failing_since.is_none_or(|since| now < since + STALE_MAX));
+        let set = self.set.as_deref().filter(|_| !self.is_stale(now));
         let hash = || *TokenHash::of(token).as_bytes();
         match set.map(|set| set.select(id, algorithm)) {
             Some(Ok(keys)) => Ok(keys),

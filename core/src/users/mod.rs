@@ -26,6 +26,7 @@ mod secret;
 mod sign;
 mod startup;
 mod summary;
+mod token_cache;
 mod verifier;
 
 pub(crate) use authorization::Access;

@@ -1,5 +1,7 @@
 //! Verifies the signature, the issuer and the audience of a JWT.
 
+use std::sync::Arc;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::errors::ErrorKind;
@@ -77,6 +79,10 @@ impl Verifier {
 
     pub(super) fn keys(&mut self) -> Option<&mut KeyCache> {
         self.keys.as_mut()
+    }
+
+    pub(super) fn key_set(&self, now: Time) -> Option<&Arc<KeySet>> {
+        self.keys.as_ref()?.current(now)
     }
 
     /// Whether this iteration of the event loop has checked enough signatures.

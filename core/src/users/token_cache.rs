@@ -1,0 +1,76 @@
+//! The tokens whose signature a shard has verified with a public key, so that a backend pays for that once and not per request.
+//!
+//! The caller checks expiry and revocation at each use. An entry is valid only with the key set that has verified it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use super::key_set::KeySet;
+use crate::auth::admission::TokenHash;
+use crate::auth::identity::Identity;
+
+/// The memory for the caches of all shards of a node.
+const NODE_BYTES_MAX: usize = 8 << 20;
+/// The memory of an entry beside its identity.
+const ENTRY_BYTES: usize = 128;
+
+#[derive(Debug)]
+pub(super) struct TokenCache {
+    keys: Option<Arc<KeySet>>,
+    entries: BTreeMap<[u8; 32], Arc<Identity>>,
+    /// The oldest is first.
+    by_age: VecDeque<[u8; 32]>,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl TokenCache {
+    pub(super) fn new(shards: u16) -> Self {
+        let (keys, entries, by_age, bytes) = Default::default();
+        TokenCache { keys, entries, by_age, bytes, bytes_max: NODE_BYTES_MAX / usize::from(shards.max(1)) }
+    }
+
+    fn is_for(&self, keys: &Arc<KeySet>) -> bool {
+        self.keys.as_ref().is_some_and(|own| Arc::ptr_eq(own, keys))
+    }
+
+    /// `keys` is the set that is in use now.
+    pub(super) fn get(&self, keys: &Arc<KeySet>, token: &TokenHash) -> Option<&Arc<Identity>> {
+        self.entries.get(token.as_bytes()).filter(|_| self.is_for(keys))
+    }
+
+    /// Adds a token that [`TokenCache::get`] has not found, and evicts the oldest ones to make room.
+    pub(super) fn insert(&mut self, keys: &Arc<KeySet>, token: &TokenHash, identity: Arc<Identity>) {
+        if !self.is_for(keys) {
+            (self.entries, self.by_age, self.bytes) = Default::default();
+            self.keys = Some(Arc::clone(keys));
+        }
+        self.bytes += ENTRY_BYTES + identity.bytes();
+        self.entries.insert(*token.as_bytes(), identity);
+        self.by_age.push_back(*token.as_bytes());
+        while self.bytes > self.bytes_max
+            && let Some(oldest) = self.by_age.pop_front().and_then(|token| self.entries.remove(&token))
+        {
+            self.bytes -= ENTRY_BYTES + oldest.bytes();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::users::fixtures::{identity, key_set};
+
+    #[test]
+    fn the_oldest_tokens_are_evicted_at_a_shards_part_of_the_limit() {
+        let (mut cache, keys, user) = (TokenCache::new(64), Arc::new(key_set([])), identity(json!({})));
+        let tokens: Vec<_> = (0..2_000).map(|number| TokenHash::of(&number.to_string())).collect();
+        tokens.iter().for_each(|token| cache.insert(&keys, token, user.clone()));
+        let kept = NODE_BYTES_MAX / 64 / (ENTRY_BYTES + user.bytes());
+        let (evicted, newest) = tokens.split_at(tokens.len() - kept);
+        assert!(evicted.iter().all(|token| cache.get(&keys, token).is_none()));
+        assert!(newest.iter().all(|token| cache.get(&keys, token).is_some()));
+    }
+}
