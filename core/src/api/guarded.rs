@@ -9,7 +9,10 @@ use super::routes::{Guard, Routes, Row, TABLE, Verb, old_spelling, split_channel
 use crate::base::id::ChannelId;
 use crate::base::name::{ChannelName, ChannelRef};
 use crate::model::catalogue::Catalogue;
-use crate::settings::Config;
+use crate::settings::{Config, Rules};
+
+/// The resources of a channel through which its messages pass.
+const MESSAGE_RESOURCES: [&str; 5] = ["/messages", "/connect", "/events", "/stream", "/requests"];
 
 impl Routes {
     /// Lists everything that a request does, as a method and a path. A rule that covers one entry covers the request, and the
@@ -53,10 +56,21 @@ impl Routes {
 
 /// Whether a request needs the API token. A rule covers a named channel by its name and by its id.
 pub(crate) fn is_request_guarded(config: &Config, catalogue: &Catalogue, method: &Method, path: &str) -> bool {
-    let Some(auth) = &config.auth else { return false };
+    config.auth.as_ref().is_some_and(|auth| {
+        let is_open = split_channel(path).is_some_and(|(_, resource)| is_always_open(&auth.rules, resource));
+        !is_open && is_covered(config, &auth.rules, catalogue, method, path)
+    })
+}
+
+/// Saves matching the rules of `manage` against the busiest routes, none of which they cover.
+fn is_always_open(rules: &Rules, resource: &str) -> bool {
+    MESSAGE_RESOURCES.contains(&resource) && !rules.has_custom()
+}
+
+fn is_covered(config: &Config, rules: &Rules, catalogue: &Catalogue, method: &Method, path: &str) -> bool {
     let (routes, id_length) = (Routes::of(config), config.id_length);
     let is_guarded = |method: &Method, path: &str| {
-        routes.operations(|_| true, method, path).iter().any(|(method, path)| auth.rules.guards(method, path))
+        routes.operations(|_| true, method, path).iter().any(|(method, path)| rules.guards(method, path))
     };
     if is_guarded(method, path) {
         return true;
@@ -93,5 +107,25 @@ pub(crate) fn is_guarded(
     suffix: &str,
 ) -> bool {
     let path = || format!("/channels/{}{suffix}", channel.label(config.id_length));
-    config.auth.is_some() && is_request_guarded(config, catalogue, method, &path())
+    config.auth.as_ref().is_some_and(|auth| {
+        !is_always_open(&auth.rules, suffix) && is_covered(config, &auth.rules, catalogue, method, &path())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rules_of_manage_cover_no_resource_that_is_always_open() {
+        let (config, rules, catalogue) = (Config::default(), Rules::parse("manage").unwrap(), Catalogue::new());
+        let is_covered = |method: &Method, path: String| is_covered(&config, &rules, &catalogue, method, &path);
+        for channel in ["room:1", "AB12-CD34", "reset"] {
+            assert!(is_covered(&Method::DELETE, format!("/channels/{channel}")));
+            for method in [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE] {
+                assert!(!MESSAGE_RESOURCES.iter().any(|it| is_covered(&method, format!("/channels/{channel}{it}"))));
+            }
+        }
+        assert!(!is_always_open(&Rules::parse("manage POST:/channels/a").unwrap(), "/messages"));
+    }
 }
