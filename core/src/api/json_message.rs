@@ -1,5 +1,6 @@
 //! A message inside a JSON document: a `publish` operation on `/connect`, or an entry of a batch.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use crate::codec::message::Kind;
 use crate::settings::Config;
 
 /// A 400 with the code `malformed`.
-pub(crate) fn malformed(detail: impl Into<std::borrow::Cow<'static, str>>) -> Problem {
+pub(crate) fn malformed(detail: impl Into<Cow<'static, str>>) -> Problem {
     Problem::bad_request(detail).coded("malformed")
 }
 
@@ -27,9 +28,20 @@ pub(crate) fn present<'de, D: Deserializer<'de>>(value: D) -> Result<Option<&'de
 }
 
 /// Reads a field that must be a string if it is given.
+pub(crate) fn str_field<'a>(name: &str, value: Option<&'a RawValue>) -> Result<Option<Cow<'a, str>>, Problem> {
+    let Some(json) = value.map(RawValue::get) else { return Ok(None) };
+    // It is valid JSON, so a string without escapes is the text between its quotes.
+    match json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+        Some(text) if memchr::memchr(b'\\', text.as_bytes()).is_none() => Ok(Some(Cow::Borrowed(text))),
+        _ => serde_json::from_str(json)
+            .map(|text| Some(Cow::Owned(text)))
+            .map_err(|_| malformed(format!("The field \"{name}\" must be a string of valid Unicode."))),
+    }
+}
+
+/// Like [`str_field`].
 pub(crate) fn string_field(name: &str, value: Option<&RawValue>) -> Result<Option<String>, Problem> {
-    let read = value.map(|value| serde_json::from_str(value.get())).transpose();
-    read.map_err(|_| malformed(format!("The field \"{name}\" must be a string of valid Unicode.")))
+    Ok(str_field(name, value)?.map(Cow::into_owned))
 }
 
 /// The fields of a message as they were written.

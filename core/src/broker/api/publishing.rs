@@ -2,7 +2,7 @@
 
 use crate::auth::grant::Grant;
 use crate::auth::tokens::Only;
-use crate::base::id::ConnId;
+use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::directory::counts;
 use crate::broker::interface::{Key, Tag};
@@ -111,6 +111,19 @@ impl Broker {
     ) {
         let sent = self.publishes.publish(&mut self.shared.bus(cx), publisher, options, meta, messages);
         self.send_receipts(cx, sent);
+    }
+
+    #[inline]
+    pub(crate) fn has_durable_channels(&self) -> bool {
+        !self.shared.router.durable.is_empty()
+    }
+
+    /// Whether a batch costs much less than its single messages, and is accepted like them: in a durable history without quotas.
+    pub(crate) fn prefers_batches(&self, channel: ChannelId) -> bool {
+        let (quotas, catalogue) = (&self.shared.common.quotas, &self.shared.catalogue);
+        let limits = quotas.limits_messages().then(|| quotas.of(catalogue, channel)).flatten();
+        catalogue.is(channel, |it| it.is_durable() && it.queue().is_none())
+            && limits.is_none_or(|(_, limits)| limits.message_size.is_none() && limits.message_rate.is_none())
     }
 
     /// Like [`Broker::publish_batch`] on a closable channel, and ends its stream after the messages. There may be none.

@@ -1,7 +1,7 @@
 //! The events that a multiplexed connection receives beside its messages.
 
 use bytes::{BufMut, BytesMut};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use crate::api::default_code;
@@ -99,6 +99,13 @@ impl<'a> User<'a> {
     }
 }
 
+fn cursor_text<S: Serializer>(cursor: &Option<Cursor>, serializer: S) -> Result<S::Ok, S::Error> {
+    match cursor {
+        Some(cursor) => serializer.collect_str(cursor),
+        None => serializer.serialize_none(),
+    }
+}
+
 /// An event. Its fields are those of the JSON object.
 #[derive(Serialize)]
 #[serde(untagged)]
@@ -127,7 +134,8 @@ pub(super) enum Event<'a> {
     },
     Receipt {
         id: &'a RawValue,
-        cursor: Option<String>,
+        #[serde(serialize_with = "cursor_text")]
+        cursor: Option<Cursor>,
         clients: u64,
         #[serde(skip_serializing_if = "Option::is_none")]
         group: Option<&'a str>,
@@ -276,7 +284,7 @@ mod tests {
                 r#"{"event":"open","id":1,"channel":"room:42","cursor":"q8Zt1LmC-183","resume":"exact","lost":0}"#,
             ),
             (
-                Event::Receipt { id: id("2"), cursor: Some("q8Zt1LmC-185".to_owned()), clients: 2, group: None },
+                Event::Receipt { id: id("2"), cursor: Some(cursor(185)), clients: 2, group: None },
                 r#"{"event":"ok","id":2,"cursor":"q8Zt1LmC-185","clients":2}"#,
             ),
             (Event::Ok { id: id(r#""a""#) }, r#"{"event":"ok","id":"a"}"#),

@@ -59,18 +59,23 @@ impl Session<'_, '_> {
         if let Some(pipeline) = operation.pipeline {
             self.client.pipelines.on_received(pipeline);
         }
-        // Operations by name and by id must keep their order.
-        if let ChannelRef::Id(id) = operation.channel
-            && let Some(name) = self.io.broker.catalogue().name_of(id)
-        {
-            operation.channel = ChannelRef::Name(name.clone());
-        }
+        self.resolve_name(&mut operation);
         if self.client.queue.as_ref().and_then(|queue| queue.blocker(&operation.channel)).is_none() {
             return self.start(operation, attempt);
         }
         match self.charge(&operation) {
             Ok(()) => self.queue().push(operation),
             Err(problem) => self.fail_on(&operation.reply, &operation.channel, problem),
+        }
+    }
+
+    /// Operations by name and by id must keep their order.
+    #[inline]
+    pub(super) fn resolve_name(&self, operation: &mut ChannelOperation) {
+        if let ChannelRef::Id(id) = operation.channel
+            && let Some(name) = self.io.broker.catalogue().name_of(id)
+        {
+            operation.channel = ChannelRef::Name(name.clone());
         }
     }
 

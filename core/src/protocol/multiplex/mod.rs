@@ -4,6 +4,7 @@
 //! the connection that they are for. A [`Session`] then does the work, in one file per operation. Whatever depends on the
 //! client's protocol is behind its [`Format`].
 
+mod batch;
 mod connect;
 mod endings;
 mod event;
@@ -268,6 +269,15 @@ impl Multiplex {
         }
     }
 
+    /// Starts the publishes that a read has held back. Returns whether the connection still exists.
+    fn start_held(&mut self, io: &mut Io, conn: ConnId) -> bool {
+        if !io.broker.has_durable_channels() || !self.clients.get(&conn).is_some_and(|client| client.queue.is_some()) {
+            return true;
+        }
+        self.with(io, conn, |session| session.start_held());
+        self.clients.contains_key(&conn)
+    }
+
     /// Reads the next operation, unless the connection has to wait.
     fn read(
         &mut self,
@@ -370,7 +380,7 @@ impl Adapter for Multiplex {
         let interrupt = loop {
             let actions = io.cx.out.len();
             match self.read(io, conn, &mut incoming, &allowance) {
-                Ok(Frame::Operation(parsed)) => self.with(io, conn, |session| session.submit_parsed(parsed)),
+                Ok(Frame::Operation(parsed)) => self.with(io, conn, |session| session.submit_or_hold(parsed)),
                 Ok(Frame::Unparsed(payload, handle)) => self.with(io, conn, |session| handle(session, &payload)),
                 Err(Interrupt::Ping(payload)) => frames::answer_ping(io, conn, &payload),
                 Err(interrupt) => break interrupt,
@@ -380,6 +390,9 @@ impl Adapter for Multiplex {
             }
             allowance.spend(io.cx.now, execute::work_since(io, actions));
         };
+        if !self.start_held(io, conn) {
+            return incoming.length();
+        }
         frames::end_read(io, conn, &incoming, interrupt, |io, _, code| _ = self.release(io, conn, Some(code)))
     }
 

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::api::json_message::{JsonMessage, MessageFields, malformed, present, string_field};
+use crate::api::json_message::{JsonMessage, MessageFields, malformed, present, str_field, string_field};
 use crate::api::presence_state::read_value;
 use crate::api::problem::Problem;
 use crate::base::cursor::Since;
@@ -11,6 +11,7 @@ use crate::base::text::shorten;
 use crate::model::name::ChannelRef;
 use crate::model::presence_state::StateValue;
 use crate::settings::Config;
+use std::borrow::Cow;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +45,8 @@ pub(super) enum ChannelAction {
 #[derive(Debug)]
 pub(super) enum Reply {
     Frame(OperationId),
+    /// A frame for each publish of a batch.
+    Batch(Box<[OperationId]>),
     /// It is part of the first event of a streaming response, at this position of `channels`.
     Position(usize),
     /// The client is not told the result.
@@ -131,8 +134,9 @@ pub(super) fn parse(text: &[u8], config: &Config, now: Duration) -> Parsed {
     }
     let fields: Fields =
         serde_json::from_slice(text).map_err(|error| malformed(format!("The frame is not valid JSON: {error}.")))?;
-    let id = fields.id.map(read_id).transpose()?;
-    fields.operation(id.clone(), config, now).map_err(|problem| {
+    let id = fields.id.map(check_id).transpose()?;
+    fields.operation(id.map(ToOwned::to_owned), config, now).map_err(|problem| {
+        let id = id.map(ToOwned::to_owned);
         let channel = string_field("channel", fields.channel).ok().flatten();
         Box::new(Invalid { id, channel: channel.map(|channel| echo_channel(&channel)), problem })
     })
@@ -144,19 +148,19 @@ pub(super) fn echo_channel(text: &str) -> String {
     if text.len() <= CHANNEL_BYTES_MAX { text.to_owned() } else { shorten(text) }
 }
 
-fn read_id(id: &RawValue) -> Result<Box<RawValue>, Problem> {
+fn check_id(id: &RawValue) -> Result<&RawValue, Problem> {
     let is_valid = match id.get().as_bytes() {
-        [b'"', ..] => serde_json::from_str::<String>(id.get()).is_ok_and(|id| id.len() <= ID_BYTES_MAX),
+        [b'"', ..] => str_field("id", Some(id)).ok().flatten().is_some_and(|id| id.len() <= ID_BYTES_MAX),
         number @ [b'-' | b'0'..=b'9', ..] => number.len() <= ID_BYTES_MAX,
         _ => false,
     };
     let invalid =
         || malformed(format!("The field \"id\" must be a number or a string of at most {ID_BYTES_MAX} bytes."));
-    is_valid.then(|| id.to_owned()).ok_or_else(invalid)
+    is_valid.then_some(id).ok_or_else(invalid)
 }
 
-fn required(name: &str, value: Option<&RawValue>) -> Result<String, Problem> {
-    string_field(name, value)?.ok_or_else(|| malformed(format!("The field \"{name}\" is required.")))
+fn required<'a>(name: &str, value: Option<&'a RawValue>) -> Result<Cow<'a, str>, Problem> {
+    str_field(name, value)?.ok_or_else(|| malformed(format!("The field \"{name}\" is required.")))
 }
 
 fn switch(name: &str, value: Option<&RawValue>) -> Result<bool, Problem> {
@@ -174,9 +178,9 @@ pub(super) fn parse_since(text: &str, now: Duration) -> Result<Since, Problem> {
 
 impl Fields<'_> {
     fn operation(&self, id: OperationId, config: &Config, now: Duration) -> Result<Operation, Problem> {
-        let action = match required("op", self.op)?.as_str() {
+        let action = match &*required("op", self.op)? {
             "ping" => return Ok(Operation::Ping(id)),
-            "token" => return Ok(Operation::Token(id, required("token", self.token)?)),
+            "token" => return Ok(Operation::Token(id, required("token", self.token)?.into_owned())),
             "subscribe" => ChannelAction::Subscribe(Options {
                 since: self.since(now)?,
                 echo: switch("echo", self.echo)?,

@@ -7,6 +7,7 @@
 
 use ::http::Method;
 
+use super::batch::Joined;
 use super::event::Event;
 use super::execute::{REQUEST_TIMEOUT, Started};
 use super::operation::{ChannelAction, ChannelOperation, Reply};
@@ -82,6 +83,7 @@ impl Session<'_, '_> {
             conn: self.client.conn(),
             from: self.client.info.from,
         };
+        let joined = if sender.is_none() { self.join_waiting(operation, grant.channel()) } else { Joined::default() };
         match &sender {
             Some(sender) => self.io.broker.publish_as(
                 &mut self.io.cx,
@@ -93,14 +95,16 @@ impl Session<'_, '_> {
             None => {
                 let options =
                     BatchOptions { idempotency_key: key, delay_ms: message.delay_ms, ..BatchOptions::default() };
-                self.io.broker.publish_batch(&mut self.io.cx, &publisher, options, meta, [(kind, payload)].into_iter());
+                let messages = std::iter::once((kind, payload)).chain(joined.messages());
+                self.io.broker.publish_batch(&mut self.io.cx, &publisher, options, meta, messages);
                 if let Some(group) = &group {
                     self.io.broker.group_batch(&publisher, group);
                 }
             }
         }
         let (key, channel) = (publisher.tag.key, operation.channel.clone());
-        let stage = Stage::Publishing { reply: Self::take_reply(operation), channel, publisher, group };
+        let stage =
+            Stage::Publishing { reply: joined.into_reply(Self::take_reply(operation)), channel, publisher, group };
         self.begin_request(key, stage, sender.is_some() || operation.pipeline.is_some(), REQUEST_TIMEOUT);
         Ok(Started::Done)
     }
@@ -125,8 +129,10 @@ impl Session<'_, '_> {
     }
 
     pub(super) fn send_receipt(&mut self, reply: &Reply, cursor: Option<Cursor>, clients: u64, group: Option<&str>) {
-        if let Reply::Frame(Some(id)) = reply {
-            self.send(&Event::Receipt { id, cursor: cursor.map(|cursor| cursor.to_string()), clients, group });
+        match reply {
+            Reply::Frame(Some(id)) => self.send(&Event::Receipt { id, cursor, clients, group }),
+            Reply::Batch(ids) => self.send_receipts(ids, cursor, clients),
+            _ => {}
         }
     }
 

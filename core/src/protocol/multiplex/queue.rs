@@ -24,13 +24,22 @@ struct Lane {
 pub(super) struct Queue {
     requests: Vec<Key>,
     lanes: BTreeMap<ChannelRef, Lane>,
-    waiting: usize,
+    /// The channels whose lanes wait only for the end of the current read, in the order of their first operations.
+    held: VecDeque<ChannelRef>,
+    /// The operations that are in progress or wait.
+    pending: usize,
     charge: Charge,
 }
 
 impl Queue {
     pub(super) fn new(memory: &ClientMemory) -> Self {
-        Queue { requests: Vec::new(), lanes: BTreeMap::new(), waiting: 0, charge: memory.empty_charge() }
+        Queue {
+            requests: Vec::new(),
+            lanes: BTreeMap::new(),
+            held: VecDeque::new(),
+            pending: 0,
+            charge: memory.empty_charge(),
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -38,7 +47,7 @@ impl Queue {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.requests.len() + self.waiting >= PENDING_MAX || self.charge.bytes() > WAITING_BYTES_MAX
+        self.pending >= PENDING_MAX || self.charge.bytes() > WAITING_BYTES_MAX
     }
 
     /// The broker requests that are in progress.
@@ -51,8 +60,9 @@ impl Queue {
         self.lanes.get(channel)?.request
     }
 
-    /// Records a request. Later operations on the channel `blocks` wait until it has ended.
-    pub(super) fn begin(&mut self, request: Key, blocks: Option<&ChannelRef>) {
+    /// Records a request for so many operations. Later operations on the channel `blocks` wait until it has ended.
+    pub(super) fn begin(&mut self, request: Key, blocks: Option<&ChannelRef>, operations: usize) {
+        self.pending += operations;
         self.requests.push(request);
         if let Some(channel) = blocks {
             let lane = self.lanes.entry(channel.clone()).or_insert(Lane { request: None, waiting: VecDeque::new() });
@@ -62,7 +72,8 @@ impl Queue {
     }
 
     /// Ends a request. Call [`Queue::next`] afterwards until it returns `None`.
-    pub(super) fn end(&mut self, request: Key, channel: Option<&ChannelRef>) {
+    pub(super) fn end(&mut self, request: Key, channel: Option<&ChannelRef>, operations: usize) {
+        self.pending -= operations;
         self.requests.retain(|other| *other != request);
         if let Some(lane) = channel.and_then(|channel| self.lanes.get_mut(channel)) {
             lane.request.take_if(|blocker| *blocker == request);
@@ -84,8 +95,43 @@ impl Queue {
         debug_assert!(lane.is_some(), "the operation has nothing to wait for");
         if let Some(lane) = lane {
             lane.waiting.push_back(operation);
-            self.waiting += 1;
+            self.pending += 1;
         }
+    }
+
+    /// Queues an operation that was charged, whether or not its channel has a blocker.
+    pub(super) fn hold(&mut self, operation: ChannelOperation) {
+        if !self.lanes.contains_key(&operation.channel) {
+            self.held.push_back(operation.channel.clone());
+            self.lanes.insert(operation.channel.clone(), Lane { request: None, waiting: VecDeque::new() });
+        }
+        self.push(operation);
+    }
+
+    /// Whether the last lane that [`Queue::hold`] has opened is that of this channel.
+    pub(super) fn is_holding(&self, channel: &ChannelRef) -> bool {
+        self.held.back() == Some(channel)
+    }
+
+    /// A channel whose operations were held. Call [`Queue::next`] afterwards until it returns `None`.
+    pub(super) fn next_held(&mut self) -> Option<ChannelRef> {
+        self.held.pop_front()
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.lanes.is_empty()
+    }
+
+    /// Takes the next operation on a channel whose operations are being started, if it is accepted.
+    pub(super) fn next_if(
+        &mut self,
+        channel: &ChannelRef,
+        accepts: impl FnOnce(&ChannelOperation) -> bool,
+    ) -> Option<ChannelOperation> {
+        let operation = self.lanes.get_mut(channel)?.waiting.pop_front_if(|next| accepts(next))?;
+        self.pending -= 1;
+        self.release(&operation);
+        Some(operation)
     }
 
     /// Takes the next operation on a channel if it may start.
@@ -95,7 +141,7 @@ impl Queue {
             self.lanes.remove(channel);
             return None;
         };
-        self.waiting -= 1;
+        self.pending -= 1;
         self.release(&operation);
         Some(operation)
     }
@@ -114,7 +160,7 @@ mod tests {
     /// A queue in which request 1 blocks `room:1`.
     fn blocked(memory: &ClientMemory) -> Queue {
         let mut queue = Queue::new(memory);
-        queue.begin(Key(1), Some(&named("room:1")));
+        queue.begin(Key(1), Some(&named("room:1")), 1);
         queue
     }
 
@@ -139,13 +185,13 @@ mod tests {
         assert_eq!((queue.blocker(&room), queue.blocker(&named("room:2"))), (Some(Key(1)), None));
         assert_eq!(next(&mut queue), None);
 
-        queue.end(Key(1), Some(&room));
+        queue.end(Key(1), Some(&room), 1);
         assert_eq!(next(&mut queue).as_deref(), Some("a"));
         // Starting it blocks the channel again.
-        queue.begin(Key(2), Some(&room));
+        queue.begin(Key(2), Some(&room), 1);
         assert_eq!(next(&mut queue), None);
 
-        queue.end(Key(2), Some(&room));
+        queue.end(Key(2), Some(&room), 1);
         assert_eq!(std::iter::from_fn(|| next(&mut queue)).collect::<Vec<_>>(), ["b", "c"]);
         assert!(queue.is_empty());
         assert_eq!(memory.used(), 0);
@@ -155,20 +201,20 @@ mod tests {
     fn only_the_blocker_releases_a_channel() {
         let mut queue = blocked(&ClientMemory::new(64 << 20));
         enqueue(&mut queue, "a");
-        queue.begin(Key(2), None);
-        queue.end(Key(2), Some(&named("room:1")));
+        queue.begin(Key(2), None, 1);
+        queue.end(Key(2), Some(&named("room:1")), 1);
         assert_eq!((next(&mut queue), queue.requests()), (None, &[Key(1)][..]));
     }
 
     #[test]
     fn reading_pauses_at_256_operations() {
         let mut queue = blocked(&ClientMemory::new(64 << 20));
-        (2..=100).for_each(|key| queue.begin(Key(key), None));
+        (2..=100).for_each(|key| queue.begin(Key(key), None, 1));
         (101..=255).for_each(|_| enqueue(&mut queue, "a"));
         assert!(!queue.is_full());
         enqueue(&mut queue, "a");
         assert!(queue.is_full());
-        queue.end(Key(100), None);
+        queue.end(Key(100), None, 1);
         assert!(!queue.is_full());
     }
 

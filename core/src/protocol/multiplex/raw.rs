@@ -26,14 +26,18 @@ impl Multiplex {
                 Ok(Some(parsed)) => {
                     let actions = io.cx.out.len();
                     io.conns().count_message(conn);
-                    self.with(io, conn, |session| session.submit_parsed(parsed));
+                    self.with(io, conn, |session| session.submit_or_hold(parsed));
                     allowance.spend(io.cx.now, work_since(io, actions));
                 }
                 Err(fault) => {
+                    self.start_held(io, conn);
                     self.with(io, conn, |session| session.close_for(fault));
                     return bytes.len();
                 }
             }
+        }
+        if !self.start_held(io, conn) {
+            return bytes.len();
         }
         io.broker.flush(&mut io.cx);
         bytes.len() - input.len()

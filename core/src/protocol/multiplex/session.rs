@@ -179,6 +179,11 @@ pub(super) enum MayWait {
 }
 
 impl Stage {
+    /// How many of the client's operations it stands for.
+    fn operations(&self) -> usize {
+        if let Stage::Publishing { reply: Reply::Batch(ids), .. } = self { ids.len() } else { 1 }
+    }
+
     pub(super) fn channel(&self) -> Option<&ChannelRef> {
         match self {
             Stage::Queued(ChannelOperation { channel, .. })
@@ -266,7 +271,7 @@ impl Session<'_, '_> {
 
     /// Records an operation that waits for the broker. With `blocks`, later operations on its channel wait for it.
     pub(super) fn begin_request(&mut self, key: Key, stage: Stage, blocks: bool, timeout: Duration) {
-        self.queue().begin(key, stage.channel().filter(|_| blocks));
+        self.queue().begin(key, stage.channel().filter(|_| blocks), stage.operations());
         self.index.requests.insert(key, Request { conn: self.client.conn(), stage, timer: None });
         self.set_timeout(key, timeout);
     }
@@ -286,7 +291,7 @@ impl Session<'_, '_> {
     pub(super) fn take_request(&mut self, key: Key) -> Option<Stage> {
         let mut request = self.index.requests.remove(&key)?;
         self.io.set_timer(&mut request.timer, ID, AdapterTimer::Handshake(key), None);
-        self.queue().end(key, request.stage.channel());
+        self.queue().end(key, request.stage.channel(), request.stage.operations());
         match &request.stage {
             Stage::Queued(operation) | Stage::Asking(operation, _) | Stage::Creating(operation) => {
                 self.queue().release(operation)
@@ -323,6 +328,9 @@ impl Session<'_, '_> {
             Reply::Frame(id) => {
                 self.send(&Event::Error { id: id.as_deref(), channel, failure: Failure::new(&problem) })
             }
+            Reply::Batch(ids) => ids.iter().for_each(|id| {
+                self.send(&Event::Error { id: id.as_deref(), channel, failure: Failure::new(&problem) })
+            }),
             Reply::Position(position) => self.refuse_position(*position, problem),
             Reply::None => {}
         }

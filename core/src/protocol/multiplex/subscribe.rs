@@ -195,7 +195,7 @@ impl Session<'_, '_> {
         match reply {
             Reply::Frame(id) => self.send(&Event::Open { id: id.as_deref(), channel: &label, start }),
             Reply::Position(position) => self.subscribe_position(position, key, label, cursor, start),
-            Reply::None => {}
+            Reply::Batch(_) | Reply::None => {}
         }
         if let Some(replay) = replay {
             self.replay(&replay);

@@ -278,7 +278,7 @@ impl Session<'_, '_> {
         match reply {
             Reply::Frame(id) => self.send(&Event::Open { id: id.as_deref(), channel: &label, start }),
             Reply::Position(position) => self.subscribe_position(position, key, label, None, start),
-            Reply::None => {}
+            Reply::Batch(_) | Reply::None => {}
         }
         self.start_waiting(Some(channel));
     }
