@@ -154,6 +154,8 @@
 //! target/release/durable --valkey valkey-server --nats nats-server
 //! cc -shared -fPIC -o target/slow_sync.so benches/slow_sync.c
 //! target/release/durable --valkey valkey-server --preload $PWD/target/slow_sync.so   # every sync takes 2 ms
+//! target/release/durable --nats nats-server --cells delivery   # latency from a publish to its subscribers
+//! target/release/durable --cells cost                          # bytes written, bytes read at a start, a token's CPU time
 //! target/release/durable --cells memory
 //! target/release/durable --cells feed
 //! ```
@@ -161,7 +163,7 @@
 //! | Option | Default | Meaning |
 //! |---|---|---|
 //! | `--server COMMAND` | `target/release/wrs` | the server |
-//! | `--valkey COMMAND`, `--nats COMMAND` | none | the peers; NATS must be 2.10 or later |
+//! | `--valkey COMMAND`, `--nats COMMAND` | none | the peers; JetStream needs NATS 2.10 or later |
 //! | `--cells NAME,…` | `publish,consume` | name prefixes of the cells to run; `list` prints all names |
 //! | `--data-dir DIRECTORY` | `target` | an existing directory on the disk to measure |
 //! | `--preload LIBRARY` | none | `LD_PRELOAD` for wrs and Valkey; JetStream then runs only unsynced with three replicas |

@@ -42,6 +42,29 @@ pub fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
+/// Appends to `input` until it contains `text`.
+pub fn read_until(stream: &mut TcpStream, mut input: Vec<u8>, text: &str) -> io::Result<Vec<u8>> {
+    let mut buffer = [0; 4_096];
+    while !input.windows(text.len()).any(|window| window == text.as_bytes()) {
+        match stream.read(&mut buffer)? {
+            0 => return Err(unexpected(&input)),
+            length => input.extend_from_slice(buffer.get(..length).unwrap_or_default()),
+        }
+    }
+    Ok(input)
+}
+
+/// A subscriber that counts the payloads of [`Messages`] by their only `#`. It suits any protocol that is framed as text.
+pub struct PayloadCounter;
+
+impl Client for PayloadCounter {
+    fn request(&mut self, _: &mut Vec<u8>) {}
+
+    fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
+        Ok((input.len(), input.iter().filter(|byte| **byte == b'#').count() as u64))
+    }
+}
+
 /// The first line of `input` without its CRLF, and its length with it.
 pub fn line(input: &[u8]) -> Option<(&[u8], usize)> {
     let end = input.iter().position(|byte| *byte == b'\n')?;

@@ -13,4 +13,5 @@ pub mod quota;
 pub mod resp;
 pub mod server;
 pub mod service;
+pub mod tokens;
 pub mod wire;

@@ -36,6 +36,18 @@ impl Process {
         Ok(self.cpu_by_thread()?.values().sum())
     }
 
+    /// Like [`Process::cpu`], but with the threads that have ended, and in steps of a clock tick.
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub fn total_cpu(self) -> io::Result<Duration> {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.0))?;
+        // The times in user and kernel mode are the 12th and 13th fields after the name.
+        let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
+        let ticks: u64 = times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
+        Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
+    }
+
     /// CPU time of each thread so far, by thread id.
     ///
     /// # Errors
@@ -106,6 +118,16 @@ impl Server {
     /// The process, to be measured.
     pub fn process(&self) -> Process {
         Process(self.child.id())
+    }
+
+    /// Sends SIGTERM, and waits for the end of the process.
+    ///
+    /// # Errors
+    /// It does not exit with 0.
+    pub fn stop(mut self) -> io::Result<()> {
+        rustix::process::kill_process(rustix::process::Pid::from_child(&self.child), rustix::process::Signal::TERM)?;
+        let status = self.child.wait()?;
+        if status.success() { Ok(()) } else { Err(io::Error::other(format!("the server has ended with {status}"))) }
     }
 
     fn wait_until_it_accepts(&mut self, command: &str) -> io::Result<()> {

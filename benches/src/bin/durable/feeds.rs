@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use wrs_benches::load::cluster::Cluster;
 use wrs_benches::load::service::call;
+use wrs_benches::load::tokens::API_TOKEN as TOKEN;
 use wrs_benches::report::{summary, two_decimals};
 
 use crate::driver::{self, Limits};
@@ -20,7 +21,6 @@ pub const CELLS: [(&str, bool, bool); 3] =
     [("feed-memory", false, false), ("feed-memory-to-disk", false, true), ("feed-disk", true, true)];
 const ROOMS: usize = 10_000;
 const PUBLISHERS: usize = 64;
-const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const WARM_UP: Duration = Duration::from_millis(500);
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const FEED: &str = "/channels/feed:bench";

@@ -3,6 +3,12 @@
 //! The options are documented in `benches/src/lib.rs`, and the method in `docs/performance.md`.
 
 #[cfg(target_os = "linux")]
+mod app;
+#[cfg(target_os = "linux")]
+mod costs;
+#[cfg(target_os = "linux")]
+mod delivery;
+#[cfg(target_os = "linux")]
 mod feeds;
 #[cfg(target_os = "linux")]
 mod jetstream;
@@ -39,6 +45,8 @@ fn run() -> Result<bool, String> {
         .map(|cell| cell.name)
         .chain(memory::CELLS.map(|cell| cell.0))
         .chain(feeds::CELLS.map(|cell| cell.0))
+        .chain(delivery::CELLS.map(|cell| cell.0))
+        .chain(costs::CELLS.map(|cell| cell.0))
         .collect();
     if !names.iter().any(|name| setup.wants(name)) {
         return Err(format!("No cell matches. The cells are: {}.", names.join(", ")));
@@ -46,6 +54,8 @@ fn run() -> Result<bool, String> {
     let measure = || {
         wrs_benches::load::server::pin(setup.load_core)?;
         throughput::run(&setup)?;
+        delivery::run(&setup)?;
+        costs::run(&setup)?;
         feeds::run(&setup)?;
         memory::run(&setup)
     };

@@ -10,7 +10,7 @@ use wrs_benches::load::server::Server;
 use crate::driver::Connection;
 
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 pub struct Setup {
     pub wrs: String,
@@ -95,7 +95,13 @@ pub trait System {
     /// A client that publishes `batch` messages at a time. Clients are spread over the nodes by their `index`.
     fn publisher(&self, index: usize, batch: usize) -> io::Result<Connection>;
     /// A client that holds up to `batch` tasks and acknowledges each.
-    fn worker(&self, index: usize, batch: usize) -> io::Result<Connection>;
+    fn worker(&self, _index: usize, _batch: usize) -> io::Result<Connection> {
+        Err(io::Error::other("this system has no queue"))
+    }
+    /// The publisher and the subscriber of a channel of their own.
+    fn stream(&self, _index: usize) -> io::Result<[Connection; 2]> {
+        Err(io::Error::other("this system has no subscribers"))
+    }
 }
 
 /// What a system is started with.

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
+use crate::app::App;
 use crate::driver::{self, Limits, Outcome};
 use crate::jetstream::JetStream;
 use crate::setup::{Layout, Setup, System};
@@ -15,21 +16,36 @@ const FILLERS: usize = 4;
 const FILL_BATCH: usize = 100;
 const TASKS_MAX: u64 = 600_000;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Work {
+    /// One message in flight per client.
+    Publish,
+    /// So many separate publishes in one write.
+    Pipeline(usize),
+    /// Each client has a channel with one subscriber.
+    Streams,
+    /// So many tasks at a time.
+    Consume(usize),
+}
+
 pub struct Cell {
     pub name: &'static str,
     layout: Layout,
     clients: usize,
-    batch: usize,
+    work: Work,
 }
 
 const ONE: Layout = Layout { nodes: 1, channels: 1, is_queue: false };
-pub const CELLS: [Cell; 6] = [
-    Cell { name: "publish-single", layout: ONE, clients: 1, batch: 1 },
-    Cell { name: "publish-concurrent", layout: ONE, clients: 64, batch: 1 },
-    Cell { name: "publish-channels", layout: Layout { channels: 10_000, ..ONE }, clients: 64, batch: 1 },
-    Cell { name: "publish-replicated", layout: Layout { nodes: 3, ..ONE }, clients: 64, batch: 1 },
-    Cell { name: "consume-single", layout: Layout { is_queue: true, ..ONE }, clients: 16, batch: 1 },
-    Cell { name: "consume-batch", layout: Layout { is_queue: true, ..ONE }, clients: 8, batch: 100 },
+const QUEUE: Layout = Layout { is_queue: true, ..ONE };
+pub const CELLS: [Cell; 8] = [
+    Cell { name: "publish-single", layout: ONE, clients: 1, work: Work::Publish },
+    Cell { name: "publish-concurrent", layout: ONE, clients: 64, work: Work::Publish },
+    Cell { name: "publish-pipelined", layout: ONE, clients: 64, work: Work::Pipeline(16) },
+    Cell { name: "publish-channels", layout: Layout { channels: 10_000, ..ONE }, clients: 64, work: Work::Publish },
+    Cell { name: "publish-streams", layout: Layout { channels: 200, ..ONE }, clients: 200, work: Work::Streams },
+    Cell { name: "publish-replicated", layout: Layout { nodes: 3, ..ONE }, clients: 64, work: Work::Publish },
+    Cell { name: "consume-single", layout: QUEUE, clients: 16, work: Work::Consume(1) },
+    Cell { name: "consume-batch", layout: QUEUE, clients: 8, work: Work::Consume(100) },
 ];
 
 #[derive(Clone, Copy)]
@@ -65,28 +81,42 @@ struct Sample {
 }
 
 fn with_cpu(system: &dyn System, work: impl FnOnce() -> io::Result<Outcome>) -> io::Result<Sample> {
-    let cpu = || system.servers().iter().map(|server| server.process().cpu()).sum::<io::Result<Duration>>();
+    let cpu = || system.servers().iter().map(|server| server.process().total_cpu()).sum::<io::Result<Duration>>();
     let (before, outcome) = (cpu()?, work()?);
     let cpu_micros = cpu()?.saturating_sub(before).as_secs_f64() * 1e6 / outcome.confirmed as f64;
     Ok(Sample { rate: outcome.rate(), cpu_micros, latency: None })
 }
 
 fn publish(system: &dyn System, cell: &Cell, duration: Duration) -> io::Result<Sample> {
-    let mut publishers = (0..cell.clients).map(|index| system.publisher(index, 1)).collect::<io::Result<Vec<_>>>()?;
-    let mut run = |rate, duration| driver::publish(&mut publishers, 1, rate, Limits { duration, messages: u64::MAX });
+    let batch = if let Work::Pipeline(batch) = cell.work { batch } else { 1 };
+    let (mut publishers, mut subscribers) = (Vec::new(), Vec::new());
+    for index in 0..cell.clients {
+        if cell.work == Work::Streams {
+            let [publisher, subscriber] = system.stream(index)?;
+            publishers.push(publisher);
+            subscribers.push(subscriber);
+        } else {
+            publishers.push(system.publisher(index, batch)?);
+        }
+    }
+    let copies = u64::from(cell.work == Work::Streams);
+    let mut run = |rate, duration| {
+        let limits = Limits { duration, messages: u64::MAX };
+        driver::publish_to(&mut publishers, batch as u64, rate, limits, &mut subscribers, copies)
+    };
     run(None, WARM_UP)?;
     let sample = with_cpu(system, || run(None, duration))?;
-    let latency = run(Some(sample.rate / 2.0), duration)?.latency;
+    let latency = run(Some(sample.rate / 2.0 / batch as f64), duration)?.latency;
     Ok(Sample { latency: Some([0.5, 0.99, 1.0].map(|share| latency.percentile(share).as_secs_f64() * 1e3)), ..sample })
 }
 
-fn consume(system: &dyn System, cell: &Cell, duration: Duration) -> io::Result<Sample> {
+fn consume(system: &dyn System, cell: &Cell, batch: usize, duration: Duration) -> io::Result<Sample> {
     let mut fillers = (0..FILLERS).map(|index| system.publisher(index, FILL_BATCH)).collect::<io::Result<Vec<_>>>()?;
     let filled = driver::publish(&mut fillers, FILL_BATCH as u64, None, Limits { duration, messages: TASKS_MAX })?;
     with_cpu(system, || {
         // wrs leases tasks as soon as a worker connects.
         let start = Instant::now();
-        let workers: io::Result<Vec<_>> = (0..cell.clients).map(|index| system.worker(index, cell.batch)).collect();
+        let workers: io::Result<Vec<_>> = (0..cell.clients).map(|index| system.worker(index, batch)).collect();
         driver::consume(&mut workers?, start, Limits { duration, messages: filled.confirmed })
     })
 }
@@ -94,13 +124,19 @@ fn consume(system: &dyn System, cell: &Cell, duration: Duration) -> io::Result<S
 fn measure(setup: &Setup, cell: &Cell, kind: Kind<'_>) -> io::Result<Sample> {
     let scratch = setup.scratch()?;
     let system: Box<dyn System> = match kind {
+        Kind::Wrs if matches!(cell.work, Work::Pipeline(_) | Work::Streams) => {
+            Box::new(App::with_logs(setup, &scratch, cell.layout)?)
+        }
         Kind::Wrs => Box::new(Wrs::start(setup, &scratch, cell.layout)?),
         Kind::Valkey { program } => Box::new(Valkey::start(program, setup, &scratch, cell.layout)?),
         Kind::JetStream { program, is_synced } => {
             Box::new(JetStream::start(program, is_synced, setup, &scratch, cell.layout)?)
         }
     };
-    if cell.layout.is_queue { consume(&*system, cell, setup.duration) } else { publish(&*system, cell, setup.duration) }
+    match cell.work {
+        Work::Consume(batch) => consume(&*system, cell, batch, setup.duration),
+        _ => publish(&*system, cell, setup.duration),
+    }
 }
 
 /// The median with the range, or nothing if there are no values.

@@ -44,6 +44,40 @@ impl System for Valkey {
         let fetch = format!("XREADGROUP GROUP workers w{index} COUNT {batch} STREAMS s0 >\r\n");
         Ok(Connection::new(driver::connect(self.server.address)?, Worker { fetch }))
     }
+
+    fn stream(&self, index: usize) -> io::Result<[Connection; 2]> {
+        let (key, mut reader) = (format!("s{index}"), driver::connect(self.server.address)?);
+        reader.write_all(format!("SUBSCRIBE {key}\r\n").as_bytes())?;
+        driver::read_until(&mut reader, Vec::new(), ":1\r\n")?;
+        let writer = StreamWriter { key, messages: Messages::new(index) };
+        Ok([
+            Connection::new(driver::connect(self.server.address)?, writer),
+            Connection::new(reader, driver::PayloadCounter),
+        ])
+    }
+}
+
+/// Stores a message and notifies its subscriber in one write.
+struct StreamWriter {
+    key: String,
+    messages: Messages,
+}
+
+impl Client for StreamWriter {
+    fn request(&mut self, out: &mut Vec<u8>) {
+        let (key, payload) = (self.key.as_bytes(), self.messages.payload().as_bytes());
+        command(&[b"XADD", key, b"*", b"d", payload], out);
+        command(&[b"PUBLISH", key, payload], out);
+    }
+
+    fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
+        match (value_end(input, 0, &mut Vec::new()), input) {
+            (None, _) => Ok((0, 0)),
+            (Some(end), [b'$', ..]) => Ok((end, 0)),
+            (Some(end), [b':', b'1', ..]) => Ok((end, 1)),
+            _ => Err(unexpected(input)),
+        }
+    }
 }
 
 struct Publisher {

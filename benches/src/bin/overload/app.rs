@@ -1,44 +1,21 @@
-//! A server that is set up for an application with users, and its tokens.
+//! A server that is set up for an application with users.
 
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::thread::sleep;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::hmac;
-use serde_json::{Value, json};
+use serde_json::Value;
 use wrs_benches::load::server::Server;
+pub use wrs_benches::load::tokens::{API_TOKEN, AUTH, jwt};
 
 use crate::client::Client;
 use crate::loads::Setup;
 use crate::transport::Transport;
 
-pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
-const SECRET: &str = "a secret of at least thirty-two bytes";
-pub const AUTH: [(&str, &str); 4] =
-    [("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", API_TOKEN), ("WRS_AUTH_RESOURCES", "manage"), ("WRS_JWT_SECRET", SECRET)];
 /// How long [`wait_until`] waits.
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// The first two parts of a JWT that is valid for an hour. It has `info` unless that is null.
-pub fn unsigned_jwt(header: Value, user: &str, info: Value) -> String {
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let claims = match info {
-        Value::Null => json!({"sub": user, "iat": now, "exp": now + 3_600}),
-        info => json!({"sub": user, "iat": now, "exp": now + 3_600, "wrs": {"info": info}}),
-    };
-    [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".")
-}
-
-/// A JWT with HS256.
-pub fn jwt(user: &str, info: Value) -> String {
-    let signed = unsigned_jwt(json!({"alg": "HS256"}), user, info);
-    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes()), signed.as_bytes());
-    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
-}
 
 /// The value of a metric without labels.
 pub fn metric(server: &Server, name: &str) -> io::Result<usize> {

@@ -5,14 +5,11 @@ use std::net::TcpStream;
 use std::thread::{self, sleep};
 use std::time::Instant;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use serde_json::{Value, json};
 use wrs_benches::load::cluster::Cluster;
+use wrs_benches::load::tokens::Es256;
 
-use crate::app::{API_TOKEN, AUTH, App, Scratch, jwt, metric, send_all, unsigned_jwt, wait_until};
+use crate::app::{API_TOKEN, AUTH, App, Scratch, jwt, metric, send_all, wait_until};
 use crate::client::{Client, connect_narrow, discard, frame, request};
 use crate::loads::{Outcome, SECOND, Setup};
 use crate::probe::measure_with_token;
@@ -122,22 +119,10 @@ pub fn expiry(setup: &Setup, nodes: usize) -> Outcome {
 /// 9,000 users connect at once with ES256 tokens that the node has not seen, as after the failure of another node.
 pub fn reconnect_es256(setup: &Setup, transport: Transport) -> Outcome {
     const USERS: usize = 9_000;
-    let (random, algorithm) = (SystemRandom::new(), &ECDSA_P256_SHA256_FIXED_SIGNING);
-    let key = EcdsaKeyPair::generate_pkcs8(algorithm, &random)
-        .ok()
-        .and_then(|pkcs8| EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &random).ok())
-        .ok_or_else(|| io::Error::other("no key could be generated"))?;
-    // The public key is one byte for its format, and then both coordinates.
-    let [x, y] =
-        [1..33, 33..65].map(|at| URL_SAFE_NO_PAD.encode(key.public_key().as_ref().get(at).unwrap_or_default()));
     let scratch = Scratch::new()?;
     let path = scratch.path("keys.json");
-    std::fs::write(&path, json!({"keys": [{"kty": "EC", "crv": "P-256", "kid": "1", "x": x, "y": y}]}).to_string())?;
-    let subscription = |user| {
-        let signed = unsigned_jwt(json!({"alg": "ES256", "kid": "1"}), &format!("user{user}"), Value::Null);
-        let signature = key.sign(&random, signed.as_bytes()).map_err(|_| io::Error::other("signing has failed"))?;
-        Ok(transport.subscription(&format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)), ROOM, None))
-    };
+    let key = Es256::generate(&path)?;
+    let subscription = |user| Ok(transport.subscription(&key.jwt(&format!("user{user}"))?, ROOM, None));
     let requests: Vec<_> = (0..USERS).map(subscription).collect::<io::Result<_>>()?;
     let app = App::start(setup, "", &[("WRS_JWT_KEYS", &path)])?;
     app.manage("PUT", &format!("/channels/{ROOM}"))?;

@@ -1,0 +1,106 @@
+//! Costs of wrs alone, as ratios: bytes written, bytes read at a start, and the CPU time of a token.
+
+use std::io::{self, Write};
+use std::time::{Duration, Instant};
+
+use wrs_benches::load::tokens::{API_TOKEN, Es256};
+use wrs_benches::report::{summary, two_decimals};
+
+use crate::app::{App, LOG, PLAIN, Poster};
+use crate::driver::{self, Connection, Limits, MESSAGE_SIZE, Messages, number};
+use crate::setup::{Setup, retry};
+
+type Cell = fn(&Setup) -> io::Result<String>;
+
+pub const CELLS: [(&str, Cell); 3] = [("cost-writes", writes), ("cost-start", start), ("cost-token", token)];
+const PUBLISHERS: usize = 64;
+
+fn fill(app: &App, (publishers, channels): (usize, usize), batch: usize, messages: u64) -> io::Result<()> {
+    retry(|| app.manage("POST", &format!("/channels/{LOG}:0/messages"), "first"))?;
+    let mut backends =
+        (0..publishers).map(|index| app.backend(LOG, channels, index, batch)).collect::<io::Result<Vec<_>>>()?;
+    driver::publish(&mut backends, batch as u64, None, Limits { duration: Duration::MAX, messages }).map(drop)
+}
+
+/// A field of `/proc/PID/io`, without the shards, which use only sockets.
+fn file_bytes(app: &App, field: &str) -> io::Result<usize> {
+    let process = format!("/proc/{}", app.server.process().0);
+    let read = |directory: &str| {
+        let text = std::fs::read_to_string(format!("{directory}/io"))?;
+        let value = text.lines().find_map(|line| number(line.strip_prefix(field)?.strip_prefix(':')?.as_bytes()));
+        value.ok_or_else(|| io::Error::other(format!("{directory}/io has no {field}")))
+    };
+    let mut of_shards = 0;
+    for thread in std::fs::read_dir(format!("{process}/task"))? {
+        let thread = thread?.path().display().to_string();
+        if std::fs::read_to_string(format!("{thread}/comm")).is_ok_and(|name| name.starts_with("shard")) {
+            of_shards += read(&thread)?;
+        }
+    }
+    Ok(read(&process)?.saturating_sub(of_shards))
+}
+
+/// Bytes written per byte of a message. The run is long enough for several checkpoints.
+fn writes(setup: &Setup) -> io::Result<String> {
+    const CHANNELS: usize = 10_000;
+    const RATE: f64 = 2_000.0;
+    const DURATION: Duration = Duration::from_secs(90);
+    let scratch = setup.scratch()?;
+    let app = App::start(setup, &scratch, &[])?;
+    fill(&app, (PUBLISHERS, CHANNELS), 1, 6 * CHANNELS as u64)?;
+    let mut backends =
+        (0..PUBLISHERS).map(|index| app.backend(LOG, CHANNELS, index, 1)).collect::<io::Result<Vec<_>>>()?;
+    let before = file_bytes(&app, "wchar")?;
+    let outcome = driver::publish(&mut backends, 1, Some(RATE), Limits { duration: DURATION, messages: u64::MAX })?;
+    let ratio = (file_bytes(&app, "wchar")? - before) as f64 / (outcome.confirmed as f64 * MESSAGE_SIZE as f64);
+    Ok(format!("{ratio:.1} bytes written per stored byte, with {CHANNELS} channels at {RATE} messages a second"))
+}
+
+/// The megabytes that a cleanly stopped node has read when it serves its first page, and the milliseconds until then.
+fn restart(setup: &Setup, megabytes: u64) -> io::Result<(f64, u128)> {
+    let scratch = setup.scratch()?;
+    let app = App::start(setup, &scratch, &[])?;
+    fill(&app, (4, 16), 500, megabytes * 1_000_000 / MESSAGE_SIZE as u64)?;
+    let node_port = app.server.node_port.to_string();
+    app.server.stop()?;
+    let (start, app) = (Instant::now(), App::start(setup, &scratch, &[("WRS_NODE_PORT", &node_port)])?);
+    let page = retry(|| app.manage("GET", &format!("/channels/{LOG}:0/messages?since=-1"), ""))?;
+    let result = (file_bytes(&app, "rchar")? as f64 / 1e6, start.elapsed().as_millis());
+    page.pointer("/data/0").map(|_| result).ok_or_else(|| io::Error::other("the history is empty"))
+}
+
+fn start(setup: &Setup) -> io::Result<String> {
+    let ((small, small_ms), (large, large_ms)) = (restart(setup, 50)?, restart(setup, 500)?);
+    Ok(format!(
+        "{:.2} times as much is read before the first page with 500 MB as with 50 MB \
+         ({large:.1} MB in {large_ms} ms, and {small:.1} MB in {small_ms} ms)",
+        large / small
+    ))
+}
+
+fn token(setup: &Setup) -> io::Result<String> {
+    let scratch = setup.scratch()?;
+    let keys = scratch.path("keys.json");
+    let jwt = Es256::generate(&keys)?.jwt("backend")?;
+    let app = App::start(setup, &scratch, &[("WRS_JWT_KEYS", &keys)])?;
+    retry(|| app.manage("PUT", &format!("/channels/{PLAIN}:0"), "{}"))?;
+    let cpu_per_post = |token: &str| {
+        let backend = |index| {
+            let mut messages = Messages::new(index);
+            let message = move || (format!("{PLAIN}:0"), messages.payload().to_owned());
+            Ok(Connection::new(driver::connect(app.address())?, Poster { token: token.to_owned(), message }))
+        };
+        let mut backends = (0..PUBLISHERS).map(backend).collect::<io::Result<Vec<_>>>()?;
+        let (before, limits) = (app.server.process().cpu()?, Limits { duration: setup.duration, messages: u64::MAX });
+        let posts = driver::publish(&mut backends, 1, None, limits)?.confirmed;
+        io::Result::Ok(app.server.process().cpu()?.saturating_sub(before).as_secs_f64() / posts as f64)
+    };
+    let ratios = (0..setup.rounds).map(|_| Ok(cpu_per_post(&jwt)? / cpu_per_post(API_TOKEN)?));
+    let ratio = summary(&ratios.collect::<io::Result<Vec<_>>>()?, two_decimals).unwrap_or_default();
+    Ok(format!("a POST with an ES256 token takes {ratio} times the CPU time of one with the API token"))
+}
+
+pub fn run(setup: &Setup) -> io::Result<()> {
+    let mut cells = CELLS.into_iter().filter(|(name, _)| setup.wants(name));
+    cells.try_for_each(|(name, measure)| writeln!(io::stdout(), "- {name}: {}", measure(setup)?))
+}

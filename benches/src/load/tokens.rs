@@ -1,0 +1,62 @@
+//! The credentials of an application with users.
+
+use std::io;
+use std::time::SystemTime;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::hmac;
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
+use serde_json::{Value, json};
+
+/// The value of `WRS_AUTH_TOKEN`.
+pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
+const SECRET: &str = "a secret of at least thirty-two bytes";
+/// The settings with which a server accepts [`API_TOKEN`] and [`jwt`].
+pub const AUTH: [(&str, &str); 4] =
+    [("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", API_TOKEN), ("WRS_AUTH_RESOURCES", "manage"), ("WRS_JWT_SECRET", SECRET)];
+
+/// The first two parts of a JWT that is valid for an hour. It has `info` unless that is null.
+fn unsigned_jwt(header: Value, user: &str, info: Value) -> String {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let claims = match info {
+        Value::Null => json!({"sub": user, "iat": now, "exp": now + 3_600}),
+        info => json!({"sub": user, "iat": now, "exp": now + 3_600, "wrs": {"info": info}}),
+    };
+    [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".")
+}
+
+/// A JWT with HS256.
+pub fn jwt(user: &str, info: Value) -> String {
+    let signed = unsigned_jwt(json!({"alg": "HS256"}), user, info);
+    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes()), signed.as_bytes());
+    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
+}
+
+/// A key for JWTs with ES256.
+pub struct Es256(EcdsaKeyPair);
+
+impl Es256 {
+    /// Generates a key, and writes its public part to a file for `WRS_JWT_KEYS`.
+    pub fn generate(path: &str) -> io::Result<Es256> {
+        let (random, algorithm) = (SystemRandom::new(), &ECDSA_P256_SHA256_FIXED_SIGNING);
+        let key = EcdsaKeyPair::generate_pkcs8(algorithm, &random)
+            .ok()
+            .and_then(|pkcs8| EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &random).ok())
+            .ok_or_else(|| io::Error::other("no key could be generated"))?;
+        // The public key is one byte for its format, and then both coordinates.
+        let [x, y] =
+            [1..33, 33..65].map(|at| URL_SAFE_NO_PAD.encode(key.public_key().as_ref().get(at).unwrap_or_default()));
+        std::fs::write(path, json!({"keys": [{"kty": "EC", "crv": "P-256", "kid": "1", "x": x, "y": y}]}).to_string())?;
+        Ok(Es256(key))
+    }
+
+    /// A token for a user.
+    pub fn jwt(&self, user: &str) -> io::Result<String> {
+        let signed = unsigned_jwt(json!({"alg": "ES256", "kid": "1"}), user, Value::Null);
+        let signature =
+            self.0.sign(&SystemRandom::new(), signed.as_bytes()).map_err(|_| io::Error::other("signing has failed"))?;
+        Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
+    }
+}
