@@ -9,7 +9,7 @@ use super::context::Context;
 use super::disk::{Directory, File, classify};
 use super::peer::Inventory;
 use super::segment::{SegmentId, entries_after};
-use super::store::{NEW_STORE_FILE, STORE_FILE, Check, Store};
+use super::store::{Check, NEW_STORE_FILE, STORE_FILE, Store};
 use super::wal::Wal;
 use crate::machine::{Machine, StoreError};
 use crate::protocol::Founding;
@@ -108,13 +108,14 @@ fn last_entry(checkpoint: &Checkpoint, entries: &[Entry]) -> (u64, u64) {
 pub(super) fn take_inventory(cx: &mut Context<'_>) -> Inventory {
     let mut inventory = Inventory::Empty;
     let result = catch_panic(|| {
-        inventory = match open_store(cx, Check::First)?.map(|(_, checkpoint)| checkpoint).filter(|found| !found.is_unused()) {
-            Some(own) if Some(own.founding) == cx.view.founding => {
-                Inventory::Data { last: last_entry(&own, &salvage_log(cx, &own)?), open: None }
-            }
-            Some(_) => Inventory::Unusable,
-            None => Inventory::Empty,
-        };
+        inventory =
+            match open_store(cx, Check::First)?.map(|(_, checkpoint)| checkpoint).filter(|found| !found.is_unused()) {
+                Some(own) if Some(own.founding) == cx.view.founding => {
+                    Inventory::Data { last: last_entry(&own, &salvage_log(cx, &own)?), open: None }
+                }
+                Some(_) => Inventory::Unusable,
+                None => Inventory::Empty,
+            };
         Ok(())
     });
     match result {

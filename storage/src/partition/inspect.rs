@@ -49,7 +49,8 @@ impl Partition {
             random: &mut Random::new(0),
             output: &mut drop,
         };
-        let (mut store, checkpoint) = files::open_store(cx, Check::First).ok()?.filter(|(_, found)| !found.is_unused())?;
+        let (mut store, checkpoint) =
+            files::open_store(cx, Check::First).ok()?.filter(|(_, found)| !found.is_unused())?;
         let (machine, _) = files::replay(cx, &mut store, &checkpoint).unwrap();
         let (mut start, mut batches) = (Start::Oldest, Vec::new());
         loop {

@@ -50,10 +50,10 @@ use context::Context;
 pub(crate) use context::Random;
 use disk::Directory;
 pub use disk::{Disk, File};
-use lifecycle::Lifecycle;
-use reporter::Reporter;
 #[cfg(test)]
 pub(crate) use inspect::Inspection;
+use lifecycle::Lifecycle;
+use reporter::Reporter;
 pub use restore::Restore;
 pub(crate) use sizes::Sizes;
 

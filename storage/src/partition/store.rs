@@ -32,7 +32,9 @@ const FIRST_ROW: &[u8] = &[1];
 pub(super) fn store_error(error: impl Into<redb::Error>) -> StoreError {
     match error.into() {
         redb::Error::Io(error) => classify(STORE_FILE, &error),
-        error @ (redb::Error::PreviousIo | redb::Error::DatabaseAlreadyOpen) => StoreError::Io(format!("{STORE_FILE}: {error}")),
+        error @ (redb::Error::PreviousIo | redb::Error::DatabaseAlreadyOpen) => {
+            StoreError::Io(format!("{STORE_FILE}: {error}"))
+        }
         error => StoreError::Damaged(format!("{STORE_FILE}: {error}")),
     }
 }

@@ -63,7 +63,11 @@ fn the_check_comes_first_after_a_crash_and_in_a_cluster() {
     for nodes in [1, 3] {
         let mut world = World::new(3, nodes);
         world.wait_for_write(5_000);
-        if nodes == 1 { world.crash(1, Trip::Kill) } else { world.stop(1) }
+        if nodes == 1 {
+            world.crash(1, Trip::Kill)
+        } else {
+            world.stop(1)
+        }
         world.background_percent = 0;
         world.start(1);
         world.run_until("the files are opened", 1_000, |world| world.health(1) == Health::Ready);
@@ -121,7 +125,7 @@ fn a_scrub_is_not_disturbed_by_checkpoints() {
     world.verify();
 }
 
-/// Flips a few bits in the files of a stopped node. A cluster loses nothing. A single node has the same rows or refuses them.
+/// Flips a few bits in the files of a stopped node. A cluster loses nothing. A single node loses nothing, or refuses its files.
 fn flip_bits(seed: u64) {
     let nodes = [1, 1, 3][seed as usize % 3];
     let mut world = World::new(seed, nodes);
@@ -131,7 +135,6 @@ fn flip_bits(seed: u64) {
     world.verify();
     world.clients.load = Load::Idle;
     let id = 1 + world.dice.below(nodes);
-    let rows = world.node(id).process.as_mut().unwrap().partition.rows();
     world.stop(id);
     let disk = world.node(id).disk.clone();
     for _ in 0..=world.dice.below(3) {
@@ -141,16 +144,13 @@ fn flip_bits(seed: u64) {
         inflict(&mut world, id, name, Damage::FlipBit(offset));
     }
     world.start(id);
-    if nodes > 1 {
+    if nodes == 1 {
+        world.run_until("the files are checked", 20_000, |world| world.has_checked(id));
+    }
+    if nodes > 1 || world.health(id) == Health::Ready {
         world.clients.load = Load::Mixed;
         world.wait_for_write(10_000);
-        return world.verify();
-    }
-    world.run_for(20);
-    world.background_percent = 100;
-    world.run_until("the files are checked", 3_000, |world| world.has_checked(id));
-    if world.health(id) == Health::Ready {
-        assert!(world.node(id).process.as_mut().unwrap().partition.rows() == rows, "the rows have changed");
+        world.verify();
     }
 }
 

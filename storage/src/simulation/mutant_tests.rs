@@ -3,7 +3,8 @@
 use std::panic::catch_unwind;
 
 use super::{
-    backup_tests, check_tests, checkpoint_tests, damage_tests, group_tests, operator, operator_tests, power_tests, random, space_tests, task_groups,
+    backup_tests, check_tests, checkpoint_tests, damage_tests, group_tests, operator, operator_tests, power_tests,
+    random, space_tests, task_groups,
 };
 use crate::mutants::{self, Mutant};
 

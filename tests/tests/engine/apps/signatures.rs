@@ -15,8 +15,8 @@ use super::app::{API_TOKEN, App};
 /// The node has two shards.
 const SHARDS: usize = 2;
 
-/// Starts a node with one key, and returns tokens for so many users.
-fn start(name: &str, algorithm: &'static EcdsaSigningAlgorithm, users: usize) -> (App, Vec<String>) {
+/// Starts a node with one key, and returns tokens for so many users, and the key set.
+fn start(name: &str, algorithm: &'static EcdsaSigningAlgorithm, users: usize) -> (App, Vec<String>, String) {
     let namespaces = json!({"room": {"pattern": "pub-sub", "allow": [{"channels": "room:*", "may": "receive"}]}});
     let mut app = App::start(&namespaces, &["WRS_JWT_KEYS=keys.json", "WRS_MAX_CLIENTS=10000"]);
     let random = SystemRandom::new();
@@ -32,7 +32,7 @@ fn start(name: &str, algorithm: &'static EcdsaSigningAlgorithm, users: usize) ->
         format!("{signed}.{}", URL_SAFE_NO_PAD.encode(key.sign(&random, signed.as_bytes()).unwrap()))
     };
     let tokens = (0..users).map(sign).collect();
-    (app, tokens)
+    (app, tokens, set.to_string())
 }
 
 /// Runs iterations until all connections have received `text`. Returns the most that got it in one iteration on one shard.
@@ -51,7 +51,7 @@ fn most_per_iteration(app: &mut App, conns: &[Conn], text: &str) -> usize {
 
 #[test]
 fn handshakes_take_turns_and_other_requests_do_not_wait() {
-    let (mut app, tokens) = start("ES256", &signature::ECDSA_P256_SHA256_FIXED_SIGNING, 800);
+    let (mut app, tokens, _) = start("ES256", &signature::ECDSA_P256_SHA256_FIXED_SIGNING, 800);
     let conns: Vec<_> = tokens.iter().map(|token| app.socket("/connect", token).conn).collect();
     for token in [API_TOKEN, &app.jwt("ada", &json!({}))] {
         let other = app.socket("/connect", token).conn;
@@ -62,7 +62,7 @@ fn handshakes_take_turns_and_other_requests_do_not_wait() {
 
 #[test]
 fn token_operations_take_turns_and_keep_their_order() {
-    let (mut app, tokens) = start("ES384", &signature::ECDSA_P384_SHA384_FIXED_SIGNING, 60);
+    let (mut app, tokens, _) = start("ES384", &signature::ECDSA_P384_SHA384_FIXED_SIGNING, 60);
     app.manage("PUT", "/channels/room:1", "{}");
     let conns: Vec<_> = tokens.iter().map(|_| app.socket("/connect", "").conn).collect();
     for (conn, token) in conns.iter().zip(&tokens) {
@@ -75,11 +75,12 @@ fn token_operations_take_turns_and_keep_their_order() {
 }
 
 #[test]
-fn requests_that_have_waited_for_their_channel_take_turns_again() {
-    let (mut app, tokens) = start("ES384", &signature::ECDSA_P384_SHA384_FIXED_SIGNING, 60);
+fn requests_that_have_waited_for_their_channel_take_turns_again_with_a_new_key_set() {
+    let (mut app, tokens, keys) = start("ES384", &signature::ECDSA_P384_SHA384_FIXED_SIGNING, 60);
     app.node.holds_mail = true;
     let conns: Vec<_> = tokens.iter().map(|token| app.socket("/channels/room:1/connect", token).conn).collect();
     app.wait(Duration::from_secs(1));
+    app.node.reload(&Reload::keys(Ok(keys.as_bytes()), false));
     app.node.holds_mail = false;
     assert!(most_per_iteration(&mut app, &conns, "HTTP/1.1 101") <= 18);
 }
