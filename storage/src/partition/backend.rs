@@ -10,10 +10,22 @@ use std::{fmt, io};
 
 use redb::{BackendError, StorageBackend};
 
-use super::disk::{File, OpenFile};
+use super::disk::{File, OpenFile, classify};
+use crate::machine::StoreError;
 
+pub(super) const STORE_FILE: &str = "store.redb";
 /// A sync of the log waits for all that the disk has queued, so a checkpoint is written and synced in parts of this size.
 const PENDING_BYTES_MAX: usize = 512 << 10;
+
+pub(super) fn store_error(error: impl Into<redb::Error>) -> StoreError {
+    match error.into() {
+        redb::Error::Io(error) => classify(STORE_FILE, &error),
+        error @ (redb::Error::PreviousIo | redb::Error::DatabaseAlreadyOpen) => {
+            StoreError::Io(format!("{STORE_FILE}: {error}"))
+        }
+        error => StoreError::Damaged(format!("{STORE_FILE}: {error}")),
+    }
+}
 
 /// Makes all further reads of a backend fail, which ends a check early.
 #[derive(Clone, Default)]

@@ -6,11 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use redb::{Database, ReadOnlyDatabase, ReadTransaction, ReadableDatabase};
 
-use super::backend::{Backend, Cancellation};
+use super::backend::{Backend, Cancellation, store_error};
 use super::background::Background;
 use super::context::Context;
 use super::disk::OpenFile;
-use super::store::store_error;
 use crate::machine::StoreError;
 
 /// Opens a file for writing. Verifying it takes about 2 s per GiB.

@@ -8,11 +8,11 @@ use std::ops::Bound;
 
 use redb::{BackendError, ConcurrencyMode, Database, ReadTransaction, ReadableDatabase, StorageBackend};
 
-use super::backend::Cancellation;
+use super::backend::{Cancellation, store_error};
 use super::background::Background;
 use super::context::Context;
 use super::disk::{File, OpenFile};
-use super::store::{self, Store, store_error};
+use super::store::{self, Store};
 use crate::machine::StoreError;
 
 /// The interval grows with the file, so that scrubs cover this many bytes per millisecond on average: 1 GiB in about an hour.

@@ -11,33 +11,23 @@ use redb::{
     TableDefinition, WriteTransaction,
 };
 
-use super::backend::{Backend, Cancellation};
+pub(super) use super::backend::STORE_FILE;
+use super::backend::{Backend, Cancellation, store_error};
 use super::background::{Background, catch_panic};
 use super::changes::{Changes, Layer, Source, Visit};
 use super::check::{self, Unchecked};
 use super::checkpoint::{self, Checkpoint};
 use super::context::Context;
-use super::disk::{Directory, File, OpenFile, classify};
+use super::disk::{Directory, File, OpenFile};
 use crate::machine::{self, Direction, Map, StoreError};
 use crate::protocol::Blob;
 
-pub(super) const STORE_FILE: &str = "store.redb";
 /// A store that is being created or copied. It becomes valid when it is renamed.
 pub(super) const NEW_STORE_FILE: &str = "store.redb.new";
 
 const ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
 /// The keys before this one belong to the replica, and not to the state machine.
 const FIRST_ROW: &[u8] = &[1];
-
-pub(super) fn store_error(error: impl Into<redb::Error>) -> StoreError {
-    match error.into() {
-        redb::Error::Io(error) => classify(STORE_FILE, &error),
-        error @ (redb::Error::PreviousIo | redb::Error::DatabaseAlreadyOpen) => {
-            StoreError::Io(format!("{STORE_FILE}: {error}"))
-        }
-        error => StoreError::Damaged(format!("{STORE_FILE}: {error}")),
-    }
-}
 
 type Committed = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
