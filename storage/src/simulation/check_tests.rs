@@ -145,7 +145,9 @@ fn flip_bits(seed: u64) {
     }
     world.start(id);
     if nodes == 1 {
-        world.run_until("the files are checked", 20_000, |world| world.has_checked(id));
+        world.run_for(20);
+        world.background_percent = 100;
+        world.run_until("the files are checked", 3_000, |world| world.has_checked(id));
     }
     if nodes > 1 || world.health(id) == Health::Ready {
         world.clients.load = Load::Mixed;
