@@ -85,6 +85,7 @@ pub static SECTIONS: &[Section] = &[
             page!("protocols", starts_server: true),
             page!("tcp", starts_server: true),
             page!("bridge", starts_server: true),
+            page!("shared"),
         ],
     },
     Section {

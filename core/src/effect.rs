@@ -12,6 +12,7 @@ use crate::bridge;
 use crate::input::PeerMessage;
 use crate::peer_message::Ticket;
 use crate::settings::NodeAddress;
+use crate::shared;
 use crate::telemetry::event::{Event, LogEvent};
 use crate::webhook::{CallId, UrlRequest};
 
@@ -54,6 +55,8 @@ pub enum Effect {
     Storage(Bytes),
     /// Pass a command to the bridge.
     Bridge(bridge::Command),
+    /// Pass a request to the link to the engine of the shared channels.
+    Engine(shared::Request),
     /// Load `WRS_JWT_KEYS` again.
     LoadKeys,
     /// Measure the resource usage of the process, and report `Measured`.

@@ -79,6 +79,8 @@ pub trait Host {
     fn connect(&mut self, _attempt: u64, _address: NodeAddress, _timeout: Duration) {}
     /// Passes a command to the node's [`bridge`](crate::bridge), if `WRS_BRIDGE` is set. The default discards it.
     fn bridge(&mut self, _command: crate::bridge::Command) {}
+    /// Passes a request to the node's [`Link`](crate::shared::Link), if `WRS_ENGINE` is set. The default discards it.
+    fn engine(&mut self, _request: crate::shared::Request) {}
     /// Stops accepting clients.
     fn stop_listening(&mut self);
     /// Notes that this shard has drained.
@@ -247,6 +249,7 @@ fn perform_each(actions: &mut Actions, host: &mut impl Host) {
             Effect::Store(store) => host.store(store),
             Effect::Storage(message) => host.storage(message),
             Effect::Bridge(command) => host.bridge(command),
+            Effect::Engine(request) => host.engine(request),
             Effect::LoadKeys => host.load_keys(),
             Effect::Measure { ticket } => host.measure(ticket),
             Effect::Log(event) => match Event::from_engine(event) {

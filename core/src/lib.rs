@@ -133,6 +133,7 @@ mod peer_message;
 mod protocol;
 mod settings;
 pub mod shard;
+pub mod shared;
 mod telemetry;
 mod transport;
 mod users;

@@ -52,6 +52,8 @@ pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -
     reloading.map_err(Failure::cannot("cannot start the thread that loads JWT keys"))?;
     let bridging = shards.mesh.start_bridge(&node.boot.config, &options, node.log.clone());
     bridging.map_err(Failure::cannot("cannot start the bridge's thread"))?;
+    let sharing = shards.mesh.start_engine(&options, node.log.clone());
+    sharing.map_err(Failure::cannot("cannot start the thread for WRS_ENGINE"))?;
     let handler = SignalHandler::new(node.boot.config.clone(), shards.mesh.clone(), node.log.clone());
     let greeting = node.greeting("glommio");
     let running = shards.start(node, move |here, boot| {

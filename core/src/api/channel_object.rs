@@ -180,6 +180,9 @@ impl ChannelObject<'_> {
         if self.is_closed {
             out.put_slice(b",\"closed\":true");
         }
+        if channel.shared {
+            out.put_slice(b",\"shared\":true");
+        }
         if channel.is_durable() {
             out.put_slice(b",\"durable\":true");
         }

@@ -187,6 +187,12 @@ impl Problem {
         Problem::new(status, format!("{}{rest}.", first.to_uppercase())).coded(error.code())
     }
 
+    pub(crate) fn shared_channel() -> Self {
+        let detail =
+            "A shared channel takes its settings from its namespace, and has no tokens or webhooks of its own.";
+        Problem::new(StatusCode::CONFLICT, detail).coded("shared-channel")
+    }
+
     /// The response to a request that the partition has not carried out.
     pub(crate) fn storage(error: StorageError) -> Self {
         use wrs_storage::protocol::Refusal;
@@ -199,7 +205,10 @@ impl Problem {
                 StatusCode::PAYLOAD_TOO_LARGE
             }
             StorageError::Refused(Refusal::QueueFull | Refusal::StorageFull | Refusal::GroupFull)
-            | StorageError::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            | StorageError::Unavailable
+            | StorageError::EngineUnavailable
+            | StorageError::EngineFull => StatusCode::SERVICE_UNAVAILABLE,
+            StorageError::Unconfirmed => StatusCode::GATEWAY_TIMEOUT,
         };
         let problem = Problem::not_published(status, PublishError::Storage(error));
         if problem.is_temporary() { problem.with("Retry-After", RETRY_AFTER.to_string()) } else { problem }

@@ -20,9 +20,9 @@ use crate::peer_message::bridge::BridgeMessage;
 use crate::settings::{BridgeServer, BridgeSettings, Config};
 use crate::telemetry::event::LogEvent;
 
-const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(100);
+pub(crate) const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(100);
 /// A connection that lasts this long also resets the delay.
-const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(5);
+pub(crate) const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// Messages to publish on one subject, in order.
 #[derive(Debug)]

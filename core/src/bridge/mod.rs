@@ -18,6 +18,8 @@ pub use headers::Headers;
 pub(crate) use headers::PAYLOAD_MAX_DEFAULT;
 pub(crate) use inbound::WINDOW_BYTES;
 pub use link::{Link, Publication};
+pub(crate) use link::{RECONNECT_DELAY_MAX, RECONNECT_DELAY_MIN};
 pub use queue::{Command, Commands, Outgoing, Queue};
 pub(crate) use queue::{Control, Export};
+pub(crate) use reports::{Unlogged, redact};
 pub use subscriptions::Changes;

@@ -40,7 +40,7 @@ impl DropReason {
 
 /// Occurrences of one kind that have not been logged, and the subject of the last.
 #[derive(Debug)]
-struct Unlogged<T> {
+pub(crate) struct Unlogged<T> {
     pending: Option<(T, u64)>,
     next_line: Time,
 }
@@ -52,11 +52,11 @@ impl<T> Default for Unlogged<T> {
 }
 
 impl<T> Unlogged<T> {
-    fn add(&mut self, last: T, count: u64) {
+    pub(crate) fn add(&mut self, last: T, count: u64) {
         self.pending = Some((last, count + self.pending.as_ref().map_or(0, |(_, before)| *before)));
     }
 
-    fn take_due(&mut self, now: Time) -> Option<(T, u64)> {
+    pub(crate) fn take_due(&mut self, now: Time) -> Option<(T, u64)> {
         let due = self.pending.take_if(|_| now >= self.next_line)?;
         self.next_line = now + LOG_INTERVAL;
         Some(due)
@@ -76,7 +76,7 @@ pub(super) struct Reports {
 }
 
 /// Makes an error fit for the log. A Redis server without `HELLO` repeats the command's arguments, which include the password.
-fn redact(server: &BridgeServer, reason: &str) -> String {
+pub(crate) fn redact(server: &BridgeServer, reason: &str) -> String {
     let password = server.password().map(|password| String::from_utf8_lossy(password.expose()));
     let reason = reason.split(", with args beginning with").next().unwrap_or(reason);
     let reason = password.map_or_else(|| reason.to_owned(), |password| reason.replace(&*password, "***"));

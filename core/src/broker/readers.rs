@@ -161,7 +161,9 @@ impl Readers {
         if let Reader::Read(key) = reader
             && let Some(read) = self.reads.get(&key)
         {
-            let response = StorageResponse::Failed(StorageError::Unavailable);
+            let is_shared = bus.router.is_shared(channel);
+            let error = if is_shared { StorageError::EngineUnavailable } else { StorageError::Unavailable };
+            let response = StorageResponse::Failed(error);
             bus.notify(Tag { adapter: read.adapter, key }, Notification::Storage(response));
         }
         Some((channel, reader))

@@ -214,8 +214,13 @@ impl Statistics {
         channels: Vec<ChannelId>,
         counts: Vec<Tally>,
     ) {
-        let histories: Vec<ChannelId> =
-            channels.iter().copied().filter(|channel| bus.retention(*channel).is_some()).collect();
+        // A shared channel can be evicted whatever its history has.
+        let is_skipped = |channel| matches!(purpose, Purpose::Inspect(_)) && bus.router.is_shared(channel);
+        let histories: Vec<ChannelId> = channels
+            .iter()
+            .copied()
+            .filter(|channel| bus.retention(*channel).is_some() && !is_skipped(*channel))
+            .collect();
         let description = Description { channels, counts, ..Description::default() };
         if histories.is_empty() {
             return report(bus, purpose, description);
@@ -229,7 +234,7 @@ impl Statistics {
             bus.defer(Deferred::Sizes(ticket, durable.clone()));
         }
         for channel in in_memory.into_iter().chain(durable) {
-            let has_primary = has_sizes && !bus.router.is_durable(channel);
+            let has_primary = has_sizes && !bus.router.is_durable(channel) && !bus.router.is_shared(channel);
             if let Some(primary) = bus.membership().owner_address(channel).filter(|_| has_primary) {
                 bus.unicast(None, primary, Unicast::HistorySizeQuery(ticket.0, channel));
             }

@@ -334,6 +334,11 @@ impl Options {
         self.config.bridge.as_ref()
     }
 
+    /// Returns the servers of `WRS_ENGINE`. The host must then run a [`Link`](crate::shared::Link).
+    pub fn engine(&self) -> Option<&BridgeSettings> {
+        self.config.engine.as_ref()
+    }
+
     /// Returns whether `WRS_AUTHORIZE_SECRET` is set. The host must then perform the requests for which
     /// [`CallId::is_authorization`](crate::host::CallId::is_authorization) holds.
     pub fn has_authorize_secret(&self) -> bool {

@@ -157,12 +157,15 @@ const HAS_STORAGE_SETTINGS: u8 = 1;
 const HAS_FEED: u8 = 2;
 /// The bit is the whole setting.
 const HAS_PRESENCE_STATE: u8 = 4;
+/// Likewise.
+const IS_SHARED: u8 = 8;
 
 /// Writes all parts, for entries that only version 7 can read.
 pub(super) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
     let parts = u8::from(channel.has_storage_settings()) * HAS_STORAGE_SETTINGS
         + u8::from(channel.feed.is_some()) * HAS_FEED
-        + u8::from(channel.presence_state) * HAS_PRESENCE_STATE;
+        + u8::from(channel.presence_state) * HAS_PRESENCE_STATE
+        + u8::from(channel.shared) * IS_SHARED;
     out.put_slice(&[base_version(channel), parts]);
     put_channel(out, id, channel);
     put_attributes(out, channel);
@@ -174,11 +177,14 @@ pub(super) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
 }
 
 pub(super) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
-    let (since, parts) =
-        (reader.u8()?, reader.u8().filter(|parts| *parts <= HAS_STORAGE_SETTINGS | HAS_FEED | HAS_PRESENCE_STATE)?);
+    let (since, parts) = (
+        reader.u8()?,
+        reader.u8().filter(|parts| *parts <= HAS_STORAGE_SETTINGS | HAS_FEED | HAS_PRESENCE_STATE | IS_SHARED)?,
+    );
     let (id, mut channel) = read_channel(reader, since)?;
     read_attributes(reader, &mut channel)?;
     channel.presence_state = parts & HAS_PRESENCE_STATE != 0;
+    channel.shared = parts & IS_SHARED != 0;
     if parts & HAS_STORAGE_SETTINGS != 0 {
         read_storage_settings(reader, &mut channel)?;
     }

@@ -21,6 +21,7 @@
 //! - 8: the storage settings of the preceding channel
 //! - 9: the revision and the creator of the preceding channel
 //! - 0x40: the preceding channel has `presenceState`
+//! - 0x41: the preceding channel is shared
 //! - 0x60: the options of a webhook of the preceding channel
 //! - 0x70: the record of the partition
 //! - 0: the trailer, with the epoch, the members, the ended sessions whose clients may still be connected, the last
@@ -45,7 +46,7 @@ use super::{Cluster, Directive, State, hook_options, hooks, storage_codec};
 use crate::auth::tokens::Pass;
 use crate::base::id::{ChannelId, Life};
 use crate::model::catalogue::{Catalogue, Command};
-use crate::model::channel::{Channel, PRESENCE_STATE_SINCE};
+use crate::model::channel::{Channel, PRESENCE_STATE_SINCE, SHARED_SINCE};
 use crate::model::members::Members;
 use crate::webhook::{Hook, HookId};
 
@@ -62,6 +63,7 @@ const REVOCATION: u8 = 7;
 const STORAGE_SETTINGS: u8 = 8;
 const REVISION: u8 = 9;
 const PRESENCE_STATE: u8 = 0x40;
+const SHARED: u8 = 0x41;
 const FEED: u8 = 0x50;
 /// The options of a webhook of the preceding channel.
 const HOOK_OPTIONS: u8 = 0x60;
@@ -197,6 +199,9 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
             if channel.presence_state {
                 out.put_u8(PRESENCE_STATE);
             }
+            if channel.shared {
+                out.put_u8(SHARED);
+            }
             if let Some(feed) = channel.feed.as_ref().filter(|_| !mutant!(SnapshotLacksFeeds)) {
                 out.put_u8(FEED);
                 put_feed(out, feed);
@@ -316,6 +321,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
             }
             REVISION if log_version >= UPDATES_SINCE => read_revision(&mut reader, channels.get_mut(&last?)?)?,
             PRESENCE_STATE if log_version >= PRESENCE_STATE_SINCE => channels.get_mut(&last?)?.presence_state = true,
+            SHARED if log_version >= SHARED_SINCE => channels.get_mut(&last?)?.shared = true,
             FEED if log_version >= UPDATES_SINCE => read_feed(&mut reader, channels.get_mut(&last?)?)?,
             STORAGE if log_version >= STORAGE_SINCE => state.storage = storage_codec::read_state(&mut reader)?,
             TRAILER => break,

@@ -179,6 +179,7 @@ pub(crate) struct Catalogue {
     storage: StorageState,
     durable: SharedMap<ChannelId, u64>,
     durable_names: DurableNames,
+    shared: SharedMap<ChannelId, ()>,
     feeds: Feeds,
     /// Every live node has applied the changes up to this number.
     confirmed: u64,
@@ -245,6 +246,9 @@ impl Catalogue {
             self.durable.insert(id, storage.key);
             self.durable_names.insert(id, channel);
         }
+        if channel.shared {
+            self.shared.insert(id, ());
+        }
         channel.feed.iter().for_each(|feed| self.feeds.insert(id, feed));
         let created = if channel.is_basic() { 0 } else { number };
         self.channels.insert(id, Entry { channel: channel.clone(), since: now, created });
@@ -266,6 +270,9 @@ impl Catalogue {
         let Some(Entry { channel, .. }) = self.channels.remove(&id) else { return (Outcome::Absent, Removed::Nothing) };
         self.hooks.forget(id);
         self.passes.forget(id);
+        if channel.shared {
+            self.shared.remove(&id);
+        }
         if let Some(storage) = &channel.storage {
             self.durable.remove(&id);
             self.durable_names.remove(&channel);
@@ -289,6 +296,7 @@ impl Catalogue {
     /// Removes all channels, with their names, webhooks and tokens.
     fn take_channels(&mut self) -> DeletedChannels {
         self.durable_names = DurableNames::default();
+        self.shared = SharedMap::default();
         self.storage.tombstones.extend(std::mem::take(&mut self.durable).iter().map(|(_, key)| *key));
         std::mem::take(&mut self.feeds).all().iter().for_each(|(_, feed)| self.delete_positions(feed));
         DeletedChannels {
@@ -371,6 +379,11 @@ impl Catalogue {
     /// The storage key of each durable channel.
     pub(crate) fn storage_keys(&self) -> &SharedMap<ChannelId, u64> {
         &self.durable
+    }
+
+    /// The channels whose history is in the engine.
+    pub(crate) fn shared_channels(&self) -> &SharedMap<ChannelId, ()> {
+        &self.shared
     }
 
     pub(crate) fn durable_names(&self) -> &DurableNames {

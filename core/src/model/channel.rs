@@ -22,6 +22,8 @@ pub(crate) const UPDATES_SINCE: u8 = 7;
 pub(crate) const TASKS_SINCE: u8 = 7;
 /// The version that introduced `presenceState`.
 pub(crate) const PRESENCE_STATE_SINCE: u8 = 7;
+/// The version that introduced shared channels.
+pub(crate) const SHARED_SINCE: u8 = 7;
 /// The `ttl` of a history whose messages never expire.
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
 /// In place of a token's hash. No token has this hash.
@@ -151,6 +153,8 @@ pub(crate) struct Channel {
     /// In bytes, or `None` for the default.
     pub(crate) send_buffer: Option<usize>,
     pub(crate) closable: bool,
+    /// Whether its history is in the engine (`WRS_ENGINE`).
+    pub(crate) shared: bool,
     /// `None` unless the channel is durable. Other channels pay only for the pointer.
     pub(crate) storage: Option<Arc<Storage>>,
     /// Counts the changes of its settings.
@@ -176,6 +180,7 @@ impl Channel {
             slow: Slow::Close,
             send_buffer: None,
             closable: false,
+            shared: false,
             storage: None,
             revision: 0,
             creator: None,
@@ -196,6 +201,7 @@ impl Channel {
             ),
             (self.has_storage_settings(), STORAGE_SINCE),
             (self.presence_state, PRESENCE_STATE_SINCE),
+            (self.shared, SHARED_SINCE),
             (self.creator.is_some() || self.feed.is_some(), UPDATES_SINCE),
             (self.queue_features().is_some_and(|features| *features != QueueFeatures::NONE), TASKS_SINCE),
         ];
@@ -211,7 +217,16 @@ impl Channel {
     pub(crate) fn is_same_channel(&self, other: &Channel) -> bool {
         let key = |channel: &Channel| channel.storage.as_ref().map(|storage| storage.key);
         let fixed = |it: &Channel| {
-            (it.token, it.pattern, it.history.is_some(), it.presence, it.presence_state, it.closable, it.creator)
+            (
+                it.token,
+                it.pattern,
+                it.history.is_some(),
+                it.presence,
+                it.presence_state,
+                it.closable,
+                it.shared,
+                it.creator,
+            )
         };
         self.name == other.name && fixed(self) == fixed(other) && key(self) == key(other) && self.feed == other.feed
     }
@@ -227,7 +242,7 @@ impl Channel {
 
     /// Its name, if wildcards can match it.
     pub(crate) fn name_for_wildcards(&self) -> Option<&ChannelName> {
-        self.name.as_ref().filter(|_| self.pattern == Pattern::PubSub && self.feed.is_none())
+        self.name.as_ref().filter(|_| self.pattern == Pattern::PubSub && self.feed.is_none() && !self.shared)
     }
 
     /// Whether it can be part of a wildcard's snapshot.

@@ -45,7 +45,10 @@ impl Feeds {
 
     /// The name of a channel that can be a source, and the feeds whose source it is.
     pub(crate) fn of<'a>(&'a self, channel: &'a Channel) -> impl Iterator<Item = (&'a ChannelName, &'a Feed)> {
-        let name = channel.name.as_ref().filter(|_| channel.pattern == Pattern::PubSub && channel.feed.is_none());
+        let name = channel
+            .name
+            .as_ref()
+            .filter(|_| channel.pattern == Pattern::PubSub && channel.feed.is_none() && !channel.shared);
         let mut matches = [false; FEEDS_MAX];
         if let (Some(name), Some(index)) = (name, &self.0) {
             index

@@ -19,6 +19,8 @@ pub(crate) const NUMBER_MAX: u64 = 1 << 53;
 pub(crate) const TIMEOUT_MS_DEFAULT: u64 = 86_400_000;
 /// The timeout of a channel in a namespace, unless its history lasts longer.
 const NAMESPACE_TIMEOUT_MS_DEFAULT: u64 = 600_000;
+/// The timeout of a shared channel. Its history outlives it.
+const SHARED_TIMEOUT_MS_DEFAULT: u64 = 120_000;
 /// The fields of `history`.
 pub(crate) const HISTORY_FIELDS: [&str; 3] = ["size", "ttl", "bytes"];
 /// The fields of `queue`.
@@ -101,6 +103,8 @@ pub(crate) struct PartialSettings {
     pub(crate) closable: Option<bool>,
     pub(crate) durable: Option<bool>,
     pub(crate) queue: Option<PartialQueue>,
+    /// Only a namespace has it. See [`PartialSettings::into_shared`].
+    pub(crate) shared: bool,
 }
 
 impl PartialSettings {
@@ -154,7 +158,24 @@ impl PartialSettings {
             closable: switch("closable", closable)?,
             durable: switch("durable", durable)?,
             queue: queue.map(parse_queue).transpose()?,
+            shared: false,
         })
+    }
+
+    /// Makes these the settings of a namespace with `shared`. The error continues a sentence about that field.
+    pub(crate) fn into_shared(self) -> Result<Self, &'static str> {
+        match self {
+            _ if self.pattern != Some(Pattern::PubSub) => Err("requires \"pattern\":\"pub-sub\""),
+            PartialSettings { durable: Some(true), .. } => Err("cannot be combined with \"durable\""),
+            PartialSettings { presence: Some(true), .. } => Err("cannot be combined with \"presence\""),
+            PartialSettings { history: Some(None), .. } => Err("cannot be combined with \"history\":false"),
+            _ => Ok(PartialSettings {
+                shared: true,
+                history: self.history.or(Some(Some(PartialRetention::default()))),
+                timeout_ms: self.timeout_ms.or(Some(Some(SHARED_TIMEOUT_MS_DEFAULT))),
+                ..self
+            }),
+        }
     }
 
     /// Takes omitted settings from the channel's namespace if it has one, and otherwise from the defaults. The result has no name
@@ -174,6 +195,7 @@ impl PartialSettings {
             slow: self.slow.or(inherited.slow).unwrap_or_default(),
             send_buffer: self.send_buffer.or(inherited.send_buffer),
             closable: self.closable.or(inherited.closable).unwrap_or_default(),
+            shared: self.shared || inherited.shared,
             storage: (is_durable || is_work_queue).then(|| Arc::new(storage)),
             ..Channel::new(pattern)
         };
@@ -287,6 +309,7 @@ impl PartialSettings {
             closable: self.closable.or(Some(old.closable)),
             durable: self.durable.or(Some(old.is_durable())),
             queue: queue.or(self.queue),
+            shared: old.shared,
         }
     }
 

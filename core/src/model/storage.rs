@@ -144,7 +144,7 @@ pub(crate) enum StorageResponse {
     Failed(StorageError),
 }
 
-/// Why a request had no effect.
+/// Why a request has failed. It had no effect, unless it is unconfirmed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum StorageError {
     Refused(Refusal),
@@ -152,13 +152,21 @@ pub(crate) enum StorageError {
     Unavailable,
     /// The messages exceed [`APPEND_BYTES_MAX`](wrs_storage::protocol::APPEND_BYTES_MAX).
     TooLargeToReplicate,
+    /// The engine of the shared channels is unreachable, or refuses the call.
+    EngineUnavailable,
+    /// The engine has reached its `maxmemory`.
+    EngineFull,
+    /// The engine may have stored the messages.
+    Unconfirmed,
 }
 
 impl StorageError {
     /// The machine-readable error code.
     pub(crate) fn code(self) -> &'static str {
         match self {
-            StorageError::Unavailable => "storage-unavailable",
+            StorageError::Unavailable | StorageError::EngineUnavailable => "storage-unavailable",
+            StorageError::EngineFull => "storage-full",
+            StorageError::Unconfirmed => "not-confirmed",
             StorageError::TooLargeToReplicate => "too-large",
             StorageError::Refused(Refusal::Closed) => "closed",
             StorageError::Refused(Refusal::QueueFull) => "queue-full",
@@ -181,6 +189,13 @@ impl StorageError {
             }
             StorageError::TooLargeToReplicate => {
                 "a durable channel accepts at most 63 MiB in one message or batch; nothing was written"
+            }
+            StorageError::EngineUnavailable => "shared channels are unavailable (WRS_ENGINE), and nothing was written",
+            StorageError::EngineFull => {
+                "the engine of the shared channels has reached its maxmemory; nothing was written"
+            }
+            StorageError::Unconfirmed => {
+                "the engine did not confirm the messages, which may or may not have been published"
             }
             StorageError::Refused(Refusal::Closed) => "the stream is closed",
             StorageError::Refused(Refusal::QueueFull) => {

@@ -2,6 +2,7 @@
 
 use super::bridge::BridgeMessage;
 use super::directory::DirectoryMessage;
+use super::engine::EngineMessage;
 use super::field::Tagged;
 use super::storage::StorageMessage;
 use super::table::{Broadcast, Unicast};
@@ -31,6 +32,7 @@ pub(crate) enum Message {
     Order(Order),
     Directory(DirectoryMessage),
     Bridge(BridgeMessage),
+    Engine(Box<EngineMessage>),
     Storage(StorageMessage),
 }
 

@@ -15,6 +15,7 @@ pub(crate) mod catalogue;
 mod codec;
 pub(crate) mod directory;
 mod downgrade;
+pub(crate) mod engine;
 pub(crate) mod feeds;
 pub(crate) mod field;
 mod history;

@@ -78,8 +78,9 @@ struct TaskOptions {
 }
 
 impl Pending {
+    /// Whether its history outlives this node.
     fn is_durable(&self, io: &Io) -> bool {
-        io.broker.catalogue().is(self.publisher.grant.channel(), |it| it.is_durable())
+        io.broker.catalogue().is(self.publisher.grant.channel(), |it| it.is_durable() || it.shared)
     }
 }
 

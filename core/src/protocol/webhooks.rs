@@ -14,8 +14,8 @@ use ::http::StatusCode;
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::request::{
-    HttpRequest, authorize, change_unconfirmed, channel, check_disk, is_queue, owner_unreachable, require_api_token,
-    require_tasks, wall_clock,
+    HttpRequest, authorize, change_unconfirmed, channel, check_disk, is_queue, owner_unreachable, refuse_shared,
+    require_api_token, require_tasks, wall_clock,
 };
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
@@ -110,6 +110,7 @@ impl WebhookApi {
         call: HookCall,
     ) -> Result<(), Problem> {
         let grant = authorize(io.broker, request.head, channel_id, Intent::Manage)?;
+        refuse_shared(io.broker, channel_id)?;
         let is_queue = is_queue(io.broker, channel_id);
         match call {
             HookCall::Replay(_) if is_queue => return Err(Problem::work_queue()),

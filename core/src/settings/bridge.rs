@@ -143,6 +143,24 @@ impl BridgeSettings {
         Ok(BridgeSettings { system, servers, prefix: prefix.to_owned(), trusts_users })
     }
 
+    /// Reads `WRS_ENGINE`. Unlike pub/sub, keys belong to a database, so another one than 0 cannot be ignored.
+    pub(super) fn read_engine(text: &str) -> Read<Self> {
+        let is_default_database = |url: &str| {
+            let address = url.split('?').next().unwrap_or(url).rsplit('@').next().unwrap_or(url);
+            let address = address.split_once("://").map_or(address, |(_, address)| address);
+            address.split_once('/').is_none_or(|(_, database)| matches!(database, "" | "0"))
+        };
+        if !text.split(|c: char| c.is_whitespace() || c == ',').all(is_default_database) {
+            return Err("must use database 0; separate applications with ?prefix=NAME".to_owned());
+        }
+        Self::read(text).ok().filter(|it| it.system == BridgeSystem::Redis && !text.contains("users=")).ok_or_else(|| {
+            format!(
+                "must be up to {URLS_MAX} URLs such as redis://USER:PASSWORD@HOST:PORT or rediss://HOST, with no parameter \
+                 other than prefix=NAME; percent-encode special characters in a password"
+            )
+        })
+    }
+
     /// The kind of broker.
     pub fn system(&self) -> BridgeSystem {
         self.system

@@ -161,6 +161,7 @@ fn a_secret_file_gives_the_same_value_as_the_variable() {
             "WRS_HOOKS_PROXY" => "http://u:s3cr3t@proxy:1",
             "WRS_PUSHER_APP" => "1:a:s3cr3t\n2:b:s3cr3t",
             "WRS_BRIDGE" => "nats://s3cr3t@nats",
+            "WRS_ENGINE" => "redis://:s3cr3t@redis",
             "WRS_AUTHORIZE_SECRET" | "WRS_AUTHORIZE_SECRET_OLD" => "whsec_s3cr3tAAAAAAAAAAAAAAAAAAAAAAAAAA",
             _ => SECRET,
         };

@@ -636,6 +636,17 @@ const WEB: &[Variable] = &[
     .shape(LIST),
     secret_file!("WRS_BRIDGE"),
     value(
+        "WRS_ENGINE",
+        "URLS",
+        "none",
+        "The Redis or Valkey primary that stores the histories of shared namespaces. The redis:// or rediss:// URLs are \
+         tried in turn.",
+        |d, t| put(&mut d.config.engine, super::BridgeSettings::read_engine(t).map(Some)),
+    )
+    .secret()
+    .shape(LIST),
+    secret_file!("WRS_ENGINE"),
+    value(
         "WRS_LISTEN",
         "URLS",
         "none",

@@ -144,6 +144,8 @@ pub(crate) struct Config {
     pub(crate) namespaces: NamespaceSource,
     /// `WRS_BRIDGE`.
     pub(crate) bridge: Option<BridgeSettings>,
+    /// `WRS_ENGINE`, whose URLs are those of a bridge to Redis.
+    pub(crate) engine: Option<BridgeSettings>,
     /// `WRS_HOOKS_PROXY`.
     pub(crate) hooks_proxy: Option<Proxy>,
     /// `WRS_HOOKS_NO_PROXY`.
@@ -249,6 +251,7 @@ impl Default for Config {
             authorize: AuthorizeSecrets::default(),
             namespaces: NamespaceSource::default(),
             bridge: None,
+            engine: None,
             hooks_proxy: None,
             hooks_no_proxy: Vec::new(),
             pusher_client_events: true,

@@ -117,6 +117,7 @@ impl Namespace {
             "maxMessageRate",
             "wildcards",
             "maxSnapshot",
+            "shared",
         ])?;
         let [
             settings @ ..,
@@ -130,6 +131,7 @@ impl Namespace {
             message_rate,
             wildcards,
             max_snapshot,
+            shared,
         ] = fields.map(|field| field.and_then(Node::non_null));
         // A request may have unknown fields in `history`, but a misspelled limit in a file must not go unnoticed.
         if let [_, _, _, Some(history), ..] = &settings
@@ -143,7 +145,19 @@ impl Namespace {
             queue.fields(QUEUE_FIELDS)?;
         }
         let texts = settings.map(|field| field.map(|field| field.text()));
-        let settings = PartialSettings::parse(texts, config.send_buffer_bytes_max).map_err(|why| node.error(why))?;
+        let mut settings =
+            PartialSettings::parse(texts, config.send_buffer_bytes_max).map_err(|why| node.error(why))?;
+        if let Some(shared) = &shared
+            && shared.read("true or false", text::switch)?
+        {
+            settings = settings.into_shared().map_err(|why| shared.error(why))?;
+            if bridge.is_some() {
+                return Err(shared.error("cannot be combined with \"bridge\""));
+            }
+            if wildcards.as_ref().map_or(Ok(false), |node| node.read("true or false", text::switch))? {
+                return Err(shared.error("cannot be combined with \"wildcards\""));
+            }
+        }
         // Without a pattern, the other settings can only be checked against the pattern of each channel.
         let pattern =
             settings.pattern.or(Some(if settings.queue.is_some() { Pattern::WorkQueue } else { Pattern::PubSub }));
@@ -185,6 +199,7 @@ impl Namespaces {
         let namespaces = json.and_then(|json| Namespaces::parse(json.as_bytes(), config).ok());
         namespaces
             .filter(|all| all.check_bridge(config.bridge.as_ref().map(BridgeSettings::system)).is_ok())
+            .filter(|all| all.check_engine(config.engine.is_some()).is_ok())
             .unwrap_or_default()
     }
 
@@ -234,6 +249,17 @@ impl Namespaces {
             Some((name, _)) if !has_secret => Err(format!(
                 "{name}.authorize: requires WRS_AUTHORIZE_SECRET; generate one with: echo whsec_$(openssl rand -base64 32)"
             )),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn first_shared(&self) -> Option<&str> {
+        self.iter().find(|(_, namespace)| namespace.settings.shared).map(|(name, _)| name)
+    }
+
+    pub(super) fn check_engine(&self, has_engine: bool) -> Result<(), String> {
+        match self.first_shared() {
+            Some(name) if !has_engine => Err(format!("{name}.shared: requires WRS_ENGINE")),
             _ => Ok(()),
         }
     }

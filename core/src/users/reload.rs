@@ -44,6 +44,15 @@ impl Reload {
         }
     }
 
+    /// Turns namespaces with `shared` into a failure, unless the node has `WRS_ENGINE`.
+    #[must_use]
+    pub fn for_engine(self, has_engine: bool) -> Self {
+        match self.0 {
+            Content::Namespaces(Ok(all)) => Reload(Content::Namespaces(all.check_engine(has_engine).map(|()| all))),
+            _ => self,
+        }
+    }
+
     /// Parses the JWK set of `WRS_JWT_KEYS`. `was_requested` marks the response to
     /// [`Host::load_keys`](crate::host::Host::load_keys).
     pub fn keys(loaded: Result<&[u8], String>, was_requested: bool) -> Self {

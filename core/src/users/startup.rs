@@ -45,6 +45,9 @@ pub(crate) fn prepare(
     if bridge.is_some() && !has_namespaces {
         return Err("WRS_BRIDGE requires WRS_NAMESPACES, where \"bridge\" selects the channels".to_owned());
     }
+    if config.engine.is_some() && !has_namespaces {
+        return Err("WRS_ENGINE requires WRS_NAMESPACES, where \"shared\" selects the channels".to_owned());
+    }
     let variable = match &config.jwt {
         jwt if jwt.secret.is_some() => "WRS_JWT_SECRET",
         jwt if jwt.keys.is_some() => "WRS_JWT_KEYS",
@@ -73,6 +76,10 @@ pub(crate) fn prepare(
         let namespaces = Namespaces::parse(json.as_bytes(), config).map_err(|why| config.namespaces.locate(&why))?;
         namespaces.check_bridge(bridge).map_err(|why| config.namespaces.locate(&why))?;
         namespaces.check_authorize(config.authorize.current.is_some()).map_err(|why| config.namespaces.locate(&why))?;
+        namespaces.check_engine(config.engine.is_some()).map_err(|why| config.namespaces.locate(&why))?;
+        if config.engine.is_some() && namespaces.first_shared().is_none() {
+            warnings.push("WRS_ENGINE is set, but no namespace has \"shared\"".into());
+        }
         match (bridge, namespaces.is_any_bridged()) {
             (Some(_), false) => warnings.push("WRS_BRIDGE is set, but no namespace has \"bridge\"".into()),
             (None, true) => warnings.push("\"bridge\" in WRS_NAMESPACES is ignored without WRS_BRIDGE".into()),

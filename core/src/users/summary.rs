@@ -21,6 +21,8 @@ pub(crate) struct NamespaceSummary<'a> {
     presence: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     presence_state: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    shared: bool,
     wildcards: bool,
     bridge: Option<&'static str>,
     channels: u64,
@@ -42,6 +44,7 @@ impl<'a> NamespaceSummary<'a> {
             closable: settings.closable.unwrap_or_default(),
             presence: settings.presence.unwrap_or_default(),
             presence_state: settings.presence_state.unwrap_or_default(),
+            shared: settings.shared,
             wildcards: namespace.wildcards.is_some(),
             bridge: match namespace.bridge {
                 Directions { is_in: true, is_out: true } => Some("both"),

@@ -7,6 +7,7 @@ pub(crate) mod bridge;
 pub mod completion;
 pub mod dialer;
 pub mod disk;
+pub(crate) mod engine;
 pub(crate) mod reload;
 pub(crate) mod restore;
 pub mod storage;

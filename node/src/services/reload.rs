@@ -66,7 +66,8 @@ impl Reloader {
             let bridge = self.options.bridge().map(BridgeSettings::system);
             let loaded = read_file(path, NAMESPACES_BYTES_MAX);
             let reload = Reload::namespaces(loaded.as_deref().map_err(String::clone), &self.config).for_bridge(bridge);
-            let reload = reload.for_authorize(self.options.has_authorize_secret());
+            let reload =
+                reload.for_authorize(self.options.has_authorize_secret()).for_engine(self.options.engine().is_some());
             (self.publish)(&reload);
             self.log.write_event(&reload.event());
         }

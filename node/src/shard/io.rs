@@ -17,6 +17,7 @@ use crate::process::log::Log;
 use crate::process::memory::Memory;
 use crate::services::NodeServices;
 use crate::services::bridge::BridgeHandle;
+use crate::services::engine::EngineHandle;
 use crate::services::usage::Meter;
 use crate::services::webhooks::WebhookSender;
 use crate::shard::backlogs::Backlogs;
@@ -57,6 +58,7 @@ pub struct ShardIo<W> {
     /// It is dropped before `services`, which holds the lock on the data directory.
     storage: StorageHandle,
     bridge: BridgeHandle,
+    engine: EngineHandle,
     /// Present on shard 0.
     services: Option<NodeServices>,
     /// Present if webhooks are enabled.
@@ -90,6 +92,7 @@ impl<W: Watched> ShardIo<W> {
             here,
             needs_wake: vec![false; mesh.queues().len()],
             bridge: BridgeHandle::new(mesh.bridge()),
+            engine: EngineHandle::new(mesh.engine()),
             mesh,
             storage: StorageHandle::new(None),
             services,
@@ -189,6 +192,7 @@ impl<W: Watched> ShardIo<W> {
     pub fn wake_pending(&mut self) {
         self.storage.flush(&self.mesh);
         self.bridge.flush();
+        self.engine.flush();
         for shard in self.backlogs.to_wake() {
             if let Some(needs_wake) = self.needs_wake.get_mut(shard) {
                 *needs_wake = true;
@@ -302,6 +306,10 @@ impl<W: Watched> Host for ShardIo<W> {
 
     fn bridge(&mut self, command: wrs_core::bridge::Command) {
         self.bridge.push(command);
+    }
+
+    fn engine(&mut self, request: wrs_core::shared::Request) {
+        self.engine.push(request);
     }
 
     fn fail(&mut self, why: String) {

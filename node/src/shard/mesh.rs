@@ -17,7 +17,9 @@ use wrs_core::wire::backlog::Held;
 
 use crate::process::log::Log;
 use crate::services::bridge::BridgeThread;
+use crate::services::bridge::driver::Sink;
 use crate::services::completion::Notifier;
+use crate::services::engine::EngineThread;
 use crate::services::reload::Reloader;
 use crate::shard::balance::Load;
 use crate::shard::envelope::Envelope;
@@ -90,7 +92,12 @@ impl ShardQueue {
 
 /// The queues to all shards of a node.
 #[derive(Clone)]
-pub struct Mesh(Arc<[ShardQueue]>, Arc<OnceLock<Reloader>>, Arc<OnceLock<Arc<BridgeThread>>>);
+pub struct Mesh(
+    Arc<[ShardQueue]>,
+    Arc<OnceLock<Reloader>>,
+    Arc<OnceLock<Arc<BridgeThread>>>,
+    Arc<OnceLock<Arc<EngineThread>>>,
+);
 
 impl Mesh {
     /// Creates one queue per waker, in order. Returns the mesh and the receiving ends.
@@ -100,7 +107,7 @@ impl Mesh {
             (ShardQueue { sender, load: Load::default(), held: Held::default(), waker, reloads: Arc::default() }, inbox)
         };
         let (queues, inboxes): (Vec<_>, _) = wakers.into_iter().map(queue).unzip();
-        (Mesh(queues.into(), Arc::default(), Arc::default()), inboxes)
+        (Mesh(queues.into(), Arc::default(), Arc::default(), Arc::default()), inboxes)
     }
 
     /// Keeps the shards' key set and namespaces current: see `WRS_JWT_KEYS` and `WRS_NAMESPACES`. Call it once.
@@ -120,8 +127,26 @@ impl Mesh {
     /// # Errors
     /// The bridge's thread cannot be started.
     pub fn start_bridge(&self, config: &Config, options: &Options, log: Log) -> io::Result<()> {
-        let (Some(settings), queues) = (options.bridge(), self.0.clone()) else { return Ok(()) };
-        let deliver = move |messages: Vec<(ShardId, PeerMessage)>| {
+        let Some(settings) = options.bridge() else { return Ok(()) };
+        let thread = BridgeThread::start(settings, config, log, self.sink())?;
+        self.2.get_or_init(|| Arc::new(thread));
+        Ok(())
+    }
+
+    /// Connects the node to `WRS_ENGINE`, if it is set. Call it once, before the shards start.
+    ///
+    /// # Errors
+    /// The link's thread cannot be started.
+    pub fn start_engine(&self, options: &Options, log: Log) -> io::Result<()> {
+        let Some(settings) = options.engine() else { return Ok(()) };
+        let thread = EngineThread::start(settings, log, self.sink())?;
+        self.3.get_or_init(|| Arc::new(thread));
+        Ok(())
+    }
+
+    fn sink(&self) -> Sink {
+        let queues = self.0.clone();
+        Box::new(move |messages: Vec<(ShardId, PeerMessage)>| {
             let queue = |shard: ShardId| queues.get(usize::from(shard.0));
             let shards: BTreeSet<ShardId> = messages.iter().map(|(shard, _)| *shard).collect();
             for (shard, message) in messages {
@@ -130,10 +155,11 @@ impl Mesh {
                 }
             }
             shards.into_iter().filter_map(queue).for_each(ShardQueue::wake);
-        };
-        let thread = BridgeThread::start(settings, config, log, Box::new(deliver))?;
-        self.2.get_or_init(|| Arc::new(thread));
-        Ok(())
+        })
+    }
+
+    pub(crate) fn engine(&self) -> Option<Arc<EngineThread>> {
+        self.3.get().cloned()
     }
 
     pub(crate) fn bridge(&self) -> Option<Arc<BridgeThread>> {

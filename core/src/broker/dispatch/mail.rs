@@ -172,6 +172,19 @@ impl Broker {
                 }
             }
 
+            // Shared histories, likewise.
+            Mail::Put { channel, put, .. } if bus.router.is_shared(channel) => {
+                self.durable.append_shared(bus, channel, &put);
+                self.complete_durable(cx);
+            }
+            Mail::Read { channel, question, .. } if bus.router.is_shared(channel) => {
+                self.durable.read_shared(bus, channel, &question, readers.is_for_subscribers(question.ticket));
+                self.complete_durable(cx);
+            }
+            Mail::Unfollow { channel, ticket, .. } if bus.router.is_shared(channel) => {
+                self.durable.unfollow_shared(bus, channel, ticket.0)
+            }
+
             // Writing and reading histories.
             Mail::Put { channel, epoch, put } => replication.append(bus, channel, epoch, put),
             Mail::Kept { channel, number, end, .. } => {

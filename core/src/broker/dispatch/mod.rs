@@ -111,6 +111,7 @@ impl Broker {
             Message::Order(order) => self.on_order(cx, from, order),
             Message::Directory(message) => self.on_directory_message(cx, from, message),
             Message::Bridge(message) => bridge::on_message(&mut self.shared.bus(cx), &mut self.imports, message),
+            Message::Engine(message) => self.on_engine_message(cx, *message),
             Message::Storage(message) => self.on_storage_message(cx, self.shared.router.membership.life(), message),
         }
     }

@@ -13,6 +13,7 @@ use crate::broker::publishes::Sent;
 use crate::broker::readers::Reader;
 use crate::broker::statistics::Purpose;
 use crate::context::Cx;
+use crate::peer_message::engine::EngineMessage;
 use crate::peer_message::storage::StorageMessage;
 use crate::peer_message::{Page, Ticket};
 use crate::webhook::{CallId, UrlAnswer};
@@ -27,6 +28,12 @@ impl Broker {
 
     pub(super) fn on_storage_message(&mut self, cx: &mut Cx, from: Life, message: StorageMessage) {
         self.durable.on_message(&mut self.shared.bus(cx), from, message);
+        self.complete_durable(cx);
+    }
+
+    #[inline(never)]
+    pub(super) fn on_engine_message(&mut self, cx: &mut Cx, message: EngineMessage) {
+        self.durable.on_engine_message(&mut self.shared.bus(cx), message);
         self.complete_durable(cx);
     }
 
@@ -96,6 +103,7 @@ impl Broker {
                         self.readers.on_live(bus, channel, epoch, &live);
                     } else if !has_webhooks {
                         self.durable.unfollow(bus, channel, u64::MAX);
+                        self.durable.unfollow_shared(bus, channel, u64::MAX);
                     }
                     if has_webhooks {
                         let end = after(live.before, &live.frames).offset;

@@ -6,6 +6,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `requests`, `responses` | what the other parts ask for, and what becomes of the leader's responses |
+//! | `engine` | the same for shared channels, whose data is in Redis or Valkey |
 //! | `feeds` | what feeds ask for |
 //! | `wildcards` | what wildcard subscriptions ask for |
 //! | `following` | the channels whose new messages the leader sends here |
@@ -23,6 +24,7 @@
 mod backups;
 pub(super) mod convert;
 mod coordinator;
+mod engine;
 mod feeds;
 mod following;
 mod lease_key;
@@ -58,6 +60,7 @@ use crate::peer_message::{Live, Page, Ticket, Wanted};
 use crate::telemetry::event::Event;
 use backups::Backups;
 use coordinator::Coordinator;
+use engine::EngineRequests;
 use following::Following;
 use session::Session;
 use settings_sync::SettingsSync;
@@ -156,6 +159,7 @@ pub(super) enum Completion {
 #[derive(Debug, Default)]
 pub(super) struct Durable {
     session: Session<WriteFor, QueryFor>,
+    engine: EngineRequests,
     /// On shard 0.
     coordinator: Coordinator,
     /// On the other shards.

@@ -19,7 +19,7 @@ use crate::telemetry::metrics::Limit;
 use crate::webhook::HookId;
 
 /// What a reader needs instead of this page, if its stream is closed and the page does not show that properly.
-fn adapt_to_end(wanted: Wanted, page: &StoredPage) -> Option<Wanted> {
+pub(super) fn adapt_to_end(wanted: Wanted, page: &StoredPage) -> Option<Wanted> {
     // A reader that asks by age starts after the end if that is older.
     let age = if page.before == page.end { Duration::MAX } else { Duration::ZERO };
     page.is_closed

@@ -53,6 +53,7 @@ impl Broker {
             let (index, current) = (&mut self.shared.router.durable, self.shared.catalogue.storage_keys());
             debug_assert_eq!(index.len(), current.len(), "both have seen the same changes");
             index.clone_from(current);
+            self.shared.router.shared.clone_from(self.shared.catalogue.shared_channels());
         }
     }
 
@@ -104,6 +105,9 @@ impl Broker {
             if let Some(name) = channel.name_for_wildcards() {
                 self.wildcards.add_durable_namespace(bus, &mut self.durable, name.namespace());
             }
+        }
+        if channel.shared {
+            bus.router.shared.insert(id, ());
         }
         if bus.membership().is_owner(id) {
             bus.router.homes.insert(id, Default::default());

@@ -66,6 +66,7 @@ impl Broker {
         self.replication.reset(bus, &mut self.retired);
         bus.remove_windows(|_, _| true);
         self.durable.reset();
+        self.durable.reset_shared(bus);
         self.feeds.reset(&mut self.retired);
         self.wildcards.on_epoch_ended(bus, &mut self.durable);
         self.imports.reset(bus, &mut self.retired);

@@ -51,6 +51,10 @@ impl Broker {
             self.durable.remove_channel(bus, key);
             self.unused.remove_durable(channel);
         }
+        if bus.router.is_shared(channel) {
+            bus.router.shared.remove(&channel);
+            self.durable.unfollow_shared(bus, channel, u64::MAX);
+        }
         self.publisher_reports.remove_channel(bus, channel);
         self.feeds.remove_source(&self.replication, channel);
         self.replication.remove_channel(bus, channel);

@@ -19,6 +19,7 @@ impl Replication {
             || self.histories.idle_log(channel).is_some()
             || bus.retention(channel).is_none()
             || bus.router.is_durable(channel)
+            || bus.router.is_shared(channel)
         {
             return;
         }

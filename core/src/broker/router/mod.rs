@@ -136,6 +136,8 @@ pub(crate) struct Router {
     pub(crate) refused: Vec<(ClientId, PublishError)>,
     /// The durable channels and their storage keys. Requests for their primary go to this shard.
     pub(crate) durable: SharedMap<ChannelId, u64>,
+    /// The channels whose history is in the engine.
+    pub(crate) shared: SharedMap<ChannelId, ()>,
     /// Subscribers for which messages are skipped.
     pub(crate) skipping: Skipping,
     /// Set on a node with `WRS_BRIDGE`.
@@ -186,6 +188,7 @@ impl Router {
             scribe: Scribe::new(),
             refused: Vec::new(),
             durable: SharedMap::default(),
+            shared: SharedMap::default(),
             skipping: Skipping::default(),
             exports: None,
             wildcards: WildcardTable::default(),
@@ -212,11 +215,16 @@ impl Router {
         !self.durable.is_empty() && self.durable.contains_key(&channel)
     }
 
-    /// Like [`Membership::next_hop`]. Every shard takes the place of a durable channel's primary.
+    #[inline]
+    pub(crate) fn is_shared(&self, channel: ChannelId) -> bool {
+        !self.shared.is_empty() && self.shared.contains_key(&channel)
+    }
+
+    /// Like [`Membership::next_hop`]. Every shard takes the place of a durable or shared channel's primary.
     pub(crate) fn next_hop(&self, message: &Mail) -> Option<PeerId> {
         match message {
             Mail::Put { channel, .. } | Mail::Read { channel, .. } | Mail::Unfollow { channel, .. }
-                if self.is_durable(*channel) =>
+                if self.is_durable(*channel) || self.is_shared(*channel) =>
             {
                 None
             }
@@ -226,7 +234,7 @@ impl Router {
 
     /// Returns the next hop of a request to write or read a history.
     fn primary(&self, channel: ChannelId) -> Option<PeerId> {
-        if self.is_durable(channel) {
+        if self.is_durable(channel) || self.is_shared(channel) {
             Some(PeerId::Shard(self.membership.shard()))
         } else {
             self.membership.owner(channel)

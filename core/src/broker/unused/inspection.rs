@@ -94,6 +94,7 @@ impl Inspection {
             Stage::HistoryEnds => {
                 let is_empty = |channel: &ChannelId| {
                     bus.retention(*channel).is_none()
+                        || bus.router.is_shared(*channel)
                         || description.ends.get(channel).is_some_and(|end| end.offset == 0)
                 };
                 let empty = channels.filter(is_empty).collect();

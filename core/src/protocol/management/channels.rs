@@ -23,7 +23,7 @@ use crate::model::pattern::Pattern;
 use crate::model::settings::{PartialSettings, UpdateError};
 use crate::peer_message::Tally;
 use crate::protocol::io::Io;
-use crate::protocol::request::{HttpRequest, channel, check_disk, require_api_token, shutting_down};
+use crate::protocol::request::{HttpRequest, channel, check_disk, refuse_shared, require_api_token, shutting_down};
 use crate::transport::http1::StreamId;
 use crate::transport::session::Listing;
 
@@ -130,6 +130,10 @@ impl Management {
         let (given, feed) = api::put_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
         let feed = feed.map(|text| parse_feed(io, request, &text)).transpose()?;
         let namespace = io.broker.namespaces().get(name.namespace());
+        if namespace.is_some_and(|namespace| namespace.settings.shared) {
+            return Err(Problem::shared_channel());
+        }
+        io.broker.catalogue().find(name.as_str()).map_or(Ok(()), |id| refuse_shared(io.broker, id))?;
         let mut settings =
             given.complete(namespace.map(|namespace| &namespace.settings)).map_err(Problem::bad_request)?;
         if let Some(feed) = feed {

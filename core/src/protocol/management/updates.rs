@@ -17,7 +17,7 @@ use crate::model::feed::{Feed, FeedKey};
 use crate::model::settings::{PartialSettings, UpdateError};
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::protocol::io::{AdapterTimer, Io};
-use crate::protocol::request::{HttpRequest, channel};
+use crate::protocol::request::{HttpRequest, channel, refuse_shared};
 use crate::transport::http1::StreamId;
 
 /// How often a change is proposed while others change the same channel.
@@ -60,6 +60,7 @@ impl Management {
         id: ChannelId,
     ) -> Result<(), Problem> {
         authorize_manager(io, request, id)?;
+        refuse_shared(io.broker, id)?;
         let (given, feed, inherits) =
             api::patch_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
         if let Some(feed) = feed.map(|text| Feed::parse(&text, FeedKey(0))).transpose().map_err(Problem::bad_request)?

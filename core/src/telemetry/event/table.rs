@@ -197,6 +197,14 @@ events! {
     Warn "bridge-error" BridgeError { reason: String, times: u64 }
     /// The bridge has dropped messages, the last one on this channel.
     Warn "bridge-dropped" BridgeDropped { reason: &'static str, count: u64, channel: String }
+    /// The node has connected to this primary of `WRS_ENGINE`.
+    Info "engine-connected" EngineConnected { url: String }
+    /// It has lost that connection.
+    Warn "engine-disconnected" EngineDisconnected { url: String, reason: String }
+    /// It could not connect, for another reason than the last time.
+    Warn "engine-connect-failed" EngineConnectFailed { url: String, reason: String }
+    /// The engine has refused `times` calls, and the last one for this reason.
+    Warn "engine-error" EngineError { reason: String, times: u64 }
     /// This node did not run for `ms` milliseconds.
     Warn "node-stalled" NodeStalled { ms: u64 }
     /// A webhook request has failed, for another reason than the request before it.

@@ -68,12 +68,12 @@ pub(super) struct Driver {
 }
 
 /// Waits for a condition that changes only when [`Driver::drive`] is woken, and therefore needs no waker of its own.
-pub(super) async fn until<T>(mut condition: impl FnMut() -> Option<T>) -> T {
+pub(crate) async fn until<T>(mut condition: impl FnMut() -> Option<T>) -> T {
     poll_fn(|_| condition().map_or(Poll::Pending, Poll::Ready)).await
 }
 
 /// Limits the time of an attempt to connect.
-pub(super) async fn connecting<T>(attempt: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+pub(crate) async fn connecting<T>(attempt: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let late = |_| format!("no connection within {} s", CONNECT_TIMEOUT.as_secs());
     tokio::time::timeout(CONNECT_TIMEOUT, attempt).await.map_err(late)?
 }

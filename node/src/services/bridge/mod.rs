@@ -3,9 +3,9 @@
 //! [`wrs_core::bridge`] makes the decisions. `nats` and `redis` adapt the client libraries, which need tokio. Each connection gets
 //! a runtime of its own, so nothing of a library outlives it or reconnects unnoticed (ADR 22).
 
-mod driver;
+pub(crate) mod driver;
 mod nats;
-mod redis;
+pub(super) mod redis;
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -38,7 +38,9 @@ pub(super) async fn run(driver: &Driver, server: &BridgeServer) -> Result<(), St
     or(receive(driver, pushes), or(or(outgoing, ping(driver, connection)), leave_replica(driver))).await
 }
 
-async fn connect(server: &BridgeServer) -> Result<(MultiplexedConnection, UnboundedReceiver<PushInfo>), String> {
+pub(crate) async fn connect(
+    server: &BridgeServer,
+) -> Result<(MultiplexedConnection, UnboundedReceiver<PushInfo>), String> {
     let password = server.password().map(|password| String::from_utf8_lossy(password.expose()).into_owned());
     let username = server.user().map(str::to_owned);
     let info = RedisConnectionInfo { db: 0, username, password, protocol: ProtocolVersion::RESP3 };
@@ -90,7 +92,7 @@ async fn check_role(driver: &Driver, connection: &mut MultiplexedConnection) -> 
     Ok(())
 }
 
-async fn send(connection: &mut MultiplexedConnection, commands: &Pipeline) -> Result<Vec<Value>, String> {
+pub(crate) async fn send(connection: &mut MultiplexedConnection, commands: &Pipeline) -> Result<Vec<Value>, String> {
     connection.send_packed_commands(commands, 0, commands.len()).await.map_err(describe)
 }
 

@@ -1,0 +1,56 @@
+//! The messages from the engine's link to a shard. They never leave the node.
+
+use wrs_storage::protocol::{Batch, Cursor, Page};
+
+use crate::base::id::ChannelId;
+use crate::model::storage::StorageError;
+
+/// What a message counts towards the link's window in addition to its frames, in bytes.
+const OVERHEAD: usize = 128;
+
+/// Names one page that has started or renewed a shard's following. Only the latest can end it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct FollowId(pub(crate) u64);
+
+#[derive(Clone, Debug)]
+pub(crate) enum EngineMessage {
+    /// The result of the router's batch with this number.
+    Written {
+        channel: ChannelId,
+        number: u64,
+        result: Result<Cursor, StorageError>,
+    },
+    /// `follow` is present if live messages follow the page.
+    Page {
+        ticket: u64,
+        page: Page,
+        follow: Option<FollowId>,
+    },
+    ReadFailed {
+        ticket: u64,
+    },
+    Live {
+        channel: ChannelId,
+        before: Cursor,
+        batch: Batch,
+    },
+    /// The shard no longer follows the channel, and reads again from its cursor.
+    Behind {
+        channel: ChannelId,
+    },
+    /// To shard 0.
+    Connected(bool),
+}
+
+impl EngineMessage {
+    /// What this counts towards the window from the link to a shard.
+    pub(crate) fn cost(&self) -> usize {
+        match self {
+            EngineMessage::Page { page, .. } => {
+                OVERHEAD + page.batches.iter().map(|batch| OVERHEAD + batch.frames.0.len()).sum::<usize>()
+            }
+            EngineMessage::Live { batch, .. } => OVERHEAD + batch.frames.0.len(),
+            _ => 0,
+        }
+    }
+}

@@ -1,0 +1,50 @@
+-- Reads a page, like storage/src/machine/page.rs.
+local PAGE_BYTES, ROW_BYTES, ROWS_PER_CALL = 262144, 35, 16
+local kind, start_log, number = ARGV[6], tonumber(ARGV[7]), tonumber(ARGV[8])
+local before_log, before_offset = tonumber(ARGV[9]), tonumber(ARGV[10])
+local limit, newest = tonumber(ARGV[11]), ARGV[12] == '1'
+if is_reset then
+  store({})
+end
+trim()
+
+-- `lost` is -1 for a reader without a cursor, and -2 for a cursor from another log.
+local lost, start = -1, first - 1
+if kind == 'after' and start_log == log and number <= last then
+  lost = math.max(0, first - 1 - number)
+  start = number + lost
+elseif kind == 'after' then
+  lost = -2
+elseif kind == 'last' then
+  start = math.max(first - 1, last - number)
+elseif kind == 'age' then
+  start = search(first, last + 1, function(time) return now - time <= number end) - 1
+end
+local upto = last
+if before_log then
+  upto = before_log == log and math.max(start, math.min(before_offset - 1, last)) or start
+end
+
+-- The end of a stream does not displace the newest message.
+local count_min = newest and closed == 1 and upto == last and 2 or 1
+local wanted, rows, size, is_full = math.min(limit, upto - start), {}, 0, false
+while #rows < wanted and not is_full do
+  local count = math.min(ROWS_PER_CALL, wanted - #rows)
+  local from = (newest and upto - #rows - count or start + #rows) + 1 - first
+  local range = redis.call('LRANGE', key, from, from + count - 1)
+  for index = 1, count do
+    local row = range[newest and count + 1 - index or index]
+    size = size + #row - ROW_BYTES
+    is_full = size > PAGE_BYTES and #rows >= count_min
+    if is_full then
+      break
+    end
+    rows[#rows + 1] = row
+  end
+end
+if newest then
+  for index = 1, math.floor(#rows / 2) do
+    rows[index], rows[#rows + 1 - index] = rows[#rows + 1 - index], rows[index]
+  end
+end
+return {log, first, last, closed, lost, newest and upto - #rows or start, #rows < upto - start and 1 or 0, join(rows)}

@@ -1,0 +1,61 @@
+//! What a shard asks of the link.
+
+use bytes::Bytes;
+use wrs_storage::protocol::{Publisher, Wanted};
+
+use crate::base::id::{ChannelId, ShardId};
+use crate::base::name::ChannelName;
+use crate::model::channel::Retention;
+use crate::peer_message::engine::FollowId;
+
+/// A shared channel. Only its name is the same on all relays.
+#[derive(Clone, Debug)]
+pub(crate) struct History {
+    pub(crate) channel: ChannelId,
+    pub(crate) name: ChannelName,
+    pub(crate) limits: Retention,
+}
+
+#[derive(Debug)]
+pub(crate) struct Append {
+    pub(crate) history: History,
+    /// The number of the router's batch.
+    pub(crate) number: u64,
+    pub(crate) publisher: Publisher,
+    /// The digest of its idempotency key.
+    pub(crate) key: Option<u128>,
+    /// They share their memory with the router's batch, which counts towards `WRS_CLIENT_MEMORY`.
+    pub(crate) frames: Bytes,
+}
+
+#[derive(Debug)]
+pub(crate) struct Read {
+    pub(crate) history: History,
+    pub(crate) ticket: u64,
+    pub(crate) wanted: Wanted,
+    /// Whether it waits through an outage.
+    pub(crate) persists: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum Content {
+    Append(Append),
+    Read(Read),
+    Unfollow(ChannelName, FollowId),
+    /// The shard has handled messages with this cost.
+    Credit(usize),
+}
+
+/// A message from a shard to the link. Pass it to [`Link::push`](super::Link::push).
+#[derive(Debug)]
+pub struct Request(Box<(ShardId, Content)>);
+
+impl Request {
+    pub(crate) fn new(shard: ShardId, content: Content) -> Self {
+        Request(Box::new((shard, content)))
+    }
+
+    pub(super) fn into_parts(self) -> (ShardId, Content) {
+        *self.0
+    }
+}

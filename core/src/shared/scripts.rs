@@ -1,0 +1,251 @@
+//! The calls to the engine, and the decoding of its replies and notifications. The Lua files describe the stored format.
+
+use bytes::{Buf, BufMut, Bytes};
+use sha1::{Digest, Sha1};
+use wrs_storage::protocol::{Batch, Blob, Cursor, LOG_IDS, Page, Publisher, Refusal, Resume, ShardAddr, Start, Wanted};
+
+use super::request::{Append, History};
+use crate::base::name::ChannelName;
+use crate::base::random::Random;
+use crate::codec::end::{has_end, is_end};
+use crate::codec::frame;
+use crate::model::storage::StorageError;
+
+const PROBE: &str = concat!("#!lua flags=allow-oom\n", include_str!("replication.lua"), include_str!("probe.lua"));
+const APPEND: &str =
+    concat!("#!lua\n", include_str!("replication.lua"), include_str!("history.lua"), include_str!("append.lua"));
+const READ: &str = concat!(
+    "#!lua flags=allow-oom\n",
+    include_str!("replication.lua"),
+    include_str!("history.lua"),
+    include_str!("read.lua")
+);
+/// A history that no relay uses stays at least this long.
+const EXPIRY_MS_MIN: u64 = 600_000;
+/// Lua computes exactly with sums of two such numbers.
+const NUMBER_MAX: u64 = 1 << 52;
+/// The bytes of a row before its frame.
+const ROW_BYTES: usize = 35;
+/// The errors with which the engine refuses a script before it has written anything.
+const REFUSALS: [&str; 9] =
+    ["WRS", "READONLY", "LOADING", "MASTERDOWN", "NOREPLICAS", "MISCONF", "BUSY", "NOPERM", "WRONGTYPE"];
+
+/// A command with its arguments.
+#[derive(Debug)]
+pub struct Call(Vec<Vec<u8>>);
+
+impl Call {
+    pub(super) fn of(words: &[&str]) -> Self {
+        Call(words.iter().map(|word| word.as_bytes().to_vec()).collect())
+    }
+
+    /// The command's name, and then its arguments.
+    pub fn arguments(&self) -> &[Vec<u8>] {
+        &self.0
+    }
+
+    fn add(&mut self, values: impl IntoIterator<Item = impl ToString>) {
+        self.0.extend(values.into_iter().map(|value| value.to_string().into_bytes()));
+    }
+}
+
+/// The engine's reply to a [`Call`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Reply {
+    /// An integer.
+    Integer(i64),
+    /// A bulk string.
+    Bytes(Bytes),
+    /// An array.
+    Array(Vec<Reply>),
+    /// An error, which starts with its code.
+    Error(String),
+    /// Anything else, such as `PONG` or the confirmation of a subscription.
+    Other,
+}
+
+impl Reply {
+    fn number(&self) -> Option<u64> {
+        if let Reply::Integer(number) = self { u64::try_from(*number).ok() } else { None }
+    }
+
+    pub(super) fn has_code(&self, code: &str) -> bool {
+        matches!(self, Reply::Error(error) if error.split(' ').next() == Some(code))
+    }
+
+    /// Why a reply cannot be used, for the log.
+    pub(super) fn complaint(&self) -> &str {
+        if let Reply::Error(error) = self { error } else { "the reply is malformed" }
+    }
+
+    /// What an append that has got this reply in place of its results means for the publishers.
+    pub(super) fn write_error(&self) -> StorageError {
+        match self {
+            _ if self.has_code("OOM") => StorageError::EngineFull,
+            _ if REFUSALS.iter().any(|code| self.has_code(code)) => StorageError::EngineUnavailable,
+            _ => StorageError::Unconfirmed,
+        }
+    }
+}
+
+/// Builds the calls.
+#[derive(Debug)]
+pub(super) struct Scripts {
+    prefix: String,
+    append: String,
+    read: String,
+    random: Random,
+}
+
+impl Scripts {
+    pub(super) fn new(prefix: &str, random: Random) -> Self {
+        let hash = |script| Sha1::digest(script).iter().map(|byte| format!("{byte:02x}")).collect();
+        Scripts { prefix: prefix.to_owned(), append: hash(APPEND), read: hash(READ), random }
+    }
+
+    /// Its reply is the replication id. A replica refuses it.
+    pub(super) fn probe() -> Call {
+        Call::of(&["EVAL", PROBE, "0"])
+    }
+
+    pub(super) fn load() -> [Call; 2] {
+        [APPEND, READ].map(|script| Call::of(&["SCRIPT", "LOAD", script]))
+    }
+
+    /// The key of a history, which is also the channel of its notifications.
+    pub(super) fn key(&self, name: &ChannelName) -> String {
+        format!("{}:{{{name}}}", self.prefix)
+    }
+
+    pub(super) fn name_in<'k>(&self, key: &'k [u8]) -> Option<&'k str> {
+        str::from_utf8(key).ok()?.strip_prefix(&self.prefix)?.strip_prefix(":{")?.strip_suffix('}')
+    }
+
+    fn start(&mut self, is_append: bool, history: &History, digests: &[u128]) -> Call {
+        let (key, limits) = (self.key(&history.name), history.limits);
+        let hash = if is_append { &self.append } else { &self.read };
+        let mut call = Call::of(&["EVALSHA", hash, &(1 + digests.len()).to_string(), &key]);
+        call.add(digests.iter().map(|digest| format!("{key}:{digest:032x}")));
+        let numbers = [limits.size, limits.bytes, limits.ttl_ms, limits.ttl_ms.max(EXPIRY_MS_MIN)];
+        call.add(numbers.map(|number| number.min(NUMBER_MAX)));
+        call.add([self.random.below(LOG_IDS)]);
+        call
+    }
+
+    pub(super) fn append<'a>(&mut self, history: &History, appends: impl Iterator<Item = &'a Append> + Clone) -> Call {
+        let digests: Vec<u128> = appends.clone().filter_map(|append| append.key).collect();
+        let (mut call, mut last_key) = (self.start(true, history, &digests), 1);
+        for Append { publisher, key, frames, .. } in appends {
+            last_key += usize::from(key.is_some());
+            call.add([key.map_or(0, |_| last_key), has_end(frames).into(), frame::count(frames)]);
+            let messages = frame::ranges(frames).filter_map(|range| Some((range.start == 0, frames.get(range)?)));
+            call.0.extend(messages.map(|(starts_batch, frame)| encode_message(*publisher, starts_batch, frame)));
+        }
+        call
+    }
+
+    pub(super) fn read(&mut self, history: &History, wanted: &Wanted) -> Call {
+        let (kind, log, number) = match wanted.start {
+            Start::After(cursor) => ("after", cursor.log, cursor.offset),
+            Start::Invalid => ("after", LOG_IDS, 0),
+            Start::Now => ("last", 0, 0),
+            Start::Oldest => ("oldest", 0, 0),
+            Start::Last(count) => ("last", 0, count),
+            Start::Age(millis) => ("age", 0, millis),
+        };
+        let mut call = self.start(false, history, &[]);
+        call.add([kind]);
+        call.add([log, number.min(NUMBER_MAX)]);
+        match wanted.before {
+            Some(before) => call.add([before.log, before.offset.min(NUMBER_MAX)]),
+            None => call.add(["", ""]),
+        }
+        call.add([wanted.limit.min(NUMBER_MAX), wanted.newest.into()]);
+        call
+    }
+}
+
+/// Encodes what a message counts towards `bytes`, and the relay's part of its row.
+fn encode_message(publisher: Publisher, starts_batch: bool, frame: &[u8]) -> Vec<u8> {
+    let sizes = frame::annotated(frame).map(|([user, name, _], _, payload)| user.len() + name.len() + payload.len());
+    let mut out = Vec::with_capacity(ROW_BYTES + frame.len());
+    out.put_u32(if is_end(frame) { 0 } else { u32::try_from(sizes.sum::<usize>()).unwrap_or(u32::MAX) });
+    out.put_u8(starts_batch.into());
+    out.put_u64(publisher.shard.session);
+    out.put_u16(publisher.shard.shard);
+    out.put_u64(publisher.serial);
+    out.put_slice(frame);
+    out
+}
+
+/// Returns the batches in some rows, and the number of their messages.
+fn decode_rows(mut rows: &[u8]) -> Option<(Vec<Batch>, u64)> {
+    let (mut batches, mut count) = (Vec::<(Publisher, u64, Vec<u8>)>::new(), 0);
+    while !rows.is_empty() {
+        let length = rows.try_get_u32().ok()? as usize;
+        let (row, rest) = rows.split_at_checked(length)?;
+        let (mut head, frame) = row.split_at_checked(ROW_BYTES)?;
+        if frame::ranges(frame).next() != Some(0..frame.len()) || frame::annotated(frame).next().is_none() {
+            return None;
+        }
+        let (time, _, starts_batch) = (head.get_f64() as u64, head.get_f64(), head.get_u8() != 0);
+        let shard = ShardAddr { session: head.get_u64(), shard: head.get_u16() };
+        match batches.last_mut().filter(|_| !starts_batch) {
+            Some((.., frames)) => frames.extend_from_slice(frame),
+            None => batches.push((Publisher { shard, serial: head.get_u64() }, time, frame.to_vec())),
+        }
+        (rows, count) = (rest, count + 1);
+    }
+    let batch =
+        |(publisher, time, frames): (Publisher, u64, Vec<u8>)| Batch { publisher, time, frames: Blob(frames.into()) };
+    Some((batches.into_iter().map(batch).collect(), count))
+}
+
+/// The messages of one call of the append script.
+#[derive(Debug)]
+pub(super) struct Notification {
+    pub(super) before: Cursor,
+    pub(super) end: u64,
+    pub(super) batches: Vec<Batch>,
+    pub(super) bytes: usize,
+}
+
+pub(super) fn decode_notification(mut payload: &[u8]) -> Option<Notification> {
+    let bytes = payload.len();
+    let before = Cursor { log: payload.try_get_f64().ok()? as u64, offset: payload.try_get_f64().ok()? as u64 };
+    let (batches, count) = decode_rows(payload)?;
+    Some(Notification { before, end: before.offset.checked_add(count)?, batches, bytes })
+}
+
+pub(super) fn decode_results(reply: &Reply, count: usize) -> Option<Vec<Result<Cursor, StorageError>>> {
+    let Reply::Array(items) = reply else { return None };
+    let (log, offsets) = items.split_first().filter(|(_, offsets)| offsets.len() == count)?;
+    let result = |offset: &Reply| match offset {
+        Reply::Integer(-1) => Some(Err(StorageError::Refused(Refusal::Closed))),
+        _ => Some(Ok(Cursor { log: log.number()?, offset: offset.number()? })),
+    };
+    offsets.iter().map(result).collect()
+}
+
+pub(super) fn decode_page(reply: &Reply, wanted: &Wanted) -> Option<Page> {
+    let Reply::Array(items) = reply else { return None };
+    let [log, first, last, closed, Reply::Integer(lost), before, more, Reply::Bytes(rows)] = &items[..] else {
+        return None;
+    };
+    let (log, last, before, (batches, count)) = (log.number()?, last.number()?, before.number()?, decode_rows(rows)?);
+    Some(Page {
+        resume: match *lost {
+            -1 => Resume::New,
+            0 => Resume::Exact,
+            lost => Resume::Gap(u64::try_from(lost).ok()),
+        },
+        before: Cursor { log, offset: before },
+        end: Cursor { log, offset: last },
+        first: first.number()?,
+        is_closed: closed.number()? == 1,
+        more: more.number()? == 1,
+        follows: wanted.follow && before + count == last,
+        batches,
+    })
+}
