@@ -141,6 +141,7 @@ def test_pages_equal_those_of_a_durable_channel(stack: ExitStack, binary: str, t
                 for channel, log in zip(channels, logs, strict=True)
             )
             assert shared == durable, (number, step, path)
+            assert shared[0] in (200, 409), (path, shared)
 
 
 def test_lost_connections_and_scripts_are_exact_and_lost_data_is_a_reset(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
