@@ -1,0 +1,155 @@
+//! Publishes that arrive together on `/connect` are stored together, and still get their own responses.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use wrs_tests::wire::frame;
+
+use super::app::{API_TOKEN, App, Socket};
+
+fn start(settings: &[&str]) -> (App, Socket) {
+    let durable = |more: Value| {
+        let mut namespace = json!({"pattern": "pub-sub", "durable": true});
+        namespace.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        namespace
+    };
+    let namespaces = json!({"log": durable(json!({})), "small": durable(json!({"maxMessageSize": 3}))});
+    let mut app = App::start(&namespaces, &[&["WRS_DATA_DIR=data", "WRS_PING_INTERVAL=1h"], settings].concat());
+    ["log:a", "log:b", "small:a"]
+        .iter()
+        .for_each(|name| _ = app.manage("POST", &format!("/channels/{name}/messages"), "0"));
+    let mut socket = app.socket("/connect", API_TOKEN);
+    app.frames(&mut socket);
+    (app, socket)
+}
+
+/// A publish to `log:a` whose id is its data, with these fields added or replaced.
+fn publish(data: &str, more: &Value) -> Value {
+    let mut operation = json!({"op": "publish", "id": data, "channel": "log:a", "data": data});
+    operation.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    operation
+}
+
+fn plain(data: &[&str]) -> Vec<Value> {
+    data.iter().map(|data| publish(data, &json!({}))).collect()
+}
+
+fn encode(operations: &[Value]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    operations.iter().for_each(|it| frame(&mut bytes, 0x81, it.to_string().as_bytes(), [1, 2, 3, 4]));
+    bytes
+}
+
+/// Sends the operations in one write, and returns the frames that follow.
+fn send(app: &mut App, socket: &mut Socket, operations: &[Value]) -> Vec<Value> {
+    app.node.write(socket.conn, &encode(operations));
+    app.wait(Duration::from_millis(500));
+    app.frames(socket)
+}
+
+/// The messages after the first one.
+fn stored(app: &mut App, channel: &str) -> Vec<Value> {
+    app.manage("GET", &format!("/channels/{channel}/messages?since=all&limit=1000"), "").as_array().unwrap()[1..]
+        .to_vec()
+}
+
+fn field<'a>(objects: &'a [Value], name: &str) -> Vec<&'a str> {
+    objects.iter().map(|object| object[name].as_str().unwrap_or("-")).collect()
+}
+
+#[test]
+fn each_publish_gets_the_cursor_of_its_own_message() {
+    let (mut app, mut socket) = start(&[]);
+    let mut operations = plain(&["a", "b", "c"]);
+    operations.extend([
+        publish("d", &json!({"channel": "log:b"})),
+        publish("e", &json!({"id": null})),
+        publish("f", &json!({"name": "typing"})),
+        publish("g", &json!({"key": "once"})),
+        publish("h", &json!({"key": "once"})),
+        publish("i", &json!({"type": "binary", "data": "AP8="})),
+        publish("j", &json!({})),
+    ]);
+    let receipts = send(&mut app, &mut socket, &operations);
+    let cursor = |id: &str| receipts.iter().find(|it| it["id"] == id).unwrap()["cursor"].as_str().unwrap();
+    let messages = stored(&mut app, "log:a");
+    assert_eq!(field(&messages, "data"), ["a", "b", "c", "e", "f", "g", "AP8=", "j"]);
+    assert_eq!(field(&messages, "name"), ["-", "-", "-", "-", "typing", "-", "-", "-"]);
+    let mut cursors = field(&messages, "cursor");
+    cursors.remove(3);
+    assert_eq!(["a", "b", "c", "f", "g", "i", "j"].map(cursor)[..], cursors);
+    assert_eq!((cursor("h"), receipts.len()), (cursor("g"), 9));
+    assert_eq!([cursor("d")][..], field(&stored(&mut app, "log:b"), "cursor"));
+}
+
+/// A message of a pipeline waits for the previous one's receipt, unless both are in one batch.
+#[test]
+fn a_batch_is_refused_as_a_whole_and_ends_its_pipeline() {
+    let (mut app, mut socket) = start(&["WRS_MAX_STORAGE=1MiB"]);
+    app.manage("POST", "/channels/log:b/messages", &"x".repeat(1_000_000));
+    let large = |id, pipeline| publish(id, &json!({"data": "x".repeat(30_000), "pipeline": pipeline}));
+    let errors = send(&mut app, &mut socket, &[large("a", 1), large("b", 1), large("c", 1)]);
+    assert_eq!(field(&errors, "id"), ["a", "b", "c"]);
+    assert_eq!(field(&errors, "code"), ["storage-full", "storage-full", "pipeline-failed"]);
+    assert!(stored(&mut app, "log:a").is_empty());
+    assert_eq!(field(&send(&mut app, &mut socket, &[large("a", 2)]), "event"), ["ok"]);
+}
+
+#[test]
+fn publishes_keep_their_order_with_other_operations() {
+    let (mut app, mut socket) = start(&[]);
+    let mut operations = plain(&["a", "b"]);
+    operations.push(json!({"op": "subscribe", "channel": "log:a", "echo": false}));
+    operations.extend(plain(&["c", "d"]));
+    operations.push(json!({"op": "unsubscribe", "channel": "log:a"}));
+    operations.extend(plain(&["e", "f"]));
+    let frames = send(&mut app, &mut socket, &operations);
+    let own = |frame: &&Value| frame["data"] == "c" || frame["data"] == "d";
+    assert_eq!(frames.iter().find(own), None, "echo is off");
+    assert_eq!(frames.iter().filter(|frame| frame["event"] == "ok").count(), 6);
+    assert_eq!(field(&stored(&mut app, "log:a"), "data"), ["a", "b", "c", "d", "e", "f"]);
+}
+
+#[test]
+fn a_quota_or_a_wrong_token_refuses_only_its_own_message() {
+    let (mut app, mut socket) = start(&[]);
+    let operations = ["a", "long", "b"].map(|data| publish(data, &json!({"channel": "small:a"})));
+    assert_eq!(send(&mut app, &mut socket, &operations).len(), 3);
+    assert_eq!(field(&stored(&mut app, "small:a"), "data"), ["a", "b"]);
+
+    let created =
+        super::app::body(&app.request("POST", "/channels", API_TOKEN, "", r#"{"pattern":"pub-sub","durable":true}"#));
+    let (id, token) = (created["data"]["id"].as_str().unwrap(), created["token"].as_str().unwrap());
+    app.manage("POST", &format!("/channels/{id}/messages?token={token}"), "0");
+    let mut anonymous = app.socket("/connect", "");
+    let operations = [("a", token), ("b", "ab12"), ("c", token), ("d", token)];
+    send(
+        &mut app,
+        &mut anonymous,
+        &operations.map(|(data, token)| publish(data, &json!({"channel": id, "token": token}))),
+    );
+    let page = app.manage("GET", &format!("/channels/{id}/messages?since=all&token={token}"), "");
+    assert_eq!(field(page.as_array().unwrap(), "data"), ["0", "a", "c", "d"]);
+}
+
+#[test]
+fn publishes_before_a_close_frame_are_stored() {
+    let (mut app, socket) = start(&[]);
+    let mut bytes = encode(&plain(&["a", "b"]));
+    frame(&mut bytes, 0x88, &1000u16.to_be_bytes(), [1, 2, 3, 4]);
+    app.node.write(socket.conn, &bytes);
+    assert_eq!(field(&stored(&mut app, "log:a"), "data"), ["a", "b"]);
+}
+
+#[test]
+fn the_messages_of_a_batch_count_towards_the_limit_of_pending_operations() {
+    let (mut app, mut socket) = start(&[]);
+    let data: Vec<String> = (0..300).map(|number| number.to_string()).collect();
+    let mut operations: Vec<Value> = data.iter().map(|data| publish(data, &json!({}))).collect();
+    operations.push(json!({"op": "ping", "id": "ping"}));
+    app.node.holds_storage = true;
+    assert!(send(&mut app, &mut socket, &operations).is_empty(), "the ping was read");
+    app.node.holds_storage = false;
+    assert_eq!(send(&mut app, &mut socket, &[]).len(), 301);
+    assert_eq!(field(&stored(&mut app, "log:a"), "data"), data);
+}
