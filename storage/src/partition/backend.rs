@@ -1,9 +1,9 @@
 //! The store's file, as redb reads and writes it.
 //!
-//! Once a transaction outgrows redb's write buffer, redb writes the page that it is filling again and again. So writes collect here
-//! first, where a page replaces its earlier version.
+//! A transaction that outgrows redb's write buffer has its pages written early, and again unchanged when it commits. The second write
+//! is skipped here, which halves the bytes of a large checkpoint.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
@@ -14,8 +14,8 @@ use super::disk::{File, OpenFile, classify};
 use crate::machine::StoreError;
 
 pub(super) const STORE_FILE: &str = "store.redb";
-/// A sync of the log waits for all that the disk has queued, so a checkpoint is written and synced in parts of this size.
-const PENDING_BYTES_MAX: usize = 512 << 10;
+/// A sync of the log waits for all that the disk has queued, so a checkpoint is synced in parts of this size.
+const UNSYNCED_BYTES_MAX: usize = 512 << 10;
 
 pub(super) fn store_error(error: impl Into<redb::Error>) -> StoreError {
     match error.into() {
@@ -41,46 +41,31 @@ impl Cancellation {
     }
 }
 
-/// Writes that have not reached the file, by offset. They do not overlap.
 #[derive(Default)]
-struct Pending {
-    pages: BTreeMap<u64, Vec<u8>>,
-    bytes: usize,
-}
-
-impl Pending {
-    /// The page with exactly this range. If another one overlaps the range, all are written first.
-    fn page(&mut self, file: &OpenFile, offset: u64, length: usize) -> io::Result<Option<&mut Vec<u8>>> {
-        match self.pages.range(..offset + length as u64).next_back() {
-            Some((start, page)) if (*start, page.len()) == (offset, length) => Ok(self.pages.get_mut(&offset)),
-            Some((start, page)) if start + page.len() as u64 > offset => self.flush(file).map(|()| None),
-            _ => Ok(None),
-        }
-    }
-
-    /// A page that cannot be written stays, because redb ignores some errors.
-    fn flush(&mut self, file: &OpenFile) -> io::Result<()> {
-        while let Some(page) = self.pages.first_entry() {
-            file.write(*page.key(), page.get())?;
-            self.bytes -= page.remove().len();
-        }
-        Ok(())
-    }
+struct Writes {
+    /// The offsets that were written since redb has last asked for a sync.
+    offsets: BTreeSet<u64>,
+    unsynced_bytes: usize,
 }
 
 pub(super) struct Backend {
     file: OpenFile,
-    pending: Mutex<Pending>,
+    writes: Mutex<Writes>,
     cancellation: Cancellation,
 }
 
 impl Backend {
     pub(super) fn new(file: &OpenFile, cancellation: Cancellation) -> Backend {
-        Backend { file: file.clone(), pending: Mutex::default(), cancellation }
+        Backend { file: file.clone(), writes: Mutex::default(), cancellation }
     }
 
-    fn pending(&self) -> MutexGuard<'_, Pending> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    fn writes(&self) -> MutexGuard<'_, Writes> {
+        self.writes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn contains(&self, offset: u64, data: &[u8]) -> bool {
+        let mut stored = vec![0; data.len()];
+        self.file.read(offset, &mut stored).is_ok() && stored == data
     }
 }
 
@@ -97,82 +82,47 @@ impl StorageBackend for Backend {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.cancellation.check()?;
-        if let Some(page) = self.pending().page(&self.file, offset, out.len())? {
-            out.copy_from_slice(page);
-            return Ok(());
-        }
         Ok(self.file.read(offset, out)?)
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        self.pending().flush(&self.file)?;
         Ok(self.file.set_size(len)?)
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        self.pending().flush(&self.file)?;
+        *self.writes() = Writes::default();
         Ok(self.file.sync()?)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        let mut pending = self.pending();
-        if let Some(page) = pending.page(&self.file, offset, data.len())? {
-            page.copy_from_slice(data);
+        let mut writes = self.writes();
+        // Only a page that was just written is compared, because reading any other could wait for the disk.
+        if !writes.offsets.insert(offset) && self.contains(offset, data) {
             return Ok(());
         }
-        pending.pages.insert(offset, data.to_vec());
-        pending.bytes += data.len();
-        let is_full = pending.bytes >= PENDING_BYTES_MAX;
-        drop(pending);
-        if is_full { self.sync_data() } else { Ok(()) }
+        self.file.write(offset, data)?;
+        writes.unsynced_bytes += data.len();
+        if writes.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+            writes.unsynced_bytes = 0;
+            self.file.sync()?;
+        }
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
     use crate::partition::disk::Directory;
     use crate::simulation::SimulatedDisk;
 
-    fn backend(disk: &SimulatedDisk) -> Backend {
-        let file = Directory::new(Box::new(disk.clone())).create("file").unwrap();
-        Backend::new(&file, Cancellation::default())
-    }
-
-    proptest! {
-        #[test]
-        fn it_behaves_like_a_file(steps in prop::collection::vec((0..10u8, 0..12usize, 1..4usize), 0..100)) {
-            let (backend, mut plain) = (backend(&SimulatedDisk::new()), [0; 16]);
-            backend.set_len(16).unwrap();
-            for (number, (step, offset, length)) in (1..).zip(steps) {
-                let (part, mut read) = (&mut plain[offset..offset + length], vec![0; length]);
-                match step {
-                    0 => backend.sync_data().unwrap(),
-                    1..7 => {
-                        part.fill(number);
-                        backend.write(offset as u64, part).unwrap();
-                    }
-                    _ => {
-                        backend.read(offset as u64, &mut read).unwrap();
-                        prop_assert_eq!(read, part);
-                    }
-                }
-            }
-            let mut stored = [0; 16];
-            backend.sync_data().unwrap();
-            backend.file.read(0, &mut stored).unwrap();
-            prop_assert_eq!(stored, plain);
-        }
-    }
-
     #[test]
-    fn a_page_that_is_written_many_times_reaches_the_file_once() {
-        let disk = SimulatedDisk::new();
-        let backend = backend(&disk);
-        (0..1_000).for_each(|number| backend.write(number % 2 * 4_096, &[number as u8; 4_096]).unwrap());
-        backend.sync_data().unwrap();
-        assert_eq!(disk.take_traffic().written, 2 * 4_096);
+    fn a_page_is_written_again_only_if_it_has_changed() {
+        let (disk, mut stored) = (SimulatedDisk::new(), [0; 4_096]);
+        let file = Directory::new(Box::new(disk.clone())).create("file").unwrap();
+        let backend = Backend::new(&file, Cancellation::default());
+        [1, 1, 2, 2, 1].into_iter().for_each(|byte| backend.write(0, &[byte; 4_096]).unwrap());
+        backend.read(0, &mut stored).unwrap();
+        assert_eq!((disk.take_traffic().written, stored), (3 * 4_096, [1; 4_096]));
     }
 }
