@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn the_oldest_tokens_are_evicted_at_a_shards_part_of_the_limit() {
         let (mut cache, keys, user) = (TokenCache::new(64), Arc::new(key_set([])), identity(json!({})));
-        let tokens: Vec<_> = (0..2_000).map(|number| TokenHash::of(&number.to_string())).collect();
+        let tokens: Vec<_> = (0..2_000).map(|number| TokenHash::of(number.to_string())).collect();
         tokens.iter().for_each(|token| cache.insert(&keys, token, user.clone()));
         let kept = NODE_BYTES_MAX / 64 / (ENTRY_BYTES + user.bytes());
         let (evicted, newest) = tokens.split_at(tokens.len() - kept);
