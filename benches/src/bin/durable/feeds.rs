@@ -38,7 +38,7 @@ fn manage(address: SocketAddr, method: &str, path: &str, body: &str) -> io::Resu
 }
 
 fn metric(address: SocketAddr, name: &str) -> io::Result<f64> {
-    let text = call(&mut driver::connect(address)?, address, "GET", "/metrics", "")?;
+    let text = call(&mut driver::connect(address)?, address, "GET", &format!("/metrics?auth={TOKEN}"), "")?;
     Ok(text
         .lines()
         .filter(|line| line.starts_with(name))
@@ -67,7 +67,7 @@ fn measure(setup: &Setup, are_rooms_durable: bool, feed: Option<bool>) -> io::Re
     let own = [
         ("WRS_AUTH", "true"),
         ("WRS_AUTH_TOKEN", TOKEN),
-        ("WRS_AUTH_RESOURCES", "DELETE:/reset"),
+        ("WRS_AUTH_RESOURCES", "manage"),
         ("WRS_NAMESPACES", &namespaces),
     ];
     let own = own.map(|(name, value)| (name.to_owned(), value.to_owned()));
