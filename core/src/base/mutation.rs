@@ -141,6 +141,7 @@ faults! {
         HidesRemoval, "a wildcard is not told that a channel was removed";
         SnapshotsUncommitted, "a snapshot has messages that the replica lacks";
         SkipsMovingHistories, "a snapshot leaves out the histories that are moving to a new primary";
+        DropsValueBeingReplaced, "an uncommitted message displaces the latest value of a history";
         ResumesSnapshotAfterGap, "a snapshot that a gap has interrupted does not return to its first names";
         IgnoresNewStorageLeader, "wildcards do not follow a new storage leader";
     }

@@ -272,9 +272,10 @@ impl Copy {
             Some(_) => (limits.size.saturating_add(1), limits.bytes.saturating_add(END_BYTES)),
             None => (limits.size, limits.bytes),
         };
+        // Readers do not see uncommitted messages, so these do not displace the latest committed one.
+        let latest = if committed < self.last && !mutant!(DropsValueBeingReplaced) { committed } else { u64::MAX };
         let is_over = |log: &Self| {
-            log.last + 1 - log.first() > size
-                || log.payload > bytes
+            ((log.last + 1 - log.first() > size || log.payload > bytes) && log.first() < latest)
                 || log.batches.front().is_some_and(|batch| now.since(batch.born) >= ttl)
         };
         while budget > 0 && is_over(self) && self.pop(committed) {
@@ -531,6 +532,17 @@ mod tests {
             let page = log.page(Ticket(1), &wanted(since), 9, at(5_000));
             assert_eq!((page.resume, numbers(&page)), (resume, (first..=9).collect()), "{since:?}");
             assert!(page.follows && !page.more && page.end == log.at(9));
+        }
+    }
+
+    #[test]
+    fn the_latest_value_stays_until_its_successor_is_committed() {
+        for limits in [Retention { size: 1, ..ALL }, Retention { bytes: 1, ..ALL }] {
+            let mut log = log(&[1, 1, 1, 1]);
+            for committed in 2..=4 {
+                log.trim(limits, at(5_000), committed);
+                assert_eq!(numbers(&log.page(Ticket(1), &wanted(Since::All), committed, at(5_000))), [committed]);
+            }
         }
     }
 

@@ -106,8 +106,7 @@ impl Mirror {
                 session.is_synced = true;
                 self.values.retain(|name, _| !self.stale.contains(name));
                 let subscribed_at = self.connection.as_ref().map_or(0, Connection::opened_at);
-                let started_at = session.last_gap_at.unwrap_or(subscribed_at);
-                publishers.check_snapshot(self.namespace, (subscribed_at, started_at), &self.values)?;
+                publishers.check_snapshot(self.namespace, subscribed_at, &self.values)?;
             }
             Some("removed") => {
                 session.removed_logs.extend(session.offsets.keys().filter(|(of, _)| *of == name).cloned());

@@ -126,25 +126,17 @@ impl Publishers {
         Ok(())
     }
 
-    /// Whether a publish to a channel has been waiting for its receipt at any time since `start`.
-    fn was_publishing(&self, name: &str, start: u64) -> bool {
-        let mut all = self.pending.iter().filter_map(|(_, sent, _)| sent.as_ref()).chain(&self.confirmed);
-        all.any(|sent| sent.name == name && sent.receipt.as_ref().is_none_or(|(at, _)| *at >= start))
-    }
-
     /// At `synced`, no value is older than a message that was confirmed before the subscription.
     pub(super) fn check_snapshot(
         &mut self,
         namespace: &str,
-        (subscribed_at, started_at): (u64, u64),
+        subscribed_at: u64,
         values: &BTreeMap<String, Position>,
     ) -> Result<(), String> {
         for Sent { name, receipt, .. } in self.confirmed.iter().filter(|sent| sent.name.starts_with(namespace)) {
             let Some((_, position)) = receipt.as_ref().filter(|(at, _)| *at < subscribed_at) else { continue };
             match values.get(name).filter(|value| value.log == position.log) {
                 Some(value) => ensure!(value >= position, "the snapshot has {value:?} for {name}, not {position:?}"),
-                // A history in memory drops its only message before the replica has confirmed the next one (docs/wildcards.md).
-                None if namespace == "memory" && self.was_publishing(name, started_at) => {}
                 None => _ = self.omitted.insert((name.clone(), position.log.clone())),
             }
         }
