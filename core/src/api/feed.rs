@@ -35,7 +35,7 @@ pub(crate) fn needs_feed() -> Problem {
 
 /// Makes a new channel a feed. `has_timeout`: the request has set one.
 pub(crate) fn make_feed(
-    channel: Channel,
+    mut channel: Channel,
     name: &ChannelName,
     feed: Feed,
     has_timeout: bool,
@@ -50,7 +50,8 @@ pub(crate) fn make_feed(
             "A feed needs a history or a queue. Set \"durable\" or \"history\", or use the pattern work-queue.",
         ));
     }
-    Ok(Channel { timeout_ms: channel.timeout_ms.filter(|_| has_timeout), feed: Some(Arc::new(feed)), ..channel })
+    (channel.timeout_ms, channel.feed) = (channel.timeout_ms.filter(|_| has_timeout), Some(Arc::new(feed)));
+    Ok(channel)
 }
 
 /// Reads the parameter `after`.

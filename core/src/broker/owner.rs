@@ -89,6 +89,7 @@ mod tests {
     use super::*;
     use crate::auth::admission::TokenHash;
     use crate::base::id::Life;
+    use crate::model::channel::Properties;
     use crate::model::pattern::Pattern;
 
     #[test]
@@ -102,7 +103,11 @@ mod tests {
 
     #[test]
     fn full_channel_admits_no_client_until_one_leaves() {
-        let channel = Channel { client_limit: Some(1), token: TokenHash::of("t"), ..Channel::new(Pattern::PushPull) };
+        let channel = Channel::from(Properties {
+            client_limit: Some(1),
+            token: TokenHash::of("t"),
+            ..Properties::new(Pattern::PushPull)
+        });
         let client = |serial| ClientId { life: Life(0), shard: ShardId(0), serial };
         let mut owner = Home::default();
         assert_eq!(owner.admit(&channel, client(1), true), Ok(Some(0)));

@@ -454,11 +454,12 @@ impl Local {
 mod tests {
     use super::*;
     use crate::auth::admission::TokenHash;
+    use crate::model::channel::Properties;
 
     use crate::model::pattern::Pattern;
 
     fn channel(pattern: Pattern) -> Channel {
-        Channel { token: TokenHash::of("t"), ..Channel::new(pattern) }
+        Channel::from(Properties { token: TokenHash::of("t"), ..Properties::new(pattern) })
     }
 
     fn receiver() -> Receiver {

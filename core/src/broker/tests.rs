@@ -33,7 +33,7 @@ use crate::codec::payload::Payload;
 use crate::context::Env;
 use crate::effect::{Actions, Effect};
 use crate::model::catalogue::{Command, Removal};
-use crate::model::channel::{Channel, Retention};
+use crate::model::channel::{Channel, Properties, Retention};
 use crate::model::members::{Member, NodeChange};
 use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
@@ -137,7 +137,12 @@ impl Rig {
             .map(|bits| ChannelId::from_bits(bits, 4))
             .find(|id| self.broker.shared.router.membership.is_owner(*id))
             .unwrap();
-        let channel = Channel { client_limit, token: TokenHash::of("secret"), history, ..Channel::new(pattern) };
+        let channel = Channel::from(Properties {
+            client_limit,
+            token: TokenHash::of("secret"),
+            history,
+            ..Properties::new(pattern)
+        });
         self.apply(Command::create(id, channel));
         Grant::configured(id, May::ALL)
     }

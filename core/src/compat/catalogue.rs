@@ -34,13 +34,14 @@ pub struct Channel {
 impl Channel {
     /// Returns `None` if the channel has a name or a setting that this type lacks.
     pub(crate) fn of(channel: &channel::Channel) -> Option<Self> {
-        let channel::Channel { pattern, client_limit, timeout_ms, token, history, .. } = *channel;
+        let channel::Properties { pattern, client_limit, timeout_ms, token, history, .. } = **channel;
         channel.is_basic().then_some(Channel { pattern: pattern.routing(), client_limit, timeout_ms, token, history })
     }
 
     pub(super) fn to_engine(&self) -> channel::Channel {
         let Channel { pattern, client_limit, timeout_ms, token, history } = *self;
-        channel::Channel { client_limit, timeout_ms, token, history, ..channel::Channel::new(pattern.pattern()) }
+        channel::Properties { client_limit, timeout_ms, token, history, ..channel::Properties::new(pattern.pattern()) }
+            .into()
     }
 
     /// Returns the lowest cluster protocol version that can represent this channel.

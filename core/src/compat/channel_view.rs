@@ -9,7 +9,7 @@ use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::codec::http::Query;
 use crate::codec::members;
-use crate::model::channel::{Channel, Retention};
+use crate::model::channel::{Channel, Properties, Retention};
 use crate::model::pattern::{Pattern, Routing};
 
 /// The known fields of a body. `auth` is read with the credentials, and is listed here only to reject a duplicate.
@@ -43,8 +43,8 @@ impl CreateChannel {
     }
 
     fn new([pattern, client_limit, timeout, history]: [Option<String>; 4]) -> Result<Self, Problem> {
-        let Channel { pattern, client_limit, timeout_ms, history, .. } =
-            unnamed_settings([pattern, client_limit, timeout, history, None, None, None, None, None], usize::MAX)?;
+        let Properties { pattern, client_limit, timeout_ms, history, .. } =
+            *unnamed_settings([pattern, client_limit, timeout, history, None, None, None, None, None], usize::MAX)?;
         if pattern == Pattern::WorkQueue {
             return Err(Problem::bad_request("The pattern work-queue is not supported here."));
         }
@@ -75,7 +75,8 @@ impl ChannelView {
     fn with_object<R>(&self, render: impl FnOnce(ChannelObject) -> R) -> R {
         let ChannelView { id, pattern, timeout_ms, countdown_ms, client_limit, clients, history } = *self;
         let (history, cursor) = (history.map(|(limits, _)| limits), history.and_then(|(_, cursor)| cursor));
-        let channel = &Channel { timeout_ms, client_limit, history, ..Channel::new(pattern.pattern()) };
+        let channel =
+            &Channel::from(Properties { timeout_ms, client_limit, history, ..Properties::new(pattern.pattern()) });
         render(ChannelObject {
             id,
             channel,

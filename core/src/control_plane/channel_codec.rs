@@ -12,7 +12,7 @@ use super::fields::{Reader, put_blob, put_option};
 use crate::auth::admission::TokenHash;
 use crate::auth::channel_pattern::ChannelPattern;
 use crate::base::id::ChannelId;
-use crate::model::channel::{Channel, ChannelText, QueueFeatures, QueueSettings, Retention, Slow, Storage};
+use crate::model::channel::{Channel, ChannelText, Properties, QueueFeatures, QueueSettings, Retention, Slow, Storage};
 use crate::model::feed::{Events, Feed, FeedKey, PATTERNS_MAX};
 use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
@@ -65,7 +65,7 @@ pub(super) fn read_channel(reader: &mut Reader, since: u8) -> Option<(ChannelId,
     let (client_limit, timeout_ms) = (reader.option()?, reader.option()?);
     let token = TokenHash::from_bytes(reader.array()?);
     let history = if since > 1 { read_retention(reader)? } else { None };
-    let channel = Channel { client_limit, timeout_ms, token, history, ..Channel::new(pattern) };
+    let channel = Channel::from(Properties { client_limit, timeout_ms, token, history, ..Properties::new(pattern) });
     (base_version(&channel) == since).then_some((id, channel))
 }
 

@@ -18,8 +18,8 @@ use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{May, Pass, PassId};
 use crate::base::id::{ChannelId, Life};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
-use crate::model::channel::TASKS_SINCE;
 pub(crate) use crate::model::channel::{APPS_SINCE, STORAGE_SINCE, UPDATES_SINCE};
+use crate::model::channel::{Properties, TASKS_SINCE};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
 use crate::model::storage::StorageCommand;
@@ -330,6 +330,7 @@ pub(super) mod tests {
 
     use super::*;
     use crate::base::id::NodeId;
+    use crate::model::channel::Properties;
     use crate::model::channel::{Channel, QueueFeatures, QueueSettings, Retention, Slow, Storage};
     use crate::model::members::Member;
     use crate::model::name::ChannelName;
@@ -356,12 +357,16 @@ pub(super) mod tests {
 
     /// The simplest channel.
     pub(in crate::control_plane) fn echo() -> Channel {
-        Channel { token: TokenHash::of("x"), ..Channel::new(Pattern::Echo) }
+        Channel::from(Properties { token: TokenHash::of("x"), ..Properties::new(Pattern::Echo) })
     }
 
     /// A channel that version 1 of the protocol cannot read.
     pub(in crate::control_plane) fn newest() -> Channel {
-        Channel { pattern: Pattern::PubSub, history: Some(Retention::default()), ..echo() }
+        Channel::from(Properties {
+            pattern: Pattern::PubSub,
+            history: Some(Retention::default()),
+            ..Properties::clone(&echo())
+        })
     }
 
     pub(in crate::control_plane) fn channel() -> impl Strategy<Value = Channel> {
@@ -370,12 +375,14 @@ pub(super) mod tests {
         let history = (limit(), limit(), limit()).prop_map(|(size, ttl_ms, bytes)| Retention { size, ttl_ms, bytes });
         let pattern = proptest::sample::select(&Pattern::IN_MEMORY[..]);
         (pattern, number(), number(), any::<[u8; 32]>(), proptest::option::weighted(0.3, history)).prop_map(
-            |(pattern, client_limit, timeout_ms, token, history)| Channel {
-                client_limit,
-                timeout_ms,
-                token: TokenHash::from_bytes(token),
-                history,
-                ..Channel::new(pattern)
+            |(pattern, client_limit, timeout_ms, token, history)| {
+                Channel::from(Properties {
+                    client_limit,
+                    timeout_ms,
+                    token: TokenHash::from_bytes(token),
+                    history,
+                    ..Properties::new(pattern)
+                })
             },
         )
     }
@@ -446,13 +453,16 @@ pub(super) mod tests {
             let (name, storage, slow) = (name.clone(), storage.map(Arc::new), Slow::Skip);
             let channel = Channel {
                 name,
-                pattern,
-                presence: true,
-                slow,
-                send_buffer: Some(8_192),
-                closable,
-                storage,
-                ..newest()
+                ..Properties {
+                    pattern,
+                    presence: true,
+                    slow,
+                    send_buffer: Some(8_192),
+                    closable,
+                    storage,
+                    ..Properties::clone(&newest())
+                }
+                .into()
             };
             Command::Create { id, channel, limits: CreationLimits::total(9) }
         };
@@ -467,13 +477,26 @@ pub(super) mod tests {
         let hook = |change| Command::Hook { channel: id, id: HookId(3), change };
         for command in [
             create(Pattern::PubSub, false, None),
-            Command::Update { id, base: 2, channel: Channel { revision: 3, closable: true, ..newest() } },
+            Command::Update {
+                id,
+                base: 2,
+                channel: Channel::from(Properties { revision: 3, closable: true, ..Properties::clone(&newest()) }),
+            },
             Command::Create {
                 id,
-                channel: Channel { name: name.clone(), creator: std::num::NonZeroU64::new(5), ..echo() },
+                channel: Channel {
+                    name: name.clone(),
+                    ..Properties { creator: std::num::NonZeroU64::new(5), ..Properties::clone(&echo()) }.into()
+                },
                 limits: CreationLimits { total: 9, per_creator: 2 },
             },
-            Command::create(id, Channel { name: name.clone(), presence: true, presence_state: true, ..echo() }),
+            Command::create(
+                id,
+                Channel {
+                    name: name.clone(),
+                    ..Properties { presence: true, presence_state: true, ..Properties::clone(&echo()) }.into()
+                },
+            ),
             create(Pattern::PubSub, true, None),
             create(Pattern::PubSub, true, Some(Storage { key: 1, partition: 0, queue: None })),
             create(Pattern::WorkQueue, false, Some(Storage { key: u64::MAX, partition: 2, queue })),

@@ -484,6 +484,7 @@ pub(super) mod tests {
     use super::*;
     use crate::base::id::NodeId;
     use crate::base::time::Time;
+    use crate::model::channel::Properties;
 
     /// Encodes a snapshot with `members` and `count` channels.
     pub(in super::super) fn snapshot_of(members: &Members, count: u128) -> Bytes {
@@ -515,7 +516,7 @@ pub(super) mod tests {
         let (id, mut catalogue, mut builder) = (ChannelId::from_bits(1, 16), Catalogue::new(), Builder::new());
         catalogue.apply(Time::ZERO, 1, &Command::create(id, echo()));
         builder.slice(&catalogue);
-        let channel = Channel { revision: 1, send_buffer: Some(8_192), ..echo() };
+        let channel = Channel::from(Properties { revision: 1, send_buffer: Some(8_192), ..Properties::clone(&echo()) });
         let update = Command::Update { id, base: 0, channel: channel.clone() };
         builder.note(&update);
         catalogue.apply(Time::ZERO, 2, &update);

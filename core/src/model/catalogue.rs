@@ -25,6 +25,9 @@ use crate::base::shared_map::SharedMap;
 use crate::base::time::Time;
 use crate::webhook::{HookChange, HookId, Hooks, Unchanged};
 
+/// How many channels of its namespace a new one is compared with, to share their properties.
+const SIMILAR_MAX: usize = 4;
+
 /// A change that is proposed, committed and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
@@ -251,8 +254,17 @@ impl Catalogue {
         }
         channel.feed.iter().for_each(|feed| self.feeds.insert(id, feed));
         let created = if channel.is_basic() { 0 } else { number };
-        self.channels.insert(id, Entry { channel: channel.clone(), since: now, created });
+        self.channels.insert(id, Entry { channel: self.deduplicated(channel), since: now, created });
         Outcome::Created
+    }
+
+    /// Clones a channel. If it has the properties of one of the first in its namespace, both share their memory.
+    fn deduplicated(&self, channel: &Channel) -> Channel {
+        let namespace = channel.name.as_ref().filter(|_| channel.is_created_on_use()).map(ChannelName::namespace);
+        let others = namespace.into_iter().flat_map(|namespace| self.names(Some(namespace), None).take(SIMILAR_MAX));
+        let mut others = others.filter_map(|(_, id)| self.channel(id));
+        let source = others.find(|other| other.properties == channel.properties).unwrap_or(channel);
+        Channel { name: channel.name.clone(), properties: Arc::clone(&source.properties) }
     }
 
     fn update(&mut self, now: Time, id: ChannelId, base: u32, channel: &Channel) -> Outcome {
@@ -466,7 +478,7 @@ impl DeletedChannels {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::channel::Storage;
+    use crate::model::channel::{Properties, Storage};
     use crate::model::pattern::Pattern;
 
     fn id(n: u64) -> ChannelId {
@@ -478,7 +490,7 @@ mod tests {
         let (name, storage) = (ChannelName::parse(name).ok(), Some(Arc::new(Storage { key: n, ..Storage::default() })));
         Command::Create {
             id: id(n),
-            channel: Channel { name, storage, ..Channel::new(Pattern::PubSub) },
+            channel: Channel { name, ..Properties { storage, ..Properties::new(Pattern::PubSub) }.into() },
             limits: CreationLimits::total(2),
         }
     }
@@ -510,13 +522,36 @@ mod tests {
     fn an_update_applies_only_to_the_revision_and_the_channel_that_it_is_based_on() {
         let mut catalogue = Catalogue::new();
         catalogue.apply(Time::ZERO, 1, &create(1, "a:1"));
-        let new = Channel { revision: 1, client_limit: Some(3), ..catalogue.channel(id(1)).unwrap().clone() };
-        let other = Channel { storage: Some(Arc::new(Storage { key: 9, ..Storage::default() })), ..new.clone() };
+        let new = Channel {
+            name: catalogue.channel(id(1)).unwrap().name.clone(),
+            ..Properties { revision: 1, client_limit: Some(3), ..Properties::clone(&catalogue.channel(id(1)).unwrap()) }
+                .into()
+        };
+        let other = Channel {
+            name: new.name.clone(),
+            ..Properties {
+                storage: Some(Arc::new(Storage { key: 9, ..Storage::default() })),
+                ..Properties::clone(&new)
+            }
+            .into()
+        };
         let outcomes = [(1, &other), (1, &new), (1, &new), (2, &new)].map(|(n, channel)| {
             catalogue.apply(Time::ZERO, 2, &Command::Update { id: id(n), base: 0, channel: channel.clone() }).0
         });
         assert_eq!(outcomes, [Outcome::Taken, Outcome::Noted, Outcome::Taken, Outcome::Absent]);
         assert_eq!(catalogue.channel(id(1)), Some(&new));
+    }
+
+    #[test]
+    fn equal_channels_of_a_namespace_share_their_properties() {
+        let mut catalogue = Catalogue::new();
+        for (n, name, limit) in [(1, "a:1", Some(1)), (2, "a:2", None), (3, "a:0", None)] {
+            let mut channel = Channel { name: ChannelName::parse(name).ok(), ..Channel::new(Pattern::PubSub) };
+            channel.client_limit = limit;
+            catalogue.apply(Time::ZERO, n, &Command::create(id(n), channel));
+        }
+        let [custom, first, second] = [1, 2, 3].map(|n| &catalogue.channel(id(n)).unwrap().properties);
+        assert!(Arc::ptr_eq(first, second) && (custom.client_limit, second.client_limit) == (Some(1), None));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! A channel's record in the catalogue.
 
 use std::num::NonZeroU64;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use super::feed::Feed;
@@ -133,10 +134,39 @@ pub(crate) struct Storage {
     pub(crate) queue: Option<QueueSettings>,
 }
 
-/// A channel's name, token and settings, which are the same on all nodes.
+/// A channel's record, which is the same on all nodes. It dereferences to its properties, and copies them before a change if
+/// they are shared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Channel {
     pub(crate) name: Option<ChannelName>,
+    /// The channels that first use creates in a namespace share one allocation.
+    pub(crate) properties: Arc<Properties>,
+}
+
+impl Deref for Channel {
+    type Target = Properties;
+
+    #[inline]
+    fn deref(&self) -> &Properties {
+        &self.properties
+    }
+}
+
+impl DerefMut for Channel {
+    fn deref_mut(&mut self) -> &mut Properties {
+        Arc::make_mut(&mut self.properties)
+    }
+}
+
+impl From<Properties> for Channel {
+    fn from(properties: Properties) -> Self {
+        Channel { name: None, properties: Arc::new(properties) }
+    }
+}
+
+/// A channel's token and settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Properties {
     /// The SHA-256 hash of the channel's own token.
     pub(crate) token: TokenHash,
     pub(crate) pattern: Pattern,
@@ -165,11 +195,10 @@ pub(crate) struct Channel {
     pub(crate) feed: Option<Arc<Feed>>,
 }
 
-impl Channel {
-    /// A channel without a name, a token, limits or optional features.
+impl Properties {
+    /// No token, limits or optional features.
     pub(crate) fn new(pattern: Pattern) -> Self {
-        Channel {
-            name: None,
+        Properties {
             token: TokenHash::from_bytes(NO_TOKEN),
             pattern,
             client_limit: None,
@@ -186,6 +215,13 @@ impl Channel {
             creator: None,
             feed: None,
         }
+    }
+}
+
+impl Channel {
+    /// A channel without a name, a token, limits or optional features.
+    pub(crate) fn new(pattern: Pattern) -> Self {
+        Properties::new(pattern).into()
     }
 
     /// The lowest cluster protocol version that can represent this channel. The channel is appended to the Raft log only if every
@@ -267,7 +303,9 @@ impl Channel {
 
     /// Draws the storage key of a new durable channel.
     pub(crate) fn draw_storage_key(&mut self, random: &mut Random) {
-        if let Some(storage) = &mut self.storage {
+        if self.is_durable()
+            && let Some(storage) = &mut self.storage
+        {
             Arc::make_mut(storage).key = random.bits().max(1);
         }
     }

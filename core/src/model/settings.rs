@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::channel::{
-    Channel, ChannelText, QueueFeatures, QueueSettings, Retention, SEND_BUFFER_MIN, Slow, Storage, TTL_NEVER,
+    Channel, ChannelText, Properties, QueueFeatures, QueueSettings, Retention, SEND_BUFFER_MIN, Slow, Storage,
+    TTL_NEVER,
 };
 use super::pattern::Pattern;
 use crate::base::text::{self, shorten};
@@ -188,7 +189,7 @@ impl PartialSettings {
             .then(|| self.queue.or(inherited.queue).unwrap_or_default().or(QUEUE_DEFAULT, QUEUE_RETENTION));
         let is_durable = self.durable.or(inherited.durable).unwrap_or(is_work_queue);
         let storage = Storage { queue: queue.map(|(settings, _)| settings), ..Storage::default() };
-        let channel = Channel {
+        let mut channel = Channel::from(Properties {
             client_limit: self.client_limit.or(inherited.client_limit).flatten(),
             presence: self.presence.or(inherited.presence).unwrap_or_default(),
             presence_state: self.presence_state.or(inherited.presence_state).unwrap_or_default(),
@@ -197,8 +198,8 @@ impl PartialSettings {
             closable: self.closable.or(inherited.closable).unwrap_or_default(),
             shared: self.shared || inherited.shared,
             storage: (is_durable || is_work_queue).then(|| Arc::new(storage)),
-            ..Channel::new(pattern)
-        };
+            ..Properties::new(pattern)
+        });
         let given_history = self.history.or(inherited.history);
         let remedy = |value: &str, is_inherited: bool| match is_inherited {
             true => format!("override the namespace with {value}"),
@@ -261,7 +262,8 @@ impl PartialSettings {
             None => Some(TIMEOUT_MS_DEFAULT),
         };
         let timeout_ms = self.timeout_ms.or(inherited.timeout_ms).unwrap_or(default_timeout);
-        Ok(Channel { timeout_ms, history, ..channel })
+        (channel.timeout_ms, channel.history) = (timeout_ms, history);
+        Ok(channel)
     }
 }
 
@@ -366,7 +368,9 @@ impl PartialSettings {
         }
         let storage = old.storage.as_deref().map(|storage| Arc::new(Storage { queue, ..*storage }));
         let (name, revision) = (old.name.clone(), old.revision.saturating_add(1));
-        Ok(Channel { name, token: old.token, storage, revision, creator: old.creator, feed: old.feed.clone(), ..new })
+        let (token, creator, feed) = (old.token, old.creator, old.feed.clone());
+        let properties = Properties { token, storage, revision, creator, feed, ..Arc::unwrap_or_clone(new.properties) };
+        Ok(Channel { name, ..properties.into() })
     }
 }
 

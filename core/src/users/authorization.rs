@@ -171,7 +171,7 @@ mod tests {
     use crate::auth::tokens::{Pass, PassId};
     use crate::base::time::Time;
     use crate::model::catalogue::{Catalogue, Command};
-    use crate::model::channel::Channel;
+    use crate::model::channel::{Channel, Properties};
     use crate::model::pattern::Pattern;
     use crate::settings::Config;
     use crate::users::fixtures::{NOW, after, identity, revoke};
@@ -207,7 +207,10 @@ mod tests {
             catalogue.apply(
                 Time::ZERO,
                 number,
-                &Command::create(id, Channel { name, token, ..Channel::new(Pattern::PubSub) }),
+                &Command::create(
+                    id,
+                    Channel { name, ..Properties { token, ..Properties::new(Pattern::PubSub) }.into() },
+                ),
             );
             for (serial, token, until) in [(1, "receive", None), (2, "expired", Some(NOW * 1_000))] {
                 let pass = Pass { id: PassId(serial), token: TokenHash::of(token), may: RECEIVE, until };

@@ -201,7 +201,7 @@ mod tests {
     use crate::codec::encoding::Form;
     use crate::codec::frame::OpCode;
     use crate::input::PeerMessage;
-    use crate::model::channel::Channel;
+    use crate::model::channel::{Channel, Properties};
     use crate::model::pattern::Pattern;
     use crate::model::pattern::queue::Turn;
     use crate::peer_message::Handed;
@@ -217,7 +217,7 @@ mod tests {
         let mut router = Router::new(Membership::new(ShardId(0), 1, life, Default::default()), &Config::default());
         let client = ClientId { life, shard: ShardId(0), serial: 2 };
         let (pattern, token) = (Pattern::PushPull, TokenHash::of("t"));
-        let entry = Channel { token, ..Channel::new(pattern) };
+        let entry = Channel::from(Properties { token, ..Properties::new(pattern) });
         let slot = router.roster.find_or_insert(channel(), &entry, Time::ZERO);
         let conn = ConnId { index: 0, generation: 0 };
         let receiver = Receiver { conn, echo: true, form: Form::Frames, seated: true, stamp: Some(5) };

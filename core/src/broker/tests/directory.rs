@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::base::id::GATE;
+use crate::model::channel::Properties;
 use crate::peer_message::Message;
 use crate::peer_message::directory::{DirectoryMessage, Route};
 
@@ -13,7 +14,7 @@ fn shard_with_channel(history: Option<Retention>) -> (Rig, Grant) {
     let mut ids = (1..).map(|bits| ChannelId::from_bits(bits, 4));
     let id = ids.find(|id| rig.broker.shared.router.membership.directory(*id) == DIRECTORY).unwrap();
     let token = TokenHash::of("secret");
-    let channel = Channel { token, history, ..Channel::new(Pattern::PubSub) };
+    let channel = Channel::from(Properties { token, history, ..Properties::new(Pattern::PubSub) });
     rig.apply(Command::create(id, channel));
     (rig, Grant::configured(id, May::ALL))
 }

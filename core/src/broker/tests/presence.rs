@@ -7,7 +7,7 @@ use crate::auth::identity::{Rights, Validity};
 use crate::base::scheduler::{STEP_INTERVAL, STEP_WORK};
 use crate::broker::member_list::MEMBERS_MAX;
 use crate::model::catalogue::Command;
-use crate::model::channel::Slow;
+use crate::model::channel::{Properties, Slow};
 use crate::model::presence::{self, Attendee};
 use crate::peer_message::presence::PresenceBroadcast;
 
@@ -33,7 +33,7 @@ fn signed_in() -> Grant {
 
 /// A channel with presence and this many live watchers.
 fn watched_by(watchers: u32) -> Rig {
-    let mut rig = rig_with(Channel { presence: true, ..Channel::new(Pattern::PubSub) });
+    let mut rig = rig_with(Channel::from(Properties { presence: true, ..Properties::new(Pattern::PubSub) }));
     for index in 0..watchers {
         let (sender, _) = rig.subscribe(anonymous(), Sink::Adapter(Some(conn(index)))).unwrap();
         rig.call(|broker, cx| {
@@ -97,7 +97,11 @@ fn a_full_channel_refuses_further_members_until_one_leaves() {
 
 #[test]
 fn skipping_starts_above_the_buffer_and_ends_at_half_of_it() {
-    let mut rig = rig_with(Channel { slow: Slow::Skip, send_buffer: Some(8_000), ..Channel::new(Pattern::PubSub) });
+    let mut rig = rig_with(Channel::from(Properties {
+        slow: Slow::Skip,
+        send_buffer: Some(8_000),
+        ..Properties::new(Pattern::PubSub)
+    }));
     let (sender, _) = rig.subscribe(anonymous(), Sink::Adapter(Some(conn(1)))).unwrap();
     let flushed = |rig: &mut Rig, unsent| rig.call(|broker, cx| broker.subscriber_flushed(cx, &sender, unsent));
     assert_eq!(flushed(&mut rig, 8_000), Backlog::Accepted);

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::broker::assignments::LOOKUPS;
+use crate::model::channel::Properties;
 use crate::peer_message::Turns;
 
 #[test]
@@ -14,7 +15,7 @@ fn an_assignment_looks_only_at_the_receipts_of_its_publisher() {
         .find(|id| !rig.broker.shared.router.membership.is_owner(*id))
         .unwrap();
     let (pattern, token) = (Pattern::PushPull, TokenHash::of("secret"));
-    let channel = Channel { token, ..Channel::new(pattern) };
+    let channel = Channel::from(Properties { token, ..Properties::new(pattern) });
     rig.apply(Command::create(id, channel));
     for _ in 0..PUBLISHERS {
         assert!(rig.publish(Grant::configured(id, May::ALL), "task").is_empty());

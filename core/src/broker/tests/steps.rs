@@ -1,6 +1,7 @@
 //! The work after a membership change or an eviction, counted per iteration of the event loop.
 
 use super::*;
+use crate::model::channel::Properties;
 use crate::peer_message::{Ledger, Order, Seat, Step, Ticket};
 
 /// The items in one step with the `list_chunk` of these tests.
@@ -16,7 +17,7 @@ impl Rig {
     }
 
     fn create_many(&mut self, pattern: Pattern, history: Option<Retention>) -> Vec<Grant> {
-        let channel = Channel { token: TokenHash::of("t"), history, ..Channel::new(pattern) };
+        let channel = Channel::from(Properties { token: TokenHash::of("t"), history, ..Properties::new(pattern) });
         let create = |bits| {
             let id = ChannelId::from_bits(bits, 4);
             self.change(Command::create(id, channel.clone()));

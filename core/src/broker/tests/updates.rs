@@ -3,7 +3,7 @@
 use super::*;
 use crate::auth::identity::{Rights, Validity};
 use crate::control_plane::State;
-use crate::model::channel::Storage;
+use crate::model::channel::{Properties, Storage};
 use crate::model::revocations::Revocation;
 use crate::peer_message::{Message, Order};
 
@@ -19,7 +19,7 @@ fn id(number: u64) -> ChannelId {
 
 fn channel() -> Channel {
     let (pattern, token) = (Pattern::PubSub, TokenHash::of("secret"));
-    Channel { token, history: HISTORY, ..Channel::new(pattern) }
+    Channel::from(Properties { token, history: HISTORY, ..Properties::new(pattern) })
 }
 
 fn create(number: u64) -> Command {
@@ -34,7 +34,10 @@ fn create_durable(number: u64) -> Command {
     let storage = Some(Arc::new(Storage { key: number, ..Storage::default() }));
     Command::create(
         id(number),
-        Channel { name: ChannelName::parse(&format!("job:{number}")).ok(), storage, ..channel() },
+        Channel {
+            name: ChannelName::parse(&format!("job:{number}")).ok(),
+            ..Properties { storage, ..Properties::clone(&channel()) }.into()
+        },
     )
 }
 
@@ -106,8 +109,15 @@ fn a_snapshot_is_one_version_for_its_deletions_and_one_for_its_creations() {
 fn a_snapshot_with_a_later_revision_keeps_the_channel_and_its_data() {
     let mut pair = Pair::new();
     pair.change([create_durable(1)]);
-    let channel =
-        Channel { revision: 4, client_limit: Some(2), ..pair.gate.broker.catalogue().channel(id(1)).unwrap().clone() };
+    let channel = Channel {
+        name: pair.gate.broker.catalogue().channel(id(1)).unwrap().name.clone(),
+        ..Properties {
+            revision: 4,
+            client_limit: Some(2),
+            ..Properties::clone(&pair.gate.broker.catalogue().channel(id(1)).unwrap())
+        }
+        .into()
+    };
     let state = State { number: 2, channels: vec![(id(1), channel.clone())], ..State::default() };
     pair.gate.call(|broker, cx| broker.restore(cx, state));
     assert_eq!(pair.forward(), 1, "a deletion would have a version of its own");

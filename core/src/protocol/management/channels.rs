@@ -162,7 +162,8 @@ impl Management {
         let token = io.cx.env.random.hex(io.cx.config.token_length);
         let namespace = name.as_ref().and_then(|name| io.broker.namespaces().get(name.namespace()));
         let namespace_max = namespace.map_or(u64::MAX, |namespace| namespace.max_channels);
-        let (id, mut channel) = (random_id(io), Channel { name, token: TokenHash::of(&token), ..wanted });
+        let (id, mut channel) = (random_id(io), Channel { name, ..wanted });
+        channel.token = TokenHash::of(&token);
         channel.draw_storage_key(&mut io.cx.env.random);
         let new = NewChannel { id, channel, namespace_max, token, from: request.from, attempts: 1 };
         self.propose_channel(io, request.stream, new);
