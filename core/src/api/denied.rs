@@ -8,6 +8,7 @@ use crate::auth::grant::Denied;
 use crate::auth::identity::TokenError;
 
 const KEYS_UNAVAILABLE: &str = "keys-unavailable";
+const REVOCATIONS_UNAVAILABLE: &str = "revocations-unavailable";
 const AUTHORIZE_UNAVAILABLE: &str = "authorize-unavailable";
 
 impl Problem {
@@ -24,6 +25,16 @@ impl Problem {
     pub(crate) fn jwt_expired() -> Self {
         Problem::unauthorized("The token has expired: its claim \"exp\" is in the past. Request a new token.")
             .coded("token-expired")
+    }
+
+    pub(crate) fn revocations_unknown() -> Self {
+        Problem::unavailable("The node has not loaded the revocations from WRS_ENGINE yet. Retry later.", RETRY_AFTER)
+            .coded(REVOCATIONS_UNAVAILABLE)
+    }
+
+    pub(crate) fn revocation_unconfirmed() -> Self {
+        let detail = "The engine (WRS_ENGINE) has not confirmed the change. It is safe to repeat it.";
+        Problem::unavailable(detail, RETRY_AFTER).coded(REVOCATIONS_UNAVAILABLE)
     }
 
     pub(crate) fn jwt_revoked() -> Self {
@@ -49,6 +60,7 @@ impl From<TokenError> for Problem {
                               loads them at most every 10 seconds. Retry later.";
                 Problem::unavailable(detail, RETRY_AFTER).coded(KEYS_UNAVAILABLE)
             }
+            TokenError::RevocationsUnknown => Problem::revocations_unknown(),
             TokenError::KeysUnavailable => {
                 Problem::unavailable("The node could not load the keys in WRS_JWT_KEYS. Retry later.", RETRY_AFTER)
                     .coded(KEYS_UNAVAILABLE)

@@ -23,6 +23,8 @@ pub(crate) enum TokenError {
     KeyUnknown,
     /// The node has no key set.
     KeysUnavailable,
+    /// The node has not loaded the revocations from its engine yet.
+    RevocationsUnknown,
 }
 
 impl TokenError {
@@ -30,9 +32,11 @@ impl TokenError {
     pub(crate) fn user(&self) -> Option<&Arc<str>> {
         match self {
             TokenError::InvalidFor(user, _) | TokenError::Expired(user) | TokenError::Revoked(user) => Some(user),
-            TokenError::Invalid(_) | TokenError::KeysPending | TokenError::KeyUnknown | TokenError::KeysUnavailable => {
-                None
-            }
+            TokenError::Invalid(_)
+            | TokenError::KeysPending
+            | TokenError::KeyUnknown
+            | TokenError::KeysUnavailable
+            | TokenError::RevocationsUnknown => None,
         }
     }
 }

@@ -145,6 +145,22 @@ faults! {
         ResumesSnapshotAfterGap, "a snapshot that a gap has interrupted does not return to its first names";
         IgnoresNewStorageLeader, "wildcards do not follow a new storage leader";
     }
+
+    /// Faults of the link to the engine of shared channels, with their descriptions.
+    OF_SHARED {
+        RepeatsUnconfirmedWrite, "an append whose connection has ended is sent again";
+        RedirectReordersWrites, "redirected appends go after those that have arrived meanwhile";
+        ReadsBeforeSubscribing, "a read that follows does not wait for its subscription";
+        TrustsUnconfirmedTopic, "a subscription that the engine has refused counts as confirmed";
+        HoldsNoNotifications, "notifications overtake the page that they follow";
+        KeepsFollowersAfterDisconnect, "followers do not read again after their connection has ended";
+        FollowsImportingPrimary, "a shard waits for notifications from a primary that imports the slot";
+        NeverChecksEnd, "a lost notification is not noticed on an idle channel";
+        LoadsRevocationsOnce, "revocations are not loaded again after a reconnect";
+        RestoresNoRevocations, "revocations that the engine has lost are not written back";
+        AppliesOlderRevocation, "an older entry of the revocations replaces a newer one";
+    }
+
     /// Faults of channel names and revocations, with their descriptions.
     OF_NAMES {
         UsesUnconfirmedName, "clients use a name before every node has applied its creation";

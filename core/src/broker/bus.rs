@@ -33,9 +33,11 @@ use crate::model::channel::Retention;
 use crate::model::members::Members;
 use crate::model::pattern::envelope;
 use crate::model::refusal::PublishError;
+use crate::model::revocations::EngineRevocations;
 use crate::peer_message::directory::DirectoryMessage;
 use crate::peer_message::{Broadcast, Mail, Message, Order, Parcel, PeerId, Ticket, Unicast};
 use crate::settings::Config;
+use crate::shared::{Content, Request};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Limit, Metrics};
 use crate::users::authenticator::Current;
@@ -157,6 +159,7 @@ pub(super) struct Common {
     pub(super) unreported: BTreeMap<ChannelId, bool>,
     pub(super) report_timer: Option<Time>,
     pub(super) quotas: Quotas,
+    pub(super) engine_revocations: EngineRevocations,
     /// Whether the node has left its cluster for good.
     pub(super) has_left: bool,
 }
@@ -220,8 +223,18 @@ pub(super) struct Bus<'a> {
 }
 
 impl<'a> Bus<'a> {
-    pub(super) fn current(&self) -> Current<'a> {
-        Current { now: self.now, millis: self.millis(), catalogue: self.catalogue }
+    pub(super) fn current(&self) -> Current<'_> {
+        Current {
+            now: self.now,
+            millis: self.millis(),
+            catalogue: self.catalogue,
+            engine: &self.common.engine_revocations,
+        }
+    }
+
+    pub(super) fn send_to_engine(&mut self, content: Content) {
+        let request = Request::new(self.shard(), content);
+        self.out.emit(Effect::Engine(request));
     }
 
     pub(super) fn emit(&mut self, event: BrokerEvent) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use super::bus::Bus;
 use super::interface::{ControlRequest, Notification, Tag};
@@ -11,10 +12,15 @@ use crate::effect::Effect;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::name::ChannelName;
 use crate::model::operator::{Operation, Refused, Standing};
+use crate::model::revocations::Revocation;
 use crate::peer_message::{Order, Ticket};
 use crate::settings::Config;
+use crate::shared::{Content, Revoke};
 use crate::telemetry::metrics::{Limit, Metrics};
 use crate::webhook::HookId;
+
+/// The most revocations and lifts of one shard that may wait for the engine.
+const IN_ENGINE_MAX: usize = 4_096;
 
 /// Who has proposed a change.
 #[derive(Debug)]
@@ -57,6 +63,8 @@ struct MetricsSum {
 pub(super) struct ControlRequests {
     proposals: BTreeMap<Ticket, Proposer>,
     operations: BTreeMap<Ticket, Tag>,
+    /// The revocations and lifts that the engine's link has.
+    in_engine: BTreeMap<Ticket, Tag>,
     metrics: BTreeMap<Ticket, MetricsSum>,
     /// On shard 0: how fast each address creates channels.
     create_rates: CreateRates,
@@ -70,6 +78,7 @@ impl ControlRequests {
         ControlRequests {
             proposals,
             operations,
+            in_engine: BTreeMap::new(),
             metrics,
             create_rates: CreateRates::new(config.create_rate_max, config.addresses_max),
             shared: BTreeMap::new(),
@@ -139,6 +148,22 @@ impl ControlRequests {
             if outcome == Outcome::Created && !mutant!(SharesCreation) {
                 outcome = Outcome::Taken;
             }
+        }
+    }
+
+    /// Revokes a user's tokens in the engine, or with `None` lifts the revocation.
+    pub(super) fn revoke_in_engine(&mut self, bus: &mut Bus, tag: Tag, user: Arc<str>, revocation: Option<Revocation>) {
+        if self.in_engine.len() >= IN_ENGINE_MAX {
+            return bus.notify(tag, Notification::Changed(Outcome::Unknown));
+        }
+        let ticket = bus.next_ticket();
+        self.in_engine.insert(ticket, tag);
+        bus.send_to_engine(Content::Revoke(Revoke { ticket: ticket.0, user, revocation }));
+    }
+
+    pub(super) fn on_engine_result(&mut self, bus: &mut Bus, ticket: Ticket, outcome: Outcome) {
+        if let Some(tag) = self.in_engine.remove(&ticket) {
+            bus.notify(tag, Notification::Changed(outcome));
         }
     }
 

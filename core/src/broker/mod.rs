@@ -77,6 +77,7 @@ use crate::context::Cx;
 use crate::model::catalogue::Catalogue;
 use crate::model::members::Members;
 use crate::model::operator::DiskTrouble;
+use crate::model::revocations::EngineRevocations;
 use crate::peer_message::{Mail, PeerId};
 use crate::settings::{Config, JwtSettings};
 use crate::telemetry::metrics::Metrics;
@@ -135,7 +136,8 @@ struct Shared {
 
 impl Shared {
     fn current(&self) -> Current<'_> {
-        Current { now: self.router.scribe.now, millis: self.router.scribe.millis(), catalogue: &self.catalogue }
+        let (scribe, engine) = (&self.router.scribe, &self.common.engine_revocations);
+        Current { now: scribe.now, millis: scribe.millis(), catalogue: &self.catalogue, engine }
     }
 
     #[inline]
@@ -237,6 +239,9 @@ impl Broker {
         self.summaries = Summaries::new(self.namespaces.digest(), digest::of_jwt(&config.jwt));
         *self.durable = Durable::new(config.storage_max);
         self.configure_bridge(config);
+        if config.engine.is_some() {
+            self.shared.common.engine_revocations = EngineRevocations::Loading;
+        }
     }
 
     pub(crate) fn reload(&mut self, cx: &mut Cx, reload: Reload) {

@@ -140,6 +140,13 @@ impl Actions {
     pub fn drain_bridge(&mut self) -> impl Iterator<Item = bridge::Command> + '_ {
         extract!(self, Effect::Bridge(command) => command)
     }
+
+    /// Removes and returns each [`Effect::Engine`].
+    #[doc(hidden)]
+    #[deprecated = "use `perform` or `drain_effects`"]
+    pub fn drain_engine(&mut self) -> impl Iterator<Item = crate::shared::Request> + '_ {
+        extract!(self, Effect::Engine(request) => request)
+    }
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::auth::tokens::{May, Pass, PassId};
 use crate::base::id::{ChannelId, Life};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 pub(crate) use crate::model::channel::{APPS_SINCE, STORAGE_SINCE, UPDATES_SINCE};
-use crate::model::channel::{Properties, TASKS_SINCE};
+use crate::model::channel::TASKS_SINCE;
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
 use crate::model::storage::StorageCommand;

@@ -1,4 +1,4 @@
-//! The part of the catalogue that lists the users whose JWTs are revoked.
+//! The users whose JWTs are revoked, in the catalogue and in the engine.
 //!
 //! All times are Unix seconds. Expired entries are removed when others are added, using the time in the command, so that every
 //! node keeps the same entries.
@@ -28,6 +28,45 @@ pub(crate) struct Revocation {
     pub(crate) not_before: u64,
     /// From this time on, all of those tokens have expired.
     pub(crate) expires: u64,
+}
+
+/// A user's latest revocation in the engine (`WRS_ENGINE`). A lift is one whose `not_before` is 0.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct SharedRevocation {
+    /// The engine's time of the change, in Unix milliseconds.
+    pub(crate) time: u64,
+    pub(crate) revocation: Revocation,
+}
+
+/// What a shard knows of the engine's revocations. They are not in the catalogue, because every node gets them from the engine.
+#[derive(Debug, Default)]
+pub(crate) enum EngineRevocations {
+    #[default]
+    NoEngine,
+    Loading,
+    Loaded(SharedMap<Arc<str>, SharedRevocation>),
+}
+
+impl EngineRevocations {
+    fn entries(&self) -> Option<&SharedMap<Arc<str>, SharedRevocation>> {
+        if let EngineRevocations::Loaded(entries) = self { Some(entries) } else { None }
+    }
+
+    pub(crate) fn is_loading(&self) -> bool {
+        matches!(self, EngineRevocations::Loading)
+    }
+
+    #[inline]
+    pub(crate) fn not_before(&self, user: &str) -> Option<u64> {
+        Some(self.entries()?.get(user)?.revocation.not_before)
+    }
+
+    /// Like [`Revocations::range`], without the lifts.
+    pub(crate) fn range(&self, after: Option<&str>) -> impl Iterator<Item = (&Arc<str>, Revocation)> + use<'_> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let entries = self.entries().map(|entries| entries.iter_from::<str>(from)).into_iter().flatten();
+        entries.map(|(user, entry)| (user, entry.revocation)).filter(|(_, revocation)| revocation.not_before > 0)
+    }
 }
 
 #[derive(Clone, Debug, Default)]

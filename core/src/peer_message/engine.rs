@@ -1,8 +1,13 @@
 //! The messages from the engine's link to a shard. They never leave the node.
 
+use std::sync::Arc;
+
 use wrs_storage::protocol::{Batch, Cursor, Page};
 
 use crate::base::id::ChannelId;
+use crate::base::shared_map::SharedMap;
+use crate::model::catalogue::Outcome;
+use crate::model::revocations::SharedRevocation;
 use crate::model::storage::StorageError;
 
 /// What a message counts towards the link's window in addition to its frames, in bytes.
@@ -37,6 +42,16 @@ pub(crate) enum EngineMessage {
     /// The shard no longer follows the channel, and reads again from its cursor.
     Behind {
         channel: ChannelId,
+    },
+    /// All revocations in the engine, and the users whose connections must be checked. The shard acknowledges it.
+    Revocations {
+        entries: SharedMap<Arc<str>, SharedRevocation>,
+        users: Arc<[Arc<str>]>,
+    },
+    /// The result of a revocation or a lift. It is [`Outcome::Unknown`] if the engine has not confirmed it.
+    Revoked {
+        ticket: u64,
+        outcome: Outcome,
     },
     /// To shard 0.
     Connected(bool),

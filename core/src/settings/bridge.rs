@@ -33,14 +33,14 @@ pub struct BridgeServer {
 
 impl BridgeServer {
     /// Reads `scheme://[[user:]password@]host[:port]`.
-    fn read(text: &str) -> Option<(BridgeSystem, Self)> {
+    fn read(text: &str, redis_port: u16) -> Option<(BridgeSystem, Self)> {
         let (scheme, rest) = text.split_once("://")?;
         let scheme = scheme.to_ascii_lowercase();
         let (system, is_tls, default_port) = match scheme.as_str() {
             "nats" => (BridgeSystem::Nats, false, 4222),
             "tls" => (BridgeSystem::Nats, true, 4222),
-            "redis" => (BridgeSystem::Redis, false, 6379),
-            "rediss" => (BridgeSystem::Redis, true, 6379),
+            "redis" => (BridgeSystem::Redis, false, redis_port),
+            "rediss" => (BridgeSystem::Redis, true, redis_port),
             _ => return None,
         };
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
@@ -53,11 +53,13 @@ impl BridgeServer {
         let decode = |text| percent_decode_str(text).decode_utf8().ok().map(String::from);
         let user = Some(decode(user)?).filter(|user| !user.is_empty());
         let password = Some(decode(password)?).filter(|password| !password.is_empty()).map(Secret::new);
-        let url = match host.contains(':') {
-            true => format!("{scheme}://[{host}]:{port}"),
-            false => format!("{scheme}://{host}:{port}"),
-        };
-        Some((system, BridgeServer { host, port, is_tls, url, user, password }))
+        Some((system, BridgeServer { url: url_of(&scheme, &host, port), host, port, is_tls, user, password }))
+    }
+
+    /// A server at another address, with the same scheme and credentials.
+    pub(crate) fn at(&self, host: &str, port: u16) -> Self {
+        let scheme = self.url.split(':').next().unwrap_or_default();
+        BridgeServer { url: url_of(scheme, host, port), host: host.to_owned(), port, ..self.clone() }
     }
 
     /// The host name or IP address.
@@ -99,11 +101,17 @@ pub struct BridgeSettings {
     servers: Vec<BridgeServer>,
     prefix: String,
     trusts_users: bool,
+    sentinel: Option<String>,
 }
 
 impl BridgeSettings {
     /// Reads a list of URLs. A parameter of any URL applies to all. The error never quotes the text.
     pub(super) fn read(text: &str) -> Read<Self> {
+        Self::read_list(text, false)
+    }
+
+    fn read_list(text: &str, has_sentinels: bool) -> Read<Self> {
+        let (mut sentinel, redis_port) = (None, if has_sentinels { 26_379 } else { 6_379 });
         let invalid = || {
             format!(
                 "must be up to {URLS_MAX} URLs such as nats://HOST:PORT or redis://USER:PASSWORD@HOST:PORT, with the scheme \
@@ -114,7 +122,7 @@ impl BridgeSettings {
         for url in text.split(|c: char| c.is_whitespace() || c == ',').filter(|url| !url.is_empty()) {
             let (url, query) = url.split_once('?').unwrap_or((url, ""));
             let (own_system, server) =
-                BridgeServer::read(url).filter(|_| servers.len() < URLS_MAX).ok_or_else(invalid)?;
+                BridgeServer::read(url, redis_port).filter(|_| servers.len() < URLS_MAX).ok_or_else(invalid)?;
             if *system.get_or_insert(own_system) != own_system {
                 return Err("must not mix NATS and Redis URLs".to_owned());
             }
@@ -123,6 +131,7 @@ impl BridgeSettings {
                 let (slot, value) = match parameter.split_once('=') {
                     Some(("prefix", value)) => (&mut prefix, value),
                     Some(("users", value)) => (&mut users, value),
+                    Some(("sentinel", name)) if has_sentinels && !name.is_empty() => (&mut sentinel, name),
                     _ => return Err("must have no parameters other than prefix=NAME and users=true".to_owned()),
                 };
                 if *slot.get_or_insert(value) != value {
@@ -140,7 +149,13 @@ impl BridgeSettings {
         if trusts_users && system == BridgeSystem::Redis {
             return Err("must not have users=true with Redis, whose messages have no headers".to_owned());
         }
-        Ok(BridgeSettings { system, servers, prefix: prefix.to_owned(), trusts_users })
+        Ok(BridgeSettings {
+            system,
+            servers,
+            prefix: prefix.to_owned(),
+            trusts_users,
+            sentinel: sentinel.map(String::from),
+        })
     }
 
     /// Reads `WRS_ENGINE`. Unlike pub/sub, keys belong to a database, so another one than 0 cannot be ignored.
@@ -153,10 +168,10 @@ impl BridgeSettings {
         if !text.split(|c: char| c.is_whitespace() || c == ',').all(is_default_database) {
             return Err("must use database 0; separate applications with ?prefix=NAME".to_owned());
         }
-        Self::read(text).ok().filter(|it| it.system == BridgeSystem::Redis && !text.contains("users=")).ok_or_else(|| {
+        Self::read_list(text, text.contains("sentinel=")).ok().filter(|it| it.system == BridgeSystem::Redis && !text.contains("users=")).ok_or_else(|| {
             format!(
-                "must be up to {URLS_MAX} URLs such as redis://USER:PASSWORD@HOST:PORT or rediss://HOST, with no parameter \
-                 other than prefix=NAME; percent-encode special characters in a password"
+                "must be up to {URLS_MAX} URLs such as redis://USER:PASSWORD@HOST:PORT or rediss://HOST, with no parameters \
+                 other than prefix=NAME and sentinel=NAME; percent-encode special characters in a password"
             )
         })
     }
@@ -174,9 +189,21 @@ impl BridgeSettings {
         &self.prefix
     }
 
+    /// The primary's name, if the servers are Sentinels.
+    pub(crate) fn sentinel(&self) -> Option<&str> {
+        self.sentinel.as_deref()
+    }
+
     /// Whether the header `WRS-User` of incoming messages is accepted.
     pub(crate) fn trusts_users(&self) -> bool {
         self.trusts_users
+    }
+}
+
+fn url_of(scheme: &str, host: &str, port: u16) -> String {
+    match host.contains(':') {
+        true => format!("{scheme}://[{host}]:{port}"),
+        false => format!("{scheme}://{host}:{port}"),
     }
 }
 
@@ -208,6 +235,19 @@ mod tests {
             ]
         );
         assert!(!format!("{nats:?}").contains("t0ken"));
+    }
+
+    #[test]
+    fn only_an_engine_can_be_found_through_sentinels() {
+        let engine = BridgeSettings::read_engine("rediss://:secret@a?sentinel=main&prefix=app redis://b:1").unwrap();
+        assert_eq!(
+            (engine.sentinel(), engine.prefix(), engine.servers[0].url()),
+            (Some("main"), "app", "rediss://a:26379")
+        );
+        let primary = engine.servers[0].at("::1", 7);
+        assert_eq!((primary.url(), primary.password().map(Secret::expose)), ("rediss://[::1]:7", Some(&b"secret"[..])));
+        assert!(BridgeSettings::read("redis://a?sentinel=main").is_err());
+        assert!(BridgeSettings::read_engine("redis://a?sentinel=").is_err());
     }
 
     #[test]

@@ -639,8 +639,8 @@ const WEB: &[Variable] = &[
         "WRS_ENGINE",
         "URLS",
         "none",
-        "The Redis or Valkey primary that stores the histories of shared namespaces. The redis:// or rediss:// URLs are \
-         tried in turn.",
+        "The Redis or Valkey servers that store shared channels and revocations: redis:// or rediss:// URLs of a primary, \
+         of a Redis Cluster's nodes, or with ?sentinel=NAME of Sentinels.",
         |d, t| put(&mut d.config.engine, super::BridgeSettings::read_engine(t).map(Some)),
     )
     .secret()

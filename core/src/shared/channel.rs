@@ -75,19 +75,20 @@ impl Followers {
     }
 
     /// Makes all shards read again.
-    pub(super) fn interrupt(&mut self, outbox: &mut Outbox) {
+    fn interrupt(&mut self, outbox: &mut Outbox) {
         for (shard, (channel, _)) in std::mem::take(&mut self.shards) {
             outbox.send(shard, EngineMessage::Behind { channel });
         }
     }
 
-    /// The connections have ended. Waiting pages are still valid, but nothing follows them.
-    pub(super) fn close(&mut self, outbox: &mut Outbox) {
+    /// The subscription has ended. Waiting pages are still valid, but nothing follows them. Returns the bytes that were held.
+    pub(super) fn close(mut self, outbox: &mut Outbox) -> usize {
         self.interrupt(outbox);
         for (_, reader, page) in std::mem::take(&mut self.pages) {
             self.start_following(outbox, reader, page);
             self.interrupt(outbox);
         }
+        self.notifications.iter().map(|notification| notification.bytes).sum()
     }
 
     /// Sends what is in order. Returns the bytes of the notifications that are no longer held.
@@ -97,7 +98,8 @@ impl Followers {
             let end = self.pages.front().map(|(arrived, _, page)| (*arrived, page.end));
             let position = self.position.filter(|_| self.is_followed());
             let is_early = |end: Cursor| position.is_some_and(|at| at.log == end.log && at.offset < end.offset);
-            let takes_notification = end.map_or(self.reads == 0, |(_, end)| is_early(end));
+            let takes_notification =
+                end.map_or(self.reads == 0 || mutant!(HoldsNoNotifications), |(_, end)| is_early(end));
             if let Some(notification) = self.notifications.pop_front_if(|_| takes_notification) {
                 freed += notification.bytes;
                 self.send_live(outbox, notification);

@@ -1,17 +1,43 @@
-//! A node's link to the *engine*, the Redis or Valkey server that stores the histories of shared channels (`WRS_ENGINE`).
+//! A node's link to the *engine*: the Redis or Valkey servers that store shared channels and revocations (`WRS_ENGINE`).
 //!
 //! Shards send [`Request`]s through [`Host::engine`](crate::host::Host::engine). The host passes them to the node's one [`Link`],
-//! which decides what to call and what to pass back to the shards. The host only supplies a client with two connections.
+//! which decides where to connect, what to call and what to pass back to the shards. The host only supplies a client library.
 //! `wrs-node` does all this on a thread.
+//!
+//! | Modules | Contents |
+//! |---|---|
+//! | `topology`, `locator`, `slots` | which primaries exist, and which one stores a key |
+//! | `primary`, `topics`, `dialer` | the two connections to one primary |
+//! | `writes`, `reads`, `queue` | requests, their redirects and their timeouts |
+//! | `subscriptions`, `channel` | who follows a channel, and the order of pages and live messages |
+//! | `revocations`, `revocation_list` | the engine's revocations, and this node's copy |
+//! | `scripts` | the calls and their replies |
 
 mod channel;
+mod check;
+mod context;
+mod dialer;
 mod link;
+mod locator;
 mod outbox;
+mod primary;
+mod queue;
+mod reads;
+mod reports;
 mod request;
+mod revocation_list;
+mod revocations;
 mod scripts;
+mod slots;
+mod subscriptions;
+mod topics;
+mod topology;
+mod writes;
 
+pub use check::{Check, Findings};
 pub use link::Link;
 pub(crate) use outbox::CREDIT_STEP;
 pub use request::Request;
-pub(crate) use request::{Append, Content, History, Read};
-pub use scripts::{Call, Reply};
+pub(crate) use request::{Append, Content, History, Read, Revoke};
+pub use scripts::{Call, Push, Reply};
+pub use topology::SessionId;

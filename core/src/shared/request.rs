@@ -1,11 +1,14 @@
 //! What a shard asks of the link.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use wrs_storage::protocol::{Publisher, Wanted};
 
 use crate::base::id::{ChannelId, ShardId};
 use crate::base::name::ChannelName;
 use crate::model::channel::Retention;
+use crate::model::revocations::Revocation;
 use crate::peer_message::engine::FollowId;
 
 /// A shared channel. Only its name is the same on all relays.
@@ -38,12 +41,23 @@ pub(crate) struct Read {
 }
 
 #[derive(Debug)]
+pub(crate) struct Revoke {
+    pub(crate) ticket: u64,
+    pub(crate) user: Arc<str>,
+    /// `None` lifts the user's revocation.
+    pub(crate) revocation: Option<Revocation>,
+}
+
+#[derive(Debug)]
 pub(crate) enum Content {
     Append(Append),
     Read(Read),
     Unfollow(ChannelName, FollowId),
     /// The shard has handled messages with this cost.
     Credit(usize),
+    Revoke(Revoke),
+    /// The shard has applied the last update of the revocations.
+    RevocationsApplied,
 }
 
 /// A message from a shard to the link. Pass it to [`Link::push`](super::Link::push).

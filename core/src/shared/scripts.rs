@@ -4,11 +4,11 @@ use bytes::{Buf, BufMut, Bytes};
 use sha1::{Digest, Sha1};
 use wrs_storage::protocol::{Batch, Blob, Cursor, LOG_IDS, Page, Publisher, Refusal, Resume, ShardAddr, Start, Wanted};
 
-use super::request::{Append, History};
-use crate::base::name::ChannelName;
+use super::request::{Append, History, Revoke};
 use crate::base::random::Random;
 use crate::codec::end::{has_end, is_end};
 use crate::codec::frame;
+use crate::model::revocations::{REVOCATIONS_MAX, Revocation};
 use crate::model::storage::StorageError;
 
 const PROBE: &str = concat!("#!lua flags=allow-oom\n", include_str!("replication.lua"), include_str!("probe.lua"));
@@ -20,6 +20,11 @@ const READ: &str = concat!(
     include_str!("history.lua"),
     include_str!("read.lua")
 );
+const REVOKE: &str = concat!("#!lua flags=allow-oom\n", include_str!("revoke.lua"));
+/// Part of the probe's error.
+pub(super) const IS_CLUSTER: &str = "part of a Redis Cluster";
+/// The hash tag of the revocations. No channel has this name, because it has no namespace.
+pub(super) const REVOCATIONS_TAG: &str = "revocations";
 /// A history that no relay uses stays at least this long.
 const EXPIRY_MS_MIN: u64 = 600_000;
 /// Lua computes exactly with sums of two such numbers.
@@ -27,8 +32,8 @@ const NUMBER_MAX: u64 = 1 << 52;
 /// The bytes of a row before its frame.
 const ROW_BYTES: usize = 35;
 /// The errors with which the engine refuses a script before it has written anything.
-const REFUSALS: [&str; 9] =
-    ["WRS", "READONLY", "LOADING", "MASTERDOWN", "NOREPLICAS", "MISCONF", "BUSY", "NOPERM", "WRONGTYPE"];
+const REFUSALS: [&str; 10] =
+    ["WRS", "READONLY", "LOADING", "MASTERDOWN", "NOREPLICAS", "MISCONF", "BUSY", "NOPERM", "WRONGTYPE", "CLUSTERDOWN"];
 
 /// A command with its arguments.
 #[derive(Debug)]
@@ -65,8 +70,30 @@ pub enum Reply {
     Other,
 }
 
+/// What a server sends on the connection for subscriptions, apart from replies.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Push<'a> {
+    /// `smessage`, with its channel and payload.
+    Message(&'a str, &'a [u8]),
+    /// `ssubscribe`, with its channel.
+    Subscribed(&'a str),
+    /// `sunsubscribe`, with its channel.
+    Unsubscribed(&'a str),
+    /// `unsubscribe`.
+    Fence,
+}
+
 impl Reply {
-    fn number(&self) -> Option<u64> {
+    pub(super) fn items(&self) -> Option<&[Reply]> {
+        if let Reply::Array(items) = self { Some(items) } else { None }
+    }
+
+    pub(super) fn text(&self) -> Option<&str> {
+        if let Reply::Bytes(bytes) = self { str::from_utf8(bytes).ok() } else { None }
+    }
+
+    pub(super) fn number(&self) -> Option<u64> {
         if let Reply::Integer(number) = self { u64::try_from(*number).ok() } else { None }
     }
 
@@ -104,26 +131,42 @@ impl Scripts {
         Scripts { prefix: prefix.to_owned(), append: hash(APPEND), read: hash(READ), random }
     }
 
-    /// Its reply is the replication id. A replica refuses it.
-    pub(super) fn probe() -> Call {
-        Call::of(&["EVAL", PROBE, "0"])
+    /// Its reply starts with the replication id. A replica refuses it.
+    pub(super) fn probe(is_cluster: bool, is_first: bool) -> Call {
+        let mut call = Call::of(&["EVAL", PROBE, "0"]);
+        call.add([is_cluster, is_first].map(u8::from));
+        call
     }
 
     pub(super) fn load() -> [Call; 2] {
         [APPEND, READ].map(|script| Call::of(&["SCRIPT", "LOAD", script]))
     }
 
-    /// The key of a history, which is also the channel of its notifications.
-    pub(super) fn key(&self, name: &ChannelName) -> String {
-        format!("{}:{{{name}}}", self.prefix)
+    /// The key with a hash tag, such as a channel's name. It is also the channel of the key's notifications.
+    pub(super) fn key(&self, tag: &str) -> String {
+        format!("{}:{{{tag}}}", self.prefix)
     }
 
-    pub(super) fn name_in<'k>(&self, key: &'k [u8]) -> Option<&'k str> {
-        str::from_utf8(key).ok()?.strip_prefix(&self.prefix)?.strip_prefix(":{")?.strip_suffix('}')
+    pub(super) fn tag_in<'k>(&self, key: &'k str) -> Option<&'k str> {
+        key.strip_prefix(&self.prefix)?.strip_prefix(":{")?.strip_suffix('}')
+    }
+
+    /// These calls are rare, so they carry their script.
+    pub(super) fn revocations(&self, operation: &str, arguments: impl IntoIterator<Item = String>) -> Call {
+        let mut call = Call::of(&["EVAL", REVOKE, "1", &self.key(REVOCATIONS_TAG), operation]);
+        call.add([REVOCATIONS_MAX.to_string()].into_iter().chain(arguments));
+        call
+    }
+
+    pub(super) fn revoke(&self, Revoke { user, revocation, .. }: &Revoke) -> Call {
+        let Some(Revocation { not_before, expires }) = *revocation else {
+            return self.revocations("lift", [user.to_string()]);
+        };
+        self.revocations("revoke", [user.to_string(), not_before.to_string(), expires.min(NUMBER_MAX).to_string()])
     }
 
     fn start(&mut self, is_append: bool, history: &History, digests: &[u128]) -> Call {
-        let (key, limits) = (self.key(&history.name), history.limits);
+        let (key, limits) = (self.key(history.name.as_str()), history.limits);
         let hash = if is_append { &self.append } else { &self.read };
         let mut call = Call::of(&["EVALSHA", hash, &(1 + digests.len()).to_string(), &key]);
         call.add(digests.iter().map(|digest| format!("{key}:{digest:032x}")));

@@ -13,6 +13,7 @@ use crate::base::text;
 use crate::base::time::Time;
 use crate::effect::{Actions, Effect};
 use crate::model::catalogue::Catalogue;
+use crate::model::revocations::EngineRevocations;
 use crate::settings::{Config, JwtSettings, Secret};
 use crate::telemetry::event::Event;
 
@@ -23,12 +24,19 @@ pub(crate) struct Current<'a> {
     /// The Unix time in milliseconds.
     pub(crate) millis: u64,
     pub(crate) catalogue: &'a Catalogue,
+    pub(crate) engine: &'a EngineRevocations,
 }
 
 impl Current<'_> {
     /// Checks that a verified token has neither expired nor been revoked.
     pub(crate) fn check(self, identity: &Identity) -> Result<(), TokenError> {
-        identity.check(self.millis, self.catalogue.not_before(identity.user()))
+        identity.check(self.millis, self.not_before(identity.user()))?;
+        if self.engine.is_loading() { Err(TokenError::RevocationsUnknown) } else { Ok(()) }
+    }
+
+    /// The Unix time in seconds before which a user's JWTs are revoked.
+    pub(crate) fn not_before(self, user: &str) -> Option<u64> {
+        self.catalogue.not_before(user).max(self.engine.not_before(user))
     }
 }
 

@@ -16,7 +16,7 @@ use super::key_set::KeySet;
 use crate::auth::identity::{Identity, TokenError};
 use crate::base::time::Time;
 use crate::model::catalogue::{Catalogue, Command};
-use crate::model::revocations::Revocation;
+use crate::model::revocations::{EngineRevocations, Revocation};
 use crate::settings::{JwtSettings, KeySource, Secret};
 
 /// The Unix time in seconds.
@@ -77,9 +77,11 @@ pub(super) fn with_keys(file: &str) -> JwtSettings {
     }
 }
 
+static NO_ENGINE: EngineRevocations = EngineRevocations::NoEngine;
+
 /// So many milliseconds after [`NOW`].
 pub(super) fn after(millis: u64, catalogue: &Catalogue) -> Current<'_> {
-    Current { now: Time::from_millis(millis), millis: NOW * 1_000 + millis, catalogue }
+    Current { now: Time::from_millis(millis), millis: NOW * 1_000 + millis, catalogue, engine: &NO_ENGINE }
 }
 
 pub(super) fn revoke(catalogue: &mut Catalogue, user: &str, not_before: u64) {

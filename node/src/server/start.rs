@@ -22,6 +22,7 @@ use crate::process::log::Log;
 use crate::process::output;
 use crate::server::check::{Checked, check, check_data_directory};
 use crate::services::disk::Directory;
+use crate::services::engine;
 use crate::services::reload::read_file;
 use crate::services::storage::capacity_warning;
 use crate::services::usage::Meter;
@@ -84,11 +85,17 @@ fn print_check(config: &Config, mut options: Options, warnings: Vec<String>) -> 
     warnings.extend(checked.warnings.iter().map(|warning| explain(&options, warning)));
     let note = if config_file(&options).is_some() { "" } else { " No configuration file was given with --config." };
     print_line(&format!("{}\n\nThe settings are valid.{note}", describe(&options, config)))?;
+    let engine = options.engine().map(engine::check).transpose();
+    if let Ok(Some(findings)) = &engine {
+        print_line(&format!("The engine is suitable for shared channels: {}", findings.primaries.join(", ")))?;
+        warnings.extend(findings.warnings.iter().map(|warning| format!("WRS_ENGINE: {warning}")));
+    }
     let program = wrs_client::program();
     let mut lines = warnings.iter();
     lines
         .try_for_each(|warning| writeln!(io::stderr(), "{program}: warning: {warning}"))
-        .map_err(Failure::cannot("cannot write to standard error"))
+        .map_err(Failure::cannot("cannot write to standard error"))?;
+    engine.map(drop).map_err(Failure::cannot("WRS_ENGINE is not usable"))
 }
 
 /// Prints the result of a command. It may block, because the process has nothing else to do.

@@ -139,7 +139,7 @@ impl Mesh {
     /// The link's thread cannot be started.
     pub fn start_engine(&self, options: &Options, log: Log) -> io::Result<()> {
         let Some(settings) = options.engine() else { return Ok(()) };
-        let thread = EngineThread::start(settings, log, self.sink())?;
+        let thread = EngineThread::start(settings, u16::try_from(self.0.len()).unwrap_or(u16::MAX), log, self.sink())?;
         self.3.get_or_init(|| Arc::new(thread));
         Ok(())
     }

@@ -172,7 +172,7 @@ impl Broker {
                 }
             }
 
-            // Shared histories, likewise.
+            // The same for shared histories.
             Mail::Put { channel, put, .. } if bus.router.is_shared(channel) => {
                 self.durable.append_shared(bus, channel, &put);
                 self.complete_durable(cx);

@@ -13,9 +13,11 @@ use crate::broker::publishes::Sent;
 use crate::broker::readers::Reader;
 use crate::broker::statistics::Purpose;
 use crate::context::Cx;
+use crate::model::revocations::EngineRevocations;
 use crate::peer_message::engine::EngineMessage;
 use crate::peer_message::storage::StorageMessage;
 use crate::peer_message::{Page, Ticket};
+use crate::shared::Content;
 use crate::webhook::{CallId, UrlAnswer};
 
 impl Broker {
@@ -33,8 +35,19 @@ impl Broker {
 
     #[inline(never)]
     pub(super) fn on_engine_message(&mut self, cx: &mut Cx, message: EngineMessage) {
-        self.durable.on_engine_message(&mut self.shared.bus(cx), message);
-        self.complete_durable(cx);
+        let bus = &mut self.shared.bus(cx);
+        match message {
+            EngineMessage::Revocations { entries, users } => {
+                bus.common.engine_revocations = EngineRevocations::Loaded(entries);
+                users.iter().for_each(|user| _ = self.users.on_revoked(bus, user));
+                bus.send_to_engine(Content::RevocationsApplied);
+            }
+            EngineMessage::Revoked { ticket, outcome } => self.control.on_engine_result(bus, Ticket(ticket), outcome),
+            message => {
+                self.durable.on_engine_message(bus, message);
+                self.complete_durable(cx);
+            }
+        }
     }
 
     pub(super) fn on_page(

@@ -11,11 +11,10 @@ use super::{Completion, Durable, convert};
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
-use crate::effect::Effect;
 use crate::model::storage::StorageError;
 use crate::peer_message::engine::{EngineMessage, FollowId};
 use crate::peer_message::{Live, Put, Question, Ticket, Wanted};
-use crate::shared::{Append, CREDIT_STEP, Content, History, Read, Request};
+use crate::shared::{Append, CREDIT_STEP, Content, History, Read};
 use crate::telemetry::metrics::{Counter, Gauge};
 
 /// The most writes of one shard that may wait. The same limit applies to reads.
@@ -46,11 +45,6 @@ pub(super) struct EngineRequests {
     uncredited: usize,
 }
 
-fn send(bus: &mut Bus, content: Content) {
-    let request = Request::new(bus.shard(), content);
-    bus.out.emit(Effect::Engine(request));
-}
-
 fn history(bus: &Bus, channel: ChannelId) -> Option<History> {
     Some(History { channel, name: bus.catalogue.name_of(channel)?.clone(), limits: bus.retention(channel)? })
 }
@@ -58,7 +52,7 @@ fn history(bus: &Bus, channel: ChannelId) -> Option<History> {
 impl EngineRequests {
     fn read(&mut self, bus: &mut Bus, ticket: u64, wanted: Wanted, pending: PendingRead) {
         let (history, persists) = (pending.history.clone(), pending.is_for_subscribers);
-        send(bus, Content::Read(Read { history, ticket, wanted: convert::wanted(wanted), persists }));
+        bus.send_to_engine(Content::Read(Read { history, ticket, wanted: convert::wanted(wanted), persists }));
         self.reads.insert(ticket, pending);
     }
 }
@@ -79,7 +73,7 @@ impl Durable {
             let shard = ShardAddr { session: put.from.life.0, shard: put.from.shard.0 };
             let publisher = Publisher { shard, serial: put.from.serial };
             let append = Append { history, number, publisher, key: put.key, frames: put.frames.clone() };
-            return send(bus, Content::Append(append));
+            return bus.send_to_engine(Content::Append(append));
         };
         self.completions.push_back(Completion::Stored { channel, number, result: Err(error) });
     }
@@ -105,21 +99,21 @@ impl Durable {
         if self.engine.followed.get(&channel).is_some_and(|followed| followed.ticket <= ticket)
             && let Some(Followed { name, id, .. }) = self.engine.followed.remove(&channel)
         {
-            send(bus, Content::Unfollow(name, id));
+            bus.send_to_engine(Content::Unfollow(name, id));
         }
     }
 
     /// The node was evicted. The pending reads stay, so that a page which follows is undone.
     pub(in crate::broker) fn reset_shared(&mut self, bus: &mut Bus) {
         for Followed { name, id, .. } in std::mem::take(&mut self.engine.followed).into_values() {
-            send(bus, Content::Unfollow(name, id));
+            bus.send_to_engine(Content::Unfollow(name, id));
         }
     }
 
     pub(in crate::broker) fn on_engine_message(&mut self, bus: &mut Bus, message: EngineMessage) {
         self.engine.uncredited += message.cost();
         if self.engine.uncredited >= CREDIT_STEP {
-            send(bus, Content::Credit(std::mem::take(&mut self.engine.uncredited)));
+            bus.send_to_engine(Content::Credit(std::mem::take(&mut self.engine.uncredited)));
         }
         let completion = match message {
             EngineMessage::Written { channel, number, result } => {
@@ -142,6 +136,7 @@ impl Durable {
                 bus.metrics().set_gauge(Gauge::EngineConnected, is_connected.into());
                 None
             }
+            EngineMessage::Revocations { .. } | EngineMessage::Revoked { .. } => None,
         };
         self.completions.extend(completion);
     }
@@ -157,7 +152,7 @@ impl Durable {
         let (channel, name) = (pending.history.channel, pending.history.name.clone());
         // The id may belong to another channel by now.
         if !bus.router.is_shared(channel) || bus.catalogue.name_of(channel) != Some(&name) {
-            follow.into_iter().for_each(|id| send(bus, Content::Unfollow(name.clone(), id)));
+            follow.into_iter().for_each(|id| bus.send_to_engine(Content::Unfollow(name.clone(), id)));
             return None;
         }
         if let Some(id) = follow {

@@ -81,6 +81,9 @@ impl Management {
         if io.cx.env.phase != context::Phase::Serving {
             return Err(shutting_down());
         }
+        if io.broker.current().engine.is_loading() {
+            return Err(Problem::revocations_unknown());
+        }
         self.ask(io, stream, ClusterQuery::Readiness, Operation::View);
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! `/revocations`: the users whose JWTs are refused.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +15,9 @@ use crate::control_plane::APPS_SINCE;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::revocations::{FOREVER, REVOCATIONS_MAX, Revocation};
 use crate::protocol::io::{AdapterTimer, Io};
-use crate::protocol::request::{HttpRequest, check_disk};
+use crate::protocol::request::HttpRequest;
 use crate::transport::http1::StreamId;
+use crate::users::authenticator::Current;
 
 /// A revocation that awaits its response.
 #[derive(Debug)]
@@ -39,14 +41,18 @@ fn not_revoked() -> Problem {
 
 fn list(io: &Io, request: &HttpRequest) -> Result<Answer, Problem> {
     let (limit, after) = (row_limit(request.query())?, request.query().first("after"));
-    let now = io.broker.millis() / 1_000;
-    let mut rows = io
-        .broker
-        .catalogue()
-        .revocations()
-        .range(after.as_deref())
-        .filter(|(_, revocation)| revocation.expires > now)
-        .map(|(user, revocation)| RevocationRow { user, not_before: revocation.not_before });
+    let Current { millis, catalogue, engine, .. } = io.broker.current();
+    if engine.is_loading() {
+        return Err(Problem::revocations_unknown());
+    }
+    let is_active = |(_, revocation): &(_, Revocation)| revocation.expires > millis / 1_000;
+    let own = catalogue.revocations().range(after.as_deref()).filter(is_active).take(limit + 1);
+    let mut merged = BTreeMap::<&str, u64>::new();
+    for (user, revocation) in own.chain(engine.range(after.as_deref()).filter(is_active).take(limit + 1)) {
+        let not_before = merged.entry(user).or_default();
+        *not_before = revocation.not_before.max(*not_before);
+    }
+    let mut rows = merged.into_iter().map(|(user, not_before)| RevocationRow { user, not_before });
     let data: Vec<_> = rows.by_ref().take(limit).collect();
     let next = rows.next().and(data.last()).map(|row| row.user);
     Ok(Answer::document(&RevocationList { message: "Success: the revocations.", data, next }))
@@ -60,22 +66,36 @@ impl Management {
         request: &HttpRequest,
         call: RevocationCall,
     ) -> Result<Option<Answer>, Problem> {
-        let (pending, command) = match call {
+        let (stream, has_engine) = (request.stream, io.cx.config.engine.is_some());
+        match call {
             RevocationCall::List => return list(io, request).map(Some),
-            RevocationCall::Revoke => revoke(io, request)?,
-            RevocationCall::Lift => {
-                (Pending::LiftRevocation, Command::LiftRevocation { user: lifted_user(request.query())? })
+            RevocationCall::Revoke => {
+                let (revoking, revocation) = revoke(io, request)?;
+                let (user, pending) = (Arc::clone(&revoking.user), Pending::Revoke(revoking));
+                if has_engine {
+                    io.broker.revoke_in_engine(&mut io.cx, self.wait(stream, pending), user, Some(revocation));
+                } else {
+                    let at = io.broker.millis() / 1_000;
+                    self.propose(io, stream, pending, Command::RevokeUser { user, revocation, at })?;
+                }
             }
-        };
-        check_disk(io.broker)?;
-        io.broker.propose(&mut io.cx, self.wait(request.stream, pending), command, None);
+            RevocationCall::Lift => {
+                let user = lifted_user(request.query())?;
+                if has_engine {
+                    let tag = self.wait(stream, Pending::LiftInEngine(Arc::clone(&user)));
+                    io.broker.revoke_in_engine(&mut io.cx, tag, user, None);
+                } else {
+                    self.propose(io, stream, Pending::LiftRevocation, Command::LiftRevocation { user })?;
+                }
+            }
+        }
         Ok(None)
     }
 
     pub(super) fn on_revoked(&mut self, io: &mut Io, stream: StreamId, mut revoking: Revoking, outcome: Outcome) {
         let problem = match outcome {
             Outcome::Noted => {
-                let stored = io.broker.catalogue().not_before(&revoking.user);
+                let stored = io.broker.current().not_before(&revoking.user);
                 revoking.not_before = stored.unwrap_or(0).max(revoking.not_before);
                 let at = revoking.respond_at.max(io.cx.now);
                 let key = self.wait(stream, Pending::Revoked(revoking)).key;
@@ -92,7 +112,7 @@ impl Management {
     }
 }
 
-fn revoke(io: &Io, request: &HttpRequest) -> Result<(Pending, Command), Problem> {
+fn revoke(io: &Io, request: &HttpRequest) -> Result<(Revoking, Revocation), Problem> {
     check_content_type(&request.head.headers)?;
     let RevokeUser { user, ban } = RevokeUser::read(request.body)?;
     let millis = io.broker.millis();
@@ -104,8 +124,7 @@ fn revoke(io: &Io, request: &HttpRequest) -> Result<(Pending, Command), Problem>
     let revocation =
         Revocation { not_before, expires: not_before.saturating_add(io.broker.authenticator().lifetime_max()) };
     let respond_at = io.cx.now + Duration::from_millis(1_000 - millis % 1_000);
-    let revoking = Revoking { user: Arc::clone(&user), not_before, respond_at };
-    Ok((Pending::Revoke(revoking), Command::RevokeUser { user, revocation, at }))
+    Ok((Revoking { user, not_before, respond_at }, revocation))
 }
 
 pub(super) fn lifted(io: &Io, outcome: Outcome) -> Result<Answer, Problem> {

@@ -10,7 +10,7 @@ use crate::peer_message::operator::{Failure, OperatorMessage};
 use crate::protocol::io::Io;
 
 /// The error codes that a shard can respond with.
-const CODES: [&str; 8] = [
+const CODES: [&str; 9] = [
     "may-not-send",
     "needs-presence",
     "not-subscribed",
@@ -18,6 +18,7 @@ const CODES: [&str; 8] = [
     "token-expired",
     "token-revoked",
     "keys-unavailable",
+    "revocations-unavailable",
     "authorize-unavailable",
 ];
 

@@ -13,6 +13,7 @@ use smol::future::or;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
+use tokio::task::AbortHandle;
 use tokio_rustls::TlsConnector;
 use wrs_core::bridge::Headers;
 use wrs_core::config::BridgeServer;
@@ -38,19 +39,34 @@ pub(super) async fn run(driver: &Driver, server: &BridgeServer) -> Result<(), St
     or(receive(driver, pushes), or(or(outgoing, ping(driver, connection)), leave_replica(driver))).await
 }
 
-pub(crate) async fn connect(
-    server: &BridgeServer,
-) -> Result<(MultiplexedConnection, UnboundedReceiver<PushInfo>), String> {
+/// What a server sends without being asked. Dropping it closes the connection, even if replies are outstanding.
+pub(crate) struct Pushes {
+    receiver: UnboundedReceiver<PushInfo>,
+    io: AbortHandle,
+}
+
+impl Pushes {
+    pub(crate) async fn recv(&mut self) -> Option<PushInfo> {
+        self.receiver.recv().await
+    }
+}
+
+impl Drop for Pushes {
+    fn drop(&mut self) {
+        self.io.abort();
+    }
+}
+
+pub(crate) async fn connect(server: &BridgeServer) -> Result<(MultiplexedConnection, Pushes), String> {
     let password = server.password().map(|password| String::from_utf8_lossy(password.expose()).into_owned());
     let username = server.user().map(str::to_owned);
     let info = RedisConnectionInfo { db: 0, username, password, protocol: ProtocolVersion::RESP3 };
     // The library reads at most 128 times before the driver empties this queue.
-    let (sender, pushes) = mpsc::unbounded_channel();
+    let (sender, receiver) = mpsc::unbounded_channel();
     let config = AsyncConnectionConfig::new().set_push_sender(sender).set_response_timeout(RESPONSE_TIMEOUT);
     let connected = MultiplexedConnection::new_with_config(&info, open(server).await?, config).await;
     let (connection, io) = connected.map_err(describe)?;
-    tokio::spawn(io);
-    Ok((connection, pushes))
+    Ok((connection, Pushes { receiver, io: tokio::spawn(io).abort_handle() }))
 }
 
 /// The library's own TLS would not fall back to the built-in certificate authorities.
@@ -114,7 +130,7 @@ async fn subscribe(driver: &Driver, mut connection: MultiplexedConnection) -> Re
     }
 }
 
-async fn receive(driver: &Driver, mut pushes: UnboundedReceiver<PushInfo>) -> Result<(), String> {
+async fn receive(driver: &Driver, mut pushes: Pushes) -> Result<(), String> {
     while let Some(PushInfo { kind, data }) = pushes.recv().await {
         if let (PushKind::Message, [Value::BulkString(channel), Value::BulkString(payload)]) = (kind, &data[..]) {
             driver.on_message(&String::from_utf8_lossy(channel), Headers::default(), payload);

@@ -1,0 +1,134 @@
+//! Tests for `wrs check` whether an engine can serve shared channels, by using it as a node would.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use wrs_storage::protocol::{Publisher, ShardAddr, Start, Wanted};
+
+use super::link::Link;
+use super::request::{Append, Content, History, Read, Request, Revoke};
+use crate::base::id::{ChannelId, GATE};
+use crate::base::name::ChannelName;
+use crate::base::time::Time;
+use crate::codec::frame::{self, OpCode};
+use crate::model::catalogue::Outcome;
+use crate::model::channel::Retention;
+use crate::peer_message::engine::EngineMessage;
+use crate::telemetry::event::{Event, LogEvent};
+
+const TIME_MAX: Duration = Duration::from_secs(5);
+/// No token can have this user, so lifting its revocation changes nothing.
+const NO_USER: &str = "";
+
+/// What the check waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    Connection,
+    Revocations,
+    Subscription,
+    Receipt,
+    Notification,
+}
+
+/// The result of a successful [`Check`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Findings {
+    /// The URLs of the primaries.
+    pub primaries: Vec<String>,
+    /// What works, but is likely to lose messages.
+    pub warnings: Vec<String>,
+}
+
+/// Takes the place of a node with one shard. It probes every primary, reads the revocations, and publishes and receives one message.
+#[derive(Debug)]
+pub struct Check {
+    history: History,
+    step: Step,
+    deadline: Time,
+    is_notified: bool,
+    last_error: Option<String>,
+}
+
+impl Check {
+    /// `nonce` makes the channel's name unique. Its key expires after 10 minutes.
+    pub fn new(nonce: u64, now: Time) -> Self {
+        let name = ChannelName::parse(&format!("wrs-check:{nonce:x}")).unwrap_or_else(|_| ChannelName::lowest());
+        let history = History { channel: ChannelId::NONE, name, limits: Retention::default() };
+        Check { history, step: Step::Connection, deadline: now + TIME_MAX, is_notified: false, last_error: None }
+    }
+
+    /// Call it instead of [`Link::take_messages`] and [`Link::take_log`], until it returns the result or what has failed.
+    pub fn advance(&mut self, link: &mut Link, now: Time) -> Option<Result<Findings, String>> {
+        for LogEvent(event) in link.take_log(now) {
+            self.last_error = match event {
+                Event::EngineConnectFailed { url, reason } | Event::EngineDisconnected { url, reason } => {
+                    Some(format!("{url}: {reason}"))
+                }
+                Event::EngineError { reason, .. } => Some(reason),
+                _ => continue,
+            };
+        }
+        let mut has_failed = now >= self.deadline;
+        for (_, message) in link.take_outbox() {
+            let (step, request) = match (message, self.step) {
+                (EngineMessage::Connected(true), Step::Connection) => {
+                    self.last_error = None;
+                    (Step::Revocations, Content::Revoke(Revoke { ticket: 0, user: NO_USER.into(), revocation: None }))
+                }
+                (EngineMessage::Revocations { .. }, step) => (step, Content::RevocationsApplied),
+                (EngineMessage::Revoked { outcome: Outcome::Absent, .. }, _) => (Step::Subscription, self.read()),
+                (EngineMessage::Page { .. }, _) => (Step::Receipt, self.append()),
+                (other, _) => {
+                    self.is_notified |= matches!(other, EngineMessage::Live { .. });
+                    match other {
+                        EngineMessage::Written { result: Ok(_), .. } => self.step = Step::Notification,
+                        EngineMessage::Live { .. } | EngineMessage::Connected(_) => {}
+                        _ => has_failed = true,
+                    }
+                    continue;
+                }
+            };
+            self.step = step;
+            link.push(now, Request::new(GATE, request));
+        }
+        if self.step == Step::Notification && self.is_notified {
+            return Some(Ok(findings(link)));
+        }
+        has_failed.then(|| Err(self.failure()))
+    }
+
+    fn read(&self) -> Content {
+        let wanted = Wanted { start: Start::Now, before: None, limit: 1, newest: false, follow: true };
+        Content::Read(Read { history: self.history.clone(), ticket: 0, wanted, persists: false })
+    }
+
+    fn append(&self) -> Content {
+        let (mut frames, publisher) =
+            (BytesMut::new(), Publisher { shard: ShardAddr { session: 0, shard: 0 }, serial: 0 });
+        frame::encode(&mut frames, OpCode::Text, b"wrs check");
+        let (history, frames) = (self.history.clone(), frames.freeze());
+        Content::Append(Append { history, number: 0, publisher, key: Some(0), frames })
+    }
+
+    fn failure(&self) -> String {
+        let what = match self.step {
+            Step::Connection => "connect to every primary",
+            Step::Revocations => "use the revocations",
+            Step::Subscription => "subscribe to a channel",
+            Step::Receipt => "publish a message",
+            Step::Notification => "receive a message",
+        };
+        let timeout = format!("no result within {} s", TIME_MAX.as_secs());
+        format!("cannot {what}: {}", self.last_error.as_ref().unwrap_or(&timeout))
+    }
+}
+
+fn findings(link: &Link) -> Findings {
+    let owners = || link.topology().owners();
+    let warnings = owners().filter_map(|primary| {
+        let (url, policy) = (primary.dialer().url(), primary.eviction()?);
+        Some(format!("{url} evicts histories and revocations when it is full. Change maxmemory-policy from {policy} to noeviction."))
+    });
+    Findings { primaries: owners().map(|primary| primary.dialer().url()).collect(), warnings: warnings.collect() }
+}

@@ -1,0 +1,45 @@
+//! What all parts of the link share.
+
+use super::outbox::Outbox;
+use super::reports::Reports;
+use super::scripts::Scripts;
+use super::slots::Address;
+use super::topics::Topic;
+use super::topology::Topology;
+use crate::base::time::Time;
+
+#[derive(Debug)]
+pub(super) struct Context {
+    pub(super) now: Time,
+    pub(super) topology: Topology,
+    pub(super) scripts: Scripts,
+    pub(super) outbox: Outbox,
+    pub(super) reports: Reports,
+    last_serial: u64,
+}
+
+impl Context {
+    pub(super) fn new(now: Time, topology: Topology, scripts: Scripts, reports: Reports) -> Self {
+        Context { now, topology, scripts, outbox: Outbox::default(), reports, last_serial: 0 }
+    }
+
+    pub(super) fn next_serial(&mut self) -> u64 {
+        self.last_serial += 1;
+        self.last_serial
+    }
+
+    /// Asks a primary for the notifications of the key with this hash tag. Returns the serial of that request.
+    pub(super) fn subscribe(&mut self, address: &Address, tag: &str) -> u64 {
+        let (key, serial) = (self.scripts.key(tag), self.next_serial());
+        if let Some(topics) = self.topology.topics(address) {
+            topics.subscribe(Topic { key, serial });
+        }
+        serial
+    }
+
+    pub(super) fn unsubscribe(&mut self, address: &Address, tag: &str) {
+        if let Some(topics) = self.topology.topics(address) {
+            topics.unsubscribe(self.scripts.key(tag));
+        }
+    }
+}

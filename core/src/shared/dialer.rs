@@ -1,0 +1,92 @@
+//! Tries a list of servers in turn, with growing delays, until one is usable.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::reports::Reports;
+use crate::base::time::Time;
+use crate::bridge::{RECONNECT_DELAY_MAX, RECONNECT_DELAY_MIN, redact};
+use crate::settings::BridgeServer;
+use crate::telemetry::event::Event;
+
+#[derive(Debug)]
+pub(super) struct Dialer {
+    servers: Vec<BridgeServer>,
+    /// The index of the current or next server.
+    index: usize,
+    delay: Duration,
+    /// The number of the attempt that is in progress or has succeeded.
+    attempt: Option<u64>,
+    /// When that has started, or when the next one starts.
+    start: Time,
+    /// The last logged failure of each URL since it was last usable.
+    failures: BTreeMap<String, String>,
+}
+
+impl Dialer {
+    pub(super) fn new(servers: Vec<BridgeServer>, start: Time) -> Self {
+        Dialer { servers, index: 0, delay: RECONNECT_DELAY_MIN, attempt: None, start, failures: BTreeMap::new() }
+    }
+
+    /// Starts an attempt if one is due.
+    pub(super) fn tick(&mut self, now: Time, last_attempt: &mut u64) {
+        if self.attempt.is_none() && now >= self.start {
+            *last_attempt += 1;
+            (self.attempt, self.start) = (Some(*last_attempt), now);
+        }
+    }
+
+    pub(super) fn attempt(&self) -> Option<u64> {
+        self.attempt
+    }
+
+    pub(super) fn server(&self) -> Option<&BridgeServer> {
+        self.servers.get(self.index)
+    }
+
+    pub(super) fn host(&self) -> &str {
+        self.server().map_or("", BridgeServer::host)
+    }
+
+    pub(super) fn url(&self) -> String {
+        self.server().map(|server| server.url().to_owned()).unwrap_or_default()
+    }
+
+    /// Replaces the other servers. The current one stays, as the first if the list lacks it.
+    pub(super) fn set_servers(&mut self, mut servers: Vec<BridgeServer>) {
+        let index = servers.iter().position(|server| server.url() == self.url());
+        if let Some(current) = self.server().filter(|_| index.is_none()) {
+            servers.insert(0, current.clone());
+        }
+        self.failures.retain(|url, _| servers.iter().any(|server| server.url() == url));
+        (self.servers, self.index) = (servers, index.unwrap_or(0));
+    }
+
+    pub(super) fn on_usable(&mut self) {
+        self.failures.remove(&self.url());
+    }
+
+    /// Ends the attempt, and logs why.
+    pub(super) fn fail(&mut self, now: Time, reason: &str, was_connected: bool, reports: &mut Reports) {
+        let (url, reason) = (self.url(), self.server().map(|server| redact(server, reason)).unwrap_or_default());
+        if was_connected {
+            reports.add(Event::EngineDisconnected { url, reason });
+        } else if self.failures.insert(url.clone(), reason.clone()).as_ref() != Some(&reason) {
+            reports.add(Event::EngineConnectFailed { url, reason });
+        }
+        if now.since(self.start) >= RECONNECT_DELAY_MAX {
+            self.delay = RECONNECT_DELAY_MIN;
+        }
+        self.try_next(now);
+        // Each server gets a quick attempt before the delay grows.
+        self.start = now + self.delay / u32::try_from(self.servers.len().max(1)).unwrap_or(1);
+        if self.index == 0 {
+            self.delay = RECONNECT_DELAY_MAX.min(self.delay * 2);
+        }
+    }
+
+    /// Ends the attempt, and continues with the next server at `start`.
+    pub(super) fn try_next(&mut self, start: Time) {
+        (self.attempt, self.start, self.index) = (None, start, (self.index + 1) % self.servers.len().max(1));
+    }
+}

@@ -1,0 +1,160 @@
+//! The connections to one primary: whether it is usable, and which calls are in flight.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::dialer::Dialer;
+use super::reports::Reports;
+use super::scripts::{Call, Reply, Scripts};
+use super::topics::{PING_INTERVAL, Topics};
+use crate::base::time::Time;
+use crate::settings::BridgeServer;
+use crate::telemetry::event::Event;
+
+/// A primary that takes longer for a pipeline is given up.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// What a call in flight is for.
+#[derive(Debug)]
+enum Sent {
+    Probe,
+    /// Loads a script, or allows the next call on a slot that is being imported.
+    Preparation,
+    Request,
+}
+
+/// The next calls for a primary.
+#[derive(Debug, Default)]
+pub(super) struct Pipeline(Vec<(Call, Sent)>);
+
+impl Pipeline {
+    /// `asks` says that the call follows an `ASK`.
+    pub(super) fn add(&mut self, call: Call, asks: bool) {
+        self.0.extend(asks.then(|| (Call::of(&["ASKING"]), Sent::Preparation)));
+        self.0.push((call, Sent::Request));
+    }
+}
+
+#[derive(Debug, Default)]
+struct Connections {
+    /// Known once the server has proved to be a usable primary.
+    replication_id: Option<Bytes>,
+    has_scripts: bool,
+    /// The calls in flight, and when the last pipeline was sent.
+    calls: Vec<Sent>,
+    called: Time,
+    next_probe: Time,
+    topics: Topics,
+    failure: Option<String>,
+}
+
+#[derive(Debug)]
+pub(super) struct Primary {
+    dialer: Dialer,
+    connections: Option<Connections>,
+    /// `None` while it is usable.
+    unavailable_since: Option<Time>,
+    /// Its `maxmemory-policy`, if that is in effect and removes keys.
+    eviction: Option<String>,
+}
+
+impl Primary {
+    pub(super) fn new(servers: Vec<BridgeServer>, now: Time) -> Self {
+        Primary { dialer: Dialer::new(servers, now), connections: None, unavailable_since: Some(now), eviction: None }
+    }
+
+    pub(super) fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    pub(super) fn unavailable_since(&self) -> Option<Time> {
+        self.unavailable_since
+    }
+
+    pub(super) fn eviction(&self) -> Option<&str> {
+        self.eviction.as_deref()
+    }
+
+    pub(super) fn has_calls(&self) -> bool {
+        self.connections.as_ref().is_some_and(|it| !it.calls.is_empty())
+    }
+
+    pub(super) fn topics(&mut self) -> Option<&mut Topics> {
+        self.connections.as_mut().map(|it| &mut it.topics)
+    }
+
+    /// Returns why the connections must be closed.
+    pub(super) fn tick(&mut self, now: Time, last_attempt: &mut u64) -> Option<String> {
+        self.dialer.tick(now, last_attempt);
+        let connections = self.connections.as_ref()?;
+        let called = (!connections.calls.is_empty()).then_some(connections.called);
+        let is_silent = called.into_iter().chain(connections.topics.sent()).any(|at| now.since(at) >= SILENCE_MAX);
+        let silence = || is_silent.then(|| format!("no reply within {} s", SILENCE_MAX.as_secs()));
+        connections.failure.clone().or_else(silence)
+    }
+
+    pub(super) fn on_connected(&mut self) {
+        self.connections = Some(Connections::default());
+    }
+
+    pub(super) fn fail(&mut self, now: Time, reason: &str, reports: &mut Reports) {
+        self.dialer.fail(now, reason, self.unavailable_since.is_none(), reports);
+        self.unavailable_since.get_or_insert(now);
+        self.connections = None;
+    }
+
+    /// Starts the next pipeline unless one is in flight. Also returns whether requests may be added to it.
+    pub(super) fn start_pipeline(&mut self, now: Time, is_cluster: bool) -> Option<(Pipeline, bool)> {
+        let connections = self.connections.as_mut().filter(|it| it.calls.is_empty() && it.failure.is_none())?;
+        let mut pipeline = Pipeline::default();
+        if now >= connections.next_probe {
+            connections.next_probe = now + PING_INTERVAL;
+            pipeline.0.push((Scripts::probe(is_cluster, connections.replication_id.is_none()), Sent::Probe));
+        }
+        if !std::mem::replace(&mut connections.has_scripts, true) {
+            pipeline.0.extend(Scripts::load().map(|call| (call, Sent::Preparation)));
+        }
+        Some((pipeline, self.unavailable_since.is_none()))
+    }
+
+    pub(super) fn send(&mut self, now: Time, pipeline: Pipeline) -> Option<Vec<Call>> {
+        let (connections, (calls, sent)) =
+            (self.connections.as_mut()?, pipeline.0.into_iter().unzip::<_, _, Vec<_>, _>());
+        (connections.calls, connections.called) = (sent, now);
+        (!calls.is_empty()).then_some(calls)
+    }
+
+    /// Returns the replies to the requests in the pipeline.
+    pub(super) fn on_replies(&mut self, replies: Vec<Reply>, reports: &mut Reports) -> Vec<Reply> {
+        let Some(connections) = &mut self.connections else { return Vec::new() };
+        let mut requests = Vec::new();
+        let replies = replies.into_iter().chain(std::iter::repeat_with(|| Reply::Other));
+        for (sent, reply) in std::mem::take(&mut connections.calls).into_iter().zip(replies) {
+            connections.has_scripts &= !reply.has_code("NOSCRIPT");
+            let failure = match (sent, reply.items()) {
+                (Sent::Probe, Some([Reply::Bytes(id), eviction @ ..])) => {
+                    if connections.replication_id.is_none() {
+                        self.eviction = eviction.first().and_then(Reply::text).map(String::from);
+                    }
+                    let is_same = connections.replication_id.get_or_insert_with(|| id.clone()) == id;
+                    (!is_same).then_some("the replication id has changed")
+                }
+                (Sent::Probe, _) if reply.has_code("READONLY") => Some("the server is a replica"),
+                (Sent::Probe, _) => Some(reply.complaint()),
+                (Sent::Preparation, _) => matches!(reply, Reply::Error(_)).then(|| reply.complaint()),
+                (Sent::Request, _) => {
+                    requests.push(reply);
+                    None
+                }
+            };
+            connections.failure = connections.failure.take().or(failure.map(String::from));
+        }
+        let is_usable = connections.failure.is_none() && connections.replication_id.is_some();
+        if self.unavailable_since.take_if(|_| is_usable).is_some() {
+            self.dialer.on_usable();
+            reports.add(Event::EngineConnected { url: self.dialer.url() });
+        }
+        requests
+    }
+}

@@ -1,0 +1,117 @@
+//! Requests that wait for their primary, or for their next attempt.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::context::Context;
+use super::slots::{Address, Redirect, slot_of};
+use crate::base::id::ShardId;
+use crate::base::time::Time;
+
+/// The longest wait of a request that is not for established subscribers.
+pub(super) const REQUEST_WAIT: Duration = Duration::from_secs(10);
+/// How long a call that has not run is repeated.
+pub(super) const REDIRECT_WAIT: Duration = Duration::from_secs(5);
+/// The pause before each repeat but the first.
+pub(super) const REDIRECT_DELAY: Duration = Duration::from_millis(100);
+
+/// A request, its shard, and when it arrived.
+#[derive(Debug)]
+pub(super) struct Queued<T> {
+    pub(super) shard: ShardId,
+    pub(super) since: Time,
+    pub(super) request: T,
+}
+
+/// Where a call goes.
+#[derive(Debug)]
+pub(super) struct Route {
+    slot: u16,
+    /// The primary that an `ASK` has named.
+    importer: Option<Address>,
+    first_redirect: Option<Time>,
+}
+
+impl Route {
+    pub(super) fn to(tag: &str) -> Self {
+        Route { slot: slot_of(tag), importer: None, first_redirect: None }
+    }
+
+    pub(super) fn asks(&self) -> bool {
+        self.importer.is_some()
+    }
+
+    fn target<'a>(&'a self, cx: &'a Context) -> Option<&'a Address> {
+        self.importer.as_ref().or_else(|| cx.topology.owner(self.slot))
+    }
+
+    /// Returns the pause before the next attempt, or `None` if there have been enough.
+    pub(super) fn redirect(&mut self, now: Time, redirect: Redirect) -> Option<Duration> {
+        self.importer = if let Redirect::Ask(address) = redirect { Some(address) } else { None };
+        let delay = if self.first_redirect.is_some() { REDIRECT_DELAY } else { Duration::ZERO };
+        (now.since(*self.first_redirect.get_or_insert(now)) < REDIRECT_WAIT).then_some(delay)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Queue<T> {
+    /// By primary. `None` holds the requests whose slot has none.
+    ready: BTreeMap<Option<Address>, VecDeque<(Route, T)>>,
+    delayed: BTreeMap<Time, Vec<(Route, T)>>,
+}
+
+impl<T> Default for Queue<T> {
+    fn default() -> Self {
+        Queue { ready: BTreeMap::new(), delayed: BTreeMap::new() }
+    }
+}
+
+impl<T> Queue<T> {
+    pub(super) fn push(&mut self, cx: &Context, route: Route, item: T) {
+        self.ready.entry(route.target(cx).cloned()).or_default().push_back((route, item));
+    }
+
+    pub(super) fn push_after(&mut self, cx: &Context, delay: Duration, route: Route, item: T) {
+        match delay {
+            Duration::ZERO => self.push(cx, route, item),
+            _ => self.delayed.entry(cx.now + delay).or_default().push((route, item)),
+        }
+    }
+
+    pub(super) fn has_any_for(&self, address: &Address) -> bool {
+        self.ready.get(&Some(address.clone())).is_some_and(|items| !items.is_empty())
+    }
+
+    /// Takes the oldest request for a primary. Those whose slot has moved meanwhile go to its new one.
+    pub(super) fn pop(&mut self, cx: &Context, address: &Address) -> Option<(Route, T)> {
+        loop {
+            let (route, item) = self.ready.get_mut(&Some(address.clone()))?.pop_front()?;
+            if route.target(cx) == Some(address) {
+                return Some((route, item));
+            }
+            self.push(cx, route, item);
+        }
+    }
+
+    pub(super) fn release_due(&mut self, cx: &Context) {
+        while let Some(due) = self.delayed.first_entry().filter(|entry| *entry.key() <= cx.now) {
+            due.remove().into_iter().for_each(|(route, item)| self.push(cx, route, item));
+        }
+    }
+
+    /// The slots or the primaries have changed.
+    pub(super) fn reroute(&mut self, cx: &Context) {
+        for (route, item) in std::mem::take(&mut self.ready).into_values().flatten() {
+            self.push(cx, Route { importer: None, ..route }, item);
+        }
+    }
+
+    /// Visits the requests that are not delayed. `keeps` also gets whether their primary is down.
+    pub(super) fn retain(&mut self, cx: &mut Context, mut keeps: impl FnMut(&mut Context, &T, bool) -> bool) {
+        self.ready.retain(|address, items| {
+            let is_down = cx.topology.is_down(cx.now, address.as_ref());
+            items.retain(|(_, item)| keeps(cx, item, is_down));
+            !items.is_empty()
+        });
+    }
+}

@@ -1,0 +1,165 @@
+//! The reads that wait or are in flight. The shards limit their number.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use wrs_storage::protocol::{Start, Wanted};
+
+use super::channel::Reader;
+use super::context::Context;
+use super::primary::Pipeline;
+use super::queue::{Queue, Queued, REDIRECT_DELAY, REQUEST_WAIT, Route};
+use super::request::Read;
+use super::scripts::{Reply, decode_page};
+use super::slots::{Address, Redirect};
+use super::subscriptions::{Subscriptions, WaitingRead};
+use crate::base::id::ShardId;
+use crate::base::name::ChannelName;
+use crate::peer_message::engine::{EngineMessage, FollowId};
+
+/// The most reads in a pipeline, and likewise the most checks. A page has up to 256 KiB.
+const PIPELINE_READS: usize = 64;
+/// The pause before a refused read for established subscribers is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Renews a history, and returns its end.
+const CHECK: Wanted = Wanted { start: Start::Now, before: None, limit: 0, newest: false, follow: true };
+
+#[derive(Debug)]
+pub(super) enum SentRead {
+    /// One that follows has the serial of its subscription, unless it goes to a primary that imports the slot.
+    Page(WaitingRead, Option<u64>),
+    Check(ChannelName, u64),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    queues: BTreeMap<ShardId, Queue<Queued<Read>>>,
+}
+
+impl Reads {
+    pub(super) fn queues(&mut self) -> impl Iterator<Item = &mut Queue<Queued<Read>>> {
+        self.queues.values_mut()
+    }
+
+    pub(super) fn push(&mut self, cx: &Context, (route, read): WaitingRead) {
+        self.queues.entry(read.shard).or_default().push(cx, route, read);
+    }
+
+    /// Refuses the reads that have waited for too long.
+    pub(super) fn expire(&mut self, cx: &mut Context) {
+        for queue in self.queues.values_mut() {
+            queue.retain(cx, |cx, Queued { shard, since, request }, is_down| {
+                let stays = request.persists || !is_down && cx.now.since(*since) < REQUEST_WAIT;
+                if !stays {
+                    cx.outbox.send(*shard, EngineMessage::ReadFailed { ticket: request.ticket });
+                }
+                stays
+            });
+        }
+    }
+
+    /// Repeats a read after a redirect. Otherwise, it is refused unless it is for established subscribers.
+    pub(super) fn retry(&mut self, cx: &mut Context, (mut route, read): WaitingRead, redirect: Option<Redirect>) {
+        let queue = self.queues.entry(read.shard).or_default();
+        match redirect.and_then(|redirect| route.redirect(cx.now, redirect)) {
+            // The shard reads again after each page of an importing primary.
+            Some(_) if route.asks() && read.request.wanted.follow => queue.push_after(cx, REDIRECT_DELAY, route, read),
+            Some(delay) => queue.push_after(cx, delay, route, read),
+            None if read.request.persists => {
+                queue.push_after(cx, RETRY_DELAY, Route::to(read.request.history.name.as_str()), read)
+            }
+            None => cx.outbox.send(read.shard, EngineMessage::ReadFailed { ticket: read.request.ticket }),
+        }
+    }
+
+    /// Each shard gets an even part of the pipeline. A read that follows is sent only after its subscription is confirmed.
+    pub(super) fn add_calls(
+        &mut self,
+        cx: &mut Context,
+        subscriptions: &mut Subscriptions,
+        address: &Address,
+        pipeline: &mut Pipeline,
+    ) -> Vec<SentRead> {
+        let mut sent = Vec::new();
+        let is_ready = |(shard, queue): &(&ShardId, &mut Queue<_>)| {
+            queue.has_any_for(address) && cx.outbox.has_room_for_pages(**shard)
+        };
+        let queues: Vec<_> = self.queues.iter_mut().filter(is_ready).map(|(_, queue)| queue).collect();
+        let share = PIPELINE_READS.div_ceil(queues.len().max(1));
+        for queue in queues {
+            let full = sent.len() + share;
+            while sent.len() < full
+                && let Some((route, read)) = queue.pop(cx, address)
+            {
+                let asks = route.asks();
+                let ready = match read.request.wanted.follow && !asks {
+                    true => subscriptions.start_read(cx, address, (route, read)).map(|(it, serial)| (it, Some(serial))),
+                    false => Some(((route, read), None)),
+                };
+                let Some((waiting, serial)) = ready else { continue };
+                let call = cx.scripts.read(&waiting.1.request.history, &waiting.1.request.wanted);
+                pipeline.add(call, asks);
+                sent.push(SentRead::Page(waiting, serial));
+            }
+        }
+        for (history, serial) in std::iter::from_fn(|| subscriptions.start_check(address)).take(PIPELINE_READS) {
+            pipeline.add(cx.scripts.read(&history, &CHECK), false);
+            sent.push(SentRead::Check(history.name, serial));
+        }
+        sent
+    }
+
+    /// `reply` is `None` if the connection has ended, and with it the subscriptions.
+    pub(super) fn on_reply(
+        &mut self,
+        cx: &mut Context,
+        subscriptions: &mut Subscriptions,
+        from: &Address,
+        sent: SentRead,
+        reply: Option<&Reply>,
+    ) {
+        let ((route, read), serial, reply) = match (sent, reply) {
+            (SentRead::Check(name, serial), _) => {
+                return match reply.and_then(|reply| decode_page(reply, &CHECK)) {
+                    Some(page) => subscriptions.end_read(cx, &name, serial, Some((None, page))),
+                    None if subscriptions.is_current(&name, serial) => subscriptions.end(cx, &name),
+                    None => {}
+                };
+            }
+            (SentRead::Page(waiting, serial), Some(reply)) => (waiting, serial, reply),
+            (SentRead::Page(waiting, _), None) => return self.push(cx, waiting),
+        };
+        let (shard, Read { history, ticket, wanted, .. }) = (read.shard, &read.request);
+        let (name, channel, ticket) = (history.name.clone(), history.channel, *ticket);
+        let reader = Reader { shard, channel, ticket, follow: FollowId(cx.next_serial()) };
+        let mut following = None;
+        match (decode_page(reply, wanted), serial) {
+            (Some(page), _) if !page.follows => {
+                cx.outbox.send(shard, EngineMessage::Page { ticket, page, follow: None })
+            }
+            (Some(page), Some(serial)) if subscriptions.is_current(&name, serial) => {
+                following = Some((Some(reader), page))
+            }
+            // Nothing would follow the page, and newer ones may have been sent.
+            (Some(_), Some(_)) => self.push(cx, (route, read)),
+            // An importing primary sends its notifications to nobody, so the shard polls until the slot has moved.
+            (Some(page), None) => {
+                subscriptions.end(cx, &name);
+                cx.outbox.send(shard, EngineMessage::Page { ticket, page, follow: Some(reader.follow) });
+                if !mutant!(FollowsImportingPrimary) {
+                    cx.outbox.send(shard, EngineMessage::Behind { channel });
+                }
+            }
+            (None, _) => {
+                let redirect = cx.topology.follow_redirect(cx.now, from, reply);
+                if redirect.is_none() {
+                    cx.reports.add_error(reply.complaint());
+                }
+                self.retry(cx, (route, read), redirect);
+            }
+        }
+        if let Some(serial) = serial {
+            subscriptions.end_read(cx, &name, serial, following);
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! The link's log events.
+
+use crate::base::time::Time;
+use crate::bridge::{Unlogged, redact};
+use crate::settings::BridgeServer;
+use crate::telemetry::event::{Event, LogEvent};
+
+#[derive(Debug)]
+pub(super) struct Reports {
+    /// Their passwords are removed from errors.
+    servers: Vec<BridgeServer>,
+    errors: Unlogged<String>,
+    events: Vec<LogEvent>,
+}
+
+impl Reports {
+    pub(super) fn new(servers: &[BridgeServer]) -> Self {
+        Reports { servers: servers.to_vec(), errors: Unlogged::default(), events: Vec::new() }
+    }
+
+    pub(super) fn add(&mut self, event: Event) {
+        self.events.push(LogEvent(event));
+    }
+
+    /// Errors are summed up, so that an engine which refuses every call does not flood the log.
+    pub(super) fn add_error(&mut self, reason: &str) {
+        self.errors.add(self.servers.iter().fold(reason.to_owned(), |reason, server| redact(server, &reason)), 1);
+    }
+
+    pub(super) fn take(&mut self, now: Time) -> Vec<LogEvent> {
+        let error = self.errors.take_due(now).map(|(reason, times)| LogEvent(Event::EngineError { reason, times }));
+        self.events.extend(error);
+        std::mem::take(&mut self.events)
+    }
+}

@@ -1,0 +1,231 @@
+//! The channels whose notifications the link has asked for. Each is followed on one primary at a time.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use wrs_storage::protocol::Page;
+
+use super::channel::{Followers, Reader};
+use super::context::Context;
+use super::queue::{Queued, REQUEST_WAIT, Route};
+use super::request::{History, Read};
+use super::scripts::decode_notification;
+use super::slots::{Address, slot_of};
+use crate::base::id::ShardId;
+use crate::base::name::ChannelName;
+use crate::base::time::Time;
+use crate::peer_message::engine::FollowId;
+
+/// How often a followed channel is read, which renews its expiry and checks its end.
+const CHECK_INTERVAL: Duration = Duration::from_secs(200);
+/// How long a subscription outlasts its followers, so that the next poll needs no new one.
+const LINGER: Duration = Duration::from_secs(1);
+/// The memory for notifications that wait for a page. A channel that exceeds it is read again.
+const HELD_BYTES_MAX: usize = 64 << 20;
+
+pub(super) type WaitingRead = (Route, Queued<Read>);
+
+#[derive(Debug)]
+struct Subscription {
+    history: History,
+    address: Address,
+    serial: u64,
+    /// The reads that wait for the confirmation. `None` once that has arrived.
+    unconfirmed: Option<Vec<WaitingRead>>,
+    followers: Followers,
+    /// When it is checked, or ended if it is idle.
+    due: Time,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Subscriptions {
+    all: BTreeMap<ChannelName, Subscription>,
+    timers: BTreeSet<(Time, ChannelName)>,
+    checks: BTreeMap<Address, VecDeque<ChannelName>>,
+    /// The channels with a page that waits for notifications.
+    waiting: BTreeSet<ChannelName>,
+    held_bytes: usize,
+    /// The reads that no longer wait for a confirmation.
+    released: Vec<WaitingRead>,
+}
+
+impl Subscriptions {
+    pub(super) fn take_released(&mut self) -> Vec<WaitingRead> {
+        std::mem::take(&mut self.released)
+    }
+
+    pub(super) fn is_current(&self, name: &ChannelName, serial: u64) -> bool {
+        self.all.get(name).is_some_and(|subscription| subscription.serial == serial)
+    }
+
+    /// Returns the read with its subscription's serial if it may be sent now. Call [`Subscriptions::end_read`] after its reply.
+    pub(super) fn start_read(
+        &mut self,
+        cx: &mut Context,
+        address: &Address,
+        read: WaitingRead,
+    ) -> Option<(WaitingRead, u64)> {
+        let history = read.1.request.history.clone();
+        let name = history.name.clone();
+        if self.all.get(&name).is_some_and(|subscription| subscription.address != *address) {
+            self.end(cx, &name);
+        }
+        let subscription = self.all.entry(name.clone()).or_insert_with(|| Subscription {
+            history: history.clone(),
+            address: address.clone(),
+            serial: cx.subscribe(address, name.as_str()),
+            unconfirmed: (!mutant!(ReadsBeforeSubscribing)).then(Vec::new),
+            followers: Followers::default(),
+            due: Time::MAX,
+        });
+        subscription.history = history;
+        if let Some(waiting) = &mut subscription.unconfirmed {
+            waiting.push(read);
+            return None;
+        }
+        subscription.followers.start_read();
+        let serial = subscription.serial;
+        self.set_timer(&name, cx.now + CHECK_INTERVAL);
+        Some((read, serial))
+    }
+
+    /// Like [`Subscriptions::start_read`], for the next channel that is due to be checked.
+    pub(super) fn start_check(&mut self, address: &Address) -> Option<(History, u64)> {
+        loop {
+            let name = self.checks.get_mut(address)?.pop_front()?;
+            let is_due = |it: &&mut Subscription| it.followers.is_followed() && it.address == *address;
+            if let Some(subscription) = self.all.get_mut(&name).filter(is_due) {
+                subscription.followers.start_read();
+                return Some((subscription.history.clone(), subscription.serial));
+            }
+        }
+    }
+
+    /// `page` is present if it follows.
+    pub(super) fn end_read(
+        &mut self,
+        cx: &mut Context,
+        name: &ChannelName,
+        serial: u64,
+        page: Option<(Option<Reader>, Page)>,
+    ) {
+        if let Some(subscription) = self.all.get_mut(name).filter(|subscription| subscription.serial == serial) {
+            subscription.followers.end_read(cx.now, page);
+            self.deliver(cx, name);
+        }
+    }
+
+    pub(super) fn unfollow(&mut self, cx: &mut Context, name: &ChannelName, shard: ShardId, id: FollowId) {
+        self.all.get_mut(name).into_iter().for_each(|subscription| subscription.followers.unfollow(shard, id));
+        self.deliver(cx, name);
+    }
+
+    /// Makes the channel's followers read again.
+    pub(super) fn end(&mut self, cx: &mut Context, name: &ChannelName) {
+        if let Some(address) = self.remove(cx, name) {
+            cx.unsubscribe(&address, name.as_str());
+        }
+    }
+
+    fn remove(&mut self, cx: &mut Context, name: &ChannelName) -> Option<Address> {
+        let Subscription { address, unconfirmed, followers, due, .. } = self.all.remove(name)?;
+        self.held_bytes -= followers.close(&mut cx.outbox);
+        self.timers.remove(&(due, name.clone()));
+        self.waiting.remove(name);
+        self.released.extend(unconfirmed.into_iter().flatten());
+        Some(address)
+    }
+
+    /// The connections to a primary have ended.
+    pub(super) fn end_on(&mut self, cx: &mut Context, address: &Address) {
+        self.checks.remove(address);
+        let names: Vec<_> = self.all.iter().filter(|(_, it)| it.address == *address).map(|it| it.0.clone()).collect();
+        names.iter().for_each(|name| _ = self.remove(cx, name));
+    }
+
+    /// The slots have changed.
+    pub(super) fn end_moved(&mut self, cx: &mut Context) {
+        let has_moved = |(name, subscription): &(&ChannelName, &Subscription)| {
+            cx.topology.owner(slot_of(name.as_str())) != Some(&subscription.address)
+        };
+        let names: Vec<_> = self.all.iter().filter(has_moved).map(|(name, _)| name.clone()).collect();
+        names.iter().for_each(|name| self.end(cx, name));
+    }
+
+    /// Returns the reads that have waited for the subscription in vain.
+    pub(super) fn on_settled(
+        &mut self,
+        cx: &mut Context,
+        tag: &str,
+        serial: u64,
+        is_confirmed: bool,
+    ) -> Vec<WaitingRead> {
+        let Some(subscription) = self.all.get_mut(tag).filter(|it| it.serial == serial) else { return Vec::new() };
+        let (name, reads) = (subscription.history.name.clone(), subscription.unconfirmed.take().unwrap_or_default());
+        if !is_confirmed {
+            self.remove(cx, &name);
+            return reads;
+        }
+        self.set_timer(&name, cx.now + REQUEST_WAIT);
+        self.released.extend(reads);
+        Vec::new()
+    }
+
+    /// A confirmed subscription ends like this when its slot has moved. Those that the link has ended have no entry.
+    pub(super) fn on_unsubscribed(&mut self, cx: &mut Context, from: &Address, tag: &str) {
+        let is_lost = |it: &&Subscription| it.address == *from && it.unconfirmed.is_none();
+        if let Some(name) = self.all.get(tag).filter(is_lost).map(|it| it.history.name.clone()) {
+            self.remove(cx, &name);
+        }
+    }
+
+    pub(super) fn on_notification(&mut self, cx: &mut Context, from: &Address, tag: &str, payload: &[u8]) {
+        let Some(subscription) = self.all.get_mut(tag).filter(|it| it.address == *from) else { return };
+        let name = subscription.history.name.clone();
+        // No script has sent it, so nothing is missing.
+        let Some(notification) = decode_notification(payload) else {
+            return cx.reports.add_error(&format!("a notification on {name} is malformed"));
+        };
+        let held_before = self.held_bytes;
+        self.held_bytes += notification.bytes;
+        subscription.followers.add(notification);
+        self.deliver(cx, &name);
+        if self.held_bytes > HELD_BYTES_MAX.max(held_before) {
+            self.end(cx, &name);
+        }
+    }
+
+    pub(super) fn run_timers(&mut self, cx: &mut Context) {
+        for name in self.waiting.clone() {
+            self.deliver(cx, &name);
+        }
+        while self.timers.first().is_some_and(|(at, _)| *at <= cx.now)
+            && let Some((_, name)) = self.timers.pop_first()
+            && let Some(subscription) = self.all.get(&name)
+        {
+            if subscription.followers.is_idle() && subscription.unconfirmed.is_none() {
+                self.end(cx, &name);
+            } else if !mutant!(NeverChecksEnd) {
+                self.checks.entry(subscription.address.clone()).or_default().push_back(name.clone());
+                self.set_timer(&name, cx.now + CHECK_INTERVAL);
+            }
+        }
+    }
+
+    fn set_timer(&mut self, name: &ChannelName, at: Time) {
+        if let Some(subscription) = self.all.get_mut(name) {
+            self.timers.remove(&(std::mem::replace(&mut subscription.due, at), name.clone()));
+            self.timers.insert((at, name.clone()));
+        }
+    }
+
+    /// Sends a channel's followers what is in order.
+    fn deliver(&mut self, cx: &mut Context, name: &ChannelName) {
+        let Some(Subscription { followers, due, .. }) = self.all.get_mut(name) else { return };
+        self.held_bytes -= followers.deliver(cx.now, &mut cx.outbox);
+        _ = if followers.has_pages() { self.waiting.insert(name.clone()) } else { self.waiting.remove(name) };
+        if followers.is_idle() && *due > cx.now + LINGER {
+            self.set_timer(name, cx.now + LINGER);
+        }
+    }
+}

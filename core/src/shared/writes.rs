@@ -1,0 +1,126 @@
+//! The appends that wait or are in flight. The shards limit their number and size.
+//!
+//! A channel has at most one call in flight, on whichever primary, so a redirect cannot change the order of its messages.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use wrs_storage::protocol::Cursor;
+
+use super::context::Context;
+use super::primary::Pipeline;
+use super::queue::{Queue, Queued, REQUEST_WAIT, Route};
+use super::request::Append;
+use super::scripts::{Reply, decode_results};
+use super::slots::{Address, Redirect, slot_of};
+use crate::base::name::ChannelName;
+use crate::model::storage::StorageError;
+use crate::peer_message::engine::EngineMessage;
+
+/// A pipeline takes no further append once it has this many bytes or appends.
+const PIPELINE_BYTES: usize = 1 << 20;
+const PIPELINE_APPENDS: usize = 1_024;
+
+#[derive(Debug)]
+pub(super) struct SentAppends {
+    name: ChannelName,
+    route: Route,
+    appends: Vec<Queued<Append>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Writes {
+    /// The appends that are not in flight. Each of these channels has either a call in flight or one place in `queue`.
+    waiting: BTreeMap<ChannelName, VecDeque<Queued<Append>>>,
+    queue: Queue<ChannelName>,
+}
+
+fn respond(cx: &mut Context, Queued { shard, request, .. }: Queued<Append>, result: Result<Cursor, StorageError>) {
+    cx.outbox.send(shard, EngineMessage::Written { channel: request.history.channel, number: request.number, result });
+}
+
+impl Writes {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn queue(&mut self) -> &mut Queue<ChannelName> {
+        &mut self.queue
+    }
+
+    pub(super) fn push(&mut self, cx: &mut Context, append: Queued<Append>) {
+        let name = &append.request.history.name;
+        if let Some(waiting) = self.waiting.get_mut(name) {
+            waiting.push_back(append);
+        } else if cx.topology.is_down(cx.now, cx.topology.owner(slot_of(name.as_str()))) {
+            respond(cx, append, Err(StorageError::EngineUnavailable));
+        } else {
+            self.queue.push(cx, Route::to(name.as_str()), name.clone());
+            self.waiting.insert(name.clone(), [append].into());
+        }
+    }
+
+    /// Refuses the appends that have waited for too long.
+    pub(super) fn expire(&mut self, cx: &mut Context) {
+        self.queue.retain(cx, |cx, name, is_down| {
+            let (Some(waiting), now) = (self.waiting.get_mut(name), cx.now) else { return false };
+            while let Some(append) = waiting.pop_front_if(|it| is_down || now.since(it.since) >= REQUEST_WAIT) {
+                respond(cx, append, Err(StorageError::EngineUnavailable));
+            }
+            !waiting.is_empty() || self.waiting.remove(name).is_none()
+        });
+    }
+
+    pub(super) fn add_calls(
+        &mut self,
+        cx: &mut Context,
+        address: &Address,
+        pipeline: &mut Pipeline,
+    ) -> Vec<SentAppends> {
+        let (mut bytes, mut count, mut sent) = (0, 0, Vec::new());
+        let has_room = |bytes, count| bytes < PIPELINE_BYTES && count < PIPELINE_APPENDS;
+        while has_room(bytes, count)
+            && let Some((route, name)) = self.queue.pop(cx, address)
+            && let Some(waiting) = self.waiting.get_mut(&name)
+        {
+            let mut appends = Vec::new();
+            while let Some(append) = waiting.pop_front_if(|_| has_room(bytes, count)) {
+                (bytes, count) = (bytes + append.request.frames.len(), count + 1);
+                appends.push(append);
+            }
+            let Some(newest) = appends.last() else { continue };
+            let call = cx.scripts.append(&newest.request.history, appends.iter().map(|append| &append.request));
+            pipeline.add(call, route.asks());
+            sent.push(SentAppends { name, route, appends });
+        }
+        sent
+    }
+
+    /// `reply` is `None` if the connection has ended.
+    pub(super) fn on_reply(&mut self, cx: &mut Context, from: &Address, sent: SentAppends, reply: Option<&Reply>) {
+        let SentAppends { name, mut route, appends } = sent;
+        let Some(waiting) = self.waiting.get_mut(&name) else { return debug_assert!(false, "{name} has no call") };
+        let redirect = match reply {
+            None if mutant!(RepeatsUnconfirmedWrite) => Some(Redirect::Again),
+            _ => reply.and_then(|reply| cx.topology.follow_redirect(cx.now, from, reply)),
+        };
+        let was_redirected = redirect.is_some();
+        if let Some(delay) = redirect.and_then(|redirect| route.redirect(cx.now, redirect)) {
+            match mutant!(RedirectReordersWrites) {
+                true => waiting.extend(appends),
+                false => appends.into_iter().rev().for_each(|append| waiting.push_front(append)),
+            }
+            return self.queue.push_after(cx, delay, route, name);
+        }
+        let results = reply.and_then(|reply| decode_results(reply, appends.len())).unwrap_or_else(|| {
+            reply.into_iter().for_each(|reply| cx.reports.add_error(reply.complaint()));
+            let error = reply.map_or(StorageError::Unconfirmed, Reply::write_error);
+            vec![Err(if was_redirected { StorageError::EngineUnavailable } else { error }); appends.len()]
+        });
+        appends.into_iter().zip(results).for_each(|(append, result)| respond(cx, append, result));
+        if waiting.is_empty() {
+            self.waiting.remove(&name);
+        } else {
+            self.queue.push(cx, Route::to(name.as_str()), name);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The thread that connects a node to the engine of its shared channels (`WRS_ENGINE`).
+//!
+//! [`wrs_core::shared`] makes the decisions, and `client` does the I/O.
+
+mod client;
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use futures_util::task::AtomicWaker;
+use wrs_core::config::BridgeSettings;
+use wrs_core::shared::{Check, Findings, Link, Request};
+
+use super::bridge::driver::Sink;
+use crate::process::clock::now;
+use crate::process::log::Log;
+use client::Client;
+
+/// How long a stop waits for the queued messages to be written.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the shards share with the thread. They limit their pending requests.
+#[derive(Default)]
+struct Inbox {
+    requests: Mutex<Vec<Request>>,
+    waker: AtomicWaker,
+    is_stopping: AtomicBool,
+}
+
+/// The handle of the thread, which all shards share.
+pub(crate) struct EngineThread {
+    inbox: Arc<Inbox>,
+    /// Disconnects when the thread has ended.
+    ended: Mutex<Option<Receiver<()>>>,
+}
+
+impl EngineThread {
+    /// Starts the thread. It calls `sink` with the messages for the shards, which must not block.
+    pub(crate) fn start(settings: &BridgeSettings, shards: u16, log: Log, sink: Sink) -> io::Result<Self> {
+        let (inbox, (running, ended)) = (Arc::<Inbox>::default(), mpsc::channel());
+        let (link, client, own) = (Link::new(settings, shards, random()?, now()), Client::new()?, inbox.clone());
+        thread::Builder::new().name("engine".to_owned()).spawn(move || {
+            client.run(link, &own.waker, |link| exchange(link, &own, &sink, &log));
+            drop::<Sender<()>>(running);
+        })?;
+        Ok(EngineThread { inbox, ended: Mutex::new(Some(ended)) })
+    }
+}
+
+/// A shard's access to the thread. The thread stops when the first shard drops its handle, which happens after all have drained.
+pub(crate) struct EngineHandle {
+    thread: Option<Arc<EngineThread>>,
+    /// The requests of this iteration.
+    unsent: Vec<Request>,
+}
+
+impl EngineHandle {
+    pub(crate) fn new(thread: Option<Arc<EngineThread>>) -> Self {
+        EngineHandle { thread, unsent: Vec::new() }
+    }
+
+    pub(crate) fn push(&mut self, request: Request) {
+        self.unsent.extend(self.thread.is_some().then_some(request));
+    }
+
+    /// Passes the pushed requests to the thread.
+    #[inline]
+    pub(crate) fn flush(&mut self) {
+        if let Some(thread) = self.thread.as_ref().filter(|_| !self.unsent.is_empty()) {
+            thread.inbox.requests.lock().unwrap_or_else(PoisonError::into_inner).append(&mut self.unsent);
+            thread.inbox.waker.wake();
+        }
+    }
+}
+
+impl Drop for EngineHandle {
+    fn drop(&mut self) {
+        self.flush();
+        let Some(thread) = &self.thread else { return };
+        thread.inbox.is_stopping.store(true, Ordering::SeqCst);
+        thread.inbox.waker.wake();
+        if let Some(ended) = thread.ended.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            let _ = ended.recv_timeout(STOP_TIMEOUT);
+        }
+    }
+}
+
+/// Connects the link to the shards and the log. Returns `Some` when the node stops and nothing is left to write.
+fn exchange(link: &mut Link, inbox: &Inbox, sink: &Sink, log: &Log) -> Option<()> {
+    let (is_stopping, now) = (inbox.is_stopping.load(Ordering::SeqCst), now());
+    let requests = std::mem::take(&mut *inbox.requests.lock().unwrap_or_else(PoisonError::into_inner));
+    requests.into_iter().for_each(|request| link.push(now, request));
+    let messages = link.take_messages();
+    if !messages.is_empty() {
+        sink(messages);
+    }
+    link.take_log(now).iter().for_each(|event| log.write_event(event));
+    (is_stopping && !link.has_writes()).then_some(())
+}
+
+fn random<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
+    Ok(bytes)
+}
+
+/// Tests an engine for `wrs check`.
+pub(crate) fn check(settings: &BridgeSettings) -> io::Result<Findings> {
+    let (link, mut check) =
+        (Link::new(settings, 1, random()?, now()), Check::new(u64::from_le_bytes(random()?), now()));
+    Client::new()?.run(link, &AtomicWaker::new(), |link| check.advance(link, now())).map_err(io::Error::other)
+}
