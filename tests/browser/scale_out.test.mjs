@@ -8,8 +8,8 @@ import { PATIENCE_MS } from './users.mjs';
 
 // Five ports of its own for each process that runs this, below those that systems give to connections.
 const PORT = 31000 + process.pid % 300 * 5;
-// The publisher also advances the round-robin, so the page's next relay is a matter of chance. Four kills are typical.
-const KILLS_MAX = 40;
+// Three kills are enough, unless a failed attempt to reconnect makes the page skip a relay.
+const KILLS_MAX = 20;
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 
 test('a page behind a round-robin proxy gets every message once and in order while its relays are killed', { skip: withoutChromium }, async (t) => {
