@@ -194,12 +194,16 @@
 //! | `trigger` | The same as `post` with Pusher's signed HTTP API. |
 //! | `catch-up` | 16 readers fetch 100 messages from 50 histories: the newest, which wrs caches, or from random positions. |
 //! | `compression` | The largest ratio that `compression` reports for many subscribers. |
+//! | `shared-memory` | `RssAnon` of a relay that has published and subscribed to 1,000 or 10,000 shared channels, with and without 100,000 others in the engine. |
+//! | `shared-relays` | 64 backends POST 200 B to 1,000 shared channels with full histories of 100 messages, and two subscribers on different relays. One row has a single backend, and one has 250 channels with a subscriber on each of 8 relays. |
+//! | `shared-publish` | The same load on three relays and their engine, and on histories in a cluster of three nodes. |
 //!
 //! | Option | Default | Meaning |
 //! |---|---|---|
 //! | `--server NAME=COMMAND` | `wrs=target/release/wrs` | a wrs server; repeatable |
 //! | `--baseline NAME=COMMAND` | none | an older build of the server with this name, for `single` |
-//! | `--valkey COMMAND` | none | for `post` and `catch-up` |
+//! | `--valkey COMMAND` | none | for `post` and `catch-up`, and the engine of `shared-…`; `redis-server` works too |
+//! | `--shared-channels COUNT` | 1,000 | scales all channel counts of `shared-…` |
 //! | `--cells NAME,…` | all | name prefixes of the cells to run |
 //! | `--rounds`, `--seconds` | 9, 0.2 | number of rounds, seconds of each measurement |
 //! | `--server-core`, `--load-core` | 0, 1 | CPU affinity; `none` disables it |

@@ -1,5 +1,6 @@
 //! Clients that send prepared requests and count what they receive.
 
+use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
 
@@ -25,6 +26,16 @@ impl Script {
     /// Sends the requests in order, again and again.
     pub fn cyclic(requests: Vec<Vec<u8>>, parser: Parser) -> Script {
         Script { order: Box::new((0..requests.len()).cycle()), requests: requests.into(), parser }
+    }
+
+    /// `count` scripts that together send each request once, in order.
+    pub fn taking_turns(requests: Vec<Vec<u8>>, count: usize, parser: Parser) -> impl Iterator<Item = Script> {
+        let (requests, next): (Rc<[Vec<u8>]>, _) = (requests.into(), Rc::new(Cell::new(0)));
+        (0..count).map(move |_| {
+            let next = Rc::clone(&next);
+            let order = Box::new(std::iter::repeat_with(move || next.replace(next.get() + 1)));
+            Script { requests: Rc::clone(&requests), order, parser }
+        })
     }
 
     pub fn subscriber(parser: Parser) -> Script {

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::rc::Rc;
+use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
 use wrs_benches::backend::{self, MESSAGE_SIZE};
@@ -24,6 +25,8 @@ pub const PUB_SUB: &str = r#"{"pattern":"pub-sub","timeout":-1}"#;
 pub const CHANNELS: usize = 1_000;
 /// Channels are created concurrently, so that they share commits.
 const CREATORS: usize = 100;
+/// How long a server is left alone before its memory is read.
+const MEMORY_DELAY: Duration = Duration::from_millis(1_500);
 
 #[derive(Clone)]
 pub struct Channel {
@@ -74,16 +77,22 @@ pub struct Relay {
 
 impl Relay {
     pub fn start(run: &Run, command: &str, nodes: usize, shards: usize) -> io::Result<Relay> {
-        let shards = shards.to_string();
+        Relay::start_with(run, command, nodes, true, &[("WRS_SHARDS", &shards.to_string())])
+    }
+
+    /// Starts nodes with further variables. They form a cluster if `joined` is set, and are otherwise independent.
+    pub fn start_with(
+        run: &Run,
+        command: &str,
+        nodes: usize,
+        joined: bool,
+        more: &[(&str, &str)],
+    ) -> io::Result<Relay> {
         // Clients are idle while others are set up or measured.
-        let settings = [
-            ("WRS_SHARDS", shards.as_str()),
-            ("WRS_PING_INTERVAL", "0"),
-            ("WRS_HANDSHAKE_TIMEOUT", "5m"),
-            ("WRS_KEEPALIVE_TIMEOUT", "5m"),
-        ];
-        let environment = |_| settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        Ok(Relay { cluster: Cluster::start(command, run.server_core(), nodes, true, environment)? })
+        let settings = [("WRS_PING_INTERVAL", "0"), ("WRS_HANDSHAKE_TIMEOUT", "5m"), ("WRS_KEEPALIVE_TIMEOUT", "5m")];
+        let environment =
+            |_| settings.iter().chain(more).map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
+        Ok(Relay { cluster: Cluster::start(command, run.server_core(), nodes, joined, environment)? })
     }
 
     pub fn processes(&self) -> Vec<Process> {
@@ -92,6 +101,12 @@ impl Relay {
 
     pub fn cpu(&self) -> io::Result<Duration> {
         Ok(self.cluster.cpu()?.into_iter().sum())
+    }
+
+    /// The bytes of anonymous memory of all nodes, after a pause.
+    pub fn memory(&self) -> io::Result<u64> {
+        sleep(MEMORY_DELAY);
+        self.processes().iter().map(|process| Ok(process.memory()?.anonymous)).sum()
     }
 
     /// The address of the node at `index` modulo the number of nodes.
@@ -172,6 +187,6 @@ impl Relay {
     ) -> io::Result<Workload> {
         let subscribers = subscribers.collect::<io::Result<_>>()?;
         let backends = self.clients(backends, requests, clients::http_responses)?;
-        Ok(Workload::new(self.processes(), backends, 1).with_subscribers(subscribers))
+        Ok(Workload::new(self.processes(), backends, 1).with_subscribers(subscribers, SUBSCRIBERS))
     }
 }

@@ -47,7 +47,7 @@ fn compare(run: &Run, mut first: Workload, mut second: Workload) -> io::Result<V
 }
 
 /// Compares the work per CPU-second.
-fn print_efficiency(name: &str, target: &str, rounds: &[(Sample, Sample)]) -> io::Result<()> {
+pub fn print_efficiency(name: &str, target: &str, rounds: &[(Sample, Sample)]) -> io::Result<()> {
     let rates = rounds.iter().map(|(first, second)| (1e3 / first.cpu_micros, 1e3 / second.cpu_micros));
     print_ratio(name, target, "k per CPU-second", rates)
 }

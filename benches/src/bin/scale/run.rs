@@ -1,14 +1,30 @@
 //! The options for measuring one server, and its table of results.
 
 use std::io::{self, Write};
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use wrs_benches::arguments::Arguments;
 use wrs_benches::report::{summary, two_decimals};
 
-const OPTIONS: [&str; 8] = ["server", "baseline", "valkey", "cells", "rounds", "seconds", "server-core", "load-core"];
-const CELLS: [&str; 10] =
-    ["memory", "subscribe", "connect", "balance", "dead-node", "post", "single", "trigger", "catch-up", "compression"];
+const OPTIONS: [&str; 9] =
+    ["server", "baseline", "valkey", "cells", "shared-channels", "rounds", "seconds", "server-core", "load-core"];
+const CELLS: [&str; 13] = [
+    "memory",
+    "subscribe",
+    "connect",
+    "balance",
+    "dead-node",
+    "post",
+    "single",
+    "trigger",
+    "catch-up",
+    "compression",
+    "shared-memory",
+    "shared-relays",
+    "shared-publish",
+];
+const SHARED_CHANNELS: NonZeroUsize = NonZeroUsize::new(1_000).unwrap();
 
 pub struct Run {
     name: String,
@@ -16,6 +32,7 @@ pub struct Run {
     baseline: Option<String>,
     valkey: Option<String>,
     cells: String,
+    shared_channels: NonZeroUsize,
     rounds: usize,
     duration: Duration,
     server_core: Option<usize>,
@@ -58,6 +75,7 @@ impl Run {
                 baseline: baselines.iter().find(|(of, _)| *of == name).map(|(_, command)| batch_scheduled(command)),
                 valkey: arguments.all("valkey").last().map(batch_scheduled),
                 cells: cells.clone(),
+                shared_channels: arguments.get_or("shared-channels", SHARED_CHANNELS)?,
                 rounds: arguments.get_or("rounds", 9)?,
                 duration: Duration::try_from_secs_f64(seconds).map_err(|error| format!("--seconds: {error}"))?,
                 server_core: core("server-core", 0)?,
@@ -81,6 +99,10 @@ impl Run {
 
     pub fn valkey(&self) -> Option<&str> {
         self.valkey.as_deref()
+    }
+
+    pub fn shared_channels(&self) -> usize {
+        self.shared_channels.get()
     }
 
     pub fn duration(&self) -> Duration {

@@ -21,8 +21,6 @@ const SHARDS: usize = 64;
 const MANY_CHANNELS: usize = 10_000;
 /// Each opens new connections, and those of one miss about a fifth of 64 shards.
 const WARM_UPS: usize = 4;
-/// How long a server is left alone before its memory is read.
-const MEMORY_DELAY: Duration = Duration::from_millis(1_500);
 const CLIENTS: usize = 192;
 /// The subscriptions that a client requests at once.
 const WINDOW: usize = 8;
@@ -56,14 +54,10 @@ pub fn run(run: &Run) -> io::Result<()> {
 
 /// Creates many channels. Returns them and the bytes that each takes.
 fn fill(relay: &Relay) -> io::Result<(Vec<Channel>, f64)> {
-    let memory = || {
-        sleep(MEMORY_DELAY);
-        relay.processes().iter().map(|process| Ok(process.memory()?.anonymous)).sum::<io::Result<u64>>()
-    };
     // The first channels make every shard touch all its receive buffers, of which glommio has 128 per shard.
     (0..WARM_UPS).try_for_each(|_| relay.create(MANY_CHANNELS, PUB_SUB).map(drop))?;
-    let (before, channels) = (memory()?, relay.create(MANY_CHANNELS, PUB_SUB)?);
-    Ok((channels, memory()?.saturating_sub(before) as f64 / MANY_CHANNELS as f64))
+    let (before, channels) = (relay.memory()?, relay.create(MANY_CHANNELS, PUB_SUB)?);
+    Ok((channels, relay.memory()?.saturating_sub(before) as f64 / MANY_CHANNELS as f64))
 }
 
 fn subscribe(run: &Run, protocol: &str, mut many: Workload, mut one: Workload) -> io::Result<()> {

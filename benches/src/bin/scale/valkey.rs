@@ -1,16 +1,16 @@
-//! Valkey without persistence: `PUBLISH`, and streams as histories.
+//! Valkey without persistence: `PUBLISH`, streams as histories, and the engine of shared channels.
 
-use std::io;
+use std::io::{self, Write};
 use std::rc::Rc;
 
 use wrs_benches::load::driver::{self, Connection};
 use wrs_benches::load::resp;
-use wrs_benches::load::server::Server;
+use wrs_benches::load::server::{Process, Server};
 
 use crate::clients::{self, Parser, Script};
 use crate::relay::{CHANNELS, messages, scattered};
 use crate::run::Run;
-use crate::workload::{self, Workload};
+use crate::workload::{self, SUBSCRIBERS, Workload};
 
 pub struct Valkey {
     server: Server,
@@ -28,6 +28,24 @@ impl Valkey {
         Ok(Valkey { server: Server::start(&command, run.server_core(), false, &[])? })
     }
 
+    pub fn url(&self) -> String {
+        format!("redis://{}", self.server.address)
+    }
+
+    pub fn process(&self) -> Process {
+        self.server.process()
+    }
+
+    /// The number after `label` in the reply to `INFO`.
+    pub fn info(&self, label: &str) -> io::Result<u64> {
+        let mut stream = driver::connect(self.server.address)?;
+        stream.write_all(&[command(&["INFO"]), command(&["PING"])].concat())?;
+        let reply = driver::read_until(&mut stream, Vec::new(), "+PONG")?;
+        let text = String::from_utf8_lossy(&reply);
+        let digits = text.split_once(label).and_then(|(_, rest)| rest.split(|c: char| !c.is_ascii_digit()).next());
+        digits.and_then(|digits| digits.parse().ok()).ok_or_else(|| io::Error::other(format!("INFO has no {label}")))
+    }
+
     fn subscriber(&self, channel: &str) -> io::Result<Connection> {
         let stream = driver::connect(self.server.address)?;
         let script = Script::cyclic(vec![command(&["SUBSCRIBE", channel])], clients::resp_replies);
@@ -38,7 +56,7 @@ impl Valkey {
     fn workload(&self, count: usize, requests: Rc<[Vec<u8>]>, parser: Parser, batch: usize) -> io::Result<Workload> {
         let script = |index| Script::random(requests.clone(), index, parser);
         let clients = (0..count).map(|index| Ok(Connection::new(driver::connect(self.server.address)?, script(index))));
-        Ok(Workload::new(vec![self.server.process()], clients.collect::<io::Result<_>>()?, batch))
+        Ok(Workload::new(vec![self.process()], clients.collect::<io::Result<_>>()?, batch))
     }
 
     /// Backends that publish to random channels.
@@ -47,7 +65,9 @@ impl Valkey {
         let subscribers = scattered(&channels).into_iter().map(|to| self.subscriber(to)).collect::<io::Result<_>>()?;
         let requests =
             channels.iter().zip(messages()).map(|(channel, message)| command(&["PUBLISH", channel, &message]));
-        Ok(self.workload(backends, requests.collect(), clients::resp_replies, 1)?.with_subscribers(subscribers))
+        Ok(self
+            .workload(backends, requests.collect(), clients::resp_replies, 1)?
+            .with_subscribers(subscribers, SUBSCRIBERS))
     }
 
     /// Fills `streams` streams with `length` entries each, whose ids count from 1.
