@@ -91,6 +91,7 @@ pub static SECTIONS: &[Section] = &[
     Section {
         title: "Operations",
         pages: &[
+            page!("scaling"),
             page!("production", starts_server: true),
             page!("configuration", starts_server: true),
             page!("settings", starts_server: true),
