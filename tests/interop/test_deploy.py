@@ -17,6 +17,7 @@ import pytest
 import websockets.sync.client
 import yaml
 from conftest import ROOT
+from processes import Broker, eventually
 
 PATIENCE = 20
 # Debian has some of these where only root's PATH leads.
@@ -92,21 +93,32 @@ def kustomize():
     return pytest.mark.skip(reason="there is no kubectl that builds these manifests")
 
 
+def manifests(overlay):
+    """The objects of a directory in deploy/kubernetes, by kind and name."""
+    built = subprocess.run(["kubectl", "kustomize", ROOT / "deploy/kubernetes" / overlay], capture_output=True, text=True, check=False)
+    assert built.returncode == 0, built.stderr
+    return {(each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(built.stdout)}
+
+
 def shell_block(page, containing):
     blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL)
     return next(block for block in blocks if containing in block)
 
 
+def call(node, path, token=None, body=None):
+    """The status and the body of a response."""
+    request = urllib.request.Request(node.http + path, body, {"Authorization": f"Bearer {token}"} if token else {})
+    try:
+        response = urllib.request.urlopen(request, timeout=PATIENCE)
+    except urllib.error.HTTPError as refused:
+        response = refused
+    with response:
+        return response.status, response.read()
+
+
 def create(node, pattern, token=None):
     """The status of a request that creates a channel."""
-    headers = {"Authorization": f"Bearer {token}"} if token else {}
-    request = urllib.request.Request(f"{node.http}/channels", f"pattern={pattern}".encode(), headers)
-    try:
-        with urllib.request.urlopen(request, timeout=PATIENCE) as response:
-            return response.status
-    except urllib.error.HTTPError as refused:
-        with refused:
-            return refused.code
+    return call(node, "/channels", token, f"pattern={pattern}".encode())[0]
 
 
 def check_recipe(binary, start, settings, mounts, token, pattern="work-queue"):
@@ -131,6 +143,7 @@ def check_recipe(binary, start, settings, mounts, token, pattern="work-queue"):
     assert (status, create(node, pattern)) == (201, 401)
     with urllib.request.urlopen(f"{node.http}/healthz", timeout=PATIENCE) as probe:
         assert probe.status == 200
+    return node
 
 
 @needs("openssl")
@@ -169,10 +182,7 @@ def test_the_systemd_unit_requires_the_api_token_and_stores_data(binary, start, 
 @kustomize()
 @pytest.mark.parametrize("overlay, durable", [("", True), ("durable", True), ("base", False)])
 def test_kubernetes_manifests_require_the_api_token(binary, start, tmp_path, overlay, durable):
-    overlay = ROOT / "deploy/kubernetes" / overlay
-    built = subprocess.run(["kubectl", "kustomize", overlay], cwd=ROOT, capture_output=True, text=True, check=False)
-    assert built.returncode == 0, built.stderr
-    objects = {(each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(built.stdout)}
+    objects = manifests(overlay)
     kinds = {("Service", "wrs"), ("Service", "wrs-nodes"), ("StatefulSet", "wrs"), ("PodDisruptionBudget", "wrs")}
     assert set(objects) == kinds
     nodes = objects["StatefulSet", "wrs"]["spec"]
@@ -188,6 +198,36 @@ def test_kubernetes_manifests_require_the_api_token(binary, start, tmp_path, ove
         (tmp_path / secrets["name"] / key).write_text(key * 8)
     mounts = {each["mountPath"]: tmp_path / each["name"] for each in container["volumeMounts"]}
     check_recipe(binary, start, settings, mounts, "api-token" * 8, "work-queue" if durable else "pub-sub")
+
+
+@kustomize()
+def test_kubernetes_relays_require_the_api_token_and_share_channels(binary, start, stack):
+    objects = manifests("shared")
+    assert set(objects) == {(kind, "wrs-shared") for kind in ("Service", "Deployment", "PodDisruptionBudget")}
+    service, relays, budget = (objects[kind, "wrs-shared"]["spec"] for kind in ("Service", "Deployment", "PodDisruptionBudget"))
+    pod = relays["template"]
+    assert service["selector"] == relays["selector"]["matchLabels"] == budget["selector"]["matchLabels"] == pod["metadata"]["labels"]
+    assert "volumes" not in pod["spec"]
+    (container,) = pod["spec"]["containers"]
+    assert container["image"] == manifests("base")["StatefulSet", "wrs"]["spec"]["template"]["spec"]["containers"][0]["image"]
+
+    keys = re.findall(r"--from-literal=([\w-]+)=", shell_block("kubernetes.md", "create secret generic wrs-shared "))
+    values = {"api-token": "api-token" * 8, "jwt-secret": "jwt-secret" * 8, "engine": Broker(stack, "redis").url}
+    secrets = [({"secretKeyRef": {"name": "wrs-shared", "key": key}}, values[key]) for key in keys]
+    settings = {each["name"]: each["value"] for each in container["env"] if "value" in each}
+    settings |= {each["name"]: value for each in container["env"] for source, value in secrets if each.get("valueFrom") == source}
+    assert len(settings) == len(container["env"])
+    assert not {"WRS_SEEDS", "WRS_DOMAIN", "WRS_DATA_DIR"} & set(settings)
+    ports = {each["name"]: str(each["containerPort"]) for each in container["ports"]}
+    probe = container["readinessProbe"]["httpGet"]
+    assert ports[probe["port"]] == ports[service["ports"][0]["targetPort"]] == settings["WRS_API_PORT"]
+
+    first, second = (check_recipe(binary, start, settings, {}, values["api-token"], "pub-sub") for _ in "ab")
+    eventually(lambda: call(first, probe["path"])[0] == call(second, probe["path"])[0] == 200, lambda: "not ready")
+    assert call(first, "/channels/room:1/messages", body=b"refused")[0] == 401
+    assert call(first, "/channels/room:1/messages", values["api-token"], b"hello")[0] == 200
+    _, page = call(second, "/channels/room:1/messages?since=all&wait=0", values["api-token"])
+    assert [message["data"] for message in json.loads(page)["data"]] == ["hello"]
 
 
 @needs("buildah", "setcap", "cc")
