@@ -19,6 +19,7 @@ use wrs_core::host::{
 use wrs_core::id::{ConnId, ShardId};
 use wrs_core::input::Input;
 use wrs_core::shard::Shard;
+use wrs_core::shared;
 use wrs_core::time::Time;
 use wrs_core::unstable::codec::deflate::Inflate;
 use wrs_storage::partition::Partition;
@@ -114,6 +115,8 @@ pub struct Node {
     pub dials: VecDeque<Dial>,
     /// What the shards have sent to the bridge.
     pub bridge_commands: Vec<bridge::Command>,
+    /// What the shards have sent to the engine's link.
+    pub engine_requests: Vec<shared::Request>,
     /// If set, it collects the buffers that the shards send.
     pub sent: Option<Vec<Bytes>>,
     /// The number of shards that have stopped.
@@ -159,6 +162,7 @@ impl Node {
             calls,
             dials: VecDeque::new(),
             bridge_commands: Vec::new(),
+            engine_requests: Vec::new(),
             sent: None,
             stopped: 0,
             log,
@@ -325,8 +329,8 @@ impl Node {
         self.settle();
     }
 
-    /// Passes a message from the bridge to a shard.
-    pub fn send_from_bridge(&mut self, shard: ShardId, message: PeerMessage) {
+    /// Passes a message from the bridge's or the engine's link to a shard.
+    pub fn send_to_shard(&mut self, shard: ShardId, message: PeerMessage) {
         self.mail.push_back((shard.0.into(), shard, message));
         self.settle();
     }
@@ -352,6 +356,11 @@ impl Node {
     /// Everything that the node has sent on a connection.
     pub fn text(&self, conn: Conn) -> String {
         String::from_utf8_lossy(&self.sockets[conn.0].received).into_owned() + &self.sockets[conn.0].trailers
+    }
+
+    /// Removes and returns what the node has sent on a connection.
+    pub fn take_received(&mut self, conn: Conn) -> Vec<u8> {
+        std::mem::take(&mut self.sockets[conn.0].received)
     }
 
     /// Frees what the clients have received, so that a test can measure the node's own memory.
@@ -396,6 +405,7 @@ impl Node {
             address: to.to_string(),
         }));
         self.bridge_commands.extend(actions.drain_bridge());
+        self.engine_requests.extend(actions.drain_engine());
         for (stream, trailers) in actions.drain_trailers() {
             let lines = trailers.iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().unwrap()));
             self.sockets[stream.index as usize].trailers = lines.collect();

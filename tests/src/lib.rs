@@ -11,5 +11,7 @@ mod memory_disk;
 pub mod patterns;
 pub mod raft_sim;
 pub mod real;
+#[expect(missing_docs, reason = "only the tests of this package use it")]
+pub mod shared_sim;
 pub mod sim;
 pub mod wire;

@@ -12,4 +12,5 @@ mod raft_exhaustive;
 mod raft_simulation;
 mod recheck_simulation;
 mod retention_simulation;
+mod shared_simulation;
 mod wildcard_simulation;

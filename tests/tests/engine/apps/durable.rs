@@ -103,13 +103,13 @@ fn undecodable_messages_are_counted_and_logged() {
     let mut app = start(&[]);
     app.manage("PUT", LOG, "{}");
     let (shard, reported) = address_storage_output(&Output::Undecodable("Raft: the message is too long".to_owned()));
-    app.node.send_from_bridge(shard, reported);
+    app.node.send_to_shard(shard, reported);
     // Two truncated reports in the encoding of links. A client's id contains the node's session, which they are addressed to.
     let mut socket = app.socket("/connect", API_TOKEN);
     let client = ClientId::parse(app.frames(&mut socket)[0]["client"].as_str().unwrap()).unwrap();
     let to = (client.life, shard);
     for note in [&b"\x71\x0a"[..], b"\x71\x0a\x1d"] {
-        app.node.send_from_bridge(shard, Mail::Word { to, from: to, note: note.into() }.into());
+        app.node.send_to_shard(shard, Mail::Word { to, from: to, note: note.into() }.into());
     }
     let metrics = app.request("GET", "/metrics", API_TOKEN, "", "").body;
     assert!(String::from_utf8_lossy(&metrics).contains("\nwrs_storage_undecodable_total 3\n"));

@@ -20,13 +20,14 @@ macro_rules! enumerate {
     };
 }
 
-mod bridge;
 mod checks;
 mod gateway;
 mod gateway_clients;
 mod lines;
 mod operator;
 mod regressions;
+mod remote;
+mod remote_links;
 mod transport;
 mod tunnels;
 mod wildcards;

@@ -1,0 +1,208 @@
+//! The simulator's clients, and the checks of what they receive.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use wrs_core::unstable::codec::deflate::Inflate;
+
+use super::relay::Relay;
+use crate::in_memory::{Conn, Node};
+use crate::wire::{Piece, Stream, frame, upgrade};
+
+pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
+
+/// A connection to one of the relays.
+pub struct Connection {
+    relay: usize,
+    conn: Conn,
+    stream: Stream,
+}
+
+impl Connection {
+    fn open(relays: &mut [Relay], relay: usize, request: &str) -> Self {
+        let conn = relays[relay].node.open([192, 0, 2, 1].into(), false);
+        relays[relay].node.write(conn, request.as_bytes());
+        Connection { relay, conn, stream: Stream::default() }
+    }
+
+    fn connect(relays: &mut [Relay], relay: usize) -> Self {
+        Connection::open(relays, relay, &upgrade(&format!("/connect?auth={API_TOKEN}"), ""))
+    }
+
+    pub fn request(relays: &mut [Relay], relay: usize, target: &str, token: &str, body: &str) -> Self {
+        let head = format!("Host: a\r\nAuthorization: Bearer {token}\r\nContent-Length: {}", body.len());
+        Connection::open(relays, relay, &format!("{target} HTTP/1.1\r\n{head}\r\n\r\n{body}"))
+    }
+
+    fn node<'r>(&self, relays: &'r mut [Relay]) -> &'r mut Node {
+        &mut relays[self.relay].node
+    }
+
+    /// The status of a request, once it has a response.
+    pub fn status(&self, relays: &mut [Relay]) -> Option<u16> {
+        let status = self.node(relays).response(self.conn)?.status;
+        self.node(relays).disconnect(self.conn);
+        Some(status)
+    }
+
+    fn send(&self, relays: &mut [Relay], operation: &Value) {
+        self.node(relays).write_text(self.conn, &operation.to_string());
+    }
+
+    fn receive(&mut self, relays: &mut [Relay]) -> Result<Vec<Value>, String> {
+        let (node, mut objects) = (self.node(relays), Vec::new());
+        let received = node.take_received(self.conn);
+        if received.is_empty() {
+            return Ok(objects);
+        }
+        self.stream.feed(&received);
+        while let Some(piece) = self.stream.next(&mut Inflate::new())? {
+            match piece {
+                Piece::Answer(response) if response.status == 101 => {}
+                Piece::Frame(0x81, text) => objects.push(serde_json::from_slice(&text).unwrap()),
+                Piece::Frame(0x89, payload) => {
+                    let mut pong = Vec::new();
+                    frame(&mut pong, 0x8A, &payload, [0; 4]);
+                    node.write(self.conn, &pong);
+                }
+                other => return Err(format!("a client was disconnected: {other:?}")),
+            }
+        }
+        Ok(objects)
+    }
+}
+
+/// What all clients together have learned.
+#[derive(Default)]
+pub struct Record {
+    /// The message at each cursor of each channel.
+    messages: BTreeMap<(String, String), String>,
+    /// The messages of which a publisher was told that they were stored, or that they were not.
+    pub results: BTreeMap<String, bool>,
+    pub deliveries: usize,
+    pub resets: usize,
+    pub unconfirmed: usize,
+}
+
+impl Record {
+    fn add(&mut self, channel: &str, cursor: &str, data: &str) -> Result<(), String> {
+        let known = self.messages.entry((channel.to_owned(), cursor.to_owned())).or_insert_with(|| data.to_owned());
+        if known == data { Ok(()) } else { Err(format!("{cursor} of {channel} names {known} and {data}")) }
+    }
+}
+
+fn parse_cursor(cursor: &Value) -> (String, u64) {
+    let (log, offset) = cursor.as_str().unwrap().split_once('-').unwrap();
+    (log.to_owned(), offset.parse().unwrap())
+}
+
+/// Follows one channel, and resumes from its cursor on any relay.
+pub struct Subscriber {
+    pub channel: String,
+    connection: Connection,
+    /// The log id and the offset.
+    position: Option<(String, u64)>,
+    /// The last message since the last gap.
+    newest: Option<String>,
+    is_refused: bool,
+}
+
+impl Subscriber {
+    pub fn new(relays: &mut [Relay], relay: usize, channel: String) -> Self {
+        let connection = Connection::connect(relays, relay);
+        Subscriber { channel, connection, position: None, newest: None, is_refused: true }
+    }
+
+    pub fn move_to(&mut self, relays: &mut [Relay], relay: usize) {
+        self.connection.node(relays).disconnect(self.connection.conn);
+        (self.connection, self.is_refused) = (Connection::connect(relays, relay), true);
+    }
+
+    /// Whether it has the message that the engine has last.
+    pub fn has(&self, newest: Option<(u64, String)>) -> bool {
+        newest.is_none_or(|(offset, data)| {
+            self.position.as_ref().is_some_and(|at| at.1 == offset) && self.newest.as_ref() == Some(&data)
+        })
+    }
+
+    pub fn step(&mut self, relays: &mut [Relay], record: &mut Record) -> Result<(), String> {
+        if std::mem::take(&mut self.is_refused) {
+            let since = self.position.as_ref().map_or("all".to_owned(), |(log, offset)| format!("{log}-{offset}"));
+            self.connection.send(relays, &json!({"op": "subscribe", "channel": self.channel, "since": since}));
+        }
+        for object in self.connection.receive(relays)? {
+            self.check(&object, record).map_err(|why| format!("{why}: {object} after {:?}", self.position))?;
+        }
+        Ok(())
+    }
+
+    fn check(&mut self, object: &Value, record: &mut Record) -> Result<(), String> {
+        let skipped = match object["event"].as_str() {
+            Some("hello") => return Ok(()),
+            Some("error") if object["status"] == 503 => return Ok(self.is_refused = true),
+            Some("open") if self.position.is_none() => None,
+            Some("open" | "gap") => Some(object["lost"].as_u64()),
+            Some(_) => return Err("an unexpected event".to_owned()),
+            None => {
+                let data = object["data"].as_str().unwrap();
+                record.add(&self.channel, object["cursor"].as_str().unwrap(), data)?;
+                (self.newest, record.deliveries) = (Some(data.to_owned()), record.deliveries + 1);
+                Some(Some(1))
+            }
+        };
+        let (log, offset) = parse_cursor(&object["cursor"]);
+        match (skipped, &self.position) {
+            (Some(Some(count)), Some(before)) if (&log, offset) != (&before.0, before.1 + count) => {
+                return Err("a message was skipped or repeated".to_owned());
+            }
+            (Some(None), Some(before)) if log == before.0 => return Err("a reset within one log".to_owned()),
+            (Some(None), _) => (self.newest, record.resets) = (None, record.resets + 1),
+            _ => {}
+        }
+        self.position = Some((log, offset));
+        Ok(())
+    }
+}
+
+/// Publishes `<RELAY/CHANNEL.NUMBER>` without waiting for receipts.
+pub struct Publisher {
+    connection: Connection,
+    last_number: u64,
+    /// The channel of each message without a result.
+    pending: BTreeMap<String, String>,
+}
+
+impl Publisher {
+    pub fn new(relays: &mut [Relay], relay: usize) -> Self {
+        Publisher { connection: Connection::connect(relays, relay), last_number: 0, pending: BTreeMap::new() }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub fn publish(&mut self, relays: &mut [Relay], channel: &str) {
+        self.last_number += 1;
+        let data = format!("<{}/{channel}.{:05}>", self.connection.relay, self.last_number);
+        let operation = json!({"op": "publish", "id": data, "channel": channel, "data": data});
+        self.connection.send(relays, &operation);
+        self.pending.insert(data, channel.to_owned());
+    }
+
+    pub fn step(&mut self, relays: &mut [Relay], record: &mut Record) -> Result<(), String> {
+        for object in self.connection.receive(relays)?.iter().filter(|object| object["event"] != "hello") {
+            let pending = object["id"].as_str().and_then(|id| self.pending.remove_entry(id));
+            let (data, channel) = pending.ok_or_else(|| format!("a publisher has got {object}"))?;
+            match (object["cursor"].as_str(), object["status"].as_u64()) {
+                (Some(cursor), _) => {
+                    record.add(&channel, cursor, &data)?;
+                    record.results.insert(data, true);
+                }
+                (None, Some(503)) => _ = record.results.insert(data, false),
+                (None, Some(504)) => record.unconfirmed += 1,
+                _ => return Err(format!("a publisher has got {object}")),
+            }
+        }
+        Ok(())
+    }
+}

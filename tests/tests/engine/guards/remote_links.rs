@@ -1,0 +1,147 @@
+//! A node whose channel `room:1` is bridged or shared, together with the other end of its link.
+
+use std::time::Duration;
+
+use wrs_core::bridge::{Headers, Link, Queue};
+use wrs_core::config::{Config, HostFacts, Options};
+use wrs_core::time::Time;
+use wrs_tests::in_memory::Node;
+use wrs_tests::shared_sim::engine::{Engine, Kind};
+use wrs_tests::shared_sim::relay::{Faults, Relay, settle};
+use wrs_tests::sim::random::Random;
+
+use super::world::request;
+
+pub trait Remote {
+    /// The fields of the namespace.
+    const NAMESPACE: &str;
+    const HAS_HISTORY: bool;
+
+    fn start(settings: &[&str]) -> Self;
+    fn node(&mut self) -> &mut Node;
+    fn advance(&mut self, by: Duration);
+    fn run_link(&mut self);
+    fn is_subscribed(&self) -> bool;
+    /// The messages of the node that have arrived.
+    fn published(&self) -> &[String];
+    /// Publishes from elsewhere, with a JWT if that needs one.
+    fn import(&mut self, text: &str, token: &str);
+}
+
+/// The broker only records.
+pub struct Bridge {
+    node: Node,
+    link: Link,
+    queue: Queue,
+    now: Time,
+    is_subscribed: bool,
+    published: Vec<String>,
+}
+
+impl Remote for Bridge {
+    const NAMESPACE: &str = r#""bridge": "both""#;
+    const HAS_HISTORY: bool = false;
+
+    fn start(settings: &[&str]) -> Self {
+        let settings = [&["WRS_BRIDGE=nats://a"], settings].concat();
+        let variables = settings.iter().map(|it| it.split_once('=').unwrap()).map(|(a, b)| (a.into(), b.into()));
+        let (parsed, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
+        let mut link = Link::new(options.bridge().unwrap(), &Config { shards: 2, ..parsed.config });
+        link.on_connected(Time::ZERO, None);
+        let (node, queue, published) = (Node::start(&settings), Queue::default(), Vec::new());
+        Bridge { node, link, queue, now: Time::ZERO, is_subscribed: false, published }
+    }
+
+    fn node(&mut self) -> &mut Node {
+        &mut self.node
+    }
+
+    fn advance(&mut self, by: Duration) {
+        self.now = self.now + by;
+        self.node.advance(by);
+    }
+
+    fn run_link(&mut self) {
+        self.node.bridge_commands.drain(..).for_each(|command| self.queue.push(command));
+        self.link.apply(self.queue.take_commands());
+        while let Some(changes) = self.link.take_changes() {
+            self.is_subscribed = !changes.subscribe.is_empty();
+            changes.subscribe.iter().for_each(|subject| self.link.on_subscribed(subject));
+        }
+        while let Some(outgoing) = self.queue.take_outgoing() {
+            for publication in self.link.publications(outgoing) {
+                self.published.extend(publication.messages().map(|(_, it)| String::from_utf8(it.into()).unwrap()));
+            }
+            self.link.on_published(0);
+        }
+        for (shard, message) in self.link.take_messages(self.now) {
+            self.node.send_to_shard(shard, message);
+        }
+    }
+
+    fn is_subscribed(&self) -> bool {
+        self.is_subscribed
+    }
+
+    fn published(&self) -> &[String] {
+        &self.published
+    }
+
+    fn import(&mut self, text: &str, _: &str) {
+        self.link.on_message("wrs.room.1", Headers::read(std::iter::empty()), text.as_bytes());
+        self.run_link();
+    }
+}
+
+/// The node is the first of two relays on the simulator's engine.
+pub struct Shared {
+    relays: [Relay; 2],
+    engine: Engine,
+}
+
+impl Shared {
+    pub fn set_stalled(&mut self, is_stalled: bool) {
+        self.relays[0].set_faults(Faults { is_stalled, ..Faults::default() });
+    }
+}
+
+impl Remote for Shared {
+    const NAMESPACE: &str = r#""shared": true"#;
+    const HAS_HISTORY: bool = true;
+
+    fn start(settings: &[&str]) -> Self {
+        let settings = [&["WRS_ENGINE=redis://engine:7000"], settings].concat();
+        let relays = [0, 1].map(|seed| Relay::start(&settings, Random::new(seed)));
+        let mut shared = Shared { relays, engine: Engine::new(Kind::Single) };
+        shared.run_link();
+        shared
+    }
+
+    fn node(&mut self) -> &mut Node {
+        &mut self.relays[0].node
+    }
+
+    fn advance(&mut self, by: Duration) {
+        self.relays.iter_mut().for_each(|relay| relay.advance(by.as_millis() as u64));
+    }
+
+    fn run_link(&mut self) {
+        settle(&mut self.engine, &mut self.relays);
+    }
+
+    fn is_subscribed(&self) -> bool {
+        self.relays[0].is_subscribed("wrs:{room:1}")
+    }
+
+    fn published(&self) -> &[String] {
+        &self.engine.appended
+    }
+
+    fn import(&mut self, text: &str, token: &str) {
+        let (own, other) = (self.engine.appended.len(), &mut self.relays[1].node);
+        let conn = other.open([192, 0, 2, 3].into(), false);
+        other.write(conn, &request("POST", &format!("/channels/room:1/messages?token={token}"), "", text));
+        self.run_link();
+        self.engine.appended.truncate(own);
+    }
+}
