@@ -71,7 +71,7 @@ class Process:
 class Broker:
     """A NATS or Redis server that keeps its port across restarts."""
 
-    def __init__(self, stack: ExitStack, system: str, *arguments: str) -> None:
+    def __init__(self, stack: ExitStack, system: str, *arguments: str, config: os.PathLike[str] | None = None) -> None:
         # While it is bound, no outgoing connection takes the port. It does not listen, so the server can bind it too.
         reservation = stack.enter_context(socket.socket())
         reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -80,9 +80,9 @@ class Broker:
         self.url = f"{system}://127.0.0.1:{self.port}"
         own = ["--addr", "127.0.0.1"] if system == "nats" else ["--bind", "127.0.0.1", "--save", ""]
         more = [argument.replace("PORT", self.port) for argument in arguments]
-        self.command = [installed(f"{system}-server"), *own, "--port", self.port, *more]
+        self.command = [installed(f"{system}-server"), *([os.fspath(config)] if config else []), *own, "--port", self.port, *more]
         self.start()
 
     def start(self) -> None:
         self.server = Process(self.stack, self.command)
-        self.server.logged("Server is ready|Ready to accept connections")
+        self.server.logged("Server is ready|Ready to accept connections|Sentinel ID is")

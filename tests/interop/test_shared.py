@@ -1,108 +1,74 @@
-"""Shared channels with the real redis-server. Put a link to valkey-server named redis-server first in PATH to test Valkey."""
+"""Shared channels on one real redis-server."""
 
+import itertools
 import json
-import os
 import pathlib
 import random
 import signal
 import socket
-import subprocess
 import threading
-import urllib.error
-import urllib.request
+from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from typing import Any
 
+import httpx
 import pytest
-from processes import PATIENCE, Broker, Process, eventually, installed
+import trustme
+from processes import PATIENCE, Broker, eventually
+from shared_relays import API_TOKEN, OK, UNAVAILABLE, Relay, check, cli, user_token
+from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
+from websockets.typing import Subprotocol
 
-API_TOKEN = "0123456789abcdef0123456789abcdef"
-AUTH = {"WRS_AUTH": "true", "WRS_AUTH_TOKEN": API_TOKEN, "WRS_AUTH_RESOURCES": "manage"}
-SHORT = {"pattern": "pub-sub", "closable": True, "history": {"size": 12, "bytes": 400}}
-NAMESPACES = {
-    "room": {"pattern": "pub-sub", "shared": True, "history": {"size": 1000}},
-    "brief": {"pattern": "pub-sub", "shared": True, "timeout": 250},
-    "short": SHORT | {"shared": True},
-    "durable": SHORT | {"durable": True},
-    "local": {"pattern": "pub-sub", "history": True},
-}
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 
 
-class Subscriber:
-    """A client of one channel on `/connect`."""
-
-    def __init__(self, stack: ExitStack, address: str, channel: str, since: str) -> None:
-        self.socket = stack.enter_context(connect(f"ws://{address}/connect?auth={API_TOKEN}", open_timeout=PATIENCE, close_timeout=0))
-        self.socket.send(json.dumps({"op": "subscribe", "channel": channel, "since": since}))
-        while (frame := self.frame()).get("event") != "open":
-            assert frame.get("event") == "hello", frame
-        self.opened = frame
-
-    def frame(self) -> Any:
-        return json.loads(self.socket.recv(PATIENCE))
-
-    def expect_reset(self, *stored: str) -> None:
-        gap = self.frame()
-        assert (gap.get("event"), gap.get("lost", 0)) == ("gap", None), gap
-        assert [self.frame()["data"] for _ in stored] == list(stored)
-
-
-class Relay(Process):
-    def __init__(self, stack: ExitStack, wrs: str, urls: str, logs: str = "engine-connected", **settings: str) -> None:
-        own = {"WRS_ENGINE": urls, "WRS_NAMESPACES": json.dumps(NAMESPACES), "WRS_SHARDS": "2"}
-        super().__init__(stack, [wrs, "--port-api", "0", "--port-node", "0"], AUTH | own | settings)
-        self.stack, self.address = stack, self.logged(r"listening on http://(\S+)")[1]
-        self.logged(logs)
-
-    def request(self, method: str, path: str, body: str | None = None, key: str = "") -> tuple[int, Any]:
-        headers = {"Authorization": f"Bearer {API_TOKEN}", "Content-Type": "text/plain"} | ({"Idempotency-Key": key} if key else {})
-        data = None if body is None else body.encode()
-        request = urllib.request.Request(f"http://{self.address}/channels/{path}", data, headers, method=method)
-        try:
-            response = urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=PATIENCE)
-        except urllib.error.HTTPError as error:
-            response = error
-        with response:
-            return response.status, json.loads(response.read() or "null")
-
-    def post(self, channel: str, body: str, key: str = "") -> tuple[int, str | None]:
-        status, response = self.request("POST", f"{channel}/messages", body, key)
-        return status, response.get("code")
-
-    def stored(self, channel: str) -> list[str]:
-        page = self.request("GET", f"{channel}/messages?since=all&wait=0&limit=1000")[1]
-        return [message["data"] for message in page["data"]]
-
-    def subscribe(self, channel: str, since: str = "all") -> Subscriber:
-        return Subscriber(self.stack, self.address, channel, since)
+def follow(relay: Relay, transport: str, cursor: str) -> Generator[tuple[str, str], None, None]:
+    """Yields the cursor and the data of each message in room:1 after a cursor. Anything but an exact resume fails."""
+    channel, query = f"{relay.address}/channels/room:1", f"auth={API_TOKEN}&since={cursor}"
+    if transport == "connect":
+        client = relay.subscribe("room:1", cursor)
+        with client.socket:
+            assert client.opened["resume"] == "exact"
+            yield from ((message["cursor"], message["data"]) for message in iter(client.frame, None))
+    elif transport == "websocket":
+        with connect(f"ws://{channel}/connect?{query}", subprotocols=[Subprotocol("wrs.cursor")], open_timeout=PATIENCE, close_timeout=0) as raw:
+            assert json.loads(str(raw.recv(PATIENCE)).removeprefix("!open "))["resume"] == "exact"
+            while True:
+                cursor, data = str(raw.recv(PATIENCE)).split("\n")
+                yield cursor, data
+    elif transport == "poll":
+        while True:
+            page = relay.request("GET", f"room:1/messages?since={cursor}&wait=30s")[1]
+            assert page["resume"] == "exact"
+            yield from ((cursor := message["cursor"], message["data"]) for message in page["data"])
+    else:
+        with httpx.stream("GET", f"http://{channel}/{transport}?{query}", timeout=PATIENCE, trust_env=False) as response:
+            for line in response.iter_lines():
+                field, _, value = line.partition(": ")
+                if field == "id":
+                    cursor = value
+                elif '"resume"' in line:
+                    assert '"resume":"exact"' in line
+                elif field == "data":
+                    yield cursor, value
+                elif line.startswith("{"):
+                    yield json.loads(line)["cursor"], json.loads(line)["data"]
 
 
-OK = (200, None)
-UNAVAILABLE = (503, "storage-unavailable")
-
-
-def cli(engine: Broker, *command: str) -> str:
-    program = [installed("redis-cli"), "-p", engine.port, *command]
-    return subprocess.run(program, check=True, capture_output=True, text=True, timeout=PATIENCE).stdout
-
-
-def test_clients_switch_relays_and_see_one_sequence(stack: ExitStack, each_binary: str) -> None:
+def test_clients_of_every_transport_switch_relays_and_see_one_sequence(stack: ExitStack, each_binary: str) -> None:
     engine, choose = Broker(stack, "redis"), random.Random(1)
     relays = [Relay(stack, each_binary, engine.url) for _ in "ab"]
     steady = relays[0].subscribe("room:1")
     cursor, seen = steady.opened["cursor"], list[str]()
     with ThreadPoolExecutor() as pool:
         sent = [pool.submit(lambda n: [relays[n].post("room:1", f"{n}.{i}") for i in range(100)], n) for n in (0, 1)]
+        transports = itertools.cycle(["connect", "websocket", "events", "stream", "poll"])
         while len(seen) < 200:
-            client = choose.choice(relays).subscribe("room:1", cursor)
-            assert client.opened["resume"] == "exact"
-            for _ in range(min(choose.randint(1, 15), 200 - len(seen))):
-                message = client.frame()
-                cursor = message["cursor"]
-                seen.append(message["data"])
-            client.socket.close()
+            with closing(follow(choose.choice(relays), next(transports), cursor)) as messages:
+                received = list(itertools.islice(messages, min(choose.randint(1, 15), 200 - len(seen))))
+            cursor, seen = received[-1][0], seen + [data for _, data in received]
         assert [future.result() for future in sent] == [[OK] * 100] * 2
     assert [steady.frame()["data"] for _ in seen] == seen == relays[1].stored("room:1")
     for n in (0, 1):
@@ -149,25 +115,22 @@ def test_lost_connections_and_scripts_are_exact_and_lost_data_is_a_reset(stack: 
     relay = Relay(stack, binary, engine.url)
     client = relay.subscribe("room:1")
 
-    def publish(data: str) -> None:
-        eventually(lambda: relay.post("room:1", data, data) == OK, lambda: relay.lines)
-
     for command in ("PING", "CLIENT KILL TYPE pubsub", "SCRIPT FLUSH"):
         cli(engine, *command.split())
-        publish(command)
+        relay.publish("room:1", command)
         assert client.frame()["data"] == command
     cli(engine, "DEL", "wrs:{room:1}")
-    publish("saved")
+    relay.publish("room:1", "saved")
     client.expect_reset("saved")
     cli(engine, "SAVE")
-    publish("lost")
+    relay.publish("room:1", "lost")
     assert client.frame()["data"] == "lost"
     engine.server.stop()
     relay.logged("engine-connect-failed")
     assert (relay.post("room:1", "refused"), relay.post("local:1", "unaffected")) == (UNAVAILABLE, OK)
     engine.start()
     client.expect_reset("saved")
-    publish("lost")
+    relay.publish("room:1", "lost")
     assert client.frame()["data"] == "lost"
 
     # It is demoted and promoted with its connections open.
@@ -248,8 +211,106 @@ def test_a_full_engine_and_a_denied_info(stack: ExitStack, binary: str) -> None:
     [("", {}, "requires WRS_ENGINE"), ("redis://127.0.0.1:1/3", {}, "database 0"), ("redis://127.0.0.1:1", {"durable": True}, "durable")],
 )
 def test_invalid_settings_are_refused(binary: str, engine: str, more: dict[str, bool], error: str) -> None:
-    namespaces = json.dumps({"room": {"pattern": "pub-sub", "shared": True} | more})
-    settings = AUTH | {"WRS_ENGINE": engine, "WRS_NAMESPACES": namespaces, "PATH": os.environ["PATH"]}
-    result = subprocess.run([binary, "check"], env=settings, capture_output=True, text=True, check=False, timeout=PATIENCE)
+    result = check(binary, engine, {"room": {"pattern": "pub-sub", "shared": True} | more})
     assert result.returncode == 2
     assert error in result.stderr
+
+
+def test_retention_is_a_gap_and_a_deleted_stream_is_open_again(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
+    engine = Broker(stack, "redis")
+    relay = Relay(stack, binary, engine.url, WRS_DATA_DIR=str(tmp_path))
+    cursor = relay.subscribe("short:1").opened["cursor"]
+    assert [relay.post("short:1", str(number)) for number in range(15)] == [OK] * 15
+    assert relay.request("POST", "short:1/close", "")[0] == 200
+
+    # The entry that the relay has stored is still that of a shared channel.
+    relay.stop()
+    relay = Relay(stack, binary, engine.url, WRS_DATA_DIR=str(tmp_path))
+    eventually(lambda: relay.request("GET", "/readyz")[0] == 200, lambda: relay.lines)
+    assert relay.request("PATCH", "short:1", "{}")[1]["code"] == "shared-channel"
+    client = relay.subscribe("short:1", cursor)
+    assert (client.opened["resume"], client.opened["lost"], client.frame()["data"]) == ("gap", 3, "3")
+    assert relay.post("short:1", "refused") == (409, "closed")
+    cli(engine, "DEL", "wrs:{short:1}")
+    assert (relay.post("short:1", "again"), relay.stored("short:1")) == (OK, ["again"])
+
+
+def test_a_ban_reaches_every_relay_and_survives_a_restart_of_the_engine(stack: ExitStack, each_binary: str) -> None:
+    engine = Broker(stack, "redis")
+    first, running, reconnecting = (Relay(stack, each_binary, engine.url) for _ in "abc")
+    for relay in (first, running, reconnecting):
+        relay.await_status("ada", 200)
+    client = stack.enter_context(connect(f"ws://{running.address}/channels/local:1/connect?token={user_token('ada')}"))
+    reconnecting.process.send_signal(signal.SIGSTOP)
+    cli(engine, "CLIENT", "KILL", "TYPE", "pubsub")
+    # A user who has filled the engine can still be banned.
+    cli(engine, "CONFIG", "SET", "maxmemory", "1")
+    for user in ("ada", "bob"):
+        ban = json.dumps({"user": user, "ban": -1})
+        eventually(lambda ban=ban: first.request("POST", "/revocations", ban)[0] == 200, lambda: first.lines)  # type: ignore[misc]
+    assert first.status_of("ada") == 401
+    with pytest.raises(ConnectionClosed, match="4401"):
+        client.recv(PATIENCE)
+    reconnecting.process.send_signal(signal.SIGCONT)
+    reconnecting.await_status("bob", 401)
+    assert [running.request("DELETE", "/revocations?user=bob")[0] for _ in "ab"] == [200, 404]
+    assert running.status_of("bob") == 200
+
+    engine.server.stop()
+    new = Relay(stack, each_binary, engine.url, "engine-connect-failed")
+    for method, path, body in [("GET", "/readyz", None), ("GET", "/revocations", None), ("POST", "/revocations", '{"user":"eve"}')]:
+        status, problem = new.request(method, path, body)
+        assert (status, problem["code"]) == (503, "revocations-unavailable")
+    assert (new.status_of("eve"), first.status_of("eve"), new.post("local:1", "by the backend")) == (503, 200, OK)
+    engine.start()
+    for relay in (first, running, reconnecting, new):
+        relay.await_status("ada", 401)
+        relay.await_status("bob", 200)
+        assert [row["user"] for row in relay.request("GET", "/revocations")[1]["data"]] == ["ada"]
+
+
+def test_revocations_from_before_the_engine_still_apply_and_can_be_lifted(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
+    alone = Relay(stack, binary, "", "listening", WRS_DATA_DIR=str(tmp_path), WRS_NAMESPACES='{"local": {"pattern": "pub-sub"}}')
+    eventually(lambda: alone.request("POST", "/revocations", '{"user":"bob","ban":-1}')[0] == 200, lambda: alone.lines)
+    alone.stop()
+    engine = Broker(stack, "redis")
+    expired = [word for number in range(2000) for word in (f"gone{number}", "1 1 1")]
+    cli(engine, "HSET", "wrs:{revocations}", "ada", "9 253402300799 253402300799", "broken", "?", *expired)
+    relay = Relay(stack, binary, engine.url, "engine-error.*malformed", WRS_DATA_DIR=str(tmp_path))
+    relay.await_status("ada", 401)
+    assert relay.status_of("bob") == 401
+    assert [row["user"] for row in relay.request("GET", "/revocations")[1]["data"]] == ["ada", "bob"]
+    assert (relay.request("DELETE", "/revocations?user=bob")[0], relay.status_of("bob"), relay.status_of("ada")) == (200, 200, 401)
+    assert int(cli(engine, "HLEN", "wrs:{revocations}")) < 2000
+
+
+def test_check_passes_with_tls_and_the_documented_permissions(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
+    authority, pem, trusted = trustme.CA(), str(tmp_path / "server.pem"), str(tmp_path / "trusted.pem")
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
+    authority.cert_pem.write_to_path(trusted)
+    user = (ROOT / "docs/engine.md").read_text().split("ACL SETUSER ")[1].split("```")[0]
+    flags = f"--port 0 --tls-port PORT --tls-cert-file {pem} --tls-key-file {pem} --tls-auth-clients no --user default off --user {user}"
+    engine = Broker(stack, "redis", *flags.replace("PASSWORD", "h0rse").split(), "--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru")
+    url = f"rediss://wrs:h0rse@127.0.0.1:{engine.port}"
+    result = check(binary, url, SSL_CERT_FILE=trusted)
+    assert result.returncode == 0, result.stderr
+    assert "The engine is suitable" in result.stdout
+    assert "from allkeys-lru to noeviction" in result.stderr
+    assert "h0rse" not in result.stdout + result.stderr
+
+    # The check does not trim, page or write a revocation.
+    relay = Relay(stack, binary, url, SSL_CERT_FILE=trusted)
+    assert [relay.post("short:1", str(number)) for number in range(13)] == [OK] * 13
+    assert (len(relay.stored("short:1")), relay.request("POST", "/revocations", '{"user":"ada"}')[0]) == (12, 200)
+
+
+def test_check_names_what_an_engine_lacks(stack: ExitStack, binary: str) -> None:
+    engine = Broker(stack, "redis")
+    cases = {"info": "master_replid", "ssubscribe": "use the revocations: NOPERM", "evalsha": "subscribe to a channel: NOPERM"}
+    for command in cases:
+        cli(engine, "ACL", "SETUSER", command, "on", ">secret", "~*", "&*", "+@all", f"-{command}")
+    urls = [engine.url.replace("//", f"//{command}:secret@") for command in cases]
+    with ThreadPoolExecutor(len(urls)) as pool:
+        for result, cause in zip(pool.map(lambda url: check(binary, url), urls), cases.values(), strict=True):
+            assert (result.returncode, "The settings are valid" in result.stdout) == (1, True)
+            assert cause in result.stderr
