@@ -86,6 +86,7 @@ pub static SECTIONS: &[Section] = &[
             page!("tcp", starts_server: true),
             page!("bridge", starts_server: true),
             page!("shared"),
+            page!("engine"),
         ],
     },
     Section {
