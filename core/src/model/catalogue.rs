@@ -524,7 +524,7 @@ mod tests {
         catalogue.apply(Time::ZERO, 1, &create(1, "a:1"));
         let new = Channel {
             name: catalogue.channel(id(1)).unwrap().name.clone(),
-            ..Properties { revision: 1, client_limit: Some(3), ..Properties::clone(&catalogue.channel(id(1)).unwrap()) }
+            ..Properties { revision: 1, client_limit: Some(3), ..Properties::clone(catalogue.channel(id(1)).unwrap()) }
                 .into()
         };
         let other = Channel {

@@ -139,7 +139,10 @@ impl Subscriber {
     fn check(&mut self, object: &Value, record: &mut Record) -> Result<(), String> {
         let skipped = match object["event"].as_str() {
             Some("hello") => return Ok(()),
-            Some("error") if object["status"] == 503 => return Ok(self.is_refused = true),
+            Some("error") if object["status"] == 503 => {
+                self.is_refused = true;
+                return Ok(());
+            }
             Some("open") if self.position.is_none() => None,
             Some("open" | "gap") => Some(object["lost"].as_u64()),
             Some(_) => return Err("an unexpected event".to_owned()),

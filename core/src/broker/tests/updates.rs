@@ -114,7 +114,7 @@ fn a_snapshot_with_a_later_revision_keeps_the_channel_and_its_data() {
         ..Properties {
             revision: 4,
             client_limit: Some(2),
-            ..Properties::clone(&pair.gate.broker.catalogue().channel(id(1)).unwrap())
+            ..Properties::clone(pair.gate.broker.catalogue().channel(id(1)).unwrap())
         }
         .into()
     };
