@@ -157,6 +157,7 @@
 //! target/release/durable --nats nats-server --cells delivery   # latency from a publish to its subscribers
 //! target/release/durable --cells cost                          # bytes written, bytes read at a start, a token's CPU time
 //! target/release/durable --cells memory
+//! target/release/durable --cells backup                        # 2 GiB under load, and its restore
 //! target/release/durable --cells feed
 //! ```
 //!

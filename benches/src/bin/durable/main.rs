@@ -5,6 +5,8 @@
 #[cfg(target_os = "linux")]
 mod app;
 #[cfg(target_os = "linux")]
+mod backup;
+#[cfg(target_os = "linux")]
 mod costs;
 #[cfg(target_os = "linux")]
 mod delivery;
@@ -47,6 +49,7 @@ fn run() -> Result<bool, String> {
         .chain(feeds::CELLS.map(|cell| cell.0))
         .chain(delivery::CELLS.map(|cell| cell.0))
         .chain(costs::CELLS.map(|cell| cell.0))
+        .chain([backup::CELL])
         .collect();
     if !names.iter().any(|name| setup.wants(name)) {
         return Err(format!("No cell matches. The cells are: {}.", names.join(", ")));
@@ -57,7 +60,7 @@ fn run() -> Result<bool, String> {
         delivery::run(&setup)?;
         costs::run(&setup)?;
         feeds::run(&setup)?;
-        memory::run(&setup)
+        std::io::Result::Ok(memory::run(&setup)? & backup::run(&setup)?)
     };
     measure().map_err(|error| error.to_string())
 }
