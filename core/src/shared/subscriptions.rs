@@ -166,7 +166,8 @@ impl Subscriptions {
             self.remove(cx, &name);
             return reads;
         }
-        self.set_timer(&name, cx.now + REQUEST_WAIT);
+        // This ends the subscription if its reads expire.
+        self.set_timer(&name, cx.now + if mutant!(ReadsBeforeSubscribing) { CHECK_INTERVAL } else { REQUEST_WAIT });
         self.released.extend(reads);
         Vec::new()
     }

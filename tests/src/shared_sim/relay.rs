@@ -13,6 +13,7 @@ use crate::sim::random::Random;
 /// What the network does. The default is to deliver everything at once.
 #[derive(Clone, Copy, Default)]
 pub struct Faults {
+    /// Packets are late, and some changes of subscriptions are refused.
     pub delays: bool,
     /// Notifications of histories vanish while their connection stays open.
     pub drops: bool,
@@ -118,7 +119,9 @@ impl Relay {
             });
             link.take_calls(now, &id).into_iter().for_each(|it| network.send(&mut session.calls, Packet::Calls(it)));
             if let Some(changes) = link.take_subscriptions(now, &id) {
-                network.send(&mut session.changes, Packet::Calls(changes));
+                // Reads and publishes then overtake a subscription.
+                let is_late = network.faults.delays && network.random.chance(200_000);
+                session.changes.0.push_back((network.now + if is_late { 700 } else { 0 }, Packet::Calls(changes)));
             }
             if !network.faults.is_stalled {
                 session.serve(engine, network);
@@ -158,6 +161,10 @@ impl Session {
                 let routed = (command != "UNSUBSCRIBE").then(|| engine.route(self.port, &key, false, true));
                 let packet = match routed {
                     None => Packet::Fence,
+                    Some(_) if network.faults.delays && network.random.chance(30_000) => {
+                        errors.push(Reply::Error("BUSY Redis is busy running a script".to_owned()));
+                        continue;
+                    }
                     Some(Err(error)) => {
                         errors.push(error);
                         continue;
