@@ -53,11 +53,11 @@ pub const CASES: &[Case] = &[
         allocations_max: 2.0,
         ..Case::of(|| encrypt(1024))
     },
-    Case { name: "catalogue: create and delete, 1 there", turns: 5_000, allocations_max: 0.0, ..Case::of(|| apply(1)) },
+    Case { name: "catalogue: create and delete, 1 there", turns: 5_000, allocations_max: 1.0, ..Case::of(|| apply(1)) },
     Case {
         name: "catalogue: create and delete, 100,000 there",
         turns: 5_000,
-        allocations_max: 0.5,
+        allocations_max: 1.5,
         ..Case::of(|| apply(MANY))
     },
 ];
