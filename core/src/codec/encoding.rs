@@ -319,7 +319,7 @@ impl Scribe {
         place: Place,
         recipients: usize,
     ) -> Copies<'a> {
-        Copies { encoder: self, channel, batch, place, recipients, first: None, others: BTreeMap::new() }
+        Copies { encoder: self, channel, batch, place, recipients, first: None, others: None }
     }
 }
 
@@ -356,7 +356,8 @@ pub struct Copies<'a> {
     recipients: usize,
     /// Most channels have subscribers in one encoding only.
     first: Option<(Form, Bytes)>,
-    others: BTreeMap<Form, Bytes>,
+    /// Dropping even an empty map would cost each batch about 50 instructions.
+    others: Option<BTreeMap<Form, Bytes>>,
 }
 
 impl Copies<'_> {
@@ -375,7 +376,7 @@ impl Copies<'_> {
         let mut encode = || self.encoder.encode(self.channel, self.batch, form, self.place, self.recipients);
         match self.first {
             None => self.first.insert((form, encode())).1.clone(),
-            Some(_) => self.others.entry(form).or_insert_with(encode).clone(),
+            Some(_) => self.others.get_or_insert_default().entry(form).or_insert_with(encode).clone(),
         }
     }
 }
