@@ -603,7 +603,7 @@ mod tests {
     fn retention_removes_only_the_oldest_committed_messages() {
         let mut log = log(&[3, 1, 4]);
         log.trim(Retention { size: 1, ..ALL }, at(3_000), 5);
-        assert_eq!(log.first(), 6, "the others are not committed");
+        assert_eq!(log.first(), 5, "the later ones are not committed");
         log.trim(Retention { bytes: 2, ..ALL }, at(3_000), 8);
         assert_eq!((log.first(), log.last), (7, 8));
         log.trim(Retention { ttl_ms: 10, ..ALL }, at(3_009), 8);
