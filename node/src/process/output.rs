@@ -267,10 +267,19 @@ mod tests {
         output.write_line("the last".to_owned());
         drop(output);
         let lines = reading.join().unwrap();
-        let kept = LINES - dropped as usize;
-        assert_eq!(lines.len(), kept + 2);
-        assert!(lines[..kept].iter().enumerate().all(|(number, line)| *line == format!("{number:01000}")));
-        assert_eq!(lines[kept..], [format!("{dropped} missing"), "the last".to_owned()]);
+        let (last, lines) = lines.split_last().unwrap();
+        // A writing thread that starts late makes room in between, so there can be several gaps.
+        let (mut next, mut missing) = (0, 0);
+        for line in lines {
+            match line.strip_suffix(" missing").map(|count| count.parse::<usize>().unwrap()) {
+                Some(count) => (next, missing) = (next + count, missing + count),
+                None => {
+                    assert_eq!(*line, format!("{next:01000}"));
+                    next += 1;
+                }
+            }
+        }
+        assert_eq!((next, missing, last.as_str()), (LINES, dropped as usize, "the last"));
     }
 
     #[test]
