@@ -38,7 +38,7 @@ fn read(app: &App, channel: usize, query: &str) -> io::Result<Vec<(String, Strin
 
 fn newest_offset(app: &App, channel: usize) -> io::Result<usize> {
     let offset = |(cursor, _): (String, String)| cursor.split_once('-')?.1.parse().ok();
-    read(app, channel, "last=1")?.pop().and_then(offset).ok_or_else(|| io::Error::other("a channel is empty"))
+    read(app, channel, "since=-1")?.pop().and_then(offset).ok_or_else(|| io::Error::other("a channel is empty"))
 }
 
 /// Hashes so many of the first messages of each channel.
@@ -96,5 +96,5 @@ pub fn run(setup: &Setup) -> io::Result<bool> {
     retry(|| newest_offset(&restored, 0))?;
     let (is_equal, total) = (digest(&restored, &counts)? == original, counts.iter().sum::<usize>());
     writeln!(io::stdout(), "- the {total} messages from before the backup are equal: {is_equal}")?;
-    Ok(is_equal && peak < PEAK_MAX_MIB && longest < PAUSE_MAX)
+    Ok(is_equal && total as u64 >= HISTORY_MESSAGES && peak < PEAK_MAX_MIB && longest < PAUSE_MAX)
 }
