@@ -149,7 +149,7 @@ impl Connections<'_> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn end_read(&mut self, conn: ConnId, cause: Cause) {
         self.state.reading = None;
         let Some(session) = self.state.sessions.get_mut(conn) else { return };

@@ -497,7 +497,7 @@ pub(crate) struct ClientOptions {
 
 /// Arms a session's deadline if that has come nearer. A later one is found when the armed one fires, so frequent activity moves
 /// no timer.
-#[inline]
+#[inline(always)]
 fn arm(deadlines: &mut Timers<ConnId>, session: &mut Session, config: &Config) {
     if let Some(at) = session.next_deadline(config)
         && session.timer.is_none_or(|armed| at < armed)
