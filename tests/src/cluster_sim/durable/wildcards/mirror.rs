@@ -146,8 +146,9 @@ impl Mirror {
         let (session, who) = (&self.session, self.describe());
         let opened_at = session.opened_at.ok_or_else(|| format!("{who} is not open"))?;
         for sent in publishers.confirmed(self.namespace).filter(|sent| sent.at >= opened_at) {
-            let excused_until = session.last_gap_at.max(session.removed_at.get(&sent.name).copied());
-            let is_there = session.messages.contains(&sent.message) || excused_until >= Some(sent.at);
+            let is_removed = session.removed_at.get(&sent.name) >= Some(&publishers.earliest_removal(sent));
+            let is_there =
+                session.messages.contains(&sent.message) || session.last_gap_at >= Some(sent.at) || is_removed;
             ensure!(is_there, "{who} has neither {} of {} nor a gap", sent.message, sent.name);
         }
         Ok(())

@@ -47,10 +47,17 @@ struct Sequence {
     targets: Vec<Target>,
 }
 
+/// One request to delete a channel.
+struct Deletion {
+    name: String,
+    connection: Connection,
+    answered_at: Option<u64>,
+}
+
 #[derive(Default)]
 pub(super) struct Publishers {
-    /// A deletion has no [`Sent`].
-    pending: Vec<(Connection, Option<Sent>, Option<Sequence>)>,
+    pending: Vec<(Connection, Sent, Option<Sequence>)>,
+    deletions: Vec<Deletion>,
     confirmed: Vec<Sent>,
     /// The message at each cursor, as anybody has seen it.
     stored: BTreeMap<(String, Position), String>,
@@ -64,7 +71,7 @@ impl Publishers {
         // The padding fills the send buffer of a slow subscriber.
         let (line, body) = (format!("POST /channels/{name}/messages?{AUTH}"), format!("{message:400}"));
         let connection = Connection::request(&mut cx.world, target, &line, "", &body);
-        self.pending.push((connection, Some(Sent { name, message, at: cx.now(), receipt: None }), then));
+        self.pending.push((connection, Sent { name, message, at: cx.now(), receipt: None }, then));
     }
 
     pub(super) fn publish(&mut self, cx: &mut Context, target: Target, name: String) {
@@ -74,7 +81,8 @@ impl Publishers {
 
     pub(super) fn delete_any(&mut self, cx: &mut Context) -> String {
         let name = channel(cx.pick(&["memory", "disk"]), cx.below(DELETED_CHANNELS));
-        self.pending.push((cx.request(&format!("DELETE /channels/{name}?{AUTH}"), "", ""), None, None));
+        let connection = cx.request(&format!("DELETE /channels/{name}?{AUTH}"), "", "");
+        self.deletions.push(Deletion { name: name.clone(), connection, answered_at: None });
         name
     }
 
@@ -92,10 +100,15 @@ impl Publishers {
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context) -> Result<(), String> {
-        for (mut connection, sent, then) in std::mem::take(&mut self.pending) {
-            match (connection.reply(&mut cx.world), sent) {
-                (None, sent) => self.pending.push((connection, sent, then)),
-                (Some(reply), Some(mut sent)) if reply.status == 200 => {
+        for deletion in self.deletions.iter_mut().filter(|deletion| deletion.answered_at.is_none()) {
+            let Some(reply) = deletion.connection.reply(&mut cx.world) else { continue };
+            ensure!(reply.is_temporary() || matches!(reply.status, 200 | 404), "a deletion got {reply:?}");
+            deletion.answered_at = Some(cx.now());
+        }
+        for (mut connection, mut sent, then) in std::mem::take(&mut self.pending) {
+            match connection.reply(&mut cx.world) {
+                None => self.pending.push((connection, sent, then)),
+                Some(reply) if reply.status == 200 => {
                     if let Some(position) = Position::parse(&reply.body["data"]["cursor"]) {
                         self.see(&sent.name, &position, &sent.message)?;
                         sent.receipt = Some((cx.now(), position));
@@ -103,16 +116,21 @@ impl Publishers {
                     self.confirmed.push(sent);
                     then.into_iter().for_each(|sequence| self.continue_sequence(cx, sequence));
                 }
-                (Some(reply), _) => {
-                    ensure!(reply.is_temporary() || matches!(reply.status, 200 | 404), "a request got {reply:?}")
-                }
+                Some(reply) => ensure!(reply.is_temporary() || reply.status == 404, "a publish got {reply:?}"),
             }
         }
         Ok(())
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.pending.is_empty()
+        self.pending.is_empty() && self.deletions.iter().all(|deletion| deletion.answered_at.is_some())
+    }
+
+    /// When the message was published, or when the earliest deletion of its channel began that was unanswered then. Until
+    /// the response, a node can still store messages in the old channel, whose `removed` another node has sent already.
+    pub(super) fn earliest_removal(&self, sent: &Sent) -> u64 {
+        let is_concurrent = |it: &&Deletion| it.name == sent.name && it.answered_at.is_none_or(|at| at >= sent.at);
+        self.deletions.iter().filter(is_concurrent).map(|it| it.connection.opened_at()).fold(sent.at, u64::min)
     }
 
     pub(super) fn confirmed(&self, namespace: &str) -> impl Iterator<Item = &Sent> {
