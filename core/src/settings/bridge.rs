@@ -119,8 +119,7 @@ impl BridgeSettings {
             )
         };
         let (mut system, mut servers, mut prefix, mut users) = (None, Vec::new(), None, None);
-        for url in text.split(|c: char| c.is_whitespace() || c == ',').filter(|url| !url.is_empty()) {
-            let (url, query) = url.split_once('?').unwrap_or((url, ""));
+        for (url, query) in urls(text) {
             let (own_system, server) =
                 BridgeServer::read(url, redis_port).filter(|_| servers.len() < URLS_MAX).ok_or_else(invalid)?;
             if *system.get_or_insert(own_system) != own_system {
@@ -160,15 +159,18 @@ impl BridgeSettings {
 
     /// Reads `WRS_ENGINE`. Unlike pub/sub, keys belong to a database, so another one than 0 cannot be ignored.
     pub(super) fn read_engine(text: &str) -> Read<Self> {
-        let is_default_database = |url: &str| {
-            let address = url.split('?').next().unwrap_or(url).rsplit('@').next().unwrap_or(url);
+        let is_default_database = |(url, _): (&str, &str)| {
+            let address = url.rsplit('@').next().unwrap_or(url);
             let address = address.split_once("://").map_or(address, |(_, address)| address);
             address.split_once('/').is_none_or(|(_, database)| matches!(database, "" | "0"))
         };
-        if !text.split(|c: char| c.is_whitespace() || c == ',').all(is_default_database) {
+        if !urls(text).all(is_default_database) {
             return Err("must use database 0; separate applications with ?prefix=NAME".to_owned());
         }
-        Self::read_list(text, text.contains("sentinel=")).ok().filter(|it| it.system == BridgeSystem::Redis && !text.contains("users=")).ok_or_else(|| {
+        let has_parameter =
+            |start: &str| urls(text).flat_map(|(_, query)| query.split('&')).any(|it| it.starts_with(start));
+        let settings = Self::read_list(text, has_parameter("sentinel=")).ok();
+        settings.filter(|it| it.system == BridgeSystem::Redis && !has_parameter("users=")).ok_or_else(|| {
             format!(
                 "must be up to {URLS_MAX} URLs such as redis://USER:PASSWORD@HOST:PORT or rediss://HOST, with no parameters \
                  other than prefix=NAME and sentinel=NAME; percent-encode special characters in a password"
@@ -198,6 +200,12 @@ impl BridgeSettings {
     pub(crate) fn trusts_users(&self) -> bool {
         self.trusts_users
     }
+}
+
+/// The URLs of a list, each split from its query.
+fn urls(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    let urls = text.split(|c: char| c.is_whitespace() || c == ',').filter(|url| !url.is_empty());
+    urls.map(|url| url.split_once('?').unwrap_or((url, "")))
 }
 
 fn url_of(scheme: &str, host: &str, port: u16) -> String {
@@ -248,6 +256,16 @@ mod tests {
         assert_eq!((primary.url(), primary.password().map(Secret::expose)), ("rediss://[::1]:7", Some(&b"secret"[..])));
         assert!(BridgeSettings::read("redis://a?sentinel=main").is_err());
         assert!(BridgeSettings::read_engine("redis://a?sentinel=").is_err());
+    }
+
+    #[test]
+    fn a_password_is_not_read_as_a_parameter() {
+        for password in ["sentinel=main", "users=true"] {
+            let engine = BridgeSettings::read_engine(&format!("redis://:{password}@a")).unwrap();
+            assert_eq!((engine.sentinel(), engine.servers[0].url()), (None, "redis://a:6379"));
+            assert_eq!(engine.servers[0].password().map(Secret::expose), Some(password.as_bytes()));
+        }
+        assert!(BridgeSettings::read_engine("redis://a?users=false").is_err());
     }
 
     #[test]
