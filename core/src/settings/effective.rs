@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde::de::IgnoredAny;
 
 use super::sources::Sources;
-use super::table::{self, Variable};
+use super::table;
+use super::variable::Variable;
 use super::{Config, KeySource};
 
 /// Returns one line per setting with its key, value and source. The defaults come first, so that a terminal ends with the settings

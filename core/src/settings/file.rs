@@ -9,8 +9,9 @@ use serde_json::Value;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::table::{self, Shape, Variable};
+use super::table;
 use super::toml_json::{KeyLines, LineIndex, scalar};
+use super::variable::{Shape, Variable};
 use crate::base::spelling::nearest;
 use crate::base::text::{self, shorten};
 

@@ -1,6 +1,7 @@
 //! The settings as data, for `--help`, the manual and shell completions.
 
-use super::table::{FLAG_ALIASES, TABLE, derived_flag, rows};
+use super::table::{FLAG_ALIASES, TABLE, rows};
+use super::variable::derived_flag;
 
 /// The description of a setting.
 #[derive(Clone, PartialEq, Eq, Debug)]

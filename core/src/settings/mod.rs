@@ -29,6 +29,7 @@ mod table;
 mod toml_json;
 mod value;
 mod values;
+mod variable;
 
 use std::path::PathBuf;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::table::{Shape, Variable};
+use super::variable::{Shape, Variable};
 use super::{KIB, MIB};
 use crate::base::text;
 

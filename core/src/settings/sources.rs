@@ -11,8 +11,9 @@ use std::sync::Arc;
 use super::draft::{Conflict, Draft};
 use super::error::ConfigError;
 use super::secret_file::{CONFIG_BYTES_MAX, ReadFile, read_secret, read_text};
-use super::table::{self, Variable};
+use super::table;
 use super::toml_json::KeyLines;
+use super::variable::Variable;
 use super::{Config, HostFacts, file};
 use crate::base::text::{self, shorten};
 
