@@ -30,6 +30,7 @@ mod channel_codec;
 pub(crate) mod codec;
 mod contact;
 mod convert;
+mod dialing;
 mod directive;
 mod disk;
 mod disk_health;
@@ -124,8 +125,6 @@ pub use wire::{ControlMessage, Greeting, JoinRequest, Refusal};
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval between attempts to identify the node at a member's address.
 const DIAL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an unneeded link to a non-member stays open. This is longer than a join takes.
-const IDLE_LINK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum rounds of follow-up work per input. Any remaining work waits for the next input.
 const ROUNDS_MAX: usize = 64;
 
@@ -582,33 +581,6 @@ impl Cluster {
         }
     }
 
-    /// Queues a `Directive::Expect` if the set of nodes to link with has changed.
-    fn update_expected_links(&mut self) {
-        let mut wanted: Vec<(Life, NodeAddress)> = Vec::new();
-        for (node, member) in self.members.iter().filter(|(node, _)| *node != self.me.node) {
-            if let Some(life) = member.life {
-                wanted.push((life, member.address.clone()));
-            }
-            if let Some((life, linked)) =
-                self.links.session_of(node).and_then(|life| Some((life, self.links.get(life)?)))
-            {
-                wanted.push((life, linked.address()));
-            } else if let Some(Ok(who)) = self.discovery.found(&member.address).map(|found| &found.who)
-                && who.node == node
-            {
-                wanted.push((who.life, member.address.clone()));
-            }
-        }
-        wanted.extend(self.seeds_to_link());
-        wanted.extend(self.joining_through());
-        wanted.sort_by_key(|(life, _)| *life);
-        wanted.dedup_by_key(|(life, _)| *life);
-        if wanted != self.expected {
-            self.expected.clone_from(&wanted);
-            self.output.push_back(Directive::Expect(wanted));
-        }
-    }
-
     /// Runs the periodic checks that need no precise timer.
     fn tick(&mut self) {
         let others = self.members.iter().filter(|(node, _)| *node != self.me.node);
@@ -642,50 +614,6 @@ impl Cluster {
         if self.session_deadline().is_some_and(|at| self.now >= at) {
             self.proposals.session_abandoned();
             self.start_session();
-        }
-    }
-
-    /// Closes the links to nodes that have been neither members nor expected for a while. Such links only serve to
-    /// identify a node, and either side can dial again.
-    fn close_idle_links(&mut self) {
-        let is_unneeded = |life: &Life, linked: &links::Link| {
-            let expected = self.expected.binary_search_by_key(life, |(wanted, _)| *wanted).is_ok();
-            !expected && self.members.get(linked.introduction.node).is_none()
-        };
-        let settled = self.group.is_some() && self.joining.is_none();
-        let idle: Vec<Life> = self
-            .links
-            .iter()
-            .filter(|(life, linked)| settled && is_unneeded(life, linked))
-            .map(|(life, _)| life)
-            .collect();
-        self.idle_links.update(self.now, idle);
-        let over: Vec<Life> = self.idle_links.before(self.now - IDLE_LINK_TIMEOUT).collect();
-        self.output.extend(over.into_iter().map(Directive::HangUp));
-    }
-
-    /// Dials the members that have no link, because they may be running under a new session.
-    fn dial_members(&mut self) {
-        let lost: Vec<NodeAddress> = self
-            .members
-            .iter()
-            .filter(|(node, _)| *node != self.me.node && self.links.session_of(*node).is_none())
-            .map(|(_, member)| member.address.clone())
-            .collect();
-        let mut lost = lost;
-        if self.leader.is_none() && self.group.is_some() {
-            // All members may have moved to other addresses.
-            lost.extend(self.seeds());
-        }
-        for address in lost {
-            self.dial(&address, DIAL_INTERVAL);
-        }
-    }
-
-    /// Identifies the node at `address`, at most once per `every`.
-    fn dial(&mut self, address: &NodeAddress, every: Duration) {
-        if let Some(dial) = self.discovery.begin(self.now, address, self.now - every) {
-            self.output.push_back(Directive::Meet { dial, address: address.clone() });
         }
     }
 
