@@ -63,8 +63,8 @@ struct MetricsSum {
 pub(super) struct ControlRequests {
     proposals: BTreeMap<Ticket, Proposer>,
     operations: BTreeMap<Ticket, Tag>,
-    /// The revocations and lifts that the engine's link has.
-    in_engine: BTreeMap<Ticket, Tag>,
+    /// The revocations and lifts that the engine's link has. A lift has its user.
+    in_engine: BTreeMap<Ticket, (Tag, Option<Arc<str>>)>,
     metrics: BTreeMap<Ticket, MetricsSum>,
     /// On shard 0: how fast each address creates channels.
     create_rates: CreateRates,
@@ -151,19 +151,38 @@ impl ControlRequests {
         }
     }
 
+    /// Makes the change that a client has requested. An engine stores revocations in place of the catalogue.
+    pub(super) fn request_change(&mut self, bus: &mut Bus, tag: Tag, command: Command, from: Option<IpAddr>) {
+        match command {
+            Command::RevokeUser { user, revocation, .. } if bus.config.engine.is_some() => {
+                self.revoke_in_engine(bus, tag, user, Some(revocation))
+            }
+            Command::LiftRevocation { user } if bus.config.engine.is_some() => {
+                self.revoke_in_engine(bus, tag, user, None)
+            }
+            command => self.propose(bus, Proposer::Adapter(tag), command, from),
+        }
+    }
+
     /// Revokes a user's tokens in the engine, or with `None` lifts the revocation.
-    pub(super) fn revoke_in_engine(&mut self, bus: &mut Bus, tag: Tag, user: Arc<str>, revocation: Option<Revocation>) {
+    fn revoke_in_engine(&mut self, bus: &mut Bus, tag: Tag, user: Arc<str>, revocation: Option<Revocation>) {
         if self.in_engine.len() >= IN_ENGINE_MAX {
-            return bus.notify(tag, Notification::Changed(Outcome::Unknown));
+            return bus.notify(tag, Notification::EngineUnconfirmed);
         }
         let ticket = bus.next_ticket();
-        self.in_engine.insert(ticket, tag);
+        self.in_engine.insert(ticket, (tag, revocation.is_none().then(|| Arc::clone(&user))));
         bus.send_to_engine(Content::Revoke(Revoke { ticket: ticket.0, user, revocation }));
     }
 
     pub(super) fn on_engine_result(&mut self, bus: &mut Bus, ticket: Ticket, outcome: Outcome) {
-        if let Some(tag) = self.in_engine.remove(&ticket) {
-            bus.notify(tag, Notification::Changed(outcome));
+        let Some((tag, lifted)) = self.in_engine.remove(&ticket) else { return };
+        match (outcome, lifted) {
+            (Outcome::Unknown, _) => bus.notify(tag, Notification::EngineUnconfirmed),
+            // This revocation is from before the node had an engine.
+            (_, Some(user)) if bus.catalogue.not_before(&user).is_some() => {
+                self.propose(bus, Proposer::Adapter(tag), Command::LiftRevocation { user }, None)
+            }
+            _ => bus.notify(tag, Notification::Changed(outcome)),
         }
     }
 

@@ -382,6 +382,8 @@ pub(crate) enum Notification {
     NewMessages(Arc<NewMessages>, Resume),
     /// A proposed change is applied on every shard, or has failed.
     Changed(Outcome),
+    /// The engine has not confirmed a revocation or a lift, but may have stored it.
+    EngineUnconfirmed,
     /// A named channel can be used, or could not be created.
     Created(Result<ChannelId, CreateError>),
     /// The response to a `StorageRequest`. A read of a durable history can also fail with it.

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
 use crate::broker::calls::Caller;
-use crate::broker::control::Proposer;
 use crate::broker::interface::{Key, Tag};
 use crate::broker::statistics::Purpose;
 use crate::context::Cx;
@@ -15,9 +14,10 @@ use crate::peer_message::Tally;
 use crate::webhook::{CallId, UrlRequest};
 
 impl Broker {
-    /// [`Notification::Changed`] follows. `from` is the address that a new channel counts towards.
+    /// [`Notification::Changed`] or [`Notification::EngineUnconfirmed`] follows. `from` is the address that a new channel counts
+    /// towards.
     pub(crate) fn propose(&mut self, cx: &mut Cx, tag: Tag, command: Command, from: Option<IpAddr>) {
-        self.control.propose(&mut self.shared.bus(cx), Proposer::Adapter(tag), command, from);
+        self.control.request_change(&mut self.shared.bus(cx), tag, command, from);
     }
 
     /// [`Notification::Described`] follows.

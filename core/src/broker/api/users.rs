@@ -12,7 +12,6 @@ use crate::broker::router::Sender;
 use crate::broker::{Broker, quotas};
 use crate::context::Cx;
 use crate::model::name::{ChannelName, ChannelRef};
-use crate::model::revocations::Revocation;
 use crate::users::authenticator::{Authenticator, Current};
 use crate::users::namespaces::Namespaces;
 use crate::users::{Access, Authorizer, Principal, authorization};
@@ -29,11 +28,6 @@ impl Broker {
     /// What decides whether a token is valid now.
     pub(crate) fn current(&self) -> Current<'_> {
         self.shared.current()
-    }
-
-    /// Revokes a user's tokens in the engine, or with `None` lifts the revocation. [`Notification::Changed`] follows.
-    pub(crate) fn revoke_in_engine(&mut self, cx: &mut Cx, tag: Tag, user: Arc<str>, revocation: Option<Revocation>) {
-        self.control.revoke_in_engine(&mut self.shared.bus(cx), tag, user, revocation);
     }
 
     #[inline]

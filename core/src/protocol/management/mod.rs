@@ -16,7 +16,6 @@ mod tokens;
 mod updates;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use ::http::StatusCode;
 
@@ -73,8 +72,6 @@ enum Pending {
     /// The revocation is applied, and its second has not started yet.
     Revoked(Revoking),
     LiftRevocation,
-    /// The catalogue may have the user too, from before the node had an engine.
-    LiftInEngine(Arc<str>),
     Cluster(ClusterQuery),
     /// The node leaves the partition before it leaves the cluster.
     Remove(removal::Removal),
@@ -122,21 +119,12 @@ impl Management {
 
     fn on_changed(&mut self, io: &mut Io, stream: StreamId, pending: Pending, outcome: Outcome) {
         let response = match (pending, outcome) {
-            (Pending::Revoke(_) | Pending::LiftInEngine(_), Outcome::Unknown) if io.cx.config.engine.is_some() => {
-                Err(Problem::revocation_unconfirmed())
-            }
-            (Pending::LiftInEngine(user), _) if io.broker.catalogue().not_before(&user).is_some() => {
-                match self.propose(io, stream, Pending::LiftRevocation, Command::LiftRevocation { user }) {
-                    Ok(()) => return,
-                    Err(problem) => Err(problem),
-                }
-            }
             (_, Outcome::NoLeader) => return self.refuse_change(io, stream),
             (_, Outcome::Unknown) => Err(change_unconfirmed()),
             (Pending::Create(new), _) => return self.on_created(io, stream, new, outcome),
             (Pending::Update(update), _) => return self.on_updated(io, stream, update, outcome),
             (Pending::Revoke(revoking), _) => return self.on_revoked(io, stream, revoking, outcome),
-            (Pending::LiftRevocation | Pending::LiftInEngine(_), _) => revocations::lifted(io, outcome),
+            (Pending::LiftRevocation, _) => revocations::lifted(io, outcome),
             (Pending::Delete, Outcome::Deleted) => Ok(Answer::message("Success: the channel was deleted.")),
             (Pending::Delete, _) => Err(Problem::no_channel()),
             (Pending::Reset, _) => Ok(Answer::message("Success: every channel was deleted.")),
@@ -169,6 +157,7 @@ impl Adapter for Management {
         let Some((stream, pending)) = self.pending.remove(&key) else { return };
         match (notification, pending) {
             (Notification::Changed(outcome), pending) => self.on_changed(io, stream, pending, outcome),
+            (Notification::EngineUnconfirmed, _) => io.respond(stream, Err(Problem::revocation_unconfirmed())),
             (Notification::Created(Ok(_)), Pending::Existing(new)) => self.retry_channel(io, stream, new),
             (Notification::Created(Err(error)), _) => io.respond(stream, Err(error.into())),
             (Notification::Described(description), pending) => self.on_described(io, stream, pending, &description),
@@ -241,7 +230,6 @@ impl Adapter for Management {
                 | Pending::RevokeToken(_)
                 | Pending::Revoke(_)
                 | Pending::LiftRevocation
-                | Pending::LiftInEngine(_)
                 | Pending::Remove(_)
                 | Pending::RecoverStorage
                 | Pending::Cluster(ClusterQuery::Operation | ClusterQuery::Removal) => Problem::new(

@@ -66,29 +66,18 @@ impl Management {
         request: &HttpRequest,
         call: RevocationCall,
     ) -> Result<Option<Answer>, Problem> {
-        let (stream, has_engine) = (request.stream, io.cx.config.engine.is_some());
-        match call {
+        let (pending, command) = match call {
             RevocationCall::List => return list(io, request).map(Some),
             RevocationCall::Revoke => {
                 let (revoking, revocation) = revoke(io, request)?;
-                let (user, pending) = (Arc::clone(&revoking.user), Pending::Revoke(revoking));
-                if has_engine {
-                    io.broker.revoke_in_engine(&mut io.cx, self.wait(stream, pending), user, Some(revocation));
-                } else {
-                    let at = io.broker.millis() / 1_000;
-                    self.propose(io, stream, pending, Command::RevokeUser { user, revocation, at })?;
-                }
+                let (user, at) = (Arc::clone(&revoking.user), io.broker.millis() / 1_000);
+                (Pending::Revoke(revoking), Command::RevokeUser { user, revocation, at })
             }
             RevocationCall::Lift => {
-                let user = lifted_user(request.query())?;
-                if has_engine {
-                    let tag = self.wait(stream, Pending::LiftInEngine(Arc::clone(&user)));
-                    io.broker.revoke_in_engine(&mut io.cx, tag, user, None);
-                } else {
-                    self.propose(io, stream, Pending::LiftRevocation, Command::LiftRevocation { user })?;
-                }
+                (Pending::LiftRevocation, Command::LiftRevocation { user: lifted_user(request.query())? })
             }
-        }
+        };
+        self.propose(io, request.stream, pending, command)?;
         Ok(None)
     }
 
