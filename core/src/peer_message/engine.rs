@@ -19,6 +19,23 @@ pub(crate) struct FollowId(pub(crate) u64);
 
 #[derive(Clone, Debug)]
 pub(crate) enum EngineMessage {
+    History(HistoryMessage),
+    /// All revocations in the engine, and the users whose connections must be checked. The shard acknowledges it.
+    Revocations {
+        entries: SharedMap<Arc<str>, SharedRevocation>,
+        users: Arc<[Arc<str>]>,
+    },
+    /// The result of a revocation or a lift. It is [`Outcome::Unknown`] if the engine has not confirmed it.
+    Revoked {
+        ticket: u64,
+        outcome: Outcome,
+    },
+    /// To shard 0.
+    Connected(bool),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum HistoryMessage {
     /// The result of the router's batch with this number.
     Written {
         channel: ChannelId,
@@ -43,28 +60,22 @@ pub(crate) enum EngineMessage {
     Behind {
         channel: ChannelId,
     },
-    /// All revocations in the engine, and the users whose connections must be checked. The shard acknowledges it.
-    Revocations {
-        entries: SharedMap<Arc<str>, SharedRevocation>,
-        users: Arc<[Arc<str>]>,
-    },
-    /// The result of a revocation or a lift. It is [`Outcome::Unknown`] if the engine has not confirmed it.
-    Revoked {
-        ticket: u64,
-        outcome: Outcome,
-    },
-    /// To shard 0.
-    Connected(bool),
 }
 
-impl EngineMessage {
+impl From<HistoryMessage> for EngineMessage {
+    fn from(message: HistoryMessage) -> Self {
+        EngineMessage::History(message)
+    }
+}
+
+impl HistoryMessage {
     /// What this counts towards the window from the link to a shard.
     pub(crate) fn cost(&self) -> usize {
         match self {
-            EngineMessage::Page { page, .. } => {
+            HistoryMessage::Page { page, .. } => {
                 OVERHEAD + page.batches.iter().map(|batch| OVERHEAD + batch.frames.0.len()).sum::<usize>()
             }
-            EngineMessage::Live { batch, .. } => OVERHEAD + batch.frames.0.len(),
+            HistoryMessage::Live { batch, .. } => OVERHEAD + batch.frames.0.len(),
             _ => 0,
         }
     }

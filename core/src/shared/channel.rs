@@ -14,7 +14,7 @@ use super::scripts::Notification;
 use crate::base::id::{ChannelId, ShardId};
 use crate::base::time::Time;
 use crate::codec::frame;
-use crate::peer_message::engine::{EngineMessage, FollowId};
+use crate::peer_message::engine::{FollowId, HistoryMessage};
 
 /// How long a page waits for the notifications before its end.
 const NOTIFICATION_WAIT: Duration = Duration::from_secs(1);
@@ -77,7 +77,7 @@ impl Followers {
     /// Makes all shards read again.
     fn interrupt(&mut self, outbox: &mut Outbox) {
         for (shard, (channel, _)) in std::mem::take(&mut self.shards) {
-            outbox.send(shard, EngineMessage::Behind { channel });
+            outbox.send(shard, HistoryMessage::Behind { channel });
         }
     }
 
@@ -123,9 +123,9 @@ impl Followers {
             if let Some((other, _)) =
                 self.shards.insert(shard, (channel, follow)).filter(|(other, _)| *other != channel)
             {
-                outbox.send(shard, EngineMessage::Behind { channel: other });
+                outbox.send(shard, HistoryMessage::Behind { channel: other });
             }
-            outbox.send(shard, EngineMessage::Page { ticket, page, follow: Some(follow) });
+            outbox.send(shard, HistoryMessage::Page { ticket, page, follow: Some(follow) });
         }
     }
 
@@ -138,11 +138,11 @@ impl Followers {
             return self.interrupt(outbox);
         }
         for (shard, (channel, _)) in self.shards.extract_if(.., |shard, _| outbox.is_full(*shard)).collect::<Vec<_>>() {
-            outbox.send(shard, EngineMessage::Behind { channel });
+            outbox.send(shard, HistoryMessage::Behind { channel });
         }
         for batch in batches {
             for (&shard, &(channel, _)) in &self.shards {
-                outbox.send(shard, EngineMessage::Live { channel, before, batch: batch.clone() });
+                outbox.send(shard, HistoryMessage::Live { channel, before, batch: batch.clone() });
             }
             before.offset += frame::count(&batch.frames.0) as u64;
         }

@@ -13,7 +13,7 @@ use crate::base::time::Time;
 use crate::codec::frame::{self, OpCode};
 use crate::model::catalogue::Outcome;
 use crate::model::channel::Retention;
-use crate::peer_message::engine::EngineMessage;
+use crate::peer_message::engine::{EngineMessage, HistoryMessage};
 use crate::telemetry::event::{Event, LogEvent};
 
 const TIME_MAX: Duration = Duration::from_secs(5);
@@ -78,12 +78,14 @@ impl Check {
                 }
                 (EngineMessage::Revocations { .. }, step) => (step, Content::RevocationsApplied),
                 (EngineMessage::Revoked { outcome: Outcome::Absent, .. }, _) => (Step::Subscription, self.read()),
-                (EngineMessage::Page { .. }, _) => (Step::Receipt, self.append()),
+                (EngineMessage::History(HistoryMessage::Page { .. }), _) => (Step::Receipt, self.append()),
                 (other, _) => {
-                    self.is_notified |= matches!(other, EngineMessage::Live { .. });
                     match other {
-                        EngineMessage::Written { result: Ok(_), .. } => self.step = Step::Notification,
-                        EngineMessage::Live { .. } | EngineMessage::Connected(_) => {}
+                        EngineMessage::History(HistoryMessage::Written { result: Ok(_), .. }) => {
+                            self.step = Step::Notification
+                        }
+                        EngineMessage::History(HistoryMessage::Live { .. }) => self.is_notified = true,
+                        EngineMessage::Connected(_) => {}
                         _ => has_failed = true,
                     }
                     continue;

@@ -17,8 +17,11 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub(super) fn send(&mut self, shard: ShardId, message: EngineMessage) {
-        *self.uncredited.entry(shard).or_default() += message.cost();
+    pub(super) fn send(&mut self, shard: ShardId, message: impl Into<EngineMessage>) {
+        let message = message.into();
+        if let EngineMessage::History(message) = &message {
+            *self.uncredited.entry(shard).or_default() += message.cost();
+        }
         self.messages.push((shard, message));
     }
 

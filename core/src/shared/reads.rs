@@ -15,7 +15,7 @@ use super::slots::{Address, Redirect};
 use super::subscriptions::{Subscriptions, WaitingRead};
 use crate::base::id::ShardId;
 use crate::base::name::ChannelName;
-use crate::peer_message::engine::{EngineMessage, FollowId};
+use crate::peer_message::engine::{FollowId, HistoryMessage};
 
 /// The most reads in a pipeline, and likewise the most checks. A page has up to 256 KiB.
 const PIPELINE_READS: usize = 64;
@@ -51,7 +51,7 @@ impl Reads {
             queue.retain(cx, |cx, Queued { shard, since, request }, is_down| {
                 let stays = request.persists || !is_down && cx.now.since(*since) < REQUEST_WAIT;
                 if !stays {
-                    cx.outbox.send(*shard, EngineMessage::ReadFailed { ticket: request.ticket });
+                    cx.outbox.send(*shard, HistoryMessage::ReadFailed { ticket: request.ticket });
                 }
                 stays
             });
@@ -68,7 +68,7 @@ impl Reads {
             None if read.request.persists => {
                 queue.push_after(cx, RETRY_DELAY, Route::to(read.request.history.name.as_str()), read)
             }
-            None => cx.outbox.send(read.shard, EngineMessage::ReadFailed { ticket: read.request.ticket }),
+            None => cx.outbox.send(read.shard, HistoryMessage::ReadFailed { ticket: read.request.ticket }),
         }
     }
 
@@ -135,7 +135,7 @@ impl Reads {
         let mut following = None;
         match (decode_page(reply, wanted), serial) {
             (Some(page), _) if !page.follows => {
-                cx.outbox.send(shard, EngineMessage::Page { ticket, page, follow: None })
+                cx.outbox.send(shard, HistoryMessage::Page { ticket, page, follow: None })
             }
             (Some(page), Some(serial)) if subscriptions.is_current(&name, serial) => {
                 following = Some((Some(reader), page))
@@ -145,9 +145,9 @@ impl Reads {
             // An importing primary sends its notifications to nobody, so the shard polls until the slot has moved.
             (Some(page), None) => {
                 subscriptions.end(cx, &name);
-                cx.outbox.send(shard, EngineMessage::Page { ticket, page, follow: Some(reader.follow) });
+                cx.outbox.send(shard, HistoryMessage::Page { ticket, page, follow: Some(reader.follow) });
                 if !mutant!(FollowsImportingPrimary) {
-                    cx.outbox.send(shard, EngineMessage::Behind { channel });
+                    cx.outbox.send(shard, HistoryMessage::Behind { channel });
                 }
             }
             (None, _) => {

@@ -14,7 +14,7 @@ use super::scripts::{Reply, decode_results};
 use super::slots::{Address, Redirect, slot_of};
 use crate::base::name::ChannelName;
 use crate::model::storage::StorageError;
-use crate::peer_message::engine::EngineMessage;
+use crate::peer_message::engine::HistoryMessage;
 
 /// A pipeline takes no further append once it has this many bytes or appends.
 const PIPELINE_BYTES: usize = 1 << 20;
@@ -35,7 +35,7 @@ pub(super) struct Writes {
 }
 
 fn respond(cx: &mut Context, Queued { shard, request, .. }: Queued<Append>, result: Result<Cursor, StorageError>) {
-    cx.outbox.send(shard, EngineMessage::Written { channel: request.history.channel, number: request.number, result });
+    cx.outbox.send(shard, HistoryMessage::Written { channel: request.history.channel, number: request.number, result });
 }
 
 impl Writes {

@@ -157,32 +157,19 @@ impl Broker {
                 self.with_feeds(cx, |feeds, bus, parts| feeds.on_stored(bus, parts, number, Ok(())))
             }
 
-            // Durable histories, whose requests a shard sends to itself.
-            Mail::Put { channel, put, .. } if bus.router.is_durable(channel) => {
+            // Durable and shared histories, whose requests a shard sends to itself.
+            Mail::Put { channel, put, .. } if bus.router.is_stored_outside(channel) => {
                 self.durable.append(bus, channel, &put);
                 self.complete_durable(cx);
             }
-            Mail::Read { channel, question, .. } if bus.router.is_durable(channel) => {
+            Mail::Read { channel, question, .. } if bus.router.is_stored_outside(channel) => {
                 self.durable.read(bus, channel, &question, readers.is_for_subscribers(question.ticket));
                 self.complete_durable(cx);
             }
-            Mail::Unfollow { channel, ticket, .. } if bus.router.is_durable(channel) => {
+            Mail::Unfollow { channel, ticket, .. } if bus.router.is_stored_outside(channel) => {
                 if !self.webhooks.sources().has(channel) {
                     self.durable.unfollow(bus, channel, ticket.0);
                 }
-            }
-
-            // The same for shared histories.
-            Mail::Put { channel, put, .. } if bus.router.is_shared(channel) => {
-                self.durable.append_shared(bus, channel, &put);
-                self.complete_durable(cx);
-            }
-            Mail::Read { channel, question, .. } if bus.router.is_shared(channel) => {
-                self.durable.read_shared(bus, channel, &question, readers.is_for_subscribers(question.ticket));
-                self.complete_durable(cx);
-            }
-            Mail::Unfollow { channel, ticket, .. } if bus.router.is_shared(channel) => {
-                self.durable.unfollow_shared(bus, channel, ticket.0)
             }
 
             // Writing and reading histories.

@@ -18,6 +18,7 @@ use crate::peer_message::engine::EngineMessage;
 use crate::peer_message::storage::StorageMessage;
 use crate::peer_message::{Page, Ticket};
 use crate::shared::Content;
+use crate::telemetry::metrics::Gauge;
 use crate::webhook::{CallId, UrlAnswer};
 
 impl Broker {
@@ -43,8 +44,11 @@ impl Broker {
                 bus.send_to_engine(Content::RevocationsApplied);
             }
             EngineMessage::Revoked { ticket, outcome } => self.control.on_engine_result(bus, Ticket(ticket), outcome),
-            message => {
-                self.durable.on_engine_message(bus, message);
+            EngineMessage::Connected(is_connected) => {
+                bus.metrics().set_gauge(Gauge::EngineConnected, is_connected.into())
+            }
+            EngineMessage::History(message) => {
+                self.durable.on_shared_history(bus, message);
                 self.complete_durable(cx);
             }
         }
@@ -116,7 +120,6 @@ impl Broker {
                         self.readers.on_live(bus, channel, epoch, &live);
                     } else if !has_webhooks {
                         self.durable.unfollow(bus, channel, u64::MAX);
-                        self.durable.unfollow_shared(bus, channel, u64::MAX);
                     }
                     if has_webhooks {
                         let end = after(live.before, &live.frames).offset;

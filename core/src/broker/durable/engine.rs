@@ -12,10 +12,10 @@ use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
 use crate::model::storage::StorageError;
-use crate::peer_message::engine::{EngineMessage, FollowId};
+use crate::peer_message::engine::{FollowId, HistoryMessage};
 use crate::peer_message::{Live, Put, Question, Ticket, Wanted};
 use crate::shared::{Append, CREDIT_STEP, Content, History, Read};
-use crate::telemetry::metrics::{Counter, Gauge};
+use crate::telemetry::metrics::Counter;
 
 /// The most writes of one shard that may wait. The same limit applies to reads.
 const PENDING_MAX: usize = 1 << 16;
@@ -58,8 +58,7 @@ impl EngineRequests {
 }
 
 impl Durable {
-    /// Handles `Mail::Put`.
-    pub(in crate::broker) fn append_shared(&mut self, bus: &mut Bus, channel: ChannelId, put: &Put) {
+    pub(super) fn append_shared(&mut self, bus: &mut Bus, channel: ChannelId, put: &Put) {
         let (Some(history), number) = (history(bus, channel), put.number) else { return };
         if bus.router.outgoing.get(channel, number).is_none() || self.engine.batches.contains(&number) {
             return;
@@ -78,8 +77,7 @@ impl Durable {
         self.completions.push_back(Completion::Stored { channel, number, result: Err(error) });
     }
 
-    /// Handles `Mail::Read`. An established subscriber is never refused, because nothing would repeat its request.
-    pub(in crate::broker) fn read_shared(
+    pub(super) fn read_shared(
         &mut self,
         bus: &mut Bus,
         channel: ChannelId,
@@ -110,33 +108,28 @@ impl Durable {
         }
     }
 
-    pub(in crate::broker) fn on_engine_message(&mut self, bus: &mut Bus, message: EngineMessage) {
+    pub(in crate::broker) fn on_shared_history(&mut self, bus: &mut Bus, message: HistoryMessage) {
         self.engine.uncredited += message.cost();
         if self.engine.uncredited >= CREDIT_STEP {
             bus.send_to_engine(Content::Credit(std::mem::take(&mut self.engine.uncredited)));
         }
         let completion = match message {
-            EngineMessage::Written { channel, number, result } => {
+            HistoryMessage::Written { channel, number, result } => {
                 self.engine.batches.remove(&number);
                 Some(Completion::Stored { channel, number, result: result.map(convert::cursor) })
             }
-            EngineMessage::Page { ticket, page, follow } => self.on_shared_page(bus, ticket, page, follow),
-            EngineMessage::ReadFailed { ticket } => {
+            HistoryMessage::Page { ticket, page, follow } => self.on_shared_page(bus, ticket, page, follow),
+            HistoryMessage::ReadFailed { ticket } => {
                 self.engine.reads.remove(&ticket).map(|_| Completion::ReadFailed(Ticket(ticket)))
             }
-            EngineMessage::Live { channel, before, batch } => self.engine.followed.contains_key(&channel).then(|| {
+            HistoryMessage::Live { channel, before, batch } => self.engine.followed.contains_key(&channel).then(|| {
                 let (to, shards, before) = (bus.life(), vec![bus.shard()], convert::cursor(before));
                 let (time, from, frames) = (batch.time, convert::client(batch.publisher), batch.frames.0);
                 Completion::Live { channel, live: Live { to, shards, before, time, from, frames } }
             }),
-            EngineMessage::Behind { channel } => {
+            HistoryMessage::Behind { channel } => {
                 self.engine.followed.remove(&channel).map(|_| Completion::Unfollowed(channel))
             }
-            EngineMessage::Connected(is_connected) => {
-                bus.metrics().set_gauge(Gauge::EngineConnected, is_connected.into());
-                None
-            }
-            EngineMessage::Revocations { .. } | EngineMessage::Revoked { .. } => None,
         };
         self.completions.extend(completion);
     }

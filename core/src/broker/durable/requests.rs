@@ -59,6 +59,9 @@ impl Durable {
 
     /// Handles `Mail::Put`.
     pub(in crate::broker) fn append(&mut self, bus: &mut Bus, channel: ChannelId, put: &Put) {
+        if bus.router.is_shared(channel) {
+            return self.append_shared(bus, channel, put);
+        }
         let delay_ms = bus.router.outgoing.delay_ms(channel, put.number);
         let is_pending = bus.router.outgoing.get(channel, put.number).is_some();
         if let Some((key, settings)) = convert::channel(bus.catalogue, channel)
@@ -102,6 +105,9 @@ impl Durable {
         question: &Question,
         is_for_subscribers: bool,
     ) {
+        if bus.router.is_shared(id) {
+            return self.read_shared(bus, id, question, is_for_subscribers);
+        }
         let Some((channel, settings)) = convert::channel(bus.catalogue, id) else { return };
         let (ticket, purpose) = (question.ticket.0, QueryFor::Reader(id, channel, Some(question.wanted)));
         let request = match settings.kind {
@@ -117,8 +123,9 @@ impl Durable {
 
     /// Stops the channel's live messages, unless a read after `ticket` has asked for them.
     pub(in crate::broker) fn unfollow(&mut self, bus: &mut Bus, id: ChannelId, ticket: u64) {
-        if let Some(&key) = bus.router.durable.get(&id) {
-            self.stop_following(bus, ChannelKey(key), ticket);
+        match bus.router.durable.get(&id) {
+            Some(&key) => self.stop_following(bus, ChannelKey(key), ticket),
+            None => self.unfollow_shared(bus, id, ticket),
         }
     }
 

@@ -220,11 +220,17 @@ impl Router {
         !self.shared.is_empty() && self.shared.contains_key(&channel)
     }
 
+    /// Whether the partition or the engine stores the channel's messages.
+    #[inline]
+    pub(crate) fn is_stored_outside(&self, channel: ChannelId) -> bool {
+        self.is_durable(channel) || self.is_shared(channel)
+    }
+
     /// Like [`Membership::next_hop`]. Every shard takes the place of a durable or shared channel's primary.
     pub(crate) fn next_hop(&self, message: &Mail) -> Option<PeerId> {
         match message {
             Mail::Put { channel, .. } | Mail::Read { channel, .. } | Mail::Unfollow { channel, .. }
-                if self.is_durable(*channel) || self.is_shared(*channel) =>
+                if self.is_stored_outside(*channel) =>
             {
                 None
             }
@@ -234,7 +240,7 @@ impl Router {
 
     /// Returns the next hop of a request to write or read a history.
     fn primary(&self, channel: ChannelId) -> Option<PeerId> {
-        if self.is_durable(channel) || self.is_shared(channel) {
+        if self.is_stored_outside(channel) {
             Some(PeerId::Shard(self.membership.shard()))
         } else {
             self.membership.owner(channel)
