@@ -21,9 +21,15 @@ const PATIENCE: u64 = 20 * SECOND;
 const SIBLING: usize = 1;
 /// With so many channels, that shard usually owns one.
 const FULL_CHANNELS: usize = 12;
+/// More than the messages that shard 0 sends to a sibling in the meantime.
+const ANNOUNCED_CHANNELS: usize = 48;
 
 /// A cluster of nodes with two shards each, short timeouts, and room for one more node.
 fn cluster(seed: u64, nodes: usize) -> World {
+    cluster_with(seed, nodes, |_| {})
+}
+
+fn cluster_with(seed: u64, nodes: usize, adjust: impl FnOnce(&mut Plan)) -> World {
     let root = Random::new(seed);
     let mut plan = Plan::of(seed, Aim::default(), &mut root.branch(1));
     (plan.nodes, plan.slots, plan.forming, plan.memory) = (nodes, nodes + 1, Forming::Seeds, true);
@@ -32,6 +38,7 @@ fn cluster(seed: u64, nodes: usize) -> World {
     [config.heartbeat, config.election_timeout_min, config.election_timeout_max] =
         [100, 600, 900].map(Duration::from_millis);
     config.channels_max = 1_000;
+    adjust(&mut plan);
     let mut world = World::of(plan, &root);
     world.form();
     world
@@ -169,6 +176,33 @@ pub fn a_decision_is_for_a_failed_node(seed: u64) -> Result<(), String> {
     world.state.wake(survivor, SIBLING);
     let is_refused = pending.into_iter().any(|number| world.status_of(number) == Some(429));
     world.require(!is_refused, "a channel without a limit is full")
+}
+
+/// A shard hangs while a sibling announces subscriptions, and then their node is evicted. The sibling drops them without withdrawing
+/// each, and the shard can read the eviction before the announcements.
+///
+/// # Errors
+/// The shard later sends a request to those subscribers, instead of reporting that nobody receives it.
+pub fn a_shard_reads_announcements_after_an_eviction(seed: u64) -> Result<(), String> {
+    let (evicted, survivor, announcing) = (seed as usize % 3, (seed as usize + 1) % 3, SIBLING + 1);
+    let mut world = cluster_with(seed, 3, |plan| (plan.shards[evicted], plan.config.list_chunk) = (3, 1));
+    let create = |_| probes::create(&mut world, Pattern::ReqRepl, None, None).ok_or("no channel is created");
+    let channels = (0..ANNOUNCED_CHANNELS).map(create).collect::<Result<Vec<_>, _>>()?;
+    let until = world.state.now() + PATIENCE;
+    world.hang_until(evicted, SIBLING, until);
+    let pending = channels.iter().map(|it| world.ask_on(evicted, announcing, *it)).collect::<Result<Vec<_>, _>>()?;
+    world.pass(50 * MILLI);
+    world.evict(evicted, survivor)?;
+    world.pause_for(evicted, 0);
+    for number in pending {
+        world.status_of(number);
+        world.state.hang_up(number);
+    }
+    world.hang_until(evicted, SIBLING, 0);
+    world.state.wake(evicted, SIBLING);
+    world.become_whole(PATIENCE)?;
+    channels.into_iter().for_each(|channel| probes::alone_at(&mut world, channel, evicted, SIBLING));
+    world.report().map(drop)
 }
 
 /// One of two nodes restarts, and takes a new id when it joins. Right after that they are partitioned. The other node remembers

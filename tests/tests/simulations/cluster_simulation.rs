@@ -148,6 +148,11 @@ fn a_decision_for_a_failed_node_reaches_no_local_client() {
 }
 
 #[test]
+fn announcements_from_before_an_eviction_are_dropped() {
+    replay::side_by_side(&replay::seeds(0..2, 0..20), races::a_shard_reads_announcements_after_an_eviction);
+}
+
+#[test]
 fn a_post_does_not_withdraw_the_interest_of_a_pending_subscription() {
     replay::side_by_side(&replay::seeds(0..3, 0..20), races::a_backend_publishes_during_a_subscription);
 }
