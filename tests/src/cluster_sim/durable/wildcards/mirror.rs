@@ -146,7 +146,11 @@ impl Mirror {
         let (session, who) = (&self.session, self.describe());
         let opened_at = session.opened_at.ok_or_else(|| format!("{who} is not open"))?;
         for sent in publishers.confirmed(self.namespace).filter(|sent| sent.at >= opened_at) {
-            let is_removed = session.removed_at.get(&sent.name) >= Some(&publishers.earliest_removal(sent));
+            let (removed_at, deletion) =
+                (session.removed_at.get(&sent.name).copied(), publishers.concurrent_deletion(sent));
+            // A subscriber that opens during a deletion may never have known the channel.
+            let is_removed = removed_at >= Some(sent.at)
+                || deletion.is_some_and(|start| removed_at.max(Some(opened_at)) >= Some(start));
             let is_there =
                 session.messages.contains(&sent.message) || session.last_gap_at >= Some(sent.at) || is_removed;
             ensure!(is_there, "{who} has neither {} of {} nor a gap", sent.message, sent.name);

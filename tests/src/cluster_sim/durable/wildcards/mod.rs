@@ -209,6 +209,7 @@ impl Run {
             for _ in 0..100 {
                 self.tick(5 * TICK)?;
                 if check(self).is_ok() {
+                    self.publishers.end_deletions(self.driver.cx.now());
                     return self.publishers.check_omissions(&latest);
                 }
             }

@@ -51,7 +51,9 @@ struct Sequence {
 struct Deletion {
     name: String,
     connection: Connection,
-    answered_at: Option<u64>,
+    is_answered: bool,
+    /// When every shard was known to have applied it, if it took effect. A 504 does not show that.
+    ended_at: Option<u64>,
 }
 
 #[derive(Default)]
@@ -82,7 +84,7 @@ impl Publishers {
     pub(super) fn delete_any(&mut self, cx: &mut Context) -> String {
         let name = channel(cx.pick(&["memory", "disk"]), cx.below(DELETED_CHANNELS));
         let connection = cx.request(&format!("DELETE /channels/{name}?{AUTH}"), "", "");
-        self.deletions.push(Deletion { name: name.clone(), connection, answered_at: None });
+        self.deletions.push(Deletion { name: name.clone(), connection, is_answered: false, ended_at: None });
         name
     }
 
@@ -100,10 +102,10 @@ impl Publishers {
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context) -> Result<(), String> {
-        for deletion in self.deletions.iter_mut().filter(|deletion| deletion.answered_at.is_none()) {
+        for deletion in self.deletions.iter_mut().filter(|deletion| !deletion.is_answered) {
             let Some(reply) = deletion.connection.reply(&mut cx.world) else { continue };
             ensure!(reply.is_temporary() || matches!(reply.status, 200 | 404), "a deletion got {reply:?}");
-            deletion.answered_at = Some(cx.now());
+            (deletion.is_answered, deletion.ended_at) = (true, (!reply.is_temporary()).then(|| cx.now()));
         }
         for (mut connection, mut sent, then) in std::mem::take(&mut self.pending) {
             match connection.reply(&mut cx.world) {
@@ -123,14 +125,19 @@ impl Publishers {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.pending.is_empty() && self.deletions.iter().all(|deletion| deletion.answered_at.is_some())
+        self.pending.is_empty() && self.deletions.iter().all(|deletion| deletion.is_answered)
     }
 
-    /// When the message was published, or when the earliest deletion of its channel began that was unanswered then. Until
-    /// the response, a node can still store messages in the old channel, whose `removed` another node has sent already.
-    pub(super) fn earliest_removal(&self, sent: &Sent) -> u64 {
-        let is_concurrent = |it: &&Deletion| it.name == sent.name && it.answered_at.is_none_or(|at| at >= sent.at);
-        self.deletions.iter().filter(is_concurrent).map(|it| it.connection.opened_at()).fold(sent.at, u64::min)
+    /// The cluster is whole and idle, so the deletions with an unknown outcome have ended too.
+    pub(super) fn end_deletions(&mut self, now: u64) {
+        self.deletions.iter_mut().for_each(|deletion| _ = deletion.ended_at.get_or_insert(now));
+    }
+
+    /// The start of the earliest deletion of its channel that was in progress when a message was published. During a
+    /// deletion, one shard can still store messages in a channel that another has removed.
+    pub(super) fn concurrent_deletion(&self, sent: &Sent) -> Option<u64> {
+        let unfinished = |it: &&Deletion| it.name == sent.name && it.ended_at.is_none_or(|at| at >= sent.at);
+        self.deletions.iter().filter(unfinished).map(|it| it.connection.opened_at()).find(|at| *at <= sent.at)
     }
 
     pub(super) fn confirmed(&self, namespace: &str) -> impl Iterator<Item = &Sent> {
