@@ -197,6 +197,23 @@ fn a_deleted_feed_leaves_nothing_behind() {
 }
 
 #[test]
+fn dead_letters_that_are_reported_to_a_source_cause_no_loop() {
+    let mut app = start(json!({"history": true}), &[]);
+    let (queue, feed) = (json!({"deadLetters": "room:failures"}), json!({"channels": "room:*"}));
+    app.manage("PUT", FEED, &json!({"pattern": "work-queue", "queue": queue, "feed": feed}).to_string());
+    publish(&mut app, "room:a", "poison");
+    for source in ["room:a", "room:failures"] {
+        app.wait(20 * SECOND);
+        let task = app.manage("POST", &format!("{FEED}/leases"), "")[0].take();
+        assert_eq!(task["source"]["channel"], source);
+        app.manage("POST", &format!("{FEED}/leases/{}/nack?dead=true", task["lease"].as_str().unwrap()), "");
+    }
+    app.wait(20 * SECOND);
+    let queue = app.manage("GET", FEED, "");
+    assert_eq!((&queue["ready"], &queue["dead"]), (&json!(0), &json!(2)));
+}
+
+#[test]
 fn durable_sources_and_feeds_behave_the_same() {
     with_durable_histories(&[
         a_record_is_the_message_with_its_source,
