@@ -4,6 +4,7 @@ use std::path::Path;
 
 use proptest::prelude::*;
 
+use super::variable::Variable;
 use super::{Config, HostFacts, Invocation, Mode, Subcommand, describe, load, table};
 
 const SECRET: &str = "s3cr3t-0123456789abcdef0123456789";
@@ -232,7 +233,7 @@ proptest! {
     fn no_file_panics(
         lines in proptest::collection::vec((any::<prop::sample::Index>(), r#"[\[\]{}"'a1=.,é\\ \n]{0,10}"#), 0..4),
     ) {
-        let keys: Vec<_> = table::rows().map(table::Variable::key).collect();
+        let keys: Vec<_> = table::rows().map(Variable::key).collect();
         let toml: String = lines.iter().map(|(key, value)| format!("{} = {value}\n", key.get(&keys))).collect();
         if let Err(why) = with_file(&toml) {
             prop_assert!(!why.contains('\n'), "{}", why);
