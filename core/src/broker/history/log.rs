@@ -273,8 +273,8 @@ impl Copy {
             None => (limits.size, limits.bytes),
         };
         // Readers do not see uncommitted messages, so these do not displace the latest committed one.
-        let keeps_latest = !mutant!(DropsValueBeingReplaced) && !mutant!(TrimsUnreleased);
-        let latest = if committed < self.last && keeps_latest { committed } else { u64::MAX };
+        let latest = if committed < self.last && !mutant!(DropsValueBeingReplaced) { committed } else { u64::MAX };
+        let latest = if mutant!(TrimsUnreleased) { u64::MAX } else { latest };
         let is_over = |log: &Self| {
             ((log.last + 1 - log.first() > size || log.payload > bytes) && log.first() < latest)
                 || log.batches.front().is_some_and(|batch| now.since(batch.born) >= ttl)
