@@ -50,6 +50,9 @@ class Relay(Process):
         super().__init__(stack, [wrs, "--port-api", "0", "--port-node", "0"], AUTH | own | settings)
         self.stack, self.address = stack, self.logged(r"listening on http://(\S+)")[1]
         self.logged(logs)
+        # With a data directory, a node serves only after its first write to the disk.
+        if "WRS_DATA_DIR" in settings:
+            eventually(lambda: self.request("GET", "/readyz")[0] == 200, lambda: self.lines)
 
     def request(self, method: str, path: str, body: str | None = None, key: str = "", token: str = API_TOKEN) -> tuple[int, Any]:
         """A relative path is that of a channel."""

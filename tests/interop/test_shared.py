@@ -226,7 +226,6 @@ def test_retention_is_a_gap_and_a_deleted_stream_is_open_again(stack: ExitStack,
     # The entry that the relay has stored is still that of a shared channel.
     relay.stop()
     relay = Relay(stack, binary, engine.url, WRS_DATA_DIR=str(tmp_path))
-    eventually(lambda: relay.request("GET", "/readyz")[0] == 200, lambda: relay.lines)
     assert relay.request("PATCH", "short:1", "{}")[1]["code"] == "shared-channel"
     client = relay.subscribe("short:1", cursor)
     assert (client.opened["resume"], client.opened["lost"], client.frame()["data"]) == ("gap", 3, "3")
