@@ -269,3 +269,20 @@ pub fn a_publisher_hangs_during_a_subscription(seed: u64) -> Result<(), String> 
     let has_arrived = world.pass_until(PATIENCE, |world| world.state.model.messages[message].got.len() == 2);
     world.require(has_arrived, "a subscriber misses a message")
 }
+
+/// One of three nodes crashes, and an operator asks whether another may stop before the first has been evicted.
+///
+/// # Errors
+/// The crashed node counts towards the majority.
+pub fn an_operator_asks_right_after_a_crash(seed: u64) -> Result<(), String> {
+    let (mut world, crashed, asked) = (cluster(seed, 3), seed as usize % 3, (seed as usize + 1) % 3);
+    let until = world.state.now() + PATIENCE;
+    while !world.serves(asked, SIBLING, "/cluster/can-stop") {
+        world.require(world.state.now() < until, "no node of a healthy cluster may stop")?;
+        world.pass(10 * MILLI);
+    }
+    world.stop(crashed, false, false);
+    world.pass(100 * MILLI);
+    let status = world.get_from(asked, SIBLING, "/cluster/can-stop").map(|response| response.status);
+    world.require(status == Some(409), "a second of three nodes may stop")
+}

@@ -169,6 +169,7 @@ pub fn a_second_node_must_not_stop_or_be_removed_while_one_is_down(runtime: &Run
     site.holders();
     site.cluster.kill(2);
     let server = site.cluster.node(0);
+    until("the dead node is evicted", || (server.metric("wrs_live_members") == 2).then_some(()));
     until("the dead replica is no voter", || (server.metric("wrs_storage_voters") == 2).then_some(()));
     until("the dead node may stop", || {
         (server.get(&format!("/cluster/can-stop?node={}", ids[2])).status == 200).then_some(())

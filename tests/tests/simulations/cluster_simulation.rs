@@ -167,6 +167,11 @@ fn an_earlier_id_of_a_voter_does_not_start_a_recovery() {
     replay::side_by_side(&replay::seeds(0..3, 0..20), races::a_new_voter_is_cut_off);
 }
 
+#[test]
+fn no_node_may_stop_right_after_another_has_crashed() {
+    replay::side_by_side(&replay::seeds(0..3, 0..20), races::an_operator_asks_right_after_a_crash);
+}
+
 /// Without their credit, the window between two nodes stays full and publishers stay paused.
 #[test]
 fn messages_that_a_link_cannot_carry_return_their_credit() {

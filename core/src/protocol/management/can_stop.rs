@@ -33,6 +33,12 @@ impl StopQuery {
         !self.nodes.contains(&node) && life.is_some_and(|life| !members.stopping().contains(&life))
     }
 
+    /// Whether a member remains and can vote. The link to a crashed node is down seconds before the cluster evicts it.
+    fn keeps_voting(&self, broker: &Broker, view: &ClusterView, node: NodeId) -> bool {
+        let is_linked = view.links.iter().any(|link| link.up && parse_node(&link.node).is_ok_and(|id| id == node));
+        self.remains(broker, node) && (is_linked || broker.own_node() == Some(node))
+    }
+
     fn check_histories(&mut self, broker: &Broker, metrics: &Metrics) {
         if metrics.gauge_value(Gauge::HistoriesReplicating) > 0 {
             self.reasons.push("histories are still being replicated".to_owned());
@@ -61,17 +67,18 @@ impl StopQuery {
             self.nodes.iter().eq([node]) && broker.members().get(*node).is_some_and(|member| !member.has_data_dir())
         };
         let voters: Vec<NodeId> = voters.filter(|node| !leaves(node)).collect();
-        let remaining = voters.iter().filter(|node| self.remains(broker, **node)).count();
+        let remaining = voters.iter().filter(|node| self.keeps_voting(broker, view, **node)).count();
         self.check_majority("the cluster", "voting nodes", remaining, voters.len());
     }
 
-    fn check_storage(&mut self, broker: &Broker) {
+    fn check_storage(&mut self, broker: &Broker, view: &ClusterView) {
         let (overview, members) = (broker.storage_overview(), broker.members());
         if overview.leadership(members).is_none() {
             return self.reasons.push("the durable channels have no leader".to_owned());
         }
         // A replica that is being added may vote by the time the nodes stop.
-        let remaining = overview.replicas(members).filter(|it| it.is_voter && self.remains(broker, it.node)).count();
+        let remaining =
+            overview.replicas(members).filter(|it| it.is_voter && self.keeps_voting(broker, view, it.node)).count();
         self.check_majority("the durable channels", "replicas", remaining, overview.replicas(members).count());
     }
 
@@ -85,7 +92,7 @@ impl StopQuery {
     pub(super) fn response(mut self, broker: &Broker, view: &ClusterView) -> Result<Answer, Problem> {
         self.check_cluster(broker, view);
         if broker.has_storage() {
-            self.check_storage(broker);
+            self.check_storage(broker, view);
         }
         let nodes = self.nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(" and ");
         if self.reasons.is_empty() {
