@@ -188,6 +188,7 @@
 //! |---|---|
 //! | `memory` | Growth of `RssAnon` from 40,000 to 50,000 channels. |
 //! | `subscribe` | 192 Pusher or `/connect` clients each subscribe to 8 channels without subscribers, and leave 8 others. |
+//! | `wildcard` | The same on `/connect` with patterns of one user each, while other clients keep 10,000 such patterns. |
 //! | `connect` | 1,000 WebSockets open and close at once, each on its own channel or all on one that every shard has. |
 //! | `balance` | 256 backends POST to three nodes of 16 shards. It reports the share of each node's busiest thread. |
 //! | `dead-node` | Each of three nodes is killed in turn. It reports the longest of 16 POSTs to another node. |

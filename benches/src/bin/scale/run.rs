@@ -9,9 +9,10 @@ use wrs_benches::report::{summary, two_decimals};
 
 const OPTIONS: [&str; 9] =
     ["server", "baseline", "valkey", "cells", "shared-channels", "rounds", "seconds", "server-core", "load-core"];
-const CELLS: [&str; 13] = [
+const CELLS: [&str; 14] = [
     "memory",
     "subscribe",
+    "wildcard",
     "connect",
     "balance",
     "dead-node",

@@ -9,12 +9,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use wrs_benches::backend;
 use wrs_benches::load::service::Room;
+use wrs_benches::load::tokens::{API_TOKEN, AUTH};
 use wrs_benches::load::{conn, driver, frame, pusher};
 
 use crate::clients::{self, Script};
 use crate::relay::{CHANNELS, Channel, PUB_SUB, Relay};
 use crate::run::{Run, print_ratio};
-use crate::workload::Workload;
+use crate::workload::{self, Workload};
 
 const SHARDS: usize = 64;
 /// Enough channels that their memory is large beside the allocator's slack.
@@ -26,6 +27,9 @@ const CLIENTS: usize = 192;
 const WINDOW: usize = 8;
 /// A client cycles through this many sets of channels, and leaves each when it is halfway round.
 const SETS: usize = 4;
+/// The patterns that other clients keep while wildcard subscriptions are measured.
+const PATTERNS: usize = 10_000;
+const PATTERNS_PER_CONNECTION: usize = 16;
 /// With this many subscribers, every shard has one.
 const RESIDENTS: usize = 320;
 /// A service is idle when it uses less than `IDLE_CPU_MAX` in an `IDLE_INTERVAL`.
@@ -41,9 +45,13 @@ pub fn run(run: &Run) -> io::Result<()> {
             print_ratio("Memory of a channel, 64 shards ÷ 1", "≤ 2", "B", [(many_bytes, one_bytes)].into_iter())?;
         }
         if run.wants("subscribe") {
-            subscribe(run, "Pusher", pusher_clients(&many)?, pusher_clients(&one)?)?;
-            subscribe(run, "`/connect`", multiplexed_clients(&many, &on_many)?, multiplexed_clients(&one, &on_one)?)?;
+            subscribe(run, "Pusher subscription to a new channel", pusher_clients(&many)?, pusher_clients(&one)?)?;
+            let (many, one) = (multiplexed_clients(&many, &on_many)?, multiplexed_clients(&one, &on_one)?);
+            subscribe(run, "`/connect` subscription to a new channel", many, one)?;
         }
+    }
+    if run.wants("wildcard") {
+        wildcards(run)?;
     }
     if run.wants("connect") {
         connect(run, &Relay::start(run, run.server(), 1, SHARDS)?, "64 shards", "≤ 2")?;
@@ -60,9 +68,9 @@ fn fill(relay: &Relay) -> io::Result<(Vec<Channel>, f64)> {
     Ok((channels, relay.memory()?.saturating_sub(before) as f64 / MANY_CHANNELS as f64))
 }
 
-fn subscribe(run: &Run, protocol: &str, mut many: Workload, mut one: Workload) -> io::Result<()> {
+fn subscribe(run: &Run, what: &str, mut many: Workload, mut one: Workload) -> io::Result<()> {
     let rounds = run.alternate(|| many.sample(run.duration()), || one.sample(run.duration()))?;
-    let name = format!("CPU of a {protocol} subscription to a new channel, 64 shards ÷ 1");
+    let name = format!("CPU of a {what}, 64 shards ÷ 1");
     print_ratio(&name, "≤ 4", "µs", rounds.iter().map(|(many, one)| (many.cpu_micros, one.cpu_micros)))
 }
 
@@ -82,6 +90,29 @@ fn multiplexed_clients(relay: &Relay, channels: &[Channel]) -> io::Result<Worklo
             _ => json!({ "op": verb, "channel": id }).to_string(),
         })
     })
+}
+
+fn wildcards(run: &Run) -> io::Result<()> {
+    let path = format!("/connect?auth={API_TOKEN}");
+    let command = |verb: &str, user: usize| json!({ "op": verb, "channel": format!("user:{user}:*") }).to_string();
+    let start = |shards: usize| -> io::Result<_> {
+        let (shards, namespaces) = (shards.to_string(), r#"{"user":{"pattern":"pub-sub","wildcards":true}}"#);
+        let settings = [&AUTH[..], &[("WRS_SHARDS", &shards), ("WRS_NAMESPACES", namespaces)]].concat();
+        let relay = Relay::start_with(run, run.server(), 1, true, &settings)?;
+        let resident = |first: usize| {
+            let mut frames = Vec::new();
+            let users = (first..).take(PATTERNS_PER_CONNECTION);
+            users.for_each(|user| frame::text(command("subscribe", user).as_bytes(), &mut frames));
+            relay.websocket(0, &path, Script::cyclic(vec![frames], clients::subscriptions))
+        };
+        let residents = (0..PATTERNS).step_by(PATTERNS_PER_CONNECTION).map(resident);
+        let mut residents = residents.collect::<io::Result<Vec<_>>>()?;
+        workload::send(&mut residents, PATTERNS_PER_CONNECTION, 1)?;
+        let cycling = cycling_clients(&relay, &path, |verb, user| Some(command(verb, PATTERNS + user)))?;
+        Ok((cycling, residents, relay))
+    };
+    let ((many, _residents_of_many, _many), (one, _residents_of_one, _one)) = (start(SHARDS)?, start(1)?);
+    subscribe(run, "wildcard subscription beside 10,000 patterns", many, one)
 }
 
 /// Clients that subscribe to channels of their own and leave earlier ones. `command` gets a verb and the index of a channel.
