@@ -15,9 +15,9 @@ const rules = {
 
 export default [
   // Pages are put together of their scripts, which none of these rules can see.
-  { ignores: ['target/**', 'benches/**', 'tests/released/**', 'clients/js/wrs.js', 'core/src/web/*.js', '!core/src/web/wrs.js'] },
+  { ignores: ['target/**', 'benches/**', 'tests/released/**', 'clients/js/cjs/**', 'clients/js/wrs.js', 'core/src/web/*.js'] },
   { linterOptions: { reportUnusedDisableDirectives: 'error' }, rules },
-  { files: ['core/src/web/wrs.js', 'examples/**/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES) } },
+  { files: ['clients/js/{src,stream,react}/**/*.js', 'examples/**/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES) } },
   { files: ['core/src/web/console/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES, IN_CONSOLE) } },
   { files: ['clients/js/backend/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_NODE, ['Request', 'performance']) } },
   { files: ['**/*.mjs', 'eslint.config.mjs'], languageOptions: { globals: globals(EVERYWHERE, IN_PAGES, IN_NODE) } },

@@ -1,20 +1,19 @@
-// Minifies the client and the console into the files that servers embed, so that building a server needs no JavaScript tools.
+// Bundles the client and the console into the files that servers embed, so that building a server needs no JavaScript tools.
 // With --check, fails if one of those files is out of date instead.
 import { readFileSync, writeFileSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
-import { buildSync, transformSync } from 'esbuild';
+import { buildSync } from 'esbuild';
 
 const pages = new URL('../../core/src/web/', import.meta.url);
-const options = { minify: true, target: 'es2022' };
-const bundle = (entry, globalName) => (
-  buildSync({ ...options, entryPoints: [fileURLToPath(new URL(entry, pages))], globalName, bundle: true, format: 'iife', write: false }).outputFiles[0].text);
+const bundle = (entry, options) => (
+  buildSync({ entryPoints: [fileURLToPath(entry)], bundle: true, minify: true, target: 'es2022', write: false, ...options }).outputFiles[0].text);
 // The exports keep their names inside the module too, for programs that append their own code to the script.
 const withNamedExports = (code) => code.replace(/export\{([^}]*)\};\n$/, (_, list) => `export const ${list.replace(/([\w$]+) as (\w+)/g, '$2=$1')};\n`);
 const outputs = {
-  'wrs.min.js': withNamedExports(transformSync(readFileSync(new URL('wrs.js', pages), 'utf8'), { ...options, format: 'esm' }).code),
+  'wrs.min.js': withNamedExports(bundle(new URL('src/index.js', import.meta.url), { format: 'esm' })),
   // The page's content security policy allows a single script.
-  'console.min.js': bundle('console/main.js'),
-  'session.min.js': bundle('console/shared_session.js', 'session'),
+  'console.min.js': bundle(new URL('console/main.js', pages), { format: 'iife' }),
+  'session.min.js': bundle(new URL('console/shared_session.js', pages), { format: 'iife', globalName: 'session' }),
 };
 
 for (const [name, code] of Object.entries(outputs)) {

@@ -59,7 +59,7 @@ test('the package of the client is built, installed, and runs without a browser'
   try {
     const npm = (...args) => execFileSync('npm', args, { cwd: folder, encoding: 'utf8', stdio: ['ignore', 'pipe', 'inherit'] });
     const [{ filename, files }] = JSON.parse(npm('pack', '--json', fileURLToPath(new URL('../../clients/js', import.meta.url))));
-    const forBrowsers = files.map((file) => file.path).filter((path) => !path.startsWith('backend/'));
+    const forBrowsers = files.map((file) => file.path).filter((path) => !path.includes('/'));
     assert.deepEqual(forBrowsers.sort(), ['LICENSE-APACHE', 'LICENSE-MIT', 'README.md', 'package.json', 'wrs.d.ts', 'wrs.js']);
     npm('install', '--offline', '--no-audit', '--no-fund', `./${filename}`);
     const script = `import { join } from 'wrs-client';

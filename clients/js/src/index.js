@@ -8,7 +8,7 @@
 //
 // Servers embed `wrs.min.js`. After editing this file, run `npm run build` in `clients/js` to update it.
 
-/** @typedef {import('./wrs.d.ts').Options} Options */
+/** @typedef {import('../wrs.d.ts').Options} Options */
 /** @typedef {{ url: URL, token: string | null, since: string }} Place The endpoint on one node. */
 /** @typedef {Record<string, any>} Note The payload of a server event. */
 /** @typedef {(name: string, note?: Note) => void} Tell */
@@ -777,12 +777,12 @@ class Channel extends Emitter {
   }
 }
 
-/** @type {typeof import('./wrs.d.ts').join} */
+/** @type {typeof import('../wrs.d.ts').join} */
 export const join = (urls, options = {}) => new Channel(urls, options);
 
-/** @typedef {import('./wrs.d.ts').ConnectOptions} ConnectOptions */
-/** @typedef {import('./wrs.d.ts').SubscribeOptions} SubscribeOptions */
-/** @typedef {import('./wrs.d.ts').PublishOptions} PublishOptions */
+/** @typedef {import('../wrs.d.ts').ConnectOptions} ConnectOptions */
+/** @typedef {import('../wrs.d.ts').SubscribeOptions} SubscribeOptions */
+/** @typedef {import('../wrs.d.ts').PublishOptions} PublishOptions */
 /**
  * @typedef {object} Session What the transports need from a connection.
  * @property {string | null} [token] The latest token.
@@ -1541,5 +1541,5 @@ class Connection extends Emitter {
   }
 }
 
-/** @type {typeof import('./wrs.d.ts').connect} */
+/** @type {typeof import('../wrs.d.ts').connect} */
 export const connect = (urls, options = {}) => new Connection(urls, options);
