@@ -20,8 +20,8 @@ const SECRET_BYTES: usize = 32;
 pub const GRAMMAR: Grammar = Grammar {
     usage: "init [DIRECTORY]",
     about: "Writes the configuration file wrs.toml, and a random API token and JWT secret in secrets/. The file enables \
-            authentication, a data directory, limits, and namespaces for rooms, users and jobs. DIRECTORY defaults to \
-            the current one. If one of the files exists, nothing is written.",
+            authentication, a data directory, limits, and namespaces for rooms, users, streams and jobs. DIRECTORY \
+            defaults to the current one. If one of the files exists, nothing is written.",
     positionals: 0..=1,
     needs_node: false,
     ..Grammar::PLAIN

@@ -156,7 +156,7 @@ pub fn check_prints_sources_and_finds_what_would_stop_a_node(runtime: &Runtime) 
         "deflate true WRS_DEFLATE".to_owned(),
         "send-buffer 4MiB default".to_owned(),
         format!("auth true {}:8", project.config),
-        "namespaces jobs, room, user".to_owned(),
+        "namespaces jobs, room, stream, user".to_owned(),
     ] {
         assert!(words.contains(&row), "{row}: {out}");
     }
