@@ -11,8 +11,8 @@ use crate::base::id::{ConnId, DialId, ShardId};
 use crate::bridge;
 use crate::input::PeerMessage;
 use crate::peer_message::Ticket;
+use crate::redis;
 use crate::settings::NodeAddress;
-use crate::shared;
 use crate::telemetry::event::{Event, LogEvent};
 use crate::webhook::{CallId, UrlRequest};
 
@@ -56,7 +56,7 @@ pub enum Effect {
     /// Pass a command to the bridge.
     Bridge(bridge::Command),
     /// Pass a request to the link to the engine of the shared channels.
-    Engine(shared::Request),
+    Engine(redis::Request),
     /// Load `WRS_JWT_KEYS` again.
     LoadKeys,
     /// Measure the resource usage of the process, and report `Measured`.

@@ -58,6 +58,16 @@ pub mod id {
     pub use crate::base::id::*;
 }
 
+pub mod shared {
+    //! A node's link to the *engine*: the Redis or Valkey servers that store shared channels and revocations (`WRS_ENGINE`).
+    //!
+    //! Shards send [`Request`]s through [`Host::engine`](crate::host::Host::engine). The host passes them to the node's one [`Link`],
+    //! which decides where to connect, what to call and what to pass back to the shards. The host only supplies a client library.
+    //! `wrs-node` does all this on a thread.
+
+    pub use crate::redis::{Call, Check, Findings, Link, Push, Reply, Request, SessionId};
+}
+
 pub mod time {
     //! Monotonic time.
 

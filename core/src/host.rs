@@ -79,8 +79,8 @@ pub trait Host {
     fn connect(&mut self, _attempt: u64, _address: NodeAddress, _timeout: Duration) {}
     /// Passes a command to the node's [`bridge`](crate::bridge), if `WRS_BRIDGE` is set. The default discards it.
     fn bridge(&mut self, _command: crate::bridge::Command) {}
-    /// Passes a request to the node's [`Link`](crate::shared::Link), if `WRS_ENGINE` is set. The default discards it.
-    fn engine(&mut self, _request: crate::shared::Request) {}
+    /// Passes a request to the node's [`Link`](crate::redis::Link), if `WRS_ENGINE` is set. The default discards it.
+    fn engine(&mut self, _request: crate::redis::Request) {}
     /// Stops accepting clients.
     fn stop_listening(&mut self);
     /// Notes that this shard has drained.
@@ -268,7 +268,7 @@ fn perform_each(actions: &mut Actions, host: &mut impl Host) {
 /// shard itself as the peer.
 #[doc(hidden)]
 pub fn address_storage_output(output: &wrs_storage::protocol::Output) -> (ShardId, PeerMessage) {
-    let (shard, message) = crate::broker::durable::messages::address(output);
+    let (shard, message) = crate::broker::store::disk::messages::address(output);
     (shard, message.into())
 }
 

@@ -113,7 +113,7 @@ pub mod host;
 pub mod unstable;
 
 pub use compat::paths::*;
-pub use front_page::{access, action, config, event, id, time, wire};
+pub use front_page::{access, action, config, event, id, shared, time, wire};
 
 // The engine.
 mod api;
@@ -131,9 +131,9 @@ mod link;
 mod model;
 mod peer_message;
 mod protocol;
+mod redis;
 mod settings;
 pub mod shard;
-pub mod shared;
 mod telemetry;
 mod transport;
 mod users;

@@ -18,7 +18,7 @@ export! {
     link = link;
     members = model::members;
     mutation = base::mutation;
-    owner = broker::owner;
+    owner = broker::router::owner;
     pattern = model::pattern;
     pusher = protocol::pusher::codec;
     random = base::random;

@@ -4,68 +4,23 @@
 //! its state, and receives the parts that it uses as arguments. `dispatch` handles peer messages and timers, and `lifecycle`
 //! coordinates the parts when channels or nodes come and go.
 
-mod acknowledgements;
+pub(crate) mod access;
 mod api;
-pub mod assignments;
-pub(crate) mod authority;
-mod barrier;
-mod bridge;
-mod bus;
-pub(crate) mod calls;
-mod changes;
-mod control;
-mod countdown;
-mod creations;
-mod departures;
+pub(crate) mod bus;
+mod channels;
+pub(crate) mod clients;
+mod cluster;
+pub(crate) mod consumers;
 mod directory;
 mod dispatch;
-pub(crate) mod durable;
-mod epochs;
-mod expiry;
-mod feeds;
-pub mod flow_control;
-mod forwarding;
-pub mod history;
-mod interest;
-pub(crate) mod interface;
-mod key_waiters;
-mod latest;
+pub(crate) mod ephemeral;
+pub(crate) mod history;
 mod lifecycle;
-mod member_list;
-pub(crate) mod membership;
-pub(crate) mod named;
-pub mod owner;
-pub(crate) mod page;
 pub(crate) mod presence;
-pub(crate) mod publishes;
-mod quota_state;
-mod quotas;
-pub(crate) mod readers;
-mod rebalance;
-mod recounts;
-mod registrations;
-mod removals;
-mod replication;
-mod retired;
-mod revocation;
-pub(crate) mod rights;
-pub mod router;
-mod slow;
-mod statistics;
-mod status;
-pub(crate) mod stream_end;
-mod subscriptions;
-mod summaries;
-pub mod table;
+pub(crate) mod router;
+pub(crate) mod store;
 #[cfg(test)]
 mod tests;
-mod unused;
-mod updates;
-mod users;
-mod webhook_log;
-mod webhook_source;
-pub(crate) mod webhooks;
-mod wildcards;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -84,40 +39,41 @@ use crate::telemetry::metrics::Metrics;
 use crate::users::authenticator::{Authenticator, Current};
 use crate::users::namespaces::Namespaces;
 use crate::users::{Reload, digest};
-use acknowledgements::Acknowledgements;
+use access::key_waiters::KeyWaiters;
+use access::revocation::TokenUsers;
+use access::rights::BackendRights;
+use access::users::UserConnections;
+use bus::control::ControlRequests;
+use bus::interface::{Key, ShardAddr};
+use bus::retired::Retired;
 use bus::{Bus, Common};
-use control::ControlRequests;
-use countdown::PublisherReports;
-use creations::Creations;
-use departures::Departures;
-use durable::Durable;
-use epochs::Epochs;
-use expiry::Expiries;
-use feeds::Feeds;
-use interface::{Key, ShardAddr};
-use key_waiters::KeyWaiters;
-use named::NamedChannels;
+use channels::acknowledgements::Acknowledgements;
+use channels::creations::Creations;
+use channels::expiry::Expiries;
+use channels::removals::Removals;
+use channels::statistics::Statistics;
+use channels::unused::UnusedChannels;
+use channels::updates::Unshared;
+use clients::bridge::Imports;
+use clients::publishes::Publishes;
+use clients::subscriptions::Subscriptions;
+use cluster::epochs::Epochs;
+use cluster::rebalance::Rebalance;
+use cluster::status::Status;
+use cluster::summaries::Summaries;
+use consumers::feeds::Feeds;
+use consumers::readers::Readers;
+use consumers::webhooks::Webhooks;
+use consumers::wildcards::Wildcards;
+use directory::countdown::PublisherReports;
+use directory::departures::Departures;
+use directory::recounts::Recounts;
+use ephemeral::NamedChannels;
 use presence::Presence;
-use publishes::Publishes;
-use readers::Readers;
-use rebalance::Rebalance;
-use recounts::Recounts;
-use removals::Removals;
-use replication::Replication;
-use retired::Retired;
-use revocation::TokenUsers;
-use rights::BackendRights;
 use router::Router;
-use statistics::Statistics;
-use status::Status;
-use subscriptions::Subscriptions;
-use summaries::Summaries;
-use table::Local;
-use unused::UnusedChannels;
-use updates::Unshared;
-use users::UserConnections;
-use webhooks::Webhooks;
-use wildcards::Wildcards;
+use router::table::Local;
+use store::disk::Durable;
+use store::memory::Replication;
 
 /// The optional capabilities that the adapters of a node need.
 #[derive(Clone, Copy, Default, Debug)]
@@ -165,7 +121,7 @@ pub(crate) struct Broker {
     webhooks: Webhooks,
     feeds: Feeds,
     wildcards: Box<Wildcards>,
-    imports: bridge::Imports,
+    imports: Imports,
     named: NamedChannels,
     presence: Presence,
     statistics: Statistics,

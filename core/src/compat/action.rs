@@ -144,7 +144,7 @@ impl Actions {
     /// Removes and returns each [`Effect::Engine`].
     #[doc(hidden)]
     #[deprecated = "use `perform` or `drain_effects`"]
-    pub fn drain_engine(&mut self) -> impl Iterator<Item = crate::shared::Request> + '_ {
+    pub fn drain_engine(&mut self) -> impl Iterator<Item = crate::redis::Request> + '_ {
         extract!(self, Effect::Engine(request) => request)
     }
 }

@@ -334,7 +334,7 @@ impl Options {
         self.config.bridge.as_ref()
     }
 
-    /// Returns the servers of `WRS_ENGINE`. The host must then run a [`Link`](crate::shared::Link).
+    /// Returns the servers of `WRS_ENGINE`. The host must then run a [`Link`](crate::redis::Link).
     pub fn engine(&self) -> Option<&BridgeSettings> {
         self.config.engine.as_ref()
     }

@@ -1,7 +1,7 @@
 //! Released methods of engine types that the engine no longer has.
 
 use crate::base::time::Time;
-use crate::broker::table::{Receiver, Roster};
+use crate::broker::router::table::{Receiver, Roster};
 use crate::codec::http::Limits;
 use crate::transport::session::{Request, Session, Step};
 

@@ -22,7 +22,7 @@ pub mod mutant {
 
 released! {
     admission = auth::admission;
-    asks = broker::assignments;
+    asks = broker::router::assignments;
     cursor = base::cursor;
     dense = base::dense;
     form = codec::encoding;
@@ -30,7 +30,7 @@ released! {
     history = broker::history {
         pub use crate::compat::history::Seen;
     };
-    home = broker::owner {
+    home = broker::router::owner {
         pub use crate::compat::catalogue::is_asked_for_seats;
     };
     hooks = webhook {
@@ -56,7 +56,7 @@ released! {
     session = transport::session;
     text = base::text;
     timers = base::timers;
-    windows = broker::flow_control;
+    windows = broker::router::flow_control;
     cluster = control_plane {
         pub use crate::compat::deed::{Deed, State};
         pub mod codec {
@@ -68,8 +68,8 @@ released! {
             pub use crate::model::operator::JoinRefusal;
         }
     };
-    links = broker::flow_control {
-        pub use crate::broker::flow_control::Windows as Links;
+    links = broker::router::flow_control {
+        pub use crate::broker::router::flow_control::{Windows as Links};
     };
     metrics = telemetry::metrics {
         pub use crate::compat::metrics::{Counter, Gauge, Limit};
@@ -86,7 +86,7 @@ released! {
         pub use crate::compat::routes::{Call, ROUTES, Resources, Route, check_origin, guarded_as};
         pub use crate::model::operator::{ClusterView, LinkView, NodeView};
     };
-    roster = broker::table {
-        pub use crate::broker::table::Receiver as Member;
+    roster = broker::router::table {
+        pub use crate::broker::router::table::{Receiver as Member};
     };
 }

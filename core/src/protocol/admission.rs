@@ -11,7 +11,7 @@ use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::base::allowance::{is_overdue, next_iteration, step_size};
 use crate::base::time::Time;
-use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Rejection, Subscribing};
+use crate::broker::bus::interface::{AdapterId, Admitted, Key, Notification, Rejection, Subscribing};
 use crate::client_memory::Exhausted;
 use crate::transport::http1::StreamId;
 

@@ -18,7 +18,7 @@ use crate::backup::{Header, Writer};
 use crate::base::id::ConnId;
 use crate::base::time::Time;
 use crate::broker::Broker;
-use crate::broker::interface::{AdapterId, Key, Notification, Tag};
+use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
 use crate::codec::http::{BodyStream, Dated, ResponseHead};
 use crate::control_plane::offline::Export;
 use crate::settings::VERSION;

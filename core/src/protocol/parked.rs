@@ -14,7 +14,7 @@ use crate::api::problem::Problem;
 use crate::auth::answer::Answers;
 use crate::auth::grant::Denied;
 use crate::base::id::ConnId;
-use crate::broker::interface::{AdapterId, Key, Tag};
+use crate::broker::bus::interface::{AdapterId, Key, Tag};
 use crate::client_memory::Charge;
 use crate::codec::http::RequestHead;
 use crate::model::name::ChannelName;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::refusal_state::Caller;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
-use crate::broker::interface::Tag;
+use crate::broker::bus::interface::Tag;
 use crate::transport::http1::StreamId;
 
 #[derive(Debug)]

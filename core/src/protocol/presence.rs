@@ -16,7 +16,7 @@ use crate::api::problem::Problem;
 use crate::api::{Answer, RETRY_AFTER, feed};
 use crate::auth::grant::Intent;
 use crate::base::id::ConnId;
-use crate::broker::interface::{AdapterId, Key, Notification, Tag};
+use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
 use crate::model::channel::Channel;
 use crate::model::name::ChannelRef;
 use crate::model::presence::{ListedUser, PresencePage};

@@ -13,7 +13,7 @@ use crate::api::problem::Problem;
 use crate::api::rechecks::read_scope;
 use crate::api::{Answer, RETRY_AFTER};
 use crate::base::id::{ChannelId, ConnId, Life};
-use crate::broker::interface::{AdapterId, Key, Notification, Tag};
+use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
 use crate::peer_message::rights::RecheckCounts;
 
 pub(super) const ID: AdapterId = AdapterId(16);

@@ -10,7 +10,7 @@ use super::streaming;
 use crate::api::problem::Problem;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
-use crate::broker::interface::{AdapterId, Key, Notification, Sink};
+use crate::broker::bus::interface::{AdapterId, Key, Notification, Sink};
 use crate::client_memory::Charge;
 use crate::codec::encoding::Form;
 use crate::codec::frame::{CloseCode, Fault};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
-use crate::broker::interface::Subscribe;
+use crate::broker::bus::interface::Subscribe;
 use crate::telemetry::refusals::RefusalLog;
 
 /// What is known about a request beyond its connection. It is kept while the request waits.

@@ -19,7 +19,7 @@ use crate::base::cursor::Since;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::Broker;
-use crate::broker::interface::Subscribe;
+use crate::broker::bus::interface::Subscribe;
 use crate::codec::handshake;
 use crate::codec::handshake::Upgrade;
 use crate::codec::http::{FieldName, Fields, Query, RequestHead, ascii};

@@ -36,7 +36,7 @@ use crate::auth::grant::Intent;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::name::ChannelRef;
 use crate::broker::Broker;
-use crate::broker::interface::{Key, Tag};
+use crate::broker::bus::interface::{Key, Tag};
 use crate::client_memory::Trust;
 use crate::codec::http;
 use crate::codec::http::{BodyKind, FieldName, Fields, HttpFault, RequestHead, Terms};

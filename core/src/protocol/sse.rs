@@ -12,7 +12,7 @@ use crate::api::{Answer, EventFormat, StreamWishes};
 use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
 use crate::base::id::ConnId;
-use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Sink};
+use crate::broker::bus::interface::{AdapterId, Admitted, Key, Notification, Sink};
 use crate::codec::encoding::Form;
 use crate::codec::frame::CloseCode;
 use crate::transport::{ClientInfo, ClientOptions};

@@ -13,7 +13,7 @@ use crate::api::problem::Problem;
 use crate::api::{self, StreamTiming, WARNING_HEADER};
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ClientId, ConnId};
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::codec::encoding::Form;
 use crate::codec::events::Note;
 use crate::codec::frame::CloseCode;

@@ -11,7 +11,7 @@ use crate::base::allowance::Allowance;
 use crate::base::cursor::Cursor;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
-use crate::broker::interface::{Key, Tag};
+use crate::broker::bus::interface::{Key, Tag};
 use crate::codec::frame::CloseCode;
 
 /// One step of work for one client.

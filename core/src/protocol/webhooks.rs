@@ -23,8 +23,8 @@ use crate::api::{Answer, HookCall, HookView, Progress, RETRY_AFTER, WantedHook, 
 use crate::auth::grant::{Grant, Intent};
 use crate::base::cursor::{Cursor, Since};
 use crate::base::id::{ChannelId, ConnId};
-use crate::broker::interface::{AdapterId, Key, Notification, Tag};
-use crate::broker::readers::position_of;
+use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
+use crate::broker::consumers::readers::position_of;
 use crate::model::catalogue::{Command, Outcome};
 use crate::peer_message::HookState;
 use crate::webhook;

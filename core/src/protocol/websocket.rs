@@ -13,7 +13,7 @@ use crate::api::problem::Problem;
 use crate::auth::grant::Grant;
 use crate::auth::tokens::May;
 use crate::base::id::ConnId;
-use crate::broker::interface::{AdapterId, Admitted, Key, Notification, Sink};
+use crate::broker::bus::interface::{AdapterId, Admitted, Key, Notification, Sink};
 use crate::broker::router::NewMessage;
 use crate::codec::encoding::Form;
 use crate::codec::frame::{CloseCode, text_frame};

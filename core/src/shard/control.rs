@@ -10,7 +10,7 @@ use crate::base::random::Random;
 use crate::base::time::{Time, earlier};
 use crate::boot::Boot;
 use crate::broker::Broker;
-use crate::broker::interface::ControlRequest;
+use crate::broker::bus::interface::ControlRequest;
 use crate::control_plane::probe::Probe;
 use crate::control_plane::{Cluster, Directive, Start, State};
 use crate::effect::{Effect, Over};

@@ -5,7 +5,7 @@ use super::drain::Drain;
 use super::operator;
 use crate::base::time::{Time, earlier};
 use crate::broker::Broker;
-use crate::broker::interface::ControlRequest;
+use crate::broker::bus::interface::ControlRequest;
 use crate::effect::Effect;
 use crate::input::{Input, PeerMessage};
 use crate::model::catalogue::Outcome;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::session::{Phase, Session, Step};
 use super::{Connections, Transport, TransportEvent, arm, overload, websocket};
 use crate::base::id::ConnId;
-use crate::broker::interface::AdapterId;
+use crate::broker::bus::interface::AdapterId;
 use crate::client_memory::Trust;
 use crate::codec::http::RequestHead;
 use crate::context::Cx;

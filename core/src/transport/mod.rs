@@ -29,7 +29,7 @@ use crate::auth::tokens::Only;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
 use crate::base::timers::Timers;
-use crate::broker::interface::AdapterId;
+use crate::broker::bus::interface::AdapterId;
 use crate::broker::router::Sender;
 use crate::client_memory::{ClientMemory, Trust};
 use crate::codec::deflate::Inflate;

@@ -15,7 +15,7 @@ use crate::auth::admission::MessageRate;
 use crate::auth::tokens::Only;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::{Time, earlier};
-use crate::broker::interface::AdapterId;
+use crate::broker::bus::interface::AdapterId;
 use crate::broker::router::Sender;
 use crate::client_memory::Trust;
 use crate::codec::http::{Body, BodyKind, BodyStream, Head, HeadScan, HttpFault, Limits, RequestHead, Terms};

@@ -1,10 +1,11 @@
 //! Backpressure for fast publishers and slow subscribers.
 
 use crate::base::id::{ChannelId, ConnId};
-use crate::broker::interface::{NO_CONNECTION, ShardAddr};
-use crate::broker::readers::Backlog;
+use crate::broker::Broker;
+use crate::broker::bus::interface::{NO_CONNECTION, ShardAddr};
+use crate::broker::consumers::readers::Backlog;
+use crate::broker::consumers::slow;
 use crate::broker::router::Sender;
-use crate::broker::{Broker, slow};
 use crate::context::Cx;
 
 impl Broker {

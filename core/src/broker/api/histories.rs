@@ -3,8 +3,8 @@
 use crate::auth::grant::Grant;
 use crate::base::cursor::{Cursor, Resume};
 use crate::broker::Broker;
+use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::directory::counts;
-use crate::broker::interface::{Key, Tag};
 use crate::context::Cx;
 use crate::peer_message::Wanted;
 

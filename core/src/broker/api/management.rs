@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
-use crate::broker::calls::Caller;
-use crate::broker::interface::{Key, Tag};
-use crate::broker::statistics::Purpose;
+use crate::broker::bus::calls::Caller;
+use crate::broker::bus::interface::{Key, Tag};
+use crate::broker::channels::statistics::Purpose;
 use crate::context::Cx;
 use crate::model::catalogue::Command;
 use crate::model::operator::Operation;

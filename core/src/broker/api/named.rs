@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use crate::base::id::{ChannelId, ClientId, ConnId};
-use crate::broker::interface::{ShardAddr, Tag};
-use crate::broker::named::{self, NamedMessage, SubscribeNamed};
+use crate::broker::bus::interface::{ShardAddr, Tag};
+use crate::broker::ephemeral;
+use crate::broker::ephemeral::{NamedMessage, SubscribeNamed};
 use crate::broker::{Broker, directory};
 use crate::client_memory::Exhausted;
 use crate::context::Cx;
@@ -37,7 +38,7 @@ impl Broker {
 
     /// Sends frames to the subscribers on this shard, apart from one.
     pub(crate) fn deliver_here(&mut self, cx: &mut Cx, channel: ChannelId, except: ClientId, frames: &Bytes) {
-        named::deliver_here(&mut self.shared.bus(cx), channel, except, frames);
+        ephemeral::deliver_here(&mut self.shared.bus(cx), channel, except, frames);
     }
 
     /// Sends a [`NamedEvent::Broadcast`] to the shards with subscribers, and pauses `source` while they cannot keep up. Returns
@@ -49,7 +50,7 @@ impl Broker {
         channel: ChannelId,
         message: &Whisper,
     ) -> bool {
-        named::broadcast_through_directory(&mut self.shared.bus(cx), source, channel, message)
+        ephemeral::broadcast_through_directory(&mut self.shared.bus(cx), source, channel, message)
     }
 
     /// Sends a message to the adapters of one shard, and pauses `source` while the peer cannot keep up.

@@ -3,7 +3,7 @@
 use crate::auth::grant::Grant;
 use crate::auth::identity::Identity;
 use crate::broker::Broker;
-use crate::broker::interface::Tag;
+use crate::broker::bus::interface::Tag;
 use crate::broker::presence::PresencePart;
 use crate::broker::router::Sender;
 use crate::context::Cx;

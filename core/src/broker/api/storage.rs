@@ -4,11 +4,11 @@ use wrs_storage::protocol::GroupRun;
 
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
-use crate::broker::calls::Caller;
-use crate::broker::durable::Durable;
-use crate::broker::interface::{Key, ShardAddr, Tag};
-use crate::broker::publishes::Publisher;
-use crate::broker::webhook_log::DeliveryEvent;
+use crate::broker::bus::calls::Caller;
+use crate::broker::bus::interface::{Key, ShardAddr, Tag};
+use crate::broker::clients::publishes::Publisher;
+use crate::broker::consumers::webhooks::log::DeliveryEvent;
+use crate::broker::store::disk::Durable;
 use crate::context::Cx;
 use crate::model::channel::TASKS_SINCE;
 use crate::model::storage::{Overview, StorageRequest};

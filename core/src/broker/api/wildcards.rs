@@ -4,7 +4,7 @@ use crate::auth::grant::Denied;
 use crate::auth::tokens::May;
 use crate::base::name::ChannelName;
 use crate::broker::Broker;
-use crate::broker::interface::{AdapterId, Key, WildcardRefusal};
+use crate::broker::bus::interface::{AdapterId, Key, WildcardRefusal};
 use crate::context::Cx;
 use crate::users::{Principal, authorization};
 

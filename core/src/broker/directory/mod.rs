@@ -2,21 +2,35 @@
 //!
 //! The channel's id selects it, so it never moves. A shard registers there before its first subscription is confirmed. It then
 //! holds a copy of the route, which the directory updates, and its subscribers publish directly. Other publishers [`relay`] their
-//! messages through the directory. Shard 0 builds its own route from the announcements in [`interest`](super::interest).
+//! messages through the directory. Shard 0 builds its own route from the announcements in [`interest`].
 //!
 //! A req-repl channel has its route on every shard instead, because a request without a recipient is refused at once. Its
 //! directory only [`counts`].
 
+pub(super) mod countdown;
 pub(super) mod counts;
+pub(super) mod departures;
+pub(super) mod forwarding;
+pub(super) mod interest;
+pub(super) mod recounts;
 pub(super) mod relay;
 
 use super::bus::Bus;
-use super::interface::Tag;
-use super::registrations::{Registrations, Waiter};
-use super::table::Local;
+use super::bus::interface::{ShardAddr, Tag};
+use super::router::registrations::{Registrations, Waiter};
+use super::router::table::Local;
 use crate::base::id::{ChannelId, GATE, ShardId};
 use crate::peer_message::directory::{Change, DirectoryMessage, Route};
 use crate::peer_message::{Mail, Order};
+
+/// The other shards that may have subscribers according to a route, on the nodes of version `since` or later.
+pub(super) fn shards_in(bus: &Bus, route: &Route, since: u8) -> Vec<ShardAddr> {
+    let members = bus.members().iter().filter(|(_, member)| route.has_remote && member.version >= since);
+    let nodes = members.filter_map(|(_, member)| Some((member.life?, member.shards.max(1))));
+    let others = nodes.filter(|(node, _)| *node != bus.life());
+    let remote = others.flat_map(|(node, shards)| (0..shards).map(move |shard| (node, ShardId(shard))));
+    route.shards.iter().map(|shard| (bus.life(), *shard)).chain(remote).collect()
+}
 
 /// At the directory: the route for the shard `to`.
 fn route_for(bus: &Bus, channel: ChannelId, to: ShardId) -> Route {

@@ -2,7 +2,7 @@
 
 use crate::base::id::{GATE, ShardId};
 use crate::broker::bus::Bus;
-use crate::broker::interface::{BrokerEvent, NamedEvent};
+use crate::broker::bus::interface::{BrokerEvent, NamedEvent};
 use crate::codec::frame;
 use crate::model::pattern::Routing;
 use crate::peer_message::directory::{Relay, Relayed};

@@ -2,8 +2,8 @@
 
 use crate::base::id::{ChannelId, ShardId};
 use crate::broker::Broker;
+use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
 use crate::broker::directory::{self, counts, relay};
-use crate::broker::interface::{AdapterId, Key, Notification, Tag};
 use crate::context::Cx;
 use crate::peer_message::PeerId;
 use crate::peer_message::directory::DirectoryMessage;

@@ -11,10 +11,11 @@ mod timers;
 use std::collections::VecDeque;
 
 use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::broker::Broker;
 use crate::broker::bus::Bus;
-use crate::broker::interface::{BrokerEvent, ShardAddr};
-use crate::broker::unused::{Parts, UnusedChannels};
-use crate::broker::{Broker, bridge};
+use crate::broker::bus::interface::{BrokerEvent, ShardAddr};
+use crate::broker::channels::unused::{Parts, UnusedChannels};
+use crate::broker::clients::bridge;
 use crate::context::Cx;
 use crate::peer_message::field::Tagged;
 use crate::peer_message::{Mail, Message, Order, Parcel, PeerId};

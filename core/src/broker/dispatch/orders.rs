@@ -1,11 +1,14 @@
 //! Handles the commands between the shards of a node.
 
 use crate::base::id::ShardId;
-use crate::broker::barrier::Position;
-use crate::broker::control::{Proposal, Proposer};
-use crate::broker::interface::{ControlRequest, Key, Notification};
-use crate::broker::subscriptions::CountRequest;
-use crate::broker::{Broker, expiry, interest, quotas};
+use crate::broker::Broker;
+use crate::broker::access::quotas;
+use crate::broker::bus::control::{Proposal, Proposer};
+use crate::broker::bus::interface::{ControlRequest, Key, Notification};
+use crate::broker::channels::expiry;
+use crate::broker::clients::subscriptions::CountRequest;
+use crate::broker::cluster::barrier::Position;
+use crate::broker::directory::interest;
 use crate::context::Cx;
 use crate::model::catalogue::Outcome;
 use crate::peer_message::{Order, Ticket};

@@ -1,12 +1,13 @@
 //! Runs the broker's timers.
 
 use crate::base::time::Time;
+use crate::broker::Broker;
+use crate::broker::access::quotas;
 use crate::broker::bus::Timer;
+use crate::broker::channels::statistics::Purpose;
+use crate::broker::channels::unused::UnusedChannels;
+use crate::broker::consumers::feeds::Feeds;
 use crate::broker::directory::counts;
-use crate::broker::feeds::Feeds;
-use crate::broker::statistics::Purpose;
-use crate::broker::unused::UnusedChannels;
-use crate::broker::{Broker, quotas};
 use crate::context::Cx;
 
 impl Broker {

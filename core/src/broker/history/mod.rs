@@ -18,11 +18,14 @@
 
 mod budget;
 mod duplicates;
+pub(super) mod latest;
 mod log;
 mod outgoing;
+pub(crate) mod page;
 mod primary;
 mod reading;
 mod replication;
+pub(crate) mod stream_end;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use crate::base::id::{ChannelId, GATE};
-use crate::broker::interface::BrokerEvent;
-use crate::broker::{Broker, changes, expiry, webhook_log};
+use crate::broker::Broker;
+use crate::broker::bus::interface::BrokerEvent;
+use crate::broker::channels::{changes, expiry};
+use crate::broker::consumers::webhooks::log as webhook_log;
 use crate::context::Cx;
 use crate::control_plane::State;
 use crate::model::catalogue::{Command, Outcome, Removed};

@@ -1,9 +1,10 @@
 //! Ends an epoch when the live nodes change, and opens the next.
 
 use crate::base::id::{GATE, Life};
+use crate::broker::Broker;
+use crate::broker::bus::interface::BrokerEvent;
+use crate::broker::cluster::epochs;
 use crate::broker::directory::counts;
-use crate::broker::interface::BrokerEvent;
-use crate::broker::{Broker, epochs};
 use crate::context::Cx;
 use crate::model::members::{Members, NodeChange};
 use crate::peer_message::{Ledger, Order, Step};

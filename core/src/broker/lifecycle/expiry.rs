@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::broker::control::Proposer;
-use crate::broker::feeds::expiry::{self as awaited, Verdict};
-use crate::broker::{Broker, expiry};
+use crate::broker::Broker;
+use crate::broker::bus::control::Proposer;
+use crate::broker::channels::expiry;
+use crate::broker::consumers::feeds::expiry as awaited;
+use crate::broker::consumers::feeds::expiry::Verdict;
 use crate::context::Cx;
 use crate::model::catalogue::{Command, Removal};
 

@@ -2,7 +2,7 @@
 
 use crate::broker::Broker;
 use crate::broker::bus::Bus;
-use crate::broker::feeds::{Feeds, Parts};
+use crate::broker::consumers::feeds::{Feeds, Parts};
 use crate::context::Cx;
 
 impl Broker {

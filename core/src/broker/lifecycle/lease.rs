@@ -4,7 +4,7 @@ use crate::base::id::ShardId;
 use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::bus::Deferred;
-use crate::broker::interface::{BrokerEvent, ControlRequest};
+use crate::broker::bus::interface::{BrokerEvent, ControlRequest};
 use crate::context::Cx;
 use crate::peer_message::{Order, PeerId};
 

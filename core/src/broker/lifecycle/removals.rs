@@ -3,8 +3,9 @@
 use crate::auth::admission::Verdict;
 use crate::base::allowance::step_size;
 use crate::base::id::ChannelId;
-use crate::broker::interface::{BrokerEvent, Key, NO_CONNECTION};
-use crate::broker::{Broker, expiry};
+use crate::broker::Broker;
+use crate::broker::bus::interface::{BrokerEvent, Key, NO_CONNECTION};
+use crate::broker::channels::expiry;
 use crate::context::Cx;
 use crate::model::catalogue::{DeletedChannels, Removal, RemovedName};
 

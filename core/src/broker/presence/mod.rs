@@ -1,7 +1,7 @@
 //! Presence on channels of the catalogue.
 //!
 //! A subscription with a user is a *member* of its channel. A subscription whose protocol can show presence is a *watcher*. A shard
-//! with either keeps a copy of the channel's [`MemberList`](super::member_list::MemberList), as it does for a named channel.
+//! with either keeps a copy of the channel's [`MemberList`](member_list::MemberList), as it does for a named channel.
 //!
 //! A join or a leave costs one broadcast and a few map operations. Notifying the watchers costs more with each of them, so that runs
 //! in batches through a [`Scheduler`].
@@ -10,6 +10,7 @@
 //! (`states`).
 
 mod channel;
+pub(super) mod member_list;
 mod own;
 mod own_states;
 mod queries;
@@ -21,11 +22,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::bus::interface::{AdapterId, Key, Notification, Rejection, Role, ShardAddr, Subscribe, Tag};
+use super::bus::retired::Retired;
 use super::bus::{Bus, Timer};
+use super::directory::shards_in;
 use super::directory::{known_route, look_up};
-use super::interface::{AdapterId, Key, Notification, Rejection, Role, ShardAddr, Subscribe, Tag};
-use super::named::shards_in;
-use super::retired::Retired;
 use super::router::Sender;
 use crate::auth::identity::Identity;
 use crate::base::id::{ChannelId, ClientId, ConnId, Life};
@@ -41,7 +42,7 @@ use crate::telemetry::metrics::Limit;
 use channel::PresenceChannel;
 use queries::Queries;
 
-pub(crate) use super::interface::PresenceUpdate;
+pub(crate) use super::bus::interface::PresenceUpdate;
 pub(crate) use crate::model::presence::{PresenceChange, PresencePart};
 
 /// How long a closed connection still counts for the watchers, so that a page reload causes no notification.

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::base::dense::DenseMap;
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::client_memory::Charge;
 use crate::model::presence::{Attendee, Member};
 use crate::peer_message::presence::{PAGE_MEMBERS_MAX, Position};

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use crate::base::id::ConnId;
 use crate::base::time::Time;
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::client_memory::Charge;
 use crate::model::presence_state::{MemberId, State, StateValue};
 

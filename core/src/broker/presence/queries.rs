@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::id::{ChannelId, ClientId, Life};
 use crate::broker::bus::Bus;
-use crate::broker::interface::{Notification, ShardAddr, Tag};
+use crate::broker::bus::interface::{Notification, ShardAddr, Tag};
 use crate::model::presence::{Attendee, ListedUser, PresencePage};
 use crate::model::presence_state::State;
 use crate::peer_message::presence::{MembersRequest, MembersResponse, Position, PresenceUnicast};

@@ -8,7 +8,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::base::id::{ClientId, Life};
-use crate::broker::member_list::batch_has_room;
+use crate::broker::presence::member_list::batch_has_room;
 use crate::model::presence::{Crowd, PresenceChange, StateChange};
 use crate::model::presence_state::State;
 

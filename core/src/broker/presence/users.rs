@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::base::dense::DenseMap;
 use crate::base::id::{ClientId, Life, ShardId};
-use crate::broker::member_list::{MEMBERS_MAX, MemberList, batch_has_room};
+use crate::broker::presence::member_list::{MEMBERS_MAX, MemberList, batch_has_room};
 use crate::model::presence::{Attendee, Crowd, PresenceChange};
 
 /// Approximate size of an encoded change, apart from the user id and the info.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::states::States;
 use crate::base::dense::DenseMap;
-use crate::broker::interface::{AdapterId, Key, Tag};
+use crate::broker::bus::interface::{AdapterId, Key, Tag};
 use crate::model::presence::{Crowd, PresenceChange, PresencePart};
 
 /// The most users or changes in one part.

@@ -11,7 +11,7 @@ use super::{Router, Sender};
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::bridge::{Export, PAYLOAD_MAX_DEFAULT};
-use crate::broker::table::SlotIndex;
+use crate::broker::router::table::SlotIndex;
 use crate::codec::frame;
 use crate::effect::Actions;
 use crate::model::catalogue::{Catalogue, Entry};

@@ -6,7 +6,7 @@ use super::{Router, Sender};
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::broker::history::Batch;
-use crate::broker::table::SlotIndex;
+use crate::broker::router::table::SlotIndex;
 use crate::codec::encoding::{Form, Place};
 use crate::codec::{frame, meta};
 use crate::effect::{Actions, Effect};

@@ -2,7 +2,7 @@
 
 use super::{Route, Router, Sender};
 use crate::base::time::Time;
-use crate::broker::table::Way;
+use crate::broker::router::table::Way;
 use crate::codec::frame;
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
@@ -57,7 +57,7 @@ mod tests {
     use crate::base::cursor::{Cursor, Edition, Since};
     use crate::base::id::{ChannelId, ClientId, GATE, Life, NodeId};
     use crate::broker::history::{Copy, Origin};
-    use crate::broker::membership::Membership;
+    use crate::broker::router::membership::Membership;
     use crate::codec::frame::OpCode;
     use crate::control_plane::APPS_SINCE;
     use crate::model::members::{Member, NodeChange};

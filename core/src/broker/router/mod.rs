@@ -11,14 +11,21 @@
 //! undeliverable message, which the caller reports to the publisher.
 
 mod assign;
+pub(crate) mod assignments;
+pub(crate) mod authority;
 pub(super) mod export;
+pub(crate) mod flow_control;
 mod history;
+pub(crate) mod membership;
 mod meta;
+pub(crate) mod owner;
 mod peers;
 mod publishers;
+pub(super) mod registrations;
 mod relay;
 mod shares;
 mod skipping;
+pub(crate) mod table;
 
 use std::collections::VecDeque;
 
@@ -27,13 +34,13 @@ use bytes::{Bytes, BytesMut};
 use crate::base::id::{ChannelId, ClientId, ConnId, GATE, Life, ShardId};
 use crate::base::shared_map::SharedMap;
 use crate::base::time::Time;
-use crate::broker::assignments::Asks;
-use crate::broker::authority::Authority;
-use crate::broker::flow_control::Windows;
 use crate::broker::history::Outgoing;
-use crate::broker::membership::Membership;
-use crate::broker::owner::Homes;
-use crate::broker::table::{Local, Roster, SlotIndex, Way};
+use crate::broker::router::assignments::Asks;
+use crate::broker::router::authority::Authority;
+use crate::broker::router::flow_control::Windows;
+use crate::broker::router::membership::Membership;
+use crate::broker::router::owner::Homes;
+use crate::broker::router::table::{Local, Roster, SlotIndex, Way};
 use crate::codec::encoding::{Form, Place, Scribe};
 use crate::codec::frame;
 use crate::codec::message::Kind;

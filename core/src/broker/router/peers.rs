@@ -4,7 +4,7 @@ use std::cell::LazyCell;
 
 use super::Router;
 use crate::base::id::{ChannelId, ClientId, ConnId, ShardId};
-use crate::broker::table::SlotIndex;
+use crate::broker::router::table::SlotIndex;
 use crate::effect::{Actions, Effect};
 use crate::peer_message::{Broadcast, Message, PeerId};
 use crate::telemetry::metrics::Counter;

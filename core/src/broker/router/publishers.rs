@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use super::{NewMessage, Router, Sender, WayBill};
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::broker::table::{SlotIndex, Way};
+use crate::broker::router::table::{SlotIndex, Way};
 use crate::effect::Actions;
 use crate::model::pattern::To;
 use crate::peer_message::Wish;

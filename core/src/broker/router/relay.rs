@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Router, Sender};
 use crate::base::id::{ConnId, GATE};
-use crate::broker::table::SlotIndex;
+use crate::broker::router::table::SlotIndex;
 use crate::effect::Actions;
 use crate::peer_message::PeerId;
 use crate::peer_message::directory::{DirectoryMessage, Relay, Relayed};

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{Router, WayBill};
 use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
-use crate::broker::table::SlotIndex;
+use crate::broker::router::table::SlotIndex;
 use crate::codec::frame;
 use crate::effect::Actions;
 use crate::peer_message::{Handed, Mail, Parcel, Taken};

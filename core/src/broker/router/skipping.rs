@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Router;
 use crate::base::id::{ChannelId, ClientId, ConnId};
-use crate::broker::table::SlotIndex;
+use crate::broker::router::table::SlotIndex;
 use crate::client_memory::ClientMemory;
 use crate::codec::frame;
 use crate::effect::Actions;

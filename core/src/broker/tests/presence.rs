@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::*;
 use crate::auth::identity::{Rights, Validity};
 use crate::base::scheduler::{STEP_INTERVAL, STEP_WORK};
-use crate::broker::member_list::MEMBERS_MAX;
+use crate::broker::presence::member_list::MEMBERS_MAX;
 use crate::model::catalogue::Command;
 use crate::model::channel::{Properties, Slow};
 use crate::model::presence::{self, Attendee};

@@ -1,7 +1,7 @@
 //! Publishes with a receipt.
 
 use super::*;
-use crate::broker::assignments::LOOKUPS;
+use crate::broker::router::assignments::LOOKUPS;
 use crate::model::channel::Properties;
 use crate::peer_message::Turns;
 

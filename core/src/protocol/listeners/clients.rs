@@ -10,7 +10,7 @@ use crate::api::problem::Problem;
 use crate::auth::grant::Grant;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
-use crate::broker::interface::{Admitted, Batch, Key, Replay, Sink};
+use crate::broker::bus::interface::{Admitted, Batch, Key, Replay, Sink};
 use crate::broker::router::{NewMessage, Sender};
 use crate::codec::axon::{self, Outgoing};
 use crate::codec::frame::{self, CloseCode, Fault};

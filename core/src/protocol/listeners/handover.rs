@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::{ID, Listeners};
 use crate::api::problem::Problem;
-use crate::broker::interface::{Key, Tag};
-use crate::broker::publishes::{BatchOptions, Publisher};
+use crate::broker::bus::interface::{Key, Tag};
+use crate::broker::clients::publishes::{BatchOptions, Publisher};
 use crate::broker::router::NewMessage;
 use crate::client_memory::{Charge, Exhausted};
 use crate::codec::axon::Outgoing;

@@ -17,7 +17,7 @@ use crate::auth::tokens::May;
 use crate::base::allowance::is_overdue;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
-use crate::broker::interface::{
+use crate::broker::bus::interface::{
     AdapterId, CreateError, Key, Notification, Rejection, Replay, Subscribe, Subscribing, Tag,
 };
 use crate::codec::frame::CloseCode;

@@ -7,7 +7,7 @@ use http::StatusCode;
 
 use crate::base::id::ConnId;
 use crate::base::time::Time;
-use crate::broker::interface::Rejection;
+use crate::broker::bus::interface::Rejection;
 use crate::protocol::io::Io;
 use crate::settings::Listener;
 use crate::telemetry::event::{Event, LIMIT_SILENCE};

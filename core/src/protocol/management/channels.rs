@@ -13,7 +13,7 @@ use crate::api::reason::Reason;
 use crate::api::{Answer, ChannelObject, RETRY_AFTER};
 use crate::auth::admission::TokenHash;
 use crate::base::id::{ChannelId, ConnId};
-use crate::broker::interface::{CreateError, Description};
+use crate::broker::bus::interface::{CreateError, Description};
 use crate::codec::http::{Dated, Terms};
 use crate::model::catalogue::{Command, CreationLimits, Outcome, Removal};
 use crate::model::channel::Channel;

@@ -27,7 +27,7 @@ use crate::api::{Answer, RETRY_AFTER, Rendering};
 use crate::auth::tokens::{Pass, PassId};
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
-use crate::broker::interface::{AdapterId, Key, Notification, Tag};
+use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
 use crate::control_plane::PASSES_SINCE;
 use crate::model::catalogue::{Command, Outcome};
 use crate::settings::Config;

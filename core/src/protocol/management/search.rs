@@ -6,7 +6,7 @@ use super::{Management, Pending};
 use crate::api::Answer;
 use crate::api::inspection::ChannelFilter;
 use crate::base::id::ChannelId;
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::model::catalogue::Catalogue;
 use crate::protocol::io::Io;
 use crate::protocol::tasks::Task;

@@ -14,7 +14,7 @@ use crate::auth::grant::{Denied, Intent};
 use crate::auth::tokens::May;
 use crate::base::allowance::is_overdue;
 use crate::base::id::ChannelId;
-use crate::broker::interface::{Key, Notification, Rejection};
+use crate::broker::bus::interface::{Key, Notification, Rejection};
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::protocol::io::Io;
 use crate::protocol::request::{not_serving, shutting_down};

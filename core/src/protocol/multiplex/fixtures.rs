@@ -7,7 +7,7 @@ use super::subscriptions::{Progress, Subscription, Subscriptions};
 use crate::auth::tokens::May;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::codec::events::Told;
 use crate::codec::frame::OpCode;
 use crate::codec::meta::MetaRef;

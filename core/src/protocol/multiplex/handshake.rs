@@ -12,7 +12,7 @@ use super::session::{Attempt, Client, Ending, Format, Session, TransportKind};
 use super::{ID, Multiplex, socketcluster_state};
 use crate::api::problem::Problem;
 use crate::base::id::ChannelId;
-use crate::broker::interface::{Admitted, Key, Sink, Tag};
+use crate::broker::bus::interface::{Admitted, Key, Sink, Tag};
 use crate::codec::frame::CloseCode;
 use crate::codec::handshake;
 use crate::protocol::admission::Handshake;

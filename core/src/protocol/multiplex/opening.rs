@@ -4,7 +4,7 @@ use super::event::{Event, Failure, Start};
 use super::output::Piece;
 use crate::api::problem::Problem;
 use crate::base::cursor::Since;
-use crate::broker::interface::{Key, Replay};
+use crate::broker::bus::interface::{Key, Replay};
 use crate::client_memory::{Charge, ClientMemory, Exhausted};
 use crate::protocol::streaming::EventSource;
 use crate::transport::http1::StreamId;

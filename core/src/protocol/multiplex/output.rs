@@ -7,7 +7,7 @@ use std::fmt::Write;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::cursor::Cursor;
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::codec::encoding::Form;
 use crate::codec::object::Message;
 

@@ -5,8 +5,8 @@
 use super::session::Session;
 use super::subscriptions::{Progress, Subscription, Subscriptions};
 use crate::base::id::ChannelId;
-use crate::broker::interface::{Key, Replay};
-use crate::broker::readers::Backlog;
+use crate::broker::bus::interface::{Key, Replay};
+use crate::broker::consumers::readers::Backlog;
 use crate::protocol::request::channel;
 
 /// How many channels may wait for a page at once. With two, one unavailable primary does not hold up all others.

@@ -7,7 +7,7 @@ use super::output::Positions;
 use super::session::{Format, Session};
 use crate::api::Answer;
 use crate::base::cursor::Cursor;
-use crate::broker::interface::{Key, Replay};
+use crate::broker::bus::interface::{Key, Replay};
 use crate::codec::encoding::Form;
 use crate::codec::frame;
 use crate::effect::Effect;

@@ -9,7 +9,7 @@ use super::ID;
 use super::event::{Event, User};
 use super::session::{Format, Session};
 use crate::api::Answer;
-use crate::broker::interface::{Key, Tag};
+use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::presence::{PresenceChange, PresencePart};
 use crate::protocol::page_cache::PageKey;
 use crate::protocol::tasks::Task;

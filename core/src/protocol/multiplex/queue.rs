@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::operation::ChannelOperation;
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::client_memory::{Charge, ClientMemory, Exhausted};
 use crate::model::name::ChannelRef;
 

@@ -14,8 +14,8 @@ use crate::api::presence_state::needs_jwt;
 use crate::api::problem::Problem;
 use crate::auth::identity::Identity;
 use crate::base::id::ChannelId;
-use crate::broker::interface::Tag;
-use crate::broker::rights::Holder;
+use crate::broker::access::rights::Holder;
+use crate::broker::bus::interface::Tag;
 use crate::broker::router::Sender;
 use crate::model::presence_state::StateValue;
 

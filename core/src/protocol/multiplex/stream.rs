@@ -13,7 +13,7 @@ use super::session::{Ending, Session};
 use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
 use crate::base::cursor::{Cursor, Since};
-use crate::broker::interface::{Key, Tag};
+use crate::broker::bus::interface::{Key, Tag};
 use crate::codec::frame::CloseCode;
 use crate::effect::Effect;
 use crate::protocol::adapter::STREAM_CLOSED;

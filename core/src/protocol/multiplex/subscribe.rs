@@ -17,7 +17,7 @@ use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
-use crate::broker::interface::{Admitted, Key, RightsChange, Sink, Subscribe, Tag};
+use crate::broker::bus::interface::{Admitted, Key, RightsChange, Sink, Subscribe, Tag};
 use crate::client_memory::Trust;
 use crate::codec::frame::CloseCode;
 use crate::model::name::ChannelRef;

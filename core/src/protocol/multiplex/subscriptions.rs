@@ -3,9 +3,9 @@
 use crate::auth::grant::Grant;
 use crate::auth::tokens::May;
 use crate::base::id::{ChannelId, ClientId};
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::broker::router::Sender;
-use crate::broker::table::SlotIndex;
+use crate::broker::router::table::SlotIndex;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::settings::Config;
 

@@ -1,6 +1,6 @@
 //! What a multiplexed connection keeps for each of its wildcards.
 
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::model::name::ChannelName;
 
 /// What a subscriber is sent while its connection has a backlog.

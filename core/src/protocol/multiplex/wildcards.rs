@@ -19,10 +19,10 @@ use crate::auth::grant::Denied;
 use crate::auth::tokens::May;
 use crate::base::cursor::Since;
 use crate::base::id::{ChannelId, ConnId};
-use crate::broker::interface::{
+use crate::broker::access::rights::{Hold, Holder};
+use crate::broker::bus::interface::{
     Batch, Key, MatchedBatch, Publication, RightsChange, Tag, WildcardEvent, WildcardRefusal,
 };
-use crate::broker::rights::{Hold, Holder};
 use crate::codec::frame::{self, CloseCode};
 use crate::model::channel::Slow;
 use crate::model::name::{ChannelName, ChannelRef};

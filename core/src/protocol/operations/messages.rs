@@ -4,7 +4,7 @@ use ::http::StatusCode;
 
 use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
-use crate::broker::interface::ShardAddr;
+use crate::broker::bus::interface::ShardAddr;
 use crate::peer_message::Unicast;
 use crate::peer_message::operator::{Failure, OperatorMessage};
 use crate::protocol::io::Io;

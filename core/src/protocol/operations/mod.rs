@@ -27,7 +27,7 @@ use crate::api::{self, RETRY_AFTER, presence_state};
 use crate::auth::admission::Credentials;
 use crate::base::id::{ClientId, NodeId, ShardId};
 use crate::base::time::{Time, earlier};
-use crate::broker::interface::{AdapterId, Key, Notification, ShardAddr};
+use crate::broker::bus::interface::{AdapterId, Key, Notification, ShardAddr};
 use crate::model::name::ChannelRef;
 use crate::peer_message::operator::{Operation, OperatorMessage};
 use crate::telemetry::event::{Event, Level};

@@ -13,7 +13,7 @@ use crate::api::{Answer, RETRY_AFTER};
 use crate::base::allowance::is_overdue;
 use crate::base::id::NodeId;
 use crate::base::time::{Time, earlier};
-use crate::broker::interface::ShardAddr;
+use crate::broker::bus::interface::ShardAddr;
 use crate::peer_message::operator::{Operation, OperatorMessage};
 use crate::protocol::io::Io;
 use crate::protocol::refusal_state::Caller;

@@ -13,7 +13,7 @@ use crate::api::operator::{ConnectionOrder, RowFilter, client_number};
 use crate::api::problem::Problem;
 use crate::base::allowance::next_iteration;
 use crate::base::time::Time;
-use crate::broker::interface::ShardAddr;
+use crate::broker::bus::interface::ShardAddr;
 use crate::codec::frame::CloseCode;
 use crate::peer_message::operator::OperatorMessage;
 use crate::protocol::clients::{ClientDetails, Directory, ScanPosition};

@@ -8,7 +8,7 @@ use crate::api::operator::client_number;
 use crate::api::problem::Problem;
 use crate::auth::grant::Denied;
 use crate::auth::identity::{Identity, TokenError};
-use crate::broker::interface::{Key, ShardAddr, Tag};
+use crate::broker::bus::interface::{Key, ShardAddr, Tag};
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::presence_state::{StateError, StateValue};
 use crate::peer_message::operator::OperatorMessage;

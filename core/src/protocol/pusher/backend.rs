@@ -22,9 +22,9 @@ use crate::api::reason::Reason;
 use crate::api::{Answer, Deed};
 use crate::base::id::{ChannelId, ClientId, ConnId, Life};
 use crate::base::text;
-use crate::broker::interface::{Key, ShardAddr, Tag};
-use crate::broker::named::NamedChannel;
-use crate::broker::{Broker, named};
+use crate::broker::bus::interface::{Key, ShardAddr, Tag};
+use crate::broker::ephemeral::NamedChannel;
+use crate::broker::{Broker, ephemeral};
 use crate::client_memory::Charge;
 use crate::codec::frame;
 use crate::codec::http::RequestHead;
@@ -243,7 +243,7 @@ fn views_by_name(broker: &Broker, app: &PusherApp, names: &[String]) -> Vec<Room
 }
 
 fn other_shards(broker: &Broker) -> BTreeSet<ShardAddr> {
-    named::shards(broker.members()).filter(|shard| *shard != broker.addr()).collect()
+    ephemeral::shards(broker.members()).filter(|shard| *shard != broker.addr()).collect()
 }
 
 impl Pusher {

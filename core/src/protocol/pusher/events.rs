@@ -12,10 +12,10 @@ use super::codec::{Told, channel_event, is_cached, socket_id};
 use super::watchers::publish_to_tap;
 use super::{Pusher, codec, send_word};
 use crate::base::id::{ChannelId, ClientId, ConnId, Life};
-use crate::broker::interface::{Key, ShardAddr};
-use crate::broker::named::NamedMessage;
-use crate::broker::owner::home_of;
-use crate::broker::{Broker, named};
+use crate::broker::bus::interface::{Key, ShardAddr};
+use crate::broker::ephemeral::NamedMessage;
+use crate::broker::router::owner::home_of;
+use crate::broker::{Broker, ephemeral};
 use crate::codec::frame::text_frame;
 use crate::peer_message::Unicast;
 use crate::peer_message::named::{CacheMiss, Whisper, Word};
@@ -51,7 +51,7 @@ pub(super) fn is_cache_channel(broker: &Broker, channel: ChannelId) -> bool {
 }
 
 pub(super) fn stores(broker: &Broker, channel: ChannelId) -> Vec<ShardAddr> {
-    named::nodes(broker.members()).map(|(node, shards)| (node, home_of(channel, shards))).collect()
+    ephemeral::nodes(broker.members()).map(|(node, shards)| (node, home_of(channel, shards))).collect()
 }
 
 impl Pusher {

@@ -11,7 +11,7 @@ use crate::api::Answer;
 use crate::api::problem::Problem;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::broker::interface::{AdapterId, Admitted, Key, Sink};
+use crate::broker::bus::interface::{AdapterId, Admitted, Key, Sink};
 use crate::client_memory::Exhausted;
 use crate::codec::frame::{CloseCode, Fault};
 use crate::codec::sockjs::Receiver;

@@ -41,7 +41,7 @@ use crate::api::{Answer, PusherCall};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::scheduler::{Queued, STEP_INTERVAL, Scheduler, TASK_WORK_MIN};
 use crate::base::time::Time;
-use crate::broker::interface::{AdapterId, Admitted, Key, NamedEvent, Notification, ShardAddr};
+use crate::broker::bus::interface::{AdapterId, Admitted, Key, NamedEvent, Notification, ShardAddr};
 use crate::broker::router::Sender;
 use crate::codec::frame::CloseCode;
 use crate::peer_message::named::{Whisper, Word};

@@ -6,7 +6,7 @@ use ::http::StatusCode;
 
 use super::Pusher;
 use super::codec::{Kind, Told};
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::codec::frame::CloseCode;
 use crate::protocol::clients::ClientDetails;
 use crate::protocol::io::Io;

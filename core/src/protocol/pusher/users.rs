@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use crate::base::id::ChannelId;
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::protocol::pusher::codec::{USER_PREFIX, channel_id};
 use crate::settings::PusherApp;
 

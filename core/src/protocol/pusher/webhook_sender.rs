@@ -10,7 +10,7 @@ use super::ID;
 use super::codec::sign;
 use super::webhook_queue::{QueueLimit, WebhookQueue};
 use crate::base::time::Time;
-use crate::broker::interface::{Key, Tag};
+use crate::broker::bus::interface::{Key, Tag};
 use crate::protocol::io::Io;
 use crate::telemetry::event::{Event, LIMIT_SILENCE};
 use crate::telemetry::metrics::Counter;

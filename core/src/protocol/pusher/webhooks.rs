@@ -12,7 +12,7 @@ use super::webhook_queue::{QueueLimit, shard_bytes_max};
 use super::webhook_sender::{WebhookSender, count_dropped};
 use crate::base::scheduler::STEP_INTERVAL;
 use crate::base::time::Time;
-use crate::broker::interface::{Key, OccupancyChange};
+use crate::broker::bus::interface::{Key, OccupancyChange};
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::settings::Config;
 use crate::webhook::{UrlAnswer, pusher_urls};

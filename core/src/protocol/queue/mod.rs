@@ -27,7 +27,7 @@ use crate::api::queue::QueueCall;
 use crate::auth::grant::{Denied, Grant};
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::Broker;
-use crate::broker::interface::{AdapterId, Key, Notification, QueueEvent, Tag};
+use crate::broker::bus::interface::{AdapterId, Key, Notification, QueueEvent, Tag};
 use crate::codec::frame::CloseCode;
 use crate::transport::ClientInfo;
 use push::Pushes;

@@ -16,7 +16,7 @@ use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::broker::interface::{Key, Notification, ShardAddr};
+use crate::broker::bus::interface::{Key, Notification, ShardAddr};
 use crate::client_memory::{Charge, PushSlot};
 use crate::model::catalogue::Command;
 use crate::model::storage::{StorageRequest, StorageResponse};

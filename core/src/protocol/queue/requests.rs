@@ -12,7 +12,7 @@ use crate::api::problem::Problem;
 use crate::api::queue::{QueueAction, QueueCall, QueueRequest, dead_position};
 use crate::auth::grant::{Denied, Intent};
 use crate::base::id::{ChannelId, ConnId};
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::model::name::ChannelRef;
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::protocol::adapter::NodeEvent;

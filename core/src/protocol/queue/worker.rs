@@ -14,7 +14,7 @@ use crate::api::queue::WorkerOptions;
 use crate::auth::grant::Grant;
 use crate::base::id::ConnId;
 use crate::base::time::{Time, earlier};
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::codec::frame::{self, OpCode, text_frame};
 use crate::model::pattern::envelope;
 use crate::model::storage::{StorageRequest, StorageResponse};

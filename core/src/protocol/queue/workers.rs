@@ -15,7 +15,7 @@ use crate::api::queue::WorkerOptions;
 use crate::auth::grant::Grant;
 use crate::base::cursor::Since;
 use crate::base::id::ConnId;
-use crate::broker::interface::{Admitted, Key, Notification, Sink, Subscribe};
+use crate::broker::bus::interface::{Admitted, Key, Notification, Sink, Subscribe};
 use crate::codec::frame::{CloseCode, Fault};
 use crate::codec::handshake;
 use crate::model::storage::StorageResponse;

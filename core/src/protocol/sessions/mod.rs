@@ -22,7 +22,7 @@ use bytes::Bytes;
 use super::io::Io;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::broker::interface::{AdapterId, Key};
+use crate::broker::bus::interface::{AdapterId, Key};
 use crate::codec::frame::{CloseCode, Fault};
 use crate::transport::ClientInfo;
 use outbound::SharedBodies;

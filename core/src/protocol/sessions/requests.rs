@@ -12,7 +12,7 @@ use crate::api::Answer;
 use crate::api::problem::Problem;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
-use crate::broker::interface::{Key, Sink, Tag};
+use crate::broker::bus::interface::{Key, Sink, Tag};
 use crate::codec::encoding::Form;
 use crate::codec::frame::CloseCode;
 use crate::codec::sockjs::Receiver;

@@ -11,8 +11,8 @@ use super::{Dialect, Owner, close_line};
 use crate::base::allowance::is_overdue;
 use crate::base::id::{ChannelId, ClientId, Life};
 use crate::base::time::{Time, earlier};
-use crate::broker::interface::{Key, Sink, Tag};
-use crate::broker::named::SubscribeNamed;
+use crate::broker::bus::interface::{Key, Sink, Tag};
+use crate::broker::ephemeral::SubscribeNamed;
 use crate::client_memory::Exhausted;
 use crate::codec::frame::{CloseCode, Fault};
 use crate::codec::sockjs::burst_bytes_max;
@@ -131,7 +131,7 @@ fn burst_max<O: Owner>(io: &Io) -> usize {
     if O::DIALECT == Dialect::SockJs { burst_bytes_max(io.cx.config.message_bytes_max).saturating_mul(2) } else { 0 }
 }
 
-/// Adds a session. [`Notification::Subscribed`](crate::broker::interface::Notification::Subscribed) follows once requests on any
+/// Adds a session. [`Notification::Subscribed`](crate::broker::bus::interface::Notification::Subscribed) follows once requests on any
 /// shard can find it.
 pub(in crate::protocol) fn open<O: Owner>(
     owner: &mut O,

@@ -12,7 +12,7 @@ use crate::api::problem::Problem;
 use crate::api::sockjs::Route;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
-use crate::broker::interface::Key;
+use crate::broker::bus::interface::Key;
 use crate::client_memory::{Charge, Exhausted};
 use crate::codec::frame::{self, CloseCode, Fault, OpCode};
 use crate::codec::sockjs::encode_messages;

@@ -22,7 +22,7 @@ use crate::api::problem::Problem;
 use crate::api::sockjs::{self, Resource, Route};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
-use crate::broker::interface::{AdapterId, Key, NamedEvent, Notification, Sink, Tag};
+use crate::broker::bus::interface::{AdapterId, Key, NamedEvent, Notification, Sink, Tag};
 use crate::codec::frame::{CloseCode, Fault};
 use crate::peer_message::named::Word;
 use crate::transport::ClientInfo;

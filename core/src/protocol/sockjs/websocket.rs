@@ -6,7 +6,7 @@ use super::{ID, SockJs};
 use crate::api::problem::Problem;
 use crate::api::sockjs::Route;
 use crate::base::id::{ChannelId, ConnId};
-use crate::broker::interface::{Key, Sink};
+use crate::broker::bus::interface::{Key, Sink};
 use crate::codec::encoding::Form;
 use crate::codec::frame::{CloseCode, Fault, text_frame};
 use crate::codec::handshake;

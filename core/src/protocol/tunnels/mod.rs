@@ -18,7 +18,7 @@ use crate::auth::grant::Intent;
 use crate::auth::identity::Identity;
 use crate::auth::tokens::May;
 use crate::base::id::ConnId;
-use crate::broker::interface::{AdapterId, Key, Notification};
+use crate::broker::bus::interface::{AdapterId, Key, Notification};
 use crate::codec::frame::{self, CloseCode, OpCode};
 use crate::model::name::ChannelName;
 use crate::settings;

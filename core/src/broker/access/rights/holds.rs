@@ -1,0 +1,96 @@
+//! The subscriptions and pending requests that rest on an answer of the backend.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use crate::auth::grant::Grant;
+use crate::auth::identity::Identity;
+use crate::auth::tokens::May;
+use crate::base::id::ConnId;
+use crate::broker::bus::interface::{AdapterId, Key, Tag};
+use crate::model::catalogue::Catalogue;
+use crate::model::name::ChannelName;
+
+/// Stands for a connection's own client or request. No subscription has this key.
+const OWN: Key = Key(0);
+
+/// A connection's own client or request, or one of its added subscriptions.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Holder {
+    pub(crate) conn: ConnId,
+    pub(crate) subscription: Option<Tag>,
+}
+
+impl From<ConnId> for Holder {
+    fn from(conn: ConnId) -> Self {
+        Holder { conn, subscription: None }
+    }
+}
+
+/// An answer that is in use. It lasts until a refresh or a recheck replaces it.
+#[derive(Clone, Debug)]
+pub(crate) struct Hold {
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) channel: ChannelName,
+    pub(crate) answer: May,
+    /// Its holder ends when it loses one of these rights.
+    pub(crate) needs: May,
+}
+
+impl Hold {
+    /// For a subscription that needs the answer only for its presence state. It makes rechecks ask, and authorizes nothing.
+    pub(crate) fn for_state(identity: Arc<Identity>, channel: ChannelName, answer: May) -> Hold {
+        Hold { identity, channel, answer, needs: May { receive: false, send: false } }
+    }
+
+    pub(crate) fn is_for_state(&self) -> bool {
+        !self.needs.receive && !self.needs.send
+    }
+
+    /// Returns `None` if the backend had no part in the grant.
+    #[inline]
+    pub(crate) fn of(grant: &Grant, catalogue: &Catalogue) -> Option<Hold> {
+        let (answer, needs) = grant.answer()?;
+        let (identity, channel) = (grant.identity()?.clone(), catalogue.name_of(grant.channel())?.clone());
+        Some(Hold { identity, channel, answer, needs })
+    }
+}
+
+/// It has no index by channel, which every subscription would pay for. A recheck of a channel passes over all of it in steps.
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Holds(BTreeMap<(ConnId, Key), (Option<AdapterId>, Hold)>);
+
+impl Holds {
+    #[inline]
+    pub(in crate::broker) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(in crate::broker) fn insert(&mut self, Holder { conn, subscription }: Holder, hold: Hold) {
+        self.0.insert((conn, subscription.map_or(OWN, |tag| tag.key)), (subscription.map(|tag| tag.adapter), hold));
+    }
+
+    pub(in crate::broker) fn get(&self, conn: ConnId, subscription: Option<Key>) -> Option<&Hold> {
+        self.0.get(&(conn, subscription.unwrap_or(OWN))).map(|(_, hold)| hold)
+    }
+
+    #[inline]
+    pub(in crate::broker) fn remove(&mut self, conn: ConnId, subscription: Option<Key>) {
+        if !self.0.is_empty() {
+            self.0.remove(&(conn, subscription.unwrap_or(OWN)));
+        }
+    }
+
+    pub(super) fn of(&self, conn: ConnId) -> impl Iterator<Item = (Holder, &Hold)> {
+        self.0.range((conn, OWN)..=(conn, Key(u64::MAX))).map(move |(&(_, key), (adapter, hold))| {
+            (Holder { conn, subscription: adapter.map(|adapter| Tag { adapter, key }) }, hold)
+        })
+    }
+
+    /// The first connection with a hold after this one.
+    pub(super) fn next_connection(&self, after: Option<ConnId>) -> Option<ConnId> {
+        let start = after.map_or(Bound::Unbounded, |conn| Bound::Excluded((conn, Key(u64::MAX))));
+        self.0.range((start, Bound::Unbounded)).next().map(|((conn, _), _)| *conn)
+    }
+}

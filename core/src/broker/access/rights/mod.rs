@@ -1,0 +1,247 @@
+//! Rights that the application's backend grants: `authorize` in a namespace, and rechecks.
+//!
+//! Shard 0 makes the node's requests (`requests`) and has its cache, so the limits are exact and concurrent questions share one
+//! request. The other shards ask it (`questions`) and keep copies of its answers. A subscription *holds* its answer (`holds`), so
+//! delivery has no further check.
+//!
+//! A recheck starts on shard 0 of each node, which forgets the matching answers and discards those in flight. It then passes the
+//! recheck to every shard, in the same order as its answers. So whatever a shard receives before the recheck is withdrawn by it, and
+//! whatever it receives afterwards was decided after the recheck began.
+
+mod holds;
+mod limits;
+mod questions;
+mod rechecks;
+mod requests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::users::UserConnections;
+use crate::auth::answer::{Answer, Answers, BackendError, Scope};
+use crate::auth::identity::Identity;
+use crate::auth::tokens::May;
+use crate::base::allowance::next_iteration;
+use crate::base::id::ShardId;
+use crate::base::time::{Time, earlier};
+use crate::broker::bus::interface::{Notification, ShardAddr, Tag};
+use crate::broker::bus::{Bus, Timer};
+use crate::model::name::ChannelName;
+use crate::peer_message::Order;
+use crate::peer_message::rights::RightsMessage;
+use crate::users::answer_cache::AnswerCache;
+use crate::users::namespaces::Namespaces;
+use crate::webhook::UrlAnswer;
+use holds::Holds;
+pub(crate) use holds::{Hold, Holder};
+use questions::{Asker, Question, Questions};
+use rechecks::{Reports, Runs};
+use requests::Requests;
+
+/// The parts of `WRS_CLIENT_MEMORY` for the cache on shard 0, and for the copies on all other shards together.
+const CACHE_SHARE: usize = 32;
+const COPIES_SHARE: usize = 64;
+/// How long after its expiry an answer is freed, so that one timer frees many.
+const SWEEP_DELAY: Duration = Duration::from_secs(1);
+/// The most answers that one timer frees.
+const SWEEP_MAX: usize = 4_096;
+/// The longest `Retry-After` after a failure, in seconds.
+const RETRY_AFTER_MAX: u64 = 5;
+
+fn send(bus: &mut Bus, shard: ShardId, message: RightsMessage) {
+    bus.send_to_shard(shard, Order::Rights(Box::new(message)));
+}
+
+/// Each client gets another delay, so that they do not all return at once.
+fn unavailable(bus: &mut Bus, reason: &Arc<str>) -> BackendError {
+    BackendError::Unavailable { reason: reason.clone(), retry_after: 1 + bus.env.random.below(RETRY_AFTER_MAX) as u8 }
+}
+
+fn cache_answer(bus: &Bus, cache: &mut AnswerCache, identity: &Identity, channel: &ChannelName, answer: (May, Time)) {
+    let (memory, siblings) = (&bus.env.memory, usize::from(bus.shards() - 1).max(1));
+    let bytes_max = memory.limit() / if bus.is_gate() { CACHE_SHARE } else { COPIES_SHARE * siblings };
+    if answer.1 > bus.now {
+        cache.insert((memory, bytes_max), identity, channel, answer);
+    }
+}
+
+/// The state of one shard.
+#[derive(Debug, Default)]
+pub(in crate::broker) struct BackendRights {
+    cache: AnswerCache,
+    holds: Holds,
+    questions: Questions,
+    runs: Runs,
+    requests: Requests,
+    reports: Reports,
+    timer: Option<Time>,
+}
+
+impl BackendRights {
+    #[inline]
+    pub(in crate::broker) fn cache(&self) -> &AnswerCache {
+        &self.cache
+    }
+
+    pub(in crate::broker) fn use_answers(&mut self, answers: Option<Arc<Answers>>) {
+        self.cache.set_current(answers);
+    }
+
+    #[inline]
+    pub(in crate::broker) fn holds(&self) -> &Holds {
+        &self.holds
+    }
+
+    #[inline]
+    pub(in crate::broker) fn holds_mut(&mut self) -> &mut Holds {
+        &mut self.holds
+    }
+
+    pub(in crate::broker) fn ask(
+        &mut self,
+        bus: &mut Bus,
+        tag: Tag,
+        identity: &Arc<Identity>,
+        channels: BTreeSet<ChannelName>,
+    ) {
+        let (mut known, mut missing) = (BTreeMap::new(), Vec::new());
+        for channel in channels {
+            match self.cache.get(bus.now, identity, &channel) {
+                Some(answer) => _ = known.insert(channel, answer),
+                None => missing.push(channel),
+            }
+        }
+        if let Some(question) = self.questions.add(bus, Asker::Adapter(tag), identity.clone(), known, missing) {
+            self.notify(bus, tag, question);
+        }
+    }
+
+    fn notify(&self, bus: &mut Bus, tag: Tag, Question { identity, answers, .. }: Question) {
+        let answers = Answers { token: identity.token(), generation: self.cache.generation(), by_channel: answers };
+        bus.notify(tag, Notification::Answered(Arc::new(answers)));
+    }
+
+    /// Sends the questions of the current input to shard 0.
+    pub(in crate::broker) fn flush(&mut self, bus: &mut Bus) {
+        self.questions.flush(bus);
+    }
+
+    /// Returns the scope of the answers that have become void, if any.
+    pub(in crate::broker) fn on_message(
+        &mut self,
+        bus: &mut Bus,
+        (namespaces, users): (&Namespaces, &UserConnections),
+        from: ShardId,
+        message: RightsMessage,
+    ) -> Option<Scope> {
+        let mut void = None;
+        match message {
+            RightsMessage::Ask(queries) => {
+                queries.into_iter().for_each(|query| self.requests.ask(bus, namespaces, &self.cache, from, query));
+                self.requests.start_queued(bus);
+            }
+            RightsMessage::Answer { question, channel, answer, until } => {
+                self.on_answer(bus, namespaces, question, channel, (answer, until));
+            }
+            RightsMessage::Forget => self.forget(bus, &Scope::default()),
+            RightsMessage::Recheck(number, scope) => {
+                self.forget(bus, &scope);
+                self.runs.start(number, scope.clone(), scope.user.as_ref().map(|user| users.of(user).collect()));
+                self.runs.advance(bus, &self.holds, &mut self.questions);
+                void = Some(scope);
+            }
+            RightsMessage::Rechecked(number, counts) => self.reports.on_shard_finished(bus, number, counts),
+        }
+        self.schedule(bus);
+        void
+    }
+
+    fn on_answer(
+        &mut self,
+        bus: &mut Bus,
+        namespaces: &Namespaces,
+        question: u64,
+        channel: ChannelName,
+        (answer, until): (Answer, Time),
+    ) {
+        // On shard 0, a recheck may have removed the answer from the cache since it was sent.
+        if let (Ok(may), Some(identity), false) = (&answer, self.questions.identity(question), bus.is_gate()) {
+            cache_answer(bus, &mut self.cache, identity, &channel, (*may, until));
+        }
+        let Some(question) = self.questions.on_answer(question, channel, answer) else { return };
+        match question.asker {
+            Asker::Adapter(tag) => self.notify(bus, tag, question),
+            Asker::Recheck(number, conn) => {
+                self.runs.on_answered(bus, namespaces, &mut self.holds, (number, conn), &question);
+                self.runs.advance(bus, &self.holds, &mut self.questions);
+            }
+        }
+    }
+
+    fn forget(&mut self, bus: &mut Bus, scope: &Scope) {
+        if !mutant!(KeepsCopiedAnswers) {
+            self.cache.forget(scope);
+        }
+        self.questions.forget(bus, scope);
+    }
+
+    /// On shard 0: a node asks for a recheck.
+    pub(in crate::broker) fn on_recheck(
+        &mut self,
+        bus: &mut Bus,
+        namespaces: &Namespaces,
+        (requester, ticket): (ShardAddr, u64),
+        scope: Scope,
+    ) {
+        let Some(number) = self.reports.begin(bus, requester, ticket) else { return };
+        self.cache.forget(&scope);
+        bus.send_to_all_shards(|| Order::Rights(Box::new(RightsMessage::Recheck(number, scope.clone()))));
+        if !mutant!(KeepsAnswersInFlight) {
+            self.requests.discard_in_flight(bus, namespaces, &scope);
+        }
+        self.requests.start_queued(bus);
+        self.schedule(bus);
+    }
+
+    /// Forgets all answers, because the namespaces have changed or the node may have missed rechecks.
+    pub(in crate::broker) fn clear(&mut self, bus: &mut Bus, namespaces: &Namespaces) {
+        self.forget(bus, &Scope::default());
+        // Answers may be on their way to the siblings.
+        if bus.is_gate() && self.requests.was_used() {
+            bus.send_to_all_shards(|| Order::Rights(Box::new(RightsMessage::Forget)));
+            self.requests.restart(bus, namespaces);
+            self.requests.start_queued(bus);
+            self.schedule(bus);
+        }
+    }
+
+    pub(in crate::broker) fn on_response(
+        &mut self,
+        bus: &mut Bus,
+        namespaces: &Namespaces,
+        number: u64,
+        response: Result<UrlAnswer, String>,
+    ) {
+        self.requests.on_response(bus, namespaces, &mut self.cache, number, response);
+        self.requests.start_queued(bus);
+        self.schedule(bus);
+    }
+
+    pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus) {
+        self.timer = None;
+        self.requests.on_timer(bus);
+        self.requests.start_queued(bus);
+        self.runs.advance(bus, &self.holds, &mut self.questions);
+        self.cache.remove_expired(bus.now, SWEEP_MAX);
+        self.schedule(bus);
+    }
+
+    /// A timer that is due must stay due, or a steady arrival of messages would postpone it forever.
+    fn schedule(&mut self, bus: &mut Bus) {
+        let sweep = self.cache.next_expiry().map(|at| at + SWEEP_DELAY);
+        let at = earlier(earlier(self.requests.deadline(), sweep), self.runs.has_work().then_some(bus.now));
+        let at = earlier(at.map(|at| at.max(next_iteration(bus.now))), self.timer);
+        bus.set_timer(&mut self.timer, Timer::Rights, at);
+    }
+}

@@ -1,0 +1,152 @@
+//! The questions of one shard that wait for answers from shard 0.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{send, unavailable};
+use crate::auth::answer::{Answer, Scope};
+use crate::auth::identity::Identity;
+use crate::base::id::{ConnId, GATE};
+use crate::base::time::Time;
+use crate::broker::bus::interface::Tag;
+use crate::broker::bus::{Bus, Deferred};
+use crate::client_memory::Charge;
+use crate::model::name::ChannelName;
+use crate::peer_message::rights::{Query, RightsMessage};
+use crate::telemetry::metrics::Limit;
+
+/// How long a client's question waits for its request to start.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(3);
+/// The part of `WRS_CLIENT_MEMORY` for the questions of a node's clients.
+const MEMORY_SHARE: usize = 64;
+/// A namespace may use this many times the memory that is still free, so one whose backend hangs leaves room for the others.
+const NAMESPACE_FACTOR: usize = 4;
+/// The memory of one channel of a question, here and on shard 0.
+const CHANNEL_BYTES: usize = 256;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Asker {
+    Adapter(Tag),
+    /// The recheck with this number, about a connection.
+    Recheck(u64, ConnId),
+}
+
+/// A question about the rights of one token.
+#[derive(Debug)]
+pub(super) struct Question {
+    pub(super) asker: Asker,
+    pub(super) identity: Arc<Identity>,
+    pub(super) answers: BTreeMap<ChannelName, Answer>,
+    /// The number of channels without an answer.
+    missing: usize,
+    deadline: Option<Time>,
+    /// Its memory, which counts towards the namespace of this channel.
+    charge: Option<(ChannelName, Charge)>,
+}
+
+/// The memory of the questions of clients.
+#[derive(Debug, Default)]
+struct Budget {
+    total: usize,
+    by_namespace: BTreeMap<String, usize>,
+}
+
+impl Budget {
+    /// The first question of a namespace always fits, however many shards share the limit.
+    fn try_charge(&mut self, bus: &Bus, channel: &ChannelName, bytes: usize) -> Option<Charge> {
+        let limit = bus.env.memory.limit() / MEMORY_SHARE / usize::from(bus.shards());
+        let free = limit.saturating_sub(self.total + bytes);
+        if self.by_namespace.get(channel.namespace()).is_some_and(|used| *used > free * NAMESPACE_FACTOR) {
+            return None;
+        }
+        let charge = bus.env.memory.try_charge(bytes).ok()?;
+        self.total += bytes;
+        *self.by_namespace.entry(channel.namespace().to_owned()).or_default() += bytes;
+        Some(charge)
+    }
+
+    fn release(&mut self, channel: &ChannelName, charge: &Charge) {
+        self.total -= charge.bytes();
+        match self.by_namespace.get_mut(channel.namespace()) {
+            Some(used) if *used > charge.bytes() => *used -= charge.bytes(),
+            _ => _ = self.by_namespace.remove(channel.namespace()),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Questions {
+    pending: BTreeMap<u64, Question>,
+    last: u64,
+    budget: Budget,
+    /// The queries of the current input. They are sent together, so that they can share a request.
+    unsent: Vec<Query>,
+}
+
+impl Questions {
+    /// Asks about the `missing` channels. Returns the question if it is complete at once.
+    pub(super) fn add(
+        &mut self,
+        bus: &mut Bus,
+        asker: Asker,
+        identity: Arc<Identity>,
+        answers: BTreeMap<ChannelName, Answer>,
+        missing: Vec<ChannelName>,
+    ) -> Option<Question> {
+        let mut question = Question { asker, identity, answers, missing: missing.len(), deadline: None, charge: None };
+        let Some(first) = missing.first() else { return Some(question) };
+        // A recheck limits the number of its questions itself.
+        if let Asker::Adapter(_) = asker {
+            let bytes = question.identity.bytes() + (question.answers.len() + missing.len()) * CHANNEL_BYTES;
+            let Some(charge) = self.budget.try_charge(bus, first, bytes) else {
+                bus.limit_reached(Limit::ClientMemory);
+                let error = unavailable(bus, &"too many clients wait for it (WRS_CLIENT_MEMORY)".into());
+                question.answers.extend(missing.into_iter().map(|channel| (channel, Err(error.clone()))));
+                return Some(question);
+            };
+            (question.deadline, question.charge) = (Some(bus.now + WAIT_MAX), Some((first.clone(), charge)));
+        }
+        self.last += 1;
+        missing.into_iter().for_each(|channel| push(&mut self.unsent, bus, (self.last, &question), channel));
+        self.pending.insert(self.last, question);
+        None
+    }
+
+    pub(super) fn flush(&mut self, bus: &mut Bus) {
+        send(bus, GATE, RightsMessage::Ask(std::mem::take(&mut self.unsent)));
+    }
+
+    pub(super) fn identity(&self, question: u64) -> Option<&Arc<Identity>> {
+        self.pending.get(&question).map(|question| &question.identity)
+    }
+
+    /// Returns the question if this was its last answer.
+    pub(super) fn on_answer(&mut self, number: u64, channel: ChannelName, answer: Answer) -> Option<Question> {
+        let question = self.pending.get_mut(&number)?;
+        question.answers.insert(channel, answer);
+        question.missing -= 1;
+        if question.missing > 0 {
+            return None;
+        }
+        let question = self.pending.remove(&number)?;
+        question.charge.iter().for_each(|(channel, charge)| self.budget.release(channel, charge));
+        Some(question)
+    }
+
+    /// Asks again for the answers in a scope that incomplete questions already have.
+    pub(super) fn forget(&mut self, bus: &mut Bus, scope: &Scope) {
+        for (number, question) in self.pending.iter_mut().filter(|(_, it)| scope.has_user(it.identity.user())) {
+            let void: Vec<_> = question.answers.extract_if(.., |channel, _| scope.has_channel(channel)).collect();
+            question.missing += void.len();
+            void.into_iter().for_each(|(channel, _)| push(&mut self.unsent, bus, (*number, question), channel));
+        }
+    }
+}
+
+fn push(unsent: &mut Vec<Query>, bus: &mut Bus, (number, question): (u64, &Question), channel: ChannelName) {
+    if unsent.is_empty() {
+        bus.defer(Deferred::AskBackend);
+    }
+    unsent.push(Query { question: number, identity: question.identity.clone(), channel, deadline: question.deadline });
+}

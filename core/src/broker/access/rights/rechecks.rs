@@ -1,0 +1,178 @@
+//! The rechecks that a node runs. Each shard asks again for its holds, and shard 0 reports when all shards have finished.
+
+use std::collections::BTreeMap;
+
+use super::holds::{Hold, Holds};
+use super::questions::{Asker, Question, Questions};
+use super::send;
+use crate::auth::answer::Scope;
+use crate::base::allowance::Allowance;
+use crate::base::id::{ConnId, GATE};
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::{BrokerEvent, Notification, RightsChange, ShardAddr};
+use crate::peer_message::Unicast;
+use crate::peer_message::rights::{RecheckCounts, RightsMessage};
+use crate::users::authorization::permissions;
+use crate::users::namespaces::Namespaces;
+use crate::users::union;
+
+/// The most rechecks that a node runs at once.
+const RECHECKS_MAX: usize = 1_024;
+/// The most connections of a shard that one recheck asks about at once.
+const QUESTIONS_MAX: usize = 32;
+
+/// The connections that a recheck has yet to look at.
+#[derive(Debug)]
+enum Remaining {
+    Listed(Vec<ConnId>),
+    /// All after this one.
+    After(Option<ConnId>),
+}
+
+/// A recheck on one shard.
+#[derive(Debug)]
+struct Run {
+    scope: Scope,
+    /// `None` once it has seen all of them.
+    remaining: Option<Remaining>,
+    questions: usize,
+    counts: RecheckCounts,
+}
+
+impl Run {
+    fn next_connection(&mut self, holds: &Holds) -> Option<ConnId> {
+        let next = match self.remaining.as_mut()? {
+            Remaining::Listed(conns) => conns.pop(),
+            Remaining::After(last) => holds.next_connection(*last).inspect(|conn| *last = Some(*conn)),
+        };
+        self.remaining.take_if(|_| next.is_none());
+        next
+    }
+
+    fn can_continue(&self) -> bool {
+        self.remaining.is_some() && self.questions < QUESTIONS_MAX
+    }
+}
+
+/// The part of the rechecks that every shard has.
+#[derive(Debug, Default)]
+pub(super) struct Runs {
+    by_number: BTreeMap<u64, Run>,
+    allowance: Allowance,
+}
+
+impl Runs {
+    /// `of_user` are the connections of the scope's user, if it has one. Call [`Runs::advance`] afterwards.
+    pub(super) fn start(&mut self, number: u64, scope: Scope, of_user: Option<Vec<ConnId>>) {
+        let remaining = Some(of_user.map_or(Remaining::After(None), Remaining::Listed));
+        self.by_number.insert(number, Run { scope, remaining, questions: 0, counts: RecheckCounts::default() });
+    }
+
+    /// Whether a recheck only waits for the next iteration.
+    pub(super) fn has_work(&self) -> bool {
+        self.by_number.values().any(Run::can_continue)
+    }
+
+    /// Asks about further connections, and reports the rechecks that have finished.
+    pub(super) fn advance(&mut self, bus: &mut Bus, holds: &Holds, questions: &mut Questions) {
+        self.by_number.retain(|number, run| {
+            while run.can_continue()
+                && self.allowance.is_left(bus.now)
+                && let Some(conn) = run.next_connection(holds)
+            {
+                self.allowance.spend(bus.now, 0);
+                let of_conn = holds.of(conn).map(|(_, hold)| hold);
+                let matching: Vec<&Hold> = of_conn.filter(|hold| run.scope.has_channel(&hold.channel)).collect();
+                // The holds of a connection have one token, and each has another channel.
+                let Some(identity) = matching.first().map(|hold| hold.identity.clone()) else { continue };
+                let channels = matching.iter().map(|hold| hold.channel.clone()).collect();
+                questions.add(bus, Asker::Recheck(*number, conn), identity, BTreeMap::new(), channels);
+                run.questions += 1;
+                run.counts.checked += matching.len() as u64;
+            }
+            let is_done = run.remaining.is_none() && (run.questions == 0 || mutant!(ConfirmsRecheckEarly));
+            if is_done {
+                send(bus, GATE, RightsMessage::Rechecked(*number, run.counts));
+            }
+            !is_done
+        });
+    }
+
+    /// Applies the answers about a connection. A hold that has a newer token by now was checked by its refresh.
+    pub(super) fn on_answered(
+        &mut self,
+        bus: &mut Bus,
+        namespaces: &Namespaces,
+        holds: &mut Holds,
+        (number, conn): (u64, ConnId),
+        question: &Question,
+    ) {
+        let current = holds.of(conn).filter(|(_, hold)| hold.identity.token() == question.identity.token());
+        let current: Vec<_> = current.map(|(holder, hold)| (holder, hold.clone())).collect();
+        let mut ended = 0;
+        for (holder, hold) in current {
+            let Some(answer) = question.answers.get(&hold.channel) else { continue };
+            let by_rules = permissions(namespaces, Some(&hold.identity), &hold.channel);
+            let change = match answer.clone() {
+                Ok(answer) if union(by_rules, answer).includes(hold.needs) => {
+                    holds.insert(holder, Hold { answer, ..hold });
+                    RightsChange::Kept(union(by_rules, answer))
+                }
+                Ok(_) => RightsChange::Lost { is_receiver: hold.needs.receive },
+                Err(error) => RightsChange::Unknown(error),
+            };
+            if !matches!(change, RightsChange::Kept(_)) {
+                holds.remove(conn, holder.subscription.map(|tag| tag.key));
+                ended += 1;
+            }
+            bus.emit(match holder.subscription {
+                Some(tag) => BrokerEvent::Notify(tag, Notification::RightsChanged(change)),
+                None => BrokerEvent::RightsChanged(conn, change),
+            });
+        }
+        if let Some(run) = self.by_number.get_mut(&number) {
+            run.questions -= 1;
+            run.counts.ended += ended;
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Report {
+    requester: ShardAddr,
+    ticket: u64,
+    shards_left: u16,
+    counts: RecheckCounts,
+}
+
+/// On shard 0: the rechecks that wait for the node's shards.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    by_number: BTreeMap<u64, Report>,
+    last: u64,
+}
+
+impl Reports {
+    /// Returns the number of a new recheck, or refuses it.
+    pub(super) fn begin(&mut self, bus: &mut Bus, requester: ShardAddr, ticket: u64) -> Option<u64> {
+        if self.by_number.len() >= RECHECKS_MAX {
+            bus.unicast(None, requester, Unicast::RecheckRefused(ticket));
+            return None;
+        }
+        self.last += 1;
+        let report = Report { requester, ticket, shards_left: bus.shards(), counts: RecheckCounts::default() };
+        self.by_number.insert(self.last, report);
+        Some(self.last)
+    }
+
+    pub(super) fn on_shard_finished(&mut self, bus: &mut Bus, number: u64, counts: RecheckCounts) {
+        let Some(report) = self.by_number.get_mut(&number) else { return };
+        report.counts += counts;
+        report.shards_left -= 1;
+        if report.shards_left == 0 {
+            let RecheckCounts { checked, ended } = report.counts;
+            bus.unicast(None, report.requester, Unicast::Rechecked(report.ticket, checked, ended));
+            self.by_number.remove(&number);
+        }
+    }
+}

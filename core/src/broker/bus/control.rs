@@ -1,0 +1,246 @@
+//! This shard's pending requests to shard 0 and the control plane: catalogue changes, operator requests and metrics.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::Bus;
+use super::interface::{ControlRequest, Notification, Tag};
+use crate::auth::admission::CreateRates;
+use crate::base::id::{ChannelId, GATE, ShardId};
+use crate::effect::Effect;
+use crate::model::catalogue::{Command, Outcome};
+use crate::model::name::ChannelName;
+use crate::model::operator::{Operation, Refused, Standing};
+use crate::model::revocations::Revocation;
+use crate::peer_message::{Order, Ticket};
+use crate::redis::{Content, Revoke};
+use crate::settings::Config;
+use crate::telemetry::metrics::{Limit, Metrics};
+use crate::webhook::HookId;
+
+/// The most revocations and lifts of one shard that may wait for the engine.
+const IN_ENGINE_MAX: usize = 4_096;
+
+/// Who has proposed a change.
+#[derive(Debug)]
+pub(in crate::broker) enum Proposer {
+    Adapter(Tag),
+    /// The channel was idle for too long.
+    Expiry(ChannelId),
+    /// The webhook is deleted or disabled because of its endpoint's responses.
+    Webhook(ChannelId, HookId),
+    /// On shard 0: a change of the partition's record.
+    Storage,
+    /// This shard has offered the partition a lease key.
+    LeaseKey,
+    /// A client at this address has used an absent name.
+    FirstUse(ChannelName, IpAddr),
+    /// On shard 0: one proposal for all shards that create this name.
+    Shared(ChannelName),
+    /// On shard 0: this inspection has found an empty and unused channel.
+    Inspection(Ticket),
+}
+
+/// A change that a shard has sent to shard 0.
+#[derive(Debug)]
+pub(in crate::broker) struct Proposal {
+    pub(in crate::broker) from: ShardId,
+    pub(in crate::broker) ticket: Ticket,
+    pub(in crate::broker) command: Box<Command>,
+    /// The address that a new channel counts towards.
+    pub(in crate::broker) address: Option<IpAddr>,
+}
+
+#[derive(Debug)]
+struct MetricsSum {
+    tag: Tag,
+    sum: Box<Metrics>,
+    missing: usize,
+}
+
+#[derive(Debug)]
+pub(in crate::broker) struct ControlRequests {
+    proposals: BTreeMap<Ticket, Proposer>,
+    operations: BTreeMap<Ticket, Tag>,
+    /// The revocations and lifts that the engine's link has. A lift has its user.
+    in_engine: BTreeMap<Ticket, (Tag, Option<Arc<str>>)>,
+    metrics: BTreeMap<Ticket, MetricsSum>,
+    /// On shard 0: how fast each address creates channels.
+    create_rates: CreateRates,
+    /// On shard 0: the proposals that wait for each [`Proposer::Shared`]. The first is the one that was passed on.
+    shared: BTreeMap<ChannelName, Vec<(ShardId, Ticket)>>,
+}
+
+impl ControlRequests {
+    pub(in crate::broker) fn new(config: &Config) -> Self {
+        let (proposals, operations, metrics) = Default::default();
+        ControlRequests {
+            proposals,
+            operations,
+            in_engine: BTreeMap::new(),
+            metrics,
+            create_rates: CreateRates::new(config.create_rate_max, config.addresses_max),
+            shared: BTreeMap::new(),
+        }
+    }
+
+    /// `from` is the address that a new channel counts towards.
+    pub(in crate::broker) fn propose(
+        &mut self,
+        bus: &mut Bus,
+        proposer: Proposer,
+        command: Command,
+        from: Option<IpAddr>,
+    ) {
+        let ticket = bus.next_ticket();
+        self.proposals.insert(ticket, proposer);
+        bus.send_to_shard(GATE, Order::Propose(ticket, Box::new(command), from));
+    }
+
+    /// On shard 0: passes a proposal to the control plane if the limits allow it. Applying a change checks no configured limit,
+    /// because every node must reach the same result. Concurrent creations of one name share a log entry.
+    pub(in crate::broker) fn submit(
+        &mut self,
+        bus: &mut Bus,
+        Proposal { mut from, mut ticket, command, address }: Proposal,
+    ) {
+        let name = if let Command::Create { channel, .. } = &*command { channel.name.as_ref() } else { None };
+        if let Some(waiting) = name.and_then(|name| self.shared.get_mut(name)) {
+            return waiting.push((from, ticket));
+        }
+        let refusal = match (&*command, name) {
+            (_, Some(name)) if bus.catalogue.find(name.as_str()).is_some() => Some(Outcome::Taken),
+            (Command::Create { limits, .. }, Some(name))
+                if bus.catalogue.namespace_len(name.namespace()) >= limits.total =>
+            {
+                Some(Outcome::Full)
+            }
+            (Command::Create { channel, .. }, _) if channel.feed.is_some() && bus.catalogue.feeds().is_full() => {
+                Some(Outcome::Full)
+            }
+            (Command::Create { .. }, _) => self.check_creation(bus, address),
+            (Command::Admit { .. }, _) if bus.catalogue.passes().count() as u64 >= bus.config.channels_max => {
+                Some(Outcome::Full)
+            }
+            _ => None,
+        };
+        if let Some(refusal) = refusal {
+            return bus.send_to_shard(from, Order::Settled(ticket, refusal));
+        }
+        if let Some(name) = name {
+            self.shared.insert(name.clone(), vec![(from, ticket)]);
+            (from, ticket) = (GATE, bus.next_ticket());
+            self.proposals.insert(ticket, Proposer::Shared(name.clone()));
+        }
+        bus.request_control(ControlRequest::Propose { from, ticket, command });
+    }
+
+    /// Returns the refusal if a new channel exceeds a limit of the node.
+    fn check_creation(&mut self, bus: &mut Bus, address: Option<IpAddr>) -> Option<Outcome> {
+        if bus.catalogue.len() as u64 >= bus.config.channels_max {
+            bus.limit_reached(Limit::Channels);
+            return Some(Outcome::Full);
+        }
+        self.create_rates.take(bus.now, address?).err()?;
+        bus.limit_reached(Limit::CreateRate);
+        Some(Outcome::TooOften)
+    }
+
+    /// Passes on the outcome of a [`Proposer::Shared`]. Only the first proposal has created the channel.
+    pub(in crate::broker) fn on_shared_settled(&mut self, bus: &mut Bus, name: &ChannelName, mut outcome: Outcome) {
+        // Concurrent creations have filled the namespace. Another attempt waits for room, or is refused before it is proposed.
+        if outcome == Outcome::Full {
+            outcome = Outcome::Taken;
+        }
+        for (shard, ticket) in self.shared.remove(name).unwrap_or_default() {
+            bus.send_to_shard(shard, Order::Settled(ticket, outcome));
+            if outcome == Outcome::Created && !mutant!(SharesCreation) {
+                outcome = Outcome::Taken;
+            }
+        }
+    }
+
+    /// Makes the change that a client has requested. An engine stores revocations in place of the catalogue.
+    pub(in crate::broker) fn request_change(
+        &mut self,
+        bus: &mut Bus,
+        tag: Tag,
+        command: Command,
+        from: Option<IpAddr>,
+    ) {
+        match command {
+            Command::RevokeUser { user, revocation, .. } if bus.config.engine.is_some() => {
+                self.revoke_in_engine(bus, tag, user, Some(revocation))
+            }
+            Command::LiftRevocation { user } if bus.config.engine.is_some() => {
+                self.revoke_in_engine(bus, tag, user, None)
+            }
+            command => self.propose(bus, Proposer::Adapter(tag), command, from),
+        }
+    }
+
+    /// Revokes a user's tokens in the engine, or with `None` lifts the revocation.
+    fn revoke_in_engine(&mut self, bus: &mut Bus, tag: Tag, user: Arc<str>, revocation: Option<Revocation>) {
+        if self.in_engine.len() >= IN_ENGINE_MAX {
+            return bus.notify(tag, Notification::EngineUnconfirmed);
+        }
+        let ticket = bus.next_ticket();
+        self.in_engine.insert(ticket, (tag, revocation.is_none().then(|| Arc::clone(&user))));
+        bus.send_to_engine(Content::Revoke(Revoke { ticket: ticket.0, user, revocation }));
+    }
+
+    pub(in crate::broker) fn on_engine_result(&mut self, bus: &mut Bus, ticket: Ticket, outcome: Outcome) {
+        let Some((tag, lifted)) = self.in_engine.remove(&ticket) else { return };
+        match (outcome, lifted) {
+            (Outcome::Unknown, _) => bus.notify(tag, Notification::EngineUnconfirmed),
+            // This revocation is from before the node had an engine.
+            (_, Some(user)) if bus.catalogue.not_before(&user).is_some() => {
+                self.propose(bus, Proposer::Adapter(tag), Command::LiftRevocation { user }, None)
+            }
+            _ => bus.notify(tag, Notification::Changed(outcome)),
+        }
+    }
+
+    pub(in crate::broker) fn take_proposer(&mut self, ticket: Ticket) -> Option<Proposer> {
+        self.proposals.remove(&ticket)
+    }
+
+    pub(in crate::broker) fn operate(&mut self, bus: &mut Bus, tag: Tag, operation: Operation) {
+        let ticket = bus.next_ticket();
+        self.operations.insert(ticket, tag);
+        bus.send_to_shard(GATE, Order::Operate(ticket, operation));
+    }
+
+    pub(in crate::broker) fn on_operated(
+        &mut self,
+        bus: &mut Bus,
+        ticket: Ticket,
+        result: Result<Box<Standing>, Refused>,
+    ) {
+        if let Some(tag) = self.operations.remove(&ticket) {
+            bus.notify(tag, Notification::Operated(result));
+        }
+    }
+
+    /// Collects the metrics of all shards, and those of the process if the host reports them.
+    pub(in crate::broker) fn measure(&mut self, bus: &mut Bus, tag: Tag, asks_host: bool) {
+        let (ticket, missing) = (bus.next_ticket(), usize::from(bus.shards()) + usize::from(asks_host));
+        self.metrics.insert(ticket, MetricsSum { tag, sum: Box::default(), missing });
+        if asks_host {
+            bus.out.emit(Effect::Measure { ticket });
+        }
+        bus.send_to_all_shards(|| Order::Measure(ticket));
+    }
+
+    pub(in crate::broker) fn on_measured(&mut self, bus: &mut Bus, ticket: Ticket, metrics: &Metrics) {
+        let Some(pending) = self.metrics.get_mut(&ticket) else { return };
+        pending.sum.merge(metrics);
+        pending.missing -= 1;
+        if pending.missing == 0
+            && let Some(MetricsSum { tag, sum, .. }) = self.metrics.remove(&ticket)
+        {
+            bus.notify(tag, Notification::Metrics(sum));
+        }
+    }
+}

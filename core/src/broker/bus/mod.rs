@@ -1,0 +1,624 @@
+//! What all parts of the broker share: the router, the catalogue, timers, and the queues of events and deferred steps.
+
+pub(crate) mod calls;
+pub(super) mod control;
+pub(crate) mod interface;
+pub(super) mod quota_state;
+pub(super) mod retired;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use super::history::page::StoredBatch;
+use super::router::authority::Authority;
+use super::router::flow_control::Credit;
+use super::router::membership::Membership;
+use super::router::table::{Local, Receiver, SlotIndex, Way};
+use super::router::{Router, Sender};
+use crate::auth::tokens::PassId;
+use crate::base::allowance::step_size;
+use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::base::time::Time;
+use crate::base::timers::Timers;
+use crate::codec::encoding::{Form, Place};
+use crate::codec::frame;
+use crate::codec::frame::OpCode;
+use crate::codec::object::Label;
+use crate::context::{Cx, Env};
+use crate::effect::{Actions, Effect};
+use crate::model::catalogue::Catalogue;
+use crate::model::channel::Retention;
+use crate::model::members::Members;
+use crate::model::pattern::envelope;
+use crate::model::refusal::PublishError;
+use crate::model::revocations::EngineRevocations;
+use crate::peer_message::directory::DirectoryMessage;
+use crate::peer_message::{Broadcast, Mail, Message, Order, Parcel, PeerId, Ticket, Unicast};
+use crate::redis::{Content, Request};
+use crate::settings::Config;
+use crate::telemetry::event::Event;
+use crate::telemetry::metrics::{Counter, Limit, Metrics};
+use crate::users::authenticator::Current;
+use crate::webhook::HookId;
+use interface::{
+    AdapterId, Batch, BrokerEvent, ControlRequest, Description, Key, Notification, ShardAddr, Sink, SourceId,
+    SourceRequest, Tag,
+};
+use quota_state::Quotas;
+
+/// The most events for which the queue keeps memory while it is empty.
+const IDLE_CAPACITY: usize = 64;
+/// Enough bytes for the error message of any refusal.
+const REFUSAL_BYTES: usize = 192;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Timer {
+    /// The idle timeout of a channel.
+    Channel(ChannelId),
+    /// Channels that have timed out wait for their turn.
+    Expiries,
+    /// Publish-only clients keep a named channel from expiring.
+    PublisherReport(ChannelId),
+    Creations,
+    UnusedChannels,
+    Token(ChannelId, PassId),
+    /// Something in a history expires.
+    History(ChannelId),
+    /// The JWT of a connection expires.
+    User(ConnId),
+    Keys,
+    Rights,
+    /// The next step of the work that follows a membership change, an eviction or the deletion of all channels.
+    Steps,
+    Replication,
+    Webhook(ChannelId, HookId),
+    PageRequests,
+    NamedChannels,
+    Occupancy,
+    Storage,
+    Presence,
+    UsageReport,
+    Imports,
+    BridgeWait,
+    Recounts,
+    MessageRates,
+    Feeds,
+    Wildcards,
+}
+
+/// Work that runs once all earlier events have been handled.
+#[derive(Debug)]
+pub(super) enum Deferred {
+    /// A `Mail::Deliver` that has admitted some of its recipients.
+    Deliver {
+        channel: ChannelId,
+        from: ClientId,
+        to: ShardAddr,
+        parcel: Box<Parcel>,
+    },
+    /// Publish this many pub-sub messages, whose receipt has been written.
+    Publish(Sender, Bytes, usize),
+    /// Respond to `Mail::AskHooks`.
+    WebhookStates {
+        channel: ChannelId,
+        to: ShardAddr,
+        ticket: Ticket,
+    },
+    /// A request of a durable channel's webhooks to the partition.
+    WebhookSource(SourceId, Box<SourceRequest>),
+    /// Acknowledge the change with this number to shard 0.
+    Acknowledge(u64),
+    /// Send the questions for the backend to shard 0.
+    AskBackend,
+    Report(Box<Event>),
+    UnfollowIfIdle(ChannelId),
+    /// This shard has started to serve a history that has webhooks or feeds.
+    HistoryOpened(ChannelId),
+    /// Messages were committed to a history that may have webhooks.
+    Committed(ChannelId),
+    /// A batch was committed to a history that may have feeds.
+    SourceCommitted(ChannelId, Box<StoredBatch>),
+    /// A channel was last used at `active`, as far as the cluster knew at `asked`.
+    Expire {
+        channel: ChannelId,
+        asked: Time,
+        active: Time,
+    },
+    /// The statistics query of this inspection of unused channels is complete.
+    Inspected(Ticket, Box<Description>),
+    /// Ask the partition for the sizes in the description with this id.
+    Sizes(Ticket, Vec<ChannelId>),
+    /// Tell shard 0 about a connection that counts towards `WRS_MAX_CLIENTS_PER_USER`.
+    UserJoined(Arc<str>, ConnId),
+    UserLeft(Arc<str>, ConnId),
+    /// The clients are gone after the node's eviction with this number.
+    Reset(u64),
+}
+
+/// A client that the subscription table cannot deliver to: its sink is an adapter, or it only publishes. Or one whose
+/// refusals go to its adapter.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Recipient {
+    pub(super) adapter: AdapterId,
+    pub(super) sink: Sink,
+    /// The channel, if this is one of many subscriptions of its client.
+    pub(super) added_to: Option<ChannelId>,
+}
+
+/// The state behind a [`Bus`], apart from the router and the catalogue.
+#[derive(Debug, Default)]
+pub(super) struct Common {
+    timers: Timers<Timer>,
+    events: VecDeque<BrokerEvent>,
+    deferred: VecDeque<Deferred>,
+    last_client: u64,
+    last_ticket: u64,
+    /// Whether channels may exist that are not in the catalogue.
+    allows_named: bool,
+    pub(super) recipients: BTreeMap<Key, Recipient>,
+    /// On shard 0: the nodes that know all channels on which this node has subscribers.
+    pub(super) known_nodes: BTreeSet<Life>,
+    /// At a directory: the channels that other nodes must be told about, and whether their count has changed.
+    pub(super) unreported: BTreeMap<ChannelId, bool>,
+    pub(super) report_timer: Option<Time>,
+    pub(super) quotas: Quotas,
+    pub(super) engine_revocations: EngineRevocations,
+    /// Whether the node has left its cluster for good.
+    pub(super) has_left: bool,
+}
+
+impl Common {
+    pub(super) fn new(allows_named: bool) -> Self {
+        Common { allows_named, ..Common::default() }
+    }
+
+    pub(super) fn allow_named(&mut self) {
+        self.allows_named = true;
+    }
+
+    pub(super) fn allows_named(&self) -> bool {
+        self.allows_named
+    }
+
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.events.is_empty() && self.deferred.is_empty()
+    }
+
+    pub(super) fn next_event(&mut self) -> Option<BrokerEvent> {
+        let event = self.events.pop_front();
+        if self.events.is_empty() && self.events.capacity() > IDLE_CAPACITY {
+            self.events = VecDeque::new();
+        }
+        event
+    }
+
+    pub(super) fn next_deferred(&mut self) -> Option<Deferred> {
+        self.deferred.pop_front()
+    }
+
+    pub(super) fn defer(&mut self, step: Deferred) {
+        self.deferred.push_back(step);
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.timers.first()
+    }
+
+    pub(super) fn next_timer(&mut self, now: Time) -> Option<Timer> {
+        self.timers.pop_due(now)
+    }
+
+    pub(super) fn set_timer(&mut self, slot: &mut Option<Time>, timer: Timer, at: Option<Time>) {
+        self.timers.set(slot, timer, at);
+    }
+}
+
+/// The context that the broker lends to its parts.
+pub(super) struct Bus<'a> {
+    pub(super) now: Time,
+    pub(super) config: &'a Config,
+    pub(super) env: &'a mut Env,
+    pub(super) out: &'a mut Actions,
+    pub(super) router: &'a mut Router,
+    pub(super) catalogue: &'a Catalogue,
+    pub(super) common: &'a mut Common,
+}
+
+impl<'a> Bus<'a> {
+    pub(super) fn current(&self) -> Current<'_> {
+        Current {
+            now: self.now,
+            millis: self.millis(),
+            catalogue: self.catalogue,
+            engine: &self.common.engine_revocations,
+        }
+    }
+
+    pub(super) fn send_to_engine(&mut self, content: Content) {
+        let request = Request::new(self.shard(), content);
+        self.out.emit(Effect::Engine(request));
+    }
+
+    pub(super) fn emit(&mut self, event: BrokerEvent) {
+        self.common.events.push_back(event);
+    }
+
+    pub(super) fn notify(&mut self, tag: Tag, notification: Notification) {
+        self.emit(BrokerEvent::Notify(tag, notification));
+    }
+
+    pub(super) fn request_control(&mut self, request: ControlRequest) {
+        self.emit(BrokerEvent::Control(request));
+    }
+
+    pub(super) fn defer(&mut self, step: Deferred) {
+        self.common.deferred.push_back(step);
+    }
+
+    pub(super) fn set_timer(&mut self, slot: &mut Option<Time>, timer: Timer, at: Option<Time>) {
+        self.common.set_timer(slot, timer, at);
+    }
+
+    pub(super) fn report(&mut self, event: Event) {
+        self.out.log(event);
+    }
+
+    pub(super) fn limit_reached(&mut self, limit: Limit) {
+        Cx { now: self.now, config: self.config, env: self.env, out: self.out }
+            .limit_reached(&mut self.router.metrics, limit);
+    }
+
+    pub(super) fn metrics(&mut self) -> &mut Metrics {
+        &mut self.router.metrics
+    }
+
+    /// The Unix time in milliseconds, or 0 if the host does not report it.
+    pub(super) fn millis(&self) -> u64 {
+        self.router.scribe.millis()
+    }
+
+    pub(super) fn membership(&self) -> &Membership {
+        &self.router.membership
+    }
+
+    pub(super) fn authority(&self) -> &Authority {
+        &self.router.authority
+    }
+
+    pub(super) fn members(&self) -> &Members {
+        self.membership().members()
+    }
+
+    /// The node's current session.
+    pub(super) fn life(&self) -> Life {
+        self.membership().life()
+    }
+
+    pub(super) fn shard(&self) -> ShardId {
+        self.membership().shard()
+    }
+
+    pub(super) fn is_gate(&self) -> bool {
+        self.membership().is_gate()
+    }
+
+    pub(super) fn shards(&self) -> u16 {
+        self.config.shards.max(1)
+    }
+
+    /// The items in one step of a pass over channels or subscriptions.
+    pub(super) fn step_size(&self) -> usize {
+        step_size(self.config.list_chunk)
+    }
+
+    /// Advances a pass over the subscription table by one step, and returns the slots of that step.
+    pub(super) fn next_slots(&self, next: &mut SlotIndex) -> Range<SlotIndex> {
+        let slots = *next..self.router.roster.slot_count().min(*next + self.step_size());
+        *next = slots.end;
+        slots
+    }
+
+    pub(super) fn addr(&self) -> ShardAddr {
+        (self.life(), self.shard())
+    }
+
+    pub(super) fn epoch(&self) -> u64 {
+        self.membership().epoch()
+    }
+
+    /// Whether owners accept requests of the current epoch.
+    pub(super) fn is_epoch_open(&self) -> bool {
+        self.authority().is_open(self.epoch())
+    }
+
+    /// Whether a message about replicas is older than this shard's last report about them.
+    pub(super) fn is_stale(&self, epoch: u64) -> bool {
+        epoch < self.authority().sealed()
+    }
+
+    /// Whether every member supports a protocol version.
+    pub(super) fn all_support(&self, version: u8) -> bool {
+        self.members().iter().all(|(_, member)| member.version >= version)
+    }
+
+    pub(super) fn client(&self, key: Key) -> ClientId {
+        ClientId { life: self.life(), shard: self.shard(), serial: key.0 }
+    }
+
+    pub(super) fn next_client(&mut self) -> ClientId {
+        self.common.last_client += 1;
+        self.client(Key(self.common.last_client))
+    }
+
+    pub(super) fn next_ticket(&mut self) -> Ticket {
+        self.common.last_ticket += 1;
+        Ticket(self.common.last_ticket)
+    }
+
+    pub(super) fn last_ticket(&self) -> Ticket {
+        Ticket(self.common.last_ticket)
+    }
+
+    pub(super) fn retention(&self, channel: ChannelId) -> Option<Retention> {
+        self.catalogue.get(channel)?.channel.history
+    }
+
+    /// Whether a channel may be used although it is not in the catalogue.
+    pub(super) fn is_named(&self, channel: ChannelId) -> bool {
+        channel.is_named() && self.common.allows_named
+    }
+
+    /// The channel's slot in the subscription table, which is created if necessary. `None` if there is no such channel.
+    pub(super) fn slot(&mut self, channel: ChannelId) -> Option<SlotIndex> {
+        match self.catalogue.get(channel) {
+            Some(entry) => Some(self.router.place(self.catalogue, channel, entry)),
+            None => self.is_named(channel).then(|| self.router.roster.place_named(channel)),
+        }
+    }
+
+    /// The channel's entry in the subscription table, which is created if necessary.
+    pub(super) fn local_or_insert(&mut self, channel: ChannelId) -> Option<&mut Local> {
+        let slot = self.slot(channel)?;
+        self.router.roster.at(slot)
+    }
+
+    pub(super) fn local(&mut self, channel: ChannelId) -> Option<&mut Local> {
+        let slot = self.router.roster.find(channel)?;
+        self.router.roster.at(slot)
+    }
+
+    pub(super) fn subscriber_count(&self, channel: ChannelId) -> usize {
+        self.router.roster.get(channel).map_or(0, |local| local.receivers.len())
+    }
+
+    /// Removes a channel from the subscription table if nobody uses it. The directory and shard 0 record the last use of a channel
+    /// of the catalogue, so they keep its entry, or only that time if they have many.
+    pub(super) fn remove_if_idle(&mut self, channel: ChannelId) {
+        let is_named = self.is_named(channel) && self.catalogue.get(channel).is_none();
+        let is_removed = if is_named || !self.membership().tracks_route(channel) {
+            self.router.roster.get(channel).is_some_and(Local::is_unused)
+                && self.router.roster.remove(channel).is_some()
+        } else {
+            self.has_many_entries() && self.router.roster.free_if_unused(channel)
+        };
+        if is_removed {
+            self.router.scribe.remove_label(channel);
+        }
+    }
+
+    /// Up to this many entries of a table stay while they are idle, so that the next message need not restore one.
+    pub(super) fn idle_entries_max(&self) -> usize {
+        self.step_size() - 1
+    }
+
+    #[inline]
+    pub(super) fn has_many_entries(&self) -> bool {
+        self.router.roster.len() > self.idle_entries_max()
+    }
+
+    /// Like [`Bus::slot`], and keeps the entry until [`Bus::end_request`].
+    pub(super) fn begin_request(&mut self, channel: ChannelId, key: Key) -> Option<SlotIndex> {
+        let slot = self.slot(channel)?;
+        let is_tracked = self.membership().tracks_route(channel);
+        if let Some(local) = self.router.roster.at(slot).filter(|local| !is_tracked || local.way == Way::Kept) {
+            local.add_request(key.0);
+        }
+        Some(slot)
+    }
+
+    pub(super) fn end_request(&mut self, channel: ChannelId, key: Key) {
+        self.local(channel).into_iter().for_each(|local| local.remove_request(key.0));
+        if self.has_many_entries() || !self.membership().tracks_route(channel) {
+            self.remove_if_idle(channel);
+        }
+    }
+
+    pub(super) fn send_to(&mut self, peer: PeerId, mail: Mail) {
+        self.router.forward(peer, mail, None, self.out);
+    }
+
+    /// Sends a message that contains its own address.
+    pub(super) fn send(&mut self, mail: Mail) {
+        self.send_from(None, mail);
+    }
+
+    /// Like [`Bus::send`], and pauses the connection `source` while the peer's window is full.
+    pub(super) fn send_from(&mut self, source: Option<ConnId>, mail: Mail) {
+        let next = self.router.next_hop(&mail).unwrap_or(PeerId::Shard(self.shard()));
+        self.router.forward(next, mail, source, self.out);
+    }
+
+    /// Sends a message to a shard of this node, which may be this one.
+    pub(super) fn send_to_shard(&mut self, shard: ShardId, message: impl Into<Message>) {
+        self.router.send_message(PeerId::Shard(shard), message.into(), None, self.out);
+    }
+
+    pub(super) fn send_to_directory(&mut self, channel: ChannelId, message: impl Into<Message>) {
+        self.send_to_shard(self.membership().directory(channel), message);
+    }
+
+    pub(super) fn send_to_siblings<M: Into<Message>>(&mut self, mut message: impl FnMut() -> M) {
+        for shard in self.membership().siblings() {
+            self.send_to_shard(shard, message());
+        }
+    }
+
+    pub(super) fn send_to_all_shards<M: Into<Message>>(&mut self, mut message: impl FnMut() -> M) {
+        self.send_to_shard(self.shard(), message());
+        self.send_to_siblings(message);
+    }
+
+    /// Sends a message to one shard of any node, which may be this one. Pauses `source` while the peer's window is full.
+    pub(super) fn unicast(&mut self, source: Option<ConnId>, to: ShardAddr, body: impl Into<Unicast>) {
+        let next = self.membership().toward(to.0, to.1).unwrap_or(PeerId::Shard(self.shard()));
+        let message = Message::Unicast { to, from: self.addr(), body: body.into() };
+        self.router.send_message(next, message, source, self.out);
+    }
+
+    /// Sends a message to every other shard with subscribers on a channel, whose route this shard must know. Pauses `source` while
+    /// a peer's window is full.
+    pub(super) fn broadcast(
+        &mut self,
+        source: Option<ConnId>,
+        channel: ChannelId,
+        from: ClientId,
+        body: impl Into<Broadcast>,
+    ) {
+        self.flush();
+        if let Some(slot) = self.router.roster.find(channel) {
+            self.router.broadcast(slot, (channel, from), &body.into(), source, self.out);
+        }
+    }
+
+    pub(super) fn give_credit(&mut self, credits: impl IntoIterator<Item = Credit>) {
+        for (peer, bytes) in credits {
+            match self.router.windows.relay_shard(peer) {
+                Some(shard) => self.send_to_shard(shard, DirectoryMessage::Credit(bytes)),
+                None => self.send_to(peer, Mail::Credit { bytes }),
+            }
+        }
+    }
+
+    /// Applies credit from a peer, and resumes whatever waited for it.
+    pub(super) fn take_credit(&mut self, peer: PeerId, bytes: usize) {
+        let (resumed, credits) = self.router.windows.credited(peer, bytes);
+        self.unthrottle(resumed);
+        self.give_credit(credits);
+    }
+
+    pub(super) fn unthrottle(&mut self, conns: impl IntoIterator<Item = ConnId>) {
+        self.common.events.extend(conns.into_iter().map(BrokerEvent::Unthrottled));
+    }
+
+    /// Closes the flow control windows of some nodes, and resumes whatever waited for them.
+    pub(super) fn remove_windows(&mut self, is_gone: impl Fn(&Members, Life) -> bool) {
+        for node in self.router.windows.nodes().filter(|node| is_gone(self.members(), *node)).collect::<Vec<_>>() {
+            let (resumed, credits) = self.router.windows.remove_node(node);
+            self.unthrottle(resumed);
+            self.give_credit(credits);
+        }
+    }
+
+    pub(super) fn remove_windows_of_ended_nodes(&mut self) {
+        self.remove_windows(|members, node| members.node_of(node).is_none());
+    }
+
+    /// Sends the batch that the router is gathering, and reports refused messages.
+    pub(super) fn flush(&mut self) {
+        self.router.flush(self.out);
+        self.report_refusals();
+    }
+
+    /// Notifies the publishers of messages that have turned out to reach nobody.
+    #[inline]
+    pub(super) fn report_refusals(&mut self) {
+        if !self.router.refused.is_empty() {
+            let mut refused = std::mem::take(&mut self.router.refused);
+            for (publisher, refusal) in refused.drain(..) {
+                self.refuse(publisher, refusal);
+            }
+            self.router.refused = refused;
+        }
+    }
+
+    /// Reports the result of a publish. A publisher hears about its messages in the order in which it sent them.
+    #[cold]
+    pub(super) fn report_in_order(&mut self, publisher: ClientId, result: Result<(), PublishError>) {
+        self.report_refusals();
+        if let Err(refusal) = result {
+            self.flush();
+            self.refuse(publisher, refusal);
+        }
+    }
+
+    /// Tells a client of this shard that one of its messages reached nobody.
+    #[cold]
+    pub(super) fn refuse(&mut self, publisher: ClientId, refusal: PublishError) {
+        self.metrics().increase(Counter::MessagesRefused, 1);
+        let key = Key::of(publisher);
+        let (conn, form) = match (self.common.recipients.get(&key).copied(), self.router.roster.receiver(key.0)) {
+            (
+                Some(Recipient { adapter, sink: Sink::Adapter(_), .. } | Recipient { adapter, added_to: Some(_), .. }),
+                _,
+            ) => {
+                return self.notify(Tag { adapter, key }, Notification::Refused(refusal));
+            }
+            (Some(Recipient { sink: Sink::Direct { conn, form }, .. }), _)
+            | (None, Some(&Receiver { conn, form, .. })) => (conn, form),
+            (None, None) => return,
+        };
+        self.emit(BrokerEvent::MessageRefused(conn, refusal));
+        let (mut text, mut frames) = (BytesMut::with_capacity(REFUSAL_BYTES), BytesMut::with_capacity(REFUSAL_BYTES));
+        envelope::error_message(&mut text, refusal.code(), refusal.reason());
+        frame::encode(&mut frames, OpCode::Text, &text);
+        self.write(conn, None, form, frames.freeze());
+    }
+
+    /// Delivers messages to a [`Recipient`], if it is still connected.
+    pub(super) fn deliver(&mut self, key: Key, frames: Bytes) {
+        match self.common.recipients.get(&key).copied() {
+            Some(Recipient { sink: Sink::Direct { conn, form }, added_to, .. }) => {
+                self.write(conn, added_to, form, frames)
+            }
+            Some(Recipient { adapter, sink: Sink::Adapter(_), .. }) => {
+                // The router queues the recipients of a batch one after another.
+                let is_repeated = matches!(self.router.inbox.front(), Some(Message::Order(Order::Caught(_, next))) if std::ptr::eq(&next[..], &frames[..]));
+                let batch = Batch { frames, before: None, time: self.millis(), is_repeated };
+                self.notify(Tag { adapter, key }, Notification::Messages(batch));
+            }
+            None => {}
+        }
+    }
+
+    /// Delivers a committed batch to the subscribers that are not catching up.
+    pub(super) fn deliver_committed(&mut self, slot: SlotIndex, batch: &StoredBatch) {
+        let StoredBatch { before, time, from, ref frames } = *batch;
+        let held = self.router.deliver_committed(slot, (before, time), from, frames, self.out);
+        let mut keys = held.into_iter().map(Key).peekable();
+        while let Some(key) = keys.next() {
+            if let Some(&Recipient { adapter, .. }) = self.common.recipients.get(&key) {
+                let is_repeated = keys.peek().is_some();
+                let batch = Batch { frames: frames.clone(), before: Some(before), time, is_repeated };
+                self.notify(Tag { adapter, key }, Notification::Messages(batch));
+            }
+        }
+    }
+
+    /// Gives the encoder a channel's label: its name, or else its id.
+    #[cold]
+    pub(super) fn add_label(&mut self, channel: ChannelId) {
+        self.router.scribe.add_label(channel, || match self.catalogue.name_of(channel) {
+            Some(name) => Label::new(name.as_str()),
+            None => Label::new(&channel.display(self.config.id_length).to_string()),
+        });
+    }
+
+    pub(super) fn write(&mut self, conn: ConnId, channel: Option<ChannelId>, form: Form, mut bytes: Bytes) {
+        self.router.scribe.write_for(channel.as_ref(), &mut bytes, form, Place::Passing);
+        self.out.emit(Effect::Send { conn, bytes });
+    }
+}

@@ -1,0 +1,161 @@
+//! The counters behind the limits per user and namespace. `quotas` applies them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::auth::account::Account;
+use crate::base::id::{ChannelId, ConnId, ShardId};
+use crate::base::time::Time;
+use crate::model::catalogue::Catalogue;
+use crate::peer_message::RateUse;
+use crate::users::namespaces::{NamespaceLimits, Namespaces};
+
+const SECOND: Duration = Duration::from_secs(1);
+/// The most meters that one step examines.
+const STEP: usize = 4_096;
+
+/// The messages of one account in one namespace. It allows bursts of one second's worth.
+#[derive(Clone, Copy, Default, Debug)]
+struct Meter {
+    /// When the whole burst is available again.
+    full_at: Time,
+    /// The part of that which this shard's own clients have caused, and which its siblings do not know.
+    unreported_until: Time,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Quotas {
+    /// The namespaces that have any limit.
+    namespaces: BTreeMap<Arc<str>, NamespaceLimits>,
+    limits_messages: bool,
+    /// The subscriptions in namespaces with a message rate, by serial number.
+    accounts: BTreeMap<u64, Account>,
+    meters: BTreeMap<(Arc<str>, Account), Meter>,
+    /// The meter after which the removal of idle ones continues.
+    swept: Option<(Arc<str>, Account)>,
+    pub(in crate::broker) timer: Option<Time>,
+    /// This shard's connections that count towards `WRS_MAX_CLIENTS_PER_USER`.
+    users: BTreeMap<ConnId, Arc<str>>,
+    /// On shard 0: those of all shards.
+    node_users: BTreeMap<Arc<str>, BTreeSet<(ShardId, ConnId)>>,
+}
+
+impl Quotas {
+    /// Returns whether a limit has changed.
+    pub(in crate::broker) fn set_namespaces(&mut self, namespaces: &Namespaces) -> bool {
+        let limited = namespaces.limits().filter(|(_, limits)| *limits != NamespaceLimits::default());
+        let new: BTreeMap<_, _> = limited.map(|(name, limits)| (name.into(), limits)).collect();
+        self.limits_messages = new.values().any(|limits| limits.message_size.or(limits.message_rate).is_some());
+        std::mem::replace(&mut self.namespaces, new) != self.namespaces
+    }
+
+    /// Whether any namespace limits the size or the rate of messages.
+    #[inline]
+    pub(in crate::broker) fn limits_messages(&self) -> bool {
+        self.limits_messages
+    }
+
+    pub(in crate::broker) fn limits_storage(&self) -> bool {
+        self.namespaces.values().any(|limits| limits.storage.is_some())
+    }
+
+    /// A channel's namespace, if that has limits.
+    pub(in crate::broker) fn of(
+        &self,
+        catalogue: &Catalogue,
+        channel: ChannelId,
+    ) -> Option<(&Arc<str>, NamespaceLimits)> {
+        if self.namespaces.is_empty() {
+            return None;
+        }
+        self.namespaces.get_key_value(catalogue.name_of(channel)?.namespace()).map(|(name, limits)| (name, *limits))
+    }
+
+    pub(in crate::broker) fn add_account(&mut self, serial: u64, account: Account) {
+        self.accounts.insert(serial, account);
+    }
+
+    #[inline]
+    pub(in crate::broker) fn remove_account(&mut self, serial: u64) {
+        if !self.accounts.is_empty() {
+            self.accounts.remove(&serial);
+        }
+    }
+
+    pub(in crate::broker) fn account(&self, serial: u64) -> Option<Account> {
+        self.accounts.get(&serial).cloned()
+    }
+
+    /// Counts messages unless the account has used up its burst. Returns `None` then, and otherwise what the siblings must learn.
+    ///
+    /// A shard reports only what exceeds its equal share of a burst, because all shares together stay within the limit.
+    pub(in crate::broker) fn take(
+        &mut self,
+        now: Time,
+        (namespace, account): (Arc<str>, Account),
+        (messages, rate): (u32, u64),
+        shards: u16,
+    ) -> Option<Option<RateUse>> {
+        let interval = Duration::from_nanos((1_000_000_000 / rate.max(1)).max(1));
+        let meter = self.meters.entry((namespace.clone(), account.clone())).or_default();
+        if meter.full_at + interval > now + SECOND {
+            return None;
+        }
+        let cost = interval.saturating_mul(messages);
+        meter.full_at = meter.full_at.max(now) + cost;
+        // What is unreported decays at this shard's share of the rate.
+        meter.unreported_until = meter.unreported_until.max(now) + cost.saturating_mul(shards.into());
+        let unreported = meter.unreported_until.since(now);
+        let is_due = shards > 1 && unreported > SECOND;
+        if is_due {
+            meter.unreported_until = now;
+        }
+        Some(is_due.then(|| RateUse { namespace, account, cost: unreported / u32::from(shards) }))
+    }
+
+    /// Counts what a sibling has reported.
+    pub(in crate::broker) fn add_use(&mut self, now: Time, used: &RateUse) {
+        let meter = self.meters.entry((used.namespace.clone(), used.account.clone())).or_default();
+        meter.full_at = meter.full_at.max(now) + used.cost;
+    }
+
+    /// Removes some of the meters that are full again. Returns when to continue.
+    pub(in crate::broker) fn sweep(&mut self, now: Time) -> Option<Time> {
+        let from = self.swept.take().map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
+        let visited: Vec<_> = self.meters.range((from, std::ops::Bound::Unbounded)).take(STEP).collect();
+        self.swept = visited.get(STEP - 1).map(|(key, _)| (*key).clone());
+        let idle: Vec<_> =
+            visited.into_iter().filter(|(_, meter)| meter.full_at <= now).map(|(key, _)| key.clone()).collect();
+        idle.iter().for_each(|key| _ = self.meters.remove(key));
+        let pause = if self.swept.is_some() { Duration::from_millis(1) } else { SECOND };
+        (!self.meters.is_empty()).then_some(now + pause)
+    }
+
+    /// Returns false if the connection already counts as this user's.
+    pub(in crate::broker) fn is_new_user(&self, conn: ConnId, user: &Arc<str>) -> bool {
+        self.users.get(&conn) != Some(user)
+    }
+
+    /// Returns the user that the connection has counted as so far.
+    #[inline]
+    pub(in crate::broker) fn set_user(&mut self, conn: ConnId, user: Option<Arc<str>>) -> Option<Arc<str>> {
+        match user {
+            Some(user) => self.users.insert(conn, user),
+            None if self.users.is_empty() => None,
+            None => self.users.remove(&conn),
+        }
+    }
+
+    /// On shard 0: counts a user's connection, unless the user has `limit` of them.
+    pub(in crate::broker) fn enter(&mut self, user: Arc<str>, connection: (ShardId, ConnId), limit: u64) -> bool {
+        let connections = self.node_users.entry(user).or_default();
+        (connections.len() as u64) < limit && connections.insert(connection) || connections.contains(&connection)
+    }
+
+    pub(in crate::broker) fn leave(&mut self, user: &str, connection: (ShardId, ConnId)) {
+        if self.node_users.get_mut(user).is_some_and(|all| all.remove(&connection) && all.is_empty()) {
+            self.node_users.remove(user);
+        }
+    }
+}

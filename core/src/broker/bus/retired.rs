@@ -1,0 +1,69 @@
+//! Frees large collections that are no longer in use, in bounded steps.
+
+use std::collections::{BTreeMap, VecDeque, btree_map};
+use std::panic::{RefUnwindSafe, UnwindSafe};
+
+use super::{Bus, Timer};
+use crate::base::id::ChannelId;
+use crate::broker::history::Copy;
+
+/// The bytes of a log that count as one item of a step.
+const LOG_BYTES_PER_ITEM: usize = 4 << 10;
+
+/// The auto traits of a `Shard`, which a trait object does not have by itself.
+pub(in crate::broker) trait Portable: Send + Sync + UnwindSafe + RefUnwindSafe + 'static {}
+
+impl<T: Send + Sync + UnwindSafe + RefUnwindSafe + 'static> Portable for T {}
+
+/// Frees an item on each call of `next`, and yields the work that this took.
+type Items = Box<dyn Iterator<Item = usize> + Send + Sync + UnwindSafe + RefUnwindSafe>;
+
+#[derive(Default)]
+pub(in crate::broker) struct Retired {
+    collections: VecDeque<Items>,
+    /// Their timers are still set.
+    logs: VecDeque<btree_map::IntoIter<ChannelId, Copy>>,
+}
+
+impl Retired {
+    pub(in crate::broker) fn is_empty(&self) -> bool {
+        self.collections.is_empty() && self.logs.is_empty()
+    }
+
+    /// Adds a collection of small items.
+    pub(in crate::broker) fn add<I: IntoIterator<IntoIter: Portable>>(&mut self, items: I) {
+        self.add_nested(items, |_| 0);
+    }
+
+    /// Adds a collection whose items hold `entries` further items each.
+    pub(in crate::broker) fn add_nested<I: IntoIterator<IntoIter: Portable>>(
+        &mut self,
+        items: I,
+        entries: impl Fn(&I::Item) -> usize + Portable,
+    ) {
+        self.collections.push_back(Box::new(items.into_iter().map(move |item| 1 + entries(&item))));
+    }
+
+    pub(in crate::broker) fn add_logs(&mut self, logs: BTreeMap<ChannelId, Copy>) {
+        self.logs.push_back(logs.into_iter());
+    }
+
+    pub(in crate::broker) fn step(&mut self, bus: &mut Bus) {
+        let mut left = bus.step_size();
+        while left > 0
+            && let Some(work) = self.free_next(bus)
+        {
+            left = left.saturating_sub(work);
+        }
+    }
+
+    /// Returns the work that it took, or `None` if nothing is left.
+    fn free_next(&mut self, bus: &mut Bus) -> Option<usize> {
+        if let Some(logs) = self.logs.front_mut() {
+            let Some((channel, mut log)) = logs.next() else { return self.logs.pop_front().map(|_| 0) };
+            bus.set_timer(&mut log.timer, Timer::History(channel), None);
+            return Some(1 + log.bytes() / LOG_BYTES_PER_ITEM);
+        }
+        self.collections.front_mut()?.next().or_else(|| self.collections.pop_front().map(|_| 0))
+    }
+}

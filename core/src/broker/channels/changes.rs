@@ -1,0 +1,118 @@
+//! Derives catalogue changes from a snapshot, and reports applied ones.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::auth::tokens::Pass;
+use crate::base::id::ChannelId;
+use crate::broker::bus::{Bus, Deferred};
+use crate::broker::consumers::webhooks::log as webhook_log;
+use crate::model::catalogue::{Catalogue, Command, Outcome, Removal};
+use crate::model::channel::Channel;
+use crate::model::revocations::Revocation;
+use crate::telemetry::event::Event;
+use crate::telemetry::metrics::{Counter, Gauge};
+use crate::webhook::{Hook, HookChange, HookId};
+
+/// The changes that turn the catalogue's channels into `wanted`. The deletions come first, because they free the names.
+pub(in crate::broker) fn channel_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, Channel)>) -> Vec<Command> {
+    let wanted: BTreeMap<_, _> = wanted.into_iter().collect();
+    let is_kept = |id: &ChannelId, old: &Channel| wanted.get(id).is_some_and(|new| new.is_same_channel(old));
+    let removed = catalogue.range(None).filter(|(id, entry)| !is_kept(id, &entry.channel));
+    let mut changes: Vec<_> = removed.map(|(id, _)| Command::Delete { id, why: Removal::Deleted }).collect();
+    changes.extend(wanted.into_iter().filter_map(|(id, channel)| match catalogue.channel(id) {
+        Some(old) if *old == channel => None,
+        // Deleting it would delete its data and close its clients.
+        Some(old) if old.is_same_channel(&channel) => Some(Command::Update { id, base: old.revision, channel }),
+        _ => Some(Command::create(id, channel)),
+    }));
+    changes
+}
+
+/// The same for revocations.
+pub(in crate::broker) fn revocation_changes(
+    catalogue: &Catalogue,
+    wanted: &BTreeMap<Arc<str>, Revocation>,
+) -> Vec<Command> {
+    let known = catalogue.revocations();
+    // A revocation that has only moved ahead must not be lifted in between.
+    let is_kept = |user: &str, old: Revocation| {
+        wanted.get(user).is_some_and(|new| new.not_before >= old.not_before && new.expires >= old.expires)
+    };
+    let lifted = known.range(None).filter(|(user, revocation)| !is_kept(user, *revocation));
+    let mut changes: Vec<_> = lifted.map(|(user, _)| Command::LiftRevocation { user: user.clone() }).collect();
+    let added = wanted.iter().filter(|(user, revocation)| known.get(user) != Some(**revocation));
+    changes.extend(added.map(|(user, revocation)| Command::RevokeUser {
+        user: user.clone(),
+        revocation: *revocation,
+        at: 0,
+    }));
+    changes
+}
+
+/// The same for webhooks, once their channels exist.
+pub(in crate::broker) fn webhook_changes(
+    catalogue: &Catalogue,
+    wanted: Vec<(ChannelId, HookId, Hook)>,
+) -> Vec<Command> {
+    let wanted: BTreeMap<_, _> = wanted.into_iter().map(|(channel, id, hook)| ((channel, id), hook)).collect();
+    let known = catalogue.hooks();
+    let removed = known.all().filter(|(channel, id, hook)| wanted.get(&(*channel, *id)) != Some(hook));
+    let mut changes: Vec<_> =
+        removed.map(|(channel, id, _)| Command::Hook { channel, id, change: HookChange::Delete }).collect();
+    let added = wanted.into_iter().filter(|((channel, id), hook)| known.get(*channel, *id) != Some(hook));
+    changes.extend(added.map(|((channel, id), hook)| Command::Hook {
+        channel,
+        id,
+        change: HookChange::Create(Box::new(hook)),
+    }));
+    changes
+}
+
+/// The same for scoped tokens.
+pub(in crate::broker) fn token_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, Pass)>) -> Vec<Command> {
+    let wanted: BTreeMap<_, _> = wanted.into_iter().map(|(channel, pass)| ((channel, pass.id), pass)).collect();
+    let known = catalogue.passes();
+    let removed = known.iter().filter(|(channel, pass)| wanted.get(&(*channel, pass.id)) != Some(pass));
+    let mut changes: Vec<_> = removed.map(|(channel, pass)| Command::Revoke { channel, pass: pass.id }).collect();
+    let added = wanted.into_iter().filter(|((channel, id), pass)| known.get(*channel, *id) != Some(pass));
+    changes.extend(added.map(|((channel, _), pass)| Command::Admit { channel, pass, at: 0 }));
+    changes
+}
+
+pub(in crate::broker) fn is_deletion(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Delete { .. } | Command::Hook { change: HookChange::Delete, .. } | Command::Revoke { .. }
+    )
+}
+
+/// On shard 0: counts and logs a change. Before a reset, the catalogue had `before` channels.
+pub(in crate::broker) fn report(bus: &mut Bus, command: &Command, outcome: Outcome, before: usize) {
+    let channels = bus.catalogue.len() as u64;
+    bus.metrics().set_gauge(Gauge::Channels, channels);
+    let (counter, count, event) = match (command, outcome) {
+        (Command::Create { id, channel, .. }, Outcome::Created) => {
+            (Counter::ChannelsCreated, 1, Event::ChannelCreated { channel: *id, pattern: channel.pattern })
+        }
+        (Command::Delete { id, why }, Outcome::Deleted) => {
+            let timed_out = *why == Removal::TimedOut;
+            let counter = if timed_out { Counter::ChannelsTimedOut } else { Counter::ChannelsDeleted };
+            (counter, 1, Event::ChannelDeleted { channel: *id, timed_out })
+        }
+        (Command::Update { id, .. }, Outcome::Noted) => return bus.report(Event::ChannelUpdated { channel: *id }),
+        (Command::Reset, _) => {
+            (Counter::ChannelsDeleted, before as u64, Event::AllChannelsDeleted { channels: before as u64 })
+        }
+        (Command::Hook { channel, id, change }, Outcome::Hooked) => {
+            return webhook_log::record_change(bus, *channel, *id, change);
+        }
+        _ => return,
+    };
+    bus.metrics().increase(counter, count);
+    match counter {
+        Counter::ChannelsCreated => bus.report(event),
+        // The log shows the clients leaving first.
+        _ => bus.defer(Deferred::Report(Box::new(event))),
+    }
+}

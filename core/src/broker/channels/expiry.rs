@@ -1,0 +1,131 @@
+//! The idle timeout of channels, which each channel's owner watches.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::statistics::local_count;
+use crate::base::allowance::next_iteration;
+use crate::base::id::ChannelId;
+use crate::base::time::{Time, earlier};
+use crate::broker::bus::{Bus, Timer};
+
+/// The pause before an idle channel is checked again that the cluster has failed to delete.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// A named channel is checked once per timeout for as long as it has clients, so a shorter timeout counts as this one.
+const NAMED_TIMEOUT_MS_MIN: u64 = 250;
+/// The most expiries that the shards of a node have in progress together. Every shard of the cluster applies each deletion, and
+/// all deletions that are committed together in one iteration.
+pub(in crate::broker) const IN_PROGRESS_MAX: usize = 512;
+/// An expiry that takes longer, for example because a node does not respond, no longer holds up others.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The channels whose timeout has passed as far as this shard knows. A limited number at a time is checked with the other shards
+/// and then deleted.
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Expiries {
+    /// Channels that this shard owns or has owned.
+    waiting: VecDeque<ChannelId>,
+    /// When each one was started.
+    in_progress: BTreeMap<ChannelId, Time>,
+    timer: Option<Time>,
+}
+
+impl Expiries {
+    fn has_room(&self, bus: &Bus) -> bool {
+        self.in_progress.len() < IN_PROGRESS_MAX.div_ceil(usize::from(bus.shards()))
+    }
+
+    /// Handles the timer of a channel. Returns whether its expiry starts now, in which case [`Expiries::finish`] must follow.
+    pub(in crate::broker) fn on_channel_timer(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
+        if let Some(owner) = bus.router.homes.get_mut(&channel) {
+            owner.timer = None;
+        }
+        if !has_timed_out(bus, channel) {
+            return false;
+        }
+        let starts = self.waiting.is_empty() && self.has_room(bus);
+        if starts {
+            self.in_progress.insert(channel, bus.now);
+        } else {
+            self.waiting.push_back(channel);
+            self.schedule(bus);
+        }
+        starts
+    }
+
+    /// Returns the waiting channels whose expiry starts now.
+    pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus) -> Vec<ChannelId> {
+        self.timer = None;
+        self.in_progress.retain(|_, started| bus.now < *started + PROGRESS_TIMEOUT);
+        let mut started = Vec::new();
+        for _ in 0..IN_PROGRESS_MAX {
+            let has_room = self.has_room(bus);
+            let Some(channel) = self.waiting.pop_front_if(|_| has_room) else { break };
+            if bus.router.homes.contains_key(&channel) && has_timed_out(bus, channel) {
+                self.in_progress.insert(channel, bus.now);
+                started.push(channel);
+            }
+        }
+        if self.waiting.is_empty() {
+            self.waiting = VecDeque::new();
+        }
+        self.schedule(bus);
+        started
+    }
+
+    /// A channel has turned out to be in use, or its deletion has an outcome.
+    pub(in crate::broker) fn finish(&mut self, bus: &mut Bus, channel: ChannelId) {
+        self.in_progress.remove(&channel);
+        self.schedule(bus);
+    }
+
+    fn schedule(&mut self, bus: &mut Bus) {
+        if !self.waiting.is_empty() {
+            let at = if self.has_room(bus) { next_iteration(bus.now) } else { bus.now + PROGRESS_TIMEOUT };
+            let at = earlier(self.timer, Some(at));
+            bus.set_timer(&mut self.timer, Timer::Expiries, at);
+        }
+    }
+}
+
+pub(in crate::broker) fn set_timer(bus: &mut Bus, channel: ChannelId, at: Option<Time>) {
+    if let Some(owner) = bus.router.homes.get_mut(&channel) {
+        bus.common.set_timer(&mut owner.timer, Timer::Channel(channel), at);
+    }
+}
+
+/// Starts watching a channel that this shard now owns.
+pub(in crate::broker) fn start(bus: &mut Bus, channel: ChannelId) {
+    if has_timed_out(bus, channel) {
+        set_timer(bus, channel, Some(bus.now));
+    }
+}
+
+/// Returns whether a channel that was last used at `active` had timed out at `at`. Otherwise its timer is armed again.
+pub(in crate::broker) fn check(bus: &mut Bus, channel: ChannelId, at: Time, active: Time) -> bool {
+    let Some(timeout) = bus.catalogue.get(channel).and_then(|entry| entry.channel.timeout_ms) else { return false };
+    let timeout = if bus.catalogue.name_of(channel).is_some() { timeout.max(NAMED_TIMEOUT_MS_MIN) } else { timeout };
+    let deadline = active + Duration::from_millis(timeout);
+    if deadline > at {
+        set_timer(bus, channel, Some(deadline).filter(|deadline| *deadline < Time::MAX));
+    }
+    deadline <= at
+}
+
+/// Returns whether the channel has timed out as far as this shard knows.
+fn has_timed_out(bus: &mut Bus, channel: ChannelId) -> bool {
+    check(bus, channel, bus.now, local_count(bus, channel).active)
+}
+
+pub(in crate::broker) fn retry(bus: &mut Bus, channel: ChannelId) {
+    if !mutant!(ExpiresOnceOnly) {
+        set_timer(bus, channel, Some(bus.now + RETRY_AFTER));
+    }
+}
+
+/// Drops the owner's state of a channel, if this shard has it.
+pub(in crate::broker) fn disown(bus: &mut Bus, channel: ChannelId) {
+    if let Some(mut owner) = bus.router.homes.remove(&channel) {
+        bus.set_timer(&mut owner.timer, Timer::Channel(channel), None);
+    }
+}

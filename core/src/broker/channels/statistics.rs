@@ -1,0 +1,289 @@
+//! Queries about channels that take several shards to answer: subscriber counts, last activity, and the end of a history.
+//!
+//! Shard 0 knows the route of every channel, so other shards ask it, and it asks the rest.
+
+use std::collections::BTreeMap;
+
+use wrs_storage::protocol::{QueueStats, Size};
+
+use crate::base::cursor::{Cursor, Since};
+use crate::base::id::{ChannelId, GATE, Life};
+use crate::base::time::Time;
+use crate::broker::bus::interface::{Description, Notification, Tag};
+use crate::broker::bus::{Bus, Deferred};
+use crate::broker::consumers::readers::{Reader, Readers, position_of};
+use crate::broker::router::table::{Local, Nodes};
+use crate::codec::end::has_end;
+use crate::model::channel::UPDATES_SINCE;
+use crate::peer_message::{Mail, Page, PeerId, Tally, Ticket, Unicast};
+
+/// Whom a query is for.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::broker) enum Purpose {
+    Describe(Tag),
+    /// The subscriber count for a publish receipt, while an older node that does not report its counts is live.
+    Receipt(Tag, Option<Cursor>),
+    /// A channel's idle timeout seemed to have passed at this time.
+    Expire(Time),
+    /// This inspection looks for channels that are empty and unused.
+    Inspect(Ticket),
+    /// A sibling asks shard 0 about the cluster, or another node asks about this one.
+    Peer {
+        peer: PeerId,
+        ticket: Ticket,
+    },
+}
+
+#[derive(Debug)]
+struct Query {
+    purpose: Purpose,
+    channels: Vec<ChannelId>,
+    counts: Vec<Tally>,
+    /// The indexes of the channels that each peer has yet to report.
+    missing: BTreeMap<PeerId, Vec<usize>>,
+}
+
+/// A description that waits for the ends of histories.
+#[derive(Debug)]
+struct Incomplete {
+    purpose: Purpose,
+    description: Description,
+    missing: usize,
+}
+
+/// The pending queries of one shard.
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Statistics {
+    queries: BTreeMap<Ticket, Query>,
+    incomplete: BTreeMap<Ticket, Incomplete>,
+}
+
+/// A channel lists a node that has left until `departures` reaches it.
+fn is_live(bus: &Bus, node: Life) -> bool {
+    bus.members().node_of(node).is_some()
+}
+
+/// What this shard knows about a channel.
+pub(in crate::broker) fn local_count(bus: &Bus, channel: ChannelId) -> Tally {
+    let has_departure = |nodes: &Nodes| nodes.interested.iter().any(|node| !is_live(bus, *node));
+    let is_in_use = |local: &Local| !local.receivers.is_empty() || local.nodes.as_deref().is_some_and(has_departure);
+    match bus.router.roster.get(channel) {
+        // The countdown of a named channel stops while it has subscribers, and restarts when their node is removed from it.
+        Some(local) if is_in_use(local) && bus.catalogue.name_of(channel).is_some() => {
+            Tally { clients: local.receivers.len() as u64, active: bus.now }
+        }
+        Some(local) => Tally { clients: local.receivers.len() as u64, active: local.active },
+        None => {
+            let changed = bus.catalogue.get(channel).map(|entry| entry.since);
+            Tally { clients: 0, active: bus.router.roster.last_use(channel).max(changed).unwrap_or(Time::ZERO) }
+        }
+    }
+}
+
+/// The peers that know something about these channels.
+fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap<PeerId, Vec<usize>> {
+    let nodes = match purpose {
+        Purpose::Expire(_) if mutant!(ExpiresByOwnClockAlone) => return BTreeMap::new(),
+        _ if channels.is_empty() => return BTreeMap::new(),
+        _ if !bus.is_gate() => return [(PeerId::Shard(GATE), (0..channels.len()).collect())].into(),
+        Purpose::Peer { peer: PeerId::Node(_), .. } => false,
+        Purpose::Expire(_) | Purpose::Inspect(_) => true,
+        Purpose::Describe(_) | Purpose::Receipt(..) | Purpose::Peer { .. } => !mutant!(CountsOnlyHere),
+    };
+    // Other nodes do not respond to a node that has left.
+    let nodes = nodes && !bus.common.has_left;
+    let mut peers: BTreeMap<PeerId, Vec<usize>> = BTreeMap::new();
+    for (index, channel) in channels.iter().enumerate() {
+        let mut ask = |peer| peers.entry(peer).or_default().push(index);
+        let (local, directory) = (bus.router.roster.get(*channel), bus.membership().directory(*channel));
+        // The directory records the activity of shards without subscribers.
+        let shards = local.iter().flat_map(|local| &local.elsewhere).copied().filter(|shard| *shard != directory);
+        shards.chain((directory != GATE).then_some(directory)).for_each(|shard| ask(PeerId::Shard(shard)));
+        if let Some(known) = local.and_then(|local| local.nodes.as_ref()).filter(|_| nodes) {
+            known.interested.iter().filter(|node| is_live(bus, **node)).for_each(|node| ask(PeerId::Node(*node)));
+        }
+    }
+    peers
+}
+
+fn report(bus: &mut Bus, purpose: Purpose, description: Description) {
+    match purpose {
+        Purpose::Describe(tag) => bus.notify(tag, Notification::Described(description)),
+        Purpose::Inspect(id) => bus.defer(Deferred::Inspected(id, Box::new(description))),
+        _ => debug_assert!(false, "{purpose:?} takes no description"),
+    }
+}
+
+impl Statistics {
+    pub(in crate::broker) fn query(
+        &mut self,
+        bus: &mut Bus,
+        readers: &mut Readers,
+        purpose: Purpose,
+        channels: Vec<ChannelId>,
+    ) {
+        // Shard 0 includes the subscribers of the sibling that asks it.
+        let own = |count: Tally| if bus.is_gate() { count } else { Tally { clients: 0, ..count } };
+        let counts = channels.iter().map(|channel| own(local_count(bus, *channel))).collect();
+        let query = Query { purpose, counts, missing: peers_to_ask(bus, purpose, &channels), channels };
+        if query.missing.is_empty() {
+            return self.complete(bus, readers, query);
+        }
+        let ticket = bus.next_ticket();
+        for (peer, indexes) in &query.missing {
+            let channels = indexes.iter().filter_map(|index| query.channels.get(*index).copied()).collect();
+            bus.send_to(*peer, Mail::Survey { ticket, channels });
+        }
+        self.queries.insert(ticket, query);
+    }
+
+    /// Handles `Mail::Survey`. Shard 0 includes its siblings, and for a sibling also the other nodes.
+    pub(in crate::broker) fn on_query(
+        &mut self,
+        bus: &mut Bus,
+        readers: &mut Readers,
+        peer: PeerId,
+        ticket: Ticket,
+        channels: Vec<ChannelId>,
+    ) {
+        if bus.is_gate() {
+            return self.query(bus, readers, Purpose::Peer { peer, ticket }, channels);
+        }
+        let tallies = channels.into_iter().map(|channel| local_count(bus, channel)).collect();
+        bus.send_to(peer, Mail::Surveyed { ticket, tallies });
+    }
+
+    /// Handles `Mail::Surveyed`.
+    pub(in crate::broker) fn on_response(
+        &mut self,
+        bus: &mut Bus,
+        readers: &mut Readers,
+        peer: PeerId,
+        ticket: Ticket,
+        counts: &[Tally],
+    ) {
+        let Some(query) = self.queries.get_mut(&ticket) else { return };
+        for (index, count) in query.missing.remove(&peer).unwrap_or_default().into_iter().zip(counts) {
+            if let Some(sum) = query.counts.get_mut(index) {
+                (sum.clients, sum.active) = (sum.clients + count.clients, sum.active.max(count.active));
+            }
+        }
+        if query.missing.is_empty()
+            && let Some(query) = self.queries.remove(&ticket)
+        {
+            self.complete(bus, readers, query);
+        }
+    }
+
+    /// Stops waiting for nodes that have left, or for all other nodes.
+    pub(in crate::broker) fn forget_nodes(&mut self, bus: &mut Bus, readers: &mut Readers, all: bool) {
+        let is_gone =
+            |peer: &PeerId| matches!(peer, PeerId::Node(node) if all || bus.members().node_of(*node).is_none());
+        let asked = self.queries.iter().flat_map(|(ticket, query)| query.missing.keys().map(|peer| (*ticket, *peer)));
+        for (ticket, peer) in asked.filter(|(_, peer)| is_gone(peer)).collect::<Vec<_>>() {
+            // The node had subscribers, which need time to reconnect before a named channel expires.
+            let count = |channel: &ChannelId| Tally {
+                clients: 0,
+                active: bus.catalogue.name_of(*channel).map_or(Time::ZERO, |_| bus.now),
+            };
+            let Some(query) = self.queries.get(&ticket) else { continue };
+            let indexes = query.missing.get(&peer).into_iter().flatten();
+            let counts: Vec<_> = indexes.filter_map(|index| query.channels.get(*index)).map(count).collect();
+            self.on_response(bus, readers, peer, ticket, &counts);
+        }
+    }
+
+    fn complete(&mut self, bus: &mut Bus, readers: &mut Readers, query: Query) {
+        let Query { purpose, channels, counts, .. } = query;
+        match purpose {
+            Purpose::Describe(_) => self.add_history_ends(bus, readers, purpose, channels, counts),
+            Purpose::Inspect(_) => report(bus, purpose, Description { channels, counts, ..Description::default() }),
+            Purpose::Receipt(tag, cursor) => {
+                let clients = counts.first().map_or(0, |count| count.clients);
+                bus.notify(tag, Notification::Published { cursor, clients });
+            }
+            Purpose::Peer { peer, ticket } => bus.send_to(peer, Mail::Surveyed { ticket, tallies: counts }),
+            Purpose::Expire(asked) => {
+                for (channel, count) in channels.into_iter().zip(counts) {
+                    bus.defer(Deferred::Expire { channel, asked, active: count.active });
+                }
+            }
+        }
+    }
+
+    /// Reports a description once the primaries of its histories have said where they end.
+    pub(in crate::broker) fn add_history_ends(
+        &mut self,
+        bus: &mut Bus,
+        readers: &mut Readers,
+        purpose: Purpose,
+        channels: Vec<ChannelId>,
+        counts: Vec<Tally>,
+    ) {
+        // A shared channel can be evicted whatever its history has.
+        let is_skipped = |channel| matches!(purpose, Purpose::Inspect(_)) && bus.router.is_shared(channel);
+        let histories: Vec<ChannelId> = channels
+            .iter()
+            .copied()
+            .filter(|channel| bus.retention(*channel).is_some() && !is_skipped(*channel))
+            .collect();
+        let description = Description { channels, counts, ..Description::default() };
+        if histories.is_empty() {
+            return report(bus, purpose, description);
+        }
+        let ticket = bus.next_ticket();
+        self.incomplete.insert(ticket, Incomplete { purpose, description, missing: histories.len() });
+        // The sizes are requested first and take the same path, so they arrive before the ends or not at all.
+        let (durable, in_memory): (Vec<_>, Vec<_>) = histories.into_iter().partition(|it| bus.router.is_durable(*it));
+        let has_sizes = bus.all_support(UPDATES_SINCE);
+        if has_sizes && !durable.is_empty() {
+            bus.defer(Deferred::Sizes(ticket, durable.clone()));
+        }
+        for channel in in_memory.into_iter().chain(durable) {
+            let has_primary = has_sizes && !bus.router.is_durable(channel) && !bus.router.is_shared(channel);
+            if let Some(primary) = bus.membership().owner_address(channel).filter(|_| has_primary) {
+                bus.unicast(None, primary, Unicast::HistorySizeQuery(ticket.0, channel));
+            }
+            readers.query(bus, channel, Reader::Statistics(ticket), position_of(Since::Now));
+        }
+    }
+
+    pub(in crate::broker) fn on_sizes(&mut self, ticket: Ticket, sizes: impl IntoIterator<Item = (ChannelId, Size)>) {
+        if let Some(incomplete) = self.incomplete.get_mut(&ticket) {
+            incomplete.description.sizes.extend(sizes);
+        }
+    }
+
+    /// Call it before [`Statistics::on_history_end`].
+    pub(in crate::broker) fn on_queue_counts(
+        &mut self,
+        ticket: Ticket,
+        channel: ChannelId,
+        counts: Option<QueueStats>,
+    ) {
+        if let Some(incomplete) = self.incomplete.get_mut(&ticket) {
+            incomplete.description.queues.extend(counts.map(|counts| (channel, counts)));
+        }
+    }
+
+    /// `page` is `None` if the primary will not respond.
+    pub(in crate::broker) fn on_history_end(
+        &mut self,
+        bus: &mut Bus,
+        ticket: Ticket,
+        channel: ChannelId,
+        page: Option<&Page>,
+    ) {
+        let Some(incomplete) = self.incomplete.get_mut(&ticket) else { return };
+        incomplete.description.ends.extend(page.map(|page| (channel, page.end)));
+        if page.is_some_and(|page| has_end(&page.frames)) {
+            incomplete.description.closed.insert(channel);
+        }
+        incomplete.missing -= 1;
+        if incomplete.missing == 0
+            && let Some(Incomplete { purpose, description, .. }) = self.incomplete.remove(&ticket)
+        {
+            report(bus, purpose, description);
+        }
+    }
+}

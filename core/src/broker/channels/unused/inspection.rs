@@ -1,0 +1,131 @@
+//! Finds out which of some channels are empty and unused in the whole cluster, and deletes them.
+//!
+//! It asks for the ends of their histories first and for their last use second, so a message that arrives in between counts as a
+//! use. A channel about which anything is unknown stays. A durable channel is first closed in the store, which checks in the same step
+//! that it is still empty, so no confirmed message is deleted with it.
+
+use std::time::Duration;
+
+use super::Parts;
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
+use crate::broker::bus::Bus;
+use crate::broker::bus::control::Proposer;
+use crate::broker::bus::interface::Description;
+use crate::broker::channels::statistics::{Purpose, local_count};
+use crate::control_plane::LEASE_KEY_SINCE;
+use crate::model::catalogue::{Command, Removal};
+use crate::peer_message::Ticket;
+use crate::users::namespaces::Namespaces;
+
+/// The most channels of one inspection.
+pub(super) const CHANNELS_MAX: usize = 256;
+/// After this time, what an inspection has learned is too old to act on.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    HistoryEnds,
+    Usage,
+    /// This many deletions have no outcome yet.
+    Deleting(usize),
+}
+
+#[derive(Debug)]
+pub(super) struct Inspection {
+    id: Ticket,
+    stage: Stage,
+    deadline: Time,
+    /// For how long a channel must have been unused.
+    idle_min: Duration,
+    /// The most channels to delete.
+    wanted: usize,
+    deleted: usize,
+}
+
+/// Whether a channel may be deleted, as far as shard 0 knows by itself.
+pub(super) fn is_candidate(bus: &Bus, namespaces: &Namespaces, channel: ChannelId, idle_min: Duration) -> bool {
+    let catalogue = bus.catalogue;
+    let namespace = || namespaces.get(catalogue.name_of(channel)?.namespace());
+    catalogue.get(channel).is_some_and(|entry| entry.channel.is_created_on_use())
+        && !bus.router.roster.get(channel).is_some_and(|local| local.is_wanted_here() || local.abroad)
+        && bus.now.since(local_count(bus, channel).active) >= idle_min
+        && catalogue.is_confirmed(channel)
+        && namespace().is_some_and(|namespace| namespace.settings.pattern.is_some())
+        && catalogue.hooks().of(channel).next().is_none()
+        && catalogue.passes().of(channel).next().is_none()
+        && (!bus.router.is_durable(channel) || bus.members().iter().all(|(_, it)| it.version >= LEASE_KEY_SINCE))
+}
+
+pub(super) fn delete(bus: &mut Bus, parts: &mut Parts, inspection: Ticket, id: ChannelId) {
+    parts.control.propose(bus, Proposer::Inspection(inspection), Command::Delete { id, why: Removal::TimedOut }, None);
+}
+
+impl Inspection {
+    pub(super) fn start(
+        bus: &mut Bus,
+        parts: &mut Parts,
+        channels: Vec<ChannelId>,
+        idle_min: Duration,
+        wanted: usize,
+    ) -> Self {
+        let id = bus.next_ticket();
+        parts.statistics.add_history_ends(bus, parts.readers, Purpose::Inspect(id), channels, Vec::new());
+        Inspection { id, stage: Stage::HistoryEnds, deadline: bus.now + TIMEOUT, idle_min, wanted, deleted: 0 }
+    }
+
+    pub(super) fn id(&self) -> Ticket {
+        self.id
+    }
+
+    /// When it is given up. Returns `None` if it has ended.
+    pub(super) fn deadline(&self, now: Time) -> Option<Time> {
+        (self.stage != Stage::Deleting(0) && now < self.deadline).then_some(self.deadline)
+    }
+
+    pub(super) fn deleted(&self) -> usize {
+        self.deleted
+    }
+
+    pub(super) fn on_described(&mut self, bus: &mut Bus, parts: &mut Parts, description: &Description) {
+        let channels = description.channels.iter().copied();
+        match self.stage {
+            _ if bus.now >= self.deadline => {}
+            Stage::HistoryEnds => {
+                let is_empty = |channel: &ChannelId| {
+                    bus.retention(*channel).is_none()
+                        || bus.router.is_shared(*channel)
+                        || description.ends.get(channel).is_some_and(|end| end.offset == 0)
+                };
+                let empty = channels.filter(is_empty).collect();
+                self.stage = Stage::Usage;
+                parts.statistics.query(bus, parts.readers, Purpose::Inspect(self.id), empty);
+            }
+            Stage::Usage => {
+                let mut unused: Vec<_> = channels.zip(&description.counts).collect();
+                unused.retain(|(channel, count)| {
+                    count.clients == 0
+                        && bus.now.since(count.active) >= self.idle_min
+                        && is_candidate(bus, parts.namespaces, *channel, self.idle_min)
+                });
+                unused.sort_by_key(|(_, count)| count.active);
+                unused.truncate(self.wanted);
+                self.stage = Stage::Deleting(unused.len());
+                for (id, _) in unused {
+                    match bus.router.is_durable(id) {
+                        true => parts.durable.close_if_empty(bus, self.id, id),
+                        false => delete(bus, parts, self.id, id),
+                    }
+                }
+            }
+            Stage::Deleting(_) => debug_assert!(false, "no query is pending"),
+        }
+    }
+
+    pub(super) fn on_settled(&mut self, is_deleted: bool) {
+        if let Stage::Deleting(pending) = &mut self.stage {
+            *pending = pending.saturating_sub(1);
+            self.deleted += usize::from(is_deleted);
+        }
+    }
+}

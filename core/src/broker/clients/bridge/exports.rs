@@ -1,0 +1,68 @@
+//! Exports that need the catalogue: of requests with a receipt, of stored messages, and of messages for absent channels.
+
+use bytes::BytesMut;
+
+use crate::base::id::ChannelId;
+use crate::base::name::ChannelName;
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::{Notification, Tag};
+use crate::broker::history::stream_end::take_end_of_batch;
+use crate::broker::router::export::{BRIDGE, export};
+use crate::codec::message::Kind;
+use crate::codec::meta::MetaRef;
+use crate::model::pattern::Routing;
+use crate::model::refusal::PublishError;
+use crate::telemetry::metrics::Counter;
+
+/// Refuses a whole request if one of its messages is too large for the bridge. Returns whether it has.
+#[inline(never)]
+pub(in crate::broker) fn refuse_oversized<'m>(
+    bus: &mut Bus,
+    tag: Tag,
+    channel: ChannelId,
+    mut messages: impl Iterator<Item = (Kind, &'m [u8])>,
+) -> bool {
+    let is_refused = bus.router.exports.as_ref().is_some_and(|exports| {
+        messages.any(|(_, payload)| !exports.fits(payload)) && exports.exported(bus.catalogue, channel).is_some()
+    });
+    if is_refused {
+        bus.metrics().increase(Counter::MessagesRefused, 1);
+        bus.notify(tag, Notification::Refused(PublishError::TooLargeForBridge));
+    }
+    is_refused
+}
+
+/// Exports a batch that its primary has just confirmed. A history may refuse a batch, so it does not go out earlier. The end of a
+/// stream stays in this cluster.
+#[inline(never)]
+pub(in crate::broker) fn on_stored(bus: &mut Bus, channel: ChannelId, number: u64) {
+    if let Some(name) = bus.router.exports.as_ref().and_then(|exports| exports.exported(bus.catalogue, channel))
+        && let Some((batch, _)) = bus.router.outgoing.get(channel, number)
+        && batch.from.serial != BRIDGE
+    {
+        let mut frames = batch.frames.clone();
+        take_end_of_batch(&mut frames);
+        export(name, batch.key, &frames, bus.out);
+    }
+}
+
+/// Exports messages for a name that has no channel in this cluster.
+pub(in crate::broker) fn publish_absent<'m>(
+    bus: &mut Bus,
+    name: &ChannelName,
+    meta: MetaRef,
+    messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
+) -> Result<(), PublishError> {
+    let Some(exports) = bus.router.exports.as_ref().filter(|exports| exports.is_exported(name)) else { return Ok(()) };
+    if !messages.clone().all(|(_, payload)| exports.fits(payload)) {
+        bus.metrics().increase(Counter::MessagesRefused, 1);
+        return Err(PublishError::TooLargeForBridge);
+    }
+    let mut frames = BytesMut::new();
+    for (kind, payload) in messages {
+        bus.metrics().message_in(Routing::PubSub, payload.len());
+        meta.encode(&mut frames, kind.opcode(), payload);
+    }
+    export(name, None, &frames, bus.out);
+    Ok(())
+}

@@ -1,0 +1,5 @@
+//! Admits subscribers, and tracks publishes until they have a receipt. The bridge is a publisher too.
+
+pub(super) mod bridge;
+pub(crate) mod publishes;
+pub(super) mod subscriptions;

@@ -1,0 +1,460 @@
+//! Publishing without a subscription: batches with a receipt, and requests that wait for replies.
+//!
+//! Such a publisher does not count as a client. It has a client id, so that replies and refusals can reach it. The subscriber
+//! count of a receipt comes from the channel's directory on this node, which is asked while the batch is on its way.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use bytes::BytesMut;
+
+use super::bridge::exports;
+use crate::auth::admission::MessageRate;
+use crate::auth::grant::Grant;
+use crate::base::cursor::Cursor;
+use crate::base::id::{ChannelId, ClientId, ConnId};
+use crate::base::name::ChannelName;
+use crate::base::time::Time;
+use crate::broker::access::quotas;
+use crate::broker::bus::interface::{AdapterId, Key, Notification, Sink, Tag};
+use crate::broker::bus::{Bus, Deferred, Recipient};
+use crate::broker::directory::counts;
+use crate::broker::directory::forwarding;
+use crate::broker::directory::forwarding::Recipients;
+use crate::broker::history::stream_end::REFUSED_OFFSET;
+use crate::broker::router::table::Way;
+use crate::broker::router::{NewMessage, Sender};
+use crate::codec::encoding::Form;
+use crate::codec::end::END_FRAME;
+use crate::codec::frame;
+use crate::codec::message::Kind;
+use crate::codec::meta::MetaRef;
+use crate::model::pattern::envelope::Envelope;
+use crate::model::pattern::{To, envelope};
+use crate::model::refusal::PublishError;
+use crate::peer_message::{Mail, Ticket};
+use crate::telemetry::metrics::Counter;
+
+/// A publisher without a subscription.
+#[derive(Clone, Debug)]
+pub(crate) struct Publisher {
+    /// Its key comes from `Broker::next_key` or `Broker::next_requester`.
+    pub(crate) tag: Tag,
+    pub(crate) grant: Grant,
+    /// The connection to pause while peers cannot keep up.
+    pub(crate) conn: ConnId,
+    pub(crate) from: IpAddr,
+}
+
+impl Publisher {
+    fn check_quotas(&self, bus: &mut Bus, sizes: impl Iterator<Item = usize>) -> Result<(), PublishError> {
+        quotas::check(bus, self.grant.channel(), |_| self.grant.account(self.from), sizes)
+    }
+
+    /// Returns false after it has reported a refusal.
+    fn is_within_quotas<'m>(&self, bus: &mut Bus, messages: impl Iterator<Item = (Kind, &'m [u8])>) -> bool {
+        let result = self.check_quotas(bus, messages.map(|(_, payload)| payload.len()));
+        result.map_err(|error| refuse(bus, self.tag, error)).is_ok()
+    }
+}
+
+fn refuse(bus: &mut Bus, tag: Tag, error: PublishError) {
+    bus.metrics().increase(Counter::MessagesRefused, 1);
+    bus.notify(tag, Notification::Refused(error));
+}
+
+/// What a receipt waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// The primary's confirmation.
+    Storage,
+    /// The same for the batch with this number, which a subscriber has published.
+    SubscriberStorage(u64),
+    /// The owner's assignment of recipients to the messages of this client.
+    Assignment(Key),
+    /// Round trips to this many shards, after which every undeliverable reply has been reported, and the batch is on its way to
+    /// the wildcards.
+    RoundTrips(usize),
+    /// Only the subscriber count.
+    Count(Option<Cursor>),
+}
+
+/// The subscriber count of a receipt.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Count {
+    /// This shard is the directory, and counts when the receipt is due.
+    Here,
+    Requested,
+    Known(u64),
+}
+
+impl Count {
+    /// Records the use of a channel, and asks its directory for the count.
+    fn request(bus: &mut Bus, channel: ChannelId, receipt: Key) -> Self {
+        if counts::record_use(bus, channel, Some(receipt)) { Count::Requested } else { Count::Here }
+    }
+}
+
+/// What a batch needs apart from its messages.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BatchOptions {
+    pub(crate) idempotency_key: Option<u128>,
+    /// In a work queue: how long the tasks wait before a worker can take them.
+    pub(crate) delay_ms: u64,
+    /// Whether the receipt may be written before the deliveries. The caller must publish nothing else until it has the receipt.
+    pub(crate) is_receipt_first: bool,
+}
+
+#[derive(Debug)]
+struct Pending {
+    adapter: AdapterId,
+    channel: ChannelId,
+    stage: Stage,
+    count: Count,
+}
+
+/// A batch whose receipt is due.
+pub(in crate::broker) struct Sent {
+    pub(in crate::broker) tag: Tag,
+    pub(in crate::broker) channel: ChannelId,
+    pub(in crate::broker) cursor: Option<Cursor>,
+    /// `None` if this shard is the directory.
+    pub(in crate::broker) clients: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Publishes {
+    pending: BTreeMap<Key, Pending>,
+    /// The receipts in [`Stage::SubscriberStorage`], by the number of their batch.
+    by_batch: BTreeMap<u64, Key>,
+    /// The receipts in [`Stage::Assignment`], as the key of their client and their own.
+    by_client: BTreeSet<(Key, Key)>,
+    /// The message rate of each connection, if `WRS_MAX_MESSAGE_RATE` is set.
+    rates: BTreeMap<ConnId, MessageRate>,
+}
+
+fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, Way)> {
+    let Publisher { tag, ref grant, conn, .. } = *publisher;
+    debug_assert!(grant.permissions().send, "the grant was not requested for publishing");
+    let channel = grant.channel();
+    let slot = bus.begin_request(channel, tag.key)?;
+    let way = bus.router.roster.at(slot)?.way;
+    if !matches!(way, Way::Kept | Way::Plain(To::Everyone | To::Others)) {
+        bus.common
+            .recipients
+            .insert(tag.key, Recipient { adapter: tag.adapter, sink: Sink::Adapter(None), added_to: None });
+    }
+    Some((Sender { client: bus.client(tag.key), conn, channel, slot, form: Form::Frames }, way))
+}
+
+/// Publishes a request. Its replies arrive as [`Notification::Messages`].
+pub(in crate::broker) fn send_request(bus: &mut Bus, publisher: &Publisher, meta: MetaRef, request: &[u8]) {
+    if let Some((sender, _)) = open(bus, publisher) {
+        counts::record_use(bus, sender.channel, None);
+        bus.router.admit(sender.slot, sender.client.serial);
+        let message = NewMessage { kind: Kind::Text, payload: request, meta };
+        let result = publisher
+            .check_quotas(bus, std::iter::once(request.len()))
+            .and_then(|()| bus.router.publish_message(bus.now, &sender, message, bus.out));
+        bus.report_in_order(sender.client, result);
+        bus.flush();
+    }
+}
+
+impl Publishes {
+    /// Counts messages towards a connection's rate limit. Returns when they may be published, if not now.
+    pub(in crate::broker) fn delay(
+        &mut self,
+        bus: &mut Bus,
+        conn: ConnId,
+        messages: impl FnOnce() -> usize,
+    ) -> Option<Time> {
+        let limit = bus.config.message_rate_max;
+        if limit == 0 {
+            return None;
+        }
+        let rate = self.rates.entry(conn).or_default();
+        let until = rate.wait(bus.now, limit);
+        (0..messages()).for_each(|_| rate.count(until.unwrap_or(bus.now), limit));
+        bus.metrics().increase(Counter::RateLimited, u64::from(until.is_some()));
+        until
+    }
+
+    pub(in crate::broker) fn forget_connection(&mut self, conn: ConnId) {
+        self.rates.remove(&conn);
+    }
+
+    pub(in crate::broker) fn publish<'m>(
+        &mut self,
+        bus: &mut Bus,
+        publisher: &Publisher,
+        options: BatchOptions,
+        meta: MetaRef<'m>,
+        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
+    ) -> Option<Sent> {
+        let (sender, way) = open(bus, publisher)?;
+        if bus.router.exports.is_some()
+            && exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
+            || !publisher.is_within_quotas(bus, messages.clone())
+        {
+            return None;
+        }
+        let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta });
+        if options.is_receipt_first
+            && way == Way::Plain(To::Everyone)
+            && bus.membership().is_directory(sender.channel)
+            && Recipients::of_channel(bus, sender.channel).is_none()
+        {
+            // The backend can prepare its next request while this shard writes to the subscribers.
+            counts::on_use(bus, sender.channel, bus.now);
+            let (frames, count) = bus.router.encode_batch(bus.now, sender.slot, messages, bus.out)?;
+            bus.defer(Deferred::Publish(sender, frames, count));
+            return Some(Sent { tag: publisher.tag, channel: sender.channel, cursor: None, clients: None });
+        }
+        self.send(bus, publisher.tag, sender, way, options, messages)
+    }
+
+    /// Appends the last messages of a closable channel and its end in one batch.
+    pub(in crate::broker) fn close_stream<'m>(
+        &mut self,
+        bus: &mut Bus,
+        publisher: &Publisher,
+        options: BatchOptions,
+        meta: MetaRef<'m>,
+        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
+    ) {
+        let Some((sender, way)) = open(bus, publisher) else { return };
+        if exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
+            || !publisher.is_within_quotas(bus, messages.clone())
+        {
+            return;
+        }
+        debug_assert!(
+            way == Way::Kept && bus.catalogue.is(sender.channel, |it| it.closable),
+            "the channel is not closable"
+        );
+        bus.flush();
+        let Some(pattern) = bus.router.roster.at(sender.slot).map(|local| local.pattern) else { return };
+        let mut frames = BytesMut::new();
+        for (kind, payload) in messages {
+            bus.metrics().message_in(pattern, payload.len());
+            meta.encode(&mut frames, kind.opcode(), payload);
+        }
+        frames.extend_from_slice(END_FRAME);
+        bus.router.store(sender, options.idempotency_key, options.delay_ms, frames.freeze(), bus.out);
+        let Tag { adapter, key } = publisher.tag;
+        let count = Count::request(bus, sender.channel, key);
+        self.pending.insert(key, Pending { adapter, channel: sender.channel, stage: Stage::Storage, count });
+    }
+
+    /// Publishes a message as a subscriber, with a receipt for `tag`.
+    pub(in crate::broker) fn publish_as(
+        &mut self,
+        bus: &mut Bus,
+        tag: Tag,
+        sender: &Sender,
+        idempotency_key: Option<u128>,
+        message: NewMessage,
+    ) -> Option<Sent> {
+        let way = bus.router.roster.at(sender.slot)?.way;
+        if let Err(error) = quotas::check_subscriber(bus, sender, message.payload.len()) {
+            refuse(bus, tag, error);
+            return None;
+        }
+        let messages = std::iter::once((message.kind, message.payload));
+        if bus.router.exports.is_some() && exports::refuse_oversized(bus, tag, sender.channel, messages) {
+            return None;
+        }
+        self.send(
+            bus,
+            tag,
+            *sender,
+            way,
+            BatchOptions { idempotency_key, ..BatchOptions::default() },
+            std::iter::once(message),
+        )
+    }
+
+    fn send<'m>(
+        &mut self,
+        bus: &mut Bus,
+        tag: Tag,
+        sender: Sender,
+        way: Way,
+        options: BatchOptions,
+        messages: impl Iterator<Item = NewMessage<'m>>,
+    ) -> Option<Sent> {
+        let (mut origins, is_subscriber) = (BTreeSet::new(), Key::of(sender.client) != tag.key);
+        let (channel, has_envelopes) = (sender.channel, matches!(way, Way::Envelopes(_)));
+        // The directory needs the previous use, which publishing replaces.
+        let count = bus.membership().is_directory(channel).then(|| Count::request(bus, channel, tag.key));
+        if has_envelopes || is_subscriber && way != Way::Kept {
+            for message in messages {
+                let result = bus.router.publish_message(bus.now, &sender, message, bus.out);
+                bus.report_in_order(sender.client, result);
+                if has_envelopes && let Ok(Envelope::Reply(reply)) = envelope::parse(message.payload) {
+                    origins.extend(ClientId::parse(reply.origin()).map(|origin| (origin.life, origin.shard)));
+                }
+            }
+            origins.remove(&bus.addr());
+        } else {
+            bus.router.post_messages(
+                bus.now,
+                sender,
+                way,
+                (options.idempotency_key, options.delay_ms),
+                messages,
+                bus.out,
+            );
+        }
+        bus.flush();
+        if !bus.router.published.is_empty() {
+            origins.extend(forwarding::publish_pending(bus));
+        }
+        // A request to another shard follows the batch, so its response shows that the directory has passed the batch on.
+        let count = count.unwrap_or_else(|| Count::request(bus, channel, tag.key));
+        let stage = match way {
+            Way::Kept if is_subscriber => {
+                let number = bus.router.outgoing.last_number();
+                self.by_batch.insert(number, tag.key);
+                Stage::SubscriberStorage(number)
+            }
+            Way::Kept => Stage::Storage,
+            _ if bus.router.asks.has_of(sender.client) => {
+                self.by_client.insert((Key::of(sender.client), tag.key));
+                Stage::Assignment(Key::of(sender.client))
+            }
+            _ if origins.is_empty() && count == Count::Here => {
+                return Some(Sent { tag, channel, cursor: None, clients: None });
+            }
+            _ if origins.is_empty() => Stage::Count(None),
+            _ => {
+                for to in &origins {
+                    bus.send(Mail::Trip { to: *to, home: bus.addr(), ticket: Ticket(tag.key.0) });
+                }
+                Stage::RoundTrips(origins.len())
+            }
+        };
+        self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count });
+        None
+    }
+
+    /// Passes messages for an absent channel to the wildcards that match its name. Returns whether a receipt follows.
+    pub(in crate::broker) fn publish_absent<'m>(
+        &mut self,
+        bus: &mut Bus,
+        (tag, conn): (Tag, ConnId),
+        matched: (&ChannelName, Recipients),
+        meta: MetaRef,
+        messages: impl Iterator<Item = (Kind, &'m [u8])>,
+    ) -> bool {
+        let mut frames = BytesMut::new();
+        messages.for_each(|(kind, payload)| meta.encode(&mut frames, kind.opcode(), payload));
+        let Some(to) = forwarding::publish(bus, matched, conn, frames.freeze()) else { return false };
+        bus.send(Mail::Trip { to, home: bus.addr(), ticket: Ticket(tag.key.0) });
+        let (channel, stage, count) = (ChannelId::NONE, Stage::RoundTrips(1), Count::Known(0));
+        self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count });
+        true
+    }
+
+    /// The adapter no longer waits for a receipt or for replies.
+    pub(in crate::broker) fn end(&mut self, bus: &mut Bus, key: Key, channel: ChannelId) {
+        match self.pending.remove(&key).map(|pending| pending.stage) {
+            Some(Stage::SubscriberStorage(number)) => _ = self.by_batch.remove(&number),
+            Some(Stage::Assignment(client)) => _ = self.by_client.remove(&(client, key)),
+            _ => {}
+        }
+        if bus.common.recipients.remove(&key).is_some() {
+            bus.router.dismiss(channel, key.0);
+        }
+        bus.end_request(channel, key);
+    }
+
+    /// A batch is published. Returns it unless its count is still missing.
+    fn take(&mut self, key: Key, cursor: Option<Cursor>) -> Option<Sent> {
+        let pending = self.pending.remove(&key)?;
+        let clients = match pending.count {
+            Count::Here => None,
+            Count::Known(clients) => Some(clients),
+            Count::Requested => {
+                self.pending.insert(key, Pending { stage: Stage::Count(cursor), ..pending });
+                return None;
+            }
+        };
+        Some(Sent { tag: Tag { adapter: pending.adapter, key }, channel: pending.channel, cursor, clients })
+    }
+
+    /// The directory has sent the count for a receipt.
+    pub(in crate::broker) fn on_counted(&mut self, key: Key, clients: u64) -> Option<Sent> {
+        let pending = self.pending.get_mut(&key)?;
+        pending.count = Count::Known(clients);
+        let Stage::Count(cursor) = pending.stage else { return None };
+        self.take(key, cursor)
+    }
+
+    /// Handles `Mail::Kept`.
+    pub(in crate::broker) fn on_stored(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        number: u64,
+        end: Cursor,
+    ) -> Option<Sent> {
+        if end.offset == REFUSED_OFFSET {
+            let error = if bus.catalogue.feeds().is_feed(channel) { PublishError::Feed } else { PublishError::Closed };
+            self.on_refused(bus, channel, number, error);
+            return None;
+        }
+        if bus.router.exports.is_some() {
+            exports::on_stored(bus, channel, number);
+        }
+        let (_, key) = self.confirm(bus, channel, number)?;
+        self.take(key, Some(end))
+    }
+
+    /// The primary has refused a batch. A publisher without a receipt gets one error per message.
+    #[cold]
+    pub(in crate::broker) fn on_refused(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        number: u64,
+        error: PublishError,
+    ) {
+        let messages = bus.router.outgoing.get(channel, number).map_or(0, |(batch, _)| frame::count(&batch.frames));
+        let Some((publisher, key)) = self.confirm(bus, channel, number) else { return };
+        match self.pending.remove(&key) {
+            Some(Pending { adapter, .. }) => {
+                bus.metrics().increase(Counter::MessagesRefused, 1);
+                bus.notify(Tag { adapter, key }, Notification::Refused(error));
+            }
+            None => (0..messages).for_each(|_| bus.refuse(publisher, error)),
+        }
+    }
+
+    /// Stops resending a batch. Returns its publisher, and the key that its receipt would have.
+    #[inline]
+    fn confirm(&mut self, bus: &mut Bus, channel: ChannelId, number: u64) -> Option<(ClientId, Key)> {
+        let publisher = bus.router.outgoing.confirm(channel, number);
+        let resumed = bus.router.outgoing.resumed(channel);
+        bus.unthrottle(resumed);
+        let key = self.by_batch.remove(&number);
+        publisher.map(|publisher| (publisher, key.unwrap_or(Key::of(publisher))))
+    }
+
+    pub(in crate::broker) fn on_round_trip(&mut self, ticket: Ticket) -> Option<Sent> {
+        let Stage::RoundTrips(missing) = &mut self.pending.get_mut(&Key(ticket.0))?.stage else { return None };
+        *missing = missing.saturating_sub(1);
+        if *missing == 0 { self.take(Key(ticket.0), None) } else { None }
+    }
+
+    /// A batch of this client was assigned. Returns its receipts if all its messages have their recipients now.
+    pub(in crate::broker) fn take_assigned(&mut self, bus: &Bus, client: ClientId) -> Vec<Sent> {
+        if self.by_client.is_empty() || bus.router.asks.has_of(client) {
+            return Vec::new();
+        }
+        let own = (Key::of(client), Key(0))..=(Key::of(client), Key(u64::MAX));
+        let done: Vec<_> = self.by_client.extract_if(own, |_| true).collect();
+        done.into_iter().filter_map(|(_, key)| self.take(key, None)).collect()
+    }
+}

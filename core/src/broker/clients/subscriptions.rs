@@ -1,0 +1,588 @@
+//! Admission of clients, from the request to the active subscription and its end.
+//!
+//! A pending subscription waits for up to four things in turn: this shard's interest is acknowledged, shard 0 counts the
+//! client against the node's limits, the channel's owner admits it if the channel has a limit or a queue, and the primary sends the
+//! first page if there is a history. On a bridged channel it may also wait for the bridge, after the first step. A client may add subscriptions to further channels, which skip the second step.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::bridge::Waits;
+use crate::auth::admission::{Headcount, SerialCipher, Verdict};
+use crate::auth::answer::Scope;
+use crate::auth::grant::Grant;
+use crate::auth::identity::TokenError;
+use crate::auth::tokens::May;
+use crate::base::cursor::Since;
+use crate::base::id::{ChannelId, ClientId, GATE, ShardId};
+use crate::broker::bus::interface::{
+    AdapterId, Admitted, Key, Notification, Rejection, Replay, Role, Sink, Subscribe, Subscribing, Tag,
+};
+use crate::broker::bus::{Bus, Recipient};
+use crate::broker::consumers::readers::{Reader, Readers, following};
+use crate::broker::directory::counts;
+use crate::broker::directory::interest;
+use crate::broker::router::Sender;
+use crate::broker::router::owner::needs_approval;
+use crate::broker::router::table::{Entry, Receiver, SlotIndex, Way};
+use crate::model::pattern::Pattern;
+use crate::peer_message::{Handed, Mail, Order, Page, Parcel, Wanted};
+use crate::settings::Config;
+use crate::telemetry::event::Event;
+use crate::telemetry::metrics::Limit;
+
+/// The epoch of a verdict that no owner has given. It is valid in every epoch.
+const ANY_EPOCH: u64 = 0;
+/// The most messages in the first page of an added subscription. Its adapter paces the rest, because many may start at once.
+const ADDED_FIRST_PAGE: u64 = 16;
+
+#[derive(Debug)]
+struct Pending {
+    /// `None` once the adapter has cancelled the request. Whatever it is granted later is released.
+    adapter: Option<AdapterId>,
+    client: ClientId,
+    request: Subscribe,
+    slot: Option<SlotIndex>,
+    /// The epoch in which admission was last requested. From then on shard 0 counts the client.
+    asked: Option<u64>,
+    /// Whether it only waits for its first page.
+    is_granted: bool,
+    role: Role,
+}
+
+impl Pending {
+    fn new(adapter: AdapterId, client: ClientId, request: Subscribe, slot: Option<SlotIndex>, role: Role) -> Self {
+        Pending { adapter: Some(adapter), client, request, slot, asked: None, is_granted: false, role }
+    }
+
+    fn first_page(&self) -> Wanted {
+        let wanted = following(self.request.since);
+        if self.role == Role::Added { Wanted { limit: ADDED_FIRST_PAGE, ..wanted } } else { wanted }
+    }
+
+    fn is_subscriber(&self) -> bool {
+        self.slot.is_some() && self.request.grant.permissions().receive
+    }
+}
+
+/// The owner's or shard 0's response to a request for admission.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::broker) struct Decision {
+    pub(in crate::broker) verdict: Verdict,
+    /// The client's position in the round-robin queue.
+    pub(in crate::broker) position: Option<u64>,
+}
+
+impl From<Verdict> for Decision {
+    fn from(verdict: Verdict) -> Self {
+        Decision { verdict, position: None }
+    }
+}
+
+/// A sibling's request to count a client.
+pub(in crate::broker) struct CountRequest {
+    pub(in crate::broker) client: ClientId,
+    pub(in crate::broker) channel: ChannelId,
+    pub(in crate::broker) from: IpAddr,
+    pub(in crate::broker) pull: bool,
+    pub(in crate::broker) is_subscriber: bool,
+    pub(in crate::broker) epoch: u64,
+}
+
+/// The pending subscriptions of one shard.
+#[derive(Debug)]
+pub(in crate::broker) struct Subscriptions {
+    pending: BTreeMap<Key, Pending>,
+    /// Those of a node session that has ended, until it is their turn to be rejected.
+    evicted: BTreeMap<Key, Pending>,
+    /// On shard 0: the clients of the whole node.
+    count: Option<Headcount>,
+    /// Makes client ids unguessable. Its key is drawn at the first use.
+    cipher: Option<SerialCipher>,
+    bridge_waits: Waits,
+}
+
+fn is_decided_by_owner(bus: &Bus, channel: ChannelId, pull: bool) -> bool {
+    bus.catalogue.get(channel).is_some_and(|entry| needs_approval(&entry.channel, pull))
+}
+
+fn has_history(bus: &mut Bus, slot: SlotIndex) -> bool {
+    bus.router.roster.at(slot).is_some_and(|local| local.reading.is_some())
+}
+
+fn subscriber_count(bus: &Bus, slot: SlotIndex) -> usize {
+    bus.router.roster.in_slot(slot).map_or(0, |local| local.receivers.len())
+}
+
+impl Subscriptions {
+    pub(in crate::broker) fn new(shard: ShardId, config: &Config) -> Self {
+        let count = (shard == GATE).then(|| Headcount::new(config.clients_max, config.clients_per_address_max));
+        Subscriptions {
+            pending: BTreeMap::new(),
+            evicted: BTreeMap::new(),
+            count,
+            cipher: None,
+            bridge_waits: Waits::default(),
+        }
+    }
+
+    /// The id for a new client of a channel. It is unguessable if replies can be addressed to it.
+    pub(in crate::broker) fn next_client(&mut self, bus: &mut Bus, slot: SlotIndex) -> ClientId {
+        let mut client = bus.next_client();
+        if bus.router.roster.at(slot).is_some_and(|local| matches!(local.way, Way::Envelopes(_))) {
+            client.serial =
+                self.cipher.get_or_insert_with(|| SerialCipher::new(&mut bus.env.random)).encrypt(client.serial);
+        }
+        client
+    }
+
+    /// Returns `None` if the channel does not exist.
+    pub(in crate::broker) fn subscribe(
+        &mut self,
+        bus: &mut Bus,
+        adapter: AdapterId,
+        request: Subscribe,
+        role: Role,
+    ) -> Option<Subscribing> {
+        let channel = request.grant.channel();
+        let slot = bus.slot(channel)?;
+        let request = Subscribe { pull: request.pull && request.grant.permissions().receive, ..request };
+        let client = self.next_client(bus, slot);
+        let client = if request.once { client.once() } else { client };
+        let entry = bus.router.roster.enter(slot, client.serial, interest::acknowledgements_needed(bus, channel));
+        let is_immediate = entry == Entry::Ready
+        && role == Role::Client
+        // Messages that this shard has sent to itself must not be overtaken.
+        && bus.router.inbox.is_empty()
+        && !has_history(bus, slot)
+        && Waits::needed(bus, channel).is_none()
+        && !is_decided_by_owner(bus, channel, request.pull)
+        && self.count.as_mut().is_some_and(|count| count.enter(request.from).is_ok());
+        if is_immediate {
+            return Some(Subscribing::Admitted(Admitted {
+                client,
+                request,
+                slot: Some(slot),
+                position: None,
+                page: None,
+                role,
+            }));
+        }
+        let key = Key::of(client);
+        self.pending.insert(key, Pending::new(adapter, client, request, Some(slot), role));
+        match entry {
+            Entry::Ready => self.request_admission(bus, key),
+            Entry::Announce => interest::announce(bus, channel),
+            Entry::Wait => {}
+        }
+        Some(Subscribing::Pending(key))
+    }
+
+    /// Admits a client that subscribes later. `label` must be the id of a named channel, or [`ChannelId::NONE`].
+    pub(in crate::broker) fn connect(
+        &mut self,
+        bus: &mut Bus,
+        adapter: AdapterId,
+        label: ChannelId,
+        from: IpAddr,
+    ) -> Key {
+        let (client, grant) = (bus.next_client(), Grant::configured(label, May::ALL));
+        let request = Subscribe { grant, from, echo: false, pull: false, since: Since::Now, once: false };
+        let key = Key::of(client);
+        self.pending.insert(key, Pending::new(adapter, client, request, None, Role::Client));
+        self.request_admission(bus, key);
+        key
+    }
+
+    pub(in crate::broker) fn cancel(&mut self, key: Key) {
+        if let Some(pending) = self.pending.get_mut(&key).or_else(|| self.evicted.get_mut(&key)) {
+            pending.adapter = None;
+        }
+    }
+
+    /// Rejects the pending subscriptions whose grant rests on an answer that a recheck has withdrawn.
+    pub(in crate::broker) fn reject_rechecked(&mut self, bus: &mut Bus, scope: &Scope) {
+        for (&key, pending) in self.pending.iter_mut().filter(|_| !mutant!(KeepsPendingSubscriptions)) {
+            let grant = &pending.request.grant;
+            if grant.answer().is_some()
+                && grant.identity().is_some_and(|identity| scope.has_user(identity.user()))
+                && bus.catalogue.name_of(grant.channel()).is_some_and(|name| scope.has_channel(name))
+                && let Some(adapter) = pending.adapter.take()
+            {
+                bus.notify(Tag { adapter, key }, Notification::Rejected(Rejection::Unavailable));
+            }
+        }
+    }
+
+    pub(in crate::broker) fn request(&self, key: Key) -> Option<&Subscribe> {
+        self.pending.get(&key).map(|pending| &pending.request)
+    }
+
+    pub(in crate::broker) fn is_granted(&self, key: Key) -> bool {
+        self.pending.get(&key).is_some_and(|pending| pending.is_granted)
+    }
+
+    /// This shard's interest is acknowledged.
+    pub(in crate::broker) fn request_admission(&mut self, bus: &mut Bus, key: Key) {
+        if bus.router.exports.is_some()
+            && let Some(channel) =
+                self.pending.get(&key).filter(|it| it.is_subscriber()).map(|it| it.request.grant.channel())
+            && let Some(name) = Waits::needed(bus, channel)
+        {
+            return self.bridge_waits.add(bus, channel, name, key);
+        }
+        self.ask_for_admission(bus, key);
+    }
+
+    /// The subscribers of a channel need not wait for the bridge any longer.
+    pub(in crate::broker) fn on_bridge_ready(&mut self, bus: &mut Bus, channel: ChannelId) {
+        for key in self.bridge_waits.release(bus, channel) {
+            self.ask_for_admission(bus, key);
+        }
+    }
+
+    pub(in crate::broker) fn on_bridge_timer(&mut self, bus: &mut Bus) {
+        if let Some(channel) = self.bridge_waits.on_timer() {
+            self.on_bridge_ready(bus, channel);
+        }
+    }
+
+    fn ask_for_admission(&mut self, bus: &mut Bus, key: Key) {
+        if let Some(pending) = self.pending.get_mut(&key) {
+            let (epoch, &Subscribe { ref grant, from, pull, .. }) = (bus.epoch(), &pending.request);
+            pending.asked = Some(epoch);
+            let (client, channel, sits) = (pending.client, grant.channel(), pending.is_subscriber());
+            match pending.role {
+                Role::Client => bus.send_to_shard(GATE, Order::Count { client, channel, from, pull, sits, epoch }),
+                Role::Added if sits && is_decided_by_owner(bus, channel, pull) => {
+                    bus.send(Mail::Seat { client, channel, pull, epoch })
+                }
+                Role::Added => {
+                    bus.send(Mail::Seated { client, verdict: Verdict::Seated, epoch: ANY_EPOCH, stamp: None })
+                }
+            }
+        }
+    }
+
+    /// On shard 0: counts a client, and responds or passes the request on to the channel's owner.
+    pub(in crate::broker) fn count(&mut self, bus: &mut Bus, request: CountRequest) {
+        let CountRequest { client, channel, from, pull, is_subscriber, epoch } = request;
+        debug_assert!(self.count.is_some(), "only shard 0 counts clients");
+        let counted = self.count.as_mut().map_or(Ok(()), |count| count.enter(from));
+        if client.life != bus.life() && !mutant!(HearsEarlierLives) {
+            // Its shard rejects it when it handles the node's eviction.
+            return;
+        }
+        let verdict = match (counted, bus.catalogue.get(channel)) {
+            (Err(verdict), _) => verdict,
+            (Ok(()), None) if bus.is_named(channel) || channel == ChannelId::NONE => Verdict::Seated,
+            (Ok(()), None) => Verdict::Absent,
+            (Ok(()), Some(entry)) if !(is_subscriber && needs_approval(&entry.channel, pull)) => Verdict::Seated,
+            // Its shard asks the owner itself when the new epoch opens.
+            (Ok(()), Some(_)) if epoch < bus.epoch() => return,
+            (Ok(()), Some(_)) => return bus.send(Mail::Seat { client, channel, pull, epoch }),
+        };
+        bus.send(Mail::Seated { client, verdict, epoch: ANY_EPOCH, stamp: None });
+    }
+
+    pub(in crate::broker) fn uncount(&mut self, from: IpAddr) {
+        if let Some(count) = &mut self.count {
+            count.leave(from);
+        }
+    }
+
+    /// At the owner: decides on a subscription.
+    pub(in crate::broker) fn decide(bus: &mut Bus, client: ClientId, channel: ChannelId, pull: bool, epoch: u64) {
+        // Clients of a node that has left may still be connected, and count towards the limit.
+        let is_uncertain = bus.members().lingering().next().is_some() && !mutant!(IgnoresLingering);
+        let (verdict, stamp) = match (bus.catalogue.get(channel), bus.router.homes.get_mut(&channel)) {
+            (Some(entry), Some(_)) if entry.channel.client_limit.is_some() && is_uncertain => {
+                (Verdict::Undecided, None)
+            }
+            (Some(entry), Some(owner)) => match owner.admit(&entry.channel, client, pull) {
+                Ok(position) => (Verdict::Seated, position),
+                Err(_) => (Verdict::ChannelFull, None),
+            },
+            _ => (Verdict::Absent, None),
+        };
+        bus.send(Mail::Seated { client, verdict, epoch, stamp });
+    }
+
+    /// Handles `Mail::Seated`.
+    pub(in crate::broker) fn on_decision(
+        &mut self,
+        bus: &mut Bus,
+        readers: &mut Readers,
+        key: Key,
+        epoch: u64,
+        decision: Decision,
+    ) {
+        // After a stale decision the request is repeated.
+        if epoch == ANY_EPOCH || !bus.is_stale(epoch) {
+            self.settle(bus, readers, key, decision);
+        }
+    }
+
+    /// A message that was assigned to a pending subscriber can arrive before the owner's decision, and implies it. Returns
+    /// whether a recipient was pending.
+    pub(in crate::broker) fn admit_recipients(
+        &mut self,
+        bus: &mut Bus,
+        readers: &mut Readers,
+        parcel: &Parcel,
+    ) -> bool {
+        if self.pending.is_empty() || parcel.epoch.is_none_or(|epoch| bus.is_stale(epoch)) || mutant!(TurnsSeatNobody) {
+            return false;
+        }
+        let mut any = false;
+        for &Handed { serial, stamp, .. } in &parcel.handed {
+            if self.pending.get(&Key(serial)).is_some_and(|pending| pending.asked.is_some()) {
+                self.settle(bus, readers, Key(serial), Decision { verdict: Verdict::Seated, position: Some(stamp) });
+                any = true;
+            }
+        }
+        any
+    }
+
+    /// Applies a decision to a pending subscription.
+    pub(in crate::broker) fn settle(&mut self, bus: &mut Bus, readers: &mut Readers, key: Key, decision: Decision) {
+        let Some(mut pending) = self.take(bus, key) else { return };
+        let channel = pending.request.grant.channel();
+        // The channel may have been removed here while its owner still had it.
+        let exists = pending.slot.is_none_or(|slot| bus.router.roster.find(channel) == Some(slot));
+        let rejection = match decision.verdict {
+            _ if !exists => Rejection::NoChannel,
+            Verdict::Absent => Rejection::NoChannel,
+            Verdict::NodeFull => Rejection::NodeFull,
+            Verdict::AddressFull => Rejection::AddressFull,
+            Verdict::ChannelFull => Rejection::ChannelFull,
+            Verdict::Undecided => Rejection::Unavailable,
+            Verdict::Seated => {
+                // The workers of a queue lease their tasks instead.
+                let needs_page = pending.is_subscriber()
+                    && pending.slot.is_some_and(|slot| has_history(bus, slot))
+                    && !bus.catalogue.is(channel, |it| it.pattern == Pattern::WorkQueue);
+                let Some(adapter) = pending.adapter.filter(|_| needs_page) else {
+                    return admit(bus, pending, decision.position, None);
+                };
+                pending.is_granted = true;
+                readers.query(bus, channel, Reader::Pending(key), pending.first_page());
+                self.pending.insert(key, pending);
+                return bus.notify(Tag { adapter, key }, Notification::CatchingUp);
+            }
+        };
+        if let Some(adapter) = pending.adapter {
+            match rejection {
+                Rejection::NodeFull => bus.limit_reached(Limit::Clients),
+                Rejection::AddressFull => bus.limit_reached(Limit::ClientsPerAddress),
+                Rejection::ChannelFull => bus.limit_reached(Limit::ChannelClients),
+                Rejection::NoChannel
+                | Rejection::TokenEnded
+                | Rejection::JwtExpired
+                | Rejection::JwtRevoked
+                | Rejection::Unavailable
+                | Rejection::PresenceFull
+                | Rejection::MemoryExhausted => {}
+            }
+            bus.notify(Tag { adapter, key }, Notification::Rejected(rejection));
+        }
+        if decision.verdict == Verdict::Seated && is_decided_by_owner(bus, channel, pending.request.pull) {
+            bus.send(Mail::Leave { client: pending.client, channel });
+        }
+        if pending.role == Role::Client
+            && pending.asked.is_some()
+            && !matches!(decision.verdict, Verdict::NodeFull | Verdict::AddressFull)
+        {
+            bus.send_to_shard(GATE, Order::Uncount(pending.request.from));
+        }
+        if let Some(slot) = pending.slot.filter(|_| exists) {
+            interest::release(bus, channel, slot);
+        }
+    }
+
+    pub(in crate::broker) fn on_first_page(&mut self, bus: &mut Bus, key: Key, page: Box<Page>) {
+        if let Some(pending) = self.take(bus, key) {
+            admit(bus, pending, None, Some(page));
+        }
+    }
+
+    /// Removes a pending subscription, and rejects it if its token has ended in the meantime.
+    fn take(&mut self, bus: &mut Bus, key: Key) -> Option<Pending> {
+        let mut pending = self.pending.remove(&key)?;
+        let (grant, millis) = (&pending.request.grant, bus.millis());
+        if let Some(token) = grant.token()
+            && bus.catalogue.get(grant.channel()).is_some()
+            && bus.catalogue.passes().get(grant.channel(), token).is_none_or(|token| token.is_over(millis))
+            && let Some(adapter) = pending.adapter.take()
+        {
+            bus.notify(Tag { adapter, key }, Notification::Rejected(Rejection::TokenEnded));
+        }
+        if let Some(Err(error)) = grant.identity().map(|identity| bus.current().check(identity))
+            && let Some(adapter) = pending.adapter.take()
+        {
+            let rejection =
+                if let TokenError::Revoked(_) = error { Rejection::JwtRevoked } else { Rejection::JwtExpired };
+            bus.notify(Tag { adapter, key }, Notification::Rejected(rejection));
+        }
+        Some(pending)
+    }
+
+    /// A new epoch is open: requests that an owner has to decide are repeated.
+    pub(in crate::broker) fn request_again(&mut self, bus: &mut Bus, readers: &mut Readers) {
+        let (epoch, mut absent) = (bus.epoch(), Vec::new());
+        for (key, pending) in &mut self.pending {
+            if !pending.is_subscriber()
+                || !pending.asked.is_some_and(|asked| asked < epoch || mutant!(AsksForSeatsTwice))
+            {
+                continue;
+            }
+            pending.asked = Some(epoch);
+            let (client, channel, pull) = (pending.client, pending.request.grant.channel(), pending.request.pull);
+            if is_decided_by_owner(bus, channel, pull) {
+                pending.is_granted = false;
+                bus.send(Mail::Seat { client, channel, pull, epoch });
+            } else if bus.catalogue.get(channel).is_none() {
+                absent.push(*key);
+            }
+        }
+        for key in absent {
+            self.settle(bus, readers, key, Verdict::Absent.into());
+        }
+    }
+
+    /// Removes a client from its channel, here and at the owner, and from the node's count.
+    pub(in crate::broker) fn disconnect(
+        &mut self,
+        bus: &mut Bus,
+        readers: &mut Readers,
+        sender: &Sender,
+        from: IpAddr,
+    ) {
+        bus.metrics().left();
+        match &mut self.count {
+            // Messages that this shard has sent to itself must not be overtaken.
+            Some(count) if bus.router.inbox.is_empty() => count.leave(from),
+            _ => bus.send_to_shard(GATE, Order::Uncount(from)),
+        }
+        Self::unsubscribe(bus, readers, sender);
+    }
+
+    /// Removes a subscription from its channel, here and at the owner.
+    #[inline]
+    pub(in crate::broker) fn unsubscribe(bus: &mut Bus, readers: &mut Readers, sender: &Sender) {
+        let Sender { client, channel, slot, .. } = *sender;
+        bus.common.quotas.remove_account(client.serial);
+        if !bus.common.recipients.is_empty() && bus.common.recipients.remove(&Key::of(client)).is_some() {
+            bus.router.dismiss(channel, client.serial);
+            counts::record_named_use(bus, channel);
+        }
+        if !bus.router.skipping.is_empty() {
+            bus.router.skipping.stop(channel, client.serial);
+        }
+        if bus.router.roster.find(channel) != Some(slot) {
+            return;
+        }
+        if bus.router.roster.receiver(client.serial).is_some_and(|subscriber| subscriber.seated) {
+            bus.send(Mail::Leave { client, channel });
+        }
+        let before = subscriber_count(bus, slot);
+        let is_last = bus.router.roster.leave(slot, client.serial);
+        counts::on_local_change(bus, channel, before);
+        if is_last {
+            interest::withdraw(bus, channel);
+        }
+        if has_history(bus, slot) {
+            readers.unfollow_if_idle(bus, channel);
+        }
+        bus.remove_if_idle(channel);
+    }
+
+    /// The node was evicted, and the subscription table is about to be dropped.
+    pub(in crate::broker) fn reject_all(&mut self, bus: &mut Bus, readers: &mut Readers) {
+        for key in self.pending.keys().copied().take(bus.step_size()).collect::<Vec<_>>() {
+            self.settle(bus, readers, key, Verdict::Undecided.into());
+        }
+        self.evicted.append(&mut self.pending);
+    }
+
+    pub(in crate::broker) fn is_rejecting(&self) -> bool {
+        !self.evicted.is_empty()
+    }
+
+    pub(in crate::broker) fn continue_rejecting(&mut self, bus: &mut Bus) {
+        for (key, pending) in std::iter::from_fn(|| self.evicted.pop_first()).take(bus.step_size()) {
+            if let Some(adapter) = pending.adapter {
+                bus.notify(Tag { adapter, key }, Notification::Rejected(Rejection::Unavailable));
+            }
+            if pending.role == Role::Client && pending.asked.is_some() {
+                bus.send_to_shard(GATE, Order::Uncount(pending.request.from));
+            }
+        }
+    }
+}
+
+fn admit(bus: &mut Bus, pending: Pending, position: Option<u64>, page: Option<Box<Page>>) {
+    let Pending { adapter, client, request, slot, role, .. } = pending;
+    let admitted = Admitted { client, request, slot, position, page, role };
+    match adapter {
+        Some(adapter) => bus.notify(Tag { adapter, key: Key::of(client) }, Notification::Admitted(admitted)),
+        None => abandon(bus, admitted),
+    }
+}
+
+/// Releases everything that an admitted client holds.
+pub(in crate::broker) fn abandon(bus: &mut Bus, admitted: Admitted) {
+    let Admitted { client, request, slot, role, .. } = admitted;
+    let channel = request.grant.channel();
+    if is_decided_by_owner(bus, channel, request.pull) {
+        bus.send(Mail::Leave { client, channel });
+    }
+    if role == Role::Client {
+        bus.send_to_shard(GATE, Order::Uncount(request.from));
+    }
+    if let Some(slot) = slot {
+        interest::release(bus, channel, slot);
+    }
+}
+
+/// Starts delivering to a client. Returns its handle for publishing, and the first page if there is a history.
+pub(in crate::broker) fn activate(
+    bus: &mut Bus,
+    readers: &mut Readers,
+    adapter: AdapterId,
+    admitted: Admitted,
+    sink: Sink,
+) -> (Sender, Option<Replay>) {
+    let Admitted { client, request, slot, position, page, role } = admitted;
+    let (channel, key, is_subscriber) = (request.grant.channel(), Key::of(client), request.grant.permissions().receive);
+    if role == Role::Client {
+        bus.metrics().joined();
+    }
+    bus.report(Event::ClientJoined { channel, client });
+    // The adapter of an added subscription reports its refusals, which plain pub-sub has only with a bridge or quotas.
+    let may_be_refused = || {
+        bus.catalogue.get(channel).is_some_and(|entry| entry.channel.pattern != Pattern::PubSub)
+            || bus.catalogue.is(channel, |it| it.has_storage_settings() || it.feed.is_some())
+            || bus.router.exports.is_some()
+            || bus.common.quotas.of(bus.catalogue, channel).is_some()
+    };
+    if matches!(sink, Sink::Adapter(_)) || !is_subscriber || role == Role::Added && may_be_refused() {
+        let added_to = (role == Role::Added).then_some(channel);
+        bus.common.recipients.insert(key, Recipient { adapter, sink, added_to });
+    }
+    let Some(slot) = slot else { return (sink.detached(client, channel), None) };
+    let sender = Sender { slot, ..sink.detached(client, channel) };
+    if sender.form.is_tagged() {
+        bus.add_label(channel);
+    }
+    if !is_subscriber {
+        bus.router.admit(slot, key.0);
+        interest::release(bus, channel, slot);
+        return (sender, None);
+    }
+    let seated = is_decided_by_owner(bus, channel, request.pull);
+    let subscriber = Receiver { echo: request.echo, seated, stamp: position, ..sink.receiver() };
+    bus.router.roster.seat(slot, key.0, subscriber);
+    counts::on_local_change(bus, channel, subscriber_count(bus, slot));
+    (sender, page.map(|page| readers.replay(bus, channel, key, subscriber, page)))
+}

@@ -1,0 +1,296 @@
+//! The handover of channel ownership when the set of live nodes changes.
+//!
+//! Each change starts an epoch, in four steps:
+//! 1. Every shard *holds*: its owners stop deciding, and messages that need an assignment wait.
+//! 2. After two [barriers](super::barrier) every message of the old epoch has arrived. Each shard *seals* it by sending its
+//!    subscribers, their queue positions and its logs to shard 0.
+//! 3. Each node *reports* to every other what concerns the channels that the other now owns.
+//! 4. A node that has all reports *opens* the epoch: owners start from the reports, and pending requests are repeated.
+//!
+//! Echo and pub-sub without a history continue throughout. Steps 2 to 4 are each spread over iterations of the event loop.
+
+mod opening;
+mod reporting;
+mod sealing;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::barrier::{Barriers, Position};
+use crate::base::id::{ChannelId, GATE, Life, ShardId};
+use crate::broker::bus::Bus;
+use crate::broker::directory::interest;
+use crate::broker::history::ReportedLogs;
+use crate::broker::router::owner::home_of;
+use crate::broker::store::memory::Replication;
+use crate::peer_message::directory::DirectoryMessage;
+use crate::peer_message::{CopyAt, Ledger, Mail, Order, PeerId, Step};
+use opening::Opening;
+use reporting::Reporting;
+use sealing::Sealing;
+
+/// The most items of each kind in one report message.
+const REPORT_ITEMS: usize = 1024;
+
+#[derive(Debug, Default)]
+struct Reports {
+    by_shard: BTreeMap<ShardId, Ledger>,
+    complete: BTreeSet<Life>,
+}
+
+impl Reports {
+    fn add(&mut self, bus: &Bus, ledger: Ledger) {
+        for (shard, part) in by_owner(ledger, |channel| home_of(channel, bus.shards())) {
+            append(self.by_shard.entry(shard).or_default(), part);
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Epochs {
+    barriers: Barriers,
+    /// On shard 0: what each shard knew at the end of the last epoch.
+    sealed: BTreeMap<ShardId, (u64, Ledger)>,
+    /// On shard 0: the reports by epoch. Other nodes may be ahead of this one.
+    reports: BTreeMap<u64, Reports>,
+    /// On shard 0: the nodes that do not have all interests of this node yet. The next epoch continues an unfinished introduction.
+    newcomers: BTreeSet<Life>,
+    /// On shard 0: how often siblings have yet to confirm that they know the interests which other nodes have reported.
+    unsynced: usize,
+    sealing: Option<Sealing>,
+    reporting: Option<Reporting>,
+    opening: Option<Opening>,
+}
+
+fn append(ledger: &mut Ledger, mut other: Ledger) {
+    ledger.seats.append(&mut other.seats);
+    ledger.interests.append(&mut other.interests);
+    ledger.copies.append(&mut other.copies);
+}
+
+/// Takes a part that fits into one message.
+fn take_part(ledger: &mut Ledger) -> Ledger {
+    fn some<T>(from: &mut Vec<T>) -> Vec<T> {
+        from.split_off(from.len().saturating_sub(REPORT_ITEMS))
+    }
+    Ledger { seats: some(&mut ledger.seats), interests: some(&mut ledger.interests), copies: some(&mut ledger.copies) }
+}
+
+/// Splits subscriptions and logs by the owner of their channel.
+fn by_owner<K: Ord>(ledger: Ledger, owner: impl Fn(ChannelId) -> K) -> BTreeMap<K, Ledger> {
+    let mut parts: BTreeMap<K, Ledger> = BTreeMap::new();
+    for subscription in ledger.seats {
+        parts.entry(owner(subscription.channel)).or_default().seats.push(subscription);
+    }
+    for log in ledger.copies {
+        parts.entry(owner(log.channel)).or_default().copies.push(log);
+    }
+    parts
+}
+
+fn position(bus: &Bus) -> Position {
+    Position { node: bus.life(), epoch: bus.epoch() }
+}
+
+/// Announces that this shard has reached a barrier.
+pub(in crate::broker) fn announce(bus: &mut Bus, step: Step) {
+    let Position { node: life, epoch } = position(bus);
+    bus.send_to_all_shards(|| Mail::Held { step, life, epoch });
+}
+
+impl Epochs {
+    /// The node was evicted.
+    pub(in crate::broker) fn reset(&mut self) {
+        *self = Epochs::default();
+    }
+
+    /// A newer epoch has begun, and starts from its own reports.
+    pub(in crate::broker) fn abandon_steps(&mut self) {
+        (self.sealing, self.reporting, self.opening) = (None, None, None);
+    }
+
+    pub(in crate::broker) fn is_busy(&self) -> bool {
+        self.sealing.is_some() || self.reporting.is_some() || self.opening.is_some()
+    }
+
+    /// Starts to collect this shard's subscriptions and logs for shard 0.
+    pub(in crate::broker) fn seal(&mut self, bus: &mut Bus, replication: &Replication) {
+        bus.router.authority.seal(bus.epoch());
+        self.sealing = Some(Sealing::default());
+        self.continue_sealing(bus, replication);
+    }
+
+    pub(in crate::broker) fn continue_sealing(&mut self, bus: &mut Bus, replication: &Replication) {
+        if let Some(ledger) = self.sealing.as_mut().and_then(|sealing| sealing.step(bus, replication)) {
+            self.sealing = None;
+            bus.send_to_shard(GATE, Order::Sealed(bus.epoch(), Box::new(ledger)));
+        }
+    }
+
+    /// Handles `Order::Opened` for the current epoch.
+    pub(in crate::broker) fn start_opening(&mut self, reported: Ledger) {
+        self.opening = Some(Opening::new(reported));
+    }
+
+    /// Returns the reported logs once the epoch can open on this shard.
+    pub(in crate::broker) fn continue_opening(&mut self, bus: &mut Bus) -> Option<ReportedLogs> {
+        let logs = self.opening.as_mut()?.step(bus)?;
+        self.opening = None;
+        Some(logs)
+    }
+
+    /// Handles `Mail::Held`: a sibling, or all shards of another node, have reached a barrier.
+    pub(in crate::broker) fn on_held(&mut self, bus: &mut Bus, peer: PeerId, step: Step, reached: Position) {
+        let (own, barrier) = (position(bus), self.barriers.of(step));
+        match peer {
+            PeerId::Shard(shard) => barrier.shard_reached(shard, reached),
+            PeerId::Node(node) => barrier.node_reached(node, reached.epoch, bus.members()),
+        }
+        if !bus.is_gate() {
+            return;
+        }
+        if barrier.take_node_report(own, bus.shards()) {
+            for node in bus.members().lives().filter(|node| *node != own.node).collect::<Vec<_>>() {
+                bus.send_to(PeerId::Node(node), Mail::Held { step, life: own.node, epoch: own.epoch });
+            }
+        }
+        if barrier.take_cluster_report(own, bus.members()) {
+            bus.send_to_all_shards(|| Order::HeldAbroad(step, own.node, own.epoch));
+        }
+    }
+
+    /// Shard 0 reports that all other nodes have reached a barrier.
+    pub(in crate::broker) fn on_others_held(&mut self, step: Step, reached: Position) {
+        self.barriers.of(step).others_reached(reached);
+    }
+
+    /// Moves on to the second barrier if the first is passed. Returns whether the old epoch can be sealed.
+    pub(in crate::broker) fn pass_barriers(&mut self, bus: &mut Bus) -> bool {
+        let (own, shards) = (position(bus), bus.shards());
+        let mut is_passed = |step| self.barriers.of(step).is_passed(own, shards) || mutant!(SealsAtOnce);
+        let (decided, sent) = (is_passed(Step::Decide), is_passed(Step::Send));
+        if decided && bus.authority().spent() < own.epoch {
+            bus.router.authority.spend(own.epoch);
+            announce(bus, Step::Send);
+        }
+        decided && sent && bus.authority().sealed() < own.epoch
+    }
+
+    /// On shard 0: a shard has sealed an epoch. Once all have, the node reports.
+    pub(in crate::broker) fn on_sealed(&mut self, bus: &mut Bus, shard: ShardId, epoch: u64, ledger: Ledger) {
+        if epoch != bus.epoch() {
+            // The shard will seal the newer one too.
+            return;
+        }
+        self.sealed.retain(|_, (of, _)| *of == epoch);
+        self.sealed.insert(shard, (epoch, ledger));
+        if self.sealed.len() < usize::from(bus.shards()) {
+            return;
+        }
+        self.newcomers.retain(|node| bus.members().node_of(*node).is_some());
+        let membership = &bus.router.membership;
+        for node in membership.members().lives().filter(|node| *node != membership.life()) {
+            if bus.common.known_nodes.insert(node) && !mutant!(HidesInterestFromNewcomers) {
+                self.newcomers.insert(node);
+            }
+        }
+        self.reporting = Some(Reporting::new(std::mem::take(&mut self.sealed).into_values().map(|(_, ledger)| ledger)));
+        self.continue_reporting(bus);
+    }
+
+    /// On shard 0: sends each node the next part of its report.
+    pub(in crate::broker) fn continue_reporting(&mut self, bus: &mut Bus) {
+        let Some(reporting) = &mut self.reporting else { return };
+        let (mut all, more) = reporting.next_part(bus, !self.newcomers.is_empty());
+        let interests = std::mem::take(&mut all.interests);
+        let mut parts = by_owner(all, |channel| bus.members().home(channel));
+        for node in bus.members().lives().collect::<Vec<_>>() {
+            let mut part = parts.remove(&Some(node)).unwrap_or_default();
+            if self.newcomers.contains(&node) {
+                part.interests.clone_from(&interests);
+            }
+            if node == bus.life() {
+                let reports = self.reports.entry(bus.epoch()).or_default();
+                reports.add(bus, part);
+                reports.complete.extend((!more).then_some(node));
+            } else if !more || !part.is_empty() {
+                report(bus, node, part, more);
+            }
+        }
+        if !more {
+            self.reporting = None;
+            self.newcomers.clear();
+            self.open_if_complete(bus);
+        }
+    }
+
+    /// On shard 0: handles `Mail::Reported`.
+    pub(in crate::broker) fn on_report(
+        &mut self,
+        bus: &mut Bus,
+        peer: PeerId,
+        epoch: u64,
+        mut ledger: Ledger,
+        more: bool,
+    ) {
+        let PeerId::Node(node) = peer else { return };
+        // A new node admits no clients before its epoch opens, so these need no acknowledgement to the other node.
+        let interests = std::mem::take(&mut ledger.interests);
+        interests.iter().for_each(|channel| interest::add_node(bus, node, *channel));
+        if !interests.is_empty() {
+            // The directories must have them before any shard of this node publishes.
+            self.unsynced += usize::from(bus.shards()) - 1;
+            bus.send_to_siblings(|| DirectoryMessage::Sync);
+        }
+        if epoch >= bus.epoch() {
+            let reports = self.reports.entry(epoch).or_default();
+            reports.add(bus, ledger);
+            reports.complete.extend((!more).then_some(node));
+            self.open_if_complete(bus);
+        }
+    }
+
+    /// On shard 0: handles [`DirectoryMessage::Synced`].
+    pub(in crate::broker) fn on_synced(&mut self, bus: &mut Bus) {
+        self.unsynced = self.unsynced.saturating_sub(1);
+        self.open_if_complete(bus);
+    }
+
+    /// On shard 0: handles `Mail::Copies`, which precedes a report.
+    pub(in crate::broker) fn on_logs_reported(&mut self, bus: &Bus, epoch: u64, logs: Vec<CopyAt>) {
+        if epoch >= bus.epoch() {
+            self.reports.entry(epoch).or_default().add(bus, Ledger { copies: logs, ..Ledger::default() });
+        }
+    }
+
+    fn open_if_complete(&mut self, bus: &mut Bus) {
+        let epoch = bus.epoch();
+        self.reports.retain(|of, _| *of >= epoch);
+        let is_complete = |reports: &Reports| {
+            mutant!(OpensEarly) && reports.complete.len() > 1
+                || bus.members().lives().all(|node| reports.complete.contains(&node))
+        };
+        if self.unsynced == 0
+            && self.reports.get(&epoch).is_some_and(is_complete)
+            && let Some(Reports { by_shard: mut parts, .. }) = self.reports.remove(&epoch)
+        {
+            for shard in (0..bus.shards()).map(ShardId) {
+                bus.send_to_shard(shard, Order::Opened(epoch, Box::new(parts.remove(&shard).unwrap_or_default())));
+            }
+        }
+    }
+}
+
+/// Sends one part of a report. `more`: another part follows.
+fn report(bus: &mut Bus, node: Life, mut rest: Ledger, more: bool) {
+    loop {
+        let mut ledger = Box::new(take_part(&mut rest));
+        let (epoch, copies) = (bus.epoch(), std::mem::take(&mut ledger.copies));
+        if !copies.is_empty() {
+            bus.send_to(PeerId::Node(node), Mail::Copies { epoch, copies });
+        }
+        bus.send_to(PeerId::Node(node), Mail::Reported { epoch, ledger, more: more || !rest.is_empty() });
+        if rest.is_empty() {
+            return;
+        }
+    }
+}

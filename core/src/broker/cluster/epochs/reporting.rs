@@ -1,0 +1,41 @@
+//! On shard 0: divides what the shards have sealed into parts of bounded size.
+
+use std::iter::Flatten;
+use std::vec::IntoIter;
+
+use crate::broker::bus::Bus;
+use crate::broker::directory::interest;
+use crate::broker::router::table::SlotIndex;
+use crate::peer_message::{CopyAt, Ledger, Seat};
+
+#[derive(Debug)]
+pub(super) struct Reporting {
+    subscriptions: Flatten<IntoIter<Vec<Seat>>>,
+    logs: Flatten<IntoIter<Vec<CopyAt>>>,
+    /// The next channel to introduce to new nodes.
+    slot: SlotIndex,
+}
+
+impl Reporting {
+    pub(super) fn new(sealed: impl Iterator<Item = Ledger>) -> Self {
+        let (subscriptions, logs): (Vec<_>, Vec<_>) = sealed.map(|ledger| (ledger.seats, ledger.copies)).unzip();
+        Reporting { subscriptions: subscriptions.into_iter().flatten(), logs: logs.into_iter().flatten(), slot: 0 }
+    }
+
+    /// Returns the next part, and whether more may follow. Send its interests at once, so that no withdrawal overtakes them.
+    pub(super) fn next_part(&mut self, bus: &mut Bus, with_interests: bool) -> (Ledger, bool) {
+        let size = bus.step_size();
+        let mut part = Ledger {
+            seats: self.subscriptions.by_ref().take(size).collect(),
+            copies: self.logs.by_ref().take(size).collect(),
+            interests: Vec::new(),
+        };
+        let mut more = part.seats.len() == size || part.copies.len() == size;
+        if with_interests {
+            let slots = bus.next_slots(&mut self.slot);
+            part.interests = slots.filter_map(|slot| interest::introduce(bus, slot)).collect();
+            more |= self.slot < bus.router.roster.slot_count();
+        }
+        (part, more)
+    }
+}

@@ -1,0 +1,57 @@
+//! Collects a shard's subscriptions and logs at the end of an epoch, in bounded steps.
+//!
+//! Neither can grow or move once the epoch is sealed. A subscriber may still leave, and its owner hears of that after it opens.
+
+use crate::base::id::ChannelId;
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::Key;
+use crate::broker::router::table::SlotIndex;
+use crate::broker::store::memory::Replication;
+use crate::peer_message::{Ledger, Seat};
+
+#[derive(Debug, Default)]
+pub(super) struct Sealing {
+    ledger: Ledger,
+    slot: SlotIndex,
+    /// The serial number of the last subscriber that was visited in this slot.
+    last_subscriber: Option<u64>,
+    last_log: Option<ChannelId>,
+}
+
+impl Sealing {
+    /// Returns the result once it is complete.
+    pub(super) fn step(&mut self, bus: &Bus, replication: &Replication) -> Option<Ledger> {
+        let (has_subscriptions, has_logs) = (self.add_subscriptions(bus), self.add_logs(bus, replication));
+        (has_subscriptions && has_logs).then(|| std::mem::take(&mut self.ledger))
+    }
+
+    fn add_subscriptions(&mut self, bus: &Bus) -> bool {
+        let (table, mut left) = (&bus.router.roster, bus.step_size());
+        while self.slot < table.slot_count() && !mutant!(ForgetsSeats) {
+            if let Some(local) = table.in_slot(self.slot) {
+                for (serial, subscriber) in local.receivers.iter_after(self.last_subscriber) {
+                    if left == 0 {
+                        return false;
+                    }
+                    (left, self.last_subscriber) = (left - 1, Some(*serial));
+                    if subscriber.seated {
+                        let stamp = subscriber.stamp.filter(|_| !mutant!(ForgetsStamps));
+                        self.ledger.seats.push(Seat { client: bus.client(Key(*serial)), channel: local.id, stamp });
+                    }
+                }
+            }
+            if left == 0 {
+                return false;
+            }
+            (left, self.slot, self.last_subscriber) = (left - 1, self.slot + 1, None);
+        }
+        true
+    }
+
+    fn add_logs(&mut self, bus: &Bus, replication: &Replication) -> bool {
+        let mut logs = replication.inventory(bus, self.last_log);
+        self.ledger.copies.extend(logs.by_ref().take(bus.step_size()));
+        self.last_log = self.ledger.copies.last().map(|log| log.channel);
+        logs.next().is_none()
+    }
+}

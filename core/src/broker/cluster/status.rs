@@ -1,0 +1,91 @@
+//! Whether the node serves, and how often it was evicted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::id::ShardId;
+use crate::model::operator::DiskTrouble;
+use crate::peer_message::PeerId;
+
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Status {
+    /// On shard 0: the shards that serve in this node session. On other shards: this one, once it does.
+    serving: BTreeSet<ShardId>,
+    /// The number of evictions that this shard has handled.
+    evictions: u64,
+    /// The same for each sibling. Shards do not learn of an eviction at the same moment.
+    siblings: BTreeMap<ShardId, u64>,
+    /// Why the node cannot store changes now.
+    disk_trouble: Option<DiskTrouble>,
+}
+
+impl Status {
+    /// `is_alone`: the node serves from the start.
+    pub(in crate::broker) fn new(is_alone: bool, shards: u16) -> Self {
+        Status { serving: (0..shards.max(1)).map(ShardId).filter(|_| is_alone).collect(), ..Status::default() }
+    }
+
+    /// Returns whether that is news.
+    pub(in crate::broker) fn set_serving(&mut self, shard: ShardId) -> bool {
+        self.serving.insert(shard)
+    }
+
+    pub(in crate::broker) fn clear_serving(&mut self) {
+        self.serving.clear();
+    }
+
+    pub(in crate::broker) fn are_all_serving(&self, shards: u16) -> bool {
+        self.serving.len() >= usize::from(shards.max(1)) || mutant!(ReadyEarly)
+    }
+
+    pub(in crate::broker) fn disk_trouble(&self) -> Option<DiskTrouble> {
+        self.disk_trouble
+    }
+
+    pub(in crate::broker) fn set_disk_trouble(&mut self, trouble: Option<DiskTrouble>) {
+        self.disk_trouble = trouble;
+    }
+
+    pub(in crate::broker) fn evictions(&self) -> u64 {
+        self.evictions
+    }
+
+    /// A shard reports its number of evictions. Returns whether this shard has one to handle.
+    pub(in crate::broker) fn record_evictions(&mut self, here: ShardId, from: ShardId, count: u64) -> bool {
+        self.siblings.insert(from, count);
+        let is_new = count > self.evictions;
+        if is_new {
+            self.evictions = count;
+            self.siblings.insert(here, count);
+        }
+        is_new
+    }
+
+    pub(in crate::broker) fn have_all_handled_evictions(&self, shards: u16) -> bool {
+        (0..shards.max(1)).all(|shard| self.siblings.get(&ShardId(shard)).is_some_and(|count| *count >= self.evictions))
+    }
+
+    /// Whether a peer is a sibling that is still in a node session that has ended here.
+    pub(in crate::broker) fn is_behind(&self, peer: PeerId) -> bool {
+        let PeerId::Shard(shard) = peer else { return false };
+        self.siblings.get(&shard).copied().unwrap_or_default() < self.evictions && !mutant!(HearsEarlierLives)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::Life;
+
+    #[test]
+    fn a_sibling_that_has_not_handled_the_eviction_is_behind() {
+        let (mut status, sibling) = (Status::default(), PeerId::Shard(ShardId(1)));
+        assert!(!status.is_behind(sibling));
+        assert!(status.record_evictions(ShardId(0), ShardId(0), 1));
+        assert!(status.is_behind(sibling));
+        assert!(!status.is_behind(PeerId::Node(Life(7))), "its messages are dropped with the link");
+        assert!(!status.have_all_handled_evictions(2), "its clients may still be connected");
+        assert!(!status.record_evictions(ShardId(0), ShardId(1), 1));
+        assert!(!status.is_behind(sibling));
+        assert!(status.have_all_handled_evictions(2) && !status.have_all_handled_evictions(3));
+    }
+}

@@ -1,0 +1,94 @@
+//! The release of each live node, and whether its namespaces and JWT settings are the same as this node's.
+//!
+//! Shard 0 sends its summary to the other nodes when an epoch opens and when its namespaces change. It passes theirs on to its
+//! siblings, so that every shard can respond to `GET /cluster`. Older nodes send none, and count as unknown.
+
+use std::collections::BTreeMap;
+
+use crate::base::id::{GATE, Life};
+use crate::broker::bus::Bus;
+use crate::peer_message::summary::{NodeSummary, SUMMARY_SINCE};
+use crate::peer_message::{Message, Unicast};
+use crate::settings::VERSION;
+use crate::telemetry::event::Event;
+use crate::telemetry::metrics::Gauge;
+
+pub(in crate::broker) struct Summaries {
+    own: NodeSummary,
+    /// By node session. Sessions that have ended are removed when an epoch opens.
+    others: BTreeMap<Life, NodeSummary>,
+    /// On shard 0: the differences that were logged last, for the nodes that have some.
+    logged: BTreeMap<Life, Vec<&'static str>>,
+}
+
+impl Summaries {
+    /// Takes the digests of this node's settings.
+    pub(in crate::broker) fn new(namespaces: u64, jwt: u64) -> Self {
+        let own = NodeSummary { release: VERSION.to_owned(), namespaces, jwt };
+        Summaries { own, others: BTreeMap::new(), logged: BTreeMap::new() }
+    }
+
+    pub(in crate::broker) fn own(&self) -> &NodeSummary {
+        &self.own
+    }
+
+    pub(in crate::broker) fn of(&self, node: Life) -> Option<&NodeSummary> {
+        self.others.get(&node)
+    }
+
+    pub(in crate::broker) fn on_epoch_opened(&mut self, bus: &mut Bus) {
+        let members = bus.members();
+        self.others.retain(|node, _| members.node_of(*node).is_some());
+        self.logged.retain(|node, _| members.node_of(*node).is_some());
+        self.announce(bus);
+    }
+
+    pub(in crate::broker) fn set_namespaces(&mut self, bus: &mut Bus, digest: u64) {
+        if std::mem::replace(&mut self.own.namespaces, digest) != digest {
+            self.announce(bus);
+        }
+    }
+
+    pub(in crate::broker) fn on_summary(&mut self, bus: &mut Bus, node: Life, summary: NodeSummary) {
+        if bus.shard() == GATE {
+            for shard in bus.membership().siblings() {
+                let (to, body) = ((bus.addr().0, shard), Unicast::Summary(summary.clone()));
+                bus.send_to_shard(shard, Message::Unicast { to, from: (node, GATE), body });
+            }
+        }
+        self.others.insert(node, summary);
+        self.compare(bus);
+    }
+
+    fn announce(&mut self, bus: &mut Bus) {
+        let members = bus.members().iter().filter(|(_, member)| member.version >= SUMMARY_SINCE);
+        let (own, nodes): (Vec<Life>, Vec<Life>) =
+            members.filter_map(|(_, member)| member.life).partition(|node| *node == bus.addr().0);
+        if bus.shard() == GATE && !own.is_empty() {
+            for node in nodes {
+                bus.unicast(None, (node, GATE), Unicast::Summary(self.own.clone()));
+            }
+        }
+        self.compare(bus);
+    }
+
+    /// On shard 0: logs what has changed, and updates the gauge.
+    fn compare(&mut self, bus: &mut Bus) {
+        if bus.shard() != GATE {
+            return;
+        }
+        for (life, summary) in &self.others {
+            let Some(node) = bus.members().node_of(*life) else { continue };
+            let differences = self.own.differences(summary);
+            if differences.is_empty() {
+                if self.logged.remove(life).is_some() {
+                    bus.report(Event::NodeSettingsAgree { node });
+                }
+            } else if self.logged.get(life) != Some(&differences) {
+                bus.report(Event::NodeSettingsDiffer { node, settings: differences.join(", ") });
+                self.logged.insert(*life, differences);
+            }
+        }
+        bus.metrics().set_gauge(Gauge::NodesWithOtherSettings, self.logged.len() as u64);
+    }
+}

@@ -1,0 +1,285 @@
+//! Feeds: channels that collect the messages and the occupancy of many sources (ADR 23).
+//!
+//! Every shard has one [`Lane`] per feed, and writes its records to the feed like any publisher.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `lane` | one feed on one shard, and the order of its parts' work |
+//! | `outbox` | the records that the feed has not confirmed |
+//! | `memory_sources` | at a source's primary: copies its history |
+//! | `durable_sources` | at the feed's primary: copies the histories in the partition |
+//! | `reporter` | on every shard: its subscribers of the sources |
+//! | `collector` | at the feed's primary and its standby: the sum of those reports |
+//! | `rows` | the set of subscribers that both of these keep |
+//! | `listings` | requests for a page of that sum |
+//! | `expiry` | whether waiting messages keep a source from expiring |
+
+mod collector;
+mod durable_sources;
+pub(in crate::broker) mod expiry;
+mod lane;
+mod listings;
+mod memory_sources;
+mod outbox;
+mod reporter;
+mod rows;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use wrs_storage::protocol::Waiting;
+
+use crate::auth::identity::Identity;
+use crate::base::allowance::next_iteration;
+use crate::base::id::ChannelId;
+use crate::base::time::{Time, earlier};
+use crate::broker::bus::interface::{Key, ShardAddr, Tag};
+use crate::broker::bus::retired::Retired;
+use crate::broker::bus::{Bus, Timer};
+use crate::broker::history::page::StoredBatch;
+use crate::broker::presence::Presence;
+use crate::broker::router::Sender;
+use crate::broker::store::disk::Durable;
+use crate::broker::store::memory::Replication;
+use crate::model::feed::FeedKey;
+use crate::model::occupancy::Row;
+use crate::model::storage::StorageError;
+use crate::peer_message::feeds::FeedMessage;
+use crate::telemetry::metrics::Metrics;
+use lane::Lane;
+use listings::Listings;
+
+/// The publisher of all records. No client has this key.
+pub(in crate::broker) const WRITER: Key = Key(0);
+/// How long records and changes gather before they are sent.
+const GATHER: Duration = Duration::from_millis(2);
+/// How often a request is repeated that a shard may have ignored, and how often a blocked part tries again.
+const REPEAT: Duration = Duration::from_millis(100);
+/// How long a subscriber still counts after it has left, so that a reconnect causes no record.
+const LINGER: Duration = Duration::from_secs(3);
+/// Approximate memory of a row that has changed.
+const CHANGE_BYTES: usize = 256;
+
+/// The memory for one feed's pending changes at its primary. The node's shards share as much again for their outboxes and reports.
+fn pending_bytes_max(bus: &Bus) -> usize {
+    bus.env.memory.limit() / 32 / bus.catalogue.feeds().all().len().max(1)
+}
+
+/// The other parts of the broker that feeds use.
+pub(in crate::broker) struct Parts<'a> {
+    pub(in crate::broker) replication: &'a mut Replication,
+    pub(in crate::broker) durable: &'a mut Durable,
+    pub(in crate::broker) presence: &'a Presence,
+    pub(in crate::broker) retired: &'a mut Retired,
+}
+
+/// The feeds of one shard.
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Feeds {
+    lanes: BTreeMap<FeedKey, Box<Lane>>,
+    /// Deleted feeds whose positions are being removed, each with the last source that was visited.
+    deleted: VecDeque<(FeedKey, Option<ChannelId>)>,
+    listings: Listings,
+    timer: Option<Time>,
+}
+
+impl Feeds {
+    #[inline]
+    pub(in crate::broker) fn is_empty(&self) -> bool {
+        self.lanes.is_empty()
+    }
+
+    fn wake_at(&mut self, bus: &mut Bus, at: Option<Time>) {
+        let at = earlier(self.timer, at);
+        if at != self.timer {
+            bus.set_timer(&mut self.timer, Timer::Feeds, at);
+        }
+    }
+
+    fn wake_soon(&mut self, bus: &mut Bus) {
+        self.wake_at(bus, Some(bus.now + GATHER));
+    }
+
+    fn wake_now(&mut self, bus: &mut Bus) {
+        self.wake_at(bus, Some(next_iteration(bus.now)));
+    }
+
+    pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus, parts: &mut Parts) {
+        self.timer = None;
+        let mut next = self.listings.step(bus);
+        for lane in self.lanes.values_mut() {
+            next = earlier(next, lane.step(bus, parts));
+        }
+        if let Some((feed, after)) = self.deleted.front_mut() {
+            *after = parts.replication.remove_positions(*feed, *after, bus.step_size());
+            self.deleted.pop_front_if(|(_, after)| after.is_none());
+            next = Some(bus.now);
+        }
+        self.wake_at(bus, next.map(|at| at.max(next_iteration(bus.now))));
+    }
+
+    // The catalogue and the cluster.
+
+    /// Adds and removes lanes to match the catalogue. Call it also when an epoch has opened.
+    pub(in crate::broker) fn follow_catalogue(&mut self, bus: &mut Bus, parts: &mut Parts) {
+        let catalogue = bus.catalogue;
+        for (key, lane) in self.lanes.extract_if(.., |key, _| !catalogue.feeds().has(*key)) {
+            lane.close(bus, parts);
+            self.deleted.push_back((key, None));
+        }
+        for (id, feed) in catalogue.feeds().all() {
+            self.lanes.entry(feed.key).or_insert_with(|| Box::new(Lane::new(bus, *id, feed)));
+        }
+        self.wake_now(bus);
+    }
+
+    pub(in crate::broker) fn on_epoch_ended(&mut self) {
+        self.lanes.values_mut().for_each(|lane| lane.suspend());
+    }
+
+    /// The node was evicted. Its logs and its clients are gone.
+    pub(in crate::broker) fn reset(&mut self, retired: &mut Retired) {
+        std::mem::take(&mut self.lanes).into_values().for_each(|lane| lane.retire(retired));
+    }
+
+    /// Call this before the channel's log is removed.
+    pub(in crate::broker) fn remove_source(&mut self, replication: &Replication, channel: ChannelId) {
+        self.lanes.values_mut().for_each(|lane| lane.remove_source(replication, channel));
+    }
+
+    pub(in crate::broker) fn update_metrics(&self, replication: &Replication, metrics: &mut Metrics) {
+        metrics.set_feeds(self.lanes.values().map(|lane| lane.metrics(replication)).collect());
+    }
+
+    // Messages.
+
+    /// This shard, as a source's primary, has committed a batch.
+    pub(in crate::broker) fn on_committed(
+        &mut self,
+        bus: &mut Bus,
+        replication: &Replication,
+        source: ChannelId,
+        batch: &StoredBatch,
+    ) {
+        self.lanes.values_mut().for_each(|lane| lane.on_committed(bus, replication, source, batch));
+        self.wake_soon(bus);
+    }
+
+    /// This shard has started to serve a history, whose messages may wait for feeds.
+    pub(in crate::broker) fn on_history_opened(&mut self, bus: &mut Bus, replication: &Replication, source: ChannelId) {
+        if !self.lanes.is_empty() && !mutant!(ForgetsWaitingSources) {
+            self.lanes.values_mut().for_each(|lane| lane.check_source(replication, source));
+            self.wake_soon(bus);
+        }
+    }
+
+    /// Whether the router's batch with this number has a feed's records.
+    #[inline]
+    pub(in crate::broker) fn is_sending(&self, number: u64) -> bool {
+        !self.lanes.is_empty() && self.lanes.values().any(|lane| lane.is_sending(number))
+    }
+
+    /// The feed has stored or refused that batch.
+    pub(in crate::broker) fn on_stored(
+        &mut self,
+        bus: &mut Bus,
+        parts: &mut Parts,
+        number: u64,
+        result: Result<(), StorageError>,
+    ) {
+        if let Some(lane) = self.lanes.values_mut().find(|lane| lane.is_sending(number)) {
+            let is_behind = lane.on_stored(bus, parts, result);
+            if is_behind { self.wake_now(bus) } else { self.wake_soon(bus) }
+        }
+    }
+
+    /// The partition has responded with waiting messages.
+    pub(in crate::broker) fn on_waiting(&mut self, bus: &mut Bus, feed: FeedKey, sources: &[Waiting], lag: u64) {
+        self.lanes.get_mut(&feed).into_iter().for_each(|lane| lane.on_waiting(bus, sources, lag));
+        self.wake_now(bus);
+    }
+
+    /// The partition has stored a feed's positions, or was unavailable.
+    pub(in crate::broker) fn on_positions_written(&mut self, bus: &mut Bus, feed: FeedKey, is_written: bool) {
+        self.lanes.get_mut(&feed).into_iter().for_each(|lane| lane.on_positions_written(is_written));
+        self.wake_now(bus);
+    }
+
+    // Subscribers.
+
+    /// A client has started, or has a new token. Polls and publishers do not count.
+    pub(in crate::broker) fn add_subscriber(&mut self, bus: &mut Bus, sender: &Sender, identity: Option<&Identity>) {
+        let local = bus.router.roster.get(sender.channel).filter(|_| !sender.client.is_once());
+        if !local.is_some_and(|local| local.receivers.contains_key(&sender.client.serial)) {
+            return;
+        }
+        let catalogue = bus.catalogue;
+        for (source, feed) in catalogue.feeds_of(sender.channel).filter(|(_, feed)| feed.events.follows_subscribers()) {
+            let shows_users = feed.events.presence && catalogue.is(sender.channel, |it| it.presence);
+            if let Some(lane) = self.lanes.get_mut(&feed.key) {
+                lane.add_subscriber(bus, Key::of(sender.client), source, identity.filter(|_| shows_users));
+                self.wake_soon(bus);
+            }
+        }
+    }
+
+    #[inline]
+    pub(in crate::broker) fn remove_subscriber(&mut self, bus: &mut Bus, sender: &Sender) {
+        if !self.lanes.is_empty() {
+            let key = Key::of(sender.client);
+            let until = self.lanes.values_mut().filter_map(|lane| lane.remove_subscriber(bus.now, key)).min();
+            self.wake_at(bus, until);
+        }
+    }
+
+    /// [`Notification::Occupancy`](crate::broker::bus::interface::Notification::Occupancy) follows, unless the listing is cancelled.
+    pub(in crate::broker) fn list(
+        &mut self,
+        bus: &mut Bus,
+        tag: Tag,
+        feed: ChannelId,
+        after: Option<Row>,
+        limit: usize,
+    ) {
+        self.listings.start(bus, tag, feed, after, limit);
+        self.wake_at(bus, Some(bus.now + REPEAT));
+    }
+
+    pub(in crate::broker) fn cancel_listing(&mut self, key: Key) {
+        self.listings.cancel(key);
+    }
+
+    pub(in crate::broker) fn on_message(
+        &mut self,
+        bus: &mut Bus,
+        replication: &mut Replication,
+        from: ShardAddr,
+        message: FeedMessage,
+    ) {
+        match message {
+            FeedMessage::Positions(feed, positions) => {
+                return positions.into_iter().for_each(|(source, at)| replication.advance_position(source, feed, at));
+            }
+            FeedMessage::Listed(ticket, rows, more) => return self.listings.on_rows(bus, ticket, rows, more),
+            FeedMessage::List(feed, ticket, after, limit) => {
+                let page = self.lanes.get(&feed).and_then(|lane| lane.page(bus, after.as_deref(), limit));
+                return page
+                    .into_iter()
+                    .for_each(|it| bus.unicast(None, from, FeedMessage::Listed(ticket, it.rows, it.more)));
+            }
+            FeedMessage::Watch(feed, watch) => {
+                self.lanes.get_mut(&feed).into_iter().for_each(|lane| lane.on_watch(bus, from, watch))
+            }
+            FeedMessage::Report(feed, report) => {
+                self.lanes.get_mut(&feed).into_iter().for_each(|lane| lane.on_report(bus, from, &report))
+            }
+            FeedMessage::Changed(feed, rows) => {
+                self.lanes.get_mut(&feed).into_iter().for_each(|lane| lane.on_changed(bus, &rows))
+            }
+            FeedMessage::Overflow(feed, round) => {
+                self.lanes.get_mut(&feed).into_iter().for_each(|lane| lane.on_overflow(bus, round))
+            }
+        }
+        self.wake_now(bus);
+    }
+}

@@ -1,0 +1,82 @@
+//! The occupied sources of a feed and their users, each with the subscriptions or the shards that hold it.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+
+use crate::base::id::{Life, ShardId};
+use crate::base::name::ChannelName;
+use crate::broker::bus::interface::ShardAddr;
+use crate::broker::bus::retired::Retired;
+use crate::client_memory::Charge;
+use crate::model::occupancy::{Occupant, Row};
+
+/// A shard, and one of its subscriptions or the round of its report.
+pub(super) type Holder = (ShardAddr, u64);
+
+const FIRST: Holder = ((Life(0), ShardId(0)), 0);
+const LAST: Holder = ((Life(u64::MAX), ShardId(u16::MAX)), u64::MAX);
+/// Approximate memory of an entry and of an index of it, apart from its texts.
+const ENTRY_BYTES: usize = 256;
+
+#[derive(Debug)]
+pub(super) struct Rows {
+    entries: BTreeMap<(Row, Holder), Occupant>,
+    /// The entries belong to existing subscriptions, so they cannot be refused.
+    charge: Charge,
+}
+
+fn bytes(row: &Row, occupant: &Occupant) -> usize {
+    let texts = [row.user.as_deref(), occupant.info.as_deref()];
+    ENTRY_BYTES + row.source.as_str().len() + texts.into_iter().flatten().map(str::len).sum::<usize>()
+}
+
+impl Rows {
+    pub(super) fn new(charge: Charge) -> Self {
+        Rows { entries: BTreeMap::new(), charge }
+    }
+
+    pub(super) fn retire(self, retired: &mut Retired) {
+        retired.add(self.entries);
+    }
+
+    pub(super) fn insert(&mut self, row: &Row, holder: Holder, occupant: Occupant) {
+        self.charge.resize(self.charge.bytes() + bytes(row, &occupant));
+        if let Some(old) = self.entries.insert((row.clone(), holder), occupant) {
+            self.charge.shrink(bytes(row, &old));
+        }
+    }
+
+    pub(super) fn remove(&mut self, row: &Row, holder: Holder) {
+        if let Some(old) = self.entries.remove(&(row.clone(), holder)) {
+            self.charge.shrink(bytes(row, &old));
+        }
+    }
+
+    /// Removes what one shard holds of a row.
+    pub(super) fn remove_shard(&mut self, row: &Row, shard: ShardAddr) {
+        let held = (row.clone(), (shard, 0))..=(row.clone(), (shard, u64::MAX));
+        self.entries.extract_if(held, |_, _| true).for_each(|(_, old)| self.charge.shrink(bytes(row, &old)));
+    }
+
+    /// The state of a row that anybody holds. For a user it is that of the newest token.
+    pub(super) fn get(&self, row: &Row) -> Option<&Occupant> {
+        let mut all = self.entries.range((row.clone(), FIRST)..=(row.clone(), LAST)).map(|(_, occupant)| occupant);
+        if row.user.is_some() { all.max_by_key(|occupant| occupant.issued) } else { all.next() }
+    }
+
+    /// A user occupies a source like any other subscriber.
+    pub(super) fn is_occupied(&self, source: &ChannelName) -> bool {
+        let mut rest = self.entries.range((Included((Row::of_source(source), FIRST)), Unbounded));
+        rest.next().is_some_and(|((row, _), _)| row.source == *source)
+    }
+
+    /// The first row after another, or the first of all.
+    pub(super) fn next(&self, after: Option<&Row>) -> Option<&Row> {
+        let start = after.map_or(Unbounded, |row| Excluded((row.clone(), LAST)));
+        self.entries.range((start, Unbounded)).next().map(|((row, _), _)| row)
+    }
+
+    pub(super) fn holders(&self, start: Bound<&(Row, Holder)>) -> impl Iterator<Item = &(Row, Holder)> {
+        self.entries.range((start, Unbounded)).map(|(key, _)| key)
+    }
+}

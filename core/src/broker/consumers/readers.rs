@@ -1,0 +1,596 @@
+//! The reading side of histories: subscribers that catch up, and single reads that may wait for a message.
+//!
+//! A reader asks the channel's primary for a page. Once it has reached the end it joins this shard's live group, to which the
+//! primary sends every new message. Each reader receives every message after its cursor once and in order, or is told of a gap.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::base::cursor::{Cursor, Resume, Since};
+use crate::base::id::ChannelId;
+use crate::broker::bus::interface::{AdapterId, BrokerEvent, Key, NewMessages, Notification, Replay, Tag};
+use crate::broker::bus::{Bus, Deferred, Recipient};
+use crate::broker::history::page::{StoredBatch, after, batches, shorten};
+use crate::broker::history::stream_end::{take_end, take_end_of_batch};
+use crate::broker::history::{Apart, Reading, Standing};
+use crate::broker::router::Sender;
+use crate::broker::router::table::{Receiver, SlotIndex};
+use crate::effect::Effect;
+use crate::model::channel::Slow;
+use crate::model::storage::{StorageError, StorageResponse};
+use crate::peer_message::{Live, Mail, Page, PeerId, Question, Ticket, Wanted};
+use crate::telemetry::metrics::Counter;
+
+/// The most messages in a page for a subscriber that catches up.
+const CATCH_UP_MESSAGES: u64 = 1_024;
+/// Such a subscriber gets its next page when fewer bytes than this are unsent.
+pub(in crate::broker) const CATCH_UP_BELOW: usize = 64 << 10;
+/// The three limits for catching up while [`needs_small_pages`] holds.
+const SMALL_PAGE_MESSAGES: u64 = 64;
+const SMALL_PAGE_BYTES: usize = 8 << 10;
+const SMALL_PAGE_BELOW: usize = 2 << 10;
+
+/// Whom a page is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::broker) enum Reader {
+    /// This shard's live group.
+    Group,
+    /// A subscriber that catches up.
+    Subscriber(Key),
+    Read(Key),
+    /// A pending subscription.
+    Pending(Key),
+    /// A statistics query, which needs the end of the history.
+    Statistics(Ticket),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Query {
+    channel: ChannelId,
+    reader: Reader,
+    wanted: Wanted,
+}
+
+/// A single read by an adapter.
+#[derive(Debug)]
+struct Read {
+    adapter: AdapterId,
+    channel: ChannelId,
+    wanted: Wanted,
+    /// For a read that waits: how its cursor related to the history, and where it waits.
+    waits_at: Option<(Resume, Cursor)>,
+}
+
+impl Read {
+    /// A gap or a reset that the first page showed is reported with the final one.
+    fn resume(&self, latest: Resume) -> Resume {
+        match (self.waits_at, latest) {
+            (Some((first, _)), Resume::Exact) => first,
+            _ => latest,
+        }
+    }
+}
+
+/// The result of [`Readers::subscriber_flushed`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Backlog {
+    /// The subscriber is within its send buffer, or is catching up at its own pace.
+    Accepted,
+    /// It gets no live messages for now. It continues from the history, or with the newest message.
+    FellBehind,
+    /// Messages were skipped for it, and it gets live messages again.
+    CaughtUp,
+    /// It has exceeded its send buffer, and there is no history to fall back on.
+    TooSlow,
+}
+
+/// The thresholds for a subscriber's unsent bytes.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::broker) struct SendLimits {
+    pub(in crate::broker) slow_above: usize,
+    pub(in crate::broker) next_page_below: usize,
+}
+
+/// The readers of one shard.
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Readers {
+    queries: BTreeMap<Ticket, Query>,
+    reads: BTreeMap<Key, Read>,
+    resuming: Option<Resuming>,
+}
+
+/// The progress of [`Readers::resume`].
+#[derive(Clone, Copy, Debug)]
+struct Resuming {
+    /// Queries up to this one were made before it began.
+    last_old: Ticket,
+    /// The next channel whose live group asks again.
+    slot: SlotIndex,
+}
+
+/// Asks for everything after `since`, including future messages.
+pub(in crate::broker) fn following(since: Since) -> Wanted {
+    Wanted { since, before: None, limit: CATCH_UP_MESSAGES, newest: false, follow: true }
+}
+
+/// Asks only for the cursor that `since` stands for.
+pub(crate) fn position_of(since: Since) -> Wanted {
+    Wanted { since, before: None, limit: 0, newest: false, follow: false }
+}
+
+/// Whether the node is short of memory for output. Readers at different cursors share no pages, and thousands of them must fit into
+/// `WRS_MAX_UNSENT`, or into `WRS_CLIENT_MEMORY` if their adapter queues the output.
+fn needs_small_pages(bus: &Bus) -> bool {
+    bus.env.has_large_backlog || !bus.env.memory.has_room_for_subscriptions(0)
+}
+
+/// The read state of a channel with a history, and its number of subscribers.
+fn reading<'a>(bus: &'a mut Bus, channel: ChannelId) -> Option<(&'a mut Reading, usize)> {
+    let local = bus.local(channel)?;
+    Some((local.reading.as_deref_mut()?, local.receivers.len()))
+}
+
+impl Readers {
+    /// Asks the channel's primary for a page, as soon as an epoch is open.
+    pub(in crate::broker) fn query(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        reader: Reader,
+        wanted: Wanted,
+    ) -> Ticket {
+        let ticket = bus.next_ticket();
+        self.queries.insert(ticket, Query { channel, reader, wanted });
+        if bus.is_epoch_open() {
+            let question = Box::new(Question { from: bus.addr(), ticket, wanted });
+            bus.send(Mail::Read { channel, epoch: bus.epoch(), question });
+        }
+        ticket
+    }
+
+    /// Drops the queries about one channel, or about all. Returns whom they were for.
+    pub(in crate::broker) fn drop_queries(&mut self, channel: Option<ChannelId>) -> Vec<(ChannelId, Reader)> {
+        let queries = self.queries.extract_if(.., |_, query| channel.is_none_or(|channel| query.channel == channel));
+        queries.map(|(_, query)| (query.channel, query.reader)).collect()
+    }
+
+    /// Whether a query is for established subscribers, which wait for as long as it takes.
+    pub(in crate::broker) fn is_for_subscribers(&self, ticket: Ticket) -> bool {
+        self.queries.get(&ticket).is_some_and(|query| matches!(query.reader, Reader::Group | Reader::Subscriber(_)))
+    }
+
+    /// A query about a durable history gets no page. Returns whom it was for.
+    pub(in crate::broker) fn fail_query(&mut self, bus: &mut Bus, ticket: Ticket) -> Option<(ChannelId, Reader)> {
+        let Query { channel, reader, .. } = self.queries.remove(&ticket)?;
+        if let Reader::Read(key) = reader
+            && let Some(read) = self.reads.get(&key)
+        {
+            let is_shared = bus.router.is_shared(channel);
+            let error = if is_shared { StorageError::EngineUnavailable } else { StorageError::Unavailable };
+            let response = StorageResponse::Failed(error);
+            bus.notify(Tag { adapter: read.adapter, key }, Notification::Storage(response));
+        }
+        Some((channel, reader))
+    }
+
+    /// The primary has stopped sending a channel's messages, so the live group asks again.
+    pub(in crate::broker) fn restart_group(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let Some((reading, subscribers)) = reading(bus, channel) else { return };
+        reading.follows = false;
+        if let Some(at) = reading.at.filter(|_| !reading.is_idle(subscribers) && reading.asked.is_none()) {
+            self.query_for_group(bus, channel, at);
+        }
+    }
+
+    pub(in crate::broker) fn start_read(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId, wanted: Wanted) {
+        bus.begin_request(channel, tag.key);
+        self.reads.insert(tag.key, Read { adapter: tag.adapter, channel, wanted, waits_at: None });
+        self.query(bus, channel, Reader::Read(tag.key), wanted);
+    }
+
+    /// Makes a read complete with its first page. Returns false if that page has already come.
+    pub(in crate::broker) fn stop_waiting(&mut self, key: Key) -> bool {
+        let Some(read) = self.reads.get_mut(&key).filter(|read| read.waits_at.is_none()) else { return false };
+        read.wanted.follow = false;
+        true
+    }
+
+    /// Ends a read. Returns where it was waiting, if it was.
+    pub(in crate::broker) fn end_read(&mut self, bus: &mut Bus, key: Key) -> Option<(Resume, Cursor)> {
+        let read = self.reads.remove(&key)?;
+        if reading(bus, read.channel).is_some_and(|(reading, _)| reading.polls.remove(&key.0)) {
+            self.unfollow_if_idle(bus, read.channel);
+        }
+        bus.end_request(read.channel, key);
+        read.waits_at
+    }
+
+    /// Repeats all queries, because primaries may have changed. `is_granted` says whether a pending subscription still waits for
+    /// its page; otherwise it asks the new owner for admission first.
+    pub(in crate::broker) fn resume(&mut self, bus: &mut Bus, is_granted: impl Fn(Key) -> bool) {
+        if mutant!(LeavesReadersWhereTheyAre) {
+            return;
+        }
+        self.resuming = Some(Resuming { last_old: bus.last_ticket(), slot: 0 });
+        self.continue_resuming(bus, is_granted);
+    }
+
+    pub(in crate::broker) fn is_resuming(&self) -> bool {
+        self.resuming.is_some()
+    }
+
+    /// Runs one step of [`Readers::resume`]. A group that has not asked again yet accepts only the messages right after its cursor.
+    pub(in crate::broker) fn continue_resuming(&mut self, bus: &mut Bus, is_granted: impl Fn(Key) -> bool) {
+        let Some(Resuming { last_old, mut slot }) = self.resuming else { return };
+        for _ in 0..bus.step_size() {
+            let Some(oldest) = self.queries.first_entry().filter(|query| *query.key() <= last_old) else { break };
+            let Query { channel, reader, wanted } = oldest.remove();
+            let repeats = match reader {
+                Reader::Group => false,
+                Reader::Pending(key) => is_granted(key),
+                Reader::Subscriber(_) | Reader::Read(_) | Reader::Statistics(_) => true,
+            };
+            if repeats {
+                self.query(bus, channel, reader, wanted);
+            }
+        }
+        for slot in bus.next_slots(&mut slot) {
+            self.resume_group(bus, slot, last_old);
+        }
+        let is_done = slot >= bus.router.roster.slot_count() && self.queries.range(..=last_old).next().is_none();
+        self.resuming = (!is_done).then_some(Resuming { last_old, slot });
+    }
+
+    fn resume_group(&mut self, bus: &mut Bus, slot: SlotIndex, last_old: Ticket) {
+        let Some(local) = bus.router.roster.at(slot) else { return };
+        let Some(reading) = local.reading.as_deref_mut() else { return };
+        reading.follows = false;
+        // After a newer query the current primary sends live messages, and must be told when to stop.
+        if reading.followed <= last_old {
+            reading.followed = Ticket(0);
+        }
+        match (local.id, reading.at) {
+            (channel, Some(at)) if !reading.is_idle(local.receivers.len()) => self.query_for_group(bus, channel, at),
+            _ => reading.at = None,
+        }
+    }
+
+    fn query_for_group(&mut self, bus: &mut Bus, channel: ChannelId, at: Cursor) {
+        let ticket = self.query(bus, channel, Reader::Group, following(Since::Cursor(at)));
+        if let Some((reading, _)) = reading(bus, channel) {
+            reading.asked = Some(ticket);
+        }
+    }
+
+    fn query_for_subscriber(&mut self, bus: &mut Bus, channel: ChannelId, key: Key, at: Cursor) {
+        if let Some((reading, _)) = reading(bus, channel) {
+            reading.apart.insert(key.0, Apart { at, standing: Standing::Asked });
+            let limit = if needs_small_pages(bus) { SMALL_PAGE_MESSAGES } else { CATCH_UP_MESSAGES };
+            self.query(bus, channel, Reader::Subscriber(key), Wanted { limit, ..following(Since::Cursor(at)) });
+        }
+    }
+
+    /// Handles `Mail::Page`. Returns the page if it is for a pending subscription or a statistics query.
+    pub(in crate::broker) fn on_page(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        epoch: u64,
+        page: Box<Page>,
+    ) -> Option<(Reader, Box<Page>)> {
+        if epoch != bus.authority().opened() {
+            // The query is repeated in the new epoch.
+            return None;
+        }
+        // The reader may be gone together with the channel's entry, and the primary must still be told to stop.
+        if page.follows
+            && let Some(reading) = bus.local_or_insert(channel).and_then(|local| local.reading.as_deref_mut())
+        {
+            reading.followed = reading.followed.max(page.ticket);
+        }
+        // A pending subscription joins the group only when its adapter activates it.
+        bus.defer(Deferred::UnfollowIfIdle(channel));
+        match self.queries.remove(&page.ticket)?.reader {
+            Reader::Group => self.continue_group(bus, channel, page),
+            Reader::Subscriber(key) => self.continue_subscriber(bus, channel, key, page),
+            Reader::Read(key) => self.continue_read(bus, key, page),
+            reader @ (Reader::Pending(_) | Reader::Statistics(_)) => return Some((reader, page)),
+        }
+        None
+    }
+
+    /// Handles `Mail::Live`, which shard 0 passes on to its siblings. Returns a peer whose window is now full.
+    pub(in crate::broker) fn on_live(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        epoch: u64,
+        live: &Live,
+    ) -> Option<PeerId> {
+        let (here, mut full) = (bus.shard(), None);
+        for shard in live.shards.iter().copied().filter(|shard| *shard != here) {
+            let (peer, live) = (PeerId::Shard(shard), Box::new(Live { shards: vec![shard], ..live.clone() }));
+            bus.send_to(peer, Mail::Live { channel, epoch, live });
+            full = bus.router.windows.is_full(peer).then_some(peer).or(full);
+        }
+        if live.shards.contains(&here) && epoch == bus.authority().opened() {
+            self.deliver_live(bus, channel, live);
+        }
+        full
+    }
+
+    fn deliver_live(&mut self, bus: &mut Bus, channel: ChannelId, live: &Live) {
+        let Live { before, time, from, ref frames, .. } = *live;
+        let Some(slot) = bus.router.roster.find(channel) else { return };
+        let reading = bus.router.roster.at(slot).and_then(|local| local.reading.as_deref_mut());
+        // A group that is elsewhere has a query pending, and receives these messages with its page.
+        let Some(reading) = reading.filter(|reading| reading.follows && reading.at == Some(before)) else { return };
+        let end = after(before, frames);
+        reading.at = Some(end);
+        let reads = std::mem::take(&mut reading.polls);
+        let mut batch = StoredBatch { before, time, from, frames: frames.clone() };
+        let closed = take_end_of_batch(&mut batch.frames).then_some(end);
+        if !batch.frames.is_empty() {
+            bus.deliver_committed(slot, &batch);
+        }
+        if !reads.is_empty() {
+            self.wake_reads(bus, reads, before, vec![(time, batch.frames)], Resume::Exact, closed);
+            self.unfollow_if_idle(bus, channel);
+        }
+        if let Some(end) = closed {
+            self.end_group(bus, channel, end);
+        }
+    }
+
+    /// The live group has reached the end of a closed stream, and is dissolved.
+    #[cold]
+    fn end_group(&mut self, bus: &mut Bus, channel: ChannelId, end: Cursor) {
+        for (key, subscriber) in live_group(bus, channel) {
+            end_subscriber(bus, channel, key, subscriber, end);
+        }
+        self.unfollow_if_idle(bus, channel);
+    }
+
+    fn wake_reads(
+        &self,
+        bus: &mut Bus,
+        keys: BTreeSet<u64>,
+        before: Cursor,
+        batches: Vec<(u64, Bytes)>,
+        resume: Resume,
+        closed: Option<Cursor>,
+    ) {
+        let mut charge = bus.env.memory.empty_charge();
+        charge.resize(batches.iter().map(|(_, frames)| frames.len()).sum());
+        let end = batches.iter().fold(before, |at, (_, frames)| after(at, frames));
+        let messages = Arc::new(NewMessages { before, end, batches, closed, _charge: charge });
+        for key in keys.into_iter().map(Key) {
+            if let Some(read) = self.reads.get(&key) {
+                let notification = Notification::NewMessages(messages.clone(), read.resume(resume));
+                bus.notify(Tag { adapter: read.adapter, key }, notification);
+            }
+        }
+    }
+
+    fn continue_group(&mut self, bus: &mut Bus, channel: ChannelId, mut page: Box<Page>) {
+        let Some(slot) = bus.router.roster.find(channel) else { return };
+        let Some((reading, subscribers)) =
+            reading(bus, channel).filter(|(reading, _)| reading.asked == Some(page.ticket))
+        else {
+            return;
+        };
+        let (is_idle, end) = (reading.is_idle(subscribers), after(page.before, &page.frames));
+        (reading.at, reading.follows, reading.asked) = (Some(end), page.follows, None);
+        let has_news = page.resume != Resume::Exact || !page.frames.is_empty();
+        let reads = if has_news { std::mem::take(&mut reading.polls) } else { BTreeSet::new() };
+        if let Resume::Gap(lost) = page.resume {
+            for (key, subscriber) in live_group(bus, channel) {
+                report_gap(bus, channel, key, subscriber, page.before, lost);
+            }
+        }
+        let closed = take_end(&mut page);
+        for batch in batches(&page) {
+            bus.deliver_committed(slot, &batch);
+        }
+        if !reads.is_empty() {
+            let batches = batches(&page).map(|batch| (batch.time, batch.frames)).collect();
+            self.wake_reads(bus, reads, page.before, batches, page.resume, closed);
+        }
+        if let Some(end) = closed {
+            self.end_group(bus, channel, end);
+        }
+        match page.follows || is_idle {
+            true => self.unpark(bus, channel),
+            false => self.query_for_group(bus, channel, end),
+        }
+    }
+
+    fn continue_subscriber(&mut self, bus: &mut Bus, channel: ChannelId, key: Key, page: Box<Page>) {
+        let Some(subscriber) = bus.router.roster.receiver(key.0).copied() else { return };
+        if let Resume::Gap(lost) = page.resume
+            && !report_gap(bus, channel, key, subscriber, page.before, lost)
+        {
+            return;
+        }
+        let replay = self.replay(bus, channel, key, subscriber, page);
+        bus.emit(BrokerEvent::Replay(replay));
+    }
+
+    /// Moves a subscriber to the end of a page, and into the live group if it has caught up.
+    pub(in crate::broker) fn replay(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        key: Key,
+        subscriber: Receiver,
+        mut page: Box<Page>,
+    ) -> Replay {
+        if needs_small_pages(bus) {
+            shorten(&mut page, SMALL_PAGE_MESSAGES as usize, SMALL_PAGE_BYTES);
+        }
+        if let Some(end) = take_end(&mut page) {
+            end_subscriber(bus, channel, key, subscriber, end);
+            return Replay { client: bus.client(key), channel, subscriber, page, is_live: false };
+        }
+        let (end, mut is_live) = (after(page.before, &page.frames), false);
+        if let Some((reading, subscribers)) = reading(bus, channel) {
+            reading.apart.remove(&key.0);
+            let others = reading.members(subscribers).saturating_sub(1);
+            let is_first = others == 0 && reading.polls.is_empty();
+            is_live = page.follows && reading.admits(end, others);
+            if !is_live {
+                let standing = if page.follows { Standing::Parked } else { Standing::Slow };
+                reading.apart.insert(key.0, Apart { at: end, standing });
+            } else if is_first {
+                self.unpark(bus, channel);
+            }
+        }
+        let replay = Replay { client: bus.client(key), channel, subscriber, page, is_live };
+        // The next page is normally requested when this one has been written. A page of skipped messages writes nothing.
+        if !replay.page.follows && replay.skips_any() && replay.batches().next().is_none() {
+            self.query_for_subscriber(bus, channel, key, end);
+        }
+        replay
+    }
+
+    /// Completes a read, or lets it wait with the live group.
+    fn continue_read(&mut self, bus: &mut Bus, key: Key, mut page: Box<Page>) {
+        let Some(read) = self.reads.get_mut(&key) else { return };
+        let has_news = !page.frames.is_empty() || matches!(page.resume, Resume::Gap(_));
+        page.resume = read.resume(page.resume);
+        if has_news || !read.wanted.follow {
+            return bus.notify(Tag { adapter: read.adapter, key }, Notification::Page(page));
+        }
+        (read.waits_at, read.wanted.since) = (Some((page.resume, page.end)), Since::Cursor(page.end));
+        let channel = read.channel;
+        let Some((reading, subscribers)) = reading(bus, channel) else { return };
+        let is_first = reading.is_idle(subscribers);
+        if !reading.admits(page.end, reading.members(subscribers)) {
+            return reading.parked.push(key.0);
+        }
+        reading.polls.insert(key.0);
+        if is_first {
+            self.unpark(bus, channel);
+        }
+    }
+
+    /// Repeats the queries of readers that could not join the group while it was at another cursor.
+    fn unpark(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let Some((reading, _)) = reading(bus, channel) else { return };
+        let parked = reading.apart.iter().filter(|(_, apart)| apart.standing == Standing::Parked);
+        let subscribers: Vec<(Key, Cursor)> = parked.map(|(serial, apart)| (Key(*serial), apart.at)).collect();
+        let reads = std::mem::take(&mut reading.parked);
+        for (key, at) in subscribers {
+            self.query_for_subscriber(bus, channel, key, at);
+        }
+        for key in reads.into_iter().map(Key) {
+            if let Some(wanted) = self.reads.get(&key).map(|read| read.wanted) {
+                self.query(bus, channel, Reader::Read(key), wanted);
+            }
+        }
+    }
+
+    /// A client's connection has `unsent` bytes left after a write.
+    pub(in crate::broker) fn subscriber_flushed(
+        &mut self,
+        bus: &mut Bus,
+        sender: &Sender,
+        unsent: usize,
+        limits: SendLimits,
+    ) -> Backlog {
+        let (channel, key) = (sender.channel, Key::of(sender.client));
+        let is_behind = unsent > limits.slow_above;
+        let wants_page = unsent < limits.next_page_below && (unsent < SMALL_PAGE_BELOW || !needs_small_pages(bus));
+        let local = bus.local(channel).filter(|local| local.receivers.contains_key(&key.0));
+        let Some(reading) = local.and_then(|local| local.reading.as_deref_mut()) else {
+            return if is_behind { Backlog::TooSlow } else { Backlog::Accepted };
+        };
+        match (reading.apart.get(&key.0).copied(), reading.at) {
+            (Some(Apart { at, standing: Standing::Slow }), _) if wants_page => {
+                self.query_for_subscriber(bus, channel, key, at);
+            }
+            (None, Some(at)) if is_behind => {
+                reading.apart.insert(key.0, Apart { at, standing: Standing::Slow });
+                bus.metrics().increase(Counter::FellBehind, 1);
+                self.unfollow_if_idle(bus, channel);
+                return Backlog::FellBehind;
+            }
+            _ => {}
+        }
+        Backlog::Accepted
+    }
+
+    /// Tells the primary to stop sending live messages if the group is empty.
+    pub(in crate::broker) fn unfollow_if_idle(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let Some((reading, subscribers)) = reading(bus, channel) else { return };
+        if reading.is_idle(subscribers) && reading.followed != Ticket(0) {
+            let ticket = std::mem::replace(&mut reading.followed, Ticket(0));
+            (reading.at, reading.follows, reading.asked) = (None, false, None);
+            bus.send(Mail::Unfollow { channel, from: bus.addr(), epoch: bus.authority().opened(), ticket });
+            self.unpark(bus, channel);
+        }
+    }
+}
+
+/// The subscribers that are not catching up.
+fn live_group(bus: &Bus, channel: ChannelId) -> Vec<(Key, Receiver)> {
+    let Some(local) = bus.router.roster.get(channel) else { return Vec::new() };
+    let is_live = |serial: &u64| local.reading.as_ref().is_some_and(|reading| !reading.apart.contains_key(serial));
+    local.receivers.iter().filter(|(serial, _)| is_live(serial)).map(|(serial, to)| (Key(*serial), *to)).collect()
+}
+
+/// Stops all deliveries to a subscriber that has reached the end of a closed stream. Its adapter closes it in a task, and
+/// therefore after the pending events with its last messages.
+fn end_subscriber(bus: &mut Bus, channel: ChannelId, key: Key, subscriber: Receiver, end: Cursor) {
+    if let Some((reading, _)) = reading(bus, channel) {
+        reading.apart.insert(key.0, Apart { at: end, standing: Standing::Asked });
+    }
+    bus.emit(BrokerEvent::StreamEnded { conn: subscriber.conn, subscriber: key, end });
+}
+
+/// Tells a subscriber that messages before `at` are missing. Returns false if its encoding cannot say so.
+pub(in crate::broker) fn send_gap(
+    bus: &mut Bus,
+    channel: ChannelId,
+    key: Key,
+    subscriber: Receiver,
+    at: Option<Cursor>,
+    lost: Option<u64>,
+) -> bool {
+    bus.metrics().increase(Counter::Gaps, 1);
+    if let Some(bytes) = bus.router.scribe.gap(channel, subscriber.form, at, lost) {
+        bus.out.emit(Effect::Send { conn: subscriber.conn, bytes });
+    } else if let Some(&Recipient { adapter, added_to: Some(_), .. }) = bus.common.recipients.get(&key) {
+        bus.notify(Tag { adapter, key }, Notification::Gap { cursor: at, lost });
+    } else {
+        return false;
+    }
+    true
+}
+
+/// Handles a gap in the history. Returns false if the subscriber cannot be told and its channel does not skip messages: it then
+/// receives nothing more and must be closed.
+fn report_gap(
+    bus: &mut Bus,
+    channel: ChannelId,
+    key: Key,
+    subscriber: Receiver,
+    at: Cursor,
+    lost: Option<u64>,
+) -> bool {
+    let skips = bus.catalogue.is(channel, |it| it.slow == Slow::Skip);
+    if let Some(lost) = lost.filter(|_| skips) {
+        bus.router.skipping.add_to_total(subscriber.conn, lost);
+        bus.metrics().increase(Counter::MessagesSkipped, lost);
+    }
+    if send_gap(bus, channel, key, subscriber, Some(at), lost) || skips {
+        return true;
+    }
+    if let Some((reading, _)) = reading(bus, channel) {
+        reading.apart.insert(key.0, Apart { at, standing: Standing::Asked });
+    }
+    bus.emit(BrokerEvent::Gap(subscriber.conn));
+    false
+}

@@ -1,0 +1,363 @@
+//! Wildcard subscriptions: one subscription to all pub-sub channels whose names match a pattern (ADR 24).
+//!
+//! No state exists per channel. Each node has a table of the cluster's patterns, which starts empty in every epoch. A subscriber is
+//! *connected* while every shard has its pattern and, if it can match durable channels, this shard follows the partition. It gets
+//! `Open` when it is first connected, and `Gap` each further time, so a gap always comes after the messages that were lost.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `patterns` | this shard's patterns, and their announcement |
+//! | `versions` | on shard 0: the node's table |
+//! | `snapshots`, `walk` | the latest message of each matching history |
+//! | `broker/directory/forwarding` | on the publisher's side: passes on the batches that match |
+
+mod patterns;
+mod snapshots;
+mod versions;
+mod walk;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::base::allowance::next_iteration;
+use crate::base::id::{ChannelId, GATE, ShardId};
+use crate::base::name::{ChannelName, SEPARATOR};
+use crate::base::time::{Time, earlier};
+use crate::broker::bus::interface::{
+    AdapterId, Batch, Key, MatchedBatch, Notification, Publication, ShardAddr, Tag, WildcardEvent, WildcardRefusal,
+};
+use crate::broker::bus::{Bus, Timer};
+use crate::broker::directory::forwarding;
+use crate::broker::history::page::StoredBatch;
+use crate::broker::history::stream_end::take_end_of_batch;
+use crate::broker::store::disk::{Durable, ForWildcards};
+use crate::broker::store::memory::Replication;
+use crate::client_memory::Charge;
+use crate::model::wildcard_table::{WILDCARDS_SINCE, WildcardTable};
+use crate::peer_message::wildcards::{Matched, Origin, WildcardMessage, WildcardOrder};
+use crate::peer_message::{Order, PeerId};
+use patterns::Patterns;
+use snapshots::Snapshots;
+use versions::Versions;
+
+/// The most distinct patterns of a node's clients.
+const PATTERNS_MAX: usize = 100_000;
+/// The approximate memory of a subscription, and what each segment of its pattern adds to the table.
+const SUBSCRIPTION_BYTES: usize = 768;
+const SEGMENT_BYTES: usize = 256;
+/// After a change of the live nodes, the snapshots start at random within this many milliseconds.
+const SNAPSHOT_SPREAD_MS: u64 = 5_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Status {
+    Pending,
+    Connected,
+    /// It may be missing messages.
+    Interrupted,
+}
+
+#[derive(Debug)]
+struct Subscriber {
+    adapter: AdapterId,
+    pattern: ChannelName,
+    /// `maxSnapshot`, if it wants snapshots.
+    snapshot: Option<u64>,
+    status: Status,
+    _charge: Charge,
+}
+
+/// The wildcard subscriptions of one shard.
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Wildcards {
+    subscribers: BTreeMap<Key, Subscriber>,
+    patterns: Patterns,
+    /// The number of subscribers in each namespace.
+    namespaces: BTreeMap<String, usize>,
+    /// Those of the namespaces that have had a durable channel.
+    durable_namespaces: BTreeSet<String>,
+    /// Subscribers that may have become connected.
+    to_connect: BTreeSet<Key>,
+    snapshots: Snapshots,
+    versions: Versions,
+    timer: Option<Time>,
+}
+
+/// Whether every live node forwards messages to wildcards.
+fn is_supported(bus: &Bus) -> bool {
+    bus.members().iter().all(|(_, member)| member.life.is_none() || member.version >= WILDCARDS_SINCE)
+}
+
+impl Wildcards {
+    pub(in crate::broker) fn len(&self) -> usize {
+        self.subscribers.len()
+    }
+
+    // Subscribers.
+
+    pub(in crate::broker) fn subscribe(
+        &mut self,
+        bus: &mut Bus,
+        durable: &mut Durable,
+        adapter: AdapterId,
+        pattern: &ChannelName,
+        snapshot: Option<u64>,
+    ) -> Result<Key, WildcardRefusal> {
+        if !is_supported(bus) {
+            return Err(WildcardRefusal::OlderNode);
+        }
+        let is_new = !self.patterns.contains(pattern) && !bus.router.wildcards.is_own(pattern);
+        if is_new && bus.router.wildcards.own_len().max(self.patterns.len()) >= PATTERNS_MAX {
+            return Err(WildcardRefusal::TooManyPatterns);
+        }
+        let bytes = SUBSCRIPTION_BYTES + SEGMENT_BYTES * pattern.as_str().split(SEPARATOR).count();
+        let charge = bus.env.memory.has_room_for_subscriptions(bytes).then(|| bus.env.memory.try_charge(bytes).ok());
+        let (_charge, key) = (charge.flatten().ok_or(WildcardRefusal::MemoryExhausted)?, Key::of(bus.next_client()));
+        let subscriber = Subscriber { adapter, pattern: pattern.clone(), snapshot, status: Status::Pending, _charge };
+        self.subscribers.insert(key, subscriber);
+        self.patterns.add(pattern, key);
+        *self.namespaces.entry(pattern.namespace().to_owned()).or_default() += 1;
+        if bus.catalogue.durable_names().has_namespace(pattern.namespace()) {
+            self.add_durable_namespace(bus, durable, pattern.namespace());
+        }
+        self.to_connect.insert(key);
+        self.schedule(bus);
+        Ok(key)
+    }
+
+    pub(in crate::broker) fn unsubscribe(&mut self, bus: &mut Bus, durable: &mut Durable, key: Key) {
+        let Some(Subscriber { pattern, .. }) = self.subscribers.remove(&key) else { return };
+        self.patterns.remove(&pattern, key);
+        self.to_connect.remove(&key);
+        self.snapshots.remove(key);
+        match self.namespaces.get_mut(pattern.namespace()) {
+            Some(count @ 2..) => *count -= 1,
+            _ => {
+                self.namespaces.remove(pattern.namespace());
+                self.durable_namespaces.remove(pattern.namespace());
+            }
+        }
+        if self.durable_namespaces.is_empty() {
+            durable.unfollow_all(bus);
+        }
+        self.schedule(bus);
+    }
+
+    /// The adapter has dropped messages of a subscriber. One that is interrupted gets its snapshot after the next `Gap`.
+    pub(in crate::broker) fn restart_snapshot(&mut self, bus: &mut Bus, key: Key) {
+        if let Some(&Subscriber { adapter, ref pattern, snapshot: Some(names_max), .. }) = self.subscribers.get(&key) {
+            self.snapshots.start(bus, Tag { adapter, key }, pattern, names_max, bus.now);
+        }
+    }
+
+    pub(in crate::broker) fn continue_snapshot(&mut self, bus: &mut Bus, key: Key) {
+        if self.subscribers.get(&key).is_some_and(|subscriber| subscriber.status == Status::Connected) {
+            self.snapshots.request_step(bus.now, key);
+            self.schedule(bus);
+        }
+    }
+
+    fn interrupt(&mut self, is_affected: impl Fn(&str) -> bool) {
+        for (key, subscriber) in &mut self.subscribers {
+            if subscriber.status == Status::Connected && is_affected(subscriber.pattern.namespace()) {
+                subscriber.status = Status::Interrupted;
+                self.snapshots.suspend(*key);
+            }
+        }
+    }
+
+    fn connect(&mut self, bus: &mut Bus, durable: &Durable, key: Key) {
+        let Some(subscriber) = self.subscribers.get_mut(&key).filter(|it| it.status != Status::Connected) else {
+            return;
+        };
+        let awaits_partition =
+            self.durable_namespaces.contains(subscriber.pattern.namespace()) && !durable.follows_all();
+        if awaits_partition || !self.patterns.is_known(&subscriber.pattern) {
+            return;
+        }
+        let (event, delay) = match std::mem::replace(&mut subscriber.status, Status::Connected) {
+            Status::Pending => (WildcardEvent::Open, 0),
+            _ if mutant!(HidesWildcardGap) => (WildcardEvent::AwaitsRoom, 0),
+            _ if bus.members().live_count() == 1 => (WildcardEvent::Gap, 0),
+            _ => (WildcardEvent::Gap, bus.env.random.below(SNAPSHOT_SPREAD_MS)),
+        };
+        let tag = Tag { adapter: subscriber.adapter, key };
+        if let Some(names_max) = subscriber.snapshot {
+            self.snapshots.start(bus, tag, &subscriber.pattern, names_max, bus.now + Duration::from_millis(delay));
+        }
+        bus.notify(tag, Notification::Wildcard(event));
+    }
+
+    // The timer.
+
+    /// Sets the timer if there is work. Call it also when an epoch has opened.
+    pub(in crate::broker) fn schedule(&mut self, bus: &mut Bus) {
+        let has_work = self.patterns.can_announce() || !self.to_connect.is_empty();
+        let at = earlier(has_work.then_some(bus.now), self.snapshots.deadline()).filter(|_| bus.is_epoch_open());
+        let at = earlier(self.timer, at.map(|at| at.max(next_iteration(bus.now))));
+        if at != self.timer {
+            bus.set_timer(&mut self.timer, Timer::Wildcards, at);
+        }
+    }
+
+    pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus, durable: &mut Durable) {
+        self.timer = None;
+        if !bus.is_epoch_open() {
+            return;
+        }
+        self.patterns.announce(bus);
+        for _ in 0..bus.step_size() {
+            let Some(key) = self.to_connect.pop_first() else { break };
+            self.connect(bus, durable, key);
+        }
+        self.snapshots.start_steps(bus, durable);
+        self.schedule(bus);
+    }
+
+    // The cluster and the catalogue.
+
+    /// The live nodes have changed, or this node was evicted.
+    pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus, durable: &mut Durable) {
+        (bus.router.wildcards, self.versions) = (WildcardTable::default(), Versions::default());
+        self.patterns.restart();
+        self.interrupt(|_| true);
+        if !is_supported(bus) {
+            for (&key, &Subscriber { adapter, .. }) in &self.subscribers {
+                bus.notify(Tag { adapter, key }, Notification::Wildcard(WildcardEvent::Unsupported));
+            }
+        } else if !self.durable_namespaces.is_empty() {
+            durable.follow_all(bus);
+        }
+    }
+
+    /// A namespace has a durable channel. Its first messages may be committed before this shard follows the partition.
+    pub(in crate::broker) fn add_durable_namespace(&mut self, bus: &mut Bus, durable: &mut Durable, namespace: &str) {
+        if self.namespaces.contains_key(namespace) && !self.durable_namespaces.contains(namespace) {
+            self.durable_namespaces.insert(namespace.to_owned());
+            if !durable.follows_all() {
+                self.interrupt(|other| other == namespace);
+                durable.follow_all(bus);
+            }
+        }
+    }
+
+    /// A channel with a history has left the catalogue.
+    pub(in crate::broker) fn on_removed(&self, bus: &mut Bus, channel: ChannelId, name: &ChannelName) {
+        for tag in self.matches(bus, name).into_iter().flat_map(|(_, tags)| tags).filter(|_| !mutant!(HidesRemoval)) {
+            bus.notify(tag, Notification::Wildcard(WildcardEvent::Removed(channel, name.clone())));
+        }
+    }
+
+    // Messages.
+
+    /// The patterns that match a name, each with its open subscriptions.
+    fn matches(&self, bus: &Bus, name: &ChannelName) -> Vec<(ChannelName, Vec<Tag>)> {
+        let mut matches = Vec::new();
+        bus.router.wildcards.for_each_match(name, |interest| {
+            let tags = self.patterns.keys(&interest.pattern).filter_map(|key| {
+                let subscriber = self.subscribers.get(&key).filter(|it| it.status != Status::Pending)?;
+                Some(Tag { adapter: subscriber.adapter, key })
+            });
+            let tags: Vec<Tag> = tags.collect();
+            matches.extend((!tags.is_empty()).then(|| (interest.pattern.clone(), tags)));
+        });
+        matches
+    }
+
+    fn deliver(&self, bus: &mut Bus, name: &ChannelName, publisher: Option<Publication>, mut batch: Batch) {
+        if batch.before.is_some() && take_end_of_batch(&mut batch.frames) && batch.frames.is_empty() {
+            return;
+        }
+        for (pattern, tags) in self.matches(bus, name) {
+            for tags in tags.chunk_by(|one, next| one.adapter == next.adapter) {
+                let Some(first) = tags.first() else { continue };
+                let (name, pattern, recipients) =
+                    (name.clone(), pattern.clone(), tags.iter().map(|it| it.key).collect());
+                let matched = MatchedBatch { name, pattern, publisher, batch: batch.clone(), recipients };
+                bus.notify(*first, Notification::Matched(Box::new(matched)));
+            }
+        }
+    }
+
+    fn deliver_committed(&self, bus: &mut Bus, name: &ChannelName, batch: StoredBatch) {
+        let StoredBatch { before, time, from, frames } = batch;
+        let publisher = ((from.life, from.shard) == bus.addr()).then(|| Publication::Key(Key::of(from)));
+        self.deliver(bus, name, publisher, Batch { frames, before: Some(before), time, is_repeated: false });
+    }
+
+    fn on_batch(&self, bus: &mut Bus, Matched { name, origin, time, frames }: Matched) {
+        match origin {
+            Origin::Live(publisher) => {
+                let publisher = publisher.filter(|(shard, _)| *shard == bus.shard());
+                let batch = Batch { frames, before: None, time, is_repeated: false };
+                self.deliver(bus, &name, publisher.map(|(_, conn)| Publication::Connection(conn)), batch);
+            }
+            // It could arrive after a later message from the next primary.
+            Origin::Committed { epoch, .. } if epoch != bus.epoch() => {}
+            Origin::Committed { channel, before, from, .. } => {
+                if bus.catalogue.name_of(channel) == Some(&name) || mutant!(DeliversAfterRemoval) {
+                    self.deliver_committed(bus, &name, StoredBatch { before, time, from, frames });
+                }
+            }
+        }
+    }
+
+    /// Returns a peer whose window is full, if the message was passed on.
+    pub(in crate::broker) fn on_message(
+        &mut self,
+        bus: &mut Bus,
+        replication: &mut Replication,
+        from: ShardAddr,
+        message: WildcardMessage,
+    ) -> Option<PeerId> {
+        match message {
+            WildcardMessage::Batch(batch) => {
+                let full = (from.0 != bus.life()).then(|| forwarding::pass_to_siblings(bus, &batch)).flatten();
+                self.on_batch(bus, *batch);
+                return full;
+            }
+            // The sender starts over in the next epoch.
+            WildcardMessage::Announce(epoch, ..) | WildcardMessage::Read(epoch, ..) if epoch != bus.epoch() => {}
+            WildcardMessage::Announce(_, ticket, changes) => self.versions.on_announce(bus, from, ticket, &changes),
+            WildcardMessage::Announced(ticket) => self.to_connect.extend(self.patterns.on_announced(ticket)),
+            WildcardMessage::Read(_, ticket, channels) => replication.send_latest(bus, (from, ticket), channels),
+            WildcardMessage::Values(ticket, values, again) => self.snapshots.on_values(bus, ticket, values, again),
+        }
+        self.schedule(bus);
+        None
+    }
+
+    pub(in crate::broker) fn on_order(&mut self, bus: &mut Bus, from: ShardId, order: WildcardOrder) {
+        match order {
+            WildcardOrder::Table(epoch, _) | WildcardOrder::Applied(epoch) if epoch != bus.epoch() => {}
+            WildcardOrder::Table(epoch, table) => {
+                bus.router.wildcards = table;
+                bus.send_to_shard(GATE, Order::Wildcards(WildcardOrder::Applied(epoch)));
+            }
+            WildcardOrder::Applied(_) => self.versions.on_applied(bus),
+            WildcardOrder::Forward(batch) => forwarding::on_forward(bus, from, &batch),
+            WildcardOrder::Published => _ = forwarding::publish_pending(bus),
+        }
+    }
+
+    pub(in crate::broker) fn on_storage(&mut self, bus: &mut Bus, durable: &mut Durable, event: ForWildcards) {
+        match event {
+            ForWildcards::Appended(channel, batch) => {
+                let catalogue = bus.catalogue;
+                return catalogue.name_of(channel).map_or((), |name| self.deliver_committed(bus, name, batch));
+            }
+            ForWildcards::Following => {
+                let waiting = self.subscribers.iter().filter(|(_, subscriber)| subscriber.status != Status::Connected);
+                self.to_connect.extend(waiting.map(|(key, _)| *key));
+            }
+            ForWildcards::Interrupted if self.durable_namespaces.is_empty() => {}
+            ForWildcards::Interrupted => {
+                let namespaces = self.durable_namespaces.clone();
+                self.interrupt(|namespace| namespaces.contains(namespace));
+                durable.follow_all(bus);
+            }
+            ForWildcards::Value(step, value) => self.snapshots.on_values(bus, step, Vec::from_iter(value), Vec::new()),
+            ForWildcards::Unavailable(step, channel) => self.snapshots.on_values(bus, step, Vec::new(), vec![channel]),
+        }
+        self.schedule(bus);
+    }
+}

@@ -1,0 +1,113 @@
+//! The patterns of this shard's subscribers, and their announcement to all nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::id::GATE;
+use crate::base::name::ChannelName;
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::Key;
+use crate::peer_message::LIST_MAX;
+use crate::peer_message::wildcards::WildcardMessage;
+
+/// The subscribers of one pattern.
+#[derive(Debug, Default)]
+struct Group {
+    keys: BTreeSet<Key>,
+    /// Whether any node may have the pattern for this shard.
+    is_sent: bool,
+    /// Whether every shard of the cluster has it.
+    is_known: bool,
+}
+
+/// An announcement that some nodes have not confirmed.
+#[derive(Debug)]
+struct Round {
+    ticket: u64,
+    missing: usize,
+    added: Vec<ChannelName>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Patterns {
+    groups: BTreeMap<ChannelName, Group>,
+    /// What the next rounds have to say: whether this shard has subscribers of each pattern.
+    changes: BTreeMap<ChannelName, bool>,
+    round: Option<Round>,
+}
+
+impl Patterns {
+    pub(super) fn len(&self) -> usize {
+        self.groups.len()
+    }
+
+    pub(super) fn contains(&self, pattern: &ChannelName) -> bool {
+        self.groups.contains_key(pattern)
+    }
+
+    pub(super) fn is_known(&self, pattern: &ChannelName) -> bool {
+        self.groups.get(pattern).is_some_and(|group| group.is_known)
+    }
+
+    pub(super) fn keys(&self, pattern: &ChannelName) -> impl Iterator<Item = Key> {
+        self.groups.get(pattern).into_iter().flat_map(|group| group.keys.iter().copied())
+    }
+
+    pub(super) fn add(&mut self, pattern: &ChannelName, key: Key) {
+        let new = || Group { is_sent: self.changes.insert(pattern.clone(), true).is_some(), ..Group::default() };
+        self.groups.entry(pattern.clone()).or_insert_with(new).keys.insert(key);
+    }
+
+    pub(super) fn remove(&mut self, pattern: &ChannelName, key: Key) {
+        let is_last = self.groups.get_mut(pattern).is_some_and(|it| it.keys.remove(&key) && it.keys.is_empty());
+        match is_last.then(|| self.groups.remove(pattern)).flatten() {
+            Some(Group { is_sent: true, .. }) => self.changes.insert(pattern.clone(), false),
+            Some(_) => self.changes.remove(pattern),
+            None => None,
+        };
+    }
+
+    /// All tables are empty, because a new epoch has begun.
+    pub(super) fn restart(&mut self) {
+        self.round = None;
+        self.changes = self.groups.keys().map(|pattern| (pattern.clone(), true)).collect();
+        self.groups.values_mut().for_each(|group| (group.is_sent, group.is_known) = (false, false));
+    }
+
+    pub(super) fn can_announce(&self) -> bool {
+        self.round.is_none() && !self.changes.is_empty()
+    }
+
+    /// Starts a round if one is due. The epoch must be open, so that no node is in an earlier one.
+    pub(super) fn announce(&mut self, bus: &mut Bus) {
+        if !self.can_announce() {
+            return;
+        }
+        let changes: Vec<_> = std::iter::from_fn(|| self.changes.pop_first()).take(LIST_MAX).collect();
+        let added: Vec<_> = changes.iter().filter(|(_, is_added)| *is_added).map(|(it, _)| it.clone()).collect();
+        for pattern in &added {
+            self.groups.get_mut(pattern).into_iter().for_each(|group| group.is_sent = true);
+        }
+        let (ticket, nodes) = (bus.next_ticket().0, bus.members().lives().collect::<Vec<_>>());
+        for node in &nodes {
+            bus.unicast(None, (*node, GATE), WildcardMessage::Announce(bus.epoch(), ticket, changes.clone()));
+        }
+        let missing = if mutant!(OpensBeforeNodesKnow) { 1 } else { nodes.len() };
+        self.round = Some(Round { ticket, missing, added });
+    }
+
+    /// A node has confirmed a round. Returns the subscribers whose patterns are now known everywhere.
+    pub(super) fn on_announced(&mut self, ticket: u64) -> Vec<Key> {
+        let finished = self.round.take_if(|round| {
+            round.missing -= usize::from(round.ticket == ticket);
+            round.missing == 0
+        });
+        let mut keys = Vec::new();
+        for pattern in finished.into_iter().flat_map(|round| round.added) {
+            if let Some(group) = self.groups.get_mut(&pattern).filter(|_| !self.changes.contains_key(&pattern)) {
+                group.is_known = true;
+                keys.extend(&group.keys);
+            }
+        }
+        keys
+    }
+}

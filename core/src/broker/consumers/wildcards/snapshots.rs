@@ -1,0 +1,201 @@
+//! Sends each subscriber with `since=-1` the latest message of every matching history, in bounded steps.
+//!
+//! A step asks the primaries or the partition about some channels. The subscriber's adapter asks for the next step when its
+//! connection has room. Subscribers take turns, and a shard has only a few steps in flight.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::walk::Walk;
+use crate::base::id::ChannelId;
+use crate::base::name::ChannelName;
+use crate::base::time::Time;
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::{Batch, Key, Notification, ShardAddr, Tag, WildcardEvent};
+use crate::broker::history::latest::STEP_BYTES;
+use crate::broker::store::disk::Durable;
+use crate::client_memory::Charge;
+use crate::peer_message::LIST_MAX;
+use crate::peer_message::wildcards::{Value, WildcardMessage};
+
+/// The most steps that a shard has in flight.
+const STEPS_MAX: usize = 4;
+/// How many channels the first step asks about. Later ones adapt to the size of the messages.
+const FIRST_STEP_CHANNELS: usize = 8;
+/// How long a snapshot waits after a step that has read nothing.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+struct Snapshot {
+    tag: Tag,
+    pattern: ChannelName,
+    names_max: u64,
+    walk: Walk,
+    /// The channels that the walk has found and no step has read.
+    unread: Vec<ChannelId>,
+    /// For `unread`.
+    charge: Charge,
+    /// How many channels the next step asks about.
+    window: usize,
+    /// No step starts before this time.
+    not_before: Time,
+    /// Its entry in `turns`.
+    turn: Option<Time>,
+}
+
+#[derive(Debug)]
+struct Step {
+    key: Key,
+    channels: Vec<ChannelId>,
+    /// The responses that are still to come.
+    missing: usize,
+    /// The channels that a later step must ask about again.
+    again: Vec<ChannelId>,
+    /// The number and the size of the messages that were sent to the subscriber.
+    values: usize,
+    bytes: usize,
+}
+
+/// The snapshots that are in progress on one shard.
+#[derive(Debug, Default)]
+pub(super) struct Snapshots {
+    running: BTreeMap<Key, Snapshot>,
+    /// Those whose connection has room, by the time from which they may continue.
+    turns: BTreeSet<(Time, Key)>,
+    /// By ticket.
+    steps: BTreeMap<u64, Step>,
+}
+
+impl Snapshots {
+    /// Starts a pass over all names, or extends the current one. Call [`Snapshots::request_step`] when the connection has room.
+    pub(super) fn start(&mut self, bus: &Bus, tag: Tag, pattern: &ChannelName, names_max: u64, not_before: Time) {
+        self.suspend(tag.key);
+        let snapshot = self.running.entry(tag.key).or_insert_with(|| Snapshot {
+            tag,
+            pattern: pattern.clone(),
+            names_max,
+            walk: Walk::default(),
+            unread: Vec::new(),
+            charge: bus.env.memory.empty_charge(),
+            window: FIRST_STEP_CHANNELS,
+            not_before,
+            turn: None,
+        });
+
+        snapshot.walk.restart();
+        snapshot.not_before = not_before;
+    }
+
+    /// Takes a snapshot out of the turns, and ignores the responses to its step.
+    pub(super) fn suspend(&mut self, key: Key) {
+        let Some(snapshot) = self.running.get_mut(&key) else { return };
+        snapshot.turn.take().into_iter().for_each(|at| _ = self.turns.remove(&(at, key)));
+        for (_, step) in self.steps.extract_if(.., |_, step| step.key == key) {
+            snapshot.unread.extend(step.channels);
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: Key) {
+        self.suspend(key);
+        self.running.remove(&key);
+    }
+
+    pub(super) fn request_step(&mut self, now: Time, key: Key) {
+        if let Some(snapshot) = self.running.get_mut(&key).filter(|it| it.turn.is_none())
+            && self.steps.values().all(|step| step.key != key)
+        {
+            self.turns.insert((*snapshot.turn.insert(snapshot.not_before.max(now)), key));
+        }
+    }
+
+    /// When the next step can start.
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.turns.first().map(|(at, _)| *at).filter(|_| self.steps.len() < STEPS_MAX)
+    }
+
+    /// Starts the steps of one iteration.
+    pub(super) fn start_steps(&mut self, bus: &mut Bus, durable: &mut Durable) {
+        for _ in 0..STEPS_MAX {
+            let is_due = self.deadline().is_some_and(|at| at <= bus.now);
+            let Some((_, key)) = is_due.then(|| self.turns.pop_first()).flatten() else { return };
+            self.start_step(bus, durable, key);
+        }
+    }
+
+    fn start_step(&mut self, bus: &mut Bus, durable: &mut Durable, key: Key) {
+        let Some(snapshot) = self.running.get_mut(&key) else { return };
+        snapshot.turn = None;
+        if snapshot.unread.is_empty() && !snapshot.walk.is_done() {
+            let count = bus.step_size().min(LIST_MAX);
+            snapshot.unread = snapshot.walk.advance(bus.catalogue, &snapshot.pattern, snapshot.names_max, count);
+        }
+        let channels: Vec<_> = snapshot.unread.drain(..snapshot.window.min(snapshot.unread.len())).collect();
+        snapshot.charge.resize(snapshot.unread.capacity() * size_of::<ChannelId>());
+        let (ticket, mut missing) = (bus.next_ticket().0, 0);
+        let mut by_primary: BTreeMap<ShardAddr, Vec<ChannelId>> = BTreeMap::new();
+        for channel in &channels {
+            if bus.router.is_durable(*channel) {
+                durable.read_latest(bus, ticket, *channel);
+                missing += 1;
+            } else if let Some(primary) = bus.membership().owner_address(*channel) {
+                by_primary.entry(primary).or_default().push(*channel);
+            }
+        }
+        missing += by_primary.len();
+        for (primary, channels) in by_primary {
+            bus.unicast(None, primary, WildcardMessage::Read(bus.epoch(), ticket, channels));
+        }
+        let step = Step { key, channels, missing, again: Vec::new(), values: 0, bytes: 0 };
+        match missing {
+            0 => self.finish_step(bus, step),
+            _ => _ = self.steps.insert(ticket, step),
+        }
+    }
+
+    /// Handles one response to a step.
+    pub(super) fn on_values(&mut self, bus: &mut Bus, ticket: u64, values: Vec<Value>, again: Vec<ChannelId>) {
+        let Some(step) = self.steps.get_mut(&ticket) else { return };
+        let Some(snapshot) = self.running.get(&step.key) else { return };
+        step.again.extend(again);
+        let mut latest = Vec::new();
+        for Value { channel, before, time, frame } in values {
+            // The channel may have been removed since its primary read it.
+            let Some(name) = bus.catalogue.name_of(channel).filter(|name| snapshot.pattern.matches(name)) else {
+                continue;
+            };
+            if step.bytes >= STEP_BYTES {
+                step.again.push(channel);
+                continue;
+            }
+            (step.values, step.bytes) = (step.values + 1, step.bytes + frame.len());
+            latest.push((name.clone(), Batch { frames: frame, before: Some(before), time, is_repeated: false }));
+        }
+        if !latest.is_empty() {
+            bus.notify(snapshot.tag, Notification::Wildcard(WildcardEvent::Latest(latest)));
+        }
+        step.missing -= 1;
+        if step.missing == 0
+            && let Some(step) = self.steps.remove(&ticket)
+        {
+            self.finish_step(bus, step);
+        }
+    }
+
+    fn finish_step(&mut self, bus: &mut Bus, step: Step) {
+        let Some(snapshot) = self.running.get_mut(&step.key) else { return };
+        if let Some(fitting) = (STEP_BYTES * step.values).checked_div(step.bytes) {
+            snapshot.window = fitting.clamp(1, (snapshot.window * 4).min(LIST_MAX));
+        } else if step.again.is_empty() {
+            snapshot.window = (snapshot.window * 2).min(LIST_MAX);
+        } else {
+            snapshot.not_before = bus.now + RETRY_DELAY;
+        }
+        snapshot.unread.extend(step.again);
+        if !snapshot.unread.is_empty() || !snapshot.walk.is_done() {
+            return bus.notify(snapshot.tag, Notification::Wildcard(WildcardEvent::AwaitsRoom));
+        }
+        let event = WildcardEvent::Synced { is_truncated: snapshot.walk.is_truncated() };
+        bus.notify(snapshot.tag, Notification::Wildcard(event));
+        self.running.remove(&step.key);
+    }
+}

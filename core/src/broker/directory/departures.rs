@@ -1,0 +1,41 @@
+//! On shard 0: drops the interests of nodes that have left, in bounded steps.
+//!
+//! Until the pass reaches a channel, the channel still lists those nodes. The links drop the messages for them.
+
+use super::interest;
+use crate::base::id::Life;
+use crate::broker::bus::Bus;
+use crate::broker::router::table::SlotIndex;
+
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Departures {
+    /// Empty while there is no pass.
+    ended: Vec<Life>,
+    next: SlotIndex,
+}
+
+impl Departures {
+    pub(in crate::broker) fn is_done(&self) -> bool {
+        self.ended.is_empty()
+    }
+
+    pub(in crate::broker) fn start(&mut self, bus: &mut Bus, ended: &[Life]) {
+        if !ended.is_empty() {
+            bus.common.known_nodes.retain(|node| !ended.contains(node));
+            self.ended.extend(ended);
+            self.next = 0;
+            self.step(bus);
+        }
+    }
+
+    pub(in crate::broker) fn step(&mut self, bus: &mut Bus) {
+        for slot in bus.next_slots(&mut self.next) {
+            if let Some(channel) = bus.router.roster.at(slot).filter(|it| it.nodes.is_some()).map(|it| it.id) {
+                self.ended.iter().for_each(|node| interest::remove_node(bus, *node, channel));
+            }
+        }
+        if self.next >= bus.router.roster.slot_count() {
+            self.ended.clear();
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Passes published batches on to the shards with matching wildcards.
+//!
+//! One shard forwards each channel, so that its messages stay in order. With a history in memory that is the primary. Without a
+//! history it is the shard of the publisher's node that the channel's name selects, because an absent channel has no id.
+
+use bytes::Bytes;
+
+use super::relay;
+use crate::base::id::{ChannelId, ConnId, GATE, ShardId};
+use crate::base::name::ChannelName;
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::ShardAddr;
+use crate::model::members::mix;
+use crate::peer_message::wildcards::{Matched, Origin, WildcardMessage, WildcardOrder};
+use crate::peer_message::{Order, PeerId};
+
+/// The shards of this node with a wildcard that matches a name, and shard 0 of the other nodes with one.
+pub(in crate::broker) struct Recipients(Vec<ShardAddr>);
+
+impl Recipients {
+    pub(in crate::broker) fn of(bus: &Bus, name: &ChannelName) -> Option<Self> {
+        let mut recipients = Vec::new();
+        bus.router.wildcards.for_each_match(name, |interest| {
+            recipients.extend(interest.shards.iter().map(|shard| (bus.life(), *shard)));
+            recipients.extend(interest.remote.iter().map(|(node, _)| (*node, GATE)));
+        });
+        recipients.sort_unstable();
+        recipients.dedup();
+        (!recipients.is_empty()).then_some(Recipients(recipients))
+    }
+
+    #[inline]
+    pub(in crate::broker) fn of_channel<'a>(bus: &Bus<'a>, channel: ChannelId) -> Option<(&'a ChannelName, Self)> {
+        if bus.router.wildcards.is_empty() {
+            return None;
+        }
+        let name = bus.catalogue.channel(channel)?.name_for_wildcards()?;
+        Some((name, Recipients::of(bus, name)?))
+    }
+
+    /// A next hop whose window is full.
+    pub(in crate::broker) fn full_peer(&self, bus: &Bus) -> Option<PeerId> {
+        let mut hops = self.0.iter().filter_map(|(node, shard)| bus.membership().toward(*node, *shard));
+        hops.find(|hop| bus.router.windows.is_full(*hop))
+    }
+
+    /// Pauses `source` if a window is full.
+    pub(in crate::broker) fn send(&self, bus: &mut Bus, source: Option<ConnId>, batch: &Matched) {
+        for to in &self.0 {
+            bus.unicast(source, *to, WildcardMessage::Batch(Box::new(batch.clone())));
+        }
+    }
+}
+
+fn forwarder(bus: &Bus, name: &ChannelName) -> ShardId {
+    if mutant!(ForwardsFromPublisher) {
+        return bus.shard();
+    }
+    let hash = name.as_str().bytes().fold(0, |hash: u64, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+    ShardId((mix(hash) % u64::from(bus.shards())) as u16)
+}
+
+/// Forwards a batch of a channel without a history. If it passes another shard, returns that, so that a receipt can wait for it.
+pub(in crate::broker) fn publish(
+    bus: &mut Bus,
+    (name, recipients): (&ChannelName, Recipients),
+    conn: ConnId,
+    frames: Bytes,
+) -> Option<ShardAddr> {
+    let origin = Origin::Live(Some((bus.shard(), conn)));
+    let (batch, shard) = (Matched { name: name.clone(), origin, time: bus.millis(), frames }, forwarder(bus, name));
+    if shard == bus.shard() {
+        recipients.send(bus, Some(conn), &batch);
+        return None;
+    }
+    let weight = batch.relay_weight();
+    bus.send_to_shard(shard, Order::Wildcards(WildcardOrder::Forward(Box::new(batch))));
+    bus.router.charge(bus.router.windows.relay_peer(shard), weight, Some(conn), bus.out);
+    Some((bus.life(), shard))
+}
+
+/// Like [`publish`], for the batches that the router has published. The result is that of the last one.
+#[inline(never)]
+pub(in crate::broker) fn publish_pending(bus: &mut Bus) -> Option<ShardAddr> {
+    let mut last = None;
+    while let Some((channel, conn, frames)) = bus.router.published.pop_front() {
+        last = Recipients::of_channel(bus, channel).and_then(|matched| publish(bus, matched, conn, frames));
+    }
+    last
+}
+
+/// Handles [`WildcardOrder::Forward`].
+pub(in crate::broker) fn on_forward(bus: &mut Bus, from: ShardId, batch: &Matched) {
+    let full = Recipients::of(bus, &batch.name).and_then(|recipients| {
+        recipients.send(bus, None, batch);
+        recipients.full_peer(bus)
+    });
+    relay::credit(bus, from, batch.relay_weight(), full);
+}
+
+/// On shard 0: passes a batch from another node on to the siblings. Returns one whose window is full.
+pub(in crate::broker) fn pass_to_siblings(bus: &mut Bus, batch: &Matched) -> Option<PeerId> {
+    let mut recipients = Recipients::of(bus, &batch.name)?;
+    recipients.0.retain(|(node, shard)| *node == bus.life() && *shard != GATE);
+    recipients.send(bus, None, batch);
+    recipients.full_peer(bus)
+}

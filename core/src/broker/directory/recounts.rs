@@ -1,0 +1,94 @@
+//! Tells a channel's owner about the subscribers that it has not admitted itself, because the channel had no client limit then.
+//!
+//! A report is valid only in its epoch. The subscribers in it are marked, so the shard includes them when it seals that epoch.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::base::allowance::next_iteration;
+use crate::base::id::{ChannelId, ClientId};
+use crate::base::time::{Time, earlier};
+use crate::broker::bus::interface::Key;
+use crate::broker::bus::{Bus, Timer};
+use crate::peer_message::Unicast;
+use crate::peer_message::field::LIST_MAX;
+
+/// A channel is reported a second time after this long, for the subscriptions that were pending when its limit was set.
+const REPEAT_AFTER: Duration = Duration::from_secs(1);
+/// How soon a shard without an open epoch tries again.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug)]
+struct Progress {
+    /// The serial number of the last subscriber that was reported.
+    after: Option<u64>,
+    is_repeat: bool,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Recounts {
+    due: BTreeMap<(Time, ChannelId), Progress>,
+    timer: Option<Time>,
+}
+
+impl Recounts {
+    /// A channel's settings have changed.
+    pub(in crate::broker) fn add(&mut self, bus: &mut Bus, channel: ChannelId) {
+        if bus.router.roster.get(channel).is_some() && bus.catalogue.is(channel, |it| it.client_limit.is_some()) {
+            let first = Progress { after: None, is_repeat: false };
+            // The first part precedes this shard's acknowledgement of the change.
+            if bus.is_epoch_open() {
+                self.report(bus, channel, first);
+            } else {
+                self.due.insert((bus.now, channel), first);
+            }
+            self.schedule(bus);
+        }
+    }
+
+    pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus) {
+        self.timer = None;
+        for _ in 0..bus.step_size().div_ceil(LIST_MAX) {
+            let Some(entry) = self.due.first_entry().filter(|it| it.key().0 <= bus.now && bus.is_epoch_open()) else {
+                break;
+            };
+            let ((_, channel), progress) = entry.remove_entry();
+            self.report(bus, channel, progress);
+        }
+        self.schedule(bus);
+    }
+
+    fn schedule(&mut self, bus: &mut Bus) {
+        let soonest = if bus.is_epoch_open() { next_iteration(bus.now) } else { bus.now + RETRY_AFTER };
+        let at = earlier(self.timer, self.due.keys().next().map(|(at, _)| soonest.max(*at)));
+        bus.set_timer(&mut self.timer, Timer::Recounts, at);
+    }
+
+    /// Reports the next part of a channel's subscribers.
+    fn report(&mut self, bus: &mut Bus, channel: ChannelId, progress: Progress) {
+        let (Some(owner), Some(local)) = (bus.membership().owner_address(channel), bus.local(channel)) else { return };
+        let serials: Vec<u64> =
+            local.receivers.iter_after(progress.after).map(|(serial, _)| *serial).take(LIST_MAX).collect();
+        for serial in &serials {
+            local.receivers.get_mut(serial).into_iter().for_each(|subscriber| subscriber.seated = true);
+        }
+        if serials.len() == LIST_MAX {
+            self.due.insert((bus.now, channel), Progress { after: serials.last().copied(), ..progress });
+        } else if !progress.is_repeat {
+            self.due.insert((bus.now + REPEAT_AFTER, channel), Progress { after: None, is_repeat: true });
+        }
+        if !serials.is_empty() {
+            let clients = serials.into_iter().map(|serial| bus.client(Key(serial))).collect();
+            bus.unicast(None, owner, Unicast::Subscribers(channel, bus.epoch(), clients));
+        }
+    }
+}
+
+/// At the owner: counts subscribers, even beyond the limit.
+pub(in crate::broker) fn on_report(bus: &mut Bus, channel: ChannelId, epoch: u64, clients: Vec<ClientId>) {
+    if epoch == bus.epoch()
+        && let Some(owner) = bus.router.homes.get_mut(&channel)
+    {
+        clients.into_iter().for_each(|client| owner.restore_next(client, None));
+    }
+}

@@ -1,0 +1,508 @@
+//! A shard's subscription table: its own subscribers, and which other shards and nodes have any.
+//!
+//! Before a shard confirms its first subscription to a channel, it announces its *interest* and waits until every
+//! shard that routes the channel's messages knows of it. A client therefore receives every message published on any shard after
+//! its subscription is confirmed. The table sends no messages. Its return values tell the caller what to send.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::dense::DenseMap;
+use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::base::time::Time;
+use crate::broker::history::Reading;
+use crate::broker::router::registrations::Registrations;
+use crate::codec::encoding::Form;
+use crate::model::channel::Channel;
+use crate::model::pattern::{Messages, Routing, To};
+
+/// A local subscriber of a channel.
+#[derive(Clone, Copy, Debug)]
+pub struct Receiver {
+    /// The subscriber's connection.
+    pub conn: ConnId,
+    /// Whether it receives its own messages on a broadcast channel.
+    pub echo: bool,
+    /// The encoding of its messages.
+    pub form: Form,
+    /// Whether the channel's owner admitted it.
+    pub seated: bool,
+    /// The last queue position that the owner assigned to it, if it is in the queue.
+    pub stamp: Option<u64>,
+}
+
+/// The state of this shard's interest in a channel, as known to the other shards.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Announced {
+    /// No interest is announced.
+    No,
+    /// This many acknowledgements are outstanding.
+    Pending(usize),
+    /// The interest is acknowledged.
+    Yes,
+}
+
+/// The gate shard's record of interest between this node and others, for one channel.
+#[derive(Debug, Default)]
+pub struct Nodes {
+    /// The nodes that have subscribers.
+    pub interested: BTreeSet<Life>,
+    /// The number of sibling shards that have not yet acknowledged the remote interest.
+    pub siblings_left: usize,
+    /// The nodes to acknowledge once all siblings have done so.
+    pub to_note: Vec<Life>,
+    /// The state of this node's own announcement.
+    pub told: Told,
+}
+
+/// The state of this node's interest in a channel, as known to the other nodes.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub enum Told {
+    /// No interest is announced.
+    #[default]
+    No,
+    /// The nodes that have yet to acknowledge it, and the local shards to notify once they have.
+    Under(BTreeSet<Life>, Vec<ShardId>),
+    /// All nodes have acknowledged the interest.
+    Yes,
+}
+
+/// How a channel routes its messages.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Way {
+    /// Every message goes to the recipients that the pattern selects.
+    Plain(To),
+    /// Requests go to the recipients that the pattern selects, and replies go to their origins.
+    Envelopes(To),
+    /// Messages go to the primary, which stores and distributes them.
+    Kept,
+}
+
+impl Way {
+    /// Returns the routing of a channel.
+    pub(crate) fn for_channel(channel: &Channel) -> Self {
+        match channel.pattern.rules().messages {
+            _ if channel.history.is_some() => Way::Kept,
+            Messages::Plain(to) => Way::Plain(to),
+            Messages::Envelopes { requests } => Way::Envelopes(requests),
+        }
+    }
+}
+
+/// A channel's state on this shard.
+#[derive(Debug)]
+pub struct Local {
+    /// The channel's id.
+    pub id: ChannelId,
+    /// The pattern under which its messages are counted.
+    pub pattern: Routing,
+    /// The first routing step for its messages.
+    pub way: Way,
+    /// The subscribers' positions, if the channel has a history.
+    pub reading: Option<Box<Reading>>,
+    /// Serial numbers of the publish-only clients that wait for replies.
+    pub guests: Option<Box<BTreeSet<u64>>>,
+    /// The local subscribers, by serial number.
+    pub receivers: DenseMap<u64, Receiver>,
+    /// The sibling shards that have subscribers. This and `abroad` are the channel's *route*. Only its directory, the gate and
+    /// shards with subscribers know it.
+    pub elsewhere: BTreeSet<ShardId>,
+    /// Whether remote nodes have subscribers.
+    pub abroad: bool,
+    /// Interest between this node and others. Used on the gate shard only.
+    pub nodes: Option<Box<Nodes>>,
+    /// When a message was last published here, or on a shard that has since reported it.
+    pub active: Time,
+    /// The number of pending subscriptions.
+    pending: usize,
+    announced: Announced,
+    /// Serial numbers of the clients that wait for the interest to be acknowledged.
+    awaiting_acks: Vec<u64>,
+    /// At the directory and on the gate shard. `None` while it would be empty.
+    registrations: Option<Box<Registrations>>,
+    /// The keys of the requests that need this entry, on a shard that would otherwise remove it.
+    requests: BTreeSet<u64>,
+    /// At the directory: whether other nodes have been told of more than one subscriber.
+    pub(in crate::broker) has_several: bool,
+}
+
+impl Local {
+    pub(in crate::broker) fn is_acknowledged(&self) -> bool {
+        self.announced == Announced::Yes
+    }
+
+    /// Returns whether every shard has the route. A request to all other clients is refused at once if there are none.
+    #[inline]
+    pub(in crate::broker) fn is_routed_everywhere(&self) -> bool {
+        matches!(self.way, Way::Envelopes(To::Others) | Way::Plain(To::Others))
+    }
+
+    pub(in crate::broker) fn registrations(&self) -> Option<&Registrations> {
+        self.registrations.as_deref()
+    }
+
+    pub(in crate::broker) fn update_registrations<T>(&mut self, update: impl FnOnce(&mut Registrations) -> T) -> T {
+        if let Some(registrations) = &mut self.registrations {
+            let result = update(registrations);
+            self.registrations.take_if(|registrations| registrations.is_empty());
+            return result;
+        }
+        let mut registrations = Registrations::default();
+        let result = update(&mut registrations);
+        self.registrations = (!registrations.is_empty()).then(|| Box::new(registrations));
+        result
+    }
+
+    pub(in crate::broker) fn add_request(&mut self, key: u64) {
+        self.requests.insert(key);
+    }
+
+    pub(in crate::broker) fn remove_request(&mut self, key: u64) {
+        if self.requests.remove(&key) && self.requests.is_empty() {
+            // An emptied set keeps its last node.
+            self.requests = BTreeSet::new();
+        }
+    }
+
+    /// Returns whether no client or request uses the entry, and no primary sends messages for it.
+    pub(in crate::broker) fn is_unused(&self) -> bool {
+        let is_reading = |reading: &Reading| reading.followed.0 != 0 || reading.asked.is_some();
+        self.is_idle()
+            && self.guests.is_none()
+            && self.requests.is_empty()
+            && self.registrations.is_none()
+            && !self.reading.as_deref().is_some_and(is_reading)
+    }
+
+    /// Returns the serial numbers of the clients that wait for this shard's interest to be acknowledged.
+    pub fn waiting(&self) -> &[u64] {
+        &self.awaiting_acks
+    }
+
+    /// Returns the gate shard's record of other nodes, creating it if necessary.
+    pub fn nodes(&mut self) -> &mut Nodes {
+        self.nodes.get_or_insert_default()
+    }
+
+    /// Returns whether this shard has active or pending subscriptions.
+    pub(crate) fn is_announced(&self) -> bool {
+        self.announced != Announced::No
+    }
+
+    /// Returns whether any shard of this node has active or pending subscriptions.
+    pub fn is_wanted_here(&self) -> bool {
+        self.is_announced() || !self.elsewhere.is_empty()
+    }
+
+    /// Returns whether the channel has no subscriptions or outstanding announcements anywhere.
+    pub fn is_idle(&self) -> bool {
+        let is_quiet = |nodes: &Nodes| {
+            nodes.interested.is_empty()
+                && nodes.siblings_left == 0
+                && nodes.to_note.is_empty()
+                && nodes.told == Told::No
+        };
+        let is_empty = self.receivers.is_empty() && self.pending == 0 && self.awaiting_acks.is_empty();
+        is_empty && !self.is_wanted_here() && !self.abroad && self.nodes.as_deref().is_none_or(is_quiet)
+    }
+
+    /// Returns whether the channel may have a subscriber other than `sender`.
+    pub fn has_others(&self, sender: ClientId, here: ShardId) -> bool {
+        let own = sender.shard == here && self.receivers.contains_key(&sender.serial);
+        self.receivers.len() > usize::from(own) || !self.elsewhere.is_empty() || self.abroad
+    }
+}
+
+/// An index into the subscription table, valid until the channel is removed.
+pub type SlotIndex = usize;
+
+/// The next step for a pending subscription.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Entry {
+    /// This shard's interest is acknowledged. Proceed with the subscription.
+    Ready,
+    /// Announce the interest. [`Roster::noted`] returns the client later.
+    Announce,
+    /// An announcement is in progress. [`Roster::noted`] returns the client later.
+    Wait,
+}
+
+/// The subscription table: the channels that this shard uses, or whose route it tracks.
+#[derive(Debug, Default)]
+pub struct Roster {
+    slots: Vec<Option<Local>>,
+    free: Vec<SlotIndex>,
+    index: BTreeMap<ChannelId, SlotIndex>,
+    /// The slot of each local subscriber, by serial number.
+    by_client: DenseMap<u64, SlotIndex>,
+    /// The last use of each channel whose entry was [freed](Roster::free_if_unused).
+    last_uses: DenseMap<ChannelId, Time>,
+}
+
+impl Roster {
+    /// Creates an empty table.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Returns the channel in a slot.
+    pub fn at(&mut self, slot: SlotIndex) -> Option<&mut Local> {
+        self.slots.get_mut(slot)?.as_mut()
+    }
+
+    pub(crate) fn in_slot(&self, slot: SlotIndex) -> Option<&Local> {
+        self.slots.get(slot)?.as_ref()
+    }
+
+    /// Returns the number of slots, including the free ones.
+    pub(crate) fn slot_count(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Turns the table into an iterator that frees one entry at a time.
+    pub(crate) fn into_entries(self) -> impl Iterator<Item = ()> {
+        self.slots.into_iter().map(drop).chain(self.index.into_iter().map(drop))
+    }
+
+    /// Returns the number of entries.
+    pub(crate) fn len(&self) -> usize {
+        self.index.len()
+    }
+
+    /// Returns when a channel was last used, if this shard has a record of that.
+    pub(crate) fn last_use(&self, id: ChannelId) -> Option<Time> {
+        self.get(id).map(|local| local.active).or_else(|| self.last_uses.get(&id).copied())
+    }
+
+    /// Reduces the entry of a history that nobody uses to the time of its last use. Returns whether it did.
+    pub(crate) fn free_if_unused(&mut self, id: ChannelId) -> bool {
+        let is_free = |local: &&Local| local.way == Way::Kept && local.is_unused() && !local.has_several;
+        let Some(last_use) = self.get(id).filter(is_free).map(|local| local.active) else { return false };
+        self.remove(id);
+        self.last_uses.insert(id, last_use);
+        true
+    }
+
+    /// Returns a channel's slot.
+    pub fn find(&self, id: ChannelId) -> Option<SlotIndex> {
+        self.index.get(&id).copied()
+    }
+
+    /// Looks up a channel by id.
+    pub fn get(&self, id: ChannelId) -> Option<&Local> {
+        self.slots.get(self.find(id)?)?.as_ref()
+    }
+
+    /// Returns a channel's slot, allocating one if necessary.
+    pub(crate) fn find_or_insert(&mut self, id: ChannelId, channel: &Channel, since: Time) -> SlotIndex {
+        let has_history = channel.history.is_some();
+        self.find(id)
+            .unwrap_or_else(|| self.open(id, channel.pattern.routing(), Way::for_channel(channel), has_history, since))
+    }
+
+    /// Like [`Roster::place`], for a broadcast channel that is not in the catalogue.
+    pub fn place_named(&mut self, id: ChannelId) -> SlotIndex {
+        let (pattern, way) = (Routing::PubSub, Way::Plain(To::Everyone));
+        self.find(id).unwrap_or_else(|| self.open(id, pattern, way, false, Time::ZERO))
+    }
+
+    fn open(&mut self, id: ChannelId, pattern: Routing, way: Way, has_history: bool, since: Time) -> SlotIndex {
+        let local = Local {
+            id,
+            pattern,
+            way,
+            reading: has_history.then(Box::default),
+            guests: None,
+            receivers: DenseMap::default(),
+            elsewhere: BTreeSet::new(),
+            abroad: false,
+            nodes: None,
+            active: self.last_uses.remove(&id).map_or(since, |last_use| last_use.max(since)),
+            pending: 0,
+            announced: Announced::No,
+            awaiting_acks: Vec::new(),
+            registrations: None,
+            requests: BTreeSet::new(),
+            has_several: false,
+        };
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() - 1
+        });
+        debug_assert!(matches!(self.slots.get(slot), Some(None)), "slot {slot} is not free");
+        if let Some(entry) = self.slots.get_mut(slot) {
+            *entry = Some(local);
+        }
+        self.index.insert(id, slot);
+        slot
+    }
+
+    /// Removes a channel and its subscribers.
+    pub fn remove(&mut self, id: ChannelId) -> Option<Local> {
+        self.last_uses.remove(&id);
+        let slot = self.index.remove(&id)?;
+        self.free.push(slot);
+        let local = self.slots.get_mut(slot)?.take()?;
+        for serial in local.receivers.keys() {
+            self.by_client.remove(serial);
+        }
+        Some(local)
+    }
+
+    /// Advances a client's queue position. Earlier positions are ignored.
+    pub fn stamp(&mut self, serial: u64, stamp: u64) {
+        let slot = self.by_client.get(&serial).copied();
+        if let Some(receiver) = slot.and_then(|slot| self.at(slot)?.receivers.get_mut(&serial)) {
+            receiver.stamp = receiver.stamp.max(Some(stamp));
+        }
+    }
+
+    /// Iterates over all channels in the table.
+    pub fn locals(&self) -> impl Iterator<Item = &Local> {
+        self.slots.iter().flatten()
+    }
+
+    /// Iterates mutably over all channels in the table.
+    pub fn locals_mut(&mut self) -> impl Iterator<Item = &mut Local> {
+        self.slots.iter_mut().flatten()
+    }
+
+    /// Looks up a local subscriber on any channel.
+    pub fn receiver(&self, serial: u64) -> Option<&Receiver> {
+        let slot = *self.by_client.get(&serial)?;
+        self.slots.get(slot)?.as_ref()?.receivers.get(&serial)
+    }
+
+    /// Starts a pending subscription. `others` is the number of acknowledgements that an announcement needs.
+    pub fn enter(&mut self, slot: SlotIndex, serial: u64, others: usize) -> Entry {
+        let Some(local) = self.at(slot) else { return Entry::Ready };
+        local.pending += 1;
+        match local.announced {
+            Announced::Yes => Entry::Ready,
+            Announced::No if others == 0 => {
+                local.announced = Announced::Yes;
+                Entry::Ready
+            }
+            Announced::No => {
+                local.announced = Announced::Pending(others);
+                local.awaiting_acks.push(serial);
+                Entry::Announce
+            }
+            Announced::Pending(_) => {
+                local.awaiting_acks.push(serial);
+                Entry::Wait
+            }
+        }
+    }
+
+    /// Records an acknowledgement of this shard's interest. The last one returns the clients that can now proceed.
+    pub fn noted(&mut self, id: ChannelId) -> Vec<u64> {
+        let Some(local) = self.find(id).and_then(|slot| self.at(slot)) else { return Vec::new() };
+        match local.announced {
+            Announced::Pending(left) if left > 1 => local.announced = Announced::Pending(left - 1),
+            Announced::Pending(_) => {
+                local.announced = Announced::Yes;
+                return std::mem::take(&mut local.awaiting_acks);
+            }
+            Announced::No | Announced::Yes => {}
+        }
+        Vec::new()
+    }
+
+    /// Activates a pending subscription.
+    pub fn seat(&mut self, slot: SlotIndex, serial: u64, receiver: Receiver) {
+        if let Some(local) = self.at(slot) {
+            local.pending = local.pending.saturating_sub(1);
+            local.receivers.insert(serial, receiver);
+            // A client with several subscriptions is indexed by its first.
+            if !self.by_client.contains_key(&serial) {
+                self.by_client.insert(serial, slot);
+            }
+        }
+    }
+
+    /// Cancels a pending subscription. Returns `true` if none is left and the caller must withdraw the interest.
+    pub fn refuse(&mut self, slot: SlotIndex) -> bool {
+        let Some(local) = self.at(slot) else { return false };
+        local.pending = local.pending.saturating_sub(1);
+        local.withdraw()
+    }
+
+    /// Removes a subscriber. Returns `true` if none is left and the caller must withdraw the interest.
+    pub fn leave(&mut self, slot: SlotIndex, serial: u64) -> bool {
+        if self.by_client.get(&serial) == Some(&slot) {
+            self.by_client.remove(&serial);
+        }
+        let Some(local) = self.at(slot) else { return false };
+        if let Some(reading) = &mut local.reading {
+            reading.apart.remove(&serial);
+        }
+        local.receivers.remove(&serial).is_some() && local.withdraw()
+    }
+}
+
+impl Local {
+    fn withdraw(&mut self) -> bool {
+        let last = self.receivers.is_empty() && self.pending == 0 && self.announced == Announced::Yes;
+        if last {
+            self.announced = Announced::No;
+        }
+        last
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::admission::TokenHash;
+    use crate::model::channel::Properties;
+
+    use crate::model::pattern::Pattern;
+
+    fn channel(pattern: Pattern) -> Channel {
+        Channel::from(Properties { token: TokenHash::of("t"), ..Properties::new(pattern) })
+    }
+
+    fn receiver() -> Receiver {
+        let conn = ConnId { index: 0, generation: 0 };
+        Receiver { conn, echo: true, form: Form::Frames, seated: false, stamp: None }
+    }
+
+    #[test]
+    fn subscriptions_wait_until_all_shards_acknowledge_the_interest() {
+        let id = ChannelId::from_bits(1, 4);
+        let mut table = Roster::new();
+        let slot = table.find_or_insert(id, &channel(Pattern::PubSub), Time::ZERO);
+        assert_eq!(table.enter(slot, 1, 2), Entry::Announce);
+        assert_eq!(table.enter(slot, 2, 2), Entry::Wait);
+        assert_eq!(table.noted(id), [0u64; 0]);
+        assert_eq!(table.noted(id), [1, 2]);
+        assert_eq!(table.enter(slot, 3, 2), Entry::Ready);
+    }
+
+    #[test]
+    fn last_subscriber_withdraws_the_interest_once() {
+        let id = ChannelId::from_bits(1, 4);
+        let mut table = Roster::new();
+        let slot = table.find_or_insert(id, &channel(Pattern::PubSub), Time::ZERO);
+        for serial in [1, 2, 3] {
+            assert_eq!(table.enter(slot, serial, 0), Entry::Ready);
+        }
+        table.seat(slot, 1, receiver());
+        table.seat(slot, 2, receiver());
+        assert!(!table.leave(slot, 1));
+        assert!(!table.leave(slot, 1), "leaving twice has no effect");
+        assert!(!table.leave(slot, 2), "one subscription is still pending");
+        assert!(table.refuse(slot));
+    }
+
+    #[test]
+    fn slot_is_reused_after_its_channel_is_removed() {
+        let mut table = Roster::new();
+        let (a, b) = (ChannelId::from_bits(1, 4), ChannelId::from_bits(2, 4));
+        let slot = table.find_or_insert(a, &channel(Pattern::Echo), Time::ZERO);
+        assert!(table.remove(a).is_some());
+        assert!(table.remove(a).is_none());
+        assert_eq!(table.find_or_insert(b, &channel(Pattern::Echo), Time::ZERO), slot);
+        assert!(table.get(a).is_none());
+    }
+}

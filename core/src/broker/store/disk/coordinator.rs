@@ -1,0 +1,244 @@
+//! On shard 0: connects this node's storage thread with the control plane.
+//!
+//! It tells the thread who the members are, records the thread's founding in the control log, tells all nodes and shards who
+//! leads, and has the data of deleted channels removed. It does nothing until the first durable channel exists.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use wrs_storage::protocol::{DiskStatus, Founding, Health, Input, Member, Status, View};
+
+use super::CHECK_INTERVAL;
+use super::messages;
+use super::monitor::{self, Monitor, STALL_AFTER};
+use crate::base::id::{GATE, Life, NodeId};
+use crate::base::time::Time;
+use crate::broker::bus::Bus;
+use crate::broker::bus::control::{ControlRequests, Proposer};
+use crate::context::Phase;
+use crate::model::catalogue::Command;
+use crate::model::storage::{Overview, StorageCommand};
+use crate::peer_message::storage::StorageNotice;
+use crate::telemetry::event::Event;
+use crate::telemetry::metrics::Counter;
+
+/// The most channels whose data is being deleted at once.
+const DELETIONS_MAX: usize = 1_024;
+/// How long a node that the operator is removing is marked as leaving. It gets a replica again if the removal has failed.
+const REMOVAL_TIME: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Default)]
+pub(super) struct Coordinator {
+    /// The last one that the thread was given.
+    view: Option<View>,
+    overview: Overview,
+    monitor: Monitor,
+    /// The node id under which this node no longer waits for its replica.
+    ready_as: Option<u64>,
+    /// A founding that the control log may not have yet.
+    founded: Option<Founding>,
+    is_proposing: bool,
+    /// The tombstones that are being processed, and those of them whose data is gone.
+    deleting: BTreeSet<u64>,
+    deleted: Vec<u64>,
+    /// Until when each node is marked as leaving.
+    removing: BTreeMap<u64, Time>,
+}
+
+fn own_node(bus: &Bus) -> Option<u64> {
+    bus.members().node_of(bus.life()).map(|node| node.0)
+}
+
+fn other_nodes(bus: &Bus) -> Vec<Life> {
+    bus.members().lives().filter(|node| *node != bus.life()).collect()
+}
+
+/// Makes every node mark a member as leaving, so that any leader takes it out of the partition.
+pub(super) fn announce_removal(bus: &mut Bus, node: u64) {
+    for to in other_nodes(bus).into_iter().chain([bus.life()]) {
+        messages::send_notice(bus, (to, GATE), StorageNotice::Removing(node));
+    }
+}
+
+impl Coordinator {
+    pub(super) fn overview(&self) -> &Overview {
+        &self.overview
+    }
+
+    pub(super) fn is_started(&self) -> bool {
+        self.view.is_some()
+    }
+
+    /// Whether this node has started in a cluster with a partition, and the replica that it has or needs does not vote yet.
+    pub(super) fn is_starting(&self, node: u64) -> bool {
+        self.ready_as != Some(node)
+    }
+
+    pub(super) fn on_ready(&mut self, node: u64) {
+        self.ready_as = Some(node);
+    }
+
+    /// A node that is live before the partition exists has nothing to wait for, then or later.
+    pub(super) fn check_readiness(&mut self, bus: &Bus) {
+        if bus.catalogue.storage().founding.is_none() {
+            self.ready_as = own_node(bus).or(self.ready_as);
+        }
+    }
+
+    pub(super) fn on_disk(&mut self, bus: &mut Bus, disk: DiskStatus, bytes_max: u64) {
+        self.monitor.on_disk(bus, disk);
+        self.check_thread(bus, bytes_max);
+    }
+
+    /// Notices when the thread stalls, and when it continues.
+    pub(super) fn check_thread(&mut self, bus: &mut Bus, bytes_max: u64) {
+        let is_stalled = self.is_started() && self.monitor.check(bus.now, CHECK_INTERVAL, self.overview.local.health);
+        if std::mem::replace(&mut self.overview.is_stalled, is_stalled) == is_stalled {
+            return;
+        }
+        bus.out.log(if is_stalled {
+            let seconds = STALL_AFTER.as_secs();
+            Event::StorageWarning { message: format!("the storage has waited for its disk for {seconds} s") }
+        } else {
+            Event::StorageInfo { message: "the storage responds again".to_owned() }
+        });
+        self.publish(bus, bytes_max);
+    }
+
+    /// Gives the thread the current view, which starts it if necessary.
+    pub(super) fn update_view(&mut self, bus: &mut Bus, bytes_max: u64) {
+        let (now, members, session) = (bus.now, bus.members(), bus.life());
+        let own = own_node(bus);
+        // Before this node is live, its catalogue may be outdated. A node that joins another cluster gets a new id.
+        let previous = self.view.as_ref().map(|view| view.node).filter(|node| members.get(NodeId(*node)).is_some());
+        let Some(node) = own.or(previous) else { return };
+        if bus.config.data_dir.is_none() {
+            return;
+        }
+        self.removing.retain(|_, until| now < *until);
+        let listed = members.iter().filter(|(_, member)| member.has_data_dir());
+        let listed = listed.map(|(id, member)| Member {
+            node: id.0,
+            session: member.life.map(|life| life.0),
+            is_stopping: member.life.is_some_and(|life| members.stopping().contains(&life)),
+            is_leaving: self.removing.contains_key(&id.0),
+        });
+        let is_serving = own.is_some() && now < bus.authority().lease() && bus.env.phase == Phase::Serving;
+        let founding = bus.catalogue.storage().founding;
+        let view = View { node, session: session.0, is_serving, members: listed.collect(), founding, bytes_max };
+        if self.view.as_ref() != Some(&view) {
+            messages::send_input(bus, session, &Input::View(view.clone()));
+            self.view = Some(view);
+        }
+    }
+
+    pub(super) fn on_removing(&mut self, now: Time, node: u64) {
+        self.removing.insert(node, now + REMOVAL_TIME);
+    }
+
+    pub(super) fn on_founded(&mut self, founding: Founding) {
+        self.founded = Some(founding);
+    }
+
+    pub(super) fn on_local_status(&mut self, bus: &mut Bus, status: Status, bytes_max: u64) {
+        let before = std::mem::replace(&mut self.overview.local, status.clone());
+        bus.metrics().increase(Counter::StorageSyncs, status.syncs.saturating_sub(before.syncs));
+        let known = (bus.router.durable.len() + bus.catalogue.storage().tombstones.len()) as u64;
+        if status.leadership.is_some() && status.leadership != before.leadership && status.channels > known {
+            bus.out.log(Event::StorageOrphans { channels: status.channels - known });
+        }
+        if status.leadership.is_some() || before.leadership.is_some() {
+            self.announce(bus);
+            let session = status.leadership.or(before.leadership).map_or(0, |leadership| leadership.session);
+            self.record_leader(bus, Life(session), status);
+        }
+        self.publish(bus, bytes_max);
+    }
+
+    pub(super) fn on_remote_status(&mut self, bus: &mut Bus, from: Life, status: Status, bytes_max: u64) {
+        self.record_leader(bus, from, status);
+        self.publish(bus, bytes_max);
+    }
+
+    /// A deposed leader's report can arrive after its successor's.
+    fn record_leader(&mut self, bus: &Bus, from: Life, status: Status) {
+        let current = &mut self.overview.leader;
+        let known = current.leadership.filter(|known| bus.members().node_of(Life(known.session)).is_some());
+        match (status.leadership, known) {
+            (Some(new), Some(known)) if (new.generation, new.term) < (known.generation, known.term) => {}
+            (Some(_), _) => *current = status,
+            (None, Some(known)) if known.session != from.0 => {}
+            (None, _) => current.leadership = None,
+        }
+    }
+
+    /// Sends this node's status to all others.
+    fn announce(&self, bus: &mut Bus) {
+        // The health concerns only this node, and version 0.3.0 does not know all of its values.
+        let notice = StorageNotice::Leader(Status { health: Health::default(), ..self.overview.local.clone() });
+        for node in other_nodes(bus) {
+            messages::send_notice(bus, (node, GATE), notice.clone());
+        }
+    }
+
+    /// Nodes may have joined, which do not know the leader yet.
+    pub(super) fn on_epoch_opened(&mut self, bus: &mut Bus, bytes_max: u64) {
+        if self.overview.local.leadership.is_some() {
+            self.announce(bus);
+        }
+        self.publish(bus, bytes_max);
+    }
+
+    /// Updates the siblings and the metrics.
+    fn publish(&self, bus: &mut Bus, bytes_max: u64) {
+        for shard in bus.membership().siblings() {
+            messages::send_notice(bus, (bus.life(), shard), StorageNotice::Overview(self.overview.clone()));
+        }
+        monitor::update_gauges(bus, &self.overview, bytes_max);
+    }
+
+    /// The next keys whose data the leader's node has to delete.
+    pub(super) fn next_deletions(&mut self, bus: &Bus) -> Vec<u64> {
+        if self.overview.local.leadership.is_none() || !self.deleting.is_empty() || self.is_proposing {
+            return Vec::new();
+        }
+        self.deleting = bus.catalogue.storage().tombstones.iter().copied().take(DELETIONS_MAX).collect();
+        if mutant!(PurgesWithoutDeleting) {
+            self.deleted.extend(std::mem::take(&mut self.deleting));
+        }
+        self.deleting.iter().copied().collect()
+    }
+
+    /// A deletion that has failed is repeated, because its tombstone stays.
+    pub(super) fn on_deleted(&mut self, key: u64, has_succeeded: bool) {
+        if self.deleting.remove(&key) && has_succeeded {
+            self.deleted.push(key);
+        }
+    }
+
+    /// Proposes what the control log lacks, one change at a time.
+    pub(super) fn propose(&mut self, bus: &mut Bus, control: &mut ControlRequests) {
+        let is_foreign = |founding: &Founding| bus.members().get(NodeId(founding.node)).is_none();
+        let generation = bus.catalogue.storage().generation();
+        self.founded.take_if(|founding| founding.generation <= generation || is_foreign(founding));
+        let command = match self.founded {
+            _ if self.is_proposing => return,
+            Some(founding) => StorageCommand::Found(founding),
+            None if self.deleting.is_empty() && !self.deleted.is_empty() => {
+                StorageCommand::Purged(std::mem::take(&mut self.deleted))
+            }
+            None => return,
+        };
+        self.is_proposing = true;
+        control.propose(bus, Proposer::Storage, Command::Storage(command), None);
+    }
+
+    pub(super) fn on_settled(&mut self) {
+        self.is_proposing = false;
+    }
+
+    /// The node session has ended, and its pending deletions have no result.
+    pub(super) fn reset(&mut self) {
+        self.deleting.clear();
+    }
+}

@@ -1,0 +1,60 @@
+//! Gives the partition the key that makes leases unguessable.
+//!
+//! Older replicas cannot apply it, so it is offered only once every member supports it. The leader keeps the first offer of any
+//! shard. The control log then records that the key exists, which keeps older nodes out of the cluster.
+
+use wrs_storage::protocol::{LeaseKey, Request};
+
+use crate::broker::bus::Bus;
+use crate::broker::bus::control::{ControlRequests, Proposer};
+use crate::control_plane::LEASE_KEY_SINCE;
+use crate::model::catalogue::Command;
+use crate::model::storage::StorageCommand;
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+enum Record {
+    #[default]
+    Unneeded,
+    Needed,
+    /// It is proposed, or in the control log.
+    Proposed,
+}
+
+/// One shard's offers.
+#[derive(Debug, Default)]
+pub(super) struct KeyOffers {
+    /// Whether the current leader has had one.
+    is_offered: bool,
+    record: Record,
+}
+
+impl KeyOffers {
+    /// Returns the request that must reach the leader before this shard's takes, if there is one.
+    pub(super) fn next(&mut self, bus: &mut Bus) -> Option<Request> {
+        if self.is_offered || bus.members().iter().any(|(_, member)| member.version < LEASE_KEY_SINCE) {
+            return None;
+        }
+        self.is_offered = true;
+        if self.record == Record::Unneeded {
+            self.record = Record::Needed;
+        }
+        let mut key = LeaseKey([0; 32]);
+        bus.env.random.fill(&mut key.0);
+        Some(Request::OfferLeaseKey(key))
+    }
+
+    pub(super) fn on_new_leader(&mut self) {
+        self.is_offered = false;
+    }
+
+    pub(super) fn propose_record(&mut self, bus: &mut Bus, control: &mut ControlRequests) {
+        if self.record == Record::Needed {
+            self.record = Record::Proposed;
+            control.propose(bus, Proposer::LeaseKey, Command::Storage(StorageCommand::LeaseKeyOffered), None);
+        }
+    }
+
+    pub(super) fn on_record_failed(&mut self) {
+        self.record = Record::Needed;
+    }
+}

@@ -1,0 +1,177 @@
+//! Moves a log to its new primary and replica at the start of an epoch, and drops all other copies.
+
+use std::collections::BTreeSet;
+
+use super::Replication;
+use super::consumers::has_consumers;
+use crate::base::cursor::Edition;
+use crate::base::id::ChannelId;
+use crate::broker::bus::interface::ShardAddr;
+use crate::broker::bus::{Bus, Deferred};
+use crate::broker::history::{Copy, Keeper, Move, Stage};
+use crate::codec::frame;
+use crate::peer_message::{Mail, Piece};
+
+impl Replication {
+    /// Starts a history from the logs that were reported for it, if this shard is its primary and has not started it yet.
+    pub(super) fn start(&mut self, bus: &mut Bus, channel: ChannelId) {
+        if self.histories.keepers.contains_key(&channel)
+            || self.histories.idle_log(channel).is_some()
+            || bus.retention(channel).is_none()
+            || bus.router.is_durable(channel)
+            || bus.router.is_shared(channel)
+        {
+            return;
+        }
+        let here = bus.addr();
+        let Some((_, replica)) = bus.membership().placement(channel).filter(|(primary, _)| *primary == here) else {
+            return;
+        };
+        let logs = self.shard.copies(channel);
+        let (count, source) = (logs.len(), logs.keys().next().copied());
+        let has_log = logs.contains_key(&here) && self.log(channel).is_some();
+        self.histories.keepers.insert(channel, Keeper::new(replica, logs));
+        match source {
+            Some(to) if !has_log => bus.send(Mail::Fetch { to, home: here, channel, epoch: bus.epoch() }),
+            Some(_) => self.replicate(bus, channel),
+            None => {
+                let id = if mutant!(BeginsUnderTheOldName) { 0 } else { bus.env.random.bits() };
+                self.insert_log(bus, channel, Copy::new(Edition::of_bits(id)));
+                self.replicate(bus, channel);
+            }
+        }
+        if count > 0 && self.committed(channel).is_none() {
+            self.shard.wait_for(channel, count);
+        }
+    }
+
+    /// The primary has a log, and any log contains all committed messages. The replica gets the same one.
+    fn replicate(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let end = self.log(channel).map(Copy::end);
+        let (Some(end), Some(primary)) = (end, self.histories.keepers.get_mut(&channel)) else { return };
+        if primary.heir_has(end) {
+            return self.drop_other_logs(bus, channel);
+        }
+        primary.stage = Stage::Giving;
+        if let Some(replica) = primary.heir {
+            self.send_log(bus, replica, channel);
+        }
+        if mutant!(ServesBeforeTheHeirHasAll) {
+            self.serve(bus, channel);
+        }
+    }
+
+    /// An old log on another shard could later be mistaken for the newest.
+    pub(super) fn drop_other_logs(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let Some(primary) = self.histories.keepers.get_mut(&channel) else { return };
+        let others = if mutant!(LeavesOldCopies) { BTreeSet::new() } else { primary.others(bus.addr()) };
+        for to in &others {
+            bus.send(Mail::Drop { to: *to, home: bus.addr(), channel, epoch: bus.epoch() });
+        }
+        let is_done = others.is_empty();
+        primary.stage = Stage::Dropping(others);
+        if is_done {
+            self.serve(bus, channel);
+        }
+    }
+
+    /// Handles `Mail::Drop`.
+    pub(in crate::broker) fn on_drop(&mut self, bus: &mut Bus, primary: ShardAddr, channel: ChannelId, epoch: u64) {
+        self.remove_log(bus, channel);
+        self.remove_offsets(channel);
+        self.retry_afters.remove_channel(channel);
+        bus.send(Mail::Dropped { to: primary, from: bus.addr(), channel, epoch });
+    }
+
+    /// Handles `Mail::Dropped`.
+    pub(in crate::broker) fn on_dropped(&mut self, bus: &mut Bus, from: ShardAddr, channel: ChannelId) {
+        if let Some(Keeper { stage: Stage::Dropping(others), .. }) = self.histories.keepers.get_mut(&channel) {
+            others.remove(&from);
+            if others.is_empty() {
+                self.serve(bus, channel);
+            }
+        }
+    }
+
+    /// Opens a history. Everything in its log counts as committed.
+    fn serve(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let last = self.log(channel).map(|log| log.last);
+        let primary = self.histories.keepers.get_mut(&channel).filter(|primary| !primary.is_open());
+        let (Some(last), Some(primary)) = (last, primary) else { return };
+        (primary.stage, primary.released, primary.copied) = (Stage::Open, last, last);
+        let requests = std::mem::take(&mut primary.waiting);
+        self.finish_move(bus, channel);
+        if has_consumers(bus, channel) {
+            bus.defer(Deferred::HistoryOpened(channel));
+        }
+        for request in requests {
+            match request {
+                Mail::Put { epoch, put, .. } => self.append(bus, channel, epoch, put),
+                Mail::Read { epoch, question, .. } => self.request_page(bus, channel, epoch, question),
+                Mail::AskHooks { from, ticket, .. } => bus.defer(Deferred::WebhookStates { channel, to: from, ticket }),
+                other => debug_assert!(false, "{other:?} is not a request to a primary"),
+            }
+        }
+        self.free_if_idle(bus, channel);
+    }
+
+    pub(in crate::broker) fn send_log(&mut self, bus: &mut Bus, to: ShardAddr, channel: ChannelId) {
+        self.histories.moving.push_back(Move { to, channel, sent: None });
+        self.send_logs(bus);
+    }
+
+    /// Sends the queued logs piece by piece while the windows have room.
+    pub(super) fn send_logs(&mut self, bus: &mut Bus) {
+        while let Some(Move { to, channel, sent }) = self.histories.moving.front().copied() {
+            let (Some(hop), Some(log)) = (bus.membership().toward(to.0, to.1), self.histories.copy(channel)) else {
+                self.histories.moving.pop_front();
+                continue;
+            };
+            if bus.router.windows.is_full(hop) {
+                return;
+            }
+            let (piece, epoch) = (Box::new(log.piece(sent)), bus.epoch());
+            if sent.is_none()
+                && let Some(marks) = self.offsets_to_send(bus, channel)
+            {
+                bus.send(Mail::Marks { to, channel, epoch, marks });
+                self.retry_afters.send_all(bus, to, channel);
+            }
+            if piece.is_last {
+                self.histories.moving.pop_front();
+            } else if let Some(front) = self.histories.moving.front_mut() {
+                front.sent = Some(piece.after + frame::count(&piece.frames) as u64);
+            }
+            bus.send_to(hop, Mail::Piece { to, from: bus.addr(), channel, epoch, piece });
+        }
+    }
+
+    /// Handles `Mail::Piece`, at a primary that has fetched the log or at a replica.
+    pub(in crate::broker) fn on_piece(
+        &mut self,
+        bus: &mut Bus,
+        from: ShardAddr,
+        channel: ChannelId,
+        epoch: u64,
+        piece: &Piece,
+    ) {
+        if bus.retention(channel).is_none() {
+            return;
+        }
+        let started =
+            if piece.is_first { Some(Copy::of_piece(piece)) } else { self.histories.arriving.remove(&channel) };
+        let Some(mut log) = started else { return };
+        log.add(piece);
+        if !piece.is_last {
+            self.histories.arriving.insert(channel, log);
+            return;
+        }
+        let end = log.end();
+        self.insert_log(bus, channel, log);
+        self.evict(bus);
+        match self.histories.keepers.get(&channel) {
+            Some(primary) if primary.stage == Stage::Fetching => self.replicate(bus, channel),
+            _ => bus.send(Mail::Copied { to: from, channel, epoch, end }),
+        }
+    }
+}

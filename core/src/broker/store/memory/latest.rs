@@ -1,0 +1,67 @@
+//! What a primary gives to wildcards: its committed batches, and the latest message of each history.
+
+use super::Replication;
+use crate::base::id::ChannelId;
+use crate::base::name::ChannelName;
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::ShardAddr;
+use crate::broker::directory::forwarding::Recipients;
+use crate::broker::history::latest;
+use crate::broker::history::latest::STEP_BYTES;
+use crate::peer_message::Ticket;
+use crate::peer_message::wildcards::{Matched, Origin, WildcardMessage};
+
+impl Replication {
+    /// Sends the committed batch after offset `before`.
+    pub(super) fn send_to_wildcards(
+        &self,
+        bus: &mut Bus,
+        (name, recipients): &(&ChannelName, Recipients),
+        channel: ChannelId,
+        before: u64,
+    ) {
+        if let Some((log, batch)) = self.log(channel).and_then(|log| Some((log, log.runs_behind(before).next()?))) {
+            let origin = Origin::Committed { channel, epoch: bus.epoch(), before: log.at(before), from: batch.from };
+            let batch = Matched { name: (*name).clone(), origin, time: batch.time, frames: batch.frames.clone() };
+            recipients.send(bus, None, &batch);
+        }
+    }
+
+    /// Handles [`WildcardMessage::Read`]. The response takes the same path as the batches, so it cannot overtake them.
+    pub(in crate::broker) fn send_latest(
+        &mut self,
+        bus: &mut Bus,
+        (from, ticket): (ShardAddr, u64),
+        channels: Vec<ChannelId>,
+    ) {
+        let (mut values, mut again, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let is_ready = bus.router.may_decide(bus.now) && bus.router.has_room_toward(from);
+        for channel in channels {
+            if !is_ready || bytes >= STEP_BYTES {
+                again.push(channel);
+                continue;
+            }
+            // A history that has no log anywhere is not started.
+            if !self.histories.keepers.contains_key(&channel) && !self.shard.copies(channel).is_empty() {
+                self.start(bus, channel);
+            }
+            match self.committed(channel) {
+                Some(committed) => {
+                    self.trim(bus, channel);
+                    let page = self.log(channel).map(|log| {
+                        let committed = if mutant!(SnapshotsUncommitted) { log.last } else { committed };
+                        log.page(Ticket(ticket), &latest::WANTED, committed, bus.now)
+                    });
+                    let value = page.and_then(|page| latest::of_page(channel, page));
+                    bytes += value.as_ref().map_or(0, |value| value.frame.len());
+                    values.extend(value);
+                }
+                None if self.histories.keepers.contains_key(&channel) && !mutant!(SkipsMovingHistories) => {
+                    again.push(channel)
+                }
+                None => {}
+            }
+        }
+        bus.unicast(None, from, WildcardMessage::Values(ticket, values, again));
+    }
+}

@@ -1,0 +1,121 @@
+//! Starts the histories of a new epoch in bounded steps, and reports when they are replicated and how much memory they use.
+//!
+//! A history that a client asks for is started out of order.
+
+use super::Replication;
+use crate::base::allowance::next_iteration;
+use crate::base::id::{ChannelId, GATE, ShardId};
+use crate::base::time::Time;
+use crate::broker::bus::interface::{ControlRequest, ShardAddr};
+use crate::broker::bus::{Bus, Timer};
+use crate::broker::history::{ReportedLogs, ShardReplication};
+use crate::control_plane::HANDOVER_SINCE;
+use crate::peer_message::HistoryNotice;
+
+/// Histories that one shard moves at a time, as a multiple of the channels in one chunk of a list. All their messages pass
+/// through shard 0, which would otherwise receive them faster than it can handle them.
+const MOVING_CHUNKS_MAX: usize = 2;
+
+fn moving_max(bus: &Bus) -> usize {
+    bus.config.list_chunk.max(1) * MOVING_CHUNKS_MAX
+}
+
+impl Replication {
+    /// The epoch is open: the histories that have a log somewhere are started.
+    pub(in crate::broker) fn open_epoch(&mut self, bus: &mut Bus, logs: ReportedLogs) {
+        (self.shard, self.suspended_epoch) = (ShardReplication::new(bus.now, bus.epoch(), logs), 0);
+        self.cluster.note_transfer(bus.now);
+        self.start_next(bus);
+        self.schedule(bus, bus.now);
+    }
+
+    pub(super) fn schedule(&mut self, bus: &mut Bus, at: Time) {
+        if self.timer.is_none_or(|armed| at < armed) {
+            bus.set_timer(&mut self.timer, Timer::Replication, Some(at));
+        }
+    }
+
+    pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus) {
+        self.timer = None;
+        self.start_next(bus);
+        let gate = (bus.life(), GATE);
+        if let Some(epoch) = self.shard.take_report() {
+            bus.unicast(None, gate, HistoryNotice::ShardReplicated(epoch));
+        }
+        if let Some(bytes) = self.budget.report(self.histories.bytes()) {
+            bus.unicast(None, gate, HistoryNotice::Usage(bytes));
+        }
+        self.check_cluster(bus);
+    }
+
+    fn start_next(&mut self, bus: &mut Bus) {
+        for _ in 0..moving_max(bus) {
+            let Some(channel) = self.shard.next().filter(|_| self.shard.moving() < moving_max(bus)) else { return };
+            self.start(bus, channel);
+            self.shard.advance();
+        }
+        self.schedule(bus, next_iteration(bus.now));
+    }
+
+    /// A history is served, or deleted.
+    pub(super) fn finish_move(&mut self, bus: &mut Bus, channel: ChannelId) {
+        self.shard.finish(channel);
+        if self.shard.is_report_due() {
+            self.schedule(bus, Time::ZERO);
+        } else if self.shard.next().is_some() {
+            self.schedule(bus, next_iteration(bus.now));
+        }
+    }
+
+    /// Part of a log has passed through this shard.
+    pub(in crate::broker) fn record_transfer(&mut self, now: Time) {
+        self.cluster.note_transfer(now);
+    }
+
+    /// On shard 0: whether all histories have been replicated at some time since this node became live.
+    pub(in crate::broker) fn was_complete(&self) -> bool {
+        self.cluster.was_complete()
+    }
+
+    pub(in crate::broker) fn on_notice(&mut self, bus: &mut Bus, from: ShardAddr, notice: HistoryNotice) {
+        let (node, shard) = from;
+        match notice {
+            HistoryNotice::NodeReplicated(epoch) => self.cluster.node_reported(node, epoch),
+            _ if node != bus.life() => return,
+            HistoryNotice::ShardReplicated(epoch) => self.cluster.shard_reported(shard, epoch),
+            HistoryNotice::Limit(bytes) => return self.set_limit(bus, bytes),
+            HistoryNotice::Usage(bytes) => {
+                if let Some(limit) = self.budget.update(shard, bytes) {
+                    (0..bus.shards())
+                        .for_each(|shard| bus.unicast(None, (node, ShardId(shard)), HistoryNotice::Limit(limit)));
+                }
+                return self.check_headroom(bus);
+            }
+        }
+        self.check_cluster(bus);
+    }
+
+    /// On shard 0: reports to the other nodes when this one is done, and to the control plane when all are.
+    pub(in crate::broker) fn check_cluster(&mut self, bus: &mut Bus) {
+        let (own, epoch) = (bus.life(), bus.epoch());
+        if !bus.is_gate() || !self.cluster.is_node_done(epoch, bus.shards()) {
+            return;
+        }
+        let mut done_at = Some(bus.now);
+        if bus.config.protocol >= HANDOVER_SINCE {
+            for node in self.cluster.take_untold(own, bus.members()) {
+                bus.unicast(None, (node, GATE), HistoryNotice::NodeReplicated(epoch));
+            }
+            done_at = self.cluster.others_done_at(own, bus.members());
+        }
+        match done_at {
+            Some(at) if at <= bus.now => {
+                self.cluster.complete(epoch);
+                bus.request_control(ControlRequest::Replicated(epoch));
+                self.check_headroom(bus);
+            }
+            Some(at) => self.schedule(bus, at),
+            None => {}
+        }
+    }
+}

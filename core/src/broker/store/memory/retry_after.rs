@@ -1,0 +1,79 @@
+//! The waits that webhook endpoints have asked for with `Retry-After`.
+//!
+//! They are stored and moved with a log, like the webhooks' offsets, so that a new primary keeps them. The released `Mark` has no
+//! field for them, so they have a message of their own.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::ShardAddr;
+use crate::control_plane::STORAGE_SINCE;
+use crate::peer_message::{Unicast, WebhookWait};
+use crate::webhook::{HookId, RETRY_AFTER_MAX};
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::broker) struct RetryAfter {
+    /// The version of the webhook. An update ends the wait.
+    pub(in crate::broker) version: u64,
+    pub(in crate::broker) until: Time,
+    /// The status of the response that asked for it.
+    pub(in crate::broker) status: u16,
+}
+
+/// The last wait of each webhook whose log this shard has.
+#[derive(Debug, Default)]
+pub(in crate::broker) struct RetryAfters(BTreeMap<ChannelId, BTreeMap<HookId, RetryAfter>>);
+
+impl RetryAfters {
+    pub(in crate::broker) fn get(&self, channel: ChannelId, hook: HookId) -> Option<RetryAfter> {
+        self.0.get(&channel)?.get(&hook).copied()
+    }
+
+    /// At the primary: records a wait here and at the replica.
+    pub(in crate::broker) fn set(
+        &mut self,
+        bus: &mut Bus,
+        replica: Option<ShardAddr>,
+        channel: ChannelId,
+        hook: HookId,
+        wait: RetryAfter,
+    ) {
+        self.0.entry(channel).or_default().insert(hook, wait);
+        replica.into_iter().for_each(|to| send(bus, to, channel, hook, wait));
+    }
+
+    /// Sends a channel's waits ahead of its log.
+    pub(super) fn send_all(&self, bus: &mut Bus, to: ShardAddr, channel: ChannelId) {
+        self.0.get(&channel).into_iter().flatten().for_each(|(hook, wait)| send(bus, to, channel, *hook, *wait));
+    }
+
+    pub(in crate::broker) fn on_message(&mut self, bus: &Bus, wait: WebhookWait) {
+        let WebhookWait { channel, hook, version, millis, status } = wait;
+        if bus.retention(channel).is_some() {
+            let until = bus.now + Duration::from_millis(millis).min(RETRY_AFTER_MAX);
+            self.0.entry(channel).or_default().insert(HookId(hook), RetryAfter { version, until, status });
+        }
+    }
+
+    pub(super) fn remove(&mut self, channel: ChannelId, hook: HookId) {
+        self.0.get_mut(&channel).and_then(|waits| waits.remove(&hook));
+    }
+
+    pub(super) fn remove_channel(&mut self, channel: ChannelId) {
+        self.0.remove(&channel);
+    }
+}
+
+fn send(bus: &mut Bus, to: ShardAddr, channel: ChannelId, hook: HookId, wait: RetryAfter) {
+    let members = bus.members();
+    let member = members.node_of(to.0).and_then(|node| members.get(node));
+    if wait.until <= bus.now || member.is_none_or(|member| member.version < STORAGE_SINCE) {
+        return;
+    }
+    let millis = u64::try_from(wait.until.since(bus.now).as_millis()).unwrap_or(u64::MAX);
+    let wait = WebhookWait { channel, hook: hook.0, version: wait.version, millis, status: wait.status };
+    bus.unicast(None, to, Unicast::RetryAfter(wait));
+}

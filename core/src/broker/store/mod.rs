@@ -1,0 +1,4 @@
+//! The stores of histories.
+
+pub(crate) mod disk;
+pub(super) mod memory;

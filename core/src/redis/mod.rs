@@ -1,0 +1,40 @@
+//! A node's link to the Redis or Valkey servers that store shared channels and revocations, as a state machine. Hosts know it
+//! as [`shared`](crate::shared).
+//!
+//! | Modules | Contents |
+//! |---|---|
+//! | `topology`, `locator`, `slots` | which primaries exist, and which one stores a key |
+//! | `primary`, `topics`, `dialer` | the two connections to one primary |
+//! | `writes`, `reads`, `queue` | requests, their redirects and their timeouts |
+//! | `subscriptions`, `channel` | who follows a channel, and the order of pages and live messages |
+//! | `revocations`, `revocation_list` | the engine's revocations, and this node's copy |
+//! | `scripts` | the calls and their replies |
+
+mod channel;
+mod check;
+mod context;
+mod dialer;
+mod link;
+mod locator;
+mod outbox;
+mod primary;
+mod queue;
+mod reads;
+mod reports;
+mod request;
+mod revocation_list;
+mod revocations;
+mod scripts;
+mod slots;
+mod subscriptions;
+mod topics;
+mod topology;
+mod writes;
+
+pub use check::{Check, Findings};
+pub use link::Link;
+pub(crate) use outbox::CREDIT_STEP;
+pub use request::Request;
+pub(crate) use request::{Append, Content, History, Read, Revoke};
+pub use scripts::{Call, Push, Reply};
+pub use topology::SessionId;
