@@ -12,7 +12,7 @@ use std::path::Path;
 
 /// The folders of the crates.
 const CRATES: [&str; 10] =
-    ["benches", "client", "core", "fuzz", "node", "raft", "runtime-glommio", "runtime-smol", "storage", "tests"];
+    ["benches", "cli", "core", "fuzz", "node", "raft", "runtime-glommio", "runtime-smol", "storage", "tests"];
 /// Modules whose files are chapters of one machine, their `World`, and are read as one.
 const ONE_MACHINE: [&str; 2] = ["tests::cluster_sim", "tests::raft_sim"];
 /// Its conversions import all layers, and only the host boundary imports it.
