@@ -56,6 +56,9 @@ pub mod id {
     #[doc(hidden)]
     #[deprecated = "this is internal"]
     pub use crate::base::id::*;
+    #[doc(hidden)]
+    #[deprecated = "this is internal"]
+    pub use crate::base::id::{FIRST_SHARD as GATE, NodeSession as Life};
 }
 
 pub mod shared {

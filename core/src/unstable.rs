@@ -91,7 +91,7 @@ pub mod codec {
 }
 
 pub mod id {
-    pub use crate::base::id::{ChannelId, ClientId, Life, NodeId};
+    pub use crate::base::id::{ChannelId, ClientId, NodeId, NodeSession};
 }
 
 pub mod peer_message {

@@ -11,8 +11,8 @@ use wrs_core::config::{Config, NodeAddress, Secret};
 use wrs_core::id::{ConnId, DialId};
 use wrs_core::time::Time;
 use wrs_core::unstable::codec::compact::put_number;
-use wrs_core::unstable::id::{ChannelId, Life, NodeId};
-use wrs_core::unstable::link::{Gate, Heard, Introduction, VERSION};
+use wrs_core::unstable::id::{ChannelId, NodeId, NodeSession};
+use wrs_core::unstable::link::{Heard, Introduction, PeerLinks, VERSION};
 use wrs_core::unstable::peer_message::Mail;
 use wrs_core::unstable::random::Random;
 
@@ -100,7 +100,7 @@ fn node(stream: &[u8], step: usize) {
 fn listen(stream: &[u8], step: usize) -> (Vec<String>, bool) {
     let (mut gate, mut other, mut out) = (gate(1), gate(2), Actions::new());
     let interest = Mail::Interest { channel: ChannelId::from_bits(7, 4) };
-    assert!(gate.mail(NOW, Life(102), &interest));
+    assert!(gate.mail(NOW, NodeSession(102), &interest));
     link(&mut gate, &mut other);
     let mut heard = Vec::new();
     for part in stream.chunks(step) {
@@ -114,8 +114,8 @@ fn listen(stream: &[u8], step: usize) -> (Vec<String>, bool) {
         }
         heard.extend(std::iter::from_fn(|| gate.next_heard()).map(|heard| format!("{heard:?}")));
     }
-    assert!(gate.unacknowledged(Life(102)) < 100);
-    (heard, gate.is_up(Life(102)))
+    assert!(gate.unacknowledged(NodeSession(102)) < 100);
+    (heard, gate.is_up(NodeSession(102)))
 }
 
 /// What decodes has one encoding.
@@ -130,11 +130,11 @@ fn message(bytes: &[u8]) {
     }
 }
 
-fn gate(n: u64) -> Gate {
+fn gate(n: u64) -> PeerLinks {
     let config = Config { cluster_secret: Some(Secret::new("secret")), ..Config::default() };
     let introduction = Introduction {
         node: NodeId(n),
-        life: Life(100 + n),
+        life: NodeSession(100 + n),
         incarnation: 1,
         cluster: Some(3),
         id_length: 4,
@@ -143,11 +143,11 @@ fn gate(n: u64) -> Gate {
         port: 4000,
         channels: false,
     };
-    Gate::new(Arc::new(config), introduction, Random::from_key([n as u8; 32]))
+    PeerLinks::new(Arc::new(config), introduction, Random::from_key([n as u8; 32]))
 }
 
 /// Opens the connection; the gate's first words.
-fn connect(gate: &mut Gate, dial: Option<DialId>, out: &mut Actions) -> Vec<u8> {
+fn connect(gate: &mut PeerLinks, dial: Option<DialId>, out: &mut Actions) -> Vec<u8> {
     gate.linked(NOW, CONN, SocketAddr::from(([192, 0, 2, 1], 1)), dial, out);
     gate.flush(NOW, out);
     said_in(out)
@@ -160,7 +160,7 @@ fn said_in(out: &mut Actions) -> Vec<u8> {
 }
 
 /// Lets two gates make a link: the second dials.
-fn link(gate: &mut Gate, other: &mut Gate) {
+fn link(gate: &mut PeerLinks, other: &mut PeerLinks) {
     let mut out = Actions::new();
     let dial = other.meet(somewhere());
     let mut to_other = connect(gate, None, &mut out);
@@ -174,7 +174,7 @@ fn link(gate: &mut Gate, other: &mut Gate) {
         to_gate.extend(said_in(&mut out));
     }
     while gate.next_heard().is_some() {}
-    assert!(gate.is_up(Life(102)) && other.is_up(Life(101)));
+    assert!(gate.is_up(NodeSession(102)) && other.is_up(NodeSession(101)));
 }
 
 fn somewhere() -> NodeAddress {

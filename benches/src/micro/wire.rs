@@ -8,7 +8,7 @@ use wrs_core::unstable::catalogue::{Catalogue, Outcome};
 use wrs_core::unstable::codec::frame::{self, OpCode};
 use wrs_core::unstable::codec::http::{HeadScan, Limits};
 use wrs_core::unstable::codec::message::{self, Input, Item, Kind, Reader};
-use wrs_core::unstable::id::{ChannelId, ClientId, Life};
+use wrs_core::unstable::id::{ChannelId, ClientId, NodeSession};
 use wrs_core::unstable::pattern::envelope::{self, Envelope};
 use wrs_core::unstable::patterns::PatternSet;
 use wrs_core::wire::line::Line;
@@ -99,7 +99,7 @@ fn read(bytes: usize) -> Result<Turn, Failure> {
 }
 
 fn address() -> Result<Turn, Failure> {
-    let origin = ClientId { life: Life(0xABCD), shard: ShardId(1), serial: 77 };
+    let origin = ClientId { life: NodeSession(0xABCD), shard: ShardId(1), serial: 77 };
     let mut out = BytesMut::with_capacity(1024);
     Ok(Box::new(move || {
         let Ok(Envelope::Request(request)) = envelope::parse(black_box(REQUEST)) else { return 0 };

@@ -226,7 +226,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::base::cursor::Edition;
+    use crate::base::cursor::LogId;
     use crate::webhook::{KEY_BYTES, Key};
 
     fn read(body: &str) -> Result<WantedHook, String> {
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn a_hook_is_shown_without_its_secret() {
-        let at = Cursor { edition: Edition::of_bits(1), offset: 4 };
+        let at = Cursor { edition: LogId::of_bits(1), offset: 4 };
         let key = Key([9; KEY_BYTES]);
         let url = Url::parse("https://a.example").unwrap();
         let hook = Hook {

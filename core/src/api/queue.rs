@@ -12,7 +12,7 @@ use wrs_storage::protocol::{self as storage, Lease, ListPosition, Operation, Tas
 use super::parameters::switch;
 use super::parameters::{invalid, read};
 use super::problem::Problem;
-use crate::base::cursor::{Cursor, Edition};
+use crate::base::cursor::{Cursor, LogId};
 use crate::base::name::{NAME_BYTES_MAX, is_group};
 use crate::base::text;
 use crate::codec::http::Query;
@@ -136,7 +136,7 @@ fn count(query: Query<'_>, name: &str) -> Result<Option<u32>, Problem> {
 
 /// A task's id as clients see it.
 pub(crate) fn task_cursor(task: storage::Cursor) -> Cursor {
-    Cursor { edition: Edition::of_bits(task.log), offset: task.offset }
+    Cursor { edition: LogId::of_bits(task.log), offset: task.offset }
 }
 
 fn parse_task(text: &str) -> Option<storage::Cursor> {

@@ -1,6 +1,6 @@
 //! Cursors: positions in a channel's history, such as `q8Zt1LmC-184`.
 //!
-//! A cursor consists of a log id ([`Edition`], called `epoch` in the API) and an offset. A subscriber can pass its last
+//! A cursor consists of a log id ([`LogId`], called `epoch` in the API) and an offset. A subscriber can pass its last
 //! cursor to any node to receive the messages after it. Cursors contain only letters, digits and a hyphen, so they need
 //! no escaping in URLs, headers or events.
 
@@ -18,15 +18,15 @@ const LOG_IDS: u64 = 62u64.pow(LOG_ID_CHARS as u32);
 /// A log id. It identifies one history of a channel until all its copies are lost. A history that is reset gets a new
 /// id, so old cursors never match it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Edition(u64);
+pub struct LogId(u64);
 
-impl Edition {
+impl LogId {
     /// Creates a log id from random bits.
     pub fn of_bits(bits: u64) -> Self {
-        Edition(bits % LOG_IDS)
+        LogId(bits % LOG_IDS)
     }
 
-    /// Returns the numeric value, from which [`Edition::of_bits`] restores the id.
+    /// Returns the numeric value, from which [`LogId::of_bits`] restores the id.
     pub fn bits(self) -> u64 {
         self.0
     }
@@ -46,11 +46,11 @@ impl Edition {
         if text.len() != LOG_ID_CHARS {
             return None;
         }
-        text.bytes().try_fold(0, |number, letter| Some(number * 62 + digit(letter)? as u64)).map(Edition)
+        text.bytes().try_fold(0, |number, letter| Some(number * 62 + digit(letter)? as u64)).map(LogId)
     }
 }
 
-impl fmt::Display for Edition {
+impl fmt::Display for LogId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(std::str::from_utf8(&self.letters()).unwrap_or_default())
     }
@@ -60,7 +60,7 @@ impl fmt::Display for Edition {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Cursor {
     /// The log id.
-    pub edition: Edition,
+    pub edition: LogId,
     /// The offset of the last message before this position.
     pub offset: u64,
 }
@@ -72,7 +72,7 @@ impl Cursor {
         let is_plain =
             digits.bytes().all(|digit| digit.is_ascii_digit()) && (digits == "0" || !digits.starts_with('0'));
         let offset = digits.parse().ok().filter(|_| is_plain)?;
-        Some(Cursor { edition: Edition::parse(log_id)?, offset })
+        Some(Cursor { edition: LogId::parse(log_id)?, offset })
     }
 }
 
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn since_accepts_only_the_documented_forms() {
-        let cursor = Cursor { edition: Edition::parse("q8Zt1LmC").unwrap(), offset: 184 };
+        let cursor = Cursor { edition: LogId::parse("q8Zt1LmC").unwrap(), offset: 184 };
         for (text, wanted) in [
             ("q8Zt1LmC-184", Some(Since::Cursor(cursor))),
             (" q8Zt1LmC-0\r\n", Some(Since::Cursor(Cursor { offset: 0, ..cursor }))),
@@ -282,11 +282,11 @@ mod tests {
 
         #[test]
         fn cursor_round_trips(bits in any::<u64>(), offset in any::<u64>()) {
-            let cursor = Cursor { edition: Edition::of_bits(bits), offset };
+            let cursor = Cursor { edition: LogId::of_bits(bits), offset };
             let text = cursor.to_string();
             prop_assert!(text.len() <= 64 && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-'));
             prop_assert_eq!(Cursor::parse(&text), Some(cursor));
-            prop_assert_eq!(Edition::of_bits(cursor.edition.bits()), cursor.edition);
+            prop_assert_eq!(LogId::of_bits(cursor.edition.bits()), cursor.edition);
         }
 
         #[test]

@@ -89,7 +89,7 @@ impl fmt::Debug for ChannelId {
 pub struct ShardId(pub u16);
 
 /// The gate shard, which has the control plane and the links to other nodes.
-pub const GATE: ShardId = ShardId(0);
+pub const FIRST_SHARD: ShardId = ShardId(0);
 
 /// A node's id in Raft. It is never 0, and is either random or loaded from the data directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -105,16 +105,16 @@ impl fmt::Display for NodeId {
 /// A node session: one uninterrupted period in which a node is live. It is never 0, is never reused, and is the first
 /// part of each client id. An evicted node closes its clients and starts a new session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Life(pub u64);
+pub struct NodeSession(pub u64);
 
-impl fmt::Display for Life {
+impl fmt::Display for NodeSession {
     /// Writes 16 lower-case hexadecimal digits.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
 }
 
-impl fmt::Debug for Life {
+impl fmt::Debug for NodeSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "life {self}")
     }
@@ -130,7 +130,7 @@ pub struct DialId(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId {
     /// The session of the client's node.
-    pub life: Life,
+    pub life: NodeSession,
     /// The shard that holds the connection.
     pub shard: ShardId,
     /// The client's serial number on that shard, starting at 1.
@@ -179,7 +179,7 @@ impl ClientId {
             bits = (bits << 4) | u128::from(value);
         }
         let (node, shard, serial) = ((bits >> 64) as u64, ShardId((bits >> 48) as u16), bits as u64 & 0xFFFF_FFFF_FFFF);
-        Some(ClientId { life: Life(node), shard, serial })
+        Some(ClientId { life: NodeSession(node), shard, serial })
     }
 }
 
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn client_id_round_trips_and_rejects_other_formats() {
-        let id = ClientId { life: Life(0xABCD), shard: ShardId(3), serial: 77 };
+        let id = ClientId { life: NodeSession(0xABCD), shard: ShardId(3), serial: 77 };
         assert_eq!(ClientId::parse(&id.to_string()), Some(id));
         for bad in ["", "+0000000000000000000000000000000", "0", &id.to_string().to_uppercase()] {
             assert_eq!(ClientId::parse(bad), None, "{bad}");

@@ -11,7 +11,7 @@ use super::queue::{Commands, Control, Export, Outgoing, QUEUE_BYTES_MAX};
 use super::reports::{DropReason, Reports};
 use super::subject::subject;
 use super::subscriptions::{Changes, Subscriptions};
-use crate::base::id::{GATE, ShardId};
+use crate::base::id::{FIRST_SHARD, ShardId};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::codec::frame::{self, OpCode};
@@ -202,7 +202,7 @@ impl Link {
     /// itself as the peer.
     pub fn take_messages(&mut self, now: Time) -> Vec<(ShardId, PeerMessage)> {
         if let Some(metrics) = self.reports.take_metrics(now) {
-            self.inbound.send(GATE, BridgeMessage::Metrics(metrics));
+            self.inbound.send(FIRST_SHARD, BridgeMessage::Metrics(metrics));
         }
         self.inbound.flush(&self.subscriptions)
     }

@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use crate::base::id::{ChannelId, ClientId};
 use crate::base::time::Time;
-use crate::codec::encoding::Scribe;
+use crate::codec::encoding::Encoder;
 use crate::context::Cx;
 use crate::model::catalogue::Catalogue;
 use crate::model::members::Members;
@@ -92,8 +92,8 @@ struct Shared {
 
 impl Shared {
     fn current(&self) -> Current<'_> {
-        let (scribe, engine) = (&self.router.scribe, &self.common.engine_revocations);
-        Current { now: scribe.now, millis: scribe.millis(), catalogue: &self.catalogue, engine }
+        let (encoder, engine) = (&self.router.encoder, &self.common.engine_revocations);
+        Current { now: encoder.now, millis: encoder.millis(), catalogue: &self.catalogue, engine }
     }
 
     #[inline]
@@ -229,7 +229,7 @@ impl Broker {
 
     /// A channel's entry in this shard's subscription table.
     pub(crate) fn local(&self, channel: ChannelId) -> Option<&Local> {
-        self.shared.router.roster.get(channel)
+        self.shared.router.table.get(channel)
     }
 
     #[inline]
@@ -244,13 +244,13 @@ impl Broker {
 
     /// Encodes messages, and knows the wall-clock time.
     #[inline]
-    pub(crate) fn encoder(&mut self) -> &mut Scribe {
-        &mut self.shared.router.scribe
+    pub(crate) fn encoder(&mut self) -> &mut Encoder {
+        &mut self.shared.router.encoder
     }
 
     /// The time in milliseconds since 1970, or 0 if the host does not report it.
     pub(crate) fn millis(&self) -> u64 {
-        self.shared.router.scribe.millis()
+        self.shared.router.encoder.millis()
     }
 
     pub(crate) fn addr(&self) -> ShardAddr {

@@ -18,7 +18,7 @@ use crate::auth::grant::Grant;
 use crate::auth::identity::Identity;
 use crate::auth::tokens::{May, Only};
 use crate::base::cursor::Since;
-use crate::base::id::{ConnId, Life, NodeId, ShardId};
+use crate::base::id::{ConnId, NodeId, NodeSession, ShardId};
 use crate::base::random::Random;
 use crate::broker::bus::interface::{AdapterId, BrokerEvent, Replay, Sink, Subscribe, Subscribing, Tag};
 use crate::broker::clients::publishes::{BatchOptions, Publisher};
@@ -56,10 +56,10 @@ pub(super) struct Rig {
 /// For the adapters' tests.
 impl Broker {
     pub(crate) fn locals(&self) -> impl Iterator<Item = &Local> {
-        self.shared.router.roster.locals()
+        self.shared.router.table.locals()
     }
 
-    pub(crate) fn remove_members_of(&mut self, cx: &mut Cx, node: Life) {
+    pub(crate) fn remove_members_of(&mut self, cx: &mut Cx, node: NodeSession) {
         self.named.on_membership_changed(&mut self.shared.bus(cx), &[node]);
     }
 }
@@ -75,7 +75,7 @@ impl Rig {
 
     fn of_shard(here: ShardId, shards: u16, nodes: u64) -> Self {
         let config = Config { shards, ..Config::default() };
-        let mut router = Router::new(Membership::new(here, config.shards, Life(1), Default::default()), &config);
+        let mut router = Router::new(Membership::new(here, config.shards, NodeSession(1), Default::default()), &config);
         let member = Member {
             incarnation: 1,
             address: NodeAddress::parse("127.0.0.1:4000").unwrap(),
@@ -85,7 +85,7 @@ impl Rig {
         };
         for n in 1..=nodes {
             router.membership.apply(&NodeChange::Join { node: NodeId(n), member: member.clone() });
-            router.membership.apply(&NodeChange::Live { node: NodeId(n), life: Life(n) });
+            router.membership.apply(&NodeChange::Live { node: NodeId(n), life: NodeSession(n) });
         }
         router.authority = Authority::unlimited(router.membership.epoch());
         let env = Env::new(Random::stream([7; 32], 0), ClientMemory::new(1 << 20));
@@ -295,7 +295,7 @@ fn an_expired_message_that_waits_for_its_replica_does_not_spin_the_shard() {
     // The replica confirms the empty log, and never the message.
     let (to, epoch, end) =
         (rig.broker.addr(), rig.broker.members().epoch(), rig.broker.replication.log(channel).unwrap().end());
-    rig.call(|broker, cx| broker.on_mail(cx, PeerId::Node(Life(2)), Mail::Copied { to, channel, epoch, end }));
+    rig.call(|broker, cx| broker.on_mail(cx, PeerId::Node(NodeSession(2)), Mail::Copied { to, channel, epoch, end }));
     rig.now = rig.now + Duration::from_secs(2);
     for _ in 0..10 {
         rig.call(|broker, cx| broker.run_timer(cx, cx.now));

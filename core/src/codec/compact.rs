@@ -5,7 +5,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 
 /// Serial numbers of clients and asks stay below this, so that a [`ClientId`] can show them.
 const SERIAL_END: u64 = 1 << 48;
@@ -45,7 +45,7 @@ pub fn put_channel(out: &mut BytesMut, channel: ChannelId) {
 }
 
 /// Appends a life: eight bytes, since every bit of it is random.
-pub fn put_life(out: &mut BytesMut, life: Life) {
+pub fn put_life(out: &mut BytesMut, life: NodeSession) {
     out.put_u64_le(life.0);
 }
 
@@ -174,8 +174,8 @@ impl Reader {
     }
 
     /// A life.
-    pub fn life(&mut self) -> Option<Life> {
-        self.fixed().map(Life)
+    pub fn life(&mut self) -> Option<NodeSession> {
+        self.fixed().map(NodeSession)
     }
 
     /// A shard's number.

@@ -184,7 +184,7 @@ pub enum Place {
 
 /// The batch encoder. Each shard has only one, because a compressor is large.
 #[derive(Default)]
-pub struct Scribe {
+pub struct Encoder {
     /// The current time.
     pub now: Time,
     /// A monotonic time and the Unix time it corresponds to.
@@ -194,7 +194,7 @@ pub struct Scribe {
     labels: BTreeMap<ChannelId, Label>,
 }
 
-impl Scribe {
+impl Encoder {
     /// Creates an encoder.
     pub fn new() -> Self {
         Self::default()
@@ -220,7 +220,7 @@ impl Scribe {
         self.write_for(None, batch, form, place);
     }
 
-    /// Like [`Scribe::write`]. The tagged encoding needs the channel.
+    /// Like [`Encoder::write`]. The tagged encoding needs the channel.
     #[inline]
     pub(crate) fn write_for(&mut self, channel: Option<&ChannelId>, batch: &mut Bytes, form: Form, place: Place) {
         if form != Form::Frames || frame::is_annotated(batch) {
@@ -228,7 +228,7 @@ impl Scribe {
         }
     }
 
-    /// Like [`Scribe::write_for`], for a batch without a cursor that was held since `millis`.
+    /// Like [`Encoder::write_for`], for a batch without a cursor that was held since `millis`.
     pub(crate) fn write_delayed(&mut self, channel: &ChannelId, batch: &mut Bytes, form: Form, millis: u64) {
         let clock = std::mem::replace(&mut self.clock, (self.now, Duration::from_millis(millis)));
         self.write_for(Some(channel), batch, form, Place::Passing);
@@ -310,7 +310,7 @@ impl Scribe {
         self.copies_for(None, batch, place, 1)
     }
 
-    /// Like [`Scribe::copies`]. The tagged encoding needs the channel, and the number of `recipients` sets the compression level.
+    /// Like [`Encoder::copies`]. The tagged encoding needs the channel, and the number of `recipients` sets the compression level.
     #[inline]
     pub(crate) fn copies_for<'a>(
         &'a mut self,
@@ -349,7 +349,7 @@ fn encode_tagged<'m>(
 
 /// A cache of one batch in each encoding requested so far.
 pub struct Copies<'a> {
-    encoder: &'a mut Scribe,
+    encoder: &'a mut Encoder,
     channel: Option<&'a ChannelId>,
     batch: &'a Bytes,
     place: Place,
@@ -390,7 +390,7 @@ mod tests {
         let mut batch = BytesMut::new();
         (0..2).for_each(|_| frame::encode(&mut batch, OpCode::Text, &[b'a'; 200]));
         let batch = batch.freeze();
-        let mut encoder = Scribe::new();
+        let mut encoder = Encoder::new();
         let mut copies = encoder.copies(&batch, Place::Passing);
         let (small, large) = (Form::Deflated(Window::MIN), Form::Deflated(Window::MAX));
         assert_eq!(copies.get(Form::Frames).as_ptr(), batch.as_ptr());
@@ -410,7 +410,7 @@ mod tests {
         let batch = batch.freeze();
         let encoded = |in_chunks| {
             let mut events = batch.clone();
-            Scribe::new().write(&mut events, Form::Events { json: false, in_chunks }, Place::Kept { before, time: 1 });
+            Encoder::new().write(&mut events, Form::Events { json: false, in_chunks }, Place::Kept { before, time: 1 });
             String::from_utf8(events.to_vec()).unwrap()
         };
         let events = "id: q8Zt1LmC-10\ndata: a\n\nid: q8Zt1LmC-11\ndata: b\n\n";

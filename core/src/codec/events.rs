@@ -322,10 +322,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::cursor::Edition;
+    use crate::base::cursor::LogId;
 
     fn cursor(offset: u64) -> Option<Cursor> {
-        Some(Cursor { edition: Edition::of_bits(0), offset })
+        Some(Cursor { edition: LogId::of_bits(0), offset })
     }
 
     #[test]

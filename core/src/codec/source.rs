@@ -9,7 +9,7 @@ use super::events::put_cursor;
 use super::frame::{self, OpCode};
 use super::http::put_decimal;
 use super::json::put_string;
-use crate::base::cursor::{Cursor, Edition};
+use crate::base::cursor::{Cursor, LogId};
 use crate::base::name::NAME_BYTES_MAX;
 
 const NUMBERS_BYTES: usize = 3 * size_of::<u64>();
@@ -42,7 +42,7 @@ impl<'a> Source<'a> {
         let (numbers, channel) = value.split_first_chunk::<NUMBERS_BYTES>()?;
         let [time, log, offset] = *numbers.as_chunks().0 else { return None };
         let [time, log, offset] = [time, log, offset].map(u64::from_le_bytes);
-        let cursor = (offset > 0).then(|| Cursor { edition: Edition::of_bits(log), offset });
+        let cursor = (offset > 0).then(|| Cursor { edition: LogId::of_bits(log), offset });
         Some(Source { channel: std::str::from_utf8(channel).ok()?, cursor, time })
     }
 
@@ -74,7 +74,7 @@ mod tests {
             (time, log, offset) in (any::<u64>(), any::<u64>(), 0..3_u64),
             size in prop_oneof![0..300_usize, 65_000..65_600_usize],
         ) {
-            let cursor = (offset > 0).then(|| Cursor { edition: Edition::of_bits(log), offset });
+            let cursor = (offset > 0).then(|| Cursor { edition: LogId::of_bits(log), offset });
             let (source, payload) = (Source { channel: &channel, cursor, time }, vec![0; size]);
             let (mut record, mut plain) = (BytesMut::new(), BytesMut::new());
             source.encode(&mut record, [user.as_bytes(), b"chat"], OpCode::Binary, &payload);

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::order::Order;
-use crate::base::id::{GATE, Life};
+use crate::base::id::{FIRST_SHARD, NodeSession};
 use crate::peer_message::{self, Carried, Mail, Message, Taken, Turns};
 
 /// A message from one shard to another. It is opaque to the host that carries it.
@@ -41,7 +41,12 @@ impl From<peer_message::Order> for PeerMessage {
 fn carrier(message: Message) -> PeerMessage {
     let mut carrier = Taken::default();
     carrier.carried = Some(Carried(Arc::new(message)));
-    PeerMessage::Mail(Mail::Turns { to: (Life(0), GATE), number: 0, epoch: 0, turns: Turns::Taken(carrier) })
+    PeerMessage::Mail(Mail::Turns {
+        to: (NodeSession(0), FIRST_SHARD),
+        number: 0,
+        epoch: 0,
+        turns: Turns::Taken(carrier),
+    })
 }
 
 impl From<Message> for PeerMessage {
@@ -121,7 +126,12 @@ mod tests {
 
     #[test]
     fn real_assignments_are_not_mistaken_for_a_carrier() {
-        let turns = Mail::Turns { to: (Life(0), GATE), number: 0, epoch: 0, turns: Turns::Taken(Taken::default()) };
+        let turns = Mail::Turns {
+            to: (NodeSession(0), FIRST_SHARD),
+            number: 0,
+            epoch: 0,
+            turns: Turns::Taken(Taken::default()),
+        };
         assert!(matches!(Message::from(PeerMessage::Mail(turns.clone())), Message::Mail(mail) if mail == turns));
     }
 }

@@ -12,7 +12,7 @@ use crate::base::id::{ChannelId, ClientId};
 use crate::base::time::Time;
 use crate::broker::router::owner;
 use crate::broker::router::owner::{Full, Home};
-use crate::broker::router::table::{Roster, SlotIndex, Way};
+use crate::broker::router::table::{FirstHop, SlotIndex, SubscriptionTable};
 pub use crate::model::catalogue::{Outcome, Removal};
 pub use crate::model::channel::Retention;
 use crate::model::members::NodeChange;
@@ -189,14 +189,14 @@ impl Home {
     }
 }
 
-impl Way {
+impl FirstHop {
     /// Returns the routing of a channel.
     pub fn of(channel: &Channel) -> Self {
-        Way::for_channel(&channel.to_engine())
+        FirstHop::for_channel(&channel.to_engine())
     }
 }
 
-impl Roster {
+impl SubscriptionTable {
     /// Returns a channel's slot, allocating one if necessary.
     pub fn place(&mut self, id: ChannelId, channel: &Channel, since: Time) -> SlotIndex {
         self.find_or_insert(id, &channel.to_engine(), since)

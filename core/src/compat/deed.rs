@@ -6,7 +6,7 @@ use super::catalogue::{Catalogue, Channel, Command, Outcome};
 use super::event::Event;
 use super::webhook::Hook;
 use crate::auth::tokens::Pass;
-use crate::base::id::{ChannelId, DialId, Life, ShardId};
+use crate::base::id::{ChannelId, DialId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::control_plane::{self, Cluster, Directive};
 use crate::effect::Store;
@@ -24,15 +24,15 @@ pub enum Deed {
     Apply { number: u64, command: Command, own: Option<(ShardId, Ticket)> },
     Restore(Box<State>),
     Settle { shard: ShardId, ticket: Ticket, outcome: Outcome },
-    Post { life: Life, bytes: Bytes },
-    Expect(Vec<(Life, NodeAddress)>),
-    HangUp(Life),
+    Post { life: NodeSession, bytes: Bytes },
+    Expect(Vec<(NodeSession, NodeAddress)>),
+    HangUp(NodeSession),
     Meet { dial: DialId, address: NodeAddress },
     Resolve(String),
     Probe,
     Lease(Time),
     Out,
-    Life(Life),
+    NodeSession(NodeSession),
     Introduce(Introduction),
     Answer { ticket: Ticket, answer: Result<Done, Refused> },
     Slice,
@@ -103,7 +103,7 @@ impl Cluster {
                 Directive::Probe => Deed::Probe,
                 Directive::Lease(until) => Deed::Lease(until),
                 Directive::Out => Deed::Out,
-                Directive::Life(life) => Deed::Life(life),
+                Directive::NodeSession(life) => Deed::NodeSession(life),
                 Directive::Introduce(introduction) => Deed::Introduce(introduction),
                 Directive::Answer { ticket, answer } => Deed::Answer { ticket, answer },
                 Directive::Slice => Deed::Slice,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::config::Config;
 use super::metrics::Limit;
-use crate::base::id::{ChannelId, ClientId, Life, NodeId};
+use crate::base::id::{ChannelId, ClientId, NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::model::pattern::Routing as Pattern;
 use crate::telemetry::event::{Event as Engine, Level, LimitLog, LogEvent, Plain};
@@ -29,8 +29,8 @@ pub enum Event {
     LimitReached { limit: Limit, times: u64 },
     HttpFault { from: IpAddr, status: u16, why: &'static str },
     TlsFault { from: IpAddr, why: String },
-    LinkUp { node: NodeId, life: Life, address: SocketAddr, version: u8 },
-    LinkDown { node: NodeId, life: Life, why: String },
+    LinkUp { node: NodeId, life: NodeSession, address: SocketAddr, version: u8 },
+    LinkDown { node: NodeId, life: NodeSession, why: String },
     LinkRefused { from: SocketAddr, why: String, others: u64 },
     LogLinesDropped { lines: u64 },
     AcceptPaused { why: String },
@@ -46,10 +46,10 @@ pub enum Event {
     ClusterEntered { cluster: String, node: NodeId },
     NotReady { why: String },
     Ready,
-    LifeEnded { life: Life },
+    LifeEnded { life: NodeSession },
     ClustersApart { address: String },
     ClusterYields { address: String },
-    Unmailed { life: Life },
+    Unmailed { life: NodeSession },
     ClusterRecovered { cluster: String },
 }
 
@@ -208,7 +208,7 @@ mod tests {
 
     fn all() -> Vec<Event> {
         let (channel, from) = (ChannelId::from_bits(CHANNEL, 4), IpAddr::from([192, 0, 2, 1]));
-        let client = ClientId { life: Life(1), shard: ShardId(2), serial: 3 };
+        let client = ClientId { life: NodeSession(1), shard: ShardId(2), serial: 3 };
         let why = || "line one\nline \"two\"\u{1b}[0m".to_owned();
         vec![
             Event::Listening {
@@ -229,8 +229,8 @@ mod tests {
             Event::LimitReached { limit: Limit::Clients, times: 6 },
             Event::HttpFault { from, status: 400, why: "no HTTP" },
             Event::TlsFault { from, why: why() },
-            Event::LinkUp { node: NodeId(7), life: Life(8), address: SocketAddr::new(from, 4000), version: 1 },
-            Event::LinkDown { node: NodeId(7), life: Life(8), why: why() },
+            Event::LinkUp { node: NodeId(7), life: NodeSession(8), address: SocketAddr::new(from, 4000), version: 1 },
+            Event::LinkDown { node: NodeId(7), life: NodeSession(8), why: why() },
             Event::LinkRefused { from: SocketAddr::new(from, 4000), why: why(), others: 9 },
             Event::LogLinesDropped { lines: 7 },
             Event::AcceptPaused { why: why() },
@@ -246,10 +246,10 @@ mod tests {
             Event::ClusterEntered { cluster: "00000000000000aa".to_owned(), node: NodeId(7) },
             Event::NotReady { why: why() },
             Event::Ready,
-            Event::LifeEnded { life: Life(8) },
+            Event::LifeEnded { life: NodeSession(8) },
             Event::ClustersApart { address: "10.0.0.1:4000".to_owned() },
             Event::ClusterYields { address: "10.0.0.1:4000".to_owned() },
-            Event::Unmailed { life: Life(9) },
+            Event::Unmailed { life: NodeSession(9) },
             Event::ClusterRecovered { cluster: "00000000000000ab".to_owned() },
         ]
     }
@@ -305,7 +305,7 @@ mod tests {
         }
         let event = Event::ClientLeft {
             channel: ChannelId::from_bits(CHANNEL, 4),
-            client: ClientId { life: Life(1), shard: ShardId(2), serial: 3 },
+            client: ClientId { life: NodeSession(1), shard: ShardId(2), serial: 3 },
             code: 1000,
         };
         assert_eq!(

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::catalogue::Command;
-use crate::base::id::Life;
+use crate::base::id::NodeSession;
 use crate::control_plane::codec;
 pub use crate::control_plane::codec::{PASSES_SINCE, Unspoken, VERSION, VERSION_MIN};
 
@@ -11,7 +11,7 @@ pub use crate::control_plane::codec::{PASSES_SINCE, Unspoken, VERSION, VERSION_M
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Logged {
-    pub from: Option<(Life, u64)>,
+    pub from: Option<(NodeSession, u64)>,
     pub command: Command,
 }
 

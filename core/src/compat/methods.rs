@@ -1,11 +1,11 @@
 //! Released methods of engine types that the engine no longer has.
 
 use crate::base::time::Time;
-use crate::broker::router::table::{Receiver, Roster};
+use crate::broker::router::table::{Receiver, SubscriptionTable};
 use crate::codec::http::Limits;
 use crate::transport::session::{Request, Session, Step};
 
-impl Roster {
+impl SubscriptionTable {
     /// Returns a client of this shard, in any channel.
     #[deprecated = "use `receiver`"]
     pub fn member(&self, serial: u64) -> Option<&Receiver> {

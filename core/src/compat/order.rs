@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 
 use super::catalogue::Command;
-use crate::base::id::{ChannelId, ClientId, Life};
+use crate::base::id::{ChannelId, ClientId, NodeSession};
 use crate::base::time::Time;
 use crate::model::catalogue::Outcome;
 use crate::model::members::Members;
@@ -70,7 +70,7 @@ orders! {
     AbroadNoted(channel: ChannelId),
     Lease(until: Time),
     Out(evictions: u64),
-    Life(life: Life),
+    NodeSession(life: NodeSession),
     Disk(trouble: Option<DiskTrouble>),
     Members(number: u64, members: Box<Members>),
     Serves,
@@ -78,7 +78,7 @@ orders! {
     Fail,
     Operate(ticket: Ticket, operation: Operation),
     Operated(ticket: Ticket, result: Result<Box<Standing>, Refused>),
-    HeldAbroad(step: Step, life: Life, epoch: u64),
+    HeldAbroad(step: Step, life: NodeSession, epoch: u64),
     Sealed(epoch: u64, ledger: Box<Ledger>),
     Opened(epoch: u64, ledger: Box<Ledger>),
     Caught(serial: u64, frames: Bytes),

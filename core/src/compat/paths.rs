@@ -22,15 +22,24 @@ pub mod mutant {
 
 released! {
     admission = auth::admission;
-    asks = broker::router::assignments;
-    cursor = base::cursor;
+    asks = broker::router::assignments {
+        pub use crate::broker::router::assignments::Assignments as Asks;
+    };
+    cursor = base::cursor {
+        pub use crate::base::cursor::LogId as Edition;
+    };
     dense = base::dense;
-    form = codec::encoding;
-    gate = link;
+    form = codec::encoding {
+        pub use crate::codec::encoding::Encoder as Scribe;
+    };
+    gate = link {
+        pub use crate::link::PeerLinks as Gate;
+    };
     history = broker::history {
         pub use crate::compat::history::Seen;
     };
     home = broker::router::owner {
+        pub use crate::broker::router::owner::Owners as Homes;
         pub use crate::compat::catalogue::is_asked_for_seats;
     };
     hooks = webhook {
@@ -46,11 +55,14 @@ released! {
         pub use crate::model::pattern::Routing as Pattern;
     };
     probe = control_plane::probe;
-    pusher = protocol::pusher::codec;
+    pusher = protocol::pusher::codec {
+        pub use crate::model::presence::PresenceSet as Crowd;
+    };
     random = base::random;
     refusal = compat::refusal;
     catalogue = compat::catalogue;
     router = broker::router {
+        pub use crate::broker::router::Addressing as WayBill;
         pub use crate::compat::router::Router;
     };
     session = transport::session;
@@ -69,7 +81,7 @@ released! {
         }
     };
     links = broker::router::flow_control {
-        pub use crate::broker::router::flow_control::{Windows as Links};
+        pub use crate::broker::router::flow_control::Windows as Links;
     };
     metrics = telemetry::metrics {
         pub use crate::compat::metrics::{Counter, Gauge, Limit};
@@ -87,6 +99,6 @@ released! {
         pub use crate::model::operator::{ClusterView, LinkView, NodeView};
     };
     roster = broker::router::table {
-        pub use crate::broker::router::table::{Receiver as Member};
+        pub use crate::broker::router::table::{FirstHop as Way, Receiver as Member, SubscriptionTable as Roster};
     };
 }

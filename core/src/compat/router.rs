@@ -10,17 +10,17 @@ use super::config::Config;
 use super::order::Order;
 use super::refusal::Refusal;
 use crate::base::cursor::Cursor;
-use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::broker::history::Outgoing;
-use crate::broker::router::assignments::Asks;
+use crate::broker::router::assignments::Assignments;
 use crate::broker::router::authority::Authority;
 use crate::broker::router::flow_control::Windows;
 use crate::broker::router::membership::Membership;
-use crate::broker::router::owner::Homes;
-use crate::broker::router::table::{Roster, SlotIndex, Way};
-use crate::broker::router::{self, NewMessage, Sender, WayBill};
-use crate::codec::encoding::Scribe;
+use crate::broker::router::owner::Owners;
+use crate::broker::router::table::{FirstHop, SlotIndex, SubscriptionTable};
+use crate::broker::router::{self, Addressing, NewMessage, Sender};
+use crate::codec::encoding::Encoder;
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
 use crate::effect::{Actions, Effect};
@@ -31,21 +31,21 @@ use crate::telemetry::metrics::{Counter, Metrics};
 /// The data plane of one shard.
 #[allow(missing_docs)]
 pub struct Router {
-    pub life: Life,
+    pub life: NodeSession,
     pub members: Members,
     pub opened: u64,
     pub sealed: u64,
     pub spent: u64,
     pub lease: Time,
-    pub roster: Roster,
-    pub homes: Homes,
+    pub roster: SubscriptionTable,
+    pub homes: Owners,
     pub windows: Windows,
-    pub asks: Asks,
+    pub asks: Assignments,
     pub outgoing: Outgoing,
     pub inbox: VecDeque<PeerMessage>,
-    pub outbox: VecDeque<(Life, Mail)>,
+    pub outbox: VecDeque<(NodeSession, Mail)>,
     pub metrics: Metrics,
-    pub scribe: Scribe,
+    pub scribe: Encoder,
     pub refused: Vec<(ClientId, Refusal)>,
     /// Between calls, it has only placeholders for the state above.
     engine: Box<router::Router>,
@@ -69,10 +69,11 @@ macro_rules! forward {
 
 #[allow(missing_docs, clippy::missing_errors_doc)]
 impl Router {
-    pub fn new(here: ShardId, life: Life, config: &Config) -> Self {
+    pub fn new(here: ShardId, life: NodeSession, config: &Config) -> Self {
         let config = config.to_engine();
         let new = || router::Router::new(Membership::new(here, config.shards, life, Members::new()), &config);
-        let router::Router { roster, homes, windows, asks, outgoing, outbox, metrics, scribe, .. } = new();
+        let router::Router { table: roster, homes, windows, asks, outgoing, outbox, metrics, encoder: scribe, .. } =
+            new();
         Router {
             life,
             members: Members::new(),
@@ -111,14 +112,14 @@ impl Router {
     fn swap_state(&mut self) {
         let engine = &mut *self.engine;
         self.members = engine.membership.replace_members(take(&mut self.members));
-        swap(&mut self.roster, &mut engine.roster);
+        swap(&mut self.roster, &mut engine.table);
         swap(&mut self.homes, &mut engine.homes);
         swap(&mut self.windows, &mut engine.windows);
         swap(&mut self.asks, &mut engine.asks);
         swap(&mut self.outgoing, &mut engine.outgoing);
         swap(&mut self.outbox, &mut engine.outbox);
         swap(&mut self.metrics, &mut engine.metrics);
-        swap(&mut self.scribe, &mut engine.scribe);
+        swap(&mut self.scribe, &mut engine.encoder);
     }
 
     fn lend<R>(&mut self, call: impl FnOnce(&mut router::Router) -> R) -> R {
@@ -132,23 +133,35 @@ impl Router {
         result
     }
 
+    pub fn hand_on(
+        &mut self,
+        slot: SlotIndex,
+        from: NodeSession,
+        message: impl Fn() -> Mail,
+        out: &mut Actions,
+    ) -> Option<PeerId> {
+        self.lend(|engine| engine.relay_to_peers(slot, from, message, out))
+    }
+
+    pub fn put_out_again(&mut self, out: &mut Actions) {
+        self.lend(|engine| engine.resend(out));
+    }
+
     forward! {
         fn flush(out: &mut Actions);
         fn send_out(slot: SlotIndex, message: impl Fn() -> Mail, source: Option<ConnId>, out: &mut Actions);
         fn fan_out(slot: SlotIndex, frames: &Bytes, messages: usize, from: ClientId, back: bool, out: &mut Actions);
         fn land(channel: ChannelId, frames: &Bytes, from: ClientId, back: bool, out: &mut Actions) -> Option<PeerId>;
-        fn hand_on(slot: SlotIndex, from: Life, message: impl Fn() -> Mail, out: &mut Actions) -> Option<PeerId>;
-        fn miss(address: WayBill, out: &mut Actions);
+        fn miss(address: Addressing, out: &mut Actions);
         fn forward(peer: PeerId, message: Mail, source: Option<ConnId>, out: &mut Actions);
         fn forget(conn: ConnId);
         fn ask_again(out: &mut Actions);
         fn ask(wish: (ChannelId, Wish), from: ClientId, count: usize, request: (u64, u64), out: &mut Actions);
         fn taken(number: u64, epoch: u64, turns: &Turns, out: &mut Actions);
-        fn put_out_again(out: &mut Actions);
         fn admit(slot: SlotIndex, serial: u64);
         fn dismiss(channel: ChannelId, serial: u64);
         fn deliver(
-            source: (ChannelId, ClientId), epoch: Option<u64>, share: ((Life, ShardId), Vec<Handed>), frames: &Bytes,
+            source: (ChannelId, ClientId), epoch: Option<u64>, share: ((NodeSession, ShardId), Vec<Handed>), frames: &Bytes,
             out: &mut Actions
         );
     }
@@ -161,7 +174,7 @@ impl Router {
         payload: &[u8],
         out: &mut Actions,
     ) -> Result<(), Refusal> {
-        self.lend(|engine| engine.take_in(now, sender, kind, payload, out)).map_err(Refusal::of)
+        self.lend(|engine| engine.publish_borrowed(now, sender, kind, payload, out)).map_err(Refusal::of)
     }
 
     pub fn extend_run<'m>(&mut self, next: impl FnMut() -> Option<(Kind, &'m [u8])>, out: &mut Actions) {
@@ -176,7 +189,7 @@ impl Router {
         &mut self,
         now: Time,
         sender: Sender,
-        way: Way,
+        way: FirstHop,
         key: Option<u128>,
         messages: impl Iterator<Item = (Kind, &'m [u8])>,
         out: &mut Actions,
@@ -212,7 +225,7 @@ impl Router {
     }
 
     pub fn is_gate(&self) -> bool {
-        self.engine.membership.is_gate()
+        self.engine.membership.is_first_shard()
     }
 
     pub fn others(&self) -> impl Iterator<Item = ShardId> + use<> {
@@ -223,7 +236,7 @@ impl Router {
         self.authority().may_decide(now, self.members.epoch())
     }
 
-    pub fn toward(&self, life: Life, shard: ShardId) -> Option<PeerId> {
+    pub fn toward(&self, life: NodeSession, shard: ShardId) -> Option<PeerId> {
         self.membership().toward(life, shard)
     }
 
@@ -255,7 +268,7 @@ mod tests {
 
     /// A router with one client on a channel, both placed through the public fields.
     fn with_client(pattern: Routing, form: Form) -> (Router, Sender) {
-        let (shard, life, channel) = (ShardId(0), Life(1), ChannelId::from_bits(1, 4));
+        let (shard, life, channel) = (ShardId(0), NodeSession(1), ChannelId::from_bits(1, 4));
         let mut router = Router::new(shard, life, &Config::default());
         let settings =
             Channel { pattern, client_limit: None, timeout_ms: None, token: TokenHash::of("t"), history: None };
@@ -284,7 +297,7 @@ mod tests {
         let ((mut router, sender), mut out) = (with_client(Routing::ReqRepl, Form::Held), Actions::new());
         let refusal = router.take_in(Time::ZERO, &sender, Kind::Text, br#"{"type":"request"}"#, &mut out);
         assert_eq!(refusal, Err(Refusal::NoRecipient));
-        router.miss(WayBill { slot: None, from: sender.client, to: sender.client, tell: true }, &mut out);
+        router.miss(Addressing { slot: None, from: sender.client, to: sender.client, tell: true }, &mut out);
         assert_eq!(router.refused, [(sender.client, Refusal::OriginGone)]);
         router.fan_out(sender.slot, &Bytes::from_static(b"\x81\x01a"), 1, sender.client, true, &mut out);
         assert!(matches!(router.inbox.pop_front(), Some(PeerMessage::Order(Order::Caught(9, _)))));

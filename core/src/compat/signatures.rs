@@ -8,7 +8,7 @@ use crate::base::time::Time;
 use crate::bridge::Link;
 use crate::client_memory::ClientMemory;
 use crate::control_plane::{Cluster, Start, StartError};
-use crate::link::{Gate, Introduction};
+use crate::link::{Introduction, PeerLinks};
 use crate::settings::BridgeSettings;
 use crate::transport::session::Session;
 use crate::users::Reload;
@@ -34,10 +34,10 @@ impl Link {
     }
 }
 
-impl Gate {
+impl PeerLinks {
     /// Creates a node's links.
     pub fn new(config: Arc<Config>, introduction: Introduction, random: Random) -> Self {
-        Gate::with_config(Arc::new(config.to_engine()), introduction, random)
+        PeerLinks::with_config(Arc::new(config.to_engine()), introduction, random)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Read-only accessors for the state of the control plane.
 
 use super::{Cluster, Part};
-use crate::base::id::{Life, NodeId};
+use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::link::Introduction;
 use crate::model::members::Members;
@@ -18,7 +18,7 @@ impl Cluster {
     }
 
     /// Returns this node's current session.
-    pub fn life(&self) -> Life {
+    pub fn life(&self) -> NodeSession {
         self.me.life
     }
 

@@ -22,7 +22,7 @@ use super::links::Link;
 use super::seeds::Seeds;
 use super::wire::{ControlMessage, Greeting};
 use super::{Cluster, Directive};
-use crate::base::id::{Life, NodeId};
+use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::{Time, earlier};
 use crate::link::Introduction;
 use crate::settings::NodeAddress;
@@ -111,7 +111,7 @@ impl Cluster {
     // With seeds.
 
     /// Returns the seeds to link with while this node has no leader.
-    pub(super) fn seeds_to_link(&self) -> Vec<(Life, NodeAddress)> {
+    pub(super) fn seeds_to_link(&self) -> Vec<(NodeSession, NodeAddress)> {
         let seeds = if self.leader.is_none() { self.seed_nodes() } else { Vec::new() };
         let others = seeds.into_iter().filter(|(_, who)| who.node != self.me.node);
         others.map(|(address, who)| (who.life, address)).collect()
@@ -251,13 +251,13 @@ impl Cluster {
             return;
         }
         self.bootstrap.promise = None;
-        let lives: Vec<Life> = self.links.iter().map(|(life, _)| life).collect();
+        let lives: Vec<NodeSession> = self.links.iter().map(|(life, _)| life).collect();
         for life in lives {
             self.post(life, &ControlMessage::Release);
         }
     }
 
-    pub(super) fn handle_promise_request(&mut self, node: NodeId, life: Life) {
+    pub(super) fn handle_promise_request(&mut self, node: NodeId, life: NodeSession) {
         if self.group.is_some() || self.joining.is_some() {
             return self.greet(life);
         }
@@ -294,7 +294,7 @@ impl Cluster {
 
     /// Describes this node's cluster to a linked node outside it. A node that is in no cluster requests or releases the
     /// peer's promise instead.
-    pub(super) fn greet(&mut self, life: Life) {
+    pub(super) fn greet(&mut self, life: NodeSession) {
         if self.me.cluster.is_none() {
             // This repeats a release that may have been lost with an earlier link.
             let message =
@@ -310,14 +310,14 @@ impl Cluster {
     }
 
     fn greet_all(&mut self) {
-        let lives: Vec<Life> = self.links.iter().map(|(life, _)| life).collect();
+        let lives: Vec<NodeSession> = self.links.iter().map(|(life, _)| life).collect();
         for life in lives {
             self.greet(life);
         }
     }
 
     /// Handles the greeting from a node of another cluster. This node may not be in a cluster yet.
-    pub(super) fn handle_greeting(&mut self, life: Life, greeting: &Greeting) {
+    pub(super) fn handle_greeting(&mut self, life: NodeSession, greeting: &Greeting) {
         let Some(address) = self.links.get(life).map(|linked| linked.address()) else { return };
         if self.joining.is_some() || self.leaving.is_some() || Some(greeting.cluster) == self.me.cluster {
             return;

@@ -16,7 +16,7 @@ use super::fields::{Reader, put_blob, put_member, put_option};
 use super::{hook_options, hooks, storage_codec};
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{May, Pass, PassId};
-use crate::base::id::{ChannelId, Life};
+use crate::base::id::{ChannelId, NodeSession};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 use crate::model::channel::TASKS_SINCE;
 pub(crate) use crate::model::channel::{APPS_SINCE, STORAGE_SINCE, UPDATES_SINCE};
@@ -64,7 +64,7 @@ pub struct Unspoken {
 pub(crate) struct Logged {
     /// The proposing session and its sequence number. `None` for membership changes, which the leader proposes itself
     /// and which are idempotent.
-    pub(crate) from: Option<(Life, u64)>,
+    pub(crate) from: Option<(NodeSession, u64)>,
     /// The change.
     pub(crate) command: Command,
 }
@@ -118,7 +118,7 @@ pub(crate) fn decode(bytes: &Bytes) -> Option<Logged> {
     let from = match (life, seq) {
         (0, 0) => None,
         (0, _) | (_, 0) => return None,
-        (life, seq) => Some((Life(life), seq)),
+        (life, seq) => Some((NodeSession(life), seq)),
     };
     let logged = Logged { from, command: read_command(&mut reader, version)? };
     if version != logged.since() {
@@ -350,7 +350,7 @@ pub(super) mod tests {
                 address,
                 shards,
                 version,
-                life: life.map(Life),
+                life: life.map(NodeSession),
             },
         )
     }
@@ -401,7 +401,7 @@ pub(super) mod tests {
     pub(in crate::control_plane) fn command() -> impl Strategy<Value = Command> {
         let id = || any::<u128>().prop_map(|bits| ChannelId::from_bits(bits, 16));
         let node = || (1..u64::MAX).prop_map(NodeId);
-        let life = || (1..u64::MAX).prop_map(Life);
+        let life = || (1..u64::MAX).prop_map(NodeSession);
         prop_oneof![
             (id(), channel()).prop_map(|(id, channel)| Command::create(id, channel)),
             (id(), any::<bool>()).prop_map(|(id, late)| Command::Delete {
@@ -431,7 +431,7 @@ pub(super) mod tests {
             from in proptest::option::of((1..u64::MAX, 1..u64::MAX)),
             cut in any::<prop::sample::Index>(),
         ) {
-            let logged = Logged { from: from.map(|(life, seq)| (Life(life), seq)), command };
+            let logged = Logged { from: from.map(|(life, seq)| (NodeSession(life), seq)), command };
             let bytes = encode(&logged, VERSION).unwrap();
             prop_assert_eq!(decode(&bytes), Some(logged));
             prop_assert_eq!(decode(&bytes.slice(..cut.index(bytes.len()))), None);
@@ -505,7 +505,7 @@ pub(super) mod tests {
             hook(HookChange::Create(Box::new(Hook { options, ..Hook::for_tests() }))),
             hook(HookChange::Replace { hook: Box::new(Hook::for_tests()), sets_options: true }),
         ] {
-            let logged = Logged { from: Some((Life(3), 1)), command };
+            let logged = Logged { from: Some((NodeSession(3), 1)), command };
             let entry = encode(&logged, VERSION).unwrap();
             assert_eq!(decode(&entry), Some(logged));
             for (index, byte) in (0..entry.len()).flat_map(|index| [0, 1, 2, 0xFF].map(|byte| (index, byte))) {

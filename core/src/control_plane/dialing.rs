@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Cluster, DIAL_INTERVAL, Directive, links};
-use crate::base::id::Life;
+use crate::base::id::NodeSession;
 use crate::settings::NodeAddress;
 
 /// How long an unneeded link to a non-member stays open. This is longer than a join takes.
@@ -12,7 +12,7 @@ const IDLE_LINK_TIMEOUT: Duration = Duration::from_secs(20);
 impl Cluster {
     /// Queues a `Directive::Expect` if the set of nodes to link with has changed.
     pub(super) fn update_expected_links(&mut self) {
-        let mut wanted: Vec<(Life, NodeAddress)> = Vec::new();
+        let mut wanted: Vec<(NodeSession, NodeAddress)> = Vec::new();
         for (node, member) in self.members.iter().filter(|(node, _)| *node != self.me.node) {
             if let Some(life) = member.life {
                 wanted.push((life, member.address.clone()));
@@ -40,19 +40,19 @@ impl Cluster {
     /// Closes the links to nodes that have been neither members nor expected for a while. Such links only serve to
     /// identify a node, and either side can dial again.
     pub(super) fn close_idle_links(&mut self) {
-        let is_unneeded = |life: &Life, linked: &links::Link| {
+        let is_unneeded = |life: &NodeSession, linked: &links::Link| {
             let expected = self.expected.binary_search_by_key(life, |(wanted, _)| *wanted).is_ok();
             !expected && self.members.get(linked.introduction.node).is_none()
         };
         let settled = self.group.is_some() && self.joining.is_none();
-        let idle: Vec<Life> = self
+        let idle: Vec<NodeSession> = self
             .links
             .iter()
             .filter(|(life, linked)| settled && is_unneeded(life, linked))
             .map(|(life, _)| life)
             .collect();
         self.idle_links.update(self.now, idle);
-        let over: Vec<Life> = self.idle_links.before(self.now - IDLE_LINK_TIMEOUT).collect();
+        let over: Vec<NodeSession> = self.idle_links.before(self.now - IDLE_LINK_TIMEOUT).collect();
         self.output.extend(over.into_iter().map(Directive::HangUp));
     }
 

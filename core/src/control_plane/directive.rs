@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::auth::tokens::Pass;
-use crate::base::id::{ChannelId, DialId, Life, ShardId};
+use crate::base::id::{ChannelId, DialId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::effect::Store;
 use crate::link::Introduction;
@@ -52,15 +52,15 @@ pub(crate) enum Directive {
     /// Send a message to the control plane of another node. Drop it if there is no link to that session.
     Post {
         /// The receiving session.
-        life: Life,
+        life: NodeSession,
         /// The message, for the receiver's [`Cluster::heard`](super::Cluster::heard).
         bytes: Bytes,
     },
     /// Maintain links to these sessions, at these addresses, from now on. Also report the links that other nodes
     /// initiate to [`Cluster::link_up`](super::Cluster::link_up), whether or not they are expected.
-    Expect(Vec<(Life, NodeAddress)>),
+    Expect(Vec<(NodeSession, NodeAddress)>),
     /// Close the link to this session once everything queued for it has been sent.
-    HangUp(Life),
+    HangUp(NodeSession),
     /// Identify the node at an address, and call [`Cluster::met`](super::Cluster::met) or
     /// [`Cluster::unmet`](super::Cluster::unmet) with the result.
     Meet {
@@ -79,7 +79,7 @@ pub(crate) enum Directive {
     /// stopping.
     Out,
     /// This node's new session.
-    Life(Life),
+    NodeSession(NodeSession),
     /// The identity that this node advertises has changed.
     Introduce(Introduction),
     /// The result of [`Cluster::join`](super::Cluster::join), [`Cluster::remove`](super::Cluster::remove) or

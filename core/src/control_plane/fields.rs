@@ -6,7 +6,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::base::id::{Life, NodeId};
+use crate::base::id::{NodeId, NodeSession};
 use crate::model::members::Member;
 use crate::settings::NodeAddress;
 
@@ -88,8 +88,8 @@ impl Reader {
     }
 
     /// Reads a session id, which is never 0.
-    pub(super) fn life(&mut self) -> Option<Life> {
-        self.u64().filter(|id| *id != 0).map(Life)
+    pub(super) fn life(&mut self) -> Option<NodeSession> {
+        self.u64().filter(|id| *id != 0).map(NodeSession)
     }
 
     pub(super) fn address(&mut self) -> Option<NodeAddress> {
@@ -110,7 +110,7 @@ impl Reader {
             version: self.u8()?,
             life: match self.option()? {
                 Some(0) => return None,
-                life => life.map(Life),
+                life => life.map(NodeSession),
             },
         })
     }

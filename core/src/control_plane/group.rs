@@ -8,7 +8,7 @@ use wrs_raft::{
 use super::convert::{raft_id, raft_time};
 use super::wire::{ControlMessage, Refusal};
 use super::{Cluster, Directive, Founders, Leadership, StartError, Transfers, codec, draw, handover};
-use crate::base::id::{Life, NodeId};
+use crate::base::id::{NodeId, NodeSession};
 use crate::model::catalogue::Command;
 use crate::model::members::{Member, NodeChange};
 use crate::settings::NodeAddress;
@@ -174,7 +174,7 @@ impl Cluster {
         true
     }
 
-    pub(super) fn post(&mut self, life: Life, message: &ControlMessage) {
+    pub(super) fn post(&mut self, life: NodeSession, message: &ControlMessage) {
         self.output.push_back(Directive::Post { life, bytes: super::wire::encode(message) });
     }
 
@@ -308,7 +308,11 @@ impl Cluster {
     /// # Errors
     /// The sequence numbers of the rejected changes, and the reason. A change that some member could not read is
     /// rejected individually. Any other reason applies to the whole batch.
-    pub(super) fn append(&mut self, from: Life, mut changes: Vec<(u64, Bytes)>) -> Result<(), (Vec<u64>, Refusal)> {
+    pub(super) fn append(
+        &mut self,
+        from: NodeSession,
+        mut changes: Vec<(u64, Bytes)>,
+    ) -> Result<(), (Vec<u64>, Refusal)> {
         let numbers = |changes: &[(u64, Bytes)]| changes.iter().map(|(seq, _)| *seq).collect::<Vec<_>>();
         let refusal = if self.leadership.is_none() { Some(Refusal::NotLeader) } else { self.disk_refusal() };
         if let Some(why) = refusal {

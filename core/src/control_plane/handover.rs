@@ -12,7 +12,7 @@ use wrs_raft::Input;
 
 use super::fields::Reader;
 use super::{Cluster, Directive};
-use crate::base::id::Life;
+use crate::base::id::NodeSession;
 use crate::base::time::Time;
 use crate::model::catalogue::Command;
 use crate::model::members::NodeChange;
@@ -45,7 +45,7 @@ impl Handover {
 }
 
 /// Encodes the log entry. Like all entries that the leader proposes itself, it has no origin in its header.
-fn encode(life: Life) -> Bytes {
+fn encode(life: NodeSession) -> Bytes {
     let mut out = BytesMut::with_capacity(26);
     out.put_u8(SINCE);
     out.put_bytes(0, 16);
@@ -55,7 +55,7 @@ fn encode(life: Life) -> Bytes {
 }
 
 /// The node that a log entry marks as stopping; `None` for other entries.
-pub(super) fn decode(entry: &Bytes) -> Option<Life> {
+pub(super) fn decode(entry: &Bytes) -> Option<NodeSession> {
     entry.first().filter(|version| **version == SINCE)?;
     let mut reader = Reader::new(entry.slice(1..));
     let header = (reader.u128()?, reader.u8()?);
@@ -90,7 +90,7 @@ impl Cluster {
     }
 
     /// Whether the other nodes still depend on the copies that this session holds.
-    fn needs_handover(&self, life: Life) -> bool {
+    fn needs_handover(&self, life: NodeSession) -> bool {
         let stopping = self.members.stopping();
         let has_successor = self.members.lives().any(|other| other != life && !stopping.contains(&other));
         if !self.may_have_histories() || self.members.node_of(life).is_none() || !has_successor {
@@ -100,7 +100,7 @@ impl Cluster {
         self.can_be_marked(life) || !is_replicated && self.config.protocol >= SINCE
     }
 
-    fn can_be_marked(&self, life: Life) -> bool {
+    fn can_be_marked(&self, life: NodeSession) -> bool {
         let is_owner = self.members.node_of(life).is_some() && !self.members.stopping().contains(&life);
         is_owner && self.version() >= SINCE && !mutant!(SkipsHandover)
     }
@@ -124,7 +124,7 @@ impl Cluster {
     }
 
     /// As leader: hands over the histories of a node that an operator removes. Returns true when that is done.
-    pub(super) fn hand_over_histories_of(&mut self, life: Life) -> bool {
+    pub(super) fn hand_over_histories_of(&mut self, life: NodeSession) -> bool {
         let is_needed = self.needs_handover(life);
         if is_needed {
             self.retry_marking(life);
@@ -132,7 +132,7 @@ impl Cluster {
         !is_needed
     }
 
-    fn retry_marking(&mut self, life: Life) {
+    fn retry_marking(&mut self, life: NodeSession) {
         if self.can_be_marked(life) && self.now >= self.handover.next_request {
             self.handover.next_request = self.now + RETRY_AFTER;
             self.mark_as_stopping(life);
@@ -140,7 +140,7 @@ impl Cluster {
     }
 
     /// As leader: logs that a node is stopping. If Raft refuses the entry, the request is repeated.
-    pub(super) fn mark_as_stopping(&mut self, life: Life) {
+    pub(super) fn mark_as_stopping(&mut self, life: NodeSession) {
         if self.is_ready_leader()
             && self.can_be_marked(life)
             && self.newest_to_append(SINCE).0 >= SINCE
@@ -151,7 +151,7 @@ impl Cluster {
     }
 
     /// Applies the log entry at `index`. It may be a duplicate, or its session may have ended since.
-    pub(super) fn apply_stopping(&mut self, index: u64, life: Life) {
+    pub(super) fn apply_stopping(&mut self, index: u64, life: NodeSession) {
         if self.require_version(SINCE) && self.members.node_of(life).is_some() {
             let change = NodeChange::Closed(life);
             self.dispatched = index;
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn the_stored_entry_keeps_its_bytes() {
         let stored = Bytes::from([&[4][..], &[0; 16], &[18, 8, 7, 6, 5, 4, 3, 2, 1]].concat());
-        let life = Life(0x0102_0304_0506_0708);
+        let life = NodeSession(0x0102_0304_0506_0708);
         assert_eq!((encode(life), decode(&stored)), (stored.clone(), Some(life)));
         assert!((0..stored.len()).all(|length| decode(&stored.slice(..length)).is_none()));
     }
@@ -181,6 +181,6 @@ mod tests {
     #[test]
     fn released_messages_and_entries_are_distinct_from_these() {
         assert_eq!(wire::decode(&Bytes::from_static(REQUEST)), None);
-        assert_eq!(codec::decode(&encode(Life(7))), None);
+        assert_eq!(codec::decode(&encode(NodeSession(7))), None);
     }
 }

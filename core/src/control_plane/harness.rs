@@ -48,7 +48,7 @@ pub(super) struct SimNode {
     /// Changes that its shards are still applying, each with the true time at which they finish.
     applying: Vec<(Time, u64)>,
     pub(super) lease: Time,
-    expected: Vec<(Life, NodeAddress)>,
+    expected: Vec<(NodeSession, NodeAddress)>,
     introduction: Introduction,
     pub(super) outcomes: BTreeMap<u64, Outcome>,
     pub(super) responses: BTreeMap<u64, Result<Done, Refused>>,
@@ -66,7 +66,7 @@ pub(super) struct SimNode {
 enum SimEvent {
     Post { from: usize, to: usize, link: u64, bytes: Bytes },
     Up { link: u64 },
-    Down { node: usize, life: Life },
+    Down { node: usize, life: NodeSession },
     Introduced { node: usize, introduction: Introduction },
     Met { node: usize, dial: DialId, address: NodeAddress },
     Resolved { node: usize, host: String },
@@ -77,7 +77,7 @@ enum SimEvent {
 #[derive(Clone)]
 struct Link {
     ends: [usize; 2],
-    lives: [Life; 2],
+    lives: [NodeSession; 2],
     up: bool,
 }
 
@@ -105,7 +105,7 @@ pub(super) struct Sim {
     proposed: BTreeMap<u64, ChannelId>,
     last_ticket: u64,
     /// Sessions whose end has been applied on some node.
-    pub(super) ended: BTreeSet<Life>,
+    pub(super) ended: BTreeSet<NodeSession>,
     /// Every cluster that was bootstrapped, and the node that did it.
     pub(super) bootstrapped: BTreeMap<u64, usize>,
     /// The data directory of each node.
@@ -472,7 +472,8 @@ impl Sim {
         let mut gone = Vec::new();
         for (id, link) in &self.links {
             let [a, b] = link.ends;
-            let same = |n: usize, life: Life| self.nodes.get(&n).is_some_and(|peer| peer.introduction.life == life);
+            let same =
+                |n: usize, life: NodeSession| self.nodes.get(&n).is_some_and(|peer| peer.introduction.life == life);
             if !(self.can_reach(a, b) && same(a, link.lives[0]) && same(b, link.lives[1]) && self.expects(a, b)) {
                 gone.push(*id);
             }
@@ -552,7 +553,7 @@ impl Sim {
                 self.nodes.get_mut(&n).unwrap().introduction = introduction;
                 return true;
             }
-            Deed::Life(_) | Deed::Disk(_) => {}
+            Deed::NodeSession(_) | Deed::Disk(_) => {}
             Deed::Out => {
                 let now = self.local(n);
                 let peer = self.nodes.get_mut(&n).unwrap();
@@ -608,7 +609,7 @@ impl Sim {
         }
     }
 
-    fn post(&mut self, n: usize, life: Life, bytes: Bytes) {
+    fn post(&mut self, n: usize, life: NodeSession, bytes: Bytes) {
         let found = self.links.iter().find_map(|(id, link)| match (link.up, link.ends, link.lives) {
             (true, [a, b], [_, to]) if a == n && to == life => Some((*id, b)),
             (true, [a, b], [to, _]) if b == n && to == life => Some((*id, a)),

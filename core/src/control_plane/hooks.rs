@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use super::fields::{Reader, put_blob, put_option};
-use crate::base::cursor::{Cursor, Edition};
+use crate::base::cursor::{Cursor, LogId};
 use crate::webhook::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookChange, HookId, Key, Url};
 
 /// The protocol version that introduced webhooks.
@@ -84,7 +84,7 @@ pub(super) fn read_hook(reader: &mut Reader) -> Option<Hook> {
         None => None,
     };
     let bits = reader.u64()?;
-    let edition = Some(Edition::of_bits(bits)).filter(|edition| edition.bits() == bits)?;
+    let edition = Some(LogId::of_bits(bits)).filter(|edition| edition.bits() == bits)?;
     Some(Hook {
         url,
         key,
@@ -117,7 +117,7 @@ pub(super) mod tests {
                 key,
                 old_key,
                 batch,
-                start: Cursor { edition: Edition::of_bits(bits), offset },
+                start: Cursor { edition: LogId::of_bits(bits), offset },
                 version,
                 turn,
                 is_disabled,

@@ -14,7 +14,7 @@ use super::directive::{Directive, State};
 use super::handover;
 use super::wire::{ControlMessage, JoinRequest};
 use super::{Cluster, Members, Proposals, Snapshots, Transfers, draw};
-use crate::base::id::{Life, NodeId};
+use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::model::members::Member;
 use crate::model::operator::{Done, JoinRefusal, Refused};
@@ -115,7 +115,7 @@ impl Cluster {
     }
 
     /// Returns the member that this node is joining through, once its session is known.
-    pub(super) fn joining_through(&self) -> Option<(Life, NodeAddress)> {
+    pub(super) fn joining_through(&self) -> Option<(NodeSession, NodeAddress)> {
         let joining = self.joining.as_ref()?;
         let found = self.discovery.found(&joining.address).filter(|found| found.at >= joining.since)?;
         let who = found.who.as_ref().ok()?;
@@ -150,7 +150,7 @@ impl Cluster {
         }
     }
 
-    fn send_join_request(&mut self, through: Life) {
+    fn send_join_request(&mut self, through: NodeSession) {
         let has_data = self.data_count() > 0;
         let Some(joining) = &mut self.joining else { return };
         if self.now < joining.next_request {
@@ -188,7 +188,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn handle_join_refused(&mut self, asker: Life, why: JoinRefusal) {
+    pub(super) fn handle_join_refused(&mut self, asker: NodeSession, why: JoinRefusal) {
         if asker != self.me.life {
             return self.forward_response(asker, &ControlMessage::JoinRefused { asker, why });
         }
@@ -202,7 +202,13 @@ impl Cluster {
         }
     }
 
-    pub(super) fn handle_joined(&mut self, asker: Life, node: NodeId, cluster: u64, members: Vec<(NodeId, Member)>) {
+    pub(super) fn handle_joined(
+        &mut self,
+        asker: NodeSession,
+        node: NodeId,
+        cluster: u64,
+        members: Vec<(NodeId, Member)>,
+    ) {
         if asker != self.me.life {
             return self.forward_response(asker, &ControlMessage::Joined { asker, node, cluster, members });
         }
@@ -430,7 +436,7 @@ impl Cluster {
     /// Whether any remaining node must be notified that this one is leaving. Other leaving nodes count only with a data
     /// directory, because the leader must first log that they are offline.
     pub(super) fn has_remaining_peer(&self) -> bool {
-        let lost = |life: Life| self.unlinked.before(self.now - GONE_AFTER).any(|other| other == life);
+        let lost = |life: NodeSession| self.unlinked.before(self.now - GONE_AFTER).any(|other| other == life);
         self.members.iter().filter(|(node, _)| *node != self.me.node).any(|(node, member)| {
             let leaves = !self.has_data_dir() && self.leavers.contains_key(&node);
             let linked = self.links.session_of(node).is_some();

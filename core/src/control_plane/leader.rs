@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::wire::ControlMessage;
 use super::{Cluster, TICK_INTERVAL};
-use crate::base::id::{Life, NodeId};
+use crate::base::id::{NodeId, NodeSession};
 use crate::model::members::NodeChange;
 
 /// How long a live node may be unreachable before this node reports it to the leader.
@@ -14,7 +14,7 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
-    pub(super) fn handle_message(&mut self, life: Life, message: ControlMessage) {
+    pub(super) fn handle_message(&mut self, life: NodeSession, message: ControlMessage) {
         let Some(node) = self.links.node_of(life) else { return };
         match message {
             ControlMessage::Raft(bytes) => self.handle_raft(node, &bytes),
@@ -95,7 +95,7 @@ impl Cluster {
         let due = self.now >= self.next_unreachable_report && self.is_live();
         let Some(leader) = self.leader.filter(|_| due) else { return };
         self.next_unreachable_report = self.now + REPORT_INTERVAL;
-        let lost: Vec<Life> = self.unlinked.before(self.now - UNREACHABLE_AFTER).collect();
+        let lost: Vec<NodeSession> = self.unlinked.before(self.now - UNREACHABLE_AFTER).collect();
         for about in lost {
             match &mut self.leadership {
                 // The leader needs no reports. It evicts a silent node when that node's lease expires.
@@ -115,7 +115,7 @@ impl Cluster {
         self.leadership.as_ref().is_some_and(|leadership| applied >= leadership.start)
     }
 
-    fn handle_alive(&mut self, node: NodeId, life: Life, round: u64, applied: u64, linked: bool) {
+    fn handle_alive(&mut self, node: NodeId, life: NodeSession, round: u64, applied: u64, linked: bool) {
         if !self.is_ready_leader() {
             return;
         }
@@ -170,7 +170,7 @@ impl Cluster {
         let Some(leadership) = &mut self.leadership else { return };
         let Some(everywhere) = leadership.advance_confirmed(own, self.me.life, self.members.lives()) else { return };
         self.proposals.confirm(everywhere);
-        let lives: Vec<Life> = self.members.lives().filter(|life| *life != self.me.life).collect();
+        let lives: Vec<NodeSession> = self.members.lives().filter(|life| *life != self.me.life).collect();
         for life in lives {
             if self.links.get(life).is_some() {
                 self.post(life, &ControlMessage::Everywhere(everywhere));
@@ -252,7 +252,7 @@ impl Cluster {
         ) {
             leadership.stop_renewing(life, &timeouts);
         }
-        let is_evictable = |life: &Life| {
+        let is_evictable = |life: &NodeSession| {
             leadership.is_revoked(*life) || leadership.contact.may_evict(now, self.members.node_of(*life))
         };
         let lives = self.members.lives().filter(|life| *life != own).filter(is_evictable);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::contact::Contact;
 use super::membership::MembershipState;
-use crate::base::id::{Life, NodeId};
+use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::model::members::NodeChange;
 use crate::settings::Config;
@@ -72,12 +72,12 @@ pub(super) struct Lease {
     published: Time,
     last_round: u64,
     /// Recent requests: the request number, the leader it was sent to, and the send time.
-    requests: VecDeque<(u64, Life, Time)>,
+    requests: VecDeque<(u64, NodeSession, Time)>,
 }
 
 impl Lease {
     /// Records a lease request that is sent to `leader` now. Returns the request number.
-    pub(super) fn request(&mut self, now: Time, leader: Life) -> u64 {
+    pub(super) fn request(&mut self, now: Time, leader: NodeSession) -> u64 {
         self.last_round += 1;
         if self.requests.len() >= REQUESTS_MAX {
             self.requests.pop_front();
@@ -87,7 +87,7 @@ impl Lease {
     }
 
     /// Extends the lease to `length` after the time at which request `round` was sent.
-    pub(super) fn extend(&mut self, from: Life, round: u64, length: Duration) {
+    pub(super) fn extend(&mut self, from: NodeSession, round: u64, length: Duration) {
         let sent = self.requests.iter().find(|(number, leader, _)| *number == round && *leader == from);
         if let Some((_, _, at)) = sent {
             self.until = self.until.max(*at + length);
@@ -166,16 +166,16 @@ pub(super) struct Leadership {
     was_transferred: bool,
     /// Whether this leader has held a lease of its own.
     pub(super) had_lease: bool,
-    lives: BTreeMap<Life, LeaseRecord>,
+    lives: BTreeMap<NodeSession, LeaseRecord>,
     /// Nodes that want to become live, each with its session and the index that it must apply first.
-    applicants: BTreeMap<NodeId, (Life, u64)>,
+    applicants: BTreeMap<NodeId, (NodeSession, u64)>,
     /// Sessions that have been proposed as live.
-    proposed: BTreeSet<Life>,
+    proposed: BTreeSet<NodeSession>,
     /// Reports of unreachable nodes: the time of the last report for each pair of reporter and subject.
-    unreachable: BTreeMap<(Life, Life), Time>,
+    unreachable: BTreeMap<(NodeSession, NodeSession), Time>,
     /// Sessions with failing disks. A node repeats this report before each `Alive`, and the value is whether it has
     /// done so since the last one.
-    failing_disks: BTreeMap<Life, bool>,
+    failing_disks: BTreeMap<NodeSession, bool>,
     /// Whether this leader has started to transfer leadership because of its disk.
     pub(super) is_stepping_down: bool,
     /// The index that all live nodes have applied, as last broadcast.
@@ -207,7 +207,7 @@ impl Leadership {
         }
     }
 
-    fn record(&mut self, life: Life, timeouts: &Timeouts) -> &mut LeaseRecord {
+    fn record(&mut self, life: NodeSession, timeouts: &Timeouts) -> &mut LeaseRecord {
         let until = if self.was_transferred { self.since + Timeouts::margin(timeouts.lease) } else { self.since };
         self.lives.entry(life).or_insert(LeaseRecord { until, applied: 0, is_revoked: false, is_ending: false })
     }
@@ -218,7 +218,7 @@ impl Leadership {
     pub(super) fn renew(
         &mut self,
         now: Time,
-        life: Life,
+        life: NodeSession,
         applied: u64,
         own: Option<Time>,
         timeouts: &Timeouts,
@@ -234,19 +234,19 @@ impl Leadership {
     }
 
     /// Records the applied index of a live node.
-    pub(super) fn record_applied(&mut self, life: Life, applied: u64, timeouts: &Timeouts) -> &mut LeaseRecord {
+    pub(super) fn record_applied(&mut self, life: NodeSession, applied: u64, timeouts: &Timeouts) -> &mut LeaseRecord {
         let record = self.record(life, timeouts);
         record.applied = record.applied.max(applied);
         record
     }
 
     /// Records that a node's disk is failing. The report applies to the node's next `Alive`.
-    pub(super) fn report_disk_failure(&mut self, life: Life) {
+    pub(super) fn report_disk_failure(&mut self, life: NodeSession) {
         self.failing_disks.insert(life, true);
     }
 
     /// Handles an `Alive`. Returns whether the node reported a failing disk just before it.
-    pub(super) fn take_disk_report(&mut self, life: Life) -> bool {
+    pub(super) fn take_disk_report(&mut self, life: NodeSession) -> bool {
         let was_reported = self.failing_disks.get_mut(&life).is_some_and(std::mem::take);
         if !was_reported {
             self.failing_disks.remove(&life);
@@ -255,19 +255,19 @@ impl Leadership {
     }
 
     /// Whether a node's disk is healthy, according to its reports.
-    pub(super) fn has_healthy_disk(&self, life: Life) -> bool {
+    pub(super) fn has_healthy_disk(&self, life: NodeSession) -> bool {
         !self.failing_disks.contains_key(&life)
     }
 
     /// Returns the applied index that a live node last reported.
-    pub(super) fn applied(&self, life: Life) -> Option<u64> {
+    pub(super) fn applied(&self, life: NodeSession) -> Option<u64> {
         self.lives.get(&life).map(|record| record.applied)
     }
 
     /// Handles a node's request to become live under a new session. Returns whether to propose that now. The node must
     /// first apply everything that was committed at its first request, so that it notices if this session has already
     /// been ended.
-    pub(super) fn request_live(&mut self, node: NodeId, life: Life, applied: u64, commit: u64) -> bool {
+    pub(super) fn request_live(&mut self, node: NodeId, life: NodeSession, applied: u64, commit: u64) -> bool {
         let ask = self.applicants.entry(node).or_insert((life, commit));
         if ask.0 != life {
             *ask = (life, commit);
@@ -276,12 +276,19 @@ impl Leadership {
     }
 
     /// Returns whether to propose the leader's own session as live. Returns true once per session.
-    pub(super) fn claim_own_session(&mut self, life: Life) -> bool {
+    pub(super) fn claim_own_session(&mut self, life: NodeSession) -> bool {
         self.proposed.insert(life)
     }
 
     /// Starts tracking a session that has become live.
-    pub(super) fn add_session(&mut self, now: Time, node: NodeId, life: Life, applied: u64, timeouts: &Timeouts) {
+    pub(super) fn add_session(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        life: NodeSession,
+        applied: u64,
+        timeouts: &Timeouts,
+    ) {
         self.applicants.remove(&node);
         self.proposed.remove(&life);
         // The session has no lease yet, so allow it time to request one.
@@ -290,7 +297,7 @@ impl Leadership {
     }
 
     /// Stops tracking a session that has ended.
-    pub(super) fn remove_session(&mut self, node: Option<NodeId>, life: Life) {
+    pub(super) fn remove_session(&mut self, node: Option<NodeId>, life: NodeSession) {
         self.lives.remove(&life);
         self.failing_disks.remove(&life);
         self.unreachable.retain(|(from, about), _| *from != life && *about != life);
@@ -300,17 +307,17 @@ impl Leadership {
     }
 
     /// Stops renewing the session's lease.
-    pub(super) fn stop_renewing(&mut self, life: Life, timeouts: &Timeouts) {
+    pub(super) fn stop_renewing(&mut self, life: NodeSession, timeouts: &Timeouts) {
         self.record(life, timeouts).is_revoked = true;
     }
 
     /// Whether the session's lease is no longer renewed.
-    pub(super) fn is_revoked(&self, life: Life) -> bool {
+    pub(super) fn is_revoked(&self, life: NodeSession) -> bool {
         self.lives.get(&life).is_some_and(|record| record.is_revoked)
     }
 
     /// Ends a session without waiting for its lease to expire. Returns true if its end has not been proposed yet.
-    pub(super) fn end_now(&mut self, life: Life, timeouts: &Timeouts) -> bool {
+    pub(super) fn end_now(&mut self, life: NodeSession, timeouts: &Timeouts) -> bool {
         let record = self.record(life, timeouts);
         record.is_revoked = true;
         !std::mem::replace(&mut record.is_ending, true)
@@ -321,9 +328,9 @@ impl Leadership {
     pub(super) fn take_expired(
         &mut self,
         now: Time,
-        lives: impl Iterator<Item = (Life, bool)>,
+        lives: impl Iterator<Item = (NodeSession, bool)>,
         timeouts: &Timeouts,
-    ) -> Vec<Life> {
+    ) -> Vec<NodeSession> {
         let (since, was_transferred) = (self.since, self.was_transferred);
         let mut overdue = Vec::new();
         for (life, linked) in lives {
@@ -343,7 +350,7 @@ impl Leadership {
     }
 
     /// Records that `from` cannot reach `about`.
-    pub(super) fn report_unreachable(&mut self, now: Time, from: Life, about: Life) {
+    pub(super) fn report_unreachable(&mut self, now: Time, from: NodeSession, about: NodeSession) {
         if self.lives.contains_key(&from) {
             self.unreachable.insert((from, about), now);
         }
@@ -355,15 +362,16 @@ impl Leadership {
     pub(super) fn pick_partitioned(
         &mut self,
         now: Time,
-        own: Life,
-        linked: impl Fn(Life) -> bool,
-        rank: impl Fn(Life) -> Option<NodeId>,
-    ) -> Option<Life> {
+        own: NodeSession,
+        linked: impl Fn(NodeSession) -> bool,
+        rank: impl Fn(NodeSession) -> Option<NodeId>,
+    ) -> Option<NodeSession> {
         let lives = &self.lives;
-        let stays =
-            |life: Life| life == own || (linked(life) && lives.get(&life).is_some_and(|record| !record.is_revoked));
+        let stays = |life: NodeSession| {
+            life == own || (linked(life) && lives.get(&life).is_some_and(|record| !record.is_revoked))
+        };
         self.unreachable.retain(|(from, about), at| now.since(*at) < REPORT_TTL && stays(*from) && stays(*about));
-        let mut against: BTreeMap<Life, BTreeSet<Life>> = BTreeMap::new();
+        let mut against: BTreeMap<NodeSession, BTreeSet<NodeSession>> = BTreeMap::new();
         for (from, about) in self.unreachable.keys() {
             against.entry(*from).or_default().insert(*about);
             against.entry(*about).or_default().insert(*from);
@@ -386,11 +394,12 @@ impl Leadership {
     pub(super) fn advance_confirmed(
         &mut self,
         own: u64,
-        own_life: Life,
-        lives: impl Iterator<Item = Life>,
+        own_life: NodeSession,
+        lives: impl Iterator<Item = NodeSession>,
     ) -> Option<u64> {
-        let of =
-            |life: Life| if life == own_life { own } else { self.lives.get(&life).map_or(0, |record| record.applied) };
+        let of = |life: NodeSession| {
+            if life == own_life { own } else { self.lives.get(&life).map_or(0, |record| record.applied) }
+        };
         let confirmed = lives.map(of).min().unwrap_or(own).min(own);
         (confirmed > self.confirmed).then(|| {
             self.confirmed = confirmed;
@@ -406,7 +415,7 @@ mod tests {
     #[test]
     fn a_request_before_the_leader_has_a_lease_delays_eviction() {
         let timeouts = Timeouts::of(&Config::default());
-        let (now, follower) = (Time::ZERO + Duration::from_secs(9), Life(3));
+        let (now, follower) = (Time::ZERO + Duration::from_secs(9), NodeSession(3));
         let mut leadership = Leadership::new(now, 2, 1, false);
         assert_eq!(leadership.renew(now, follower, 0, None, &timeouts), None);
         let overdue = |leadership: &mut Leadership, at: Time| {
@@ -424,8 +433,8 @@ mod tests {
     fn reports_about_a_node_that_the_leader_cannot_reach_are_ignored() {
         let config = Config::default();
         let (timeouts, now) = (Timeouts::of(&config), Time::ZERO + Duration::from_secs(9));
-        let [own, survivor, dead] = [Life(1), Life(3), Life(2)];
-        let rank = |life: Life| Some(NodeId(life.0));
+        let [own, survivor, dead] = [NodeSession(1), NodeSession(3), NodeSession(2)];
+        let rank = |life: NodeSession| Some(NodeId(life.0));
         let mut leadership = Leadership::new(now, 2, 1, false);
         let until = Some(now + timeouts.lease);
         leadership.renew(now, survivor, 0, until, &timeouts);
@@ -437,8 +446,8 @@ mod tests {
         leadership.report_unreachable(now, survivor, dead);
         assert_eq!(leadership.pick_partitioned(now, own, |_| true, rank), None);
         // If two nodes cannot reach each other, the one with the higher id is evicted.
-        leadership.renew(now, Life(4), 0, until, &timeouts);
-        leadership.report_unreachable(now, survivor, Life(4));
-        assert_eq!(leadership.pick_partitioned(now, own, |_| true, rank), Some(Life(4)));
+        leadership.renew(now, NodeSession(4), 0, until, &timeouts);
+        leadership.report_unreachable(now, survivor, NodeSession(4));
+        assert_eq!(leadership.pick_partitioned(now, own, |_| true, rank), Some(NodeSession(4)));
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::base::id::{DialId, Life, NodeId};
+use crate::base::id::{DialId, NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::link::{Introduction, LinkEnd};
 use crate::settings::NodeAddress;
@@ -26,18 +26,18 @@ impl Link {
 /// All links.
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    up: BTreeMap<Life, Link>,
+    up: BTreeMap<NodeSession, Link>,
     /// The newest link to each node.
-    nodes: BTreeMap<NodeId, Life>,
+    nodes: BTreeMap<NodeId, NodeSession>,
 }
 
 impl Links {
-    pub(super) fn up(&mut self, life: Life, introduction: Introduction, from: SocketAddr) {
+    pub(super) fn up(&mut self, life: NodeSession, introduction: Introduction, from: SocketAddr) {
         self.nodes.insert(introduction.node, life);
         self.up.insert(life, Link { introduction, from });
     }
 
-    pub(super) fn down(&mut self, life: Life) -> Option<NodeId> {
+    pub(super) fn down(&mut self, life: NodeSession) -> Option<NodeId> {
         let node = self.up.remove(&life)?.introduction.node;
         if self.nodes.get(&node) == Some(&life) {
             self.nodes.remove(&node);
@@ -49,20 +49,20 @@ impl Links {
         Some(node)
     }
 
-    pub(super) fn get(&self, life: Life) -> Option<&Link> {
+    pub(super) fn get(&self, life: NodeSession) -> Option<&Link> {
         self.up.get(&life)
     }
 
-    pub(super) fn get_mut(&mut self, life: Life) -> Option<&mut Link> {
+    pub(super) fn get_mut(&mut self, life: NodeSession) -> Option<&mut Link> {
         self.up.get_mut(&life)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (Life, &Link)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (NodeSession, &Link)> {
         self.up.iter().map(|(life, linked)| (*life, linked))
     }
 
     /// Returns the session of the newest link to a node.
-    pub(super) fn session_of(&self, node: NodeId) -> Option<Life> {
+    pub(super) fn session_of(&self, node: NodeId) -> Option<NodeSession> {
         self.nodes.get(&node).copied()
     }
 
@@ -74,7 +74,7 @@ impl Links {
     }
 
     /// Returns the node of a linked session.
-    pub(super) fn node_of(&self, life: Life) -> Option<NodeId> {
+    pub(super) fn node_of(&self, life: NodeSession) -> Option<NodeId> {
         self.up.get(&life).map(|linked| linked.introduction.node)
     }
 }

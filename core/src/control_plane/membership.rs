@@ -12,7 +12,7 @@ use super::links::Since;
 use super::versions::Appended;
 use super::wire::{ControlMessage, JoinRequest, NODES_MAX};
 use super::{Cluster, VERSION_MIN};
-use crate::base::id::{Life, NodeId};
+use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::model::members::{Member, NodeChange, is_persistent};
 use crate::model::operator::JoinRefusal;
@@ -36,8 +36,8 @@ const TRANSFER_INTERVAL: Duration = Duration::from_millis(500);
 struct PendingJoin {
     /// The session of the member that forwarded the request, or the requester's own if it contacted the leader
     /// directly.
-    via: Life,
-    asker: Life,
+    via: NodeSession,
+    asker: NodeSession,
     node: NodeId,
     incarnation: u64,
     since: Time,
@@ -54,8 +54,8 @@ pub(super) struct MembershipState {
     /// New members that have never been live, and when each was last seen.
     awaited: BTreeMap<NodeId, Time>,
     /// Ended sessions whose clients may still be connected, and when this leader learned of each.
-    lingering: Since<Life>,
-    closed: BTreeSet<Life>,
+    lingering: Since<NodeSession>,
+    closed: BTreeSet<NodeSession>,
     next_transfer: Time,
     pub(super) appended: Appended,
 }
@@ -76,7 +76,7 @@ impl Cluster {
     // Joining, at a member.
 
     /// Handles a join request. The contacted member runs the local checks and forwards the request to the leader.
-    pub(super) fn handle_join(&mut self, via: Life, asker: Life, mut request: Box<JoinRequest>) {
+    pub(super) fn handle_join(&mut self, via: NodeSession, asker: NodeSession, mut request: Box<JoinRequest>) {
         let Some(linked) = self.links.get(via) else { return };
         let refusal = if via == asker {
             let loopback = linked.from.ip().to_canonical().is_loopback();
@@ -126,7 +126,7 @@ impl Cluster {
     }
 
     /// Forwards the response to a join request to the requester.
-    pub(super) fn forward_response(&mut self, asker: Life, message: &ControlMessage) {
+    pub(super) fn forward_response(&mut self, asker: NodeSession, message: &ControlMessage) {
         if self.links.get(asker).is_some() {
             self.post(asker, message);
         }
@@ -134,7 +134,7 @@ impl Cluster {
 
     // Joining, at the leader.
 
-    fn admit(&mut self, via: Life, asker: Life, request: &JoinRequest) {
+    fn admit(&mut self, via: NodeSession, asker: NodeSession, request: &JoinRequest) {
         let Some(address) = request.address.clone() else { return };
         let address = NodeAddress { port: address.port.or(Some(request.port)), ..address };
         let (shards, version) = (request.shards.clamp(1, crate::settings::SHARDS_MAX), request.versions.1);
@@ -164,7 +164,7 @@ impl Cluster {
 
     /// Removes the previous members at this address. They are permanently gone, because another node has it now.
     fn remove_previous_at(&mut self, address: &NodeAddress, newcomer: NodeId) {
-        let old: Vec<(NodeId, Option<Life>)> = self
+        let old: Vec<(NodeId, Option<NodeSession>)> = self
             .members
             .iter()
             .filter(|(node, member)| *node != newcomer && *node != self.me.node && member.address == *address)
@@ -230,7 +230,7 @@ impl Cluster {
 
     /// Records that a node is shutting down and has closed its clients. It notifies every member, so that leadership is
     /// never transferred from one leaving node to another.
-    pub(super) fn handle_leaving(&mut self, node: NodeId, life: Life, returns: bool) {
+    pub(super) fn handle_leaving(&mut self, node: NodeId, life: NodeSession, returns: bool) {
         if self.members.get(node).is_some() || self.leadership.is_some() {
             self.leavers.insert(node, (life, returns));
             self.tick_soon();
@@ -238,7 +238,7 @@ impl Cluster {
     }
 
     /// Stops treating a node as leaving if it has returned under a new session.
-    pub(super) fn cancel_departure(&mut self, node: NodeId, life: Life) {
+    pub(super) fn cancel_departure(&mut self, node: NodeId, life: NodeSession) {
         if self.leavers.get(&node).is_some_and(|(left, _)| *left != life) {
             self.leavers.remove(&node);
             if let Some(leadership) = &mut self.leadership {
@@ -311,7 +311,7 @@ impl Cluster {
         })
     }
 
-    fn end_departing_session(&mut self, life: Life, closed: bool) {
+    fn end_departing_session(&mut self, life: NodeSession, closed: bool) {
         let timeouts = self.timeouts;
         let Some(leadership) = &mut self.leadership else { return };
         if !closed {
@@ -425,8 +425,8 @@ impl Cluster {
         let Some(leadership) = &mut self.leadership else { return };
         let membership = &mut leadership.membership;
         membership.lingering.update(now, self.members.lingering());
-        let over: Vec<Life> = membership.lingering.before(now - wait).collect();
-        let over: Vec<Life> = over.into_iter().filter(|life| membership.closed.insert(*life)).collect();
+        let over: Vec<NodeSession> = membership.lingering.before(now - wait).collect();
+        let over: Vec<NodeSession> = over.into_iter().filter(|life| membership.closed.insert(*life)).collect();
         for life in over {
             self.propose_node(NodeChange::Closed(life));
         }
@@ -436,7 +436,7 @@ impl Cluster {
     pub(super) fn end_lingering_of(&mut self, node: NodeId) {
         let Some(leadership) = &mut self.leadership else { return };
         let (ended, membership) = (&self.ended, &mut leadership.membership);
-        let lives: Vec<Life> = self
+        let lives: Vec<NodeSession> = self
             .members
             .lingering()
             .filter(|life| ended.get(life) == Some(&node) && membership.closed.insert(*life))

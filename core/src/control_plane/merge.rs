@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::links::Since;
 use super::wire::{ControlMessage, Greeting};
 use super::{Cluster, Directive};
-use crate::base::id::{Life, NodeId};
+use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::settings::NodeAddress;
 use crate::telemetry::event::Event;
@@ -132,7 +132,7 @@ impl Cluster {
     }
 
     /// Tells a node that it is no longer a member, if its cluster dissolved while it was unreachable.
-    pub(super) fn notify_if_dissolved(&mut self, life: Life) {
+    pub(super) fn notify_if_dissolved(&mut self, life: NodeSession) {
         let theirs = self.links.get(life).and_then(|linked| linked.introduction.cluster);
         if theirs.is_some_and(|theirs| self.dissolved.contains(&theirs)) {
             self.post(life, &ControlMessage::Farewell { member: false });

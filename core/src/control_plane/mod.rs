@@ -6,7 +6,7 @@
 //! sockets, clients or client messages, and it stores no channels: the shard owns the catalogue and applies the changes
 //! to it.
 //!
-//! A *session* ([`Life`]) is one continuous period in which a node is live. An evicted node closes its clients and
+//! A *session* ([`NodeSession`]) is one continuous period in which a node is live. An evicted node closes its clients and
 //! starts a new session. A node *serves*, that is, responds to reads and makes decisions, only while it holds a lease
 //! from the leader.
 //!
@@ -84,7 +84,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::base::id::{DialId, Life, NodeId, ShardId};
+use crate::base::id::{DialId, NodeId, NodeSession, ShardId};
 use crate::base::random::Random;
 use crate::base::time::{Time, earlier};
 use crate::effect::FileName;
@@ -184,11 +184,11 @@ pub struct Cluster {
     leader: Option<NodeId>,
     links: Links,
     /// Links to sessions that are neither members nor expected.
-    idle_links: Since<Life>,
+    idle_links: Since<NodeSession>,
     discovery: Discovery,
-    expected: Vec<(Life, NodeAddress)>,
+    expected: Vec<(NodeSession, NodeAddress)>,
     /// Live nodes that this node has no link to.
-    unlinked: Since<Life>,
+    unlinked: Since<NodeSession>,
     output: VecDeque<Directive>,
     catalogue: CatalogueStatus,
     bootstrap: Bootstrap,
@@ -204,7 +204,7 @@ pub struct Cluster {
     /// When this node next announces that it is leaving. `None` if it is not leaving.
     leaving: Option<Time>,
     /// Nodes that have announced that they are leaving, each with its session and whether it will return.
-    leavers: BTreeMap<NodeId, (Life, bool)>,
+    leavers: BTreeMap<NodeId, (NodeSession, bool)>,
     has_left: bool,
     handover: Handover,
     /// The longest stall of this node that has not been reported yet.
@@ -212,7 +212,7 @@ pub struct Cluster {
     /// The earliest time of the next automatic attempt to join or bootstrap a cluster.
     next_join_attempt: Time,
     /// Ended sessions whose clients may still be connected, and the node of each.
-    ended: BTreeMap<Life, NodeId>,
+    ended: BTreeMap<NodeSession, NodeId>,
     /// The offset from log indexes to change numbers. It keeps the numbers increasing when the node joins another
     /// cluster.
     base: u64,
@@ -323,7 +323,7 @@ impl Cluster {
             departed: BTreeMap::new(),
             failed: None,
         };
-        cluster.output.push_back(Directive::Life(cluster.me.life));
+        cluster.output.push_back(Directive::NodeSession(cluster.me.life));
         let loaded = match stored {
             Some(files) => Some(disk::read(files, &mut cluster.random)?),
             None => None,
@@ -392,7 +392,7 @@ impl Cluster {
     }
 
     /// Handles a new link to another session, whichever side initiated it.
-    pub fn link_up(&mut self, now: Time, life: Life, introduction: &Introduction, from: SocketAddr) {
+    pub fn link_up(&mut self, now: Time, life: NodeSession, introduction: &Introduction, from: SocketAddr) {
         self.advance(now);
         self.links.up(life, introduction.clone(), from);
         self.cancel_departure(introduction.node, life);
@@ -405,7 +405,7 @@ impl Cluster {
     }
 
     /// Handles an updated introduction from a linked node.
-    pub fn link_told(&mut self, now: Time, life: Life, introduction: &Introduction) {
+    pub fn link_told(&mut self, now: Time, life: NodeSession, introduction: &Introduction) {
         self.advance(now);
         if let Some(linked) = self.links.get_mut(life) {
             linked.introduction = introduction.clone();
@@ -416,7 +416,7 @@ impl Cluster {
     }
 
     /// Handles the loss of the link to a session. The link may reconnect later.
-    pub fn link_down(&mut self, now: Time, life: Life) {
+    pub fn link_down(&mut self, now: Time, life: NodeSession) {
         self.advance(now);
         if let Some(node) = self.links.down(life) {
             self.step(wrs_raft::Input::Unreachable { peer: wrs_raft::NodeId(node.0) });
@@ -433,7 +433,7 @@ impl Cluster {
     }
 
     /// Records that a different node now responds at the address of `life`, which this node was trying to link with.
-    pub fn succeeded(&mut self, now: Time, life: Life, introduction: &Introduction) {
+    pub fn succeeded(&mut self, now: Time, life: NodeSession, introduction: &Introduction) {
         self.advance(now);
         let at = self.members.iter().find(|(_, member)| member.life == Some(life));
         if let Some(address) = at.map(|(_, member)| member.address.clone()) {
@@ -453,7 +453,7 @@ impl Cluster {
     }
 
     /// Handles a message from the control plane of a linked node.
-    pub fn heard(&mut self, now: Time, life: Life, bytes: &Bytes) {
+    pub fn heard(&mut self, now: Time, life: NodeSession, bytes: &Bytes) {
         self.advance(now);
         let Some(node) = self.links.node_of(life).filter(|_| self.failed.is_none()) else { return };
         self.note_contact(node);
@@ -584,7 +584,7 @@ impl Cluster {
     /// Runs the periodic checks that need no precise timer.
     fn tick(&mut self) {
         let others = self.members.iter().filter(|(node, _)| *node != self.me.node);
-        let missing: Vec<Life> =
+        let missing: Vec<NodeSession> =
             others.filter_map(|(_, member)| member.life).filter(|life| self.links.get(*life).is_none()).collect();
         self.unlinked.update(self.now, missing);
         self.proposals.resend_unsent();
@@ -619,7 +619,7 @@ impl Cluster {
 
     /// Applies a committed membership change.
     fn apply_node_change(&mut self, change: &NodeChange) {
-        let lives: Vec<Life> = self.members.lives().collect();
+        let lives: Vec<NodeSession> = self.members.lives().collect();
         let owner = match change {
             NodeChange::Gone { life, .. } => self.members.node_of(*life),
             _ => None,
@@ -629,10 +629,10 @@ impl Cluster {
             self.forget_contact(*node);
         }
         self.members.apply(change);
-        let lingering: Vec<Life> = self.members.lingering().collect();
+        let lingering: Vec<NodeSession> = self.members.lingering().collect();
         self.ended.retain(|life, _| lingering.contains(life));
         let (now, timeouts, applied) = (self.now, self.timeouts, self.local_applied());
-        let ended: Vec<Life> = lives.into_iter().filter(|life| self.members.node_of(*life).is_none()).collect();
+        let ended: Vec<NodeSession> = lives.into_iter().filter(|life| self.members.node_of(*life).is_none()).collect();
         for life in ended {
             self.proposals.forget(life);
             if let (NodeChange::Gone { closed: false, .. }, Some(node)) = (change, owner) {
@@ -669,9 +669,9 @@ impl Cluster {
         if self.leaving.is_some() {
             return;
         }
-        self.me.life = Life(draw(&mut self.random));
+        self.me.life = NodeSession(draw(&mut self.random));
         self.next_heartbeat = self.now;
-        self.output.push_back(Directive::Life(self.me.life));
+        self.output.push_back(Directive::NodeSession(self.me.life));
         self.introduce();
     }
 
@@ -690,7 +690,7 @@ impl Cluster {
     }
 
     /// Records that a `Directive::Post` to this session was dropped because the link is full.
-    pub fn unposted(&mut self, life: Life) {
+    pub fn unposted(&mut self, life: NodeSession) {
         // Only proposals need an explicit resend. All other messages are repeated anyway.
         self.needs_resend |= self.leader.is_some_and(|leader| self.links.node_of(life) == Some(leader));
     }
@@ -712,8 +712,8 @@ impl Cluster {
 
 /// Generates the id of a node without a data directory, and its first session. These are the first values from
 /// [`Start::random`], so the other shards can derive them without a message.
-pub fn first_names(random: &mut Random) -> (NodeId, Life) {
-    (NodeId(draw(random)), Life(draw(random)))
+pub fn first_names(random: &mut Random) -> (NodeId, NodeSession) {
+    (NodeId(draw(random)), NodeSession(draw(random)))
 }
 
 /// Generates an incarnation, which also tells the other members whether this node has a data directory.

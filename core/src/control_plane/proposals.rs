@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::wire::Refusal;
-use crate::base::id::{Life, ShardId};
+use crate::base::id::{NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::model::catalogue::Outcome;
 use crate::peer_message::Ticket;
@@ -54,7 +54,7 @@ pub(super) struct Proposals {
     pending: VecDeque<Pending>,
     applied: VecDeque<Applied>,
     /// The last applied sequence number of each live session. It is the same on all nodes.
-    seen: BTreeMap<Life, u64>,
+    seen: BTreeMap<NodeSession, u64>,
     /// Every live node has applied all changes up to this number.
     confirmed: u64,
     responses: Vec<Response>,
@@ -134,7 +134,7 @@ impl Proposals {
     }
 
     /// Records the sequence number of a log entry from `life`. Returns false if the entry is a duplicate.
-    pub(super) fn is_new(&mut self, life: Life, seq: u64) -> bool {
+    pub(super) fn is_new(&mut self, life: NodeSession, seq: u64) -> bool {
         let last = self.seen.entry(life).or_insert(0);
         let new = seq > *last;
         *last = seq.max(*last);
@@ -176,7 +176,7 @@ impl Proposals {
     }
 
     /// Forgets the sequence number of a session that has ended.
-    pub(super) fn forget(&mut self, life: Life) {
+    pub(super) fn forget(&mut self, life: NodeSession) {
         self.seen.remove(&life);
     }
 
@@ -201,7 +201,7 @@ impl Proposals {
     }
 
     /// Handles a snapshot that replaced log entries. `seen` is the last sequence number of each session in it.
-    pub(super) fn restored(&mut self, seen: BTreeMap<Life, u64>, own: Life) {
+    pub(super) fn restored(&mut self, seen: BTreeMap<NodeSession, u64>, own: NodeSession) {
         let last = seen.get(&own).copied().unwrap_or(0);
         while let Some(change) = self.pending.pop_front_if(|change| change.seq <= last) {
             self.respond(change.proposer, Outcome::Unknown);
@@ -248,7 +248,7 @@ impl Proposals {
     }
 
     /// Returns the last applied sequence number of each live session.
-    pub(super) fn seen(&self) -> &BTreeMap<Life, u64> {
+    pub(super) fn seen(&self) -> &BTreeMap<NodeSession, u64> {
         &self.seen
     }
 }

@@ -15,7 +15,7 @@ use wrs_raft::{Boot, EntryKind, HardState, Role, SnapshotMeta};
 use super::convert::raft_id;
 use super::wire::ControlMessage;
 use super::{Cluster, draw};
-use crate::base::id::{Life, NodeId};
+use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::model::operator::{Done, Refused};
 use crate::peer_message::Ticket;
@@ -147,7 +147,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn handle_log_report(&mut self, life: Life, node: NodeId, log: (u64, u64, u64)) {
+    pub(super) fn handle_log_report(&mut self, life: NodeSession, node: NodeId, log: (u64, u64, u64)) {
         let (cluster, term, index) = log;
         self.notify_if_recovered(life, cluster);
         if Some(cluster) == self.me.cluster && self.members.get(node).is_some() {
@@ -203,7 +203,7 @@ impl Cluster {
             .push_back(super::Directive::Log(Event::ClusterRecovered { cluster: Plain(format!("{cluster:016x}")) }));
         self.introduce();
         self.step(wrs_raft::Input::Campaign);
-        let lives: Vec<Life> = self.links.iter().map(|(life, _)| life).collect();
+        let lives: Vec<NodeSession> = self.links.iter().map(|(life, _)| life).collect();
         for life in lives {
             self.notify_if_recovered(life, old);
         }
@@ -211,7 +211,7 @@ impl Cluster {
     }
 
     /// Invites a node to join if it is still in the cluster from which this one was recovered.
-    pub(super) fn notify_if_recovered(&mut self, life: Life, theirs: u64) {
+    pub(super) fn notify_if_recovered(&mut self, life: NodeSession, theirs: u64) {
         if let (Some(old), Some(into)) = (self.recovery.recovered_from, self.me.cluster)
             && theirs == old
         {
@@ -219,7 +219,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn handle_recovered(&mut self, life: Life, cluster: u64, into: u64) {
+    pub(super) fn handle_recovered(&mut self, life: NodeSession, cluster: u64, into: u64) {
         // A learner never forgets its last leader, so also check that its lease is recent.
         let is_led = self.leader.is_some() && self.now < self.lease.published() + self.timeouts.lease * 2;
         let orphaned = !is_led && self.me.cluster == Some(cluster) && into != cluster;

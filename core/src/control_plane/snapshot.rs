@@ -44,7 +44,7 @@ use super::codec::{
 use super::fields::{Reader, put_count, put_member};
 use super::{Cluster, Directive, State, hook_options, hooks, storage_codec};
 use crate::auth::tokens::Pass;
-use crate::base::id::{ChannelId, Life};
+use crate::base::id::{ChannelId, NodeSession};
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::{Channel, PRESENCE_STATE_SINCE, SHARED_SINCE};
 use crate::model::members::Members;
@@ -100,7 +100,7 @@ impl Builder {
         self.out.split().freeze()
     }
 
-    pub(super) fn add_trailer(&mut self, log_version: u8, members: &Members, seen: &BTreeMap<Life, u64>) {
+    pub(super) fn add_trailer(&mut self, log_version: u8, members: &Members, seen: &BTreeMap<NodeSession, u64>) {
         put_trailer(&mut self.out, members, seen);
         if log_version >= HANDOVER_SINCE {
             put_count(&mut self.out, members.stopping().len());
@@ -109,7 +109,7 @@ impl Builder {
     }
 
     /// Appends the trailer, and sets the protocol version required to read the snapshot.
-    fn finish(mut self, log_version: u8, members: &Members, seen: &BTreeMap<Life, u64>) -> Bytes {
+    fn finish(mut self, log_version: u8, members: &Members, seen: &BTreeMap<NodeSession, u64>) -> Bytes {
         self.add_trailer(log_version, members, seen);
         if let Some(version) = self.out.first_mut() {
             *version = log_version;
@@ -242,7 +242,7 @@ fn put_tokens(out: &mut BytesMut, id: ChannelId, catalogue: &Catalogue) -> usize
     count
 }
 
-fn put_trailer(out: &mut BytesMut, members: &Members, seen: &BTreeMap<Life, u64>) {
+fn put_trailer(out: &mut BytesMut, members: &Members, seen: &BTreeMap<NodeSession, u64>) {
     out.put_u8(TRAILER);
     out.put_u64_le(members.epoch());
     put_count(out, members.iter().count());
@@ -267,7 +267,7 @@ pub(super) struct Decoded {
     /// Its number is not set.
     pub(super) state: State,
     pub(super) members: Members,
-    pub(super) seen: BTreeMap<Life, u64>,
+    pub(super) seen: BTreeMap<NodeSession, u64>,
 }
 
 /// Decodes a snapshot. Returns `None` if the bytes are invalid or have an unsupported version.
@@ -501,7 +501,7 @@ pub(super) mod tests {
         let address = crate::settings::NodeAddress::parse("127.0.0.1:4000").unwrap();
         let member =
             crate::model::members::Member { incarnation: 1, address, shards: 1, version: HANDOVER_SINCE, life: None };
-        let (node, life) = (crate::base::id::NodeId(1), Life(7));
+        let (node, life) = (crate::base::id::NodeId(1), NodeSession(7));
         members.apply(&crate::model::members::NodeChange::Join { node, member });
         members.apply(&crate::model::members::NodeChange::Live { node, life });
         members.apply(&crate::model::members::NodeChange::Closed(life));
@@ -574,8 +574,8 @@ pub(super) mod tests {
             }
             while !builder.slice(&catalogue) {}
             let nodes: BTreeMap<_, _> = nodes.into_iter().map(|(node, member)| (NodeId(node), member)).collect();
-            let members = Members::restore(9, nodes, BTreeSet::from([Life(4)]));
-            let seen = BTreeMap::from([(Life(1), 7)]);
+            let members = Members::restore(9, nodes, BTreeSet::from([NodeSession(4)]));
+            let seen = BTreeMap::from([(NodeSession(1), 7)]);
             let decoded = read(&builder.finish(VERSION, &members, &seen)).unwrap();
             prop_assert_eq!(decoded.log_version, VERSION);
             let expected: Vec<_> = catalogue.range(None).map(|(id, entry)| (id, entry.channel.clone())).collect();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::fields::{Reader, put_address, put_blob, put_count, put_member};
-use crate::base::id::{Life, NodeId};
+use crate::base::id::{NodeId, NodeSession};
 use crate::model::members::Member;
 use crate::model::operator::JoinRefusal;
 use crate::settings::NodeAddress;
@@ -110,20 +110,20 @@ pub enum ControlMessage {
     /// To the leader: the sender cannot reach this live session. The sender's own session means that its disk is
     /// failing. The leader may then deny the lease for the next [`ControlMessage::Alive`], if the other nodes can
     /// continue without the sender.
-    Complaint(Life),
+    Complaint(NodeSession),
     /// To any node of another cluster: a summary of the sender's cluster.
     Greeting(Greeting),
     /// A join request, sent to a member and forwarded to the leader.
     Join {
         /// The session of the joining node, which identifies the member's link to it.
-        asker: Life,
+        asker: NodeSession,
         /// The details of the joining node.
         request: Box<JoinRequest>,
     },
     /// Accepts a `Join`. It returns along the path of the request.
     Joined {
         /// The session of the joining node.
-        asker: Life,
+        asker: NodeSession,
         /// Its node id.
         node: NodeId,
         /// The cluster id.
@@ -134,7 +134,7 @@ pub enum ControlMessage {
     /// Rejects a `Join`. It returns along the path of the request.
     JoinRefused {
         /// The session of the joining node.
-        asker: Life,
+        asker: NodeSession,
         /// The reason.
         why: JoinRefusal,
     },
@@ -289,7 +289,7 @@ fn put_greeting(out: &mut BytesMut, greeting: &Greeting) {
     out.put_u32_le(*nodes);
 }
 
-fn put_join(out: &mut BytesMut, asker: Life, request: &JoinRequest) {
+fn put_join(out: &mut BytesMut, asker: NodeSession, request: &JoinRequest) {
     let JoinRequest { node, incarnation, address, port, shards, id_length, versions, reached } = request;
     put_numbers(out, JOIN, &[asker.0, node.0, *incarnation]);
     for address in [address, reached] {
@@ -416,8 +416,8 @@ mod tests {
         vec(any::<u8>(), 0..60).prop_map(Bytes::from)
     }
 
-    fn life() -> impl Strategy<Value = Life> {
-        (1..u64::MAX).prop_map(Life)
+    fn life() -> impl Strategy<Value = NodeSession> {
+        (1..u64::MAX).prop_map(NodeSession)
     }
 
     fn node() -> impl Strategy<Value = NodeId> {

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::base::id::Life;
+use crate::base::id::NodeSession;
 use crate::base::random::Random;
 use crate::base::time::Time;
 use crate::settings::NodeAddress;
@@ -24,7 +24,7 @@ pub(super) enum Purpose {
     /// To discover which node is at an address.
     Discover,
     /// To link with this node session.
-    Link(Life),
+    Link(NodeSession),
 }
 
 /// One dial, until it results in a link or fails.

@@ -15,8 +15,8 @@ use super::fault::{LinkEnd, LinkFault};
 use super::frame::{self, OFFER, READY, REFUSE};
 use super::hello::{Handshake, Introduction, Role};
 use super::state::{Conn, Link, Phase};
-use super::{CloseMode, FRAME_BYTES_CAP, Gate, Heard, NODES_MAX, Timer};
-use crate::base::id::{ConnId, DialId, Life};
+use super::{CloseMode, FRAME_BYTES_CAP, Heard, NODES_MAX, PeerLinks, Timer};
+use crate::base::id::{ConnId, DialId, NodeSession};
 use crate::base::time::Time;
 use crate::codec::compact::Reader;
 use crate::effect::{Actions, Effect};
@@ -25,7 +25,7 @@ use crate::telemetry::event::Event;
 /// An offer this soon after a link came up is treated as a simultaneous dial, and the existing link is kept.
 const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_millis(500);
 
-impl Gate {
+impl PeerLinks {
     /// Starts the handshake on a connection that was accepted on the cluster port, or that resulted from `dial`.
     pub fn linked(&mut self, now: Time, conn: ConnId, from: SocketAddr, dial: Option<DialId>, out: &mut Actions) {
         let dialed = dial.and_then(|dial| Some((dial, self.dials.remove(&dial)?)));
@@ -139,7 +139,7 @@ impl Gate {
         &mut self,
         now: Time,
         conn: ConnId,
-        life: Life,
+        life: NodeSession,
         delivered: u64,
         current_serial: u64,
         out: &mut Actions,
@@ -164,7 +164,7 @@ impl Gate {
         &mut self,
         now: Time,
         conn: ConnId,
-        life: Life,
+        life: NodeSession,
         serial: u64,
         delivered: u64,
         out: &mut Actions,
@@ -243,14 +243,14 @@ impl Gate {
     }
 
     /// Ends a dial attempt for a node session. Schedules another if there is still no link.
-    pub(super) fn end_attempt(&mut self, now: Time, life: Life) {
+    pub(super) fn end_attempt(&mut self, now: Time, life: NodeSession) {
         self.set_busy(life, false);
         self.redial(now, life);
     }
 
     /// Schedules a redial with backoff, if the node session is expected and has neither a link nor an attempt in
     /// progress.
-    pub(super) fn redial(&mut self, now: Time, life: Life) {
+    pub(super) fn redial(&mut self, now: Time, life: NodeSession) {
         let Some(peer) = self.peers.get_mut(&life).filter(|peer| peer.link.is_none()) else { return };
         if let Some(expected) = peer.expected.as_mut().filter(|expected| !expected.busy) {
             let at = expected.next_at(now, &mut self.random);
@@ -259,12 +259,12 @@ impl Gate {
     }
 
     /// Returns the sequence number of the last reliable message delivered from a node session.
-    fn delivered(&self, life: Life) -> u64 {
+    fn delivered(&self, life: NodeSession) -> u64 {
         self.peers.get(&life).and_then(|peer| peer.reliable.as_ref()).map_or(0, |reliable| reliable.inbox.delivered())
     }
 
     /// Records whether a dial attempt for a node session is in progress.
-    fn set_busy(&mut self, life: Life, busy: bool) {
+    fn set_busy(&mut self, life: NodeSession, busy: bool) {
         if let Some(expected) = self.peers.get_mut(&life).and_then(|peer| peer.expected.as_mut()) {
             expected.busy = busy;
         }

@@ -18,7 +18,7 @@ use ring::hmac;
 
 use super::fault::LinkFault;
 use super::frame::{self, HELLO, PREFACE, PROOF};
-use crate::base::id::{Life, NodeId};
+use crate::base::id::{NodeId, NodeSession};
 use crate::codec::compact::{Reader, put_life, put_number, put_optional};
 use crate::settings::NodeAddress;
 pub use crate::settings::{PROTOCOL as VERSION, PROTOCOL_MIN as VERSION_MIN};
@@ -35,7 +35,7 @@ pub struct Introduction {
     /// Its node id.
     pub node: NodeId,
     /// Its current node session.
-    pub life: Life,
+    pub life: NodeSession,
     /// Identifies its data directory, or its process if it has none.
     pub incarnation: u64,
     /// The cluster that it is a member of.
@@ -289,7 +289,7 @@ mod tests {
         (names, 0u8..17, 1u16..=1024, address, any::<u16>(), any::<bool>()).prop_map(
             |((node, life, incarnation, cluster), id_length, shards, address, port, channels)| Introduction {
                 node: NodeId(node),
-                life: Life(life),
+                life: NodeSession(life),
                 incarnation,
                 cluster,
                 id_length,
@@ -319,7 +319,7 @@ mod tests {
     fn the_longest_hello_fits_its_frame() {
         let longest = Introduction {
             node: NodeId(u64::MAX),
-            life: Life(u64::MAX),
+            life: NodeSession(u64::MAX),
             incarnation: u64::MAX,
             cluster: Some(u64::MAX),
             id_length: 16,
@@ -352,7 +352,7 @@ mod tests {
         let from = "::ffff:10.0.0.7".parse().unwrap();
         let plain = Introduction {
             node: NodeId(1),
-            life: Life(1),
+            life: NodeSession(1),
             incarnation: 1,
             cluster: None,
             id_length: 4,

@@ -1,8 +1,8 @@
 //! Peer links: the connections between this node and the other nodes of the cluster.
 //!
-//! [`Gate`] tracks the connections and the node session ([`Life`]) behind each, and carries two classes of messages. A
-//! *best-effort* message ([`Gate::post`]) is sent at most once, and only while the link is up. A *reliable* message
-//! ([`Gate::mail`]) is delivered exactly once and in order, across any number of reconnects, as long as both node
+//! [`PeerLinks`] tracks the connections and the node session ([`NodeSession`]) behind each, and carries two classes of messages. A
+//! *best-effort* message ([`PeerLinks::post`]) is sent at most once, and only while the link is up. A *reliable* message
+//! ([`PeerLinks::mail`]) is delivered exactly once and in order, across any number of reconnects, as long as both node
 //! sessions last. This module knows nothing about Raft, channels or clients.
 //!
 //! Invariants:
@@ -14,8 +14,8 @@
 //! Heartbeats are best-effort messages, so that class overtakes queued reliable messages. Large reliable messages are
 //! sent in parts, and `window` limits the bytes in flight.
 //!
-//! Report connection events to the gate ([`Gate::linked`], [`Gate::received`], …) and poll it for events with
-//! [`Gate::next_heard`]. Outgoing messages are buffered until [`Gate::flush`] is called at the end of the event loop
+//! Report connection events to the gate ([`PeerLinks::linked`], [`PeerLinks::received`], …) and poll it for events with
+//! [`PeerLinks::next_heard`]. Outgoing messages are buffered until [`PeerLinks::flush`] is called at the end of the event loop
 //! iteration.
 
 mod dials;
@@ -38,7 +38,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use ring::hmac;
 
-use crate::base::id::{ConnId, DialId, Life, NodeId};
+use crate::base::id::{ConnId, DialId, NodeId, NodeSession};
 use crate::base::random::Random;
 use crate::base::time::Time;
 use crate::base::timers::Timers;
@@ -76,7 +76,7 @@ pub enum Heard {
     /// The link to a node session is up. Best-effort messages that were sent before this event are lost.
     Up {
         /// The peer's node session.
-        life: Life,
+        life: NodeSession,
         /// The peer's node information.
         introduction: Introduction,
         /// The peer's socket address.
@@ -85,32 +85,32 @@ pub enum Heard {
     /// The link to a node session is down. Reliable messages are queued for the next connection.
     Down {
         /// The peer's node session.
-        life: Life,
+        life: NodeSession,
     },
     /// A peer has updated its node information, for example because it has joined a cluster.
     Told {
         /// The peer's node session.
-        life: Life,
+        life: NodeSession,
         /// The updated information.
         introduction: Introduction,
     },
     /// A best-effort message.
-    Post(Life, Bytes),
+    Post(NodeSession, Bytes),
     /// A reliable message. Each is delivered once, in order.
-    Mail(Life, Mail),
-    /// [`Gate::meet`] has found a node. The link to it is up, or comes up soon if both nodes dialed simultaneously. If
+    Mail(NodeSession, Mail),
+    /// [`PeerLinks::meet`] has found a node. The link to it is up, or comes up soon if both nodes dialed simultaneously. If
     /// `life` is this node's own session, the node has dialed itself and there is no link.
     Met {
         /// The dial.
         dial: DialId,
         /// The node session that was found.
-        life: Life,
+        life: NodeSession,
         /// Its node information.
         introduction: Introduction,
         /// Its socket address.
         from: SocketAddr,
     },
-    /// [`Gate::meet`] could not establish a link.
+    /// [`PeerLinks::meet`] could not establish a link.
     Unmet {
         /// The dial.
         dial: DialId,
@@ -121,7 +121,7 @@ pub enum Heard {
     /// each such attempt.
     Succeeded {
         /// The node session that was expected.
-        life: Life,
+        life: NodeSession,
         /// The node that was found instead.
         introduction: Introduction,
         /// Its socket address.
@@ -133,7 +133,7 @@ pub enum Heard {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Timer {
     Conn(ConnId),
-    Dial(Life),
+    Dial(NodeSession),
 }
 
 /// How this node closes a connection.
@@ -152,12 +152,12 @@ enum CloseMode {
 /// A bounded set of node sessions that have ended.
 #[derive(Debug, Default)]
 struct EndedSessions {
-    sessions: BTreeSet<Life>,
-    order: VecDeque<Life>,
+    sessions: BTreeSet<NodeSession>,
+    order: VecDeque<NodeSession>,
 }
 
 impl EndedSessions {
-    fn add(&mut self, life: Life) {
+    fn add(&mut self, life: NodeSession) {
         if self.sessions.insert(life) {
             self.order.push_back(life);
         }
@@ -168,13 +168,13 @@ impl EndedSessions {
         }
     }
 
-    fn contains(&self, life: Life) -> bool {
+    fn contains(&self, life: NodeSession) -> bool {
         self.sessions.contains(&life)
     }
 }
 
 /// All links of a node.
-pub struct Gate {
+pub struct PeerLinks {
     config: Arc<Config>,
     introduction: Introduction,
     random: Random,
@@ -185,7 +185,7 @@ pub struct Gate {
     /// The longest frame that this node sends, and that it accepts from any node.
     frame_bytes_max: usize,
     conns: BTreeMap<ConnId, Conn>,
-    peers: BTreeMap<Life, Peer>,
+    peers: BTreeMap<NodeSession, Peer>,
     /// Dials in progress.
     dials: BTreeMap<DialId, Attempt>,
     /// Dials that start with the next flush.
@@ -197,28 +197,28 @@ pub struct Gate {
     timers: Timers<Timer>,
     events: VecDeque<Heard>,
     /// Node sessions whose links need a flush.
-    dirty: Vec<Life>,
+    dirty: Vec<NodeSession>,
     rejections: RejectionLog,
     faults: u64,
     bytes_in: u64,
     bytes_out: u64,
 }
 
-impl std::fmt::Debug for Gate {
+impl std::fmt::Debug for PeerLinks {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Gate")
+        f.debug_struct("PeerLinks")
             .field("here", &self.introduction.life)
             .field("conns", &self.conns)
             .finish_non_exhaustive()
     }
 }
 
-impl Gate {
+impl PeerLinks {
     /// Creates a gate without links. `random` must be a stream that only the gate uses.
     pub(crate) fn with_config(config: Arc<Config>, introduction: Introduction, random: Random) -> Self {
         let current = config.cluster_secret.as_ref().map(Secret::expose).unwrap_or_default();
         let secrets = config.cluster_secret_old.as_ref().map(Secret::expose).into_iter().chain([current]);
-        Gate {
+        PeerLinks {
             secrets: secrets.map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret)).collect(),
             frame_bytes_max: config.message_bytes_max.saturating_add(FRAME_OVERHEAD).max(FRAME_BYTES_MIN),
             versions: Versions { newest: config.protocol, ..Versions::OURS },
@@ -260,7 +260,7 @@ impl Gate {
             self.reset(now, out);
             return;
         }
-        let linked: Vec<Life> = self.linked_sessions().collect();
+        let linked: Vec<NodeSession> = self.linked_sessions().collect();
         for life in linked {
             if let Some(link) = self.peers.get_mut(&life).and_then(|peer| peer.link.as_mut()) {
                 link.introduction_due = true;
@@ -274,7 +274,7 @@ impl Gate {
         for conn in conns {
             self.close_conn(now, conn, LinkEnd::Over, CloseMode::Immediate, out);
         }
-        let expected: Vec<(Life, NodeAddress)> = self
+        let expected: Vec<(NodeSession, NodeAddress)> = self
             .peers
             .iter()
             .filter_map(|(life, peer)| Some((*life, peer.expected.as_ref()?.address.clone())))
@@ -288,8 +288,8 @@ impl Gate {
 
     /// Sets the node sessions to maintain links to. Those without a link are dialed until they have one. Existing links
     /// to other sessions stay open.
-    pub fn expect(&mut self, now: Time, expected: Vec<(Life, NodeAddress)>) {
-        let mut expected: BTreeMap<Life, NodeAddress> = expected.into_iter().take(NODES_MAX).collect();
+    pub fn expect(&mut self, now: Time, expected: Vec<(NodeSession, NodeAddress)>) {
+        let mut expected: BTreeMap<NodeSession, NodeAddress> = expected.into_iter().take(NODES_MAX).collect();
         expected.remove(&self.introduction.life);
         for (life, peer) in &mut self.peers {
             let Some(known) = &mut peer.expected else { continue };
@@ -413,7 +413,7 @@ impl Gate {
     }
 
     /// Handles a frame on an established link.
-    fn on_frame(&mut self, now: Time, life: Life, kind: u8, body: Bytes) -> Result<(), LinkFault> {
+    fn on_frame(&mut self, now: Time, life: NodeSession, kind: u8, body: Bytes) -> Result<(), LinkFault> {
         let Some(peer) = self.peers.get_mut(&life) else { return Ok(()) };
         let Some(link) = &mut peer.link else { return Ok(()) };
         match kind {
@@ -460,7 +460,7 @@ impl Gate {
     }
 
     /// Buffers a `PART` frame, and handles each message that it completes.
-    fn on_part(&mut self, now: Time, life: Life, mut bytes: &[u8]) -> Result<(), LinkFault> {
+    fn on_part(&mut self, now: Time, life: NodeSession, mut bytes: &[u8]) -> Result<(), LinkFault> {
         while let Some(link) = self.peers.get_mut(&life).and_then(|peer| peer.link.as_mut()) {
             link.parts.push(std::mem::take(&mut bytes));
             match link.parts.next(link.frame_bytes_max)? {
@@ -476,7 +476,7 @@ impl Gate {
     }
 
     /// Handles updated node information from a peer. Its node id, session and id length must not change.
-    fn on_introduction(&mut self, life: Life, body: Bytes) -> Result<(), LinkFault> {
+    fn on_introduction(&mut self, life: NodeSession, body: Bytes) -> Result<(), LinkFault> {
         let new = Introduction::read(&mut Reader::new(body)).ok_or(LinkFault::Malformed)?;
         let Some(known) = self.peers.get_mut(&life).and_then(|peer| peer.introduction.as_mut()) else { return Ok(()) };
         if (new.node, new.life, new.id_length) != (known.node, known.life, known.id_length) {
@@ -488,7 +488,7 @@ impl Gate {
     }
 
     /// Records that `unsent` bytes remain queued on a connection after a write. Returns true if there is room again for
-    /// data that was held back, in which case call [`Gate::flush`].
+    /// data that was held back, in which case call [`PeerLinks::flush`].
     #[must_use]
     pub fn flushed(&mut self, conn: ConnId, unsent: usize) -> bool {
         let Some(entry) = self.conns.get_mut(&conn) else { return false };
@@ -518,7 +518,7 @@ impl Gate {
         self.close_conn(now, conn, LinkEnd::Broken(why), CloseMode::AlreadyClosed, out);
     }
 
-    /// Fires all timers that are due at `now`. Call [`Gate::flush`] afterwards.
+    /// Fires all timers that are due at `now`. Call [`PeerLinks::flush`] afterwards.
     pub fn timeout(&mut self, now: Time, out: &mut Actions) {
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
@@ -553,7 +553,7 @@ impl Gate {
         }
     }
 
-    fn on_dial_timer(&mut self, life: Life) {
+    fn on_dial_timer(&mut self, life: NodeSession) {
         let Some(peer) = self.peers.get_mut(&life) else { return };
         let Some(expected) = &mut peer.expected else { return };
         expected.timer = None;
@@ -563,14 +563,14 @@ impl Gate {
         }
     }
 
-    /// Returns when to call [`Gate::timeout`] next, or `None` if no timer is set.
+    /// Returns when to call [`PeerLinks::timeout`] next, or `None` if no timer is set.
     pub fn deadline(&self) -> Option<Time> {
         self.timers.first()
     }
 
     /// Sends a best-effort message. Returns false if it was dropped because the link is down or congested, or the
     /// message is too long.
-    pub fn post(&mut self, life: Life, bytes: &Bytes) -> bool {
+    pub fn post(&mut self, life: NodeSession, bytes: &Bytes) -> bool {
         let Some(peer) = self.peers.get_mut(&life).filter(|_| bytes.len() < self.frame_bytes_max) else { return false };
         let conn = peer.link.as_ref().and_then(|link| self.conns.get(&link.conn));
         let posted = peer.post(conn.map_or(0, |conn| conn.unsent), bytes);
@@ -583,7 +583,7 @@ impl Gate {
     /// Queues a reliable message, which is delivered once and in order while both node sessions last. Returns false and
     /// queues nothing if the session has ended, the message is too long, the link's protocol version cannot encode it,
     /// or [`NODES_MAX`] is reached.
-    pub fn mail(&mut self, now: Time, life: Life, mail: &Mail) -> bool {
+    pub fn mail(&mut self, now: Time, life: NodeSession, mail: &Mail) -> bool {
         if self.ended.contains(life) || (self.peers.len() >= NODES_MAX && !self.peers.contains_key(&life)) {
             return false;
         }
@@ -594,7 +594,7 @@ impl Gate {
 
     /// Sends a small message ahead of the queued reliable messages. It is lost if the connection breaks. If the link
     /// cannot carry urgent messages at the moment, it is queued as a reliable message instead.
-    pub(crate) fn mail_urgently(&mut self, now: Time, life: Life, mail: &Mail) {
+    pub(crate) fn mail_urgently(&mut self, now: Time, life: NodeSession, mail: &Mail) {
         let unsent = self.link(life).and_then(|link| self.conns.get(&link.conn)).map_or(0, |conn| conn.unsent);
         if self.peers.get_mut(&life).is_some_and(|peer| peer.put_urgent(now, unsent, mail)) {
             self.mark_dirty(life);
@@ -604,7 +604,7 @@ impl Gate {
     }
 
     /// Returns the bytes of reliable messages that a node session has not acknowledged yet.
-    pub fn unacknowledged(&self, life: Life) -> usize {
+    pub fn unacknowledged(&self, life: NodeSession) -> usize {
         self.peers
             .get(&life)
             .and_then(|peer| peer.reliable.as_ref())
@@ -612,14 +612,14 @@ impl Gate {
     }
 
     /// Returns whether the link to a node session is up.
-    pub fn is_up(&self, life: Life) -> bool {
+    pub fn is_up(&self, life: NodeSession) -> bool {
         self.link(life).is_some()
     }
 
     /// Marks a node session as ended, once the cluster has agreed on that. Drops its reliable messages in both
     /// directions and closes its link. If the peer does not know yet and redials, it gets a link that carries no
     /// reliable messages.
-    pub fn forget(&mut self, now: Time, life: Life, out: &mut Actions) {
+    pub fn forget(&mut self, now: Time, life: NodeSession, out: &mut Actions) {
         self.ended.add(life);
         if let Some(conn) = self.link(life).map(|link| link.conn) {
             self.close_conn(now, conn, LinkEnd::Over, CloseMode::Immediate, out);
@@ -631,7 +631,7 @@ impl Gate {
     }
 
     /// Closes the link to a node session after sending its best-effort messages. An expected session is redialed.
-    pub fn hang_up(&mut self, now: Time, life: Life, out: &mut Actions) {
+    pub fn hang_up(&mut self, now: Time, life: NodeSession, out: &mut Actions) {
         self.flush_link(now, life, out);
         if let Some(conn) = self.link(life).map(|link| link.conn) {
             self.close_conn(now, conn, LinkEnd::HungUp, CloseMode::Graceful, out);
@@ -652,7 +652,7 @@ impl Gate {
         }
     }
 
-    fn flush_link(&mut self, now: Time, life: Life, out: &mut Actions) {
+    fn flush_link(&mut self, now: Time, life: NodeSession, out: &mut Actions) {
         let Some(peer) = self.peers.get_mut(&life) else { return };
         let Some(conn) = peer.link.as_ref().map(|link| link.conn) else { return };
         let Some(entry) = self.conns.get_mut(&conn) else { return };
@@ -667,16 +667,16 @@ impl Gate {
     }
 
     /// Returns the link to a node session, if it is up.
-    fn link(&self, life: Life) -> Option<&Link> {
+    fn link(&self, life: NodeSession) -> Option<&Link> {
         self.peers.get(&life)?.link.as_ref()
     }
 
-    fn linked_sessions(&self) -> impl Iterator<Item = Life> + '_ {
+    fn linked_sessions(&self) -> impl Iterator<Item = NodeSession> + '_ {
         self.peers.iter().filter(|(_, peer)| peer.link.is_some()).map(|(life, _)| *life)
     }
 
     /// Schedules the link to a node session for the next flush.
-    fn mark_dirty(&mut self, life: Life) {
+    fn mark_dirty(&mut self, life: NodeSession) {
         if let Some(link) = self.peers.get_mut(&life).and_then(|peer| peer.link.as_mut())
             && !std::mem::replace(&mut link.dirty, true)
         {
@@ -757,7 +757,7 @@ impl Gate {
     }
 
     /// Cleans up after an established link has closed, and schedules a redial.
-    fn on_link_down(&mut self, now: Time, life: Life, why: &LinkEnd, out: &mut Actions) {
+    fn on_link_down(&mut self, now: Time, life: NodeSession, why: &LinkEnd, out: &mut Actions) {
         self.faults += u64::from(why.is_fault());
         let Some(peer) = self.peers.get_mut(&life) else { return };
         let Some(link) = peer.link.take() else { return };

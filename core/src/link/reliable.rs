@@ -263,14 +263,14 @@ impl Inbox {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+    use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
     use crate::link::frame::{Decoder, PREFACE};
 
     fn message(number: u64, bytes: usize) -> Mail {
         Mail::Publish {
             channel: ChannelId::from_bits(1, 4),
             frames: Bytes::from(vec![0; bytes]),
-            from: ClientId { life: Life(1), shard: ShardId(1), serial: number },
+            from: ClientId { life: NodeSession(1), shard: ShardId(1), serial: number },
             back: false,
         }
     }

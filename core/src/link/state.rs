@@ -33,7 +33,7 @@ pub(super) enum Phase {
     /// The handshake is in progress.
     Handshaking(Box<Handshake>),
     /// The connection is the link to this node session.
-    Up(crate::base::id::Life),
+    Up(crate::base::id::NodeSession),
     /// The connection is closing: all output is queued, and input is discarded.
     Closing,
 }

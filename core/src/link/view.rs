@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::Gate;
-use crate::base::id::{Life, NodeId};
+use super::PeerLinks;
+use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::telemetry::metrics::{Counter, Gauge, Metrics};
 
@@ -12,7 +12,7 @@ use crate::telemetry::metrics::{Counter, Gauge, Metrics};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkView {
     /// The peer's node session.
-    pub life: Life,
+    pub life: NodeSession,
     /// The peer's node id. `None` if the link has never been up.
     pub node: Option<NodeId>,
     /// The link, if it is up.
@@ -42,7 +42,7 @@ pub struct UpView {
     pub round_trip: Option<Duration>,
 }
 
-impl Gate {
+impl PeerLinks {
     /// Returns the status of each node session that is linked, is expected or has reliable message state, ordered by
     /// session id.
     pub fn views(&self) -> impl Iterator<Item = LinkView> + '_ {

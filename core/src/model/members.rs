@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::id::{ChannelId, Life, NodeId};
+use crate::base::id::{ChannelId, NodeId, NodeSession};
 use crate::settings::{Config, NodeAddress};
 
 /// A cluster member.
@@ -21,7 +21,7 @@ pub struct Member {
     /// The newest cluster protocol version that it supports.
     pub version: u8,
     /// Its current session, or `None` while it is not live.
-    pub life: Option<Life>,
+    pub life: Option<NodeSession>,
 }
 
 /// The upper half of the incarnation of a node without a data directory, from protocol version 6 on.
@@ -60,18 +60,18 @@ pub enum NodeChange {
         /// The node's id.
         node: NodeId,
         /// The new session.
-        life: Life,
+        life: NodeSession,
     },
     /// Ends a session.
     Gone {
         /// The session that has ended.
-        life: Life,
+        life: NodeSession,
         /// Whether its clients are known to be disconnected. Otherwise some may remain until the node notices.
         closed: bool,
     },
     /// For an ended session, confirms that its clients are disconnected. For a live session, announces that the node is
     /// closing its clients in order to stop, and hands its channels over.
-    Closed(Life),
+    Closed(NodeSession),
 }
 
 /// The membership table.
@@ -80,11 +80,11 @@ pub struct Members {
     epoch: u64,
     nodes: BTreeMap<NodeId, Member>,
     /// The live sessions and their nodes.
-    sessions: BTreeMap<Life, NodeId>,
+    sessions: BTreeMap<NodeSession, NodeId>,
     /// Ended sessions whose clients may still be connected. Their share of client limits is not reassigned.
-    lingering: BTreeSet<Life>,
+    lingering: BTreeSet<NodeSession>,
     /// Live nodes that are about to stop. They own no channel, unless all live nodes are stopping.
-    stopping: BTreeSet<Life>,
+    stopping: BTreeSet<NodeSession>,
 }
 
 impl Members {
@@ -94,13 +94,13 @@ impl Members {
     }
 
     /// Restores the table from a snapshot.
-    pub fn restore(epoch: u64, nodes: BTreeMap<NodeId, Member>, lingering: BTreeSet<Life>) -> Self {
+    pub fn restore(epoch: u64, nodes: BTreeMap<NodeId, Member>, lingering: BTreeSet<NodeSession>) -> Self {
         let sessions = nodes.iter().filter_map(|(node, member)| Some((member.life?, *node))).collect();
         Members { epoch, nodes, sessions, lingering, ..Members::default() }
     }
 
     /// Adds the stopping nodes of a snapshot. Returns `None` if one of them is not live.
-    pub(crate) fn with_stopping(self, stopping: BTreeSet<Life>) -> Option<Self> {
+    pub(crate) fn with_stopping(self, stopping: BTreeSet<NodeSession>) -> Option<Self> {
         stopping.iter().all(|life| self.sessions.contains_key(life)).then_some(Members { stopping, ..self })
     }
 
@@ -146,7 +146,7 @@ impl Members {
         self.epoch != before
     }
 
-    fn end(&mut self, life: Life) {
+    fn end(&mut self, life: NodeSession) {
         self.stopping.remove(&life);
         if self.sessions.remove(&life).is_some() {
             self.epoch += 1;
@@ -169,7 +169,7 @@ impl Members {
     }
 
     /// Iterates over the live sessions in order.
-    pub fn lives(&self) -> impl Iterator<Item = Life> + '_ {
+    pub fn lives(&self) -> impl Iterator<Item = NodeSession> + '_ {
         self.sessions.keys().copied()
     }
 
@@ -184,28 +184,28 @@ impl Members {
     }
 
     /// Iterates over the ended sessions whose clients may still be connected.
-    pub fn lingering(&self) -> impl Iterator<Item = Life> + '_ {
+    pub fn lingering(&self) -> impl Iterator<Item = NodeSession> + '_ {
         self.lingering.iter().copied()
     }
 
     /// Returns the live nodes that are handing their channels over.
-    pub(crate) fn stopping(&self) -> &BTreeSet<Life> {
+    pub(crate) fn stopping(&self) -> &BTreeSet<NodeSession> {
         &self.stopping
     }
 
     /// Iterates over the live nodes that can own channels.
-    pub(crate) fn owners(&self) -> impl Iterator<Item = Life> + '_ {
+    pub(crate) fn owners(&self) -> impl Iterator<Item = NodeSession> + '_ {
         let takes_all = self.stopping.is_empty() || self.stopping.len() == self.sessions.len();
         self.lives().filter(move |life| takes_all || !self.stopping.contains(life))
     }
 
     /// Returns the node of a session, if the session is live.
-    pub fn node_of(&self, life: Life) -> Option<NodeId> {
+    pub fn node_of(&self, life: NodeSession) -> Option<NodeId> {
         self.sessions.get(&life).copied()
     }
 
     /// Returns the sessions of a channel's primary and of its replica, which takes over if the primary fails.
-    pub fn pair(&self, channel: ChannelId) -> Option<(Life, Option<Life>)> {
+    pub fn pair(&self, channel: ChannelId) -> Option<(NodeSession, Option<NodeSession>)> {
         let primary = self.home(channel)?;
         let others = self.owners().filter(|life| *life != primary);
         Some((primary, others.max_by_key(|life| rank(channel, *life))))
@@ -213,7 +213,7 @@ impl Members {
 
     /// Returns the session that owns a channel, or `None` while no node is live. Rendezvous hashing (Thaler and
     /// Ravishankar, 1998) minimizes the channels that move when membership changes.
-    pub fn home(&self, channel: ChannelId) -> Option<Life> {
+    pub fn home(&self, channel: ChannelId) -> Option<NodeSession> {
         if self.sessions.len() <= 1 {
             return self.sessions.keys().next().copied();
         }
@@ -223,7 +223,7 @@ impl Members {
 
 /// Returns a session's rendezvous score for a channel. The highest score wins.
 #[inline]
-fn rank(channel: ChannelId, life: Life) -> u64 {
+fn rank(channel: ChannelId, life: NodeSession) -> u64 {
     let bits = channel.bits();
     mix((bits as u64) ^ ((bits >> 64) as u64).rotate_left(32) ^ life.0)
 }
@@ -249,7 +249,7 @@ mod tests {
         let mut members = Members::new();
         for n in 1..=count {
             members.apply(&NodeChange::Join { node: NodeId(n), member: member() });
-            assert!(members.apply(&NodeChange::Live { node: NodeId(n), life: Life(100 + n) }));
+            assert!(members.apply(&NodeChange::Live { node: NodeId(n), life: NodeSession(100 + n) }));
         }
         members
     }
@@ -258,39 +258,39 @@ mod tests {
     fn only_a_change_of_live_sessions_starts_an_epoch() {
         let mut members = members(2);
         assert_eq!(members.epoch(), 2);
-        assert!(!members.apply(&NodeChange::Live { node: NodeId(1), life: Life(101) }), "it is live already");
+        assert!(!members.apply(&NodeChange::Live { node: NodeId(1), life: NodeSession(101) }), "it is live already");
         assert!(!members.apply(&NodeChange::Join { node: NodeId(3), member: member() }));
-        assert!(!members.apply(&NodeChange::Gone { life: Life(7), closed: true }), "unknown session");
-        assert!(members.apply(&NodeChange::Gone { life: Life(101), closed: false }));
-        assert!(members.apply(&NodeChange::Live { node: NodeId(1), life: Life(201) }));
+        assert!(!members.apply(&NodeChange::Gone { life: NodeSession(7), closed: true }), "unknown session");
+        assert!(members.apply(&NodeChange::Gone { life: NodeSession(101), closed: false }));
+        assert!(members.apply(&NodeChange::Live { node: NodeId(1), life: NodeSession(201) }));
         assert!(
-            members.apply(&NodeChange::Live { node: NodeId(1), life: Life(202) }),
+            members.apply(&NodeChange::Live { node: NodeId(1), life: NodeSession(202) }),
             "a new session replaces the old"
         );
-        assert_eq!(members.lives().collect::<Vec<_>>(), [Life(102), Life(202)]);
+        assert_eq!(members.lives().collect::<Vec<_>>(), [NodeSession(102), NodeSession(202)]);
         assert!(members.apply(&NodeChange::Leave(NodeId(2))));
         assert!(!members.apply(&NodeChange::Leave(NodeId(3))), "it was not live");
         assert_eq!((members.epoch(), members.live_count()), (6, 1));
-        assert_eq!(members.node_of(Life(202)), Some(NodeId(1)));
+        assert_eq!(members.node_of(NodeSession(202)), Some(NodeId(1)));
     }
 
     #[test]
     fn a_stopping_node_owns_nothing_unless_all_are_stopping() {
         let mut members = members(3);
-        let used = |members: &Members| -> BTreeSet<Life> {
+        let used = |members: &Members| -> BTreeSet<NodeSession> {
             let pairs = (0..200u128).filter_map(|n| members.pair(ChannelId::from_bits(n << 4, 8)));
             pairs.flat_map(|(primary, replica)| [Some(primary), replica]).flatten().collect()
         };
-        assert!(members.apply(&NodeChange::Closed(Life(101))));
-        assert!(!members.apply(&NodeChange::Closed(Life(101))), "it is stopping already");
-        assert_eq!((used(&members), members.live_count()), ([Life(102), Life(103)].into(), 3));
-        members.apply(&NodeChange::Closed(Life(102)));
-        assert_eq!(used(&members), [Life(103)].into());
-        members.apply(&NodeChange::Closed(Life(103)));
+        assert!(members.apply(&NodeChange::Closed(NodeSession(101))));
+        assert!(!members.apply(&NodeChange::Closed(NodeSession(101))), "it is stopping already");
+        assert_eq!((used(&members), members.live_count()), ([NodeSession(102), NodeSession(103)].into(), 3));
+        members.apply(&NodeChange::Closed(NodeSession(102)));
+        assert_eq!(used(&members), [NodeSession(103)].into());
+        members.apply(&NodeChange::Closed(NodeSession(103)));
         assert_eq!(used(&members).len(), 3);
-        members.apply(&NodeChange::Gone { life: Life(101), closed: true });
-        members.apply(&NodeChange::Live { node: NodeId(2), life: Life(202) });
-        assert_eq!((used(&members), members.stopping()), ([Life(202)].into(), &[Life(103)].into()));
+        members.apply(&NodeChange::Gone { life: NodeSession(101), closed: true });
+        members.apply(&NodeChange::Live { node: NodeId(2), life: NodeSession(202) });
+        assert_eq!((used(&members), members.stopping()), ([NodeSession(202)].into(), &[NodeSession(103)].into()));
     }
 
     #[test]
@@ -303,10 +303,10 @@ mod tests {
             assert!((850..1_150).contains(&count), "{life}: {count}");
         }
         let replicas: Vec<_> = ids.iter().map(|id| members.pair(*id).unwrap().1.unwrap()).collect();
-        members.apply(&NodeChange::Gone { life: Life(103), closed: true });
+        members.apply(&NodeChange::Gone { life: NodeSession(103), closed: true });
         for ((id, primary), replica) in ids.iter().zip(before).zip(replicas) {
             let now = members.home(*id).unwrap();
-            assert_eq!(now, if primary == Life(103) { replica } else { primary });
+            assert_eq!(now, if primary == NodeSession(103) { replica } else { primary });
         }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::presence_state::State;
 use crate::base::dense::DenseMap;
-use crate::base::id::{ClientId, Life};
+use crate::base::id::{ClientId, NodeSession};
 
 /// A user, as presented by one of its clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -117,15 +117,15 @@ pub(crate) struct PresencePage {
 
 /// The presence set: all members of one channel in the cluster.
 #[derive(Debug, Default)]
-pub struct Crowd {
+pub struct PresenceSet {
     clients: DenseMap<ClientId, Arc<Member>>,
-    /// Each user's client count, and the member data of its first client unless [`Crowd::show`] has replaced that.
+    /// Each user's client count, and the member data of its first client unless [`PresenceSet::show`] has replaced that.
     users: BTreeMap<String, (usize, Arc<Member>)>,
     /// The total length of the user id and the user info of all clients.
     text_bytes: usize,
 }
 
-impl Crowd {
+impl PresenceSet {
     /// Adds a client. Returns its user if that user has just become present.
     pub fn enter(&mut self, client: ClientId, member: Arc<Member>) -> Option<Arc<Member>> {
         self.text_bytes += member.text_bytes();
@@ -152,7 +152,7 @@ impl Crowd {
     }
 
     /// Removes the clients of an ended node session. Returns the users that are no longer present.
-    pub fn forget(&mut self, life: Life) -> Vec<Arc<Member>> {
+    pub fn forget(&mut self, life: NodeSession) -> Vec<Arc<Member>> {
         let gone: Vec<ClientId> = self.clients.keys().filter(|client| client.life == life).copied().collect();
         gone.into_iter().filter_map(|client| self.leave(client)).collect()
     }
@@ -228,7 +228,7 @@ mod tests {
     use crate::base::id::ShardId;
 
     fn client(life: u64, serial: u64) -> ClientId {
-        ClientId { life: Life(life), shard: ShardId(0), serial }
+        ClientId { life: NodeSession(life), shard: ShardId(0), serial }
     }
 
     fn member(user: &str) -> Arc<Member> {
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn user_is_present_while_any_of_its_clients_is() {
-        let mut presence = Crowd::default();
+        let mut presence = PresenceSet::default();
         assert_eq!(presence.enter(client(1, 1), member("a")), Some(member("a")));
         assert_eq!(presence.enter(client(1, 1), member("a")), None, "duplicate update");
         assert_eq!(presence.enter(client(2, 1), member("a")), None, "a second tab");
@@ -250,11 +250,11 @@ mod tests {
 
     #[test]
     fn node_failure_removes_only_users_without_other_clients() {
-        let mut presence = Crowd::default();
+        let mut presence = PresenceSet::default();
         for (life, serial, user) in [(1, 1, "a"), (2, 1, "a"), (2, 2, "b"), (2, 3, "b"), (1, 2, "c")] {
             presence.enter(client(life, serial), member(user));
         }
-        assert_eq!(presence.forget(Life(2)), [member("b")]);
+        assert_eq!(presence.forget(NodeSession(2)), [member("b")]);
         assert_eq!(presence.users().map(|member| &*member.user).collect::<Vec<_>>(), ["a", "c"]);
     }
 }

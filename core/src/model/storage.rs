@@ -7,7 +7,7 @@ use wrs_storage::protocol::{
 };
 
 use super::members::Members;
-use crate::base::id::{ChannelId, Life, NodeId};
+use crate::base::id::{ChannelId, NodeId, NodeSession};
 use crate::base::shared_map::SharedSet;
 
 /// How many replicas the partition has in a cluster that is large enough.
@@ -81,7 +81,7 @@ pub(crate) struct ReplicaState {
 impl Overview {
     /// The leader, if its node is live.
     pub(crate) fn leadership(&self, members: &Members) -> Option<Leadership> {
-        self.leader.leadership.filter(|leadership| members.node_of(Life(leadership.session)).is_some())
+        self.leader.leadership.filter(|leadership| members.node_of(NodeSession(leadership.session)).is_some())
     }
 
     /// The leader's report. Without a leader, this node's own is the only one after a restart.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::name::ChannelName;
 use crate::auth::pattern_map::PatternMap;
-use crate::base::id::{Life, ShardId};
+use crate::base::id::{NodeSession, ShardId};
 
 /// The cluster protocol version that introduced wildcards.
 pub(crate) const WILDCARDS_SINCE: u8 = 7;
@@ -15,7 +15,7 @@ pub(crate) struct Interest {
     pub(crate) pattern: ChannelName,
     /// Those of this node.
     pub(crate) shards: Vec<ShardId>,
-    pub(crate) remote: Vec<(Life, ShardId)>,
+    pub(crate) remote: Vec<(NodeSession, ShardId)>,
 }
 
 /// Only shard 0 changes the table. A clone takes constant time.
@@ -53,7 +53,13 @@ impl WildcardTable {
     }
 
     /// Records whether a shard has subscribers of a pattern. `here` is this node's session.
-    pub(crate) fn set(&mut self, here: Life, shard: (Life, ShardId), pattern: &ChannelName, is_interested: bool) {
+    pub(crate) fn set(
+        &mut self,
+        here: NodeSession,
+        shard: (NodeSession, ShardId),
+        pattern: &ChannelName,
+        is_interested: bool,
+    ) {
         let empty = || Interest { pattern: pattern.clone(), shards: Vec::new(), remote: Vec::new() };
         let mut interest = self.patterns.get(pattern).cloned().unwrap_or_else(empty);
         self.own -= usize::from(!interest.shards.is_empty());

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Count, Handed, LIST_MAX, Ledger, Parcel, Seat, Step, Taken, Tally, Ticket, Turns, Wish};
 use crate::auth::admission::Verdict;
-use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::codec::compact::{Reader, put_channel, put_client, put_life, put_number, put_optional};
 use crate::codec::frame;
@@ -55,11 +55,11 @@ plain! {
     u64: |out, number| put_number(out, *number), Reader::number;
     usize: |out, number| put_number(out, *number as u64), Reader::size;
     Option<u64>: |out, number| put_optional(out, *number), Reader::optional;
-    Life: |out, life| put_life(out, *life), Reader::life;
+    NodeSession: |out, life| put_life(out, *life), Reader::life;
     ClientId: |out, client| put_client(out, *client), Reader::client;
     ChannelId: |out, channel| put_channel(out, *channel), Reader::channel;
     Ticket: |out, ticket| put_number(out, ticket.0), |reader| reader.number().map(Ticket);
-    (Life, ShardId): put_address, read_address;
+    (NodeSession, ShardId): put_address, read_address;
     Bytes: |_, _| {}, |reader| Some(reader.rest());
 }
 
@@ -89,12 +89,12 @@ byte_enums! {
     Verdict { Seated = 0, NodeFull = 1, ChannelFull = 2, AddressFull = 3, Absent = 4, Undecided = 5, }
 }
 
-fn put_address(out: &mut BytesMut, (life, shard): &(Life, ShardId)) {
+fn put_address(out: &mut BytesMut, (life, shard): &(NodeSession, ShardId)) {
     put_life(out, *life);
     put_number(out, shard.0.into());
 }
 
-fn read_address(reader: &mut Reader) -> Option<(Life, ShardId)> {
+fn read_address(reader: &mut Reader) -> Option<(NodeSession, ShardId)> {
     Some((reader.life()?, reader.shard()?))
 }
 

@@ -1,7 +1,7 @@
 //! Peer messages about feeds.
 
 use super::field::{Field, Sink, struct_fields};
-use crate::base::cursor::{Cursor, Edition};
+use crate::base::cursor::{Cursor, LogId};
 use crate::base::id::ChannelId;
 use crate::codec::compact::Reader;
 use crate::model::feed::FeedKey;
@@ -71,6 +71,6 @@ impl Field for Cursor {
     }
 
     fn read(reader: &mut Reader) -> Option<Self> {
-        Field::read(reader).map(|(log, offset)| Cursor { edition: Edition::of_bits(log), offset })
+        Field::read(reader).map(|(log, offset)| Cursor { edition: LogId::of_bits(log), offset })
     }
 }

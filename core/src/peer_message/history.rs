@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::Ticket;
-use crate::base::cursor::{Cursor, Edition, Resume, Since};
-use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::cursor::{Cursor, LogId, Resume, Since};
+use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 use crate::base::time::Time;
 
 /// A message about the memory or the replication of all histories of a shard or node.
@@ -26,7 +26,7 @@ pub struct CopyAt {
     /// The channel.
     pub channel: ChannelId,
     /// The shard with the log.
-    pub place: (Life, ShardId),
+    pub place: (NodeSession, ShardId),
     /// The cursor after its last message.
     pub end: Cursor,
 }
@@ -50,7 +50,7 @@ pub struct Put {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CopyRun {
     /// The primary, which waits for the acknowledgement.
-    pub home: (Life, ShardId),
+    pub home: (NodeSession, ShardId),
     /// The cursor before the first message.
     pub before: Cursor,
     /// The offset of the oldest message that the primary retains.
@@ -67,7 +67,7 @@ pub struct CopyRun {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Live {
     /// The destination node.
-    pub to: Life,
+    pub to: NodeSession,
     /// Its shards with live subscribers.
     pub shards: Vec<ShardId>,
     /// The cursor before the first message.
@@ -84,7 +84,7 @@ pub struct Live {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Question {
     /// The requesting shard.
-    pub from: (Life, ShardId),
+    pub from: (NodeSession, ShardId),
     /// The request id.
     pub ticket: Ticket,
     /// The messages to return.
@@ -144,7 +144,7 @@ pub struct Page {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SeenAt {
     /// The publishers' shard.
-    pub place: (Life, ShardId),
+    pub place: (NodeSession, ShardId),
     /// The sequence number of its newest batch.
     pub newest: u64,
     /// The batches whose confirmation it may not have: the sequence number of each, and the offset of its last message.
@@ -166,7 +166,7 @@ pub struct Key {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Piece {
     /// The log id.
-    pub edition: Edition,
+    pub edition: LogId,
     /// The offset of the log's newest message.
     pub last: u64,
     /// The offset of the last message before this chunk.

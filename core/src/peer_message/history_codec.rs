@@ -4,7 +4,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::codec::{Part, list};
 use super::{CopyAt, CopyRun, Key, LIST_MAX, Live, Page, PageRun, Piece, Put, Question, SeenAt, Wanted};
-use crate::base::cursor::{Cursor, Edition, Resume, Since};
+use crate::base::cursor::{Cursor, LogId, Resume, Since};
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 use crate::codec::compact::{Reader, put_number, put_optional, put_wide};
@@ -147,14 +147,14 @@ impl Part for Option<Cursor> {
     }
 }
 
-impl Part for Edition {
+impl Part for LogId {
     fn put(&self, _: Time, out: &mut BytesMut) {
         put_number(out, self.bits());
     }
 
     fn read(reader: &mut Reader, _: Time) -> Option<Self> {
         let bits = reader.number()?;
-        Some(Edition::of_bits(bits)).filter(|edition| edition.bits() == bits)
+        Some(LogId::of_bits(bits)).filter(|edition| edition.bits() == bits)
     }
 }
 

@@ -18,8 +18,8 @@ use super::storage::{StorageMessage, StorageNotice};
 use super::wildcards::{Matched, Origin, Value, WildcardMessage};
 use super::*;
 use crate::auth::admission::Verdict;
-use crate::base::cursor::{Cursor, Edition, Resume, Since};
-use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::cursor::{Cursor, LogId, Resume, Since};
+use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::codec::frame::OpCode;
@@ -33,9 +33,9 @@ use crate::webhook::{self, Contents, HookId, Mark};
 
 const NOW: Time = Time::from_millis(1_000);
 const EARLIER: Time = Time::from_millis(999);
-const CLIENT: ClientId = ClientId { life: Life(0x1122_3344_5566_7788), shard: ShardId(300), serial: 9 };
-const TO: (Life, ShardId) = (Life(7), ShardId(1));
-const FROM: (Life, ShardId) = (Life(8), ShardId(2));
+const CLIENT: ClientId = ClientId { life: NodeSession(0x1122_3344_5566_7788), shard: ShardId(300), serial: 9 };
+const TO: (NodeSession, ShardId) = (NodeSession(7), ShardId(1));
+const FROM: (NodeSession, ShardId) = (NodeSession(8), ShardId(2));
 
 fn channel() -> ChannelId {
     ChannelId::from_bits(0xAB_CDEF, 4)
@@ -83,7 +83,7 @@ fn encode(mail: &Mail, version: u8) -> Option<Bytes> {
 fn mail() -> Vec<(&'static str, Mail)> {
     let (client, channel, to, from, home, epoch, ticket) = (CLIENT, channel(), TO, FROM, FROM, 200, Ticket(3));
     let (plain, annotated) = (frames(MetaRef::default()), frames(MetaRef { user: Some("ada"), name: Some("chat") }));
-    let (edition, hook, note) = (Edition::of_bits(77), HookId(0x0102), Bytes::from_static(b"\xfe\x01"));
+    let (edition, hook, note) = (LogId::of_bits(77), HookId(0x0102), Bytes::from_static(b"\xfe\x01"));
     let (before, end) = (Cursor { edition, offset: 4 }, Cursor { edition, offset: 500 });
     let handed = vec![Handed { serial: 5, stamp: 70, start: 0, end: plain.len() }];
     let parcel = Parcel { epoch: Some(epoch), handed, frames: plain.clone() };
@@ -305,7 +305,7 @@ fn messages_about_feeds_keep_their_bytes() {
     let samples = [
         (
             "feed Positions",
-            FeedMessage::Positions(feed, vec![(channel(), Cursor { edition: Edition::of_bits(5), offset: 7 })]),
+            FeedMessage::Positions(feed, vec![(channel(), Cursor { edition: LogId::of_bits(5), offset: 7 })]),
         ),
         ("feed Watch", FeedMessage::Watch(feed, Watch { epoch: 200, round: 9, is_primary: true })),
         ("feed Report", FeedMessage::Report(feed, Box::new(report))),
@@ -320,8 +320,8 @@ fn messages_about_feeds_keep_their_bytes() {
 #[test]
 fn messages_about_wildcards_keep_their_bytes() {
     let (name, pattern) = (ChannelName::parse("a:b").unwrap(), ChannelName::parse_wildcard("a:*").unwrap());
-    let (before, frames) = (Cursor { edition: Edition::of_bits(5), offset: 7 }, Bytes::from_static(b"\x81\x01x"));
-    let from = ClientId { life: Life(1), shard: ShardId(2), serial: 3 };
+    let (before, frames) = (Cursor { edition: LogId::of_bits(5), offset: 7 }, Bytes::from_static(b"\x81\x01x"));
+    let from = ClientId { life: NodeSession(1), shard: ShardId(2), serial: 3 };
     let batch = |origin| Box::new(Matched { name: name.clone(), origin, time: 4, frames: frames.clone() });
     let committed = batch(Origin::Committed { channel: channel(), epoch: 200, before, from });
     let value = Value { channel: channel(), before, time: 4, frame: frames.clone() };

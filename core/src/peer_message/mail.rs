@@ -11,7 +11,7 @@ use super::{
 };
 use crate::auth::admission::Verdict;
 use crate::base::cursor::Cursor;
-use crate::base::id::{ChannelId, ClientId, GATE, Life, ShardId};
+use crate::base::id::{ChannelId, ClientId, FIRST_SHARD, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::codec::compact::Reader;
 use crate::webhook::HookId;
@@ -112,7 +112,7 @@ pub enum Mail {
     /// The response to `Ask`.
     Turns {
         /// The requesting shard.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The batch's number on that shard.
         number: u64,
         /// The epoch in which the assignments were made. They are void in any other.
@@ -127,7 +127,7 @@ pub enum Mail {
         /// The publisher.
         from: ClientId,
         /// The recipients' shard.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The messages and their recipients.
         parcel: Parcel,
     },
@@ -157,7 +157,7 @@ pub enum Mail {
         /// The step that has stopped.
         step: Step,
         /// The sender's node session.
-        life: Life,
+        life: NodeSession,
         /// The new epoch.
         epoch: u64,
     },
@@ -174,7 +174,7 @@ pub enum Mail {
     /// To the publisher's shard: a batch is committed and survives the failure of any one node.
     Kept {
         /// The publisher's shard.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The batch's sequence number on that shard.
@@ -194,7 +194,7 @@ pub enum Mail {
     /// The response to `Read`.
     Page {
         /// The requesting shard.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The primary's epoch. The response is void in any other.
@@ -216,7 +216,7 @@ pub enum Mail {
         /// The channel.
         channel: ChannelId,
         /// The sending shard.
-        from: (Life, ShardId),
+        from: (NodeSession, ShardId),
         /// The epoch in which the primary was pushing messages to it.
         epoch: u64,
         /// The latest request that subscribed the shard. A subscription by a later request stays in effect.
@@ -233,9 +233,9 @@ pub enum Mail {
     /// To a shard with a log: requests its transfer to the new primary.
     Fetch {
         /// The shard with the log.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The primary.
-        home: (Life, ShardId),
+        home: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The primary's epoch.
@@ -244,9 +244,9 @@ pub enum Mail {
     /// To a primary that sent `Fetch`, or to its replica: one chunk of a log transfer.
     Piece {
         /// The destination shard.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The sending shard.
-        from: (Life, ShardId),
+        from: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The sender's epoch.
@@ -257,7 +257,7 @@ pub enum Mail {
     /// To the replica: replicates a batch with its offsets.
     Copy {
         /// The replica.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The primary's epoch.
@@ -268,7 +268,7 @@ pub enum Mail {
     /// To the primary: the replica has all messages up to `end`.
     Copied {
         /// The primary.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The epoch in which the primary sent them.
@@ -279,9 +279,9 @@ pub enum Mail {
     /// To a shard that is neither primary nor replica: drops its log.
     Drop {
         /// The shard with the log.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The primary.
-        home: (Life, ShardId),
+        home: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The primary's epoch.
@@ -290,9 +290,9 @@ pub enum Mail {
     /// The response to `Drop`.
     Dropped {
         /// The primary.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The shard that had the log.
-        from: (Life, ShardId),
+        from: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The epoch of the request.
@@ -303,9 +303,9 @@ pub enum Mail {
     /// have arrived.
     Trip {
         /// The current destination.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The shard that started the round trip. Equals `to` on the way back.
-        home: (Life, ShardId),
+        home: (NodeSession, ShardId),
         /// The request id.
         ticket: Ticket,
     },
@@ -313,7 +313,7 @@ pub enum Mail {
     /// To the destination of a log transfer, before the log: the consumer offsets of the channel's webhooks.
     Marks {
         /// The destination shard.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The sender's epoch.
@@ -324,9 +324,9 @@ pub enum Mail {
     /// To the replica: replicates a webhook's consumer offset before the next delivery.
     Mark {
         /// The replica.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The primary, which waits for the acknowledgement.
-        home: (Life, ShardId),
+        home: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The primary's epoch.
@@ -337,7 +337,7 @@ pub enum Mail {
     /// To the primary: acknowledges `Mark`.
     Marked {
         /// The primary.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The epoch in which the primary sent the offset.
@@ -352,14 +352,14 @@ pub enum Mail {
         /// The requester's epoch. A primary in a later epoch drops the request, which is then repeated.
         epoch: u64,
         /// The requesting shard.
-        from: (Life, ShardId),
+        from: (NodeSession, ShardId),
         /// The request id.
         ticket: Ticket,
     },
     /// The response to `AskHooks`.
     HookStates {
         /// The requesting shard.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The request id.
         ticket: Ticket,
         /// The status of each webhook.
@@ -378,9 +378,9 @@ pub enum Mail {
     /// An encoded unicast to one shard. The engine uses it only on links.
     Word {
         /// The destination shard.
-        to: (Life, ShardId),
+        to: (NodeSession, ShardId),
         /// The sending shard.
-        from: (Life, ShardId),
+        from: (NodeSession, ShardId),
         /// The payload.
         note: Bytes,
     },
@@ -392,7 +392,7 @@ pub enum Address {
     /// The channel's current owner.
     Home(ChannelId),
     /// A shard in a node session. The session is needed because serial numbers are not unique across nodes.
-    Shard(Life, ShardId),
+    Shard(NodeSession, ShardId),
 }
 
 /// The trailing payload of a message, which encoding does not copy.
@@ -459,7 +459,7 @@ impl Mail {
             // A message for several shards goes to their gate, which distributes it.
             Mail::Live { live, .. } => match live.shards[..] {
                 [shard] => Some(Address::Shard(live.to, shard)),
-                _ => Some(Address::Shard(live.to, GATE)),
+                _ => Some(Address::Shard(live.to, FIRST_SHARD)),
             },
             _ => None,
         }

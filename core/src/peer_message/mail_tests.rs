@@ -13,7 +13,7 @@ fn number() -> impl Strategy<Value = u64> {
 
 fn client() -> impl Strategy<Value = ClientId> {
     (any::<u64>(), any::<u16>(), 0u64..1 << 48).prop_map(|(life, shard, serial)| ClientId {
-        life: Life(life),
+        life: NodeSession(life),
         shard: ShardId(shard),
         serial,
     })
@@ -123,7 +123,7 @@ fn data() -> impl Strategy<Value = Mail> {
         client().prop_map(|client| Mail::OriginGone { client }),
         any::<u32>().prop_map(|bytes| Mail::Credit { bytes: bytes as usize }),
         (prop::sample::select(vec![Step::Decide, Step::Send]), 1..=u64::MAX, number())
-            .prop_map(|(step, life, epoch)| Mail::Held { step, life: Life(life), epoch }),
+            .prop_map(|(step, life, epoch)| Mail::Held { step, life: NodeSession(life), epoch }),
     ]
 }
 
@@ -168,7 +168,7 @@ proptest! {
 
 #[test]
 fn a_payload_is_not_copied_by_encoding_or_decoding() {
-    let client = ClientId { life: Life(1), shard: ShardId(2), serial: 3 };
+    let client = ClientId { life: NodeSession(1), shard: ShardId(2), serial: 3 };
     let frames = Bytes::from(vec![7; 100]);
     let channel = ChannelId::from_bits(9, 4);
     let message = Mail::Publish { channel, frames: frames.clone(), from: client, back: true };
@@ -183,7 +183,7 @@ fn a_payload_is_not_copied_by_encoding_or_decoding() {
 
 #[test]
 fn a_delivery_encodes_only_the_frames_for_its_shard() {
-    let client = ClientId { life: Life(1), shard: ShardId(2), serial: 3 };
+    let client = ClientId { life: NodeSession(1), shard: ShardId(2), serial: 3 };
     let (mut frames, mut ends) = (BytesMut::new(), vec![0]);
     for payload in [b"a", b"b", b"c"] {
         frame::encode(&mut frames, frame::OpCode::Text, payload);
@@ -192,7 +192,7 @@ fn a_delivery_encodes_only_the_frames_for_its_shard() {
     let part = |at: usize| Handed { serial: at as u64, stamp: 7, start: ends[at], end: ends[at + 1] };
     let parcel = Parcel { epoch: Some(1), handed: vec![part(0), part(2)], frames: frames.freeze() };
     let channel = ChannelId::from_bits(9, 4);
-    let message = Mail::Deliver { channel, from: client, to: (Life(1), ShardId(0)), parcel };
+    let message = Mail::Deliver { channel, from: client, to: (NodeSession(1), ShardId(0)), parcel };
     let Some(Mail::Deliver { parcel: Parcel { frames, handed, .. }, .. }) =
         Mail::decode(bytes(&message).unwrap(), NOW, 1)
     else {
@@ -205,9 +205,9 @@ fn a_delivery_encodes_only_the_frames_for_its_shard() {
 /// Links speak version 1 with nodes of the first release, so the bytes of its messages never change.
 #[test]
 fn every_message_has_the_bytes_of_the_first_release() {
-    let client = ClientId { life: Life(0x1122_3344_5566_7788), shard: ShardId(300), serial: 9 };
-    let other = ClientId { life: Life(7), shard: ShardId(1), serial: 2 };
-    let (channel, to, epoch) = (ChannelId::from_bits(0xAB_CDEF, 4), (Life(7), ShardId(1)), 200);
+    let client = ClientId { life: NodeSession(0x1122_3344_5566_7788), shard: ShardId(300), serial: 9 };
+    let other = ClientId { life: NodeSession(7), shard: ShardId(1), serial: 2 };
+    let (channel, to, epoch) = (ChannelId::from_bits(0xAB_CDEF, 4), (NodeSession(7), ShardId(1)), 200);
     let (now, active) = (Time::from_millis(1_000), Time::from_millis(999));
     let mut frames = BytesMut::new();
     frame::encode(&mut frames, frame::OpCode::Text, b"a");
@@ -257,7 +257,7 @@ fn every_message_has_the_bytes_of_the_first_release() {
             "0ec801028877665544332211ac0209ef9baf05010307000000000000000102ef9baf050001ef9baf0501",
         ),
         (Mail::Credit { bytes: 1_000 }, "0fe807"),
-        (Mail::Held { step: Step::Send, life: Life(7), epoch }, "10010700000000000000c801"),
+        (Mail::Held { step: Step::Send, life: NodeSession(7), epoch }, "10010700000000000000c801"),
     ] {
         let mut out = BytesMut::new();
         let payload = mail.encode(now, 1, &mut out).unwrap();

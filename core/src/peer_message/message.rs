@@ -7,7 +7,7 @@ use super::field::Tagged;
 use super::storage::StorageMessage;
 use super::table::{Broadcast, Unicast};
 use super::{Mail, Order};
-use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 
 /// A message from one shard to another.
 ///
@@ -18,8 +18,8 @@ pub(crate) enum Message {
     Mail(Mail),
     /// To one shard of any node.
     Unicast {
-        to: (Life, ShardId),
-        from: (Life, ShardId),
+        to: (NodeSession, ShardId),
+        from: (NodeSession, ShardId),
         body: Unicast,
     },
     /// To every other shard with subscribers on the channel. `from` is the client that caused it.

@@ -39,7 +39,7 @@ pub(crate) mod wildcards;
 
 use std::sync::Arc;
 
-use crate::base::id::{Life, ShardId};
+use crate::base::id::{NodeSession, ShardId};
 
 pub(crate) use history::HistoryNotice;
 pub(crate) use message::Message;
@@ -58,7 +58,7 @@ pub enum PeerId {
     /// A shard of this node.
     Shard(ShardId),
     /// Another node, identified by its current session.
-    Node(Life),
+    Node(NodeSession),
 }
 
 /// A request id, unique on the requesting shard. Exactly one response repeats it.

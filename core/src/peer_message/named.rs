@@ -114,11 +114,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::id::{Life, ShardId};
+    use crate::base::id::{NodeSession, ShardId};
 
     fn client() -> impl Strategy<Value = ClientId> {
         (any::<u64>(), any::<u16>(), 0u64..1 << 47).prop_map(|(life, shard, serial)| ClientId {
-            life: Life(life),
+            life: NodeSession(life),
             shard: ShardId(shard),
             serial,
         })

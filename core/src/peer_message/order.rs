@@ -11,7 +11,7 @@ use super::rights::RightsMessage;
 use super::wildcards::WildcardOrder;
 use super::{Ledger, Step, Ticket};
 use crate::auth::account::Account;
-use crate::base::id::{ChannelId, ClientId, ConnId, Life};
+use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
 use crate::base::time::Time;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::members::{Members, NodeChange};
@@ -81,7 +81,7 @@ pub(crate) enum Order {
     /// clients are closed. Later messages from the sender belong to the next node session.
     Out(u64),
     /// From the gate: the node's new session.
-    Life(Life),
+    NodeSession(NodeSession),
     /// From the gate: the disk problem that prevents storing changes, if any.
     Disk(Option<DiskTrouble>),
     /// From the gate: the membership table from the snapshot at this index.
@@ -100,7 +100,7 @@ pub(crate) enum Order {
 
     /// From the gate: in this node session, all other nodes have stopped this step for epochs before the given one.
     /// `Mail::Held` reports the same for one node.
-    HeldAbroad(Step, Life, u64),
+    HeldAbroad(Step, NodeSession, u64),
     /// To the gate: this shard has sealed the epoch before this one, with this state.
     Sealed(u64, Box<Ledger>),
     /// From the gate: all nodes have reported, so owners may serve. Carries the state for this shard's channels.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Carried, CopyAt};
-use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::model::pattern::queue::Turn;
 
@@ -121,7 +121,7 @@ pub enum Turns {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Taken {
     /// The recipients' shards.
-    shards: Vec<(Life, ShardId)>,
+    shards: Vec<(NodeSession, ShardId)>,
     /// For each message: an index into `shards`, the recipient's serial number, and its new queue position.
     turns: Vec<(usize, u64, u64)>,
     /// The publisher's new queue position, if it was skipped.
@@ -132,7 +132,11 @@ pub struct Taken {
 
 impl Taken {
     /// Builds assignments from decoded fields. Returns `None` if an index into `shards` is out of range.
-    pub fn read(shards: Vec<(Life, ShardId)>, turns: Vec<(usize, u64, u64)>, passed: Option<u64>) -> Option<Self> {
+    pub fn read(
+        shards: Vec<(NodeSession, ShardId)>,
+        turns: Vec<(usize, u64, u64)>,
+        passed: Option<u64>,
+    ) -> Option<Self> {
         turns.iter().all(|(at, ..)| *at < shards.len()).then_some(Taken { shards, turns, passed, carried: None })
     }
 
@@ -177,7 +181,7 @@ impl Taken {
     }
 
     /// Returns the recipients' shards.
-    pub fn shards(&self) -> &[(Life, ShardId)] {
+    pub fn shards(&self) -> &[(NodeSession, ShardId)] {
         &self.shards
     }
 

@@ -22,7 +22,7 @@ use super::storage::StorageMessage;
 use super::summary::NodeSummary;
 use super::webhooks::WebhookWait;
 use super::wildcards::WildcardMessage;
-use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::codec::compact::Reader;
@@ -169,7 +169,7 @@ table! {
 
 impl Unicast {
     /// Encodes the message for a link.
-    pub(crate) fn to_mail(&self, to: (Life, ShardId), from: (Life, ShardId)) -> Mail {
+    pub(crate) fn to_mail(&self, to: (NodeSession, ShardId), from: (NodeSession, ShardId)) -> Mail {
         Mail::Word { to, from, note: self.to_bytes() }
     }
 }

@@ -169,12 +169,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::cursor::Edition;
-    use crate::base::id::{Life, ShardId};
+    use crate::base::cursor::LogId;
+    use crate::base::id::{NodeSession, ShardId};
     use crate::peer_message::{Mail, Ticket};
 
     fn cursor() -> impl Strategy<Value = Cursor> {
-        any::<(u64, u64)>().prop_map(|(bits, offset)| Cursor { edition: Edition::of_bits(bits), offset })
+        any::<(u64, u64)>().prop_map(|(bits, offset)| Cursor { edition: LogId::of_bits(bits), offset })
     }
 
     fn mark() -> impl Strategy<Value = MarkAt> {
@@ -199,7 +199,7 @@ mod tests {
     }
 
     fn mail() -> impl Strategy<Value = Mail> {
-        let (to, channel) = ((Life(7), ShardId(1)), ChannelId::from_bits(5, 4));
+        let (to, channel) = ((NodeSession(7), ShardId(1)), ChannelId::from_bits(5, 4));
         prop_oneof![
             prop::collection::vec(mark(), 0..4).prop_map(move |marks| Mail::Marks { to, channel, epoch: 9, marks }),
             mark().prop_map(move |mark| Mail::Mark { to, home: to, channel, epoch: 9, mark }),

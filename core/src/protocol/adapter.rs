@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::io::{AdapterTimer, Io};
 use super::tasks::Task;
 use crate::base::cursor::Cursor;
-use crate::base::id::{ChannelId, ConnId, Life};
+use crate::base::id::{ChannelId, ConnId, NodeSession};
 use crate::broker::access::rights::Holder;
 use crate::broker::bus::interface::{Key, Notification, Replay};
 use crate::broker::consumers::readers::Backlog;
@@ -34,7 +34,7 @@ pub(crate) enum NodeEvent {
     /// The cluster has evicted the node. Its clients are closed and its pending requests fail next.
     Evicted,
     /// Another node has left the cluster.
-    NodeEnded(Life),
+    NodeEnded(NodeSession),
 }
 
 /// One protocol. An adapter owns its clients' protocol state, its pending requests, its encoding and its error texts.

@@ -26,7 +26,7 @@ use crate::auth::grant::{Denied, Intent};
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
 use crate::broker::clients::publishes::{BatchOptions, Publisher};
-use crate::broker::router::table::Way;
+use crate::broker::router::table::FirstHop;
 use crate::client_memory::Charge;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::pattern::To;
@@ -151,13 +151,13 @@ impl Batch {
         check_delay(io.broker, grant.channel(), delay_ms)?;
         let group =
             pair.entry.group.as_ref().map(|it| task_group(io.broker, grant.channel(), it)).transpose()?.flatten();
-        match Way::for_channel(channel(io.broker, grant.channel())?) {
-            Way::Plain(To::Sender) => {
+        match FirstHop::for_channel(channel(io.broker, grant.channel())?) {
+            FirstHop::Plain(To::Sender) => {
                 io.broker.record_use(&mut io.cx, &grant);
                 return Ok(Started::Done(NOBODY));
             }
-            Way::Envelopes(_) => check_reply(payload)?,
-            Way::Plain(_) | Way::Kept => {}
+            FirstHop::Envelopes(_) => check_reply(payload)?,
+            FirstHop::Plain(_) | FirstHop::Kept => {}
         }
         let key = key.map(|key| scope_key(key, &grant));
         let publisher = Publisher { tag: new_tag(io), grant, conn: *conn, from: *from };

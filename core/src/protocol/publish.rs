@@ -19,7 +19,7 @@ use crate::auth::grant::Intent;
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::{AdapterId, Batch, Key, Notification, Tag};
 use crate::broker::clients::publishes::{BatchOptions, Publisher};
-use crate::broker::router::table::Way;
+use crate::broker::router::table::FirstHop;
 use crate::client_memory::Charge;
 use crate::codec::meta::MessageMeta;
 use crate::model::pattern::To;
@@ -114,13 +114,13 @@ impl Publishers {
             return Err(Problem::not_closable());
         }
         let mut posted = Posted::read_for(closes, &request.head.headers, request.body.clone())?;
-        match Way::for_channel(channel(io.broker, id)?) {
-            Way::Plain(To::Sender) => {
+        match FirstHop::for_channel(channel(io.broker, id)?) {
+            FirstHop::Plain(To::Sender) => {
                 io.broker.record_use(&mut io.cx, &grant);
                 return Ok(Some(Answer::echoed(&posted)));
             }
-            Way::Envelopes(_) => posted.require_replies()?,
-            Way::Plain(_) | Way::Kept => {}
+            FirstHop::Envelopes(_) => posted.require_replies()?,
+            FirstHop::Plain(_) | FirstHop::Kept => {}
         }
         let task = if is_queue(io.broker, id) { Some(task_options(io, request, id)?) } else { None };
         posted.key = posted.key.map(|key| scope_key(if closes { close_key(key) } else { key }, &grant));

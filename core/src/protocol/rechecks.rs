@@ -12,7 +12,7 @@ use crate::api::create::check_content_type;
 use crate::api::problem::Problem;
 use crate::api::rechecks::read_scope;
 use crate::api::{Answer, RETRY_AFTER};
-use crate::base::id::{ChannelId, ConnId, Life};
+use crate::base::id::{ChannelId, ConnId, NodeSession};
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
 use crate::peer_message::rights::RecheckCounts;
 
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 struct Pending {
     conn: ConnId,
     /// The nodes that have not finished.
-    nodes: BTreeSet<Life>,
+    nodes: BTreeSet<NodeSession>,
     counts: RecheckCounts,
 }
 
@@ -55,7 +55,7 @@ impl Rechecks {
     }
 
     /// A node has finished. Without `counts`, it has refused the recheck.
-    pub(super) fn on_report(&mut self, io: &mut Io, node: Life, key: Key, counts: Option<RecheckCounts>) {
+    pub(super) fn on_report(&mut self, io: &mut Io, node: NodeSession, key: Key, counts: Option<RecheckCounts>) {
         let Some(pending) = self.pending.get_mut(&key).filter(|pending| pending.nodes.contains(&node)) else { return };
         let Some(counts) = counts else {
             let problem = Problem::unavailable("Too many rechecks are running. Retry later.", RETRY_AFTER);

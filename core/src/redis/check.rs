@@ -7,7 +7,7 @@ use wrs_storage::protocol::{Publisher, ShardAddr, Start, Wanted};
 
 use super::link::Link;
 use super::request::{Append, Content, History, Read, Request, Revoke};
-use crate::base::id::{ChannelId, GATE};
+use crate::base::id::{ChannelId, FIRST_SHARD};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::codec::frame::{self, OpCode};
@@ -92,7 +92,7 @@ impl Check {
                 }
             };
             self.step = step;
-            link.push(now, Request::new(GATE, request));
+            link.push(now, Request::new(FIRST_SHARD, request));
         }
         if self.step == Step::Notification && self.is_notified {
             return Some(Ok(findings(link)));

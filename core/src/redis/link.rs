@@ -14,7 +14,7 @@ use super::slots::{Address, Redirect};
 use super::subscriptions::Subscriptions;
 use super::topology::{SessionId, Topology};
 use super::writes::{SentAppends, Writes};
-use crate::base::id::{GATE, ShardId};
+use crate::base::id::{FIRST_SHARD, ShardId};
 use crate::base::random::Random;
 use crate::base::time::Time;
 use crate::input::PeerMessage;
@@ -132,7 +132,7 @@ impl Link {
     pub(super) fn take_outbox(&mut self) -> Vec<(ShardId, EngineMessage)> {
         if self.is_connected != self.cx.topology.is_connected() {
             self.is_connected = !self.is_connected;
-            self.cx.outbox.send(GATE, EngineMessage::Connected(self.is_connected));
+            self.cx.outbox.send(FIRST_SHARD, EngineMessage::Connected(self.is_connected));
         }
         self.revocations.list().flush(&mut self.cx.outbox);
         self.cx.outbox.take()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::operator;
 use super::operator::{Operators, Requester};
-use crate::base::id::{DialId, GATE};
+use crate::base::id::{DialId, FIRST_SHARD};
 use crate::base::random::Random;
 use crate::base::time::{Time, earlier};
 use crate::boot::Boot;
@@ -15,7 +15,7 @@ use crate::control_plane::probe::Probe;
 use crate::control_plane::{Cluster, Directive, Start, State};
 use crate::effect::{Effect, Over};
 use crate::input::Input;
-use crate::link::{Gate, Heard};
+use crate::link::{Heard, PeerLinks};
 use crate::model::catalogue::Command;
 use crate::peer_message::{Mail, Order, PeerId};
 use crate::protocol::io::Io;
@@ -33,7 +33,7 @@ const BATCH_MAX: usize = 256;
 /// What only shard 0 has.
 pub(super) struct Control {
     cluster: Cluster,
-    gate: Gate,
+    gate: PeerLinks,
     operators: Operators,
     /// The number of the last change that each sibling has applied.
     applied: Vec<u64>,
@@ -80,7 +80,7 @@ impl Control {
         let mut cluster = Cluster::with_config(config, start, Time::ZERO).map_err(|error| error.to_string())?;
         cluster.replicated(0);
         Ok(Control {
-            gate: Gate::with_config(
+            gate: PeerLinks::with_config(
                 config.clone(),
                 cluster.introduction().clone(),
                 Random::stream(boot.key, GATE_STREAM),
@@ -226,7 +226,7 @@ impl Control {
         let now = io.cx.now;
         match request {
             ControlRequest::Propose { from, ticket, command } => self.cluster.submit(now, from, ticket, *command),
-            ControlRequest::Applied(GATE, number) => {
+            ControlRequest::Applied(FIRST_SHARD, number) => {
                 self.applied_here = number.max(self.applied_here);
                 self.report_applied(now);
             }
@@ -410,8 +410,8 @@ impl Control {
             }
             Directive::Lease(until) => broker.send_order_to_all(cx, || Order::Lease(until)),
             // The siblings are told once this shard has handled it.
-            Directive::Out => broker.send_order(cx, GATE, Order::Out(broker.evictions() + 1)),
-            Directive::Life(life) => broker.send_order_to_all(cx, || Order::Life(life)),
+            Directive::Out => broker.send_order(cx, FIRST_SHARD, Order::Out(broker.evictions() + 1)),
+            Directive::NodeSession(life) => broker.send_order_to_all(cx, || Order::NodeSession(life)),
             Directive::Introduce(introduction) => {
                 broker.set_cluster(cx, introduction.cluster);
                 self.gate.set_introduction(now, introduction, cx.out)

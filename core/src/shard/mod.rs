@@ -14,7 +14,7 @@ mod shutdown;
 
 use std::sync::Arc;
 
-use crate::base::id::{ConnId, GATE, ShardId};
+use crate::base::id::{ConnId, FIRST_SHARD, ShardId};
 use crate::base::random::Random;
 use crate::base::time::{Time, earlier};
 use crate::boot::Boot;
@@ -65,7 +65,7 @@ impl std::fmt::Debug for Shard {
 
 impl Shard {
     pub(crate) fn with_config(here: ShardId, config: Arc<Config>, boot: Boot) -> Self {
-        let (control, failed_start) = match (here == GATE).then(|| Control::new(&config, &boot)) {
+        let (control, failed_start) = match (here == FIRST_SHARD).then(|| Control::new(&config, &boot)) {
             Some(Ok(control)) => (Some(Box::new(control)), None),
             Some(Err(why)) => (None, Some(why)),
             None => (None, None),
@@ -222,7 +222,7 @@ fn first_router(here: ShardId, key: [u8; 32], config: &Config, founders: Option<
     let (node, life) = first_names(&mut Random::stream(key, CONTROL_STREAM));
     let members = founders.as_ref().map(Founders::table).unwrap_or_default();
     let mut router = Router::new(Membership::new(here, config.shards, life, members), config);
-    if here == GATE {
+    if here == FIRST_SHARD {
         router.metrics.set_gauge(Gauge::HistoryLimitBytes, config.history_bytes_max as u64);
     }
     if founders.is_none() && config.seeds.is_empty() && config.data_dir.is_none() {

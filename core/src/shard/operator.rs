@@ -7,7 +7,7 @@ use crate::base::id::ShardId;
 use crate::base::time::Time;
 use crate::context;
 use crate::control_plane::{Cluster, NotReady, Part};
-use crate::link::Gate;
+use crate::link::PeerLinks;
 use crate::model::operator::{ClusterView, Done, LinkView, NodeView, Operation, Refused, Standing};
 use crate::peer_message::{Order, Ticket};
 use crate::protocol::io::Io;
@@ -47,7 +47,7 @@ impl Operators {
         &mut self,
         io: &mut Io,
         cluster: &mut Cluster,
-        gate: &Gate,
+        gate: &PeerLinks,
         requester: Requester,
         operation: Operation,
     ) -> bool {
@@ -70,7 +70,7 @@ impl Operators {
         &mut self,
         io: &mut Io,
         cluster: &Cluster,
-        gate: &Gate,
+        gate: &PeerLinks,
         ticket: Ticket,
         result: Result<Done, Refused>,
     ) {
@@ -82,7 +82,7 @@ impl Operators {
     }
 
     /// Returns whether any join has got its response.
-    pub(super) fn answer_joins(&mut self, io: &mut Io, cluster: &Cluster, gate: &Gate) -> bool {
+    pub(super) fn answer_joins(&mut self, io: &mut Io, cluster: &Cluster, gate: &PeerLinks) -> bool {
         let (now, is_serving, before) = (io.cx.now, io.broker.are_all_serving(&io.cx), self.joins.len());
         let is_ready = is_serving && io.broker.was_replicated() && !io.broker.is_replica_starting();
         for (requester, _) in self.joins.extract_if(.., |(_, deadline)| is_ready || *deadline <= now) {
@@ -98,7 +98,7 @@ impl Operators {
     }
 }
 
-fn respond(io: &mut Io, cluster: &Cluster, gate: &Gate, to: Requester, result: Result<String, Refused>) {
+fn respond(io: &mut Io, cluster: &Cluster, gate: &PeerLinks, to: Requester, result: Result<String, Refused>) {
     let not_ready = not_ready(io, cluster);
     let result = result
         .map(|done| Box::new(Standing { view: view(io.cx.now, cluster, gate, not_ready.clone()), not_ready, done }));
@@ -114,7 +114,7 @@ fn not_ready(io: &Io, cluster: &Cluster) -> Option<String> {
         .or_else(|| waits_for(io.broker.is_replica_starting(), "its replica of the durable channels does not vote yet"))
 }
 
-fn view(now: Time, cluster: &Cluster, gate: &Gate, not_ready: Option<String>) -> ClusterView {
+fn view(now: Time, cluster: &Cluster, gate: &PeerLinks, not_ready: Option<String>) -> ClusterView {
     // Without a leader, what this node remembers about the others may be outdated.
     let has_leader = cluster.is_led();
     let nodes = cluster.members().iter().map(|(node, member)| NodeView {

@@ -2,7 +2,7 @@
 
 use super::dispatch::Dispatcher;
 use super::drain::Drain;
-use crate::base::id::GATE;
+use crate::base::id::FIRST_SHARD;
 use crate::context;
 use crate::effect::Effect;
 use crate::peer_message::Order;
@@ -17,7 +17,7 @@ impl Dispatcher<'_> {
             return;
         }
         let io = &mut self.io;
-        if io.broker.addr().1 == GATE {
+        if io.broker.addr().1 == FIRST_SHARD {
             io.cx.report(Event::Draining);
             io.broker.metrics_mut().set_gauge(Gauge::Draining, 1);
         }
@@ -86,12 +86,12 @@ impl Dispatcher<'_> {
                 return;
             }
         } else {
-            self.io.broker.send_order(&mut self.io.cx, GATE, Order::Drained);
+            self.io.broker.send_order(&mut self.io.cx, FIRST_SHARD, Order::Drained);
         }
         *self.drain = Drain::Done;
         self.adapters.on_node(&mut self.io, NodeEvent::Stopped);
         self.io.transport.stop();
-        if self.io.broker.addr().1 == GATE {
+        if self.io.broker.addr().1 == FIRST_SHARD {
             self.io.cx.report(Event::Drained);
         }
         self.io.cx.out.emit(Effect::Stop);

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::cursor::Edition;
+use crate::base::cursor::LogId;
 use crate::webhook::{Batch, HookId, KEY_BYTES, Key, Url};
 
 fn hook(batch: Option<Batch>) -> Hook {
@@ -19,7 +19,7 @@ fn hook(batch: Option<Batch>) -> Hook {
 }
 
 fn at(offset: u64) -> Cursor {
-    Cursor { edition: Edition::of_bits(7), offset }
+    Cursor { edition: LogId::of_bits(7), offset }
 }
 
 fn secs(secs: u64) -> Time {

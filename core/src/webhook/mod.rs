@@ -46,7 +46,7 @@ mod url;
 
 use std::fmt;
 
-use crate::base::cursor::{Cursor, Edition};
+use crate::base::cursor::{Cursor, LogId};
 
 pub use address::is_public;
 pub use agreed::Unchanged;
@@ -126,7 +126,7 @@ pub(crate) struct Hook {
 impl Hook {
     /// A new webhook with the default settings. Its start is set later.
     pub(crate) fn new(url: Url, key: Key) -> Self {
-        let (start, options) = (Cursor { edition: Edition::of_bits(0), offset: 0 }, Default::default());
+        let (start, options) = (Cursor { edition: LogId::of_bits(0), offset: 0 }, Default::default());
         Hook { url, key, old_key: None, batch: None, start, version: 0, turn: 0, is_disabled: false, options }
     }
 

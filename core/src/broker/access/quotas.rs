@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::auth::account::Account;
 use crate::auth::grant::Grant;
-use crate::base::id::{ChannelId, ConnId, GATE, ShardId};
+use crate::base::id::{ChannelId, ConnId, FIRST_SHARD, ShardId};
 use crate::broker::bus::interface::BrokerEvent;
 use crate::broker::bus::{Bus, Common, Deferred, Timer};
 use crate::broker::router::Sender;
@@ -104,7 +104,7 @@ pub(in crate::broker) fn remove_user(common: &mut Common, conn: ConnId) {
 
 /// On shard 0.
 pub(in crate::broker) fn on_user_joined(bus: &mut Bus, from: ShardId, user: Arc<str>, conn: ConnId) {
-    debug_assert_eq!(bus.shard(), GATE);
+    debug_assert_eq!(bus.shard(), FIRST_SHARD);
     if !bus.common.quotas.enter(user.clone(), (from, conn), bus.config.clients_per_user_max) {
         bus.send_to_shard(from, Order::UserRefused(user, conn));
     }

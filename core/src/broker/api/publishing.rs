@@ -33,7 +33,7 @@ impl Broker {
         let result = match only {
             Some(Only::Receives) => Err(PublishError::MayNotSend),
             _ if self.shared.common.quotas.limits_messages() => self.publish_within_quotas(cx, sender, kind, payload),
-            _ => self.shared.router.take_over(cx.now, sender, kind, payload, cx.out),
+            _ => self.shared.router.publish_payload(cx.now, sender, kind, payload, cx.out),
         };
         if result.is_err() || !self.shared.router.refused.is_empty() {
             self.shared.bus(cx).report_in_order(sender.client, result);
@@ -50,7 +50,7 @@ impl Broker {
         payload: Payload,
     ) -> Result<(), PublishError> {
         quotas::check_subscriber(&mut self.shared.bus(cx), sender, payload.len())?;
-        self.shared.router.take_over(cx.now, sender, kind, payload, cx.out)
+        self.shared.router.publish_payload(cx.now, sender, kind, payload, cx.out)
     }
 
     /// Like [`Broker::publish`], with metadata, which may be empty. The connection may alternate between several senders.

@@ -7,7 +7,7 @@ use crate::auth::answer::{Answers, BackendError, Scope};
 use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
 use crate::auth::tokens::May;
-use crate::base::id::{ConnId, GATE, Life};
+use crate::base::id::{ConnId, FIRST_SHARD, NodeSession};
 use crate::broker::Broker;
 use crate::broker::access::rights::{Hold, Holder};
 use crate::broker::bus::interface::{Key, Tag};
@@ -122,14 +122,14 @@ impl Broker {
     }
 
     /// Starts a recheck on the live nodes, and returns them. Each responds with [`BrokerEvent::Rechecked`].
-    pub(crate) fn recheck(&mut self, cx: &mut Cx, key: Key, scope: &Scope) -> BTreeSet<Life> {
+    pub(crate) fn recheck(&mut self, cx: &mut Cx, key: Key, scope: &Scope) -> BTreeSet<NodeSession> {
         let bus = &mut self.shared.bus(cx);
         bus.metrics().increase(Counter::Rechecks, 1);
-        let nodes: BTreeSet<Life> =
+        let nodes: BTreeSet<NodeSession> =
             bus.members().lives().filter(|node| *node == bus.life() || !mutant!(RechecksOnlyHere)).collect();
         for node in &nodes {
             let user = scope.user.as_deref().map(str::to_owned);
-            bus.unicast(None, (*node, GATE), Unicast::Recheck(key.0, user, scope.channel.clone()));
+            bus.unicast(None, (*node, FIRST_SHARD), Unicast::Recheck(key.0, user, scope.channel.clone()));
         }
         nodes
     }

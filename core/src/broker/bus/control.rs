@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::Bus;
 use super::interface::{ControlRequest, Notification, Tag};
 use crate::auth::admission::CreateRates;
-use crate::base::id::{ChannelId, GATE, ShardId};
+use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::effect::Effect;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::name::ChannelName;
@@ -95,7 +95,7 @@ impl ControlRequests {
     ) {
         let ticket = bus.next_ticket();
         self.proposals.insert(ticket, proposer);
-        bus.send_to_shard(GATE, Order::Propose(ticket, Box::new(command), from));
+        bus.send_to_shard(FIRST_SHARD, Order::Propose(ticket, Box::new(command), from));
     }
 
     /// On shard 0: passes a proposal to the control plane if the limits allow it. Applying a change checks no configured limit,
@@ -130,7 +130,7 @@ impl ControlRequests {
         }
         if let Some(name) = name {
             self.shared.insert(name.clone(), vec![(from, ticket)]);
-            (from, ticket) = (GATE, bus.next_ticket());
+            (from, ticket) = (FIRST_SHARD, bus.next_ticket());
             self.proposals.insert(ticket, Proposer::Shared(name.clone()));
         }
         bus.request_control(ControlRequest::Propose { from, ticket, command });
@@ -209,7 +209,7 @@ impl ControlRequests {
     pub(in crate::broker) fn operate(&mut self, bus: &mut Bus, tag: Tag, operation: Operation) {
         let ticket = bus.next_ticket();
         self.operations.insert(ticket, tag);
-        bus.send_to_shard(GATE, Order::Operate(ticket, operation));
+        bus.send_to_shard(FIRST_SHARD, Order::Operate(ticket, operation));
     }
 
     pub(in crate::broker) fn on_operated(

@@ -12,7 +12,7 @@ use crate::auth::grant::Grant;
 use crate::auth::identity::TokenError;
 use crate::auth::tokens::May;
 use crate::base::cursor::{Cursor, Resume, Since};
-use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::broker::history::page::{StoredBatch, batches};
 use crate::broker::history::stream_end::resumes_at_end;
 use crate::broker::router::Sender;
@@ -517,9 +517,9 @@ pub(crate) enum ControlRequest {
     EvictionsHandled(u64),
     SiblingDrained,
     /// Nothing more is sent to a node that has left.
-    DropLink(Life),
+    DropLink(NodeSession),
     /// A heartbeat or a similar message, which must not wait behind other mail and may be lost.
-    SendUrgently(Life, Box<crate::peer_message::Mail>),
+    SendUrgently(NodeSession, Box<crate::peer_message::Mail>),
     /// The files of the durable channels could not be synced.
     StorageFailed(String),
     /// The node cannot continue.
@@ -553,7 +553,7 @@ pub(crate) enum BrokerEvent {
     /// A connection's own client or pending request was rechecked.
     RightsChanged(ConnId, RightsChange),
     /// A node has finished the recheck with this key, or has refused it.
-    Rechecked(Life, Key, Option<RecheckCounts>),
+    Rechecked(NodeSession, Key, Option<RecheckCounts>),
     /// All connections that a revocation ends have been reported. Call `Broker::end_revocation` once they are closed.
     RevocationReported,
     /// A channel no longer exists. `conns` are the connections of its clients.
@@ -566,7 +566,7 @@ pub(crate) enum BrokerEvent {
     /// The node was evicted. All clients and requests must end.
     Evicted,
     /// Another node has left the cluster.
-    NodeEnded(Life),
+    NodeEnded(NodeSession),
     Named(NamedEvent),
     /// An operator request that this shard must perform, or a response to its own, and the sender.
     Operator(ShardAddr, Box<OperatorMessage>),

@@ -16,11 +16,11 @@ use super::history::page::StoredBatch;
 use super::router::authority::Authority;
 use super::router::flow_control::Credit;
 use super::router::membership::Membership;
-use super::router::table::{Local, Receiver, SlotIndex, Way};
+use super::router::table::{FirstHop, Local, Receiver, SlotIndex};
 use super::router::{Router, Sender};
 use crate::auth::tokens::PassId;
 use crate::base::allowance::step_size;
-use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::base::timers::Timers;
 use crate::codec::encoding::{Form, Place};
@@ -160,7 +160,7 @@ pub(super) struct Common {
     allows_named: bool,
     pub(super) recipients: BTreeMap<Key, Recipient>,
     /// On shard 0: the nodes that know all channels on which this node has subscribers.
-    pub(super) known_nodes: BTreeSet<Life>,
+    pub(super) known_nodes: BTreeSet<NodeSession>,
     /// At a directory: the channels that other nodes must be told about, and whether their count has changed.
     pub(super) unreported: BTreeMap<ChannelId, bool>,
     pub(super) report_timer: Option<Time>,
@@ -278,7 +278,7 @@ impl<'a> Bus<'a> {
 
     /// The Unix time in milliseconds, or 0 if the host does not report it.
     pub(super) fn millis(&self) -> u64 {
-        self.router.scribe.millis()
+        self.router.encoder.millis()
     }
 
     pub(super) fn membership(&self) -> &Membership {
@@ -294,7 +294,7 @@ impl<'a> Bus<'a> {
     }
 
     /// The node's current session.
-    pub(super) fn life(&self) -> Life {
+    pub(super) fn life(&self) -> NodeSession {
         self.membership().life()
     }
 
@@ -302,8 +302,8 @@ impl<'a> Bus<'a> {
         self.membership().shard()
     }
 
-    pub(super) fn is_gate(&self) -> bool {
-        self.membership().is_gate()
+    pub(super) fn is_first_shard(&self) -> bool {
+        self.membership().is_first_shard()
     }
 
     pub(super) fn shards(&self) -> u16 {
@@ -317,7 +317,7 @@ impl<'a> Bus<'a> {
 
     /// Advances a pass over the subscription table by one step, and returns the slots of that step.
     pub(super) fn next_slots(&self, next: &mut SlotIndex) -> Range<SlotIndex> {
-        let slots = *next..self.router.roster.slot_count().min(*next + self.step_size());
+        let slots = *next..self.router.table.slot_count().min(*next + self.step_size());
         *next = slots.end;
         slots
     }
@@ -376,23 +376,23 @@ impl<'a> Bus<'a> {
     pub(super) fn slot(&mut self, channel: ChannelId) -> Option<SlotIndex> {
         match self.catalogue.get(channel) {
             Some(entry) => Some(self.router.place(self.catalogue, channel, entry)),
-            None => self.is_named(channel).then(|| self.router.roster.place_named(channel)),
+            None => self.is_named(channel).then(|| self.router.table.place_named(channel)),
         }
     }
 
     /// The channel's entry in the subscription table, which is created if necessary.
     pub(super) fn local_or_insert(&mut self, channel: ChannelId) -> Option<&mut Local> {
         let slot = self.slot(channel)?;
-        self.router.roster.at(slot)
+        self.router.table.at(slot)
     }
 
     pub(super) fn local(&mut self, channel: ChannelId) -> Option<&mut Local> {
-        let slot = self.router.roster.find(channel)?;
-        self.router.roster.at(slot)
+        let slot = self.router.table.find(channel)?;
+        self.router.table.at(slot)
     }
 
     pub(super) fn subscriber_count(&self, channel: ChannelId) -> usize {
-        self.router.roster.get(channel).map_or(0, |local| local.receivers.len())
+        self.router.table.get(channel).map_or(0, |local| local.receivers.len())
     }
 
     /// Removes a channel from the subscription table if nobody uses it. The directory and shard 0 record the last use of a channel
@@ -400,13 +400,12 @@ impl<'a> Bus<'a> {
     pub(super) fn remove_if_idle(&mut self, channel: ChannelId) {
         let is_named = self.is_named(channel) && self.catalogue.get(channel).is_none();
         let is_removed = if is_named || !self.membership().tracks_route(channel) {
-            self.router.roster.get(channel).is_some_and(Local::is_unused)
-                && self.router.roster.remove(channel).is_some()
+            self.router.table.get(channel).is_some_and(Local::is_unused) && self.router.table.remove(channel).is_some()
         } else {
-            self.has_many_entries() && self.router.roster.free_if_unused(channel)
+            self.has_many_entries() && self.router.table.free_if_unused(channel)
         };
         if is_removed {
-            self.router.scribe.remove_label(channel);
+            self.router.encoder.remove_label(channel);
         }
     }
 
@@ -417,14 +416,14 @@ impl<'a> Bus<'a> {
 
     #[inline]
     pub(super) fn has_many_entries(&self) -> bool {
-        self.router.roster.len() > self.idle_entries_max()
+        self.router.table.len() > self.idle_entries_max()
     }
 
     /// Like [`Bus::slot`], and keeps the entry until [`Bus::end_request`].
     pub(super) fn begin_request(&mut self, channel: ChannelId, key: Key) -> Option<SlotIndex> {
         let slot = self.slot(channel)?;
         let is_tracked = self.membership().tracks_route(channel);
-        if let Some(local) = self.router.roster.at(slot).filter(|local| !is_tracked || local.way == Way::Kept) {
+        if let Some(local) = self.router.table.at(slot).filter(|local| !is_tracked || local.way == FirstHop::Kept) {
             local.add_request(key.0);
         }
         Some(slot)
@@ -489,7 +488,7 @@ impl<'a> Bus<'a> {
         body: impl Into<Broadcast>,
     ) {
         self.flush();
-        if let Some(slot) = self.router.roster.find(channel) {
+        if let Some(slot) = self.router.table.find(channel) {
             self.router.broadcast(slot, (channel, from), &body.into(), source, self.out);
         }
     }
@@ -515,7 +514,7 @@ impl<'a> Bus<'a> {
     }
 
     /// Closes the flow control windows of some nodes, and resumes whatever waited for them.
-    pub(super) fn remove_windows(&mut self, is_gone: impl Fn(&Members, Life) -> bool) {
+    pub(super) fn remove_windows(&mut self, is_gone: impl Fn(&Members, NodeSession) -> bool) {
         for node in self.router.windows.nodes().filter(|node| is_gone(self.members(), *node)).collect::<Vec<_>>() {
             let (resumed, credits) = self.router.windows.remove_node(node);
             self.unthrottle(resumed);
@@ -560,7 +559,7 @@ impl<'a> Bus<'a> {
     pub(super) fn refuse(&mut self, publisher: ClientId, refusal: PublishError) {
         self.metrics().increase(Counter::MessagesRefused, 1);
         let key = Key::of(publisher);
-        let (conn, form) = match (self.common.recipients.get(&key).copied(), self.router.roster.receiver(key.0)) {
+        let (conn, form) = match (self.common.recipients.get(&key).copied(), self.router.table.receiver(key.0)) {
             (
                 Some(Recipient { adapter, sink: Sink::Adapter(_), .. } | Recipient { adapter, added_to: Some(_), .. }),
                 _,
@@ -611,14 +610,14 @@ impl<'a> Bus<'a> {
     /// Gives the encoder a channel's label: its name, or else its id.
     #[cold]
     pub(super) fn add_label(&mut self, channel: ChannelId) {
-        self.router.scribe.add_label(channel, || match self.catalogue.name_of(channel) {
+        self.router.encoder.add_label(channel, || match self.catalogue.name_of(channel) {
             Some(name) => Label::new(name.as_str()),
             None => Label::new(&channel.display(self.config.id_length).to_string()),
         });
     }
 
     pub(super) fn write(&mut self, conn: ConnId, channel: Option<ChannelId>, form: Form, mut bytes: Bytes) {
-        self.router.scribe.write_for(channel.as_ref(), &mut bytes, form, Place::Passing);
+        self.router.encoder.write_for(channel.as_ref(), &mut bytes, form, Place::Passing);
         self.out.emit(Effect::Send { conn, bytes });
     }
 }

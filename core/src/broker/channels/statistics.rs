@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use wrs_storage::protocol::{QueueStats, Size};
 
 use crate::base::cursor::{Cursor, Since};
-use crate::base::id::{ChannelId, GATE, Life};
+use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Description, Notification, Tag};
 use crate::broker::bus::{Bus, Deferred};
@@ -59,7 +59,7 @@ pub(in crate::broker) struct Statistics {
 }
 
 /// A channel lists a node that has left until `departures` reaches it.
-fn is_live(bus: &Bus, node: Life) -> bool {
+fn is_live(bus: &Bus, node: NodeSession) -> bool {
     bus.members().node_of(node).is_some()
 }
 
@@ -67,7 +67,7 @@ fn is_live(bus: &Bus, node: Life) -> bool {
 pub(in crate::broker) fn local_count(bus: &Bus, channel: ChannelId) -> Tally {
     let has_departure = |nodes: &Nodes| nodes.interested.iter().any(|node| !is_live(bus, *node));
     let is_in_use = |local: &Local| !local.receivers.is_empty() || local.nodes.as_deref().is_some_and(has_departure);
-    match bus.router.roster.get(channel) {
+    match bus.router.table.get(channel) {
         // The countdown of a named channel stops while it has subscribers, and restarts when their node is removed from it.
         Some(local) if is_in_use(local) && bus.catalogue.name_of(channel).is_some() => {
             Tally { clients: local.receivers.len() as u64, active: bus.now }
@@ -75,7 +75,7 @@ pub(in crate::broker) fn local_count(bus: &Bus, channel: ChannelId) -> Tally {
         Some(local) => Tally { clients: local.receivers.len() as u64, active: local.active },
         None => {
             let changed = bus.catalogue.get(channel).map(|entry| entry.since);
-            Tally { clients: 0, active: bus.router.roster.last_use(channel).max(changed).unwrap_or(Time::ZERO) }
+            Tally { clients: 0, active: bus.router.table.last_use(channel).max(changed).unwrap_or(Time::ZERO) }
         }
     }
 }
@@ -85,7 +85,7 @@ fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap
     let nodes = match purpose {
         Purpose::Expire(_) if mutant!(ExpiresByOwnClockAlone) => return BTreeMap::new(),
         _ if channels.is_empty() => return BTreeMap::new(),
-        _ if !bus.is_gate() => return [(PeerId::Shard(GATE), (0..channels.len()).collect())].into(),
+        _ if !bus.is_first_shard() => return [(PeerId::Shard(FIRST_SHARD), (0..channels.len()).collect())].into(),
         Purpose::Peer { peer: PeerId::Node(_), .. } => false,
         Purpose::Expire(_) | Purpose::Inspect(_) => true,
         Purpose::Describe(_) | Purpose::Receipt(..) | Purpose::Peer { .. } => !mutant!(CountsOnlyHere),
@@ -95,10 +95,10 @@ fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap
     let mut peers: BTreeMap<PeerId, Vec<usize>> = BTreeMap::new();
     for (index, channel) in channels.iter().enumerate() {
         let mut ask = |peer| peers.entry(peer).or_default().push(index);
-        let (local, directory) = (bus.router.roster.get(*channel), bus.membership().directory(*channel));
+        let (local, directory) = (bus.router.table.get(*channel), bus.membership().directory(*channel));
         // The directory records the activity of shards without subscribers.
         let shards = local.iter().flat_map(|local| &local.elsewhere).copied().filter(|shard| *shard != directory);
-        shards.chain((directory != GATE).then_some(directory)).for_each(|shard| ask(PeerId::Shard(shard)));
+        shards.chain((directory != FIRST_SHARD).then_some(directory)).for_each(|shard| ask(PeerId::Shard(shard)));
         if let Some(known) = local.and_then(|local| local.nodes.as_ref()).filter(|_| nodes) {
             known.interested.iter().filter(|node| is_live(bus, **node)).for_each(|node| ask(PeerId::Node(*node)));
         }
@@ -123,7 +123,7 @@ impl Statistics {
         channels: Vec<ChannelId>,
     ) {
         // Shard 0 includes the subscribers of the sibling that asks it.
-        let own = |count: Tally| if bus.is_gate() { count } else { Tally { clients: 0, ..count } };
+        let own = |count: Tally| if bus.is_first_shard() { count } else { Tally { clients: 0, ..count } };
         let counts = channels.iter().map(|channel| own(local_count(bus, *channel))).collect();
         let query = Query { purpose, counts, missing: peers_to_ask(bus, purpose, &channels), channels };
         if query.missing.is_empty() {
@@ -146,7 +146,7 @@ impl Statistics {
         ticket: Ticket,
         channels: Vec<ChannelId>,
     ) {
-        if bus.is_gate() {
+        if bus.is_first_shard() {
             return self.query(bus, readers, Purpose::Peer { peer, ticket }, channels);
         }
         let tallies = channels.into_iter().map(|channel| local_count(bus, channel)).collect();

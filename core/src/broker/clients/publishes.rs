@@ -22,7 +22,7 @@ use crate::broker::directory::counts;
 use crate::broker::directory::forwarding;
 use crate::broker::directory::forwarding::Recipients;
 use crate::broker::history::stream_end::REFUSED_OFFSET;
-use crate::broker::router::table::Way;
+use crate::broker::router::table::FirstHop;
 use crate::broker::router::{NewMessage, Sender};
 use crate::codec::encoding::Form;
 use crate::codec::end::END_FRAME;
@@ -133,13 +133,13 @@ pub(in crate::broker) struct Publishes {
     rates: BTreeMap<ConnId, MessageRate>,
 }
 
-fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, Way)> {
+fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, FirstHop)> {
     let Publisher { tag, ref grant, conn, .. } = *publisher;
     debug_assert!(grant.permissions().send, "the grant was not requested for publishing");
     let channel = grant.channel();
     let slot = bus.begin_request(channel, tag.key)?;
-    let way = bus.router.roster.at(slot)?.way;
-    if !matches!(way, Way::Kept | Way::Plain(To::Everyone | To::Others)) {
+    let way = bus.router.table.at(slot)?.way;
+    if !matches!(way, FirstHop::Kept | FirstHop::Plain(To::Everyone | To::Others)) {
         bus.common
             .recipients
             .insert(tag.key, Recipient { adapter: tag.adapter, sink: Sink::Adapter(None), added_to: None });
@@ -201,7 +201,7 @@ impl Publishes {
         }
         let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta });
         if options.is_receipt_first
-            && way == Way::Plain(To::Everyone)
+            && way == FirstHop::Plain(To::Everyone)
             && bus.membership().is_directory(sender.channel)
             && Recipients::of_channel(bus, sender.channel).is_none()
         {
@@ -230,11 +230,11 @@ impl Publishes {
             return;
         }
         debug_assert!(
-            way == Way::Kept && bus.catalogue.is(sender.channel, |it| it.closable),
+            way == FirstHop::Kept && bus.catalogue.is(sender.channel, |it| it.closable),
             "the channel is not closable"
         );
         bus.flush();
-        let Some(pattern) = bus.router.roster.at(sender.slot).map(|local| local.pattern) else { return };
+        let Some(pattern) = bus.router.table.at(sender.slot).map(|local| local.pattern) else { return };
         let mut frames = BytesMut::new();
         for (kind, payload) in messages {
             bus.metrics().message_in(pattern, payload.len());
@@ -256,7 +256,7 @@ impl Publishes {
         idempotency_key: Option<u128>,
         message: NewMessage,
     ) -> Option<Sent> {
-        let way = bus.router.roster.at(sender.slot)?.way;
+        let way = bus.router.table.at(sender.slot)?.way;
         if let Err(error) = quotas::check_subscriber(bus, sender, message.payload.len()) {
             refuse(bus, tag, error);
             return None;
@@ -280,15 +280,15 @@ impl Publishes {
         bus: &mut Bus,
         tag: Tag,
         sender: Sender,
-        way: Way,
+        way: FirstHop,
         options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>>,
     ) -> Option<Sent> {
         let (mut origins, is_subscriber) = (BTreeSet::new(), Key::of(sender.client) != tag.key);
-        let (channel, has_envelopes) = (sender.channel, matches!(way, Way::Envelopes(_)));
+        let (channel, has_envelopes) = (sender.channel, matches!(way, FirstHop::Envelopes(_)));
         // The directory needs the previous use, which publishing replaces.
         let count = bus.membership().is_directory(channel).then(|| Count::request(bus, channel, tag.key));
-        if has_envelopes || is_subscriber && way != Way::Kept {
+        if has_envelopes || is_subscriber && way != FirstHop::Kept {
             for message in messages {
                 let result = bus.router.publish_message(bus.now, &sender, message, bus.out);
                 bus.report_in_order(sender.client, result);
@@ -314,12 +314,12 @@ impl Publishes {
         // A request to another shard follows the batch, so its response shows that the directory has passed the batch on.
         let count = count.unwrap_or_else(|| Count::request(bus, channel, tag.key));
         let stage = match way {
-            Way::Kept if is_subscriber => {
+            FirstHop::Kept if is_subscriber => {
                 let number = bus.router.outgoing.last_number();
                 self.by_batch.insert(number, tag.key);
                 Stage::SubscriberStorage(number)
             }
-            Way::Kept => Stage::Storage,
+            FirstHop::Kept => Stage::Storage,
             _ if bus.router.asks.has_of(sender.client) => {
                 self.by_client.insert((Key::of(sender.client), tag.key));
                 Stage::Assignment(Key::of(sender.client))

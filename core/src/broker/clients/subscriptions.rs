@@ -14,7 +14,7 @@ use crate::auth::grant::Grant;
 use crate::auth::identity::TokenError;
 use crate::auth::tokens::May;
 use crate::base::cursor::Since;
-use crate::base::id::{ChannelId, ClientId, GATE, ShardId};
+use crate::base::id::{ChannelId, ClientId, FIRST_SHARD, ShardId};
 use crate::broker::bus::interface::{
     AdapterId, Admitted, Key, Notification, Rejection, Replay, Role, Sink, Subscribe, Subscribing, Tag,
 };
@@ -24,7 +24,7 @@ use crate::broker::directory::counts;
 use crate::broker::directory::interest;
 use crate::broker::router::Sender;
 use crate::broker::router::owner::needs_approval;
-use crate::broker::router::table::{Entry, Receiver, SlotIndex, Way};
+use crate::broker::router::table::{Entry, FirstHop, Receiver, SlotIndex};
 use crate::model::pattern::Pattern;
 use crate::peer_message::{Handed, Mail, Order, Page, Parcel, Wanted};
 use crate::settings::Config;
@@ -107,16 +107,16 @@ fn is_decided_by_owner(bus: &Bus, channel: ChannelId, pull: bool) -> bool {
 }
 
 fn has_history(bus: &mut Bus, slot: SlotIndex) -> bool {
-    bus.router.roster.at(slot).is_some_and(|local| local.reading.is_some())
+    bus.router.table.at(slot).is_some_and(|local| local.reading.is_some())
 }
 
 fn subscriber_count(bus: &Bus, slot: SlotIndex) -> usize {
-    bus.router.roster.in_slot(slot).map_or(0, |local| local.receivers.len())
+    bus.router.table.in_slot(slot).map_or(0, |local| local.receivers.len())
 }
 
 impl Subscriptions {
     pub(in crate::broker) fn new(shard: ShardId, config: &Config) -> Self {
-        let count = (shard == GATE).then(|| Headcount::new(config.clients_max, config.clients_per_address_max));
+        let count = (shard == FIRST_SHARD).then(|| Headcount::new(config.clients_max, config.clients_per_address_max));
         Subscriptions {
             pending: BTreeMap::new(),
             evicted: BTreeMap::new(),
@@ -129,7 +129,7 @@ impl Subscriptions {
     /// The id for a new client of a channel. It is unguessable if replies can be addressed to it.
     pub(in crate::broker) fn next_client(&mut self, bus: &mut Bus, slot: SlotIndex) -> ClientId {
         let mut client = bus.next_client();
-        if bus.router.roster.at(slot).is_some_and(|local| matches!(local.way, Way::Envelopes(_))) {
+        if bus.router.table.at(slot).is_some_and(|local| matches!(local.way, FirstHop::Envelopes(_))) {
             client.serial =
                 self.cipher.get_or_insert_with(|| SerialCipher::new(&mut bus.env.random)).encrypt(client.serial);
         }
@@ -149,7 +149,7 @@ impl Subscriptions {
         let request = Subscribe { pull: request.pull && request.grant.permissions().receive, ..request };
         let client = self.next_client(bus, slot);
         let client = if request.once { client.once() } else { client };
-        let entry = bus.router.roster.enter(slot, client.serial, interest::acknowledgements_needed(bus, channel));
+        let entry = bus.router.table.enter(slot, client.serial, interest::acknowledgements_needed(bus, channel));
         let is_immediate = entry == Entry::Ready
         && role == Role::Client
         // Messages that this shard has sent to itself must not be overtaken.
@@ -253,7 +253,9 @@ impl Subscriptions {
             pending.asked = Some(epoch);
             let (client, channel, sits) = (pending.client, grant.channel(), pending.is_subscriber());
             match pending.role {
-                Role::Client => bus.send_to_shard(GATE, Order::Count { client, channel, from, pull, sits, epoch }),
+                Role::Client => {
+                    bus.send_to_shard(FIRST_SHARD, Order::Count { client, channel, from, pull, sits, epoch })
+                }
                 Role::Added if sits && is_decided_by_owner(bus, channel, pull) => {
                     bus.send(Mail::Seat { client, channel, pull, epoch })
                 }
@@ -349,7 +351,7 @@ impl Subscriptions {
         let Some(mut pending) = self.take(bus, key) else { return };
         let channel = pending.request.grant.channel();
         // The channel may have been removed here while its owner still had it.
-        let exists = pending.slot.is_none_or(|slot| bus.router.roster.find(channel) == Some(slot));
+        let exists = pending.slot.is_none_or(|slot| bus.router.table.find(channel) == Some(slot));
         let rejection = match decision.verdict {
             _ if !exists => Rejection::NoChannel,
             Verdict::Absent => Rejection::NoChannel,
@@ -393,7 +395,7 @@ impl Subscriptions {
             && pending.asked.is_some()
             && !matches!(decision.verdict, Verdict::NodeFull | Verdict::AddressFull)
         {
-            bus.send_to_shard(GATE, Order::Uncount(pending.request.from));
+            bus.send_to_shard(FIRST_SHARD, Order::Uncount(pending.request.from));
         }
         if let Some(slot) = pending.slot.filter(|_| exists) {
             interest::release(bus, channel, slot);
@@ -462,7 +464,7 @@ impl Subscriptions {
         match &mut self.count {
             // Messages that this shard has sent to itself must not be overtaken.
             Some(count) if bus.router.inbox.is_empty() => count.leave(from),
-            _ => bus.send_to_shard(GATE, Order::Uncount(from)),
+            _ => bus.send_to_shard(FIRST_SHARD, Order::Uncount(from)),
         }
         Self::unsubscribe(bus, readers, sender);
     }
@@ -479,14 +481,14 @@ impl Subscriptions {
         if !bus.router.skipping.is_empty() {
             bus.router.skipping.stop(channel, client.serial);
         }
-        if bus.router.roster.find(channel) != Some(slot) {
+        if bus.router.table.find(channel) != Some(slot) {
             return;
         }
-        if bus.router.roster.receiver(client.serial).is_some_and(|subscriber| subscriber.seated) {
+        if bus.router.table.receiver(client.serial).is_some_and(|subscriber| subscriber.seated) {
             bus.send(Mail::Leave { client, channel });
         }
         let before = subscriber_count(bus, slot);
-        let is_last = bus.router.roster.leave(slot, client.serial);
+        let is_last = bus.router.table.leave(slot, client.serial);
         counts::on_local_change(bus, channel, before);
         if is_last {
             interest::withdraw(bus, channel);
@@ -515,7 +517,7 @@ impl Subscriptions {
                 bus.notify(Tag { adapter, key }, Notification::Rejected(Rejection::Unavailable));
             }
             if pending.role == Role::Client && pending.asked.is_some() {
-                bus.send_to_shard(GATE, Order::Uncount(pending.request.from));
+                bus.send_to_shard(FIRST_SHARD, Order::Uncount(pending.request.from));
             }
         }
     }
@@ -538,7 +540,7 @@ pub(in crate::broker) fn abandon(bus: &mut Bus, admitted: Admitted) {
         bus.send(Mail::Leave { client, channel });
     }
     if role == Role::Client {
-        bus.send_to_shard(GATE, Order::Uncount(request.from));
+        bus.send_to_shard(FIRST_SHARD, Order::Uncount(request.from));
     }
     if let Some(slot) = slot {
         interest::release(bus, channel, slot);
@@ -582,7 +584,7 @@ pub(in crate::broker) fn activate(
     }
     let seated = is_decided_by_owner(bus, channel, request.pull);
     let subscriber = Receiver { echo: request.echo, seated, stamp: position, ..sink.receiver() };
-    bus.router.roster.seat(slot, key.0, subscriber);
+    bus.router.table.seat(slot, key.0, subscriber);
     counts::on_local_change(bus, channel, subscriber_count(bus, slot));
     (sender, page.map(|page| readers.replay(bus, channel, key, subscriber, page)))
 }

@@ -7,14 +7,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::id::{Life, ShardId};
+use crate::base::id::{NodeSession, ShardId};
 use crate::model::members::Members;
 use crate::peer_message::Step;
 
 /// A node session and an epoch in it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::broker) struct Position {
-    pub(in crate::broker) node: Life,
+    pub(in crate::broker) node: NodeSession,
     pub(in crate::broker) epoch: u64,
 }
 
@@ -43,7 +43,7 @@ impl Barriers {
 pub(in crate::broker) struct Barrier {
     shards: BTreeMap<ShardId, Position>,
     /// On shard 0: the epoch of each other node, which may be ahead of this one.
-    nodes: BTreeMap<Life, u64>,
+    nodes: BTreeMap<NodeSession, u64>,
     /// What all other nodes have reached, according to shard 0.
     others: Option<Position>,
     /// On shard 0: what it has last reported to the other nodes, and to its shards.
@@ -56,7 +56,7 @@ impl Barrier {
         self.shards.insert(shard, position);
     }
 
-    pub(in crate::broker) fn node_reached(&mut self, node: Life, epoch: u64, members: &Members) {
+    pub(in crate::broker) fn node_reached(&mut self, node: NodeSession, epoch: u64, members: &Members) {
         self.nodes.insert(node, epoch);
         // A node that is not live here may become live by a change that this node has not applied yet.
         self.nodes.retain(|node, epoch| members.node_of(*node).is_some() || *epoch >= members.epoch());
@@ -100,13 +100,13 @@ mod tests {
         let mut members = Members::new();
         for n in 1..=count {
             members.apply(&NodeChange::Join { node: NodeId(n), member: member.clone() });
-            members.apply(&NodeChange::Live { node: NodeId(n), life: Life(n) });
+            members.apply(&NodeChange::Live { node: NodeId(n), life: NodeSession(n) });
         }
         members
     }
 
     fn at(node: u64, epoch: u64) -> Position {
-        Position { node: Life(node), epoch }
+        Position { node: NodeSession(node), epoch }
     }
 
     #[test]
@@ -118,9 +118,9 @@ mod tests {
         barrier.shard_reached(ShardId(1), own);
         assert!(barrier.take_node_report(own, 2));
         assert!(!barrier.take_node_report(own, 2), "it is reported once");
-        barrier.node_reached(Life(2), own.epoch, &members);
+        barrier.node_reached(NodeSession(2), own.epoch, &members);
         assert!(!barrier.take_cluster_report(own, &members), "a node is missing");
-        barrier.node_reached(Life(3), own.epoch + 1, &members);
+        barrier.node_reached(NodeSession(3), own.epoch + 1, &members);
         assert!(barrier.take_cluster_report(own, &members), "a node that is ahead has stopped deciding too");
         assert!(!barrier.is_passed(own, 2));
         barrier.others_reached(own);
@@ -143,7 +143,7 @@ mod tests {
     fn a_dead_node_is_not_waited_for() {
         let (mut barrier, mut members) = (Barrier::default(), members(2));
         assert!(!barrier.take_cluster_report(at(1, members.epoch()), &members));
-        members.apply(&NodeChange::Gone { life: Life(2), closed: true });
+        members.apply(&NodeChange::Gone { life: NodeSession(2), closed: true });
         assert!(barrier.take_cluster_report(at(1, members.epoch()), &members));
     }
 }

@@ -74,7 +74,7 @@ impl Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::id::Life;
+    use crate::base::id::NodeSession;
 
     #[test]
     fn a_sibling_that_has_not_handled_the_eviction_is_behind() {
@@ -82,7 +82,7 @@ mod tests {
         assert!(!status.is_behind(sibling));
         assert!(status.record_evictions(ShardId(0), ShardId(0), 1));
         assert!(status.is_behind(sibling));
-        assert!(!status.is_behind(PeerId::Node(Life(7))), "its messages are dropped with the link");
+        assert!(!status.is_behind(PeerId::Node(NodeSession(7))), "its messages are dropped with the link");
         assert!(!status.have_all_handled_evictions(2), "its clients may still be connected");
         assert!(!status.record_evictions(ShardId(0), ShardId(1), 1));
         assert!(!status.is_behind(sibling));

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::id::{GATE, Life};
+use crate::base::id::{FIRST_SHARD, NodeSession};
 use crate::broker::bus::Bus;
 use crate::peer_message::summary::{NodeSummary, SUMMARY_SINCE};
 use crate::peer_message::{Message, Unicast};
@@ -16,9 +16,9 @@ use crate::telemetry::metrics::Gauge;
 pub(in crate::broker) struct Summaries {
     own: NodeSummary,
     /// By node session. Sessions that have ended are removed when an epoch opens.
-    others: BTreeMap<Life, NodeSummary>,
+    others: BTreeMap<NodeSession, NodeSummary>,
     /// On shard 0: the differences that were logged last, for the nodes that have some.
-    logged: BTreeMap<Life, Vec<&'static str>>,
+    logged: BTreeMap<NodeSession, Vec<&'static str>>,
 }
 
 impl Summaries {
@@ -32,7 +32,7 @@ impl Summaries {
         &self.own
     }
 
-    pub(in crate::broker) fn of(&self, node: Life) -> Option<&NodeSummary> {
+    pub(in crate::broker) fn of(&self, node: NodeSession) -> Option<&NodeSummary> {
         self.others.get(&node)
     }
 
@@ -49,11 +49,11 @@ impl Summaries {
         }
     }
 
-    pub(in crate::broker) fn on_summary(&mut self, bus: &mut Bus, node: Life, summary: NodeSummary) {
-        if bus.shard() == GATE {
+    pub(in crate::broker) fn on_summary(&mut self, bus: &mut Bus, node: NodeSession, summary: NodeSummary) {
+        if bus.shard() == FIRST_SHARD {
             for shard in bus.membership().siblings() {
                 let (to, body) = ((bus.addr().0, shard), Unicast::Summary(summary.clone()));
-                bus.send_to_shard(shard, Message::Unicast { to, from: (node, GATE), body });
+                bus.send_to_shard(shard, Message::Unicast { to, from: (node, FIRST_SHARD), body });
             }
         }
         self.others.insert(node, summary);
@@ -62,11 +62,11 @@ impl Summaries {
 
     fn announce(&mut self, bus: &mut Bus) {
         let members = bus.members().iter().filter(|(_, member)| member.version >= SUMMARY_SINCE);
-        let (own, nodes): (Vec<Life>, Vec<Life>) =
+        let (own, nodes): (Vec<NodeSession>, Vec<NodeSession>) =
             members.filter_map(|(_, member)| member.life).partition(|node| *node == bus.addr().0);
-        if bus.shard() == GATE && !own.is_empty() {
+        if bus.shard() == FIRST_SHARD && !own.is_empty() {
             for node in nodes {
-                bus.unicast(None, (node, GATE), Unicast::Summary(self.own.clone()));
+                bus.unicast(None, (node, FIRST_SHARD), Unicast::Summary(self.own.clone()));
             }
         }
         self.compare(bus);
@@ -74,7 +74,7 @@ impl Summaries {
 
     /// On shard 0: logs what has changed, and updates the gauge.
     fn compare(&mut self, bus: &mut Bus) {
-        if bus.shard() != GATE {
+        if bus.shard() != FIRST_SHARD {
             return;
         }
         for (life, summary) in &self.others {

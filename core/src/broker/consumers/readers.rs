@@ -239,12 +239,12 @@ impl Readers {
         for slot in bus.next_slots(&mut slot) {
             self.resume_group(bus, slot, last_old);
         }
-        let is_done = slot >= bus.router.roster.slot_count() && self.queries.range(..=last_old).next().is_none();
+        let is_done = slot >= bus.router.table.slot_count() && self.queries.range(..=last_old).next().is_none();
         self.resuming = (!is_done).then_some(Resuming { last_old, slot });
     }
 
     fn resume_group(&mut self, bus: &mut Bus, slot: SlotIndex, last_old: Ticket) {
-        let Some(local) = bus.router.roster.at(slot) else { return };
+        let Some(local) = bus.router.table.at(slot) else { return };
         let Some(reading) = local.reading.as_deref_mut() else { return };
         reading.follows = false;
         // After a newer query the current primary sends live messages, and must be told when to stop.
@@ -323,8 +323,8 @@ impl Readers {
 
     fn deliver_live(&mut self, bus: &mut Bus, channel: ChannelId, live: &Live) {
         let Live { before, time, from, ref frames, .. } = *live;
-        let Some(slot) = bus.router.roster.find(channel) else { return };
-        let reading = bus.router.roster.at(slot).and_then(|local| local.reading.as_deref_mut());
+        let Some(slot) = bus.router.table.find(channel) else { return };
+        let reading = bus.router.table.at(slot).and_then(|local| local.reading.as_deref_mut());
         // A group that is elsewhere has a query pending, and receives these messages with its page.
         let Some(reading) = reading.filter(|reading| reading.follows && reading.at == Some(before)) else { return };
         let end = after(before, frames);
@@ -375,7 +375,7 @@ impl Readers {
     }
 
     fn continue_group(&mut self, bus: &mut Bus, channel: ChannelId, mut page: Box<Page>) {
-        let Some(slot) = bus.router.roster.find(channel) else { return };
+        let Some(slot) = bus.router.table.find(channel) else { return };
         let Some((reading, subscribers)) =
             reading(bus, channel).filter(|(reading, _)| reading.asked == Some(page.ticket))
         else {
@@ -408,7 +408,7 @@ impl Readers {
     }
 
     fn continue_subscriber(&mut self, bus: &mut Bus, channel: ChannelId, key: Key, page: Box<Page>) {
-        let Some(subscriber) = bus.router.roster.receiver(key.0).copied() else { return };
+        let Some(subscriber) = bus.router.table.receiver(key.0).copied() else { return };
         if let Resume::Gap(lost) = page.resume
             && !report_gap(bus, channel, key, subscriber, page.before, lost)
         {
@@ -536,7 +536,7 @@ impl Readers {
 
 /// The subscribers that are not catching up.
 fn live_group(bus: &Bus, channel: ChannelId) -> Vec<(Key, Receiver)> {
-    let Some(local) = bus.router.roster.get(channel) else { return Vec::new() };
+    let Some(local) = bus.router.table.get(channel) else { return Vec::new() };
     let is_live = |serial: &u64| local.reading.as_ref().is_some_and(|reading| !reading.apart.contains_key(serial));
     local.receivers.iter().filter(|(serial, _)| is_live(serial)).map(|(serial, to)| (Key(*serial), *to)).collect()
 }
@@ -560,7 +560,7 @@ pub(in crate::broker) fn send_gap(
     lost: Option<u64>,
 ) -> bool {
     bus.metrics().increase(Counter::Gaps, 1);
-    if let Some(bytes) = bus.router.scribe.gap(channel, subscriber.form, at, lost) {
+    if let Some(bytes) = bus.router.encoder.gap(channel, subscriber.form, at, lost) {
         bus.out.emit(Effect::Send { conn: subscriber.conn, bytes });
     } else if let Some(&Recipient { adapter, added_to: Some(_), .. }) = bus.common.recipients.get(&key) {
         bus.notify(Tag { adapter, key }, Notification::Gap { cursor: at, lost });

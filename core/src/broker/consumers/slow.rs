@@ -17,7 +17,7 @@ pub(in crate::broker) fn subscriber_flushed(
     unsent: usize,
 ) -> Backlog {
     let (channel, serial) = (sender.channel, sender.client.serial);
-    let local = bus.router.roster.get(channel);
+    let local = bus.router.table.get(channel);
     let subscriber = local.and_then(|local| local.receivers.get(&serial)).copied();
     let has_history = local.is_some_and(|local| local.reading.is_some());
     // The settings do not apply to a client that only publishes.
@@ -58,7 +58,7 @@ fn resume(bus: &mut Bus, sender: &Sender, subscriber: Receiver, Missed { lost, n
     }
     bus.metrics().messages_out(1, frames.len());
     if subscriber.form != Form::Held {
-        bus.router.scribe.write_delayed(&channel, &mut frames, subscriber.form, time);
+        bus.router.encoder.write_delayed(&channel, &mut frames, subscriber.form, time);
         bus.out.emit(Effect::Send { conn: subscriber.conn, bytes: frames });
     } else if let Some(&Recipient { adapter, .. }) = bus.common.recipients.get(&key) {
         let batch = Batch { frames, before: None, time, is_repeated: false };

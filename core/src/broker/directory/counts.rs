@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::base::allowance::next_iteration;
-use crate::base::id::{ChannelId, GATE, Life, ShardId};
+use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::Key;
 use crate::broker::bus::{Bus, Timer};
@@ -24,7 +24,7 @@ fn is_alone(bus: &Bus) -> bool {
     bus.members().lives().nth(1).is_none()
 }
 
-fn reports_counts(bus: &Bus, node: Life) -> bool {
+fn reports_counts(bus: &Bus, node: NodeSession) -> bool {
     let members = bus.members();
     members.node_of(node).and_then(|node| members.get(node)).is_some_and(|member| member.version >= USAGE_SINCE)
 }
@@ -41,7 +41,7 @@ fn on_this_node(local: &Local) -> u64 {
 
 /// At the directory: the channel's subscribers in the whole cluster.
 pub(in crate::broker) fn total(bus: &Bus, channel: ChannelId) -> u64 {
-    let Some(local) = bus.router.roster.get(channel) else { return 0 };
+    let Some(local) = bus.router.table.get(channel) else { return 0 };
     let remote = 1 + local.registrations().map_or(0, Registrations::additional_remote);
     on_this_node(local) + if local.abroad { remote } else { 0 }
 }
@@ -107,7 +107,7 @@ pub(in crate::broker) fn record_named_use(bus: &mut Bus, channel: ChannelId) {
 pub(in crate::broker) fn on_use(bus: &mut Bus, channel: ChannelId, at: Time) {
     let Some(entry) = bus.catalogue.get(channel) else { return };
     let slot = bus.router.place(bus.catalogue, channel, entry);
-    let Some(local) = bus.router.roster.at(slot) else { return };
+    let Some(local) = bus.router.table.at(slot) else { return };
     let previous = local.active;
     local.active = previous.max(at);
     if let Some(timeout) = entry.channel.timeout_ms.filter(|_| !is_alone(bus)) {
@@ -144,12 +144,12 @@ pub(in crate::broker) fn on_timer(bus: &mut Bus) {
     bus.common.report_timer = None;
     let channels = std::iter::from_fn(|| bus.common.unreported.pop_first()).take(LIST_MAX);
     let usage = |(channel, with_count): (ChannelId, bool)| {
-        let clients = with_count.then(|| bus.router.roster.get(channel).map_or(0, on_this_node));
-        Some(Usage { channel, clients, active: bus.router.roster.last_use(channel)?.as_nanos() })
+        let clients = with_count.then(|| bus.router.table.get(channel).map_or(0, on_this_node));
+        Some(Usage { channel, clients, active: bus.router.table.last_use(channel)?.as_nanos() })
     };
     let list: Vec<Usage> = channels.filter_map(usage).collect();
     if !list.is_empty() {
-        bus.send_to_shard(GATE, DirectoryMessage::Usage(list));
+        bus.send_to_shard(FIRST_SHARD, DirectoryMessage::Usage(list));
     }
     flush(bus);
 }
@@ -174,7 +174,7 @@ pub(in crate::broker) fn on_directory_report(bus: &mut Bus, list: Vec<Usage>) {
     let (report, from) = (Unicast::Usage(news), bus.addr());
     for node in bus.common.known_nodes.clone() {
         if reports_counts(bus, from.0) && reports_counts(bus, node) {
-            bus.send_to(PeerId::Node(node), report.to_mail((node, GATE), from));
+            bus.send_to(PeerId::Node(node), report.to_mail((node, FIRST_SHARD), from));
         } else {
             for &(channel, active) in &unwatched {
                 bus.send_to(PeerId::Node(node), Mail::Disinterest { channel, active });
@@ -184,7 +184,7 @@ pub(in crate::broker) fn on_directory_report(bus: &mut Bus, list: Vec<Usage>) {
 }
 
 /// On shard 0: handles the report of another node.
-pub(in crate::broker) fn on_node_report(bus: &mut Bus, node: Life, list: Vec<Usage>) {
+pub(in crate::broker) fn on_node_report(bus: &mut Bus, node: NodeSession, list: Vec<Usage>) {
     let now = bus.now.as_nanos();
     for Usage { channel, clients, active } in list {
         let Some(local) = bus.local_or_insert(channel) else { continue };
@@ -203,7 +203,7 @@ pub(in crate::broker) fn on_node_report(bus: &mut Bus, node: Life, list: Vec<Usa
 pub(in crate::broker) fn update_remote(bus: &mut Bus, channel: ChannelId) {
     let (is_counted, is_directory) = (bus.catalogue.get(channel).is_some(), bus.membership().is_directory(channel));
     let Some(local) = bus.local(channel).filter(|_| is_counted) else { return };
-    let on_node = |node: &Life| 1 + local.registrations().map_or(0, |it| it.additional_on(*node));
+    let on_node = |node: &NodeSession| 1 + local.registrations().map_or(0, |it| it.additional_on(*node));
     let count = local.nodes.iter().flat_map(|nodes| &nodes.interested).map(on_node).sum();
     if local.update_registrations(|it| it.set_remote(count)) && !is_directory {
         bus.send_to_directory(channel, DirectoryMessage::RemoteSubscribers(channel, count));

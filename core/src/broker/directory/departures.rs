@@ -3,14 +3,14 @@
 //! Until the pass reaches a channel, the channel still lists those nodes. The links drop the messages for them.
 
 use super::interest;
-use crate::base::id::Life;
+use crate::base::id::NodeSession;
 use crate::broker::bus::Bus;
 use crate::broker::router::table::SlotIndex;
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Departures {
     /// Empty while there is no pass.
-    ended: Vec<Life>,
+    ended: Vec<NodeSession>,
     next: SlotIndex,
 }
 
@@ -19,7 +19,7 @@ impl Departures {
         self.ended.is_empty()
     }
 
-    pub(in crate::broker) fn start(&mut self, bus: &mut Bus, ended: &[Life]) {
+    pub(in crate::broker) fn start(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         if !ended.is_empty() {
             bus.common.known_nodes.retain(|node| !ended.contains(node));
             self.ended.extend(ended);
@@ -30,11 +30,11 @@ impl Departures {
 
     pub(in crate::broker) fn step(&mut self, bus: &mut Bus) {
         for slot in bus.next_slots(&mut self.next) {
-            if let Some(channel) = bus.router.roster.at(slot).filter(|it| it.nodes.is_some()).map(|it| it.id) {
+            if let Some(channel) = bus.router.table.at(slot).filter(|it| it.nodes.is_some()).map(|it| it.id) {
                 self.ended.iter().for_each(|node| interest::remove_node(bus, *node, channel));
             }
         }
-        if self.next >= bus.router.roster.slot_count() {
+        if self.next >= bus.router.table.slot_count() {
             self.ended.clear();
         }
     }

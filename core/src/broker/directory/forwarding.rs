@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::relay;
-use crate::base::id::{ChannelId, ConnId, GATE, ShardId};
+use crate::base::id::{ChannelId, ConnId, FIRST_SHARD, ShardId};
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
@@ -22,7 +22,7 @@ impl Recipients {
         let mut recipients = Vec::new();
         bus.router.wildcards.for_each_match(name, |interest| {
             recipients.extend(interest.shards.iter().map(|shard| (bus.life(), *shard)));
-            recipients.extend(interest.remote.iter().map(|(node, _)| (*node, GATE)));
+            recipients.extend(interest.remote.iter().map(|(node, _)| (*node, FIRST_SHARD)));
         });
         recipients.sort_unstable();
         recipients.dedup();
@@ -101,7 +101,7 @@ pub(in crate::broker) fn on_forward(bus: &mut Bus, from: ShardId, batch: &Matche
 /// On shard 0: passes a batch from another node on to the siblings. Returns one whose window is full.
 pub(in crate::broker) fn pass_to_siblings(bus: &mut Bus, batch: &Matched) -> Option<PeerId> {
     let mut recipients = Recipients::of(bus, &batch.name)?;
-    recipients.0.retain(|(node, shard)| *node == bus.life() && *shard != GATE);
+    recipients.0.retain(|(node, shard)| *node == bus.life() && *shard != FIRST_SHARD);
     recipients.send(bus, None, batch);
     recipients.full_peer(bus)
 }

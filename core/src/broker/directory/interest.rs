@@ -5,7 +5,7 @@
 //! shards with a route know whether any is, and send it one copy for all of them.
 
 use super::counts;
-use crate::base::id::{ChannelId, GATE, Life, ShardId};
+use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::router::table::{Local, SlotIndex, Told};
@@ -13,7 +13,7 @@ use crate::peer_message::directory::{Change, DirectoryMessage};
 use crate::peer_message::{Mail, Order, PeerId};
 
 fn is_routed_everywhere(bus: &Bus, channel: ChannelId) -> bool {
-    bus.router.roster.get(channel).is_some_and(Local::is_routed_everywhere)
+    bus.router.table.get(channel).is_some_and(Local::is_routed_everywhere)
 }
 
 /// Whether this shard is the channel's directory, and other shards may have copies of its route.
@@ -26,13 +26,13 @@ pub(in crate::broker) fn acknowledgements_needed(bus: &Bus, channel: ChannelId) 
     let siblings = usize::from(bus.shards()) - 1;
     let on_this_node = match siblings == 0 || is_routed_everywhere(bus, channel) {
         true => siblings,
-        false => 1 + usize::from(!bus.is_gate()),
+        false => 1 + usize::from(!bus.is_first_shard()),
     };
     on_this_node + usize::from(speaks_to_nodes(bus))
 }
 
 fn speaks_to_nodes(bus: &Bus) -> bool {
-    bus.is_gate() && !bus.common.known_nodes.is_empty()
+    bus.is_first_shard() && !bus.common.known_nodes.is_empty()
 }
 
 fn send_to_nodes(bus: &mut Bus, mail: impl Fn() -> Mail) {
@@ -47,12 +47,12 @@ fn send_to_shards(bus: &mut Bus, channel: ChannelId, has_subscribers: bool, mail
         return bus.send_to_siblings(mail);
     }
     let (here, directory) = (bus.shard(), bus.membership().directory(channel));
-    if here != GATE {
-        bus.send_to_shard(GATE, mail());
+    if here != FIRST_SHARD {
+        bus.send_to_shard(FIRST_SHARD, mail());
     }
     if here == directory {
         super::publish_change(bus, channel, Change::Shard(here, has_subscribers));
-    } else if directory != GATE {
+    } else if directory != FIRST_SHARD {
         bus.send_to_shard(directory, mail());
     }
 }
@@ -61,13 +61,13 @@ fn send_to_shards(bus: &mut Bus, channel: ChannelId, has_subscribers: bool, mail
 pub(in crate::broker) fn announce(bus: &mut Bus, channel: ChannelId) {
     send_to_shards(bus, channel, true, || Mail::Interest { channel });
     if speaks_to_nodes(bus) {
-        announce_to_nodes(bus, GATE, channel);
+        announce_to_nodes(bus, FIRST_SHARD, channel);
     }
 }
 
 /// Announces that this shard has no subscribers on a channel any more.
 pub(in crate::broker) fn withdraw(bus: &mut Bus, channel: ChannelId) {
-    let Some(active) = bus.router.roster.get(channel).map(|local| local.active) else { return };
+    let Some(active) = bus.router.table.get(channel).map(|local| local.active) else { return };
     let active = restart_countdown(bus, channel).unwrap_or(active);
     send_to_shards(bus, channel, false, || Mail::Disinterest { channel, active });
     withdraw_from_nodes(bus, channel);
@@ -89,7 +89,7 @@ fn restart_countdown(bus: &mut Bus, channel: ChannelId) -> Option<Time> {
 
 /// Ends a pending subscription's entry in the subscription table.
 pub(in crate::broker) fn release(bus: &mut Bus, channel: ChannelId, slot: SlotIndex) {
-    if bus.router.roster.refuse(slot) {
+    if bus.router.table.refuse(slot) {
         withdraw(bus, channel);
     }
 }
@@ -105,11 +105,11 @@ pub(in crate::broker) fn on_interest(bus: &mut Bus, peer: PeerId, channel: Chann
             // Shard 0 acknowledges twice if it is also the directory.
             if updates_copies(bus, channel) {
                 super::publish_change(bus, channel, Change::Shard(shard, true));
-                if !bus.is_gate() {
+                if !bus.is_first_shard() {
                     return;
                 }
             }
-            if exists && bus.is_gate() {
+            if exists && bus.is_first_shard() {
                 return announce_to_nodes(bus, shard, channel);
             }
         }
@@ -126,7 +126,7 @@ pub(in crate::broker) fn on_interest(bus: &mut Bus, peer: PeerId, channel: Chann
 
 /// On shard 0: acknowledges the interest of `shard` once all other nodes know of it.
 fn announce_to_nodes(bus: &mut Bus, shard: ShardId, channel: ChannelId) {
-    let Some(local) = bus.slot(channel).and_then(|slot| bus.router.roster.at(slot)) else { return };
+    let Some(local) = bus.slot(channel).and_then(|slot| bus.router.table.at(slot)) else { return };
     let is_known = match &mut local.nodes().told {
         Told::Yes => true,
         Told::Under(_, waiting) => {
@@ -151,7 +151,7 @@ fn announce_to_nodes(bus: &mut Bus, shard: ShardId, channel: ChannelId) {
 
 /// On shard 0: returns the channel in a slot if new nodes must know of it, and marks it so that its withdrawal is announced too.
 pub(in crate::broker) fn introduce(bus: &mut Bus, slot: SlotIndex) -> Option<ChannelId> {
-    let local = bus.router.roster.at(slot).filter(|local| local.is_wanted_here())?;
+    let local = bus.router.table.at(slot).filter(|local| local.is_wanted_here())?;
     let told = &mut local.nodes().told;
     if *told == Told::No {
         *told = Told::Yes;
@@ -164,7 +164,7 @@ pub(in crate::broker) fn introduce(bus: &mut Bus, slot: SlotIndex) -> Option<Cha
 }
 
 /// On shard 0: a node has acknowledged this node's interest, or has left.
-pub(in crate::broker) fn on_node_acknowledged(bus: &mut Bus, node: Life, channel: ChannelId) {
+pub(in crate::broker) fn on_node_acknowledged(bus: &mut Bus, node: NodeSession, channel: ChannelId) {
     let Some(local) = bus.local(channel) else { return };
     let Told::Under(missing, waiting) = &mut local.nodes().told else { return };
     missing.remove(&node);
@@ -205,7 +205,7 @@ pub(in crate::broker) fn on_disinterest(bus: &mut Bus, peer: PeerId, channel: Ch
 }
 
 fn withdraw_from_nodes(bus: &mut Bus, channel: ChannelId) {
-    if bus.is_gate()
+    if bus.is_first_shard()
         && let Some(local) = bus.local(channel)
         && !local.is_wanted_here()
         && let Some(nodes) = local.nodes.as_mut().filter(|nodes| nodes.told == Told::Yes)
@@ -217,7 +217,7 @@ fn withdraw_from_nodes(bus: &mut Bus, channel: ChannelId) {
 }
 
 /// On shard 0: records that another node has subscribers on a channel.
-pub(in crate::broker) fn add_node(bus: &mut Bus, node: Life, channel: ChannelId) {
+pub(in crate::broker) fn add_node(bus: &mut Bus, node: NodeSession, channel: ChannelId) {
     let Some(local) = bus.local_or_insert(channel) else { return };
     local.nodes().interested.insert(node);
     if !std::mem::replace(&mut local.abroad, true) {
@@ -248,7 +248,7 @@ pub(in crate::broker) fn on_remote_interest(bus: &mut Bus, channel: ChannelId, i
     if updates_copies(bus, channel) {
         super::publish_change(bus, channel, Change::Remote(is_interested));
     } else if is_interested {
-        bus.send_to_shard(GATE, Order::AbroadNoted(channel));
+        bus.send_to_shard(FIRST_SHARD, Order::AbroadNoted(channel));
     }
     if !is_interested {
         bus.remove_if_idle(channel);
@@ -268,7 +268,7 @@ pub(in crate::broker) fn on_remote_interest_acknowledged(bus: &mut Bus, channel:
 }
 
 /// On shard 0: drops the interest of a node that has left, and stops waiting for its acknowledgement.
-pub(in crate::broker) fn remove_node(bus: &mut Bus, node: Life, channel: ChannelId) {
+pub(in crate::broker) fn remove_node(bus: &mut Bus, node: NodeSession, channel: ChannelId) {
     let Some(local) = bus.local(channel) else { return };
     local.update_registrations(|it| it.set_node(node, 0));
     if local.nodes().interested.contains(&node) {

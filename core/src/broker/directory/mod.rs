@@ -19,7 +19,7 @@ use super::bus::Bus;
 use super::bus::interface::{ShardAddr, Tag};
 use super::router::registrations::{Registrations, Waiter};
 use super::router::table::Local;
-use crate::base::id::{ChannelId, GATE, ShardId};
+use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::peer_message::directory::{Change, DirectoryMessage, Route};
 use crate::peer_message::{Mail, Order};
 
@@ -34,7 +34,7 @@ pub(super) fn shards_in(bus: &Bus, route: &Route, since: u8) -> Vec<ShardAddr> {
 
 /// At the directory: the route for the shard `to`.
 fn route_for(bus: &Bus, channel: ChannelId, to: ShardId) -> Route {
-    let Some(local) = bus.router.roster.get(channel) else { return Route::default() };
+    let Some(local) = bus.router.table.get(channel) else { return Route::default() };
     let own = local.is_announced().then_some(bus.shard());
     let shards = local.elsewhere.iter().copied().chain(own).filter(|shard| *shard != to).collect();
     Route { shards, has_remote: local.abroad }
@@ -47,8 +47,8 @@ pub(super) fn publish_change(bus: &mut Bus, channel: ChannelId, change: Change) 
         Change::Shard(shard, _) => Waiter::Shard(shard),
         Change::Remote(_) => Waiter::Remote,
     };
-    let has_copy = |shard: &ShardId| *shard != GATE && Waiter::Shard(*shard) != waiter;
-    let local = bus.router.roster.get(channel);
+    let has_copy = |shard: &ShardId| *shard != FIRST_SHARD && Waiter::Shard(*shard) != waiter;
+    let local = bus.router.table.get(channel);
     let copies: Vec<ShardId> = local.iter().flat_map(|local| &local.elsewhere).copied().filter(has_copy).collect();
     let is_waiting = local.and_then(Local::registrations).is_some_and(Registrations::is_waiting);
     for shard in &copies {
@@ -65,8 +65,8 @@ pub(super) fn publish_change(bus: &mut Bus, channel: ChannelId, change: Change) 
 
 fn confirm(bus: &mut Bus, channel: ChannelId, waiter: Waiter) {
     match waiter {
-        Waiter::Remote => bus.send_to_shard(GATE, Order::AbroadNoted(channel)),
-        Waiter::Shard(shard) if shard == GATE || shard == bus.shard() => {
+        Waiter::Remote => bus.send_to_shard(FIRST_SHARD, Order::AbroadNoted(channel)),
+        Waiter::Shard(shard) if shard == FIRST_SHARD || shard == bus.shard() => {
             bus.send_to_shard(shard, Mail::InterestNoted { channel })
         }
         Waiter::Shard(shard) => {
@@ -108,7 +108,7 @@ pub(super) fn on_changed(bus: &mut Bus, channel: ChannelId, change: Change) {
 
 /// The route, if this shard knows it: it is the directory or shard 0, or its interest is acknowledged.
 pub(super) fn known_route(bus: &Bus, channel: ChannelId) -> Option<Route> {
-    let local = bus.router.roster.get(channel);
+    let local = bus.router.table.get(channel);
     let route = |local: &Local| Route { shards: local.elsewhere.iter().copied().collect(), has_remote: local.abroad };
     (bus.membership().tracks_route(channel) || local.is_some_and(Local::is_acknowledged))
         .then(|| local.map(route).unwrap_or_default())

@@ -34,7 +34,7 @@ pub(in crate::broker) struct Recounts {
 impl Recounts {
     /// A channel's settings have changed.
     pub(in crate::broker) fn add(&mut self, bus: &mut Bus, channel: ChannelId) {
-        if bus.router.roster.get(channel).is_some() && bus.catalogue.is(channel, |it| it.client_limit.is_some()) {
+        if bus.router.table.get(channel).is_some() && bus.catalogue.is(channel, |it| it.client_limit.is_some()) {
             let first = Progress { after: None, is_repeat: false };
             // The first part precedes this shard's acknowledgement of the change.
             if bus.is_epoch_open() {

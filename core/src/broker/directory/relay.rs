@@ -1,6 +1,6 @@
 //! At a channel's directory: passes on the messages of publishers that have no route.
 
-use crate::base::id::{GATE, ShardId};
+use crate::base::id::{FIRST_SHARD, ShardId};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{BrokerEvent, NamedEvent};
 use crate::codec::frame;
@@ -11,14 +11,14 @@ use crate::peer_message::{Mail, PeerId};
 /// Delivers a relayed message here, and forwards it. Returns a peer whose window is now full.
 pub(in crate::broker) fn forward(bus: &mut Bus, origin: ShardId, relay: Relay) -> Option<PeerId> {
     let Relay { channel, from, payload } = relay;
-    let (slot, is_for_others) = (bus.router.roster.find(channel)?, matches!(payload, Relayed::FramesForOthers(_)));
+    let (slot, is_for_others) = (bus.router.table.find(channel)?, matches!(payload, Relayed::FramesForOthers(_)));
     // Shard 0 has a route of its own, so the way to other nodes is never the one that is left out.
-    debug_assert!(!is_for_others || origin != GATE, "shard 0 publishes directly");
-    let is_left_out = is_for_others && bus.router.roster.at(slot)?.elsewhere.remove(&origin);
+    debug_assert!(!is_for_others || origin != FIRST_SHARD, "shard 0 publishes directly");
+    let is_left_out = is_for_others && bus.router.table.at(slot)?.elsewhere.remove(&origin);
     match payload {
         Relayed::Broadcast(message) => {
             bus.router.broadcast(slot, (channel, from), &message.clone().into(), None, bus.out);
-            if bus.router.roster.in_slot(slot).is_some_and(|it| it.is_announced()) {
+            if bus.router.table.in_slot(slot).is_some_and(|it| it.is_announced()) {
                 bus.emit(BrokerEvent::Named(NamedEvent::Broadcast(channel, message)));
             }
         }
@@ -33,7 +33,7 @@ pub(in crate::broker) fn forward(bus: &mut Bus, origin: ShardId, relay: Relay) -
         }
     }
     let full = bus.router.full_peer_of(slot);
-    bus.router.roster.at(slot)?.elsewhere.extend(is_left_out.then_some(origin));
+    bus.router.table.at(slot)?.elsewhere.extend(is_left_out.then_some(origin));
     full
 }
 

@@ -26,7 +26,7 @@ impl Broker {
     ) -> Handled {
         let router = &mut self.shared.router;
         match router.membership.toward(to.0, to.1).filter(|next| *next != PeerId::Shard(router.membership.shard())) {
-            Some(next) if router.membership.is_gate() => {
+            Some(next) if router.membership.is_first_shard() => {
                 router.send_message(next, Message::Unicast { to, from, body }, None, cx.out);
                 return router.windows.is_full(next).then_some(next).into();
             }
@@ -87,7 +87,7 @@ impl Broker {
     /// Handles a broadcast. Shard 0 first relays it to the other nodes or to its siblings.
     pub(super) fn on_broadcast(&mut self, cx: &mut Cx, channel: ChannelId, from: ClientId, body: Broadcast) -> Handled {
         let bus = &mut self.shared.bus(cx);
-        let slot = bus.router.roster.find(channel);
+        let slot = bus.router.table.find(channel);
         let full = slot.and_then(|slot| bus.router.relay_broadcast(slot, (channel, from), &body, bus.out));
         match body {
             Broadcast::Named(message) => self.named.on_broadcast(bus, channel, from, message),

@@ -1,7 +1,7 @@
 //! Runs the steps that wait until all earlier events have been handled.
 
 use super::deliver;
-use crate::base::id::GATE;
+use crate::base::id::FIRST_SHARD;
 use crate::broker::Broker;
 use crate::broker::bus::Deferred;
 use crate::context::Cx;
@@ -20,7 +20,7 @@ impl Broker {
             }
             Deferred::WebhookSource(source, request) => self.durable.webhook_request(bus, source, *request),
             Deferred::Acknowledge(number) if self.acknowledgements.hold(number) => {}
-            Deferred::Acknowledge(number) => bus.send_to_shard(GATE, Order::Applied(number)),
+            Deferred::Acknowledge(number) => bus.send_to_shard(FIRST_SHARD, Order::Applied(number)),
             Deferred::AskBackend => self.rights.flush(bus),
             Deferred::Report(event) => bus.report(*event),
             Deferred::UnfollowIfIdle(channel) => {
@@ -40,8 +40,8 @@ impl Broker {
                 self.with_unused(cx, |unused, bus, parts| unused.on_described(bus, parts, id, &description))
             }
             Deferred::Sizes(ticket, channels) => self.durable.query_sizes(bus, ticket, channels),
-            Deferred::UserJoined(user, conn) => bus.send_to_shard(GATE, Order::UserJoined(user, conn)),
-            Deferred::UserLeft(user, conn) => bus.send_to_shard(GATE, Order::UserLeft(user, conn)),
+            Deferred::UserJoined(user, conn) => bus.send_to_shard(FIRST_SHARD, Order::UserJoined(user, conn)),
+            Deferred::UserLeft(user, conn) => bus.send_to_shard(FIRST_SHARD, Order::UserLeft(user, conn)),
             Deferred::Reset(evictions) => self.reset(cx, evictions),
         }
         true

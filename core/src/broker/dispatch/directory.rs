@@ -61,7 +61,7 @@ impl Broker {
     /// A shard of this node has acknowledged this shard's interest.
     pub(super) fn on_interest_acknowledged(&mut self, cx: &mut Cx, channel: ChannelId) {
         let bus = &mut self.shared.bus(cx);
-        for key in bus.router.roster.noted(channel).into_iter().map(Key) {
+        for key in bus.router.table.noted(channel).into_iter().map(Key) {
             if !self.named.on_interest_known(bus, channel, key) {
                 self.subscriptions.request_admission(bus, key);
             }

@@ -1,7 +1,7 @@
 //! Routes and handles the messages about subscriptions, publishing, epochs and histories.
 
 use super::{Handled, deliver};
-use crate::base::cursor::{Cursor, Edition};
+use crate::base::cursor::{Cursor, LogId};
 use crate::base::id::ClientId;
 use crate::broker::Broker;
 use crate::broker::bus::Deferred;
@@ -11,7 +11,7 @@ use crate::broker::cluster::barrier::Position;
 use crate::broker::consumers::feeds::WRITER;
 use crate::broker::directory::interest;
 use crate::broker::history::stream_end::REFUSED_OFFSET;
-use crate::broker::router::WayBill;
+use crate::broker::router::Addressing;
 use crate::context::Cx;
 use crate::model::refusal::PublishError;
 use crate::peer_message::field::Tagged;
@@ -65,7 +65,7 @@ impl Broker {
         let is_for_ended_node =
             || matches!(mail.address(), Some(Address::Shard(node, _)) if node != router.membership.life());
         match next {
-            Some(next) if router.membership.is_gate() => {
+            Some(next) if router.membership.is_first_shard() => {
                 router.forward(next, mail, None, cx.out);
                 router.windows.is_full(next).then_some(next).into()
             }
@@ -74,7 +74,7 @@ impl Broker {
                 if let Mail::Deliver { from, to: (life, shard), parcel, .. } = mail {
                     for Handed { serial, .. } in parcel.handed {
                         let to = ClientId { life, shard, serial };
-                        router.miss(WayBill { slot: None, from, to, tell: parcel.epoch.is_none() }, cx.out);
+                        router.miss(Addressing { slot: None, from, to, tell: parcel.epoch.is_none() }, cx.out);
                     }
                     self.shared.bus(cx).report_refusals();
                 }
@@ -151,7 +151,7 @@ impl Broker {
 
             // Feeds, to which no client can publish.
             Mail::Put { channel, put, .. } if bus.catalogue.feeds().is_feed(channel) && Key::of(put.from) != WRITER => {
-                let end = Cursor { edition: Edition::of_bits(0), offset: REFUSED_OFFSET };
+                let end = Cursor { edition: LogId::of_bits(0), offset: REFUSED_OFFSET };
                 bus.send(Mail::Kept { to: (put.from.life, put.from.shard), channel, number: put.number, end });
             }
             Mail::Kept { number, .. } if self.feeds.is_sending(number) => {

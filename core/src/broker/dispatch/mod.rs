@@ -10,7 +10,7 @@ mod timers;
 
 use std::collections::VecDeque;
 
-use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 use crate::broker::Broker;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{BrokerEvent, ShardAddr};
@@ -67,7 +67,7 @@ impl Broker {
 
     /// On shard 0: the messages for other nodes.
     #[inline]
-    pub(crate) fn outbox(&mut self) -> &mut VecDeque<(Life, Mail)> {
+    pub(crate) fn outbox(&mut self) -> &mut VecDeque<(NodeSession, Mail)> {
         &mut self.shared.router.outbox
     }
 

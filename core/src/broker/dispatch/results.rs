@@ -3,7 +3,7 @@
 use wrs_storage::protocol::QueueStats;
 
 use crate::auth::admission::Verdict;
-use crate::base::id::{ChannelId, Life};
+use crate::base::id::{ChannelId, NodeSession};
 use crate::broker::Broker;
 use crate::broker::bus::interface::Notification;
 use crate::broker::channels::statistics::Purpose;
@@ -29,7 +29,7 @@ impl Broker {
         self.webhooks.on_response(&mut self.shared.bus(cx), &mut self.replication, &mut self.control, call, response);
     }
 
-    pub(super) fn on_storage_message(&mut self, cx: &mut Cx, from: Life, message: StorageMessage) {
+    pub(super) fn on_storage_message(&mut self, cx: &mut Cx, from: NodeSession, message: StorageMessage) {
         self.durable.on_message(&mut self.shared.bus(cx), from, message);
         self.complete_durable(cx);
     }

@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use super::occupancy::{MembershipChanges, Occupancy};
 use super::{NamedChannels, Task, notes};
-use crate::base::id::{ChannelId, Life};
+use crate::base::id::{ChannelId, NodeSession};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{BrokerEvent, NamedEvent};
 use crate::peer_message::named::Word;
@@ -32,7 +32,7 @@ pub(super) struct Sweep {
     /// The number of membership changes.
     generation: u32,
     /// Nodes that have left since the last complete sweep.
-    ended: Vec<Life>,
+    ended: Vec<NodeSession>,
     progress: Option<Progress>,
 }
 
@@ -48,7 +48,7 @@ impl Sweep {
 
 impl NamedChannels {
     /// The set of live nodes has changed: the members on `ended` nodes are gone, and channels may have other owners.
-    pub(in crate::broker) fn on_membership_changed(&mut self, bus: &mut Bus, ended: &[Life]) {
+    pub(in crate::broker) fn on_membership_changed(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         self.sweep.ended.extend(ended);
         if self.occupancy.is_none() && self.sweep.ended.is_empty() {
             return;
@@ -64,7 +64,7 @@ impl NamedChannels {
     }
 
     /// Whether this shard has yet to send or to receive a report that subscribers on its own `node` have left.
-    pub(crate) fn has_pending_departures(&self, node: Life) -> bool {
+    pub(crate) fn has_pending_departures(&self, node: NodeSession) -> bool {
         self.occupancy.as_ref().is_some_and(|occupancy| self.scheduler.len() > 0 || occupancy.has_subscribers_on(node))
     }
 

@@ -31,7 +31,7 @@ use crate::codec::encoding::Form;
 use crate::codec::frame;
 use crate::codec::frame::text_frame;
 use crate::codec::message::Kind;
-use crate::model::presence::{Crowd, Member};
+use crate::model::presence::{Member, PresenceSet};
 use crate::peer_message::directory::{Relay, Relayed};
 use crate::peer_message::named::{Whisper, Word};
 use crate::telemetry::metrics::Counter;
@@ -52,7 +52,7 @@ const ROUTES_MAX: usize = 3;
 /// How a protocol encodes what the broker sends to the subscribers of a named channel. Each method returns one text message.
 pub(crate) trait NamedEncoding: std::fmt::Debug + Sync + std::panic::RefUnwindSafe {
     /// The confirmation of a subscription. A presence channel has `members`.
-    fn subscribed(&self, name: &str, members: Option<&Crowd>) -> Vec<u8>;
+    fn subscribed(&self, name: &str, members: Option<&PresenceSet>) -> Vec<u8>;
     fn user_added(&self, name: &str, user: &Member) -> Vec<u8>;
     fn user_removed(&self, name: &str, user: &Member) -> Vec<u8>;
 }
@@ -229,7 +229,7 @@ fn send_frames(bus: &mut Bus, to: &Waiting, frames: &Bytes) {
 /// Sends frames to the subscribers on this shard, apart from one.
 pub(super) fn deliver_here(bus: &mut Bus, channel: ChannelId, except: ClientId, frames: &Bytes) {
     bus.flush();
-    if let Some(slot) = bus.router.roster.find(channel) {
+    if let Some(slot) = bus.router.table.find(channel) {
         bus.router.fan_out(slot, frames, frame::count(frames), except, false, bus.out);
     }
 }
@@ -267,7 +267,7 @@ impl NamedChannels {
     pub(super) fn subscribe(&mut self, bus: &mut Bus, request: SubscribeNamed) -> Result<(), Exhausted> {
         let SubscribeNamed { client, adapter, sink, channel, namespace, name, member, encoding, bytes } = request;
         self.scheduler.spend(bus.now, TASK_WORK_MIN);
-        let routes = if bus.router.roster.find(channel).is_some() { 1 } else { ROUTES_MAX.min(bus.shards().into()) };
+        let routes = if bus.router.table.find(channel).is_some() { 1 } else { ROUTES_MAX.min(bus.shards().into()) };
         let base_bytes =
             if self.channels.contains_key(&channel) { 0 } else { CHANNEL_BYTES + name.len() + routes * ROUTE_BYTES };
         if encoding.is_some() && !bus.env.memory.has_room_for_subscriptions(bytes + base_bytes) {
@@ -295,7 +295,7 @@ impl NamedChannels {
             // It takes the place of its own cancelled subscription.
             return Ok(());
         }
-        match bus.router.roster.enter(slot, key.0, interest::acknowledgements_needed(bus, channel)) {
+        match bus.router.table.enter(slot, key.0, interest::acknowledgements_needed(bus, channel)) {
             Entry::Ready => _ = self.on_interest_known(bus, channel, key),
             Entry::Announce => {
                 self.scheduler.spend(bus.now, broadcast_work(bus));
@@ -333,7 +333,7 @@ impl NamedChannels {
         let Some(waiting) = waiting else { return self.release(bus, channel) };
         // Earlier messages are not for this subscriber.
         bus.flush();
-        bus.router.roster.seat(named.slot, key.0, waiting.sink.receiver());
+        bus.router.table.seat(named.slot, key.0, waiting.sink.receiver());
         if let Some(encoding) = named.encoding {
             send_frames(bus, &waiting, &text_frame(&encoding.subscribed(&named.name, None)));
         }
@@ -351,7 +351,7 @@ impl NamedChannels {
             *waiting = None;
             return;
         }
-        if !bus.router.roster.get(channel).is_some_and(|local| local.receivers.contains_key(&key.0)) {
+        if !bus.router.table.get(channel).is_some_and(|local| local.receivers.contains_key(&key.0)) {
             return;
         }
         let (slot, has_presence, is_internal) = (named.slot, named.has_presence, named.is_internal());
@@ -364,9 +364,9 @@ impl NamedChannels {
         let is_last = bus.subscriber_count(channel) == 1;
         if is_last {
             // A pending subscription takes its place, and holds the shard's interest until it is released.
-            bus.router.roster.enter(slot, key.0, 0);
+            bus.router.table.enter(slot, key.0, 0);
         }
-        bus.router.roster.leave(slot, key.0);
+        bus.router.table.leave(slot, key.0);
         if has_presence {
             self.on_member_left(bus, channel, client);
         }
@@ -385,7 +385,7 @@ impl NamedChannels {
                 bus.unicast(None, owner, Word::Vacates(channel));
             }
         }
-        if bus.router.roster.find(channel).is_none_or(|slot| bus.router.roster.refuse(slot)) {
+        if bus.router.table.find(channel).is_none_or(|slot| bus.router.table.refuse(slot)) {
             interest::withdraw(bus, channel);
             self.channels.remove(&channel);
             bus.emit(BrokerEvent::Named(NamedEvent::Released(channel)));
@@ -400,18 +400,18 @@ impl NamedChannels {
             return bus.router.relay(relay, source, bus.out);
         }
         // A channel without an entry has no subscribers anywhere.
-        let Some(slot) = bus.router.roster.find(channel) else { return };
+        let Some(slot) = bus.router.table.find(channel) else { return };
         if self.batch.replace((Key::of(from), slot)) != Some((Key::of(from), slot)) {
             bus.flush();
         }
         let sender = Sender { client: from, conn: source.unwrap_or(NO_CONNECTION), channel, slot, form: Form::Frames };
-        let result = bus.router.take_in(bus.now, &sender, Kind::Text, text, bus.out);
+        let result = bus.router.publish_borrowed(bus.now, &sender, Kind::Text, text, bus.out);
         debug_assert!(result.is_ok(), "pub-sub refuses nothing");
     }
 
     pub(super) fn on_broadcast(&mut self, bus: &mut Bus, channel: ChannelId, from: ClientId, message: Whisper) {
         match message {
-            _ if bus.router.roster.find(channel).is_none() => {}
+            _ if bus.router.table.find(channel).is_none() => {}
             Whisper::Joined(member) => self.on_members_joined(bus, channel, [(from, member)]),
             Whisper::Left => self.on_member_left(bus, channel, from),
             Whisper::Event(..)

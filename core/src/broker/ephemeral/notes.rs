@@ -1,6 +1,6 @@
 //! Finds the shards that messages about named channels go to.
 
-use crate::base::id::{ChannelId, ConnId, Life, ShardId};
+use crate::base::id::{ChannelId, ConnId, NodeSession, ShardId};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Key, ShardAddr};
 use crate::broker::router::owner::home_of;
@@ -12,7 +12,7 @@ use crate::peer_message::named::Whisper;
 pub(super) const SINCE: u8 = 3;
 
 /// Every live node that supports named channels, and its number of shards.
-pub(crate) fn nodes(members: &Members) -> impl Iterator<Item = (Life, u16)> {
+pub(crate) fn nodes(members: &Members) -> impl Iterator<Item = (NodeSession, u16)> {
     let members = members.iter().filter(|(_, member)| member.version >= SINCE);
     members.filter_map(|(_, member)| Some((member.life?, member.shards.max(1))))
 }

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::notes;
-use crate::base::id::{ChannelId, Life};
+use crate::base::id::{ChannelId, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{BrokerEvent, NamedEvent, OccupancyChange, ShardAddr};
 use crate::broker::bus::{Bus, Timer};
 use crate::client_memory::Charge;
-use crate::model::presence::{Crowd, Member};
+use crate::model::presence::{Member, PresenceSet};
 use crate::peer_message::named::Word;
 
 /// How long shards may take to turn to a channel's new owner.
@@ -26,7 +26,7 @@ const OCCUPIED_BYTES: usize = 512;
 #[derive(Clone, Copy)]
 pub(super) struct MembershipChanges<'a> {
     pub(super) generation: u32,
-    pub(super) ended: &'a [Life],
+    pub(super) ended: &'a [NodeSession],
 }
 
 #[derive(Debug)]
@@ -35,7 +35,7 @@ struct Occupied {
     name: String,
     /// The shards with subscribers.
     shards: BTreeSet<ShardAddr>,
-    members: Crowd,
+    members: PresenceSet,
     /// It has another owner now, but shards that do not know yet may still report here.
     has_moved: bool,
     /// The last change of the cluster's membership that was applied to it.
@@ -73,7 +73,7 @@ impl Occupancy {
     }
 
     /// Whether a channel that this shard owns has subscribers on the given node.
-    pub(super) fn has_subscribers_on(&self, node: Life) -> bool {
+    pub(super) fn has_subscribers_on(&self, node: NodeSession) -> bool {
         let mut owned = self.channels.values().filter(|occupied| !occupied.has_moved);
         owned.any(|occupied| occupied.shards.iter().any(|(of, _)| *of == node))
     }
@@ -111,7 +111,7 @@ impl Occupancy {
                 namespace: namespace.into(),
                 name,
                 shards: BTreeSet::new(),
-                members: Crowd::default(),
+                members: PresenceSet::default(),
                 has_moved: false,
                 generation: changes.generation,
                 charge: bus.env.memory.empty_charge(),
@@ -186,7 +186,7 @@ mod tests {
         let changes = MembershipChanges { generation: 0, ended: &[] };
         Rig::new(1).call(|broker, cx| {
             let bus = &mut broker.shared.bus(cx);
-            for (life, user, is_known) in [(Life(1), "anna", false), (Life(2), "ben", true)] {
+            for (life, user, is_known) in [(NodeSession(1), "anna", false), (NodeSession(2), "ben", true)] {
                 let (from, client) = ((life, ShardId(0)), ClientId { life, shard: ShardId(0), serial: 1 });
                 occupancy.channels.values_mut().for_each(|occupied| occupied.has_moved = true);
                 occupancy.on_report(
@@ -200,7 +200,7 @@ mod tests {
         });
         occupancy.drop_moved();
         let occupied = &occupancy.channels[&channel];
-        assert_eq!(occupied.shards, BTreeSet::from([(Life(2), ShardId(0))]));
+        assert_eq!(occupied.shards, BTreeSet::from([(NodeSession(2), ShardId(0))]));
         assert_eq!(occupied.members.users().map(|member| &*member.user).collect::<Vec<_>>(), ["ben"]);
     }
 }

@@ -198,7 +198,7 @@ impl NamedChannels {
         for (member, waiting) in admitted {
             let client = waiting.client;
             bus.flush();
-            bus.router.roster.seat(slot, client.serial, waiting.sink.receiver());
+            bus.router.table.seat(slot, client.serial, waiting.sink.receiver());
             self.send_to_owner(bus, channel, || Word::Came(channel, false, client, member.user.clone()));
             bus.broadcast(None, channel, client, Whisper::Joined(Arc::clone(member)));
             if let Some(list) = &list {

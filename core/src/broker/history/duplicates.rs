@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::Place;
-use crate::base::id::{Life, ShardId};
+use crate::base::id::{NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::peer_message::{Key, SeenAt};
 
@@ -21,7 +21,7 @@ type Offsets = VecDeque<(u64, u64)>;
 /// The batches of one publishing shard whose confirmations it may not have received.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Sender {
-    node: Life,
+    node: NodeSession,
     shard: ShardId,
     /// The highest sequence number received, and its offset.
     newest: (u64, u64),
@@ -89,7 +89,7 @@ impl Senders {
         }
     }
 
-    pub(super) fn retain(&mut self, is_live: impl Fn(Life) -> bool) {
+    pub(super) fn retain(&mut self, is_live: impl Fn(NodeSession) -> bool) {
         self.edit(|senders| senders.retain(|sender| is_live(sender.node)));
     }
 
@@ -185,7 +185,7 @@ mod tests {
         fn every_unconfirmed_batch_keeps_its_offset(steps in prop::collection::vec((0u16..3, 0u64..4), 1..60)) {
             let (mut senders, mut unconfirmed) = (Senders::default(), BTreeMap::new());
             for (number, (shard, lag)) in (1u64..).zip(steps) {
-                let (place, confirmed) = ((Life(1), ShardId(shard)), (number - 1).saturating_sub(lag * 3));
+                let (place, confirmed) = ((NodeSession(1), ShardId(shard)), (number - 1).saturating_sub(lag * 3));
                 prop_assert_eq!(senders.find(place, number), None);
                 senders.record(place, number, number * 10, confirmed);
                 unconfirmed.retain(|(from, number), _| *from != place || *number > confirmed);

@@ -12,8 +12,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::Place;
 use super::duplicates::{Keys, Senders};
 use super::usage::Footprint;
-use crate::base::cursor::{Cursor, Edition, Resume, Since};
-use crate::base::id::{ClientId, Life};
+use crate::base::cursor::{Cursor, LogId, Resume, Since};
+use crate::base::id::{ClientId, NodeSession};
 use crate::base::time::{Time, earlier};
 use crate::codec::end::{END_BYTES, END_FRAME, has_end, is_end};
 use crate::codec::frame;
@@ -95,7 +95,7 @@ impl Run {
 #[derive(Clone, Debug)]
 pub struct Copy {
     /// The log id.
-    pub edition: Edition,
+    pub edition: LogId,
     /// The offset of the newest message, or 0 before the first.
     pub last: u64,
     batches: VecDeque<Run>,
@@ -115,7 +115,7 @@ pub struct Copy {
 
 impl Copy {
     /// Creates an empty log.
-    pub fn new(log_id: Edition) -> Self {
+    pub fn new(log_id: LogId) -> Self {
         Copy {
             edition: log_id,
             last: 0,
@@ -255,7 +255,7 @@ impl Copy {
     }
 
     /// Drops the deduplication state of ended node sessions.
-    pub fn forget_ended(&mut self, is_live: impl Fn(Life) -> bool) {
+    pub fn forget_ended(&mut self, is_live: impl Fn(NodeSession) -> bool) {
         self.senders.retain(is_live);
     }
 
@@ -470,8 +470,8 @@ mod tests {
     use crate::broker::history::duplicates::KEY_AGE_MAX;
     use crate::codec::frame::OpCode;
 
-    const PLACE: Place = (Life(7), ShardId(1));
-    const FROM: ClientId = ClientId { life: Life(7), shard: ShardId(1), serial: 3 };
+    const PLACE: Place = (NodeSession(7), ShardId(1));
+    const FROM: ClientId = ClientId { life: NodeSession(7), shard: ShardId(1), serial: 3 };
 
     fn at(millis: u64) -> Time {
         Time::from_millis(millis)
@@ -486,7 +486,7 @@ mod tests {
     }
 
     fn log(batches: &[u64]) -> Copy {
-        let mut log = Copy::new(Edition::of_bits(5));
+        let mut log = Copy::new(LogId::of_bits(5));
         for (number, count) in (1..).zip(batches) {
             append(&mut log, number, *count, at(number * 1_000)).unwrap();
         }
@@ -513,7 +513,7 @@ mod tests {
         let mut log = log(&[3, 1, 4, 2]);
         log.trim(Retention { size: 6, ..ALL }, at(5_000), 10);
         let cursor = |offset| Since::Cursor(log.at(offset));
-        let other = Since::Cursor(Cursor { edition: Edition::of_bits(6), offset: 7 });
+        let other = Since::Cursor(Cursor { edition: LogId::of_bits(6), offset: 7 });
         for (since, resume, first) in [
             (cursor(7), Resume::Exact, 8),
             (cursor(9), Resume::Exact, 10),
@@ -569,7 +569,7 @@ mod tests {
 
     #[test]
     fn a_page_holds_at_least_one_message_however_long() {
-        let mut log = Copy::new(Edition::of_bits(5));
+        let mut log = Copy::new(LogId::of_bits(5));
         for number in 1..=3 {
             let mut frames = BytesMut::new();
             frame::encode(&mut frames, OpCode::Binary, &vec![0; PAGE_BYTES]);
@@ -588,15 +588,19 @@ mod tests {
         let origin = |number, key| Origin { place: PLACE, number, heard: 1, key };
         assert_eq!([1, 2, 3].map(|number| log.find(&origin(number, None))), [Some(8), Some(4), Some(8)]);
         assert_eq!(log.find(&origin(4, None)), None);
-        assert_eq!(log.find(&Origin { place: (Life(8), ShardId(1)), ..origin(1, None) }), None, "another node session");
+        assert_eq!(
+            log.find(&Origin { place: (NodeSession(8), ShardId(1)), ..origin(1, None) }),
+            None,
+            "another node session"
+        );
         let mut frames = BytesMut::new();
         frame::encode(&mut frames, OpCode::Text, b"x");
         log.append_batch(&origin(4, Some(99)), FROM, &frames, at(4_000), 0);
-        let elsewhere = Origin { place: (Life(8), ShardId(0)), number: 77, heard: 0, key: Some(99) };
+        let elsewhere = Origin { place: (NodeSession(8), ShardId(0)), number: 77, heard: 0, key: Some(99) };
         assert_eq!(log.find(&elsewhere), Some(9), "the same key through another node");
         log.expire(u64::MAX, at(4_000) + KEY_AGE_MAX, 9);
         assert_eq!(log.find(&elsewhere), None);
-        log.forget_ended(|life| life != Life(7));
+        log.forget_ended(|life| life != NodeSession(7));
         assert_eq!(log.find(&origin(4, None)), None);
     }
 

@@ -30,7 +30,7 @@ mod usage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::base::id::{ChannelId, Life, ShardId};
+use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::time::Time;
 
 pub(crate) use budget::Budget;
@@ -43,7 +43,7 @@ pub use primary::{Keeper, Numbered, Repeat, Stage};
 pub use reading::{Apart, Reading, Standing};
 
 /// A shard address: the node session and the shard.
-pub type Place = (Life, ShardId);
+pub type Place = (NodeSession, ShardId);
 
 /// A log transfer to another shard.
 #[derive(Clone, Copy, Debug)]
@@ -234,7 +234,7 @@ impl Histories {
     }
 
     /// Drops the deduplication state of ended node sessions, which cannot retry.
-    pub fn forget_ended(&mut self, is_live: impl Fn(Life) -> bool) {
+    pub fn forget_ended(&mut self, is_live: impl Fn(NodeSession) -> bool) {
         for (channel, log) in &mut self.copies {
             let before = log.footprint();
             log.forget_ended(&is_live);
@@ -257,7 +257,7 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::base::cursor::Edition;
+    use crate::base::cursor::LogId;
     use crate::base::id::ClientId;
     use crate::codec::frame::{self, OpCode};
 
@@ -266,10 +266,10 @@ mod tests {
         let mut histories = Histories::new(20_000);
         let channel = |n: u128| ChannelId::from_bits(n, 4);
         for (number, messages) in [(1, 3), (2, 60), (3, 5)] {
-            histories.insert(channel(number), Copy::new(Edition::of_bits(number as u64)));
+            histories.insert(channel(number), Copy::new(LogId::of_bits(number as u64)));
             for count in 1..=messages {
-                let from = ClientId { life: Life(1), shard: ShardId(0), serial: 1 };
-                let origin = Origin { place: (Life(1), ShardId(0)), number: count, heard: count - 1, key: None };
+                let from = ClientId { life: NodeSession(1), shard: ShardId(0), serial: 1 };
+                let origin = Origin { place: (NodeSession(1), ShardId(0)), number: count, heard: count - 1, key: None };
                 let mut frames = BytesMut::new();
                 frame::encode(&mut frames, OpCode::Binary, &[0; 1_000]);
                 let appended = histories.change(channel(number), |log| {

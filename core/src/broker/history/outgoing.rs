@@ -202,7 +202,7 @@ impl Outgoing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::id::{Life, ShardId};
+    use crate::base::id::{NodeSession, ShardId};
 
     thread_local! {
         /// The paused connections that [`Outgoing::resumed`] has looked at.
@@ -214,7 +214,7 @@ mod tests {
     }
 
     fn batch(serial: u64, bytes: usize) -> Batch {
-        let from = ClientId { life: Life(1), shard: ShardId(0), serial };
+        let from = ClientId { life: NodeSession(1), shard: ShardId(0), serial };
         Batch { from, key: None, frames: Bytes::from(vec![0; bytes]) }
     }
 

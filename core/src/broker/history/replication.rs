@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::Place;
 use crate::base::cursor::Cursor;
-use crate::base::id::{ChannelId, Life, ShardId};
+use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::control_plane::{HANDOVER_SINCE, HISTORIES_SINCE};
 use crate::model::members::Members;
@@ -59,7 +59,7 @@ impl ShardReplication {
 
     /// Returns the location and end of each log of a history whose handover has not started.
     pub(crate) fn copies(&self, channel: ChannelId) -> BTreeMap<Place, Cursor> {
-        let logs = self.unstarted.range((channel, (Life(0), ShardId(0)))..);
+        let logs = self.unstarted.range((channel, (NodeSession(0), ShardId(0)))..);
         logs.take_while(|((of, _), _)| *of == channel).map(|((_, place), end)| (*place, *end)).collect()
     }
 
@@ -108,9 +108,9 @@ impl ShardReplication {
 #[derive(Debug, Default)]
 pub(crate) struct ClusterReplication {
     shards: BTreeMap<ShardId, u64>,
-    nodes: BTreeMap<Life, u64>,
+    nodes: BTreeMap<NodeSession, u64>,
     /// The epoch last reported to each other node.
-    notified: BTreeMap<Life, u64>,
+    notified: BTreeMap<NodeSession, u64>,
     last_transfer: Time,
     /// The latest epoch that all nodes have reported, or 0.
     complete: u64,
@@ -135,7 +135,7 @@ impl ClusterReplication {
         self.shards.insert(shard, epoch);
     }
 
-    pub(crate) fn node_reported(&mut self, life: Life, epoch: u64) {
+    pub(crate) fn node_reported(&mut self, life: NodeSession, epoch: u64) {
         self.nodes.insert(life, epoch);
     }
 
@@ -150,7 +150,7 @@ impl ClusterReplication {
     }
 
     /// Takes the nodes that still need this node's report. A node's version can change within an epoch.
-    pub(crate) fn take_untold(&mut self, own: Life, members: &Members) -> Vec<Life> {
+    pub(crate) fn take_untold(&mut self, own: NodeSession, members: &Members) -> Vec<NodeSession> {
         self.notified.retain(|life, _| members.node_of(*life).is_some());
         self.nodes.retain(|life, _| members.node_of(*life).is_some());
         let reporting = versions(own, members).filter(|(_, version)| *version >= HANDOVER_SINCE).map(|(life, _)| life);
@@ -159,7 +159,7 @@ impl ClusterReplication {
 
     /// Returns when the other nodes count as done, or `None` while a report is missing or after
     /// [`ClusterReplication::complete`].
-    pub(crate) fn others_done_at(&self, own: Life, members: &Members) -> Option<Time> {
+    pub(crate) fn others_done_at(&self, own: NodeSession, members: &Members) -> Option<Time> {
         let mut at = Time::ZERO;
         for (life, version) in versions(own, members) {
             match version {
@@ -178,7 +178,7 @@ impl ClusterReplication {
 }
 
 /// Iterates over the other live nodes and their protocol versions.
-fn versions(own: Life, members: &Members) -> impl Iterator<Item = (Life, u8)> + '_ {
+fn versions(own: NodeSession, members: &Members) -> impl Iterator<Item = (NodeSession, u8)> + '_ {
     members.iter().filter_map(move |(_, member)| Some((member.life.filter(|life| *life != own)?, member.version)))
 }
 
@@ -193,21 +193,21 @@ mod tests {
         let (node, address) = (NodeId(number), NodeAddress::parse("127.0.0.1:4000").unwrap());
         let member = Member { incarnation: 1, address, shards: 1, version, life: None };
         members.apply(&NodeChange::Join { node, member });
-        members.apply(&NodeChange::Live { node, life: Life(number) });
+        members.apply(&NodeChange::Live { node, life: NodeSession(number) });
     }
 
     #[test]
     fn older_node_is_done_after_a_quiet_period_and_is_notified_once_upgraded() {
-        let (mut members, mut cluster, own) = (Members::new(), ClusterReplication::default(), Life(1));
+        let (mut members, mut cluster, own) = (Members::new(), ClusterReplication::default(), NodeSession(1));
         [(1, 4), (2, 4), (3, 3)].into_iter().for_each(|(number, version)| join(&mut members, number, version));
         cluster.note_transfer(Time::from_millis(5_000));
-        cluster.node_reported(Life(2), members.epoch() - 1);
+        cluster.node_reported(NodeSession(2), members.epoch() - 1);
         assert_eq!(cluster.others_done_at(own, &members), None, "a report of an earlier epoch");
-        cluster.node_reported(Life(2), members.epoch());
+        cluster.node_reported(NodeSession(2), members.epoch());
         assert_eq!(cluster.others_done_at(own, &members), Some(Time::from_millis(6_000)));
-        assert_eq!(cluster.take_untold(own, &members), [Life(2)]);
+        assert_eq!(cluster.take_untold(own, &members), [NodeSession(2)]);
         join(&mut members, 3, 4);
-        assert_eq!(cluster.take_untold(own, &members), [Life(3)]);
+        assert_eq!(cluster.take_untold(own, &members), [NodeSession(3)]);
         assert_eq!(cluster.others_done_at(own, &members), None);
     }
 }

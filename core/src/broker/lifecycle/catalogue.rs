@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::base::id::{ChannelId, GATE};
+use crate::base::id::{ChannelId, FIRST_SHARD};
 use crate::broker::Broker;
 use crate::broker::bus::interface::BrokerEvent;
 use crate::broker::channels::{changes, expiry};
@@ -92,7 +92,7 @@ impl Broker {
         if matches!(outcome, Outcome::Created | Outcome::Deleted | Outcome::Emptied) {
             self.update_feeds(cx);
         }
-        if self.shared.router.membership.is_gate() {
+        if self.shared.router.membership.is_first_shard() {
             changes::report(&mut self.shared.bus(cx), command, outcome, deleted);
         }
     }
@@ -135,7 +135,7 @@ impl Broker {
     /// The adapters have closed the connections before a [`BrokerEvent::RevocationReported`].
     pub(crate) fn end_revocation(&mut self, cx: &mut Cx) {
         if let Some(number) = self.acknowledgements.end_revocation() {
-            self.send_order(cx, GATE, Order::Applied(number));
+            self.send_order(cx, FIRST_SHARD, Order::Applied(number));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Ends an epoch when the live nodes change, and opens the next.
 
-use crate::base::id::{GATE, Life};
+use crate::base::id::{FIRST_SHARD, NodeSession};
 use crate::broker::Broker;
 use crate::broker::bus::interface::BrokerEvent;
 use crate::broker::cluster::epochs;
@@ -12,7 +12,7 @@ use crate::peer_message::{Ledger, Order, Step};
 impl Broker {
     /// Applies a committed membership change to this shard's table.
     pub(crate) fn change_members(&mut self, cx: &mut Cx, change: &NodeChange) {
-        let before: Vec<Life> = self.members().lives().collect();
+        let before: Vec<NodeSession> = self.members().lives().collect();
         if self.shared.router.membership.apply(change) {
             self.begin_epoch(cx, &before);
         }
@@ -30,9 +30,9 @@ impl Broker {
     }
 
     /// The set of live nodes is no longer `before`, and this shard decides nothing more in the old epoch.
-    fn begin_epoch(&mut self, cx: &mut Cx, before: &[Life]) {
+    fn begin_epoch(&mut self, cx: &mut Cx, before: &[NodeSession]) {
         let bus = &mut self.shared.bus(cx);
-        let ended: Vec<Life> = before
+        let ended: Vec<NodeSession> = before
             .iter()
             .copied()
             .filter(|node| *node != bus.life() && bus.members().node_of(*node).is_none())
@@ -55,7 +55,7 @@ impl Broker {
         self.retry_postponed(cx);
         let bus = &mut self.shared.bus(cx);
         bus.remove_windows_of_ended_nodes();
-        if bus.is_gate() {
+        if bus.is_first_shard() {
             self.departures.start(bus, &ended);
         }
         self.statistics.forget_nodes(bus, &mut self.readers, false);
@@ -101,7 +101,7 @@ impl Broker {
     /// Primaries may have missed this shard's messages, and this shard their responses.
     pub(super) fn resume_histories(&mut self, cx: &mut Cx) {
         let bus = &mut self.shared.bus(cx);
-        bus.router.put_out_again(bus.out);
+        bus.router.resend(bus.out);
         self.readers.resume(bus, |key| self.subscriptions.is_granted(key));
         self.webhooks.resume(bus, &mut self.replication);
         self.imports.review_all(bus);
@@ -112,7 +112,7 @@ impl Broker {
 
     pub(super) fn report_serving(&mut self, cx: &mut Cx) {
         if self.is_serving(cx.now) && self.status.set_serving(self.shared.router.membership.shard()) {
-            self.send_order(cx, GATE, Order::Serves);
+            self.send_order(cx, FIRST_SHARD, Order::Serves);
         }
     }
 }

@@ -62,9 +62,9 @@ impl Broker {
         self.webhooks.remove_channel(bus, channel);
         self.presence.remove_channel(channel);
         self.imports.remove(bus, channel);
-        let local = bus.router.roster.remove(channel);
+        let local = bus.router.table.remove(channel);
         bus.router.outgoing.remove(channel);
-        bus.router.scribe.remove_label(channel);
+        bus.router.encoder.remove_label(channel);
         self.drop_history_queries(cx, Some(channel));
         let (Some(local), bus) = (local, &mut self.shared.bus(cx)) else { return };
         // These wait for acknowledgements that no longer count.

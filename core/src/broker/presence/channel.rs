@@ -8,7 +8,7 @@ use super::own_states::{OwnStates, interval};
 use super::states::{States, encoded_bytes};
 use super::users::Users;
 use super::watchers::Watchers;
-use crate::base::id::{ChannelId, ClientId, ConnId, Life};
+use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
 use crate::base::scheduler::STEP_INTERVAL;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -183,7 +183,7 @@ impl PresenceChannel {
     }
 
     /// Returns the work done.
-    pub(super) fn end_nodes(&mut self, has_ended: impl Fn(Life) -> bool) -> usize {
+    pub(super) fn end_nodes(&mut self, has_ended: impl Fn(NodeSession) -> bool) -> usize {
         self.states.iter_mut().for_each(|states| states.all.end_nodes(&has_ended));
         self.users.end_nodes(has_ended);
         self.users.shown().client_count() / SCANNED_PER_WORK

@@ -9,9 +9,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::base::id::{ClientId, Life};
+use crate::base::id::{ClientId, NodeSession};
 use crate::broker::bus::interface::ShardAddr;
-use crate::model::presence::{Crowd, Member};
+use crate::model::presence::{Member, PresenceSet};
 
 /// The most connections on one presence channel. Every shard with subscribers stores all of them.
 pub(crate) const MEMBERS_MAX: usize = 10_000;
@@ -45,7 +45,7 @@ enum SyncState {
 /// The members of one channel in the whole cluster.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct MemberList {
-    members: Crowd,
+    members: PresenceSet,
     /// Members who have left, and of whom the subscribers have not been notified yet.
     departures: BTreeSet<ClientId>,
     sync: SyncState,
@@ -53,7 +53,7 @@ pub(in crate::broker) struct MemberList {
 
 impl MemberList {
     /// The members as the subscribers know them.
-    pub(in crate::broker) fn members(&self) -> &Crowd {
+    pub(in crate::broker) fn members(&self) -> &PresenceSet {
         &self.members
     }
 
@@ -144,7 +144,10 @@ impl MemberList {
     }
 
     /// Stops waiting for the nodes that have ended, and returns their members who have not left yet.
-    pub(in crate::broker) fn end_nodes(&mut self, has_ended: impl Fn(Life) -> bool) -> Vec<(ClientId, Arc<Member>)> {
+    pub(in crate::broker) fn end_nodes(
+        &mut self,
+        has_ended: impl Fn(NodeSession) -> bool,
+    ) -> Vec<(ClientId, Arc<Member>)> {
         if let SyncState::Waiting(missing) = &mut self.sync {
             missing.retain(|(node, _)| !has_ended(*node));
         }

@@ -29,7 +29,7 @@ use super::directory::shards_in;
 use super::directory::{known_route, look_up};
 use super::router::Sender;
 use crate::auth::identity::Identity;
-use crate::base::id::{ChannelId, ClientId, ConnId, Life};
+use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
 use crate::base::scheduler::{Queued, STEP_INTERVAL, STEP_WORK, Scheduler, TASK_WORK_MIN};
 use crate::base::time::{Time, earlier};
 use crate::control_plane::APPS_SINCE;
@@ -114,7 +114,7 @@ pub(super) fn attendee(identity: &Identity) -> Attendee {
 }
 
 /// Whether another node's session has ended.
-fn has_ended(members: &Members, here: Life, node: Life) -> bool {
+fn has_ended(members: &Members, here: NodeSession, node: NodeSession) -> bool {
     node != here && members.node_of(node).is_none()
 }
 
@@ -156,7 +156,7 @@ impl Presence {
     fn open(&mut self, bus: &mut Bus, sender: &Sender) -> Option<&mut PresenceChannel> {
         let id = sender.channel;
         let is_subscribed =
-            || bus.router.roster.get(id).is_some_and(|it| it.receivers.contains_key(&sender.client.serial));
+            || bus.router.table.get(id).is_some_and(|it| it.receivers.contains_key(&sender.client.serial));
         if !has_presence(bus, id) || !is_subscribed() {
             return None;
         }
@@ -323,7 +323,7 @@ impl Presence {
         self.channels.remove(&channel);
     }
 
-    pub(super) fn end_nodes(&mut self, bus: &mut Bus, ended: &[Life]) {
+    pub(super) fn end_nodes(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         if !ended.is_empty() {
             self.queries.end_nodes(bus, ended);
             self.channels.keys().for_each(|channel| self.scheduler.push(Task::EndNodes(*channel)));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::id::{ChannelId, ClientId, Life};
+use crate::base::id::{ChannelId, ClientId, NodeSession};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, ShardAddr, Tag};
 use crate::model::presence::{Attendee, ListedUser, PresencePage};
@@ -124,7 +124,7 @@ impl Queries {
     }
 
     /// Stops waiting for nodes that have left.
-    pub(super) fn end_nodes(&mut self, bus: &mut Bus, ended: &[Life]) {
+    pub(super) fn end_nodes(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         let complete = self.pending.extract_if(.., |_, query| {
             query.missing.retain(|(node, _)| !ended.contains(node));
             query.missing.is_empty()

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::base::id::{ClientId, Life};
+use crate::base::id::{ClientId, NodeSession};
 use crate::broker::presence::member_list::batch_has_room;
-use crate::model::presence::{Crowd, PresenceChange, StateChange};
+use crate::model::presence::{PresenceChange, PresenceSet, StateChange};
 use crate::model::presence_state::State;
 
 /// Approximate size of an encoded state, apart from the user id and the value.
@@ -36,7 +36,7 @@ pub(super) struct States {
 
 impl States {
     /// A connected member has a new state. `users` are the members as the watchers know them.
-    pub(super) fn receive(&mut self, client: ClientId, state: State, users: &Crowd) {
+    pub(super) fn receive(&mut self, client: ClientId, state: State, users: &PresenceSet) {
         match users.has_client(client) {
             true => self.pending.insert(client, state),
             false => self.early.insert(client, state),
@@ -66,7 +66,7 @@ impl States {
     }
 
     /// The members that the watchers know are removed later, in batches.
-    pub(super) fn end_nodes(&mut self, has_ended: impl Fn(Life) -> bool) {
+    pub(super) fn end_nodes(&mut self, has_ended: impl Fn(NodeSession) -> bool) {
         self.early.retain(|client, _| !has_ended(client.life));
     }
 
@@ -75,7 +75,7 @@ impl States {
     }
 
     /// Shows as many pending states as fit one batch for this number of recipients. Returns the changes and their size.
-    pub(super) fn apply(&mut self, users: &Crowd, recipients: usize) -> (Vec<PresenceChange>, usize) {
+    pub(super) fn apply(&mut self, users: &PresenceSet, recipients: usize) -> (Vec<PresenceChange>, usize) {
         let (mut changes, mut bytes) = (Vec::new(), 0);
         while batch_has_room(changes.len(), bytes, recipients)
             && let Some((client, state)) = self.next_pending()
@@ -96,7 +96,7 @@ impl States {
     }
 
     /// Returns `None` if the watchers already know this value.
-    fn show(&mut self, client: ClientId, state: State, users: &Crowd) -> Option<PresenceChange> {
+    fn show(&mut self, client: ClientId, state: State, users: &PresenceSet) -> Option<PresenceChange> {
         if self.get(client).and_then(|shown| shown.state.value.as_ref()) == state.value.as_ref() {
             return None;
         }

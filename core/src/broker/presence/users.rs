@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::base::dense::DenseMap;
-use crate::base::id::{ClientId, Life, ShardId};
+use crate::base::id::{ClientId, NodeSession, ShardId};
 use crate::broker::presence::member_list::{MEMBERS_MAX, MemberList, batch_has_room};
-use crate::model::presence::{Attendee, Crowd, PresenceChange};
+use crate::model::presence::{Attendee, PresenceChange, PresenceSet};
 
 /// Approximate size of an encoded change, apart from the user id and the info.
 const CHANGE_BYTES: usize = 64;
-const LAST_CLIENT: ClientId = ClientId { life: Life(u64::MAX), shard: ShardId(u16::MAX), serial: u64::MAX };
+const LAST_CLIENT: ClientId = ClientId { life: NodeSession(u64::MAX), shard: ShardId(u16::MAX), serial: u64::MAX };
 
 /// The result of applying one batch.
 #[derive(Debug, Default)]
@@ -61,7 +61,7 @@ impl Users {
     }
 
     /// The users as the subscribers know them.
-    pub(super) fn shown(&self) -> &Crowd {
+    pub(super) fn shown(&self) -> &PresenceSet {
         self.list.members()
     }
 
@@ -111,7 +111,7 @@ impl Users {
     }
 
     /// The clients of ended nodes depart at once, apart from those that had left before: their users may be reconnecting.
-    pub(super) fn end_nodes(&mut self, has_ended: impl Fn(Life) -> bool) {
+    pub(super) fn end_nodes(&mut self, has_ended: impl Fn(NodeSession) -> bool) {
         self.arrivals.retain(|client, _| !has_ended(client.life));
         for (client, _) in self.list.end_nodes(has_ended) {
             if !self.lingering.contains(&client) {

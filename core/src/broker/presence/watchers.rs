@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::states::States;
 use crate::base::dense::DenseMap;
 use crate::broker::bus::interface::{AdapterId, Key, Tag};
-use crate::model::presence::{Crowd, PresenceChange, PresencePart};
+use crate::model::presence::{PresenceChange, PresencePart, PresenceSet};
 
 /// The most users or changes in one part.
 const PART_MAX: usize = 500;
@@ -54,7 +54,7 @@ impl Reader {
         Reader { tag, parts: Vec::new(), listed_at: None, next: 0, next_state: 0, is_paused: false }
     }
 
-    fn read_list(&mut self, users: &Crowd, log: &ChangeLog) -> PresencePart {
+    fn read_list(&mut self, users: &PresenceSet, log: &ChangeLog) -> PresencePart {
         if self.parts.is_empty() {
             self.next = log.end;
         }
@@ -80,7 +80,7 @@ impl Reader {
     }
 
     /// Returns `None` once the reader is up to date.
-    fn next_part(&mut self, users: &Crowd, log: &ChangeLog, states: Option<&States>) -> Option<PresencePart> {
+    fn next_part(&mut self, users: &PresenceSet, log: &ChangeLog, states: Option<&States>) -> Option<PresencePart> {
         if std::mem::take(&mut self.is_paused)
             && let Some(end) = states.map(States::end).filter(|end| *end > self.next_state)
         {
@@ -160,7 +160,7 @@ impl Watchers {
     }
 
     /// Returns `None` if there is nothing to read. A watcher that has read everything receives live changes from then on.
-    pub(super) fn next_part(&mut self, key: Key, users: &Crowd, states: Option<&States>) -> Option<PresencePart> {
+    pub(super) fn next_part(&mut self, key: Key, users: &PresenceSet, states: Option<&States>) -> Option<PresencePart> {
         let part = self.reading.get_mut(&key)?.next_part(users, &self.log, states);
         if part.is_none() {
             let tag = self.stop_reading(key)?;
@@ -205,7 +205,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::id::{ClientId, Life, ShardId};
+    use crate::base::id::{ClientId, NodeSession, ShardId};
     use crate::model::presence::Member;
 
     const KEY: Key = Key(1);
@@ -213,7 +213,7 @@ mod tests {
     /// A list, and one client that checks everything it receives.
     #[derive(Default)]
     struct Channel {
-        users: Crowd,
+        users: PresenceSet,
         watchers: Watchers,
         known: BTreeSet<String>,
         partial: BTreeSet<String>,
@@ -230,7 +230,7 @@ mod tests {
         }
 
         fn toggle(&mut self, serial: u64) {
-            let client = ClientId { life: Life(1), shard: ShardId(0), serial };
+            let client = ClientId { life: NodeSession(1), shard: ShardId(0), serial };
             let member = Arc::new(Member { user: format!("u{serial}"), info: None });
             let change = match self.users.leave(client) {
                 Some(member) => PresenceChange::Leave(member),

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::shares::BatchHeader;
-use super::{Router, Sender, WayBill};
+use super::{Addressing, Router, Sender};
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::time::Time;
 use crate::broker::router::assignments::{Awaited, Run};
@@ -118,11 +118,11 @@ impl Router {
     /// Delivers a batch according to its assignments.
     fn deliver_assigned(&mut self, batch: &Run, turns: &Turns, epoch: u64, out: &mut Actions) {
         let Run { channel, from, frames, .. } = batch;
-        let (channel, from, slot) = (*channel, *from, self.roster.find(*channel));
+        let (channel, from, slot) = (*channel, *from, self.table.find(*channel));
         match turns {
             Turns::Taken(taken) => self.distribute(BatchHeader { channel, from, slot }, taken, frames, epoch, out),
             Turns::Back => {
-                let address = WayBill { slot, from, to: from, tell: false };
+                let address = Addressing { slot, from, to: from, tell: false };
                 self.deliver_local(address, None, frames.clone(), frame::count(frames), out);
             }
             Turns::Nobody => {
@@ -195,7 +195,7 @@ mod tests {
 
     use super::*;
     use crate::auth::admission::TokenHash;
-    use crate::base::id::{Life, ShardId};
+    use crate::base::id::{NodeSession, ShardId};
     use crate::broker::router::membership::Membership;
     use crate::broker::router::table::Receiver;
     use crate::codec::encoding::Form;
@@ -213,15 +213,15 @@ mod tests {
 
     /// Returns a shard in epoch 3 with one push-pull subscriber at queue position 5.
     fn router() -> (Router, ClientId) {
-        let life = Life(1);
+        let life = NodeSession(1);
         let mut router = Router::new(Membership::new(ShardId(0), 1, life, Default::default()), &Config::default());
         let client = ClientId { life, shard: ShardId(0), serial: 2 };
         let (pattern, token) = (Pattern::PushPull, TokenHash::of("t"));
         let entry = Channel::from(Properties { token, ..Properties::new(pattern) });
-        let slot = router.roster.find_or_insert(channel(), &entry, Time::ZERO);
+        let slot = router.table.find_or_insert(channel(), &entry, Time::ZERO);
         let conn = ConnId { index: 0, generation: 0 };
         let receiver = Receiver { conn, echo: true, form: Form::Frames, seated: true, stamp: Some(5) };
-        router.roster.seat(slot, client.serial, receiver);
+        router.table.seat(slot, client.serial, receiver);
         router.authority.seal(3);
         (router, client)
     }
@@ -234,12 +234,12 @@ mod tests {
 
     fn deliver(router: &mut Router, to: ClientId, epoch: Option<u64>, stamp: u64) -> (usize, Option<u64>) {
         let mut out = Actions::new();
-        let from = ClientId { life: Life(9), ..to };
+        let from = ClientId { life: NodeSession(9), ..to };
         let frames = frames(1);
         let handed = vec![Handed { serial: to.serial, stamp, start: 0, end: frames.len() }];
         router.deliver((channel(), from), epoch, ((to.life, to.shard), handed), &frames, &mut out);
         let sent = out.drain_effects().filter(|action| matches!(action, Effect::Send { .. })).count();
-        (sent, router.roster.receiver(to.serial).and_then(|receiver| receiver.stamp))
+        (sent, router.table.receiver(to.serial).and_then(|receiver| receiver.stamp))
     }
 
     #[test]
@@ -253,11 +253,11 @@ mod tests {
     #[test]
     fn messages_for_one_client_are_coalesced_in_order() {
         let (mut router, one) = router();
-        let slot = router.roster.find(channel()).unwrap();
+        let slot = router.table.find(channel()).unwrap();
         let two = ClientId { serial: 7, ..one };
         let conn = ConnId { index: 1, generation: 0 };
         let receiver = Receiver { conn, echo: true, form: Form::Frames, seated: true, stamp: Some(6) };
-        router.roster.seat(slot, two.serial, receiver);
+        router.table.seat(slot, two.serial, receiver);
         let (mut batch, mut taken) = (BytesMut::new(), Taken::default());
         for (n, client) in [two, one, two, one, two].into_iter().enumerate() {
             frame::encode(&mut batch, OpCode::Binary, &[n as u8]);
@@ -276,12 +276,12 @@ mod tests {
             other => panic!("{other:?}"),
         });
         assert_eq!(sent.collect::<Vec<(u32, Vec<u8>)>>(), [(1, vec![0, 2, 4]), (0, vec![1, 3])]);
-        assert_eq!([one, two].map(|to| router.roster.receiver(to.serial).unwrap().stamp), [Some(13), Some(14)]);
+        assert_eq!([one, two].map(|to| router.table.receiver(to.serial).unwrap().stamp), [Some(13), Some(14)]);
     }
 
     /// Spreads clients over three shards of one node.
     fn client(serial: u64) -> ClientId {
-        ClientId { life: Life(1), shard: ShardId(serial as u16 % 3), serial }
+        ClientId { life: NodeSession(1), shard: ShardId(serial as u16 % 3), serial }
     }
 
     /// Generates a queue with client 0 as a permanent subscriber, and others that may be one-shot.
@@ -296,12 +296,12 @@ mod tests {
     /// Returns one of three shards, subscribed to by those of `clients` that belong to it.
     fn shard(here: u16, clients: &[ClientId]) -> Router {
         let mut router =
-            Router::new(Membership::new(ShardId(here), 3, Life(1), Default::default()), &Config::default());
-        let slot = router.roster.place_named(channel());
+            Router::new(Membership::new(ShardId(here), 3, NodeSession(1), Default::default()), &Config::default());
+        let slot = router.table.place_named(channel());
         for client in clients.iter().filter(|client| client.shard.0 == here) {
             let conn = ConnId { index: client.serial as u32, generation: 0 };
             let receiver = Receiver { conn, echo: true, form: Form::Frames, seated: true, stamp: None };
-            router.roster.seat(slot, client.serial, receiver);
+            router.table.seat(slot, client.serial, receiver);
         }
         router
     }
@@ -335,7 +335,7 @@ mod tests {
                 expected.push((to.serial as u32, vec![n; size]));
             }
             let (mut first, mut out, mut sends) = (shard(0, &clients), Actions::new(), Actions::new());
-            let header = BatchHeader { channel: channel(), from: client(3), slot: first.roster.find(channel()) };
+            let header = BatchHeader { channel: channel(), from: client(3), slot: first.table.find(channel()) };
             first.distribute(header, &taken, &batch.freeze(), 3, &mut out);
             for action in out.drain_effects() {
                 if let Effect::Forward { message: PeerMessage::Mail(Mail::Deliver { from, to, parcel, .. }), peer } = action {

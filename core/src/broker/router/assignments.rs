@@ -16,7 +16,7 @@ const BATCH_OVERHEAD: usize = 128;
 
 #[cfg(test)]
 thread_local! {
-    /// The calls of [`Asks::has_of`].
+    /// The calls of [`Assignments::has_of`].
     pub(in crate::broker) static LOOKUPS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
@@ -52,7 +52,7 @@ struct Pending {
 
 /// A shard's pending batches, indexed by number.
 #[derive(Debug)]
-pub struct Asks {
+pub struct Assignments {
     /// Starts at the oldest pending batch. Completed batches are `None`.
     batches: VecDeque<Option<Pending>>,
     /// The number of the first entry.
@@ -69,10 +69,10 @@ pub struct Asks {
     held: bool,
 }
 
-impl Asks {
+impl Assignments {
     /// Creates an empty list with soft limits of `bytes_max` bytes and `messages_max` messages.
     pub fn new(bytes_max: usize, messages_max: usize) -> Self {
-        Asks {
+        Assignments {
             batches: VecDeque::new(),
             first: 1,
             newest: BTreeMap::new(),
@@ -209,11 +209,11 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::base::id::{Life, ShardId};
+    use crate::base::id::{NodeSession, ShardId};
     use crate::codec::frame::{self, OpCode};
 
     fn client(serial: u64) -> ClientId {
-        ClientId { life: Life(1), shard: ShardId(0), serial }
+        ClientId { life: NodeSession(1), shard: ShardId(0), serial }
     }
 
     /// Returns a batch of `count` messages of `bytes` bytes each.
@@ -223,7 +223,7 @@ mod tests {
         Run { channel: ChannelId::from_bits(1, 4), from: client(serial), awaited, frames: frames.freeze() }
     }
 
-    fn add(asks: &mut Asks, batch: Run) -> u64 {
+    fn add(asks: &mut Assignments, batch: Run) -> u64 {
         let count = frame::count(&batch.frames);
         asks.add(batch, count)
     }
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn batches_are_taken_once_in_any_order() {
-        let mut asks = Asks::new(1_000_000, 100);
+        let mut asks = Assignments::new(1_000_000, 100);
         let numbers: Vec<u64> = (0..3).map(|_| add(&mut asks, pull(1))).collect();
         assert_eq!((numbers, asks.open()), (vec![1, 2, 3], vec![1, 2, 3]));
         assert_eq!(asks.take(2).len(), 1);
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn replies_wait_for_earlier_messages_of_their_publisher() {
-        let mut asks = Asks::new(1_000_000, 100);
+        let mut asks = Assignments::new(1_000_000, 100);
         let first = add(&mut asks, pull(1));
         add(&mut asks, pull(2));
         add(&mut asks, replies(1));
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn sources_pause_at_the_limit_and_resume_at_half() {
         let conn = ConnId { index: 1, generation: 0 };
-        let mut asks = Asks::new(1_000, 100);
+        let mut asks = Assignments::new(1_000, 100);
         let big = || batch(1, Awaited::Turns(Wish::Pull), 2, 200);
         add(&mut asks, big());
         assert!(!asks.is_full());
@@ -284,7 +284,7 @@ mod tests {
         assert!(asks.resumed().is_empty(), "half of it is {} bytes", asks.bytes_max / 2);
         asks.take(2);
         assert_eq!(asks.resumed().into_iter().collect::<Vec<_>>(), [conn]);
-        let mut asks = Asks::new(1_000_000, 4);
+        let mut asks = Assignments::new(1_000_000, 4);
         add(&mut asks, batch(1, Awaited::Turns(Wish::Pull), 3, 1));
         assert!(!asks.is_full());
         add(&mut asks, pull(1));

@@ -98,8 +98,8 @@ impl Router {
     /// The slot of a channel of the catalogue, which is allocated if necessary.
     #[inline]
     pub(in crate::broker) fn place(&mut self, catalogue: &Catalogue, channel: ChannelId, entry: &Entry) -> SlotIndex {
-        self.roster.find(channel).unwrap_or_else(|| {
-            let slot = self.roster.find_or_insert(channel, &entry.channel, entry.since);
+        self.table.find(channel).unwrap_or_else(|| {
+            let slot = self.table.find_or_insert(channel, &entry.channel, entry.since);
             self.exports.iter_mut().for_each(|exports| exports.set_slot(slot, catalogue, channel));
             slot
         })

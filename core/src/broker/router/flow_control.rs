@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::id::{ConnId, Life, ShardId};
+use crate::base::id::{ConnId, NodeSession, ShardId};
 use crate::peer_message::PeerId;
 
 /// Credit withheld from a peer for a message that was relayed into a full window.
@@ -41,7 +41,7 @@ pub struct Windows {
     /// One per shard, and then those of [`Windows::relay_peer`].
     shards: Vec<Window>,
     shard_count: u16,
-    nodes: BTreeMap<Life, Window>,
+    nodes: BTreeMap<NodeSession, Window>,
     size: usize,
     /// The total bytes by which the windows exceed their size.
     excess: usize,
@@ -81,7 +81,7 @@ impl Windows {
     }
 
     /// Iterates over the nodes that have a window.
-    pub fn nodes(&self) -> impl Iterator<Item = Life> + '_ {
+    pub fn nodes(&self) -> impl Iterator<Item = NodeSession> + '_ {
         self.nodes.keys().copied()
     }
 
@@ -154,7 +154,7 @@ impl Windows {
     }
 
     /// Removes the window of an ended node session. Returns the connections to resume and the credit that is now due.
-    pub fn remove_node(&mut self, life: Life) -> (Vec<ConnId>, Vec<Credit>) {
+    pub fn remove_node(&mut self, life: NodeSession) -> (Vec<ConnId>, Vec<Credit>) {
         let Some(window) = self.nodes.remove(&life) else { return Default::default() };
         self.excess -= window.in_flight.saturating_sub(self.size);
         self.release(window.paused, window.withheld)
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn source_pauses_when_window_is_full_and_resumes_at_half() {
         let conn = ConnId { index: 1, generation: 0 };
-        for peer in [ONE, PeerId::Node(Life(9))] {
+        for peer in [ONE, PeerId::Node(NodeSession(9))] {
             let mut windows = Windows::new(2, 1_000);
             assert!(!windows.sent(peer, 628));
             assert!(windows.sent(peer, 628));
@@ -191,14 +191,14 @@ mod tests {
 
     #[test]
     fn bytes_beyond_the_windows_are_counted() {
-        let (mut windows, node) = (Windows::new(2, 1_000), PeerId::Node(Life(9)));
+        let (mut windows, node) = (Windows::new(2, 1_000), PeerId::Node(NodeSession(9)));
         for (peer, bytes) in [(ONE, 900), (ONE, 300), (ONE, 50), (node, 1_400)] {
             windows.sent(peer, bytes);
         }
         assert_eq!(windows.excess(), 650);
         windows.credited(ONE, 600);
         assert_eq!(windows.excess(), 400);
-        windows.remove_node(Life(9));
+        windows.remove_node(NodeSession(9));
         assert_eq!(windows.excess(), 0);
     }
 
@@ -213,12 +213,12 @@ mod tests {
 
     #[test]
     fn removing_a_node_resumes_sources_and_grants_credit() {
-        let (mut windows, node) = (Windows::new(2, 1_000), PeerId::Node(Life(9)));
+        let (mut windows, node) = (Windows::new(2, 1_000), PeerId::Node(NodeSession(9)));
         let conn = ConnId { index: 1, generation: 0 };
         assert!(windows.sent(node, 2_128));
         windows.pause(node, conn);
         windows.keep_back(node, ONE, 700);
-        assert_eq!(windows.remove_node(Life(9)), (vec![conn], vec![(ONE, 700)]));
+        assert_eq!(windows.remove_node(NodeSession(9)), (vec![conn], vec![(ONE, 700)]));
         assert!(!windows.is_full(node));
     }
 }

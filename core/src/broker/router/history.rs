@@ -51,7 +51,7 @@ impl Router {
     }
 
     /// Resends all unconfirmed batches in order. Call this when a new epoch opens.
-    pub(crate) fn put_out_again(&mut self, out: &mut Actions) {
+    pub(crate) fn resend(&mut self, out: &mut Actions) {
         if mutant!(KeepsWhatIsNotConfirmed) {
             return;
         }
@@ -71,7 +71,7 @@ impl Router {
     ) -> Vec<u64> {
         let mut held = Vec::new();
         let own = (from.life == self.membership.life() && from.shard == self.membership.shard()).then_some(from.serial);
-        let Some(local) = self.roster.at(slot) else { return held };
+        let Some(local) = self.table.at(slot) else { return held };
         let Some(reading) = local.reading.as_deref() else { return held };
         let stripped;
         let plain = if frame::is_annotated(frames) {
@@ -81,7 +81,7 @@ impl Router {
             frames
         };
         let mut copies =
-            self.scribe.copies_for(Some(&local.id), frames, Place::Kept { before, time }, local.receivers.len());
+            self.encoder.copies_for(Some(&local.id), frames, Place::Kept { before, time }, local.receivers.len());
         let mut receivers = 0;
         for (serial, receiver) in local.receivers.iter() {
             let is_unwanted = Some(*serial) == own && !receiver.echo;

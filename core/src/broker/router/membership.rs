@@ -1,12 +1,12 @@
 //! A shard's view of the cluster: its own address, the live nodes, and which shard is responsible for a channel.
 
 use super::owner::home_of;
-use crate::base::id::{ChannelId, GATE, Life, ShardId};
+use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::model::members::{Members, NodeChange};
 use crate::peer_message::{Address, Mail, PeerId};
 
 /// A shard of a node in one node session.
-pub(crate) type ShardAddr = (Life, ShardId);
+pub(crate) type ShardAddr = (NodeSession, ShardId);
 
 /// Every shard has its own copy, and changes it when shard 0 reports a committed change.
 #[derive(Clone, Debug)]
@@ -14,12 +14,12 @@ pub(crate) struct Membership {
     here: ShardId,
     shards: u16,
     /// The node's current session.
-    life: Life,
+    life: NodeSession,
     members: Members,
 }
 
 impl Membership {
-    pub(crate) fn new(here: ShardId, shards: u16, life: Life, members: Members) -> Self {
+    pub(crate) fn new(here: ShardId, shards: u16, life: NodeSession, members: Members) -> Self {
         Membership { here, shards: shards.max(1), life, members }
     }
 
@@ -34,7 +34,7 @@ impl Membership {
     }
 
     #[inline]
-    pub(crate) fn life(&self) -> Life {
+    pub(crate) fn life(&self) -> NodeSession {
         self.life
     }
 
@@ -48,7 +48,7 @@ impl Membership {
         self.members.epoch()
     }
 
-    pub(crate) fn start_session(&mut self, life: Life) {
+    pub(crate) fn start_session(&mut self, life: NodeSession) {
         self.life = life;
     }
 
@@ -64,8 +64,8 @@ impl Membership {
 
     /// Whether this is shard 0, which has the links to other nodes.
     #[inline]
-    pub(crate) fn is_gate(&self) -> bool {
-        self.here == GATE
+    pub(crate) fn is_first_shard(&self) -> bool {
+        self.here == FIRST_SHARD
     }
 
     /// The other shards of this node.
@@ -76,12 +76,12 @@ impl Membership {
 
     /// The next hop to a shard of a live node, or `None` if that node session has ended.
     #[inline]
-    pub(crate) fn toward(&self, life: Life, shard: ShardId) -> Option<PeerId> {
+    pub(crate) fn toward(&self, life: NodeSession, shard: ShardId) -> Option<PeerId> {
         if life == self.life {
             return (shard.0 < self.shards).then_some(PeerId::Shard(shard));
         }
         self.members.node_of(life)?;
-        Some(if self.is_gate() { PeerId::Node(life) } else { PeerId::Shard(GATE) })
+        Some(if self.is_first_shard() { PeerId::Node(life) } else { PeerId::Shard(FIRST_SHARD) })
     }
 
     /// The next hop to a channel's owner, or `None` while no node is live.
@@ -90,7 +90,7 @@ impl Membership {
     }
 
     /// The address of a channel's owner, whose node may have another number of shards.
-    pub(crate) fn owner_address(&self, channel: ChannelId) -> Option<(Life, ShardId)> {
+    pub(crate) fn owner_address(&self, channel: ChannelId) -> Option<(NodeSession, ShardId)> {
         let life = self.members.home(channel)?;
         let shards =
             if life == self.life { self.shards } else { self.members.get(self.members.node_of(life)?)?.shards };
@@ -103,7 +103,7 @@ impl Membership {
 
     /// The primary of a channel's history, and its replica.
     pub(crate) fn placement(&self, channel: ChannelId) -> Option<(ShardAddr, Option<ShardAddr>)> {
-        let addr = |node: Life| {
+        let addr = |node: NodeSession| {
             let member = self.members.node_of(node).and_then(|node| self.members.get(node));
             (node, home_of(channel, member.map_or(1, |member| member.shards)))
         };
@@ -129,7 +129,7 @@ impl Membership {
     #[inline]
     pub(crate) fn directory(&self, channel: ChannelId) -> ShardId {
         if self.shards == 1 {
-            return GATE;
+            return FIRST_SHARD;
         }
         // An adapter may pair two named channels by the last bit of their ids. A message to both then wakes only one shard.
         let bits = if channel.is_named() { channel.bits() & !1 } else { channel.bits() };
@@ -144,6 +144,6 @@ impl Membership {
     /// Whether this shard knows a channel's route even without subscribers of its own.
     #[inline]
     pub(crate) fn tracks_route(&self, channel: ChannelId) -> bool {
-        self.is_gate() || self.is_directory(channel)
+        self.is_first_shard() || self.is_directory(channel)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{Route, Router, Sender};
 use crate::base::time::Time;
-use crate::broker::router::table::Way;
+use crate::broker::router::table::FirstHop;
 use crate::codec::frame;
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
@@ -18,8 +18,8 @@ pub(crate) struct NewMessage<'m> {
 }
 
 impl Router {
-    /// Like [`Router::take_in`], with metadata, which may be empty. One connection may alternate between senders and channels.
-    /// Call [`Router::flush`] before that connection uses [`Router::take_in`].
+    /// Like [`Router::publish_borrowed`], with metadata, which may be empty. One connection may alternate between senders and channels.
+    /// Call [`Router::flush`] before that connection uses [`Router::publish_borrowed`].
     pub(crate) fn publish_message(
         &mut self,
         now: Time,
@@ -33,13 +33,13 @@ impl Router {
         if !is_same_sender || frame::is_annotated(&self.buffer) == meta.is_empty() {
             self.flush(out);
         }
-        let Some(local) = self.roster.at(sender.slot) else { return Ok(()) };
+        let Some(local) = self.table.at(sender.slot) else { return Ok(()) };
         local.active = now;
         let (pattern, way) = (local.pattern, local.way);
         self.metrics.message_in(pattern, payload.len());
         let route = self.route_of(sender, way, payload)?;
         self.open_batch(now, sender, route, out);
-        let is_request = matches!(way, Way::Envelopes(_)) && route != Route::Origins;
+        let is_request = matches!(way, FirstHop::Envelopes(_)) && route != Route::Origins;
         meta.encode(&mut self.buffer, kind.opcode(), if is_request { &self.request } else { payload });
         self.messages += 1;
         if self.is_batch_full() {
@@ -54,8 +54,8 @@ mod tests {
     use bytes::{Bytes, BytesMut};
 
     use super::*;
-    use crate::base::cursor::{Cursor, Edition, Since};
-    use crate::base::id::{ChannelId, ClientId, GATE, Life, NodeId};
+    use crate::base::cursor::{Cursor, LogId, Since};
+    use crate::base::id::{ChannelId, ClientId, FIRST_SHARD, NodeId, NodeSession};
     use crate::broker::history::{Copy, Origin};
     use crate::broker::router::membership::Membership;
     use crate::codec::frame::OpCode;
@@ -66,14 +66,14 @@ mod tests {
 
     /// Every kind of peer message that carries client messages.
     fn mail(meta: MetaRef) -> Vec<Mail> {
-        let (channel, to, epoch) = (ChannelId::from_bits(1, 4), (Life(2), GATE), 1);
-        let from = ClientId { life: Life(1), shard: GATE, serial: 1 };
+        let (channel, to, epoch) = (ChannelId::from_bits(1, 4), (NodeSession(2), FIRST_SHARD), 1);
+        let from = ClientId { life: NodeSession(1), shard: FIRST_SHARD, serial: 1 };
         let batch = |meta: MetaRef| -> Bytes {
             let mut frames = BytesMut::new();
             [1, 200, 3].into_iter().for_each(|size| meta.encode(&mut frames, OpCode::Text, &vec![b'x'; size]));
             frames.freeze()
         };
-        let (frames, mut log) = (batch(meta), Copy::new(Edition::of_bits(1)));
+        let (frames, mut log) = (batch(meta), Copy::new(LogId::of_bits(1)));
         for (number, frames) in (1..).zip([batch(MetaRef::default()), frames.clone()]) {
             log.append_batch(&Origin { place: to, number, heard: 0, key: None }, from, &frames, Time::ZERO, 0);
         }
@@ -83,7 +83,8 @@ mod tests {
         let handed =
             frame::ranges(&frames).step_by(2).map(|at| Handed { serial: 1, stamp: 1, start: at.start, end: at.end });
         let parcel = Parcel { epoch: Some(1), handed: handed.collect(), frames: frames.clone() };
-        let live = Live { to: Life(2), shards: vec![GATE], before, time: 0, from, frames: frames.clone() };
+        let live =
+            Live { to: NodeSession(2), shards: vec![FIRST_SHARD], before, time: 0, from, frames: frames.clone() };
         let copy = CopyRun { home: to, before, first: 1, time: 0, born: Time::ZERO, put: put.clone() };
         vec![
             Mail::Publish { channel, from, back: true, frames: frames.clone() },
@@ -99,9 +100,9 @@ mod tests {
     /// Returns the message as a node of this version decodes it.
     fn send(mail: Mail, version: u8) -> Mail {
         let (mut router, node, life) = (
-            Router::new(Membership::new(GATE, 1, Life(1), Default::default()), &Config::default()),
+            Router::new(Membership::new(FIRST_SHARD, 1, NodeSession(1), Default::default()), &Config::default()),
             NodeId(2),
-            Life(2),
+            NodeSession(2),
         );
         let address = NodeAddress::parse("127.0.0.1:4000").unwrap();
         router.membership.apply(&NodeChange::Join {

@@ -1,6 +1,6 @@
 //! A shard's data plane: turns published messages into socket writes and peer messages.
 //!
-//! [`Router::take_in`] runs on the publisher's shard, and [`Router::land`] and [`Router::deliver`] on the subscribers'
+//! [`Router::publish_borrowed`] runs on the publisher's shard, and [`Router::land`] and [`Router::deliver`] on the subscribers'
 //! shards. Only flow control credit and reports of undeliverable replies travel upstream. For round-robin patterns, the
 //! publisher's shard holds the messages until the channel's owner has assigned them ([`Router::ask`],
 //! [`Router::taken`]). A publisher that is no subscriber goes through the channel's directory (`relay`). Traffic between
@@ -31,17 +31,17 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::base::id::{ChannelId, ClientId, ConnId, GATE, Life, ShardId};
+use crate::base::id::{ChannelId, ClientId, ConnId, FIRST_SHARD, NodeSession, ShardId};
 use crate::base::shared_map::SharedMap;
 use crate::base::time::Time;
 use crate::broker::history::Outgoing;
-use crate::broker::router::assignments::Asks;
+use crate::broker::router::assignments::Assignments;
 use crate::broker::router::authority::Authority;
 use crate::broker::router::flow_control::Windows;
 use crate::broker::router::membership::Membership;
-use crate::broker::router::owner::Homes;
-use crate::broker::router::table::{Local, Roster, SlotIndex, Way};
-use crate::codec::encoding::{Form, Place, Scribe};
+use crate::broker::router::owner::Owners;
+use crate::broker::router::table::{FirstHop, Local, SlotIndex, SubscriptionTable};
+use crate::codec::encoding::{Encoder, Form, Place};
 use crate::codec::frame;
 use crate::codec::message::Kind;
 use crate::codec::meta::strip;
@@ -85,7 +85,7 @@ pub struct Sender {
 
 /// Addressing of a message with a single recipient.
 #[derive(Clone, Copy, Debug)]
-pub struct WayBill {
+pub struct Addressing {
     /// The channel's slot in this shard's subscription table, if any.
     pub slot: Option<SlotIndex>,
     /// The publisher.
@@ -121,23 +121,23 @@ pub(crate) struct Router {
     pub(crate) membership: Membership,
     pub(crate) authority: Authority,
     /// The subscription table.
-    pub(crate) roster: Roster,
+    pub(crate) table: SubscriptionTable,
     /// The channels that this shard owns.
-    pub(crate) homes: Homes,
+    pub(crate) homes: Owners,
     /// Flow control windows to other shards and nodes.
     pub(crate) windows: Windows,
     /// Locally published messages that await a round-robin assignment.
-    pub(crate) asks: Asks,
+    pub(crate) asks: Assignments,
     /// Locally published messages that their primaries have not confirmed.
     pub(crate) outgoing: Outgoing,
     /// Peer messages that this shard has addressed to itself.
     pub(crate) inbox: VecDeque<Message>,
     /// Peer messages for other nodes. Used on the gate shard only.
-    pub(crate) outbox: VecDeque<(Life, Mail)>,
+    pub(crate) outbox: VecDeque<(NodeSession, Mail)>,
     /// This shard's metrics.
     pub(crate) metrics: Metrics,
     /// Encodes batches for subscribers.
-    pub(crate) scribe: Scribe,
+    pub(crate) encoder: Encoder,
     /// Local publishers of undeliverable messages. The caller drains this list. A call adds at most one entry per
     /// message in the batches it handles.
     pub(crate) refused: Vec<(ClientId, PublishError)>,
@@ -173,7 +173,7 @@ impl std::fmt::Debug for Router {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Router")
             .field("here", &self.membership.shard())
-            .field("table", &self.roster)
+            .field("table", &self.table)
             .finish_non_exhaustive()
     }
 }
@@ -184,15 +184,15 @@ impl Router {
         Router {
             membership,
             authority: Authority::default(),
-            roster: Roster::new(),
-            homes: Homes::new(),
+            table: SubscriptionTable::new(),
+            homes: Owners::new(),
             windows: Windows::new(shards, window),
-            asks: Asks::new(window, config.asks_max),
+            asks: Assignments::new(window, config.asks_max),
             outgoing: Outgoing::new(window / 4),
             inbox: VecDeque::new(),
             outbox: VecDeque::new(),
             metrics: Metrics::default(),
-            scribe: Scribe::new(),
+            encoder: Encoder::new(),
             refused: Vec::new(),
             durable: SharedMap::default(),
             shared: SharedMap::default(),
@@ -260,7 +260,7 @@ impl Router {
     /// # Errors
     /// The message is undeliverable. Report this to the publisher after the outcomes of its earlier messages.
     #[inline(always)]
-    pub(crate) fn take_in(
+    pub(crate) fn publish_borrowed(
         &mut self,
         now: Time,
         sender: &Sender,
@@ -268,13 +268,13 @@ impl Router {
         payload: &[u8],
         out: &mut Actions,
     ) -> Result<(), PublishError> {
-        let Some(local) = self.roster.at(sender.slot) else { return Ok(()) };
+        let Some(local) = self.table.at(sender.slot) else { return Ok(()) };
         local.active = now;
         let (pattern, way) = (local.pattern, local.way);
         self.metrics.message_in(pattern, payload.len());
         let route = self.route_of(sender, way, payload)?;
         self.open_batch(now, sender, route, out);
-        let is_request = matches!(way, Way::Envelopes(_)) && route != Route::Origins;
+        let is_request = matches!(way, FirstHop::Envelopes(_)) && route != Route::Origins;
         let message = if is_request { &self.request[..] } else { payload };
         frame::encode(&mut self.buffer, kind.opcode(), message);
         self.messages += 1;
@@ -285,17 +285,17 @@ impl Router {
     }
 
     #[inline(always)]
-    fn route_of(&mut self, sender: &Sender, way: Way, payload: &[u8]) -> Result<Route, PublishError> {
+    fn route_of(&mut self, sender: &Sender, way: FirstHop, payload: &[u8]) -> Result<Route, PublishError> {
         Ok(match way {
-            Way::Plain(to) => Route::To(to),
-            Way::Envelopes(requests) => self.read_envelope(sender, requests, payload)?,
-            Way::Kept => Route::Primary,
+            FirstHop::Plain(to) => Route::To(to),
+            FirstHop::Envelopes(requests) => self.read_envelope(sender, requests, payload)?,
+            FirstHop::Kept => Route::Primary,
         })
     }
 
-    /// Like [`Router::take_in`], but a reassembled message that fills a batch is sent without being copied.
+    /// Like [`Router::publish_borrowed`], but a reassembled message that fills a batch is sent without being copied.
     #[inline(always)]
-    pub(crate) fn take_over(
+    pub(crate) fn publish_payload(
         &mut self,
         now: Time,
         sender: &Sender,
@@ -304,7 +304,7 @@ impl Router {
         out: &mut Actions,
     ) -> Result<(), PublishError> {
         match payload {
-            Payload::Borrowed(payload) => self.take_in(now, sender, kind, payload, out),
+            Payload::Borrowed(payload) => self.publish_borrowed(now, sender, kind, payload, out),
             Payload::Gathered(payload) => self.publish_gathered(now, sender, kind, payload, out),
         }
     }
@@ -318,11 +318,13 @@ impl Router {
         payload: Gathered,
         out: &mut Actions,
     ) -> Result<(), PublishError> {
-        let Some(local) = self.roster.at(sender.slot) else { return Ok(()) };
+        let Some(local) = self.table.at(sender.slot) else { return Ok(()) };
         let route = match (local.way, payload.len()) {
-            (Way::Envelopes(_), _) | (_, ..BUFFER) => return self.take_in(now, sender, kind, &payload, out),
-            (Way::Plain(to), _) => Route::To(to),
-            (Way::Kept, _) => Route::Primary,
+            (FirstHop::Envelopes(_), _) | (_, ..BUFFER) => {
+                return self.publish_borrowed(now, sender, kind, &payload, out);
+            }
+            (FirstHop::Plain(to), _) => Route::To(to),
+            (FirstHop::Kept, _) => Route::Primary,
         };
         local.active = now;
         self.metrics.message_in(local.pattern, payload.len());
@@ -332,11 +334,11 @@ impl Router {
     }
 
     /// Appends more messages from the last publisher to the open batch, if their route does not depend on their
-    /// content. May stop before `next` is exhausted. Pass the remaining messages to [`Router::take_in`].
+    /// content. May stop before `next` is exhausted. Pass the remaining messages to [`Router::publish_borrowed`].
     #[inline(never)]
     pub(crate) fn extend_run<'m>(&mut self, mut next: impl FnMut() -> Option<(Kind, &'m [u8])>, out: &mut Actions) {
-        let local = self.batch.as_ref().and_then(|batch| self.roster.at(batch.sender.slot));
-        let Some(&mut Local { pattern, way: Way::Plain(_) | Way::Kept, .. }) = local else { return };
+        let local = self.batch.as_ref().and_then(|batch| self.table.at(batch.sender.slot));
+        let Some(&mut Local { pattern, way: FirstHop::Plain(_) | FirstHop::Kept, .. }) = local else { return };
         let (before, mut bytes) = (self.messages, 0);
         while !self.is_batch_full()
             && let Some((kind, payload)) = next()
@@ -367,7 +369,7 @@ impl Router {
             Ok(Envelope::Request(request)) => {
                 let here = self.membership.shard();
                 let has_others = |local: &mut Local| local.has_others(sender.client, here);
-                if requests == To::Others && !self.roster.at(sender.slot).is_some_and(has_others) {
+                if requests == To::Others && !self.table.at(sender.slot).is_some_and(has_others) {
                     return Err(PublishError::NoRecipient);
                 }
                 self.request.clear();
@@ -423,7 +425,7 @@ impl Router {
                 match sender.form {
                     Form::Frames if !frame::is_annotated(&frames) => {}
                     Form::Held => return self.inbox.push_back(Order::Caught(sender.client.serial, frames).into()),
-                    form => self.scribe.write_for(Some(&sender.channel), &mut frames, form, Place::Passing),
+                    form => self.encoder.write_for(Some(&sender.channel), &mut frames, form, Place::Passing),
                 }
                 out.emit(Effect::Send { conn: sender.conn, bytes: frames });
             }
@@ -495,7 +497,7 @@ impl Router {
         source: Option<ConnId>,
         out: &mut Actions,
     ) {
-        let Some(local) = self.roster.at(slot).filter(|local| local.abroad || !local.elsewhere.is_empty()) else {
+        let Some(local) = self.table.at(slot).filter(|local| local.abroad || !local.elsewhere.is_empty()) else {
             return;
         };
         let channel = local.id;
@@ -505,12 +507,12 @@ impl Router {
         for shard in &siblings {
             to_sibling(self, *shard, out);
         }
-        if has_remote && self.membership.is_gate() {
+        if has_remote && self.membership.is_first_shard() {
             self.forward_to_nodes(channel, for_nodes, source, out);
-        } else if has_remote && !siblings.contains(&GATE) {
-            to_sibling(self, GATE, out);
+        } else if has_remote && !siblings.contains(&FIRST_SHARD) {
+            to_sibling(self, FIRST_SHARD, out);
         }
-        if let Some(local) = self.roster.at(slot) {
+        if let Some(local) = self.table.at(slot) {
             local.elsewhere = siblings;
         }
     }
@@ -544,7 +546,7 @@ impl Router {
         mut holds_back: impl FnMut(u64, ConnId) -> bool,
     ) {
         let own = (from.life == self.membership.life() && from.shard == self.membership.shard()).then_some(from.serial);
-        let Some(local) = self.roster.at(slot) else { return };
+        let Some(local) = self.table.at(slot) else { return };
         let stripped;
         let plain = if frame::is_annotated(frames) {
             stripped = strip(frames);
@@ -552,7 +554,7 @@ impl Router {
         } else {
             frames
         };
-        let mut copies = self.scribe.copies_for(Some(&local.id), frames, Place::Passing, local.receivers.len());
+        let mut copies = self.encoder.copies_for(Some(&local.id), frames, Place::Passing, local.receivers.len());
         let mut receivers = 0;
         for (serial, receiver) in local.receivers.iter() {
             if Some(*serial) == own && !(back && receiver.echo) || holds_back(*serial, receiver.conn) {
@@ -583,7 +585,7 @@ impl Router {
         if mutant!(ForgetsTellAbroad) {
             return None;
         }
-        let nodes = self.roster.find(channel).and_then(|slot| self.roster.at(slot)?.nodes.as_deref_mut());
+        let nodes = self.table.find(channel).and_then(|slot| self.table.at(slot)?.nodes.as_deref_mut());
         // Moved out instead of cloned, as in `send_out`.
         let interested = nodes.map(|nodes| std::mem::take(&mut nodes.interested)).unwrap_or_default();
         if interested.is_empty() {
@@ -595,13 +597,13 @@ impl Router {
             self.forward(peer, publish(), source, out);
             full = self.windows.is_full(peer).then_some(peer).or(full);
         }
-        if let Some(local) = self.roster.find(channel).and_then(|slot| self.roster.at(slot)) {
+        if let Some(local) = self.table.find(channel).and_then(|slot| self.table.at(slot)) {
             local.nodes().interested = interested;
         }
         full
     }
 
-    /// Delivers a batch from another shard or node. The gate shard also relays it, as [`Router::hand_on`] describes.
+    /// Delivers a batch from another shard or node. The gate shard also relays it, as [`Router::relay_to_peers`] describes.
     /// Returns a peer whose window is now full, if any.
     pub(crate) fn land(
         &mut self,
@@ -611,18 +613,18 @@ impl Router {
         back: bool,
         out: &mut Actions,
     ) -> Option<PeerId> {
-        let slot = self.roster.find(channel)?;
+        let slot = self.table.find(channel)?;
         let messages = frame::count(frames);
         self.fan_out(slot, frames, messages, from, back, out);
-        self.hand_on(slot, from.life, || Mail::Publish { channel, frames: frames.clone(), from, back }, out)
+        self.relay_to_peers(slot, from.life, || Mail::Publish { channel, frames: frames.clone(), from, back }, out)
     }
 
     /// On the gate shard, relays a channel's traffic from a sibling to other nodes, or from another node to the
     /// siblings. Returns a peer whose window is now full, if any.
-    pub(crate) fn hand_on(
+    pub(crate) fn relay_to_peers(
         &mut self,
         slot: SlotIndex,
-        from: Life,
+        from: NodeSession,
         message: impl Fn() -> Mail,
         out: &mut Actions,
     ) -> Option<PeerId> {
@@ -636,15 +638,15 @@ impl Router {
     fn relay_at_gate(
         &mut self,
         slot: SlotIndex,
-        from: Life,
+        from: NodeSession,
         to_sibling: impl Fn(&mut Router, ShardId, &mut Actions),
         for_nodes: impl Fn() -> Mail,
         out: &mut Actions,
     ) -> Option<PeerId> {
-        if !self.membership.is_gate() {
+        if !self.membership.is_first_shard() {
             return None;
         }
-        let local = self.roster.at(slot)?;
+        let local = self.table.at(slot)?;
         if from == self.membership.life() {
             let channel = local.id;
             return self.forward_to_nodes(channel, for_nodes, None, out);
@@ -662,16 +664,16 @@ impl Router {
     /// Delivers `count` messages to a local client and advances its queue position to `stamp`.
     fn deliver_local(
         &mut self,
-        address: WayBill,
+        address: Addressing,
         stamp: Option<u64>,
         mut frames: Bytes,
         count: usize,
         out: &mut Actions,
     ) {
-        let WayBill { slot, to, .. } = address;
+        let Addressing { slot, to, .. } = address;
         let local = slot
             .filter(|_| to.shard == self.membership.shard() && to.life == self.membership.life())
-            .and_then(|slot| self.roster.at(slot));
+            .and_then(|slot| self.table.at(slot));
         let receiver = local.and_then(|local| local.receivers.get_mut(&to.serial)).map(|receiver| {
             receiver.stamp = receiver.stamp.max(stamp);
             *receiver
@@ -683,8 +685,8 @@ impl Router {
                     Form::Frames if !frame::is_annotated(&frames) => {}
                     Form::Held => return self.inbox.push_back(Order::Caught(to.serial, frames).into()),
                     form => {
-                        let channel = slot.and_then(|slot| self.roster.at(slot)).map(|local| &local.id);
-                        self.scribe.write_for(channel, &mut frames, form, Place::Passing);
+                        let channel = slot.and_then(|slot| self.table.at(slot)).map(|local| &local.id);
+                        self.encoder.write_for(channel, &mut frames, form, Place::Passing);
                     }
                 }
                 out.emit(Effect::Send { conn: receiver.conn, bytes: frames });
@@ -695,8 +697,8 @@ impl Router {
     }
 
     /// Handles a message whose recipient has disconnected.
-    pub(crate) fn miss(&mut self, address: WayBill, out: &mut Actions) {
-        let WayBill { from, tell, .. } = address;
+    pub(crate) fn miss(&mut self, address: Addressing, out: &mut Actions) {
+        let Addressing { from, tell, .. } = address;
         match self.membership.toward(from.life, from.shard).filter(|_| tell) {
             Some(PeerId::Shard(shard)) if shard == self.membership.shard() => {
                 self.refused.push((from, PublishError::OriginGone))
@@ -736,7 +738,7 @@ impl Router {
     }
 
     /// Returns whether a node is known to support message metadata.
-    fn reads_meta(&self, life: Life) -> bool {
+    fn reads_meta(&self, life: NodeSession) -> bool {
         let member = self.membership.members().node_of(life).and_then(|node| self.membership.members().get(node));
         member.is_some_and(|member| member.version >= APPS_SINCE)
     }
@@ -747,7 +749,7 @@ impl Router {
     }
 
     /// Returns whether the window of the next hop to a shard has capacity.
-    pub(crate) fn has_room_toward(&self, (life, shard): (Life, ShardId)) -> bool {
+    pub(crate) fn has_room_toward(&self, (life, shard): (NodeSession, ShardId)) -> bool {
         self.membership.toward(life, shard).is_none_or(|hop| !self.windows.is_full(hop))
     }
 

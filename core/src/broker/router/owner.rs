@@ -82,13 +82,13 @@ impl Home {
 }
 
 /// The channels that this shard owns.
-pub type Homes = BTreeMap<ChannelId, Home>;
+pub type Owners = BTreeMap<ChannelId, Home>;
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::auth::admission::TokenHash;
-    use crate::base::id::Life;
+    use crate::base::id::NodeSession;
     use crate::model::channel::Properties;
     use crate::model::pattern::Pattern;
 
@@ -108,7 +108,7 @@ mod tests {
             token: TokenHash::of("t"),
             ..Properties::new(Pattern::PushPull)
         });
-        let client = |serial| ClientId { life: Life(0), shard: ShardId(0), serial };
+        let client = |serial| ClientId { life: NodeSession(0), shard: ShardId(0), serial };
         let mut owner = Home::default();
         assert_eq!(owner.admit(&channel, client(1), true), Ok(Some(0)));
         assert_eq!(owner.admit(&channel, client(1), true), Ok(Some(1)), "an admitted client stays admitted");

@@ -73,7 +73,7 @@ impl Router {
         self.send_along_route(slot, to_sibling, || (*mail).clone(), source, out);
     }
 
-    /// Like [`Router::hand_on`], for a broadcast.
+    /// Like [`Router::relay_to_peers`], for a broadcast.
     pub(crate) fn relay_broadcast(
         &mut self,
         slot: SlotIndex,

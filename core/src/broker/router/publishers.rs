@@ -4,10 +4,10 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::{NewMessage, Router, Sender, WayBill};
+use super::{Addressing, NewMessage, Router, Sender};
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::broker::router::table::{SlotIndex, Way};
+use crate::broker::router::table::{FirstHop, SlotIndex};
 use crate::effect::Actions;
 use crate::model::pattern::To;
 use crate::peer_message::Wish;
@@ -15,14 +15,14 @@ use crate::peer_message::Wish;
 impl Router {
     /// Registers a publish-only client that waits for replies.
     pub(crate) fn admit(&mut self, slot: SlotIndex, serial: u64) {
-        if let Some(local) = self.roster.at(slot) {
+        if let Some(local) = self.table.at(slot) {
             local.guests.get_or_insert_default().insert(serial);
         }
     }
 
     /// Unregisters a publish-only client.
     pub(crate) fn dismiss(&mut self, channel: ChannelId, serial: u64) {
-        if let Some(local) = self.roster.find(channel).and_then(|slot| self.roster.at(slot))
+        if let Some(local) = self.table.find(channel).and_then(|slot| self.table.at(slot))
             && let Some(publishers) = &mut local.guests
         {
             publishers.remove(&serial);
@@ -33,9 +33,9 @@ impl Router {
     }
 
     /// Returns whether the recipient is a publish-only client of this shard.
-    pub(super) fn is_publish_only(&mut self, address: WayBill) -> bool {
+    pub(super) fn is_publish_only(&mut self, address: Addressing) -> bool {
         let is_here = (address.to.life, address.to.shard) == (self.membership.life(), self.membership.shard());
-        let local = address.slot.filter(|_| is_here).and_then(|slot| self.roster.at(slot));
+        let local = address.slot.filter(|_| is_here).and_then(|slot| self.table.at(slot));
         local.and_then(|local| local.guests.as_ref()).is_some_and(|publishers| publishers.contains(&address.to.serial))
     }
 
@@ -45,20 +45,20 @@ impl Router {
         &mut self,
         now: Time,
         sender: Sender,
-        way: Way,
+        way: FirstHop,
         (key, delay_ms): (Option<u128>, u64),
         messages: impl Iterator<Item = NewMessage<'m>>,
         out: &mut Actions,
     ) {
         let Some((frames, count)) = self.encode_batch(now, sender.slot, messages, out) else { return };
         match way {
-            Way::Kept => self.store(sender, key, delay_ms, frames, out),
-            Way::Plain(To::Next | To::NextOther) => self.assign(now, sender, Wish::Request, frames, count, out),
-            Way::Plain(to @ (To::Everyone | To::Others)) => {
+            FirstHop::Kept => self.store(sender, key, delay_ms, frames, out),
+            FirstHop::Plain(To::Next | To::NextOther) => self.assign(now, sender, Wish::Request, frames, count, out),
+            FirstHop::Plain(to @ (To::Everyone | To::Others)) => {
                 self.publish(sender, &frames, count, to == To::Everyone, out)
             }
             // The caller handles envelopes one by one, and returns echoes directly.
-            Way::Plain(To::Sender) | Way::Envelopes(_) => {}
+            FirstHop::Plain(To::Sender) | FirstHop::Envelopes(_) => {}
         }
     }
 
@@ -72,7 +72,7 @@ impl Router {
         out: &mut Actions,
     ) -> Option<(Bytes, usize)> {
         self.flush(out);
-        let local = self.roster.at(slot)?;
+        let local = self.table.at(slot)?;
         local.active = now;
         let pattern = local.pattern;
         let (mut frames, mut count) = (BytesMut::new(), 0);

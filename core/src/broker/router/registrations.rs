@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::id::{Life, ShardId};
+use crate::base::id::{NodeSession, ShardId};
 
 /// Who waits until an addition to the route is acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,7 +44,7 @@ pub(in crate::broker) struct Registrations {
     /// The subscribers of all other nodes together beyond the first, as the directory has last been told.
     remote: u64,
     /// On shard 0.
-    nodes: Additional<Life>,
+    nodes: Additional<NodeSession>,
     unacknowledged: usize,
     /// At most one per shard and one per node, because each waits for its confirmation.
     waiters: Vec<Waiter>,
@@ -59,7 +59,7 @@ impl Registrations {
         self.shards.set(shard, subscribers);
     }
 
-    pub(in crate::broker) fn set_node(&mut self, node: Life, subscribers: u64) {
+    pub(in crate::broker) fn set_node(&mut self, node: NodeSession, subscribers: u64) {
         self.nodes.set(node, subscribers);
     }
 
@@ -77,7 +77,7 @@ impl Registrations {
         self.remote
     }
 
-    pub(in crate::broker) fn additional_on(&self, node: Life) -> u64 {
+    pub(in crate::broker) fn additional_on(&self, node: NodeSession) -> u64 {
         self.nodes.counts.get(&node).copied().unwrap_or(0)
     }
 

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::{Router, Sender};
-use crate::base::id::{ConnId, GATE};
+use crate::base::id::{ConnId, FIRST_SHARD};
 use crate::broker::router::table::SlotIndex;
 use crate::effect::Actions;
 use crate::peer_message::PeerId;
@@ -16,8 +16,8 @@ impl Router {
     /// may publish before, during and after its subscription.
     #[inline]
     pub(super) fn publishes_directly(&self, sender: &Sender) -> bool {
-        self.membership.shard() == GATE
-            || self.roster.in_slot(sender.slot).is_some_and(|local| {
+        self.membership.shard() == FIRST_SHARD
+            || self.table.in_slot(sender.slot).is_some_and(|local| {
                 !sender.form.is_tagged() && local.receivers.contains_key(&sender.client.serial)
                     || local.is_routed_everywhere()
             })
@@ -41,8 +41,8 @@ impl Router {
 
     /// Returns a peer in a channel's route whose window is full.
     pub(crate) fn full_peer_of(&self, slot: SlotIndex) -> Option<PeerId> {
-        let local = self.roster.in_slot(slot)?;
-        let shards = local.elsewhere.iter().copied().chain(local.abroad.then_some(GATE)).map(PeerId::Shard);
+        let local = self.table.in_slot(slot)?;
+        let shards = local.elsewhere.iter().copied().chain(local.abroad.then_some(FIRST_SHARD)).map(PeerId::Shard);
         let nodes = local.nodes.iter().flat_map(|nodes| &nodes.interested).map(|node| PeerId::Node(*node));
         shards.chain(nodes).find(|peer| self.windows.is_full(*peer))
     }

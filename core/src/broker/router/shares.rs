@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
-use super::{Router, WayBill};
-use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use super::{Addressing, Router};
+use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::broker::router::table::SlotIndex;
 use crate::codec::frame;
 use crate::effect::Actions;
@@ -35,7 +35,7 @@ pub(super) struct BatchHeader {
 /// The messages of a batch that go to one other shard.
 #[derive(Debug)]
 struct Share {
-    to: (Life, ShardId),
+    to: (NodeSession, ShardId),
     handed: Vec<Handed>,
     /// Whether more frames may be added.
     is_open: bool,
@@ -54,7 +54,7 @@ pub(super) struct Shares {
 
 impl Shares {
     /// Appends frames to the last share for a shard. A new share is allocated for `expected` frames.
-    fn add(&mut self, to: (Life, ShardId), parts: impl Iterator<Item = Handed>, expected: usize) {
+    fn add(&mut self, to: (NodeSession, ShardId), parts: impl Iterator<Item = Handed>, expected: usize) {
         let mut last = self.others.iter_mut().rfind(|share| share.to == to);
         for part in parts {
             let is_open = part.end - part.start < LARGE;
@@ -109,7 +109,7 @@ impl Router {
         out: &mut Actions,
     ) {
         if let Some(stamp) = taken.passed {
-            self.roster.stamp(from.serial, stamp);
+            self.table.stamp(from.serial, stamp);
         }
         let mut ranges = std::mem::take(&mut self.shares.ranges);
         ranges.extend(frame::ranges(frames));
@@ -136,14 +136,14 @@ impl Router {
         source: Option<ConnId>,
         out: &mut Actions,
     ) {
-        let (slot, mut ranges) = (self.roster.find(channel), frame::ranges(frames));
+        let (slot, mut ranges) = (self.table.find(channel), frame::ranges(frames));
         for same in origins.chunk_by(ClientId::eq) {
             let Some(&to) = same.first() else { continue };
             let part = |Range { start, end }| Handed { serial: to.serial, stamp: 0, start, end };
             let parts = ranges.by_ref().take(same.len()).map(part);
             match self.membership.toward(to.life, to.shard) {
                 Some(_) => self.share(to, parts, same.len()),
-                None => parts.for_each(|_| self.miss(WayBill { slot, from, to, tell: true }, out)),
+                None => parts.for_each(|_| self.miss(Addressing { slot, from, to, tell: true }, out)),
             }
         }
         self.send_shares(BatchHeader { channel, from, slot }, None, frames, source, out);
@@ -170,13 +170,13 @@ impl Router {
     ) {
         let mut own = std::mem::take(&mut self.shares.own);
         let to = ClientId { life: self.membership.life(), shard: self.membership.shard(), serial: 0 };
-        self.deliver_share(WayBill { slot, from, to, tell: epoch.is_none() }, epoch.is_some(), &own, frames, out);
+        self.deliver_share(Addressing { slot, from, to, tell: epoch.is_none() }, epoch.is_some(), &own, frames, out);
         own.clear();
         self.shares.own = own;
         if self.shares.others.is_empty() {
             return;
         }
-        let source = source.or_else(|| Some(self.roster.receiver(from.serial)?.conn));
+        let source = source.or_else(|| Some(self.table.receiver(from.serial)?.conn));
         let mut others = std::mem::take(&mut self.shares.others);
         for Share { to, handed, .. } in others.drain(..) {
             let Some(peer) = self.membership.toward(to.0, to.1) else {
@@ -194,21 +194,21 @@ impl Router {
         &mut self,
         (channel, from): (ChannelId, ClientId),
         epoch: Option<u64>,
-        ((life, shard), handed): ((Life, ShardId), Vec<Handed>),
+        ((life, shard), handed): ((NodeSession, ShardId), Vec<Handed>),
         frames: &Bytes,
         out: &mut Actions,
     ) {
-        let (slot, to) = (self.roster.find(channel), ClientId { life, shard, serial: 0 });
+        let (slot, to) = (self.table.find(channel), ClientId { life, shard, serial: 0 });
         // Ignore queue positions from an epoch whose state this shard has already handed over.
         let moves = epoch.is_some_and(|epoch| epoch >= self.authority.sealed());
-        self.deliver_share(WayBill { slot, from, to, tell: epoch.is_none() }, moves, &handed, frames, out);
+        self.deliver_share(Addressing { slot, from, to, tell: epoch.is_none() }, moves, &handed, frames, out);
     }
 
     /// Delivers a share to clients of the shard in `address`. Updates their queue positions if `moves` is set.
     #[inline]
     fn deliver_share(
         &mut self,
-        mut address: WayBill,
+        mut address: Addressing,
         moves: bool,
         handed: &[Handed],
         batch: &Bytes,

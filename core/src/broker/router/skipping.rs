@@ -101,14 +101,14 @@ impl Router {
         out: &mut Actions,
     ) {
         let own = (from, back);
-        let channel = self.roster.at(slot).map(|local| local.id);
+        let channel = self.table.at(slot).map(|local| local.id);
         let Some((channel, mut slow)) = channel.and_then(|channel| self.skipping.channels.remove_entry(&channel))
         else {
             return self.fan_out_unless(slot, frames, messages, own, out, |_, _| false);
         };
         // A copy, because a slice would keep the whole buffer of the batch alive.
         let last = frame::ranges(frames).last().and_then(|range| frames.get(range)).map(Bytes::copy_from_slice);
-        let newest = last.and_then(|last| slow.memory.try_share(last).ok()).map(|last| (last, self.scribe.millis()));
+        let newest = last.and_then(|last| slow.memory.try_share(last).ok()).map(|last| (last, self.encoder.millis()));
         let (mut skipping, mut total) = (std::mem::take(&mut self.skipping), 0);
         self.fan_out_unless(slot, frames, messages, own, out, |serial, conn| {
             let Some(missed) = slow.by_serial.get_mut(&serial) else { return false };

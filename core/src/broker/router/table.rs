@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::dense::DenseMap;
-use crate::base::id::{ChannelId, ClientId, ConnId, Life, ShardId};
+use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::broker::history::Reading;
 use crate::broker::router::registrations::Registrations;
@@ -45,11 +45,11 @@ enum Announced {
 #[derive(Debug, Default)]
 pub struct Nodes {
     /// The nodes that have subscribers.
-    pub interested: BTreeSet<Life>,
+    pub interested: BTreeSet<NodeSession>,
     /// The number of sibling shards that have not yet acknowledged the remote interest.
     pub siblings_left: usize,
     /// The nodes to acknowledge once all siblings have done so.
-    pub to_note: Vec<Life>,
+    pub to_note: Vec<NodeSession>,
     /// The state of this node's own announcement.
     pub told: Told,
 }
@@ -61,14 +61,14 @@ pub enum Told {
     #[default]
     No,
     /// The nodes that have yet to acknowledge it, and the local shards to notify once they have.
-    Under(BTreeSet<Life>, Vec<ShardId>),
+    Under(BTreeSet<NodeSession>, Vec<ShardId>),
     /// All nodes have acknowledged the interest.
     Yes,
 }
 
 /// How a channel routes its messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Way {
+pub enum FirstHop {
     /// Every message goes to the recipients that the pattern selects.
     Plain(To),
     /// Requests go to the recipients that the pattern selects, and replies go to their origins.
@@ -77,13 +77,13 @@ pub enum Way {
     Kept,
 }
 
-impl Way {
+impl FirstHop {
     /// Returns the routing of a channel.
     pub(crate) fn for_channel(channel: &Channel) -> Self {
         match channel.pattern.rules().messages {
-            _ if channel.history.is_some() => Way::Kept,
-            Messages::Plain(to) => Way::Plain(to),
-            Messages::Envelopes { requests } => Way::Envelopes(requests),
+            _ if channel.history.is_some() => FirstHop::Kept,
+            Messages::Plain(to) => FirstHop::Plain(to),
+            Messages::Envelopes { requests } => FirstHop::Envelopes(requests),
         }
     }
 }
@@ -96,7 +96,7 @@ pub struct Local {
     /// The pattern under which its messages are counted.
     pub pattern: Routing,
     /// The first routing step for its messages.
-    pub way: Way,
+    pub way: FirstHop,
     /// The subscribers' positions, if the channel has a history.
     pub reading: Option<Box<Reading>>,
     /// Serial numbers of the publish-only clients that wait for replies.
@@ -133,7 +133,7 @@ impl Local {
     /// Returns whether every shard has the route. A request to all other clients is refused at once if there are none.
     #[inline]
     pub(in crate::broker) fn is_routed_everywhere(&self) -> bool {
-        matches!(self.way, Way::Envelopes(To::Others) | Way::Plain(To::Others))
+        matches!(self.way, FirstHop::Envelopes(To::Others) | FirstHop::Plain(To::Others))
     }
 
     pub(in crate::broker) fn registrations(&self) -> Option<&Registrations> {
@@ -220,25 +220,25 @@ pub type SlotIndex = usize;
 pub enum Entry {
     /// This shard's interest is acknowledged. Proceed with the subscription.
     Ready,
-    /// Announce the interest. [`Roster::noted`] returns the client later.
+    /// Announce the interest. [`SubscriptionTable::noted`] returns the client later.
     Announce,
-    /// An announcement is in progress. [`Roster::noted`] returns the client later.
+    /// An announcement is in progress. [`SubscriptionTable::noted`] returns the client later.
     Wait,
 }
 
 /// The subscription table: the channels that this shard uses, or whose route it tracks.
 #[derive(Debug, Default)]
-pub struct Roster {
+pub struct SubscriptionTable {
     slots: Vec<Option<Local>>,
     free: Vec<SlotIndex>,
     index: BTreeMap<ChannelId, SlotIndex>,
     /// The slot of each local subscriber, by serial number.
     by_client: DenseMap<u64, SlotIndex>,
-    /// The last use of each channel whose entry was [freed](Roster::free_if_unused).
+    /// The last use of each channel whose entry was [freed](SubscriptionTable::free_if_unused).
     last_uses: DenseMap<ChannelId, Time>,
 }
 
-impl Roster {
+impl SubscriptionTable {
     /// Creates an empty table.
     pub fn new() -> Self {
         Self::default()
@@ -275,7 +275,7 @@ impl Roster {
 
     /// Reduces the entry of a history that nobody uses to the time of its last use. Returns whether it did.
     pub(crate) fn free_if_unused(&mut self, id: ChannelId) -> bool {
-        let is_free = |local: &&Local| local.way == Way::Kept && local.is_unused() && !local.has_several;
+        let is_free = |local: &&Local| local.way == FirstHop::Kept && local.is_unused() && !local.has_several;
         let Some(last_use) = self.get(id).filter(is_free).map(|local| local.active) else { return false };
         self.remove(id);
         self.last_uses.insert(id, last_use);
@@ -295,17 +295,18 @@ impl Roster {
     /// Returns a channel's slot, allocating one if necessary.
     pub(crate) fn find_or_insert(&mut self, id: ChannelId, channel: &Channel, since: Time) -> SlotIndex {
         let has_history = channel.history.is_some();
-        self.find(id)
-            .unwrap_or_else(|| self.open(id, channel.pattern.routing(), Way::for_channel(channel), has_history, since))
+        self.find(id).unwrap_or_else(|| {
+            self.open(id, channel.pattern.routing(), FirstHop::for_channel(channel), has_history, since)
+        })
     }
 
-    /// Like [`Roster::place`], for a broadcast channel that is not in the catalogue.
+    /// Like [`SubscriptionTable::place`], for a broadcast channel that is not in the catalogue.
     pub fn place_named(&mut self, id: ChannelId) -> SlotIndex {
-        let (pattern, way) = (Routing::PubSub, Way::Plain(To::Everyone));
+        let (pattern, way) = (Routing::PubSub, FirstHop::Plain(To::Everyone));
         self.find(id).unwrap_or_else(|| self.open(id, pattern, way, false, Time::ZERO))
     }
 
-    fn open(&mut self, id: ChannelId, pattern: Routing, way: Way, has_history: bool, since: Time) -> SlotIndex {
+    fn open(&mut self, id: ChannelId, pattern: Routing, way: FirstHop, has_history: bool, since: Time) -> SlotIndex {
         let local = Local {
             id,
             pattern,
@@ -470,7 +471,7 @@ mod tests {
     #[test]
     fn subscriptions_wait_until_all_shards_acknowledge_the_interest() {
         let id = ChannelId::from_bits(1, 4);
-        let mut table = Roster::new();
+        let mut table = SubscriptionTable::new();
         let slot = table.find_or_insert(id, &channel(Pattern::PubSub), Time::ZERO);
         assert_eq!(table.enter(slot, 1, 2), Entry::Announce);
         assert_eq!(table.enter(slot, 2, 2), Entry::Wait);
@@ -482,7 +483,7 @@ mod tests {
     #[test]
     fn last_subscriber_withdraws_the_interest_once() {
         let id = ChannelId::from_bits(1, 4);
-        let mut table = Roster::new();
+        let mut table = SubscriptionTable::new();
         let slot = table.find_or_insert(id, &channel(Pattern::PubSub), Time::ZERO);
         for serial in [1, 2, 3] {
             assert_eq!(table.enter(slot, serial, 0), Entry::Ready);
@@ -497,7 +498,7 @@ mod tests {
 
     #[test]
     fn slot_is_reused_after_its_channel_is_removed() {
-        let mut table = Roster::new();
+        let mut table = SubscriptionTable::new();
         let (a, b) = (ChannelId::from_bits(1, 4), ChannelId::from_bits(2, 4));
         let slot = table.find_or_insert(a, &channel(Pattern::Echo), Time::ZERO);
         assert!(table.remove(a).is_some());

@@ -1,7 +1,7 @@
 //! A shard that is neither shard 0 nor a channel's directory keeps an entry only while a client or a request uses the channel.
 
 use super::*;
-use crate::base::id::GATE;
+use crate::base::id::FIRST_SHARD;
 use crate::model::channel::Properties;
 use crate::peer_message::Message;
 use crate::peer_message::directory::{DirectoryMessage, Route};
@@ -46,7 +46,7 @@ fn a_publish_leaves_no_entry() {
 fn a_read_leaves_no_entry() {
     let (mut rig, grant) = shard_with_channel(HISTORY);
     let tag = Tag { adapter: ADAPTER, key: rig.call(|broker, cx| broker.next_key(cx)) };
-    rig.call(|broker, cx| broker.read(cx, tag, &grant, readers::position_of(Since::Now)));
+    rig.call(|broker, cx| broker.read(cx, tag, &grant, consumers::readers::position_of(Since::Now)));
     assert_eq!(entries(&rig), 1);
     rig.call(|broker, cx| broker.end_read(cx, tag.key));
     assert_eq!(entries(&rig), 0);
@@ -58,7 +58,7 @@ fn the_last_subscriber_leaves_no_entry_although_others_are_subscribed() {
     let channel = grant.channel();
     let request = Subscribe { grant, from: FROM, echo: true, pull: false, since: Since::Now, once: false };
     rig.call(|broker, cx| broker.add_subscription(cx, ADAPTER, request));
-    assert!(receive(&mut rig, GATE, Mail::InterestNoted { channel }).is_empty());
+    assert!(receive(&mut rig, FIRST_SHARD, Mail::InterestNoted { channel }).is_empty());
     let route = Route { shards: vec![ShardId(3)], has_remote: true };
     let Some(Notification::Admitted(admitted)) =
         receive(&mut rig, DIRECTORY, DirectoryMessage::Registered(channel, route)).pop()

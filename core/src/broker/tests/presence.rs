@@ -50,9 +50,9 @@ fn broadcast(rig: &mut Rig, serial: usize, joins: bool) {
     let member = Arc::new(presence::Member { user: format!("u{serial}"), info: None });
     let message =
         if joins { PresenceBroadcast::Joined(Attendee { member, issued: 0 }) } else { PresenceBroadcast::Left };
-    let from = ClientId { life: Life(2), shard: ShardId(0), serial: serial as u64 };
+    let from = ClientId { life: NodeSession(2), shard: ShardId(0), serial: serial as u64 };
     let mail = crate::peer_message::Broadcast::Presence(message).to_mail(channel_id(), from);
-    rig.call(|broker, cx| broker.on_mail(cx, PeerId::Node(Life(2)), mail));
+    rig.call(|broker, cx| broker.on_mail(cx, PeerId::Node(NodeSession(2)), mail));
 }
 
 /// Takes the pending updates. Returns their number of changes, and the number of writes that they cause.

@@ -25,7 +25,7 @@ fn an_assignment_looks_only_at_the_receipts_of_its_publisher() {
     let (to, epoch) = (rig.broker.addr(), rig.broker.members().epoch());
     for number in 1..=PUBLISHERS as u64 {
         let turns = Mail::Turns { to, number, epoch, turns: Turns::Gone };
-        rig.call(|broker, cx| broker.on_mail(cx, PeerId::Node(Life(2)), turns));
+        rig.call(|broker, cx| broker.on_mail(cx, PeerId::Node(NodeSession(2)), turns));
         assert!(matches!(rig.notifications()[..], [Notification::Published { .. }]), "receipt {number}");
     }
     assert_eq!(LOOKUPS.get(), PUBLISHERS);

@@ -7,7 +7,7 @@ use crate::peer_message::{Ledger, Order, Seat, Step, Ticket};
 /// The items in one step with the `list_chunk` of these tests.
 const STEP: usize = 64;
 const MANY: usize = 5 * STEP + 7;
-const OTHER: PeerId = PeerId::Node(Life(2));
+const OTHER: PeerId = PeerId::Node(NodeSession(2));
 
 impl Rig {
     fn with_small_steps(nodes: u64) -> Self {
@@ -49,9 +49,9 @@ impl Rig {
     fn add_node(&mut self, number: u64) {
         let (node, member) = (NodeId(number), self.broker.members().get(NodeId(1)).unwrap().clone());
         self.change(Command::Node(NodeChange::Join { node, member: Member { life: None, ..member } }));
-        self.change(Command::Node(NodeChange::Live { node, life: Life(number) }));
+        self.change(Command::Node(NodeChange::Live { node, life: NodeSession(number) }));
         let epoch = self.broker.members().epoch();
-        for life in (2..=number).map(Life) {
+        for life in (2..=number).map(NodeSession) {
             for step in [Step::Decide, Step::Send] {
                 self.receive(PeerId::Node(life), Mail::Held { step, life, epoch });
             }
@@ -96,14 +96,14 @@ impl Rig {
     }
 
     /// The parts of reports that were sent to a node, and whether more follow.
-    fn reports(&self, to: Life) -> impl Iterator<Item = (&Ledger, bool)> {
+    fn reports(&self, to: NodeSession) -> impl Iterator<Item = (&Ledger, bool)> {
         self.broker.shared.router.outbox.iter().filter_map(move |(node, mail)| match mail {
             Mail::Reported { ledger, more, .. } if *node == to => Some((&**ledger, *more)),
             _ => None,
         })
     }
 
-    fn has_reported(&self, to: Life) -> bool {
+    fn has_reported(&self, to: NodeSession) -> bool {
         self.reports(to).any(|(_, more)| !more)
     }
 
@@ -119,7 +119,7 @@ fn the_subscribers_of_one_channel_are_sealed_in_steps() {
     rig.subscribe_each(&vec![grant; MANY]);
     rig.add_node(2);
     rig.iterations_until(|rig| rig.broker.shared.router.authority.sealed() == rig.broker.members().epoch());
-    assert_eq!(rig.iterations_until(|rig| rig.reports(Life(2)).next().is_some()), MANY / STEP);
+    assert_eq!(rig.iterations_until(|rig| rig.reports(NodeSession(2)).next().is_some()), MANY / STEP);
 }
 
 #[test]
@@ -130,9 +130,13 @@ fn subscriptions_are_reported_in_steps() {
     rig.add_node(2);
     let moved = rig.owned_by_other(&grants);
     assert!(moved > 2 * STEP);
-    rig.finish_in_steps(moved, |rig, _| rig.reports(Life(2)).map(|(part, _)| part.seats.len()).sum());
-    rig.iterations_until(|rig| rig.has_reported(Life(2)));
-    assert_eq!(rig.reports(Life(2)).skip_while(|(_, more)| *more).count(), 1, "only the last part ends the report");
+    rig.finish_in_steps(moved, |rig, _| rig.reports(NodeSession(2)).map(|(part, _)| part.seats.len()).sum());
+    rig.iterations_until(|rig| rig.has_reported(NodeSession(2)));
+    assert_eq!(
+        rig.reports(NodeSession(2)).skip_while(|(_, more)| *more).count(),
+        1,
+        "only the last part ends the report"
+    );
 }
 
 #[test]
@@ -142,7 +146,8 @@ fn logs_are_reported_in_steps() {
     grants.iter().for_each(|grant| drop(rig.publish(grant.clone(), "hi")));
     rig.add_node(2);
     rig.finish_in_steps(rig.owned_by_other(&grants), |rig, _| {
-        let count = |(_, mail): &(Life, Mail)| if let Mail::Copies { copies, .. } = mail { copies.len() } else { 0 };
+        let count =
+            |(_, mail): &(NodeSession, Mail)| if let Mail::Copies { copies, .. } = mail { copies.len() } else { 0 };
         rig.broker.shared.router.outbox.iter().map(count).sum()
     });
 }
@@ -153,7 +158,7 @@ fn interests_are_introduced_in_steps() {
     let grants = rig.create_many(Pattern::PubSub, None);
     rig.subscribe_each(&grants);
     rig.add_node(2);
-    rig.finish_in_steps(MANY, |rig, _| rig.reports(Life(2)).map(|(part, _)| part.interests.len()).sum());
+    rig.finish_in_steps(MANY, |rig, _| rig.reports(NodeSession(2)).map(|(part, _)| part.interests.len()).sum());
 }
 
 #[test]
@@ -162,11 +167,11 @@ fn the_next_epoch_completes_an_interrupted_introduction() {
     let grants = rig.create_many(Pattern::PubSub, None);
     rig.subscribe_each(&grants);
     rig.add_node(2);
-    rig.iterations_until(|rig| rig.reports(Life(2)).next().is_some());
-    assert!(!rig.has_reported(Life(2)));
+    rig.iterations_until(|rig| rig.reports(NodeSession(2)).next().is_some());
+    assert!(!rig.has_reported(NodeSession(2)));
     rig.add_node(3);
-    rig.iterations_until(|rig| rig.has_reported(Life(2)));
-    for node in [Life(2), Life(3)] {
+    rig.iterations_until(|rig| rig.has_reported(NodeSession(2)));
+    for node in [NodeSession(2), NodeSession(3)] {
         let known: std::collections::BTreeSet<_> = rig.reports(node).flat_map(|(part, _)| &part.interests).collect();
         assert_eq!(known.len(), MANY, "{node:?}");
     }
@@ -177,10 +182,10 @@ fn an_owner_is_restored_in_steps_and_in_the_order_of_its_queue() {
     let mut rig = Rig::with_small_steps(1);
     let grants = rig.create_many(Pattern::PushPull, None);
     rig.add_node(2);
-    rig.iterations_until(|rig| rig.has_reported(Life(2)));
+    rig.iterations_until(|rig| rig.has_reported(NodeSession(2)));
     let channel =
         grants.iter().map(Grant::channel).find(|id| rig.broker.shared.router.membership.is_owner(*id)).unwrap();
-    let client = |serial| ClientId { life: Life(2), shard: ShardId(0), serial };
+    let client = |serial| ClientId { life: NodeSession(2), shard: ShardId(0), serial };
     let seats = (1..=MANY as u64).map(|serial| Seat { client: client(serial), channel, stamp: Some(1_000 - serial) });
     let (epoch, ledger) = (rig.broker.members().epoch(), Ledger { seats: seats.collect(), ..Ledger::default() });
     rig.receive(OTHER, Mail::Reported { epoch, ledger: Box::new(ledger), more: false });
@@ -199,7 +204,7 @@ fn the_interests_of_a_failed_node_are_dropped_in_steps_and_nothing_waits_for_it(
     let mut rig = Rig::with_small_steps(2);
     let grants = rig.create_many(Pattern::PubSub, None);
     grants.iter().for_each(|grant| rig.receive(OTHER, Mail::Interest { channel: grant.channel() }));
-    rig.change(Command::Node(NodeChange::Gone { life: Life(2), closed: true }));
+    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
     let last = grants.last().unwrap();
     assert!(rig.broker.local(last.channel()).unwrap().abroad);
     let notifications = rig.publish(last.clone(), "hi");
@@ -217,7 +222,7 @@ fn live_groups_resume_in_steps_and_miss_nothing() {
     rig.subscribe_each(&grants);
     let old = rig.call(|broker, cx| broker.shared.bus(cx).last_ticket());
     rig.add_node(2);
-    rig.change(Command::Node(NodeChange::Gone { life: Life(2), closed: true }));
+    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
     rig.iterations_until(|rig| rig.broker.readers.is_resuming());
     let mut received = messages(&rig.publish(grants.last().unwrap().clone(), "hi")).len();
     rig.finish_in_steps(MANY, |rig, notifications| {
@@ -236,10 +241,10 @@ fn pending_reads_are_repeated_in_steps() {
     for _ in 0..MANY {
         rig.call(|broker, cx| {
             let tag = Tag { adapter: ADAPTER, key: broker.next_key(cx) };
-            broker.read(cx, tag, &grant, readers::position_of(Since::All));
+            broker.read(cx, tag, &grant, consumers::readers::position_of(Since::All));
         });
     }
-    rig.change(Command::Node(NodeChange::Gone { life: Life(2), closed: true }));
+    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
     let mut pages = 0;
     rig.finish_in_steps(MANY, |_, notifications| {
         pages += notifications.iter().filter(|one| matches!(one, Notification::Page(_))).count();

@@ -23,7 +23,7 @@ impl Sim {
         out
     }
 
-    pub(super) fn check_lease_of(&self, life: Life) {
+    pub(super) fn check_lease_of(&self, life: NodeSession) {
         for n in self.nodes.keys() {
             let peer = &self.nodes[n];
             assert!(

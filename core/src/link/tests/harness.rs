@@ -37,13 +37,13 @@ struct Wire {
 
 pub(super) struct Harness {
     pub(super) now: Time,
-    pub(super) gates: Vec<Gate>,
+    pub(super) gates: Vec<PeerLinks>,
     /// The current session of each node.
-    pub(super) sessions: Vec<Life>,
+    pub(super) sessions: Vec<NodeSession>,
     /// The events of each gate, except reliable messages.
     pub(super) heard: Vec<Vec<Heard>>,
     /// Reliable messages by receiver and sender.
-    pub(super) mail: BTreeMap<(usize, Life), Vec<Mail>>,
+    pub(super) mail: BTreeMap<(usize, NodeSession), Vec<Mail>>,
     pub(super) events: Vec<Event>,
     /// All bytes sent, by wire and receiving end.
     pub(super) sent: BTreeMap<(u32, usize), Vec<u8>>,
@@ -63,7 +63,7 @@ pub(super) struct Harness {
 pub(super) fn introduction(n: u64) -> Introduction {
     Introduction {
         node: NodeId(n),
-        life: Life(100 + n),
+        life: NodeSession(100 + n),
         incarnation: 1,
         cluster: None,
         id_length: 4,
@@ -78,27 +78,27 @@ pub(super) fn address(n: usize) -> NodeAddress {
     NodeAddress { host: format!("n{n}"), port: Some(4000) }
 }
 
-pub(super) fn life(n: usize) -> Life {
-    Life(100 + n as u64)
+pub(super) fn life(n: usize) -> NodeSession {
+    NodeSession(100 + n as u64)
 }
 
 fn config(secret: &str) -> Arc<Config> {
     Arc::new(Config { cluster_secret: Some(Secret::new(secret)), ..Config::default() })
 }
 
-pub(super) fn gate(n: usize, secret: &str) -> Gate {
+pub(super) fn gate(n: usize, secret: &str) -> PeerLinks {
     let random = Random::stream([n as u8; 32], 7);
-    Gate::with_config(config(secret), introduction(n as u64), random)
+    PeerLinks::with_config(config(secret), introduction(n as u64), random)
 }
 
 impl Harness {
     /// Creates nodes numbered from 1 to `count`.
     pub(super) fn new(count: usize, seed: u64) -> Harness {
-        let gates: Vec<Gate> = (1..=count).map(|n| gate(n, "secret")).collect();
+        let gates: Vec<PeerLinks> = (1..=count).map(|n| gate(n, "secret")).collect();
         Harness::with(gates, seed)
     }
 
-    pub(super) fn with(gates: Vec<Gate>, seed: u64) -> Harness {
+    pub(super) fn with(gates: Vec<PeerLinks>, seed: u64) -> Harness {
         let mut key = [0; 32];
         key[..8].copy_from_slice(&seed.to_le_bytes());
         Harness {
@@ -121,7 +121,7 @@ impl Harness {
     }
 
     /// Calls `act` on node `n`'s gate, then flushes it, performs its actions and collects its events.
-    pub(super) fn at<T>(&mut self, n: usize, act: impl FnOnce(&mut Gate, Time, &mut Actions) -> T) -> T {
+    pub(super) fn at<T>(&mut self, n: usize, act: impl FnOnce(&mut PeerLinks, Time, &mut Actions) -> T) -> T {
         let (mut out, node) = (Actions::new(), n - 1);
         let result = act(&mut self.gates[node], self.now, &mut out);
         self.gates[node].flush(self.now, &mut out);
@@ -351,7 +351,7 @@ impl Harness {
 
     /// Returns the numbers that node `n` received from session `from` for session `to`. Asserts that each payload is
     /// intact.
-    pub(super) fn numbers_between(&self, from: Life, to: Life, n: usize) -> Vec<u64> {
+    pub(super) fn numbers_between(&self, from: NodeSession, to: NodeSession, n: usize) -> Vec<u64> {
         let number = |mail: &Mail| {
             let client = match mail {
                 Mail::OriginGone { client } => *client,
@@ -372,7 +372,7 @@ impl Harness {
     }
 
     /// Returns the link events of node `n`: `true` for up and `false` for down, with the peer's session.
-    pub(super) fn link_events(&self, n: usize) -> Vec<(bool, Life)> {
+    pub(super) fn link_events(&self, n: usize) -> Vec<(bool, NodeSession)> {
         let link = |heard: &Heard| match heard {
             Heard::Up { life, .. } => Some((true, *life)),
             Heard::Down { life } => Some((false, *life)),

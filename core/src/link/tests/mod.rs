@@ -204,7 +204,7 @@ fn discovering_a_linked_node_keeps_the_link() {
 #[test]
 fn an_unreachable_peer_is_redialed_with_backoff_while_it_is_expected() {
     let mut harness = Harness::new(1, 1);
-    harness.at(1, |gate, now, _| gate.expect(now, vec![(Life(900), address(9))]));
+    harness.at(1, |gate, now, _| gate.expect(now, vec![(NodeSession(900), address(9))]));
     harness.run_until(1_000);
     let early = harness.gates[0].last_dial;
     harness.run_until(60_000);
@@ -424,14 +424,16 @@ fn a_new_session_resets_links_and_reliable_messages() {
     let mut harness = pair(1);
     harness.write(1, 2, 1);
     harness.run_until(600);
-    let new = Introduction { life: Life(500), ..introduction(1) };
+    let new = Introduction { life: NodeSession(500), ..introduction(1) };
     harness.at(1, |gate, now, out| gate.set_introduction(now, new, out));
     harness.run_until(3_000);
-    assert!(harness.gates[0].is_up(life(2)) && harness.gates[1].is_up(Life(500)) && !harness.gates[1].is_up(life(1)));
+    assert!(
+        harness.gates[0].is_up(life(2)) && harness.gates[1].is_up(NodeSession(500)) && !harness.gates[1].is_up(life(1))
+    );
     let interest = Mail::Interest { channel: crate::base::id::ChannelId::from_bits(1, 4) };
     assert!(harness.at(1, |gate, now, _| gate.mail(now, life(2), &interest)));
     harness.run_until(3_100);
-    assert_eq!(harness.mail[&(2, Life(500))].len(), 1);
+    assert_eq!(harness.mail[&(2, NodeSession(500))].len(), 1);
     // A dial for the old session finds the new one.
     let succeeded =
         harness.heard[1].iter().any(|heard| matches!(heard, Heard::Succeeded { life: old, .. } if *old == life(1)));
@@ -502,7 +504,7 @@ fn best_effort_and_urgent_messages_overtake_large_ones_unless_the_peer_is_older(
         let mut harness = Harness::with(vec![gate(1, "secret"), older], 1);
         harness.expect(1, &[2]);
         harness.run_until(1_000);
-        let from = |serial| crate::base::id::ClientId { life: life(2), shard: crate::base::id::GATE, serial };
+        let from = |serial| crate::base::id::ClientId { life: life(2), shard: crate::base::id::FIRST_SHARD, serial };
         let (channel, frames) = (crate::base::id::ChannelId::from_bits(7, 4), Bytes::from(vec![1; 3 << 20]));
         harness.at(1, |gate, now, _| {
             gate.mail(now, life(2), &Mail::Publish { channel, frames, from: from(1), back: true })
@@ -576,7 +578,7 @@ fn session_restarts(seed: u64) {
     let mut harness = Harness::new(NODES, seed);
     harness.pieces = true;
     let others = |n: usize| (1..=NODES).filter(|other| *other != n).collect::<Vec<_>>();
-    let mut written: BTreeMap<(Life, Life), (usize, u64)> = BTreeMap::new();
+    let mut written: BTreeMap<(NodeSession, NodeSession), (usize, u64)> = BTreeMap::new();
     let mut next_life = 1_000;
     for n in 1..=NODES {
         harness.expect(n, &others(n));
@@ -596,7 +598,11 @@ fn session_restarts(seed: u64) {
             1 => {
                 // The new session id may sort below or above the other nodes' ids.
                 next_life += 1;
-                let new = if harness.random.below(2) == 0 { Life(next_life) } else { Life(1_000_000 - next_life) };
+                let new = if harness.random.below(2) == 0 {
+                    NodeSession(next_life)
+                } else {
+                    NodeSession(1_000_000 - next_life)
+                };
                 let old = std::mem::replace(&mut harness.sessions[n - 1], new);
                 let introduction = Introduction { life: new, ..introduction(n as u64) };
                 harness.at(n, |gate, now, out| gate.set_introduction(now, introduction, out));
@@ -661,7 +667,7 @@ fn an_oversized_frame_closes_the_link_and_both_nodes_log_it() {
 fn known_and_ended_sessions_are_bounded() {
     let mut harness = Harness::new(2, 1);
     for n in 0..NODES_MAX as u64 {
-        harness.gates[0].peers.insert(Life(1_000 + n), Peer::default());
+        harness.gates[0].peers.insert(NodeSession(1_000 + n), Peer::default());
     }
     let interest = Mail::Interest { channel: crate::base::id::ChannelId::from_bits(1, 4) };
     assert!(!harness.at(1, |gate, now, _| gate.mail(now, life(2), &interest)));
@@ -675,10 +681,12 @@ fn known_and_ended_sessions_are_bounded() {
     assert!(full, "{:?}", harness.events);
     let mut ended = EndedSessions::default();
     for n in 0..=ENDED_SESSIONS_MAX as u64 {
-        ended.add(Life(n));
-        ended.add(Life(n));
+        ended.add(NodeSession(n));
+        ended.add(NodeSession(n));
     }
-    assert!(!ended.contains(Life(0)) && ended.contains(Life(1)) && ended.sessions.len() == ENDED_SESSIONS_MAX);
+    assert!(
+        !ended.contains(NodeSession(0)) && ended.contains(NodeSession(1)) && ended.sessions.len() == ENDED_SESSIONS_MAX
+    );
 }
 
 proptest! {

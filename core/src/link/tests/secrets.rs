@@ -4,10 +4,10 @@ use super::harness::{Harness, address, introduction, life};
 use super::*;
 
 /// Creates a gate with a current secret and, optionally, the previous one.
-fn gate(n: usize, secret: &str, old: Option<&str>) -> Gate {
+fn gate(n: usize, secret: &str, old: Option<&str>) -> PeerLinks {
     let (cluster_secret, cluster_secret_old) = (Some(Secret::new(secret)), old.map(Secret::new));
     let config = Arc::new(Config { cluster_secret, cluster_secret_old, ..Config::default() });
-    Gate::with_config(config, introduction(n as u64), Random::stream([n as u8; 32], 7))
+    PeerLinks::with_config(config, introduction(n as u64), Random::stream([n as u8; 32], 7))
 }
 
 /// Dials the second node from the first. Returns whether they linked, and the logged rejection reasons.

@@ -1,10 +1,10 @@
 use super::*;
-use crate::base::id::{Life, ShardId};
+use crate::base::id::{NodeSession, ShardId};
 use proptest::prelude::*;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-const SENDER: ClientId = ClientId { life: Life(0xABCD), shard: ShardId(3), serial: 7 };
+const SENDER: ClientId = ClientId { life: NodeSession(0xABCD), shard: ShardId(3), serial: 7 };
 
 fn forwarded(message: &str) -> String {
     let Ok(Envelope::Request(request)) = parse(message.as_bytes()) else { panic!("no request: {message}") };
@@ -332,7 +332,7 @@ proptest! {
 
     #[test]
     fn origin_matches_the_displayed_client_id(node: u64, shard: u16, serial: u64) {
-        let client = ClientId { life: Life(node), shard: ShardId(shard), serial };
+        let client = ClientId { life: NodeSession(node), shard: ShardId(shard), serial };
         prop_assert_eq!(client.to_string(), format!("{}{:04x}{:012x}", client.life, client.shard.0, client.serial & 0xFFFF_FFFF_FFFF));
     }
 

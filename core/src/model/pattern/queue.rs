@@ -191,10 +191,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::id::{Life, ShardId};
+    use crate::base::id::{NodeSession, ShardId};
 
     fn client(serial: u64) -> ClientId {
-        ClientId { life: Life(1), shard: ShardId(0), serial }
+        ClientId { life: NodeSession(1), shard: ShardId(0), serial }
     }
 
     #[test]

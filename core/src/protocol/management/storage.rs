@@ -10,7 +10,7 @@ use super::{ID, Management, Pending};
 use crate::api::Answer;
 use crate::api::parameters::switch;
 use crate::api::problem::Problem;
-use crate::base::id::Life;
+use crate::base::id::NodeSession;
 use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::codec::http::Query;
@@ -70,7 +70,7 @@ struct Body<'a> {
 
 fn view(broker: &Broker) -> StorageView {
     let (overview, members) = (broker.storage_overview(), broker.members());
-    let leader = overview.leadership(members).and_then(|leadership| members.node_of(Life(leadership.session)));
+    let leader = overview.leadership(members).and_then(|leadership| members.node_of(NodeSession(leadership.session)));
     StorageView {
         leader: leader.map(|node| node.to_string()),
         state: match overview.local.health {

@@ -20,7 +20,7 @@ use super::{ID, Job, Pusher, app_label, app_not_found, codec, send_word};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{Answer, Deed};
-use crate::base::id::{ChannelId, ClientId, ConnId, Life};
+use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
 use crate::base::text;
 use crate::broker::bus::interface::{Key, ShardAddr, Tag};
 use crate::broker::ephemeral::NamedChannel;
@@ -476,7 +476,7 @@ impl Pusher {
         }
     }
 
-    pub(super) fn forget_shards_on(&mut self, io: &mut Io, node: Life) {
+    pub(super) fn forget_shards_on(&mut self, io: &mut Io, node: NodeSession) {
         let asked = self.queries.iter().flat_map(|(key, query)| query.missing.iter().map(|shard| (*key, *shard)));
         for (key, shard) in asked.filter(|(_, (of, _))| *of == node).collect::<Vec<_>>() {
             self.on_query_response(io, key, shard, false, |_| {});

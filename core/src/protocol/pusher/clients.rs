@@ -17,7 +17,7 @@ use crate::client_memory::{Charge, ClientMemory};
 use crate::codec::encoding::Form;
 use crate::codec::frame::{CloseCode, Fault, text_frame};
 use crate::codec::{frame, handshake};
-use crate::model::presence::{Crowd, Member};
+use crate::model::presence::{Member, PresenceSet};
 use crate::protocol::adapter::Adapter;
 use crate::protocol::frames;
 use crate::protocol::io::Io;
@@ -129,7 +129,7 @@ fn subscription_bytes(name: &str, member: Option<&Member>) -> usize {
 struct Encoding;
 
 impl NamedEncoding for Encoding {
-    fn subscribed(&self, name: &str, members: Option<&Crowd>) -> Vec<u8> {
+    fn subscribed(&self, name: &str, members: Option<&PresenceSet>) -> Vec<u8> {
         members.map_or(Told::Subscribed(name), |members| Told::Joined(name, members)).write()
     }
 

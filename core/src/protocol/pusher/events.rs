@@ -11,7 +11,7 @@ use super::cache::{CacheLimit, time_to_live};
 use super::codec::{Told, channel_event, is_cached, socket_id};
 use super::watchers::publish_to_tap;
 use super::{Pusher, codec, send_word};
-use crate::base::id::{ChannelId, ClientId, ConnId, Life};
+use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
 use crate::broker::bus::interface::{Key, ShardAddr};
 use crate::broker::ephemeral::NamedMessage;
 use crate::broker::router::owner::home_of;
@@ -141,7 +141,7 @@ impl Pusher {
         self.remove_stores(io, channel, |store| store == from);
     }
 
-    pub(super) fn forget_stores_on(&mut self, io: &mut Io, node: Life) {
+    pub(super) fn forget_stores_on(&mut self, io: &mut Io, node: NodeSession) {
         for channel in self.cache_queries.keys().copied().collect::<Vec<_>>() {
             self.remove_stores(io, channel, |(of, _)| of == node);
         }

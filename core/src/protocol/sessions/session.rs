@@ -9,7 +9,7 @@ use super::inbound::InboundQueue;
 use super::outbound::{OutboundQueue, STREAM_CHARS};
 use super::{Dialect, Owner, close_line};
 use crate::base::allowance::is_overdue;
-use crate::base::id::{ChannelId, ClientId, Life};
+use crate::base::id::{ChannelId, ClientId, NodeSession};
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::{Key, Sink, Tag};
 use crate::broker::ephemeral::SubscribeNamed;
@@ -299,7 +299,7 @@ pub(in crate::protocol) fn deliver<O: Owner>(owner: &mut O, io: &mut Io, key: Ke
 }
 
 /// A node has left, and its requests with it.
-pub(in crate::protocol) fn forget_requests_on<O: Owner>(owner: &mut O, io: &mut Io, node: Life) {
+pub(in crate::protocol) fn forget_requests_on<O: Owner>(owner: &mut O, io: &mut Io, node: NodeSession) {
     let lost =
         |session: &Session| Some((session.inbox, session.reader.as_ref()?.request)).filter(|(_, it)| it.life == node);
     for (inbox, request) in owner.sessions().sessions.values().filter_map(|session| lost(session)).collect::<Vec<_>>() {

@@ -4,7 +4,7 @@ use std::fmt::{self, Display};
 use std::net::{IpAddr, SocketAddr};
 
 use super::Level;
-use crate::base::id::{ChannelId, ClientId, Life, NodeId};
+use crate::base::id::{ChannelId, ClientId, NodeId, NodeSession};
 use crate::model::pattern::Pattern;
 use crate::telemetry::metrics::Limit;
 
@@ -50,7 +50,7 @@ as_field! {
     u64 => |number| Field::Number(*number);
     bool => |flag| Field::Flag(*flag);
     &str, String => |text| Field::Text(text);
-    IpAddr, SocketAddr, ClientId, NodeId, Life => |value| Field::Plain(value);
+    IpAddr, SocketAddr, ClientId, NodeId, NodeSession => |value| Field::Plain(value);
     Plain => |plain| Field::Plain(&plain.0);
     ChannelId => |channel| Field::Channel(*channel);
     Pattern => |pattern| Field::Word(pattern.as_str());

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::Level;
 use super::field::{AsField, EachField, Plain};
-use crate::base::id::{ChannelId, ClientId, Life, NodeId};
+use crate::base::id::{ChannelId, ClientId, NodeId, NodeSession};
 use crate::model::pattern::Pattern;
 use crate::telemetry::metrics::Limit;
 
@@ -84,9 +84,9 @@ events! {
     /// A TLS handshake or record was invalid.
     Debug "tls-fault" TlsFault { from: IpAddr, why: String }
     /// A link to another node is open, with this protocol version.
-    Info "link-up" LinkUp { node: NodeId, life: Life, address: SocketAddr, version: u8 }
+    Info "link-up" LinkUp { node: NodeId, life: NodeSession, address: SocketAddr, version: u8 }
     /// A link has closed.
-    Info "link-down" LinkDown { node: NodeId, life: Life, why: String }
+    Info "link-down" LinkDown { node: NodeId, life: NodeSession, why: String }
     /// A connection on the cluster port was refused. `others` counts the refusals that were not logged before it.
     Warn "link-refused" LinkRefused { from: SocketAddr, why: String, others: u64 }
     /// Lines before this one were dropped, because the log was not read fast enough.
@@ -120,13 +120,13 @@ events! {
     /// That wait has ended.
     Info "ready" Ready
     /// This node was evicted. It closes its clients and starts a new node session.
-    Warn "life-ended" LifeEnded { life: Life }
+    Warn "life-ended" LifeEnded { life: NodeSession }
     /// A node of another cluster is at `address`. Both clusters have channels, so they are not merged.
     Warn "clusters-apart" ClustersApart { address: String }
     /// This cluster has no channels, so the node moves to the other cluster behind `WRS_DOMAIN`.
     Info "cluster-yields" ClusterYields { address: String }
     /// Messages for a node were dropped because they exceed its frame size. `WRS_MAX_MESSAGE_SIZE` must be the same on all nodes.
-    Warn "message-unsendable" Unmailed { life: Life }
+    Warn "message-unsendable" Unmailed { life: NodeSession }
     /// The cluster continues under a new id without its lost majority. Changes that only those nodes had are lost.
     Warn "cluster-recovered" ClusterRecovered { cluster: Plain }
     /// The node has started, and accepts at most this many clients.

@@ -60,7 +60,7 @@ fn unavailable(bus: &mut Bus, reason: &Arc<str>) -> BackendError {
 
 fn cache_answer(bus: &Bus, cache: &mut AnswerCache, identity: &Identity, channel: &ChannelName, answer: (May, Time)) {
     let (memory, siblings) = (&bus.env.memory, usize::from(bus.shards() - 1).max(1));
-    let bytes_max = memory.limit() / if bus.is_gate() { CACHE_SHARE } else { COPIES_SHARE * siblings };
+    let bytes_max = memory.limit() / if bus.is_first_shard() { CACHE_SHARE } else { COPIES_SHARE * siblings };
     if answer.1 > bus.now {
         cache.insert((memory, bytes_max), identity, channel, answer);
     }
@@ -166,7 +166,7 @@ impl BackendRights {
         (answer, until): (Answer, Time),
     ) {
         // On shard 0, a recheck may have removed the answer from the cache since it was sent.
-        if let (Ok(may), Some(identity), false) = (&answer, self.questions.identity(question), bus.is_gate()) {
+        if let (Ok(may), Some(identity), false) = (&answer, self.questions.identity(question), bus.is_first_shard()) {
             cache_answer(bus, &mut self.cache, identity, &channel, (*may, until));
         }
         let Some(question) = self.questions.on_answer(question, channel, answer) else { return };
@@ -208,7 +208,7 @@ impl BackendRights {
     pub(in crate::broker) fn clear(&mut self, bus: &mut Bus, namespaces: &Namespaces) {
         self.forget(bus, &Scope::default());
         // Answers may be on their way to the siblings.
-        if bus.is_gate() && self.requests.was_used() {
+        if bus.is_first_shard() && self.requests.was_used() {
             bus.send_to_all_shards(|| Order::Rights(Box::new(RightsMessage::Forget)));
             self.requests.restart(bus, namespaces);
             self.requests.start_queued(bus);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{send, unavailable};
 use crate::auth::answer::{Answer, Scope};
 use crate::auth::identity::Identity;
-use crate::base::id::{ConnId, GATE};
+use crate::base::id::{ConnId, FIRST_SHARD};
 use crate::base::time::Time;
 use crate::broker::bus::interface::Tag;
 use crate::broker::bus::{Bus, Deferred};
@@ -114,7 +114,7 @@ impl Questions {
     }
 
     pub(super) fn flush(&mut self, bus: &mut Bus) {
-        send(bus, GATE, RightsMessage::Ask(std::mem::take(&mut self.unsent)));
+        send(bus, FIRST_SHARD, RightsMessage::Ask(std::mem::take(&mut self.unsent)));
     }
 
     pub(super) fn identity(&self, question: u64) -> Option<&Arc<Identity>> {

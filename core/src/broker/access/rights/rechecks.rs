@@ -7,7 +7,7 @@ use super::questions::{Asker, Question, Questions};
 use super::send;
 use crate::auth::answer::Scope;
 use crate::base::allowance::Allowance;
-use crate::base::id::{ConnId, GATE};
+use crate::base::id::{ConnId, FIRST_SHARD};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{BrokerEvent, Notification, RightsChange, ShardAddr};
 use crate::peer_message::Unicast;
@@ -92,7 +92,7 @@ impl Runs {
             }
             let is_done = run.remaining.is_none() && (run.questions == 0 || mutant!(ConfirmsRecheckEarly));
             if is_done {
-                send(bus, GATE, RightsMessage::Rechecked(*number, run.counts));
+                send(bus, FIRST_SHARD, RightsMessage::Rechecked(*number, run.counts));
             }
             !is_done
         });

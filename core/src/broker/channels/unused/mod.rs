@@ -72,7 +72,7 @@ impl UnusedChannels {
 
     /// A durable channel was created, or was read from a snapshot.
     pub(in crate::broker) fn add_durable(&mut self, bus: &mut Bus, id: ChannelId, channel: &Channel) {
-        if bus.is_gate() && channel.is_created_on_use() && channel.timeout_ms.is_none() {
+        if bus.is_first_shard() && channel.is_created_on_use() && channel.timeout_ms.is_none() {
             let at = earlier(self.timer, Some(self.sweep.add(bus.now, id)));
             bus.set_timer(&mut self.timer, Timer::UnusedChannels, at);
         }

@@ -16,7 +16,7 @@ mod sealing;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::barrier::{Barriers, Position};
-use crate::base::id::{ChannelId, GATE, Life, ShardId};
+use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::broker::bus::Bus;
 use crate::broker::directory::interest;
 use crate::broker::history::ReportedLogs;
@@ -34,7 +34,7 @@ const REPORT_ITEMS: usize = 1024;
 #[derive(Debug, Default)]
 struct Reports {
     by_shard: BTreeMap<ShardId, Ledger>,
-    complete: BTreeSet<Life>,
+    complete: BTreeSet<NodeSession>,
 }
 
 impl Reports {
@@ -53,7 +53,7 @@ pub(in crate::broker) struct Epochs {
     /// On shard 0: the reports by epoch. Other nodes may be ahead of this one.
     reports: BTreeMap<u64, Reports>,
     /// On shard 0: the nodes that do not have all interests of this node yet. The next epoch continues an unfinished introduction.
-    newcomers: BTreeSet<Life>,
+    newcomers: BTreeSet<NodeSession>,
     /// On shard 0: how often siblings have yet to confirm that they know the interests which other nodes have reported.
     unsynced: usize,
     sealing: Option<Sealing>,
@@ -122,7 +122,7 @@ impl Epochs {
     pub(in crate::broker) fn continue_sealing(&mut self, bus: &mut Bus, replication: &Replication) {
         if let Some(ledger) = self.sealing.as_mut().and_then(|sealing| sealing.step(bus, replication)) {
             self.sealing = None;
-            bus.send_to_shard(GATE, Order::Sealed(bus.epoch(), Box::new(ledger)));
+            bus.send_to_shard(FIRST_SHARD, Order::Sealed(bus.epoch(), Box::new(ledger)));
         }
     }
 
@@ -145,7 +145,7 @@ impl Epochs {
             PeerId::Shard(shard) => barrier.shard_reached(shard, reached),
             PeerId::Node(node) => barrier.node_reached(node, reached.epoch, bus.members()),
         }
-        if !bus.is_gate() {
+        if !bus.is_first_shard() {
             return;
         }
         if barrier.take_node_report(own, bus.shards()) {
@@ -281,7 +281,7 @@ impl Epochs {
 }
 
 /// Sends one part of a report. `more`: another part follows.
-fn report(bus: &mut Bus, node: Life, mut rest: Ledger, more: bool) {
+fn report(bus: &mut Bus, node: NodeSession, mut rest: Ledger, more: bool) {
     loop {
         let mut ledger = Box::new(take_part(&mut rest));
         let (epoch, copies) = (bus.epoch(), std::mem::take(&mut ledger.copies));

@@ -34,7 +34,7 @@ impl Reporting {
         if with_interests {
             let slots = bus.next_slots(&mut self.slot);
             part.interests = slots.filter_map(|slot| interest::introduce(bus, slot)).collect();
-            more |= self.slot < bus.router.roster.slot_count();
+            more |= self.slot < bus.router.table.slot_count();
         }
         (part, more)
     }

@@ -26,7 +26,7 @@ impl Sealing {
     }
 
     fn add_subscriptions(&mut self, bus: &Bus) -> bool {
-        let (table, mut left) = (&bus.router.roster, bus.step_size());
+        let (table, mut left) = (&bus.router.table, bus.step_size());
         while self.slot < table.slot_count() && !mutant!(ForgetsSeats) {
             if let Some(local) = table.in_slot(self.slot) {
                 for (serial, subscriber) in local.receivers.iter_after(self.last_subscriber) {

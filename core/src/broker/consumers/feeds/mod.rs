@@ -209,7 +209,7 @@ impl Feeds {
 
     /// A client has started, or has a new token. Polls and publishers do not count.
     pub(in crate::broker) fn add_subscriber(&mut self, bus: &mut Bus, sender: &Sender, identity: Option<&Identity>) {
-        let local = bus.router.roster.get(sender.channel).filter(|_| !sender.client.is_once());
+        let local = bus.router.table.get(sender.channel).filter(|_| !sender.client.is_once());
         if !local.is_some_and(|local| local.receivers.contains_key(&sender.client.serial)) {
             return;
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::rows::Rows;
 use super::{CHANGE_BYTES, LINGER, REPEAT, pending_bytes_max};
 use crate::auth::identity::Identity;
-use crate::base::id::{ChannelId, Life, ShardId};
+use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::name::ChannelName;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::Bus;
@@ -24,7 +24,7 @@ use crate::peer_message::LIST_MAX;
 use crate::peer_message::feeds::{FeedMessage, Report, Watch};
 
 /// Stands for this shard in its own rows, whose node session may change.
-const HERE: ShardAddr = (Life(0), ShardId(0));
+const HERE: ShardAddr = (NodeSession(0), ShardId(0));
 /// However little memory there is, this many changes may wait.
 const CHANGES_MIN: usize = 4 * LIST_MAX;
 
@@ -105,8 +105,8 @@ impl Reporter {
         self.expire(bus);
         if let Some(mut next) = self.scan {
             let slots = bus.next_slots(&mut next);
-            self.scan = Some(next).filter(|next| *next < bus.router.roster.slot_count());
-            let channels = slots.filter_map(|slot| bus.router.roster.in_slot(slot));
+            self.scan = Some(next).filter(|next| *next < bus.router.table.slot_count());
+            let channels = slots.filter_map(|slot| bus.router.table.in_slot(slot));
             channels.for_each(|local| self.add_existing(bus, presence, local.id));
         }
         self.limit_changes(bus);
@@ -138,7 +138,7 @@ impl Reporter {
         let Some((source, _)) = bus.catalogue.feeds_of(channel).find(|(_, feed)| feed.key == self.feed.key) else {
             return;
         };
-        let receivers = bus.router.roster.get(channel).into_iter().flat_map(|local| local.receivers.iter());
+        let receivers = bus.router.table.get(channel).into_iter().flat_map(|local| local.receivers.iter());
         for key in receivers.map(|(serial, _)| Key(*serial)).filter(|key| !bus.client(*key).is_once()) {
             let (row, occupant) =
                 row_of(source, presence.own_member(channel, key).filter(|_| self.feed.events.presence));

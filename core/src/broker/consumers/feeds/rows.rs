@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
-use crate::base::id::{Life, ShardId};
+use crate::base::id::{NodeSession, ShardId};
 use crate::base::name::ChannelName;
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::bus::retired::Retired;
@@ -13,8 +13,8 @@ use crate::model::occupancy::{Occupant, Row};
 /// A shard, and one of its subscriptions or the round of its report.
 pub(super) type Holder = (ShardAddr, u64);
 
-const FIRST: Holder = ((Life(0), ShardId(0)), 0);
-const LAST: Holder = ((Life(u64::MAX), ShardId(u16::MAX)), u64::MAX);
+const FIRST: Holder = ((NodeSession(0), ShardId(0)), 0);
+const LAST: Holder = ((NodeSession(u64::MAX), ShardId(u16::MAX)), u64::MAX);
 /// Approximate memory of an entry and of an index of it, apart from its texts.
 const ENTRY_BYTES: usize = 256;
 

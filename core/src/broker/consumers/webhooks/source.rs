@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{Blob, decode, encode};
 
-use crate::base::cursor::{Cursor, Edition};
+use crate::base::cursor::{Cursor, LogId};
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::{SourceId, SourceQuery, SourceRequest};
 use crate::broker::bus::{Bus, Deferred};
@@ -43,7 +43,7 @@ fn store_cursor(cursor: Cursor) -> StoredCursor {
 }
 
 fn load_cursor((log, offset): StoredCursor) -> Cursor {
-    Cursor { edition: Edition::of_bits(log), offset }
+    Cursor { edition: LogId::of_bits(log), offset }
 }
 
 fn encode_position(bus: &Bus, hook: &Hook, delivery: &Delivery, has_retry_after: bool) -> Blob {

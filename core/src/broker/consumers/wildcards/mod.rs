@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::base::allowance::next_iteration;
-use crate::base::id::{ChannelId, GATE, ShardId};
+use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::base::name::{ChannelName, SEPARATOR};
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::{
@@ -331,7 +331,7 @@ impl Wildcards {
             WildcardOrder::Table(epoch, _) | WildcardOrder::Applied(epoch) if epoch != bus.epoch() => {}
             WildcardOrder::Table(epoch, table) => {
                 bus.router.wildcards = table;
-                bus.send_to_shard(GATE, Order::Wildcards(WildcardOrder::Applied(epoch)));
+                bus.send_to_shard(FIRST_SHARD, Order::Wildcards(WildcardOrder::Applied(epoch)));
             }
             WildcardOrder::Applied(_) => self.versions.on_applied(bus),
             WildcardOrder::Forward(batch) => forwarding::on_forward(bus, from, &batch),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::id::GATE;
+use crate::base::id::FIRST_SHARD;
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Key;
@@ -89,7 +89,7 @@ impl Patterns {
         }
         let (ticket, nodes) = (bus.next_ticket().0, bus.members().lives().collect::<Vec<_>>());
         for node in &nodes {
-            bus.unicast(None, (*node, GATE), WildcardMessage::Announce(bus.epoch(), ticket, changes.clone()));
+            bus.unicast(None, (*node, FIRST_SHARD), WildcardMessage::Announce(bus.epoch(), ticket, changes.clone()));
         }
         let missing = if mutant!(OpensBeforeNodesKnow) { 1 } else { nodes.len() };
         self.round = Some(Round { ticket, missing, added });

@@ -3,7 +3,7 @@
 use wrs_storage::protocol::{BackupCommand, BackupError, BackupEvent, Input, Output};
 
 use super::messages;
-use crate::base::id::GATE;
+use crate::base::id::FIRST_SHARD;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, Tag};
 use crate::peer_message::storage::{StorageMessage, StorageNotice};
@@ -25,7 +25,7 @@ impl Backups {
         debug_assert!(self.own.is_none());
         let ticket = messages::shard_ticket(bus.shard(), bus.next_ticket().0);
         self.own = Some((ticket, tag));
-        messages::send_notice(bus, (bus.life(), GATE), StorageNotice::StartBackup(ticket));
+        messages::send_notice(bus, (bus.life(), FIRST_SHARD), StorageNotice::StartBackup(ticket));
     }
 
     pub(in crate::broker) fn request_rows(&self, bus: &mut Bus) {
@@ -36,7 +36,7 @@ impl Backups {
 
     pub(in crate::broker) fn end(&mut self, bus: &mut Bus) {
         if let Some((ticket, _)) = self.own.take() {
-            messages::send_notice(bus, (bus.life(), GATE), StorageNotice::EndBackup(ticket));
+            messages::send_notice(bus, (bus.life(), FIRST_SHARD), StorageNotice::EndBackup(ticket));
         }
     }
 

@@ -6,8 +6,8 @@ use wrs_storage::protocol::{
 };
 
 use crate::auth::account::digest;
-use crate::base::cursor::{Cursor, Edition, Resume, Since};
-use crate::base::id::{ChannelId, ClientId, Life, ShardId};
+use crate::base::cursor::{Cursor, LogId, Resume, Since};
+use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::codec::end::has_end;
@@ -71,7 +71,7 @@ pub(super) fn groups(bus: &Bus, id: ChannelId, put: &Put) -> Option<Vec<GroupRun
 }
 
 pub(in crate::broker) fn cursor(cursor: stored::Cursor) -> Cursor {
-    Cursor { edition: Edition::of_bits(cursor.log), offset: cursor.offset }
+    Cursor { edition: LogId::of_bits(cursor.log), offset: cursor.offset }
 }
 
 fn stored_cursor(cursor: Cursor) -> stored::Cursor {
@@ -79,7 +79,11 @@ fn stored_cursor(cursor: Cursor) -> stored::Cursor {
 }
 
 pub(super) fn client(publisher: stored::Publisher) -> ClientId {
-    ClientId { life: Life(publisher.shard.session), shard: ShardId(publisher.shard.shard), serial: publisher.serial }
+    ClientId {
+        life: NodeSession(publisher.shard.session),
+        shard: ShardId(publisher.shard.shard),
+        serial: publisher.serial,
+    }
 }
 
 pub(super) fn append(put: &Put, settings: Settings, time: u64, delay_ms: u64) -> Append {

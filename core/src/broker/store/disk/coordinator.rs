@@ -11,7 +11,7 @@ use wrs_storage::protocol::{DiskStatus, Founding, Health, Input, Member, Status,
 use super::CHECK_INTERVAL;
 use super::messages;
 use super::monitor::{self, Monitor, STALL_AFTER};
-use crate::base::id::{GATE, Life, NodeId};
+use crate::base::id::{FIRST_SHARD, NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::bus::control::{ControlRequests, Proposer};
@@ -49,14 +49,14 @@ fn own_node(bus: &Bus) -> Option<u64> {
     bus.members().node_of(bus.life()).map(|node| node.0)
 }
 
-fn other_nodes(bus: &Bus) -> Vec<Life> {
+fn other_nodes(bus: &Bus) -> Vec<NodeSession> {
     bus.members().lives().filter(|node| *node != bus.life()).collect()
 }
 
 /// Makes every node mark a member as leaving, so that any leader takes it out of the partition.
 pub(super) fn announce_removal(bus: &mut Bus, node: u64) {
     for to in other_nodes(bus).into_iter().chain([bus.life()]) {
-        messages::send_notice(bus, (to, GATE), StorageNotice::Removing(node));
+        messages::send_notice(bus, (to, FIRST_SHARD), StorageNotice::Removing(node));
     }
 }
 
@@ -150,20 +150,20 @@ impl Coordinator {
         if status.leadership.is_some() || before.leadership.is_some() {
             self.announce(bus);
             let session = status.leadership.or(before.leadership).map_or(0, |leadership| leadership.session);
-            self.record_leader(bus, Life(session), status);
+            self.record_leader(bus, NodeSession(session), status);
         }
         self.publish(bus, bytes_max);
     }
 
-    pub(super) fn on_remote_status(&mut self, bus: &mut Bus, from: Life, status: Status, bytes_max: u64) {
+    pub(super) fn on_remote_status(&mut self, bus: &mut Bus, from: NodeSession, status: Status, bytes_max: u64) {
         self.record_leader(bus, from, status);
         self.publish(bus, bytes_max);
     }
 
     /// A deposed leader's report can arrive after its successor's.
-    fn record_leader(&mut self, bus: &Bus, from: Life, status: Status) {
+    fn record_leader(&mut self, bus: &Bus, from: NodeSession, status: Status) {
         let current = &mut self.overview.leader;
-        let known = current.leadership.filter(|known| bus.members().node_of(Life(known.session)).is_some());
+        let known = current.leadership.filter(|known| bus.members().node_of(NodeSession(known.session)).is_some());
         match (status.leadership, known) {
             (Some(new), Some(known)) if (new.generation, new.term) < (known.generation, known.term) => {}
             (Some(_), _) => *current = status,
@@ -177,7 +177,7 @@ impl Coordinator {
         // The health concerns only this node, and version 0.3.0 does not know all of its values.
         let notice = StorageNotice::Leader(Status { health: Health::default(), ..self.overview.local.clone() });
         for node in other_nodes(bus) {
-            messages::send_notice(bus, (node, GATE), notice.clone());
+            messages::send_notice(bus, (node, FIRST_SHARD), notice.clone());
         }
     }
 

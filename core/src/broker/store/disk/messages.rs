@@ -2,34 +2,35 @@
 
 use wrs_storage::protocol::{self as stored, Input, Output};
 
-use crate::base::id::{GATE, Life, ShardId};
+use crate::base::id::{FIRST_SHARD, NodeSession, ShardId};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ControlRequest;
 use crate::peer_message::storage::{StorageMessage, StorageNotice};
 use crate::peer_message::{Message, Unicast};
 
 /// Passes an input to the storage thread of a node.
-pub(super) fn send_input(bus: &mut Bus, to: Life, input: &Input) {
+pub(super) fn send_input(bus: &mut Bus, to: NodeSession, input: &Input) {
     match to == bus.life() {
         true => bus.out.send_to_storage(stored::encode(input)),
-        false => send(bus, (to, GATE), StorageMessage::Input(stored::encode(input))),
+        false => send(bus, (to, FIRST_SHARD), StorageMessage::Input(stored::encode(input))),
     }
 }
 
 /// Like [`send_input`] for another node, but ahead of the messages that wait for it. Only shard 0 can do that.
-pub(super) fn send_input_urgently(bus: &mut Bus, to: Life, input: &Input) {
+pub(super) fn send_input_urgently(bus: &mut Bus, to: NodeSession, input: &Input) {
     if bus.members().node_of(to).is_some() {
-        let mail = Unicast::Storage(StorageMessage::Input(stored::encode(input))).to_mail((to, GATE), bus.addr());
+        let mail =
+            Unicast::Storage(StorageMessage::Input(stored::encode(input))).to_mail((to, FIRST_SHARD), bus.addr());
         bus.request_control(ControlRequest::SendUrgently(to, Box::new(mail)));
     }
 }
 
-pub(super) fn send_notice(bus: &mut Bus, to: (Life, ShardId), notice: StorageNotice) {
+pub(super) fn send_notice(bus: &mut Bus, to: (NodeSession, ShardId), notice: StorageNotice) {
     send(bus, to, StorageMessage::Notice(Ok(Box::new(notice))));
 }
 
 /// Within the node, the message is outside flow control and outlives the node's session.
-pub(super) fn send(bus: &mut Bus, to: (Life, ShardId), message: StorageMessage) {
+pub(super) fn send(bus: &mut Bus, to: (NodeSession, ShardId), message: StorageMessage) {
     if to.0 == bus.life() {
         bus.send_to_shard(to.1, Message::Storage(message));
     } else if bus.membership().toward(to.0, to.1).is_some() {
@@ -51,7 +52,7 @@ pub(crate) fn address(output: &Output) -> (ShardId, Message) {
     let shard = match output {
         Output::Responses { to, leadership, .. } if to.session == leadership.session => ShardId(to.shard),
         Output::Recovered { ticket, .. } | Output::Backup { ticket, .. } => shard_of(*ticket),
-        _ => GATE,
+        _ => FIRST_SHARD,
     };
     (shard, Message::Storage(StorageMessage::Output(Ok(Box::new(output.clone())))))
 }

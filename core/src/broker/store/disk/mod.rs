@@ -45,7 +45,7 @@ use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Output, Qu
 
 use crate::base::allowance::next_iteration;
 use crate::base::cursor::Cursor;
-use crate::base::id::{ChannelId, Life, NodeId, ShardId};
+use crate::base::id::{ChannelId, NodeId, NodeSession, ShardId};
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::control::ControlRequests;
 use crate::broker::bus::interface::{
@@ -253,7 +253,7 @@ impl Durable {
         if !is_in_use(bus) {
             return;
         }
-        if bus.is_gate() {
+        if bus.is_first_shard() {
             self.coordinator.update_view(bus, self.bytes_max);
             self.coordinator.on_epoch_opened(bus, self.bytes_max);
         }
@@ -289,7 +289,7 @@ impl Durable {
         self.timer = None;
         self.log_undecodable(bus);
         self.session.key_offers().propose_record(bus, control);
-        let is_coordinating = bus.is_gate() && is_in_use(bus);
+        let is_coordinating = bus.is_first_shard() && is_in_use(bus);
         if is_coordinating {
             self.coordinator.update_view(bus, self.bytes_max);
             self.coordinator.check_thread(bus, self.bytes_max);
@@ -375,7 +375,7 @@ impl Durable {
     }
 
     /// Handles a message from the node `from`, which may be this one.
-    pub(in crate::broker) fn on_message(&mut self, bus: &mut Bus, from: Life, message: StorageMessage) {
+    pub(in crate::broker) fn on_message(&mut self, bus: &mut Bus, from: NodeSession, message: StorageMessage) {
         match message {
             StorageMessage::Input(input) if self.coordinator.is_started() => bus.out.send_to_storage(input),
             // The sender's Raft repeats it.
@@ -390,7 +390,7 @@ impl Durable {
         }
     }
 
-    fn on_notice(&mut self, bus: &mut Bus, from: Life, notice: StorageNotice) {
+    fn on_notice(&mut self, bus: &mut Bus, from: NodeSession, notice: StorageNotice) {
         match notice {
             StorageNotice::Leader(status) => {
                 self.coordinator.on_remote_status(bus, from, status, self.bytes_max);
@@ -413,19 +413,21 @@ impl Durable {
 
     fn on_output(&mut self, bus: &mut Bus, output: Output) {
         match output {
-            Output::Responses { to, .. } if (Life(to.session), ShardId(to.shard)) != bus.addr() => {
-                let to = (Life(to.session), ShardId(to.shard));
+            Output::Responses { to, .. } if (NodeSession(to.session), ShardId(to.shard)) != bus.addr() => {
+                let to = (NodeSession(to.session), ShardId(to.shard));
                 messages::send(bus, to, StorageMessage::Output(Ok(Box::new(output))))
             }
             Output::Responses { leadership, responses, .. } => {
                 self.responses.extend(responses.into_iter().map(|it| (leadership, it)))
             }
             Output::Peer { session, message } => {
-                messages::send_input(bus, Life(session), &Input::Peer { session: bus.life().0, message })
+                messages::send_input(bus, NodeSession(session), &Input::Peer { session: bus.life().0, message })
             }
-            Output::UrgentPeer { session, message } => {
-                messages::send_input_urgently(bus, Life(session), &Input::Peer { session: bus.life().0, message })
-            }
+            Output::UrgentPeer { session, message } => messages::send_input_urgently(
+                bus,
+                NodeSession(session),
+                &Input::Peer { session: bus.life().0, message },
+            ),
             Output::Undecodable(reason) => self.drop_undecodable(bus, reason),
             Output::Founded(founding) => {
                 self.coordinator.on_founded(founding);

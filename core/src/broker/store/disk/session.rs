@@ -10,7 +10,7 @@ use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Request, R
 
 use super::lease_key::KeyOffers;
 use super::messages;
-use crate::base::id::Life;
+use crate::base::id::NodeSession;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 
@@ -73,7 +73,7 @@ impl<W, Q> Default for Session<W, Q> {
 fn send(bus: &mut Bus, leader: Option<Leadership>, request: Request) {
     if let Some(leadership) = leader {
         let from = ShardAddr { session: bus.life().0, shard: bus.shard().0 };
-        messages::send_input(bus, Life(leadership.session), &Input::Request { from, leadership, request });
+        messages::send_input(bus, NodeSession(leadership.session), &Input::Request { from, leadership, request });
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Replication;
 use super::consumers::has_consumers;
-use crate::base::cursor::Edition;
+use crate::base::cursor::LogId;
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::bus::{Bus, Deferred};
@@ -36,7 +36,7 @@ impl Replication {
             Some(_) => self.replicate(bus, channel),
             None => {
                 let id = if mutant!(BeginsUnderTheOldName) { 0 } else { bus.env.random.bits() };
-                self.insert_log(bus, channel, Copy::new(Edition::of_bits(id)));
+                self.insert_log(bus, channel, Copy::new(LogId::of_bits(id)));
                 self.replicate(bus, channel);
             }
         }

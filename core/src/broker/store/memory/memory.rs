@@ -131,7 +131,7 @@ impl Replication {
         let single = if has_no_replica { self.histories.primaries() } else { self.shard.single_copies() };
         router.metrics.set_gauge(Gauge::HistoriesSingleCopy, single as u64);
         let is_replicating =
-            router.membership.is_gate() && !self.cluster.is_complete(router.membership.members().epoch());
+            router.membership.is_first_shard() && !self.cluster.is_complete(router.membership.members().epoch());
         router.metrics.set_gauge(Gauge::HistoriesReplicating, is_replicating.into());
         router.metrics.set_gauge(Gauge::HistoryHeadroomLow, self.budget.is_headroom_low().into());
     }

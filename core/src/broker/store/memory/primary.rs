@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Replication;
 use crate::base::cursor::Cursor;
-use crate::base::id::{ChannelId, Life, ShardId};
+use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::bus::{Bus, Deferred};
@@ -168,7 +168,7 @@ impl Replication {
     fn send_to_followers(&self, bus: &mut Bus, channel: ChannelId, before: u64) {
         let (Some(log), Some(primary)) = (self.log(channel), self.histories.keepers.get(&channel)) else { return };
         let Some(batch) = log.runs_behind(before).next() else { return };
-        let mut nodes: BTreeMap<Life, Vec<ShardId>> = BTreeMap::new();
+        let mut nodes: BTreeMap<NodeSession, Vec<ShardId>> = BTreeMap::new();
         for (node, shard) in primary.followers.keys() {
             nodes.entry(*node).or_default().push(*shard);
         }

@@ -4,7 +4,7 @@
 
 use super::Replication;
 use crate::base::allowance::next_iteration;
-use crate::base::id::{ChannelId, GATE, ShardId};
+use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{ControlRequest, ShardAddr};
 use crate::broker::bus::{Bus, Timer};
@@ -38,7 +38,7 @@ impl Replication {
     pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus) {
         self.timer = None;
         self.start_next(bus);
-        let gate = (bus.life(), GATE);
+        let gate = (bus.life(), FIRST_SHARD);
         if let Some(epoch) = self.shard.take_report() {
             bus.unicast(None, gate, HistoryNotice::ShardReplicated(epoch));
         }
@@ -98,13 +98,13 @@ impl Replication {
     /// On shard 0: reports to the other nodes when this one is done, and to the control plane when all are.
     pub(in crate::broker) fn check_cluster(&mut self, bus: &mut Bus) {
         let (own, epoch) = (bus.life(), bus.epoch());
-        if !bus.is_gate() || !self.cluster.is_node_done(epoch, bus.shards()) {
+        if !bus.is_first_shard() || !self.cluster.is_node_done(epoch, bus.shards()) {
             return;
         }
         let mut done_at = Some(bus.now);
         if bus.config.protocol >= HANDOVER_SINCE {
             for node in self.cluster.take_untold(own, bus.members()) {
-                bus.unicast(None, (node, GATE), HistoryNotice::NodeReplicated(epoch));
+                bus.unicast(None, (node, FIRST_SHARD), HistoryNotice::NodeReplicated(epoch));
             }
             done_at = self.cluster.others_done_at(own, bus.members());
         }

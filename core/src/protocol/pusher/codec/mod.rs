@@ -10,7 +10,7 @@ mod member;
 mod name;
 mod outbound;
 
-pub use crate::model::presence::{Crowd, Member};
+pub use crate::model::presence::{Member, PresenceSet};
 pub use crate::peer_message::named::{LIST_MAX, RoomView, Rooms, Whisper, Word};
 pub(crate) use app::SigningKey;
 pub use app::{channel_id, is_signed, sign};
@@ -20,7 +20,7 @@ pub(crate) use member::read_user_info;
 pub use name::{Kind, NAME_BYTES_MAX, USER_PREFIX, is_cached};
 pub use outbound::{Told, channel_event};
 
-use crate::base::id::{ClientId, Life, ShardId};
+use crate::base::id::{ClientId, NodeSession, ShardId};
 
 /// Formats a client id as a Pusher socket id. Pusher's libraries require the form `digits.digits`.
 pub fn socket_id(client: ClientId) -> String {
@@ -31,7 +31,7 @@ pub fn socket_id(client: ClientId) -> String {
 pub fn read_socket_id(text: &str) -> Option<ClientId> {
     let (session, rest) = text.split_once('.')?;
     let (session, rest): (u64, u64) = (session.parse().ok()?, rest.parse().ok()?);
-    Some(ClientId { life: Life(session), shard: ShardId((rest >> 48) as u16), serial: rest & 0xFFFF_FFFF_FFFF })
+    Some(ClientId { life: NodeSession(session), shard: ShardId((rest >> 48) as u16), serial: rest & 0xFFFF_FFFF_FFFF })
 }
 
 #[cfg(test)]
@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn socket_id_is_numeric_and_round_trips() {
-        let client = ClientId { life: Life(u64::MAX), shard: ShardId(1_023), serial: 77 };
+        let client = ClientId { life: NodeSession(u64::MAX), shard: ShardId(1_023), serial: 77 };
         let text = socket_id(client);
         assert!(text.split('.').count() == 2 && text.bytes().all(|b| b.is_ascii_digit() || b == b'.'), "{text}");
         assert_eq!(read_socket_id(&text), Some(client));

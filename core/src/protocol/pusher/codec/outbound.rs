@@ -1,7 +1,7 @@
 //! Encodes messages to clients. Each is one JSON object in a text message.
 
 use crate::codec::json::put_string;
-use crate::model::presence::{Crowd, Member};
+use crate::model::presence::{Member, PresenceSet};
 
 /// A client sends a ping after this many seconds without a message.
 const ACTIVITY_TIMEOUT_SECS: u64 = 120;
@@ -16,7 +16,7 @@ pub enum Told<'a> {
     /// Confirms a subscription to a public or private channel.
     Subscribed(&'a str),
     /// Confirms a subscription to a presence channel and lists its members.
-    Joined(&'a str, &'a Crowd),
+    Joined(&'a str, &'a PresenceSet),
     /// Rejects a subscription: the channel, the error type, the reason and the equivalent HTTP status.
     Refused(&'a str, &'static str, &'a str, u16),
     /// A user has joined a presence channel.
@@ -96,7 +96,7 @@ fn event(name: &str, channel: Option<&str>, data: &str) -> Vec<u8> {
 }
 
 /// `{"presence":{"ids":[…],"hash":{id:info},"count":n}}`.
-fn presence(members: &Crowd) -> String {
+fn presence(members: &PresenceSet) -> String {
     let (mut ids, mut hash) = (String::new(), String::new());
     for Member { user, info } in members.users() {
         let (comma, id) = (if ids.is_empty() { "" } else { "," }, text(user));
@@ -120,7 +120,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::base::id::{ClientId, Life, ShardId};
+    use crate::base::id::{ClientId, NodeSession, ShardId};
 
     fn read(text: Vec<u8>) -> Value {
         serde_json::from_slice(&text).unwrap()
@@ -136,10 +136,10 @@ mod tests {
         let member = Member { user: "a\"b".into(), info: Some(r#"{"n":1}"#.into()) };
         assert_eq!(data(Told::Added("presence-a", &member)), json!({"user_id": "a\"b", "user_info": {"n": 1}}));
         assert_eq!(data(Told::Removed("presence-a", &member)), json!({"user_id": "a\"b"}));
-        let mut members = Crowd::default();
-        members.enter(ClientId { life: Life(1), shard: ShardId(0), serial: 1 }, Arc::new(member));
+        let mut members = PresenceSet::default();
+        members.enter(ClientId { life: NodeSession(1), shard: ShardId(0), serial: 1 }, Arc::new(member));
         members.enter(
-            ClientId { life: Life(1), shard: ShardId(0), serial: 2 },
+            ClientId { life: NodeSession(1), shard: ShardId(0), serial: 2 },
             Arc::new(Member { user: "c".into(), info: None }),
         );
         let wanted = json!({"presence": {"ids": ["a\"b", "c"], "hash": {"a\"b": {"n": 1}, "c": {}}, "count": 2}});

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::*;
-use crate::base::id::{ClientId, Life};
+use crate::base::id::{ClientId, NodeSession};
 use crate::model::presence::Member;
 use crate::peer_message::Mail;
 
@@ -198,7 +198,7 @@ fn the_members_of_a_dead_node_are_removed_in_bounded_steps() {
     let mut node = Node::new();
     let mut clients: Vec<_> = (0..20).map(|n| (node.join(0, &format!("u{n}")), BTreeSet::new())).collect();
     node.pass(SECOND);
-    let (dead, out) = (Life(99), &mut Actions::new());
+    let (dead, out) = (NodeSession(99), &mut Actions::new());
     let member = |serial| {
         let client = ClientId { life: dead, shard: ShardId(0), serial };
         (client, Arc::new(Member { user: format!("u{serial}"), info: None }))
