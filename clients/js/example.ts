@@ -4,6 +4,7 @@ import { connect, join, type Channel, type Connection, type MessageOfChannel, ty
 const channel: Channel = join(['http://a/channels/ID', new URL('http://b/channels/ID')], { token: 'T', since: null, confirm: false });
 channel.onopen = () => channel.send('hello');
 channel.onmessage = ({ data, lastEventId }) => console.log(typeof data === 'string' ? data.length : data.byteLength, lastEventId);
+channel.addEventListener('message', (message) => console.log(message.cursor?.length, message.json<{ x: number }>().x + 1));
 channel.ongap = ({ lost }) => console.log(lost === null ? 'some' : lost + 1);
 channel.addEventListener('error', ({ message, code, data }) => console.log(message, code + 1, data?.length));
 channel.addEventListener('close', ({ code, reason, wasClean }) => console.log(code, reason, wasClean), { once: true });

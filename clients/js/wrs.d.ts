@@ -25,6 +25,10 @@ export interface OpenEvent extends Event {
 export interface MessageOfChannel extends MessageEvent<string | ArrayBuffer> {
   /** The cursor to resume from after this message; empty on a channel without a history. */
   readonly lastEventId: string;
+  /** The position of this message, or `null` on a channel without a history. */
+  readonly cursor: string | null;
+  /** Parses `data` as JSON. Throws a `SyntaxError` if it is not. The type is not checked. */
+  json<Data = any>(): Data;
 }
 
 export interface GapEvent extends Event {

@@ -244,6 +244,33 @@ describe('connect()', { skip: withoutChromium, concurrency: 8 }, () => {
       assert.equal(await tabs[2].page.evaluate(() => globalThis.relay.refresh().then(() => globalThis.relay.user)), user);
     });
 
+    test(`${transport}: the offline event marks the connection as lost, and it resumes`, async (t) => {
+      const [user, room] = unique('ada', 'room:');
+      const tab = await open(t, sign(user), room);
+      tab.gate.mute();
+      await post(room, 'missed');
+      const states = await tab.page.evaluate((room) => {
+        dispatchEvent(new Event('offline'));
+        return [globalThis.relay.readyState, globalThis.subscriptions[room].readyState, globalThis.relay.transport];
+      }, room);
+      assert.deepEqual(states, [0, 0, null]);
+      await soon(() => tab.messages(room), ['missed']);
+      assert.deepEqual(await tab.log('relay'), [{ type: 'open' }, { type: 'error', code: 1006 }, { type: 'open' }]);
+    });
+
+    test(`${transport}: messages have their cursor and json()`, async (t) => {
+      const [user, room, live] = unique('ada', 'room:', 'live:');
+      const tab = await open(t, sign(user), room, live);
+      const results = await tab.page.evaluate((channels) => Promise.all(channels.map(async ([channel, data]) => {
+        const subscription = globalThis.subscriptions[channel];
+        const arrival = new Promise((resolve) => { subscription.onmessage = resolve; });
+        const receipt = await subscription.publish(typeof data === 'string' ? new TextEncoder().encode(data) : data);
+        const { cursor, json } = await arrival;
+        return [cursor === receipt.cursor, cursor === null, json()];
+      })), [[room, { a: 1 }], [live, '["ü"]']]);
+      assert.deepEqual(results, [[true, false, { a: 1 }], [true, true, ['ü']]]);
+    });
+
     test(`${transport}: says how many messages are missing at the start`, async (t) => {
       const [user, last] = unique('ada', 'last:');
       for (const text of ['a', 'b', 'c']) await post(last, text);

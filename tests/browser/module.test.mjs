@@ -16,7 +16,7 @@ import { openGate } from './gate.mjs';
 import { startNode } from './node_of_wrs.mjs';
 
 const CUTS_MS = Number(process.env.WRS_CUTS_SECONDS ?? 6) * 1000;
-const MODULE_BYTES_MAX = 10000;
+const MODULE_BYTES_MAX = 11000;
 const WAYS = ['socket', 'events', 'polls'];
 const HISTORY = { history: { size: 200000, ttl: 3600000, bytes: 50000000 } };
 
@@ -294,6 +294,28 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
     assert.deepEqual(await told(), ['open']);
     await context.close();
   });
+
+  for (const only of WAYS.slice(0, 2)) {
+    test(`${only}: a connection that goes silent before its first heartbeat is replaced`, async () => {
+      const quiet = await another({ WRS_PING_INTERVAL: '10m' });
+      const channel = await quiet.create('pub-sub', HISTORY);
+      const gate = await gateTo(quiet, except(only));
+      const context = await browser.newContext();
+      await context.clock.install();
+      const { page, heard, told } = await visit(addressOf(gate.origin, channel), {}, context);
+      await page.evaluate(async ([origin, relay, { id, token }]) => {
+        const subscription = (await import(`${origin}/wrs.js`)).connect(relay).subscribe(id, { token });
+        subscription.onmessage = ({ data }) => globalThis.heard.push(data);
+        await new Promise((resolve) => { subscription.onopen = resolve; });
+      }, [node.origin, gate.origin, channel]);
+      await eventually(told, ['open']);
+      gate.mute();
+      await post(quiet, channel, 'missed');
+      await context.clock.fastForward(90000);
+      await eventually(heard, ['missed', 'missed'], 30000);
+      await context.close();
+    });
+  }
 
   test('a message without a receipt is not sent again when the relay has forgotten it', async () => {
     const channel = await node.create('pub-sub', HISTORY);

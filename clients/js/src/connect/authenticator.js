@@ -1,0 +1,102 @@
+// The user's token: gets it from the application, and replaces it on an open transport.
+import { cleanToken } from '../endpoint.js';
+import { CLOSED, LOST, NO_RECEIPT, errorOf, isFailure, isRefusal, messageOf } from '../errors.js';
+import { fireUnlessClosed } from '../events.js';
+import { CONNECT_TIMEOUT_MS } from '../link.js';
+import { RETRY_MS_MAX } from '../outbox.js';
+
+/** @import { Fields } from '../internal.js' */
+/** @import { Session } from './session.js' */
+
+export class Authenticator {
+  /** @type {string | null} */
+  #token = null;
+  /** @type {Promise<boolean> | null} */
+  #login = null;
+  #source;
+  #session;
+  #onApplied;
+
+  /** @param {Session} session @param {import('../../wrs.d.ts').ConnectOptions['token']} source @param {() => void} onApplied */
+  constructor(session, source, onApplied) {
+    this.#session = session;
+    this.#source = source;
+    this.#onApplied = onApplied;
+  }
+
+  /** The latest token. */
+  get token() {
+    return this.#token;
+  }
+
+  /** Whether the application supplies new tokens. */
+  get canRenew() {
+    return typeof this.#source === 'function';
+  }
+
+  /** Whether a new token may fix a refusal. @param {number} status @param {{ token?: unknown }} options Of the refused operation. */
+  needsToken(status, { token }) {
+    return status === 401 && this.canRenew && !token;
+  }
+
+  async fetchToken() {
+    const source = this.#source;
+    this.#token = cleanToken(typeof source === 'function' ? await source() : source);
+  }
+
+  /** Gets and applies a new token, and retries until the server accepts or refuses it. */
+  async refresh() {
+    const { link, transport } = this.#session;
+    const deadline = Date.now() + RETRY_MS_MAX;
+    for (let failures = 0; ; await link.pause(failures++)) {
+      const hasToken = transport() && await this.#tryFetch();
+      if (link.hasEnded || Date.now() > deadline) throw errorOf({ message: link.hasEnded ? CLOSED : NO_RECEIPT });
+      const current = transport();
+      if (!current || !hasToken) continue;
+      const result = await this.#apply(current);
+      // Subscriptions and messages may be waiting for this token.
+      if (!isFailure(result)) return link.wakeWaiters();
+      if (isRefusal(result.status)) throw errorOf(result);
+    }
+  }
+
+  /** Gets a new token after a 401, for example because the user has logged in meanwhile. Returns whether a retry may succeed. */
+  logIn() {
+    return this.#login ??= this.#logIn().finally(() => { this.#login = null; });
+  }
+
+  async #logIn() {
+    if (!await this.#tryFetch()) return false;
+    const transport = this.#session.transport();
+    // Each HTTP request has the latest token.
+    if (!transport || transport.isHttp || !this.#token || this.#token === transport.token) return true;
+    const { message, status } = await this.#apply(transport);
+    if (status) fireUnlessClosed(this.#session.target, 'error', { message, code: status });
+    return !message;
+  }
+
+  #tryFetch() {
+    return this.fetchToken().then(() => true, (error) => {
+      fireUnlessClosed(this.#session.target, 'error', { message: messageOf(error), code: 0 });
+      return false;
+    });
+  }
+
+  /** Sends the latest token. @param {import('./transports.js').Multiplexer} transport @returns {Promise<Fields>} */
+  async #apply(transport) {
+    const [token, session] = [this.#token, this.#session];
+    // An anonymous event stream cannot get a user.
+    if (token && transport.isHttp && transport.user === null) {
+      session.reopen();
+      await session.link.wait(CONNECT_TIMEOUT_MS);
+      return session.transport() ? {} : { message: LOST };
+    }
+    /** @type {Fields} */
+    const result = await new Promise((onResult) => transport.send({ op: 'token', token }, onResult));
+    if (isFailure(result)) return result;
+    transport.token = token;
+    session.target.user = result.user ?? session.target.user;
+    this.#onApplied();
+    return result;
+  }
+}

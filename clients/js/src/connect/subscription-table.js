@@ -1,0 +1,128 @@
+// Keeps the subscriptions on the transport equal to the application's, and routes events to them. The server keeps no session, so each
+// new transport subscribes again at the last cursors.
+import { isFailure, isRefusal } from '../errors.js';
+import { CLOSING, CONNECTING, OPEN, fire, fireErrorLater } from '../events.js';
+import { STREAM_CHANNELS_MAX } from './transports.js';
+
+/** @import { Fields } from '../internal.js' */
+/** @import { Subscription } from './subscription.js' */
+/** @import { Multiplexer } from './transports.js' */
+
+export class SubscriptionTable {
+  /** By the name or id that the application has used. @type {Map<string, Subscription>} */
+  #subscriptions = new Map();
+  /** Those that are open on the transport, by the server's name for their channel. @type {Map<string, Subscription>} */
+  #routes = new Map();
+  /** Consecutive refusals, for the backoff. @type {WeakMap<Subscription, number>} */
+  #failures = new WeakMap();
+  #session;
+  #auth;
+
+  /** @param {import('./session.js').Session} session @param {import('./authenticator.js').Authenticator} auth */
+  constructor(session, auth) {
+    this.#session = session;
+    this.#auth = auth;
+  }
+
+  /** @param {string} channel */
+  get(channel) {
+    return this.#subscriptions.get(channel);
+  }
+
+  all() {
+    return [...this.#subscriptions.values()];
+  }
+
+  /** @param {Subscription} subscription */
+  add(subscription) {
+    this.#subscriptions.set(subscription.channel, subscription);
+    this.#synchronize();
+  }
+
+  /** @param {string} channel */
+  remove(channel) {
+    this.#subscriptions.delete(channel);
+    this.#synchronize();
+  }
+
+  /** Subscribes on a new transport. @param {Multiplexer} transport @param {() => void} onReady Runs before any subscription opens. */
+  onOpen(transport, onReady) {
+    const requested = [...transport.requested];
+    this.#routes.clear();
+    this.#synchronize();
+    onReady();
+    transport.channels?.forEach((result, index) => this.#onResult(transport, requested[index], result));
+  }
+
+  /** Passes an event to the subscription of its channel. @param {string} name @param {Fields} fields */
+  route(name, fields) {
+    const subscription = this.#routes.get(fields.match ?? fields.channel);
+    if (subscription?.readyState !== OPEN) return;
+    if (name === 'unsubscribed') this.#onDropped(subscription, fields.code, fields.code >= 4400, fields.reason);
+    else subscription.handle(name, fields);
+  }
+
+  #synchronize() {
+    const transport = this.#session.transport();
+    if (!transport) return;
+    const { requested, isHttp, send } = transport;
+    const wanted = this.all();
+    const removed = [...requested].filter(({ readyState }) => readyState >= CLOSING);
+    const added = wanted.slice(0, isHttp ? STREAM_CHANNELS_MAX : Infinity).filter((subscription) => !requested.has(subscription));
+    if (!isHttp) {
+      for (const subscription of removed) {
+        requested.delete(subscription);
+        send({ op: 'unsubscribe', channel: subscription.channel }, () => {});
+      }
+      for (const subscription of added) {
+        const { channel, token, echo } = subscription;
+        requested.add(subscription);
+        send({ op: 'subscribe', channel, since: subscription.since(), token, echo }, (result) => this.#onResult(transport, subscription, result));
+      }
+    } else if (removed.length || added.length) {
+      this.#session.reopen();
+    } else {
+      for (const subscription of wanted.slice(STREAM_CHANNELS_MAX)) {
+        subscription.readyState = CONNECTING;
+        fireErrorLater(subscription, { message: `An event stream has at most ${STREAM_CHANNELS_MAX} channels.`, code: 429 });
+      }
+    }
+  }
+
+  /** Handles the result of a `subscribe` operation. @param {Multiplexer} transport @param {Subscription} subscription @param {Fields} result */
+  #onResult(transport, subscription, result) {
+    const { channel, status, code, message = code } = result;
+    // Status 0 means that the transport has ended, and the next one subscribes again.
+    if (transport !== this.#session.transport() || subscription.readyState >= CLOSING || status === 0) return;
+    if (isFailure(result)) {
+      const isFinal = isRefusal(status) && !this.#auth.needsToken(status, subscription);
+      return this.#onDropped(subscription, isFinal ? 4000 + status : status, isFinal, message);
+    }
+    this.#routes.set(channel, subscription);
+    this.#failures.delete(subscription);
+    subscription.handle('open', result);
+    // Unlike `subscribe`, the `state` operation reports a refusal.
+    subscription.resendState();
+  }
+
+  /**
+   * The server has refused or ended a subscription. Closes it, or subscribes again after a delay.
+   * @param {Subscription} subscription @param {number} code @param {boolean} isFinal
+   */
+  async #onDropped(subscription, code, isFinal, message = 'The server has ended the subscription.') {
+    const transport = /** @type {Multiplexer} */ (this.#session.transport());
+    const isCurrent = () => transport === this.#session.transport();
+    if (isFinal) {
+      transport.requested.delete(subscription);
+      return subscription.close(code, message);
+    }
+    const failures = this.#failures.get(subscription) ?? 0;
+    this.#failures.set(subscription, failures + 1);
+    subscription.readyState = CONNECTING;
+    fire(subscription, 'error', { message, code });
+    await this.#session.link.pause(failures);
+    // An event stream is reopened, and gets a new token anyway.
+    if (code === 401 && isCurrent() && !transport.isHttp && subscription.readyState < CLOSING) await this.#auth.logIn();
+    if (isCurrent() && transport.requested.delete(subscription)) this.#synchronize();
+  }
+}

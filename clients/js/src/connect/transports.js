@@ -1,0 +1,146 @@
+// The transports of `connect`: a WebSocket, or one event stream with HTTP requests. Each emits `open` with a `Multiplexer`.
+import { openSocket, urlOf } from '../endpoint.js';
+import { LOST, STREAM_CLOSED, closeEventOf, isRefusal, messageOf } from '../errors.js';
+import { readEvents, request, responseTimeout } from '../http.js';
+
+/** @import { Emit, Endpoint, Failure, Fields, Publisher, Transport } from '../internal.js' */
+/** @import { Subscription } from './subscription.js' */
+
+/**
+ * @typedef {object} Context What the transports need from a connection.
+ * @property {import('./authenticator.js').Authenticator} auth
+ * @property {() => Subscription[]} subscriptions
+ */
+
+/**
+ * @typedef {object} Operations
+ * @property {(operation: Fields, onResult: (result: Fields) => void) => void} send Over HTTP, only `token` and `state` are available.
+ * @property {Set<Subscription>} requested The subscriptions that the server has been asked for.
+ * @property {Fields[]} [channels] Only on an event stream: the result for each of `requested`.
+ * @property {string | null} [user]
+ * @property {string | null} [token] Only on a WebSocket: the token that the server has accepted.
+ */
+
+/** @typedef {Operations & Publisher<Fields>} Multiplexer An open transport. */
+
+// The server accepts this many channels on one event stream.
+export const STREAM_CHANNELS_MAX = 32;
+// At most this many messages of one channel await their receipts.
+const IN_FLIGHT_MAX = 64;
+// Error codes that concern the user's token, and not one channel.
+const TOKEN_ERRORS = ['token-invalid', 'token-expired', 'token-revoked'];
+
+/** After a failure, a single message shows whether the channel works again. @param {boolean} isRetrying */
+const maxInFlight = (isRetrying) => (isRetrying ? 1 : IN_FLIGHT_MAX);
+
+/**
+ * Builds a transport that starts with a new token. `run` resolves to the close code and reason, or to nothing if it stays open.
+ * @param {(endpoint: Endpoint, context: Context, emit: Emit, signal: AbortSignal) => Promise<Fields | void>} run @returns {Transport<Context>}
+ */
+const withNewToken = (run) => (endpoint, context, emit) => {
+  const controller = new AbortController();
+  const start = () => (controller.signal.aborted ? {} : run(endpoint, context, emit, controller.signal));
+  context.auth.fetchToken().then(start, (error) => ({ code: 0, reason: messageOf(error) })).then(
+    (closeEvent) => closeEvent && emit('close', closeEvent),
+    (error) => emit('close', closeEventOf(error)),
+  );
+  return { stop: () => controller.abort() };
+};
+
+const webSocket = withNewToken((endpoint, { auth: { token } }, emit, signal) => new Promise((resolve) => {
+  const socket = openSocket(urlOf(endpoint, 'connect', { beat: 'true' }), token, emit);
+  /** The callbacks of pending operations, by id. @type {Map<number, (result: Fields) => void>} */
+  const pending = new Map();
+  let [lastId, largestId, largestSize, lastError] = [0, 0, 0, ''];
+  /** @type {Multiplexer['send']} */
+  const send = (operation, onResult) => {
+    const text = JSON.stringify({ ...operation, id: ++lastId });
+    if (text.length > largestSize) [largestId, largestSize] = [lastId, text.length];
+    pending.set(lastId, onResult);
+    socket.send(text);
+  };
+  /** @type {Multiplexer['publish']} */
+  const publish = (messages, pipeline) => messages.map(({ content: { operation } }) => (
+    new Promise((onResult) => send({ op: 'publish', ...operation, pipeline }, onResult))));
+  socket.onmessage = ({ data }) => {
+    const fields = JSON.parse(data);
+    const { event = '', id } = fields;
+    const onResult = pending.get(id);
+    if (pending.delete(id)) onResult?.(fields);
+    else if (event === 'hello') emit('open', { ...fields, isHttp: false, maxInFlight, send, publish, token, requested: new Set() });
+    // The server explains a refused token before it closes the connection.
+    else if (event === 'error') lastError = fields.message;
+    else emit(event, fields);
+  };
+  /** @param {Fields} closeEvent */
+  const onClose = ({ code, reason }) => {
+    socket.close();
+    resolve({ code, reason: lastError || reason });
+    // A frame that is too large must not be retried, because it would close the next connection too.
+    for (const [id, onResult] of pending) onResult({ message: reason || LOST, status: code === 1009 && id === largestId ? 413 : 0 });
+    pending.clear();
+  };
+  socket.onclose = signal.onabort = onClose;
+}));
+
+/**
+ * The operations of an event stream, as HTTP requests.
+ * @param {Endpoint} endpoint @param {Context['auth']} auth @param {Emit} emit @param {string} [client] The id of the stream, if there is one.
+ * @returns {Pick<Multiplexer, 'send' | 'publish'>}
+ */
+const httpOperations = (endpoint, auth, emit, client) => ({
+  send({ op, token = auth.token, channel, state }, onResult) {
+    if (!client) return onResult({});
+    const body = channel && JSON.stringify({ channel, state });
+    // A refresh must not wait behind publishes for one of the browser's six connections.
+    request(urlOf(endpoint, `connections/${client}/${op}`), token, { method: 'PUT', body, priority: 'high', signal: responseTimeout(0) })
+      .then(() => onResult({}), onResult);
+  },
+  publish(outgoing) {
+    const messages = outgoing.map(({ content: { operation: { channel, ...fields } } }) => ({ channels: [channel], ...fields }));
+    const body = JSON.stringify({ messages });
+    const results = request(urlOf(endpoint, 'messages'), auth.token, { method: 'POST', body, signal: responseTimeout(body.length) })
+      .then((response) => response.json());
+    // Without a stream, only a failed request shows that the node is gone.
+    results.catch((error) => client || isRefusal(error.status ?? 0) || emit('close', { reason: error.message }));
+    return messages.map((_, index) => results
+      .then(({ message, data }) => (data[index].code ? { message, ...data[index] } : data[index]))
+      .catch(({ message, status, code }) => ({ message, status, code, mustSplit: messages.length > 1 && (status === 400 || status === 413) })));
+  },
+});
+
+const eventStream = withNewToken(async (endpoint, { auth, subscriptions }, emit, signal) => {
+  const requested = subscriptions().slice(0, STREAM_CHANNELS_MAX);
+  /** @param {Fields} fields Without `client` there is no stream. */
+  const open = (fields) => emit('open', {
+    ...fields, ...httpOperations(endpoint, auth, emit, fields.client), isHttp: true, isPassive: !fields.client, maxInFlight, requested: new Set(requested),
+  });
+  // A stream needs at least one channel.
+  if (!requested.length) return request(urlOf(endpoint, 'healthz'), null, { signal }).then(() => open({ channels: [] }));
+  const url = urlOf(endpoint, 'events', {
+    channels: requested.map(({ channel }) => channel).join(),
+    since: requested.map((subscription) => subscription.since()).join(),
+    beat: 'true',
+    // One channel that is full or unavailable must not keep the others from opening.
+    partial: 'true',
+    token: [...new Set(requested.flatMap(({ token }) => token ?? []))],
+  });
+  /** @type {Fields} */
+  let closeEvent = {};
+  try {
+    await readEvents(await request(url, auth.token, { signal }), (name, fields) => {
+      if (name === 'open') open(fields);
+      else if (name === 'close') closeEvent = fields;
+      else emit(name, fields);
+    });
+  } catch (error) {
+    const { isFinal, status, code } = /** @type {Failure} */ (error);
+    // Unless the user's token is at fault, the server has refused every channel. With 409, a namespace does not allow a wildcard.
+    if (!(isFinal || status === 409) || TOKEN_ERRORS.includes(code ?? '')) throw error;
+    return open({ channels: requested.map(() => error) });
+  }
+  // The stream has ended with its last channel, and the connection stays open for new subscriptions.
+  return closeEvent.code === STREAM_CLOSED ? open({ channels: [] }) : closeEvent;
+});
+
+export const transports = [webSocket, eventStream];

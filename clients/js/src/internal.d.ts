@@ -1,0 +1,60 @@
+// Types that the modules of the browser client share. The public types are in `../wrs.d.ts`.
+
+export type Urls = string | URL | (string | URL)[];
+
+/** A JSON object of the server's protocol: an event, an operation, or the result of an operation. */
+export type Fields = Record<string, any>;
+
+export type Failure = Error & { status?: number; code?: string; isFinal?: boolean };
+
+/** A channel or a server, on one node. */
+export interface Endpoint {
+  /** The HTTP URL, without a query or a trailing slash. */
+  base: string;
+  /** The query for every request. It never contains the token. */
+  query: string;
+  token: string | null;
+}
+
+/**
+ * Reports an event of a transport, such as `open`, `message`, `beat` or `close`. An `open` with `isPassive` means that there is
+ * nothing to receive, so no heartbeats will come.
+ */
+export type Emit = (name: string, fields?: Fields) => void;
+
+export interface RunningTransport {
+  stop(): void;
+  /** Only on the WebSocket of `join`. */
+  socket?: WebSocket;
+}
+
+export type Transport<Context> = (endpoint: Endpoint, context: Context, emit: Emit) => RunningTransport;
+
+/** A message in an `Outbox`. */
+export interface Outgoing<Content> {
+  content: Content;
+  size: number;
+  /** After this time, the message is no longer retried. */
+  deadline: number;
+  /** Called once, with the receipt or the final failure. */
+  settle(result: Fields): void;
+  /** The result of the current attempt. */
+  result?: Fields;
+  /** Whether the outcome of an earlier attempt is unknown. */
+  mayBePublished?: boolean;
+  /** Whether the server may deliver it to this client in spite of `echo: false`. */
+  mayReturn?: boolean;
+}
+
+/** How an `Outbox` sends its messages. */
+export interface Publisher<Content> {
+  /** HTTP requests can overtake each other, and the server cannot tell which subscriber has sent them. */
+  isHttp: boolean;
+  /** How many messages may await their results. */
+  maxInFlight(isRetrying: boolean): number;
+  /**
+   * Sends the first messages, at least one, and returns a result for each that it has sent. A failure with `mustSplit` means that a
+   * request with several messages was refused as a whole.
+   */
+  publish(messages: Outgoing<Content>[], pipeline: number): Promise<Fields>[];
+}

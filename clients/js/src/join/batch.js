@@ -1,0 +1,48 @@
+// One HTTP request of `join` that publishes one or more messages. A retry repeats the whole request with the same idempotency key.
+import { urlOf } from '../endpoint.js';
+import { request, responseTimeout } from '../http.js';
+import { newIdempotencyKey } from '../outbox.js';
+import { sizeOf } from '../payload.js';
+
+// Small requests use `keepalive`, so that the browser completes them after the page unloads. It rejects such requests once those in
+// flight exceed 64 KiB in total. This is the share of all channels, in characters of up to three bytes.
+const KEEPALIVE_SIZE_MAX = 15_000;
+
+/** The total size of the `keepalive` requests in flight, on all channels. */
+let keepaliveSize = 0;
+
+/** Whether a message can be one line of a request, where the server strips a byte-order mark. @param {unknown} data */
+const isLine = (data) => typeof data === 'string' && !/^$|^\ufeff|\n|\r$/.test(data);
+
+export class Batch {
+  #key = newIdempotencyKey();
+  #isRetry = false;
+
+  /** Takes the leading text messages, or else a single message. @param {(string | Blob)[]} candidates */
+  constructor(candidates) {
+    const end = candidates.findIndex((data) => !isLine(data));
+    /** @readonly */
+    this.messages = end < 0 ? candidates : candidates.slice(0, end || 1);
+  }
+
+  /** Returns the body of the response. @param {import('../internal.js').Endpoint} endpoint */
+  async post(endpoint) {
+    const [first] = this.messages;
+    const [body, type] = this.messages.length > 1
+      ? [this.messages.join('\n'), 'application/x-ndjson']
+      : [first, typeof first === 'string' ? 'text/plain' : 'application/octet-stream'];
+    const size = sizeOf(body);
+    // A retry does without `keepalive`, because the page's other requests may have used up the quota.
+    const keepalive = !this.#isRetry && keepaliveSize + size < KEEPALIVE_SIZE_MAX;
+    const headers = { 'Content-Type': type, 'Idempotency-Key': this.#key };
+    this.#isRetry = true;
+    if (keepalive) keepaliveSize += size;
+    try {
+      const response = await request(urlOf(endpoint, 'messages'), endpoint.token, { method: 'POST', body, headers, keepalive, signal: responseTimeout(size) });
+      // The browser counts a request towards the quota until its response has been read.
+      return await response.text();
+    } finally {
+      if (keepalive) keepaliveSize -= size;
+    }
+  }
+}

@@ -1,0 +1,122 @@
+// The sending half of a `Channel`. It uses the WebSocket if no receipt is needed, and otherwise one HTTP request at a time.
+import { CLOSED, isFailure, isRefusal } from '../errors.js';
+import { CLOSING, fire } from '../events.js';
+import { Outbox, checkQueueSize } from '../outbox.js';
+import { sizeOf } from '../payload.js';
+import { Batch } from './batch.js';
+
+/** @import { Endpoint, Failure, Fields, Outgoing, Publisher } from '../internal.js' */
+/** @typedef {Outgoing<string | Blob>} Message */
+
+/**
+ * @typedef {object} SenderOwner
+ * @property {import('../events.js').Emitter} target
+ * @property {import('../link.js').Link<any>} link
+ * @property {import('../inbox.js').Inbox} inbox
+ * @property {import('../echo-filter.js').EchoFilter<string | Blob> | null} echoes It is `null` unless own messages are skipped.
+ * @property {() => boolean} hasHistory
+ * @property {boolean} confirm
+ */
+
+const BATCH_MESSAGES_MAX = 1_000;
+
+export class Sender {
+  #owner;
+  #outbox;
+  #unsentCount = 0;
+  #unsentSize = 0;
+  /** The request that is in flight or awaits a retry, and its first and last message. @type {{ batch: Batch, first: Message, last: Message } | null} */
+  #pending = null;
+
+  /** @param {SenderOwner} owner */
+  constructor(owner) {
+    const { target, link, hasHistory } = this.#owner = owner;
+    /** @type {Publisher<string | Blob>} */
+    const publisher = { isHttp: true, maxInFlight: () => BATCH_MESSAGES_MAX, publish: (messages) => this.#publish(messages) };
+    const endIfClosing = () => {
+      if (target.readyState === CLOSING) link.end();
+    };
+    this.#outbox = new Outbox({ link, publisher: () => link.active && publisher, isDeduplicated: hasHistory, onRetry: endIfClosing, onEmpty: endIfClosing });
+  }
+
+  get isIdle() {
+    return !this.#unsentCount;
+  }
+
+  get bufferedAmount() {
+    return this.#unsentSize + (this.#owner.link.active?.socket?.bufferedAmount ?? 0);
+  }
+
+  /** @param {string | Blob} content */
+  send(content) {
+    const [size, socket] = [sizeOf(content), this.#socket()];
+    checkQueueSize(this.bufferedAmount + size);
+    if (socket && this.isIdle) return socket.send(content);
+    this.#unsentCount++;
+    this.#unsentSize += size;
+    /** @type {Message} */
+    const message = { content, size, deadline: Infinity, settle: (result) => this.#settle(message, result) };
+    this.#outbox.add(message);
+  }
+
+  /** The WebSocket, if messages may be sent on it. */
+  #socket() {
+    const { link, hasHistory, confirm } = this.#owner;
+    return this.#pending || (confirm && hasHistory()) ? undefined : link.active?.socket;
+  }
+
+  /** @param {Message[]} messages @returns {Promise<Fields>[]} */
+  #publish(messages) {
+    const socket = this.#socket();
+    if (socket) {
+      for (const { content } of messages) socket.send(content);
+      return messages.map(async () => ({}));
+    }
+    if (!this.#pending) {
+      const batch = new Batch(messages.map(({ content }) => content));
+      this.#pending = { batch, first: messages[0], last: messages[batch.messages.length - 1] };
+      // If the first message waits for the receipt, the others wait behind it.
+      this.#owner.echoes?.expect(messages[0]);
+    }
+    const result = this.#post(this.#pending.batch);
+    return this.#pending.batch.messages.map(() => result);
+  }
+
+  /** @param {Batch} batch @returns {Promise<Fields>} */
+  async #post(batch) {
+    const { link, inbox, echoes } = this.#owner;
+    try {
+      const body = await batch.post(/** @type {Endpoint} */ (link.active?.endpoint));
+      if (inbox.position) echoes?.confirm(JSON.parse(body).data.cursor, batch.messages.length);
+      link.resetBackoff();
+      return {};
+    } catch (error) {
+      const { status = 0, message, isFinal } = /** @type {Failure} */ (error);
+      if (isFinal && (status === 401 || status === 404)) {
+        link.end({ code: 4000 + status, reason: message });
+        return { message: CLOSED, status };
+      }
+      const mustSplit = isRefusal(status) && batch.messages.length > 1;
+      if (mustSplit) this.#finishBatch();
+      return { message: message || String(error), status, mustSplit };
+    }
+  }
+
+  /** @param {Message} message @param {Fields} result */
+  #settle(message, result) {
+    // The `close` event has reported these messages with `wasClean`, and `bufferedAmount` keeps their size.
+    if (result.message === CLOSED) return;
+    this.#unsentCount--;
+    this.#unsentSize -= message.size;
+    if (message !== this.#pending?.last) return;
+    const data = this.#pending.batch.messages;
+    this.#finishBatch();
+    if (isFailure(result)) fire(this.#owner.target, 'error', { message: result.message, code: result.status, data });
+  }
+
+  #finishBatch() {
+    this.#owner.echoes?.forget(this.#pending?.first);
+    this.#pending = null;
+    this.#owner.inbox.deliver();
+  }
+}

@@ -1,0 +1,159 @@
+// Publishes the messages of one channel in order, and retries them while that cannot create a duplicate.
+//
+// After a failure, the outbox waits for all outstanding results, and then starts over with the first message that can be retried. On a
+// WebSocket, the server skips the messages after a failed one. If one has overtaken it nevertheless, the failed one is rejected,
+// because a retry would change the order.
+import { CLOSED, NO_RECEIPT, isFailure, isOutcomeUnknown, isRefusal } from './errors.js';
+
+/** @import { Fields, Outgoing, Publisher } from './internal.js' */
+
+/**
+ * @template Content
+ * @typedef {object} OutboxOwner
+ * @property {import('./link.js').Link<any>} link
+ * @property {() => Publisher<Content> | null} publisher It is `null` while there is no connection.
+ * @property {(content: Content) => unknown} isDeduplicated Whether the server is known to recognize a retry of the message.
+ * @property {() => void} onEmpty
+ * @property {() => void} [onRetry] Called before waiting to retry a failed message.
+ * @property {(status: number, content: Content) => boolean} [needsToken] Whether a new token may fix a refusal.
+ * @property {() => Promise<boolean>} [logIn] Gets and applies a new token.
+ */
+
+// The limit of a client's send queue, in characters or bytes.
+const QUEUE_SIZE_MAX = 16 << 20;
+// The messages in flight have at most this many characters, unless there is only one.
+const IN_FLIGHT_SIZE_MAX = 60_000;
+// The server deduplicates retries for five minutes. After this time, an unconfirmed message is reported as an error.
+export const RETRY_MS_MAX = 4 * 60_000;
+
+/** @param {number} size The size of a send queue with a new message. */
+export function checkQueueSize(size) {
+  if (size > QUEUE_SIZE_MAX) throw new RangeError(`The send queue would exceed its limit of ${QUEUE_SIZE_MAX} bytes.`);
+}
+
+export const newIdempotencyKey = () => Array.from(crypto.getRandomValues(new Uint32Array(4)), (part) => part.toString(36)).join('-');
+
+/** @param {Outgoing<unknown>} message */
+export const isPublished = ({ result }) => result && !isFailure(result);
+
+let lastPipeline = 0;
+
+/** @template Content */
+export class Outbox {
+  /** The messages that are not in flight, oldest first. @type {Outgoing<Content>[]} */
+  #queue = [];
+  #owner;
+  #isRunning = false;
+  #failures = 0;
+  /** Limits the messages per request while the outbox searches for the one that the server refuses. */
+  #batchMax = Infinity;
+  #needsToken = false;
+  #wake = () => {};
+
+  /** @param {OutboxOwner<Content>} owner */
+  constructor(owner) {
+    this.#owner = owner;
+  }
+
+  /** @param {Outgoing<Content>} message */
+  add(message) {
+    this.#queue.push(message);
+    if (this.#isRunning) this.#wake();
+    else this.#run();
+  }
+
+  async #run() {
+    const { link, publisher, logIn, onRetry, onEmpty } = this.#owner;
+    this.#isRunning = true;
+    while (this.#queue.length) {
+      if (this.#needsToken && publisher()) this.#needsToken = !await logIn?.();
+      if (link.hasEnded || Date.now() > this.#queue[0].deadline) {
+        this.#queue.shift()?.settle({ message: link.hasEnded ? CLOSED : NO_RECEIPT, status: 0 });
+        continue;
+      }
+      const current = publisher();
+      if (current && !this.#needsToken) {
+        const sentAt = Date.now();
+        if (!this.#requeue(await this.#send(current), sentAt)) continue;
+        onRetry?.();
+      }
+      await link.pause(this.#failures++);
+    }
+    this.#isRunning = false;
+    onEmpty();
+  }
+
+  /**
+   * Sends until the queue is empty or a message fails. Over HTTP it sends one request. Returns the messages from the first failure on.
+   * @param {Publisher<Content>} publisher
+   */
+  async #send(publisher) {
+    const pipeline = ++lastPipeline;
+    /** @type {Outgoing<Content>[]} */
+    const inFlight = [];
+    for (let mayContinue = true; ; mayContinue = !publisher.isHttp) {
+      this.#settlePublished(inFlight);
+      if (mayContinue && publisher === this.#owner.publisher() && !inFlight.some(({ result }) => result && isFailure(result))) {
+        inFlight.push(...this.#publishNext(publisher, inFlight, pipeline));
+      }
+      if (inFlight.every(({ result }) => result)) return inFlight;
+      await new Promise((resolve) => { this.#wake = () => resolve(null); });
+    }
+  }
+
+  /** Removes the leading messages that have a receipt. @param {Outgoing<Content>[]} inFlight */
+  #settlePublished(inFlight) {
+    if (!inFlight.length || !isPublished(inFlight[0])) return;
+    this.#failures = 0;
+    this.#batchMax *= 2;
+    while (inFlight.length && isPublished(inFlight[0])) {
+      const { settle, result = {} } = /** @type {Outgoing<Content>} */ (inFlight.shift());
+      settle(result);
+    }
+  }
+
+  /** Sends as many queued messages as may follow those in flight. @param {Publisher<Content>} publisher @param {Outgoing<Content>[]} inFlight @param {number} pipeline */
+  #publishNext(publisher, inFlight, pipeline) {
+    const room = Math.min(this.#batchMax, publisher.maxInFlight(this.#failures > 0)) - inFlight.length;
+    const all = [...inFlight, ...this.#queue.slice(0, Math.max(0, room))];
+    let size = 0;
+    const end = all.findIndex((message, index) => (size += message.size) > IN_FLIGHT_SIZE_MAX && index);
+    const candidates = all.slice(inFlight.length, end < 0 ? all.length : end);
+    const results = candidates.length ? publisher.publish(candidates, pipeline) : [];
+    return this.#queue.splice(0, results.length).map((message, index) => {
+      message.result = undefined;
+      message.mayReturn ||= publisher.isHttp;
+      results[index].then((result) => {
+        message.result = result;
+        this.#wake();
+      });
+      return message;
+    });
+  }
+
+  /** Settles messages or queues them again. Returns whether to wait before the next attempt. @param {Outgoing<Content>[]} messages @param {number} sentAt */
+  #requeue(messages, sentAt) {
+    const lastPublished = messages.map((message) => Boolean(isPublished(message))).lastIndexOf(true);
+    let mustWait = false;
+    const retried = messages.filter((message, index) => {
+      const { result = {}, content, settle } = message;
+      if (!isFailure(result)) return settle(result);
+      // One invalid or large message makes the server refuse a whole request. Halving the batch finds it.
+      if (result.mustSplit) return this.#batchMax = Math.ceil(messages.length / 2);
+      const { status = 0, code } = result;
+      const [isUnknown, isSkipped] = [isOutcomeUnknown(status), code === 'pipeline-failed'];
+      const needsToken = Boolean(this.#owner.needsToken?.(status, content));
+      const isSafe = isUnknown ? this.#owner.isDeduplicated(content) : needsToken || isSkipped || !isRefusal(status);
+      if (!isSafe || index < lastPublished) return settle({ ...result, status: isSafe && message.mayBePublished ? 0 : status });
+      if (isUnknown) {
+        message.mayBePublished = message.mayReturn = true;
+        message.deadline = Math.min(message.deadline, sentAt + RETRY_MS_MAX);
+      }
+      this.#needsToken ||= needsToken;
+      mustWait ||= !isSkipped;
+      return true;
+    });
+    this.#queue.unshift(...retried);
+    return mustWait;
+  }
+}

@@ -1,0 +1,23 @@
+// The data of messages, and the server's JSON format for it.
+
+/** @import { Fields } from './internal.js' */
+
+/** The size of a string, a `Blob` or an `ArrayBuffer`. @param {any} data @returns {number} */
+export const sizeOf = (data) => data.length ?? data.size ?? data.byteLength;
+
+/** Binary data as a `Blob`, otherwise `null`. A `Blob` copies the data, so the caller can reuse its buffer. @param {any} data */
+export const blobOf = (data) => (data instanceof Blob || data instanceof ArrayBuffer || ArrayBuffer.isView(data)
+  ? new Blob([/** @type {BlobPart} */ (data)])
+  : null);
+
+/** @param {string | Blob} data @returns {Promise<Fields>} */
+export async function encode(data) {
+  if (typeof data === 'string') return { data };
+  const bytes = new Uint8Array(await data.arrayBuffer());
+  return { type: 'binary', data: btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join('')) };
+}
+
+/** @param {Fields} message @returns {Fields} Its `cursor`, and its `data` as a string or an `ArrayBuffer`. */
+export function decode({ cursor, type, data }) {
+  return { cursor, data: type === 'binary' ? Uint8Array.from(atob(data), (char) => char.charCodeAt(0)).buffer : data };
+}
