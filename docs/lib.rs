@@ -79,6 +79,8 @@ pub static SECTIONS: &[Section] = &[
         pages: &[
             page!("javascript"),
             page!("packages", starts_server: true),
+            page!("streams", starts_server: true),
+            page!("testing", starts_server: true),
             page!("clients"),
             page!("commands"),
             page!("pusher"),

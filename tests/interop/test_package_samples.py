@@ -104,7 +104,7 @@ def test_both_packages_have_their_types_and_licences(project):
     [site] = project.glob("venv/lib/*/site-packages")
     assert (site / "wrs_client/py.typed").exists() and len(list(site.glob("wrs_client-*/licenses/LICENSE-*"))) == 2
     package = project / "node_modules/wrs-client"
-    assert (package / json.loads((package / "package.json").read_text())["exports"]["./backend"]["types"]).exists()
+    assert (package / json.loads((package / "package.json").read_text())["exports"]["./backend"]["import"]["types"]).exists()
 
 
 @pytest.mark.parametrize("language", ["python", "js"])

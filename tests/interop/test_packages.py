@@ -359,18 +359,18 @@ def test_an_asyncio_handler_is_cancelled_when_its_lease_is_lost(relay, port):
         async def handle(task):
             stop.set()
             line.cut()
-            await asyncio.to_thread(until, lambda: state(relay, jobs, "ready"), [1])
-            line.is_up.set()
             # A handler that returns after the cancellation has not done its work.
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.sleep(PATIENCE)
             seen.append(task.cancelled.is_set())
+            line.is_up.set()
 
         async with AsyncRelay(url(line.port), API_TOKEN) as worker:
             await worker.work(jobs, handle, lease=1, stop=stop)
 
     asyncio.run(main())
-    assert (seen, state(relay, jobs, "ready")) == ([True], [1])
+    assert seen == [True]
+    until(lambda: state(relay, jobs, "ready"), [1])
 
 
 def test_a_worker_that_is_refused_raises(relay):

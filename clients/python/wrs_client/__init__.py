@@ -1,10 +1,10 @@
 """A client for backends of the wrs message relay. All durations are in seconds."""
 
-from ._blocking import Feed, Relay
-from ._events import Event, Occupancy, Source, Task
-from ._follow import AsyncFeed
-from ._http import RelayError
-from ._relay import AsyncRelay, Receipt
+from ._blocking import Feed, Relay, Stream, Subscription
+from ._errors import Nack, RelayError, Release, StreamClosed
+from ._events import Event, History, Occupancy, Source, Task
+from ._publish import Receipt
+from ._relay import AsyncFeed, AsyncRelay, AsyncStream, AsyncSubscription
 from ._signing import (
     AuthorizeRequest,
     SignatureError,
@@ -14,14 +14,16 @@ from ._signing import (
     verify_task,
     verify_webhook,
 )
-from ._worker import Nack, Release
 
 __all__ = [
     "AsyncFeed",
     "AsyncRelay",
+    "AsyncStream",
+    "AsyncSubscription",
     "AuthorizeRequest",
     "Event",
     "Feed",
+    "History",
     "Nack",
     "Occupancy",
     "Receipt",
@@ -30,6 +32,9 @@ __all__ = [
     "Release",
     "SignatureError",
     "Source",
+    "Stream",
+    "StreamClosed",
+    "Subscription",
     "Task",
     "sign_token",
     "verify_authorize",

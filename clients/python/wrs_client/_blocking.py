@@ -1,130 +1,162 @@
-"""The blocking client. It runs the asyncio client on one background thread per process."""
+"""The blocking client. Its requests run in the calling thread."""
 
-import asyncio
+import contextlib
 import functools
 import inspect
-import os
-import threading
-from collections.abc import (
-    AsyncGenerator,
-    Callable,
-    Coroutine,
-    Generator,
-    Iterator,
-    Sequence,
-)
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
+from typing import Any, Concatenate, ParamSpec, TypeVar, overload
 
+from ._client import Client
 from ._events import Event, Occupancy, Task
-from ._follow import AsyncFeed
-from ._relay import AsyncRelay
-from ._worker import Stop, signals
+from ._follow import FeedFollower, Follower
+from ._http import Http, node_urls
+from ._io import Connections
+from ._io_blocking import BlockingIo, ThreadHandlers, run
+from ._publish import Receipt
+from ._signals import Stop, signals
+from ._stream import Writer
+from ._worker import Worker, check_handler
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-# By process id, because a forked child has neither its parent's threads nor the right to use its sockets.
-_loops: dict[int, asyncio.AbstractEventLoop] = {}
 
-
-def _loop() -> asyncio.AbstractEventLoop:
-    if os.getpid() not in _loops:
-        loop = asyncio.new_event_loop()
-        if _loops.setdefault(os.getpid(), loop) is loop:
-            threading.Thread(target=loop.run_forever, name="wrs_client", daemon=True).start()
-        else:
-            loop.close()
-    return _loops[os.getpid()]
-
-
-def _run(coroutine: Coroutine[Any, Any, T]) -> T:
-    future = asyncio.run_coroutine_threadsafe(coroutine, _loop())
+def _events(follower: Follower) -> Generator[Event, None, None]:
     try:
-        return future.result()
+        while event := run(follower.next()):
+            yield event
     finally:
-        # Takes effect after an interrupt.
-        future.cancel()
+        run(follower.close())
 
 
-def _iterate(events: AsyncGenerator[Event, None]) -> Generator[Event, None, None]:
-    """If the caller stops early, the event loop closes `events` when it is garbage collected."""
-
-    async def advance() -> Event | None:
-        return await anext(events, None)
-
-    while event := _run(advance()):
-        yield event
-
-
-def _blocking(method: Callable[Concatenate[AsyncRelay, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate["Relay", P], T]:
+def _blocking(method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate["Relay", P], T]:
     @functools.wraps(method)
     def call(self: "Relay", /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return _run(method(self._client(), *args, **kwargs))
+        return run(method(self._client, *args, **kwargs))
 
     return call
 
 
-class Feed:
-    """The events of a feed. Iterate over it once."""
+class Subscription(Generator[Event, None, None]):
+    """The events of a channel. `with` subscribes before its block starts. Otherwise the first iteration does."""
 
-    def __init__(self, feed: AsyncFeed) -> None:
-        self._feed = feed
+    def __init__(self, follower: Follower) -> None:
+        self._follower = follower
+        self._events = _events(follower)
+
+    def __enter__(self) -> "Subscription":  # noqa: PYI034
+        run(self._follower.open())
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        run(self._follower.close())
+
+    def send(self, value: None) -> Event:
+        return self._events.send(value)
+
+    def throw(self, *exception: Any) -> Event:
+        return self._events.throw(*exception)
+
+    def close(self) -> None:
+        self._events.close()
+        run(self._follower.close())
+
+
+class Feed:
+    """The events of a feed. Iterate over it once. `with` subscribes before its block starts."""
+
+    def __init__(self, follower: FeedFollower) -> None:
+        self._follower = follower
 
     @property
     def occupancy(self) -> Occupancy:
         """A copy of the state after the latest event. It is empty until the first `resync`. Any thread can read it."""
-        return self._feed.occupancy
+        return self._follower.occupancy
+
+    def __enter__(self) -> "Feed":  # noqa: PYI034
+        self._follower = self._follower.restarted()
+        run(self._follower.open())
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        run(self._follower.close())
 
     def __iter__(self) -> Iterator[Event]:
-        return _iterate(self._feed.__aiter__())
+        self._follower = self._follower.restarted()
+        return _events(self._follower)
+
+
+class Stream(Writer):
+    """Writes a stream inside a `with` block, and ends it with the block."""
+
+    def __enter__(self) -> "Stream":  # noqa: PYI034
+        run(self._enter())
+        return self
+
+    def __exit__(self, _type: object, exception: BaseException | None, _traceback: object) -> bool:
+        return run(self._exit(exception))
 
 
 class Relay:
-    """The blocking form of `AsyncRelay`. Threads can share it, and it survives a fork."""
+    """The blocking form of `AsyncRelay`. Threads and greenlets can share it, and it survives a fork."""
 
     def __init__(self, url: str | Sequence[str], token: str | None = None, *, retry_for: float = 30) -> None:
-        self._create = functools.partial(AsyncRelay, url, token, retry_for=retry_for)
-        self._clients = {os.getpid(): self._create()}
-
-    def _client(self) -> AsyncRelay:
-        return self._clients.get(os.getpid()) or self._clients.setdefault(os.getpid(), self._create())
+        urls = node_urls(url)
+        self._connections = Connections(urls)
+        self._io = BlockingIo(self._connections)
+        self._http = Http(self._io, urls, token, retry_for)
+        self._client = Client(self._http)
 
     def __enter__(self) -> "Relay":  # noqa: PYI034
+        self._connections.is_closed = False
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    close = _blocking(AsyncRelay.close)
-    publish = _blocking(AsyncRelay.publish)
-    close_stream = _blocking(AsyncRelay.close_stream)
-    create_feed = _blocking(AsyncRelay.create_feed)
-    occupancy = _blocking(AsyncRelay.occupancy)
-    recheck = _blocking(AsyncRelay.recheck)
-    cancel = _blocking(AsyncRelay.cancel)
-    request = _blocking(AsyncRelay.request)
+    def close(self) -> None:
+        """Closes the connections. Only `with` opens the client again."""
+        self._connections.is_closed = True
+        self._io.close()
 
-    def follow(self, channel: str, *, since: str = "now") -> Generator[Event, None, None]:
+    @overload
+    def publish(
+        self, channel: str, data: Any, *, name: str | None = ..., user: str | None = ..., key: str | None = ..., delay: float | None = ..., group: str | int | None = ...
+    ) -> Receipt: ...
+
+    @overload
+    def publish(
+        self, channel: list[str] | tuple[str, ...], data: Any, *, name: str | None = ..., user: str | None = ..., key: str | None = ..., delay: float | None = ..., group: str | int | None = ...
+    ) -> list[Receipt]: ...
+
+    def publish(self, channel: Any, data: Any, **options: Any) -> Any:
+        """Publishes a message or adds a task, like `AsyncRelay.publish`."""
+        return run(self._client.publish(channel, data, **options))
+
+    history = _blocking(Client.history)
+    close_stream = _blocking(Client.close_stream)
+    create_feed = _blocking(Client.create_feed)
+    occupancy = _blocking(Client.occupancy)
+    recheck = _blocking(Client.recheck)
+    cancel = _blocking(Client.cancel)
+    request = _blocking(Client.request)
+
+    def stream(self, channel: str, *, task: Task | None = None, interval: float | None = None) -> Stream:
+        """A writer for a closable channel. Pass the `task` that it belongs to, so that a failed attempt leaves it open for the next."""
+        return Stream(self._http, channel, task, interval)
+
+    def follow(self, channel: str, *, since: str = "now") -> Subscription:
         """Yields the events of a channel or a wildcard. After a lost connection, it resumes or reports a gap."""
-        return _iterate(self._client().follow(channel, since=since))
+        return Subscription(Follower(self._http, channel, since))
 
     def follow_feed(self, name: str, *, since: str = "all") -> Feed:
         """Like `follow`, and keeps the `occupancy` of the result current."""
-        return Feed(self._client().follow_feed(name, since=since))
+        return Feed(FeedFollower(self._http, name, since))
 
     def work(self, queue: str, handler: Callable[[Task], object], *, concurrency: int = 1, lease: float = 30, stop: Stop | None = None) -> None:
         """Like `AsyncRelay.work`. Handlers run in a pool of `concurrency` threads."""
         if inspect.iscoroutinefunction(handler):
             raise TypeError("An async handler needs AsyncRelay.")
-
-        async def handle(task: Task) -> None:
-            result = asyncio.wrap_future(threads.submit(handler, task))
-            try:
-                await asyncio.shield(result)
-            except asyncio.CancelledError:
-                # A thread cannot be interrupted.
-                await result
-
-        with signals.unless(stop) as stopping, ThreadPoolExecutor(concurrency, "wrs_client-task") as threads:
-            _run(self._client().work(queue, handle, concurrency=concurrency, lease=lease, stop=stopping))
+        check_handler(handler)
+        with signals.unless(stop) as stopping, contextlib.closing(ThreadHandlers(handler)) as handlers:
+            run(Worker(self._http, queue, handlers, concurrency, lease).run(stopping))

@@ -49,22 +49,44 @@ class Event:
         return json.loads(self.data)
 
 
+class _Cancelled(threading.Event):
+    """An event that can be pickled. The copy keeps the current state, and does not follow the original."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _Cancelled, (), {"is_set": self.is_set()}
+
+    def __setstate__(self, state: dict[str, bool]) -> None:
+        if state["is_set"]:
+            self.set()
+
+
 @dataclass(frozen=True, kw_only=True)
 class Task(Event):
     """One attempt at a task of a work queue. `cursor` is the same in every attempt."""
 
     attempt: int
     group: str | None = None
-    cancelled: threading.Event = field(default_factory=threading.Event, repr=False, compare=False)
+    queue: str | None = field(default=None, compare=False)
+    """The queue that `work` has leased it from. A task from a webhook has none."""
+    cancelled: threading.Event = field(default_factory=_Cancelled, repr=False, compare=False)
     """Set when the worker has lost the task. The handler should return, and its result is ignored."""
+
+
+class History(list[Event]):
+    """The stored messages of a channel, oldest first."""
+
+    has_gap = False
+    """Whether messages after the requested position are no longer stored."""
+    is_closed = False
+    """Whether the stream has ended."""
 
 
 def parse_event(message: dict[str, Any]) -> Event:
     return Event(**_fields(message))
 
 
-def parse_task(message: dict[str, Any]) -> Task:
-    return Task(**_fields(message), attempt=message["attempt"], group=message.get("group"))
+def parse_task(message: dict[str, Any], queue: str | None = None) -> Task:
+    return Task(**_fields(message), attempt=message["attempt"], group=message.get("group"), queue=queue)
 
 
 def _fields(message: dict[str, Any]) -> dict[str, Any]:

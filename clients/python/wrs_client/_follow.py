@@ -1,13 +1,12 @@
 """Follows a channel or a wildcard across lost connections, and keeps the occupancy of a feed current."""
 
-import asyncio
-import contextlib
-import json
-from collections.abc import AsyncGenerator
+import collections
+from typing import Any
 from urllib.parse import urlencode
 
+from ._errors import RelayError
 from ._events import Event, Occupancy, parse_event
-from ._http import Backoff, Http, RelayError, channel_path, log, present
+from ._http import Backoff, Frames, Http, channel_path, log, present
 
 # A third of the read timeout, which therefore detects a dead connection.
 HEARTBEAT = "5s"
@@ -16,57 +15,105 @@ FINAL_CODES_FROM = 4400
 STREAM_CLOSED = 4410
 
 
-async def follow(http: Http, channel: str, since: str, *, resync: bool = False) -> AsyncGenerator[Event, None]:
-    """With `resync`, adds such an event at the start and after every gap in the channel itself."""
-    is_wildcard = "*" in channel
-    path = f"/stream?{urlencode({'channels': channel})}&" if is_wildcard else f"{channel_path(channel, 'stream')}?"
-    backoff = Backoff()
-    cursor: str | None = None
-    has_opened = False
-    while True:
-        query = urlencode({"since": cursor or since, "heartbeat": HEARTBEAT})
+class Follower:
+    """One subscription. With `resync`, it adds such an event at the start and after every gap in the channel itself."""
+
+    def __init__(self, http: Http, channel: str, since: str, *, resync: bool = False) -> None:
+        self._http = http
+        self._channel = channel
+        self._since = since
+        self._resync = resync
+        self._is_wildcard = "*" in channel
+        self._frames: Frames | None = None
+        self._events: collections.deque[Event] = collections.deque()
+        self._backoff = Backoff()
+        self._cursor: str | None = None
+        self._has_opened = False
+        self._has_ended = False
+
+    async def open(self) -> None:
+        """Returns when the server has confirmed the subscription. Unlike `next`, it gives up like any request."""
+        while not (self._has_opened or self._has_ended):
+            await self._http.retry(self._read)
+
+    async def next(self) -> Event | None:
+        """Returns `None` after the last event."""
+        while not (self._events or self._has_ended):
+            try:
+                await self._read()
+            except RelayError as error:
+                if not error.is_temporary:
+                    raise
+                log.warning("Reconnecting to %s: %s", self._channel, error)
+                await self._http.io.sleep(self._backoff.after(error))
+        return self._events.popleft() if self._events else None
+
+    async def close(self) -> None:
+        self._has_ended = True
+        self._events.clear()
+        await self._disconnect()
+
+    async def _disconnect(self) -> None:
+        frames, self._frames = self._frames, None
+        if frames:
+            await frames.close()
+
+    async def _read(self) -> None:
+        """Connects if necessary, and handles one frame."""
+        if self._frames is None:
+            query = {"since": self._cursor or self._since, "heartbeat": HEARTBEAT, "channels": self._channel if self._is_wildcard else None}
+            path = "/stream" if self._is_wildcard else channel_path(self._channel, "stream")
+            self._frames = await self._http.open(f"{path}?{urlencode(present(query))}")
         try:
-            async with http.stream(path + query) as lines:
-                async for line in lines:
-                    frame = json.loads(line)
-                    notice = frame.get("event")
-                    cursor = None if is_wildcard else frame.get("cursor", cursor)
-                    is_first = notice == "open" and not has_opened
-                    is_gap = notice == "gap" or frame.get("resume") == "gap"
-                    lost = frame.get("lost")
-                    if notice is None:
-                        yield _logged(channel, parse_event(frame))
-                    elif notice == "open":
-                        if has_opened and cursor is None:
-                            # Without a cursor, nobody knows what was published meanwhile.
-                            is_gap, lost = True, None
-                        backoff, has_opened = Backoff(), True
-                    elif notice == "synced":
-                        yield Event(kind="synced", truncated=frame["truncated"])
-                    elif notice == "removed":
-                        yield Event(kind="removed", channel=frame["channel"])
-                    elif notice == "close" and frame["code"] == STREAM_CLOSED:
-                        yield Event(kind="closed", cursor=cursor)
-                        return
-                    elif notice == "close":
-                        status = frame["code"] - 4000 if frame["code"] >= FINAL_CODES_FROM else 503
-                        raise RelayError(f"The server closed the subscription with code {frame['code']}.", status)
-                    if is_gap:
-                        yield _logged(channel, Event(kind="gap", cursor=cursor, lost=lost))
-                    if resync and (is_first or is_gap):
-                        yield Event(kind="resync", cursor=cursor)
-                raise RelayError("The server ended the stream.", code="no-response")
-        except RelayError as error:
-            if not error.is_temporary:
-                raise
-            log.warning("Reconnecting to %s: %s", channel, error)
-            await asyncio.sleep(backoff.after(error))
+            with self._frames.node():
+                self._handle(await self._frames.next())
+        except BaseException:
+            await self._disconnect()
+            raise
+        if self._has_ended:
+            await self._disconnect()
 
+    def _handle(self, frame: dict[str, Any]) -> None:
+        notice = frame.get("event")
+        self._cursor = None if self._is_wildcard else frame.get("cursor", self._cursor)
+        if notice is None:
+            self._emit(parse_event(frame))
+        elif notice == "open":
+            self._on_open(frame)
+        elif notice == "gap":
+            self._on_gap(frame.get("lost"))
+        elif notice == "synced":
+            self._emit(Event(kind="synced", truncated=frame["truncated"]))
+        elif notice == "removed":
+            self._emit(Event(kind="removed", channel=frame["channel"]))
+        elif notice == "close" and frame["code"] == STREAM_CLOSED:
+            self._emit(Event(kind="closed", cursor=self._cursor))
+            self._has_ended = True
+        elif notice == "close":
+            status = frame["code"] - 4000 if frame["code"] >= FINAL_CODES_FROM else 503
+            raise RelayError(f"The server closed the subscription with code {frame['code']}.", status)
 
-def _logged(channel: str, event: Event) -> Event:
-    if event.kind == "gap":
-        log.warning("Missed %s messages of %s.", event.lost or "some", event.source.channel if event.source else channel)
-    return event
+    def _on_open(self, frame: dict[str, Any]) -> None:
+        if self._has_opened and self._cursor is None:
+            # Without a cursor, nobody knows what was published meanwhile.
+            self._on_gap(None)
+        elif frame.get("resume") == "gap":
+            self._on_gap(frame.get("lost"))
+        elif frame.get("evicted"):
+            self._on_gap(frame["evicted"])
+        elif self._resync and not self._has_opened:
+            self._emit(Event(kind="resync", cursor=self._cursor))
+        self._backoff, self._has_opened = Backoff(), True
+
+    def _on_gap(self, lost: int | None) -> None:
+        self._emit(Event(kind="gap", cursor=self._cursor, lost=lost))
+        if self._resync:
+            self._emit(Event(kind="resync", cursor=self._cursor))
+
+    def _emit(self, event: Event) -> None:
+        if event.kind == "gap":
+            log.warning("Missed %s messages of %s.", event.lost or "some", event.source.channel if event.source else self._channel)
+        self._events.append(event)
 
 
 async def load_occupancy(http: Http, feed: str) -> Occupancy:
@@ -83,44 +130,45 @@ async def load_occupancy(http: Http, feed: str) -> Occupancy:
             return occupancy
 
 
-class AsyncFeed:
-    """The events of a feed. Iterate over it once."""
+class FeedFollower(Follower):
+    """A subscription to a feed, with the occupancy that its events describe."""
 
     def __init__(self, http: Http, name: str, since: str) -> None:
-        self._http = http
-        self._name = name
-        self._since = since
+        super().__init__(http, name, since, resync=True)
         self._occupancy: Occupancy = {}
 
     @property
     def occupancy(self) -> Occupancy:
-        """A copy of the state after the latest event. It is empty until the first `resync`."""
         # `copy` is atomic, and the inner dictionaries are replaced instead of changed, so any thread can call this.
         return self._occupancy.copy()
 
-    async def __aiter__(self) -> AsyncGenerator[Event, None]:
-        async with contextlib.aclosing(follow(self._http, self._name, self._since, resync=True)) as events:
-            async for event in events:
-                if event.kind != "resync":
-                    self._apply(event)
-                elif not await self._reload():
-                    continue
-                yield event
+    def restarted(self) -> "FeedFollower":
+        """This follower, or a new one from the same position if it has ended."""
+        return FeedFollower(self._http, self._channel, self._since) if self._has_ended else self
+
+    async def next(self) -> Event | None:
+        while event := await super().next():
+            if event.kind != "resync":
+                self._apply(event)
+            elif not await self._reload():
+                continue
+            break
+        return event
 
     async def _reload(self) -> bool:
         """Returns false if the feed has only messages."""
         backoff = Backoff()
         while True:
             try:
-                self._occupancy = await load_occupancy(self._http, self._name)
+                self._occupancy = await load_occupancy(self._http, self._channel)
                 return True
             except RelayError as error:
                 if error.code == "needs-feed":
                     return False
                 if not error.is_temporary:
                     raise
-                log.warning("Cannot load the occupancy of %s yet: %s", self._name, error)
-                await asyncio.sleep(backoff.after(error))
+                log.warning("Cannot load the occupancy of %s yet: %s", self._channel, error)
+                await self._http.io.sleep(backoff.after(error))
 
     def _apply(self, event: Event) -> None:
         if event.source is None:

@@ -1,48 +1,27 @@
 """Requests to the nodes of a cluster, and the rules for retrying them."""
 
-import asyncio
 import contextlib
-import copy
 import json
 import logging
 import random
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any, TypeVar
 from urllib.parse import quote
 
 import httpx
+
+from ._errors import RelayError
+from ._io import Io, Lines
 
 CONNECT_SECONDS = 5
 # The server gives up on its storage and on other nodes after 10 seconds.
 RESPONSE_SECONDS = 15
 BACKOFF_SECONDS_MIN = 0.1
 BACKOFF_SECONDS_MAX = 5.0
-# Further requests wait outside of httpx, whose pool takes quadratic time in the number of requests that it holds.
-REQUESTS_MAX = 16
 
 log = logging.getLogger("wrs_client")
 T = TypeVar("T")
-
-
-class RelayError(Exception):
-    """A request has failed. `status` is 0 if there was no response, and `code` is then `unreachable` or `no-response`."""
-
-    def __init__(self, message: str, status: int = 0, code: str | None = None, retry_after: float = 0) -> None:
-        super().__init__(message)
-        self.status = status
-        self.code = code
-        self.retry_after = retry_after
-
-    @property
-    def is_temporary(self) -> bool:
-        """Whether the same request can succeed later."""
-        return self.status in (0, 429, 502, 503, 504)
-
-    @property
-    def is_uncertain(self) -> bool:
-        """Whether the request may have taken effect."""
-        return self.status in (502, 504) or self.code == "no-response"
 
 
 class Backoff:
@@ -69,48 +48,49 @@ def present(fields: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in fields.items() if value is not None}
 
 
+def to_json(value: Any) -> str:
+    """Compact JSON that can be encoded as UTF-8, even if a string has half of a surrogate pair."""
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode(errors="backslashreplace").decode()
+
+
+def node_urls(url: str | Sequence[str]) -> list[str]:
+    urls = [each.rstrip("/") for each in ([url] if isinstance(url, str) else url)]
+    if not urls or not all(each.startswith(("http://", "https://")) for each in urls):
+        raise ValueError("Expected one or more URLs that start with http:// or https://.")
+    return urls
+
+
 class Http:
     """Sends requests to one node, and moves on to the next after a temporary failure."""
 
-    def __init__(self, url: str | Sequence[str], token: str | None, retry_for: float) -> None:
-        self._urls = [each.rstrip("/") for each in ([url] if isinstance(url, str) else url)]
-        if not self._urls or not all(each.startswith(("http://", "https://")) for each in self._urls):
-            raise ValueError("Expected one or more URLs that start with http:// or https://.")
+    def __init__(self, io: Io, urls: list[str], token: str | None, retry_for: float) -> None:
+        self.io = io
+        self.retry_for = retry_for
+        self._urls = urls
         self._current = 0
-        self._retry_for = retry_for
-        self._slots = asyncio.Semaphore(REQUESTS_MAX)
-        self._client = httpx.AsyncClient(
-            headers={"Authorization": f"Bearer {token.strip()}"} if token else {},
-            timeout=httpx.Timeout(RESPONSE_SECONDS, connect=CONNECT_SECONDS),
-            limits=httpx.Limits(max_connections=None),
-        )
+        self._headers = {"User-Agent": "wrs-client-python", **({"Authorization": f"Bearer {token.strip()}"} if token else {})}
 
-    def with_own_slots(self) -> "Http":
-        """Shares the connections, but its requests never wait behind those of this object."""
-        other = copy.copy(self)
-        other._slots = asyncio.Semaphore(REQUESTS_MAX)
-        return other
-
-    async def close(self) -> None:
-        await self._client.aclose()
-
-    async def send(self, method: str, path: str, body: Any = None) -> Any:
+    async def send(
+        self, method: str, path: str, body: Any = None, *, key: str | None = None, urgent: bool = False, timeout: float = RESPONSE_SECONDS
+    ) -> Any:
         """Makes one attempt, and returns the body of the response."""
-        async with self._slots:
-            with self._node() as url:
-                response = await self._client.request(method, url + path, json=body)
-                await _check(response)
-        result = response.json() if response.content else {}
-        for warning in result.get("warnings", []):
+        with self._node() as url:
+            response = await self.io.send(self._request(method, url + path, body, key, timeout), urgent=urgent)
+            _check(response)
+        try:
+            result = response.json() if response.content else {}
+        except ValueError:
+            raise RelayError(f"The response to {method} {url}{path} is not JSON.", response.status_code, is_uncertain=True) from None
+        for warning in result.get("warnings", []) if isinstance(result, dict) else []:
             log.warning("%s %s: %s", method, path, warning)
         return result
 
-    async def request(self, method: str, path: str, body: Any = None, *, repeatable: bool = True) -> Any:
-        return await self.retry(lambda: self.send(method, path, body), repeatable=repeatable)
+    async def request(self, method: str, path: str, body: Any = None, *, key: str | None = None, urgent: bool = False, repeatable: bool = True) -> Any:
+        return await self.retry(lambda: self.send(method, path, body, key=key, urgent=urgent), repeatable=repeatable)
 
     async def retry(self, attempt: Callable[[], Awaitable[T]], *, repeatable: bool = True) -> T:
         """Repeats `attempt` after temporary failures. After an unknown outcome, it must be `repeatable`."""
-        deadline = time.monotonic() + self._retry_for
+        deadline = time.monotonic() + self.retry_for
         backoff = Backoff()
         uncertain = None
         while True:
@@ -124,27 +104,32 @@ class Http:
                 if time.monotonic() + delay > deadline:
                     # A later 503 must not hide that an earlier attempt may have taken effect.
                     raise uncertain or error from None
-            await asyncio.sleep(delay)
+            await self.io.sleep(delay)
 
-    @contextlib.asynccontextmanager
-    async def stream(self, path: str) -> AsyncIterator[AsyncIterator[str]]:
-        """The lines of a streaming response."""
-        with self._node() as url:
-            async with self._client.stream("GET", url + path) as response:
-                await _check(response)
-                yield response.aiter_lines()
+    async def open(self, path: str) -> "Frames":
+        """Starts a streaming response."""
+        index = self._current
+        with self._node(index) as url:
+            lines = await self.io.open(self._request("GET", url + path, None, None, RESPONSE_SECONDS))
+            _check(lines.response)
+        return Frames(lines, lambda: self._node(index))
+
+    def _request(self, method: str, url: str, body: Any, key: str | None, timeout: float) -> httpx.Request:
+        headers = self._headers | present({"Idempotency-Key": key, "Content-Type": None if body is None else "application/json"})
+        limits = httpx.Timeout(timeout, connect=min(timeout, CONNECT_SECONDS)).as_dict()
+        return httpx.Request(method, url, headers=headers, content=None if body is None else to_json(body), extensions={"timeout": limits})
 
     @contextlib.contextmanager
-    def _node(self) -> Iterator[str]:
+    def _node(self, index: int | None = None) -> Iterator[str]:
         """Selects the node for one attempt, and converts network errors."""
-        index = self._current
+        index = self._current if index is None else index
         url = self._urls[index]
         try:
             try:
                 yield url
             except (httpx.ConnectError, httpx.ConnectTimeout) as error:
                 raise RelayError(f"Cannot connect to {url}: {error!r}", code="unreachable") from error
-            except httpx.TransportError as error:
+            except httpx.RequestError as error:
                 raise RelayError(f"No response from {url}: {error!r}", code="no-response") from error
         except RelayError as error:
             if error.is_temporary:
@@ -152,14 +137,34 @@ class Http:
             raise
 
 
-async def _check(response: httpx.Response) -> None:
+class Frames:
+    """The JSON objects of a streaming response."""
+
+    def __init__(self, lines: Lines, node: Callable[[], contextlib.AbstractContextManager[str]]) -> None:
+        self._lines = lines
+        self.node = node
+        """A temporary `RelayError` inside this context makes the next request go to another node."""
+
+    async def next(self) -> dict[str, Any]:
+        try:
+            return dict(json.loads(await self._lines.next() or ""))
+        except (ValueError, TypeError):
+            raise RelayError("The server ended the stream.", code="no-response") from None
+
+    async def close(self) -> None:
+        await self._lines.close()
+
+
+def _check(response: httpx.Response) -> None:
     if response.is_success:
         return
     try:
-        problem = dict(json.loads(await response.aread()))
+        problem = dict(response.json())
     except (ValueError, TypeError):
-        # The error page of a proxy.
         problem = {}
     retry_after = response.headers.get("Retry-After", "")
     message = problem.get("message", f"The server responded with {response.status_code}.")
-    raise RelayError(message, response.status_code, problem.get("code"), int(retry_after) if retry_after.isdecimal() else 0)
+    # Only the 503 of wrs means that nothing was changed. A proxy also sends it when wrs has received the request and not responded.
+    is_from_wrs = response.headers.get("Content-Type", "").startswith("application/problem+json") and "message" in problem
+    is_uncertain = response.status_code == httpx.codes.SERVICE_UNAVAILABLE and not is_from_wrs
+    raise RelayError(message, response.status_code, problem.get("code"), int(retry_after) if retry_after.isdecimal() else 0, is_uncertain=is_uncertain)

@@ -1,101 +1,123 @@
 """The asyncio client."""
 
-import base64
-import json
-import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from dataclasses import dataclass
 from typing import Any
 
+from ._client import Client
 from ._events import Event, Occupancy, Task
-from ._follow import AsyncFeed, follow, load_occupancy
-from ._http import Http, RelayError, channel_path, duration, log, present
-from ._worker import Stop, Worker, signals
+from ._follow import FeedFollower, Follower
+from ._http import Http, node_urls
+from ._io import Connections
+from ._io_asyncio import AsyncIo, TaskHandlers
+from ._signals import Stop, signals
+from ._stream import Writer
+from ._worker import Worker, check_handler
 
 
-@dataclass(frozen=True)
-class Receipt:
-    """`cursor` is the position of a message or the id of a task. A channel without a history has none."""
+async def _events(follower: Follower) -> AsyncGenerator[Event, None]:
+    """If the caller stops early, the event loop closes this when it is garbage collected."""
+    try:
+        while event := await follower.next():
+            yield event
+    finally:
+        await follower.close()
 
-    cursor: str | None
-    clients: int
+
+class AsyncSubscription(AsyncGenerator[Event, None]):
+    """The events of a channel. `async with` subscribes before its block starts. Otherwise the first iteration does."""
+
+    def __init__(self, follower: Follower) -> None:
+        self._follower = follower
+        self._events = _events(follower)
+
+    async def __aenter__(self) -> "AsyncSubscription":  # noqa: PYI034
+        await self._follower.open()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._follower.close()
+
+    async def asend(self, value: None) -> Event:
+        return await self._events.asend(value)
+
+    async def athrow(self, *exception: Any) -> Event:
+        return await self._events.athrow(*exception)
+
+    async def aclose(self) -> None:
+        await self._events.aclose()
+        await self._follower.close()
 
 
-class AsyncRelay:
-    """A client for the node at `url`, or for a list of nodes. Requests are retried for up to `retry_for` seconds."""
+class AsyncFeed:
+    """The events of a feed. Iterate over it once. `async with` subscribes before its block starts."""
+
+    def __init__(self, follower: FeedFollower) -> None:
+        self._follower = follower
+
+    @property
+    def occupancy(self) -> Occupancy:
+        """A copy of the state after the latest event. It is empty until the first `resync`."""
+        return self._follower.occupancy
+
+    async def __aenter__(self) -> "AsyncFeed":  # noqa: PYI034
+        self._follower = self._follower.restarted()
+        await self._follower.open()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._follower.close()
+
+    def __aiter__(self) -> AsyncGenerator[Event, None]:
+        self._follower = self._follower.restarted()
+        return _events(self._follower)
+
+
+class AsyncStream(Writer):
+    """Writes a stream inside an `async with` block, and ends it with the block."""
+
+    async def __aenter__(self) -> "AsyncStream":  # noqa: PYI034
+        await self._enter()
+        return self
+
+    async def __aexit__(self, _type: object, exception: BaseException | None, _traceback: object) -> bool:
+        return await self._exit(exception)
+
+
+class AsyncRelay(Client):
+    """A client for the node at `url`, or for a list of nodes. Requests are retried for up to `retry_for` seconds.
+
+    Several event loops can use it, at once or one after another.
+    """
 
     def __init__(self, url: str | Sequence[str], token: str | None = None, *, retry_for: float = 30) -> None:
-        self._http = Http(url, token, retry_for)
+        urls = node_urls(url)
+        self._connections = Connections(urls)
+        self._io = AsyncIo(self._connections)
+        super().__init__(Http(self._io, urls, token, retry_for))
 
     async def __aenter__(self) -> "AsyncRelay":  # noqa: PYI034
+        self._connections.is_closed = False
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
     async def close(self) -> None:
-        """Closes the connections."""
-        await self._http.close()
+        """Closes the connections. Only `async with` opens the client again."""
+        self._connections.is_closed = True
+        await self._io.close()
 
-    async def publish(
-        self,
-        channel: str,
-        data: Any,
-        *,
-        name: str | None = None,
-        user: str | None = None,
-        key: str | None = None,
-        delay: float | None = None,
-        group: str | None = None,
-    ) -> Receipt:
-        """Publishes a message or adds a task: `str` as text, `bytes` as binary, and anything else as JSON.
+    def stream(self, channel: str, *, task: Task | None = None, interval: float | None = None) -> AsyncStream:
+        """A writer for a closable channel. Pass the `task` that it belongs to, so that a failed attempt leaves it open for the next."""
+        return AsyncStream(self._http, channel, task, interval)
 
-        All attempts have the same idempotency `key`, so a history or a queue stores the message once.
-        """
-        message = {"channels": [channel], "name": name, "user": user, "key": key or uuid.uuid4().hex, "delay": duration(delay), "group": group}
-        if isinstance(data, bytes | bytearray | memoryview):
-            message |= {"type": "binary", "data": base64.b64encode(data).decode()}
-        else:
-            message["data"] = data if isinstance(data, str) else json.dumps(data, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
-
-        async def attempt() -> Receipt:
-            response = await self._http.send("POST", "/messages", {"messages": [present(message)]})
-            [result] = response["data"]
-            if response["failed"]:
-                raise RelayError(response["message"], result["status"], result.get("code"), result.get("retryAfter", 0))
-            if group is not None and result.get("group") != group:
-                log.warning("%s has ignored the group. It is not a work queue, or the server has no groups.", channel)
-            return Receipt(result.get("cursor"), result.get("clients", 0))
-
-        return await self._http.retry(attempt)
-
-    async def close_stream(self, channel: str) -> None:
-        """Tells the subscribers of a closable channel that no message follows."""
-        await self._http.request("POST", channel_path(channel, "close"))
-
-    def follow(self, channel: str, *, since: str = "now") -> AsyncGenerator[Event, None]:
+    def follow(self, channel: str, *, since: str = "now") -> AsyncSubscription:
         """Yields the events of a channel or a wildcard. After a lost connection, it resumes or reports a gap."""
-        return follow(self._http, channel, since)
-
-    async def create_feed(self, /, name: str, channels: Sequence[str], *, events: Sequence[str] = ("message",), **settings: Any) -> None:
-        """Creates a feed unless it exists. It is a durable history, unless `settings` say otherwise."""
-        body = {"pattern": "pub-sub", "durable": True, **settings, "feed": {"channels": channels, "events": events}}
-        response = await self._http.request("PUT", channel_path(name), body)
-        if "feed" not in response["data"]:
-            raise RelayError(f"This server has no feeds, so {name} is an ordinary channel. Delete it, and upgrade the server.", 501)
+        return AsyncSubscription(Follower(self._http, channel, since))
 
     def follow_feed(self, name: str, *, since: str = "all") -> AsyncFeed:
         """Like `follow`, and keeps the `occupancy` of the result current."""
-        return AsyncFeed(self._http, name, since)
-
-    async def occupancy(self, feed: str) -> Occupancy:
-        """Loads the occupied sources of a feed."""
-        return await load_occupancy(self._http, feed)
-
-    async def recheck(self, *, user: str | None = None, channel: str | None = None) -> dict[str, int]:
-        """Makes wrs ask the backend for these rights again. Returns how many subscriptions were `checked` and `ended`."""
-        response = await self._http.request("POST", "/rechecks", present({"user": user, "channel": channel}))
-        return dict(response["data"])
+        return AsyncFeed(FeedFollower(self._http, name, since))
 
     async def work(
         self,
@@ -108,23 +130,9 @@ class AsyncRelay:
     ) -> None:
         """Calls `handler` for each task. The task is acknowledged if it returns, and the attempt fails if it raises.
 
-        Once the event `stop` is set, or without one at SIGINT or SIGTERM, this lets running handlers finish and returns.
+        Once the event `stop` is set, or without one at SIGINT or SIGTERM, this lets running handlers finish and returns. If it is
+        cancelled, it cancels them and gives their tasks back.
         """
+        check_handler(handler)
         with signals.unless(stop) as stopping:
-            await Worker(self._http, queue, handler, lease).run(concurrency, stopping)
-
-    async def cancel(self, queue: str, cursor: str) -> bool:
-        """Deletes a task, and cancels its handler at the next extension of its lease. Returns false if the task was already gone."""
-        try:
-            await self._http.request("POST", channel_path(queue, "tasks", cursor, "cancel"))
-        except RelayError as error:
-            if error.code != "no-task":
-                raise
-            return False
-        return True
-
-    async def request(self, method: str, path: str, body: Any = None) -> Any:
-        """Calls any JSON route, and returns the response's body. After an unknown outcome, only GET and PUT are retried."""
-        if not path.startswith("/"):
-            raise ValueError("The path must start with a slash.")
-        return await self._http.request(method, path, body, repeatable=method.upper() in ("GET", "PUT"))
+            await Worker(self._http, queue, TaskHandlers(handler), concurrency, lease).run(stopping)

@@ -1,0 +1,103 @@
+"""The calls that both clients have. They consist only of requests."""
+
+from collections.abc import Sequence
+from typing import Any, overload
+from urllib.parse import urlencode
+
+from ._errors import RelayError
+from ._events import History, Occupancy, parse_event
+from ._follow import load_occupancy
+from ._http import Http, channel_path, present
+from ._publish import Receipt, encode, publish_many, publish_one
+
+HISTORY_PAGE = 1000
+
+
+class Client:
+    def __init__(self, http: Http) -> None:
+        self._http = http
+
+    # A `str` is also a `Sequence[str]`, so the second overload names the types.
+    @overload
+    async def publish(
+        self, channel: str, data: Any, *, name: str | None = ..., user: str | None = ..., key: str | None = ..., delay: float | None = ..., group: str | int | None = ...
+    ) -> Receipt: ...
+
+    @overload
+    async def publish(
+        self, channel: list[str] | tuple[str, ...], data: Any, *, name: str | None = ..., user: str | None = ..., key: str | None = ..., delay: float | None = ..., group: str | int | None = ...
+    ) -> list[Receipt]: ...
+
+    async def publish(
+        self,
+        channel: str | list[str] | tuple[str, ...],
+        data: Any,
+        *,
+        name: str | None = None,
+        user: str | None = None,
+        key: str | None = None,
+        delay: float | None = None,
+        group: str | int | None = None,
+    ) -> Receipt | list[Receipt]:
+        """Publishes a message or adds a task: `str` as text, `bytes` as binary, and anything else as JSON.
+
+        All attempts have the same idempotency `key`, so a history or a queue stores the message once. Concurrent calls are stored in
+        any order: use `stream` for ordered output that does not wait. For a list of channels, this returns a list of receipts, or raises
+        a `RelayError` whose `failed` has the channels that remain.
+        """
+        message = encode(data, name, user, key, delay, group)
+        return await (publish_one(self._http, channel, message) if isinstance(channel, str) else publish_many(self._http, list(channel), message))
+
+    async def history(self, channel: str, since: str = "all") -> History:
+        """Returns the stored messages from a position, without waiting for new ones."""
+        history = History()
+        while True:
+            try:
+                page = await self._http.request("GET", f"{channel_path(channel, 'messages')}?{urlencode({'since': since, 'limit': HISTORY_PAGE})}")
+            except RelayError as error:
+                if error.code != "closed":
+                    raise
+                history.is_closed = True
+                return history
+            history.extend(map(parse_event, page["data"]))
+            history.has_gap |= page["resume"] == "gap" or bool(page.get("evicted"))
+            history.is_closed = bool(page.get("closed"))
+            if history.is_closed or not page["more"]:
+                return history
+            since = page["cursor"]
+
+    async def close_stream(self, channel: str) -> None:
+        """Tells the subscribers of a closable channel that no message follows."""
+        await self._http.request("POST", channel_path(channel, "close"))
+
+    async def create_feed(self, /, name: str, channels: Sequence[str], *, events: Sequence[str] = ("message",), **settings: Any) -> None:
+        """Creates a feed unless it exists. It is a durable history, unless `settings` say otherwise."""
+        body = {"pattern": "pub-sub", "durable": True, **settings, "feed": {"channels": channels, "events": events}}
+        response = await self._http.request("PUT", channel_path(name), body)
+        if "feed" not in response["data"]:
+            raise RelayError(f"This server has no feeds, so {name} is an ordinary channel. Delete it, and upgrade the server.", 501)
+
+    async def occupancy(self, feed: str) -> Occupancy:
+        """Loads the occupied sources of a feed."""
+        return await load_occupancy(self._http, feed)
+
+    async def recheck(self, *, user: str | None = None, channel: str | None = None) -> dict[str, int]:
+        """Makes wrs ask the backend for these rights again. Returns how many subscriptions were `checked` and `ended`."""
+        response = await self._http.request("POST", "/rechecks", present({"user": user, "channel": channel}))
+        return dict(response["data"])
+
+    async def cancel(self, queue: str, cursor: str) -> bool:
+        """Deletes a task, and cancels its handler at the next extension of its lease. Returns false if the task was already gone."""
+        try:
+            await self._http.request("POST", channel_path(queue, "tasks", cursor, "cancel"))
+        except RelayError as error:
+            if error.code != "no-task":
+                raise
+            return False
+        return True
+
+    async def request(self, method: str, path: str, body: Any = None) -> Any:
+        """Calls any JSON route, and returns the response's body. After an unknown outcome, only GET and PUT are retried."""
+        if not path.startswith("/"):
+            raise ValueError("The path must start with a slash.")
+        return await self._http.request(method, path, body, repeatable=method.upper() in ("GET", "PUT"))

@@ -1,0 +1,45 @@
+"""The exceptions of the package, and those with which a handler ends an attempt."""
+
+
+class RelayError(Exception):
+    """A request has failed. `status` is 0 if there was no response, and `code` is then `unreachable` or `no-response`."""
+
+    def __init__(self, message: str, status: int = 0, code: str | None = None, retry_after: float = 0, *, is_uncertain: bool = False) -> None:
+        super().__init__(message)
+        self.status = status
+        self.code = code
+        self.retry_after = retry_after
+        self.failed: dict[str, RelayError] = {}
+        """After a publish to a list of channels, the error of each channel that has failed. The others have the message."""
+        self._is_uncertain = is_uncertain
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether the same request can succeed later."""
+        return self.status in (0, 429, 502, 503, 504)
+
+    @property
+    def is_uncertain(self) -> bool:
+        """Whether the request may have taken effect."""
+        return self._is_uncertain or self.status in (502, 504) or self.code == "no-response"
+
+
+class StreamClosed(Exception):
+    """Someone else has closed the stream. The writer's `with` block swallows this exception."""
+
+
+class Nack(Exception):
+    """Raise it in a handler to fail the attempt. `delay` replaces the backoff, and `dead` makes the task a dead letter."""
+
+    def __init__(self, error: str = "", *, delay: float | None = None, dead: bool = False) -> None:
+        super().__init__(error)
+        self.delay = delay
+        self.dead = dead
+
+
+class Release(Exception):
+    """Raise it in a handler to give the task back without using an attempt."""
+
+    def __init__(self, *, delay: float | None = None) -> None:
+        super().__init__()
+        self.delay = delay
