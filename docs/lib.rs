@@ -78,6 +78,7 @@ pub static SECTIONS: &[Section] = &[
         title: "Clients and protocols",
         pages: &[
             page!("javascript"),
+            page!("react"),
             page!("packages", starts_server: true),
             page!("streams", starts_server: true),
             page!("testing", starts_server: true),

@@ -1,46 +1,30 @@
-import { useEffect, useState } from 'react';
-import { connect, type MessageOfSubscription } from 'wrs-client';
+import { RelayProvider, useChannel, usePresence } from 'wrs-client/react';
 
-// One connection for the whole page.
-const relay = connect('http://127.0.0.1:8080', {
-  async token() {
-    const response = await fetch('token');
-    if (!response.ok) throw new Error('Cannot get a token.');
-    return response.text();
-  },
-});
-
-function useChannel(channel: string) {
-  const [messages, setMessages] = useState<MessageOfSubscription[]>([]);
-  const [users, setUsers] = useState<string[]>([]);
-  useEffect(() => {
-    const subscription = relay.subscribe(channel, { since: -50 });
-    subscription.onmessage = (message) => setMessages((all) => [...all.slice(-199), message]);
-    subscription.onpresence = () => setUsers([...subscription.users.keys()].sort());
-    return () => {
-      subscription.close();
-      setMessages([]);
-      setUsers([]);
-    };
-  }, [channel]);
-  return { messages, users };
+async function getToken() {
+  const response = await fetch('token');
+  if (!response.ok) throw new Error('Cannot get a token.');
+  return response.text();
 }
 
-export function Room({ channel }: { channel: string }) {
-  const { messages, users } = useChannel(channel);
-  const [error, setError] = useState('');
-  const send = (form: FormData) => {
-    setError('');
-    relay.publish(channel, String(form.get('text'))).catch(({ message }) => setError(message));
-  };
+function Room({ channel }: { channel: string }) {
+  const { messages, publish, error } = useChannel(channel, { since: -50 });
+  const { users } = usePresence(channel);
+  const send = (form: FormData) => void publish(String(form.get('text'))).catch(({ message }) => alert(message));
   return (
     <form action={send}>
-      <p>Online: {users.join(', ')}</p>
+      <p>{error ? error.message : `Online: ${users.map(({ user }) => user).join(', ')}`}</p>
       <ul>
-        {messages.map(({ lastEventId, user, data }) => <li key={lastEventId}>{user}: {String(data)}</li>)}
+        {messages.map(({ cursor, user, data }) => <li key={cursor}>{user}: {String(data)}</li>)}
       </ul>
       <input name="text" aria-label="Message" />
-      <p role="alert">{error}</p>
     </form>
+  );
+}
+
+export default function App() {
+  return (
+    <RelayProvider url="http://127.0.0.1:8080" token={getToken}>
+      <Room channel="room:lobby" />
+    </RelayProvider>
   );
 }

@@ -1,10 +1,7 @@
 // `connect()` of the JavaScript client, over a WebSocket and over an event stream.
 
 import assert from 'node:assert/strict';
-import { readFileSync } from 'node:fs';
 import { after, before, describe, test } from 'node:test';
-import { fileURLToPath } from 'node:url';
-import { build } from 'esbuild';
 import { eventually, startBrowser, withoutChromium, WHOLE_CHROMIUM } from './browser.mjs';
 import { openGate } from './gate.mjs';
 import { startNode } from './node_of_wrs.mjs';
@@ -12,7 +9,6 @@ import { CLIENT, PATIENCE_MS, SETTINGS, call, manage, openClient, openHost, sign
 
 const MESSAGE_SIZE_MAX = 10000;
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
-const read = (path) => readFileSync(new URL(`../../${path}`, import.meta.url), 'utf8');
 
 describe('connect()', { skip: withoutChromium, concurrency: 8 }, () => {
   let node;
@@ -399,35 +395,5 @@ describe('connect()', { skip: withoutChromium, concurrency: 8 }, () => {
     }, [1, 'websocket']);
     await post(room, 'last');
     await soon(() => tab.messages(room), [...sent, 'last']);
-  });
-
-  test('the React example of the manual shows messages and users, and follows its channel', async (t) => {
-    const example = read('clients/js/Room.tsx');
-    assert.ok(read('docs/javascript.md').includes(`\`\`\`tsx\n${example}\`\`\``), 'docs/javascript.md differs from clients/js/Room.tsx');
-    const contents = `${example.replace('http://127.0.0.1:8080', node.origin).replace("'wrs-client'", "'/wrs.js'")}
-      import { StrictMode } from 'react';
-      import { createRoot } from 'react-dom/client';
-      const root = createRoot(document.body);
-      globalThis.show = (channel) => root.render(<StrictMode><Room channel={channel} /></StrictMode>);`;
-    const stdin = { contents, loader: 'tsx', resolveDir: fileURLToPath(new URL('.', import.meta.url)) };
-    const { outputFiles: [app] } = await build({ stdin, bundle: true, format: 'esm', jsx: 'automatic', external: ['/wrs.js'], write: false });
-    const [user, first, second] = unique('ada', 'room:', 'room:');
-    const own = await startSite({ '/app.js': () => ['text/javascript', app.text], '/token': () => ['text/plain', sign(user)] });
-    const page = await browser.newPage();
-    t.after(() => page.close().then(own.close));
-    await page.goto(own.origin);
-    const show = (channel) => page.evaluate((channel) => import('/app.js').then(() => globalThis.show(channel)), channel);
-    const shown = () => page.locator('p, li').allTextContents();
-    const send = (text) => page.getByLabel('Message').fill(text).then(() => page.keyboard.press('Enter'));
-
-    await show(first);
-    await send('hello');
-    await soon(shown, [`Online: ${user}`, `${user}: hello`, '']);
-    await show(second);
-    await soon(shown, [`Online: ${user}`, '']);
-    await show(first);
-    await soon(shown, [`Online: ${user}`, `${user}: hello`, '']);
-    await send('x'.repeat(MESSAGE_SIZE_MAX + 1));
-    await soon(async () => await page.getByRole('alert').textContent() !== '', true);
   });
 });

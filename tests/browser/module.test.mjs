@@ -2,15 +2,11 @@
 // out of order. WRS_CUTS_SECONDS: how long each way is cut at random.
 
 import assert from 'node:assert/strict';
-import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { createServer } from 'node:http';
-import { tmpdir } from 'node:os';
-import path from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as pause } from 'node:timers/promises';
-import { fileURLToPath } from 'node:url';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { openGate } from './gate.mjs';
 import { startNode } from './node_of_wrs.mjs';
@@ -50,28 +46,6 @@ test('code that is appended to the served script can call join and connect', asy
     assert.deepEqual((await import(`data:text/javascript,${encodeURIComponent(source)}`)).types, ['function', 'function']);
   } finally {
     await node.stop();
-  }
-});
-
-test('the package of the client is built, installed, and runs without a browser', async () => {
-  const folder = mkdtempSync(path.join(tmpdir(), 'wrs-client-'));
-  const node = await startNode();
-  try {
-    const npm = (...args) => execFileSync('npm', args, { cwd: folder, encoding: 'utf8', stdio: ['ignore', 'pipe', 'inherit'] });
-    const [{ filename, files }] = JSON.parse(npm('pack', '--json', fileURLToPath(new URL('../../clients/js', import.meta.url))));
-    const forBrowsers = files.map((file) => file.path).filter((path) => !path.includes('/'));
-    assert.deepEqual(forBrowsers.sort(), ['LICENSE-APACHE', 'LICENSE-MIT', 'README.md', 'package.json', 'wrs.d.ts', 'wrs.js']);
-    npm('install', '--offline', '--no-audit', '--no-fund', `./${filename}`);
-    const script = `import { join } from 'wrs-client';
-      const channel = join(process.argv[1]);
-      channel.send('hello');
-      channel.onmessage = ({ data }) => { console.log(data); channel.close(); };`;
-    const url = addressOf(node.origin, await node.create('pub-sub', HISTORY));
-    const said = execFileSync(process.execPath, ['--input-type=module', '--eval', script, url], { cwd: folder, encoding: 'utf8', timeout: 20000 });
-    assert.equal(said, 'hello\n');
-  } finally {
-    await node.stop();
-    rmSync(folder, { recursive: true });
   }
 });
 

@@ -10,6 +10,9 @@ export const blobOf = (data) => (data instanceof Blob || data instanceof ArrayBu
   ? new Blob([/** @type {BlobPart} */ (data)])
   : null);
 
+/** What `publish` sends for a value: text, bytes, or else its JSON text. @param {unknown} data */
+export const toPayload = (data) => blobOf(data) ?? (typeof data === 'string' ? data : JSON.stringify(data));
+
 /** @param {string | Blob} data @returns {Promise<Fields>} */
 export async function encode(data) {
   if (typeof data === 'string') return { data };

@@ -2,7 +2,7 @@
 import { cleanToken } from '../endpoint.js';
 import { errorOf, isFailure } from '../errors.js';
 import { Outbox, RETRY_MS_MAX, checkQueueSize, newIdempotencyKey } from '../outbox.js';
-import { blobOf, encode, sizeOf } from '../payload.js';
+import { encode, sizeOf, toPayload } from '../payload.js';
 
 /** @import { Fields } from '../internal.js' */
 
@@ -33,7 +33,7 @@ export class Producer {
 
   /** @param {string} channel @param {unknown} data @param {import('../../wrs.d.ts').PublishOptions} [options] */
   async publish(channel, data, { name, key, token, delay, group } = {}) {
-    const payload = blobOf(data) ?? (typeof data === 'string' ? data : JSON.stringify(data));
+    const payload = toPayload(data);
     const [size, deadline] = [sizeOf(payload), Date.now() + RETRY_MS_MAX];
     checkQueueSize(this.#unsentSize + size);
     this.#unsentSize += size;

@@ -1,0 +1,312 @@
+// `wrs-client/react` from the installed package, in Chromium and in React's strict mode.
+
+import assert from 'node:assert/strict';
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, before, describe, test } from 'node:test';
+import { eventually, startBrowser, withoutChromium } from './browser.mjs';
+import { openGate } from './gate.mjs';
+import { ROOT, createProject } from './installed.mjs';
+import { startNode } from './node_of_wrs.mjs';
+import { PATIENCE_MS, SETTINGS, manage, sign, startSite } from './users.mjs';
+
+const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
+const read = (path) => readFileSync(join(ROOT, path), 'utf8');
+const open = (channels) => [{ channels, may: ['receive', 'send'] }];
+const namespaces = (durable) => JSON.stringify({
+  ...JSON.parse(SETTINGS.WRS_NAMESPACES),
+  room: { pattern: 'pub-sub', durable, history: { size: 1000 }, presence: true, presenceState: true, allow: open('room:*') },
+  stream: { pattern: 'pub-sub', durable, history: { size: 1000 }, closable: true, allow: open('stream:*') },
+});
+
+describe('wrs-client/react', { skip: withoutChromium, concurrency: 4 }, () => {
+  let project;
+  let node;
+  let browser;
+  let site;
+  before(async () => {
+    project = createProject();
+    node = await startNode({ ...SETTINGS, WRS_NAMESPACES: namespaces(false) });
+    // Fast Refresh must be in place before React loads.
+    project.write('refresh.js', "require('react-refresh/runtime').injectIntoGlobalHook(globalThis);");
+    const script = await project.bundle(`import './refresh.js';\n${read('tests/browser/hooks_page.jsx')}`);
+    site = await startSite({ '/': () => ['text/html', '<body><script type="module" src="/app.js"></script>'], '/app.js': () => ['text/javascript', script] });
+    browser = await startBrowser();
+  });
+  after(async () => {
+    project?.remove();
+    site?.close();
+    await Promise.all([browser?.close(), node?.stop()]);
+  });
+
+  let names = 0;
+  const unique = (...prefixes) => prefixes.map((prefix) => `${prefix}${names++}`);
+  const post = (channel, body, server = node) => manage(server, 'POST', `/channels/${channel}/messages`, body);
+  const connectionsOf = async (user) => (await manage(node, 'GET', `/connections?user=${user}`)).map(({ client }) => client);
+  const countOf = async (user) => (await connectionsOf(user)).length;
+  const clientsOf = async (channel) => (await manage(node, 'GET', `/channels/${channel}`)).clients;
+  const messagesOf = (channel, options) => ({ hook: 'useChannel', channel, options });
+  const presenceOf = (channel) => ({ hook: 'usePresence', channel });
+  const streamOf = (channel) => ({ hook: 'useStream', channel });
+  const RELAY = { hook: 'useRelay' };
+
+  // Any warning of React and any uncaught error fails the test.
+  async function openPage(t, origin) {
+    const page = await browser.newPage();
+    const problems = [];
+    page.on('pageerror', (error) => problems.push(error.stack));
+    page.on('console', (message) => message.type() === 'error' && !/WebSocket connection|Failed to load/.test(message.text()) && problems.push(message.text()));
+    t.after(() => page.close().then(() => assert.deepEqual(problems, [])));
+    await page.goto(origin);
+    return page;
+  }
+
+  async function mount(t, user, probes, changes = {}) {
+    const page = await openPage(t, site.origin);
+    const provider = { url: node.origin, user, token: sign(user), ...changes };
+    const operations = [];
+    page.on('websocket', (socket) => socket.on('framesent', ({ payload }) => operations.push(JSON.parse(payload))));
+    const tab = {
+      page,
+      subscribed: () => operations.filter(({ op }) => op === 'subscribe').map(({ since }) => since),
+      render: (probes, changes) => page.evaluate((all) => globalThis.render(...all), [Object.assign(provider, changes), probes]),
+      // A probe's result, with the data of its messages and the code of its error.
+      result: (name) => page.evaluate((name) => {
+        const { messages, error, relay, ...rest } = globalThis.results[name] ?? {};
+        return JSON.parse(JSON.stringify({ ...rest, messages: messages?.map(({ data }) => data), error: error?.code ?? error, user: relay?.user }));
+      }, name),
+      shows: (name, wanted) => soon(async () => {
+        const result = await tab.result(name);
+        return Object.fromEntries(Object.keys(wanted).map((key) => [key, result[key]]));
+      }, wanted),
+      call: (name, method, value) => page.evaluate(([name, method, value]) => globalThis.results[name][method](value), [name, method, value]),
+      global: (name) => page.evaluate((name) => globalThis[name], name),
+    };
+    await tab.render(probes);
+    await soon(() => page.evaluate(() => Object.keys(globalThis.results)), Object.keys(probes));
+    return tab;
+  }
+
+  test('the example of the manual shows messages and users', async (t) => {
+    const example = read('clients/js/Room.tsx');
+    assert.ok(read('docs/react.md').includes(`\`\`\`tsx\n${example}\`\`\``), 'docs/react.md differs from clients/js/Room.tsx');
+    const script = await project.bundle(`${example.replace('http://127.0.0.1:8080', node.origin)}
+      import { StrictMode } from 'react';
+      import { createRoot } from 'react-dom/client';
+      createRoot(document.getElementById('root')).render(<StrictMode><App /></StrictMode>);`);
+    const own = await startSite({
+      '/': () => ['text/html', '<div id="root"></div><script type="module" src="/app.js"></script>'],
+      '/app.js': () => ['text/javascript', script],
+      '/token': () => ['text/plain', sign('reader')],
+    });
+    t.after(own.close);
+    const page = await openPage(t, own.origin);
+    await page.getByLabel('Message').fill('hello').then(() => page.keyboard.press('Enter'));
+    await soon(() => page.locator('p, li').allTextContents(), ['Online: reader', 'reader: hello']);
+  });
+
+  test('messages, presence and a stream survive a reload and a killed server', async (t) => {
+    const folder = mkdtempSync(join(tmpdir(), 'wrs-react-'));
+    const start = async () => {
+      const server = await startNode({ ...SETTINGS, WRS_NAMESPACES: namespaces(true), WRS_DATA_DIR: folder });
+      await soon(async () => (await fetch(`${server.origin}/readyz`)).status, 200);
+      return server;
+    };
+    const gate = await openGate(await start());
+    t.after(() => gate.close().then(() => gate.node.stop()).then(() => rmSync(folder, { recursive: true })));
+    const write = (fields, path = 'messages') => manage(gate.node, 'POST', `/channels/stream:1/${path}`, JSON.stringify({ attempt: 1, ...fields }));
+    const probes = { relay: RELAY, room: messagesOf('room:1', { since: -50 }), online: presenceOf('room:1'), answer: streamOf('stream:1') };
+    const tab = await mount(t, 'ada', probes, { url: gate.origin });
+    await tab.shows('answer', { status: 'waiting' });
+    await tab.call('room', 'publish', 'one');
+    await write({ text: 'a', progress: 1 });
+    await tab.shows('answer', { text: 'a', progress: 1, status: 'streaming' });
+
+    await tab.page.reload();
+    await write({ text: 'b' });
+    await tab.render(probes);
+    await tab.shows('room', { messages: ['one'], status: 'open' });
+    await tab.shows('answer', { text: 'ab' });
+
+    await gate.node.kill();
+    await tab.shows('relay', { status: 'connecting', error: 1006 });
+    await Promise.all(['room', 'online'].map((name) => tab.shows(name, { status: 'connecting' })));
+    const receipt = tab.call('room', 'publish', 'two');
+    gate.node = await start();
+    await write({ text: 'c' });
+    await write({ end: 'done', result: { ok: true } }, 'close');
+    await tab.page.evaluate(() => dispatchEvent(new Event('online')));
+    await receipt;
+    await tab.shows('room', { messages: ['one', 'two'], hasGap: false, status: 'open', error: null });
+    await tab.shows('online', { users: [{ user: 'ada', info: null }] });
+    await tab.shows('answer', { text: 'abc', progress: 1, result: { ok: true }, error: null, status: 'done' });
+    await tab.shows('relay', { status: 'open', error: null, user: 'ada' });
+  });
+
+  test('a page has one connection after 25 hot reloads, and none after it unmounts', async (t) => {
+    const [user, room] = unique('ada', 'room:');
+    const tab = await mount(t, user, { room: messagesOf(room, { since: 'all' }), online: presenceOf(room) });
+    await post(room, 'hello');
+    await tab.shows('room', { messages: ['hello'] });
+    assert.equal((await tab.global('tokenCalls')).length, 1);
+    for (let version = 1; version <= 25; version += 1) {
+      await tab.page.evaluate((version) => globalThis.hotReload(version), version);
+      await soon(() => tab.global('version'), version);
+      await tab.shows('room', { messages: ['hello'], status: 'open' });
+    }
+    // Every second reload has remounted the provider.
+    assert.equal((await tab.global('tokenCalls')).length, 13);
+    await soon(() => countOf(user), 1);
+    await post(room, 'last');
+    await soon(async () => (await tab.global('received')).filter((line) => line.endsWith('last')), ['room@25 last']);
+    await tab.page.evaluate(() => globalThis.render(null));
+    await soon(() => countOf(user), 0);
+    await assert.rejects(tab.call('room', 'publish', 'late'), /unmounted/);
+  });
+
+  test('a new user or URL reconnects, and a new token function does not', async (t) => {
+    const [ada, bob, room] = unique('ada', 'bob', 'room:');
+    const probes = { relay: RELAY, room: messagesOf(room) };
+    const tab = await mount(t, ada, probes);
+    await tab.shows('room', { status: 'open' });
+    const [connections, token] = [await connectionsOf(ada), sign(ada, { jti: 'new' })];
+    await tab.render(probes, { token, url: [node.origin] });
+    await post(room, 'for ada');
+    await tab.shows('room', { messages: ['for ada'] });
+    await tab.page.evaluate(() => globalThis.results.relay.relay.refresh());
+    assert.deepEqual([await connectionsOf(ada), tab.subscribed(), (await tab.global('tokenCalls')).at(-1)], [connections, ['now'], token]);
+
+    await tab.render(probes, { user: bob, token: sign(bob) });
+    await tab.shows('relay', { user: bob });
+    await tab.shows('room', { messages: [], status: 'open' });
+    await soon(() => countOf(ada), 0);
+    const [first] = await connectionsOf(bob);
+    await tab.render(probes, { url: `${node.origin}/` });
+    await soon(async () => (await connectionsOf(bob)).map((client) => client === first), [false]);
+  });
+
+  test('hooks share one subscription, which closes with the last of them', async (t) => {
+    const [user, room] = unique('ada', 'room:');
+    for (const text of ['a', 'b', 'c', 'd']) await post(room, text);
+    const [online, first, second] = [presenceOf(room), messagesOf(room, { since: -3 }), messagesOf(room, { since: 'all', keep: 2 })];
+    const tab = await mount(t, user, { online, first, second, none: messagesOf(null) });
+    await tab.shows('first', { messages: ['b', 'c', 'd'] });
+    await tab.shows('second', { messages: ['c', 'd'] });
+    await tab.shows('none', { messages: [], status: 'closed', error: null });
+    await tab.render({ second, late: messagesOf(room), lateOnline: online });
+    await tab.shows('late', { messages: ['b', 'c', 'd'], status: 'open' });
+    await tab.shows('lateOnline', { users: [{ user, info: null }] });
+    assert.deepEqual([tab.subscribed(), await clientsOf(room)], [['-3'], 1]);
+    await tab.render({});
+    await soon(() => clientsOf(room), 0);
+    assert.equal(await countOf(user), 1);
+  });
+
+  test('the first useChannel decides where to start, also after usePresence', async (t) => {
+    const [user, room, other] = unique('ada', 'room:', 'room:');
+    for (const text of ['a', 'b', '{"x":1}']) await post(room, text);
+    const tab = await mount(t, user, { online: presenceOf(room) });
+    await tab.shows('online', { status: 'open' });
+    await tab.render({ online: presenceOf(room), room: messagesOf(room, { since: -2 }) });
+    await tab.shows('room', { messages: ['b', '{"x":1}'] });
+    await tab.shows('online', { users: [{ user, info: null }] });
+    const { cursor, time, parsed } = await tab.page.evaluate(() => ({ ...globalThis.results.room.messages[1], parsed: globalThis.results.room.messages[1].json() }));
+    assert.deepEqual([cursor.split('-')[1], typeof time, parsed], ['3', 'number', { x: 1 }]);
+    await tab.render({ room: messagesOf(other) });
+    await tab.shows('room', { messages: [], status: 'open' });
+    await soon(() => clientsOf(room), 0);
+  });
+
+  test('a useStream that mounts later reads from the start, and repeats no message of useChannel', async (t) => {
+    const [user, stream] = unique('ada', 'stream:');
+    const chunks = ['a', 'b', 'c'].map((text) => JSON.stringify({ attempt: 1, text }));
+    await post(stream, chunks[0]);
+    const tab = await mount(t, user, { raw: messagesOf(stream) });
+    await tab.shows('raw', { status: 'open' });
+    await post(stream, chunks[1]);
+    await tab.shows('raw', { messages: [chunks[1]] });
+    await tab.render({ raw: messagesOf(stream), answer: streamOf(stream) });
+    await post(stream, chunks[2]);
+    await tab.shows('answer', { text: 'abc' });
+    await tab.shows('raw', { messages: chunks.slice(1) });
+  });
+
+  test('a burst renders at most once per frame, and not where only presence is used', async (t) => {
+    const [user, room] = unique('ada', 'room:');
+    const tab = await mount(t, user, { room: messagesOf(room), online: presenceOf(room) });
+    await tab.shows('online', { status: 'open', users: [{ user, info: null }] });
+    const before = await tab.page.evaluate(() => {
+      globalThis.frameCount = 0;
+      const count = () => {
+        globalThis.frameCount += 1;
+        globalThis.requestAnimationFrame(count);
+      };
+      count();
+      return { ...globalThis.commits };
+    });
+    const texts = Array.from({ length: 900 }, (_, index) => String(index));
+    await manage(node, 'POST', `/channels/${room}/messages`, texts.join('\n'), { 'Content-Type': 'application/x-ndjson' });
+    await tab.shows('room', { messages: texts.slice(-200) });
+    const [commits, frames] = await tab.page.evaluate(() => [globalThis.commits, globalThis.frameCount]);
+    assert.ok(commits.room - before.room <= Math.min(frames, 300), `${commits.room - before.room} renders in ${frames} frames`);
+    assert.deepEqual([commits.online, (await tab.global('received')).length], [before.online, texts.length]);
+  });
+
+  test('a page without frames still gets its messages', async (t) => {
+    const [user, room] = unique('ada', 'room:');
+    const tab = await mount(t, user, { room: messagesOf(room) });
+    await tab.shows('room', { status: 'open' });
+    await tab.page.evaluate(() => { globalThis.requestAnimationFrame = () => 0; });
+    await post(room, 'hidden');
+    await tab.shows('room', { messages: ['hidden'] });
+  });
+
+  test('others has the states of other connections', async (t) => {
+    const [ada, bob, room] = unique('ada', 'bob', 'room:');
+    const probes = { online: presenceOf(room), room: messagesOf(room) };
+    const [first, second] = await Promise.all([mount(t, ada, probes), mount(t, bob, probes, { token: sign(bob, { wrs: { info: 'Bob' } }) })]);
+    const others = async (tab) => (await tab.result('online')).others.map(({ member, user, state }) => [typeof member, user, state]);
+    await soon(async () => (await first.result('online')).users?.sort((a, b) => a.user.localeCompare(b.user)), [{ user: ada, info: null }, { user: bob, info: 'Bob' }]);
+    await Promise.all([first.call('online', 'setState', { x: 1 }), second.call('online', 'setState', { x: 2 })]);
+    await soon(() => Promise.all([first, second].map(others)), [[['string', bob, { x: 2 }]], [['string', ada, { x: 1 }]]]);
+    await first.call('online', 'setState', 'x'.repeat(2000));
+    await first.shows('online', { status: 'open', error: 413 });
+    // The state ends with its hook, although the subscription continues.
+    await second.render({ room: probes.room });
+    await soon(() => others(first), []);
+  });
+
+  test('a gap clears the messages', async (t) => {
+    const [user, last] = unique('ada', 'last:');
+    const gate = await openGate(node);
+    t.after(gate.close);
+    const tab = await mount(t, user, { room: messagesOf(last, { since: 'all' }) }, { url: gate.origin });
+    await post(last, 'old');
+    await tab.shows('room', { messages: ['old'], hasGap: false });
+    gate.mute();
+    for (const text of ['missed', 'new']) await post(last, text);
+    gate.cut();
+    await tab.shows('room', { messages: ['new'], hasGap: true });
+  });
+
+  test('a refusal sets error, and no hook throws', async (t) => {
+    const [user, room] = unique('ada', 'room:');
+    const probes = { relay: RELAY, room: messagesOf('user:other'), online: presenceOf('user:other'), answer: streamOf('user:other'), invalid: messagesOf('a,b') };
+    const tab = await mount(t, user, { ...probes, allowed: messagesOf(room) });
+    await Promise.all(['room', 'online'].map((name) => tab.shows(name, { status: 'closed', error: 4403 })));
+    await tab.shows('invalid', { status: 'closed', error: 4400 });
+    await tab.shows('answer', { status: 'failed' });
+    await tab.shows('allowed', { status: 'open', error: null });
+    await tab.render(probes, { isTokenFixed: true, token: `${sign(user).slice(0, -8)}AAAAAAAA` });
+    await Promise.all(['relay', 'room'].map((name) => tab.shows(name, { status: 'closed', error: 4401 })));
+    await tab.render(probes, { url: 'http://' });
+    await Promise.all(['relay', 'room'].map((name) => tab.shows(name, { status: 'closed', error: 0 })));
+  });
+
+  test('publish in the first effect waits for the connection', async (t) => {
+    const [user, room] = unique('ada', 'room:');
+    const tab = await mount(t, user, { room: { ...messagesOf(room, { since: 'all' }), publishOnMount: 'early' } });
+    await tab.shows('room', { messages: ['early'] });
+  });
+});
