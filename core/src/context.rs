@@ -7,6 +7,7 @@ use crate::effect::Actions;
 use crate::settings::Config;
 use crate::telemetry::event::{Event, LimitLog};
 use crate::telemetry::metrics::{Limit, Metrics};
+use crate::telemetry::undecodable::{Undecodable, UndecodableLog};
 
 /// How far a shard is in shutting down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,11 +28,13 @@ pub(crate) struct Env {
     /// Whether the node's unsent output is a large part of `WRS_MAX_UNSENT`. The transport sets it.
     pub(crate) has_large_backlog: bool,
     limit_log: LimitLog,
+    undecodable_log: UndecodableLog,
 }
 
 impl Env {
     pub(crate) fn new(random: Random, memory: ClientMemory) -> Self {
-        Env { random, memory, phase: Phase::Serving, has_large_backlog: false, limit_log: LimitLog::default() }
+        let (limit_log, undecodable_log) = Default::default();
+        Env { random, memory, phase: Phase::Serving, has_large_backlog: false, limit_log, undecodable_log }
     }
 }
 
@@ -55,6 +58,14 @@ impl Cx<'_> {
 
     pub(crate) fn report(&mut self, event: Event) {
         self.out.log(event);
+    }
+
+    /// Counts a message from another node that is dropped, and logs it at a limited rate.
+    #[cold]
+    pub(crate) fn drop_undecodable(&mut self, metrics: &mut Metrics, message: Undecodable) {
+        if let Some(event) = self.env.undecodable_log.record(self.now, metrics, message) {
+            self.report(event);
+        }
     }
 
     /// Counts a rejection by a limit, and logs it at a limited rate.

@@ -122,7 +122,7 @@ impl Cluster {
                     Ok(event) => Deed::Report(event),
                     Err(_) => continue,
                 },
-                Directive::Confirmed(_) => continue,
+                Directive::Confirmed(_) | Directive::Undecodable(_) => continue,
             });
         }
     }

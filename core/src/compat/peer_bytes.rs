@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use super::carrier::PeerMessage;
 use crate::base::time::Time;
 use crate::peer_message::Mail;
-pub use crate::peer_message::{LIST_MAX, Payload};
+pub use crate::peer_message::{MAIL_LIST_MAX as LIST_MAX, Payload};
 
 /// See [`Mail::encode`]. It also returns `None` for a message that stays within its node.
 pub fn encode<'a>(message: &'a PeerMessage, now: Time, version: u8, out: &mut BytesMut) -> Option<Payload<'a>> {

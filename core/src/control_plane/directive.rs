@@ -19,6 +19,7 @@ use crate::model::storage::StorageState;
 use crate::peer_message::Ticket;
 use crate::settings::NodeAddress;
 use crate::telemetry::event::Event;
+use crate::telemetry::undecodable::Undecodable;
 use crate::webhook::{Hook, HookId};
 
 /// A command from the control plane. Shard 0 executes each one immediately, in order.
@@ -101,6 +102,8 @@ pub(crate) enum Directive {
     Fail(String),
     /// Log this event.
     Log(Event),
+    /// Count and log a message that was dropped.
+    Undecodable(Undecodable),
     /// [`Cluster::drain`](super::Cluster::drain) has finished, and the node may stop.
     Left,
 }

@@ -13,6 +13,7 @@ use crate::model::catalogue::Command;
 use crate::model::members::{Member, NodeChange};
 use crate::settings::NodeAddress;
 use crate::telemetry::event::{Event, Plain};
+use crate::telemetry::undecodable::Undecodable;
 
 /// The maximum clock drift, in parts per million (1 %).
 const DRIFT_PPM_MAX: u32 = 10_000;
@@ -180,7 +181,7 @@ impl Cluster {
 
     /// Handles a Raft message from another node.
     pub(super) fn handle_raft(&mut self, from: NodeId, bytes: &Bytes) {
-        let Ok(message) = wrs_raft::wire::decode(bytes) else { return };
+        let Ok(message) = wrs_raft::wire::decode(bytes) else { return self.drop_malformed(from, "raft", bytes) };
         // Ignore a message that names a sender other than the linked node.
         if message.from != raft_id(from) {
             return;
@@ -325,6 +326,10 @@ impl Cluster {
         };
         let newest = changes.iter().map(since).try_fold(0, |newest, since| Some(since?.max(newest)));
         let Some(newest) = newest.filter(|_| !changes.is_empty()) else {
+            if let Some((_, bytes)) = changes.iter().find(|(_, bytes)| codec::decode(bytes).is_none()) {
+                let is_known = bytes.first().is_none_or(|since| *since <= codec::VERSION);
+                self.output.push_back(Directive::Undecodable(Undecodable::new(from, "change", bytes, is_known)));
+            }
             return Err((numbers(&changes), Refusal::Overloaded));
         };
         let (limit, why) = self.newest_to_append(newest);
@@ -389,6 +394,11 @@ impl Cluster {
         }
         let logged = codec::Logged { from: None, command: Command::Node(change.clone()) };
         let taken = match codec::encode(&logged, self.version()) {
+            // Every node would stop at this entry. Its fields come from a join request.
+            Ok(payload) if codec::decode(&payload).is_none() => {
+                self.drop_malformed(self.me.node, "change", &payload);
+                return true;
+            }
             Ok(payload) => self.step(Input::Propose { ticket: NO_TICKET, payload }),
             Err(_) => false,
         };

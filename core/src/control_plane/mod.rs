@@ -94,6 +94,7 @@ use crate::model::members::{Member, Members, NodeChange, ephemeral_incarnation};
 use crate::peer_message::Ticket;
 use crate::settings::{Config, NodeAddress};
 use crate::telemetry::event::Event;
+use crate::telemetry::undecodable::Undecodable;
 
 use bootstrap::Bootstrap;
 use catalogue_status::CatalogueStatus;
@@ -461,7 +462,16 @@ impl Cluster {
             self.handle_message(life, message);
         } else if bytes == handover::REQUEST {
             self.mark_as_stopping(life);
+        } else {
+            let message = Undecodable::new(life, "control", bytes, wire::is_known(bytes));
+            self.output.push_back(Directive::Undecodable(message));
         }
+    }
+
+    /// Reports a malformed part of a message from a linked node.
+    fn drop_malformed(&mut self, from: NodeId, protocol: &str, bytes: &[u8]) {
+        let session = self.links.session_of(from).unwrap_or(self.me.life);
+        self.output.push_back(Directive::Undecodable(Undecodable::malformed(session, protocol, bytes)));
     }
 
     /// Runs the timers that are due. Call it at [`Cluster::deadline`]. Calls at other times are harmless.

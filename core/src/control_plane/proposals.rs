@@ -20,7 +20,8 @@ use crate::peer_message::Ticket;
 /// The maximum number of this node's changes in flight.
 pub(super) const IN_FLIGHT_MAX: usize = 65_536;
 /// The maximum number of changes in one message to the leader.
-const BATCH_MAX: usize = 1024;
+pub(super) const BATCH_MAX: usize = 1024;
+const _: () = assert!(BATCH_MAX <= super::wire::CHANGES_MAX, "the leader would drop the batch");
 
 /// A change that this node has not seen applied yet.
 #[derive(Debug)]

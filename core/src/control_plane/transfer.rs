@@ -202,12 +202,15 @@ impl Cluster {
                 }
                 self.install_if_complete(node, message);
             }
-            _ => {}
+            _ => self.drop_malformed(node, "snapshot", part),
         }
     }
 
     /// Handles a chunk. Returns the number of bytes to acknowledge, or `None` if no acknowledgement is due.
     fn take_chunk(&mut self, node: NodeId, message: &Bytes, id: SnapshotId, chunk: Chunk) -> Option<u64> {
+        if wrs_raft::wire::decode(message).is_err() {
+            self.drop_malformed(node, "raft", message);
+        }
         let term = sender_term(node, message, id).filter(|_| self.group.is_some())?;
         if self.is_committed(id.index) {
             // Raft then reports its log position to the leader.

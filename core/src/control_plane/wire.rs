@@ -374,6 +374,11 @@ pub fn decode(bytes: &Bytes) -> Option<ControlMessage> {
     reader.end(message)
 }
 
+/// Whether this version has a message of the kind that `bytes` start with.
+pub(super) fn is_known(bytes: &[u8]) -> bool {
+    matches!(bytes, [VERSION, RAFT..=REMOVE, ..])
+}
+
 fn within<T>(list: Vec<T>, max: usize) -> Option<Vec<T>> {
     (list.len() <= max).then_some(list)
 }

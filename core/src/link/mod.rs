@@ -47,6 +47,7 @@ use crate::effect::{Actions, Effect, Over};
 use crate::peer_message::Mail;
 use crate::settings::{Config, NodeAddress, Secret};
 use crate::telemetry::event::Event;
+use crate::telemetry::undecodable::Undecodable;
 
 use dials::{Attempt, ExpectedPeer, Purpose};
 pub use fault::{LinkEnd, LinkFault};
@@ -66,7 +67,7 @@ const ENDED_SESSIONS_MAX: usize = 4_096;
 const FRAME_OVERHEAD: usize = 2 << 20;
 /// Every node accepts frames up to this length regardless of `WRS_MAX_MESSAGE_SIZE`, so that control plane messages
 /// always fit.
-const FRAME_BYTES_MIN: usize = 8 << 20;
+pub(crate) const FRAME_BYTES_MIN: usize = 8 << 20;
 /// The upper bound on the frame size that a peer can announce in its hello.
 const FRAME_BYTES_CAP: usize = (1 << 30) + FRAME_OVERHEAD;
 
@@ -199,6 +200,8 @@ pub struct PeerLinks {
     /// Node sessions whose links need a flush.
     dirty: Vec<NodeSession>,
     rejections: RejectionLog,
+    /// The last frame that had a valid checksum and could not be decoded, until it is taken.
+    undecodable: Option<Undecodable>,
     faults: u64,
     bytes_in: u64,
     bytes_out: u64,
@@ -236,6 +239,7 @@ impl PeerLinks {
             events: VecDeque::new(),
             dirty: Vec::new(),
             rejections: RejectionLog::default(),
+            undecodable: None,
             faults: 0,
             bytes_in: 0,
             bytes_out: 0,
@@ -388,6 +392,12 @@ impl PeerLinks {
         }
     }
 
+    /// Returns the frame because of which the last call of `received` has closed a link, if it was intact and malformed.
+    #[inline]
+    pub(crate) fn take_undecodable(&mut self) -> Option<Undecodable> {
+        self.undecodable.take()
+    }
+
     /// Handles the next frame. Returns false if no complete frame is buffered.
     fn next_frame(&mut self, now: Time, conn: ConnId, out: &mut Actions) -> Result<bool, LinkFault> {
         let Some(entry) = self.conns.get_mut(&conn) else { return Ok(false) };
@@ -405,7 +415,13 @@ impl PeerLinks {
                     self.close_conn(now, conn, LinkEnd::Refused(why), CloseMode::Immediate, out);
                     return Ok(false);
                 }
-                self.on_frame(now, life, kind, body)?;
+                let length = body.len();
+                if let Err(fault) = self.on_frame(now, life, kind, body) {
+                    if fault == LinkFault::Malformed {
+                        self.undecodable = Some(Undecodable::frame(life, kind, length));
+                    }
+                    return Err(fault);
+                }
             }
             Phase::Closing => return Ok(false),
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Count, Handed, LIST_MAX, Ledger, Parcel, Seat, Step, Taken, Tally, Ticket, Turns, Wish};
+use super::{Count, Handed, Ledger, MAIL_LIST_MAX, Parcel, Seat, Step, Taken, Tally, Ticket, Turns, Wish};
 use crate::auth::admission::Verdict;
 use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 use crate::base::time::Time;
@@ -111,7 +111,7 @@ impl Part for Time {
 
 impl Part for Count {
     fn fits(&self) -> bool {
-        (1..=LIST_MAX).contains(&self.0)
+        (1..=MAIL_LIST_MAX).contains(&self.0)
     }
 
     fn put(&self, _: Time, out: &mut BytesMut) {
@@ -129,7 +129,7 @@ pub(super) fn list<T>(
     bytes_min: usize,
     mut one: impl FnMut(&mut Reader) -> Option<T>,
 ) -> Option<Vec<T>> {
-    let count = reader.count(bytes_min, LIST_MAX)?;
+    let count = reader.count(bytes_min, MAIL_LIST_MAX)?;
     let mut list = Vec::with_capacity(count);
     for _ in 0..count {
         list.push(one(reader)?);
@@ -139,7 +139,7 @@ pub(super) fn list<T>(
 
 impl Part for Vec<ChannelId> {
     fn fits(&self) -> bool {
-        self.len() <= LIST_MAX
+        self.len() <= MAIL_LIST_MAX
     }
 
     fn put(&self, _: Time, out: &mut BytesMut) {
@@ -154,7 +154,7 @@ impl Part for Vec<ChannelId> {
 
 impl Part for Vec<Tally> {
     fn fits(&self) -> bool {
-        self.len() <= LIST_MAX
+        self.len() <= MAIL_LIST_MAX
     }
 
     fn put(&self, now: Time, out: &mut BytesMut) {
@@ -172,7 +172,7 @@ impl Part for Vec<Tally> {
 
 impl Part for Ledger {
     fn fits(&self) -> bool {
-        self.seats.len().max(self.interests.len()) <= LIST_MAX
+        self.seats.len().max(self.interests.len()) <= MAIL_LIST_MAX
     }
 
     fn put(&self, now: Time, out: &mut BytesMut) {
@@ -208,7 +208,8 @@ fn read_delta(reader: &mut Reader, before: &mut u64) -> Option<u64> {
 
 impl Part for Turns {
     fn fits(&self) -> bool {
-        !matches!(self, Turns::Taken(taken) if taken.turns().len() > LIST_MAX || taken.carried.is_some())
+        let Turns::Taken(taken) = self else { return true };
+        taken.turns().len().max(taken.shards().len()) <= MAIL_LIST_MAX && taken.carried.is_none()
     }
 
     fn put(&self, _: Time, out: &mut BytesMut) {
@@ -251,7 +252,7 @@ impl Part for Turns {
 
 impl Part for Parcel {
     fn fits(&self) -> bool {
-        (1..=LIST_MAX).contains(&self.handed.len())
+        (1..=MAIL_LIST_MAX).contains(&self.handed.len())
     }
 
     fn put(&self, _: Time, out: &mut BytesMut) {

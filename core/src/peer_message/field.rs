@@ -1,6 +1,6 @@
 //! Encodes the fields of unicasts and broadcasts, or only measures them.
 //!
-//! Flow control charges a message by its encoded size. Within a node the message stays a value, so [`Length`] computes that size
+//! Flow control charges a message by its encoded size. Within a node the message stays a value, so [`Size`] computes that size
 //! without copying anything.
 
 use std::sync::Arc;
@@ -13,8 +13,11 @@ use crate::codec::compact::{Reader, put_wide};
 use crate::model::presence::{Attendee, Member};
 use crate::model::presence_state::{MemberId, State};
 
-/// The maximum number of list entries per message. Longer lists are split over several messages.
+/// The maximum number of entries in one list of a unicast or broadcast. Longer lists are split over several messages. It cannot
+/// grow, because nodes up to 0.4.0 drop a message with more.
 pub const LIST_MAX: usize = 256;
+/// The most entries that are accepted in such a list, because 0.4.0 sends this many.
+pub(super) const RECEIVED_LIST_MAX: usize = 16_384;
 
 /// What a message with a payload counts towards a flow control window in addition to it, in bytes.
 pub(super) const QUEUE_OVERHEAD: usize = 128;
@@ -28,6 +31,11 @@ pub(crate) trait Sink {
 
     /// Appends a value of the storage protocol.
     fn postcard(&mut self, value: &impl serde::Serialize);
+
+    /// Appends the number of entries in the list that follows.
+    fn list_length(&mut self, length: usize) {
+        self.number(length as u128);
+    }
 }
 
 impl Sink for BytesMut {
@@ -44,20 +52,37 @@ impl Sink for BytesMut {
     }
 }
 
-/// Counts the bytes of an encoding.
-struct Length(usize);
+/// The size of an encoding.
+#[derive(Default)]
+pub(crate) struct Size {
+    bytes: usize,
+    /// The entries of its longest list, if it has any list.
+    pub(super) longest_list: Option<usize>,
+}
 
-impl Sink for Length {
+impl Size {
+    /// Whether every node can read the message.
+    pub(crate) fn fits(&self) -> bool {
+        self.longest_list <= Some(LIST_MAX)
+    }
+}
+
+impl Sink for Size {
     fn bytes(&mut self, bytes: &[u8]) {
-        self.0 += bytes.len();
+        self.bytes += bytes.len();
     }
 
     fn number(&mut self, number: u128) {
-        self.0 += number.max(1).ilog2() as usize / 7 + 1;
+        self.bytes += number.max(1).ilog2() as usize / 7 + 1;
     }
 
     fn postcard(&mut self, value: &impl serde::Serialize) {
-        self.0 += wrs_storage::protocol::encoded_len(value);
+        self.bytes += wrs_storage::protocol::encoded_len(value);
+    }
+
+    fn list_length(&mut self, length: usize) {
+        self.longest_list = self.longest_list.max(Some(length));
+        self.number(length as u128);
     }
 }
 
@@ -68,10 +93,17 @@ pub(crate) trait Tagged: Sized {
     /// Returns `None` if the message is invalid or from a later version.
     fn from_bytes(bytes: &Bytes) -> Option<Self>;
 
+    /// Whether this version has a message with the tag that `bytes` start with.
+    fn is_known(bytes: &[u8]) -> bool;
+
+    fn size(&self) -> Size {
+        let mut size = Size::default();
+        self.write(&mut size);
+        size
+    }
+
     fn encoded_len(&self) -> usize {
-        let mut length = Length(0);
-        self.write(&mut length);
-        length.0
+        self.size().bytes
     }
 
     /// Returns the message's cost in a flow control window. It is the same between shards and on a link.
@@ -79,11 +111,22 @@ pub(crate) trait Tagged: Sized {
         QUEUE_OVERHEAD + self.encoded_len()
     }
 
-    fn to_bytes(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(self.encoded_len());
-        self.write(&mut out);
-        out.freeze()
+    /// Encodes the message for a link. Returns `None` if a list exceeds [`LIST_MAX`].
+    fn try_to_bytes(&self) -> Option<Bytes> {
+        let size = self.size();
+        size.fits().then(|| write_sized(self, &size))
     }
+
+    /// Encodes the message without checking its lists.
+    fn to_bytes(&self) -> Bytes {
+        write_sized(self, &self.size())
+    }
+}
+
+fn write_sized(message: &impl Tagged, size: &Size) -> Bytes {
+    let mut out = BytesMut::with_capacity(size.bytes);
+    message.write(&mut out);
+    out.freeze()
 }
 
 /// Reads the fields that follow a tag. Returns `None` if bytes are left over.
@@ -277,12 +320,12 @@ impl<A: Field, B: Field> Field for (A, B) {
 
 impl<T: Field> Field for Vec<T> {
     fn write(&self, out: &mut impl Sink) {
-        self.len().write(out);
+        out.list_length(self.len());
         self.iter().for_each(|entry| entry.write(out));
     }
 
     fn read(reader: &mut Reader) -> Option<Self> {
-        let count = reader.count(1, LIST_MAX)?;
+        let count = reader.count(1, RECEIVED_LIST_MAX)?;
         (0..count).map(|_| T::read(reader)).collect()
     }
 }

@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use super::codec::{Part, list};
-use super::{CopyAt, CopyRun, Key, LIST_MAX, Live, Page, PageRun, Piece, Put, Question, SeenAt, Wanted};
+use super::{CopyAt, CopyRun, Key, Live, MAIL_LIST_MAX, Page, PageRun, Piece, Put, Question, SeenAt, Wanted};
 use crate::base::cursor::{Cursor, LogId, Resume, Since};
 use crate::base::id::ShardId;
 use crate::base::time::Time;
@@ -52,7 +52,7 @@ macro_rules! lists {
     ($($kind:ty: $bytes_min:expr;)*) => {
         $(impl Part for Vec<$kind> {
             fn fits(&self) -> bool {
-                self.len() <= LIST_MAX && self.iter().all(Part::fits)
+                self.len() <= MAIL_LIST_MAX && self.iter().all(Part::fits)
             }
 
             fn put(&self, now: Time, out: &mut BytesMut) {

@@ -27,6 +27,11 @@ macro_rules! tagged {
                     _ => None,
                 }
             }
+
+            fn is_known(bytes: &[u8]) -> bool {
+                let tags: &[&[u8]] = &[$(&[$($tag),+],)* $($(&[$($group_tag),+],)*)*];
+                tags.iter().any(|tag| bytes.starts_with(tag))
+            }
         }
     };
 }

@@ -512,7 +512,7 @@ impl Mail {
     }
 
     /// Appends the message without its payload, which is returned for the caller to write next. Appends nothing and
-    /// returns `None` if link `version` does not support it, or if a list exceeds [`LIST_MAX`](super::LIST_MAX).
+    /// returns `None` if link `version` does not support it, or if a list exceeds [`MAIL_LIST_MAX`](super::MAIL_LIST_MAX).
     pub fn encode(&self, now: Time, version: u8, out: &mut BytesMut) -> Option<Payload<'_>> {
         let (number, since) = self.kind();
         if since > version || !self.fits() {

@@ -1,6 +1,6 @@
 use proptest::prelude::*;
 
-use super::super::{LIST_MAX, Seat, Taken};
+use super::super::{MAIL_LIST_MAX, Seat, Taken};
 use super::*;
 use crate::codec::compact::put_number;
 use crate::codec::frame;
@@ -112,7 +112,7 @@ fn data() -> impl Strategy<Value = Mail> {
             from,
             back
         }),
-        (channel(), client(), wish(), 1..=LIST_MAX, number(), number()).prop_map(
+        (channel(), client(), wish(), 1..=MAIL_LIST_MAX, number(), number()).prop_map(
             |(channel, from, wish, count, number, epoch)| {
                 Mail::Ask { channel, from, wish, count: Count(count), number, epoch }
             }
@@ -270,13 +270,13 @@ fn every_message_has_the_bytes_of_the_first_release() {
 #[test]
 fn a_list_beyond_its_limit_is_neither_written_nor_read() {
     let ids = |count| vec![ChannelId::from_bits(1, 4); count];
-    assert!(bytes(&Mail::Survey { ticket: Ticket(1), channels: ids(LIST_MAX) }).is_some());
-    assert!(bytes(&Mail::Survey { ticket: Ticket(1), channels: ids(LIST_MAX + 1) }).is_none());
+    assert!(bytes(&Mail::Survey { ticket: Ticket(1), channels: ids(MAIL_LIST_MAX) }).is_some());
+    assert!(bytes(&Mail::Survey { ticket: Ticket(1), channels: ids(MAIL_LIST_MAX + 1) }).is_none());
     let mut long = BytesMut::new();
     long.put_u8(7);
     put_number(&mut long, 1);
-    put_number(&mut long, LIST_MAX as u64 + 1);
-    long.put_bytes(1, LIST_MAX + 1);
+    put_number(&mut long, MAIL_LIST_MAX as u64 + 1);
+    long.put_bytes(1, MAIL_LIST_MAX + 1);
     assert!(Mail::decode(long.freeze(), NOW, 1).is_none());
 }
 

@@ -59,11 +59,11 @@ impl Message {
         }
     }
 
-    /// Converts the message for a link. Returns `None` if it cannot leave its node.
+    /// Converts the message for a link. Returns `None` if it cannot leave its node, or has a list that is too long.
     pub(crate) fn into_mail(self) -> Option<Mail> {
         match self {
             Message::Mail(mail) => Some(mail),
-            Message::Unicast { to, from, body } => Some(body.to_mail(to, from)),
+            Message::Unicast { to, from, body } => body.to_mail(to, from),
             Message::Broadcast { channel, from, body } => Some(body.to_mail(channel, from)),
             _ => None,
         }

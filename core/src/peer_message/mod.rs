@@ -9,6 +9,9 @@
 //!
 //! Messages from one shard to another arrive in order. Those with client data count against a flow control window
 //! ([`Mail::data`]). The others are bounded by the number of connections that await their responses.
+//!
+//! Senders split every list at [`LIST_MAX`], which any message can carry. A message that its receiver would refuse is not encoded,
+//! and is logged as `message-unsendable`.
 
 pub(crate) mod bridge;
 pub(crate) mod catalogue;
@@ -41,6 +44,7 @@ use std::sync::Arc;
 
 use crate::base::id::{NodeSession, ShardId};
 
+pub(crate) use field::LIST_MAX;
 pub(crate) use history::HistoryNotice;
 pub(crate) use message::Message;
 pub(crate) use table::{Broadcast, Unicast};
@@ -49,7 +53,7 @@ pub(crate) use webhooks::WebhookWait;
 pub use history::{CopyAt, CopyRun, Key, Live, Page, PageRun, Piece, Put, Question, SeenAt, Wanted};
 pub use mail::{Address, Mail, Payload};
 pub(crate) use order::{Order, RateUse};
-pub use parts::{Count, Handed, LIST_MAX, Ledger, Parcel, Seat, Step, Taken, Tally, Turns, Wish};
+pub use parts::{Count, Handed, Ledger, MAIL_LIST_MAX, Parcel, Seat, Step, Taken, Tally, Turns, Wish};
 pub use webhooks::{HookState, MarkAt, REASON_BYTES_MAX};
 
 /// The source or destination of a message: a sibling shard, or the gate of another node.

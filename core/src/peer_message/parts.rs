@@ -7,9 +7,9 @@ use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::model::pattern::queue::Turn;
 
-/// The maximum number of entries in one list of a message, such as the channels of a statistics query or the messages
-/// of a batch. Longer lists are split over several messages.
-pub const LIST_MAX: usize = 16_384;
+/// The maximum number of entries in one list of a [`Mail`](super::Mail), such as the channels of a statistics query or the
+/// messages of a batch. Longer lists are split over several messages.
+pub const MAIL_LIST_MAX: usize = 16_384;
 
 /// One message of a batch, and its recipient on the destination shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -91,7 +91,7 @@ pub struct Tally {
     pub active: Time,
 }
 
-/// The number of messages in a batch, from 1 to [`LIST_MAX`].
+/// The number of messages in a batch, from 1 to [`MAIL_LIST_MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Count(pub usize);
 

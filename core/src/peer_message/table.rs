@@ -3,7 +3,7 @@
 //! A row gives a message's tag and its fields in the order in which they are written. Rows never change, and tags are never reused.
 //! A duplicate tag is an unreachable pattern, which the compiler reports.
 //!
-//! To add a message, add a row to [`Unicast`] or [`Broadcast`], and handle it in `broker/dispatch/addressed.rs`. A node ignores the
+//! To add a message, add a row to [`Unicast`] or [`Broadcast`], and handle it in `broker/dispatch/addressed.rs`. A node drops the
 //! tags that it does not know, so check the destination's protocol version if you need a response.
 
 use bytes::{Bytes, BytesMut};
@@ -168,15 +168,16 @@ table! {
 }
 
 impl Unicast {
-    /// Encodes the message for a link.
-    pub(crate) fn to_mail(&self, to: (NodeSession, ShardId), from: (NodeSession, ShardId)) -> Mail {
-        Mail::Word { to, from, note: self.to_bytes() }
+    /// Encodes the message for a link. Returns `None` if a list exceeds [`LIST_MAX`](super::LIST_MAX).
+    pub(crate) fn to_mail(&self, to: (NodeSession, ShardId), from: (NodeSession, ShardId)) -> Option<Mail> {
+        Some(Mail::Word { to, from, note: self.try_to_bytes()? })
     }
 }
 
 impl Broadcast {
-    /// Encodes the message for a link.
+    /// Encodes the message for a link. That cannot fail, because no broadcast has a list.
     pub(crate) fn to_mail(&self, channel: ChannelId, from: ClientId) -> Mail {
+        debug_assert_eq!(self.size().longest_list, None);
         Mail::Whisper { channel, from, note: self.to_bytes() }
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::LIST_MAX;
+use super::MAIL_LIST_MAX;
 use super::codec::{Part, list};
 use super::field::struct_fields;
 use crate::base::cursor::Cursor;
@@ -136,7 +136,7 @@ const ENTRY_BYTES_MIN: usize = 13;
 
 impl Part for Vec<MarkAt> {
     fn fits(&self) -> bool {
-        self.len() <= LIST_MAX
+        self.len() <= MAIL_LIST_MAX
     }
 
     fn put(&self, now: Time, out: &mut BytesMut) {
@@ -151,7 +151,7 @@ impl Part for Vec<MarkAt> {
 
 impl Part for Vec<HookState> {
     fn fits(&self) -> bool {
-        self.len() <= LIST_MAX && self.iter().all(Part::fits)
+        self.len() <= MAIL_LIST_MAX && self.iter().all(Part::fits)
     }
 
     fn put(&self, now: Time, out: &mut BytesMut) {

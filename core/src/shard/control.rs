@@ -152,7 +152,11 @@ impl Control {
             Input::Flushed { conn, unsent } => return self.has_work |= self.gate.flushed(conn, unsent),
             Input::Received { conn, bytes } if self.gate.has(conn) => {
                 self.has_work = true;
-                return self.gate.received(now, conn, bytes, out);
+                self.gate.received(now, conn, bytes, out);
+                if let Some(frame) = self.gate.take_undecodable() {
+                    io.cx.drop_undecodable(io.broker.metrics_mut(), frame);
+                }
+                return;
             }
             _ => self.wake_cluster(),
         }
@@ -427,6 +431,7 @@ impl Control {
             }
             Directive::Fail(why) => fail(io, why),
             Directive::Log(event) => cx.report(event),
+            Directive::Undecodable(message) => cx.drop_undecodable(broker.metrics_mut(), message),
             Directive::Left => broker.leave(),
         }
     }

@@ -3,3 +3,4 @@
 pub mod event;
 pub mod metrics;
 pub(crate) mod refusals;
+pub(crate) mod undecodable;

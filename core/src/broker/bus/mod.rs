@@ -36,6 +36,7 @@ use crate::model::pattern::envelope;
 use crate::model::refusal::PublishError;
 use crate::model::revocations::EngineRevocations;
 use crate::peer_message::directory::DirectoryMessage;
+use crate::peer_message::field::Tagged;
 use crate::peer_message::{Broadcast, Mail, Message, Order, Parcel, PeerId, Ticket, Unicast};
 use crate::redis::{Content, Request};
 use crate::settings::Config;
@@ -474,7 +475,9 @@ impl<'a> Bus<'a> {
     /// Sends a message to one shard of any node, which may be this one. Pauses `source` while the peer's window is full.
     pub(super) fn unicast(&mut self, source: Option<ConnId>, to: ShardAddr, body: impl Into<Unicast>) {
         let next = self.membership().toward(to.0, to.1).unwrap_or(PeerId::Shard(self.shard()));
-        let message = Message::Unicast { to, from: self.addr(), body: body.into() };
+        let body: Unicast = body.into();
+        debug_assert!(to.0 != self.addr().0 || body.size().fits(), "a cluster could not send this message");
+        let message = Message::Unicast { to, from: self.addr(), body };
         self.router.send_message(next, message, source, self.out);
     }
 

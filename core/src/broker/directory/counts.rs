@@ -12,8 +12,7 @@ use crate::broker::bus::{Bus, Timer};
 use crate::broker::router::registrations::Registrations;
 use crate::broker::router::table::{Local, Told};
 use crate::peer_message::directory::{DirectoryMessage, USAGE_SINCE, Usage};
-use crate::peer_message::named::LIST_MAX;
-use crate::peer_message::{Mail, PeerId, Unicast};
+use crate::peer_message::{LIST_MAX, Mail, Message, PeerId, Unicast};
 
 /// How long a report waits for others. The manual allows 250 ms until it has arrived.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
@@ -174,7 +173,8 @@ pub(in crate::broker) fn on_directory_report(bus: &mut Bus, list: Vec<Usage>) {
     let (report, from) = (Unicast::Usage(news), bus.addr());
     for node in bus.common.known_nodes.clone() {
         if reports_counts(bus, from.0) && reports_counts(bus, node) {
-            bus.send_to(PeerId::Node(node), report.to_mail((node, FIRST_SHARD), from));
+            let message = Message::Unicast { to: (node, FIRST_SHARD), from, body: report.clone() };
+            bus.router.send_message(PeerId::Node(node), message, None, bus.out);
         } else {
             for &(channel, active) in &unwatched {
                 bus.send_to(PeerId::Node(node), Mail::Disinterest { channel, active });

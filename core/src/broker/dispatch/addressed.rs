@@ -1,5 +1,6 @@
 //! Routes and handles unicasts and broadcasts.
 
+use bytes::Bytes;
 use wrs_storage::protocol::Size;
 
 use super::Handled;
@@ -11,10 +12,47 @@ use crate::broker::clients::bridge;
 use crate::broker::directory::counts;
 use crate::broker::directory::recounts;
 use crate::context::Cx;
+use crate::peer_message::field::Tagged;
 use crate::peer_message::rights::RecheckCounts;
 use crate::peer_message::{Broadcast, Message, PeerId, Ticket, Unicast};
+use crate::telemetry::undecodable::Undecodable;
 
 impl Broker {
+    /// Handles the payload of a `Mail::Word`.
+    pub(super) fn on_encoded_unicast(
+        &mut self,
+        cx: &mut Cx,
+        peer: PeerId,
+        to: ShardAddr,
+        from: ShardAddr,
+        payload: &Bytes,
+    ) -> Handled {
+        match Unicast::from_bytes(payload) {
+            Some(body) => self.route_unicast(cx, peer, to, from, body),
+            None => self.drop_undecodable(cx, Undecodable::new(from.0, "unicast", payload, Unicast::is_known(payload))),
+        }
+    }
+
+    /// Handles the payload of a `Mail::Whisper`.
+    pub(super) fn on_encoded_broadcast(
+        &mut self,
+        cx: &mut Cx,
+        channel: ChannelId,
+        from: ClientId,
+        payload: &Bytes,
+    ) -> Handled {
+        match Broadcast::from_bytes(payload) {
+            Some(body) => self.on_broadcast(cx, channel, from, body),
+            None => self
+                .drop_undecodable(cx, Undecodable::new(from.life, "broadcast", payload, Broadcast::is_known(payload))),
+        }
+    }
+
+    fn drop_undecodable(&mut self, cx: &mut Cx, message: Undecodable) -> Handled {
+        cx.drop_undecodable(self.metrics_mut(), message);
+        Handled::Done
+    }
+
     /// Relays a unicast, or handles it if it is for this shard.
     pub(super) fn route_unicast(
         &mut self,

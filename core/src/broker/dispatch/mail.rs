@@ -14,8 +14,7 @@ use crate::broker::history::stream_end::REFUSED_OFFSET;
 use crate::broker::router::Addressing;
 use crate::context::Cx;
 use crate::model::refusal::PublishError;
-use crate::peer_message::field::Tagged;
-use crate::peer_message::{Address, Broadcast, Handed, Mail, MarkAt, PeerId, Unicast};
+use crate::peer_message::{Address, Handed, Mail, MarkAt, PeerId};
 
 impl Broker {
     /// Handles a message from any peer, and gives credit for its data.
@@ -44,14 +43,10 @@ impl Broker {
             (None, Mail::Leave { .. }) => {
                 next.is_none() && (router.authority.opened() != epoch || !self.postponed.is_empty())
             }
-            // The payload is decoded where it enters the node. One from a later version is dropped.
-            (None, &Mail::Word { to, from, ref note }) => {
-                return Unicast::from_bytes(note)
-                    .map_or(Handled::Done, |body| self.route_unicast(cx, peer, to, from, body));
-            }
+            // The payload is decoded where it enters the node.
+            (None, &Mail::Word { to, from, ref note }) => return self.on_encoded_unicast(cx, peer, to, from, note),
             (None, &Mail::Whisper { channel, from, ref note }) => {
-                return Broadcast::from_bytes(note)
-                    .map_or(Handled::Done, |body| self.on_broadcast(cx, channel, from, body));
+                return self.on_encoded_broadcast(cx, channel, from, note);
             }
             (None, _) => false,
         };

@@ -8,12 +8,13 @@ use std::time::Duration;
 use super::Place;
 use crate::base::id::{NodeSession, ShardId};
 use crate::base::time::Time;
-use crate::peer_message::{Key, SeenAt};
+use crate::peer_message::{Key, MAIL_LIST_MAX, SeenAt};
 
 /// How long an idempotency key is remembered.
 pub(super) const KEY_AGE_MAX: Duration = Duration::from_secs(300);
 /// Maximum idempotency keys per channel. The oldest are evicted first.
 const KEYS_MAX: usize = 10_000;
+const _: () = assert!(KEYS_MAX < MAIL_LIST_MAX, "a transfer has all keys in one list");
 
 /// Sequence numbers in ascending order, each with the offset of its batch's last message.
 type Offsets = VecDeque<(u64, u64)>;
@@ -99,8 +100,12 @@ impl Senders {
         self.0 = senders.into();
     }
 
+    /// A transfer has room for each sender's newest offsets. An older batch is still recognized by its number.
     pub(super) fn export(&self) -> Vec<SeenAt> {
-        let export = |it: &Sender| SeenAt { place: it.place(), newest: it.newest.0, offsets: it.offsets().collect() };
+        let export = |it: &Sender| {
+            let excess = it.offsets().count().saturating_sub(MAIL_LIST_MAX);
+            SeenAt { place: it.place(), newest: it.newest.0, offsets: it.offsets().skip(excess).collect() }
+        };
         self.0.iter().map(export).collect()
     }
 

@@ -3,10 +3,11 @@
 use std::cell::LazyCell;
 
 use super::Router;
-use crate::base::id::{ChannelId, ClientId, ConnId, ShardId};
+use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::broker::router::table::SlotIndex;
 use crate::effect::{Actions, Effect};
 use crate::peer_message::{Broadcast, Message, PeerId};
+use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 
 impl Router {
@@ -18,9 +19,15 @@ impl Router {
             (PeerId::Shard(shard), message) => self.send_within_node(shard, message, source, out),
             (PeerId::Node(node), message) => match message.into_mail() {
                 Some(mail) => self.forward(peer, mail, source, out),
-                None => debug_assert!(false, "a local command is addressed to node {node}"),
+                None => self.report_unsendable(node, out),
             },
         }
+    }
+
+    #[cold]
+    fn report_unsendable(&mut self, life: NodeSession, out: &mut Actions) {
+        self.metrics.increase(Counter::Unmailed, 1);
+        out.log(Event::Unmailed { life });
     }
 
     pub(super) fn send_within_node(

@@ -84,8 +84,7 @@ pub(crate) const LIMIT_SILENCE: Duration = Duration::from_secs(10);
 /// line every ten seconds, with the number of hits since the last one.
 #[derive(Clone, Debug, Default)]
 pub struct LimitLog {
-    /// For each limit: the time of its last line, and the hits since then.
-    silent: [Option<(Time, u64)>; Limit::COUNT],
+    silent: [Silence; Limit::COUNT],
 }
 
 impl LimitLog {
@@ -96,8 +95,19 @@ impl LimitLog {
 
     /// Counts a hit. Returns the event to log, if one is due.
     pub(crate) fn record(&mut self, now: Time, limit: Limit) -> Option<Event> {
-        let silent = self.silent.get_mut(limit as usize)?;
-        let times = match silent {
+        let times = self.silent.get_mut(limit as usize)?.record(now)?;
+        Some(Event::LimitReached { limit, times })
+    }
+}
+
+/// The time of the last line about something, and how often it has happened since.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Silence(Option<(Time, u64)>);
+
+impl Silence {
+    /// Counts an occurrence. If a line is due, it returns the number of occurrences that the line stands for.
+    pub(super) fn record(&mut self, now: Time) -> Option<u64> {
+        let times = match &mut self.0 {
             Some((since, hits)) => {
                 *hits = hits.saturating_add(1);
                 if now.since(*since) < LIMIT_SILENCE {
@@ -107,8 +117,8 @@ impl LimitLog {
             }
             None => 1,
         };
-        *silent = Some((now, 0));
-        Some(Event::LimitReached { limit, times })
+        self.0 = Some((now, 0));
+        Some(times)
     }
 }
 

@@ -125,7 +125,11 @@ events! {
     Warn "clusters-apart" ClustersApart { address: String }
     /// This cluster has no channels, so the node moves to the other cluster behind `WRS_DOMAIN`.
     Info "cluster-yields" ClusterYields { address: String }
-    /// Messages for a node were dropped because they exceed its frame size. `WRS_MAX_MESSAGE_SIZE` must be the same on all nodes.
+    /// `times` messages from other nodes were dropped because they are malformed. The other fields describe the last one.
+    Warn "message-undecodable" MessageUndecodable { life: NodeSession, kind: String, bytes: u64, times: u64 }
+    /// The same for messages that this version does not know.
+    Warn "message-unknown" MessageUnknown { life: NodeSession, kind: String, bytes: u64, times: u64 }
+    /// Messages for a node were dropped because they exceed its frame size or list limit. `WRS_MAX_MESSAGE_SIZE` must be the same on all nodes.
     Warn "message-unsendable" Unmailed { life: NodeSession }
     /// The cluster continues under a new id without its lost majority. Changes that only those nodes had are lost.
     Warn "cluster-recovered" ClusterRecovered { cluster: Plain }

@@ -54,6 +54,8 @@ table! {
         LinkBytesOut => series("wrs_link_sent_bytes_total", "Bytes queued for other nodes, excluding TLS overhead."),
         LogWrites => series("wrs_log_writes_total", "Completed writes to the data directory."),
         Unmailed => series("wrs_link_unsendable_total", "Messages dropped because they were too large to send to another node."),
+        MalformedMessages => labelled("wrs_link_undecodable_total", "reason=\"malformed\"", "Messages from other nodes that were dropped because they could not be decoded."),
+        UnknownMessages => labelled("wrs_link_undecodable_total", "reason=\"unknown\"", ""),
         FellBehind => series("wrs_readers_behind_total", "Times that a slow subscriber fell back to reading from the history."),
         Gaps => series("wrs_readers_gaps_total", "Gaps reported to connected subscribers."),
         HistoryEvicted => series("wrs_history_evicted_total", "History messages evicted because of the memory limit."),

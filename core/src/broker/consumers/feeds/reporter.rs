@@ -26,7 +26,7 @@ use crate::peer_message::feeds::{FeedMessage, Report, Watch};
 /// Stands for this shard in its own rows, whose node session may change.
 const HERE: ShardAddr = (NodeSession(0), ShardId(0));
 /// However little memory there is, this many changes may wait.
-const CHANGES_MIN: usize = 4 * LIST_MAX;
+const CHANGES_MIN: usize = 65_536;
 
 #[derive(Debug)]
 struct Watcher {
@@ -113,7 +113,7 @@ impl Reporter {
         let report = match self.scan {
             Some(_) => Some(bus.now),
             None if self.watchers.iter().all(|watcher| bus.router.has_room_toward(watcher.addr)) => {
-                self.report(bus, is_settled).then_some(bus.now)
+                (0..bus.step_size().div_ceil(LIST_MAX)).all(|_| self.report(bus, is_settled)).then_some(bus.now)
             }
             None => Some(bus.now + REPEAT / 10),
         };

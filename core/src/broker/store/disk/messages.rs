@@ -18,9 +18,11 @@ pub(super) fn send_input(bus: &mut Bus, to: NodeSession, input: &Input) {
 
 /// Like [`send_input`] for another node, but ahead of the messages that wait for it. Only shard 0 can do that.
 pub(super) fn send_input_urgently(bus: &mut Bus, to: NodeSession, input: &Input) {
-    if bus.members().node_of(to).is_some() {
-        let mail =
-            Unicast::Storage(StorageMessage::Input(stored::encode(input))).to_mail((to, FIRST_SHARD), bus.addr());
+    // The message has no list, so it can always be encoded.
+    if bus.members().node_of(to).is_some()
+        && let Some(mail) =
+            Unicast::Storage(StorageMessage::Input(stored::encode(input))).to_mail((to, FIRST_SHARD), bus.addr())
+    {
         bus.request_control(ControlRequest::SendUrgently(to, Box::new(mail)));
     }
 }

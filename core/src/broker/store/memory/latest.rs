@@ -8,8 +8,8 @@ use crate::broker::bus::interface::ShardAddr;
 use crate::broker::directory::forwarding::Recipients;
 use crate::broker::history::latest;
 use crate::broker::history::latest::STEP_BYTES;
-use crate::peer_message::Ticket;
 use crate::peer_message::wildcards::{Matched, Origin, WildcardMessage};
+use crate::peer_message::{LIST_MAX, Ticket};
 
 impl Replication {
     /// Sends the committed batch after offset `before`.
@@ -37,7 +37,8 @@ impl Replication {
         let (mut values, mut again, mut bytes) = (Vec::new(), Vec::new(), 0);
         let is_ready = bus.router.may_decide(bus.now) && bus.router.has_room_toward(from);
         for channel in channels {
-            if !is_ready || bytes >= STEP_BYTES {
+            // 0.4.0 asks about more channels than it can read values for.
+            if !is_ready || bytes >= STEP_BYTES || values.len() == LIST_MAX {
                 again.push(channel);
                 continue;
             }
