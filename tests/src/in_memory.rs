@@ -25,6 +25,7 @@ use wrs_core::unstable::codec::deflate::Inflate;
 use wrs_storage::partition::Partition;
 use wrs_storage::protocol;
 
+use crate::dropped;
 use crate::memory_disk::MemoryDisk;
 use crate::wire::{Piece, Response, Stream, frame};
 
@@ -96,6 +97,8 @@ pub struct Node {
     pub truncates_writes: bool,
     /// Whether new clients read nothing, until [`Node::resume_reading`].
     pub stalls_new_clients: bool,
+    /// Whether the test provokes events of [`dropped`], which otherwise make it fail.
+    pub may_drop_messages: bool,
     /// The budget of `WRS_CLIENT_MEMORY`.
     pub memory: ClientMemory,
     partition: Partition,
@@ -152,6 +155,7 @@ impl Node {
             holds_mail: false,
             truncates_writes: false,
             stalls_new_clients: false,
+            may_drop_messages: false,
             memory,
             partition: Partition::new(MemoryDisk::default(), 7),
             storage_inputs: Vec::new(),
@@ -391,6 +395,7 @@ impl Node {
 
     #[expect(deprecated, reason = "this is how released hosts get their actions")]
     fn perform(&mut self, shard: usize, mut actions: Actions) {
+        let known_lines = self.lines.len();
         let logged = actions
             .drain_log()
             .inspect(|it| self.key_requests += usize::from(it.name() == "jwt-keys-requested"))
@@ -439,6 +444,9 @@ impl Node {
                 }
                 _ => {}
             }
+        }
+        for line in &self.lines[known_lines..] {
+            assert!(self.may_drop_messages || !dropped::is_reported_by(line), "shard {shard} logs {line}");
         }
     }
 

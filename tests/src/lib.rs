@@ -5,6 +5,7 @@
 
 pub mod backend;
 pub mod cluster_sim;
+pub mod dropped;
 pub mod in_memory;
 pub mod jwt;
 mod memory_disk;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use wrs_core::action::{Over, Store};
 use wrs_core::config::NodeAddress;
 use wrs_core::event::Event as Told;
+use wrs_core::event::LogEvent;
 use wrs_core::host::{CallId, Host, PeerMessage, UrlAnswer, UrlRequest};
 use wrs_core::id::{ConnId, DialId, ShardId};
 use wrs_core::input::Input;
@@ -27,6 +28,7 @@ use super::present::Present;
 use super::rush::Rush;
 use super::storage_thread::StorageThread;
 use super::store::Directory;
+use crate::dropped;
 use crate::sim::{Agenda, Clock, Digest, MICRO, MILLI, Network, Random, SECOND};
 
 /// What lies ahead.
@@ -707,8 +709,15 @@ impl Host for Hands<'_> {
         self.state.nodes[self.slot].failed.get_or_insert(why);
     }
 
+    fn log(&mut self, event: LogEvent) {
+        if dropped::is_event(&event) {
+            self.state.model.break_off(format!("node {} logs {}", self.slot, event.text(4)));
+        }
+    }
+
     fn report(&mut self, event: Told) {
         self.say(|| event.text(4).to_string());
+        self.log(event.clone().into());
         match event {
             Told::ChannelDeleted { channel, timed_out: true } => {
                 self.state.model.timed_out(&channel.display(4).to_string());

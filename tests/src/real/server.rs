@@ -447,6 +447,9 @@ impl Drop for Server {
         let said = self.err.all().join("\n");
         if !std::thread::panicking() {
             assert!(!said.contains("panicked"), "the server panicked: {said}");
+            self.out.wait_for_end();
+            let dropped = self.out.all().into_iter().find(|line| crate::dropped::is_reported_by(line));
+            assert_eq!(dropped, None, "the server has dropped a message");
         } else if !said.is_empty() {
             eprintln!("the server said: {said}");
         }

@@ -101,6 +101,7 @@ fn what_is_too_large_to_replicate_is_refused() {
 #[test]
 fn undecodable_messages_are_counted_and_logged() {
     let mut app = start(&[]);
+    app.node.may_drop_messages = true;
     app.manage("PUT", LOG, "{}");
     let (shard, reported) = address_storage_output(&Output::Undecodable("Raft: the message is too long".to_owned()));
     app.node.send_to_shard(shard, reported);

@@ -21,6 +21,7 @@ mod latest_values;
 mod meta;
 mod names;
 mod namespace_list;
+mod peer_messages;
 mod pipelined;
 mod presence;
 mod presence_state;

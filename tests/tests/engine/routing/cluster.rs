@@ -324,6 +324,7 @@ impl Cluster {
                     self.events.push_back((at, Event::Linked(near.1, (ip(node), NODE_PORT).into(), Some(dial))));
                 }
                 Effect::Bridge(command) => self.bridge_commands.entry(at.0).or_default().push(command),
+                Effect::Log(event) => assert!(!wrs_tests::dropped::is_event(&event), "{at:?} logs {}", event.text(4)),
                 Effect::Pause { conn } => _ = self.paused.insert(conn),
                 Effect::Resume { conn } => _ = self.paused.remove(&conn),
                 _ => {}
