@@ -1,10 +1,16 @@
 //! Ctrl-C and SIGTERM: the first asks the command to end, the second ends it.
 
+use std::time::{Duration, Instant};
+
 use async_signal::{Signal, Signals};
 use smol::channel::{Receiver, Sender, bounded};
 use smol::stream::StreamExt;
 
 use crate::failure::{Failure, INTERRUPTED};
+
+/// Signals this close together count as one. Under `npm`, `uv run` or `timeout`, one Ctrl-C arrives twice: through the process group, and
+/// forwarded by the parent.
+const REPEAT_WINDOW: Duration = Duration::from_millis(500);
 
 /// Hears the first signal. A channel that nothing is sent on: it closes at the signal and so stays heard.
 #[derive(Clone, Debug)]
@@ -33,11 +39,12 @@ impl Interrupt {
         };
         let senders = channels.each_ref().map(|(sender, _)| sender.clone());
         let attend = async move {
-            for sender in senders {
-                signals.next().await;
-                drop(sender);
-            }
             signals.next().await;
+            for sender in senders {
+                drop(sender);
+                let counted = Instant::now();
+                while signals.next().await.is_some() && counted.elapsed() < REPEAT_WINDOW {}
+            }
             std::process::exit(i32::from(INTERRUPTED));
         };
         smol::spawn(attend).detach();

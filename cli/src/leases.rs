@@ -1,7 +1,7 @@
 //! Leases tasks of a work queue over HTTP, and retries while the node is unavailable.
 
 use std::cell::Cell;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -26,6 +26,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
 /// The length of a lease while the queue's own setting is unknown.
 const LEASE_FALLBACK: Duration = Duration::from_secs(30);
+/// The longest pause between two extensions of a lease. Only an extension reveals that the task was cancelled.
+const EXTENSION_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// A leased task.
 #[derive(Debug, Deserialize)]
@@ -45,6 +47,11 @@ pub struct Task {
 }
 
 impl Task {
+    /// Names this attempt in messages.
+    pub fn label(&self) -> String {
+        format!("task {} (attempt {})", self.cursor, self.attempt)
+    }
+
     pub fn payload(&self) -> Result<Vec<u8>, Failure> {
         match self.kind.as_str() {
             "binary" => STANDARD.decode(&self.data).map_err(|_| invalid_response()),
@@ -63,8 +70,18 @@ pub enum Outcome {
     Done,
     /// With the error.
     Failed(String),
-    /// The worker is at fault, so another one may have the task at once.
+    /// The worker has terminated the command, so another one may have the task at once.
     Abandoned,
+    /// The worker could not run the command, which must not use up an attempt.
+    NotRun,
+}
+
+/// Why a worker no longer has a task.
+pub enum Loss {
+    /// The node has said so.
+    Reported,
+    /// No extension has succeeded for the length of the lease.
+    Expired,
 }
 
 /// The pauses between the attempts of one request.
@@ -179,24 +196,51 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// Extends a lease three times per period. Returns only when the node refuses, with its response.
-    pub async fn keep(&self, task: &Task) -> Answer {
+    /// Extends a lease until it is lost. A worker that cannot reach the node notices that by its own clock.
+    pub async fn keep(&self, task: &Task) -> Loss {
+        let deadline = Cell::new(Instant::now() + task.period);
+        let expire = async {
+            while Instant::now() < deadline.get() {
+                Timer::at(deadline.get()).await;
+            }
+            Loss::Expired
+        };
+        smol::future::or(self.extend(task, &deadline), expire).await
+    }
+
+    /// Advances `deadline` with each extension. Returns when the node reports that the lease or its queue is gone.
+    async fn extend(&self, task: &Task, deadline: &Cell<Instant>) -> Loss {
         let path = format!("/{}/extend?for={}ms", task.lease, task.period.as_millis());
+        let mut was_refused = false;
         loop {
-            Timer::after(task.period / 3).await;
+            Timer::after((task.period / 3).min(EXTENSION_INTERVAL_MAX)).await;
             let response = self.post(&path, "").await;
-            if response.status != 200 {
-                return response;
+            match response.status {
+                200 => deadline.set(Instant::now() + task.period),
+                404 | 409 => return Loss::Reported,
+                _ => {
+                    if let (Failure::Refused(why), false) = (response.refusal(), was_refused) {
+                        remark(&format!("cannot extend the lease of {}: {why}", task.label()));
+                    }
+                    was_refused = true;
+                }
             }
         }
     }
 
-    /// Acks or nacks a task.
+    /// Acks, nacks or releases a task.
     pub async fn settle(&self, task: &Task, outcome: Outcome) -> Result<(), Failure> {
+        if outcome == Outcome::NotRun {
+            // One try only: nodes before 0.4.0 have no releases, and get a nack instead.
+            let response = self.try_post(&format!("/{}/release", task.lease), "", RESPONSE_TIMEOUT).await;
+            if response.is_some_and(|response| response.status == 200) {
+                return Ok(());
+            }
+        }
         let (action, body) = match &outcome {
             Outcome::Done => ("ack", String::new()),
             Outcome::Failed(error) => ("nack", serde_json::json!({ "error": error }).to_string()),
-            Outcome::Abandoned => ("nack?delay=0", String::new()),
+            Outcome::Abandoned | Outcome::NotRun => ("nack?delay=0", String::new()),
         };
         let response = self.post(&format!("/{}/{action}", task.lease), &body).await;
         // The attempt has already failed, because its lease has expired or because this is a repeated nack.

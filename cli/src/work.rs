@@ -16,7 +16,7 @@ use crate::credentials::Credentials;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
 use crate::interrupt::Interrupt;
-use crate::leases::{Outcome, Queue, Task};
+use crate::leases::{Loss, Outcome, Queue, Task};
 use crate::note::remark;
 use crate::process_group::terminate;
 
@@ -25,7 +25,7 @@ pub const GRAMMAR: Grammar = Grammar {
     usage: "work CHANNEL [--concurrency N] [--count N] -- COMMAND [ARGUMENT…]",
     about: "Runs COMMAND for each task of a work queue, with the task on standard input and TASK_ID, TASK_ATTEMPT, \
             TASK_NAME, TASK_USER and TASK_GROUP in its environment. Extends the lease while it runs, and \
-            terminates it if the task is cancelled. Exit code 0 acks the task, \
+            terminates it if the task is cancelled or the lease is lost. Exit code 0 acks the task, \
             and any other nacks it. Retries while the node is unavailable. Reads a token's @FILE again when the token is \
             refused. The first Ctrl-C or SIGTERM, or SIGHUP, lets running commands finish, and the second terminates them.",
     flags: &[
@@ -145,17 +145,13 @@ impl Worker<'_> {
     }
 
     async fn process(&self, task: &Task) -> Result<(), Failure> {
-        let label = format!("task {} (attempt {})", task.cursor, task.attempt);
+        let label = task.label();
         let keep_lease = async {
-            let response = self.queue.keep(task).await;
-            if response.status == 409 {
-                return remark(&format!("{label} was cancelled or its lease has ended; stopping its command"));
-            }
-            // The command may continue, because a late ack still counts.
-            if let Failure::Refused(why) = response.refusal() {
-                remark(&format!("{label} may also run elsewhere: {why}"));
-            }
-            pending().await
+            let why = match self.queue.keep(task).await {
+                Loss::Reported => "was cancelled or its lease has ended",
+                Loss::Expired => "has lost its lease, which could not be extended in time",
+            };
+            remark(&format!("{label} {why}; stopping its command"));
         };
         let mut tail = Vec::new();
         let Some(status) = self.execute(task, keep_lease, &mut tail).await.transpose() else { return Ok(()) };
@@ -165,7 +161,8 @@ impl Worker<'_> {
                 remark(&format!("{label} failed with {status}"));
                 Outcome::Failed(format!("{status}\n{}", String::from_utf8_lossy(&tail)).trim_end().to_owned())
             }
-            Err(_) => Outcome::Abandoned,
+            Err(Failure::Interrupted) => Outcome::Abandoned,
+            Err(_) => Outcome::NotRun,
         };
         let give_up = async {
             or(after(&self.stop, STOP_TIMEOUT), after(&self.abort, ABORT_TIMEOUT)).await;

@@ -172,6 +172,9 @@ fn the_second_signal_terminates_the_command_and_returns_its_task() {
     let mut lines = worker.lines();
     assert_eq!(lines.next().unwrap(), "started a");
     worker.signal(Signal::TERM);
+    assert!(next_remark(&mut worker).contains("stopping"));
+    // A signal within half a second of the first counts as the same one.
+    std::thread::sleep(std::time::Duration::from_secs(1));
     worker.signal(Signal::INT);
     assert_eq!(worker.finish().code, Some(130));
     assert_eq!(lines.next(), None);
@@ -297,7 +300,7 @@ fn a_renewed_token_file_is_read_again_and_a_refused_ack_does_not_end_the_worker(
 fn a_lease_is_extended_and_a_worker_outlasts_a_crash_of_its_node() {
     let mut jobs = Jobs::start("crash", "lease=1h");
     jobs.run(&["pub"], &["a", "b"]).done();
-    let mut worker = jobs.work(&["--count", "2", "--lease", "1s"], WAITS);
+    let mut worker = jobs.work(&["--count", "2", "--lease", "30s"], WAITS);
     let mut lines = worker.lines();
     assert_eq!(lines.next().unwrap(), "started a");
     let port = jobs.node.port().to_owned();
