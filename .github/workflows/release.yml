@@ -92,8 +92,19 @@ jobs:
           trap 'kill $!' EXIT
           until "$WRS_BIN" health; do sleep 1; done
           "$WRS_BIN" create pub-sub >/dev/null
-      - name: Build the archive
+      - name: Build the archive, the wheel and the npm package of the server
         run: scripts/build-package dist
+      - name: Check that the wheel and the npm package install from their files
+        run: |
+          dist=$PWD/dist
+          cd "$RUNNER_TEMP"
+          python -m venv venv
+          if [ "$RUNNER_OS" = Windows ]; then commands=venv/Scripts; else commands=venv/bin; fi
+          "$commands/python" -m pip install --no-index "$dist"/wrs_server-*.whl
+          "$commands/wrs" --version
+          echo '{}' >package.json
+          npm install --offline --no-audit --no-fund "$dist"/wrs-server-*.tgz
+          node_modules/.bin/wrs --version
       - name: Build the image
         if: runner.os == 'Linux'
         env:
@@ -197,4 +208,4 @@ jobs:
           registry=$(npm config get registry)
           npm config set "${registry#https:}:_authToken" "$NPM_TOKEN"
           if [ "$PRERELEASE" = true ]; then tag=next; else tag=latest; fi
-          npm publish ./dist/*.tgz --access public --tag "$tag"
+          npm publish ./dist/wrs-client-*.tgz --access public --tag "$tag"
