@@ -19,6 +19,7 @@ export default [
   { linterOptions: { reportUnusedDisableDirectives: 'error' }, rules },
   { files: ['clients/js/{src,stream,react}/**/*.js', 'examples/**/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES) } },
   { files: ['core/src/web/console/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES, IN_CONSOLE) } },
-  { files: ['clients/js/backend/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_NODE, ['Request', 'performance']) } },
+  { files: ['clients/js/{backend,testing}/*.js', 'examples/job-queue/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_NODE, ['Request', 'Response', 'performance']) } },
+  { files: ['**/*.jest.cjs'], languageOptions: { globals: globals(EVERYWHERE, IN_NODE, ['afterAll', 'afterEach', 'beforeAll', 'expect', 'test']) } },
   { files: ['**/*.mjs', 'eslint.config.mjs'], languageOptions: { globals: globals(EVERYWHERE, IN_PAGES, IN_NODE) } },
 ];

@@ -1,25 +1,24 @@
 // `wrs-client/backend` against a real server. test_packages.py starts the server, and has the same cases for Python.
+// test_workers.py has the scenarios that all workers share.
 
 import assert from 'node:assert/strict';
+import { File } from 'node:buffer';
 import { spawn } from 'node:child_process';
-import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
 import http from 'node:http';
 import net from 'node:net';
 import { buffer } from 'node:stream/consumers';
 import { describe, test } from 'node:test';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import { jwtVerify } from 'jose';
 import { Webhook } from 'standardwebhooks';
 import { Nack, Relay, Release, SignatureError, signToken, verifyAuthorize, verifyTask, verifyWebhook } from '../../clients/js/backend/index.js';
+import { PATIENCE_MS, unique, until, working } from './package_helpers.mjs';
 
 const { RELAY_PORT, RELAY_TOKEN, RELAY_SECRET } = process.env;
-const PATIENCE_MS = 60000;
 const ORIGIN = `http://127.0.0.1:${RELAY_PORT}`;
 const relay = new Relay(ORIGIN, RELAY_TOKEN);
 
-const unique = (namespace) => `${namespace}:${randomUUID()}`;
 const get = async (channel, path = '') => (await relay.request('GET', `/channels/${channel}${path}`)).data;
 const state = (channel, ...fields) => get(channel).then((data) => fields.map((field) => data[field]));
 
@@ -27,12 +26,6 @@ async function take(events, count) {
   const taken = [];
   while (taken.length < count) taken.push((await events.next()).value);
   return taken;
-}
-
-async function until(read, wanted) {
-  const end = Date.now() + PATIENCE_MS;
-  while (!isDeepStrictEqual(await read(), wanted) && Date.now() < end) await sleep(30);
-  assert.deepEqual(await read(), wanted);
 }
 
 async function listen(t, server) {
@@ -71,13 +64,6 @@ async function endpoint(t) {
   return [url, () => until(() => received.length > 0, true).then(() => received.shift())];
 }
 
-async function working(jobs, handler, options, wait) {
-  const stop = new AbortController();
-  const worker = relay.work(jobs, handler, { ...options, stop: stop.signal });
-  await wait().finally(() => stop.abort());
-  await worker;
-}
-
 describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => {
   test('a token has only the given rights', async () => {
     const room = unique('room');
@@ -107,6 +93,114 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     const { cursor } = await new Relay([down.url, lossy.url], RELAY_TOKEN).publish(room, 'once');
     assert.ok(lossy.responsesToDrop < 0);
     assert.deepEqual((await get(room, '/messages')).map((message) => message.cursor), [cursor]);
+  });
+
+  test('a Blob is binary, and what JSON would lose is refused', async () => {
+    const room = unique('room');
+    for (const data of [new Map([[1, 2]]), Promise.resolve(1), new Error('x'), undefined, () => {}, new Blob(['x']).stream(), process.stdin]) {
+      await assert.rejects(relay.publish(room, data), TypeError);
+    }
+    for (const data of [new Blob([new Uint8Array([0, 255])]), new File(['a'], 'a.txt'), {}, new (class Empty {})()]) await relay.publish(room, data);
+    assert.deepEqual((await relay.history(room)).map(({ data }) => data), [Buffer.from([0, 255]), Buffer.from('a'), '{}', '{}']);
+  });
+
+  test('publishes that are not awaited keep their order despite a lost response, and share requests', async (t) => {
+    const [room, line] = [unique('room'), await openLine(t, { responsesToDrop: 1 })];
+    const lossy = new Relay(line.url, RELAY_TOKEN);
+    const texts = Array.from({ length: 90 }, (_, index) => String(index).repeat(index === 60 ? 20000 : 1));
+    const receipts = texts.map((text, index) => lossy.publish(index === 70 ? [unique('room'), room] : room, index === 30 ? new Blob([text]) : text));
+    await lossy.closeStream(room);
+    const stored = await relay.history(room);
+    assert.deepEqual(stored.map(({ data }) => String(data)), texts);
+    assert.deepEqual((await Promise.all(receipts)).map((receipt) => [receipt].flat().at(-1).cursor), stored.map(({ cursor }) => cursor));
+    assert.ok(line.responsesToDrop > -20, `${1 - line.responsesToDrop} responses`);
+  });
+
+  test('a bad message does not fail those that share its request', async () => {
+    const room = unique('room');
+    const results = await Promise.allSettled([relay.publish(room, 'a'), relay.publish(room, 'b', { name: 'a b' }), relay.publish(room, 'c')]);
+    assert.deepEqual(results.map(({ reason }) => reason?.status), [undefined, 400, undefined]);
+    assert.deepEqual((await relay.history(room)).map(({ data }) => data), ['a', 'c']);
+  });
+
+  test('a publish to a list retries each channel, and names those that fail', async () => {
+    const [room, full] = [unique('room'), unique('jobs')];
+    await relay.request('PUT', `/channels/${full}`, { queue: { size: 1 } });
+    const { cursor } = await relay.publish(full, 'fills the queue');
+    const error = await new Relay(ORIGIN, RELAY_TOKEN, { retryFor: 0 }).publish([room, 'nowhere:1', full], 'one').catch((caught) => caught);
+    assert.deepEqual([...error.failed].map(([channel, { code }]) => [channel, code]), [['nowhere:1', 'no-channel'], [full, 'queue-full']]);
+
+    const published = relay.publish([full, room, full], 'two');
+    await until(async () => (await relay.history(room)).length, 2);
+    await relay.cancel(full, cursor);
+    const [task, message, same] = await published;
+    assert.deepEqual([(await get(full, `/tasks/${task.cursor}`)).data, same], ['two', task]);
+    assert.deepEqual((await relay.history(room)).map((event) => [event.data, event.cursor === message.cursor]), [['one', false], ['two', true]]);
+    assert.deepEqual(await relay.publish([], 'nobody'), []);
+  });
+
+  test('a list can exceed the limits of one request', async () => {
+    for (const [count, size] of [[2500, 1], [40, 500000]]) {
+      assert.equal((await relay.publish(Array.from({ length: count }, () => unique('live')), 'x'.repeat(size))).length, count);
+    }
+  });
+
+  test('a numeric group causes no warning', async (t) => {
+    const [jobs, room, warn] = [unique('jobs'), unique('room'), t.mock.method(console, 'warn')];
+    for (const channel of [jobs, room]) await relay.publish(channel, 'task', { group: 42 });
+    assert.deepEqual([jobs, room].map((channel) => warn.mock.calls.some((call) => call.arguments.join().includes(channel))), [false, true]);
+  });
+
+  test('history reads all pages, and tells of evicted messages and of the end', async () => {
+    const [room, short] = [unique('room'), unique('short')];
+    await relay.request('PUT', `/channels/${room}`, { history: { size: 3000 } });
+    const texts = Array.from({ length: 2100 }, (_, index) => String(index));
+    const receipts = await Promise.all(texts.map((text) => relay.publish(room, text)));
+    const read = (channel, since) => relay.history(channel, { since }).then((history) => [history.map(({ data }) => data), history.hasGap, history.isClosed]);
+    assert.deepEqual(await read(room), [texts, false, false]);
+    await relay.closeStream(room);
+    assert.deepEqual(await read(room, receipts.at(-2).cursor), [['2099'], false, true]);
+    const { value: end } = await relay.follow(room).next();
+    assert.deepEqual(await read(room, end.cursor), [[], false, true]);
+    for (const data of 'abc') await relay.publish(short, data);
+    assert.deepEqual(await read(short), [['b', 'c'], true, false]);
+  });
+
+  test('follow reports evicted messages as a gap', async () => {
+    const short = unique('short');
+    for (const data of 'abcde') await relay.publish(short, data);
+    const events = relay.follow(short, { since: 'all' });
+    assert.deepEqual((await take(events, 3)).map(({ lost, data }) => lost ?? data), [3, 'd', 'e']);
+    await events.return();
+  });
+
+  test('open subscribes before the first iteration, or fails like a request', async (t) => {
+    const [room, name, down] = [unique('room'), unique('feed'), await openLine(t)];
+    await relay.createFeed(name, [room]);
+    const [events, unused, feed] = await Promise.all([relay.follow(room).open(), relay.follow(room).open(), relay.followFeed(name, { since: 'now' }).open()]);
+    await relay.publish(room, 'after open');
+    await until(async () => (await relay.history(name)).length, 1);
+    for (const source of [events, feed[Symbol.asyncIterator]()]) {
+      assert.equal((await source.next()).value.data, 'after open');
+      await source.return();
+    }
+    await unused.return();
+    await until(() => state(room, 'clients'), [0]);
+    await assert.rejects(relay.follow('nowhere:1').open(), { code: 'no-channel' });
+    down.cut();
+    await assert.rejects(new Relay(down.url, RELAY_TOKEN, { retryFor: 0.2 }).follow(room).open(), { status: 0 });
+  });
+
+  test('a POST is repeated after the 503 of wrs, and not after that of a proxy', async (t) => {
+    for (const [type, body, wanted] of [['text/html', 'Service Unavailable', 1], ['application/problem+json', '{"message":"No leader."}', 2]]) {
+      let requests = 0;
+      const url = await listen(t, http.createServer((_, response) => {
+        if ((requests += 1) === 1) response.writeHead(503, { 'Content-Type': type, Connection: 'close' }).end(body);
+        else response.writeHead(204, { Connection: 'close' }).end();
+      }));
+      const isUncertain = await new Relay(url).request('POST', '/channels').then(() => false, (error) => error.isUncertain);
+      assert.deepEqual([requests, isUncertain], [wanted, wanted === 1]);
+    }
   });
 
   test('an error tells whether the request may have taken effect', async (t) => {
@@ -183,7 +277,7 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     const [jobs, attempts] = [unique('jobs'), []];
     for (const data of ['pair', 'pair', 'flaky', 'broken', 'hopeless']) await relay.publish(jobs, data);
     let leased;
-    await working(jobs, async ({ data, attempt }) => {
+    await working(relay, jobs, async ({ data, attempt }) => {
       attempts.push(`${data} ${attempt}`);
       if (data === 'pair') return leased ??= state(jobs, 'leased');
       if (data === 'hopeless') throw new Nack('no such user', { dead: true });
@@ -196,7 +290,7 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
   test('a released task keeps its attempt and its place in the group', async () => {
     const [jobs, attempts] = [unique('jobs'), []];
     for (const data of ['first', 'second']) await relay.publish(jobs, data, { group: 'acme' });
-    await working(jobs, ({ group, data, attempt }) => {
+    await working(relay, jobs, ({ group, data, attempt }) => {
       if (attempts.push(`${group} ${data} ${attempt}`) === 1) throw new Release({ delay: 0.1 });
     }, { concurrency: 2 }, () => until(() => attempts, ['acme first 1', 'acme first 1', 'acme second 1']));
   });
@@ -205,7 +299,7 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     const jobs = unique('jobs');
     const receipt = await relay.publish(jobs, 'slow');
     let signal;
-    await working(jobs, async ({ cursor, cancelled }) => {
+    await working(relay, jobs, async ({ cursor, cancelled }) => {
       signal = cancelled;
       await Promise.all([once(cancelled, 'abort'), relay.cancel(jobs, cursor)]);
     }, { lease: 1 }, () => until(() => signal?.aborted, true));
@@ -221,39 +315,38 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     assert.deepEqual([task.cursor, task.json(), task.group, task.attempt], [cursor, { a: 1 }, 'acme', 1]);
   });
 
-  test('a worker extends its lease, and finishes its task after SIGTERM', async (t) => {
-    const jobs = unique('jobs');
-    for (const data of ['first', 'second']) await relay.publish(jobs, data);
-    const worker = spawn('node', ['--input-type=module', '-e', `
-      import { Relay } from '../../clients/js/backend/index.js';
-      await new Relay('${ORIGIN}', '${RELAY_TOKEN}').work('${jobs}', ({ data }) => {
-        console.log(data);
-        return new Promise((resolve) => process.stdin.resume().on('end', resolve));
-      }, { lease: 3 });`]);
-    t.after(() => worker.kill('SIGKILL'));
-    assert.equal(String(await once(worker.stdout, 'data')), 'first\n');
-    worker.kill('SIGTERM');
-    await sleep(3500);
-    assert.deepEqual(await state(jobs, 'ready', 'leased'), [1, 1]);
-    worker.stdin.end();
-    assert.deepEqual(await once(worker, 'exit'), [0, null]);
-    assert.deepEqual(await state(jobs, 'ready', 'delayed', 'leased'), [1, 0, 0]);
+  test('a mistake in the call of work, or in a delay, uses no attempt', async () => {
+    const [jobs, attempts] = [unique('jobs'), []];
+    await relay.publish(jobs, 'task');
+    for (const rest of [[], [class {}], [function* handle() {}], [() => {}, { lease: '30s' }], [() => {}, { stop: new AbortController() }]]) {
+      await assert.rejects(relay.work(jobs, ...rest), TypeError);
+    }
+    await working(relay, jobs, ({ attempt }) => {
+      if (attempts.push(attempt) === 1) throw new Release({ delay: '5s' });
+    }, {}, () => until(() => attempts, [1, 1]));
   });
 
-  test('a handler is told when its lease is lost, and its result is ignored', async (t) => {
-    const [jobs, line, stop] = [unique('jobs'), await openLine(t), new AbortController()];
-    await relay.publish(jobs, 'slow');
-    await new Relay(line.url, RELAY_TOKEN).work(jobs, async ({ cancelled }) => {
-      stop.abort();
-      line.cut();
-      await until(() => state(jobs, 'ready'), [1]);
-      line.isUp = true;
-      await once(cancelled, 'abort');
-    }, { lease: 1, stop: stop.signal });
-    assert.deepEqual(await state(jobs, 'ready'), [1]);
-  });
-
-  test('a worker that is refused throws', () => assert.rejects(relay.work(unique('room'), () => {}), { code: 'no-channel' }));
+  for (const [title, ownHandler, wanted] of [
+    ['a server in the same process still ends at SIGTERM', '', [null, 'SIGTERM']],
+    ['a program with its own signal handler decides when it ends', 'process.once("SIGTERM", () => setTimeout(() => server.close(), 5000));', [0, null]],
+  ]) {
+    test(title, async (t) => {
+      const jobs = unique('jobs');
+      await relay.publish(jobs, 'task');
+      const worker = spawn('node', ['--input-type=module', '-e', `
+        import { createServer } from 'node:http';
+        import { Relay } from '../../clients/js/backend/index.js';
+        const server = createServer().listen(0, '127.0.0.1');
+        ${ownHandler}
+        new Relay('${ORIGIN}', '${RELAY_TOKEN}').work('${jobs}', () => {
+          process.kill(process.pid, 'SIGTERM');
+          return new Promise((resolve) => setTimeout(resolve, 200));
+        });`]);
+      t.after(() => worker.kill('SIGKILL'));
+      assert.deepEqual(await once(worker, 'exit'), wanted);
+      assert.deepEqual(await state(jobs, 'ready', 'delayed', 'leased'), [0, 0, 0]);
+    });
+  }
 
   test('a webhook is verified', async (t) => {
     const [room, [url, next]] = [unique('room'), await endpoint(t)];

@@ -19,7 +19,7 @@ export function parseEvent({ type, data, channel = null, cursor, time, user = nu
   return createEvent(name.slice(FEED_PREFIX.length), { ...fields, lost, info });
 }
 
-/** @param {any} message @param {AbortSignal} cancelled @returns {Task} */
-export function parseTask(message, cancelled) {
-  return { ...parseEvent(message), attempt: message.attempt, group: message.group ?? null, cancelled };
+/** @param {any} message @param {AbortSignal} cancelled @param {string | null} queue @returns {Task} */
+export function parseTask(message, cancelled, queue = null) {
+  return { ...parseEvent(message), attempt: message.attempt, group: message.group ?? null, queue, cancelled };
 }

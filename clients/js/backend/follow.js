@@ -3,20 +3,52 @@ import { createEvent, parseEvent } from './events.js';
 import { Backoff, RelayError, channelPath, sleep, temporary, warn } from './http.js';
 
 /** @import { Http } from './http.js' */
-/** @import { Event, Occupancy } from './types.js' */
+/** @import { Event, History, Occupancy } from './types.js' */
 
 // A third of the read timeout, which therefore detects a dead connection.
 const HEARTBEAT = '5s';
 const OCCUPANCY_PAGE = '1000';
 const FINAL_CODES_FROM = 4400;
 const STREAM_CLOSED = 4410;
+const HISTORY_PAGE = '1000';
 
 /**
- * With `resync`, adds such an event at the start and after every gap in the channel itself.
+ * Adds `open`, which connects before the first iteration, and gives up like any request.
  * @param {Http} http @param {string} channel @param {{ since: string, stop?: AbortSignal, resync?: boolean }} options
- * @returns {AsyncGenerator<Event, void>}
  */
-export async function* follow(http, channel, { since, stop, resync }) {
+export function follow(http, channel, options) {
+  let openBy = Infinity;
+  const source = receive(http, channel, options, () => openBy);
+  /** @type {Promise<IteratorResult<Event | null, void>> | undefined} */
+  let first;
+  const start = () => (first ??= source.next());
+  const events = (async function* iterate() {
+    try {
+      for (let next = await start(); !next.done; next = await source.next()) if (next.value) yield next.value;
+    } finally {
+      await source.return();
+    }
+  }());
+  const end = events.return.bind(events);
+  const subscription = Object.assign(events, {
+    open: async () => {
+      openBy = performance.now() + http.retryFor * 1000;
+      await start();
+      return subscription;
+    },
+    // A generator that has not started skips its `finally`.
+    return: () => end().finally(() => source.return()),
+  });
+  return subscription;
+}
+
+/**
+ * Yields null once it is subscribed. With `resync`, adds such an event at the start and after every gap in the channel itself.
+ * @param {Http} http @param {string} channel @param {{ since: string, stop?: AbortSignal, resync?: boolean }} options
+ * @param {() => number} openBy When to give up if it has not yet subscribed.
+ * @returns {AsyncGenerator<Event | null, void>}
+ */
+async function* receive(http, channel, { since, stop, resync }, openBy) {
   const isWildcard = channel.includes('*');
   const path = isWildcard ? `/stream?channels=${encodeURIComponent(channel)}&` : `${channelPath(channel, 'stream')}?`;
   let backoff = new Backoff();
@@ -38,7 +70,9 @@ export async function* follow(http, channel, { since, stop, resync }) {
         } else if (frame.event === 'open') {
           // Without a cursor, nobody knows what was published meanwhile.
           if (hasOpened && cursor === null) [isGap, lost] = [true, null];
+          else if (frame.evicted && !isGap) [isGap, lost] = [true, frame.evicted];
           [backoff, hasOpened] = [new Backoff(), true];
+          if (isFirst) yield null;
         } else if (frame.event === 'synced') {
           yield createEvent('synced', { truncated: frame.truncated });
         } else if (frame.event === 'removed') {
@@ -55,8 +89,11 @@ export async function* follow(http, channel, { since, stop, resync }) {
       throw new RelayError('The server ended the stream.', 0, 'no-response');
     } catch (caught) {
       const error = temporary(caught);
-      if (!stop?.aborted) warn(`Reconnecting to ${channel}: ${error.message}`);
-      await sleep(backoff.after(error), stop);
+      if (stop?.aborted) return;
+      const delay = backoff.after(error);
+      if (!hasOpened && performance.now() + delay * 1000 > openBy()) throw error;
+      warn(`Reconnecting to ${channel}: ${error.message}`);
+      await sleep(delay, stop);
     }
   }
 }
@@ -65,6 +102,26 @@ export async function* follow(http, channel, { since, stop, resync }) {
 function logged(channel, event) {
   if (event.kind === 'gap') warn(`Missed ${event.lost ?? 'some'} messages of ${event.source?.channel ?? channel}.`);
   return event;
+}
+
+/** @param {Http} http @param {string} channel @param {string} since @returns {Promise<History>} */
+export async function loadHistory(http, channel, since) {
+  /** @type {Event[]} */
+  const messages = [];
+  let hasGap = false;
+  const query = new URLSearchParams({ since, limit: HISTORY_PAGE });
+  for (;;) {
+    const page = await http.request('GET', `${channelPath(channel, 'messages')}?${query}`).catch((error) => {
+      // The cursor is the end of a closed stream.
+      if (error.code === 'closed') return { data: [], closed: true };
+      throw error;
+    });
+    hasGap ||= page.resume === 'gap' || page.evicted > 0;
+    messages.push(...page.data.map(parseEvent));
+    // Not enumerable, so that the result still equals a plain array.
+    if (!page.more) return /** @type {History} */ (Object.defineProperties(messages, { hasGap: { value: hasGap }, isClosed: { value: Boolean(page.closed) } }));
+    query.set('since', page.cursor);
+  }
 }
 
 /** @param {Http} http @param {string} feed @param {AbortSignal} [stop] */
@@ -87,6 +144,8 @@ export class Feed {
   #http;
   #name;
   #options;
+  /** @type {ReturnType<typeof follow> | undefined} */
+  #opened;
   /** @type {Occupancy} */
   #occupancy = new Map();
 
@@ -101,12 +160,23 @@ export class Feed {
     return this.#occupancy;
   }
 
+  async open() {
+    await (this.#opened ??= this.#follow()).open();
+    return this;
+  }
+
   async* [Symbol.asyncIterator]() {
-    for await (const event of follow(this.#http, this.#name, { ...this.#options, resync: true })) {
+    const events = this.#opened ?? this.#follow();
+    this.#opened = undefined;
+    for await (const event of events) {
       if (event.kind !== 'resync') this.#apply(event);
       else if (!await this.#reload()) continue;
       yield event;
     }
+  }
+
+  #follow() {
+    return follow(this.#http, this.#name, { ...this.#options, resync: true });
   }
 
   /** Returns false if the feed has only messages, or the iteration was stopped. */

@@ -1,5 +1,6 @@
 // Requests to the nodes of a cluster, and the rules for retrying them.
 import { setTimeout as timer } from 'node:timers/promises';
+import { fetchDirectly, mustAvoidProxy } from './direct.js';
 
 // The server gives up on its storage and on other nodes after 10 seconds.
 const RESPONSE_SECONDS = 15;
@@ -8,14 +9,22 @@ const BACKOFF_SECONDS_MAX = 5;
 const NOT_SENT = ['ECONNREFUSED', 'ENOTFOUND', 'EAI_AGAIN', 'UND_ERR_CONNECT_TIMEOUT'];
 
 export const warn = (/** @type {unknown[]} */ ...parts) => console.warn('wrs-client:', ...parts);
-export const duration = (/** @type {number | undefined} */ seconds) => (seconds === undefined ? undefined : `${Math.round(seconds * 1000)}ms`);
 export const channelPath = (/** @type {string[]} */ ...segments) => (
   `/channels/${segments.map((segment) => encodeURIComponent(segment).replaceAll('%3A', ':')).join('/')}`);
 /** Ends early if `signal` is aborted. @param {number} seconds @param {AbortSignal} [signal] */
 export const sleep = (seconds, signal) => timer(seconds * 1000, undefined, { signal }).catch(() => {});
 
+/** @param {number | undefined} seconds */
+export function duration(seconds) {
+  if (seconds === undefined) return undefined;
+  if (!Number.isFinite(Number(seconds))) throw new TypeError(`Expected a number of seconds, but got ${JSON.stringify(String(seconds))}.`);
+  return `${Math.round(seconds * 1000)}ms`;
+}
+
 export class RelayError extends Error {
   name = 'RelayError';
+  /** @type {Map<string, RelayError>} */
+  failed = new Map();
 
   /** @param {string} message @param {string | null} code */
   constructor(message, status = 0, code = null, retryAfter = 0) {
@@ -64,26 +73,35 @@ export class Http {
     this.#retryFor = retryFor;
   }
 
-  /** Makes one attempt, and returns the body of the response. @param {string} method @param {string} path @param {unknown} [body] */
-  async send(method, path, body) {
+  get retryFor() {
+    return this.#retryFor;
+  }
+
+  /**
+   * Makes one attempt, and returns the body of the response. `stop` abandons it.
+   * @param {string} method @param {string} path @param {unknown} [body] @param {{ key?: string, stop?: AbortSignal, timeout?: number }} [options]
+   */
+  async send(method, path, body, { key, stop, timeout } = {}) {
+    const headers = new Headers(this.#headers);
+    if (key) headers.set('Idempotency-Key', key);
     let text = '';
-    for await (const chunk of this.#exchange(path, { method, body: JSON.stringify(body) })) text += chunk;
+    for await (const chunk of this.#exchange(path, { method, headers, body: JSON.stringify(body) }, stop, timeout)) text += chunk;
     const result = JSON.parse(text || '{}');
     for (const warning of result.warnings ?? []) warn(`${method} ${path}: ${warning}`);
     return result;
   }
 
-  /** @param {string} method @param {string} path @param {unknown} [body] @param {{ repeatable?: boolean, stop?: AbortSignal }} [options] */
-  request(method, path, body, options) {
-    return this.retry(() => this.send(method, path, body), options);
+  /** @param {string} method @param {string} path @param {unknown} [body] @param {{ repeatable?: boolean, key?: string, stop?: AbortSignal }} [options] */
+  request(method, path, body, { key, ...options } = {}) {
+    return this.retry(() => this.send(method, path, body, { key }), options);
   }
 
   /**
-   * Repeats `attempt` after temporary failures. After an unknown outcome, it must be `repeatable`.
-   * @template T @param {() => Promise<T>} attempt @param {{ repeatable?: boolean, stop?: AbortSignal }} [options]
+   * Repeats `attempt` after temporary failures. After an unknown outcome, it must be `repeatable`. The time limit counts from `since`.
+   * @template T @param {() => Promise<T>} attempt @param {{ repeatable?: boolean, since?: number, stop?: AbortSignal }} [options]
    */
-  async retry(attempt, { repeatable = true, stop } = {}) {
-    const deadline = performance.now() + this.#retryFor * 1000;
+  async retry(attempt, { repeatable = true, since = performance.now(), stop } = {}) {
+    const deadline = since + this.#retryFor * 1000;
     const backoff = new Backoff();
     let uncertain;
     for (;;) {
@@ -113,7 +131,7 @@ export class Http {
   }
 
   /** Yields the text of a successful response as it arrives. @param {string} path @param {RequestInit} init @param {AbortSignal} [stop] */
-  async* #exchange(path, init, stop) {
+  async* #exchange(path, init, stop, seconds = RESPONSE_SECONDS) {
     const index = this.#current;
     const url = this.#urls[index];
     const controller = new AbortController();
@@ -121,7 +139,7 @@ export class Http {
     // Only the time spent waiting for the server counts, so a slow consumer causes no timeout.
     /** @template T @param {Promise<T>} operation */
     const timed = async (operation) => {
-      const timeout = setTimeout(() => controller.abort(new Error('timed out')), RESPONSE_SECONDS * 1000);
+      const timeout = setTimeout(() => controller.abort(new Error('timed out')), Math.min(seconds, RESPONSE_SECONDS) * 1000);
       try {
         return await operation;
       } catch (error) {
@@ -134,14 +152,17 @@ export class Http {
     };
     stop?.addEventListener('abort', abort);
     try {
-      const request = new Request(url + path, { ...init, headers: this.#headers, redirect: 'manual' });
-      const response = await timed(fetch(request, { signal: controller.signal }));
+      const request = new Request(url + path, { headers: this.#headers, ...init, redirect: 'manual' });
+      const response = await timed((mustAvoidProxy(url) ? fetchDirectly : fetch)(request, { signal: controller.signal }));
       if (!response.ok) {
         // The error page of a proxy is not JSON.
         /** @type {any} */
         const problem = await timed(response.json()).catch(() => null);
         const message = problem?.message ?? `The server responded with ${response.status}.`;
-        throw new RelayError(message, response.status, problem?.code, Number(response.headers.get('Retry-After')) || 0);
+        const error = new RelayError(message, response.status, problem?.code, Number(response.headers.get('Retry-After')) || 0);
+        // Only the 503 of wrs itself promises that nothing has changed. A proxy also sends it after it has forwarded the request.
+        if (response.status === 503 && !(response.headers.get('Content-Type')?.startsWith('application/problem+json') && problem?.message)) error.isUncertain = true;
+        throw error;
       }
       const reader = response.body?.getReader();
       const decoder = new TextDecoder();

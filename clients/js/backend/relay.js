@@ -1,41 +1,61 @@
 // The client. types.d.ts documents its methods.
 import { randomUUID } from 'node:crypto';
-import { Feed, follow, loadOccupancy } from './follow.js';
-import { Http, RelayError, channelPath, duration, warn } from './http.js';
-import { Worker, untilSignal } from './worker.js';
+import { Feed, follow, loadHistory, loadOccupancy } from './follow.js';
+import { Http, RelayError, channelPath, duration } from './http.js';
+import { payload } from './payload.js';
+import { Publisher } from './publisher.js';
+import { untilSignal } from './signals.js';
+import { writeStream } from './stream.js';
+import { Worker } from './worker.js';
 
-/** @import { FollowOptions, PublishOptions, Task, WorkOptions } from './types.js' */
+/** @import { FollowOptions, PublishOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
 
-/** @param {unknown} data */
-function payload(data) {
-  if (data instanceof ArrayBuffer) return { type: 'binary', data: Buffer.from(data).toString('base64') };
-  if (ArrayBuffer.isView(data)) return { type: 'binary', data: Buffer.from(data.buffer, data.byteOffset, data.byteLength).toString('base64') };
-  return { data: typeof data === 'string' ? data : JSON.stringify(data) };
+/** @param {Map<string, RelayError>} failed @param {number} total */
+function summarize(failed, total) {
+  const errors = [...failed.values()];
+  const [[channel, { message, status, code, retryAfter }]] = failed;
+  const error = new RelayError(`The message was not confirmed for ${failed.size} of ${total} channels. The first is ${channel}: ${message}`, status, code, retryAfter);
+  return Object.assign(error, { failed, isUncertain: errors.some(({ isUncertain }) => isUncertain) });
 }
 
 export class Relay {
   #http;
+  #publisher;
 
   /** @param {string | string[]} url @param {string} [token] */
   constructor(url, token, { retryFor = 30 } = {}) {
     this.#http = new Http(url, token, retryFor);
+    this.#publisher = new Publisher(this.#http);
   }
 
-  /** @param {string} channel @param {unknown} data @param {PublishOptions} options */
+  /** @param {string | readonly string[]} channel @param {unknown} data @param {PublishOptions} options @returns {Promise<any>} */
   async publish(channel, data, { name, user, key = randomUUID(), delay, group } = {}) {
-    const message = { channels: [channel], name, user, key, delay: duration(delay), group, ...payload(data) };
-    return this.#http.retry(async () => {
-      const response = await this.#http.send('POST', '/messages', { messages: [message] });
-      const [result] = response.data;
-      if (response.failed) throw new RelayError(response.message, result.status, result.code, result.retryAfter);
-      if (group && result.group !== group) warn(`${channel} has ignored the group. It is not a work queue, or the server has no groups.`);
-      return { cursor: result.cursor ?? null, clients: result.clients ?? 0 };
-    });
+    const listed = [channel].flat();
+    const channels = [...new Set(listed)];
+    const fields = { name, user, key, delay: duration(delay), group };
+    const content = payload(data);
+    const outcomes = await this.#publisher.publish(channels, 'then' in content ? content.then((read) => ({ ...fields, ...read })) : { ...fields, ...content });
+    const results = new Map(channels.map((each, index) => [each, outcomes[index]]));
+    const failed = /** @type {Map<string, RelayError>} */ (new Map([...results].filter(([, outcome]) => outcome instanceof RelayError)));
+    if (failed.size) throw Array.isArray(channel) ? summarize(failed, channels.length) : outcomes[0];
+    return Array.isArray(channel) ? listed.map((each) => results.get(each)) : outcomes[0];
+  }
+
+  /** @template T @param {string} channel @param {(out: StreamWriter) => T | Promise<T>} block @param {StreamOptions} options */
+  async stream(channel, block, options = {}) {
+    await this.#publisher.flush(channel);
+    return writeStream(this.#http, channel, block, options);
   }
 
   /** @param {string} channel */
   async closeStream(channel) {
+    await this.#publisher.flush(channel);
     await this.#http.request('POST', channelPath(channel, 'close'));
+  }
+
+  /** @param {string} channel */
+  history(channel, { since = 'all' } = {}) {
+    return loadHistory(this.#http, channel, since);
   }
 
   /** @param {string} channel @param {FollowOptions} options */
@@ -65,9 +85,10 @@ export class Relay {
   }
 
   /** @param {string} queue @param {(task: Task) => unknown} handler @param {WorkOptions} options */
-  work(queue, handler, { concurrency = 1, lease = 30, stop } = {}) {
-    const run = (/** @type {AbortSignal} */ signal) => new Worker(this.#http, queue, handler, lease).run(concurrency, signal);
-    return stop ? run(stop) : untilSignal(run);
+  async work(queue, handler, { concurrency = 1, lease = 30, stop } = {}) {
+    const worker = new Worker(this.#http, queue, handler, lease);
+    if (stop && typeof stop.aborted !== 'boolean') throw new TypeError('stop must be an AbortSignal, such as controller.signal.');
+    await (stop ? worker.run(concurrency, stop) : untilSignal((signal) => worker.run(concurrency, signal)));
   }
 
   /** @param {string} queue @param {string} cursor */

@@ -35,6 +35,8 @@ export interface Event {
 export interface Task extends Event {
   attempt: number;
   group: string | null;
+  /** The name of the queue. A task from a webhook has none. */
+  queue: string | null;
   /** Aborted when the worker has lost the task. The handler should return, and its result is ignored. */
   cancelled: AbortSignal;
 }
@@ -42,10 +44,26 @@ export interface Task extends Event {
 /** The channels that have subscribers. With presence, each maps its users to their info. */
 export type Occupancy = Map<string, Map<string, any>>;
 
+/** The events of a channel or a wildcard. */
+export interface Subscription extends AsyncGenerator<Event, void> {
+  /** Connects now instead of at the first iteration. It is retried like any request. Once it resolves, no message is missed without a `gap`. */
+  open(): Promise<Subscription>;
+}
+
 /** The events of a feed. Iterate over it once. */
 export interface Feed extends AsyncIterable<Event> {
   /** The state after the latest event. It is empty until the first `resync`. */
   readonly occupancy: Occupancy;
+  /** Connects now instead of at the first iteration. */
+  open(): Promise<Feed>;
+}
+
+/** The stored messages of a channel, oldest first. */
+export interface History extends Array<Event> {
+  /** Whether messages after the requested position are no longer stored. */
+  readonly hasGap: boolean;
+  /** Whether the stream has ended. */
+  readonly isClosed: boolean;
 }
 
 export interface Receipt {
@@ -63,7 +81,26 @@ export interface PublishOptions {
   /** How long a task waits before it is ready. */
   delay?: number;
   /** Tasks of one group run in order. */
-  group?: string;
+  group?: string | number;
+}
+
+/** Neither method waits. Both throw if an earlier message has failed, the stream was closed, or the task was lost. */
+export interface StreamWriter {
+  /** Appends text. Throws `RangeError` beyond 8 MiB of unsent text. */
+  write(text: string): void;
+  /** Replaces the progress, which is any JSON value. */
+  progress(value: {} | null): void;
+  /** What readers get at the end, if the block returns nothing. */
+  result: unknown;
+  /** What readers get if the block throws. They never see the exception. */
+  error: unknown;
+}
+
+export interface StreamOptions {
+  /** The task that writes the stream. If it fails and will run again, the stream stays open for the next attempt. */
+  task?: Task;
+  /** The shortest time between two requests. The default is 0.05, or 0.5 for progress alone. */
+  interval?: number;
 }
 
 export interface FollowOptions {
@@ -86,12 +123,18 @@ export interface WorkOptions {
 export class Relay {
   /** Requests are retried for up to `retryFor` seconds, 30 by default. */
   constructor(url: string | string[], token?: string, options?: { retryFor?: number });
-  /** Publishes a message or adds a task: a string as text, bytes as binary, and anything else as JSON. */
+  /** Publishes a message or adds a task: a string as text, bytes as binary, and anything else as JSON. A channel gets its messages in the order of the calls. */
   publish(channel: string, data: {} | null, options?: PublishOptions): Promise<Receipt>;
+  /** Publishes to each channel. If some still fail after the retries, the error lists them in `failed`, and the others have the message. */
+  publish(channels: readonly string[], data: {} | null, options?: PublishOptions): Promise<Receipt[]>;
+  /** Runs `block`, sends what it writes, and closes the stream with its result. Resolves to that result, or to undefined if someone else has closed the stream. */
+  stream<T>(channel: string, block: (out: StreamWriter) => T | Promise<T>, options?: StreamOptions): Promise<T | undefined>;
+  /** Returns the stored messages, by default `all`, without waiting for new ones. */
+  history(channel: string, options?: { since?: string }): Promise<History>;
   /** Tells the subscribers of a closable channel that no message follows. */
   closeStream(channel: string): Promise<void>;
   /** Yields the events of a channel or a wildcard, by default from `now`. After a lost connection, it resumes or reports a gap. */
-  follow(channel: string, options?: FollowOptions): AsyncGenerator<Event, void>;
+  follow(channel: string, options?: FollowOptions): Subscription;
   /** Creates a feed unless it exists. It is a durable history, unless further channel settings say otherwise. */
   createFeed(name: string, channels: string[], options?: { events?: ('message' | 'occupancy' | 'presence')[]; [setting: string]: unknown }): Promise<void>;
   /** Like `follow`, by default from `all`, and keeps the `occupancy` of the result current. */
@@ -102,7 +145,7 @@ export class Relay {
   recheck(filter: { user?: string; channel?: string }): Promise<{ checked: number; ended: number }>;
   /** Calls `handler` for each task, which is acknowledged unless it throws. Resolves once the worker has stopped and all handlers have ended. */
   work(queue: string, handler: (task: Task) => unknown, options?: WorkOptions): Promise<void>;
-  /** Deletes a task, and cancels its handler at the next extension of its lease. False if the task was already gone. */
+  /** Deletes a task, and cancels its handler within about two seconds. False if the task was already gone. */
   cancel(queue: string, cursor: string): Promise<boolean>;
   /** Calls any JSON route, and returns the response's body. After an unknown outcome, only GET and PUT are retried. */
   request(method: string, path: string, body?: unknown): Promise<any>;
@@ -118,7 +161,12 @@ export class RelayError extends Error {
   readonly isTemporary: boolean;
   /** Whether the request may have taken effect. */
   readonly isUncertain: boolean;
+  /** After a publish to a list, the channels that have failed. */
+  readonly failed: Map<string, RelayError>;
 }
+
+/** Someone else has closed the stream. A writer throws it to end its block, and `stream` catches it. */
+export class StreamClosed extends Error {}
 
 /** Throw it in a handler to fail the attempt. `delay` replaces the backoff, and `dead` makes the task a dead letter. */
 export class Nack extends Error {

@@ -1,20 +1,26 @@
-// Leases tasks, extends the leases while their handlers run, and reports the results.
-import { inspect } from 'node:util';
+// Leases tasks, runs their handlers, and reports the results.
+import { inspect, types } from 'node:util';
 import { parseTask } from './events.js';
 import { Backoff, channelPath, duration, sleep, temporary, warn } from './http.js';
+import { Lease } from './lease.js';
 
-/** @import { Http, RelayError } from './http.js' */
+/** @import { Http } from './http.js' */
 /** @import { Task } from './types.js' */
 
 // A request for tasks is never abandoned, because a lost response costs an attempt. So this is how long an idle worker takes to stop.
 const WAIT = '2s';
 const LEASES_MAX = 1000;
 const EXTENSIONS_PER_LEASE = 3;
+// Only an extension tells a worker that its task was cancelled. They are sent this often, within a limit for the whole worker.
+const EXTENSION_SECONDS = 2;
+const EXTENSIONS_PER_SECOND = 50;
 const ERROR_BYTES_MAX = 1024;
-const SIGNALS = ['SIGINT', 'SIGTERM'];
+// A program can load this package twice, with `import` and with `require`. `instanceof` would tell the copies apart.
+const ACTION = Symbol.for('wrs-client.action');
 
 export class Nack extends Error {
   name = 'Nack';
+  [ACTION] = 'nack';
 
   /** @param {string} error @param {{ delay?: number, dead?: boolean }} options */
   constructor(error = '', { delay, dead = false } = {}) {
@@ -26,6 +32,7 @@ export class Nack extends Error {
 
 export class Release extends Error {
   name = 'Release';
+  [ACTION] = 'release';
 
   /** @param {{ delay?: number }} options */
   constructor({ delay } = {}) {
@@ -37,25 +44,37 @@ export class Release extends Error {
 /** Leaves out a character that the limit would cut. @param {string} text */
 const errorText = (text) => new TextDecoder().decode(Buffer.from(text).subarray(0, ERROR_BYTES_MAX), { stream: true }) || undefined;
 
-/** Turns the first SIGINT or SIGTERM into a request to stop. The second one ends the process. @param {(stop: AbortSignal) => Promise<void>} run */
-export async function untilSignal(run) {
-  const controller = new AbortController();
-  const stop = () => {
-    for (const signal of SIGNALS) process.off(signal, stop);
-    controller.abort();
-  };
-  for (const signal of SIGNALS) process.on(signal, stop);
-  await run(controller.signal).finally(stop);
+/** @param {any} error @returns {error is Nack} */
+export const isNack = (error) => error?.[ACTION] === 'nack';
+/** @param {any} error @returns {error is Release} */
+export const isRelease = (error) => error?.[ACTION] === 'release';
+
+/** A wrong delay must not keep the result from being reported. @param {Task} task @param {number} [delay] */
+function delayOf(task, delay) {
+  try {
+    return duration(delay);
+  } catch (error) {
+    warn(`The delay of task ${task.cursor} is invalid, and is ignored: ${/** @type {Error} */ (error).message}`);
+    return undefined;
+  }
 }
+
+const generatorError = () => new TypeError('The handler is a generator, which a call does not run. Pass a function, or an async function.');
 
 export class Worker {
   #http;
   #queue;
   #handler;
   #lease;
+  /** Aborted with the error if the handler turns out to be unusable. */
+  #misuse = new AbortController();
 
   /** @param {Http} http @param {string} queue @param {(task: Task) => unknown} handler @param {number} lease */
   constructor(http, queue, handler, lease) {
+    if (typeof handler !== 'function' || /^class[\s{]/.test(Function.prototype.toString.call(handler))) {
+      throw new TypeError('Expected work(queue, handler, options), where handler is a function.');
+    }
+    if (types.isGeneratorFunction(handler)) throw generatorError();
     this.#http = http;
     this.#queue = queue;
     this.#handler = handler;
@@ -67,10 +86,11 @@ export class Worker {
     if (!(concurrency >= 1)) throw new RangeError('concurrency must be at least 1.');
     /** @type {Set<Promise<void>>} */
     const running = new Set();
+    const interval = () => Math.min(this.#lease / EXTENSIONS_PER_LEASE, Math.max(EXTENSION_SECONDS, running.size / EXTENSIONS_PER_SECOND));
     let backoff = new Backoff();
     let onRoom = () => {};
     try {
-      while (!stop.aborted) {
+      while (!stop.aborted && !this.#misuse.signal.aborted) {
         if (running.size >= concurrency) {
           await new Promise((resolve) => { onRoom = () => resolve(null); });
           continue;
@@ -78,7 +98,7 @@ export class Worker {
         const options = { limit: Math.min(concurrency - running.size, LEASES_MAX), wait: WAIT, for: duration(this.#lease) };
         try {
           for (const message of (await this.#http.send('POST', channelPath(this.#queue, 'leases'), options)).data) {
-            const attempt = this.#attempt(message).finally(() => {
+            const attempt = this.#attempt(message, interval).finally(() => {
               running.delete(attempt);
               onRoom();
             });
@@ -94,45 +114,27 @@ export class Worker {
     } finally {
       await Promise.all(running);
     }
+    this.#misuse.signal.throwIfAborted();
   }
 
-  /** @param {any} message */
-  async #attempt(message) {
-    const [lost, done] = [new AbortController(), new AbortController()];
-    const task = parseTask(message, lost.signal);
-    this.#extend(task, message.lease, done.signal).then(() => done.signal.aborted || lost.abort());
-    const [action, options] = await this.#handle(task);
-    done.abort();
-    if (lost.signal.aborted) return;
-    await this.#http.request('POST', channelPath(this.#queue, 'leases', message.lease, action), options)
-      .catch((error) => warn(`Cannot ${action} task ${task.cursor}: ${error.message}`));
+  /** @param {any} message @param {() => number} interval */
+  async #attempt(message, interval) {
+    const lease = new Lease(this.#http, this.#queue, message, this.#lease, interval);
+    await lease.settle(...await this.#handle(parseTask(message, lease.lost, this.#queue)));
   }
 
   /** Returns the request that ends the attempt, and its options. @param {Task} task @returns {Promise<[string, object]>} */
   async #handle(task) {
     try {
-      await this.#handler(task);
-      return ['ack', {}];
+      // An arrow function can hide a generator.
+      if (!types.isGeneratorObject(await this.#handler(task))) return ['ack', {}];
+      this.#misuse.abort(generatorError());
+      return ['release', {}];
     } catch (error) {
-      if (error instanceof Release) return ['release', { delay: duration(error.delay) }];
-      if (error instanceof Nack) return ['nack', { delay: duration(error.delay), dead: error.dead, error: errorText(error.message) }];
+      if (isRelease(error)) return ['release', { delay: delayOf(task, error.delay) }];
+      if (isNack(error)) return ['nack', { delay: delayOf(task, error.delay), dead: error.dead, error: errorText(error.message) }];
       if (!task.cancelled.aborted) warn(`Task ${task.cursor} failed in attempt ${task.attempt}.`, error);
-      return ['nack', { error: errorText(error instanceof Error ? String(error) : inspect(error)) }];
-    }
-  }
-
-  /** Returns when the lease is lost, or the handler is `done`. @param {Task} task @param {string} lease @param {AbortSignal} done */
-  async #extend(task, lease, done) {
-    for (;;) {
-      await sleep(this.#lease / EXTENSIONS_PER_LEASE, done);
-      if (done.aborted) return;
-      try {
-        await this.#http.request('POST', channelPath(this.#queue, 'leases', lease, 'extend'), { for: duration(this.#lease) }, { stop: done });
-      } catch (error) {
-        const { message, code, status } = /** @type {RelayError} */ (error);
-        if (!done.aborted) warn(`Cannot extend the lease of task ${task.cursor}: ${message}`);
-        if (code === 'lease-lost' || status === 404) return;
-      }
+      return ['nack', { error: errorText(error instanceof Error || types.isNativeError(error) ? String(error) : inspect(error)) }];
     }
   }
 }

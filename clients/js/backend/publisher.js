@@ -1,0 +1,132 @@
+// Publishes messages in the order of the calls, for each channel.
+//
+// A channel has one request in flight. Messages that wait for it share the next request, so concurrent callers need few round trips.
+import { RelayError, warn } from './http.js';
+
+/** @import { Http } from './http.js' */
+/** @import { Receipt } from './types.js' */
+/** @typedef {{ data: string, key: string, group?: string | number }} Message */
+/** @typedef {{ message: Message, channel: string, outcome?: Receipt | RelayError }} Delivery */
+/** @typedef {{ deliveries: Delivery[], room: number, isFailing: boolean, done: Promise<void> }} Batch */
+
+// Every server accepts a body of this size, whatever its maximum message size.
+const BATCH_BYTES_MAX = 16 * 1024;
+// The server's limits for one request: 1,000 deliveries, and 16 times the maximum message size.
+const DELIVERIES_MAX = 1000;
+const COPIES_MAX = 16;
+
+export class Publisher {
+  #http;
+  /** The newest unfinished batch of each channel. @type {Map<string, Batch>} */
+  #newest = new Map();
+
+  /** @param {Http} http */
+  constructor(http) {
+    this.#http = http;
+  }
+
+  /** Returns a receipt or an error for each channel. @param {string[]} channels @param {Message | Promise<Message>} message */
+  async publish(channels, message) {
+    const size = 'then' in message || channels.length !== 1 ? Infinity : Buffer.byteLength(JSON.stringify({ ...message, channels })) + 1;
+    const newest = this.#newest.get(channels[0]);
+    const batch = newest && size <= newest.room ? newest : this.#enqueue(channels, message);
+    batch.room -= size;
+    const ready = 'then' in message ? await message : message;
+    /** @type {Delivery[]} */
+    const deliveries = channels.map((channel) => ({ message: ready, channel }));
+    for (const delivery of deliveries) batch.deliveries.push(delivery);
+    await batch.done;
+    return deliveries.map(({ outcome }) => /** @type {Receipt | RelayError} */ (outcome));
+  }
+
+  /** Resolves when the earlier publishes to `channel` have ended. @param {string} channel */
+  async flush(channel) {
+    await this.#newest.get(channel)?.done.catch(() => {});
+  }
+
+  /** @param {string[]} channels @param {unknown} firstMessage */
+  #enqueue(channels, firstMessage) {
+    const queued = performance.now();
+    const earlier = [...new Set(channels.flatMap((channel) => this.#newest.get(channel) ?? []))];
+    /** @type {Batch} */
+    const batch = {
+      deliveries: [],
+      room: BATCH_BYTES_MAX,
+      isFailing: false,
+      done: Promise.allSettled([firstMessage, ...earlier.map(({ done }) => done)]).then(async () => {
+        batch.room = 0;
+        // During an outage, the time in the queue counts as time spent retrying.
+        const since = earlier.some(({ isFailing }) => isFailing) ? queued : performance.now();
+        earlier.length = 0;
+        try {
+          await this.#deliver(batch.deliveries, since);
+          batch.isFailing = batch.deliveries.some(isRetryable);
+        } finally {
+          for (const channel of channels) if (this.#newest.get(channel) === batch) this.#newest.delete(channel);
+        }
+      }),
+    };
+    for (const channel of channels) this.#newest.set(channel, batch);
+    return batch;
+  }
+
+  /** Gives each delivery its outcome. @param {Delivery[]} deliveries @param {number} since */
+  async #deliver(deliveries, since) {
+    let pending = deliveries;
+    await this.#http.retry(async () => {
+      for (const part of split(pending)) await this.#send(part);
+      pending = pending.filter(isRetryable);
+      const errors = pending.map(({ outcome }) => /** @type {RelayError} */ (outcome));
+      if (errors.length) throw errors.reduce((one, other) => (other.retryAfter > one.retryAfter ? other : one));
+    }, { since }).catch((error) => {
+      if (!(error instanceof RelayError)) throw error;
+    });
+  }
+
+  /** Makes one attempt. @param {Delivery[]} deliveries */
+  async #send(deliveries) {
+    const isOneMessage = deliveries.every(({ message }) => message === deliveries[0].message);
+    const messages = isOneMessage
+      ? [{ ...deliveries[0].message, channels: deliveries.map(({ channel }) => channel) }]
+      : deliveries.map(({ message, channel }) => ({ ...message, channels: [channel] }));
+    try {
+      const response = await this.#http.send('POST', '/messages', { messages });
+      // The response explains only its first failure.
+      const explained = response.data.findIndex((/** @type {any} */ { status }) => status >= 300);
+      for (const [index, delivery] of deliveries.entries()) {
+        record(delivery, readResult(delivery, response.data[index], index === explained ? response.message : undefined));
+      }
+    } catch (error) {
+      if (!(error instanceof RelayError)) throw error;
+      // Nothing was published, and one bad message must not fail those of other callers.
+      if (!isOneMessage && [400, 413].includes(error.status)) for (const delivery of deliveries) await this.#send([delivery]);
+      else for (const delivery of deliveries) record(delivery, error);
+    }
+  }
+}
+
+/** @param {Delivery} delivery */
+const isRetryable = ({ outcome }) => outcome instanceof RelayError && outcome.isTemporary;
+
+/** A later temporary failure must not hide that an earlier attempt may have taken effect. @param {Delivery} delivery @param {Receipt | RelayError} outcome */
+function record(delivery, outcome) {
+  const wasUncertain = delivery.outcome instanceof RelayError && delivery.outcome.isUncertain;
+  if (!(wasUncertain && outcome instanceof RelayError && outcome.isTemporary)) delivery.outcome = outcome;
+}
+
+/** @param {Delivery} delivery @param {any} result @param {string} [explanation] */
+function readResult({ channel, message: { group } }, result, explanation) {
+  const { status, code, retryAfter, cursor = null, clients = 0 } = result;
+  if (status >= 300) return new RelayError(explanation ?? `The message for ${channel} was refused with ${status} ${code ?? ''}`.trim(), status, code, retryAfter);
+  if ((group || group === 0) && result.group !== String(group)) warn(`${channel} has ignored the group. It is not a work queue, or the server has no groups.`);
+  return { cursor, clients };
+}
+
+/** Divides deliveries into requests that the server accepts. @param {Delivery[]} deliveries */
+function* split(deliveries) {
+  if (!deliveries.length) return;
+  const { message } = deliveries[0];
+  const copies = Math.floor(COPIES_MAX * BATCH_BYTES_MAX / (Buffer.byteLength(message.data) + 1));
+  const count = message === deliveries.at(-1)?.message ? Math.min(Math.max(copies, COPIES_MAX), DELIVERIES_MAX) : DELIVERIES_MAX;
+  for (let start = 0; start < deliveries.length; start += count) yield deliveries.slice(start, start + count);
+}

@@ -1,0 +1,30 @@
+// Types of `wrs-client/testing`, which runs a real server for tests and development.
+import type { Relay, TokenOptions } from '../backend/types.js';
+
+export interface Server {
+  readonly url: string;
+  readonly apiToken: string;
+  readonly jwtSecret: string;
+  /** The secret that signs the requests of namespaces with `authorize`. */
+  readonly authorizeSecret: string;
+  /** A client with the API token. */
+  readonly relay: Relay;
+  /** The last 64 KiB of the server's output since it was last started. */
+  readonly log: string;
+  /** Signs a user's token. */
+  token(user: string, options?: TokenOptions): string;
+  /** Deletes all channels. */
+  reset(): Promise<void>;
+  /** Kills the server as a crash would, and starts it again with the same address and data. */
+  restart(): Promise<void>;
+  /** Ends the server, and deletes its data. */
+  stop(): Promise<void>;
+}
+
+export interface ServerOptions {
+  /** A `wrs.toml`, of which only the namespaces are used. The default is the file that `wrs init` writes. */
+  config?: string | URL;
+}
+
+/** Starts a server on free loopback ports, with a temporary data directory and new secrets. Rejects with its log if it does not become ready. */
+export function startServer(options?: ServerOptions): Promise<Server>;

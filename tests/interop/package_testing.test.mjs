@@ -1,0 +1,108 @@
+// `wrs-client/testing`, with the server in WRS_BIN.
+
+import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
+import { existsSync } from 'node:fs';
+import { mkdtemp, readdir, rm, writeFile } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { describe, test } from 'node:test';
+import { pathToFileURL } from 'node:url';
+import { promisify } from 'node:util';
+import { Relay } from '../../clients/js/backend/index.js';
+import { startServer } from '../../clients/js/testing/index.js';
+import { PATIENCE_MS, until } from './package_helpers.mjs';
+
+const PRODUCTION = `# The quote in this comment isn't closed [
+seeds = [
+  "127.0.0.1:1", # [namespaces.comment]
+]
+engine-file = "missing"
+auth-token-file = 'C:\\secrets\\'
+domain = """
+[namespaces.text]
+"""
+namespaces.dotted = { pattern = "pub-sub", history = true, shared = true }
+
+[namespaces."chat"]
+pattern = "pub-sub"
+history = true
+shared = true
+authorize = { url = "http://127.0.0.1:1/authorize" }
+allow = [
+  { channels = "chat:{sub}", may = ["send"] },
+]
+
+[namespaces.news]
+pattern = "pub-sub"
+bridge = "both"`;
+
+async function folderWith(t, files) {
+  const folder = await mkdtemp(join(tmpdir(), 'wrs-test-'));
+  t.after(() => rm(folder, { recursive: true }));
+  for (const [name, content] of Object.entries(files)) await writeFile(join(folder, name), content);
+  return folder;
+}
+
+async function namespacesOf(config) {
+  const server = await startServer({ config });
+  return server.relay.request('GET', '/namespaces').then(({ data }) => data.map(({ name }) => name).sort()).finally(server.stop);
+}
+
+const isGone = (url) => new Relay(url, undefined, { retryFor: 0 }).request('GET', '/healthz').then(() => false, () => true);
+const runScript = (script, env) => promisify(execFile)(process.execPath, ['--input-type=module', '-e', `
+  import { startServer } from '../../clients/js/testing/index.js';
+  ${script}`], { env: { ...process.env, ...env }, timeout: PATIENCE_MS });
+
+describe('wrs-client/testing', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () => {
+  test('the default server has the namespaces of wrs init, and leaves nothing behind', async (t) => {
+    const server = await startServer();
+    t.after(server.stop);
+    await new Relay(server.url, server.token('ada')).publish('room:lobby', 'hello');
+    await assert.rejects(new Relay(server.url, server.token('ada', { send: [] })).publish('room:lobby', 'hello'), { status: 403 });
+    await assert.rejects(new Relay(server.url).request('GET', '/channels'), { status: 401 });
+    await new Relay(server.url, server.apiToken).publish('jobs:mail', 'task');
+    assert.deepEqual((await server.relay.history('room:lobby')).map(({ user }) => user), ['ada']);
+    await server.restart();
+    const ready = async () => (await server.relay.request('GET', '/channels/jobs:mail')).data.ready;
+    assert.deepEqual([await ready(), await server.relay.history('room:lobby')], [1, []]);
+    await server.reset();
+    await assert.rejects(ready(), { status: 404 });
+    const [, data] = /data-directory path="(.*?)"/.exec(server.log);
+    assert.ok(existsSync(data));
+    await server.stop();
+    assert.deepEqual([existsSync(data), await isGone(server.url)], [false, true]);
+  });
+
+  test('only the namespaces of a file are used', async (t) => {
+    const folder = await folderWith(t, {
+      'wrs.toml': PRODUCTION,
+      'windows.toml': Buffer.from(`\ufeff${PRODUCTION.replaceAll('\n', '\r\n')}`, 'utf16le'),
+      'path.toml': 'ssl = true\nnamespaces = "names.json" # beside this file\n',
+      'names.json': '{"json": {"pattern": "pub-sub", "history": true, "shared": true}}',
+    });
+    assert.deepEqual(await namespacesOf(join(folder, 'wrs.toml')), ['chat', 'dotted', 'news']);
+    assert.deepEqual(await namespacesOf(pathToFileURL(join(folder, 'windows.toml'))), ['chat', 'dotted', 'news']);
+    assert.deepEqual(await namespacesOf(join(folder, 'path.toml')), ['json']);
+  });
+
+  test('a mistake is reported with the log and the line', async (t) => {
+    const folder = await folderWith(t, {
+      'field.toml': 'auth = true\n\n[namespaces.a]\nhistroy = true\n',
+      'bracket.toml': 'seeds = [\n[namespaces.a]\n',
+      'breaks.toml': 'auth = true\r[namespaces.a]\r',
+    });
+    await assert.rejects(startServer({ config: join(folder, 'field.toml') }), /exited with code 2.*wrs\.toml:4.*histroy/s);
+    for (const name of ['bracket.toml', 'breaks.toml']) await assert.rejects(namespacesOf(join(folder, name)), /invalid TOML/);
+    await assert.rejects(startServer({ config: join(folder, 'missing.toml') }), { code: 'ENOENT' });
+    await assert.rejects(startServer('wrs.toml'), TypeError);
+    await assert.rejects(runScript('await startServer();', { WRS_BIN: join(folder, 'wrs') }), /Cannot run .*Install the package wrs-server-/);
+  });
+
+  test('variables do not reach the server, which ends with the process', async (t) => {
+    const folder = await folderWith(t, {});
+    const { stdout } = await runScript('console.log((await startServer()).url); process.exit();', { WRS_SSL: 'true', WRS_CONFIG: 'missing', TMPDIR: folder });
+    await until(() => isGone(stdout.trim()), true);
+    assert.deepEqual(await readdir(folder), []);
+  });
+});
