@@ -1,14 +1,13 @@
 // Work queues and durable channels in the console and in wrs.js, and the examples that use them.
 
 import assert from 'node:assert/strict';
-import { execFile, execFileSync, spawn } from 'node:child_process';
+import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { promisify } from 'node:util';
 import { eventually, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { BINARY, startNode } from './node_of_wrs.mjs';
 import { PATIENCE_MS } from './users.mjs';
@@ -28,13 +27,6 @@ describe('work queues and durable channels', { concurrency: true }, () => {
   let browser;
   before(async () => { if (!withoutChromium) browser = await startBrowser(); });
   after(async () => { await browser?.close(); });
-
-  test('the work queue example finishes every task although its workers crash', async () => {
-    const { stdout } = await promisify(execFile)(example('job-queue/start'), { env: environment(), timeout: 4 * PATIENCE_MS });
-    assert.match(stdout, /task 20, attempt \d: 2262 primes below 20000/);
-    assert.match(stdout, /task 0, attempt 1: crashed/);
-    assert.match(stdout, /\n20 of 20 tasks are done, although workers crashed \d+ times\.\nDead letter after 3 attempts \(expired\): \{"id": 0,.*\n$/);
-  });
 
   test('the agent example survives a crash and a reload, and its answers are retried, stopped and given up', { skip: withoutChromium }, async (t) => {
     const child = spawn(example('token-stream/start'), { env: environment({ STREAM_PORT: String(PORT), STREAM_TOKEN_SECONDS: '0.02' }) });

@@ -1,0 +1,42 @@
+// Starts a server and a worker, adds three jobs for the user ada, and prints what she sees of them.
+import { fork } from 'node:child_process';
+import { connect } from 'wrs-client';
+import { readStream } from 'wrs-client/stream';
+import { startServer } from 'wrs-client/testing';
+
+/** @typedef {import('wrs-client/stream').StreamView<{ primes: number }, { percent: number }>} JobView */
+
+const JOBS = { small: { limit: 20000 }, crashing: { limit: 100000, crashAt: 60 }, invalid: { limit: 'many' } };
+
+const server = await startServer({ config: new URL('wrs.toml', import.meta.url) });
+
+// In production, a process manager restarts the worker.
+function startWorker() {
+  const env = { ...process.env, RELAY_URL: server.url, RELAY_TOKEN: server.apiToken };
+  return fork(new URL('worker.js', import.meta.url), { env }).on('exit', (_, signal) => {
+    if (signal !== 'SIGKILL') return;
+    console.log('The worker has crashed. Starting another one.');
+    worker = startWorker();
+  });
+}
+let worker = startWorker();
+
+// A page would do this part, with a token from your backend.
+const ada = connect(server.url, { token: server.token('ada') });
+/** @param {string} name @param {string} channel */
+const watch = (name, channel) => new Promise((resolve) => {
+  readStream(ada, channel, (/** @type {JobView} */ { status, progress, result, error }) => {
+    if (status === 'streaming' && progress) console.log(`${name}: ${progress.percent} %`);
+    if (['waiting', 'streaming', 'stalled'].includes(status)) return;
+    console.log(status === 'done' ? `${name}: done, ${result?.primes} primes` : `${name}: ${status}. ${error ?? ''}`);
+    resolve(status);
+  });
+});
+
+await Promise.all(Object.entries(JOBS).map(async ([name, job]) => {
+  const { cursor } = await server.relay.publish('jobs:primes', job, { user: 'ada' });
+  await watch(name, `stream:ada:${cursor}`);
+}));
+
+ada.close();
+worker.on('exit', server.stop).kill();

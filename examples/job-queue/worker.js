@@ -1,0 +1,30 @@
+// Counts the primes below a limit for each job, and reports its progress. Usage: RELAY_URL=… RELAY_TOKEN=… node worker.js
+import { setTimeout as sleep } from 'node:timers/promises';
+import { Relay } from 'wrs-client/backend';
+
+const relay = new Relay(process.env.RELAY_URL ?? 'http://127.0.0.1:8080', process.env.RELAY_TOKEN);
+
+/** @param {number} number */
+function isPrime(number) {
+  for (let factor = 2; factor * factor <= number; factor += 1) if (number % factor === 0) return false;
+  return number > 1;
+}
+
+// The short lease returns the job of a crashed worker soon. The default is 30 seconds.
+await relay.work('jobs:primes', (task) => relay.stream(`stream:${task.user}:${task.cursor}`, async (out) => {
+  const { limit, crashAt } = task.json();
+  if (!Number.isInteger(limit)) {
+    out.error = 'The limit must be a whole number.';
+    throw new Error(`Bad limit: ${limit}`);
+  }
+  let primes = 0;
+  for (let percent = 1, number = 0; percent <= 100; percent += 1) {
+    for (; number < limit * percent / 100; number += 1) primes += Number(isPrime(number));
+    out.progress({ percent });
+    // No cleanup and no nack, as when the machine loses power.
+    if (percent === crashAt && task.attempt === 1) process.kill(process.pid, 'SIGKILL');
+    // Stands for slow I/O. Long work must yield, so that the worker can send its progress and extend its lease.
+    await sleep(20);
+  }
+  return { primes };
+}, { task }), { lease: 3 });
