@@ -7,6 +7,7 @@ import pathlib
 import shutil
 import subprocess
 import sys
+import sysconfig
 
 import pytest
 from durable_node import API_TOKEN, DurableNode
@@ -87,6 +88,10 @@ def test_the_wheel_of_the_server_has_the_command(binary: str, built: pathlib.Pat
     run(tmp_path, sys.executable, "-m", "venv", "--without-pip", "venv")
     run(tmp_path, *pip, "install", "--no-index", *built.glob("wrs_server-*.whl"))
     assert run(tmp_path, tmp_path / "venv/bin/wrs", "--version") == run(tmp_path, binary, "--version")
+    # The Python package finds it, although the environment is not activated.
+    libraries = os.pathsep.join([str(ROOT / "clients/python"), sysconfig.get_path("purelib")])
+    script = "from wrs_client.testing import Server\nwith Server() as server: server.relay.publish('room:lobby', 'hello')"
+    run(tmp_path, tmp_path / "venv/bin/python", "-B", "-c", script, PYTHONPATH=libraries)
     run(tmp_path, *pip, "uninstall", "--yes", "wrs-server")
     assert not (tmp_path / "venv/bin/wrs").exists()
 
