@@ -12,7 +12,7 @@ impl Broker {
     /// [`Notification::Page`] follows, or [`Notification::NewMessages`] if the read waits. Call [`Broker::end_read`] afterwards.
     pub(crate) fn read(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, wanted: Wanted) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
-        counts::record_named_use(&mut self.shared.bus(cx), grant.channel());
+        counts::record_read(&mut self.shared.bus(cx), grant.channel());
         self.readers.start_read(&mut self.shared.bus(cx), tag, grant.channel(), wanted);
     }
 

@@ -12,6 +12,7 @@ use crate::base::time::Time;
 use crate::broker::bus::interface::{Description, Notification, Tag};
 use crate::broker::bus::{Bus, Deferred};
 use crate::broker::consumers::readers::{Reader, Readers, position_of};
+use crate::broker::directory::counts::is_kept_by_readers;
 use crate::broker::router::table::{Local, Nodes};
 use crate::codec::end::has_end;
 use crate::model::channel::UPDATES_SINCE;
@@ -69,7 +70,7 @@ pub(in crate::broker) fn local_count(bus: &Bus, channel: ChannelId) -> Tally {
     let is_in_use = |local: &Local| !local.receivers.is_empty() || local.nodes.as_deref().is_some_and(has_departure);
     match bus.router.table.get(channel) {
         // The countdown of a named channel stops while it has subscribers, and restarts when their node is removed from it.
-        Some(local) if is_in_use(local) && bus.catalogue.name_of(channel).is_some() => {
+        Some(local) if is_in_use(local) && is_kept_by_readers(bus, channel) => {
             Tally { clients: local.receivers.len() as u64, active: bus.now }
         }
         Some(local) => Tally { clients: local.receivers.len() as u64, active: local.active },

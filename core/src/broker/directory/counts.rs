@@ -102,6 +102,25 @@ pub(in crate::broker) fn record_named_use(bus: &mut Bus, channel: ChannelId) {
     }
 }
 
+/// Whether subscribers stop the channel's countdown, and reads restart it.
+///
+/// The readers of a closable stream do not, so that its timeout ends their wait if the publisher has died. The exceptions are streams
+/// whose messages can arrive without restarting the countdown: shared channels, feeds, and channels that a bridge writes to.
+pub(in crate::broker) fn is_kept_by_readers(bus: &Bus, channel: ChannelId) -> bool {
+    let is_imported = || bus.router.exports.as_ref().is_some_and(|it| it.imported(bus.catalogue, channel).is_some());
+    bus.catalogue.is(channel, |it| {
+        let is_stream = it.closable && it.timeout_ms.is_some();
+        it.name.is_some() && (!is_stream || it.shared || it.feed.is_some() || is_imported())
+    })
+}
+
+/// Like [`record_use`], for a read of the channel's history.
+pub(in crate::broker) fn record_read(bus: &mut Bus, channel: ChannelId) {
+    if is_kept_by_readers(bus, channel) {
+        record_use(bus, channel, None);
+    }
+}
+
 /// At the directory: a channel was used at this time.
 pub(in crate::broker) fn on_use(bus: &mut Bus, channel: ChannelId, at: Time) {
     let Some(entry) = bus.catalogue.get(channel) else { return };

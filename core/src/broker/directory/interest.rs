@@ -80,9 +80,11 @@ pub(in crate::broker) fn withdraw(bus: &mut Bus, channel: ChannelId) {
     bus.remove_if_idle(channel);
 }
 
-/// The countdown of a named channel starts when its subscribers are gone. Returns the time if the channel has a name.
+/// The countdown of a named channel starts when its subscribers are gone. Returns the time if they have stopped it.
 fn restart_countdown(bus: &mut Bus, channel: ChannelId) -> Option<Time> {
-    bus.catalogue.name_of(channel)?;
+    if !counts::is_kept_by_readers(bus, channel) {
+        return None;
+    }
     bus.local(channel)?.active = bus.now;
     Some(bus.now)
 }

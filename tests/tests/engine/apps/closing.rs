@@ -15,6 +15,7 @@ fn start(settings: &[&str]) -> App {
     let namespaces = json!({
         "answer": {"pattern": "pub-sub", "history": {"size": 5_000, "bytes": "8MiB"}, "closable": true},
         "short": {"pattern": "pub-sub", "history": {"size": 1, "bytes": 4, "ttl": "1s"}, "closable": true},
+        "brief": {"pattern": "pub-sub", "history": true, "closable": true, "timeout": "4s"},
         "room": {"pattern": "pub-sub"},
     });
     App::start(&namespaces, settings)
@@ -322,6 +323,29 @@ fn a_multiplexed_event_stream_ends_with_its_last_channel() {
 }
 
 #[test]
+fn readers_do_not_keep_an_abandoned_stream_from_expiring() {
+    let mut app = start(&[]);
+    // Connections alternate between the shards, and ids select the owner at random.
+    for index in 0..4 {
+        let channel = format!("/channels/brief:{index}");
+        write(&mut app, &channel, "messages", "first");
+        let waiting = app.socket(&format!("{channel}/connect"), API_TOKEN);
+        for _ in 0..3 {
+            app.wait(Duration::from_secs(3));
+            write(&mut app, &channel, "messages", "alive");
+        }
+        app.wait(Duration::from_secs(2));
+        let leaving = app.socket(&format!("{channel}/connect"), API_TOKEN);
+        assert_eq!(texts(&poll(&mut app, &format!("{channel}/messages"))).len(), 4);
+        app.node.disconnect(leaving.conn);
+        app.wait(Duration::from_millis(1_500));
+        assert_eq!(app.close_code(&waiting), None, "{channel}");
+        app.wait(Duration::from_secs(1));
+        assert_eq!(app.close_code(&waiting), Some(4408), "{channel}");
+    }
+}
+
+#[test]
 fn durable_streams_are_closed_in_the_same_way() {
     with_durable_histories(&[
         closing_appends_the_last_message_and_can_be_repeated,
@@ -336,5 +360,6 @@ fn durable_streams_are_closed_in_the_same_way() {
         a_listener_ends_its_connections_after_the_last_line,
         a_multiplexed_websocket_loses_only_the_closed_channel,
         a_multiplexed_event_stream_ends_with_its_last_channel,
+        readers_do_not_keep_an_abandoned_stream_from_expiring,
     ]);
 }

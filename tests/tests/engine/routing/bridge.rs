@@ -258,6 +258,30 @@ fn a_channel_is_subscribed_while_it_exists_and_its_namespace_says_so() {
 }
 
 #[test]
+fn readers_on_any_node_keep_a_stream_from_expiring_only_if_a_bridge_writes_to_it() {
+    let mut world = World::start(&[3], &[]);
+    let mut streams = namespaces();
+    streams["log"]["timeout"] = "2s".into();
+    streams["local"] = json!({"pattern": "pub-sub", "history": true, "closable": true, "timeout": "2s"});
+    world.clusters[0].reload(&Reload::namespaces(Ok(streams.to_string().as_bytes()), &Config::default()));
+    let readers = [(1, 1), (2, 0)].map(|at| ["local:1", "log:1"].map(|name| world.subscribe((0, at), name)));
+    for _ in 0..4 {
+        assert_eq!(world.post(FIRST, "local:1", "alive"), 200);
+        world.run(Duration::from_secs(1));
+    }
+    for [local, _] in &readers {
+        assert_eq!(local.take(&mut world), ["alive"; 4]);
+    }
+    world.run(Duration::from_secs(2));
+    world.publish("wrs.log.1", b"imported");
+    world.run(Duration::from_secs(1));
+    for [local, log] in &readers {
+        assert_eq!(local.frames(&mut world).pop().unwrap()["code"], 4408);
+        assert_eq!(log.take(&mut world), ["imported"]);
+    }
+}
+
+#[test]
 fn settings_that_cannot_work_are_reported() {
     let check = |bridge: &str, namespaces: &str| {
         let auth = [("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", &*"t".repeat(32)), ("WRS_AUTH_RESOURCES", "manage")]
