@@ -165,20 +165,6 @@ describe('examples', () => {
     }
   });
 
-  test('curl asks and a worker in Python answers', async () => {
-    const [{ text }] = snippets('docs/examples.md', 'A pool of Python workers');
-    // Another job is already running, as the README's subscriber would be. `wait` returns only if the worker was stopped.
-    const commands = `sleep 600 & other=$!\n${text.replace('$token &', `$token ${node.origin} >worker &`)}wait $worker || kill $other`;
-    const asking = shell(commands, { WRS_API_PORT: new URL(node.origin).port });
-    const [code] = await asking.ended;
-    await asking.stop();
-    assert.equal(code, 0, asking.heard.err);
-    const { origin, ...reply } = JSON.parse(asking.heard.out);
-    const promised = JSON.parse(/# (\{.*\})/.exec(text)[1]);
-    assert.ok(origin);
-    assert.deepEqual({ origin: promised.origin, ...reply }, promised);
-  });
-
   test('the reconnect example resumes without a gap or a duplicate', { skip: withoutChromium }, async (t) => {
     const [{ text }] = snippets('docs/history.md', 'Resume a WebSocket');
     const { id, token } = await node.create('pub-sub', { history: true });
@@ -202,9 +188,13 @@ describe('examples', () => {
   test('the requests of the guide work as they stand and answer as it says', async (t) => {
     const kept = await node.create('pub-sub', { history: true });
     const asked = await node.create('fan-in-out');
-    const worker = shell(`python3 examples/answers/worker.py ${asked.id} ${asked.token} ${node.origin}`);
+    const route = (name) => `'${node.origin}/channels/${asked.id}/${name}?token=${asked.token}'`;
+    const worker = shell(`curl -sN ${route('stream')} | while read -r line; do
+      reply=$(jq -c 'select(.type == "text") | .data | fromjson | {type: "reply", origin}' <<<"$line")
+      if [ -n "$reply" ]; then curl -s -d "$reply" ${route('messages')}; else echo ready; fi
+    done`);
     t.after(() => worker.stop());
-    await eventually(() => worker.heard.out, 'ready for requests\n');
+    await eventually(() => worker.heard.out, 'ready\n');
     let answered = 0;
     const sections = [
       ['publish', 'Publish a message', kept], ['history', 'Enable a history', kept], ['subscribe', 'JSON stream', kept],

@@ -34,7 +34,7 @@ describe('work queues and durable channels', { concurrency: true }, () => {
     t.after(async () => { child.kill(); await closed; });
     let output = '';
     for (const stream of [child.stdout, child.stderr]) stream.on('data', (chunk) => { output += chunk; });
-    await soon(() => output.includes('and ask something') || output, true);
+    await soon(() => fetch(`http://127.0.0.1:${PORT}/`).then(({ ok }) => ok, () => output), true);
 
     const page = await browser.newPage();
     page.setDefaultTimeout(PATIENCE_MS);
@@ -42,7 +42,7 @@ describe('work queues and durable channels', { concurrency: true }, () => {
     const wanted = answerTo('Why?');
     const ask = async (prompt) => {
       await page.getByLabel('Prompt').fill(prompt);
-      await page.keyboard.press('Enter');
+      await page.getByRole('button', { name: 'Ask' }).click();
       await page.getByRole('heading', { name: prompt }).waitFor();
     };
     const shown = () => Promise.all(['.answer', '.state'].map((part) => page.locator(part).first().textContent()));
@@ -60,7 +60,7 @@ describe('work queues and durable channels', { concurrency: true }, () => {
 
     for (const prompt of ['flaky', 'broken', 'unwanted']) await ask(prompt);
     await page.getByRole('button', { name: 'Stop' }).first().click();
-    const states = ['You have stopped the answer.', 'The answer has failed: the model is overloaded', 'The answer is complete.', 'The answer is complete.'];
+    const states = ['The answer was stopped.', 'The answer has failed. The model is not available.', 'The answer is complete.', 'The answer is complete.'];
     await soon(() => page.locator('.state').allTextContents(), states);
     assert.equal(await page.locator('.answer').nth(2).textContent(), answerTo('flaky'));
   });

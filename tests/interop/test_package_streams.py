@@ -48,9 +48,6 @@ both_clients = pytest.mark.parametrize("kind", [Relay, AsyncRelay])
 @both_clients
 def test_2000_chunks_take_few_requests_and_arrive_exactly_despite_a_reload_and_a_crash(wrs, kind, monkeypatch):
     channel, chunks, requests, restarted = unique("stream"), [f"{number} é😀 " for number in range(2000)], [], threading.Event()
-    # On a busy machine, 2,000 sleeps take much longer than two seconds. So the writer's clock advances by 1 ms with each chunk.
-    clock = Clock()
-    monkeypatch.setattr("wrs_client._stream.time", clock)
     original = Http._request
     monkeypatch.setattr("wrs_client._http.Http._request", lambda self, method, *more: requests.append(method) or original(self, method, *more))
 
@@ -60,16 +57,15 @@ def test_2000_chunks_take_few_requests_and_arrive_exactly_despite_a_reload_and_a
         for event in wrs.relay.follow(channel, since="all"):
             events.append(event)
             if len(events) == 2:
-                wrs._kill()
-                time.sleep(0.2)
-                wrs.restart()
+                wrs.restart(downtime=0.3)
                 restarted.set()
 
     def block(out):
+        started = time.monotonic()
         for number, chunk in enumerate(chunks):
             out.write(chunk)
-            clock.now += 0.001
-            time.sleep(0.001)
+            # A sleep of 1 ms takes much longer on a busy machine.
+            time.sleep(max(started + number / 1000 - time.monotonic(), 0))
             if number == 1900:
                 assert restarted.wait(PATIENCE)
         out.result = {"chunks": 2000}
@@ -83,13 +79,6 @@ def test_2000_chunks_take_few_requests_and_arrive_exactly_despite_a_reload_and_a
     assert (messages[-1].json()["end"], messages[-1].json()["result"], end.kind) == ("done", {"chunks": 2000}, "closed")
     print(len(messages), "messages in", requests.count("POST"), "requests")
     assert requests.count("POST") < 200
-
-
-class Clock:
-    now = 0.0
-
-    def monotonic(self):
-        return self.now
 
 
 @both_clients

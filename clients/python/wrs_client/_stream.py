@@ -204,8 +204,19 @@ class Sender:
     async def _try_send(self, fields: dict[str, Any]) -> None:
         self._sent_at = time.monotonic()
         path = channel_path(self._channel, "close" if "end" in fields else "messages")
+        key = uuid.uuid4().hex
+
+        async def attempt() -> None:
+            try:
+                await self._http.send("POST", path, {"attempt": self._attempt} | fields, key=key)
+            except RelayError as error:
+                # Retries would only delay a worker that is stopping.
+                if error.is_temporary and self._has_lost_task():
+                    raise RelayError(f"The task is lost, so the message is not retried: {error}", 409, "lease-lost") from error
+                raise
+
         try:
-            await self._http.request("POST", path, {"attempt": self._attempt} | fields, key=uuid.uuid4().hex)
+            await self._http.retry(attempt)
         except RelayError as error:
             self.failure = StreamClosed(f"{self._channel} is closed.") if error.code == "closed" else error
 

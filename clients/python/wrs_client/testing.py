@@ -87,9 +87,10 @@ class Server:
             self._kill()
             self._cleanup.close()
 
-    def restart(self) -> None:
-        """Kills the server as a crash would, and starts it again with the same address and data."""
+    def restart(self, *, downtime: float = 0) -> None:
+        """Kills the server as a crash would, and starts it again after `downtime` seconds, with the same address and data."""
         self._kill()
+        time.sleep(downtime)
         self._launch(port=int(self.url.rpartition(":")[2]))
 
     def reset(self) -> None:

@@ -1,0 +1,63 @@
+"""Answers prompts from a work queue. The page reads each answer from wrs, so this backend keeps no state."""
+
+import asyncio
+import contextlib
+import secrets
+from collections.abc import AsyncIterator
+from typing import Annotated
+from uuid import UUID, uuid4
+
+from fastapi import Body, Cookie, Depends, FastAPI, Response
+from generator import generate
+from wrs_client import AsyncRelay, Task, sign_token
+
+PROMPTS = "jobs:prompts"
+
+
+def current_user(response: Response, user: Annotated[str | None, Cookie(pattern="^[0-9a-f]{32}$")] = None) -> str:
+    """Each browser is a user. Replace this with your own authentication."""
+    user = user or secrets.token_hex(16)
+    response.set_cookie("user", user, httponly=True, samesite="strict")
+    return user
+
+
+User = Annotated[str, Depends(current_user)]
+
+
+def create_app(url: str, api_token: str, jwt_secret: str) -> FastAPI:
+    relay = AsyncRelay(url, api_token)
+
+    async def answer(task: Task) -> None:
+        async with relay.stream(task.json()["channel"], task=task) as out:
+            out.error = "The model is not available."
+            async for word in generate(task.json()["prompt"], task.attempt):
+                out.write(word)
+
+    @contextlib.asynccontextmanager
+    async def lifespan(_: FastAPI) -> AsyncIterator[None]:
+        # The worker can also be a process of its own. Cancelling it gives its tasks back.
+        worker = asyncio.create_task(relay.work(PROMPTS, answer, concurrency=8, lease=10, stop=asyncio.Event()))
+        yield
+        worker.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await worker
+
+    app = FastAPI(lifespan=lifespan)
+
+    @app.post("/token")
+    async def token(user: User) -> dict[str, str]:
+        return {"url": url, "token": sign_token(jwt_secret, user)}
+
+    @app.post("/answers")
+    async def ask(user: User, prompt: Annotated[str, Body(embed=True, max_length=1000)]) -> dict[str, str]:
+        answer_id = uuid4()
+        channel = f"answer:{user}:{answer_id}"
+        # The group gives each user one answer at a time.
+        await relay.publish(PROMPTS, {"channel": channel, "prompt": prompt}, group=user)
+        return {"id": str(answer_id), "channel": channel}
+
+    @app.post("/answers/{answer_id}/stop")
+    async def stop(user: User, answer_id: UUID) -> None:
+        await relay.close_stream(f"answer:{user}:{answer_id}")
+
+    return app

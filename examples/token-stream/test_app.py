@@ -1,0 +1,64 @@
+"""Tests the application against a real wrs that has its namespaces."""
+
+import pathlib
+from collections.abc import Iterator
+from typing import Any
+
+import generator
+import pytest
+from app import create_app
+from fastapi.testclient import TestClient
+from wrs_client import Relay, RelayError
+from wrs_client.testing import Server
+
+
+@pytest.fixture
+def server() -> Iterator[Server]:
+    with Server(config=pathlib.Path(__file__).with_name("wrs.toml")) as server:
+        yield server
+
+
+@pytest.fixture
+def browser(server: Server, monkeypatch: pytest.MonkeyPatch) -> Iterator[TestClient]:
+    monkeypatch.setattr(generator, "TOKEN_SECONDS", 0.001)
+    with TestClient(create_app(server.url, server.api_token, server.jwt_secret)) as client:
+        yield client
+
+
+def ask(browser: TestClient, prompt: str) -> Any:
+    return browser.post("/answers", json={"prompt": prompt}).json()
+
+
+def read(browser: TestClient, channel: str) -> list[Any]:
+    """Waits for the end of an answer, with the token of the page."""
+    with Relay(**browser.post("/token").json()) as relay:
+        return [event.json() for event in relay.follow(channel, since="all") if event.kind == "message"]
+
+
+@pytest.mark.parametrize(("prompt", "attempt"), [("Why?", 1), ("flaky", 2)])
+def test_an_answer_arrives_whole(browser: TestClient, prompt: str, attempt: int) -> None:
+    messages = read(browser, ask(browser, prompt)["channel"])
+    assert "".join(message.get("text", "") for message in messages if message["attempt"] == attempt) == "".join(generator.words(prompt))
+    assert (messages[-1]["attempt"], messages[-1]["end"]) == (attempt, "done")
+
+
+def test_an_answer_fails_after_its_last_attempt(browser: TestClient) -> None:
+    end = read(browser, ask(browser, "broken")["channel"])[-1]
+    assert (end["attempt"], end["end"], end["error"]) == (3, "failed", "The model is not available.")
+
+
+def test_a_stopped_answer_makes_room_for_the_next(browser: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(generator, "TOKEN_SECONDS", 0.5)
+    stopped = ask(browser, "Why?")
+    browser.post(f"/answers/{stopped['id']}/stop")
+    assert not any("end" in message for message in read(browser, stopped["channel"]))
+    monkeypatch.setattr(generator, "TOKEN_SECONDS", 0.001)
+    assert read(browser, ask(browser, "Why not?")["channel"])[-1]["end"] == "done"
+
+
+def test_another_user_cannot_read_an_answer(browser: TestClient) -> None:
+    channel = ask(browser, "Why?")["channel"]
+    browser.cookies.clear()
+    with pytest.raises(RelayError) as refused:
+        read(browser, channel)
+    assert refused.value.code == "may-not-receive"
