@@ -710,7 +710,10 @@ impl Host for Hands<'_> {
     }
 
     fn log(&mut self, event: LogEvent) {
-        if dropped::is_event(&event) {
+        // In these runs, a node can be older than the membership says, so its link cannot carry every message.
+        let is_mixed = self.state.plan.aim.upgrade || self.state.plan.aim.straggler;
+        let is_expected = is_mixed && event.name() == "message-unsendable";
+        if dropped::is_event(&event) && !is_expected {
             self.state.model.break_off(format!("node {} logs {}", self.slot, event.text(4)));
         }
     }
